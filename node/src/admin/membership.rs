@@ -6,6 +6,7 @@ use crate::cluster::{Cluster, Topology};
 use crate::config_drift::Comparison;
 use proto::protocol::POINTS_PER_NODE;
 use proto::wire::{NodeInfo, Phase};
+use ringway_cli::api::{Difference, Member, Members, Seed};
 use ringway_state::handover::count_unconfirmed;
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering;
@@ -32,54 +33,49 @@ pub(super) async fn membership_json(admin: &Admin) -> Value {
     let exposed = topology.view.nodes().iter().find(|info| cluster.has_lost_witness_in_drain(info.node));
     let nodes = topology.view.nodes().iter().enumerate().map(|(index, info)| {
         let is_self = info.node == cluster.me();
-        json!({
-            "name": info.name,
-            "incarnation": info.node.inc,
-            "phase": info.phase,
-            // The phase of a drained node is "dead" too.
-            "left": info.phase == Phase::Dead && departed.contains(&info.node),
-            // The node's last announced value, which is outdated if the node is silent.
-            "parked": is_parked(info),
-            "silent": is_silent(info),
-            "zone": info.zone.as_ref().map(ToString::to_string),
-            "listen": info.listen,
-            "peer": info.peer,
-            "admin": info.admin,
-            "sessions": session_count(cluster, &topology, index),
-            "version": info.version,
-            "wire": info.wire,
-            "differs": comparison.differing_parts(&info.name),
-            // The transport that this node uses to reach the listed node.
-            "transport": (!is_self).then(|| admin.peers.transport(info.peer)),
-            "self": is_self,
-            // On a draining node: the states that no remaining node has confirmed.
-            "kept": (is_self && info.phase == Phase::Draining).then(|| count_unconfirmed(admin.backends.states())),
-        })
+        let is_leaving = is_self && info.phase == Phase::Draining;
+        let differs = comparison.differing_parts(&info.name);
+        Member {
+            name: info.name.to_string(),
+            incarnation: info.node.inc.0,
+            phase: info.phase.to_string(),
+            left: info.phase == Phase::Dead && departed.contains(&info.node),
+            parked: is_parked(info),
+            silent: is_silent(info),
+            zone: info.zone.as_ref().map(ToString::to_string),
+            listen: info.listen.to_string(),
+            peer: info.peer.to_string(),
+            admin: info.admin.to_string(),
+            sessions: session_count(cluster, &topology, index),
+            version: info.version.clone(),
+            wire: info.wire.0,
+            differs: differs.map(|parts| parts.iter().map(ToString::to_string).collect()),
+            transport: (!is_self).then(|| admin.peers.transport(info.peer)).map(str::to_owned),
+            is_self,
+            kept: is_leaving.then(|| count_unconfirmed(admin.backends.states()) as u64),
+        }
     });
 
-    json!({
-        "view": topology.view.fingerprint().to_string(),
-        "members": nodes.collect::<Vec<_>>(),
-        // Empty unless this node is parked: it serves no session until enough of these nodes respond.
-        "waits_for": cluster.missing_witnesses(),
-        // The highest wire version that all nodes support.
-        "wire": topology.view.wire(),
-        "cluster": admin.peers.cluster_name().as_str(),
-        "differences": differences_json(&comparison),
-        "seeds": seeds_json(cluster),
-        "zone_loss": zones::zone_loss_json(&topology.view, exposed, |info| !is_parked(info) && !is_silent(info)),
+    json!(Members {
+        view: topology.view.fingerprint().to_string(),
+        members: nodes.collect(),
+        waits_for: cluster.missing_witnesses(),
+        wire: Some(topology.view.wire().0),
+        cluster: admin.peers.cluster_name().as_str().to_owned(),
+        differences: Some(differences(&comparison)),
+        seeds: seeds(cluster),
+        zone_loss: zones::survival(&topology.view, exposed, |info| !is_parked(info) && !is_silent(info)),
     })
 }
 
-fn differences_json(comparison: &Comparison) -> Value {
-    let differences = comparison.lasting_differences().map(|difference| {
-        json!({
-            "part": difference.part,
-            "groups": difference.groups,
-            "age_s": difference.age.as_secs(),
-            "why": difference.to_string(),
-            "remedy": difference.remedy(),
-        })
+fn differences(comparison: &Comparison) -> Vec<Difference> {
+    let names = |group: &Vec<_>| group.iter().map(ToString::to_string).collect();
+    let differences = comparison.lasting_differences().map(|difference| Difference {
+        part: difference.part.to_owned(),
+        groups: difference.groups.iter().map(names).collect(),
+        age_s: difference.age.as_secs(),
+        why: difference.to_string(),
+        remedy: difference.remedy().to_owned(),
     });
     differences.collect()
 }
@@ -93,16 +89,13 @@ fn session_count(cluster: &Cluster, topology: &Topology, index: usize) -> u32 {
     }
 }
 
-/// Returns each seed's probe result, and any problem that prevents joining through it.
-fn seeds_json(cluster: &Cluster) -> Vec<Value> {
+fn seeds(cluster: &Cluster) -> Vec<Seed> {
     let join_status = cluster.join_status().borrow().clone();
-    let seeds = join_status.seeds.iter().map(|seed| {
-        json!({
-            "seed": seed.seed,
-            "address": seed.address,
-            "found": seed.probe.as_str(),
-            "problem": seed.problem,
-        })
+    let seeds = join_status.seeds.iter().map(|seed| Seed {
+        seed: seed.seed.clone(),
+        address: seed.address.map(|address| address.to_string()),
+        found: seed.probe.as_str().to_owned(),
+        problem: seed.problem.clone(),
     });
     seeds.collect()
 }

@@ -5,6 +5,7 @@ use super::{Admin, callers};
 use crate::cluster_queries::usage::ClusterUsage;
 use proto::id::{NodeName, Principal};
 use proto::wire::{ChildUsage, GetUsage, NodeUsage, UsageOrder};
+use ringway_cli::api::{NodeResources, Server, ServerList};
 use ringway_metrics::{RouteUsage, ServerTotals};
 use ringway_state::SHARED_CALLER;
 use serde_json::{Value, json};
@@ -51,14 +52,14 @@ pub(super) async fn list_servers(admin: &Admin, query: &ListQuery) -> Value {
     } else {
         (admin.queries.own_usage(query.request), BTreeSet::new())
     };
-    let mut rows = servers.iter().map(|(node, server)| server_json(admin, node, server)).collect();
-    callers::add_names(admin, &mut rows).await;
-    json!({
-        "nodes": nodes.iter().map(|(name, node)| node_json(name, node)).collect::<Value>(),
-        "servers": rows,
-        "total": nodes.iter().map(|(_, node)| u64::from(node.servers)).sum::<u64>(),
-        "unreachable": unreachable,
-    })
+    let mut list = json!(ServerList {
+        nodes: nodes.iter().map(|(name, node)| node_row(name, node)).collect(),
+        servers: servers.iter().map(|(node, server)| server_row(admin, node, server)).collect(),
+        total: nodes.iter().map(|(_, node)| u64::from(node.servers)).sum(),
+        unreachable: unreachable.iter().map(ToString::to_string).collect(),
+    });
+    callers::add_names(admin, &mut list["servers"]).await;
+    list
 }
 
 pub(super) fn update_metrics(admin: &Admin) {
@@ -87,34 +88,35 @@ pub(super) fn update_metrics(admin: &Admin) {
     });
 }
 
-fn node_json(name: &NodeName, node: &NodeUsage) -> Value {
+fn node_row(name: &NodeName, node: &NodeUsage) -> NodeResources {
     let memory = node.memory.as_ref();
-    json!({
-        "name": name,
-        "memory_used_bytes": memory.map(|memory| memory.used_bytes),
-        "memory_limit_bytes": memory.map(|memory| memory.limit_bytes),
-        "memory_limit_source": memory.map(|memory| &memory.source),
-        "servers": node.servers,
-        "servers_memory_bytes": node.servers_memory_bytes,
-        "servers_cpu_cores": f64::from(node.servers_millicores) / 1e3,
-    })
+    NodeResources {
+        name: name.to_string(),
+        memory_used_bytes: memory.map(|memory| memory.used_bytes),
+        memory_limit_bytes: memory.map(|memory| memory.limit_bytes),
+        memory_limit_source: memory.map(|memory| memory.source.clone()),
+        servers: node.servers,
+        servers_memory_bytes: node.servers_memory_bytes,
+        servers_cpu_cores: f64::from(node.servers_millicores) / 1e3,
+    }
 }
 
-fn server_json(admin: &Admin, node: &NodeName, server: &ChildUsage) -> Value {
+fn server_row(admin: &Admin, node: &NodeName, server: &ChildUsage) -> Server {
     let caller = server.caller.filter(|caller| ![Principal::ANYONE, SHARED_CALLER].contains(caller));
-    json!({
-        "node": node,
-        "route": admin.backends.route_path(server.route),
-        "caller": caller.map(|caller| caller.to_string()),
-        "shared": server.caller == Some(SHARED_CALLER),
-        "child": server.child,
-        "pid": server.pid,
-        "memory_bytes": server.memory_bytes,
-        "cpu_cores": f64::from(server.millicores) / 1e3,
-        "cpu_time_ms": server.cpu_time_ms,
-        "disk_bytes": server.disk_bytes,
-        "age_s": server.age_s,
-    })
+    Server {
+        node: node.to_string(),
+        route: admin.backends.route_path(server.route),
+        caller: caller.map(|caller| caller.to_string()),
+        shared: server.caller == Some(SHARED_CALLER),
+        child: server.child.clone(),
+        pid: server.pid,
+        memory_bytes: server.memory_bytes,
+        cpu_cores: f64::from(server.millicores) / 1e3,
+        cpu_time_ms: server.cpu_time_ms,
+        disk_bytes: server.disk_bytes,
+        age_s: server.age_s,
+        caller_name: None,
+    }
 }
 
 #[cfg(test)]

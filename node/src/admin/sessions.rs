@@ -11,6 +11,7 @@ use data_encoding::BASE64URL_NOPAD;
 use hyper::StatusCode;
 use proto::id::{NodeRef, Nonce, Principal, short_id};
 use proto::wire::{EndOutcome, Phase, SessionReport};
+use ringway_cli::api::{SavedState, Session};
 use ringway_decisions::ring::Position;
 use ringway_http::response::Response;
 use ringway_state::{SHARED_CALLER, caller_state_id};
@@ -98,7 +99,8 @@ pub(super) async fn list_sessions(admin: &Admin, list_query: &ListQuery) -> Valu
         last_fetched.filter(|_| more)
     };
 
-    let mut rows = groups.iter().take(limit).flat_map(|group| group_rows(admin, group, full)).collect();
+    let rows = groups.iter().take(limit).flat_map(|group| group_rows(admin, group, full));
+    let mut rows = rows.map(|row| json!(row)).collect();
     callers::add_names(admin, &mut rows).await;
     let next = next.map(|nonce| BASE64URL_NOPAD.encode(&nonce.0));
     json!({ "sessions": rows, "next": next, "unreachable": unreachable })
@@ -112,17 +114,18 @@ fn groups_across_pages(admin: &Admin) -> bool {
     sessions <= GROUPED_SESSIONS_MAX && admin.backends.served_routes().iter().any(|route| route.is_merged())
 }
 
-fn group_rows(admin: &Admin, group: &SessionGroup, full: bool) -> Vec<Value> {
-    let mut rows = vec![session_json(admin, group.head.0, &group.head.1, full)];
+fn group_rows(admin: &Admin, group: &SessionGroup, full: bool) -> Vec<Session> {
+    let mut rows = vec![session_row(admin, group.head.0, &group.head.1, full)];
     for (owner, member) in &group.members {
-        let mut row = session_json(admin, *owner, member, full);
-        row["member_of"] = rows[0]["id"].clone();
-        rows.push(row);
+        rows.push(Session {
+            member_of: Some(rows[0].id.clone()),
+            ..session_row(admin, *owner, member, full)
+        });
     }
     rows
 }
 
-fn session_json(admin: &Admin, owner: NodeRef, report: &SessionReport, full: bool) -> Value {
+fn session_row(admin: &Admin, owner: NodeRef, report: &SessionReport, full: bool) -> Session {
     // The id that the client holds, or an equivalent one if the secret has been rotated since.
     let sealed = admin.cluster.seal_keys().seal(report.nonce, &report.birth).unwrap_or_default();
     let caller = Some(report.birth.principal).filter(|caller| *caller != Principal::ANYONE);
@@ -131,25 +134,25 @@ fn session_json(admin: &Admin, owner: NodeRef, report: &SessionReport, full: boo
     let shared_state = shared_route.map(|route| caller_state_id(route.state_name(), SHARED_CALLER));
     let route = route.filter(|route| route.has_caller_state());
     let caller_state = route.zip(caller).map(|(route, caller)| caller_state_id(route.state_name(), caller));
-    json!({
-        "id": if full { &sealed } else { short_id(&sealed) },
-        "route": admin.backends.route_path(report.birth.route),
-        "owner": admin.cluster.name_of(owner),
-        "epoch": report.epoch,
-        "state": if report.is_idle { "idle" } else { "live" },
-        "age_s": seconds_since_epoch().saturating_sub(report.birth.minted_s),
-        "idle_s": report.idle_s,
-        "streams": report.streams,
-        "client": report.client,
-        "caller": caller.map(|caller| caller.to_string()),
-        "caller_state": caller_state.map(|id| id.to_string()),
-        "shared_state": shared_state.map(|id| id.to_string()),
-        "protocol": report.protocol,
-        "asleep": report.server.is_asleep,
-        "saved": report.server.saved.map(|(len, at_s)| {
-            json!({ "bytes": len, "age_s": seconds_since_epoch().saturating_sub(at_s) })
-        }),
-    })
+    let age_s = |since_s| seconds_since_epoch().saturating_sub(since_s);
+    Session {
+        id: if full { &sealed } else { short_id(&sealed) }.to_owned(),
+        route: admin.backends.route_path(report.birth.route),
+        owner: admin.cluster.name_of(owner),
+        epoch: report.epoch,
+        state: if report.is_idle { "idle" } else { "live" }.to_owned(),
+        age_s: age_s(report.birth.minted_s),
+        idle_s: report.idle_s,
+        streams: report.streams,
+        client: report.client.as_deref().map(str::to_owned),
+        caller: caller.map(|caller| caller.to_string()),
+        caller_state: caller_state.map(|id| id.to_string()),
+        shared_state: shared_state.map(|id| id.to_string()),
+        protocol: report.protocol.as_deref().map(str::to_owned),
+        asleep: report.server.is_asleep,
+        saved: report.server.saved.map(|(bytes, at_s)| SavedState { bytes, age_s: age_s(at_s) }),
+        ..Session::default()
+    }
 }
 
 /// Ends a session, whichever node owns it.

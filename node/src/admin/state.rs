@@ -15,6 +15,7 @@ use http_body_util::BodyExt;
 use hyper::{Method, StatusCode};
 use proto::id::Nonce;
 use proto::wire::{StateContent, StateHead, StateId, StateLabel};
+use ringway_cli::api::State;
 use ringway_http::file_body::{ChunkReader, written_body};
 use ringway_http::request::IncomingBody;
 use ringway_http::response::Response;
@@ -74,25 +75,26 @@ fn state_json(
     let confirmed = survey.reports.iter().filter(|report| {
         report.stored.has_data && (report.is_current || report.stored.head.as_ref().is_some_and(is_same))
     });
-    let mut copies: Vec<_> = confirmed.map(|report| &report.node).collect();
+    let mut copies: Vec<_> = confirmed.map(|report| report.node.to_string()).collect();
     copies.sort();
     let is_shared = head.label.caller == Some(SHARED_CALLER);
+    let caller_name = if is_shared { Some("shared") } else { head.label.readable_caller_name() };
     let orphaned = orphan_check(&backends.served_routes()).cause(&head.label);
-    Some(json!({
-        "id": id.to_string(),
-        "route": head.label.route,
-        "caller": head.label.caller.map(|caller| caller.to_string()),
-        "caller_name": if is_shared { Some("shared") } else { head.label.readable_caller_name() },
-        "caller_subject": head.label.caller_alias.as_ref().and(head.label.caller_name.as_ref()),
-        "shared": is_shared,
-        "orphaned": orphaned.map(|cause| cause.explain(&head.label.route)),
-        "session": head.label.session.map(|(nonce, _)| short_id(nonce)),
-        "bytes": head.len,
-        "saved_s_ago": u64::from(seconds_since_epoch()).saturating_sub(head.saved_s),
-        "unsaved_s": owner.map_or(0, |owner| owner.unsaved_ms / 1_000),
-        "owner": owner.map(|owner| &owner.node),
-        "copies": copies,
-        "problem": problem,
+    Some(json!(State {
+        id: id.to_string(),
+        route: Some(head.label.route.clone()),
+        caller: head.label.caller.map(|caller| caller.to_string()),
+        caller_name: caller_name.map(str::to_owned),
+        caller_subject: head.label.caller_alias.as_ref().and(head.label.caller_name.as_ref()).cloned(),
+        shared: is_shared,
+        orphaned: orphaned.map(|cause| cause.explain(&head.label.route)),
+        session: head.label.session.map(|(nonce, _)| short_id(nonce)),
+        bytes: head.len,
+        saved_s_ago: Some(u64::from(seconds_since_epoch()).saturating_sub(head.saved_s)),
+        unsaved_s: Some(owner.map_or(0, |owner| owner.unsaved_ms / 1_000)),
+        owner: owner.map(|owner| owner.node.to_string()),
+        copies,
+        problem,
     }))
 }
 

@@ -1,20 +1,20 @@
 //! Tells operators whether the cluster survives the loss of a zone, and what to do if not.
 
 use proto::wire::NodeInfo;
+use ringway_cli::api::ZoneSurvival;
 use ringway_decisions::view::View;
 use ringway_decisions::zones::{ZONES_MIN, ZoneLoss};
 use ringway_text::join_list;
-use serde_json::{Value, json};
 
-/// Returns `zone_loss` of `/v1/members`: null in a cluster without zones. Only nodes that are serving count towards
+/// Returns `zone_loss` of `/v1/members`: `None` in a cluster without zones. Only nodes that are serving count towards
 /// survival. `exposed` is a draining node that lacks some of its witnesses.
-pub(super) fn zone_loss_json(
+pub(super) fn survival(
     view: &View,
     exposed: Option<&NodeInfo>,
     is_serving: impl Fn(&NodeInfo) -> bool,
-) -> Value {
+) -> Option<ZoneSurvival> {
     let (problem, remedy) = match ZoneLoss::from_view(view) {
-        ZoneLoss::NoZones => return Value::Null,
+        ZoneLoss::NoZones => return None,
         ZoneLoss::Unassigned(names) => {
             ("some active nodes have no zone".to_owned(), format!("set `zone` on {}", join_list(names)))
         }
@@ -34,12 +34,12 @@ pub(super) fn zone_loss_json(
                 )
             } else {
                 let why = "the cluster survives the loss of any one zone";
-                return json!({ "survivable": true, "why": why, "remedy": null });
+                return Some(ZoneSurvival { survivable: true, why: why.to_owned(), remedy: None });
             }
         }
     };
     let why = format!("the cluster may not survive the loss of a zone, because {problem}");
-    json!({ "survivable": false, "why": why, "remedy": remedy })
+    Some(ZoneSurvival { survivable: false, why, remedy: Some(remedy) })
 }
 
 /// Returns the remedy for too few zones, naming the nodes of any zone that has no active node.
@@ -59,6 +59,7 @@ mod tests {
     use super::*;
     use proto::id::{Incarnation, NodeRef, Tag};
     use proto::wire::Phase;
+    use serde_json::{Value, json};
 
     /// Reports on nodes `n0`, `n1`, ... in `zones`, of which the one named `failing` does not serve. `n4` is exposed,
     /// and the zone `lost` is dead.
@@ -73,7 +74,7 @@ mod tests {
             }
         });
         let view = View::new(nodes.collect());
-        zone_loss_json(&view, view.nodes().get(4), |info| info.name.as_str() != failing)
+        json!(survival(&view, view.nodes().get(4), |info| info.name.as_str() != failing))
     }
 
     #[test]

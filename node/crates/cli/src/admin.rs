@@ -3,6 +3,7 @@
 use super::args::AdminArgs;
 use super::runtime::{CliError, build_runtime};
 use super::table::format_cell;
+use crate::api::{self, Members};
 use crate::timers::{ADMIN_TIMEOUT, TRANSFER_TIMEOUT};
 use anyhow::{Context, bail};
 use bytes::Bytes;
@@ -16,6 +17,7 @@ use ringway_http::client;
 use serde_json::Value;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 const DEFAULT_URL: &str = "http://127.0.0.1:9400";
 const TOKEN_VARIABLE: &str = "RINGWAY_ADMIN_TOKEN";
@@ -70,6 +72,10 @@ impl AdminClient {
         Ok(value)
     }
 
+    pub(super) async fn members(&self) -> anyhow::Result<Members> {
+        api::decode(self.fetch(Method::GET, "/v1/members", String::new()).await?)
+    }
+
     /// Like [`Self::fetch`], for a request that the node answers only when its work is done.
     pub(super) async fn fetch_without_timeout(
         &self,
@@ -77,7 +83,7 @@ impl AdminClient {
         path: &str,
         body: String,
     ) -> anyhow::Result<Value> {
-        let body = self.body_of(self.send(method, path, full(body), &[]).await?).await?;
+        let body = self.body_of(self.send(method, path, full(body)).await?).await?;
         Ok(serde_json::from_slice(&body.collect().await?.to_bytes())?)
     }
 
@@ -89,24 +95,15 @@ impl AdminClient {
         body: String,
     ) -> anyhow::Result<(StatusCode, Bytes)> {
         let exchange = async {
-            let response = self.send(method, path, full(body), &[]).await?;
+            let response = self.send(method, path, full(body)).await?;
             Ok((response.status(), response.into_body().collect().await?.to_bytes()))
         };
-        let result = tokio::time::timeout(ADMIN_TIMEOUT, exchange).await;
-        result.with_context(|| format!("{} did not answer within {ADMIN_TIMEOUT:?}", self.redacted_url()))?
+        self.within(ADMIN_TIMEOUT, exchange).await?
     }
 
     /// Sends a GET whose response is a stream.
-    pub(super) async fn stream(
-        &self,
-        path: &str,
-        headers: &[(header::HeaderName, HeaderValue)],
-    ) -> anyhow::Result<Incoming> {
-        let result =
-            tokio::time::timeout(ADMIN_TIMEOUT, self.send(Method::GET, path, full(""), headers)).await;
-        let response = result
-            .with_context(|| format!("{} did not answer within {ADMIN_TIMEOUT:?}", self.redacted_url()))??;
-        self.body_of(response).await
+    pub(super) async fn stream(&self, path: &str) -> anyhow::Result<Incoming> {
+        self.body_of(self.within(ADMIN_TIMEOUT, self.send(Method::GET, path, full(""))).await??).await
     }
 
     /// Sends a request whose body or response may be large.
@@ -116,11 +113,12 @@ impl AdminClient {
         path: &str,
         body: BodyStream,
     ) -> anyhow::Result<Incoming> {
-        let response = tokio::time::timeout(TRANSFER_TIMEOUT, self.send(method, path, body, &[])).await;
-        self.body_of(response.with_context(|| {
-            format!("{} did not answer within {TRANSFER_TIMEOUT:?}", self.redacted_url())
-        })??)
-        .await
+        self.body_of(self.within(TRANSFER_TIMEOUT, self.send(method, path, body)).await??).await
+    }
+
+    async fn within<T>(&self, limit: Duration, request: impl Future<Output = T>) -> anyhow::Result<T> {
+        let result = tokio::time::timeout(limit, request).await;
+        result.with_context(|| format!("{} did not answer within {limit:?}", self.redacted_url()))
     }
 
     async fn body_of(&self, response: Response<Incoming>) -> anyhow::Result<Incoming> {
@@ -154,20 +152,13 @@ impl AdminClient {
         Ok(())
     }
 
-    async fn send(
-        &self,
-        method: Method,
-        path: &str,
-        body: BodyStream,
-        headers: &[(header::HeaderName, HeaderValue)],
-    ) -> anyhow::Result<Response<Incoming>> {
+    async fn send(&self, method: Method, path: &str, body: BodyStream) -> anyhow::Result<Response<Incoming>> {
         let admin = self.redacted_url();
         let uri: Uri = self.url.parse().with_context(|| format!("--admin {admin} is not a URL"))?;
         let authority = uri.authority().with_context(|| format!("--admin {admin} has no host"))?;
         let scheme = uri.scheme_str().unwrap_or("http");
         let mut request =
             Request::builder().method(method).uri(format!("{scheme}://{authority}{path}")).body(body)?;
-        request.headers_mut().extend(headers.iter().cloned());
         if let Some(bearer) = &self.bearer {
             request.headers_mut().insert(header::AUTHORIZATION, bearer.clone());
         }

@@ -4,6 +4,7 @@ use super::admin::AdminClient;
 use super::args::{AdminArgs, TimeError, parse_time};
 use super::runtime::{CliError, build_runtime};
 use super::table;
+use crate::api::Member;
 use crate::timers::{DRAIN_GRACE, DRAIN_POLL_EVERY};
 use anyhow::{Context, bail};
 use hyper::Method;
@@ -52,7 +53,7 @@ enum ProgressStyle {
 
 async fn drain(admin: &AdminClient, deadline_s: Option<u64>, style: ProgressStyle) -> anyhow::Result<()> {
     let node = wait_own_entry(admin).await?;
-    let name = str_or_dash(&node["name"]);
+    let name = &node.name;
     let deadline_s = match deadline_s {
         Some(deadline_s) => deadline_s,
         None => fetch_status(admin).await["default_deadline_s"].as_u64().unwrap_or(DEADLINE_S_DEFAULT),
@@ -107,24 +108,26 @@ async fn drain(admin: &AdminClient, deadline_s: Option<u64>, style: ProgressStyl
 }
 
 /// Prints the progress until the node has left, and keeps `kept` at the node's last count of unconfirmed states.
-async fn follow(admin: &AdminClient, node: &Value, style: ProgressStyle, kept: &mut u64) {
+async fn follow(admin: &AdminClient, node: &Member, style: ProgressStyle, kept: &mut u64) {
     let began = Instant::now();
     let mut printed = Value::Null;
     // A node that stops responding has left. An active node with another incarnation is its replacement.
     while let Ok(found) = fetch_own_entry(admin).await {
+        let is_listed = found.is_some();
         let entry = found.unwrap_or_default();
-        if entry["incarnation"] != node["incarnation"] && matches!(node_phase(&entry), "joining" | "active") {
+        if entry.incarnation != node.incarnation && matches!(&*entry.phase, "joining" | "active") {
             return;
         }
-        *kept = entry["kept"].as_u64().unwrap_or(*kept);
-        let mut progress = json!({ "name": node["name"], "phase": "draining", "sessions": entry["sessions"], "kept": *kept });
+        *kept = entry.kept.unwrap_or(*kept);
+        let mut progress =
+            json!({ "name": node.name, "phase": "draining", "sessions": entry.sessions, "kept": *kept });
         let status = fetch_status(admin).await;
         for (key, _) in AWAITED {
             if let Some(count) = status["waits_for"].get(key) {
                 progress[key] = count.clone();
             }
         }
-        if entry["sessions"].is_u64() && (progress != printed || style == ProgressStyle::InPlace) {
+        if is_listed && (progress != printed || style == ProgressStyle::InPlace) {
             print_progress(style, &progress, began.elapsed().as_secs_f64());
             printed = progress;
         }
@@ -139,7 +142,7 @@ async fn fetch_status(admin: &AdminClient) -> Value {
 
 /// Waits for the node's own entry, which is missing for a few hundred milliseconds while it becomes a new
 /// incarnation.
-async fn wait_own_entry(admin: &AdminClient) -> anyhow::Result<Value> {
+async fn wait_own_entry(admin: &AdminClient) -> anyhow::Result<Member> {
     let began = Instant::now();
     loop {
         match fetch_own_entry(admin).await? {
@@ -151,10 +154,8 @@ async fn wait_own_entry(admin: &AdminClient) -> anyhow::Result<Value> {
 }
 
 /// Fetches the node's own entry, if it currently has one.
-async fn fetch_own_entry(admin: &AdminClient) -> anyhow::Result<Option<Value>> {
-    let response = admin.fetch(Method::GET, "/v1/members", String::new()).await?;
-    let mut nodes = response["members"].as_array().into_iter().flatten();
-    Ok(nodes.find(|node| node["self"] == true).cloned())
+async fn fetch_own_entry(admin: &AdminClient) -> anyhow::Result<Option<Member>> {
+    Ok(admin.members().await?.members.into_iter().find(|node| node.is_self))
 }
 
 /// Prints one line of progress.
@@ -163,9 +164,9 @@ fn print_progress(style: ProgressStyle, progress: &Value, elapsed: f64) {
         table::print_line(&progress.to_string());
         return;
     }
-    let name = str_or_dash(&progress["name"]);
+    let name = table::format_cell(&progress["name"]);
     let count = |key: &str, noun: &str| table::count(progress[key].as_u64().unwrap_or_default(), noun);
-    let is_last = node_phase(progress) == "left";
+    let is_last = progress["phase"] == "left";
     let mut text = if is_last {
         format!("{name} left after {elapsed:.1} s")
     } else if progress["kept"] == 0 {
@@ -187,14 +188,6 @@ fn print_progress(style: ProgressStyle, progress: &Value, elapsed: f64) {
     let mut stdout = io::stdout();
     // Carriage return, then "erase to the end of the line".
     let _ = write!(stdout, "\r\u{1b}[K{text}{time}{end}").and_then(|()| stdout.flush());
-}
-
-fn node_phase(node: &Value) -> &str {
-    str_or_dash(&node["phase"])
-}
-
-fn str_or_dash(value: &Value) -> &str {
-    value.as_str().unwrap_or("-")
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ pub(super) fn print_history(args: &AdminArgs, id: &str) -> Result<(), CliError> 
 }
 
 async fn follow(admin: &AdminClient, json: bool) -> anyhow::Result<()> {
-    let mut body = admin.stream("/v1/events", &[]).await?;
+    let mut body = admin.stream("/v1/events").await?;
     let colours = table::is_coloured();
     let mut buffer = BytesMut::new();
     loop {

@@ -12,12 +12,9 @@ use serde_json::json;
 pub(super) fn run(args: &AdminArgs, name: &str, yes: bool) -> Result<(), CliError> {
     let admin = AdminClient::new(args)?;
     if !yes {
-        let response = admin.get("/v1/members")?;
-        let mut nodes = response["members"].as_array().into_iter().flatten();
-        let description = match nodes.find(|node| node["name"] == name) {
-            Some(node) => {
-                format!("{name} ({}, {})", format_cell(&node["peer"]), format_cell(&node["phase"]))
-            }
+        let nodes = build_runtime()?.block_on(admin.members())?.members;
+        let description = match nodes.iter().find(|node| node.name == name) {
+            Some(node) => format!("{name} ({}, {})", format_cell(&node.peer), format_cell(&node.phase)),
             None => format!("{name}, which is not in the cluster at present"),
         };
         confirm(

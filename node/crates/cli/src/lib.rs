@@ -4,6 +4,7 @@
 //! node has this node's name, 130 interrupted. A restart does not help after 2 or 3.
 
 mod admin;
+pub mod api;
 mod args;
 mod backup;
 mod chaos;

@@ -4,7 +4,9 @@ use super::admin::AdminClient;
 use super::args::AdminArgs;
 use super::runtime::{CliError, build_runtime};
 use super::table::{self, format_cell};
+use crate::api::{self, Member, Members};
 use hyper::Method;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 /// Runs `ringway ready`, a health check for containers without `curl`.
@@ -23,27 +25,19 @@ pub(super) fn check_ready(args: &AdminArgs) -> Result<(), CliError> {
 }
 
 pub(super) fn print_nodes(args: &AdminArgs) -> Result<(), CliError> {
-    let response = AdminClient::new(args)?.get("/v1/members")?;
-    if args.json {
-        return print_json(&response);
-    }
+    let Some(response) = fetch_for_display::<Members>(args, "/v1/members")? else { return Ok(()) };
     table::print(&node_rows(&response));
-    table::print_line(&format!(
-        "view {}, wire version {}",
-        format_cell(&response["view"]),
-        format_cell(&response["wire"])
-    ));
+    let (view, wire) = (format_cell(&response.view), format_cell(&response.wire));
+    table::print_line(&format!("view {view}, wire version {wire}"));
     for note in zone_notes(&response).into_iter().chain(difference_notes(&response)) {
         table::print_line(&note);
     }
 
-    for problem in response["seeds"].as_array().into_iter().flatten().map(|seed| &seed["problem"]) {
-        if !problem.is_null() && !table::print_line(&format!("seed: {}", format_cell(problem))) {
-            break;
-        }
+    for problem in response.seeds.iter().flat_map(|seed| &seed.problem) {
+        table::print_line(&format!("seed: {}", format_cell(problem)));
     }
 
-    let waits_for = table::cells(&response["waits_for"]);
+    let waits_for = table::cells(&response.waits_for);
     if !waits_for.is_empty() {
         let names = waits_for.join(", ");
         table::print_line(&format!("this node serves no session until enough of these answer: {names}"));
@@ -53,46 +47,45 @@ pub(super) fn print_nodes(args: &AdminArgs) -> Result<(), CliError> {
 }
 
 /// Returns the table of `ringway members`. The zone is the last column, and only if some node has one.
-fn node_rows(response: &Value) -> Vec<Vec<String>> {
-    let nodes = || response["members"].as_array().into_iter().flatten();
-    let mut keys = vec!["name", "phase", "sessions", "listen", "peer", "admin", "version", "transport"];
-    if nodes().any(|node| !node["zone"].is_null()) {
-        keys.push("zone");
+fn node_rows(response: &Members) -> Vec<Vec<String>> {
+    let headings = ["NAME", "PHASE", "SESSIONS", "LISTEN", "PEER", "ADMIN", "VERSION", "TRANSPORT", "ZONE"];
+    let mut rows = vec![headings.map(str::to_owned).to_vec()];
+    for node in &response.members {
+        let Member { name, sessions, listen, peer, admin, version, transport, zone, .. } = node;
+        let phase = display_phase(node);
+        rows.push(table::cells(&(name, phase, sessions, listen, peer, admin, version, transport, zone)));
     }
-    let mut rows = vec![keys.iter().map(|key| key.to_uppercase()).collect()];
-    for node in nodes() {
-        let cell = |key: &&str| if *key == "phase" { display_phase(node) } else { format_cell(&node[key]) };
-        rows.push(keys.iter().map(cell).collect());
+    if response.members.iter().all(|node| node.zone.is_none()) {
+        rows.iter_mut().for_each(|row| row.truncate(headings.len() - 1));
     }
     rows
 }
 
 /// Returns a node's phase, or the condition that matters more than its phase.
-fn display_phase(node: &Value) -> String {
-    let condition = ["left", "silent", "parked"].into_iter().find(|key| node[key] == true);
-    condition.map_or_else(|| format_cell(&node["phase"]), str::to_owned)
+fn display_phase(node: &Member) -> &str {
+    let conditions = [(node.left, "left"), (node.silent, "silent"), (node.parked, "parked")];
+    conditions.into_iter().find_map(|(holds, word)| holds.then_some(word)).unwrap_or(&node.phase)
 }
 
 /// Returns the lines that say whether the loss of a zone is survivable; none in a cluster without zones.
-fn zone_notes(response: &Value) -> Vec<String> {
-    let lines = ["why", "remedy"].map(|key| &response["zone_loss"][key]);
-    lines.iter().filter(|line| !line.is_null()).map(|line| format!("zones: {}", format_cell(line))).collect()
+fn zone_notes(response: &Members) -> Vec<String> {
+    let lines = response.zone_loss.iter().flat_map(|loss| [&loss.why].into_iter().chain(&loss.remedy));
+    lines.map(|line| format!("zones: {}", format_cell(line))).collect()
 }
 
 /// Returns a line for each part of the configuration in which nodes differ, and one for nodes that can't be compared.
-fn difference_notes(response: &Value) -> Vec<String> {
-    let Some(differences) = response["differences"].as_array() else { return Vec::new() };
+fn difference_notes(response: &Members) -> Vec<String> {
+    let Some(differences) = &response.differences else { return Vec::new() };
     let mut notes = Vec::new();
     for difference in differences {
-        let [error, remedy] = ["why", "remedy"].map(|key| format_cell(&difference[key]));
-        notes.push(format!("{error} for {}: {remedy}", table::duration_cell(&difference["age_s"])));
+        let [error, remedy] = [&difference.why, &difference.remedy].map(format_cell);
+        notes.push(format!("{error} for {}: {remedy}", table::duration_cell(difference.age_s)));
     }
-    let nodes = || response["members"].as_array().into_iter().flatten();
-    let own_version = nodes().find(|node| node["self"] == true).map(|node| &node["version"]);
-    let is_too_old = |node: &&Value| {
-        node["differs"].is_null() && node["phase"] != "dead" && Some(&node["version"]) != own_version
-    };
-    let names: Vec<_> = nodes().filter(is_too_old).map(|node| format_cell(&node["name"])).collect();
+    let nodes = || response.members.iter();
+    let own_version = nodes().find(|node| node.is_self).map(|node| &node.version);
+    let is_too_old =
+        |node: &&Member| node.differs.is_none() && node.phase != "dead" && Some(&node.version) != own_version;
+    let names: Vec<_> = nodes().filter(is_too_old).map(|node| format_cell(&node.name)).collect();
     if !names.is_empty() {
         notes.push(format!("routes, rules and keys are not compared with {}", names.join(", ")));
     }
@@ -100,10 +93,7 @@ fn difference_notes(response: &Value) -> Vec<String> {
 }
 
 pub(super) fn print_ring(args: &AdminArgs) -> Result<(), CliError> {
-    let response = AdminClient::new(args)?.get("/v1/ring")?;
-    if args.json {
-        return print_json(&response);
-    }
+    let Some(response) = fetch_for_display::<Value>(args, "/v1/ring")? else { return Ok(()) };
     let mut rows = vec![["NAME", "PHASE", "SHARE", "SESSIONS"].map(str::to_owned).to_vec()];
     for node in response["nodes"].as_array().into_iter().flatten() {
         let share = format!("{:5.2} %", node["share"].as_f64().unwrap_or_default() * 100.0);
@@ -120,10 +110,8 @@ pub(super) fn print_ring(args: &AdminArgs) -> Result<(), CliError> {
 pub(super) fn locate(args: &AdminArgs, id: &str, is_key: bool) -> Result<(), CliError> {
     let kind = if is_key { "key" } else { "session" };
     let query: String = form_urlencoded::Serializer::new(String::new()).append_pair(kind, id).finish();
-    let response = AdminClient::new(args)?.get(&format!("/v1/ring/lookup?{query}"))?;
-    if args.json {
-        return print_json(&response);
-    }
+    let path = format!("/v1/ring/lookup?{query}");
+    let Some(response) = fetch_for_display::<Value>(args, &path)? else { return Ok(()) };
 
     table::print_line(&format_cell(&response["why"]));
     let successors = table::cells(&response["successors"]);
@@ -134,12 +122,9 @@ pub(super) fn locate(args: &AdminArgs, id: &str, is_key: bool) -> Result<(), Cli
     rows.push(vec!["successors".to_owned(), successors.join(", ")]);
     table::print(&rows);
     if let Some(members) = response["members"].as_array() {
-        let mut rows = vec![["MEMBER", "STATE", "OWNER", "SESSION"].map(str::to_owned).to_vec()];
-        for member in members {
-            rows.push(["route", "state", "owner", "id"].map(|key| format_cell(&member[key])).to_vec());
-        }
+        let row = |member: &Value| table::cells(&["route", "state", "owner", "id"].map(|key| &member[key]));
         table::print_line("");
-        table::print(&rows);
+        table::print_headed(&["MEMBER", "STATE", "OWNER", "SESSION"], members.iter().map(row));
     }
     Ok(())
 }
@@ -150,20 +135,31 @@ pub(super) fn end_session(args: &AdminArgs, id: &str) -> Result<(), CliError> {
     let admin = AdminClient::new(args)?;
     let path = format!("/v1/sessions/{id}");
     let response = build_runtime()?.block_on(admin.fetch(Method::DELETE, &path, String::new()))?;
-    if args.json {
-        return print_json(&response);
-    }
-    table::print_line(&format!("{} has ended", format_cell(&response["id"])));
-    Ok(())
+    print_result(args, &response, &format!("{} has ended", format_cell(&response["id"])))
 }
 
 /// Fails if some nodes did not contribute to a list.
-pub(super) fn check_complete(response: &Value) -> Result<(), CliError> {
-    let silent = table::cells(&response["unreachable"]);
+pub(super) fn check_complete(unreachable: &impl serde::Serialize) -> Result<(), CliError> {
+    let silent = table::cells(unreachable);
     if !silent.is_empty() {
         let silent = silent.join(", ");
         return Err(anyhow::anyhow!("the list is incomplete: these nodes did not answer: {silent}").into());
     }
+    Ok(())
+}
+
+/// Fetches a resource for display. With `--json`, prints the response unchanged instead, and returns `None`.
+pub(super) fn fetch_for_display<T: DeserializeOwned>(
+    args: &AdminArgs,
+    path: &str,
+) -> Result<Option<T>, CliError> {
+    let response = AdminClient::new(args)?.get(path)?;
+    if args.json { print_json(&response).map(|()| None) } else { Ok(Some(api::decode(response)?)) }
+}
+
+/// Prints `text`, or with `--json` the response.
+pub(super) fn print_result(args: &AdminArgs, response: &Value, text: &str) -> Result<(), CliError> {
+    table::print_line(&if args.json { response.to_string() } else { text.to_owned() });
     Ok(())
 }
 
@@ -178,13 +174,14 @@ mod tests {
 
     #[test]
     fn zones_appear_only_where_they_are_set() {
-        let mut response = json!({ "members": [{ "name": "a", "zone": null }, { "name": "b" }] });
+        let response = json!({ "members": [{ "name": "a", "zone": null }, { "name": "b" }] });
+        let mut response: Members = api::decode(response).expect("valid");
         let released = "NAME PHASE SESSIONS LISTEN PEER ADMIN VERSION TRANSPORT";
         assert_eq!(node_rows(&response)[0].join(" "), released);
         assert!(zone_notes(&response).is_empty());
 
-        response["members"][1]["zone"] = json!("east");
-        response["zone_loss"] = json!({ "why": "no", "remedy": "add one" });
+        response.members[1].zone = Some("east".to_owned());
+        response.zone_loss = api::decode(json!({ "why": "no", "remedy": "add one" })).expect("valid");
         let last: Vec<_> = node_rows(&response).into_iter().map(|row| row[8].clone()).collect();
         assert_eq!(last, ["ZONE", "-", "east"]);
         assert_eq!(zone_notes(&response), ["zones: no", "zones: add one"]);
@@ -197,14 +194,17 @@ mod tests {
             { "name": "b", "version": "0.3.0" },
             { "name": "c", "version": "0.3.0", "phase": "dead" },
         ]);
-        let notes = difference_notes(&json!({ "members": nodes, "differences": [] }));
+        let notes =
+            difference_notes(&api::decode(json!({ "members": nodes, "differences": [] })).expect("valid"));
         assert_eq!(notes, ["routes, rules and keys are not compared with b"]);
     }
 
     #[test]
     fn silent_node_is_shown_as_silent_in_any_phase() {
-        let shown =
-            |parked, silent| display_phase(&json!({ "phase": "active", "parked": parked, "silent": silent }));
+        let shown = |parked, silent| {
+            display_phase(&Member { phase: "active".to_owned(), parked, silent, ..Member::default() })
+                .to_owned()
+        };
         assert_eq!(
             [shown(false, false), shown(true, false), shown(true, true)],
             ["active", "parked", "silent"]

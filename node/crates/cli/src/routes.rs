@@ -1,26 +1,20 @@
 //! `ringway routes`: lists the routes with their auth, rules and recent calls.
 
-use super::admin::AdminClient;
 use super::args::AdminArgs;
-use super::query::{check_complete, print_json};
+use super::query::{check_complete, fetch_for_display};
 use super::runtime::CliError;
 use super::table::{self, format_cell};
 use serde_json::Value;
 
 pub(super) fn run(args: &AdminArgs) -> Result<(), CliError> {
-    let response = AdminClient::new(args)?.get("/v1/routes")?;
-    if args.json {
-        return print_json(&response);
-    }
+    let Some(response) = fetch_for_display::<Value>(args, "/v1/routes")? else { return Ok(()) };
     let routes = response["routes"].as_array().into_iter().flatten();
     let headings = ["ROUTE", "KIND", "CALLS/MIN", "ERRORS", "REFUSED", "P50", "P99", "AUTH"];
-    let mut rows = vec![headings.map(str::to_owned).to_vec()];
-    rows.extend(routes.clone().map(route_row));
-    table::print(&rows);
+    table::print_headed(&headings, routes.clone().map(route_row));
     for route in routes {
         print_details(route);
     }
-    check_complete(&response)
+    check_complete(&response["unreachable"])
 }
 
 fn route_row(route: &Value) -> Vec<String> {

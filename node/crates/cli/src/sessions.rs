@@ -4,7 +4,8 @@ use super::admin::{AdminClient, BadRequest};
 use super::args::{Scope, SessionsArgs};
 use super::query::{check_complete, print_json};
 use super::runtime::CliError;
-use super::table::{self, duration_cell, format_cell};
+use super::table::{self, duration_cell};
+use crate::api::{self, Session};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::io::IsTerminal;
@@ -30,13 +31,14 @@ pub(super) fn run(args: &SessionsArgs) -> Result<(), CliError> {
         return print_json(&json!({ "sessions": sessions, "next": next, "unreachable": unreachable }));
     }
 
+    let sessions: Vec<Session> = api::decode(sessions.into())?;
     print_table(&sessions);
     let more = next.map(|next| format!(", and there are more: use --all, or --after {next}"));
     table::print_line(&(table::count(sessions.len(), "session") + &more.unwrap_or_default()));
     if matches!(args.scope, Scope::Node) && std::io::stderr().is_terminal() {
         eprintln!("Only this node's sessions are listed; --scope cluster lists those of all nodes.");
     }
-    check_complete(&json!({ "unreachable": unreachable }))
+    check_complete(&unreachable)
 }
 
 fn fetch_page(admin: &AdminClient, args: &SessionsArgs, after: Option<&str>) -> Result<Value, CliError> {
@@ -63,10 +65,12 @@ fn list_path(args: &SessionsArgs, after: Option<&str>) -> String {
 }
 
 /// Formats the size and age of a session's saved state.
-fn format_saved_state(saved: &Value) -> String {
-    match saved["bytes"].as_u64() {
-        Some(bytes) => format!("{}, {}", format_size(bytes), duration_cell(&saved["age_s"])),
-        None => format_cell(&Value::Null),
+fn format_saved_state(session: &Session) -> String {
+    match &session.saved {
+        _ if session.shared_state.is_some() => "shared".to_owned(),
+        _ if session.caller_state.is_some() => "per caller".to_owned(),
+        Some(saved) => format!("{}, {}", format_size(saved.bytes), duration_cell(u64::from(saved.age_s))),
+        None => "-".to_owned(),
     }
 }
 
@@ -78,36 +82,24 @@ pub(super) fn format_size(bytes: u64) -> String {
     }
 }
 
-fn print_table(sessions: &[Value]) {
+fn print_table(sessions: &[Session]) {
     let headings =
         ["ID", "ROUTE", "OWNER", "STATE", "AGE", "IDLE", "STREAMS", "EPOCH", "CLIENT", "PROTOCOL", "SAVED"];
     let mut rows = vec![headings.map(str::to_owned).to_vec()];
-    rows.extend(sessions.iter().map(|row| {
-        let indent = if row["member_of"].is_null() { "" } else { "  " };
-        vec![
-            format!("{indent}{}", format_cell(&row["id"])),
-            format_cell(&row["route"]),
-            format_cell(&row["owner"]),
-            if row["asleep"] == true { "asleep".to_owned() } else { format_cell(&row["state"]) },
-            duration_cell(&row["age_s"]),
-            duration_cell(&row["idle_s"]),
-            format_cell(&row["streams"]),
-            format_cell(&row["epoch"]),
-            format_cell(&row["client"]),
-            format_cell(&row["protocol"]),
-            if !row["shared_state"].is_null() {
-                "shared".to_owned()
-            } else if row["caller_state"].is_null() {
-                format_saved_state(&row["saved"])
-            } else {
-                "per caller".to_owned()
-            },
-        ]
-    }));
-    if sessions.iter().any(|session| !session["caller"].is_null()) {
+    for session in sessions {
+        let Session { id, route, owner, streams, epoch, client, protocol, .. } = session;
+        let id = if session.member_of.is_some() { &format!("  {id}") } else { id };
+        let state = if session.asleep { "asleep" } else { &session.state };
+        let [age, idle] = [session.age_s, session.idle_s].map(u64::from).map(duration_cell);
+        let saved = format_saved_state(session);
+        rows.push(table::cells(&(
+            id, route, owner, state, age, idle, streams, epoch, client, protocol, saved,
+        )));
+    }
+    if sessions.iter().any(|session| session.caller.is_some()) {
         rows[0].push("CALLER".to_owned());
         for (row, session) in rows[1..].iter_mut().zip(sessions) {
-            row.push(table::caller_cell(session));
+            row.push(table::caller_cell(&session.caller_name, &session.caller));
         }
     }
     table::print(&rows);

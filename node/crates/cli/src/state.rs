@@ -11,6 +11,7 @@ use super::query::print_json;
 use super::runtime::{CliError, build_runtime};
 use super::sessions::format_size;
 use super::table::{self, duration_cell, format_cell};
+use crate::api::{self, State};
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use http_body_util::BodyExt;
@@ -129,18 +130,19 @@ pub(super) fn run(args: StateArgs) -> Result<(), CliError> {
 }
 
 fn list(args: &AdminArgs) -> Result<(), CliError> {
-    let response = AdminClient::new(args)?.get("/v1/state")?;
+    let mut response = AdminClient::new(args)?.get("/v1/state")?;
     if args.json {
         print_json(&response)?;
     } else {
-        print_table(&response);
+        let states: Vec<State> = api::decode(response["states"].take())?;
+        print_table(&states, &table::cells(&response["warnings"]));
     }
     check_complete(args, &response)
 }
 
 /// Fails if a list may be incomplete.
 fn check_complete(args: &AdminArgs, response: &Value) -> Result<(), CliError> {
-    match (join_names(&response["unreachable"]).as_str(), response["problem"].as_str()) {
+    match (table::cells(&response["unreachable"]).join(",").as_str(), response["problem"].as_str()) {
         ("", None) => Ok(()),
         _ if args.json => Err(CliError::Reported),
         ("", Some(problem)) => Err(anyhow::anyhow!("the list may be incomplete: {problem}").into()),
@@ -150,42 +152,28 @@ fn check_complete(args: &AdminArgs, response: &Value) -> Result<(), CliError> {
     }
 }
 
-fn join_names(list: &Value) -> String {
-    table::cells(list).join(",")
+fn print_table(states: &[State], warnings: &[String]) {
+    let headings = ["ID", "ROUTE", "OF", "SIZE", "SAVED", "UNSAVED", "OWNER", "COPIES"];
+    table::print_headed(&headings, states.iter().map(state_row));
+    for warning in warnings {
+        table::print_line(&format!("warning: {warning}"));
+    }
+    for state in states.iter().filter(|state| state.problem.is_some()) {
+        table::print_line(&format!("{}: {}", format_cell(&state.id), format_cell(&state.problem)));
+    }
 }
 
-fn print_table(response: &Value) {
-    let states = response["states"].as_array().into_iter().flatten();
-    let mut rows = vec![
-        ["ID", "ROUTE", "OF", "SIZE", "SAVED", "UNSAVED", "OWNER", "COPIES"].map(str::to_owned).to_vec(),
-    ];
-    rows.extend(states.clone().map(|state| {
-        vec![
-            format_cell(&state["id"]),
-            format_cell(&state["route"]),
-            if state["shared"] == true {
-                "shared".to_owned()
-            } else if state["session"].is_null() {
-                format!("caller {}", table::caller_cell(state))
-            } else if !state["caller"].is_null() {
-                format!("{} ({})", format_cell(&state["session"]), table::caller_cell(state))
-            } else {
-                format_cell(&state["session"])
-            },
-            format_size(state["bytes"].as_u64().unwrap_or_default()),
-            duration_cell(&state["saved_s_ago"]),
-            duration_cell(&state["unsaved_s"]),
-            format_cell(&state["owner"]),
-            join_names(&state["copies"]),
-        ]
-    }));
-    table::print(&rows);
-    for warning in response["warnings"].as_array().into_iter().flatten() {
-        table::print_line(&format!("warning: {}", format_cell(warning)));
-    }
-    for state in states.filter(|state| !state["problem"].is_null()) {
-        table::print_line(&format!("{}: {}", format_cell(&state["id"]), format_cell(&state["problem"])));
-    }
+fn state_row(state: &State) -> Vec<String> {
+    let caller = table::caller_cell(&state.caller_name, &state.caller);
+    let of = match &state.session {
+        _ if state.shared => "shared".to_owned(),
+        None => format!("caller {caller}"),
+        Some(session) if state.caller.is_some() => format!("{session} ({caller})"),
+        Some(session) => session.clone(),
+    };
+    let State { id, route, bytes, owner, copies, .. } = state;
+    let [saved, unsaved] = [state.saved_s_ago, state.unsaved_s].map(duration_cell);
+    table::cells(&(id, route, of, format_size(*bytes), saved, unsaved, owner, copies.join(",")))
 }
 
 /// Exports a state to `path`. A failed export leaves an existing file untouched.

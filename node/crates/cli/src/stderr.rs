@@ -1,22 +1,19 @@
 //! `ringway stderr`: shows the recent stderr of a route's servers.
 
-use super::admin::AdminClient;
 use super::args::AdminArgs;
 use super::events::format_time;
-use super::query::{check_complete, print_json};
+use super::query::{check_complete, fetch_for_display};
 use super::runtime::CliError;
 use super::table::{self, format_cell};
 use serde_json::Value;
 
 pub(super) fn run(args: &AdminArgs, route: &str) -> Result<(), CliError> {
     let route: String = form_urlencoded::byte_serialize(route.as_bytes()).collect();
-    let response = AdminClient::new(args)?.get(&format!("/v1/stderr?route={route}"))?;
-    if args.json {
-        return print_json(&response);
-    }
+    let path = format!("/v1/stderr?route={route}");
+    let Some(response) = fetch_for_display::<Value>(args, &path)? else { return Ok(()) };
     let rows: Vec<_> = response["lines"].as_array().into_iter().flatten().map(line_row).collect();
     table::print(&rows);
-    check_complete(&response)?;
+    check_complete(&response["unreachable"])?;
     if rows.is_empty() {
         eprintln!("No server of {} has written to stderr.", format_cell(&response["route"]));
     }

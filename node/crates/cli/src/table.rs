@@ -1,22 +1,24 @@
 //! Prints aligned tables, with colours on a terminal.
 
 use ringway_text::escape_unprintable;
-use serde_json::Value;
+use serde::Serialize;
+use serde_json::{Value, json};
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 
-/// Formats a JSON value as a cell; `-` for null.
-pub(super) fn format_cell(value: &Value) -> String {
-    match value {
+/// Formats a value as a cell; `-` for null or `None`.
+pub(super) fn format_cell(value: &impl Serialize) -> String {
+    let value = json!(value);
+    match &value {
         Value::Null => "-".to_owned(),
         Value::String(text) => escape_unprintable(text).into_owned(),
         Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => value.to_string(),
     }
 }
 
-/// Formats the items of a JSON array; none for any other value.
-pub(super) fn cells(list: &Value) -> Vec<String> {
-    list.as_array().into_iter().flatten().map(format_cell).collect()
+/// Formats the items of a list or tuple; none for any other value.
+pub(super) fn cells(list: &impl Serialize) -> Vec<String> {
+    json!(list).as_array().into_iter().flatten().map(format_cell).collect()
 }
 
 pub(super) fn count<N: Display + PartialEq + From<u8>>(number: N, noun: &str) -> String {
@@ -24,16 +26,13 @@ pub(super) fn count<N: Display + PartialEq + From<u8>>(number: N, noun: &str) ->
 }
 
 /// Formats the caller of a session or state: the name, or else the start of the caller's hash.
-pub(super) fn caller_cell(row: &Value) -> String {
-    match &row["caller_name"] {
-        name if name.is_null() => format!("{:.8}", format_cell(&row["caller"])),
-        name => format_cell(name),
-    }
+pub(super) fn caller_cell(name: &Option<String>, hash: &Option<String>) -> String {
+    name.as_ref().map_or_else(|| format!("{:.8}", format_cell(hash)), format_cell)
 }
 
 /// Formats a number of seconds in its two largest units.
-pub(super) fn duration_cell(seconds: &Value) -> String {
-    let Some(seconds) = seconds.as_u64() else { return "-".to_owned() };
+pub(super) fn duration_cell(seconds: impl Into<Option<u64>>) -> String {
+    let Some(seconds) = seconds.into() else { return "-".to_owned() };
     let (minutes, hours, days) = (seconds / 60, seconds / 3_600, seconds / 86_400);
     match (days, hours, minutes) {
         (0, 0, 0) => format!("{seconds}s"),
@@ -53,6 +52,12 @@ pub(super) fn print_line(text: &str) -> bool {
 pub(super) fn is_coloured() -> bool {
     let is_disabled = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     io::stdout().is_terminal() && !is_disabled
+}
+
+/// Prints rows below their headings.
+pub(super) fn print_headed(headings: &[&str], rows: impl IntoIterator<Item = Vec<String>>) {
+    let headings = headings.iter().map(ToString::to_string).collect();
+    print(&Vec::from_iter([headings].into_iter().chain(rows)));
 }
 
 /// Prints rows, the first of which holds the headings. State names are coloured.
@@ -102,7 +107,6 @@ pub(super) fn colourize(word: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn columns_align_with_and_without_colours() {
@@ -121,8 +125,8 @@ mod tests {
         for (seconds, expected) in
             [(0, "0s"), (59, "59s"), (61, "1m01s"), (3_599, "59m59s"), (3_660, "1h01m"), (90_000, "1d01h")]
         {
-            assert_eq!(duration_cell(&json!(seconds)), expected);
+            assert_eq!(duration_cell(Some(seconds)), expected);
         }
-        assert_eq!(duration_cell(&Value::Null), "-");
+        assert_eq!(duration_cell(None), "-");
     }
 }

@@ -1,12 +1,11 @@
 //! `ringway top`: lists the nodes' memory, and the stdio servers that use the most of a resource.
 
-use super::admin::AdminClient;
 use super::args::{AdminArgs, Scope};
-use super::query::{check_complete, print_json};
+use super::query::{check_complete, fetch_for_display};
 use super::runtime::CliError;
 use super::sessions::format_size;
-use super::table::{self, caller_cell, duration_cell, format_cell};
-use serde_json::Value;
+use super::table::{self, caller_cell, duration_cell};
+use crate::api::{NodeResources, Server, ServerList};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct TopArgs {
@@ -25,65 +24,37 @@ pub(super) struct TopArgs {
 
 pub(super) fn run(args: &TopArgs) -> Result<(), CliError> {
     let path = format!("/v1/servers?sort={}&limit={}&scope={}", args.sort, args.limit, args.scope.as_str());
-    let response = AdminClient::new(&args.admin)?.get(&path)?;
-    if args.admin.json {
-        return print_json(&response);
-    }
+    let Some(response) = fetch_for_display::<ServerList>(&args.admin, &path)? else { return Ok(()) };
 
-    table::print(&node_rows(&response));
+    let headings = ["NODE", "USED", "LIMIT", "LIMIT FROM", "SERVERS", "SERVER MEMORY", "SERVER CPU"];
+    table::print_headed(&headings, response.nodes.iter().map(node_row));
     table::print_line("");
-    let rows = server_rows(&response);
-    table::print(&rows);
-    let shown = rows.len() - 1;
-    if response["total"] != shown {
-        let total = format_cell(&response["total"]);
+    let headings = ["MEMORY", "CPU", "CPU TIME", "DISK", "AGE", "NODE", "CHILD", "PID", "ROUTE", "CALLER"];
+    table::print_headed(&headings, response.servers.iter().map(server_row));
+    let (shown, total) = (response.servers.len() as u64, response.total);
+    if shown != total {
         table::print_line(&format!("{shown} of {total} servers; --limit shows up to 1000"));
     }
-    check_complete(&response)
+    check_complete(&response.unreachable)
 }
 
-fn node_rows(response: &Value) -> Vec<Vec<String>> {
-    let headings = ["NODE", "USED", "LIMIT", "LIMIT FROM", "SERVERS", "SERVER MEMORY", "SERVER CPU"];
-    let mut rows = vec![headings.map(str::to_owned).to_vec()];
-    for node in response["nodes"].as_array().into_iter().flatten() {
-        rows.push(vec![
-            format_cell(&node["name"]),
-            size_cell(&node["memory_used_bytes"]),
-            size_cell(&node["memory_limit_bytes"]),
-            format_cell(&node["memory_limit_source"]),
-            format_cell(&node["servers"]),
-            size_cell(&node["servers_memory_bytes"]),
-            cpu_cell(&node["servers_cpu_cores"]),
-        ]);
-    }
-    rows
+fn node_row(node: &NodeResources) -> Vec<String> {
+    let [used, limit] = [node.memory_used_bytes, node.memory_limit_bytes].map(|bytes| bytes.map(format_size));
+    let (memory, cpu) = (format_size(node.servers_memory_bytes), cpu_cell(node.servers_cpu_cores));
+    table::cells(&(&node.name, used, limit, &node.memory_limit_source, node.servers, memory, cpu))
 }
 
-fn server_rows(response: &Value) -> Vec<Vec<String>> {
-    let headings = ["MEMORY", "CPU", "CPU TIME", "DISK", "AGE", "NODE", "CHILD", "PID", "ROUTE", "CALLER"];
-    let mut rows = vec![headings.map(str::to_owned).to_vec()];
-    for server in response["servers"].as_array().into_iter().flatten() {
-        let mut row = vec![
-            size_cell(&server["memory_bytes"]),
-            cpu_cell(&server["cpu_cores"]),
-            duration_cell(&server["cpu_time_ms"].as_u64().map(|ms| ms / 1_000).into()),
-            size_cell(&server["disk_bytes"]),
-            duration_cell(&server["age_s"]),
-        ];
-        row.extend(["node", "child", "pid", "route"].map(|key| format_cell(&server[key])));
-        row.push(if server["shared"] == true { "(shared)".to_owned() } else { caller_cell(server) });
-        rows.push(row);
-    }
-    rows
-}
-
-fn size_cell(bytes: &Value) -> String {
-    bytes.as_u64().map_or_else(|| "-".to_owned(), format_size)
+fn server_row(server: &Server) -> Vec<String> {
+    let Server { node, child, pid, route, caller, caller_name, .. } = server;
+    let [memory, disk] = [server.memory_bytes, server.disk_bytes].map(format_size);
+    let [cpu_time, age] = [server.cpu_time_ms / 1_000, server.age_s].map(duration_cell);
+    let caller = if server.shared { "(shared)".to_owned() } else { caller_cell(caller_name, caller) };
+    table::cells(&(memory, cpu_cell(server.cpu_cores), cpu_time, disk, age, node, child, pid, route, caller))
 }
 
 /// Formats a load as a percentage of one core.
-fn cpu_cell(cores: &Value) -> String {
-    cores.as_f64().map_or_else(|| "-".to_owned(), |cores| format!("{:.0}%", cores * 100.0))
+fn cpu_cell(cores: f64) -> String {
+    format!("{:.0}%", cores * 100.0)
 }
 
 #[cfg(test)]
@@ -100,9 +71,10 @@ mod tests {
                 "node": "a", "child": "child-1", "pid": 7, "route": "/mcp", "shared": true,
             }],
         });
-        assert_eq!(node_rows(&response)[1].join(" "), "a - - - 1 50 MiB 150%");
+        let list: ServerList = crate::api::decode(response).expect("valid");
+        assert_eq!(node_row(&list.nodes[0]).join(" "), "a - - - 1 50 MiB 150%");
         assert_eq!(
-            server_rows(&response)[1].join(" "),
+            server_row(&list.servers[0]).join(" "),
             "50 MiB 150% 1m01s 0 B 59s a child-1 7 /mcp (shared)"
         );
     }

@@ -1,30 +1,24 @@
 //! `ringway upstreams`: lists the upstream MCP servers.
 
-use super::admin::AdminClient;
 use super::args::UpstreamsArgs;
-use super::query::{check_complete, print_json};
+use super::query::{check_complete, fetch_for_display};
 use super::runtime::CliError;
 use super::table::{self, duration_cell, format_cell};
 use serde_json::Value;
 
 pub(super) fn run(args: &UpstreamsArgs) -> Result<(), CliError> {
-    let response =
-        AdminClient::new(&args.admin)?.get(&format!("/v1/upstreams?scope={}", args.scope.as_str()))?;
-    if args.admin.json {
-        return print_json(&response);
-    }
+    let path = format!("/v1/upstreams?scope={}", args.scope.as_str());
+    let Some(response) = fetch_for_display::<Value>(&args.admin, &path)? else { return Ok(()) };
     let headings = ["ROUTE", "UPSTREAM", "ADDRESS", "STATE", "SESSIONS", "NODES", "LAST ERROR"];
-    let mut rows = vec![headings.map(str::to_owned).to_vec()];
-    rows.extend(response["upstreams"].as_array().into_iter().flatten().map(upstream_row));
-    table::print(&rows);
-    check_complete(&response)
+    table::print_headed(&headings, response["upstreams"].as_array().into_iter().flatten().map(upstream_row));
+    check_complete(&response["unreachable"])
 }
 
 fn upstream_row(upstream: &Value) -> Vec<String> {
     let cells = ["route", "upstream", "address", "state", "sessions"].map(|key| format_cell(&upstream[key]));
     let error = &upstream["last_error"];
     let error = match error["what"].as_str() {
-        Some(message) => format!("{} ago: {message}", duration_cell(&error["age_s"])),
+        Some(message) => format!("{} ago: {message}", duration_cell(error["age_s"].as_u64())),
         None => "-".to_owned(),
     };
     cells.into_iter().chain([describe_nodes(upstream), error]).collect()

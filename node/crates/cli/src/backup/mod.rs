@@ -7,10 +7,9 @@ mod restore;
 use super::admin::AdminClient;
 use super::args::AdminArgs;
 use super::confirm::confirm;
-use super::query::print_json;
+use super::query::print_result;
 use super::runtime::{CliError, build_runtime};
 use super::state::resource_path;
-use super::table;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use inspect::InspectArgs;
@@ -82,11 +81,7 @@ async fn take_over(args: &AdminArgs, yes: bool) -> Result<(), CliError> {
         confirm("backup take-over", question)?;
     }
     let response = admin.fetch_without_timeout(Method::POST, "/v1/backup-role", String::new()).await?;
-    if args.json {
-        return print_json(&response);
-    }
-    table::print_line("this cluster writes the backup");
-    Ok(())
+    print_result(args, &response, "this cluster writes the backup")
 }
 
 async fn delete(args: &AdminArgs, state: &str, generation: usize, yes: bool) -> Result<(), CliError> {
@@ -98,11 +93,7 @@ async fn delete(args: &AdminArgs, state: &str, generation: usize, yes: bool) -> 
     }
     let path = format!("{}?generation={generation}", state_path(state));
     let response = admin.fetch_without_timeout(Method::DELETE, &path, String::new()).await?;
-    if args.json {
-        return print_json(&response);
-    }
-    table::print_line(&format!("deleted generation {generation} of {state}"));
-    Ok(())
+    print_result(args, &response, &format!("deleted generation {generation} of {state}"))
 }
 
 async fn fetch_listing(admin: &AdminClient, state: Option<&str>) -> anyhow::Result<Listing> {

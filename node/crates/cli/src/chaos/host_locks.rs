@@ -3,6 +3,7 @@
 //! A program ignores a stale lock of its own host, but not of another host. The test's nodes share one host name, so
 //! no fault would reveal such a lock.
 
+use crate::api::{self, State};
 use crate::local::LocalCluster;
 use hyper::Method;
 use ringway_config::{ExcludedFiles, Route};
@@ -26,13 +27,13 @@ pub(super) async fn find(
     let mut locks = BTreeSet::new();
     let Some(node) = cluster.nodes.values().next() else { return Ok(locks) };
     let host = nix::unistd::gethostname()?;
-    let list = node.admin().fetch(Method::GET, "/v1/state", String::new()).await?;
-    for state in list["states"].as_array().into_iter().flatten() {
-        let name = state["route"].as_str().unwrap_or_default();
+    let mut list = node.admin().fetch(Method::GET, "/v1/state", String::new()).await?;
+    for state in api::decode::<Vec<State>>(list["states"].take())? {
+        let name = state.route.as_deref().unwrap_or_default();
         let mut commands = routes.iter().filter(|route| route.command().is_some());
         let Some(route) = commands.find(|route| route.is_named(name)) else { continue };
-        let Some((command, id)) = route.command().zip(state["id"].as_str()) else { continue };
-        let folder = cluster.state_dir().join("folders").join(id);
+        let Some(command) = route.command() else { continue };
+        let folder = cluster.state_dir().join("folders").join(&state.id);
         let found = search(&folder, &command.excluded_files, &host.to_string_lossy());
         locks.extend(found.into_iter().map(|path| (route.path.clone(), path)));
     }

@@ -7,7 +7,6 @@ use crate::runtime::random_hex;
 use crate::timers::{SETTLE_POLL_EVERY, SETTLE_TIME};
 use anyhow::{Context, anyhow, ensure};
 use hyper::Method;
-use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -120,11 +119,10 @@ impl LocalCluster {
         for (name, node) in &self.nodes {
             let (status, reason) = node.admin().request(Method::GET, "/readyz", String::new()).await?;
             ensure!(status.is_success(), "{name} is not ready: {}", String::from_utf8_lossy(&reason).trim());
-            let list = node.admin().fetch(Method::GET, "/v1/members", String::new()).await?;
-            let is_active = |entry: &&Value| entry["phase"] == "active";
-            let active = list["members"].as_array().into_iter().flatten().filter(is_active).count();
+            let list = node.admin().members().await?;
+            let active = list.members.iter().filter(|entry| entry.phase == "active").count();
             ensure!(active == self.nodes.len(), "{name} knows {active} active nodes");
-            views.insert(list["view"].to_string());
+            views.insert(list.view);
         }
         ensure!(views.len() == 1, "the nodes disagree on the cluster's membership");
         Ok(())

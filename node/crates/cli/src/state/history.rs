@@ -56,9 +56,8 @@ pub(super) fn list(target: &Target) -> Result<(), CliError> {
     if target.admin.json {
         print_json(&response)?;
     } else {
-        let mut rows = vec![["SAVED", "AGE", "SIZE", "NOTE"].map(str::to_owned).to_vec()];
-        rows.extend(response["versions"].as_array().into_iter().flatten().rev().map(version_row));
-        table::print(&rows);
+        let rows = response["versions"].as_array().into_iter().flatten().rev().map(version_row);
+        table::print_headed(&["SAVED", "AGE", "SIZE", "NOTE"], rows);
     }
     check_complete(&target.admin, &response)
 }
@@ -72,7 +71,7 @@ fn version_row(version: &Value) -> Vec<String> {
         (false, false) => "",
     };
     let size = format_size(version["bytes"].as_u64().unwrap_or_default());
-    vec![Moment(saved_ms).to_string(), duration_cell(&age_s.into()), size, note.to_owned()]
+    vec![Moment(saved_ms).to_string(), duration_cell(age_s), size, note.to_owned()]
 }
 
 pub(super) fn restore(target: &Target, at: Moment, yes: bool) -> Result<(), CliError> {
