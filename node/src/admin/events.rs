@@ -1,10 +1,9 @@
 //! `GET /v1/events`: recent events, then new ones, as server-sent events.
 
-use super::respond::error_response;
+use super::respond::{error_response, text_response};
 use crate::events::{Events, PublishedEvent};
 use bytes::Bytes;
 use hyper::StatusCode;
-use hyper::header::{self, HeaderValue};
 use ringway_http::body::{channel_body, with_guard};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
@@ -58,11 +57,7 @@ pub(super) fn stream_events(events: &Events, permits: &Arc<Semaphore>, headers: 
         }
     });
 
-    let mut response = Response::new(with_guard(channel_body(rx), permit));
-    let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    response
+    text_response(StatusCode::OK, "text/event-stream", "").map(|_| with_guard(channel_body(rx), permit))
 }
 
 fn encode_event(event: &PublishedEvent) -> Bytes {

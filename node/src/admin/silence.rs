@@ -8,7 +8,7 @@ use ringway_runtime::MutexExt;
 use ringway_runtime::periodic;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// 2 s: longer than a lease, and ten rounds of gossip.
@@ -17,7 +17,7 @@ const SILENT_POLLS_MAX: u32 = 4;
 /// Watches the nodes' heartbeats until dropped.
 pub(crate) struct SilenceWatch {
     heartbeats: Arc<Mutex<Heartbeats>>,
-    task: JoinHandle<()>,
+    _task: AbortOnDropHandle<()>,
 }
 
 impl SilenceWatch {
@@ -31,16 +31,10 @@ impl SilenceWatch {
                 periodic::sleep(POLL_INTERVAL).await;
             }
         });
-        Self { heartbeats, task }
+        Self { heartbeats, _task: AbortOnDropHandle::new(task) }
     }
 
     pub(super) fn is_silent(&self, node: NodeRef) -> bool {
         self.heartbeats.locked().is_silent(node)
-    }
-}
-
-impl Drop for SilenceWatch {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }

@@ -6,15 +6,6 @@ use serde_json::{Value, json};
 pub(super) async fn traffic_json(admin: &Admin) -> Value {
     let (nodes, unreachable) = admin.queries.query_traffic().await;
     let nodes = nodes.into_iter().map(|(name, load)| {
-        let forwards = load.forwards.iter().map(|report| {
-            json!({
-                "to": report.to,
-                "answered": report.answered,
-                "refused": report.refused,
-                "not_here": report.not_here,
-                "unsent": report.unsent,
-            })
-        });
         json!({
             "name": name,
             "phase": load.phase,
@@ -23,7 +14,7 @@ pub(super) async fn traffic_json(admin: &Admin) -> Value {
             "streams": load.streams,
             "children": load.children,
             "requests": load.requests,
-            "forwards": forwards.collect::<Vec<_>>(),
+            "forwards": load.forwards,
         })
     });
 

@@ -3,7 +3,6 @@
 use super::Admin;
 use super::query::QueryError;
 use crate::cluster_queries::upstreams::UpstreamStatus;
-use proto::wire::ReplicaError;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -42,7 +41,7 @@ fn upstream_json(upstream: &UpstreamStatus) -> Value {
             "name": name,
             "state": report.state.as_str(),
             "sessions": report.sessions,
-            "last_error": report.last_error.as_ref().map(last_error),
+            "last_error": report.last_error,
         })
     });
 
@@ -52,13 +51,9 @@ fn upstream_json(upstream: &UpstreamStatus) -> Value {
         "address": all.address,
         "state": all.state.as_str(),
         "sessions": all.sessions,
-        "last_error": all.last_error.as_ref().map(last_error),
+        "last_error": all.last_error,
         "nodes": nodes.collect::<Vec<_>>(),
     })
-}
-
-fn last_error(error: &ReplicaError) -> Value {
-    json!({ "what": error.what, "age_s": error.age_s })
 }
 
 #[cfg(test)]

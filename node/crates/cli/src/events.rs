@@ -100,9 +100,7 @@ fn other_fields(event: &Value, except: &[&str]) -> String {
     let other_fields = event.as_object().into_iter().flatten();
     let other_fields = other_fields.filter(|(key, _)| !except.contains(&key.as_str()));
     let other_fields = other_fields.map(|(key, value)| match value {
-        Value::Array(listed) => {
-            format!("{key}={}", listed.iter().map(format_cell).collect::<Vec<_>>().join(","))
-        }
+        Value::Array(listed) => format!("{key}={}", table::cells(listed).join(",")),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Object(_) => {
             format!("{key}={}", format_cell(value))
         }

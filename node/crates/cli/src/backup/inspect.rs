@@ -71,9 +71,7 @@ impl Access {
         match self {
             Self::Node(admin) => {
                 let path = state_path(id) + "?verify=1";
-                Ok(serde_json::from_value(
-                    admin.fetch_without_timeout(Method::GET, &path, String::new()).await?,
-                )?)
+                crate::api::decode(admin.fetch_without_timeout(Method::GET, &path, String::new()).await?)
             }
             Self::Direct(repository) => Ok(repository.verify(id.parse().expect("a listed id")).await?),
         }
