@@ -4,6 +4,8 @@ use super::admin::AdminClient;
 use super::args::{AdminArgs, TimeError, parse_time};
 use super::runtime::{CliError, build_runtime};
 use super::table;
+use crate::api::Member;
+use crate::timers::{DRAIN_GRACE, DRAIN_POLL_EVERY};
 use anyhow::{Context, bail};
 use hyper::Method;
 use serde_json::{Value, json};
@@ -12,9 +14,6 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-const POLL_EVERY: Duration = Duration::from_millis(200);
-/// Grace period beyond the deadline, for a busy machine.
-const GRACE: Duration = Duration::from_secs(5);
 /// What a drain waits for: the keys in the node's status, and their nouns.
 const AWAITED: [(&str, &str); 5] = [
     ("busy_sessions", "busy session"),
@@ -54,7 +53,7 @@ enum ProgressStyle {
 
 async fn drain(admin: &AdminClient, deadline_s: Option<u64>, style: ProgressStyle) -> anyhow::Result<()> {
     let node = wait_own_entry(admin).await?;
-    let name = str_or_dash(&node["name"]);
+    let name = &node.name;
     let deadline_s = match deadline_s {
         Some(deadline_s) => deadline_s,
         None => fetch_status(admin).await["default_deadline_s"].as_u64().unwrap_or(DEADLINE_S_DEFAULT),
@@ -75,8 +74,8 @@ async fn drain(admin: &AdminClient, deadline_s: Option<u64>, style: ProgressStyl
             () = &mut following => request.await,
         }
     };
-    let Ok(response) = timeout(Duration::from_secs(deadline_s) + GRACE, draining).await else {
-        bail!("{name} is still running {} s after its deadline", GRACE.as_secs());
+    let Ok(response) = timeout(Duration::from_secs(deadline_s) + DRAIN_GRACE, draining).await else {
+        bail!("{name} is still running {} s after its deadline", DRAIN_GRACE.as_secs());
     };
     let response = response.with_context(|| format!("{name} has not confirmed the end of its drain"))?;
 
@@ -109,28 +108,30 @@ async fn drain(admin: &AdminClient, deadline_s: Option<u64>, style: ProgressStyl
 }
 
 /// Prints the progress until the node has left, and keeps `kept` at the node's last count of unconfirmed states.
-async fn follow(admin: &AdminClient, node: &Value, style: ProgressStyle, kept: &mut u64) {
+async fn follow(admin: &AdminClient, node: &Member, style: ProgressStyle, kept: &mut u64) {
     let began = Instant::now();
     let mut printed = Value::Null;
     // A node that stops responding has left. An active node with another incarnation is its replacement.
     while let Ok(found) = fetch_own_entry(admin).await {
+        let is_listed = found.is_some();
         let entry = found.unwrap_or_default();
-        if entry["incarnation"] != node["incarnation"] && matches!(node_phase(&entry), "joining" | "active") {
+        if entry.incarnation != node.incarnation && matches!(&*entry.phase, "joining" | "active") {
             return;
         }
-        *kept = entry["kept"].as_u64().unwrap_or(*kept);
-        let mut progress = json!({ "name": node["name"], "phase": "draining", "sessions": entry["sessions"], "kept": *kept });
+        *kept = entry.kept.unwrap_or(*kept);
+        let mut progress =
+            json!({ "name": node.name, "phase": "draining", "sessions": entry.sessions, "kept": *kept });
         let status = fetch_status(admin).await;
         for (key, _) in AWAITED {
             if let Some(count) = status["waits_for"].get(key) {
                 progress[key] = count.clone();
             }
         }
-        if entry["sessions"].is_u64() && (progress != printed || style == ProgressStyle::InPlace) {
+        if is_listed && (progress != printed || style == ProgressStyle::InPlace) {
             print_progress(style, &progress, began.elapsed().as_secs_f64());
             printed = progress;
         }
-        tokio::time::sleep(POLL_EVERY).await;
+        tokio::time::sleep(DRAIN_POLL_EVERY).await;
     }
 }
 
@@ -141,22 +142,20 @@ async fn fetch_status(admin: &AdminClient) -> Value {
 
 /// Waits for the node's own entry, which is missing for a few hundred milliseconds while it becomes a new
 /// incarnation.
-async fn wait_own_entry(admin: &AdminClient) -> anyhow::Result<Value> {
+async fn wait_own_entry(admin: &AdminClient) -> anyhow::Result<Member> {
     let began = Instant::now();
     loop {
         match fetch_own_entry(admin).await? {
             Some(node) => return Ok(node),
-            None if began.elapsed() < GRACE => tokio::time::sleep(POLL_EVERY).await,
+            None if began.elapsed() < DRAIN_GRACE => tokio::time::sleep(DRAIN_POLL_EVERY).await,
             None => bail!("{} does not list itself as a node of the cluster", admin.redacted_url()),
         }
     }
 }
 
 /// Fetches the node's own entry, if it currently has one.
-async fn fetch_own_entry(admin: &AdminClient) -> anyhow::Result<Option<Value>> {
-    let response = admin.fetch(Method::GET, "/v1/members", String::new()).await?;
-    let mut nodes = response["members"].as_array().into_iter().flatten();
-    Ok(nodes.find(|node| node["self"] == true).cloned())
+async fn fetch_own_entry(admin: &AdminClient) -> anyhow::Result<Option<Member>> {
+    Ok(admin.members().await?.members.into_iter().find(|node| node.is_self))
 }
 
 /// Prints one line of progress.
@@ -165,9 +164,9 @@ fn print_progress(style: ProgressStyle, progress: &Value, elapsed: f64) {
         table::print_line(&progress.to_string());
         return;
     }
-    let name = str_or_dash(&progress["name"]);
+    let name = table::format_cell(&progress["name"]);
     let count = |key: &str, noun: &str| table::count(progress[key].as_u64().unwrap_or_default(), noun);
-    let is_last = node_phase(progress) == "left";
+    let is_last = progress["phase"] == "left";
     let mut text = if is_last {
         format!("{name} left after {elapsed:.1} s")
     } else if progress["kept"] == 0 {
@@ -189,14 +188,6 @@ fn print_progress(style: ProgressStyle, progress: &Value, elapsed: f64) {
     let mut stdout = io::stdout();
     // Carriage return, then "erase to the end of the line".
     let _ = write!(stdout, "\r\u{1b}[K{text}{time}{end}").and_then(|()| stdout.flush());
-}
-
-fn node_phase(node: &Value) -> &str {
-    str_or_dash(&node["phase"])
-}
-
-fn str_or_dash(value: &Value) -> &str {
-    value.as_str().unwrap_or("-")
 }
 
 #[cfg(test)]

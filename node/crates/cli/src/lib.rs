@@ -4,6 +4,7 @@
 //! node has this node's name, 130 interrupted. A restart does not help after 2 or 3.
 
 mod admin;
+pub mod api;
 mod args;
 mod backup;
 mod chaos;
@@ -30,6 +31,7 @@ mod state;
 mod stderr;
 mod survey;
 mod table;
+mod timers;
 mod tool_call;
 mod top;
 mod upstreams;

@@ -4,19 +4,16 @@ use super::setup::Setup;
 use crate::admin::AdminClient;
 use crate::process::ChildProcess;
 use crate::runtime::random_hex;
+use crate::timers::{SETTLE_POLL_EVERY, SETTLE_TIME};
 use anyhow::{Context, anyhow, ensure};
 use hyper::Method;
-use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::PathBuf;
 use std::process::Stdio;
-use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-const SETTLE_TIME: Duration = Duration::from_secs(60);
-const POLL_EVERY: Duration = Duration::from_millis(50);
 const LISTENERS: [&str; 3] = ["listen", "peer", "admin"];
 
 /// How much of the nodes' logs goes to stderr.
@@ -106,7 +103,7 @@ impl LocalCluster {
         let deadline = Instant::now() + SETTLE_TIME;
         loop {
             match self.check_settled().await {
-                Err(_) if Instant::now() < deadline => sleep(POLL_EVERY).await,
+                Err(_) if Instant::now() < deadline => sleep(SETTLE_POLL_EVERY).await,
                 result => return result.context("the nodes have not formed a cluster"),
             }
         }
@@ -122,11 +119,10 @@ impl LocalCluster {
         for (name, node) in &self.nodes {
             let (status, reason) = node.admin().request(Method::GET, "/readyz", String::new()).await?;
             ensure!(status.is_success(), "{name} is not ready: {}", String::from_utf8_lossy(&reason).trim());
-            let list = node.admin().fetch(Method::GET, "/v1/members", String::new()).await?;
-            let is_active = |entry: &&Value| entry["phase"] == "active";
-            let active = list["members"].as_array().into_iter().flatten().filter(is_active).count();
+            let list = node.admin().members().await?;
+            let active = list.members.iter().filter(|entry| entry.phase == "active").count();
             ensure!(active == self.nodes.len(), "{name} knows {active} active nodes");
-            views.insert(list["view"].to_string());
+            views.insert(list.view);
         }
         ensure!(views.len() == 1, "the nodes disagree on the cluster's membership");
         Ok(())
