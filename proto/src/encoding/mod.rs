@@ -7,7 +7,6 @@ pub use fields::{ExtensionFields, Field};
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use serde::{Deserialize, Serialize};
-use std::fmt;
 
 /// The maximum size of an encoded value, and of any allocation while decoding. Twice the 64 KiB of headers accepted
 /// from clients, so that every accepted request can be forwarded.
@@ -17,14 +16,9 @@ const CONFIG: Configuration<LittleEndian, Varint, Limit<LEN_MAX>> =
     bincode::config::standard().with_limit::<LEN_MAX>();
 
 /// Bytes are missing, left over, or invalid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("malformed")]
 pub struct Malformed;
-
-impl fmt::Display for Malformed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("malformed")
-    }
-}
 
 /// Encodes a value, appending it to `out`.
 pub(crate) fn encode_into(out: &mut Vec<u8>, value: &impl Serialize) {

@@ -10,16 +10,9 @@ const LEN_MAX: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterName(Arc<str>);
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("cluster {0:?} is not 1 to {LEN_MAX} of the characters A-Z a-z 0-9 . _ -")]
 pub struct BadClusterName(String);
-
-impl fmt::Display for BadClusterName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "cluster {:?} is not 1 to {LEN_MAX} of the characters A-Z a-z 0-9 . _ -", self.0)
-    }
-}
-
-impl std::error::Error for BadClusterName {}
 
 impl ClusterName {
     pub fn as_str(&self) -> &str {

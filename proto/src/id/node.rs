@@ -10,16 +10,9 @@ use std::sync::Arc;
 #[serde(try_from = "String", into = "String")]
 pub struct NodeName(Arc<str>);
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("node name {0:?} is not 1 to 64 of the characters A-Z a-z 0-9 . _ -")]
 pub struct BadNodeName(String);
-
-impl fmt::Display for BadNodeName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "node name {:?} is not 1 to 64 of the characters A-Z a-z 0-9 . _ -", self.0)
-    }
-}
-
-impl std::error::Error for BadNodeName {}
 
 impl NodeName {
     #[inline]

@@ -50,16 +50,9 @@ impl fmt::Debug for ClusterSecret {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("not a cluster secret: expected {PREFIX} and 43 characters, as `ringway secret` prints")]
 pub struct BadSecret;
-
-impl fmt::Display for BadSecret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "not a cluster secret: expected {PREFIX} and 43 characters, as `ringway secret` prints")
-    }
-}
-
-impl std::error::Error for BadSecret {}
 
 impl FromStr for ClusterSecret {
     type Err = BadSecret;

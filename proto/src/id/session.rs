@@ -159,26 +159,13 @@ pub enum OpenError {
 }
 
 /// The upstream's URL or session id is too long for an id that every client can send in a header.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SealError {
+    #[error("upstream URL has {len} bytes, at most {len_max} fit")]
     UrlTooLong { len: usize, len_max: usize },
+    #[error("upstream session id has {len} bytes, at most {len_max} fit")]
     UpstreamSessionTooLong { len: usize, len_max: usize },
 }
-
-impl fmt::Display for SealError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::UrlTooLong { len, len_max } => {
-                write!(f, "upstream URL has {len} bytes, at most {len_max} fit")
-            }
-            Self::UpstreamSessionTooLong { len, len_max } => {
-                write!(f, "upstream session id has {len} bytes, at most {len_max} fit")
-            }
-        }
-    }
-}
-
-impl std::error::Error for SealError {}
 
 /// The keys that seal and open ids: the first one seals, all open.
 pub struct SealKeys {

@@ -8,16 +8,9 @@ use std::sync::Arc;
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Zone(Arc<str>);
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("zone {0:?} is not 1 to 64 of the characters A-Z a-z 0-9 . _ -")]
 pub struct BadZone(String);
-
-impl fmt::Display for BadZone {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "zone {:?} is not 1 to 64 of the characters A-Z a-z 0-9 . _ -", self.0)
-    }
-}
-
-impl std::error::Error for BadZone {}
 
 impl Zone {
     #[inline]

@@ -7,7 +7,6 @@
 use super::{ExtensionFields, Field, FrameKind, WireVersion};
 use crate::encoding::{self, Malformed, decode, decode_prefix, encode_into, find};
 use serde::{Deserialize, Serialize};
-use std::fmt;
 
 /// The version of the frame header, independent of the payload's [`WireVersion`].
 pub const FRAME_VERSION: u8 = 1;
@@ -32,37 +31,22 @@ pub trait WireMessage: Sized {
     fn apply_fields(&mut self, _: &ExtensionFields) {}
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// The peer uses another version of this protocol.
+    #[error("the message has format {0}, this node reads {FRAME_VERSION}")]
     Version(u8),
+    #[error("unknown message number {0}")]
     UnknownKind(u8),
     /// A known message, but not one that is allowed here.
+    #[error("unexpected message of kind {}", *.0 as u8)]
     Unexpected(FrameKind),
-    TooLong {
-        len: usize,
-    },
+    #[error("the payload has {len} bytes, at most {PAYLOAD_LEN_MAX} are accepted")]
+    TooLong { len: usize },
     /// Bytes are missing, left over, or invalid.
+    #[error("malformed message")]
     Malformed,
 }
-
-impl fmt::Display for CodecError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Version(version) => {
-                write!(f, "the message has format {version}, this node reads {FRAME_VERSION}")
-            }
-            Self::UnknownKind(kind) => write!(f, "unknown message number {kind}"),
-            Self::Unexpected(kind) => write!(f, "unexpected message of kind {}", *kind as u8),
-            Self::TooLong { len } => {
-                write!(f, "the payload has {len} bytes, at most {PAYLOAD_LEN_MAX} are accepted")
-            }
-            Self::Malformed => f.write_str("malformed message"),
-        }
-    }
-}
-
-impl std::error::Error for CodecError {}
 
 impl From<Malformed> for CodecError {
     fn from(Malformed: Malformed) -> Self {
@@ -160,7 +144,7 @@ pub(crate) mod tests {
     /// Asserts that a message encodes to the `golden` hex bytes, and decodes back.
     pub(crate) fn assert_golden<M>(message: &M, golden: &str)
     where
-        M: WireMessage + Serialize + Deserialize<'static> + PartialEq + fmt::Debug,
+        M: WireMessage + Serialize + Deserialize<'static> + PartialEq + std::fmt::Debug,
     {
         // Leaked, because a decoded message may borrow from its frame.
         let bytes: &[u8] = encode_frame(message, WireVersion::FIRST).expect("short enough").leak();

@@ -117,28 +117,23 @@ pub enum Reason {
 }
 
 /// Why a saved state is unavailable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize, thiserror::Error,
+)]
 pub enum StateFailure {
+    #[error("absent nodes may have a newer copy; see `ringway state`")]
     AbsentNodes,
+    #[error("no reachable copy is intact")]
     Damaged,
+    #[error("no second node can store it")]
     NoSecondCopy,
+    #[error("its node's disk is full, hangs or fails")]
     Disk,
+    #[error("the node's log has the cause")]
     Other,
     /// Since 0.5.0.
+    #[error("the backup may have it, and can't be read; see `ringway backup`")]
     Backup,
-}
-
-impl fmt::Display for StateFailure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::AbsentNodes => "absent nodes may have a newer copy; see `ringway state`",
-            Self::Damaged => "no reachable copy is intact",
-            Self::Backup => "the backup may have it, and can't be read; see `ringway backup`",
-            Self::NoSecondCopy => "no second node can store it",
-            Self::Disk => "its node's disk is full, hangs or fails",
-            Self::Other => "the node's log has the cause",
-        })
-    }
 }
 
 /// Why a `headers_command` gave no headers. Clients see this, so it holds nothing of the command or its output.

@@ -1,6 +1,7 @@
 //! Fetches keys, metadata and tokens from an issuer over HTTPS, with time and size limits. Redirects are not followed.
 
 use crate::key_set::KeySetError;
+use crate::timers::FETCH_TIME_MAX;
 use bytes::Bytes;
 use hyper::http::uri::InvalidUri;
 use hyper::{Method, Request, StatusCode, Uri, header};
@@ -8,10 +9,7 @@ use ringway_http::body::full;
 use ringway_http::client;
 pub(crate) use ringway_http::tls::client::Authorities;
 use ringway_http::tls::client::{CaFileError, Connector, TlsError};
-use std::time::Duration;
 
-/// Timeout of the whole exchange.
-pub(super) const FETCH_TIME_MAX: Duration = Duration::from_secs(5);
 /// Response size limit. 100 RSA keys with their certificates take 250 KiB.
 const KEYS_LEN_MAX: usize = 512 * 1024;
 

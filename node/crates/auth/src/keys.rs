@@ -2,9 +2,10 @@
 //! no key verifies a token. Concurrent requests share one fetch. Cached keys stay valid while the issuer is
 //! unreachable.
 
-use super::fetch::{Authorities, FETCH_TIME_MAX, fetch};
+use super::fetch::{Authorities, fetch};
 use super::key_set::KeySet;
 use super::saved_keys::SavedKeys;
+use crate::timers::{FETCH_EVERY, FETCH_RETRY, FETCH_TIME_MAX, REFILL_EVERY};
 use hyper::Uri;
 use proto::id::Fingerprint;
 use ringway_config::Jwks;
@@ -12,18 +13,12 @@ use ringway_os::file_watch::watch_file;
 use ringway_runtime::MutexExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// Bounds how long a revoked key stays valid. New keys are fetched on demand.
-const FETCH_EVERY: Duration = Duration::from_secs(5 * 60);
-/// Retry interval after a failed fetch.
-const FETCH_RETRY: Duration = Duration::from_secs(10);
 /// Rate limit of fetches for unknown keys, since anyone can invent key ids: a burst of five, then one every 10 s.
 const FETCH_BURST: u32 = 5;
-const REFILL_EVERY: Duration = Duration::from_secs(10);
 
 /// A snapshot of the issuer's keys and of the fetch counters.
 #[derive(Clone, Debug, Default)]
@@ -282,6 +277,7 @@ pub(crate) mod tests {
     use crate::key_set::tests::ED;
     use jsonwebtoken::Algorithm;
     use serde_json::json;
+    use std::time::Duration;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpStream};
 

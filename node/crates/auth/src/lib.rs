@@ -25,6 +25,7 @@ pub mod named;
 mod saved_keys;
 pub mod scopes;
 pub mod signatures;
+mod timers;
 pub mod tool_access;
 
 pub use client_secret::{ClientSecret, ClientSecretError};

@@ -1,18 +1,15 @@
 //! Keeps an issuer's latest keys on disk, for a node that restarts while the issuer is down.
 
 use crate::key_set::KeySet;
+use crate::timers::SAVED_KEYS_AGE_MAX;
 use data_encoding::HEXLOWER;
 use hyper::Uri;
 use ring::digest::{SHA256, digest};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 use tokio::fs;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-/// The issuer may have withdrawn a saved key meanwhile. Tokens from before an outage rarely last longer than this.
-const AGE_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 #[derive(Clone, Debug)]
 pub(crate) struct SavedKeys(PathBuf);
@@ -50,7 +47,7 @@ impl SavedKeys {
             "the file belongs to another user"
         );
         anyhow::ensure!(
-            metadata.modified()?.elapsed().is_ok_and(|age| age <= AGE_MAX),
+            metadata.modified()?.elapsed().is_ok_and(|age| age <= SAVED_KEYS_AGE_MAX),
             "the file is more than a day old, or is dated in the future"
         );
         let mut json = Vec::new();
@@ -71,9 +68,9 @@ mod tests {
             .map(|url| SavedKeys::new(&dir.path().join("new"), &Uri::from_static(url)));
         own.store(key_set("1").as_bytes()).await?;
         assert!(own.load().await.is_ok() && other.load().await.is_err());
-        std::fs::File::open(&own.0)?.set_modified(std::time::SystemTime::now() - 2 * AGE_MAX)?;
+        std::fs::File::open(&own.0)?.set_modified(std::time::SystemTime::now() - 2 * SAVED_KEYS_AGE_MAX)?;
         assert!(own.load().await.is_err());
-        std::fs::File::open(&own.0)?.set_modified(std::time::SystemTime::now() + AGE_MAX)?;
+        std::fs::File::open(&own.0)?.set_modified(std::time::SystemTime::now() + SAVED_KEYS_AGE_MAX)?;
         assert!(own.load().await.is_err(), "the age is unknown after the clock was set back");
         Ok(())
     }

@@ -7,19 +7,13 @@ use crate::register::Register;
 use crate::repository::Repository;
 use crate::rules::Rule;
 use crate::source::{Peers, Source};
+use crate::timers::{CLAIM_POLL, OBJECTION_TIME, POLL_VALIDITY};
 use proto::wire::ClusterIdentity;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep};
 
-/// How often a node looks for a new claim.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(4);
-/// How long a claim waits for an objection: each running node polls twice in this time.
-pub(crate) const OBJECTION_TIME: Duration = Duration::from_secs(10);
-/// How long a poll proves that no other cluster has begun to write.
-const POLL_VALIDITY: Duration = Duration::from_secs(8);
 /// Limit on changes of the record in one poll. Each lost race with another node takes one.
 const STEPS_MAX: usize = 8;
 
@@ -121,7 +115,7 @@ impl Election {
             let wait =
                 candidate.waiting_since.map(|(_, since)| OBJECTION_TIME.saturating_sub(since.elapsed()));
             drop(candidate);
-            sleep(wait.filter(|wait| !wait.is_zero()).unwrap_or(POLL_INTERVAL).min(POLL_INTERVAL)).await;
+            sleep(wait.filter(|wait| !wait.is_zero()).unwrap_or(CLAIM_POLL).min(CLAIM_POLL)).await;
         }
     }
 

@@ -10,6 +10,7 @@
 //! | [`bundler`], [`audit`], [`writer`] | add one state's version, repair its snapshots, and remove its garbage |
 //! | [`carrier`] | copies the snapshots of a moved state |
 //! | [`uploader`] | decides when a node writes which state |
+//! | [`timers`] | the durations, with their reasons |
 //!
 //! | term | meaning |
 //! |---|---|
@@ -58,6 +59,7 @@ mod sim;
 mod source;
 #[cfg(any(test, feature = "test-util"))]
 pub mod test_util;
+mod timers;
 mod uploader;
 mod writer;
 

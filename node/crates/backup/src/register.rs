@@ -3,16 +3,14 @@
 use crate::claims::Claims;
 use crate::error::{BackupError, Result};
 use crate::repository::{META_FOLDER, Repository};
+use crate::timers::LIST_INTERVAL;
 use ringway_runtime::MutexExt;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 use tokio::time::Instant;
 
 const PREFIX: &str = "claims-";
-/// How often the objects are listed. Asking for the next number misses a record that something else has removed.
-const LIST_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The latest record that a node has read.
 #[derive(Clone, Default)]

@@ -5,6 +5,7 @@ use crate::catalog::{Catalog, WholeCommits};
 use crate::error::{BackupError, Result};
 use crate::format::{Keys, ObjectId, STATES_FOLDER};
 use crate::register::Register;
+use crate::timers::COMMIT_LIFETIME_MIN;
 use bytes::Bytes;
 use proto::id::ClusterSecret;
 use proto::wire::StateId;
@@ -13,7 +14,6 @@ use ringway_runtime::MutexExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::time::Instant;
 
 pub(crate) const META_FOLDER: &str = "meta";
@@ -25,10 +25,6 @@ const MAGIC: &[u8] = b"ringway backup 1\n";
 const MAGIC_STEM: &[u8] = b"ringway backup ";
 /// How many commits must be unreadable before the key counts as wrong.
 const KEY_PROBES_MAX: usize = 4;
-
-/// The minimum time before a commit is deleted. If a writer has seen the tip within this time, a successful write
-/// proves that its commit is the new tip, and the writer needs no list request.
-pub(crate) const COMMIT_LIFETIME_MIN: Duration = Duration::from_secs(30);
 
 pub struct Repository {
     /// A digest of the address and the key.

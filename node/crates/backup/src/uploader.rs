@@ -4,6 +4,9 @@ use crate::election::{Election, Role};
 use crate::error::{BackupError, Result};
 use crate::repository::Repository;
 use crate::source::Source;
+use crate::timers::{
+    FLUSH_SCAN_INTERVAL, IDENTITY_INTERVAL, SCAN_INTERVAL, STATE_RETRY_MAX, STORE_RETRY_MAX, UPLOAD_RETRY_MIN,
+};
 use crate::writer::{Context, Writer};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -17,18 +20,11 @@ use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-const SCAN_INTERVAL: Duration = Duration::from_secs(1);
-const FLUSH_SCAN_INTERVAL: Duration = Duration::from_millis(100);
-/// How often a node checks that its earlier uploads have not vanished with their bucket.
-pub(crate) const IDENTITY_INTERVAL: Duration = Duration::from_secs(60);
 const UPLOADS_MAX: usize = 32;
 /// Limit on concurrent first uploads of large states, so that the other slots stay free for small changes.
 const FIRST_UPLOADS_MAX: usize = UPLOADS_MAX / 2;
 const LARGE_LEN: u64 = 1024 * 1024;
 const BUNDLES_MAX: usize = 4;
-const RETRY_MIN: Duration = Duration::from_millis(500);
-const STORE_RETRY_MAX: Duration = Duration::from_secs(4);
-const STATE_RETRY_MAX: Duration = Duration::from_secs(60);
 
 pub struct Uploader {
     context: Context,
@@ -207,7 +203,7 @@ impl Uploader {
     }
 
     async fn wait_for_store(&self) {
-        let mut backoff = Backoff::new(RETRY_MIN, STORE_RETRY_MAX);
+        let mut backoff = Backoff::new(UPLOAD_RETRY_MIN, STORE_RETRY_MAX);
         let mut logged = None;
         while let Err(error) = self.context.repository.prepare_for_writing().await {
             self.context.metrics.backup_failures.inc();
@@ -253,7 +249,7 @@ impl Uploader {
             Err(error) => {
                 self.context.metrics.backup_failures.inc();
                 entry.not_before =
-                    Instant::now() + STATE_RETRY_MAX.min(RETRY_MIN * (1 << entry.failures.min(8)));
+                    Instant::now() + STATE_RETRY_MAX.min(UPLOAD_RETRY_MIN * (1 << entry.failures.min(8)));
                 entry.failures += 1;
                 if entry.failures > 1 && entry.failures.is_power_of_two() {
                     tracing::warn!(state = %id, %error, "can't back up a state");

@@ -5,11 +5,12 @@ use crate::bundler::{Basis, KnownBlocks, SMALL_CATALOG_LEN};
 use crate::carrier::carry;
 use crate::catalog::{Catalog, Comparison, Generation, Placement, Snapshot};
 use crate::claims::Claims;
-use crate::election::{Election, OBJECTION_TIME};
+use crate::election::Election;
 use crate::error::{BackupError, Result};
 use crate::format::{ObjectId, encode, random};
-use crate::repository::{COMMIT_LIFETIME_MIN, Repository, Tip};
+use crate::repository::{Repository, Tip};
 use crate::source::{Source, SourceVersion};
+use crate::timers::{ALERT_CHECK_INTERVAL, AUDIT_INTERVAL, COMMIT_LIFETIME_MIN, OBJECTION_TIME};
 use proto::wire::{StateHead, StateId};
 use ringway_metrics::Metrics;
 use std::sync::Arc;
@@ -23,9 +24,6 @@ const CONFLICTS_MAX: usize = 3;
 const ABRIDGED_MAX: u64 = 7;
 /// An idle state's snapshots expire up to this much late, so that one commit drops many of them.
 const EXPIRY_DELAY_MAX_S: u64 = 24 * 3_600;
-/// How often a state is checked while an alert is due for it, since an operator may remove the cause elsewhere.
-const ALERT_CHECK_INTERVAL: Duration = Duration::from_secs(600);
-pub(crate) const AUDIT_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 
 /// What the writers of one node share.
 pub(crate) struct Context {

@@ -1,12 +1,10 @@
 //! Tracks the requests on one channel to a server without sessions (2026-07-28).
 
 use crate::pipe::ServerBoundMessage;
+use crate::timers::NOTIFY_TIMEOUT;
 use ringway_mcp::{Kind, Message, Method};
 use std::collections::BTreeMap;
-use std::time::Duration;
 use tokio::sync::mpsc;
-
-const DETACHED_SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A channel, and a `C` for each running call.
 #[derive(Debug)]
@@ -65,6 +63,6 @@ pub(crate) fn send_detached<T: Send + 'static>(to: &mpsc::Sender<T>, message: T)
     {
         let to = to.clone();
         // The timeout releases the channel, whose end stops a server that no longer reads.
-        runtime.spawn(async move { to.send_timeout(message, DETACHED_SEND_TIMEOUT).await.is_ok() });
+        runtime.spawn(async move { to.send_timeout(message, NOTIFY_TIMEOUT).await.is_ok() });
     }
 }

@@ -7,6 +7,7 @@ mod replies;
 mod sender;
 
 use super::pipe::{OpenPipeError, Pipe};
+use crate::timers::ENDPOINT_TIMEOUT;
 use hyper::{StatusCode, header};
 use proto::wire::{Reason, Refusal};
 use receiver::listen;
@@ -14,11 +15,8 @@ use ringway_http::headers::{Headers, JSON, NameSet};
 use ringway_upstream::Replica;
 use sender::SseSender;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Timeout from the GET to the `endpoint` event, which servers send immediately.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Messages queued in each direction before the sender blocks.
 const CHANNEL_CAPACITY: usize = 64;
 
@@ -26,7 +24,7 @@ const CHANNEL_CAPACITY: usize = 64;
 pub async fn open(replica: Arc<Replica>, headers: Headers) -> Result<Pipe, OpenPipeError> {
     let http = replica.http().ok_or(Refusal::not_run(Reason::UpstreamUnreachable))?;
     let mut headers = session_headers(&headers);
-    let Ok(opened) = tokio::time::timeout(OPEN_TIMEOUT, listen(&replica, &http, headers.clone())).await
+    let Ok(opened) = tokio::time::timeout(ENDPOINT_TIMEOUT, listen(&replica, &http, headers.clone())).await
     else {
         tracing::warn!(upstream = %http.url, "the HTTP+SSE upstream did not send a valid endpoint event in time");
         replica.record_error("its event stream names no URL for messages");

@@ -9,6 +9,7 @@ mod connection;
 pub mod http_sse;
 mod merged;
 mod pipe;
+mod timers;
 pub mod translator;
 
 pub use bridge::stream::EventId;

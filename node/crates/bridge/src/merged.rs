@@ -2,6 +2,7 @@
 
 use super::bridge::{self, Bridges, StartOptions};
 use super::pipe::{Pipe, PipeState, ServerBoundMessage};
+pub use crate::timers::MERGED_START_TIMEOUT;
 use proto::id::Principal;
 use proto::wire::{MemberSession, Reason, Refusal};
 use ringway_http::response::Response;
@@ -9,11 +10,8 @@ use ringway_mcp as mcp;
 use ringway_merge::{Client, Gateway, Merger};
 use ringway_upstream::request::UpstreamRequest;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Timeout for the response to `initialize`. The members' own timeouts usually end it sooner.
-pub const MERGED_START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Messages queued for the merger, which takes them without waiting.
 const CHANNEL_CAPACITY: usize = 16;
 

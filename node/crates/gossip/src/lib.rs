@@ -14,8 +14,10 @@ mod retired;
 mod rooms;
 mod seeds;
 mod silence;
+mod timers;
 
 use crate::nodes::Census;
+use crate::timers::{DEAD_NODE_GRACE, GOSSIP_INTERVAL, HEARTBEAT_INTERVAL_MAX};
 pub use carrier::GossipChannel;
 pub use fingerprints::Fingerprints;
 pub use nodes::client_address;
@@ -25,7 +27,9 @@ pub use rooms::Rooms;
 pub use seeds::{SeedResolution, SeedResolver};
 
 use carrier::GossipTransport;
-use chitchat::{Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, spawn_chitchat};
+use chitchat::{
+    ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, NodeState, spawn_chitchat,
+};
 use proto::id::{ClusterName, Incarnation, NodeName, NodeRef};
 use proto::wire::{NodeInfo, Phase};
 use std::net::SocketAddr;
@@ -34,15 +38,10 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
-/// The gossip interval. With up to about ten nodes, a change reaches all of them after two or three rounds.
-const INTERVAL: Duration = Duration::from_millis(200);
 /// chitchat's phi grows linearly with silence: at 50, a node is suspected after 4.5 to 6 s. With a lower threshold,
 /// a stall of one second would be enough.
 const PHI_THRESHOLD: f64 = 50.0;
 const SAMPLING_WINDOW: usize = 200;
-const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(5);
-/// How long dead nodes are remembered.
-const GRACE: Duration = Duration::from_secs(15 * 60);
 
 /// A handle to this node's gossip.
 pub struct Gossip {
@@ -66,17 +65,17 @@ impl Gossip {
         let config = ChitchatConfig {
             chitchat_id: ChitchatId::new(me.name.as_str(), me.node.inc.0, me.peer),
             cluster_id: format!("{cluster}/1"),
-            gossip_interval: INTERVAL,
+            gossip_interval: GOSSIP_INTERVAL,
             listen_addr: me.peer,
             seed_nodes: Vec::new(), // `seeds` contacts them, and resolves their names more often
             failure_detector_config: FailureDetectorConfig::new(
                 PHI_THRESHOLD,
                 SAMPLING_WINDOW,
                 HEARTBEAT_INTERVAL_MAX,
-                INTERVAL,
-                GRACE,
+                GOSSIP_INTERVAL,
+                DEAD_NODE_GRACE,
             ),
-            marked_for_deletion_grace_period: GRACE,
+            marked_for_deletion_grace_period: DEAD_NODE_GRACE,
             catchup_callback: None,
             extra_liveness_predicate: None,
         };
@@ -85,11 +84,10 @@ impl Gossip {
         let announced = Arc::<Notify>::default();
         let chitchat = handle.chitchat();
         let ended = handle.termination_watcher();
-        let watched = nodes::watch(chitchat.clone(), cluster.clone(), announced.clone(), publish);
+        let watched = nodes::watch(chitchat, cluster.clone(), announced.clone(), publish);
         let watching = ringway_runtime::spawn(async move {
             tokio::select! {
                 () = watched => {}
-                () = limit::watch(chitchat) => {}
                 // Ending this task closes the census channel, so that subscribers don't keep using stale nodes.
                 ended = ended => {
                     let error = ended.err().map_or_else(|| "no reason given".to_owned(), |error| error.to_string());
@@ -108,7 +106,7 @@ impl Gossip {
     }
 
     pub async fn announce(&self, me: &NodeInfo) {
-        self.handle.with_chitchat(|chitchat| nodes::announce(chitchat.self_node_state(), me)).await;
+        self.update(|state| nodes::announce(state, me)).await;
         self.announced.notify_one();
         for other in self.peer_addresses().await {
             let _ = self.handle.gossip(other); // fails only when gossip has ended
@@ -131,30 +129,25 @@ impl Gossip {
     }
 
     pub async fn announce_phase(&self, phase: Phase) {
-        self.handle.with_chitchat(|chitchat| nodes::announce_phase(chitchat.self_node_state(), phase)).await;
+        self.update(|state| nodes::announce_phase(state, phase)).await;
     }
 
     pub async fn announce_incarnation(&self, inc: Incarnation) {
-        let announce = |chitchat: &mut Chitchat| nodes::announce_incarnation(chitchat.self_node_state(), inc);
-        if self.handle.with_chitchat(announce).await {
+        if self.update(|state| nodes::announce_incarnation(state, inc)).await {
             self.announced.notify_one();
         }
     }
 
     pub async fn announce_takeover_after(&self, silence: Option<Duration>) {
-        self.handle
-            .with_chitchat(|chitchat| nodes::announce_takeover_after(chitchat.self_node_state(), silence))
-            .await;
+        self.update(|state| nodes::announce_takeover_after(state, silence)).await;
     }
 
     pub async fn announce_sessions(&self, sessions: u32) {
-        self.handle
-            .with_chitchat(|chitchat| nodes::announce_sessions(chitchat.self_node_state(), sessions))
-            .await;
+        self.update(|state| nodes::announce_sessions(state, sessions)).await;
     }
 
     pub async fn announce_room(&self, room: &str) {
-        self.handle.with_chitchat(|chitchat| rooms::announce(chitchat.self_node_state(), room)).await;
+        self.update(|state| rooms::announce(state, room)).await;
     }
 
     /// Returns the latest room of all processes that announce one, including dead ones.
@@ -164,15 +157,11 @@ impl Gossip {
 
     /// Announces this node's client addresses. Call this before [`announce`](Self::announce).
     pub async fn announce_client_addresses(&self, addresses: &[SocketAddr]) {
-        self.handle
-            .with_chitchat(|chitchat| reach::announce_addresses(chitchat.self_node_state(), addresses))
-            .await;
+        self.update(|state| reach::announce_addresses(state, addresses)).await;
     }
 
     pub async fn announce_parked(&self, is_parked: bool) {
-        self.handle
-            .with_chitchat(|chitchat| reach::announce_parked(chitchat.self_node_state(), is_parked))
-            .await;
+        self.update(|state| reach::announce_parked(state, is_parked)).await;
     }
 
     /// Returns the nodes that have left after a drain.
@@ -187,7 +176,7 @@ impl Gossip {
 
     /// Announces the nodes that operators have declared permanently gone through this node.
     pub async fn announce_forgotten(&self, nodes: &[NodeRef]) {
-        self.handle.with_chitchat(|chitchat| forgotten::announce(chitchat.self_node_state(), nodes)).await;
+        self.update(|state| forgotten::announce(state, nodes)).await;
     }
 
     /// Returns the nodes that operators have declared permanently gone through any node.
@@ -197,7 +186,7 @@ impl Gossip {
 
     /// Announces all upstream retirements and restorations known to this node.
     pub async fn announce_retired(&self, known: &Retirements) {
-        self.handle.with_chitchat(|chitchat| retired::announce(chitchat.self_node_state(), known)).await;
+        self.update(|state| retired::announce(state, known)).await;
     }
 
     /// Returns the merged upstream retirements announced by all nodes.
@@ -206,7 +195,7 @@ impl Gossip {
     }
 
     pub async fn announce_fingerprints(&self, own: &Fingerprints) {
-        self.handle.with_chitchat(|chitchat| fingerprints::announce(chitchat.self_node_state(), own)).await;
+        self.update(|state| fingerprints::announce(state, own)).await;
     }
 
     /// Returns the configuration fingerprints of all processes that announce any, including dead ones.
@@ -219,6 +208,10 @@ impl Gossip {
             task.abort();
         }
         self.handle.abort();
+    }
+
+    async fn update<T>(&self, change: impl Fn(&mut NodeState) -> T) -> T {
+        self.handle.with_chitchat(|chitchat| change(chitchat.self_node_state())).await
     }
 }
 

@@ -1,13 +1,11 @@
 //! Warns before the cluster exceeds chitchat's node limit. Each message lists all nodes in at most 65,507 bytes, of
 //! which 100 must remain for deltas; otherwise chitchat panics on every node. A node takes 41 bytes (53 with IPv6)
 //! plus its name, so the limit is between 560 nodes (64-letter names, IPv6) and 1,200 (13 letters, IPv4). Ended nodes
-//! count for another half of [`GRACE`](super::GRACE), and up to all of it at nodes that have joined since.
+//! count for another half of [`DEAD_NODE_GRACE`](crate::timers::DEAD_NODE_GRACE), and up to all of it at
+//! nodes that have joined since.
 
 use chitchat::{Chitchat, ChitchatId, Serializable};
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::time::Duration;
-use tokio::sync::Mutex;
 
 /// Bytes available for nodes in a message: the total minus the message type, the count and the space for deltas.
 const DIGEST_LEN_MAX: usize = 65_507 - 1 - 2 - 100;
@@ -15,30 +13,22 @@ const DIGEST_LEN_MAX: usize = 65_507 - 1 - 2 - 100;
 const NODE_OVERHEAD: usize = 3 * 8;
 /// Warns early, since a rolling restart lists each node twice for a while.
 const WARN_AT_PERCENT: usize = 50;
-const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Warns once each time that the number of nodes passes the threshold.
-pub(super) async fn watch(chitchat: Arc<Mutex<Chitchat>>) {
-    let mut is_warned = false;
-    loop {
-        let (nodes, percent) = {
-            let chitchat = chitchat.lock().await;
-            let forgotten: BTreeSet<_> = chitchat.scheduled_for_deletion_nodes().collect();
-            let listed = chitchat.node_states().keys().filter(|id| !forgotten.contains(id));
-            digest_usage(listed)
-        };
-        let is_near_limit = percent >= WARN_AT_PERCENT;
-        if is_near_limit && !is_warned {
-            tracing::warn!(
-                members = nodes,
-                limit = nodes * 100 / percent,
-                "the cluster nears its maximum size, beyond which all nodes fail; nodes that have left or \
-                 restarted count for some minutes more: use fewer, larger nodes or shorter names"
-            );
-        }
-        is_warned = is_near_limit;
-        tokio::time::sleep(POLL_INTERVAL).await;
+/// Returns whether the number of nodes is above the threshold, and warns if it was not before.
+pub(super) fn check(chitchat: &Chitchat, was_near_limit: bool) -> bool {
+    let forgotten: BTreeSet<_> = chitchat.scheduled_for_deletion_nodes().collect();
+    let listed = chitchat.node_states().keys().filter(|id| !forgotten.contains(id));
+    let (nodes, percent) = digest_usage(listed);
+    let is_near_limit = percent >= WARN_AT_PERCENT;
+    if is_near_limit && !was_near_limit {
+        tracing::warn!(
+            members = nodes,
+            limit = nodes * 100 / percent,
+            "the cluster nears its maximum size, beyond which all nodes fail; nodes that have left or \
+             restarted count for some minutes more: use fewer, larger nodes or shorter names"
+        );
     }
+    is_near_limit
 }
 
 /// Returns the number of nodes, and the percentage of a message's capacity that they use.

@@ -1,11 +1,7 @@
 //! Decides when a node that chitchat suspects counts as dead.
 
-use proto::protocol::GOSSIP_SILENCE_MIN;
+use crate::timers::{NEWCOMER_GRACE, SILENCE_MIN};
 use std::time::{Duration, Instant};
-
-/// Time for a new node's first heartbeats to arrive: ten gossip rounds.
-const NEWCOMER_GRACE: Duration = Duration::from_secs(2);
-const SILENCE_MIN: Duration = Duration::from_millis(GOSSIP_SILENCE_MIN);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Liveness {

@@ -1,6 +1,7 @@
 //! Converts between chitchat's key-value states and nodes.
 
 use super::liveness::{Liveness, Observation};
+use crate::timers::CENSUS_POLL;
 use chitchat::{Chitchat, ChitchatId, NodeState};
 use proto::id::{ClusterName, Incarnation, NodeName, NodeRef, Tag};
 use proto::wire::{NodeInfo, Phase, WireVersion};
@@ -25,9 +26,6 @@ const ZONE: &str = "zone";
 /// Key of [`NodeInfo::takeover_after`], in milliseconds.
 const TAKEOVER_AFTER: &str = "takeover_after";
 const SESSIONS: &str = "sessions";
-
-/// Poll interval for dead and removed nodes; joins and changes are noticed immediately.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Sets all keys of a node that joins the cluster.
 pub(super) fn announce(state: &mut NodeState, own_state: &NodeInfo) {
@@ -74,7 +72,9 @@ pub(super) async fn watch(
 ) {
     let mut live = chitchat.lock().await.live_nodes_watcher();
     let mut observations = Observations::default();
+    let mut is_near_limit = false;
     loop {
+        is_near_limit = super::limit::check(&*chitchat.lock().await, is_near_limit);
         let census = observations.census(&*chitchat.lock().await, &cluster);
         publish.send_if_modified(|known| {
             let modified = *known != census;
@@ -86,7 +86,7 @@ pub(super) async fn watch(
         tokio::select! {
             _ = live.changed() => {}
             () = announced.notified() => {}
-            () = periodic::sleep(POLL_INTERVAL) => {}
+            () = periodic::sleep(CENSUS_POLL) => {}
         }
     }
 }

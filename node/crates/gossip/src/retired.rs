@@ -69,11 +69,7 @@ impl Retirements {
             };
             Some(((next()?.into(), address), RetirementEntry { at_ms, is_retired }))
         });
-        let mut all = Self::default();
-        for (target, status) in entries {
-            all.0.insert(target, status);
-        }
-        all
+        Self(entries.collect())
     }
 }
 

@@ -2,6 +2,7 @@
 //! other. Each name is resolved in its own task, so that a slow name server delays no other seed.
 
 use super::nodes::Census;
+use crate::timers::{DNS_TIMEOUT, INTERVAL_WHEN_ALONE, INTERVAL_WHEN_JOINED, RESOLVE_INTERVAL};
 use chitchat::ChitchatHandle;
 use proto::wire::Phase;
 use ringway_resolver as resolver;
@@ -10,18 +11,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
-
-/// How often seeds are contacted while no other node is known.
-const INTERVAL_WHEN_ALONE: Duration = Duration::from_millis(200);
-/// How often missing seeds are contacted once another node is known.
-const INTERVAL_WHEN_JOINED: Duration = Duration::from_secs(2);
-/// How often names are resolved again, since their addresses may change at any time.
-const RESOLVE_INTERVAL: Duration = Duration::from_secs(1);
-/// Time after which the name server is reported as unresponsive. The system's resolver keeps trying for 10 s or more.
-const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The configured seeds with their current addresses.
 #[derive(Clone, Debug)]

@@ -4,13 +4,11 @@
 //! nodes for another full period, and pass them on to the next newcomer. A message therefore ends with the silence of
 //! each node in its digest. Versions before 0.5.0 ignore these bytes.
 
+use crate::timers::LISTED_FOR;
 use chitchat::{ChitchatId, ChitchatMessage, Deserializable, Serializable};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
-
-/// How long a silent node is listed; chitchat's own period.
-const LISTED_FOR: Duration = Duration::from_secs(super::GRACE.as_secs() / 2);
 
 /// Encodes and decodes gossip messages, and tracks how long each node in them has been silent.
 #[derive(Default)]

@@ -1,7 +1,7 @@
 //! Drives the [`Machine`] of one process. A single task moves the messages, keeps the time and runs the saver.
 
-use crate::machine::timers::SEND_TIMEOUT;
 use crate::machine::{Ending, Machine, Output, Policy, Saving, Scope, SessionNumber};
+use crate::timers::SEND_TIMEOUT;
 use proto::id::Principal;
 use ringway_mcp::Message;
 use ringway_mcp::channel::{Channel, ServerBoundMessage};

@@ -3,9 +3,9 @@
 use crate::spares::Spares;
 use crate::stdio::probe::{Probes, SessionSupport};
 use crate::stdio::{Children, CommandHealth};
+use crate::timers::QUEUE_TIME_MAX;
 use crate::{
-    Hubs, LaunchSpec, Launcher, Permits, Priority, QUEUE_TIME_MAX, Server, ServerState, StartError,
-    Translate, stub,
+    Hubs, LaunchSpec, Launcher, Permits, Priority, Server, ServerState, StartError, Translate, stub,
 };
 use crate::{Placement, remote};
 use proto::id::Principal;

@@ -4,18 +4,18 @@ use crate::actor::{Actor, Attachment};
 use crate::launcher::Launcher;
 use crate::link::{self, Cause, Explanation, JoinError, JoinRequest, Opening, RoomSearch};
 use crate::machine::{Ending, Leave, Machine, Policy, Saving, Scope};
-use crate::permits::{IdleServers, Need, Permit, Priority, QUEUE_TIME_MAX};
+use crate::permits::{IdleServers, Need, Permit, Priority};
 use crate::placement::ATTEMPTS_MAX;
 use crate::process::{LaunchSpec, StartError};
 use crate::profile::Profile;
 use crate::remote;
+use crate::timers::{DRAIN_POLL, QUEUE_TIME_MAX};
 use proto::id::{NodeName, Principal, RouteId};
 use proto::wire::{Limit, StateId, StateLabel, StateStream};
 use ringway_config::ChildCommand;
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
 use ringway_state::{
-    FrameLink, OpenMode, SHARED_CALLER, StateError, StatePeer, States, Volume, caller_state_id,
-    random_state_id,
+    FrameLink, OpenMode, SHARED_CALLER, StateError, StatePeer, Volume, caller_state_id, random_state_id,
 };
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -23,9 +23,6 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long a session retries finding the owner while the cluster changes, unless a takeover can take longer.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(8);
-const DRAIN_POLL: Duration = Duration::from_millis(250);
 const BUSY: &str = "another client of this caller keeps the server busy";
 
 /// The place of one state's process. Locked while a session joins.
@@ -88,7 +85,7 @@ impl Hubs {
 
             let asked = Instant::now();
             let joined = timeout(launch.command.start_timeout.saturating_add(QUEUE_TIME_MAX), joining).await;
-            let may_retry = may_retry(&self.launcher.states, began);
+            let may_retry = self.launcher.states.may_retry(began);
             let was_chosen = std::mem::take(&mut search.is_chosen);
             match joined.ok().flatten().ok_or(JoinError::Failed(BUSY.into()))? {
                 Err(JoinError::StartAt { node, full }) => {
@@ -406,11 +403,6 @@ impl IdleServers for Hubs {
             }
         });
     }
-}
-
-/// Returns whether a search for a state's owner may go on.
-pub(crate) fn may_retry(states: &States, began: Instant) -> bool {
-    began.elapsed() <= SEARCH_TIMEOUT.max(states.network().takeover_time_max())
 }
 
 /// Returns the idle time of a process that may be stopped.

@@ -29,6 +29,7 @@ mod sim;
 mod spares;
 pub mod stdio;
 mod stub;
+mod timers;
 
 pub use host::{Host, ServerPlan};
 pub use hubs::Hubs;

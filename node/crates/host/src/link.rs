@@ -5,6 +5,7 @@ use crate::machine::{Ending, Output};
 use crate::process::StartError;
 use crate::profile::Profile;
 use crate::remote::RemoteRequest;
+use crate::timers::CAUSE_TIMEOUT;
 use bytes::Bytes;
 use proto::id::{NodeName, NodeRef, Principal};
 use proto::wire::{Limit, StartFailure, StateFailure};
@@ -15,12 +16,9 @@ use ringway_state::{FrameLink, StateError};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::ops::Not;
-use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-/// Timeout for the frame that follows a refusal.
-const CAUSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Begins the last frame of a shared server that did not start. The cause follows as JSON, and is `null` if unknown.
 const NOT_STARTED: &str = "not started: ";
 /// The last frame for [`Ending::Moved`].

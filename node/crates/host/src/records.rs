@@ -1,6 +1,5 @@
 //! Changes the record in a session's state, at whichever node has that state open.
 
-use crate::hubs::may_retry;
 use crate::remote::{self, RemoteRequest};
 use proto::id::NodeName;
 use proto::wire::{Record, StateId, StateLabel, StateRef};
@@ -49,7 +48,7 @@ async fn open_or_ask(
             Err(StateError::OwnedBy(owner)) if is_done_by(states, &owner, &request()).await => {
                 return Ok(None);
             }
-            Err(error) if error.is_transient() && may_retry(states, began) => {
+            Err(error) if error.is_transient() && states.may_retry(began) => {
                 sleep(states.retry_delay(began)).await
             }
             opened => return opened.map(Some),

@@ -3,6 +3,7 @@
 //! The other node opens the state, and runs the process until the link between the two nodes closes or the session's
 //! owner ends. A [stub](mod@crate::stub) at the owner lets that node stop the process between calls, like a hub.
 
+use crate::Priority;
 use crate::actor::Attachment;
 use crate::hubs::Hubs;
 use crate::launcher::{Server, ServerState, Started};
@@ -12,7 +13,7 @@ use crate::placement::ATTEMPTS_MAX;
 use crate::process::{LaunchSpec, StartError};
 use crate::records::{self, StoreRecord};
 use crate::stub::session_stub;
-use crate::{Priority, QUEUE_TIME_MAX};
+use crate::timers::{OWNER_POLL, QUEUE_TIME_MAX};
 use proto::id::{NodeRef, Principal, RouteId};
 use proto::wire::{Limit, StateContent, StateId, StateRef, StateStream};
 use ringway_runtime::boxed;
@@ -22,11 +23,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::{sleep, timeout};
-
-/// How often the session's owner is checked. The link to a dead node closes too late for the session's next owner.
-const OWNER_POLL: Duration = Duration::from_millis(250);
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum RemoteRequest {

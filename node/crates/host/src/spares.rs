@@ -1,6 +1,7 @@
 //! Child processes started ahead of time, so that clients don't wait for a slow program. Each serves one session and is
 //! replaced when taken.
 
+use crate::timers::{SPARE_BACKOFF_MAX, SPARE_BACKOFF_MIN, SPARE_POLL};
 use crate::{IdleServers, LaunchSpec, Launcher, Need, Priority, Server, StartError};
 use proto::id::{Principal, RouteId};
 use ringway_config::ChildCommand;
@@ -11,12 +12,6 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
-
-/// How often spares are checked, since an idle server may exit.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Backoff after a spare fails to start or exits unused.
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
-const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// The spare child processes of all routes. Dropping a pool and its task stops the pool's children.
 #[derive(Debug, Default)]
@@ -94,7 +89,7 @@ impl SparePool {
     /// Starts spares to replace those that were taken or have exited.
     async fn refill(self: Arc<Self>, route: String, launcher: Arc<Launcher>) {
         let launch = LaunchSpec::anonymous(&route, self.command.clone(), Priority::Spare);
-        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
+        let mut backoff = Backoff::new(SPARE_BACKOFF_MIN, SPARE_BACKOFF_MAX);
         loop {
             let exited =
                 self.ready.locked().extract_if(.., |spare| spare.server.channel.from.is_closed()).count();
@@ -104,8 +99,8 @@ impl SparePool {
 
             let is_full = self.ready.locked().len() >= self.command.spare;
             if is_full || !launcher.permits.has_spare_room(RouteId::from_path(&route)) {
-                if timeout(POLL_INTERVAL, self.taken.notified()).await.is_ok() {
-                    backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX); // a spare was used, so starts work
+                if timeout(SPARE_POLL, self.taken.notified()).await.is_ok() {
+                    backoff = Backoff::new(SPARE_BACKOFF_MIN, SPARE_BACKOFF_MAX); // a spare was used, so starts work
                 }
                 continue;
             }

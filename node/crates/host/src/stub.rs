@@ -9,6 +9,7 @@ use crate::permits::Priority;
 use crate::process::LaunchSpec;
 use crate::profile::{Profile, downgrade_response};
 use crate::remote::{self, Placed};
+use crate::timers::LISTENER_RETRY;
 use bytes::Bytes;
 use proto::id::Principal;
 use proto::wire::{Reason, StartFailure, StateFailure, StateRef};
@@ -24,8 +25,6 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Reconnect interval for a session that only listens.
-const LISTENER_RETRY: Duration = Duration::from_secs(2);
 /// The first id of replayed requests, whose responses are dropped: one above the largest safe JSON integer.
 const REPLAY_ID: u64 = 1 << 53;
 /// Limits on the number and size of the subscriptions that are replayed.

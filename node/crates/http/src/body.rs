@@ -6,42 +6,29 @@ use http_body_util::BodyExt;
 use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::{Body, Frame, SizeHint};
 use std::collections::VecDeque;
-use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::sync::mpsc;
 
 /// Why a body was aborted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BodyError {
-    /// The connection to the upstream broke.
+    #[error("the connection to the upstream broke")]
     Upstream,
-    /// The connection to the owner was lost.
+    #[error("the connection to the owner was lost")]
     Hop,
     /// The session or subscription belongs elsewhere now.
+    #[error("the session has moved to another node")]
     Moved,
-    /// A newer request has taken over the stream.
+    #[error("a newer request has taken over the stream")]
     Displaced,
     /// The client's connection broke during its request.
+    #[error("the client's connection broke")]
     Client,
     /// The entry node could not complete a partly sent response.
+    #[error("the response could not be completed")]
     Response,
 }
-
-impl fmt::Display for BodyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Upstream => "the connection to the upstream broke",
-            Self::Moved => "the session has moved to another node",
-            Self::Displaced => "a newer request has taken over the stream",
-            Self::Client => "the client's connection broke",
-            Self::Hop => "the connection to the owner was lost",
-            Self::Response => "the response could not be completed",
-        })
-    }
-}
-
-impl std::error::Error for BodyError {}
 
 /// The next part of a body; `None` at its end.
 pub type NextChunk = Option<Result<Bytes, BodyError>>;

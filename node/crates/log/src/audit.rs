@@ -3,6 +3,7 @@
 
 use super::log_writer::{LogWriter, PIPE_CHUNK_LEN, WriterOptions};
 use super::logging::rfc3339;
+use crate::timers::{BATCH_WINDOW, ROTATION_POLL};
 use prometheus_client::metrics::counter::Counter;
 use ringway_config::AuditTarget;
 use ringway_text::escape_unprintable_json;
@@ -14,14 +15,10 @@ use std::net::IpAddr;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Instant, SystemTime};
 
-/// Lines within this window are written as one batch, since waking the writer thread costs more than a line.
-const BATCH_WINDOW: Duration = Duration::from_millis(100);
 /// Maximum size of one write to a file.
 const FILE_CHUNK_LEN: usize = 64 * 1024;
-/// Interval between checks whether another program has moved the file.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub struct AuditTrail(LogWriter);
@@ -148,7 +145,7 @@ impl RotatingFile {
 
     /// Returns whether another program has moved or removed the file.
     fn is_moved(&mut self) -> bool {
-        if self.checked_at.elapsed() < CHECK_EVERY {
+        if self.checked_at.elapsed() < ROTATION_POLL {
             return false;
         }
         self.checked_at = Instant::now();
@@ -264,7 +261,7 @@ mod tests {
         let mut file = RotatingFile::open(&path, 1_000, 2).expect("a file");
         file.write_all(b"one\n").expect("written");
         fs::rename(&path, folder.0.join("b")).expect("it is ours");
-        file.checked_at = Instant::now().checked_sub(CHECK_EVERY).expect("the clock has run for a second");
+        file.checked_at = Instant::now().checked_sub(ROTATION_POLL).expect("the clock has run for a second");
         file.write_all(b"two\n").expect("written");
         assert_eq!((folder.read("a"), folder.read("b")), (Some("two\n".into()), Some("one\n".into())));
     }

@@ -9,6 +9,7 @@ mod log_writer;
 mod logging;
 pub mod request_context;
 mod targets;
+mod timers;
 
 pub use audit::{AuditLine, AuditTrail};
 pub use history::{SESSION, session_history};

@@ -4,6 +4,7 @@
 //! Not `tracing-appender`: it limits lines instead of bytes (a child's line may have 8 KiB), does not report dropped
 //! lines, does not count failed writes, and reports a stuck log on stdout, which may be stuck too.
 
+use crate::timers::{DEVICE_POLL, FLUSH_TIME_MAX, STALL_TIMEOUT};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use prometheus_client::metrics::counter::Counter;
 use ringway_runtime::MutexExt;
@@ -19,9 +20,6 @@ const PENDING_LEN_MAX: usize = 4 * 1024 * 1024;
 const BATCH_LEN_MAX: usize = PENDING_LEN_MAX / 4;
 /// Writes to a pipe up to this size are atomic (`PIPE_BUF`, pipe(7)).
 pub(super) const PIPE_CHUNK_LEN: usize = libc::PIPE_BUF;
-/// A flush gives up after this long without progress, or this long in total.
-const STALL_TIMEOUT: Duration = Duration::from_millis(500);
-const FLUSH_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Formats the line that reports dropped lines.
 pub(super) type DropNotice = fn(u64) -> String;
@@ -223,7 +221,7 @@ impl<W: Write + AsFd> LogOutput<W> {
 fn wait_until_writable(output: impl AsFd) {
     let mut polled = [PollFd::new(output.as_fd(), PollFlags::POLLOUT)];
     if poll(&mut polled, PollTimeout::NONE).is_err() || polled[0].revents() != Some(PollFlags::POLLOUT) {
-        thread::sleep(Duration::from_millis(10)); // macOS can't poll devices
+        thread::sleep(DEVICE_POLL);
     }
 }
 

@@ -1,14 +1,12 @@
 //! Measures takeovers: the time from the first sign that a node has ended until this node serves one of its sessions.
 
 use super::metrics::Metrics;
+use crate::timers::MEASURE_WITHIN;
 use proto::id::NodeRef;
 use ringway_runtime::MutexExt;
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-/// Without a request for one of its sessions within this time, a death is not measured: that would be the client's
-/// delay.
-const MEASURE_WITHIN: Duration = Duration::from_secs(60);
 /// Limit on tracked deaths; each expires after [`MEASURE_WITHIN`].
 const TRACKED_MAX: usize = 64;
 

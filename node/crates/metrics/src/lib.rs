@@ -14,6 +14,7 @@ mod route_family;
 mod schema;
 mod servers;
 mod text;
+mod timers;
 mod tool_calls;
 
 pub use labels::*;

@@ -1,6 +1,7 @@
 //! Counts each route's calls of the last minute, for operators without Prometheus. A call costs one atomic addition;
 //! the last minute is the difference from an earlier sample of the totals.
 
+use crate::timers::SAMPLE_INTERVAL;
 use proto::id::RouteId;
 use proto::wire::RouteCalls;
 use ringway_runtime::MutexExt;
@@ -10,7 +11,6 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLES_MAX: usize = 61;
 /// Four buckets for each power of two of microseconds, so a bucket's middle is within 12.5 % of its durations.
 const BUCKETS: usize = 4 * 32;

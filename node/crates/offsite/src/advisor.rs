@@ -1,5 +1,6 @@
 //! Answers the states' [questions](ringway_state::recovery) from the backup.
 
+use crate::timers::{ANSWER_TIMEOUT, PRECAUTION_TIMEOUT};
 use futures_util::TryStreamExt;
 use proto::wire::{ChunkHash, RestoreMark, StateId, StateLabel, StateVersion};
 use ringway_backup::{BackupError, Comparison, Election, Lookup, Repository, Role, Selection};
@@ -14,11 +15,6 @@ use std::time::Duration;
 use tokio::sync::broadcast;
 use tokio::time::timeout;
 
-/// How long a state that the cluster holds waits for a store that has responded lately. No state waits after that, until
-/// the store responds again.
-const PRECAUTION_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a call waits for the store's answer, or for the cluster's role. Clients give up after a minute.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Listeners that fall further behind miss some progress.
 const PROGRESS_QUEUE_LEN: usize = 256;
 

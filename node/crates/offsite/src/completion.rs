@@ -2,16 +2,14 @@
 //! lacks or has in an outdated version, before a caller asks for that state.
 
 use crate::Offsite;
+use crate::timers::{COMPLETION_POLL, COMPLETION_RETRY_MAX};
 use futures_util::{StreamExt, stream};
 use ringway_backup::{Folder, Role};
 use ringway_runtime::{Backoff, periodic};
 use ringway_state::decide::survey::BackupEpoch;
 use ringway_state::recovery::{self, Occasion};
 use ringway_state::{StateError, offsite};
-use std::time::Duration;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const RETRY_MAX: Duration = Duration::from_secs(300);
 /// Limit on the states that one node restores at once.
 pub(crate) const STATES_MAX: usize = 16;
 
@@ -41,7 +39,7 @@ pub(crate) async fn run(offsite: &Offsite) {
             let epoch = BackupEpoch { backup: offsite.repository.id, writer };
             let needless = async {
                 while is_due().await {
-                    periodic::sleep(POLL_INTERVAL).await;
+                    periodic::sleep(COMPLETION_POLL).await;
                 }
             };
             tokio::select! {
@@ -50,13 +48,13 @@ pub(crate) async fn run(offsite: &Offsite) {
                 () = recovery::complete_by(states, epoch, compare_all(offsite)) => continue,
             }
         }
-        periodic::sleep(POLL_INTERVAL).await;
+        periodic::sleep(COMPLETION_POLL).await;
     }
 }
 
 /// Returns once the cluster has each state of the backup.
 async fn compare_all(offsite: &Offsite) {
-    let mut backoff = Backoff::new(POLL_INTERVAL, RETRY_MAX);
+    let mut backoff = Backoff::new(COMPLETION_POLL, COMPLETION_RETRY_MAX);
     let mut pending = loop {
         match offsite.repository.folders(&offsite::known_ids(&offsite.states)).await {
             Ok(folders) => break folders,

@@ -1,6 +1,7 @@
 //! Checks that the backup has the versions that the cluster has.
 
 use crate::Offsite;
+use crate::timers::{UPLOAD_POLL, UPLOAD_TIME};
 use futures_util::{StreamExt, stream};
 use proto::wire::{StateHead, StateId};
 use ringway_backup::{BackupError, Listing, Progress, Role, Verified};
@@ -11,9 +12,6 @@ use std::io;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The time that an upload gets before its absence is reported.
-const UPLOAD_TIME: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const READS_MAX: usize = 32;
 
 pub struct Coverage<'a> {
@@ -142,7 +140,7 @@ impl Coverage<'_> {
                     if head.root.is_some() { "the present version" } else { "the state's deletion" };
                 return Some(format!("{name} ({id}): the backup lacks {lacking}"));
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(UPLOAD_POLL).await;
         }
     }
 
@@ -161,7 +159,7 @@ impl Coverage<'_> {
 async fn wait_until<F: Future<Output = bool>>(late: &'static str, condition: impl Fn() -> F) -> Result<()> {
     let polling = async {
         while !condition().await {
-            sleep(POLL_INTERVAL).await;
+            sleep(UPLOAD_POLL).await;
         }
     };
     Ok(timeout(UPLOAD_TIME, polling).await.map_err(|_| io::Error::other(late))?)

@@ -7,6 +7,7 @@
 //! | [`advisor`] | presents the backup to the states, as their [holder of last resort](ringway_state::recovery) |
 //! | [`completion`], [`refresh`] | restore what the cluster lacks, or has in an outdated version, in the background |
 //! | [`restore`], [`coverage`] | restore and verify for operators |
+//! | [`timers`] | the durations, with their reasons |
 //!
 //! # Invariants
 //!
@@ -26,10 +27,12 @@ mod restore;
 #[cfg(test)]
 mod sim;
 mod source;
+mod timers;
 
 pub use coverage::Coverage;
 pub use restore::{RestoreError, RestoreOutcome, RestoreRequest};
 
+use crate::timers::FLUSH_WITH_HEIR_MAX;
 use advisor::Advisor;
 use proto::wire::StateId;
 use ringway_backup::{BackupError, Election, Repository, Role, Uploader};
@@ -39,9 +42,6 @@ use source::LocalStates;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, mpsc};
-
-/// How long a drain waits for uploads that the remaining nodes can finish instead.
-const FLUSH_WITH_HEIR_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
 pub enum TakeOverError {

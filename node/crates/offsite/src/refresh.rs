@@ -3,19 +3,17 @@
 
 use crate::Offsite;
 use crate::completion::STATES_MAX;
+use crate::timers::{REFRESH_RETRY_MAX, REFRESH_RETRY_MIN};
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use proto::wire::StateId;
 use ringway_backup::Comparison;
 use ringway_runtime::Backoff;
 use ringway_state::recovery::{self, Occasion};
 use ringway_state::{StateError, offsite};
-use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// The uploader reports a state again later, so a few attempts are enough. These take about half a minute.
 const ATTEMPTS_MAX: usize = 10;
-const RETRY_MIN: Duration = Duration::from_millis(250);
-const RETRY_MAX: Duration = Duration::from_secs(4);
 
 /// Returns only if the uploader is gone.
 pub(crate) async fn run(offsite: &Offsite, outdated: &mut mpsc::UnboundedReceiver<StateId>) {
@@ -30,7 +28,7 @@ pub(crate) async fn refresh_all(offsite: &Offsite) -> Result<(), StateError> {
 }
 
 async fn refresh(offsite: &Offsite, id: StateId) -> Result<(), StateError> {
-    let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
+    let mut backoff = Backoff::new(REFRESH_RETRY_MIN, REFRESH_RETRY_MAX);
     let mut attempts = 1..ATTEMPTS_MAX;
     loop {
         let error = match is_refreshed(offsite, id).await {

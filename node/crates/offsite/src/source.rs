@@ -1,5 +1,6 @@
 //! Presents a node's states to the uploader and the election.
 
+use crate::timers::JOIN_POLL;
 use async_trait::async_trait;
 use proto::wire::{ChunkHash, ClusterIdentity, StateHead, StateId};
 use ringway_backup::{Duty, Peers, Source, SourceVersion};
@@ -10,8 +11,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
-
-const JOIN_POLL: Duration = Duration::from_millis(100);
 
 pub(crate) struct LocalStates {
     pub(crate) states: Arc<States>,

@@ -1,12 +1,13 @@
 //! Accepts QUIC connections from other nodes and passes their streams to a [`Handler`].
 
 use super::endpoint::{
-    self, CALLS_MAX, CONTROL_ID_LEN, CONTROL_MAX, GREETING_TIMEOUT, PeerEndpoint, STREAMS_MAX, close,
-    peer_key, wait_for_revocation,
+    self, CALLS_MAX, CONTROL_ID_LEN, CONTROL_MAX, PeerEndpoint, STREAMS_MAX, close, peer_key,
+    wait_for_revocation,
 };
 use super::frames::{FrameError, FrameReader, FrameWriter};
 use super::gossip::{self, OneWayMessage};
 use super::unauthenticated::{ConnectionSlot, PeerChannel};
+use crate::timers::GREETING_TIMEOUT;
 use bytes::Bytes;
 use proto::id::Tag;
 use proto::wire::{CloseCode, EventNotice, Hello, HelloAck, Lane, StreamCode};

@@ -1,13 +1,13 @@
 //! Accepts TCP connections (lifelines and tunnels) on the peer port.
 
-use super::endpoint::{GREETING_TIMEOUT, PeerEndpoint};
+use super::endpoint::PeerEndpoint;
 use super::tcp_port::{TcpPurpose, greet, peer_key, set_socket_options};
 use super::unauthenticated::PeerChannel;
 use super::{lifeline, tunnel};
+use crate::timers::{ACCEPT_RETRY, GREETING_TIMEOUT};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
@@ -15,8 +15,6 @@ use tokio::task::JoinSet;
 /// Limit on unauthenticated connections. Each is closed after [`GREETING_TIMEOUT`]; further ones wait in the kernel's
 /// backlog.
 pub(super) const HANDSHAKES_MAX: usize = 64;
-/// Backoff after `accept` fails, usually for lack of file descriptors.
-const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
 /// Accepts lifelines and tunnels from other nodes until the future is dropped.
 pub async fn accept_tcp(endpoint: Arc<PeerEndpoint>) -> io::Result<()> {

@@ -20,7 +20,6 @@ use proto::id::{ClusterName, ClusterSecret};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 use ringway_runtime::MutexExt;
-use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
 use std::pin::Pin;
@@ -48,18 +47,11 @@ const PROBE_BYTE: u8 = 0;
 pub type ControlInbox = mpsc::Receiver<(SocketAddr, Bytes)>;
 
 /// Error: the payload exceeds [`CONTROL_LEN_MAX`]; nothing was sent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the control message has {len} bytes, at most {CONTROL_LEN_MAX} can be sent")]
 pub struct ControlTooLong {
     pub len: usize,
 }
-
-impl fmt::Display for ControlTooLong {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the control message has {} bytes, at most {CONTROL_LEN_MAX} can be sent", self.len)
-    }
-}
-
-impl std::error::Error for ControlTooLong {}
 
 /// The sending side for control datagrams.
 #[derive(Debug)]

@@ -9,6 +9,10 @@ use super::tcp_port::{PeerTls, TcpPort};
 use super::tunnels::Tunnels;
 use super::unauthenticated::UnauthenticatedPeers;
 use crate::datagrams::SEND_BATCH_MAX;
+use crate::timers::{
+    GREETING_TIMEOUT, IDLE_MARGIN, IDLE_TIMEOUT_MIN, INITIAL_RTT, KEEP_ALIVE, REVOCATION_GRACE,
+    UDP_HANDSHAKE_TIMEOUT,
+};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use proto::id::{ClusterName, ClusterSecret, NodeName, NodeRef};
@@ -26,18 +30,6 @@ use tokio::sync::watch;
 
 /// Attempts to find a port that is free for both UDP and TCP.
 const BIND_ATTEMPTS_MAX: usize = 16;
-/// The minimum idle timeout, the last resort for detecting a dead peer. Calls that a cut-off node has forwarded wait
-/// this long.
-const IDLE_TIMEOUT_MIN: Duration = Duration::from_secs(20);
-/// Added to the tolerated silence to get a connection's idle timeout. On a flapping link, retransmissions that have
-/// backed off may miss a moment in which beats get through.
-const IDLE_MARGIN: Duration = Duration::from_secs(10);
-/// The QUIC keep-alive interval. Also bounds how long a connection takes to resume after a silence, when
-/// retransmissions have backed off to seconds. The [timer](super::runtime) adds up to 100 ms.
-const KEEP_ALIVE: Duration = Duration::from_millis(900);
-/// The initial round-trip estimate, for nodes at one site. With quinn's default of 333 ms, losing a connection's first
-/// packet would cost a second.
-const INITIAL_RTT: Duration = Duration::from_millis(20);
 /// The upper bound of MTU discovery (RFC 8899), reached only on paths with jumbo frames.
 const DATAGRAM_LEN_MAX: u16 = SEND_LEN_MAX / SEND_BATCH_MAX;
 /// The most bytes that one system call can send over IPv4. quinn silently drops larger batches.
@@ -62,14 +54,6 @@ const MESSAGES_MAX: usize = 128;
 /// The length of a control connection's first id, by which the peer chooses a core before the greeting names the lane.
 /// All other connections, and those of older nodes, have quinn's default of 20 bytes.
 pub(super) const CONTROL_ID_LEN: usize = 16;
-/// Timeout for a peer's handshake and greeting.
-pub(super) const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
-const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a connection may stay open after the peer's secret was removed, which usually means that the secret has
-/// leaked. Entry nodes retry the in-flight requests over a trusted connection.
-const REVOCATION_GRACE: Duration = Duration::from_secs(30);
-/// How long a handshake over UDP may take before a tunnel is opened. Allows for three lost Initial packets.
-const UDP_HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(250);
 /// Backlog of incoming connections. They are accepted immediately, so this only covers short bursts.
 const INCOMING_MAX: usize = 1_024;
 
@@ -464,31 +448,24 @@ pub(super) async fn dial(
             PresentedKeys { own: credentials.keys.own().clone(), peer: peer_key(&connection) };
         Ok(OutgoingConnection { connection, version, ack, presented_keys })
     };
-    tokio::time::timeout(DIAL_TIMEOUT, dialled).await.map_err(|_| DialError::TimedOut)?
+    tokio::time::timeout(GREETING_TIMEOUT, dialled).await.map_err(|_| DialError::TimedOut)?
 }
 
 /// Why no connection was available; nothing of the request was sent.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum DialError {
+    #[error(transparent)]
     Connect(quinn::ConnectError),
+    #[error(transparent)]
     Handshake(quinn::ConnectionError),
+    #[error("the node did not complete the greeting")]
     Greeting,
+    #[error("no response within {GREETING_TIMEOUT:?}")]
     TimedOut,
     /// The connection limit is reached, and all connections are at capacity.
+    #[error("too many requests to this node are in progress")]
     Full,
     /// The node has left the cluster.
+    #[error("no longer in the cluster")]
     Forgotten,
-}
-
-impl fmt::Display for DialError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Connect(error) => error.fmt(f),
-            Self::Handshake(error) => error.fmt(f),
-            Self::Greeting => f.write_str("the node did not complete the greeting"),
-            Self::Full => f.write_str("too many requests to this node are in progress"),
-            Self::Forgotten => f.write_str("no longer in the cluster"),
-            Self::TimedOut => write!(f, "no response within {DIAL_TIMEOUT:?}"),
-        }
-    }
 }

@@ -21,26 +21,19 @@ use tokio_util::sync::CancellationToken;
 /// The most bytes read from a stream at once; several packets.
 const CHUNK_LEN_MAX: usize = 64 * 1024;
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum FrameError {
+    #[error(transparent)]
     Read(ReadError),
+    #[error(transparent)]
     Write(WriteError),
+    #[error(transparent)]
     Codec(CodecError),
     /// The stream ended within a message.
+    #[error("the stream ended in the middle of a message")]
     Truncated,
+    #[error("the body exceeds the size limit")]
     TooLarge,
-}
-
-impl std::fmt::Display for FrameError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Read(error) => error.fmt(f),
-            Self::Write(error) => error.fmt(f),
-            Self::Codec(error) => error.fmt(f),
-            Self::Truncated => f.write_str("the stream ended in the middle of a message"),
-            Self::TooLarge => f.write_str("the body exceeds the size limit"),
-        }
-    }
 }
 
 /// A received message that is not decoded yet. The decoded message may borrow from these bytes.

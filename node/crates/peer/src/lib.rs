@@ -15,6 +15,7 @@
 mod accept;
 mod accept_tcp;
 mod rpc;
+mod timers;
 
 mod datagrams;
 mod duplex;

@@ -7,10 +7,11 @@
 
 mod death_detector;
 
-use super::endpoint::{GREETING_TIMEOUT, Greeting, PeerEndpoint, wait_for_revocation};
+use super::endpoint::{Greeting, PeerEndpoint, wait_for_revocation};
 use super::identity::{KeyStatus, PresentedKeys, PublicKey};
 use super::tcp_port::{PeerTlsStream, TcpPurpose, open};
-use death_detector::{BACKOFF_MAX, DeathDetector, LifelineFinding};
+use crate::timers::{GREETING_TIMEOUT, REDIAL_BACKOFF_MAX};
+use death_detector::{DeathDetector, LifelineFinding};
 use proto::id::NodeRef;
 use ringway_runtime::MutexExt;
 use std::collections::HashMap;
@@ -172,7 +173,7 @@ async fn renew_on_rotation(
             return lifeline;
         }
         // The other end may not accept the new secret yet; the old lifeline stays valid.
-        tokio::time::sleep(BACKOFF_MAX).await;
+        tokio::time::sleep(REDIAL_BACKOFF_MAX).await;
     }
 }
 
@@ -308,7 +309,7 @@ mod tests {
         let (lifelines, mut events) = watcher();
         let (_bound, addr) = bind(1, incarnation(5));
         lifelines.set_targets([(incarnation(5), addr)]);
-        let event = timeout(GREETING_TIMEOUT + BACKOFF_MAX, events.recv()).await;
+        let event = timeout(GREETING_TIMEOUT + REDIAL_BACKOFF_MAX, events.recv()).await;
         assert!(event.is_err(), "silence is not proof");
     }
 

@@ -7,6 +7,7 @@ use super::endpoint::{
 };
 use super::lane_pool::{LanePool, PeerStreamPermit};
 use crate::datagrams::ControlTooLong;
+use crate::timers::{SUSPECT_BEHIND_PROXY_FOR, SUSPECT_FOR};
 use bytes::Bytes;
 use proto::id::NodeRef;
 use proto::wire::{CloseCode, Lane};
@@ -17,16 +18,8 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
-
-/// How long requests are held back after a lifeline closes. Proving a death takes about 30 ms; this bounds the delay if
-/// the lifeline closed for another reason.
-const SUSPECT_FOR: Duration = Duration::from_millis(300);
-/// Replaces [`SUSPECT_FOR`] behind a proxy, where only silence reveals a death. Lifelines cut by the proxy reconnect
-/// sooner.
-const SUSPECT_BEHIND_PROXY_FOR: Duration = Duration::from_secs(2);
 
 /// The connections to all peers.
 #[derive(Debug)]

@@ -1,22 +1,19 @@
 //! Identifies what listens at an address, and why it can't be joined. Used for seeds and for other processes with this
 //! node's name.
 
-use super::endpoint::{DialError, GREETING_TIMEOUT, close, dial};
+use super::endpoint::{DialError, close, dial};
 use super::link::Peers;
 use super::tcp_port::{PeerTlsStream, TcpOpenError, TcpPurpose, open};
 use crate::ConnectResult;
 use crate::lifeline::connect_lifeline;
+use crate::timers::{CONNECT_TIMEOUT, GREETING_TIMEOUT};
 use proto::id::{ClusterName, NodeRef};
 use proto::wire::{CloseCode, CodecError, Lane};
 use quinn::ConnectionError;
 use rustls::{CertificateError, Error as TlsError};
 use std::io;
 use std::net::SocketAddr;
-use std::time::Duration;
 use tokio::net::TcpStream;
-
-/// The timeout allows for two SYNs, which the kernel sends a second apart.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerProbeResult {

@@ -12,6 +12,7 @@ mod path;
 #[cfg(test)]
 mod tests;
 
+use crate::timers::PATH_SEARCH_INTERVAL;
 use crate::tunnels::canonical_address;
 use bytes::Bytes;
 use envelope::{Body, Leg, Probe, Reassembly};
@@ -24,10 +25,8 @@ use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
 use tokio::sync::Notify;
 
-const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 /// How many nodes a search tries as relays in one round.
 const CANDIDATES_MAX: usize = 3;
 /// Maximum age of a ping, in rounds. Later answers are ignored, since they may be replays.
@@ -159,7 +158,7 @@ impl Relays {
                 self.has_search.notified().await;
             }
             self.run_round(socket);
-            tokio::time::sleep(ROUND_INTERVAL).await;
+            tokio::time::sleep(PATH_SEARCH_INTERVAL).await;
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::frames::FrameReader;
 use super::link::Peers;
+use crate::timers::RPC_TIMEOUT;
 use proto::id::{NodeRef, Nonce};
 use proto::wire::{
     AcquireCall, AcquireCallResponse, CallCountsStored, CallerNamesListed, EndOutcome, EndSession,
@@ -15,10 +16,6 @@ use proto::wire::{
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// Timeout for all these requests, which are served from memory.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Peers {
     /// Requests a node's information about a session.
@@ -254,6 +251,6 @@ impl Peers {
             let response = reader.read_frame().await.ok()?.read::<A>().ok()?;
             Some((response, reader))
         };
-        tokio::time::timeout(REQUEST_TIMEOUT, exchange).await.ok()?
+        tokio::time::timeout(RPC_TIMEOUT, exchange).await.ok()?
     }
 }

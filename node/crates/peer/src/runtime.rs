@@ -1,5 +1,6 @@
 //! The runtime that quinn spawns its tasks on.
 
+use crate::timers::DISTANT_DEADLINE;
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 use ringway_runtime::periodic;
 use ringway_runtime::priority::with_priority;
@@ -8,11 +9,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tokio::time::{Sleep, sleep_until};
-
-/// A deadline this far ahead is a keep-alive, an idle timeout or a late retransmission, and need not be exact.
-const DISTANT: Duration = Duration::from_millis(500);
 
 /// The tokio runtime, with priority for the first spawned task. That task is the endpoint's driver, which reads the
 /// socket and so receives the heartbeats of other nodes.
@@ -52,7 +50,7 @@ struct ConnectionTimer(Pin<Box<Sleep>>);
 impl AsyncTimer for ConnectionTimer {
     fn reset(mut self: Pin<&mut Self>, deadline: Instant) {
         let deadline = tokio::time::Instant::from_std(deadline);
-        if deadline < tokio::time::Instant::now() + DISTANT {
+        if deadline < tokio::time::Instant::now() + DISTANT_DEADLINE {
             self.0.as_mut().reset(deadline);
         } else {
             // After a reset to a later time, tokio would still wake at the former deadline.
@@ -69,6 +67,7 @@ impl AsyncTimer for ConnectionTimer {
 mod tests {
     use super::*;
     use std::future::poll_fn;
+    use std::time::Duration;
     use std::time::SystemTime;
 
     #[tokio::test(start_paused = true)]

@@ -3,6 +3,7 @@
 
 use super::endpoint::{Greeting, PeerEndpoint};
 use super::identity::{self, PresentedKeys, PublicKey, SERVER_NAME};
+use crate::timers::{TCP_KEEPALIVE_IDLE, TCP_KEEPALIVE_INTERVAL};
 use proto::id::ClusterSecret;
 use proto::wire::{FRAME_HEAD_LEN, FrameHead, Hello, Lane, WireVersion, codec};
 use rustls::CommonState;
@@ -10,15 +11,11 @@ use rustls::pki_types::ServerName;
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-/// TCP keep-alive settings. A failed host sends no FIN, and is detected after 5 + 3 x 2 s, about as late as by QUIC.
-const KEEPALIVE_IDLE: Duration = Duration::from_secs(5);
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEPALIVE_RETRIES: u32 = 3;
 
 /// The kind of a TCP connection between nodes.
@@ -143,6 +140,6 @@ pub(super) async fn greet(
 
 pub(super) fn set_socket_options(tcp: &TcpStream) {
     let _ = tcp.set_nodelay(true);
-    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL);
+    let keepalive = TcpKeepalive::new().with_time(TCP_KEEPALIVE_IDLE).with_interval(TCP_KEEPALIVE_INTERVAL);
     let _ = SockRef::from(tcp).set_tcp_keepalive(&keepalive.with_retries(KEEPALIVE_RETRIES));
 }

@@ -8,28 +8,22 @@
 //! A frame holds a batch of equally long datagrams, of which the last may be shorter: `stride (2) | total length (2) |
 //! datagrams`. A total length of zero confirms a probe.
 
-use super::endpoint::{GREETING_TIMEOUT, PeerEndpoint, wait_for_revocation};
+use super::endpoint::{PeerEndpoint, wait_for_revocation};
 use super::identity::PublicKey;
 use super::tcp_port::{PeerTlsStream, TcpPurpose, open};
 use super::tunnels::{DatagramBatch, Tunnels, canonical_address};
+use crate::timers::{GREETING_TIMEOUT, TUNNEL_HANDSHAKE_TIMEOUT, TUNNEL_RETRY, UDP_PROBE_INTERVAL};
 use ringway_runtime::MutexExt;
 use std::collections::{HashMap, HashSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 
-/// Minimum interval between attempts to open a tunnel to one peer.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-const UDP_PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// A long handshake timeout, since a stopped process responds only when resumed, and would count abandoned connections
-/// as unauthenticated.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The most bytes per write.
 const WRITE_LEN_MAX: usize = 64 * 1024;
 
@@ -53,7 +47,7 @@ pub async fn manage_tunnels(endpoint: Arc<PeerEndpoint>) {
             Some(Ok(peer)) = open.join_next() => drop(open_to.remove(&peer)),
         }
 
-        tried.retain(|_, tried_at| tried_at.elapsed() < RETRY_INTERVAL);
+        tried.retain(|_, tried_at| tried_at.elapsed() < TUNNEL_RETRY);
         for peer in std::mem::take(&mut *endpoint.tunnels.wanted.locked()) {
             let is_open = endpoint.tunnels.is_open(peer) || open_to.contains(&peer);
             if !is_open && tried.insert(peer, Instant::now()).is_none() {
@@ -76,7 +70,7 @@ async fn open_and_run(endpoint: &PeerEndpoint, peer: SocketAddr) {
         Err(_) => return tracing::debug!(%peer, "opening a tunnel timed out"),
     };
     let opening = async { io::Result::Ok(open(endpoint, tcp, TcpPurpose::Tunnel).await?) };
-    match tokio::time::timeout(HANDSHAKE_TIMEOUT, opening).await {
+    match tokio::time::timeout(TUNNEL_HANDSHAKE_TIMEOUT, opening).await {
         Ok(Ok(PeerTlsStream { stream, presented_keys, .. })) => {
             run_tunnel(endpoint, peer, stream, &presented_keys.peer).await
         }

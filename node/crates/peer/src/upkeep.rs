@@ -5,14 +5,11 @@
 //! the new secrets suffices. Surplus connections are closed after a load peak.
 
 use super::link::{PeerLink, Peers};
+use crate::timers::UPKEEP_INTERVAL;
 use proto::wire::Lane;
 use ringway_runtime::periodic;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::task::JoinSet;
-
-/// How often connections are checked and failed replacements are retried.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Peers {
     /// Maintains all outgoing connections, and the relays that they use, until the endpoint is dropped.
@@ -30,7 +27,7 @@ impl Peers {
             credentials.borrow_and_update();
             self.maintain_all_links().await;
             tokio::select! {
-                () = periodic::sleep(POLL_INTERVAL) => {}
+                () = periodic::sleep(UPKEEP_INTERVAL) => {}
                 changed = credentials.changed() => if changed.is_err() { return },
             }
         }
@@ -59,6 +56,7 @@ mod tests {
     use super::*;
     use crate::test_support::{Node, TEST_TIMEOUT, node, relay, secrets, use_fast_clock, wait_until};
     use quinn::Connection;
+    use std::time::Duration;
     use tokio::sync::mpsc::error::TryRecvError;
     use tokio::time::timeout;
 

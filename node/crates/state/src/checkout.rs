@@ -117,7 +117,7 @@ impl Checkout {
         Ok(Self {
             folder,
             states: states.clone(),
-            evictions: volume.ownership.evictions.subscribe(),
+            evictions: volume.watch_evictions(),
             volume,
             route: label.route,
             is_incomplete,

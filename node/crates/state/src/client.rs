@@ -7,20 +7,14 @@ use super::holder::{Holder, PAGE_SIZE};
 use super::network::{FrameLink, Network, StatePeer};
 use super::transfer::{self, BatchItem, Reply, StoreRequest};
 use crate::decide::survey::{HolderReport, StateSurvey};
+use crate::timers::{CLAIM_TIMEOUT, RESPONSE_TIMEOUT};
 use bytes::Bytes;
 use proto::id::NodeRef;
 use proto::wire::{ChunkHash, StateHead, StateId, StateStream};
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
-
-/// Timeout for a holder's response: long enough for the cluster to declare a frozen node dead.
-pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Timeout for a claim or a batch, which the holder syncs twice before it responds.
-const CLAIM_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(super) type Reports = Vec<(StateId, HolderReport)>;
 

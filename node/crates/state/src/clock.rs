@@ -2,6 +2,7 @@
 
 use crate::decide::aging::AgingTime;
 use crate::network::StatePeer;
+use crate::timers::CLOCK_STEADY_MIN;
 use proto::id::NodeName;
 use ringway_runtime::MutexExt;
 use std::collections::HashMap;
@@ -15,8 +16,6 @@ const SKEW_MAX_S: u64 = 600;
 /// The error of a clock reading, which is rounded to seconds and delayed by the network. Smaller differences between
 /// clocks are ignored.
 const READING_ERROR_S: u64 = 5;
-/// A node without peers trusts its clock once it has run this long without a jump.
-const STEADY_MIN: Duration = Duration::from_secs(24 * 3_600);
 
 pub(crate) trait Clock: Debug + Send + Sync {
     /// Returns the time since the Unix epoch. It may be wrong, and may jump.
@@ -103,7 +102,7 @@ impl PeerClocks {
         }
 
         let steady_for = steady_since.read_at.elapsed();
-        let is_trusted = !times_s.is_empty() || steady_for >= STEADY_MIN;
+        let is_trusted = !times_s.is_empty() || steady_for >= CLOCK_STEADY_MIN;
         AgingTime {
             now_ms: times_s.into_iter().fold(own_s, u64::min) * 1_000,
             age_max_ms: if is_trusted { u64::MAX } else { steady_for.as_millis() as u64 },

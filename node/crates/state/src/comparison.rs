@@ -10,14 +10,12 @@ use super::error::{Result, StateError};
 use super::holder::{Holder, PAGE_SIZE};
 use super::network::StatePeer;
 use super::transfer::{Differences, ListEntry, ListPage, Reply, StoreRequest};
+use crate::timers::COMPARISON_POLL;
 use proto::wire::{StateHead, StateId};
 use ringway_runtime::periodic;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Compares this node's list of states with that of each peer not yet compared in this tenure. Never returns.
 pub(super) async fn run(client: &HolderClient) {
@@ -33,7 +31,7 @@ pub(super) async fn run(client: &HolderClient) {
                 tracing::debug!(peer = %peer.name, %error, "can't compare the lists of saved states");
             }
         }
-        periodic::sleep(POLL_INTERVAL).await;
+        periodic::sleep(COMPARISON_POLL).await;
     }
 }
 

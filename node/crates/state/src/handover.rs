@@ -14,6 +14,7 @@ use super::roster;
 use super::states::States;
 use super::transfer::{self, StoreRequest};
 use crate::decide::survey::HolderReport;
+use crate::timers::{HANDOVER_POLL, HANDOVER_RETRY};
 use proto::wire::{StateContent, StateHead, StateId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,8 +22,6 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The number of states that are divided among the draining holders at a time.
 const SHARE_LEN: usize = 5 * BATCH_LEN;
 
@@ -39,11 +38,11 @@ pub async fn finish(states: &States) {
         || (has_heir(states) && unconfirmed_copies(states).next().is_some())
         || !history::sharing::is_handed_over(states.holder())
     {
-        sleep((began.elapsed() / 10).clamp(POLL_INTERVAL / 2, RETRY_DELAY)).await;
+        sleep((began.elapsed() / 10).clamp(HANDOVER_POLL / 2, HANDOVER_RETRY)).await;
     }
 
     let notice = StoreRequest::HandedOver(states.network().me().node);
-    let _ = timeout(RETRY_DELAY, states.client.call_all(remaining_nodes(states), &notice)).await;
+    let _ = timeout(HANDOVER_RETRY, states.client.call_all(remaining_nodes(states), &notice)).await;
 }
 
 /// Returns whether another active node can store states.
@@ -90,7 +89,7 @@ pub(super) async fn run(states: &Arc<States>) {
         }
 
         has_failed |= handovers.join_all().await.iter().any(Result::is_err);
-        sleep(if has_failed { RETRY_DELAY } else { POLL_INTERVAL }).await;
+        sleep(if has_failed { HANDOVER_RETRY } else { HANDOVER_POLL }).await;
     }
 }
 
@@ -114,7 +113,7 @@ async fn hand_over_in_batches(states: &States) {
     // A few states are quicker to hand over one by one.
     if due.len() > BATCH_LEN {
         while !confirm_idle(states, &mut relocation).await.is_empty() && states.holder().is_relocating() {
-            sleep(RETRY_DELAY).await;
+            sleep(HANDOVER_RETRY).await;
         }
     }
 }

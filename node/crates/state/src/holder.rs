@@ -12,6 +12,7 @@ use super::network::{Network, Seeds, StatePeer};
 use super::offsite::BackupInbox;
 use super::transfer::StoreRequest;
 use crate::decide::survey::{BackupEpoch, is_unreported_loss};
+use crate::timers::RELOCATION_PAUSE_MAX;
 use proto::id::{NodeName, NodeRef, Nonce};
 use proto::wire::{StateHead, StateId, StateStream, StateVersion};
 use ringway_metrics::{Metrics, OutcomeLabels};
@@ -23,15 +24,11 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
-use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Maximum number of reports in one reply.
 pub(super) const PAGE_SIZE: usize = 1_000;
-
-/// A relocation counts as finished once no step has succeeded for this long.
-const BATCH_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Runtime status of a state, alive while this node owns it.
 #[derive(Debug, Default)]
@@ -267,7 +264,7 @@ impl Holder {
 
     /// Returns whether a relocation is changing this node's copies. Other background work would collide with it.
     pub(super) fn is_relocating(&self) -> bool {
-        self.last_batch.locked().is_some_and(|time| time.elapsed() < BATCH_PAUSE_MAX)
+        self.last_batch.locked().is_some_and(|time| time.elapsed() < RELOCATION_PAUSE_MAX)
     }
 
     pub(super) fn count_outcome(&self, outcome: &'static str) {

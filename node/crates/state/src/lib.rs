@@ -14,6 +14,7 @@
 //! | [`checkout`] | lends a state to one server |
 //! | [`listing`], [`versions`], [`orphans`], [`moving`] | list states; read earlier versions; give a state another route or caller |
 //! | [`relocation`], [`repair`], [`roster`], [`scrub`], [`handover`], [`restoration`], [`maintenance`] | keep the copies in the background, through a drain, and after a return with an empty disk |
+//! | [`timers`] | the durations, with their reasons |
 //!
 //! The code uses these terms, besides those of ARCHITECTURE.md:
 //!
@@ -70,6 +71,7 @@ mod states;
 pub mod test_util;
 #[cfg(test)]
 mod tests;
+mod timers;
 mod transfer;
 pub mod versions;
 mod volume;

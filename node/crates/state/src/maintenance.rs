@@ -11,6 +11,10 @@ use super::network::StatePeer;
 use super::repair::{DueCopy, maintain_due};
 use super::states::States;
 use super::{comparison, history, roster, scrub};
+use crate::timers::{
+    COMPARISON_WAIT, IDLE_CHECK_INTERVAL, MAINTENANCE_RETRY_MAX, PACK_IDLE_TIMEOUT, POINTER_DELAY,
+    POINTER_RETRY_MAX, TICK,
+};
 use proto::id::NodeName;
 use proto::wire::{StateHead, StateId, StateVersion};
 use ringway_config::StatePolicy;
@@ -21,20 +25,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-
-const TICK: Duration = Duration::from_millis(500);
-/// How often copies are checked while membership is stable and no work is due.
-const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(3);
-const RETRY_MAX: Duration = Duration::from_secs(60);
-/// The longest interval between checks of an old pointer. Removing a pointer only frees space, so it is not urgent.
-const POINTER_RETRY_MAX: Duration = Duration::from_secs(24 * 3_600);
-/// A pack unchanged for this long is closed, or removed if it has no version.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long repairs wait for the comparison of lists, which makes most of them unnecessary after a restart.
-const COMPARISON_WAIT: Duration = Duration::from_secs(5);
-/// How long to wait before writing a pointer to disk, since the state's data often arrives soon and replaces the
-/// pointer.
-const POINTER_DELAY: Duration = Duration::from_secs(2);
 
 /// A copy's last observed version and its maintenance schedule.
 struct CopySchedule {
@@ -156,7 +146,9 @@ impl Maintenance {
                 self.paused_at = Instant::now();
             } else if next_pass <= Instant::now() && may_begin {
                 let due = self.maintain_all().await;
-                next_pass = due.unwrap_or(next_pass + RETRY_MAX).min(Instant::now() + IDLE_CHECK_INTERVAL);
+                next_pass = due
+                    .unwrap_or(next_pass + MAINTENANCE_RETRY_MAX)
+                    .min(Instant::now() + IDLE_CHECK_INTERVAL);
             }
             periodic::sleep(TICK).await;
         }
@@ -192,7 +184,7 @@ impl Maintenance {
             let mut schedule = copy.read_status(|status| CopySchedule::updated(before.remove(&id), status));
             let unused_for = schedule.unused_since.elapsed();
             let is_in_use = Arc::strong_count(&copy) > 2;
-            if !is_in_use && schedule.changed_at.elapsed() > IDLE_TIMEOUT {
+            if !is_in_use && schedule.changed_at.elapsed() > PACK_IDLE_TIMEOUT {
                 idle.push(id);
             }
 
@@ -203,7 +195,7 @@ impl Maintenance {
                 && let Some(head) = status.known_head()
             {
                 let (delay, backoff_max) = if status.stored.has_data {
-                    (delay_per_rank * self.rank(&status, head), RETRY_MAX)
+                    (delay_per_rank * self.rank(&status, head), MAINTENANCE_RETRY_MAX)
                 } else {
                     (POINTER_DELAY, POINTER_RETRY_MAX)
                 };

@@ -2,6 +2,7 @@
 
 use crate::disk::device::{Disk, FileSystem};
 use crate::disk::pack::{Pack, PackPath};
+use crate::timers::{NAME_LOOKUP_TIMEOUT, NAME_RETRY_INTERVAL};
 use crate::{Result, SHARED_CALLER, StateError, States, Store};
 use proto::id::Principal;
 use proto::wire::{CallerName, StateContent, StateHead, StateId, StateLabel};
@@ -10,12 +11,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::{Instant, timeout};
-
-/// A save waits for the name, so a slow node must not delay the answer for long.
-const LOOKUP_TIMEOUT: Duration = Duration::from_millis(250);
-const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Finds a caller's name, which only the entry nodes of its requests have seen.
 pub trait NameSource: Debug + Send + Sync {
@@ -36,10 +32,10 @@ impl NameLookup {
         if let Some(caller) = label.caller.filter(|caller| *caller != SHARED_CALLER)
             && let Some(source) = states.names.get()
             && (label.caller_name.is_none() || source.has_aliases())
-            && self.last_attempt.is_none_or(|time| time.elapsed() > RETRY_INTERVAL)
+            && self.last_attempt.is_none_or(|time| time.elapsed() > NAME_RETRY_INTERVAL)
         {
             self.last_attempt = Some(Instant::now());
-            if let Ok(Some(name)) = timeout(LOOKUP_TIMEOUT, source.name_of(caller)).await {
+            if let Ok(Some(name)) = timeout(NAME_LOOKUP_TIMEOUT, source.name_of(caller)).await {
                 label.update_names(name);
             }
         }

@@ -1,5 +1,6 @@
 //! The interface between durable state and the cluster.
 
+use crate::timers::FRAME_TIMEOUT;
 use bytes::Bytes;
 use proto::id::{NodeName, NodeRef, Zone};
 use proto::wire::StateStream;
@@ -11,8 +12,6 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-/// Timeout for one frame. The other end may have to sync or compact a large file first.
-const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 const FRAMES_MAX: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,6 +9,7 @@ use super::history;
 use super::relocation::{BATCH_LEN, Relocation};
 use super::states::{OpenMode, States};
 use super::transfer::StoreRequest;
+use crate::timers::{FILL_TIMEOUT, REFRESH_DELAY};
 use proto::wire::{StateHead, StateId};
 use ringway_decisions::records::STANDBYS;
 use std::collections::HashSet;
@@ -16,10 +17,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// How long a repair waits for a second new standby.
-const FILL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a holder waits for the next write to make its copy current.
-const REFRESH_DELAY: Duration = Duration::from_secs(5);
 /// Limit on concurrent repairs. Each occupies a thread at every holder, and competes with calls for the disks.
 const REPAIRS_MAX: usize = 8;
 

@@ -4,7 +4,7 @@
 //! and only after it has been notified or has ended. A new standby is filled in the background before it becomes a
 //! holder, and becomes current once the other holders know of it.
 
-use super::client::{HolderClient, PutRole, RESPONSE_TIMEOUT};
+use super::client::{HolderClient, PutRole};
 use super::copy::LocalCopy;
 use super::decide::placement;
 use super::decide::rules::Rule;
@@ -13,6 +13,7 @@ use super::disk::chunks::CompleteVersion;
 use super::error::{Result, StateError};
 use super::network::StatePeer;
 use super::transfer::StoreRequest;
+use crate::timers::{FAILURE_COOLDOWN, RESPONSE_TIMEOUT, SAVE_RETRY_MAX, SAVE_RETRY_MIN, SAVE_TIMEOUT};
 use bytes::Bytes;
 use proto::id::{NodeName, NodeRef};
 use proto::wire::{ChunkHash, StateContent, StateHead};
@@ -23,13 +24,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
-
-/// How long a save is retried, unless the cluster takes longer to declare an unresponsive node dead.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(6);
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
-/// How long a node that has failed to store a version is not chosen as a standby, provided another standby works.
-const FAILURE_COOLDOWN: Duration = Duration::from_secs(5);
 
 /// The content of a version. `complete` is `None` for a deletion.
 #[derive(Clone, Debug, Default)]
@@ -103,7 +97,7 @@ impl Replication {
     }
 
     pub(super) fn retry_deadline(&self) -> Instant {
-        Instant::now() + RETRY_TIMEOUT.max(self.client.network().takeover_time_max())
+        Instant::now() + SAVE_TIMEOUT.max(self.client.network().takeover_time_max())
     }
 
     /// Checks that this node still owns the state in `term`. Queries other nodes only in a new tenure.
@@ -132,7 +126,7 @@ impl Replication {
             if Instant::now() > deadline {
                 return Err(StateError::NoLease);
             }
-            sleep(RETRY_DELAY_MIN * 5).await;
+            sleep(SAVE_RETRY_MIN * 5).await;
         }
     }
 
@@ -164,7 +158,7 @@ impl Replication {
 
     async fn save_with_retries(&mut self, head: &mut StateHead, content: &VersionContent) -> Result<()> {
         let deadline = self.retry_deadline();
-        let mut backoff = ringway_runtime::Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
+        let mut backoff = ringway_runtime::Backoff::new(SAVE_RETRY_MIN, SAVE_RETRY_MAX);
         loop {
             self.check_ownership(head.version.term).await?;
             self.choose_standbys(head);

@@ -8,16 +8,13 @@ use super::holder::{Holder, PAGE_SIZE};
 use super::network::FrameLink;
 use super::transfer::{self, Reply, StoreRequest};
 use super::{batch, census, comparison, history};
+use crate::timers::POINTER_WAIT;
 use proto::id::NodeRef;
 use proto::wire::{StateContent, StateHead, StateId};
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
-
-/// How long the response to an announcement waits for the disk.
-const POINTER_WAIT: Duration = Duration::from_millis(500);
 
 impl Holder {
     /// Serves one request.

@@ -8,6 +8,10 @@ use super::listing::Listing;
 use super::states::States;
 use super::transfer::StoreRequest;
 use crate::decide::survey::StateSurvey;
+pub use crate::timers::RESTORATION_WAIT_MAX as WAIT_MAX;
+use crate::timers::{
+    LISTING_PAUSE_MAX, RESTORATION_POLL_MAX, RESTORATION_POLL_MIN, RESTORATION_STALL_TIMEOUT,
+};
 use proto::id::NodeName;
 use proto::wire::StateId;
 use ringway_runtime::Backoff;
@@ -17,15 +21,6 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-/// The longest wait, counted from when the node is active.
-pub const WAIT_MAX: Duration = Duration::from_secs(300);
-/// The wait ends after this long without progress, because a node whose disk is full would otherwise keep every new node
-/// unready for the whole limit.
-pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_MIN: Duration = Duration::from_millis(25);
-const POLL_MAX: Duration = Duration::from_secs(1);
-/// The longest pause between two listings.
-const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Up to this many states are surveyed one by one, instead of listing all states.
 pub(crate) const SURVEYS_MAX: usize = 200;
 
@@ -69,19 +64,19 @@ async fn persist(states: &States, is_restoring: bool) {
 async fn wait(states: &States, progress: &watch::Sender<Restoration>) {
     let network = states.network();
     while !(network.me().is_active && network.is_leased()) {
-        sleep(POLL_MIN).await;
+        sleep(RESTORATION_POLL_MIN).await;
     }
 
     let began = Instant::now();
     let mut progressed_at = began;
-    let mut backoff = Backoff::new(POLL_MIN, POLL_MAX);
+    let mut backoff = Backoff::new(RESTORATION_POLL_MIN, RESTORATION_POLL_MAX);
     let mut pause = Duration::ZERO;
     // `None` until all live nodes have responded. The set only shrinks, so new states don't prolong the wait.
     let mut waiting: Option<BTreeSet<StateId>> = None;
-    while began.elapsed() < WAIT_MAX && progressed_at.elapsed() < STALL_TIMEOUT {
+    while began.elapsed() < WAIT_MAX && progressed_at.elapsed() < RESTORATION_STALL_TIMEOUT {
         if waiting.is_some() && states.holder().is_relocating() {
             progressed_at = Instant::now();
-            sleep(POLL_MAX / 4).await;
+            sleep(RESTORATION_POLL_MAX / 4).await;
             continue;
         }
 
@@ -114,7 +109,7 @@ async fn wait(states: &States, progress: &watch::Sender<Restoration>) {
             progressed_at = Instant::now();
         }
         // A poll may list all states at all nodes, which must leave time for the copying.
-        pause = backoff.next_delay().max((polled_at.elapsed() * 10).min(PAUSE_MAX));
+        pause = backoff.next_delay().max((polled_at.elapsed() * 10).min(LISTING_PAUSE_MAX));
     }
 
     tracing::warn!(
@@ -139,11 +134,11 @@ async fn poll_census(states: &States, pause: Duration) -> Option<BTreeSet<StateI
         };
         let took = polled_at.elapsed();
         if suspects.as_ref().is_some_and(BTreeSet::is_empty)
-            || began.elapsed() >= pause.max((took * 30).min(PAUSE_MAX))
+            || began.elapsed() >= pause.max((took * 30).min(LISTING_PAUSE_MAX))
         {
             return suspects;
         }
-        sleep((took * 3).max(pause / 4).clamp(POLL_MIN, POLL_MAX)).await;
+        sleep((took * 3).max(pause / 4).clamp(RESTORATION_POLL_MIN, RESTORATION_POLL_MAX)).await;
     }
 }
 

@@ -4,18 +4,16 @@ use super::copy::CopyStatus;
 use super::error::Result;
 use super::states::States;
 use super::transfer::StoreRequest;
+use crate::timers::TICK;
 use ringway_runtime::MutexExt;
 use ringway_runtime::periodic;
 use std::collections::BTreeSet;
-use std::time::Duration;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Keeps the stored roster up to date until the node stops.
 pub(super) async fn run(states: &States) {
     while !states.stopping.is_cancelled() {
         let _ = persist(states).await;
-        periodic::sleep(POLL_INTERVAL).await;
+        periodic::sleep(TICK).await;
     }
 }
 

@@ -5,27 +5,21 @@ use super::disk::chunks::VersionLookup;
 use super::error::{Result, StateError};
 use super::states::States;
 use super::transfer::{self, CHUNKS_PER_BATCH};
+use crate::timers::{SCRUB_DELAY, SCRUB_INTERVAL, SCRUB_PAUSE};
 use proto::wire::ChunkHash;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
-
-/// Delays the first pass, so that it does not compete for the disk with a node's start-up.
-const FIRST_DELAY: Duration = Duration::from_secs(30);
-const PASS_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
-/// The pause after each batch of chunks, which limits the rate to about 10 MB/s.
-const BATCH_PAUSE: Duration = Duration::from_millis(100);
 
 /// Verifies every copy once a day. Never returns.
 pub(super) async fn run(states: &States) {
-    let mut next_pass = Instant::now() + FIRST_DELAY;
+    let mut next_pass = Instant::now() + SCRUB_DELAY;
     loop {
         sleep_until(next_pass).await;
-        next_pass = Instant::now() + PASS_INTERVAL;
+        next_pass = Instant::now() + SCRUB_INTERVAL;
         for copy in states.holder().copies() {
             if let Err(error) = scrub(states, &copy).await {
                 tracing::error!(state = %copy.id, %error, "can't verify or repair a copy of a state");
-                next_pass = next_pass.min(Instant::now() + PASS_INTERVAL / 24);
+                next_pass = next_pass.min(Instant::now() + SCRUB_INTERVAL / 24);
             }
         }
     }
@@ -73,8 +67,8 @@ async fn is_intact(copy: &Arc<LocalCopy>, root: ChunkHash) -> Result<bool> {
         is_intact &= copy
             .run(move |copy| Ok(transfer::read_chunks(copy, &batch)?.iter().all(|chunk| !chunk.is_empty())))
             .await?;
-        sleep(BATCH_PAUSE).await;
+        sleep(SCRUB_PAUSE).await;
     }
-    sleep(BATCH_PAUSE).await;
+    sleep(SCRUB_PAUSE).await;
     Ok(is_intact)
 }

@@ -14,6 +14,7 @@ use super::transfer::StoreRequest;
 use super::volume::{Draft, Volume};
 use crate::decide::survey::{LOST_STORE, OwnershipClaim, StartingPoint, StateSurvey};
 use crate::decide::unverified;
+use crate::timers::{OPEN_RETRY_MAX, OPEN_TIMEOUT};
 use proto::id::{NodeName, NodeRef, Nonce, Principal};
 use proto::wire::{StateHead, StateId, StateLabel, StateVersion};
 use ringway_config::{StateFolders, StatePolicy};
@@ -27,10 +28,6 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
-
-/// Timeout for opening a state: above the 5 s that a former owner's server has to exit, below the 10 s that a request
-/// waits.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Stands for all callers in the id and the label of a route's shared state. No identity hashes to this value.
 pub const SHARED_CALLER: Principal = Principal([0xff; 16]);
@@ -186,10 +183,9 @@ impl States {
     /// Opens a state, retrying while the cluster changes or another node owns it.
     pub async fn open(&self, id: StateId, mode: OpenMode<'_>) -> Result<Arc<Volume>> {
         let began = Instant::now();
-        let time_max = OPEN_TIMEOUT.max(self.network().takeover_time_max());
         loop {
             match self.try_open(id, mode).await {
-                Err(error) if error.is_transient() && began.elapsed() < time_max => {
+                Err(error) if error.is_transient() && self.may_retry(began) => {
                     if let (StateError::OwnedBy(_), OpenMode::Overwrite(_)) = (error, mode) {
                         self.client.call_all(self.network().others(), &StoreRequest::Evict(id)).await;
                     }
@@ -503,10 +499,15 @@ impl States {
         self.is_awaiting_seeds() || !self.holder().standing().absent_nodes().is_empty()
     }
 
+    /// Returns whether a search for a state's owner may go on.
+    pub fn may_retry(&self, began: Instant) -> bool {
+        began.elapsed() < OPEN_TIMEOUT.max(self.network().takeover_time_max())
+    }
+
     /// Returns a jittered delay, so that competing claims do not collide again.
     pub fn retry_delay(&self, began: Instant) -> Duration {
         let now = self.store().clock.now().as_nanos().to_le_bytes();
         let jitter = xxhash_rust::xxh3::xxh3_64_with_seed(&now, self.network().me().node.tag.0.into()) % 32;
-        (began.elapsed() / 4).min(Duration::from_millis(200)) + Duration::from_millis(5 + jitter)
+        (began.elapsed() / 4).min(OPEN_RETRY_MAX) + Duration::from_millis(5 + jitter)
     }
 }

@@ -63,6 +63,19 @@ fn caller_state_id_is_stable() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn eviction_stops_a_server_that_was_waiting_to_start() {
+    let cluster = Cluster::new("a");
+    let running = cluster.write('a', "one").await;
+    let volume = running.volume.clone();
+    let serve = |checkout: Checkout| async move { checkout.evicted().await };
+    let waiting =
+        async { serve(Checkout::new(cluster.node('a'), volume.clone()).await.expect("open")).await };
+
+    let all = async { tokio::join!(biased; waiting, volume.evict(), serve(running)) };
+    assert!(tokio::time::timeout(Duration::from_secs(60), Box::pin(all)).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
 async fn save_survives_loss_of_two_nodes_and_restart() {
     let mut cluster = Cluster::allowing_one_copy("abc");
     cluster.write('a', "one").await;

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tokio::sync::{Mutex, MutexGuard, OwnedMutexGuard};
+use tokio::sync::{Mutex, MutexGuard, Notify, OwnedMutexGuard, watch};
 
 /// Limit on chunks sent along with a version. Standbys request the rest.
 const INLINE_CHUNKS_MAX: usize = 32;
@@ -29,6 +29,8 @@ pub struct Volume {
     pub(super) ownership: Arc<Ownership>,
     /// Held by the one server or operator command that may change the files.
     exclusive: Arc<Mutex<()>>,
+    /// Notified when a server begins to watch for evictions, since it has missed the earlier ones.
+    new_watcher: Notify,
     draft: Arc<Mutex<Draft>>,
     is_retired: AtomicBool,
 }
@@ -39,6 +41,7 @@ impl Volume {
             id: draft.copy.id,
             ownership,
             exclusive: Arc::default(),
+            new_watcher: Notify::new(),
             draft: Arc::new(Mutex::new(draft)),
             is_retired: AtomicBool::new(false),
         })
@@ -72,13 +75,22 @@ impl Volume {
         self.exclusive.clone().lock_owned().await
     }
 
+    pub(super) fn watch_evictions(&self) -> watch::Receiver<()> {
+        let evictions = self.ownership.evictions.subscribe();
+        self.new_watcher.notify_waiters();
+        evictions
+    }
+
     /// Stops the state's server, and returns a guard that keeps others from starting.
     pub(super) async fn evict(&self) -> OwnedMutexGuard<()> {
         let mut locking = std::pin::pin!(self.lock_exclusive());
         loop {
+            let new_watcher = self.new_watcher.notified();
             self.ownership.evictions.send_replace(());
-            if let Ok(guard) = tokio::time::timeout(Duration::from_millis(100), &mut locking).await {
-                return guard;
+            tokio::select! {
+                biased;
+                guard = &mut locking => return guard,
+                () = new_watcher => {}
             }
         }
     }

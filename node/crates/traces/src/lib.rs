@@ -5,6 +5,7 @@
 mod otlp;
 mod otlp_client;
 mod span;
+mod timers;
 mod traceparent;
 mod traces;
 

@@ -2,6 +2,7 @@
 //! counted; nothing waits for it. The SDK's batch processor is not used, because it does not expose these counts.
 
 use super::otlp_client::{collector_from_env, exporter};
+use crate::timers::FLUSH_TIMEOUT;
 use opentelemetry_sdk::trace::{SpanData, SpanExporter};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -18,8 +19,6 @@ const QUEUE_LEN: u32 = 4_096;
 /// Default limit on spans per request, and on the milliseconds that the first waits for others.
 const BATCH_LEN: u32 = 512;
 const BATCH_DELAY_MS: u32 = 1_000;
-/// How long a slow collector may delay a node's exit.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The non-blocking sender of finished spans.
 #[derive(Clone, Debug)]

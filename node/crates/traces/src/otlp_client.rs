@@ -1,6 +1,7 @@
 //! Builds the OTLP exporter from the `otlp` setting and the standard `OTEL_*` variables, on the node's HTTP client.
 //! The library itself reads the variable for headers.
 
+use crate::timers::{EXPORT_TIMEOUT_DEFAULT, WARN_EVERY};
 use anyhow::{Context, anyhow, ensure};
 use bytes::Bytes;
 use hyper::header::HeaderName;
@@ -22,11 +23,7 @@ use ringway_runtime::MutexExt;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// Default timeout of an export. A nearby collector responds within milliseconds.
-const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 const RESPONSE_LEN_MAX: usize = 64 * 1024;
-/// Minimum interval between warnings.
-const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// Returns the collector that the environment names, unless it turns tracing off.
 pub(super) fn collector_from_env() -> anyhow::Result<Option<Collector>> {
@@ -61,7 +58,7 @@ pub(super) fn exporter(collector: Collector, node: &str) -> anyhow::Result<SpanE
     let client = CollectorClient {
         tls: collector.uri().starts_with("https:").then(tls_connector).transpose()?,
         collector,
-        timeout: timeout.map_or(TIMEOUT_DEFAULT, Duration::from_millis),
+        timeout: timeout.map_or(EXPORT_TIMEOUT_DEFAULT, Duration::from_millis),
         is_protobuf,
         warned_at: Mutex::default(),
     };

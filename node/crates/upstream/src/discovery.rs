@@ -1,6 +1,7 @@
 //! Resolves an upstream's name to addresses, each of which is a replica with its own sessions.
 
 use super::http::dial::ResolvedAddress;
+use crate::timers::{AAAA_TIMEOUT, ADDRESS_PROBE_TIMEOUT, RESOLVE_TIMEOUT, TTL_MAX, TTL_MIN};
 use ringway_resolver::{self as resolver, DnsResolver, Service};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -10,15 +11,6 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-
-/// Bounds for a DNS record's TTL. Querying early is cheap, since the network's resolver caches the record.
-const TTL_MIN: Duration = Duration::from_secs(1);
-const TTL_MAX: Duration = Duration::from_secs(5);
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for a probe connection, which normally takes one round trip.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// After this time, A records alone suffice, since some name servers never respond to AAAA queries.
-const AAAA_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The addresses that a name currently resolves to.
 #[derive(Debug, PartialEq, Eq)]
@@ -161,7 +153,7 @@ async fn first_to_accept(addresses: &BTreeSet<SocketAddr>) -> Option<SocketAddr>
     let mut probes = JoinSet::new();
     for &address in addresses {
         probes.spawn(async move {
-            let connected = timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
+            let connected = timeout(ADDRESS_PROBE_TIMEOUT, TcpStream::connect(address)).await;
             connected.is_ok_and(|connected| connected.is_ok()).then_some(address)
         });
     }

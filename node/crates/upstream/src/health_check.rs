@@ -2,13 +2,10 @@
 //! resort.
 
 use super::Replica;
+use crate::timers::{HEALTH_CHECK_INTERVAL, HEALTH_CHECK_TIMEOUT};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Checks the replicas periodically, until `replicas` returns `None`.
 pub(super) async fn run_health_checks(path: String, replicas: impl Fn() -> Option<Vec<Arc<Replica>>>) {
@@ -18,17 +15,17 @@ pub(super) async fn run_health_checks(path: String, replicas: impl Fn() -> Optio
             let path = path.clone();
             checks.spawn(async move { check(&replica, &path).await });
         }
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;
     }
 }
 
 async fn check(replica: &Replica, path: &str) {
     let Some(http) = replica.http() else { return };
-    let failure = match timeout(CHECK_TIMEOUT, http.get(path)).await {
+    let failure = match timeout(HEALTH_CHECK_TIMEOUT, http.get(path)).await {
         Ok(Ok(status)) if status.as_u16() < 400 => None,
         Ok(Ok(status)) => Some(format!("its health check {path} answers {status}")),
         Ok(Err(_)) => Some(format!("its health check {path} is unreachable")),
-        Err(_) => Some(format!("its health check {path} does not answer within {CHECK_TIMEOUT:?}")),
+        Err(_) => Some(format!("its health check {path} does not answer within {HEALTH_CHECK_TIMEOUT:?}")),
     };
 
     let was_healthy = replica.record_health_check(failure.is_none());

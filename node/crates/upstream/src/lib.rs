@@ -10,6 +10,7 @@ mod reachability;
 mod replica;
 mod replicas;
 pub mod request;
+mod timers;
 mod unlisted;
 
 pub use http::headers_command::{CommandRunner, HeadersCommand};

@@ -7,6 +7,7 @@ use super::http::dial::{ResolvedAddress, is_proxied, proxy_hint};
 use super::http::headers_command::CommandRunner;
 use super::unlisted::probe_unlisted;
 use super::{Replica, discovery};
+use crate::timers::{FIRST_RESOLVE_TIMEOUT, RESOLVE_RETRY_DELAY};
 use proto::id::UpstreamTag;
 use ringway_config::{ServerAddress, Upstream};
 use ringway_os::clock;
@@ -14,16 +15,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, Weak};
-use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::timeout;
-
-/// How long a request waits for a name's first resolution.
-const FIRST_RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Delay after a failed resolution. The previous addresses stay in use.
-const RESOLVE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Limit on removed replicas that are retained without sessions.
 const FORMER_MAX: usize = 64;

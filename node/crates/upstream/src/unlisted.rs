@@ -2,17 +2,14 @@
 //! not get the route's credentials. The probes notice when the old server stops, and the address is then abandoned.
 
 use super::Replica;
+use crate::timers::{UNLISTED_PROBE_INTERVAL, UNLISTED_PROBE_TIMEOUT};
 use proto::wire::Ms;
 use ringway_os::clock;
 use ringway_runtime::periodic;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-const PROBE_INTERVAL: Duration = Duration::from_millis(500);
-/// Probe timeout, long enough for one lost SYN.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(1_250);
 /// After this long, an address without local sessions is probed only every few rounds. Tasks and other nodes' sessions
 /// may still use it.
 const FREQUENT_PROBES_FOR: Ms = 300_000;
@@ -25,7 +22,7 @@ pub(super) async fn probe_unlisted(list_replicas: impl Fn() -> Option<Vec<Arc<Re
         for replica in replicas.into_iter().filter(|replica| is_due(replica, round)) {
             probes.spawn(probe(replica));
         }
-        periodic::sleep(PROBE_INTERVAL).await;
+        periodic::sleep(UNLISTED_PROBE_INTERVAL).await;
         while probes.try_join_next().is_some() {}
     }
 }
@@ -43,7 +40,9 @@ fn is_due(replica: &Replica, round: usize) -> bool {
 
 async fn probe(replica: Arc<Replica>) {
     let Some(address) = replica.address else { return };
-    if let Err(error) = replica.reachability.connect(PROBE_TIMEOUT, TcpStream::connect(address)).await {
+    if let Err(error) =
+        replica.reachability.connect(UNLISTED_PROBE_TIMEOUT, TcpStream::connect(address)).await
+    {
         tracing::debug!(upstream = %replica, %error, "an address that left DNS does not respond");
     }
 }

@@ -5,6 +5,7 @@ use super::error::{IssuerFailure, LoginError};
 use super::forms::Pairs;
 use crate::client_secret::ClientSecret;
 use crate::fetch::{Authorities, IssuerError, exchange, fetch};
+use crate::timers::ENDPOINTS_TTL;
 use hyper::Uri;
 use ringway_config::{Jwt, RegisteredClient};
 use ringway_http::tls::client::CaFileError;
@@ -12,12 +13,8 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
-
-/// How long the endpoints are cached. Issuers rarely move them.
-pub(super) const ENDPOINTS_TTL: Duration = Duration::from_secs(10 * 60);
 
 /// A shorter value is no real code or token, and may be part of any word.
 const GRANT_LEN_MIN: usize = 8;

@@ -4,6 +4,7 @@ mod site;
 
 use super::authorization::STEP_TIME_MAX_S;
 use super::*;
+use crate::timers::ENDPOINTS_TTL;
 use ringway_runtime::MutexExt;
 use site::{REDIRECT, SECRET, Site, URL};
 
@@ -219,7 +220,7 @@ async fn logins_share_a_failed_discovery_and_keep_known_endpoints() {
         site.issuer.locked().lacks_metadata = lacks_metadata;
         assert_eq!(site.refresh("r").await.status, 200);
         tokio::time::pause();
-        tokio::time::advance(issuer::ENDPOINTS_TTL).await;
+        tokio::time::advance(ENDPOINTS_TTL).await;
         tokio::time::resume();
     }
 }

@@ -6,6 +6,7 @@
 use super::pool::Pool;
 use super::refusal::Refusal;
 use super::retry::{Cause, Retries};
+use crate::timers::HTTP_TIMEOUT;
 use async_trait::async_trait;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
@@ -23,8 +24,6 @@ use std::sync::OnceLock;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Timeout for a connection, for a response's head, and for each part of its body.
-const TIMEOUT: Duration = Duration::from_secs(10);
 /// The slowest upload rate that the timeout allows for, in bytes per second.
 const UPLOAD_RATE_MIN: u64 = 64 * 1024;
 /// Size limit of a response. It is far above the size of a bundle, or of one page of a list.
@@ -84,7 +83,7 @@ impl Transport {
         let new_connector = || Connector::new(&Authorities::system_roots(), None).ok();
         let is_tls = request.uri().scheme_str() == Some("https");
         let tls = if is_tls { self.tls.get_or_init(new_connector).as_ref() } else { None };
-        let connection = within(TIMEOUT, Connection::open(request.uri(), tls)).await??;
+        let connection = within(HTTP_TIMEOUT, Connection::open(request.uri(), tls)).await??;
         self.exchange(connection, request).await
     }
 
@@ -93,12 +92,12 @@ impl Transport {
         mut connection: Connection,
         request: &Request<Bytes>,
     ) -> io::Result<Response<Bytes>> {
-        let limit = TIMEOUT + Duration::from_secs(request.body().len() as u64 / UPLOAD_RATE_MIN);
+        let limit = HTTP_TIMEOUT + Duration::from_secs(request.body().len() as u64 / UPLOAD_RATE_MIN);
         let (head, body) = within(limit, connection.send(request.clone().map(full))).await??.into_parts();
 
         let mut body = Limited::new(body, RESPONSE_LEN_MAX);
         let mut bytes = Vec::new();
-        while let Some(frame) = within(TIMEOUT, body.frame()).await? {
+        while let Some(frame) = within(HTTP_TIMEOUT, body.frame()).await? {
             bytes.extend_from_slice(&frame.map_err(io::Error::other)?.into_data().unwrap_or_default());
         }
         self.pool.put(request.uri(), connection);

@@ -1,16 +1,15 @@
 //! Keeps connections open between requests.
 
+use crate::timers::IDLE_TIME_MAX;
 use hyper::Uri;
 use hyper::http::uri::{Authority, Scheme};
 use ringway_http::client::Connection;
 use ringway_runtime::MutexExt;
 use std::collections::HashMap;
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tokio::runtime::{self, Handle};
 
-/// S3 closes a connection after about 20 idle seconds, and a NAT may forget one without notice.
-const IDLE_TIME_MAX: Duration = Duration::from_secs(15);
 /// Limit for each runtime and server. It is above the number of concurrent requests of a restore.
 const IDLE_COUNT_MAX: usize = 128;
 

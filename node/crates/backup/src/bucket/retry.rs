@@ -1,10 +1,8 @@
 //! Decides whether and when a request is sent again. Every request to a store is safe to repeat.
 
+use crate::timers::{REQUEST_RETRY_MAX, REQUEST_RETRY_MIN};
 use ringway_runtime::Backoff;
 use std::time::Duration;
-
-const DELAY_MIN: Duration = Duration::from_millis(50);
-const DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// If a store throttles half of all requests, one in 2^20, about a million, fails. The delays add up to 15 to 29 s.
 const BUSY: Budget = Budget { retries: 19, time: Duration::from_secs(60) };
@@ -36,7 +34,7 @@ struct Budget {
 
 impl Retries {
     pub(super) fn new() -> Self {
-        let backoff = Backoff::new(DELAY_MIN, DELAY_MAX);
+        let backoff = Backoff::new(REQUEST_RETRY_MIN, REQUEST_RETRY_MAX);
         Self { backoff, busy_count: 0, unreachable_count: 0, answered_after: Duration::ZERO }
     }
 

@@ -2,9 +2,7 @@
 
 use super::world::{HISTORY, Node, Version, World, pass};
 use crate::claims::GRACE_S;
-use crate::election::POLL_INTERVAL;
-use crate::uploader::IDENTITY_INTERVAL;
-use crate::writer::AUDIT_INTERVAL;
+use crate::timers::{AUDIT_INTERVAL, CLAIM_POLL, IDENTITY_INTERVAL};
 use crate::{BackupError, Progress, Repository, Role};
 use proto::id::ClusterSecret;
 use proto::wire::StateId;
@@ -90,7 +88,7 @@ async fn idle_states_cost_no_requests() {
     take_requests(&world);
     pass(2 * HISTORY.as_secs()).await;
     let identity_checks = 2 * HISTORY.as_secs() / IDENTITY_INTERVAL.as_secs() + 1;
-    let polls = 2 * HISTORY.as_secs() / POLL_INTERVAL.as_secs() + identity_checks;
+    let polls = 2 * HISTORY.as_secs() / CLAIM_POLL.as_secs() + identity_checks;
     let daily_audits = 10 * 2;
     assert!(take_requests(&world) as u64 <= identity_checks + polls + daily_audits);
     assert_eq!(node.uploader.lag_s(), 0);

@@ -2,18 +2,15 @@
 
 use super::session::StreamReaderHandle;
 use super::stream::{EVENT_END, FramedMessage, NextEvent};
+use crate::timers::KEEP_ALIVE_INTERVAL;
 use bytes::Bytes;
 use ringway_http::body::{BodyError, poll_body, pop_chunk};
 use ringway_http::response::Response;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Idle time before a comment, as in rmcp's server. Proxies close idle connections after 60 s, Node's fetch after 300
-/// s.
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// An SSE comment, which all clients ignore.
 pub(super) const COMMENT: Bytes = Bytes::from_static(b": \n\n");
 

@@ -8,6 +8,7 @@ use super::respond::{RejectReason, reject};
 use super::stream::{NextEvent, ReaderId, ResponseFormat, StreamNo};
 use super::streams::{AddCallError, ListenOutcome, Streams};
 use crate::pipe::{ClientRequestInfo, Pipe, PipeState, ServerBoundMessage};
+use crate::timers::{ACCEPT_TIMEOUT, NOTIFY_TIMEOUT};
 use bytes::Bytes;
 use proto::wire::{StateContent, StateId};
 use ringway_http::body::full;
@@ -21,16 +22,9 @@ use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
-
-/// How long a notification may wait for the server to read its input.
-const NOTIFY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the response head waits for the server to accept a call. Servers do so either within milliseconds or when
-/// the tool finishes.
-const ACCEPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct BridgedSession {

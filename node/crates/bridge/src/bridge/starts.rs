@@ -4,6 +4,7 @@
 
 use super::UncommittedSession;
 use crate::pipe::OpenPipeError;
+use crate::timers::ABANDONED_START_GRACE;
 use bytes::Bytes;
 use hyper::header::HeaderValue;
 use proto::id::{Principal, RouteId};
@@ -16,8 +17,6 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
-/// How long an abandoned start is retained after its timeout. Clients retry within seconds.
-const ABANDONED_GRACE: Duration = Duration::from_secs(60);
 /// Limit on abandoned starts that have finished. Each holds a server of tens of MiB.
 const UNUSED_SERVERS_MAX: usize = 16;
 /// Limit on all abandoned starts, most of which still wait for a permit.
@@ -140,7 +139,7 @@ impl DetachedStarts {
         state.abandoned.push(AbandonedStart { number, key, start });
         let starts = self.clone();
         runtime.spawn(async move {
-            tokio::time::sleep(timeout + ABANDONED_GRACE).await;
+            tokio::time::sleep(timeout + ABANDONED_START_GRACE).await;
             starts.abort(number);
         });
     }

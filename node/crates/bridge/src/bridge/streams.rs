@@ -8,17 +8,16 @@ mod tickets;
 use super::stream::{
     BridgedStream, BufferUsage, EventId, NextEvent, ReaderId, ResponseFormat, STANDALONE, StreamNo,
 };
+use crate::timers::{CANCEL_GRACE, RETENTION_TIME};
 use bytes::Bytes;
-use retention::{EvictedStream, RETENTION_TIME};
+use retention::EvictedStream;
 use ringway_mcp::{self as mcp, Id, Kind, Message, Method, NotificationTarget};
 use serde_json::value::RawValue;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use tokio::time::{Duration, Instant};
+use tokio::time::Instant;
 
 /// Buffer limit for the standalone stream while it has no reader: at most 4,096 events of at least 256 bytes.
 const QUEUE_LEN_MAX: usize = 1024 * 1024;
-/// How long the server may still respond after a cancellation.
-const CANCEL_GRACE: Duration = Duration::from_secs(5);
 /// Limit on in-flight calls, and on the server's pending requests, at 300 bytes each. Far more than clients need.
 const IN_FLIGHT_MAX: usize = 1_024;
 /// How many recent tasks have their progress notifications forwarded.

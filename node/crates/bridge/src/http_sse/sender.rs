@@ -4,6 +4,7 @@
 use super::replies::PendingPosts;
 use super::{is_auth_failure, session_headers};
 use crate::pipe::{ClientRequestInfo, ServerBoundMessage, undelivered_error};
+use crate::timers::INITIALIZED_TIMEOUT;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
 use hyper::{Method, StatusCode};
@@ -17,7 +18,6 @@ use ringway_runtime::MutexExt;
 use ringway_upstream::Replica;
 use serde_json::value::RawValue;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -27,9 +27,6 @@ use tokio::time::timeout;
 const CALLS_MAX: usize = 128;
 /// Limit on pending POSTs, beyond which all messages wait.
 const POSTS_MAX: usize = 2 * CALLS_MAX;
-/// How long later messages wait for `notifications/initialized` to be accepted, since the server may reject them
-/// before.
-const INITIALIZED_TIMEOUT: Duration = Duration::from_secs(10);
 /// A POST's response body ("Accepted") is drained up to this size, so that the connection can be reused.
 const ACCEPTED_LEN_MAX: usize = 64 * 1024;
 

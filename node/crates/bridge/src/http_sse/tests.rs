@@ -15,6 +15,7 @@ use ringway_http::response::Response as Answer;
 use ringway_mcp::{self as mcp, Message};
 use serde_json::json;
 use std::sync::Mutex;
+use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 

@@ -4,6 +4,7 @@ use super::link::{CallContext, CallError, INVALID, result_of};
 use super::results;
 use super::session::Session;
 use crate::pipe::ClientRequestInfo;
+use crate::timers::{ROUND_PAUSE, TASK_CANCEL_TIMEOUT, TASK_OUTAGE_MAX, TASK_RETRY_PAUSE};
 use bytes::Bytes;
 use proto::wire::Refusal;
 use ringway_mcp::{HEADER_MISMATCH, INTERNAL_ERROR, Message, Method, RawObject};
@@ -13,18 +14,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// Limit on the rounds of one call, since a client may answer without asking its user.
 const ROUNDS_MAX: usize = 1_000;
-/// The pause after a round without questions, with which a server postpones a call.
-const ROUND_PAUSE: Duration = Duration::from_millis(250);
 /// Limit on the pages of tools that are read to learn a tool's headers.
 const PAGES_MAX: usize = 100;
 /// The time between polls if the server suggests none, and the bounds of its suggestion.
 const POLL_MS: f64 = 1_000.0;
 const POLL_MS_MIN: f64 = 50.0;
 const POLL_MS_MAX: f64 = 30_000.0;
-/// How long the requests of a task may fail in a row, as while its server restarts.
-const TASK_OUTAGE_MAX: Duration = Duration::from_secs(60);
-const TASK_RETRY_PAUSE: Duration = Duration::from_secs(1);
-const CANCEL_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct Call<'a> {
     session: &'a Session,
@@ -57,7 +52,7 @@ impl<'a> Call<'a> {
     pub(super) async fn close(mut self) {
         if let Some(task) = &self.task {
             let cancelling = self.session.request(Method::CancelTask, task, &mut self.context);
-            let _ = timeout(CANCEL_TIMEOUT, cancelling).await;
+            let _ = timeout(TASK_CANCEL_TIMEOUT, cancelling).await;
         }
     }
 

@@ -5,18 +5,15 @@ use super::link::CallError;
 use super::session::Session;
 use super::subscriptions::Subscriptions;
 use crate::pipe::ServerBoundMessage;
+use crate::timers::FLUSH_TIMEOUT;
 use ringway_mcp::{
     INVALID_PARAMS, Id, Kind, LOG_LEVELS, METHOD_NOT_FOUND, Message, Method, NotificationTarget, RawObject,
 };
 use ringway_runtime::MutexExt;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::task::JoinSet;
-
-/// How long calls may take to pass on the last responses of a server that has exited.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 struct Dispatcher {
     session: Arc<Session>,

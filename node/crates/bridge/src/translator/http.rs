@@ -2,6 +2,7 @@
 //! its subscription sees the changes that its calls make.
 
 use super::link::{BROKEN, CallContext, INVALID, Output, UNREACHABLE};
+use crate::timers::STREAM_END_TIMEOUT;
 use bytes::Bytes;
 use hyper::{Method, StatusCode, header};
 use proto::protocol::OnLoss;
@@ -22,12 +23,9 @@ use ringway_upstream::Replica;
 use ringway_upstream::request::{StartReason, UpstreamRequest};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 /// The codes with which the SDKs' servers reject a revision, along with status 400.
 const REVISION_ERRORS: [i64; 3] = [UNSUPPORTED_VERSION, INVALID_REQUEST, -32000];
-/// How long a stream is read after its response. Only a stream that has ended leaves its connection reusable.
-const STREAM_END_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the replicas of a route that are in service.
 pub type ReplicaSource = Box<dyn Fn() -> Vec<Arc<Replica>> + Send + Sync>;

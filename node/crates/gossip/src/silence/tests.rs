@@ -1,8 +1,9 @@
 //! Runs chitchat over an in-memory network, on a paused clock.
 
 use super::*;
+use crate::GossipChannel;
 use crate::carrier::GossipTransport;
-use crate::{GRACE, GossipChannel};
+use crate::timers::{DEAD_NODE_GRACE, LISTED_FOR};
 use bytes::Bytes;
 use chitchat::{ChitchatConfig, ChitchatHandle, FailureDetectorConfig, spawn_chitchat};
 use ringway_runtime::MutexExt;
@@ -53,8 +54,8 @@ async fn start(network: &Arc<Mutex<Network>>, number: u16) -> ChitchatHandle {
         gossip_interval: ROUND,
         listen_addr: addr,
         seed_nodes: vec![id(number - 1).gossip_advertise_addr.to_string()],
-        failure_detector_config: FailureDetectorConfig::new(8.0, 100, MINUTE, ROUND, GRACE),
-        marked_for_deletion_grace_period: GRACE,
+        failure_detector_config: FailureDetectorConfig::new(8.0, 100, MINUTE, ROUND, DEAD_NODE_GRACE),
+        marked_for_deletion_grace_period: DEAD_NODE_GRACE,
         catchup_callback: None,
         extra_liveness_predicate: None,
     };

@@ -6,8 +6,8 @@
 
 use super::calls::{Call, Class, Interest};
 use super::owners::{IdKind, Owner};
-use super::timers::{DEFER_TIMEOUT, PROBATION, WARNING_INTERVAL};
 use super::{Machine, RELATED_TASK, SessionNumber, log_level_at};
+use crate::timers::{DEFER_TIMEOUT, PROBATION, WARNING_INTERVAL};
 use proto::id::Principal;
 use ringway_mcp::{Message, Method, NOT_SERVED};
 use serde_json::json;

@@ -1,10 +1,10 @@
 //! Attaches sessions to a process, and decides when the process stops.
 
 use super::calls::{Call, Class, Interest};
-use super::timers::{LINGER, RESTART_DELAY, SERVE_TIME_MIN, WORK_POLL};
 use super::{Machine, Output, Saving, Scope, Session, SessionNumber};
 use crate::permits::Durability;
 use crate::process::Overrun;
+use crate::timers::{LINGER, RESTART_DELAY, SERVE_TIME_MIN, WORK_POLL};
 use proto::id::Principal;
 use proto::wire::StartFailure;
 use ringway_mcp::{Message, Method};

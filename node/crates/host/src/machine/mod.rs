@@ -19,7 +19,7 @@ mod screening;
 mod tasks;
 #[cfg(test)]
 mod tests;
-pub(crate) mod timers;
+mod timers;
 mod turns;
 
 pub(crate) use eras::EraSupport;

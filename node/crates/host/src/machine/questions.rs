@@ -3,8 +3,8 @@
 use super::attribution::Attribution;
 use super::calls::{Call, Stage};
 use super::owners::{IdKind, Owner};
-use super::timers::QUESTION_TIMEOUT;
 use super::{CLIENT_CAPABILITIES, Machine, SessionNumber};
+use crate::timers::QUESTION_TIMEOUT;
 use ringway_mcp::{INVALID_PARAMS, Id, METHOD_NOT_FOUND, Message, Method, NOT_SERVED};
 use tokio::time::Instant;
 

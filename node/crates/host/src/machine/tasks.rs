@@ -3,7 +3,7 @@
 use super::Machine;
 use super::calls::{Call, Class, Interest, Origin, Purpose, Stage};
 use super::owners::{IdKind, Owner};
-use super::timers::{INPUT_TIMEOUT, RESULT_WAIT, TASK_POLL_DEFAULT, TASK_POLL_MAX, TASK_POLL_MIN};
+use crate::timers::{INPUT_TIMEOUT, RESULT_WAIT, TASK_POLL_DEFAULT, TASK_POLL_MAX, TASK_POLL_MIN};
 use ringway_mcp::edit::{elements, string_at};
 use ringway_mcp::work::WorkReport;
 use ringway_mcp::{self as mcp, INVALID_PARAMS, Json, METHOD_NOT_FOUND, Message, Method};

@@ -5,8 +5,8 @@
 //! omit the response.
 
 use super::calls::{Call, Class, Interest, Stage};
-use super::timers::{CANCEL_DELAY, CANCELLED_LINGER, CANCELLED_WRITES};
 use super::{Leave, Machine, Scope};
+use crate::timers::{CANCEL_DELAY, CANCELLED_LINGER, CANCELLED_WRITES};
 use ringway_mcp::open_work::numeric_id;
 use ringway_mcp::{Message, Method};
 

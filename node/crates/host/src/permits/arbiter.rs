@@ -2,24 +2,13 @@
 
 use super::Priority;
 use super::limits::{Headroom, Limits, Usage};
+use crate::timers::{
+    BACKGROUND_WAIT, ROOM_WAIT, SLOT_TIME_MAX, SPARE_SLOT_TIME, STOP_DELAY_MAX, STUCK_AFTER,
+};
 use proto::id::RouteId;
 use proto::wire::Limit;
 use std::collections::{BTreeMap, HashMap};
-use std::time::Duration;
 use tokio::time::Instant;
-
-/// How long a start waits while nothing is about to make room for it.
-pub(super) const ROOM_WAIT: Duration = Duration::from_secs(2);
-/// How long a listener or a spare waits. Short, because a call for the same server waits for the result.
-const BACKGROUND_WAIT: Duration = Duration::from_secs(1);
-/// How long a server that was told to stop may take to begin stopping. Another server is stopped after that.
-const STOP_DELAY_MAX: Duration = ROOM_WAIT;
-/// No start waits for a process that has been starting or stopping for this long.
-const STUCK_AFTER: Duration = Duration::from_secs(60);
-/// A start leaves its CPU slot after this long, since it is then hung or not waiting for CPU.
-pub(super) const SLOT_TIME_MAX: Duration = Duration::from_secs(10);
-/// The same for a spare, which gets no request and so never shows that it has started.
-const SPARE_SLOT_TIME: Duration = Duration::from_secs(1);
 
 /// The reservation for a start while its route's size is unknown, unless that is over a third of the budget.
 const UNKNOWN_SIZE: u64 = 512 << 20;

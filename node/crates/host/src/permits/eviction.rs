@@ -1,11 +1,9 @@
 //! Decides which idle servers may be stopped, and for what.
 
+use crate::timers::IDLE_TIME_MIN;
 use proto::id::RouteId;
 use ringway_config::{ChildCommand, EVICTABLE_AFTER};
 use std::time::Duration;
-
-/// A saved server stays this long after a response, so that a client's series of requests needs only one start.
-const IDLE_TIME_MIN: Duration = Duration::from_millis(500);
 
 /// A holder of servers, which can stop those that have no work.
 pub trait IdleServers: Send + Sync {

@@ -13,6 +13,8 @@ mod tests;
 pub use eviction::{Durability, IdleServers, Need};
 pub use limits::Memory;
 
+use crate::timers::QUEUE_POLL;
+pub use crate::timers::QUEUE_TIME_MAX;
 use arbiter::{Arbiter, Phase, Ticket};
 use limits::Headroom;
 use proto::id::RouteId;
@@ -26,12 +28,8 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
-/// What a timeout around a whole start adds for the wait for a permit: 200 starts of 3 s on one core.
-pub const QUEUE_TIME_MAX: Duration = Duration::from_secs(600);
 /// Concurrent starts of a route for each core, regardless of CPU load.
 const SLOTS_PER_CORE: usize = 2;
-/// How often CPU usage and idle servers are checked while a start waits.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The share of all cores that must be idle to allow a start without a slot.
 const IDLE_SHARE_MIN: f64 = 0.25;
 
@@ -269,7 +267,7 @@ impl Permits {
     async fn follow_changes(&self) {
         loop {
             self.apply_decisions(false);
-            let _ = timeout(POLL_INTERVAL, self.changed.notified()).await;
+            let _ = timeout(QUEUE_POLL, self.changed.notified()).await;
         }
     }
 
@@ -355,7 +353,7 @@ impl Cpu {
     async fn wait_until_idle(self) {
         loop {
             let (before, began) = ((self.busy_time)(), Instant::now());
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(QUEUE_POLL).await;
             let busy_max = began.elapsed().mul_f64(self.cores as f64 * (1.0 - IDLE_SHARE_MIN));
             if before.zip((self.busy_time)()).is_some_and(|(before, after)| after < before + busy_max) {
                 return;

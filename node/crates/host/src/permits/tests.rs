@@ -1,6 +1,6 @@
 use super::Priority::{Call, Listener, Probe, Spare};
-use super::arbiter::{ROOM_WAIT, SLOT_TIME_MAX};
 use super::*;
+use crate::timers::{QUEUE_POLL, ROOM_WAIT, SLOT_TIME_MAX};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::sleep;
 
@@ -23,7 +23,7 @@ impl IdleServers for IdleServer {
     fn stop_idlest(&self, _: RouteId, _: Need) {
         let permit = self.permit.locked().take().expect("a running server");
         tokio::spawn(async move {
-            sleep(POLL_INTERVAL * 4).await;
+            sleep(QUEUE_POLL * 4).await;
             permit.mark_stopping();
             sleep(ROOM_WAIT * 3).await;
         });
@@ -47,7 +47,7 @@ async fn idle_server(permits: &Arc<Permits>, route: RouteId, idle_s: u64) -> Arc
 async fn request(permits: &Arc<Permits>, priority: Priority) -> JoinHandle<Result<Permit, Limit>> {
     let permits = permits.clone();
     let request = tokio::spawn(async move { permits.acquire(ROUTE, priority).await });
-    sleep(POLL_INTERVAL * 2).await;
+    sleep(QUEUE_POLL * 2).await;
     request
 }
 
@@ -210,7 +210,7 @@ async fn relief_stops_only_as_many_servers_as_needed() {
 
     grower.meter().set(700 * MIB);
     while permits.relieve() {
-        sleep(POLL_INTERVAL).await;
+        sleep(QUEUE_POLL).await;
     }
     assert_eq!(permits.counters().evicted, 1);
 }

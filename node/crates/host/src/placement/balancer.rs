@@ -2,14 +2,13 @@
 
 use super::shares::Shares;
 use super::{Neighbors, Placement, is_movable, may_move};
+use crate::timers::BALANCE_ROUND;
 use proto::id::{NodeRef, RouteId};
 use ringway_config::ChildCommand;
 use ringway_runtime::MutexExt;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::sleep;
 
-const ROUND: Duration = Duration::from_secs(1);
 /// A surplus must last for this many rounds among the same nodes. That outlasts stale gossip and brief peaks.
 const PATIENCE: u32 = 10;
 /// Each round moves this fraction of the surplus, so that a surplus of 1,000 takes under a minute.
@@ -62,7 +61,7 @@ impl Placement {
             } else {
                 pace.moves_without_gain += self.shed(count).await;
             }
-            sleep(ROUND).await;
+            sleep(BALANCE_ROUND).await;
         }
     }
 

@@ -14,6 +14,7 @@ pub(crate) use shares::Load;
 use crate::permits::{Permits, Priority, Room};
 use crate::process::{Overrun, Spawner};
 use crate::remote::{self, RemoteRequest};
+use crate::timers::LOAD_REPORT_TIMEOUT;
 use outgrown::OutgrownStates;
 use proto::id::{NodeRef, RouteId};
 use proto::wire::StateId;
@@ -25,13 +26,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Duration;
 use tokio::time::timeout;
 
 /// How many nodes one start is offered to, so that it can't circle among full nodes.
 pub(crate) const ATTEMPTS_MAX: usize = 4;
-/// A peer that takes longer to report its load is no place for a server.
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What placement needs from the cluster.
 pub trait Neighbors: Debug + Send + Sync {
@@ -224,7 +222,7 @@ impl Placement {
     }
 
     async fn ask(&self, node: NodeRef) -> Option<Load> {
-        timeout(ASK_TIMEOUT, remote::ask(&self.states, node, &RemoteRequest::Load)).await.ok()?
+        timeout(LOAD_REPORT_TIMEOUT, remote::ask(&self.states, node, &RemoteRequest::Load)).await.ok()?
     }
 
     fn observe(&self, node: NodeRef, load: Load) {

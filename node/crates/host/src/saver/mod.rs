@@ -7,9 +7,9 @@ mod tests;
 mod text;
 
 use crate::actor::Actor;
-use crate::machine::timers::STOP_TIMEOUT;
 use crate::machine::{Machine, Saving};
 use crate::process::ChildControl;
+use crate::timers::{FOLDER_POLL, STATE_POLL_MAX, STOP_TIMEOUT, TEXT_POLL};
 use proto::wire::{StateId, StateLabel};
 use rewrites::ScanOutcome;
 use ringway_config::ChildCommand;
@@ -24,13 +24,6 @@ use std::time::Duration;
 use text::TextState;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
-
-/// How often the folder is checked for changes outside calls.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the server's state text is requested outside calls.
-const TEXT_POLL_INTERVAL: Duration = Duration::from_secs(3);
-/// Upper bound for the poll interval, which grows for large states so that polling takes about a tenth of the time.
-const POLL_INTERVAL_MAX: Duration = Duration::from_secs(8);
 
 /// A process whose state may have to be saved.
 pub(crate) struct SavedProcess {
@@ -65,7 +58,7 @@ impl SavedProcess {
                 actor.update(Machine::stop);
                 std::future::pending::<()>().await;
             };
-            let next_poll = Instant::now() + POLL_INTERVAL;
+            let next_poll = Instant::now() + FOLDER_POLL;
             let saver = Saver {
                 actor,
                 text,
@@ -185,8 +178,8 @@ impl Saver<'_> {
 
     async fn schedule_poll_and_maintain(&mut self, last_save: Duration) {
         let policy = self.checkout.policy();
-        let pause_max = if self.failing_since.is_some() { POLL_INTERVAL } else { POLL_INTERVAL_MAX };
-        let pause = (last_save * 10).clamp(POLL_INTERVAL, pause_max);
+        let pause_max = if self.failing_since.is_some() { FOLDER_POLL } else { STATE_POLL_MAX };
+        let pause = (last_save * 10).clamp(FOLDER_POLL, pause_max);
 
         self.actor.update(|machine| {
             machine.gate.is_serial = policy.is_serial;
@@ -273,7 +266,7 @@ impl Saver<'_> {
         save.commit(text, is_incomplete).await?;
         if may_lag {
             actor.update(|machine| machine.gate.may_lag_until = began.checked_add(lag));
-            self.next_poll = self.next_poll.min(began + POLL_INTERVAL_MAX.min(lag / 2));
+            self.next_poll = self.next_poll.min(began + STATE_POLL_MAX.min(lag / 2));
         }
         Ok(())
     }
@@ -286,8 +279,7 @@ impl Saver<'_> {
             return Ok(None);
         }
         let text = self.text.save().await.map_err(io::Error::other)?;
-        self.next_text_poll =
-            Instant::now() + (began.elapsed() * 10).clamp(TEXT_POLL_INTERVAL, POLL_INTERVAL_MAX);
+        self.next_text_poll = Instant::now() + (began.elapsed() * 10).clamp(TEXT_POLL, STATE_POLL_MAX);
         Ok(Some(text))
     }
 
@@ -340,7 +332,7 @@ impl Saver<'_> {
                     break;
                 }
                 actor.update(Machine::end_sessions);
-                sleep(POLL_INTERVAL).await;
+                sleep(FOLDER_POLL).await;
             }
         }
 

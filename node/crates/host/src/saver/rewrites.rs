@@ -6,18 +6,12 @@
 use super::space::SpaceMonitor;
 use crate::actor::Actor;
 use crate::machine::Machine;
+use crate::timers::{REWRITE_POLL, REWRITE_TIME, SHORT_CALL};
 use ringway_state::{PendingSave, Processes, Result};
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::time::{Instant, timeout, timeout_at};
-
-/// How long a call may have been running for a save to still wait for it. Waiting lets the save scan the folder between
-/// two calls.
-const SHORT_CALL: Duration = Duration::from_millis(250);
-/// How long to wait for a shrunken file to be rewritten.
-const REWRITE_TIME: Duration = Duration::from_secs(2);
-const REWRITE_POLL: Duration = Duration::from_millis(50);
 
 pub(super) enum ScanOutcome {
     Consistent,

@@ -3,16 +3,14 @@
 //! The disk may have room again by the time of the save. An error's text is no evidence: it may concern another host.
 
 use crate::actor::Actor;
+use crate::timers::SPACE_POLL;
 use ringway_state::{DiskSpace, run_blocking};
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::sleep;
 
-/// How often free space is measured while calls run.
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// Less free space may run out between two samples. On a small disk, the limit is a hundredth of its size.
 const LOW_SPACE: u64 = 16 * 1024 * 1024;
 /// Several blocks, so that the probe does not fit into an inode.
@@ -32,7 +30,7 @@ impl SpaceMonitor<'_> {
         while self.folder.is_some() {
             self.actor.wait_until(|machine| machine.gate.is_space_low || machine.calls.is_writing()).await;
             self.sample().await;
-            sleep(SAMPLE_INTERVAL).await;
+            sleep(SPACE_POLL).await;
         }
     }
 

@@ -4,18 +4,14 @@
 use super::wait_stop_timeout;
 use crate::actor::Actor;
 use crate::machine::{Machine, Saving};
+use crate::timers::TEXT_TIMEOUT;
 use ringway_config::{ChildCommand, SAVED_PLACEHOLDER, STATE_PLACEHOLDER, StateTools, ToolCall};
 use ringway_mcp::{Message, Method, RawObject, SESSION_STATE};
 use ringway_state::Checkout;
 use serde_json::{Value, json};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
-
-/// Timeout for save and load requests; a browser takes seconds to load its pages. Extended while a call runs, since
-/// many servers are serial.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why a server failed to export its state as text, or to load that text.
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +26,7 @@ pub(super) enum TextStateError {
     ToolFailed { tool: String, text: String },
     #[error("{method} failed: {error:.200}")]
     RequestFailed { method: String, error: String },
-    #[error("no response to {method} within {RESPONSE_TIMEOUT:?}")]
+    #[error("no response to {method} within {TEXT_TIMEOUT:?}")]
     TimedOut { method: String },
     #[error("the server has exited")]
     ServerExited,
@@ -162,7 +158,7 @@ impl<'a> TextState<'a> {
             let was_busy = self.actor.read(|machine| machine.calls.is_writing());
             let is_over = |machine: &Machine| machine.gate.state_response.is_some() || machine.life.has_ended;
             tokio::select! {
-                answer = timeout(RESPONSE_TIMEOUT, self.actor.wait_until(is_over)) => match answer {
+                answer = timeout(TEXT_TIMEOUT, self.actor.wait_until(is_over)) => match answer {
                     Ok(()) => break,
                     Err(_) if was_busy => {}
                     Err(_) => return Err(TextStateError::TimedOut { method: method.to_owned() }),

@@ -5,13 +5,13 @@ use super::health::ChildMonitor;
 use super::lines::{LineSplitter, LineTooLong};
 use super::log::{ChildLabel, InvalidOutputLogger, log_stderr};
 use super::roots;
+use crate::timers::{BLOCKED_WRITE_POLL, OOM_STATUS_WAIT, PIPE_DRAIN_TIMEOUT, STDERR_DRAIN_TIMEOUT};
 use bytes::{Buf, Bytes};
 use ringway_http::budget::yield_if_large;
 use ringway_mcp::channel::ServerBoundMessage;
 use ringway_mcp::{self as mcp, Message};
 use std::pin::pin;
 use std::sync::OnceLock;
-use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe;
 use tokio::sync::mpsc;
@@ -20,14 +20,6 @@ use tokio_util::sync::CancellationToken;
 
 /// Size limit of a message: 64 MiB for a file in base64, plus 64 KiB for the rest.
 const LINE_LEN_MAX: usize = 64 * 1024 * 1024 + 64 * 1024;
-/// How often a write that is blocked on a child's stdin checks whether the session still exists.
-const BLOCKED_WRITE_POLL: Duration = Duration::from_secs(1);
-/// How long to wait for the pipes to close after all processes have exited. An outside process may hold one open.
-const PIPE_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a report of a child's exit waits for the rest of its stderr.
-const STDERR_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long the end of a child's output waits for its exit status, if that may show an OOM kill.
-const EXIT_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Shutdown signals shared by the tasks of one child.
 #[derive(Debug, Default)]
@@ -190,7 +182,7 @@ async fn read_stdout(
 
     // The cause must be known before the channel closes, or the running calls would be repeated.
     if monitor.watched.may_be_oom_victim() {
-        let _ = timeout(EXIT_STATUS_TIMEOUT, signals.reaped.cancelled()).await;
+        let _ = timeout(OOM_STATUS_WAIT, signals.reaped.cancelled()).await;
     }
 }
 

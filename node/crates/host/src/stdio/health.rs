@@ -5,6 +5,7 @@
 use super::recent_stderr::RecentStderr;
 use super::secrets::Secrets;
 use super::watchdog::Registration;
+use crate::timers::{ABANDONED_START_MIN, CAUSE_AGE_MAX, CRASH_PERIOD, EXIT_STATUS_WAIT};
 use crate::{Overrun, Permit};
 use proto::wire::{StartFailure, StderrLine};
 use ringway_config::{ChildCommand, Launch};
@@ -21,14 +22,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// How long a crash marks the command as failing, unless another child starts first. Other children may be running well.
-const CRASH_PERIOD: Duration = Duration::from_secs(10);
-/// A start that is abandoned without a response after this long has failed. Clients give up after 30 s.
-const ABANDONED_START_MIN: Duration = Duration::from_secs(25);
-/// A failed request may notice its child's end before the exit status has arrived, and waits this long for it.
-const EXIT_STATUS_WAIT: Duration = Duration::from_millis(500);
-/// A request may retry for 10 s, so a start failure of this age can be the cause of its error.
-const CAUSE_AGE_MAX: Duration = Duration::from_secs(10);
 /// Limits on the quoted lines of stderr, in characters. Listings cut the whole error at [`LastError::LEN_MAX`].
 const LINE_LEN_MAX: usize = 160;
 const ERROR_LINE_LEN_MAX: usize = 120;

@@ -3,18 +3,15 @@
 use super::guarded::{GuardedChild, GuardianHandle};
 use super::guardian::SpawnRequest;
 use super::health::{classify_exit, classify_spawn_error};
+use crate::timers::WARDEN_EXIT_TIMEOUT;
 use proto::wire::{CommandFailure, StartFailure};
 use ringway_config::ChildCommand;
 use ringway_os::sys;
 use ringway_runtime::{BoxFuture, boxed};
 use std::collections::BTreeMap;
 use std::io;
-use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
-
-/// A warden sends SIGKILL 1 s after its link has closed.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the command's stdout. Its stderr is discarded, because that may quote secrets which the node can't mask.
 pub fn run_command(command: &ChildCommand, len_max: u64) -> BoxFuture<'_, Result<Vec<u8>, CommandFailure>> {
@@ -42,7 +39,7 @@ async fn read_output(command: &ChildCommand, len_max: u64) -> Result<Vec<u8>, Co
 
     let result = timeout(command.start_timeout, running).await.unwrap_or(Err(CommandFailure::TimedOut));
     drop(warden_link);
-    let _ = timeout(EXIT_TIMEOUT, reports.wait_all_exited()).await;
+    let _ = timeout(WARDEN_EXIT_TIMEOUT, reports.wait_all_exited()).await;
     result
 }
 
@@ -57,6 +54,7 @@ mod tests {
     use super::*;
     use ringway_upstream::HeadersCommand;
     use std::sync::Arc;
+    use std::time::Duration;
 
     fn shell(script: &str, start_timeout: Duration) -> Arc<HeadersCommand> {
         let arguments = vec!["-c".to_owned(), script.to_owned()];

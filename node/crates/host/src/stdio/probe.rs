@@ -4,6 +4,7 @@
 //! the protocol style of their first message. Its state folder is empty, and is never saved.
 
 use super::Children;
+use crate::timers::PROBE_TIME_MAX;
 use crate::{LaunchSpec, Launcher, Priority};
 use proto::id::RouteId;
 use ringway_config::{ChildCommand, Route, ServedRoutes};
@@ -20,9 +21,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-
-/// A command that hangs must not block the other routes, and a slow one must not make a client wait for two starts.
-const STARTUP_TIME_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SessionSupport {
@@ -69,7 +67,7 @@ impl Probes {
             launcher,
             entries: Mutex::default(),
             startup: CancellationToken::new(),
-            startup_deadline: Instant::now() + STARTUP_TIME_MAX,
+            startup_deadline: Instant::now() + PROBE_TIME_MAX,
         }
     }
 

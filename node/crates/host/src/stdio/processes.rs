@@ -1,16 +1,13 @@
 //! Pauses or kills a child with its descendants.
 
+use crate::timers::{PAUSE_POLL_MIN, PAUSE_TIMEOUT};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use ringway_os::sys::System;
 use ringway_runtime::MutexExt;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
-
-/// How long to wait for threads to stop. A thread that waits in vfork(2) for a stopped process never does.
-const STOP_TIMEOUT: Duration = Duration::from_millis(500);
-const POLL_MIN: Duration = Duration::from_micros(20);
+use std::time::Instant;
 
 /// The processes of one child. The methods block, and do nothing once the child's exit has been reported.
 #[derive(Clone, Debug)]
@@ -79,7 +76,7 @@ impl ProcessTree {
 }
 
 impl ringway_state::Processes for ProcessTree {
-    /// Stops the processes with SIGSTOP. On Linux, also waits up to [`STOP_TIMEOUT`] for all their threads.
+    /// Stops the processes with SIGSTOP. On Linux, also waits up to [`PAUSE_TIMEOUT`] for all their threads.
     fn pause(&self) -> Box<dyn Send> {
         let mut paused = self.pause_group();
         let began = Instant::now();
@@ -93,11 +90,11 @@ impl ringway_state::Processes for ProcessTree {
                 }
                 paused.stopped.push(pid);
                 // Parents first: a shell that sees its job stop moves the job to the background.
-                while self.system.is_running(pid) && began.elapsed() < STOP_TIMEOUT {
-                    std::thread::sleep(POLL_MIN.max(began.elapsed() / 4));
+                while self.system.is_running(pid) && began.elapsed() < PAUSE_TIMEOUT {
+                    std::thread::sleep(PAUSE_POLL_MIN.max(began.elapsed() / 4));
                 }
             }
-            if paused.stopped.len() == known || began.elapsed() >= STOP_TIMEOUT {
+            if paused.stopped.len() == known || began.elapsed() >= PAUSE_TIMEOUT {
                 return Box::new(paused);
             }
         }

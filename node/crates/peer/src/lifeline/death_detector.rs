@@ -6,20 +6,13 @@
 //! [`LifelineFinding::Refuses`], which counts only together with silence.
 
 use super::ConnectResult;
+use crate::timers::{REDIAL_BACKOFF_MAX, REDIAL_BACKOFF_MIN, REFUSAL_GAP_MIN, STABLE_AFTER};
 use proto::id::NodeRef;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Refusals closer together than this count as one.
-const REFUSAL_GAP_MIN: Duration = Duration::from_millis(10);
 /// The first reconnect delays after a lifeline closes; short enough to prove a death within 15 ms.
 const FIRST_DELAYS_MS: [u64; 4] = [0, 11, 20, 40];
-/// Bounds of the exponential backoff after the first delays.
-const BACKOFF_MIN: Duration = Duration::from_millis(100);
-pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// A lifeline must last this long to reset the backoff, so that one that keeps closing is not redialled in a tight
-/// loop.
-const STABLE_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Debug, PartialEq)]
 pub(super) enum LifelineFinding<L> {
@@ -91,7 +84,9 @@ impl DeathDetector {
         let attempts = self.attempts as usize;
         match FIRST_DELAYS_MS.get(attempts) {
             Some(ms) => Duration::from_millis(*ms),
-            None => BACKOFF_MAX.min(BACKOFF_MIN * (1 << (attempts - FIRST_DELAYS_MS.len()).min(4))),
+            None => {
+                REDIAL_BACKOFF_MAX.min(REDIAL_BACKOFF_MIN * (1 << (attempts - FIRST_DELAYS_MS.len()).min(4)))
+            }
         }
     }
 }
@@ -162,7 +157,7 @@ mod tests {
             detector.record_attempt::<()>(ConnectResult::Inconclusive, Instant::now());
         }
         detector.record_close(Duration::from_millis(999));
-        assert_eq!(detector.backoff(), BACKOFF_MAX);
+        assert_eq!(detector.backoff(), REDIAL_BACKOFF_MAX);
         detector.record_close(Duration::from_secs(1));
         assert_eq!(detector.backoff(), Duration::ZERO);
     }

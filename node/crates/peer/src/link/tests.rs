@@ -5,6 +5,7 @@ use crate::test_support::{echo, endpoint, node, relay, secrets, use_fast_clock, 
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::Poll;
+use std::time::Duration;
 
 type Reservation<'a> = Pin<Box<dyn Future<Output = Result<PeerStreamPermit, DialError>> + 'a>>;
 

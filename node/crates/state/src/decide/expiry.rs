@@ -1,6 +1,7 @@
 //! Decides when a state, a tombstone or a pointer may be removed. No single wall clock deletes data.
 
 use super::rules::Rule;
+use crate::timers::{EXPIRY_GRACE, EXPIRY_GRACE_WITH_ONE_CLOCK};
 use proto::wire::{StateContent, StateHead};
 use ringway_config::StatePolicy;
 use std::time::Duration;
@@ -8,10 +9,6 @@ use std::time::Duration;
 const MONTH_S: u64 = 30 * 24 * 3_600;
 /// How long a session's tombstone is retained if every node that ever had a copy was notified.
 const TOMBSTONE_WITHOUT_STRAYS_S: u64 = 10;
-/// How long a node must have seen a state unused, by its monotonic clock, unless the retention is shorter.
-const GRACE: Duration = Duration::from_secs(3_600);
-/// Replaces [`GRACE`] if no other node's clock confirms the expiry.
-const GRACE_WITH_ONE_CLOCK: Duration = Duration::from_secs(24 * 3_600);
 
 /// Returns whether a state has expired by all `clocks_s`. `unused_for` is measured by this node's monotonic clock.
 pub(crate) fn is_expired(
@@ -22,7 +19,7 @@ pub(crate) fn is_expired(
 ) -> bool {
     let now_s = if Rule::ClocksAgree.is_enabled() { clocks_s.iter().min() } else { clocks_s.iter().max() };
     let unused_s = now_s.map_or(0, |now_s| now_s.saturating_sub(head.used_s));
-    let grace = if clocks_s.len() > 1 { GRACE } else { GRACE_WITH_ONE_CLOCK };
+    let grace = if clocks_s.len() > 1 { EXPIRY_GRACE } else { EXPIRY_GRACE_WITH_ONE_CLOCK };
     retention_s(head, policy).is_some_and(|retention_s| {
         unused_s > retention_s && unused_for >= grace.min(Duration::from_secs(retention_s))
     })

@@ -10,16 +10,11 @@
 
 use super::rules::Rule;
 use crate::network::{Seeds, StatePeer};
+use crate::timers::{DRAINED_MEMORY, RESTART_GRACE};
 use proto::id::{NodeName, NodeRef};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-
-/// How long repairs wait for a holder to restart. A holder that returns with its disk needs no repair.
-const RESTART_GRACE: Duration = Duration::from_secs(10);
-
-/// How long a node remembers that a peer has drained. By then, repairs have dropped that peer as a holder.
-const DRAINED_MEMORY: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tenure(u64);

@@ -2,17 +2,13 @@
 
 use super::device::{Access, Disk};
 use crate::error::{Result, StateError};
+use crate::timers::HANG_TIMEOUT;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 use tokio::sync::oneshot;
-
-/// A disk counts as hung if one operation takes longer than this. Syncing a large state on a slow disk takes a few
-/// seconds.
-const HANG_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct DiskHealth {

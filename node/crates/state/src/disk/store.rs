@@ -9,6 +9,7 @@ use super::reclaim::Reclaiming;
 use crate::clock::{Clock, SystemClock};
 use crate::decide::standing::Roster;
 use crate::error::Result;
+use crate::timers::{LOCK_POLL, LOCK_TIMEOUT};
 use nix::fcntl::{Flock, FlockArg};
 use proto::id::{ClusterSecret, NodeName, Tag};
 use proto::wire::{ClusterIdentity, StateId};
@@ -23,8 +24,6 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 const FORMAT: u32 = 1;
-/// How long to wait for the store's lock, since the previous process may still be exiting.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 const IDENTITY_FILE: &str = "node.json";
 
 /// The content of `node.json`.
@@ -404,7 +403,7 @@ pub(crate) fn lock_with_timeout(dir: &Path, timeout: Duration) -> io::Result<Flo
     loop {
         match lock(dir) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock && began.elapsed() < timeout => {
-                std::thread::sleep(Duration::from_millis(20))
+                std::thread::sleep(LOCK_POLL)
             }
             locked => return locked,
         }

@@ -1,15 +1,11 @@
 //! The metadata that shows whether a file has changed.
 
 use crate::disk::manifest::FileTime;
+use crate::timers::{COARSE_GRANULARITY, TIMESTAMP_GRANULARITY};
 use nix::sys::stat::FileStat;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
-/// Granularity of file timestamps: a second write within this time may leave them unchanged.
-const TIMESTAMP_GRANULARITY: Duration = Duration::from_millis(20);
-/// Timestamp granularity on file systems without fractional seconds.
-const COARSE_GRANULARITY: Duration = Duration::from_secs(2);
 
 /// Limit on the changed inodes that an epoch remembers.
 const CHANGES_MAX: usize = 2_048;

@@ -1,17 +1,14 @@
 //! A server's working folder: a disposable copy of a saved version.
 
 use crate::disk::store::{Store, lock, lock_with_timeout, private_dir_builder};
+use crate::timers::PREVIOUS_SERVER_WAIT;
 use nix::fcntl::{Flock, FlockArg};
 use proto::wire::StateId;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-/// How long to wait for the previous server to exit. A killed node's children exit within a second; a frozen node's
-/// never do.
-const PREVIOUS_SERVER_WAIT: Duration = Duration::from_millis(1_500);
 /// The free space below which the disk counts as full, since the server's own writes may have failed halfway.
 const FREE_SPACE_MIN: u64 = 16 * 1024;
 

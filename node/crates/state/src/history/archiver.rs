@@ -7,6 +7,7 @@ use crate::disk::history_file::{HISTORY_SUFFIX, HistoryFile, UNREADABLE_SUFFIX, 
 use crate::disk::history_files::{enqueue, previous_version};
 use crate::disk::pack::{Pack, PackPath};
 use crate::holder::Holder;
+use crate::timers::{ARCHIVE_TICK, REVIEW_INTERVAL, WARNING_INTERVAL};
 use crate::transfer::ROUNDS_MAX;
 use crate::{Result, StateError};
 use proto::wire::{ChunkHash, PastVersion, StateId};
@@ -14,14 +15,8 @@ use ringway_runtime::periodic;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often pending versions are archived. The versions of one tick share their disk syncs.
-const TICK: Duration = Duration::from_secs(1);
-/// How often the summaries of idle files are checked. That needs neither the disk nor the network.
-pub(super) const REVIEW_INTERVAL: Duration = Duration::from_secs(60);
-const WARNING_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Limit on the files that stay open from one tick to the next.
 const OPEN_FILES_MAX: usize = 32;
 
@@ -103,7 +98,7 @@ pub(super) async fn run(holder: &Holder) {
     let mut next_warning = Instant::now();
     loop {
         histories.wait_for_any().await;
-        periodic::sleep(TICK).await;
+        periodic::sleep(ARCHIVE_TICK).await;
         let mut active = histories.take_active();
         if reviewed_at.elapsed() >= REVIEW_INTERVAL {
             reviewed_at = Instant::now();

@@ -2,13 +2,14 @@
 //!
 //! Each holder offers its versions once to every other holder's incarnation, and again before it gives up its copy.
 
-use super::archiver::{self, REVIEW_INTERVAL};
+use super::archiver::{self};
 use crate::client::HolderClient;
 use crate::decide::aging::version_key;
 use crate::decide::survey::StateSurvey;
 use crate::disk::history_file::{Failures, HistoryFile, Share, VersionList};
 use crate::disk::pack::Pack;
 use crate::holder::Holder;
+use crate::timers::{REVIEW_INTERVAL, SHARING_WAIT_MAX, TICK};
 use crate::transfer::{self, ChunkFile, HistoryRequest, Reply, StoreRequest};
 use crate::{FrameLink, Result, StateError, StatePeer};
 use proto::id::NodeRef;
@@ -16,15 +17,12 @@ use proto::wire::{PastVersion, StateId, TimelineId};
 use ringway_runtime::periodic;
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-const TICK: Duration = Duration::from_millis(500);
-/// Nothing waits for a holder that has failed this often and for [`WAIT_MAX`], because the holder may run 0.3.0 or have
-/// a full disk. Further attempts follow once per [`REVIEW_INTERVAL`].
+/// Nothing waits for a holder that has failed this often and for [`SHARING_WAIT_MAX`], because the holder may run
+/// 0.3.0 or have a full disk. Further attempts follow once per [`REVIEW_INTERVAL`].
 const ATTEMPTS_AWAITED: u32 = 3;
-const WAIT_MAX: Duration = Duration::from_secs(10);
 const CONCURRENT_MAX: usize = 16;
 
 impl ChunkFile for HistoryFile {
@@ -235,7 +233,8 @@ async fn share(client: &HolderClient, file: &Arc<HistoryFile>, peer: &StatePeer)
             share.failures.take_if(|failures| failures.is_draining != is_draining);
             let failures = share.failures.get_or_insert(first);
             failures.count += 1;
-            let is_lasting = failures.count >= ATTEMPTS_AWAITED && failures.since.elapsed() >= WAIT_MAX;
+            let is_lasting =
+                failures.count >= ATTEMPTS_AWAITED && failures.since.elapsed() >= SHARING_WAIT_MAX;
             if is_lasting && !failures.is_lasting {
                 failures.is_lasting = true;
                 let outlook = if is_draining { "the drain continues" } else { "trying again every minute" };

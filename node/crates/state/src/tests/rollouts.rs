@@ -3,8 +3,9 @@
 use crate::disk::manifest::Manifest;
 use crate::holder::PAGE_SIZE;
 use crate::maintenance::{Maintenance, update_gauges};
-use crate::restoration::{Restoration, STALL_TIMEOUT, SURVEYS_MAX};
+use crate::restoration::{Restoration, SURVEYS_MAX};
 use crate::test_util::{Cluster, ROUTE};
+use crate::timers::RESTORATION_STALL_TIMEOUT;
 use crate::{OpenMode, caller_state_id, census, handover};
 use proptest::prelude::*;
 use proto::id::Principal;
@@ -150,11 +151,11 @@ async fn empty_node_is_unready_until_it_has_its_copies() {
     cluster.restart_empty('c');
     let began = Instant::now();
     let mut restoration = Restoration::watch(cluster.node('c'));
-    sleep(STALL_TIMEOUT / 2).await;
+    sleep(RESTORATION_STALL_TIMEOUT / 2).await;
     assert_eq!(*restoration.borrow(), Restoration::Copying(1));
     let _maintenance = cluster.spawn_maintenance('a');
     restoration.wait_for(|progress| *progress == Restoration::Ended).await.expect("an end");
-    assert!(began.elapsed() < STALL_TIMEOUT);
+    assert!(began.elapsed() < RESTORATION_STALL_TIMEOUT);
     assert_eq!(cluster.holders("abc"), "abc");
 }
 
@@ -165,7 +166,7 @@ async fn empty_node_is_unready_while_the_only_copy_is_not_current() {
     cluster.network_state().lapsed.push('b');
     cluster.restart_empty('a');
     let mut restoration = Restoration::watch(cluster.node('a'));
-    sleep(STALL_TIMEOUT / 2).await;
+    sleep(RESTORATION_STALL_TIMEOUT / 2).await;
     assert_eq!(*restoration.borrow(), Restoration::Copying(1));
 
     let _maintenance = cluster.spawn_maintenance('b');
@@ -237,7 +238,7 @@ async fn silent_peer_delays_readiness_for_a_limited_time() {
     let began = Instant::now();
     let mut restoration = Restoration::watch(cluster.node('c'));
     restoration.wait_for(|progress| *progress == Restoration::Ended).await.expect("an end");
-    assert!((STALL_TIMEOUT..STALL_TIMEOUT * 2).contains(&began.elapsed()));
+    assert!((RESTORATION_STALL_TIMEOUT..RESTORATION_STALL_TIMEOUT * 2).contains(&began.elapsed()));
 }
 
 /// One step of a rollout: the node to replace, the pause before that in milliseconds, and the caller who writes first.

@@ -3,30 +3,22 @@
 use super::credentials::Credentials;
 use super::keep_alive::KeepAlive;
 use crate::reachability::{Reachability, UNKNOWN_NAME_REMEDY, is_local_resource_error};
+use crate::timers::{CONNECT_TIMEOUT, KEEPALIVE, RETRANSMISSION_TIMEOUT};
 use hyper::http::uri::Scheme;
 use ringway_config::{HttpServer, HttpVersion, ServerAddress, Upstream};
 use ringway_http::proxy::{self, Proxy};
 use ringway_http::tls::client::{TlsStream, is_http_2};
 use rustls::CertificateError::{NotValidForName, NotValidForNameContext, Other, UnknownIssuer};
 use rustls::Error::{InvalidCertificate, InvalidMessage};
-use socket2::{SockRef, TcpKeepalive};
+use socket2::SockRef;
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream, lookup_host};
-
-/// Connect timeout. A listening server accepts within a round trip, while a dead host never responds.
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// TCP keepalive, which preserves NAT entries and detects a dead host after 15 + 9 x 5 = 60 s.
-const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
-    .with_time(Duration::from_secs(15))
-    .with_interval(Duration::from_secs(5))
-    .with_retries(9);
 
 /// One of the addresses that an upstream's name resolves to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -235,7 +227,7 @@ impl UpstreamSocket {
             Self::Tls(stream) => stream.get_ref().0,
             Self::Unix(_) => return,
         };
-        ringway_os::sys::current().limit_retransmissions(tcp, Duration::from_secs(30));
+        ringway_os::sys::current().limit_retransmissions(tcp, RETRANSMISSION_TIMEOUT);
     }
 
     /// Checks with a system call whether the server has closed the connection.

@@ -2,6 +2,7 @@
 
 use super::HttpClient;
 use super::fast_path::is_valid_target;
+use crate::timers::TUNNEL_RETRY_AFTER;
 use hyper::Method;
 use proto::wire::{Reason, Refusal};
 use ringway_http::headers::Headers;
@@ -9,10 +10,7 @@ use ringway_http::payload::RequestBody;
 use ringway_http::proxy;
 use ringway_http::response::Response;
 use ringway_runtime::MutexExt;
-use std::time::Duration;
 
-/// How long a forbidden tunnel is not tried again. The proxy may have blocked the host only temporarily.
-const TUNNEL_RETRY_AFTER: Duration = Duration::from_secs(30);
 const UNREACHABLE: Refusal = Refusal::not_run(Reason::UpstreamUnreachable);
 /// The values of `X-Squid-Error` which show that the server has not received the request.
 const UNSENT_ERRORS: [&str; 3] = ["ERR_ACCESS_DENIED", "ERR_CONNECT_FAIL", "ERR_DNS_FAIL"];

@@ -1,5 +1,6 @@
 //! Runs a route's `headers_command`, and caches the headers until a server rejects them.
 
+use crate::timers::HEADERS_COMMAND_PAUSE;
 use arc_swap::ArcSwapOption;
 use hyper::header::{HeaderName, HeaderValue};
 use proto::wire::CommandFailure;
@@ -8,13 +9,10 @@ use ringway_runtime::{BoxFuture, MutexExt};
 use ringway_text::decode_text;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 /// Size limit of the command's output; equals the size limit of a request's head.
 const OUTPUT_LEN_MAX: u64 = 64 * 1024;
-/// Time between two runs, so that rejected requests can't flood a token's issuer.
-const PAUSE: Duration = Duration::from_secs(1);
 
 /// Equal commands share their runs, because a new token may revoke the previous one.
 static IN_USE: Mutex<Vec<Weak<HeadersCommand>>> = Mutex::new(Vec::new());
@@ -64,8 +62,10 @@ impl HeadersCommand {
             let mut last_run = self.last_run.clone().lock_owned().await;
             let start = match &*last_run {
                 Some((_, Ok(headers))) if is_usable(headers) => return Ok(headers.clone()),
-                Some((ended, Err(failure))) if asked < *ended + PAUSE => return Err(*failure),
-                Some((ended, _)) => *ended + PAUSE,
+                Some((ended, Err(failure))) if asked < *ended + HEADERS_COMMAND_PAUSE => {
+                    return Err(*failure);
+                }
+                Some((ended, _)) => *ended + HEADERS_COMMAND_PAUSE,
                 None => asked,
             };
             // Run the command in a task, so that the run outlives a request that gives up.

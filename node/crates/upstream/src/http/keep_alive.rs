@@ -5,6 +5,7 @@
 //! Requests only read the limit. The limit is updated when a connection is opened or discarded.
 
 use super::pool::Reusable;
+use crate::timers::IDLE_PROBE_INTERVAL;
 use proto::wire::Ms;
 use ringway_runtime::MutexExt;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -23,7 +24,6 @@ const LATENESS_MAX: Ms = 1_000;
 /// The default idle timeouts of gunicorn (2 s), and of uvicorn and Node.js (5 s). A connection that survives one of
 /// them is assumed to have that timeout, rather than a shorter one that fired late.
 const COMMON_TIMEOUTS: [Ms; 2] = [2_000, 5_000];
-const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// Error of a measured lifetime: three probe intervals.
 const TOLERANCE: Ms = 150;
 /// How long a probe watches its connection: long enough to prove the connection's age safe, and no longer, since a
@@ -117,7 +117,7 @@ impl KeepAlive {
     /// Watches an unused connection until the server closes it, or until `deadline`.
     async fn probe(self: Arc<Self>, mut connection: impl Reusable, idle_since: Ms, deadline: Ms) {
         while now() < deadline {
-            tokio::time::sleep(PROBE_INTERVAL).await;
+            tokio::time::sleep(IDLE_PROBE_INTERVAL).await;
             let age = now().saturating_sub(idle_since);
             if !connection.is_open() {
                 self.record_close(age);

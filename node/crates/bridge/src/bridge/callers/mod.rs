@@ -8,6 +8,7 @@ use super::reader::{self, COMMENT, StreamKind};
 use super::respond::{RejectReason, reject};
 use super::stream::{EVENT_END, ResponseFormat};
 use crate::pipe::Pipe;
+use crate::timers::{FIRST_MESSAGE_TIMEOUT, NEEDS_SESSION_TTL};
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use proto::id::{Principal, RouteId};
@@ -27,12 +28,6 @@ use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
 use tokio::sync::OnceCell;
 
-/// How long the response head is delayed for the server's first message. An error within this time gets its own HTTP
-/// status.
-const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to cache that a caller's server needs sessions, instead of starting one to probe again. It expires since the
-/// server may be replaced.
-const NEEDS_SESSION_TTL: Duration = Duration::from_secs(600);
 /// Limit on the entries of that cache, at 48 bytes each.
 const NEEDS_SESSION_MAX: usize = 10_000;
 /// From this many callers on, idle stubs are closed. They hold no process, so no permit limits them.

@@ -2,6 +2,7 @@
 
 use crate::connection::{Connection, Routed};
 use crate::pipe::{Pipe, PipeState, ServerBoundMessage};
+use crate::timers::NOTIFY_TIMEOUT;
 use proto::wire::{Reason, Refusal, RequestKind, StateContent};
 use ringway_config::Route;
 use ringway_http::headers::Headers;
@@ -22,8 +23,6 @@ const CALLS_MAX: usize = 256;
 /// exceeds them is disconnected, so that it can't block the others.
 const UNREAD_MAX: usize = 256;
 const UNREAD_LEN_MAX: usize = 1024 * 1024;
-/// How long a notification may wait for the server to read its input.
-const NOTIFY_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct CallerServer {

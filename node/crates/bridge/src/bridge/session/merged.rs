@@ -3,19 +3,15 @@
 
 use super::super::stream::{EventId, ResponseFormat};
 use super::{BridgedSession, SentCall, StreamReaderHandle};
+use crate::timers::REFUSAL_WAIT;
 use ringway_http::headers::{Headers, LAST_EVENT_ID};
 use ringway_http::response::Response;
 use ringway_runtime::MutexExt;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
-
-/// How long the response head of a call without events waits for a refusal. Shorter than the 5 s that an entry node
-/// allows for a repeated attempt to resume.
-const REFUSAL_WAIT: Duration = Duration::from_secs(3);
 
 impl BridgedSession {
     /// Resumes a call that the previous owner started, using the ticket in the request's `Last-Event-ID`. Returns

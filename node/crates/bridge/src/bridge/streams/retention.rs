@@ -2,12 +2,13 @@
 
 use super::super::stream::{BridgedStream, EventId, STANDALONE, StreamNo};
 use super::Streams;
+use crate::timers::{RETENTION_TIME, STALL_TIMEOUT};
 use bytes::Bytes;
 use proto::wire::Reason;
 use ringway_mcp::Message;
 use serde_json::value::RawValue;
 use std::collections::VecDeque;
-use tokio::time::{Duration, Instant};
+use tokio::time::Instant;
 
 /// Limit on bytes unread by connected readers, above which the server is not read: 8 times a hop's window (256 KiB).
 /// With [`RETAINED_LEN_MAX`], a session holds at most 6 MiB plus one message, since readers only move events between
@@ -16,11 +17,6 @@ pub(super) const PENDING_LEN_MAX: usize = 2 * 1024 * 1024;
 /// Limit on bytes retained for replay: a hundred typical responses, or one large image. This adds a tenth to the 40 MiB
 /// or more of an SDK server's process.
 pub(super) const RETAINED_LEN_MAX: usize = 4 * 1024 * 1024;
-/// How long a finished call's stream, and read events of the standalone stream, are retained. Clients resume within
-/// seconds.
-pub(super) const RETENTION_TIME: Duration = Duration::from_secs(60);
-/// A reader that is stalled for this long is disconnected if it blocks others. It can resume.
-pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Limit on evicted streams whose call ids are retained: 90 KiB, at up to 256 bytes of ids each.
 pub(super) const EVICTED_MAX: usize = 256;
 const EVICTED_IDS_LEN_MAX: usize = 256;

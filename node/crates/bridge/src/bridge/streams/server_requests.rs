@@ -4,14 +4,11 @@
 
 use super::super::stream::{BridgedStream, STANDALONE, StreamNo};
 use super::{IN_FLIGHT_MAX, Streams};
+use crate::timers::LISTENER_TIMEOUT;
 use bytes::Bytes;
 use ringway_mcp::{Id, Message, Method};
 use serde_json::value::RawValue;
-use tokio::time::{Duration, Instant};
-
-/// How long requests wait for a client that has never opened the standalone stream. No message says that a client
-/// won't open it; those that do, open it right after the handshake.
-pub(super) const LISTENER_TIMEOUT: Duration = Duration::from_secs(30);
+use tokio::time::Instant;
 
 impl Streams {
     pub(super) fn handle_server_request(&mut self, request: &Message, now: Instant) {

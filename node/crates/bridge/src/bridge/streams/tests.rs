@@ -1,9 +1,10 @@
 use super::super::stream::FramedMessage;
-use super::retention::{EVICTED_MAX, PENDING_LEN_MAX, RETAINED_LEN_MAX, STALL_TIMEOUT};
-use super::server_requests::LISTENER_TIMEOUT;
+use super::retention::{EVICTED_MAX, PENDING_LEN_MAX, RETAINED_LEN_MAX};
 use super::*;
+use crate::timers::{CANCEL_GRACE, LISTENER_TIMEOUT, RETENTION_TIME, STALL_TIMEOUT};
 use ringway_mcp as mcp;
 use serde_json::json;
+use std::time::Duration;
 
 /// A session's streams with a manual clock, driven as both client and server.
 struct Harness {

@@ -1,6 +1,7 @@
 //! The sessions of one caller share a process.
 
 use super::*;
+use crate::timers::{LINGER, QUESTION_TIMEOUT, SERVE_TIME_MIN};
 
 /// Starts a hub, and returns the links of its server and of two initialized sessions.
 async fn start_hub() -> ([FrameLink; 3], Arc<Actor>) {

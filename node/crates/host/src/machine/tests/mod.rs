@@ -6,10 +6,10 @@ mod restarts;
 mod stops;
 mod turns;
 
-use super::timers::*;
 use super::*;
 use crate::actor::Actor;
 use crate::link;
+use crate::timers::*;
 use bytes::Bytes;
 use ringway_mcp as mcp;
 use ringway_state::FrameLink;

@@ -1,6 +1,7 @@
 //! What sessions get when a process is stopped for a limit, or to move.
 
 use super::*;
+use crate::timers::{LINGER, STOP_TIMEOUT};
 
 /// Starts a process that a session reaches through a stub. Returns the links of the server and of the session.
 async fn start_with_stub(scope: Scope) -> (FrameLink, FrameLink, Arc<Actor>) {

@@ -1,6 +1,7 @@
 //! Work that may write never overlaps a later call, and a busy server keeps no client from connecting.
 
 use super::*;
+use crate::timers::{CANCEL_DELAY, INPUT_TIMEOUT, RESTART_DELAY, RESULT_WAIT};
 
 const TASK: &str = "t";
 const HOUR: Duration = Duration::from_secs(3_600);

@@ -1,17 +1,15 @@
 //! The directories that a warden locks or creates for its child.
 
+use crate::timers::DIRECTORY_ABANDONED_AFTER;
 use nix::fcntl::{Flock, FlockArg};
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 /// Where `npx`, `uvx` and `pipx` write below the home directory.
 const CACHES: [&str; 4] = [".cache", ".config", ".local/share", ".npm"];
 const TEMPORARY_PARENT: &str = "child-tmp";
-/// Minimum age of an unlocked temporary directory before it is removed. A younger one may be about to be locked.
-const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 
 /// A socket's path has at most 103 bytes on macOS and 107 on Linux, of which Chromium needs 45 below `TMPDIR`.
 const TMPDIR_LEN_MAX: usize = 40;
@@ -63,7 +61,9 @@ impl Drop for ChildDirectories {
         for entry in parent.into_iter().flat_map(fs::read_dir).flatten().flatten() {
             let modified = entry.metadata().and_then(|metadata| metadata.modified());
             let age = modified.ok().and_then(|time| time.elapsed().ok());
-            if age > Some(ABANDONED_AFTER) && lock(&entry.path(), FlockArg::LockExclusiveNonblock).is_ok() {
+            if age > Some(DIRECTORY_ABANDONED_AFTER)
+                && lock(&entry.path(), FlockArg::LockExclusiveNonblock).is_ok()
+            {
                 remove_temporary(&entry.path());
             }
         }

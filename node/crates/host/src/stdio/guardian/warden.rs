@@ -7,6 +7,7 @@ use super::directories::ChildDirectories;
 use super::sigchld::ChildExits;
 use super::spawn::spawn;
 use super::wire::{SpawnRequest, WardenReport};
+use crate::timers::{STDIN_CLOSE_GRACE, TERM_GRACE, TERM_GRACE_WITHOUT_NODE};
 use nix::poll::PollTimeout;
 use nix::sys::signal::{self, Signal};
 use nix::unistd::Pid;
@@ -16,14 +17,6 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
-/// Time from closing the child's stdin, which is MCP's shutdown request, to SIGTERM. All measured servers exit within
-/// half a second.
-const STDIN_CLOSE_GRACE: Duration = Duration::from_secs(2);
-/// Time from SIGTERM to SIGKILL: the shortest that init systems allow.
-const TERM_GRACE: Duration = Duration::from_secs(3);
-/// Time from SIGTERM to SIGKILL once the node is gone. Short, so that a restarted node does not find its predecessor's
-/// children.
-const TERM_GRACE_WITHOUT_NODE: Duration = Duration::from_secs(1);
 /// Backoff for polling killed processes that can't exit at once, as in an uninterruptible system call.
 const KILL_POLL_MIN_MS: u16 = 10;
 const KILL_POLL_MAX_MS: u16 = 1_000;

@@ -4,11 +4,10 @@ use super::WatchedServer;
 use super::estimate::Estimate;
 use super::pressure::{Candidate, Phase};
 use crate::stdio::processes::PauseGuard;
+use crate::timers::DYING_TIMEOUT;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-/// A killed server that exists for longer is stuck in the kernel, so its memory is no longer expected.
-const DYING_TIMEOUT: Duration = Duration::from_secs(5);
 /// A server that has gained less between two samples is not growing.
 pub(super) const GAIN_MIN: u64 = 1 << 20;
 

@@ -3,7 +3,8 @@
 //! As with memory, a *reserve* should stay free, and a server's *growth* is what it has added since two reserves were.
 //! A killed server's warden removes its temporary files.
 
-use super::{INTERVAL, REST_FACTOR, Watchdog, WatchedServer, time_to_fill};
+use super::{REST_FACTOR, Watchdog, WatchedServer, time_to_fill};
+use crate::timers::{DISK_FULL_AFTER, DISK_POLL_MIN, ROUTE_DISK_POLL_MIN, WATCHDOG_INTERVAL};
 use crate::{Overrun, Permits};
 use ringway_runtime::MutexExt;
 use ringway_state::DiskSpace;
@@ -17,12 +18,8 @@ use std::time::{Duration, Instant};
 const FILL_RATE: u64 = 4 << 30;
 /// The reserve is a tenth of the disk, up to this size, which leaves 125 ms to react at [`FILL_RATE`].
 const RESERVE_MAX: u64 = 512 << 20;
-const POLL_MIN: Duration = Duration::from_millis(2);
-const ROUTE_POLL_MIN: Duration = Duration::from_millis(20);
 /// A disk is full with less than a hundredth free, up to this size.
 const FULL_BELOW_MAX: u64 = 16 << 20;
-/// Long enough to stop a server and remove its files, or to undo a call.
-const FULL_AFTER: Duration = Duration::from_secs(3);
 
 pub(super) struct DiskWatch {
     permits: Arc<Permits>,
@@ -67,7 +64,7 @@ impl DiskWatch {
         }
         if self.accounts.is_empty() {
             self.free_max = space.free;
-            return INTERVAL;
+            return WATCHDOG_INTERVAL;
         }
 
         let reserve = reserve(space);
@@ -77,18 +74,21 @@ impl DiskWatch {
         if self.free_max - space.free > (node_room(self.free_max) / 2).min(route_room) {
             self.free_max = space.free;
             self.find_writers(watchdog, space);
-            return POLL_MIN;
+            return DISK_POLL_MIN;
         }
 
         let began = Instant::now();
         if self.next_routine_walk <= began {
             self.walk_stalest(watchdog, space);
-            let turn = INTERVAL / self.accounts.len() as u32;
+            let turn = WATCHDOG_INTERVAL / self.accounts.len() as u32;
             self.next_routine_walk = began + turn.max(began.elapsed() * REST_FACTOR);
         }
-        let for_routes = time_to_fill(route_room, FILL_RATE).max(ROUTE_POLL_MIN);
+        let for_routes = time_to_fill(route_room, FILL_RATE).max(ROUTE_DISK_POLL_MIN);
         let interval = time_to_fill(node_room(space.free), FILL_RATE).min(for_routes);
-        self.next_routine_walk.min(began + interval).saturating_duration_since(Instant::now()).max(POLL_MIN)
+        self.next_routine_walk
+            .min(began + interval)
+            .saturating_duration_since(Instant::now())
+            .max(DISK_POLL_MIN)
     }
 
     /// A file system that reports no size counts as endless.
@@ -196,7 +196,7 @@ impl Fullness {
         // Servers that move away free some space, which must not bring them straight back.
         let needed = FULL_BELOW_MAX.min(space.total / 100) * if self.is_full { 4 } else { 1 };
         self.low_since = (space.free < needed).then(|| self.low_since.unwrap_or(now));
-        let is_full = self.low_since.is_some_and(|since| now - since >= FULL_AFTER);
+        let is_full = self.low_since.is_some_and(|since| now - since >= DISK_FULL_AFTER);
         (std::mem::replace(&mut self.is_full, is_full) != is_full).then_some(is_full)
     }
 }

@@ -8,8 +8,11 @@
 use super::account::{Account, GAIN_MIN};
 use super::pressure::{Candidate, Pressure, Verdict};
 use super::relief::Relief;
-use super::{INTERVAL, NodeMemory, Watchdog, time_to_fill};
+use super::{NodeMemory, Watchdog, time_to_fill};
 use crate::permits::Memory;
+use crate::timers::{
+    MEMORY_POLL_MIN, PAUSED_INTERVAL, RELIEF_TIMEOUT, ROUTE_MEMORY_POLL_MIN, WATCHDOG_INTERVAL,
+};
 use crate::{Overrun, Permits};
 use nix::unistd::Pid;
 use ringway_http::budget::BUDGET;
@@ -22,13 +25,6 @@ use std::time::{Duration, Instant};
 const FILL_RATE: u64 = 12 << 30;
 /// Leaves 80 ms to react at [`FILL_RATE`].
 const RESERVE_MAX: u64 = 1 << 30;
-const POLL_MIN: Duration = Duration::from_micros(500);
-/// Briefly exceeding a route's limit harms no other server, so that limit is worth fewer polls.
-const ROUTE_POLL_MIN: Duration = Duration::from_millis(10);
-/// The time between sweeps while a server is paused.
-const PAUSED_INTERVAL: Duration = Duration::from_millis(20);
-/// How long a paused server waits for idle ones to exit. Their wardens kill them after 5 s.
-const RELIEF_TIMEOUT: Duration = Duration::from_secs(6);
 
 pub(super) struct MemoryWatch {
     system: &'static dyn System,
@@ -81,7 +77,7 @@ impl MemoryWatch {
         let space = self.space(reading);
         let spare = space.free.saturating_sub(self.reserve(space));
         BUDGET.fit_into_memory(buffered, spare.try_into().unwrap_or(usize::MAX));
-        self.poll_interval(space).saturating_sub(began.elapsed()).max(POLL_MIN)
+        self.poll_interval(space).saturating_sub(began.elapsed()).max(MEMORY_POLL_MIN)
     }
 
     /// Catches up with the node's servers and its setting.
@@ -148,7 +144,7 @@ impl MemoryWatch {
 
         let (now, has_paused) = (Instant::now(), self.accounts.iter().any(Account::is_paused));
         self.paused_since = has_paused.then(|| self.paused_since.unwrap_or(now));
-        self.next_sweep = now + if has_paused { PAUSED_INTERVAL } else { INTERVAL };
+        self.next_sweep = now + if has_paused { PAUSED_INTERVAL } else { WATCHDOG_INTERVAL };
         if space.free < 2 * memory.margin() {
             self.relief.request();
         }
@@ -223,12 +219,12 @@ impl MemoryWatch {
 
     fn poll_interval(&self, space: MemorySpace) -> Duration {
         if self.accounts.is_empty() {
-            return INTERVAL;
+            return WATCHDOG_INTERVAL;
         }
         let reserve = self.reserve(space);
         let room_min = if self.paused_since.is_some() { reserve / 8 } else { reserve / 4 };
         let for_node = time_to_fill(space.free.saturating_sub(reserve) + room_min, FILL_RATE);
-        let for_routes = time_to_fill(self.route_room(), FILL_RATE).max(ROUTE_POLL_MIN);
+        let for_routes = time_to_fill(self.route_room(), FILL_RATE).max(ROUTE_MEMORY_POLL_MIN);
         for_node.min(for_routes).min(self.next_sweep.saturating_duration_since(Instant::now()))
     }
 }

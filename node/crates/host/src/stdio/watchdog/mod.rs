@@ -22,6 +22,7 @@ pub(super) use folders::Folders;
 pub use server::ServerUsage;
 pub(super) use server::WatchedServer;
 
+use crate::timers::WATCHDOG_INTERVAL;
 use crate::{Overrun, Permits};
 use disk::DiskWatch;
 use folders::FullHomes;
@@ -39,8 +40,6 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-/// The time between measurements while no limit is near.
-const INTERVAL: Duration = Duration::from_secs(1);
 /// A slow measurement is followed by a rest of this many times its duration.
 const REST_FACTOR: u32 = 20;
 
@@ -175,7 +174,7 @@ impl Watchdog {
 
         let [_, previous] = *self.oom_kills.locked();
         *self.oom_kills.locked() = [previous, system.oom_kills()];
-        INTERVAL.max(began.elapsed() * REST_FACTOR)
+        WATCHDOG_INTERVAL.max(began.elapsed() * REST_FACTOR)
     }
 
     /// Kills a server that uses `bytes`, unless it has been killed for a limit already.
@@ -228,7 +227,7 @@ impl Drop for Registration {
     }
 }
 
-/// Returns how soon servers could use up `room` bytes, but at most [`INTERVAL`].
+/// Returns how soon servers could use up `room` bytes, but at most [`WATCHDOG_INTERVAL`].
 fn time_to_fill(room: u64, bytes_per_second: u64) -> Duration {
-    Duration::from_secs_f64(room as f64 / bytes_per_second as f64).min(INTERVAL)
+    Duration::from_secs_f64(room as f64 / bytes_per_second as f64).min(WATCHDOG_INTERVAL)
 }

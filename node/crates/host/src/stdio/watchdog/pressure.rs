@@ -3,7 +3,7 @@
 //! The node keeps a *reserve* free. A server's *growth* is what it has gained since two reserves were last free, so the
 //! growths add up to a reserve if servers have caused a shortage, and to little if other programs have.
 
-use super::INTERVAL;
+use crate::timers::WATCHDOG_INTERVAL;
 use std::time::Instant;
 
 /// The node's memory, in bytes.
@@ -55,7 +55,7 @@ impl Pressure {
         let is_critical = self.free < self.reserve / 4;
         let have_grown = alive().map(|(_, server)| server.growth).sum::<u64>() >= self.reserve / 4;
         let latest = servers.iter().filter_map(|server| server.grew_at).max();
-        let is_growing = |server: &Candidate| server.grew_at.map(|time| time + INTERVAL) >= latest;
+        let is_growing = |server: &Candidate| server.grew_at.map(|time| time + WATCHDOG_INTERVAL) >= latest;
         let victim = if have_grown {
             // A server that is still growing has caused the shortage, unless another one has taken far more before. A
             // starting server has no state to lose.

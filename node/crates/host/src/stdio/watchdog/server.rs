@@ -1,9 +1,10 @@
 //! One watched server, and its latest measurements.
 
+use super::Folders;
 use super::estimate::Estimate;
-use super::{Folders, INTERVAL};
 use crate::permits::Meter;
 use crate::stdio::processes::ProcessTree;
+use crate::timers::WATCHDOG_INTERVAL;
 use crate::{LaunchSpec, Overrun};
 use nix::unistd::Pid;
 use proto::id::Principal;
@@ -176,7 +177,7 @@ impl WatchedServer {
 impl CpuUsage {
     fn update(&mut self, age: Duration, sampled: Duration) {
         let (elapsed, spent) = (age.saturating_sub(self.age), sampled.saturating_sub(self.sampled));
-        if elapsed >= INTERVAL / 2 {
+        if elapsed >= WATCHDOG_INTERVAL / 2 {
             *self = Self { age, sampled, total: self.total + spent, cores: spent.div_duration_f64(elapsed) };
         }
     }

@@ -1,10 +1,10 @@
 //! One HTTP/2 connection: handshake, flow control, keep-alive and stream capacity.
 
 use super::socket::{H2Socket, LastRead};
-use crate::http::dial::CONNECT_TIMEOUT;
 use crate::http::framing::HEAD_LEN_MAX;
 use crate::http::keep_alive::{self, KeepAlive, PROBE_TIME};
 use crate::http::pool::Reusable;
+use crate::timers::{CONNECT_TIMEOUT, PING_AFTER, PING_AGAIN_AFTER, PING_TIMEOUT};
 use bytes::Bytes;
 use h2::client::{Builder, SendRequest};
 use h2::{Ping, PingPong};
@@ -29,14 +29,6 @@ const STREAMS_MAX: usize = 100;
 /// Flow control window per connection. It exceeds the sum of all stream windows, so stalled streams never exhaust it.
 /// The factor is for h2, which closes a connection when the overhead of unread small frames exceeds half of it.
 const CONNECTION_WINDOW: u32 = 16 * STREAMS_MAX as u32 * STREAM_WINDOW;
-
-/// Idle time after which a connection with streams gets a PING.
-pub(super) const PING_AFTER: Duration = Duration::from_secs(20);
-/// Idle time between further PINGs until the next response. gRPC-style servers allow one per 5 minutes.
-pub(super) const PING_AGAIN_AFTER: Duration = Duration::from_secs(310);
-/// Timeout for a PING's acknowledgement. It is long because a tool may block the server's event loop; TCP detects dead
-/// hosts sooner.
-pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A handle for new requests. The connection closes when the handle and all its slots are dropped.
 #[derive(Debug)]

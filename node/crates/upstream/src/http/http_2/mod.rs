@@ -13,6 +13,7 @@ mod upload;
 
 use super::dial::{Dialer, UpstreamSocket};
 use super::pool::SendFailure;
+use crate::timers::{STREAM_BACKOFF_MAX, STREAM_BACKOFF_MIN};
 use connection::{H2Connection, StreamSlot};
 pub(super) use exchange::H2Request;
 use ringway_config::HttpVersion;
@@ -21,7 +22,6 @@ use ringway_runtime::{Backoff, MutexExt};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::sync::watch;
 
 /// Attempts on shared connections. Later attempts get a private connection, so that a request can't keep losing the
@@ -29,8 +29,6 @@ use tokio::sync::watch;
 const SHARED_ATTEMPTS: usize = 2;
 /// Limit on attempts. With a backoff of 0, 10, 20, ... 320 ms, they take 0.63 s plus handshakes.
 const ATTEMPTS_MAX: usize = 8;
-const BACKOFF_MIN: Duration = Duration::from_millis(10);
-const BACKOFF_MAX: Duration = Duration::from_millis(320);
 
 /// The HTTP/2 connections to one server.
 #[derive(Debug)]
@@ -80,7 +78,7 @@ impl H2Client {
         request: &H2Request<'_>,
     ) -> Result<Negotiated<Response>, SendFailure> {
         let mut attempt = 1;
-        let mut backoff = Backoff::with_immediate_retry(BACKOFF_MIN, BACKOFF_MAX);
+        let mut backoff = Backoff::with_immediate_retry(STREAM_BACKOFF_MIN, STREAM_BACKOFF_MAX);
         loop {
             let slot = if attempt <= SHARED_ATTEMPTS && !request.is_too_large_to_replay() {
                 self.shared_slot(request.is_bulk()).await

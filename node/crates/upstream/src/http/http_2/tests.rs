@@ -1,13 +1,14 @@
 //! Tests of HTTP/2-specific faults, against a server scripted frame by frame.
 
-use super::connection::{PING_AFTER, PING_AGAIN_AFTER, PING_TIMEOUT};
 use super::upload::REPLAY_LEN_MAX;
 use super::*;
 use crate::http::keep_alive::KeepAlive;
 use crate::http::tests::{chunked, client, message, pattern, post, read, with_timeout};
+use crate::timers::{PING_AFTER, PING_AGAIN_AFTER, PING_TIMEOUT};
 use proto::wire::{Reason, Refusal};
 use ringway_http::body::BodyError;
 use ringway_http::payload::RequestBody;
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, JoinSet};
