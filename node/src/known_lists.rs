@@ -4,6 +4,9 @@
 use crate::backends::Backends;
 use crate::cluster::Cluster;
 use crate::newer_version::Feature;
+use crate::timers::{
+    LIST_BATCH_WINDOW, LIST_RESEND_MAX, LIST_RESEND_MIN, PREFETCH_CHECK_INTERVAL, PREFETCH_DELAY, WARM_UP_MAX,
+};
 use proto::id::NodeRef;
 use proto::wire::{Phase, StoreLists};
 use ringway_merge::{Gateway, ListCache, ListPrefetches};
@@ -13,23 +16,11 @@ use ringway_runtime::periodic;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-/// Delay before sending, so that lists which were fetched together are sent in one batch.
-const BATCH_TIME: Duration = Duration::from_millis(10);
 /// Limit on attempts to send an entry, so that a rejected entry does not block the others.
 const ATTEMPTS_MAX: usize = 8;
-const RETRY_PAUSE_MIN: Duration = Duration::from_millis(200);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// The time that other nodes get to send their lists before this node prefetches any.
-const PREFETCH_DELAY: Duration = Duration::from_secs(1);
-/// How often unchanged routes are checked for missing or old lists.
-const CHECK_EVERY: Duration = Duration::from_secs(600);
-/// How long prefetching lists may delay a new node's readiness. Worth waiting for, since some agents never refresh
-/// their first list of tools.
-const WARM_UP_MAX: Duration = Duration::from_secs(20);
 
 pub(crate) async fn run(
     gateway: Arc<dyn Gateway>,
@@ -72,7 +63,7 @@ async fn send(gateway: Arc<dyn Gateway>, peers: Arc<Peers>, to: NodeRef, address
     loop {
         let latest = *changes.borrow_and_update();
         for entry in gateway.list_cache().export(sent.replace(latest)) {
-            let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
+            let mut backoff = Backoff::new(LIST_RESEND_MIN, LIST_RESEND_MAX);
             for _ in 0..ATTEMPTS_MAX {
                 if peers.store_lists(to, address, &entry).await.is_some() {
                     break;
@@ -83,7 +74,7 @@ async fn send(gateway: Arc<dyn Gateway>, peers: Arc<Peers>, to: NodeRef, address
         if changes.changed().await.is_err() {
             return;
         }
-        sleep(BATCH_TIME).await;
+        sleep(LIST_BATCH_WINDOW).await;
     }
 }
 
@@ -128,7 +119,7 @@ async fn prefetch_lists(gateway: &Arc<dyn Gateway>, cluster: &Cluster, backends:
             tokio::select! {
                 Ok(()) = reloads.changed() => {}
                 Ok(()) = topologies.changed() => {}
-                () = sleep(CHECK_EVERY) => {}
+                () = sleep(PREFETCH_CHECK_INTERVAL) => {}
             }
             continue;
         }

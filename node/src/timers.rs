@@ -101,6 +101,14 @@ pub(crate) const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const REPLICA_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Stretches that interval in a large cluster, so that a node sends at most 50 queries per second.
 pub(crate) const REPLICA_QUERY_PAUSE: Duration = Duration::from_millis(20);
+/// How long the acknowledgement waits for all replicas. A replica that subscribes later counts as a gap.
+pub(crate) const GATHER_TIME_MAX: Duration = Duration::from_secs(2);
+/// How long a subscription lasts without a source: enough to redeploy a server.
+pub(crate) const SUBSCRIPTION_OUTAGE_MAX: Duration = Duration::from_secs(300);
+/// The longest pause between attempts to subscribe.
+pub(crate) const RESUBSCRIBE_PAUSE_MAX: Duration = Duration::from_secs(2);
+/// Timeout for an acknowledgement. A child process may have to start first.
+pub(crate) const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 // HTTP+SSE clients.
 
@@ -200,6 +208,8 @@ pub(crate) const BRIEF_PING_TIME_MAX: Duration = Duration::from_secs(2);
 pub(crate) const SHORT_LIFETIME: Duration = Duration::from_secs(10);
 /// Pause before sessions are listed again because one was moving between owners, which takes milliseconds.
 pub(crate) const RELIST_PAUSE: Duration = Duration::from_millis(50);
+/// Interval between scans for idle sessions; small compared to any sensible timeout.
+pub(crate) const SWEEP_EVERY: Duration = Duration::from_secs(5);
 
 // Saved states.
 
@@ -220,6 +230,9 @@ pub(crate) const ARCHIVE_LOST_AFTER: Duration = Duration::from_secs(15);
 pub(crate) const ORPHAN_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a start waits for a store that does not respond.
 pub(crate) const BACKUP_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the rest of a rejected upload is read and discarded. Most clients read the response only after they have
+/// sent their request, and would see a reset instead of the error.
+pub(crate) const IMPORT_DISCARD_TIMEOUT: Duration = Duration::from_secs(60);
 
 // Joining.
 
@@ -269,7 +282,7 @@ pub(crate) const BROADCAST_PAUSE: Duration = Duration::from_millis(20);
 pub(crate) const VIEW_SETTLED_AFTER: Duration = Duration::from_secs(5);
 /// Uptime after which a node found neither at a seed nor in gossip counts as permanently gone. Equals the seed timeout.
 pub(crate) const UNKNOWN_IS_GONE_AFTER: Duration = Duration::from_millis(SILENT_SEED_TIMEOUT);
-/// How often load, room and retired upstreams are exchanged with gossip. Forwarded responses carry the load too.
+/// How often load, room, silence and retired upstreams are synced with gossip. Forwarded responses carry the load too.
 pub(crate) const GOSSIP_SYNC_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the forgotten nodes are read from gossip: once per round.
 pub(crate) const FORGOTTEN_POLL: Duration = Duration::from_millis(200);
@@ -340,3 +353,18 @@ pub(crate) const PEER_WARN_EVERY: Duration = Duration::from_secs(60);
 pub(crate) const REPLICA_EVENT_PAUSE: Duration = Duration::from_secs(10);
 /// Interval between collections. Longer than mimalloc's `purge_delay` (1 s), for which freed memory awaits reuse.
 pub(crate) const COLLECT_MEMORY_EVERY: Duration = Duration::from_secs(2);
+
+// The lists of merged routes' members.
+
+/// Delay before sending, so that lists which were fetched together are sent in one batch.
+pub(crate) const LIST_BATCH_WINDOW: Duration = Duration::from_millis(10);
+/// Backoff between attempts to send lists to a node.
+pub(crate) const LIST_RESEND_MIN: Duration = Duration::from_millis(200);
+pub(crate) const LIST_RESEND_MAX: Duration = Duration::from_secs(30);
+/// The time that other nodes get to send their lists before this node prefetches any.
+pub(crate) const PREFETCH_DELAY: Duration = Duration::from_secs(1);
+/// How often unchanged routes are checked for missing or old lists.
+pub(crate) const PREFETCH_CHECK_INTERVAL: Duration = Duration::from_secs(600);
+/// How long prefetching lists may delay a new node's readiness. Worth waiting for, since some agents never refresh
+/// their first list of tools.
+pub(crate) const WARM_UP_MAX: Duration = Duration::from_secs(20);

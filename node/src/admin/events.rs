@@ -2,20 +2,18 @@
 
 use super::respond::{error_response, text_response};
 use crate::events::{Events, PublishedEvent};
+use crate::timers::KEEP_ALIVE_INTERVAL;
 use bytes::Bytes;
 use hyper::StatusCode;
 use ringway_http::body::{channel_body, with_guard};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Semaphore, mpsc};
 
 /// Limit on listeners: enough for a few dashboards and scripts. Each listener costs a task and a connection.
 pub(crate) const LISTENERS_MAX: usize = 64;
-/// Proxies close idle connections after about a minute.
-const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(15);
 /// Events buffered per listener. Further events queue in the broadcast channel until it overflows.
 const BUFFERED_EVENTS_MAX: usize = 16;
 
@@ -40,7 +38,7 @@ pub(super) fn stream_events(events: &Events, permits: &Arc<Semaphore>, headers: 
         }
         loop {
             let next = tokio::select! {
-                next = tokio::time::timeout(KEEP_ALIVE_EVERY, live.recv()) => next,
+                next = tokio::time::timeout(KEEP_ALIVE_INTERVAL, live.recv()) => next,
                 () = tx.closed() => return,
             };
             let text = match next {

@@ -2,15 +2,14 @@
 //! would hasten its takeover.
 
 use crate::cluster::heartbeats::Heartbeats;
+use crate::timers::GOSSIP_SYNC_INTERVAL;
 use proto::id::NodeRef;
 use ringway_gossip::Gossip;
 use ringway_runtime::MutexExt;
 use ringway_runtime::periodic;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio_util::task::AbortOnDropHandle;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// 2 s: longer than a lease, and ten rounds of gossip.
 const SILENT_POLLS_MAX: u32 = 4;
 
@@ -28,7 +27,7 @@ impl SilenceWatch {
             loop {
                 let nodes = gossip.reachability().await;
                 shared.locked().poll(nodes.iter().map(|reach| (reach.node, reach.heartbeat)));
-                periodic::sleep(POLL_INTERVAL).await;
+                periodic::sleep(GOSSIP_SYNC_INTERVAL).await;
             }
         });
         Self { heartbeats, _task: AbortOnDropHandle::new(task) }

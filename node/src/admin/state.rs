@@ -11,6 +11,7 @@ use super::respond::{error_response, ok_response, text_response};
 use crate::backends::Backends;
 use crate::cluster::seconds_since_epoch;
 use crate::state_names::orphan_check;
+use crate::timers::IMPORT_DISCARD_TIMEOUT;
 use http_body_util::BodyExt;
 use hyper::{Method, StatusCode};
 use proto::id::Nonce;
@@ -27,11 +28,6 @@ use ringway_state::recovery::{self, Occasion};
 use ringway_state::{Result, SHARED_CALLER, StateError, States, operations};
 use serde_json::{Value, json};
 use std::io;
-use std::time::Duration;
-
-/// How long the rest of a rejected upload is read and discarded. Most clients read the response only after they have
-/// sent their request, and would see a reset instead of the error.
-const DISCARD_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn list_states(backends: &Backends, short_id: impl Fn(Nonce) -> String) -> Value {
     let mut listing = Listing::new(backends.states());
@@ -108,7 +104,7 @@ pub(super) async fn handle(
 ) -> Response {
     let response = respond(execute(admin, method, name, query, &mut body)).await;
     let discarding = async { while let Some(Ok(_)) = body.frame().await {} };
-    let _ = tokio::time::timeout(DISCARD_TIMEOUT, discarding).await;
+    let _ = tokio::time::timeout(IMPORT_DISCARD_TIMEOUT, discarding).await;
     response
 }
 

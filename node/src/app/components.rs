@@ -14,6 +14,7 @@ use crate::sessions::Sessions;
 use crate::state_names::{ClusterNames, warn_of_orphans};
 use crate::state_network::StateNetwork;
 use crate::stream_credential::LatestAuth;
+use crate::timers::SWEEP_EVERY;
 use anyhow::Context;
 use proto::id::SealKeys;
 use proto::wire::NodeInfo;
@@ -28,11 +29,7 @@ use ringway_state::maintenance::Maintenance;
 use ringway_state::{StateLimits, States, Store};
 use ringway_traces::{SpanExport, Traces};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::mpsc;
-
-/// Interval between scans for idle sessions; small compared to any sensible timeout.
-const SWEEP_EVERY: Duration = Duration::from_secs(5);
 
 /// Where a node reports what it does.
 pub(super) struct Telemetry {

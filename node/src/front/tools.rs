@@ -10,7 +10,7 @@ use hyper::header::HeaderValue;
 use proto::wire::Caller;
 use ringway_auth::metadata::RequestOrigin;
 use ringway_auth::tool_access::{Access, decide_access};
-use ringway_config::{Endpoint, TOO_MANY_CALLS};
+use ringway_config::Endpoint;
 use ringway_http::response::Response;
 use ringway_http::{client_network, forwarded};
 use ringway_mcp as mcp;
@@ -59,8 +59,13 @@ impl Front {
                 tracing::info!(?wait, "call refused: calls_per_minute exceeded");
                 let seconds = wait.as_secs_f64().ceil();
                 let text =
-                    format!("{TOO_MANY_CALLS} {tool:.SHOWN_LEN_MAX$}. Try again in {seconds} seconds.");
-                let errors = mcp::tool_errors(&parsed.calls, &text, mcp::is_modern(&parsed.request.headers));
+                    format!("Too many calls of {tool:.SHOWN_LEN_MAX$}. Try again in {seconds} seconds.");
+                let errors = mcp::rate_limit_results(
+                    &parsed.calls,
+                    &text,
+                    wait,
+                    mcp::is_modern(&parsed.request.headers),
+                );
                 return Err(ToolRejection::Reply(errors, None));
             }
         }

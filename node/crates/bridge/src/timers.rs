@@ -60,3 +60,7 @@ pub(crate) const TASK_CANCEL_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a stream is read after its response. Only a stream that has ended leaves its connection reusable.
 pub(crate) const STREAM_END_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a client's request waits for the server's acknowledgement. The subscription continues either way.
+pub(crate) const ACKNOWLEDGEMENT_WAIT: Duration = Duration::from_secs(1);
+/// The longest pause between attempts to subscribe.
+pub(crate) const LISTEN_PAUSE_MAX: Duration = Duration::from_secs(30);

@@ -89,7 +89,6 @@ pub use state::{EVICTABLE_AFTER, StateDirError, StatePolicy, StateScope, check_d
 pub use template::STATE_PLACEHOLDER;
 pub use time::{BadDuration, parse_duration};
 pub use token::{AdminToken, AdminTokenError, parse_admin_token};
-pub use tool_rules::TOO_MANY_CALLS;
 pub use trial::TrialOverrides;
 pub use upstream::{ChildCommand, HttpServer, MergedMember, StateTools, ToolCall, Upstream};
 pub use url::{ServerAddress, UpstreamUrl, UrlError, redacted};

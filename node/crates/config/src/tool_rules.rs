@@ -7,9 +7,6 @@ use crate::auth_settings::ToolRule;
 use crate::claims::single_values;
 use wildmatch::WildMatch;
 
-/// The start of the tool error for a call above `calls_per_minute`.
-pub const TOO_MANY_CALLS: &str = "Too many calls of";
-
 /// Reads the `tools` of an MCP route. Returns `None` if every caller may use every tool.
 pub(super) fn read(
     table: &mut ConfigTable<'_>,

@@ -10,6 +10,7 @@ use ringway_http::response::Response;
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::sync::LazyLock;
+use std::time::Duration;
 
 pub(crate) const PARSE_ERROR: i64 = -32700;
 pub const INVALID_REQUEST: i64 = -32600;
@@ -107,10 +108,14 @@ fn respond_to_all(calls: &Calls, key: &str, outcome: &serde_json::Value) -> Byte
     })
 }
 
-/// Builds an `isError` result for each tool call. Models see such results and can correct the call (2025-11-25, tools,
-/// "Error Handling").
-pub fn tool_errors(calls: &Calls, text: &str, is_modern: bool) -> Bytes {
+/// The key in a result's `_meta` that tells programs of a rate limit.
+pub const RETRY_AFTER_META: &str = "ringway/retryAfterMs";
+
+/// Builds an `isError` result for each tool call above a rate limit. Models see such results, and can act on them
+/// (2025-11-25, tools, "Error Handling").
+pub fn rate_limit_results(calls: &Calls, text: &str, wait: Duration, is_modern: bool) -> Bytes {
     let mut result = json!({ "content": [{ "type": "text", "text": text }], "isError": true });
+    result["_meta"] = json!({ RETRY_AFTER_META: wait.as_millis() });
     if is_modern {
         result["resultType"] = "complete".into();
     }
@@ -174,7 +179,7 @@ mod tests {
     #[test]
     fn modern_tool_error_has_a_result_type() {
         let calls = Calls::One(RawValue::from_string("1".to_owned()).expect("JSON"));
-        let error = tool_errors(&calls, "Too many calls", true);
+        let error = rate_limit_results(&calls, "Too many calls", Duration::ZERO, true);
         assert_eq!(crate::value_at(&error, &["result", "resultType"]), Some(r#""complete""#));
     }
 }

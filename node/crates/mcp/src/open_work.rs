@@ -1,6 +1,7 @@
 //! Tracks the work that would be lost with a server process although no call is running: tasks, request states, and
 //! the server's questions to its client. A drain keeps the process while any of it is open.
 
+use crate::timers::{ABANDONED_AFTER, CANCELLED_LINGER};
 use crate::work::{WorkReport, WorkRequest};
 use crate::{Id, Kind, Message, Method, NotificationTarget};
 use proto::id::WrapKind;
@@ -9,12 +10,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Work counts as abandoned once its client has ignored it for this long: enough for a person to answer a question.
-const ABANDONED_AFTER: Duration = Duration::from_secs(300);
 /// A task with a long poll interval is abandoned after this many missed polls.
 const MISSED_POLLS_MAX: u32 = 3;
-/// How long a cancelled task is kept, for the client to see its last status.
-const CANCELLED_LINGER: Duration = Duration::from_secs(5);
 /// Limit on the items remembered per server, at about 100 bytes each. Closed items are forgotten first.
 const ITEMS_MAX: usize = 4_096;
 

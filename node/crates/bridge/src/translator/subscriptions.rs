@@ -2,6 +2,7 @@
 
 use super::link::{BROKEN, CallContext, CallError, result_of};
 use super::session::Session;
+use crate::timers::{ACKNOWLEDGEMENT_WAIT, LISTEN_PAUSE_MAX};
 use ringway_mcp::modern::resubscribe::{self, Feed};
 use ringway_mcp::{INVALID_PARAMS, METHOD_NOT_FOUND, Message, Method, RawObject};
 use ringway_runtime::BoxFuture;
@@ -13,10 +14,6 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-/// How long a client's request waits for the server's acknowledgement. The subscription continues either way.
-const ACKNOWLEDGEMENT_WAIT: Duration = Duration::from_secs(1);
-/// The longest pause between attempts to subscribe.
-const LISTEN_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Limit on the total length of a session's URIs, which every renewal sends.
 const URIS_LEN_MAX: usize = 256 * 1024;
 

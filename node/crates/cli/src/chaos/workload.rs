@@ -6,7 +6,7 @@ use crate::runtime::random_hex;
 use crate::survey::Listing;
 use crate::tool_call::ToolCall;
 use ringway_client::{Error, result_text};
-use ringway_config::TOO_MANY_CALLS;
+use ringway_mcp::RETRY_AFTER_META;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -34,8 +34,7 @@ pub(super) async fn invoke(client: &mut McpClient, call: &ToolCall, id: &str) ->
     let result = client.call_tool(&call.tool, &arguments).await?;
     let text = result_text(&result);
     match result.get("structuredContent") {
-        // The refusal is meant for a model, and has no code.
-        _ if result["isError"] == true && text.starts_with(TOO_MANY_CALLS) => Err(Error::RateLimited(text)),
+        _ if result["_meta"][RETRY_AFTER_META].is_number() => Err(Error::RateLimited(text)),
         _ if result["isError"] == true => Err(Error::Tool(text)),
         Some(structured) if text.trim().parse::<i64>().is_err() => Ok(format!("{text}\n{structured}")),
         _ => Ok(text),

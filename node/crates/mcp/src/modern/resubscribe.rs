@@ -1,15 +1,12 @@
 //! Keeps a `subscriptions/listen` open, by subscribing again whenever its stream ends.
 
+use crate::timers::RESUBSCRIBE_PAUSE_MIN;
+pub use crate::timers::STABLE_AFTER;
 use ringway_runtime::Backoff;
 use std::convert::Infallible;
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-
-/// The pause before the second attempt. The first follows at once, since most streams end for a planned move.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// A stream that lasts this long resets the backoff.
-pub const STABLE_AFTER: Duration = Duration::from_secs(5);
 
 /// A server's notifications for one client.
 pub trait Feed {
@@ -37,7 +34,7 @@ pub async fn follow<F: Feed>(mut feed: F, open: Option<F::Stream>) -> Result<Inf
     if let Some(stream) = open {
         feed.forward(stream, false).await?;
     }
-    let new_backoff = || Backoff::with_immediate_retry(PAUSE_MIN, F::PAUSE_MAX);
+    let new_backoff = || Backoff::with_immediate_retry(RESUBSCRIBE_PAUSE_MIN, F::PAUSE_MAX);
     let mut backoff = new_backoff();
     loop {
         sleep(with_jitter(backoff.next_delay())).await;

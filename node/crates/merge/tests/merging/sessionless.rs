@@ -296,7 +296,9 @@ async fn only_a_refusal_of_the_clients_token_ends_a_subscription() {
         let node = Node::new(World::new([modern("", "x"), brief]));
         let params = json!({ "notifications": { "toolsListChanged": true } });
         let mut stream = node.post("subscriptions/listen", params, &[]).await.unwrap();
-        next_message(&mut stream).await.unwrap();
+        for method in ["notifications/subscriptions/acknowledged", "notifications/tools/list_changed"] {
+            assert_eq!(next_message(&mut stream).await.unwrap()["method"], method);
+        }
 
         node.world.server("/b", |server| *server = refusing(401));
         assert_eq!(next_message(&mut stream).await, None);

@@ -4,6 +4,7 @@
 use super::reader::SourceReader;
 use super::source::{SourceReport, SourceTarget, Subscriber, SubscriptionSource};
 use crate::router::ReplicaLocation;
+use crate::timers::{GATHER_TIME_MAX, SUBSCRIPTION_OUTAGE_MAX};
 use bytes::Bytes;
 use ringway_http::body::{BodyStream, channel_body, with_guard};
 use ringway_log::request_context::with_current;
@@ -13,16 +14,10 @@ use std::convert::Infallible;
 use std::future::pending;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-
-/// How long the acknowledgement waits for all replicas. A replica that subscribes later counts as a gap.
-pub(super) const GATHER_TIME_MAX: Duration = Duration::from_secs(2);
-/// How long a subscription lasts without a source: enough to redeploy a server.
-pub(super) const OUTAGE_TIME_MAX: Duration = Duration::from_secs(300);
 
 /// Returns the client's merged stream, starting from the response to its own request. Dropping it closes all sources.
 pub(super) fn merged_stream(subscriber: Arc<impl Subscriber>, first: BodyStream) -> BodyStream {
@@ -152,7 +147,7 @@ impl<S: Subscriber> Subscription<S> {
             *give_up_at = None;
             self.catch_up().await;
         } else {
-            give_up_at.get_or_insert_with(|| Instant::now() + OUTAGE_TIME_MAX);
+            give_up_at.get_or_insert_with(|| Instant::now() + SUBSCRIPTION_OUTAGE_MAX);
         }
 
         tokio::select! {

@@ -2,6 +2,7 @@
 
 use super::reader::{SourceReader, is_readable_stream};
 use crate::router::ReplicaLocation;
+use crate::timers::{ACKNOWLEDGEMENT_TIMEOUT, RESUBSCRIBE_PAUSE_MAX};
 use bytes::Bytes;
 use hyper::StatusCode;
 use ringway_http::body::BodyError;
@@ -15,10 +16,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// The longest pause between attempts.
-pub(super) const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// Timeout for an acknowledgement. A child process may have to start first.
-const ATTEMPT_TIME_MAX: Duration = Duration::from_secs(30);
 /// A server that shuts down ends a subscription once. After this many early ends in a row, it is taken to want no
 /// subscription.
 pub(super) const EARLY_ENDS_MAX: u32 = 5;
@@ -77,10 +74,10 @@ struct SourceEnd {
 impl<S: Subscriber> Feed for SubscriptionSource<S> {
     type Stream = SourceReader;
     type End = ();
-    const PAUSE_MAX: Duration = PAUSE_MAX;
+    const PAUSE_MAX: Duration = RESUBSCRIBE_PAUSE_MAX;
 
     async fn subscribe(&mut self) -> Result<Option<SourceReader>, ()> {
-        let attempt = timeout(ATTEMPT_TIME_MAX, Box::pin(self.attempt())).await;
+        let attempt = timeout(ACKNOWLEDGEMENT_TIMEOUT, Box::pin(self.attempt())).await;
         match attempt.unwrap_or(Err(SubscribeError::Transient)) {
             Ok(reader) => Ok(Some(reader)),
             Err(SubscribeError::Transient) => self.report(SourceReport::Unreachable).await.map(|()| None),

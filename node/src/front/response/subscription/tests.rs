@@ -1,8 +1,9 @@
 //! Tests of subscriptions against scripted servers, on a paused clock.
 
-use super::merge::{GATHER_TIME_MAX, OUTAGE_TIME_MAX, merged_stream};
-use super::source::{EARLY_ENDS_MAX, PAUSE_MAX, SourceTarget, SubscribeError, Subscriber};
+use super::merge::merged_stream;
+use super::source::{EARLY_ENDS_MAX, SourceTarget, SubscribeError, Subscriber};
 use crate::router::ReplicaLocation;
+use crate::timers::{GATHER_TIME_MAX, RESUBSCRIBE_PAUSE_MAX, SUBSCRIPTION_OUTAGE_MAX};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::StatusCode;
@@ -103,7 +104,8 @@ impl Client {
     }
 
     async fn respond(&mut self, response: Result<Response, SubscribeError>) -> SourceTarget {
-        let attempt = timeout(PAUSE_MAX + MOMENT, self.attempts.recv()).await.expect("an attempt in time");
+        let attempt =
+            timeout(RESUBSCRIBE_PAUSE_MAX + MOMENT, self.attempts.recv()).await.expect("an attempt in time");
         let (target, to) = attempt.expect("the subscription goes on");
         let _ = to.send(response);
         target
@@ -228,7 +230,7 @@ async fn backs_off_and_gives_up() {
     while client.attempts.recv().await.is_some() {
         attempts += 1;
     }
-    assert_eq!(began.elapsed().as_secs(), OUTAGE_TIME_MAX.as_secs());
+    assert_eq!(began.elapsed().as_secs(), SUBSCRIPTION_OUTAGE_MAX.as_secs());
     assert!((150..=310).contains(&attempts), "{attempts}");
     assert_eq!(client.received().await, ["end"]);
 }

@@ -1,0 +1,12 @@
+//! The durations of this crate, with their reasons.
+
+use std::time::Duration;
+
+/// Work counts as abandoned once its client has ignored it for this long: enough for a person to answer a question.
+pub(crate) const ABANDONED_AFTER: Duration = Duration::from_secs(300);
+/// How long a cancelled task is kept, for the client to see its last status.
+pub(crate) const CANCELLED_LINGER: Duration = Duration::from_secs(5);
+/// The pause before the second attempt to subscribe. The first follows at once, since a move may have ended the stream.
+pub(crate) const RESUBSCRIBE_PAUSE_MIN: Duration = Duration::from_millis(100);
+/// A stream that lasts this long resets the backoff.
+pub const STABLE_AFTER: Duration = Duration::from_secs(5);
