@@ -22,6 +22,9 @@ use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::watch;
 
+#[derive(derive_more::Debug)]
+// Omits the front, which refers back to this gateway and would recurse.
+#[debug("MemberGateway")]
 pub(crate) struct MemberGateway {
     front: Arc<ArcSwap<Front>>,
     queries: Arc<ClusterQueries>,
@@ -35,13 +38,6 @@ impl MemberGateway {
         list_cache: Arc<ListCache>,
     ) -> Self {
         Self { front, queries, list_cache }
-    }
-}
-
-/// Omits the front, which refers back to this gateway and would recurse.
-impl std::fmt::Debug for MemberGateway {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("MemberGateway")
     }
 }
 

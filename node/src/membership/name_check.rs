@@ -16,21 +16,14 @@ use ringway_gossip::Gossip;
 use ringway_gossip::nodes::Census;
 use ringway_peer::PeerProbeResult;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// Error: another process has this node's name. Restarting would not help.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
 pub(crate) struct NameTaken(String);
-
-impl fmt::Display for NameTaken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
 
 impl std::error::Error for NameTaken {}
 

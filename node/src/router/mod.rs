@@ -39,24 +39,16 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Why routing produced no response.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, derive_more::Display)]
 pub(crate) enum RouteError {
     Refused(Refusal),
+    #[display("{}", _0.why.as_str())]
     NotHere(NotHere),
 }
 
 impl RouteError {
     pub(crate) fn may_have_run(&self) -> bool {
         matches!(self, Self::Refused(Refusal::Undelivered { may_have_run: true, .. }))
-    }
-}
-
-impl std::fmt::Display for RouteError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Refused(refusal) => refusal.fmt(f),
-            Self::NotHere(not_here) => f.write_str(not_here.why.as_str()),
-        }
     }
 }
 

@@ -16,7 +16,8 @@ use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
 /// Holds the unread standalone stream of one session.
-#[derive(Default)]
+#[derive(Default, derive_more::Debug)]
+#[debug("ParkedStream")]
 pub(super) struct ParkedStream(Mutex<Slot>);
 
 #[derive(Default)]
@@ -74,12 +75,6 @@ impl ParkedStream {
             };
             poll_body(move |cx| reader.poll_chunk(cx))
         })
-    }
-}
-
-impl std::fmt::Debug for ParkedStream {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("ParkedStream")
     }
 }
 

@@ -36,7 +36,7 @@ pub fn codec(bytes: &[u8]) {
         }
     }
 
-    for kind in FrameKind::ALL {
+    for kind in (0..=u8::MAX).flat_map(FrameKind::try_from) {
         assert_round_trip(kind, bytes);
     }
 }

@@ -1,13 +1,12 @@
 //! The cluster's name. It is part of every key derived from the secret, so that clusters with different names can't
 //! read each other's messages, even with the same secret.
 
-use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
 const LEN_MAX: usize = 64;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub struct ClusterName(Arc<str>);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -24,12 +23,6 @@ impl ClusterName {
 impl Default for ClusterName {
     fn default() -> Self {
         Self("ringway".into())
-    }
-}
-
-impl fmt::Display for ClusterName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 

@@ -2,7 +2,6 @@
 
 use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
 use ring::hkdf;
-use std::fmt;
 use std::str::FromStr;
 
 const PREFIX: &str = "rwsec1.";
@@ -13,7 +12,8 @@ const LEN: usize = 32;
 pub const DEVELOPMENT_SECRET: ClusterSecret = ClusterSecret(*b"ringway development only: public");
 
 /// 32 random bytes shared by the nodes of one cluster.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("ClusterSecret(..)")]
 pub struct ClusterSecret([u8; LEN]);
 
 impl ClusterSecret {
@@ -41,12 +41,6 @@ impl ClusterSecret {
     /// The secret as `ringway secret` prints it.
     pub fn to_text(&self) -> String {
         format!("{PREFIX}{}", BASE64URL_NOPAD.encode(&self.0))
-    }
-}
-
-impl fmt::Debug for ClusterSecret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ClusterSecret(..)")
     }
 }
 

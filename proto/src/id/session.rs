@@ -168,6 +168,8 @@ pub enum SealError {
 }
 
 /// The keys that seal and open ids: the first one seals, all open.
+#[derive(derive_more::Debug)]
+#[debug("SealKeys({})", self.keys.len())]
 pub struct SealKeys {
     keys: Vec<(u8, aead::LessSafeKey)>,
     pseudonym: Option<String>,
@@ -175,12 +177,6 @@ pub struct SealKeys {
     pub(super) wraps: Vec<WrapKey>,
     /// How many ids each key has opened. Not counted for the first key, to avoid contention on the hot path.
     pub(super) opened: Vec<AtomicU64>,
-}
-
-impl fmt::Debug for SealKeys {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "SealKeys({})", self.keys.len())
-    }
 }
 
 impl SealKeys {

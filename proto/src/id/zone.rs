@@ -1,11 +1,10 @@
 //! The name of a failure domain.
 
-use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
 /// A group of nodes that can fail together, such as an availability zone or a rack.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, derive_more::Display)]
 pub struct Zone(Arc<str>);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -31,12 +30,6 @@ impl FromStr for Zone {
         } else {
             Err(BadZone(text.to_owned()))
         }
-    }
-}
-
-impl fmt::Display for Zone {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 

@@ -1,7 +1,6 @@
 //! Messages for cluster-wide rate limits. The calls of one caller to one tool are counted at their key's owner on the
 //! ring.
 
-use super::{FrameKind, WireMessage};
 use serde::{Deserialize, Serialize};
 
 /// Requests permission for one call, and counts it if granted. A 0.1.0 node does not respond.
@@ -35,21 +34,7 @@ pub struct CallCount {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallCountsStored {}
 
-impl WireMessage for StoreCallCounts {
-    const KIND: FrameKind = FrameKind::StoreCallCounts;
-}
-
-impl WireMessage for CallCountsStored {
-    const KIND: FrameKind = FrameKind::CallCountsStored;
-}
-
-impl WireMessage for AcquireCall {
-    const KIND: FrameKind = FrameKind::AcquireCall;
-}
-
-impl WireMessage for AcquireCallResponse {
-    const KIND: FrameKind = FrameKind::AcquireCallResponse;
-}
+wire_messages!(StoreCallCounts, CallCountsStored, AcquireCall, AcquireCallResponse);
 
 #[cfg(test)]
 mod tests {

@@ -67,7 +67,7 @@ impl FrameHead {
         if version != FRAME_VERSION {
             return Err(CodecError::Version(version));
         }
-        let kind = FrameKind::from_number(kind).ok_or(CodecError::UnknownKind(kind))?;
+        let kind = FrameKind::try_from(kind).map_err(|_| CodecError::UnknownKind(kind))?;
         let len = u32::from_be_bytes(len) as usize;
         if len > PAYLOAD_LEN_MAX { Err(CodecError::TooLong { len }) } else { Ok(Self { kind, len }) }
     }
@@ -221,7 +221,7 @@ pub(crate) mod tests {
     proptest! {
         #[test]
         fn decoding_never_panics_or_overallocates(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            for kind in FrameKind::ALL {
+            for kind in (0..=u8::MAX).flat_map(FrameKind::try_from) {
                 let _ = decode_payload::<super::super::ForwardHead<'_>>(kind, &bytes);
                 let _ = decode_payload::<super::super::ForwardResponseHead<'_>>(kind, &bytes);
                 let _ = decode_payload::<super::super::Hello>(kind, &bytes);

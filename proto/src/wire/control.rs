@@ -1,6 +1,5 @@
 //! Messages about leases and verdicts: small, sealed datagrams that may be lost.
 
-use super::{FrameKind, WireMessage};
 use crate::id::NodeRef;
 use serde::{Deserialize, Serialize};
 
@@ -114,9 +113,7 @@ pub enum VetoReason {
     Newer(WitnessSet),
 }
 
-impl WireMessage for LeaseMessage {
-    const KIND: FrameKind = FrameKind::LeaseMessage;
-}
+wire_messages!(LeaseMessage);
 
 #[cfg(test)]
 mod tests {

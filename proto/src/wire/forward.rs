@@ -221,9 +221,7 @@ impl WireMessage for ForwardResponseHead<'_> {
     }
 }
 
-impl WireMessage for NotHere {
-    const KIND: FrameKind = FrameKind::NotHere;
-}
+wire_messages!(NotHere);
 
 #[cfg(test)]
 mod tests {

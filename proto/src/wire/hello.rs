@@ -1,6 +1,5 @@
 //! The greeting that opens every connection between nodes.
 
-use super::{FrameKind, WireMessage};
 use crate::id::{NodeName, NodeRef};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -42,13 +41,7 @@ pub struct HelloAck {
     pub known_inc: u64,
 }
 
-impl WireMessage for Hello {
-    const KIND: FrameKind = FrameKind::Hello;
-}
-
-impl WireMessage for HelloAck {
-    const KIND: FrameKind = FrameKind::HelloAck;
-}
+wire_messages!(Hello, HelloAck);
 
 #[cfg(test)]
 mod tests {

@@ -1,6 +1,5 @@
 //! Messages for fetching a node's log lines about one session.
 
-use super::{FrameKind, WireMessage};
 use crate::id::Nonce;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -25,13 +24,7 @@ pub struct HistoryLine {
     pub json: Arc<str>,
 }
 
-impl WireMessage for GetHistory {
-    const KIND: FrameKind = FrameKind::GetHistory;
-}
-
-impl WireMessage for History {
-    const KIND: FrameKind = FrameKind::History;
-}
+wire_messages!(GetHistory, History);
 
 #[cfg(test)]
 mod tests {

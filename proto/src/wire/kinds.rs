@@ -1,7 +1,8 @@
 //! All message numbers and QUIC error codes. A number is never reused: removed messages stay listed.
 
 /// The type of the message in a frame.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::TryFrom)]
+#[try_from(repr)]
 #[repr(u8)]
 pub enum FrameKind {
     Hello = 1,
@@ -58,65 +59,6 @@ pub enum FrameKind {
     VerdictsFetched = 50,
     FindUnusedRoutes = 51,
     UnusedRoutes = 52,
-}
-
-impl FrameKind {
-    pub const ALL: [Self; 50] = [
-        Self::Hello,
-        Self::HelloAck,
-        Self::Gossip,
-        Self::ForwardHead,
-        Self::ForwardResponseHead,
-        Self::NotHere,
-        Self::Refusal,
-        Self::LeaseMessage,
-        Self::StoreRecords,
-        Self::RecordsStored,
-        Self::HandOverSession,
-        Self::SessionAccepted,
-        Self::FetchRecord,
-        Self::RecordFetched,
-        Self::ListSessions,
-        Self::SessionsListed,
-        Self::ExplainSession,
-        Self::SessionExplained,
-        Self::EndSession,
-        Self::EndSessionResponse,
-        Self::GetLoad,
-        Self::LoadReport,
-        Self::EventNotice,
-        Self::ListUpstreams,
-        Self::UpstreamsListed,
-        Self::AcquireCall,
-        Self::AcquireCallResponse,
-        Self::GetHistory,
-        Self::History,
-        Self::FetchFolder,
-        Self::FolderFetched,
-        Self::StateStream,
-        Self::ListReplicas,
-        Self::ReplicasListed,
-        Self::StoreCallCounts,
-        Self::CallCountsStored,
-        Self::GetRouteCalls,
-        Self::RouteCallsListed,
-        Self::GetStderr,
-        Self::StderrListed,
-        Self::GetCallerNames,
-        Self::CallerNamesListed,
-        Self::StoreLists,
-        Self::ListsStored,
-        Self::GetUsage,
-        Self::UsageReport,
-        Self::FetchVerdicts,
-        Self::VerdictsFetched,
-        Self::FindUnusedRoutes,
-        Self::UnusedRoutes,
-    ];
-
-    pub fn from_number(number: u8) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| *kind as u8 == number)
-    }
 }
 
 /// The error code of an aborted QUIC stream (RESET_STREAM and STOP_SENDING, RFC 9000, 19.4, 19.5). A clean end is a

@@ -185,10 +185,6 @@ pub struct EventNotice<'a> {
     pub facts: &'a str,
 }
 
-impl WireMessage for ListSessions {
-    const KIND: FrameKind = FrameKind::ListSessions;
-}
-
 /// The value of [`Field::ListedMembers`]: the members of each merged session, with its index in the list.
 pub(super) type MembersField = Vec<(u32, Vec<Nonce>)>;
 
@@ -227,29 +223,15 @@ impl WireMessage for SessionsListed {
     }
 }
 
-impl WireMessage for ExplainSession {
-    const KIND: FrameKind = FrameKind::ExplainSession;
-}
-
-impl WireMessage for SessionExplained {
-    const KIND: FrameKind = FrameKind::SessionExplained;
-}
-
-impl WireMessage for EndSession {
-    const KIND: FrameKind = FrameKind::EndSession;
-}
-
-impl WireMessage for EndSessionResponse {
-    const KIND: FrameKind = FrameKind::EndSessionResponse;
-}
-
-impl WireMessage for GetLoad {
-    const KIND: FrameKind = FrameKind::GetLoad;
-}
-
-impl WireMessage for LoadReport {
-    const KIND: FrameKind = FrameKind::LoadReport;
-}
+wire_messages!(
+    ListSessions,
+    ExplainSession,
+    SessionExplained,
+    EndSession,
+    EndSessionResponse,
+    GetLoad,
+    LoadReport
+);
 
 impl WireMessage for EventNotice<'_> {
     const KIND: FrameKind = FrameKind::EventNotice;

@@ -1,6 +1,6 @@
 //! The member sessions of a merged session (docs/merging.md), as stored in its record, and the members' known lists.
 
-use super::{Field, FrameKind, Record, WireMessage};
+use super::{Field, Record};
 use serde::{Deserialize, Serialize};
 
 /// The session that a merged session has at one of its member routes.
@@ -58,13 +58,7 @@ impl StoreLists {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListsStored {}
 
-impl WireMessage for StoreLists {
-    const KIND: FrameKind = FrameKind::StoreLists;
-}
-
-impl WireMessage for ListsStored {
-    const KIND: FrameKind = FrameKind::ListsStored;
-}
+wire_messages!(StoreLists, ListsStored);
 
 #[cfg(test)]
 mod tests {

@@ -6,6 +6,15 @@
 //! Nodes of all versions interoperate (docs/internals/compatibility.md): the 0.1.0 encoding of a message never changes, and later
 //! additions follow it as [`ExtensionFields`].
 
+/// Implements [`WireMessage`] for types that have the name of their [`FrameKind`], and no later additions.
+macro_rules! wire_messages {
+    ($($name:ident),+) => {
+        $(impl $crate::wire::WireMessage for $name {
+            const KIND: $crate::wire::FrameKind = $crate::wire::FrameKind::$name;
+        })+
+    };
+}
+
 mod announcement;
 mod call_limit;
 pub mod codec;

@@ -207,10 +207,6 @@ impl WireMessage for StoreRecords {
     }
 }
 
-impl WireMessage for RecordsStored {
-    const KIND: FrameKind = FrameKind::RecordsStored;
-}
-
 impl WireMessage for HandOverSession {
     const KIND: FrameKind = FrameKind::HandOverSession;
 
@@ -232,13 +228,7 @@ impl WireMessage for HandOverSession {
     }
 }
 
-impl WireMessage for SessionAccepted {
-    const KIND: FrameKind = FrameKind::SessionAccepted;
-}
-
-impl WireMessage for FetchRecord {
-    const KIND: FrameKind = FrameKind::FetchRecord;
-}
+wire_messages!(RecordsStored, SessionAccepted, FetchRecord);
 
 impl WireMessage for RecordFetched {
     const KIND: FrameKind = FrameKind::RecordFetched;

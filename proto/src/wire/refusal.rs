@@ -5,11 +5,12 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// Why there is no response from an upstream. The entry node turns it into the client's error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 pub enum Refusal {
     /// The session is known not to exist; the client gets a 404.
     Gone(GoneReason),
     /// The request got no response, and may have run if `may_have_run`.
+    #[display("{reason}")]
     Undelivered { reason: Reason, may_have_run: bool },
 }
 
@@ -32,15 +33,6 @@ impl Refusal {
     /// Returns whether the request has certainly not run, so that it can be retried.
     pub fn is_retryable(self) -> bool {
         matches!(self, Self::Undelivered { may_have_run: false, .. })
-    }
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Gone(why) => why.fmt(f),
-            Self::Undelivered { reason, .. } => reason.fmt(f),
-        }
     }
 }
 

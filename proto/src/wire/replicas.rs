@@ -1,6 +1,5 @@
 //! Messages for listing a route's replicas at a node, so that a subscription can cover all of them.
 
-use super::{FrameKind, WireMessage};
 use crate::id::RouteId;
 use serde::{Deserialize, Serialize};
 
@@ -25,13 +24,7 @@ pub struct ListedReplica {
     pub is_local: bool,
 }
 
-impl WireMessage for ListReplicas {
-    const KIND: FrameKind = FrameKind::ListReplicas;
-}
-
-impl WireMessage for ReplicasListed {
-    const KIND: FrameKind = FrameKind::ReplicasListed;
-}
+wire_messages!(ListReplicas, ReplicasListed);
 
 #[cfg(test)]
 mod tests {

@@ -1,6 +1,5 @@
 //! The messages with which a node finds out whether it can discard removed routes. Since 0.5.0.
 
-use super::{FrameKind, WireMessage};
 use crate::id::RouteId;
 use serde::{Deserialize, Serialize};
 
@@ -17,13 +16,7 @@ pub struct UnusedRoutes {
     pub routes: Vec<RouteId>,
 }
 
-impl WireMessage for FindUnusedRoutes {
-    const KIND: FrameKind = FrameKind::FindUnusedRoutes;
-}
-
-impl WireMessage for UnusedRoutes {
-    const KIND: FrameKind = FrameKind::UnusedRoutes;
-}
+wire_messages!(FindUnusedRoutes, UnusedRoutes);
 
 #[cfg(test)]
 mod tests {

@@ -1,7 +1,7 @@
 //! The 0.2.0 format for the state of a stdio server: a text in the session's record, and a tar archive of its folder,
 //! which nodes fetch from each other.
 
-use super::{Field, FrameKind, Record, WireMessage};
+use super::{Field, Record};
 use crate::id::Nonce;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -62,13 +62,7 @@ pub struct FolderFetched {
     pub copy: Option<FolderCopy>,
 }
 
-impl WireMessage for FetchFolder {
-    const KIND: FrameKind = FrameKind::FetchFolder;
-}
-
-impl WireMessage for FolderFetched {
-    const KIND: FrameKind = FrameKind::FolderFetched;
-}
+wire_messages!(FetchFolder, FolderFetched);
 
 #[cfg(test)]
 mod tests {

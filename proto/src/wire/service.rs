@@ -145,25 +145,7 @@ impl CallerNamesListed {
     }
 }
 
-impl WireMessage for GetRouteCalls {
-    const KIND: FrameKind = FrameKind::GetRouteCalls;
-}
-
-impl WireMessage for RouteCallsListed {
-    const KIND: FrameKind = FrameKind::RouteCallsListed;
-}
-
-impl WireMessage for GetStderr {
-    const KIND: FrameKind = FrameKind::GetStderr;
-}
-
-impl WireMessage for StderrListed {
-    const KIND: FrameKind = FrameKind::StderrListed;
-}
-
-impl WireMessage for GetCallerNames {
-    const KIND: FrameKind = FrameKind::GetCallerNames;
-}
+wire_messages!(GetRouteCalls, RouteCallsListed, GetStderr, StderrListed, GetCallerNames);
 
 impl WireMessage for CallerNamesListed {
     const KIND: FrameKind = FrameKind::CallerNamesListed;

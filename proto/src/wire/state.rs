@@ -1,25 +1,18 @@
 //! Durable state of stdio servers: its identifiers, and the head that describes one version (docs/state.md).
 
-use super::{
-    Field, FrameKind, Lineage, Record, RecordFetched, RecordUpdate, Resumption, WireMessage, WireVersion,
-    codec,
-};
+use super::{Field, Lineage, Record, RecordFetched, RecordUpdate, Resumption, WireVersion, codec};
 use crate::id::{Fingerprint, NodeName, NodeRef, Nonce, Principal, RouteId};
 use data_encoding::HEXLOWER_PERMISSIVE as HEX;
 use serde::{Deserialize, Serialize};
-use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
 /// The id of a durable state: random for a session's, and derived from route and caller for a caller's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize, derive_more::Display,
+)]
+#[display("{}", HEX.encode(&self.0))]
 pub struct StateId(pub [u8; 16]);
-
-impl fmt::Display for StateId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&HEX.encode(&self.0))
-    }
-}
 
 impl FromStr for StateId {
     type Err = ();
@@ -314,6 +307,4 @@ pub enum StateStream {
     Server(RouteId),
 }
 
-impl WireMessage for StateStream {
-    const KIND: FrameKind = FrameKind::StateStream;
-}
+wire_messages!(StateStream);

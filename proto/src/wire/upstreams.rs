@@ -1,6 +1,5 @@
 //! Messages for collecting the status of each node's upstream replicas, for operators.
 
-use super::{FrameKind, WireMessage};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -101,13 +100,7 @@ impl ReplicaReport {
     }
 }
 
-impl WireMessage for ListUpstreams {
-    const KIND: FrameKind = FrameKind::ListUpstreams;
-}
-
-impl WireMessage for UpstreamsListed {
-    const KIND: FrameKind = FrameKind::UpstreamsListed;
-}
+wire_messages!(ListUpstreams, UpstreamsListed);
 
 #[cfg(test)]
 mod tests {

@@ -1,6 +1,5 @@
 //! Messages for the operator query about the resources that stdio servers use. Nodes before 0.5.0 do not respond.
 
-use super::{FrameKind, WireMessage};
 use crate::id::{Principal, RouteId};
 use serde::{Deserialize, Serialize};
 
@@ -63,13 +62,7 @@ pub struct ChildUsage {
     pub age_s: u64,
 }
 
-impl WireMessage for GetUsage {
-    const KIND: FrameKind = FrameKind::GetUsage;
-}
-
-impl WireMessage for UsageReport {
-    const KIND: FrameKind = FrameKind::UsageReport;
-}
+wire_messages!(GetUsage, UsageReport);
 
 #[cfg(test)]
 mod tests {

@@ -1,6 +1,6 @@
 //! The messages with which a new node fetches the cluster's verdicts. Since 0.5.0.
 
-use super::{FrameKind, Verdict, WireMessage};
+use super::Verdict;
 use crate::id::NodeRef;
 use serde::{Deserialize, Serialize};
 
@@ -16,13 +16,7 @@ pub struct VerdictsFetched {
     pub has_more: bool,
 }
 
-impl WireMessage for FetchVerdicts {
-    const KIND: FrameKind = FrameKind::FetchVerdicts;
-}
-
-impl WireMessage for VerdictsFetched {
-    const KIND: FrameKind = FrameKind::VerdictsFetched;
-}
+wire_messages!(FetchVerdicts, VerdictsFetched);
 
 #[cfg(test)]
 mod tests {

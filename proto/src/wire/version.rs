@@ -1,11 +1,12 @@
 //! The versions of the wire format.
 
 use serde::{Deserialize, Serialize};
-use std::fmt;
 
 /// A version of the wire format. Each connection uses the highest that both ends support. Data for all nodes uses a
 /// version only once every node supports it (`View::wire`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Display,
+)]
 pub struct WireVersion(pub u8);
 
 impl WireVersion {
@@ -32,11 +33,5 @@ impl WireVersion {
     /// Whether nodes of this version skip unknown fields.
     pub fn has_fields(self) -> bool {
         self >= Self::FIELDS
-    }
-}
-
-impl fmt::Display for WireVersion {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }

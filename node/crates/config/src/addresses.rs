@@ -1,29 +1,20 @@
 //! A node's listen addresses, and the address that it advertises to peers.
 
 use super::raw::{ConfigErrors, Located};
-use std::fmt;
 use std::net::SocketAddr;
 
 const PEER_PORT: u16 = 7400;
 
 /// This node's peer address as configured. It is resolved at startup.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum OwnAddress {
     Literal(SocketAddr),
     /// A host name and port.
+    #[display("{_0}:{_1}")]
     Named(String, u16),
     /// The local address that routes to the seeds, with this port.
+    #[display("this host's own address, port {_0}")]
     Detected(u16),
-}
-
-impl fmt::Display for OwnAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Literal(addr) => addr.fmt(f),
-            Self::Named(host, port) => write!(f, "{host}:{port}"),
-            Self::Detected(port) => write!(f, "this host's own address, port {port}"),
-        }
-    }
 }
 
 impl OwnAddress {

@@ -1,33 +1,19 @@
 //! The setting `audit`: where the audit trail is written.
 
 use super::raw::{ConfigErrors, ConfigTable, Located, StringOrTable, resolve_path};
-use std::fmt;
 use std::path::{Path, PathBuf};
 
 /// Holds 250,000 calls of 400 bytes each.
 const FILE_LEN_MAX_DEFAULT: usize = 100_000_000;
 const FILES_KEPT_DEFAULT: usize = 5;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum AuditTarget {
+    #[display("stdout")]
     Stdout,
     /// A file that is rotated at `len_max` bytes; `keep` rotated files are retained.
-    File {
-        path: PathBuf,
-        len_max: u64,
-        keep: u32,
-    },
-}
-
-impl fmt::Display for AuditTarget {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Stdout => f.write_str("stdout"),
-            Self::File { path, len_max, keep } => {
-                write!(f, "{}, {keep} files of {len_max} bytes", path.display())
-            }
-        }
-    }
+    #[display("{}, {keep} files of {len_max} bytes", path.display())]
+    File { path: PathBuf, len_max: u64, keep: u32 },
 }
 
 /// Reads `audit`. A file path is relative to `base_dir`.

@@ -30,11 +30,15 @@ const GOOGLE_SECRETS: [&str; 2] = ["GOOGLE_BEARER_TOKEN", "GOOGLE_SERVICE_ACCOUN
 const GOOGLE_KEY_FILES: [&str; 3] =
     ["GOOGLE_APPLICATION_CREDENTIALS", "GOOGLE_SERVICE_ACCOUNT", "GOOGLE_SERVICE_ACCOUNT_PATH"];
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum BackupTarget {
+    #[display("s3://{bucket}/{prefix}")]
     S3 { bucket: String, prefix: String },
+    #[display("gs://{bucket}/{prefix}")]
     Google { bucket: String, prefix: String },
+    #[display("az://{container}/{prefix}")]
     Azure { container: String, prefix: String },
+    #[display("{}", _0.display())]
     Folder(PathBuf),
 }
 
@@ -66,17 +70,6 @@ impl BackupTarget {
             "az" if is_plain => Some(Self::Azure { container: name, prefix }),
             "file" if !rest.is_empty() => Some(Self::Folder(resolve_path(base_dir, rest))),
             _ => None,
-        }
-    }
-}
-
-impl fmt::Display for BackupTarget {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::S3 { bucket, prefix } => write!(f, "s3://{bucket}/{prefix}"),
-            Self::Google { bucket, prefix } => write!(f, "gs://{bucket}/{prefix}"),
-            Self::Azure { container, prefix } => write!(f, "az://{container}/{prefix}"),
-            Self::Folder(path) => path.display().fmt(f),
         }
     }
 }

@@ -2,10 +2,10 @@
 
 use super::UpstreamUrl;
 use super::url::{ServerAddress, UrlError, UrlProblem};
-use std::fmt;
 
 /// A collector for OTLP over HTTP.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, derive_more::Display)]
+#[display("{url}")]
 pub struct Collector {
     url: UpstreamUrl,
     uri: String,
@@ -35,12 +35,6 @@ impl Collector {
     /// Returns the URL that exports are posted to.
     pub fn uri(&self) -> &str {
         &self.uri
-    }
-}
-
-impl fmt::Display for Collector {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.url.fmt(f)
     }
 }
 

@@ -6,10 +6,9 @@
 use super::raw::{ConfigErrors, ConfigTable, Located};
 use ringway_text::join_list;
 use std::collections::BTreeMap;
-use std::fmt;
 
 /// A set of defaults, named by its year.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub struct Edition(u16);
 
 impl Edition {
@@ -17,12 +16,6 @@ impl Edition {
     const FIRST: Self = Self(2026);
     pub const LATEST: Self = Self(2027);
     const ALL: [Self; 2] = [Self::FIRST, Self::LATEST];
-}
-
-impl fmt::Display for Edition {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
 }
 
 /// A default that replaces an unsafe one.

@@ -19,10 +19,12 @@ use toml::de::{DeArray, DeTable, DeValue};
 /// The remedy for a setting of the node that TOML has put into a route.
 pub(crate) const MOVE_ABOVE_ROUTES: &str = "move it above the first [[route]]";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub enum Location {
+    #[display("line {_0}")]
     Line(usize),
     /// The environment variable for this key.
+    #[display("{}", variable_name(_0))]
     Variable(&'static str),
 }
 
@@ -31,15 +33,6 @@ impl Location {
         match self {
             Self::Line(line) => Some(line),
             Self::Variable(_) => None,
-        }
-    }
-}
-
-impl fmt::Display for Location {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Line(line) => write!(f, "line {line}"),
-            Self::Variable(key) => f.write_str(&variable_name(key)),
         }
     }
 }

@@ -4,19 +4,13 @@ use ringway_text::DecodeError;
 use std::fmt;
 use std::path::PathBuf;
 
+#[derive(derive_more::Display)]
 pub enum AdminToken {
     /// A file, reloaded when it changes.
+    #[display("{}", _0.display())]
     InFile(PathBuf),
+    #[display("none")]
     Inline(String),
-}
-
-impl fmt::Display for AdminToken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::InFile(path) => path.display().fmt(f),
-            Self::Inline(_) => f.write_str("none"),
-        }
-    }
 }
 
 /// Omits the token.

@@ -13,7 +13,8 @@ use std::sync::Arc;
 const LEN_MAX: usize = 512;
 
 /// A parsed `http://`, `https://` or `unix:` URL.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{redacted}")]
 pub struct UpstreamUrl {
     text: Arc<str>,
     /// The URL with possible secrets removed.
@@ -283,12 +284,6 @@ pub fn redacted(url: &str) -> String {
     match authority.rsplit_once('@') {
         Some((_, host)) if !scheme.is_empty() => format!("{scheme}://...@{host}{path}{query}"),
         _ => format!("{before}{query}"),
-    }
-}
-
-impl fmt::Display for UpstreamUrl {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.redacted)
     }
 }
 

@@ -33,7 +33,8 @@ pub struct Proxies {
 }
 
 /// One proxy. `Debug` and `Display` omit its credentials.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, derive_more::Display)]
+#[display("proxy {address}")]
 pub struct Proxy {
     /// `host:port`
     address: String,
@@ -206,12 +207,6 @@ pub fn remedy(status: u16) -> &'static str {
         401 | 407 => "; check the user name and password in the proxy's URL",
         403 | 405 => "; allow that at the proxy, or add the host to no_proxy",
         _ => "",
-    }
-}
-
-impl fmt::Display for Proxy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "proxy {}", self.address)
     }
 }
 

@@ -1,7 +1,6 @@
 //! Limits on the shape of messages (docs/configuration.md#limits).
 
 use super::nesting::Nesting;
-use std::fmt;
 
 /// JSON nesting limit. Real arguments nest a few dozen levels; Python's and Jackson's parsers stop near this depth.
 pub(crate) const DEPTH_MAX: usize = 1_000;
@@ -13,23 +12,16 @@ pub(crate) const LIST_LEN_MAX: usize = 10_000;
 /// Size limit for a buffered event or response from a server. rmcp's client has the same limit for events.
 pub const EVENT_LEN_MAX: usize = 16 * 1024 * 1024;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum ExceededLimit {
+    #[display("JSON is nested deeper than {DEPTH_MAX} levels")]
     Depth,
+    #[display("the batch has more than {BATCH_LEN_MAX} messages")]
     Batch,
+    #[display("a method, name or id is longer than {NAME_LEN_MAX} bytes")]
     Name,
+    #[display("the subscription has more than {LIST_LEN_MAX} task ids")]
     TaskIds,
-}
-
-impl fmt::Display for ExceededLimit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Depth => write!(f, "JSON is nested deeper than {DEPTH_MAX} levels"),
-            Self::Batch => write!(f, "the batch has more than {BATCH_LEN_MAX} messages"),
-            Self::Name => write!(f, "a method, name or id is longer than {NAME_LEN_MAX} bytes"),
-            Self::TaskIds => write!(f, "the subscription has more than {LIST_LEN_MAX} task ids"),
-        }
-    }
 }
 
 /// Whether the first array or object in `json` has more than `max` levels.

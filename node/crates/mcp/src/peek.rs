@@ -70,22 +70,15 @@ pub(super) fn classify_method(method: &str) -> RequestKind {
 }
 
 /// Why a POST body is invalid.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
 pub enum RpcParseError {
+    #[display("Parse error: {_0}")]
     NotJson(String),
     /// Valid JSON, but not JSON-RPC 2.0 as the request's revision defines it.
+    #[display("Invalid request: {_0}")]
     Invalid(&'static str),
+    #[display("Invalid request: {_0}")]
     Exceeds(ExceededLimit),
-}
-
-impl fmt::Display for RpcParseError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotJson(error) => write!(f, "Parse error: {error}"),
-            Self::Invalid(what) => write!(f, "Invalid request: {what}"),
-            Self::Exceeds(limit) => write!(f, "Invalid request: {limit}"),
-        }
-    }
 }
 
 pub(super) struct Envelope<'a, P = Raw<'a>> {

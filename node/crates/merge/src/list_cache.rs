@@ -92,6 +92,9 @@ impl Entry {
 }
 
 /// The cached lists of all members. Drops the least recently used entries when it is full.
+#[derive(derive_more::Debug)]
+// Omits the lists, which may be private.
+#[debug("ListCache")]
 pub struct ListCache {
     entries: Mutex<Entries>,
     pub(crate) stalls: Stalls,
@@ -116,13 +119,6 @@ struct Entries {
     /// The sequence number of the latest local change. Changed entries are copied to other nodes.
     changes: watch::Sender<u64>,
     is_warm: bool,
-}
-
-/// Omits the lists, which may be private.
-impl std::fmt::Debug for ListCache {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("ListCache")
-    }
 }
 
 impl Default for ListCache {

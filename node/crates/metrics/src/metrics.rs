@@ -25,12 +25,13 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Metric, Registry};
 use proto::id::NodeName;
-use std::fmt;
 use std::sync::atomic::AtomicU64;
 
 pub(crate) type Seconds = Gauge<f64, AtomicU64>;
 
 /// All metrics of a node.
+#[derive(derive_more::Debug)]
+#[debug("Metrics(..)")]
 pub struct Metrics {
     registry: Registry,
     pub(super) requests: RouteFamily<RequestLabels>,
@@ -94,12 +95,6 @@ pub struct Metrics {
     pub(crate) lease_held: Gauge,
     pub(crate) lease_remaining: Seconds,
     pub(crate) parked: Seconds,
-}
-
-impl fmt::Debug for Metrics {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Metrics(..)")
-    }
 }
 
 impl Default for Metrics {

@@ -7,7 +7,6 @@ use prometheus_client::metrics::histogram::Histogram;
 use proto::id::NodeRef;
 use proto::wire::NodeInfo;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
 
 /// The outcome of forwarding a request.
@@ -51,14 +50,9 @@ impl PeerCounters {
 
 /// Cached counters of the nodes that requests were forwarded to. Former nodes are removed, so that changing names
 /// don't accumulate.
-#[derive(Default)]
+#[derive(Default, derive_more::Debug)]
+#[debug("Peers(..)")]
 pub(super) struct PeerMetrics(RwLock<BTreeMap<NodeRef, (String, Arc<PeerCounters>)>>);
-
-impl fmt::Debug for PeerMetrics {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Peers(..)")
-    }
-}
 
 impl Metrics {
     pub fn peer(&self, info: &NodeInfo) -> Arc<PeerCounters> {

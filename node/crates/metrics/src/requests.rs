@@ -6,7 +6,6 @@ use super::metrics::Metrics;
 use super::recent_calls::RouteTotals;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::Histogram;
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -42,6 +41,8 @@ pub const ANSWERED: &str = "answered";
 const HOPS: [&str; 2] = ["0", "1"];
 
 /// Cached handles of the per-request metrics.
+#[derive(derive_more::Debug)]
+#[debug("Requests(of {} routes)", self.routes.len())]
 pub struct RequestCounters {
     metrics: Arc<Metrics>,
     /// The counters of each route, in configuration order.
@@ -56,12 +57,6 @@ struct RouteCounters {
     totals: Arc<RouteTotals>,
     /// A plain HTTP route has no tool calls, so each request counts as a call.
     is_plain: bool,
-}
-
-impl fmt::Debug for RequestCounters {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Requests(of {} routes)", self.routes.len())
-    }
 }
 
 impl Metrics {

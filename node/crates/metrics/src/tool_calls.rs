@@ -10,7 +10,6 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use ringway_text::escape_unprintable;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -63,6 +62,8 @@ impl CallOutcome {
     }
 }
 
+#[derive(derive_more::Debug)]
+#[debug("ToolCalls(..)")]
 pub struct ToolCalls {
     pub recent: RecentCalls,
     pub(super) calls: RouteFamily<ToolCallLabels>,
@@ -76,12 +77,6 @@ struct ToolSeries {
     outcomes: [Counter; CallOutcome::ALL.len()],
     seconds: Histogram,
     route_totals: Arc<RouteTotals>,
-}
-
-impl fmt::Debug for ToolCalls {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ToolCalls(..)")
-    }
 }
 
 impl Default for ToolCalls {

@@ -15,7 +15,6 @@ use ringway_http::cookies::Cookies;
 use ringway_http::headers::Headers;
 use ringway_os::clock;
 use ringway_runtime::cores::PerCore;
-use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -28,7 +27,8 @@ const COOLDOWN_MS: Ms = 10_000;
 pub const UNREACHABLE_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 /// One server of a route. Timestamps are from [`clock::now`], and 0 means unset.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
+#[display("{}", self.name.local())]
 pub struct Replica {
     /// Identifies the server. The current settings are in `http`.
     pub upstream: Upstream,
@@ -353,12 +353,6 @@ impl Replica {
             && until <= now
             && !self.fails_health_check.load(Ordering::Relaxed)
             && self.cooldown_until.compare_exchange(until, next, Ordering::Relaxed, Ordering::Relaxed).is_ok()
-    }
-}
-
-impl fmt::Display for Replica {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name.local())
     }
 }
 

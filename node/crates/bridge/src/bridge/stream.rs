@@ -33,7 +33,8 @@ pub(super) enum ResponseFormat {
 
 /// An event's id: session, stream and sequence number. It includes the session because a client may present ids from
 /// before a reinitialize.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{:x}-{}-{}", self.session, self.stream.0, self.seq)]
 pub struct EventId {
     pub(super) session: u32,
     pub(super) stream: StreamNo,
@@ -57,12 +58,6 @@ impl EventId {
             stream: StreamNo(stream.parse().ok()?),
             seq: seq.parse().ok()?,
         })
-    }
-}
-
-impl std::fmt::Display for EventId {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{:x}-{}-{}", self.session, self.stream.0, self.seq)
     }
 }
 

@@ -42,8 +42,9 @@ impl fmt::Debug for FieldName {
 }
 
 /// A valid header value. The owned form is [`HeaderValue`].
-#[derive(PartialEq, Eq, RefCastCustom)]
+#[derive(PartialEq, Eq, RefCastCustom, derive_more::Debug)]
 #[repr(transparent)]
+#[debug("\"{}\"", self.0.escape_ascii())]
 pub struct FieldValue([u8]);
 
 /// A header value has bytes that are not ASCII.
@@ -99,12 +100,6 @@ macro_rules! compare_as_bytes {
 }
 
 compare_as_bytes!(str, &str, String, HeaderValue);
-
-impl fmt::Debug for FieldValue {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "\"{}\"", self.0.escape_ascii())
-    }
-}
 
 /// An owned or borrowed header value.
 pub trait AsFieldValue {

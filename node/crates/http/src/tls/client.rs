@@ -6,9 +6,9 @@ use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
+use std::io;
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
-use std::{fmt, io};
 use tokio::net::TcpStream;
 
 pub use super::pinned::CaFileError;
@@ -19,19 +19,14 @@ const HTTP_2: &[u8] = b"h2";
 const HTTP_1: &[u8] = b"http/1.1";
 
 /// Trusted certificate authorities.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Authorities")]
 pub struct Authorities(TrustSource);
 
 #[derive(Clone)]
 enum TrustSource {
     Machine(Arc<RootCertStore>),
     File(Arc<PinnedVerifier>),
-}
-
-impl fmt::Debug for Authorities {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Authorities")
-    }
 }
 
 impl Authorities {
@@ -73,17 +68,12 @@ impl ClientIdentity {
 }
 
 /// Opens TLS connections that share one configuration and session cache.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Connector")]
 pub struct Connector {
     http_1: Arc<ClientConfig>,
     /// The configuration that also offers HTTP/2.
     with_http_2: Arc<ClientConfig>,
-}
-
-impl fmt::Debug for Connector {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Connector")
-    }
 }
 
 impl Connector {

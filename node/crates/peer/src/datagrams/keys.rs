@@ -10,7 +10,6 @@ use bytes::Bytes;
 use proto::id::{ClusterName, ClusterSecret};
 use ring::aead;
 use ring::rand::{SecureRandom, SystemRandom};
-use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
@@ -39,17 +38,13 @@ impl SharedKeys {
 }
 
 /// The keys for control datagrams: the first encrypts, and any may decrypt.
+#[derive(derive_more::Debug)]
+#[debug("ControlKeys({})", self.keys.len())]
 pub(crate) struct ControlKeys {
     keys: Vec<(u8, aead::LessSafeKey)>,
     /// How many datagrams each key has decrypted; not counted for the first key.
     opened: Vec<AtomicU64>,
     rng: SystemRandom,
-}
-
-impl fmt::Debug for ControlKeys {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ControlKeys({})", self.keys.len())
-    }
 }
 
 impl ControlKeys {
