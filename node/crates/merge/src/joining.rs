@@ -34,8 +34,8 @@ pub(crate) async fn respond(
             *items = mount.member.shared_list(kind, headers);
         }
     }
-    // The deadline keeps a slow member from withholding the others' items. An empty list of tools would help nobody.
-    if kind == ListKind::Tools && lists.iter().all(|list| items(list).next().is_none()) {
+    // The deadline keeps a slow member from withholding the others' answers, so it needs one answer.
+    if lists.iter().all(|(mount, items)| items.is_none() || mount.member.is_excluded) {
         await_any(&mut lists, kind).await;
     }
 

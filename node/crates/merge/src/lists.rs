@@ -52,13 +52,13 @@ pub(crate) async fn gather<'a>(
     lists
 }
 
-/// Waits until one of the unknown `lists` that are being fetched has items, or none is left.
+/// Waits until one of the unknown `lists` arrives, or no fetch is left.
 pub(crate) async fn await_any(lists: &mut [MountList<'_>], kind: ListKind) {
     let unknown = lists.iter_mut().filter(|(_, items)| items.is_none());
     let fetches = unknown.map(|(mount, items)| async move {
         drop(mount.member.list(kind).subscribe().wait_for(|list| list.deadline.is_none()).await);
         *items = mount.member.items(kind);
-        items.as_ref().is_some_and(|items| !items.is_empty())
+        items.is_some()
     });
     let mut fetches: FuturesUnordered<_> = fetches.collect();
     while fetches.next().await == Some(false) {}
