@@ -27,6 +27,12 @@ async fn next_with_method(stream: &mut Stream, method: &str) -> Value {
     }
 }
 
+async fn subscribe(session: &Session, url: &str) {
+    let params = json!({"uri": "test://watched-resource"});
+    let subscribe = json!({"jsonrpc": "2.0", "id": 1, "method": "resources/subscribe", "params": params});
+    session.post(url, &subscribe).await.unwrap();
+}
+
 async fn post_sessionless(url: &str, token: &str) -> Value {
     let mut request = call(1, "count", json!({}));
     mcp::add_sessionless_meta(&mut request, json!({}));
@@ -41,9 +47,7 @@ async fn evicted_listener_keeps_stream_and_subscription() {
         counting_children_with(1, |route| route.number("max_sessions", 1)).await;
     let url = cluster.url("a");
     let listener = Session::open(&url).await.unwrap();
-    let params = json!({"uri": "test://watched-resource"});
-    let subscribe = json!({"jsonrpc": "2.0", "id": 1, "method": "resources/subscribe", "params": params});
-    listener.post(&url, &subscribe).await.unwrap();
+    subscribe(&listener, &url).await;
     let mut stream = listener.listen(&url).await.unwrap();
 
     let newcomer = wait_for("the listener makes room", TIMEOUT, async || Session::open(&url).await).await;
@@ -64,6 +68,7 @@ async fn full_heir_keeps_session_asleep_until_there_is_room() {
         counting_children_with(2, |route| route.number("max_sessions", 1)).await;
     let url = cluster.url("b");
     let inherited = open_owned_by(&cluster, "a", "/mcp").await;
+    subscribe(&inherited, &url).await;
     let resident = open_owned_by(&cluster, "b", "/mcp").await;
     assert_eq!(resident.count(&url, 1).await.unwrap(), 1); // unsaved state, so it is never evicted
     let mut stream = inherited.listen(&url).await.unwrap();
@@ -79,6 +84,7 @@ async fn full_heir_keeps_session_asleep_until_there_is_room() {
     let notice = next_with_method(&mut stream, "notifications/message").await;
     assert!(notice.to_string().contains("is lost"), "{notice}");
     next_with_method(&mut stream, "notifications/tools/list_changed").await;
+    next_with_method(&mut stream, UPDATED).await;
     assert_eq!(inherited.count(&url, 2).await.unwrap(), 1);
 }
 

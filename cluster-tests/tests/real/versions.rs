@@ -325,10 +325,12 @@ impl SubscribedSession {
         loop {
             let message = self.stream.message(TIMEOUT).await.unwrap().expect("the stream ends");
             match message["method"].as_str() {
-                Some("notifications/resources/updated") => return (counted, has_logged),
+                Some("notifications/resources/updated") if message["params"]["_meta"]["count"] == counted => {
+                    return (counted, has_logged);
+                }
                 Some("notifications/message") => has_logged |= message["params"]["logger"] != "ringway",
-                // Reinitialization triggers `list_changed` notifications.
-                Some(method) if method.ends_with("/list_changed") => {}
+                // Reinitialization reports the lists and the resource as changed.
+                Some(method) if method.ends_with("/list_changed") || method.ends_with("/updated") => {}
                 _ => panic!("{message}"),
             }
         }

@@ -52,7 +52,8 @@ impl fmt::Display for Error {
                 let message = error["message"].as_str().unwrap_or_default();
                 write!(f, "{} (error {})", abridge(message), error["code"])
             }
-            Self::Tool(text) | Self::RateLimited(text) => {
+            Self::RateLimited(text) => write!(f, "refused by `calls_per_minute`: {}", abridge(text)),
+            Self::Tool(text) => {
                 write!(f, "the tool reported an error: {}", abridge(text))
             }
             Self::Invalid(problem) => f.write_str(&abridge(problem)),

@@ -8,5 +8,5 @@ pub(crate) const ABANDONED_AFTER: Duration = Duration::from_secs(300);
 pub(crate) const CANCELLED_LINGER: Duration = Duration::from_secs(5);
 /// The pause before the second attempt to subscribe. The first follows at once, since a move may have ended the stream.
 pub(crate) const RESUBSCRIBE_PAUSE_MIN: Duration = Duration::from_millis(100);
-/// A stream that lasts this long resets the backoff.
+/// A subscription's stream that lasts this long, and as long as the longest pause, resets the backoff.
 pub const STABLE_AFTER: Duration = Duration::from_secs(5);

@@ -3,15 +3,16 @@
 use crate::capabilities;
 use crate::list_items::{ListItem, ListKind, has_item};
 use crate::lists::{Freshness, MountList, await_start, gather, start_fetch};
-use crate::member::Mount;
+use crate::member::{Mount, SessionState};
 use crate::timers::OWNER_TIMEOUT;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use hyper::Method;
 use ringway_http::headers::Headers;
 use ringway_mcp::edit;
 use ringway_runtime::MutexExt;
 use std::cmp::Reverse;
 use std::sync::Arc;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// Why a tool or prompt name resolves to no member.
 pub(crate) enum Unresolved<'a> {
@@ -122,6 +123,7 @@ async fn by_own_name<'a>(
             owners = members_that_list(&lists, name);
         }
         match owners[..] {
+            [] if freshness == Freshness::Cached => await_starting_owner(&unknown, kind, name, headers).await,
             [] => {}
             [owner] => return Ok(owner),
             _ => return Err(Unresolved::Ambiguous(owners)),
@@ -141,6 +143,18 @@ async fn by_own_name<'a>(
             Err(Unresolved::ListUnknown(unknown.remove(0), unknown))
         }
     }
+}
+
+/// Waits for a session's starting members, until one lists `name`. A request without a session has waited already.
+async fn await_starting_owner(mounts: &[&Mount], kind: ListKind, name: &str, headers: &Arc<Headers>) {
+    let starting = mounts.iter().filter(|Mount { member, .. }| {
+        matches!(*member.state.borrow(), SessionState::Opening) && member.context.envelope.get().is_none()
+    });
+    let starts = FuturesUnordered::from_iter(starting.map(|mount| async move {
+        await_start(&mount.member, kind, headers).await;
+        lists_name(mount, kind, name) == Some(true)
+    }));
+    let _ = timeout(OWNER_TIMEOUT, starts.any(std::future::ready)).await;
 }
 
 /// Returns the owner of a tool that only an MCP App knows: the sole member with apps, or else the sole such member that

@@ -250,7 +250,7 @@ impl RepairRun {
         // Only a shared server can change while a session sleeps.
         let may_have_changed = evidence != Evidence::Slept || self.route().has_shared_state();
         let mut changes = if may_have_changed { list_changes } else { Vec::new() };
-        if live.recovery().sleep_cause() == Some(SleepCause::Evicted) {
+        if may_have_changed || live.recovery().sleep_cause() == Some(SleepCause::Evicted) {
             // No server has watched the subscribed resources for a while.
             let update = |uri| Message::notification(Method::ResourceUpdated, json!({ "uri": uri }));
             changes.extend(record.subscriptions.iter().map(update));

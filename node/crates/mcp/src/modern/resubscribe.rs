@@ -41,7 +41,7 @@ pub async fn follow<F: Feed>(mut feed: F, open: Option<F::Stream>) -> Result<Inf
         let Some(stream) = feed.subscribe().await? else { continue };
         let began = Instant::now();
         feed.forward(stream, true).await?;
-        if began.elapsed() >= STABLE_AFTER {
+        if began.elapsed() >= STABLE_AFTER.max(F::PAUSE_MAX) {
             backoff = new_backoff();
         }
     }

@@ -337,3 +337,11 @@ async fn unlisted_tool_goes_to_the_only_member_whose_app_can_be_open() {
         assert_eq!(["/a", "/b"].map(|path| world.received(path, "tools/call").len()), [1, 3]);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn call_waits_for_a_starting_member_without_a_prefix() {
+    let member = |name, seconds| Server::with_tools("", &[name]).delay("initialize", seconds);
+    let mut session =
+        World::new([member("quick", 0), member("hung", 500), member("slow", 15)]).connect().await;
+    assert_eq!(session.call("slow").await["result"]["member"], "/c");
+}
