@@ -1,4 +1,4 @@
-//! A node's cache of what members offer, with one size limit and one eviction order for all clients.
+//! A node's cache of what members offer, with one size limit for all clients.
 //!
 //! For sessions, [`startup`](crate::startup) stores an [`Entry`] per member, from which
 //! [`cached_lists`](crate::cached_lists) answers. Entries are [copied](transfer) to other nodes. For a client without a
@@ -106,6 +106,10 @@ enum Slot {
 }
 
 impl Slot {
+    fn is_view(&self) -> bool {
+        matches!(self, Self::View(_))
+    }
+
     fn entry(&self) -> Option<Entry> {
         if let Self::Lists(entry) = self { Some(entry.clone()) } else { None }
     }
@@ -113,8 +117,9 @@ impl Slot {
 
 struct Entries {
     by_key: LruCache<blake3::Hash, (Slot, usize)>,
-    /// The sum of the lengths in `by_key`.
-    len: usize,
+    /// The sums of the lengths in `by_key`, for each kind of slot.
+    lists_len: usize,
+    views_len: usize,
     len_max: usize,
     /// The sequence number of the latest local change. Changed entries are copied to other nodes.
     changes: watch::Sender<u64>,
@@ -132,7 +137,8 @@ impl ListCache {
     pub fn with_capacity(len_max: usize) -> Self {
         let entries = Entries {
             by_key: LruCache::unbounded(),
-            len: 0,
+            lists_len: 0,
+            views_len: 0,
             len_max,
             changes: watch::Sender::new(0),
             is_warm: false,
@@ -166,8 +172,7 @@ impl ListCache {
     }
 
     pub(crate) fn remove_view(&self, key: blake3::Hash) {
-        let mut entries = self.entries.locked();
-        entries.len -= entries.by_key.pop(&key).map_or(0, |(_, len)| len);
+        self.entries.locked().remove(key);
     }
 
     /// Changes or creates an entry, without notifying its sessions.
@@ -246,14 +251,26 @@ impl Entries {
         self.put(entry.cache_key.digest, Slot::Lists(entry.clone()), len);
     }
 
-    /// Drops the least recently used slots to make room.
+    /// Makes room by dropping the oldest slots of the larger kind, so that neither kind can crowd out the other.
     fn put(&mut self, key: blake3::Hash, slot: Slot, len: usize) {
-        self.len += len;
-        self.len -= self.by_key.put(key, (slot, len)).map_or(0, |(_, len)| len);
-        while self.len > self.len_max
-            && let Some((_, (_, len))) = self.by_key.pop_lru()
-        {
-            self.len -= len;
+        self.remove(key);
+        *self.total_for(&slot) += len;
+        self.by_key.put(key, (slot, len));
+        while self.lists_len + self.views_len > self.len_max {
+            let drops_view = self.views_len > self.lists_len;
+            let oldest = self.by_key.iter().rfind(|(_, (slot, _))| slot.is_view() == drops_view);
+            let Some((&key, _)) = oldest else { return };
+            self.remove(key);
         }
+    }
+
+    fn remove(&mut self, key: blake3::Hash) {
+        if let Some((slot, len)) = self.by_key.pop(&key) {
+            *self.total_for(&slot) -= len;
+        }
+    }
+
+    fn total_for(&mut self, slot: &Slot) -> &mut usize {
+        if slot.is_view() { &mut self.views_len } else { &mut self.lists_len }
     }
 }

@@ -407,3 +407,19 @@ async fn idle_callers_lists_are_dropped() {
         assert_eq!(Arc::strong_count(&node.world) > 1, is_cached);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn callers_do_not_evict_the_lists_of_sessions() {
+    let stdio =
+        Server { settings: Some("command = ['s']\nsandbox = false"), ..Server::with_tools("", &["t"]) };
+    let mut node = Node::new(World::new([stdio]));
+    Arc::get_mut(&mut node.world).unwrap().list_cache = ListCache::with_capacity(40_000);
+    node.world.connect().await.messages_after(1).await;
+    for principal in 1..20 {
+        node.world.caller.locked().principal = principal;
+        node.post("server/discover", json!({}), &[]).await;
+        sleep(SECOND).await;
+    }
+    assert_eq!(node.world.connect_anew().await.tools().await, ["t"]);
+    assert_eq!(node.world.received("/a", "initialize").len(), 1);
+}
