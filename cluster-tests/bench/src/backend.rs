@@ -1,13 +1,12 @@
 //! The benchmark's upstream: a minimal, stateless MCP server in its own process.
 //!
-//! A POST gets the [`Shape`] that it asks for. Otherwise it opens a session if it has no session id, or gets 190 bytes
-//! or the requested size. A GET streams one event, or periodic timestamps on request.
+//! A POST gets the [`Shape`] that it asks for. Otherwise it opens a session if it has no session id, or gets 190 bytes.
+//! A GET streams one event, or periodic timestamps on request.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io::Write as _;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
@@ -16,6 +15,7 @@ use http_body_util::{BodyExt as _, Either, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::header::{CONTENT_TYPE, HeaderValue, TRANSFER_ENCODING};
 use hyper::{Method, Request, Response};
+use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -26,17 +26,11 @@ use super::shape::Shape;
 pub(super) const RESPONSE_LEN: usize = 190;
 pub(super) const NAME: &str = "bench-backend";
 
-/// The request header that sets the response size in bytes.
-pub(super) const RESPONSE_LEN_HEADER: &str = "x-bench-answer-len";
-
 /// The request header that asks for the response as a stream of one event.
 pub(super) const AS_EVENT_HEADER: &str = "x-bench-as-event";
 
 /// The request header with the [index](Shape::index) of the wanted response.
 pub(super) const SHAPE_HEADER: &str = "x-bench-shape";
-
-/// Caps the response size, so that a bad request cannot exhaust memory.
-const RESPONSE_LEN_MAX: usize = 64 << 20;
 
 /// The request header that makes a stream send a timestamp at this interval in milliseconds.
 pub(super) const TICK_MS: &str = "x-bench-tick-ms";
@@ -49,37 +43,36 @@ pub async fn run() -> anyhow::Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await.context("binding the backend")?;
     LazyLock::force(&SHAPED);
     println!("{NAME} ready http://{}/mcp", listener.local_addr()?);
-    let responses = Arc::new(Responses::default());
-    accept::serve_forever(listener, move |request| handle_request(request, responses.clone())).await
+
+    accept::serve_forever(listener, handle_request).await
 }
 
-/// Serves one session on stdio, and answers each call with the shape at `index`. Every request must have the id 1.
+/// Serves one session on stdio, and answers each call with the shape at `index`. Every call must have the id 1.
 pub fn run_stdio(index: usize) -> anyhow::Result<()> {
     let result = Shape::all().nth(index).context("no such shape")?.response() + "\n";
     for line in std::io::stdin().lines() {
         let line = line?;
         if line.contains(r#""tools/call""#) {
             std::io::stdout().write_all(result.as_bytes())?;
-        } else if line.contains(r#""initialize""#) {
-            println!("{INITIALIZE_RESPONSE}");
+            continue;
         }
+        let request: Value = serde_json::from_str(&line)?;
+        let Some(id) = request.get("id") else { continue };
+        let mut response = match request["method"].as_str() {
+            Some("initialize") => serde_json::from_str(INITIALIZE_RESPONSE)?,
+            Some("tools/list") => {
+                json!({ "result": { "tools": [{ "name": "echo", "inputSchema": { "type": "object" } }] } })
+            }
+            _ => json!({ "error": { "code": -32601, "message": "Method not found" } }),
+        };
+        (response["jsonrpc"], response["id"]) = ("2.0".into(), id.clone());
+        println!("{response}");
     }
     Ok(())
 }
 
-/// The session counter and a cache of response bodies by size.
-#[derive(Debug, Default)]
-struct Responses {
-    opened: AtomicU64,
-    call_body: Mutex<BTreeMap<usize, Bytes>>,
-}
-
-impl Responses {
-    fn call_body(&self, len: usize) -> Bytes {
-        let mut called = self.call_body.lock().unwrap_or_else(PoisonError::into_inner);
-        called.entry(len).or_insert_with(|| Bytes::from(call_response(len))).clone()
-    }
-}
+static SESSIONS_OPENED: AtomicU64 = AtomicU64::new(0);
+static CALL_RESPONSE: LazyLock<Bytes> = LazyLock::new(|| call_response(RESPONSE_LEN).into());
 
 /// The responses of all shapes.
 static SHAPED: LazyLock<Vec<Response<Full<Bytes>>>> = LazyLock::new(|| {
@@ -92,20 +85,15 @@ static SHAPED: LazyLock<Vec<Response<Full<Bytes>>>> = LazyLock::new(|| {
 
 type EventBody = StreamBody<ReceiverStream<Result<Frame<Bytes>, Infallible>>>;
 
-async fn handle_request(
-    request: Request<Incoming>,
-    responses: Arc<Responses>,
-) -> Response<Either<Full<Bytes>, EventBody>> {
+async fn handle_request(request: Request<Incoming>) -> Response<Either<Full<Bytes>, EventBody>> {
     if request.method() == Method::GET {
         return stream(numeric_header(&request, TICK_MS).map(Duration::from_millis)).map(Either::Right);
     }
-    handle_post(request, &responses).await.map(Either::Left)
+    handle_post(request).await.map(Either::Left)
 }
 
-async fn handle_post(request: Request<Incoming>, responses: &Responses) -> Response<Full<Bytes>> {
+async fn handle_post(request: Request<Incoming>) -> Response<Full<Bytes>> {
     let has_session = request.headers().contains_key(SESSION_ID);
-    let requested_len =
-        numeric_header(&request, RESPONSE_LEN_HEADER).and_then(|len| usize::try_from(len).ok());
     let as_event = request.headers().contains_key(AS_EVENT_HEADER);
     let shaped = numeric_header(&request, SHAPE_HEADER).and_then(|index| SHAPED.get(index as usize));
     // Drain the body without buffering it, so that the connection can be reused.
@@ -118,12 +106,12 @@ async fn handle_post(request: Request<Incoming>, responses: &Responses) -> Respo
         return event_response(&call_response(RESPONSE_LEN));
     }
     let mut response = json_response(if has_session {
-        responses.call_body(requested_len.unwrap_or(RESPONSE_LEN).min(RESPONSE_LEN_MAX))
+        CALL_RESPONSE.clone()
     } else {
         Bytes::from_static(INITIALIZE_RESPONSE.as_bytes())
     });
     if !has_session {
-        let id = session_id(responses.opened.fetch_add(1, Ordering::Relaxed));
+        let id = session_id(SESSIONS_OPENED.fetch_add(1, Ordering::Relaxed));
         response.headers_mut().insert(SESSION_ID, HeaderValue::from_str(&id).expect("hexadecimal digits"));
     }
     response

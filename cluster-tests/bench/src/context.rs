@@ -12,6 +12,9 @@ use cluster_tests::real::binaries;
 pub struct Size {
     /// Number of interleaved rounds over all compared products.
     pub(super) rounds: usize,
+    /// Number of short rounds of the [paired](crate::paired) cases.
+    pub(super) paired_rounds: usize,
+    pub(super) users: usize,
     /// Number of rounds for slow measurements of event streams.
     pub(super) few_rounds: usize,
     /// Duration of one measurement of one product under one load.
@@ -41,6 +44,8 @@ impl Size {
     /// The full run.
     pub const FULL: Size = Size {
         rounds: 5,
+        paired_rounds: 30,
+        users: 1_000,
         few_rounds: 3,
         measure: Duration::from_millis(1_500),
         warm_up: Duration::from_millis(300),
@@ -57,6 +62,8 @@ impl Size {
     /// Fewer and shorter rounds.
     pub const QUICK: Size = Size {
         rounds: 3,
+        paired_rounds: 9,
+        users: 1_000,
         few_rounds: 2,
         measure: Duration::from_millis(600),
         warm_up: Duration::from_millis(200),
@@ -72,6 +79,8 @@ impl Size {
     };
     pub const SMOKE: Size = Size {
         rounds: 1,
+        paired_rounds: 1,
+        users: 8,
         few_rounds: 1,
         measure: Duration::from_millis(100),
         warm_up: Duration::from_millis(50),
@@ -110,8 +119,8 @@ pub(super) struct Bench {
     pub(super) size: Size,
     pub(super) cores: Cores,
     pub(super) installed: Installed,
-    /// An optional second node binary, built without a profile, to compare with the main one.
-    pub(super) plain: Option<PathBuf>,
+    /// The names and programs of the builds to compare with the main one.
+    pub(super) other_builds: Vec<(String, PathBuf)>,
 }
 
 impl Bench {
@@ -122,7 +131,8 @@ impl Bench {
         }
         progress("building the node if necessary");
         binaries::ringway().await?;
-        let bench = Bench { size, cores: Cores::usable()?, installed: Installed::find(), plain: None };
+        let bench =
+            Bench { size, cores: Cores::usable()?, installed: Installed::find(), other_builds: Vec::new() };
         bench.installed.programs().iter().for_each(|program| progress(program));
         Ok(bench)
     }

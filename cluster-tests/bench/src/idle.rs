@@ -3,14 +3,13 @@
 use tokio::time::{Instant, sleep};
 
 use super::context::Bench;
-use super::report::{Figure, Goal, Report, Spread};
+use super::report::{Figure, Report, Spread};
 use super::{builds, children, process};
 use cluster_tests::real::cluster::{Cluster, Plan};
 
 pub(super) const CASE: &str = "idle";
 
-/// The cluster sizes, each with its goal in percent of a core.
-const GOALS: [(usize, f64); 2] = [(3, 0.4), (30, 1.0)];
+const CLUSTER_SIZES: [usize; 2] = [3, 30];
 /// Rounds that are not measured, in which the nodes still connect to each other.
 const SETTLING_ROUNDS: u32 = 6;
 
@@ -19,7 +18,7 @@ pub(super) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Resul
     for (name, program) in builds::all(bench).await?.into_iter().rev() {
         let plan = Plan::nodes(1).program(program).upstreams(std::slice::from_ref(&backend.url));
         let mut cluster = plan.start().await?;
-        for (nodes, goal) in GOALS {
+        for nodes in CLUSTER_SIZES {
             for number in cluster.names().len()..nodes {
                 cluster.add(&format!("node-{number}"), &[]).await?;
             }
@@ -27,10 +26,9 @@ pub(super) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Resul
             sleep(bench.size.measure * SETTLING_ROUNDS).await;
 
             let used = cpu_percent(bench, &cluster).await?;
-            report.goal(format!("{CASE}: a node of {nodes}, {name}"), Goal::AtMost(goal), "%", Some(&used));
             report.row(
                 Figure::new(CASE, format!("{nodes} nodes"), "CPU per node", "% of a core"),
-                name,
+                &name,
                 used,
             );
         }

@@ -14,13 +14,15 @@ use futures_util::future::try_join_all;
 use super::callgrind::{Callgrind, Counts};
 use super::context::{Bench, Size, progress};
 use super::cores::CoreSet;
-use super::load::{self, CONNECTIONS, Expect};
+use super::guards::{Company, Guards};
+use super::load::{self, AnyClient, CONNECTIONS, Expect};
 use super::nodes::Nodes;
 use super::report::{self, Figure, Goal, Report, RunInfo, Spread};
 use super::shape::{SIZES, Shape};
+use super::users::User;
 use super::{backend, builds, children, slow_clock};
 use cluster_tests::real::cluster::{Cluster, Plan};
-use cluster_tests::real::keep_alive::Client;
+use cluster_tests::real::https;
 use cluster_tests::real::process::Process;
 use cluster_tests::real::wait;
 
@@ -65,7 +67,7 @@ impl Call {
 
     /// Sends the call `times` in all, in batches of one call for each client. The `entry` node is stopped while a batch is
     /// written: the count would otherwise depend on how many calls arrive before the node wakes.
-    async fn repeat(&self, entry: &Process, clients: &mut [Client], times: u32) -> anyhow::Result<()> {
+    async fn repeat(&self, entry: &Process, clients: &mut [AnyClient], times: u32) -> anyhow::Result<()> {
         let is_batch = clients.len() > 1;
         for _ in 0..times as usize / clients.len() {
             if is_batch {
@@ -77,7 +79,7 @@ impl Call {
         Ok(())
     }
 
-    async fn send(&self, client: &mut Client) -> anyhow::Result<()> {
+    async fn send(&self, client: &mut AnyClient) -> anyhow::Result<()> {
         self.expect.check(&client.exchange(&self.request).await?)
     }
 }
@@ -106,7 +108,8 @@ impl Rounds {
 
 /// Counts the work of a cluster that runs under callgrind.
 struct Meter<'a> {
-    callgrind: Callgrind,
+    callgrind: &'a Callgrind,
+    tls: Option<https::Client>,
     cluster: &'a Cluster,
     /// The directory for the profiles.
     dir: &'a Path,
@@ -122,7 +125,7 @@ impl Meter<'_> {
     ) -> anyhow::Result<[Rounds; N]> {
         let pid = |node| self.cluster.node(node).process.pid();
         let entry = &self.cluster.node(ENTRY).process;
-        let connect = |_| Client::connect(self.cluster.listen(ENTRY));
+        let connect = |_| load::connect(self.cluster.listen(ENTRY), self.tls.as_ref());
         let mut clients = try_join_all((0..connections).map(connect)).await?;
         call.repeat(entry, &mut clients, call.count / 2).await?; // fills caches and pools
         let mut all = nodes.map(|_| Rounds::default());
@@ -161,9 +164,23 @@ pub async fn run(dir: &Path) -> anyhow::Result<()> {
     let one_core = bench.cores.taskset_prefix(CoreSet::OneCore);
     let wrapper = [one_core, slow_clock::wrapper().await?, callgrind.wrapper()].concat();
     let plan = Plan::nodes(2).upstreams(std::slice::from_ref(&backend.url)).ready_within(START_TIMEOUT);
-    let nodes = Nodes::start(plan.wrapper(ENTRY, wrapper.clone()).wrapper(OWNER, wrapper), 1).await?;
+    let nodes = Nodes::start(plan.wrapper(ENTRY, wrapper.clone()).wrapper(OWNER, wrapper.clone()), 1).await?;
     let mut report = Report::default();
-    measure(&Meter { callgrind, cluster: &nodes.cluster, dir }, &nodes, &mut report).await?;
+    measure(&Meter { callgrind: &callgrind, tls: None, cluster: &nodes.cluster, dir }, &nodes, &mut report)
+        .await?;
+    drop(nodes);
+
+    let company = Company::new(1)?;
+    for (name, guards) in
+        [("bare", Guards::None), ("TLS only", Guards::TlsOnly(&company)), ("company", Guards::All(&company))]
+    {
+        let plan = Plan::nodes(1).config(guards.config(&backend.url)?).ready_within(START_TIMEOUT);
+        let cluster = &plan.wrapper(ENTRY, wrapper.clone()).start().await?;
+        let user = User::open_all(cluster, ENTRY, guards, 1).await?.remove(0);
+        slow_clock::engage(&cluster.node(ENTRY).process)?;
+        let meter = Meter { callgrind: &callgrind, tls: guards.tls_client(), cluster, dir };
+        count_mix(&meter, name, &user, &mut report).await?;
+    }
 
     run_info.finish(began.elapsed());
     print!("{}", report::save::save(&report, &run_info, dir)?);
@@ -180,7 +197,7 @@ async fn measure(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyho
         Call::small("forwarded", load::call(at, &nodes.others[0]), result("1")),
     ];
     // Connect the nodes and let valgrind translate the code while timers still work.
-    let mut client = Client::connect(at).await?;
+    let mut client = load::connect(at, None).await?;
     for call in &calls {
         call.send(&mut client).await?;
     }
@@ -197,7 +214,6 @@ async fn measure(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyho
     // Measure batches last, when the single calls have lowered QUIC's round-trip estimate. With the estimate from
     // before the clocks slowed down, pacing would delay a batch for many seconds.
     let [entry, owner] = meter.count(&calls[2], CONNECTIONS, [ENTRY, OWNER]).await?;
-    count_mix(meter, nodes, report).await?;
     check_udp(&nodes.cluster).await.context("the machine was too busy for a valid count")?;
     let both = entry.plus(&owner);
 
@@ -229,9 +245,9 @@ async fn measure(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyho
 
 /// Counts a local call of each shape, and calls with large arguments. Large forwarded results depend on QUIC's timers,
 /// which the slow clocks stop.
-async fn count_mix(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyhow::Result<()> {
+async fn count_mix(meter: &Meter<'_>, guards: &str, user: &User, report: &mut Report) -> anyhow::Result<()> {
     const MIX: &str = "instructions of the mix";
-    let (at, session) = (nodes.cluster.listen(ENTRY), &nodes.own[0]);
+    let (at, session) = (meter.cluster.listen(ENTRY), &user.session);
     let results =
         Shape::all().map(|shape| (shape.to_string(), load::shaped_call(at, session, shape), shape.len));
     let is_usual = |shape: &Shape| shape.len == SIZES[1] && shape.has_session && !shape.is_event_stream;
@@ -241,16 +257,15 @@ async fn count_mix(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> any
     });
     for (setting, request, len) in results.chain(arguments) {
         let call = Call {
-            name: setting.replace(", ", "-").replace(' ', ""),
-            request,
+            name: format!("{guards}, {setting}").replace(", ", "-").replace(' ', ""),
+            request: user.authorize(&request),
             expect: Expect::FramedResult { len, hops: Some("0") },
             rounds: 1,
             count: MIX_CALLS,
         };
         let [counted] = meter.count(&call, CONNECTIONS, [ENTRY]).await?;
-        let figure = Figure::new(MIX, setting, "local", "per call");
-        report.row(figure.clone(), "instructions", counted.instructions());
-        report.row(figure, "allocations", counted.allocations());
+        report.row(Figure::new(MIX, &setting, "instructions", "1/call"), guards, counted.instructions());
+        report.row(Figure::new(MIX, setting, "allocations", "1/call"), guards, counted.allocations());
     }
     report.print_compactly(MIX);
     Ok(())

@@ -1,14 +1,13 @@
 //! The CPU, latency and memory benchmark behind the `bench` program.
 //!
 //! Each entry of `CASES` is a module that gets a `Bench`, starts its own processes and adds results to the `Report`.
-//! `stage` starts the compared products, `load` generates requests, and `rounds` measures the products alternately.
+//! `peers` starts the compared products, `load` generates requests, and `paired` measures the products alternately.
 //! `crowd`, `hold`, `instructions` and `steady` are separate subcommands.
 //!
 //! Wall time on a shared machine is noisy, so most goals are ratios of CPU time per request, which also determines how
 //! many nodes a load needs.
 
 mod accept;
-mod all_cores;
 pub mod backend;
 mod builds;
 mod callgrind;
@@ -18,7 +17,7 @@ mod context;
 mod cores;
 pub mod crowd;
 mod flood;
-pub mod hold;
+mod guards;
 mod idle;
 pub mod instructions;
 mod load;
@@ -28,21 +27,20 @@ mod mixed;
 mod nodes;
 mod overload;
 mod owned;
-pub mod peers;
+mod paired;
+mod peers;
 mod process;
 mod reconnects;
 pub mod recovery;
 mod report;
-mod results;
-mod rounds;
 mod sessions;
 mod shape;
 mod slow_clock;
 mod stage;
 mod state;
-mod stdio;
 pub mod steady;
 mod streams;
+mod users;
 
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -51,9 +49,11 @@ use std::time::Instant;
 use anyhow::Context as _;
 
 use context::{Bench, progress};
+use paired::{bare, company, stdio};
 use report::{Report, RunInfo};
 
 pub use context::Size;
+pub use paired::hold;
 
 /// A benchmark case, selected by name on the command line.
 #[derive(Debug)]
@@ -69,13 +69,18 @@ type CaseFuture<'a> = Pin<Box<dyn Future<Output = anyhow::Result<()>> + 'a>>;
 /// All cases, in the order in which they run.
 pub const CASES: &[Case] = &[
     Case {
-        name: results::CASE,
-        about: "results of 200 B to 200 kB in every format, local and forwarded: CPU per call",
-        measure: |bench, report| Box::pin(results::measure(bench, report)),
+        name: company::CASE,
+        about: "TLS, 1,000 users' tokens, tool rules, a timeout and audit, beside HAProxy: CPU per call, p99",
+        measure: |bench, report| Box::pin(company::measure(bench, report)),
+    },
+    Case {
+        name: bare::CASE,
+        about: "calls without TLS or guards, beside nginx and HAProxy: CPU per call, p99",
+        measure: |bench, report| Box::pin(bare::measure(bench, report)),
     },
     Case {
         name: stdio::CASE,
-        about: "a stdio server with results of 15 kB, beside supergateway: CPU per call",
+        about: "a stdio server, alone and in a merged route, beside supergateway: CPU per call",
         measure: |bench, report| Box::pin(stdio::measure(bench, report)),
     },
     Case {
@@ -87,11 +92,6 @@ pub const CASES: &[Case] = &[
         name: reconnects::CASE,
         about: "8,000 TLS clients connect at once: the slowest readiness probe",
         measure: |bench, report| Box::pin(reconnects::measure(bench, report)),
-    },
-    Case {
-        name: all_cores::CASE,
-        about: "local and forwarded calls on all cores, and the gain per core",
-        measure: |bench, report| Box::pin(all_cores::measure(bench, report)),
     },
     Case {
         name: sessions::CASE,
@@ -130,11 +130,15 @@ pub const CASES: &[Case] = &[
     },
 ];
 
-/// Runs the cases in `names`, or all if it is empty, then prints the report and saves it in `dir`. `plain` is a second
-/// node binary to compare.
-pub async fn run(size: Size, names: &[String], dir: &Path, plain: Option<PathBuf>) -> anyhow::Result<()> {
+/// Runs the cases in `names`, or all if it is empty, then prints the report and saves it in `dir`.
+pub async fn run(
+    size: Size,
+    names: &[String],
+    dir: &Path,
+    other_builds: Vec<(String, PathBuf)>,
+) -> anyhow::Result<()> {
     let started = Instant::now();
-    let bench = Bench { plain, ..Bench::new(size).await? };
+    let bench = Bench { other_builds, ..Bench::new(size).await? };
     let programs = [builds::programs(&bench).await?, bench.installed.programs()].concat();
     let mut run_info = RunInfo::capture(programs);
     let mut report = Report::default();
@@ -145,6 +149,11 @@ pub async fn run(size: Size, names: &[String], dir: &Path, plain: Option<PathBuf
     run_info.finish(started.elapsed());
     print!("{}", report::save::save(&report, &run_info, dir)?);
     progress(&format!("done in {:.0} s, saved in {}", started.elapsed().as_secs_f64(), dir.display()));
+    if !report.is_usable() {
+        progress(
+            "this run is unusable: Ringway differs too much from its control; see the top of the report",
+        );
+    }
     Ok(())
 }
 

@@ -4,8 +4,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::ensure;
-use cluster_tests::real::keep_alive::{Client, RawResponse};
+use anyhow::{Context as _, ensure};
+use cluster_tests::real::https;
+use cluster_tests::real::keep_alive::{Client, READ_TIMEOUT, RawResponse, Transport};
+use futures_util::future::try_join_all;
+use tokio::io::BufReader;
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -35,13 +39,6 @@ pub(super) fn call(at: SocketAddr, session: &str) -> Arc<[u8]> {
 pub(super) fn event_call(at: SocketAddr, session: &str) -> Arc<[u8]> {
     let headers = session_headers(session) + &format!("{}: 1\r\n", backend::AS_EVENT_HEADER);
     post(at, &headers, &call_body(CALL_TEXT))
-}
-
-/// Builds a tool call whose request and response bodies both have `len` bytes.
-pub(super) fn sized_call(at: SocketAddr, session: &str, len: usize) -> Arc<[u8]> {
-    let text = "x".repeat(len.saturating_sub(call_body("").len()));
-    let headers = session_headers(session) + &format!("{}: {len}\r\n", backend::RESPONSE_LEN_HEADER);
-    post(at, &headers, &call_body(&text))
 }
 
 /// Builds a call of `tool` with these `arguments`.
@@ -128,15 +125,23 @@ impl Expect {
 /// Bytes of an unexpected response body to quote in the error.
 const QUOTED_BYTES: usize = 1_000;
 
-/// A load on one address, with one connection per request.
+/// A load on one address.
 #[derive(Debug, Clone)]
 pub(super) struct Load {
     pub(super) at: SocketAddr,
+    pub(super) tls: Option<https::Client>,
     pub(super) requests: Arc<[Arc<[u8]>]>,
-    /// Whether each connection sends all requests in turn, instead of repeating its own. In a closed loop, fast requests
-    /// would otherwise be sent more often than slow ones.
-    pub(super) rotates: bool,
+    pub(super) order: Order,
     pub(super) expect: Expect,
+}
+
+/// Which connection sends which request.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Order {
+    /// Each request has its own connection.
+    Fixed,
+    /// Each connection sends all requests in turn, so that fast requests are not sent more often than slow ones.
+    InTurn { connections: usize },
 }
 
 /// The schedule on which requests are sent.
@@ -155,7 +160,7 @@ pub(super) enum Pace {
 pub(super) struct Outcome {
     pub(super) answered: u64,
     pub(super) took: Duration,
-    /// Sorted latencies. A request delayed by the previous response counts from its due time; one delayed by the 1 ms
+    /// Only for an open loop. A request delayed by the previous response counts from its due time; one delayed by the 1 ms
     /// timer counts from when it was sent.
     pub(super) latencies: Vec<Duration>,
 }
@@ -165,139 +170,138 @@ impl Outcome {
     pub(super) async fn combine(mut running: JoinSet<anyhow::Result<Outcome>>) -> anyhow::Result<Outcome> {
         let mut all = Outcome::default();
         while let Some(one) = running.join_next().await {
-            let one = one??;
-            all.answered += one.answered;
-            all.took = all.took.max(one.took);
-            all.latencies.extend(one.latencies);
+            all.add(one??);
         }
-        all.latencies.sort_unstable();
         Ok(all)
     }
-    pub(super) fn per_second(&self) -> f64 {
-        self.answered as f64 / self.took.as_secs_f64()
+
+    fn add(&mut self, other: Outcome) {
+        self.answered += other.answered;
+        self.took = self.took.max(other.took);
+        self.latencies.extend(other.latencies);
     }
 
-    pub(super) fn percentile(&self, percent: usize) -> Duration {
-        let at = (self.latencies.len() * percent / 100).min(self.latencies.len().saturating_sub(1));
-        self.latencies.get(at).copied().unwrap_or_default()
+    pub(super) fn per_second(&self) -> f64 {
+        self.answered as f64 / self.took.as_secs_f64()
     }
 }
 
 impl Load {
     pub(super) fn new_sessions(at: SocketAddr) -> Load {
         let requests = vec![initialize(at); CONNECTIONS].into();
-        Load { at, requests, rotates: false, expect: Expect::NewSession }
+        Load { at, tls: None, requests, order: Order::Fixed, expect: Expect::NewSession }
     }
 
     /// Returns the endless requests of the connection with this index.
     pub(super) fn requests_of(&self, connection: usize) -> impl Iterator<Item = Arc<[u8]>> + use<> {
-        let (requests, step) = (self.requests.clone(), usize::from(self.rotates));
-        (0..).map(move |sent| requests[(connection + sent * step) % requests.len()].clone())
+        let requests = self.requests.clone();
+        let (first, step) = match self.order {
+            Order::Fixed => (connection, 0),
+            Order::InTurn { connections } => (connection * requests.len() / connections, 1),
+        };
+        (0..).map(move |sent| requests[(first + sent * step) % requests.len()].clone())
     }
 
     /// Runs the load over new connections.
     pub(super) async fn run(&self, pace: Pace) -> anyhow::Result<Outcome> {
-        self.run_over(self.connect().await?, pace).await
+        self.connect().await?.run(pace).await
     }
 
-    /// Opens one connection per request.
-    pub(super) async fn connect(&self) -> anyhow::Result<Vec<Client>> {
-        let mut clients = Vec::with_capacity(self.requests.len());
-        for _ in 0..self.requests.len() {
-            clients.push(Client::connect(self.at).await?);
+    pub(super) async fn connect(&self) -> anyhow::Result<Connections> {
+        let count = match self.order {
+            Order::Fixed => self.requests.len(),
+            Order::InTurn { connections } => connections,
+        };
+        let mut all = Vec::with_capacity(count);
+        for index in 0..count {
+            let client = connect(self.at, self.tls.as_ref()).await?;
+            all.push(Connection { client, requests: Box::new(self.requests_of(index)), expect: self.expect });
         }
-        Ok(clients)
+        Ok(Connections(all))
     }
+}
 
-    /// Runs the load over existing connections, so that connecting is not measured.
-    pub(super) async fn run_over(&self, clients: Vec<Client>, pace: Pace) -> anyhow::Result<Outcome> {
-        let count = clients.len() as u32;
+/// A client with or without TLS.
+pub(super) type AnyClient = Client<Box<dyn Transport>>;
+
+/// rustls alone would read 4 KiB at a time, and the load generator could not keep a product busy.
+const TLS_READ_LEN: usize = 64 * 1024;
+
+pub(super) async fn connect(at: SocketAddr, tls: Option<&https::Client>) -> anyhow::Result<AnyClient> {
+    let tcp = TcpStream::connect(at).await.with_context(|| format!("connecting to {at}"))?;
+    tcp.set_nodelay(true)?;
+    let transport: Box<dyn Transport> = match tls {
+        Some(tls) => Box::new(tls.handshake(at, BufReader::with_capacity(TLS_READ_LEN, tcp)).await?),
+        None => Box::new(tcp),
+    };
+    Ok(Client::new(transport, READ_TIMEOUT))
+}
+
+/// The open connections of a load. Each run continues with their next requests.
+pub(super) struct Connections(Vec<Connection>);
+
+impl Connections {
+    pub(super) async fn run(&mut self, pace: Pace) -> anyhow::Result<Outcome> {
+        let count = self.0.len() as u32;
         let begin = Instant::now();
-        let mut running = JoinSet::new();
-        for (turn, client) in (0..).zip(clients) {
-            let calls = self.requests_of(turn as usize);
-            let expect = self.expect;
-            match pace {
-                Pace::Closed { time } => {
-                    running.spawn(closed_loop(client, calls, expect, begin + time, u64::MAX))
-                }
-                Pace::Counted { requests } => {
-                    let share = requests / u64::from(count)
-                        + u64::from(u64::from(turn) < requests % u64::from(count));
-                    running.spawn(closed_loop(client, calls, expect, begin + COUNTED_TIMEOUT, share))
-                }
-                Pace::Open { per_second, time } => {
-                    let every = Duration::from_secs(1) * count / per_second;
-                    let first = begin + every * turn / count;
-                    running.spawn(open_loop(client, calls, expect, first, every, begin + time))
-                }
-            };
+        let mut running = Vec::new();
+        for (turn, mut connection) in (0..).zip(self.0.drain(..)) {
+            running.push(tokio::spawn(async move {
+                (connection.run(pace, begin, turn, count).await, connection)
+            }));
         }
-        let all = Outcome::combine(running).await?;
+        let mut all = Outcome::default();
+        for (outcome, connection) in try_join_all(running).await? {
+            all.add(outcome?);
+            self.0.push(connection);
+        }
         Ok(Outcome { took: begin.elapsed(), ..all })
     }
 }
 
-/// The time limit of a load that runs for a number of requests.
-const COUNTED_TIMEOUT: Duration = Duration::from_secs(300);
-
-async fn closed_loop(
-    mut client: Client,
-    mut requests: impl Iterator<Item = Arc<[u8]>>,
+struct Connection {
+    client: AnyClient,
+    requests: Box<dyn Iterator<Item = Arc<[u8]>> + Send>,
     expect: Expect,
-    end: Instant,
-    count: u64,
-) -> anyhow::Result<Outcome> {
-    let mut outcome = Outcome::default();
-    while outcome.answered < count
-        && Instant::now() < end
-        && let Some(request) = requests.next()
-    {
-        expect.check(&client.exchange(&request).await?)?;
-        outcome.answered += 1;
-    }
-    Ok(outcome)
 }
 
-async fn open_loop(
-    mut client: Client,
-    mut requests: impl Iterator<Item = Arc<[u8]>>,
-    expect: Expect,
-    first: Instant,
-    every: Duration,
-    end: Instant,
-) -> anyhow::Result<Outcome> {
-    let mut outcome = Outcome::default();
-    let mut due = first;
-    while due < end
-        && let Some(request) = requests.next()
-    {
-        let is_late = Instant::now() > due;
-        if !is_late {
-            tokio::time::sleep_until(due).await;
+impl Connection {
+    /// Sends this connection's share of a load, as number `turn` of `count` connections.
+    async fn run(&mut self, pace: Pace, begin: Instant, turn: u32, count: u32) -> anyhow::Result<Outcome> {
+        let mut outcome = Outcome::default();
+        match pace {
+            Pace::Closed { time } => {
+                while outcome.answered == 0 || begin.elapsed() < time {
+                    self.call(&mut outcome).await?;
+                }
+            }
+            Pace::Counted { requests } => {
+                let before = |turn: u32| requests * u64::from(turn) / u64::from(count);
+                for _ in before(turn)..before(turn + 1) {
+                    self.call(&mut outcome).await?;
+                }
+            }
+            Pace::Open { per_second, time } => {
+                let offsets =
+                    (turn..).step_by(count as usize).map(|nth| Duration::from_secs(nth.into()) / per_second);
+                for due in offsets.take_while(|offset| *offset < time).map(|offset| begin + offset) {
+                    let is_late = Instant::now() > due;
+                    if !is_late {
+                        tokio::time::sleep_until(due).await;
+                    }
+                    let from = if is_late { due } else { Instant::now() };
+                    self.call(&mut outcome).await?;
+                    outcome.latencies.push(from.elapsed());
+                }
+            }
         }
-        let from = if is_late { due } else { Instant::now() };
-        expect.check(&client.exchange(&request).await?)?;
-        outcome.latencies.push(from.elapsed());
-        outcome.answered += 1;
-        due += every;
+        Ok(outcome)
     }
-    Ok(outcome)
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sized_call_has_requested_body_length() {
-        let at = SocketAddr::from(([127, 0, 0, 1], 80));
-        let request = sized_call(at, "s", 1_024);
-        let text = str::from_utf8(&request).expect("text");
-        let (head, body) = text.split_once("\r\n\r\n").expect("a head");
-        assert!(head.contains("content-length: 1024") && head.contains("x-bench-answer-len: 1024"), "{head}");
-        assert_eq!(body.len(), 1_024);
-        let json: serde_json::Value = serde_json::from_str(body).expect("JSON");
-        assert_eq!(json["method"], "tools/call");
+    async fn call(&mut self, outcome: &mut Outcome) -> anyhow::Result<()> {
+        let request = self.requests.next().expect("the requests repeat forever");
+        self.expect.check(&self.client.exchange(&request).await?)?;
+        outcome.answered += 1;
+        Ok(())
     }
 }

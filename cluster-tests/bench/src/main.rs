@@ -5,11 +5,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use bench::peers::Product;
 use bench::steady::Workload;
 use bench::{CASES, Size};
 use clap::builder::PossibleValuesParser;
-use clap::{Parser, Subcommand, ValueEnum};
+use clap::{Parser, Subcommand};
 use cluster_tests::real::{binaries, places};
 use tokio::runtime::{Builder, Runtime};
 
@@ -32,7 +31,7 @@ struct Arguments {
     glance: bool,
     /// Number of nodes in Ringway's clusters [default: 2 or 3, depending on the case]
     ///
-    /// Applies to `cores`, `streams` and `sessions`. The first two still send requests to only two nodes.
+    /// Applies to `company`, `bare`, `streams` and `sessions`. The first three still send requests to only two nodes.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(3..=20))]
     nodes: Option<u8>,
     /// Number of idle states in the case `states` [default: 10000, or 1000 with --quick]
@@ -44,9 +43,9 @@ struct Arguments {
     /// The ringway binary to measure [default: built from this workspace]
     #[arg(long, value_name = "FILE", global = true)]
     ringway: Option<PathBuf>,
-    /// A second ringway binary, built without a profile, to compare in `mix`, `stdio`, `idle` and `cores`
-    #[arg(long, value_name = "FILE")]
-    plain: Option<PathBuf>,
+    /// Another ringway binary to compare in `company`, `bare`, `stdio` and `idle`; may be repeated
+    #[arg(long, value_name = "NAME=FILE", value_parser = named_program)]
+    compare: Vec<(String, PathBuf)>,
     #[command(subcommand)]
     command: Option<Command>,
 }
@@ -88,12 +87,12 @@ enum Command {
     },
     /// Keep one product under load for profiling
     Hold {
-        product: Product,
-        load: LoadKind,
+        /// company, bare or stdio
+        case: String,
+        /// A row and a column of that case, such as "15 kB, local: Ringway"
+        entry: String,
+        #[arg(long, default_value_t = 20)]
         seconds: u64,
-        /// Size of the request and response bodies
-        #[arg(long, value_name = "BYTES")]
-        body: Option<usize>,
     },
     /// Run the benchmark's MCP backend
     #[command(hide = true)]
@@ -104,14 +103,6 @@ enum Command {
     /// Run the stdio server of `crowd`
     #[command(hide = true)]
     CrowdServer,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum LoadKind {
-    /// Send each request as soon as the previous response arrives
-    Saturated,
-    /// Send 2,000 requests per second
-    Paced,
 }
 
 fn main() -> ExitCode {
@@ -135,9 +126,8 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
             (false, false) => Size::FULL,
         };
         let dir = arguments.save.unwrap_or_else(|| places::target().join("bench"));
-        let plain = arguments.plain.map(binaries::find).transpose()?;
         let size = size.with_nodes(arguments.nodes.map(usize::from)).with_states(arguments.states);
-        return current_thread()?.block_on(bench::run(size, &arguments.cases, &dir, plain));
+        return current_thread()?.block_on(bench::run(size, &arguments.cases, &dir, arguments.compare));
     };
     match command {
         Command::Steady { minutes, churn, save } => {
@@ -159,11 +149,11 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
             let dir = save.unwrap_or_else(|| places::target().join("bench-instructions"));
             current_thread()?.block_on(bench::instructions::run(&dir))
         }
-        Command::Hold { product, load, seconds, body } => {
-            let is_paced = load == LoadKind::Paced;
-            let time = Duration::from_secs(seconds);
-            current_thread()?.block_on(bench::hold::run(product, is_paced, body, time))
-        }
+        Command::Hold { case, entry, seconds } => current_thread()?.block_on(Box::pin(bench::hold::run(
+            &case,
+            &entry,
+            Duration::from_secs(seconds),
+        ))),
         Command::StdioBackend { shape } => bench::backend::run_stdio(shape),
         Command::Backend => current_thread()?.block_on(bench::backend::run()),
     }
@@ -173,6 +163,11 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
 fn cases() -> String {
     let line = |case: &bench::Case| format!("  {:<11}{}\n", case.name, case.about);
     format!("Cases:\n{}", CASES.iter().map(line).collect::<String>())
+}
+
+fn named_program(text: &str) -> Result<(String, PathBuf), String> {
+    let (name, file) = text.split_once('=').ok_or("expected NAME=FILE")?;
+    Ok((format!("build {name}"), binaries::find(file.into()).map_err(|error| format!("{error:#}"))?))
 }
 
 fn at_least_one(text: &str) -> Result<usize, String> {

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use tokio::task::JoinSet;
 
-use super::load::{self, Expect, Load, Outcome, Pace};
+use super::load::{self, Expect, Load, Order, Outcome, Pace};
 use super::owned;
 use cluster_tests::real::Cluster;
 
@@ -27,7 +27,8 @@ impl ClusterLoad {
                     owners.iter().map(move |(_, sessions)| load::call(at, &sessions[turn % sessions.len()]))
                 })
                 .collect(),
-            rotates: true,
+            tls: None,
+            order: Order::InTurn { connections: each * owners.len() },
             expect: Expect::AnyCallResult,
         };
         ClusterLoad(owners.iter().map(|(entry, _)| load(*entry)).collect())

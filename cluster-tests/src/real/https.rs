@@ -11,6 +11,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use super::keep_alive::Transport;
 use super::places;
 
 /// A certificate authority with its own scratch directory.
@@ -109,6 +110,11 @@ impl Client {
     pub async fn connect(&self, to: SocketAddr) -> std::io::Result<TlsStream<TcpStream>> {
         let stream = TcpStream::connect(to).await?;
         stream.set_nodelay(true)?;
+        self.handshake(to, stream).await
+    }
+
+    /// Starts TLS on a connection to `to`.
+    pub async fn handshake<S: Transport>(&self, to: SocketAddr, stream: S) -> std::io::Result<TlsStream<S>> {
         let name = ServerName::try_from(to.ip().to_string()).expect("an address");
         TlsConnector::from(self.0.clone()).connect(name, stream).await
     }

@@ -1,6 +1,7 @@
 //! A mock identity provider that signs JWTs and publishes its JWKS as a file or at a local URL.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -8,7 +9,9 @@ use anyhow::{Context as _, ensure};
 use data_encoding::BASE64URL_NOPAD;
 use hyper::StatusCode;
 use ring::rand::SystemRandom;
-use ring::signature::{Ed25519KeyPair, KeyPair as _};
+use ring::signature::{Ed25519KeyPair, KeyPair as _, RSA_PKCS1_SHA256, RsaKeyPair, RsaPublicKeyComponents};
+use rustls::pki_types::PrivatePkcs8KeyDer;
+use rustls::pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
 
 use super::balancer::text_response;
@@ -22,7 +25,48 @@ pub const AUDIENCE: &str = "https://gw.example/mcp";
 #[derive(Debug)]
 struct Key {
     id: String,
-    pair: Ed25519KeyPair,
+    pair: KeyPair,
+}
+
+#[derive(Debug)]
+enum KeyPair {
+    Ed25519(Ed25519KeyPair),
+    Rsa(RsaKeyPair),
+}
+
+impl Key {
+    fn to_jwk(&self) -> Value {
+        let encode = |bytes: &[u8]| BASE64URL_NOPAD.encode(bytes);
+        match &self.pair {
+            KeyPair::Ed25519(pair) => {
+                let x = encode(pair.public_key().as_ref());
+                json!({"kty": "OKP", "crv": "Ed25519", "use": "sig", "kid": self.id, "x": x})
+            }
+            KeyPair::Rsa(pair) => {
+                let RsaPublicKeyComponents::<Vec<u8>> { n, e } = pair.public().into();
+                json!({"kty": "RSA", "use": "sig", "kid": self.id, "n": encode(&n), "e": encode(&e)})
+            }
+        }
+    }
+
+    fn algorithm(&self) -> &'static str {
+        match self.pair {
+            KeyPair::Ed25519(_) => "EdDSA",
+            KeyPair::Rsa(_) => "RS256",
+        }
+    }
+
+    fn sign(&self, message: &[u8]) -> Vec<u8> {
+        match &self.pair {
+            KeyPair::Ed25519(pair) => pair.sign(message).as_ref().to_vec(),
+            KeyPair::Rsa(pair) => {
+                let mut signature = vec![0; pair.public().modulus_len()];
+                pair.sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), message, &mut signature)
+                    .expect("a valid key");
+                signature
+            }
+        }
+    }
 }
 
 /// A token issuer that signs with its newest key.
@@ -44,12 +88,36 @@ impl Issuer {
         Ok(issuer)
     }
 
+    /// Creates an issuer that signs with RS256. Needs `openssl`, because ring generates no RSA keys.
+    pub fn with_rsa() -> anyhow::Result<Issuer> {
+        let mut issuer = Issuer::new()?;
+        let dir = issuer.file.parent().context("no folder")?;
+        for arguments in [
+            "genpkey -algorithm RSA -pkeyopt rsa_keygen_bits:2048 -out private.pem",
+            "pkey -in private.pem -pubout -out public.pem",
+        ] {
+            let output = Command::new("openssl").args(arguments.split(' ')).current_dir(dir).output();
+            let output = output.context("starting openssl")?;
+            ensure!(output.status.success(), "openssl: {}", String::from_utf8_lossy(&output.stderr));
+        }
+        let private = PrivatePkcs8KeyDer::from_pem_file(dir.join("private.pem"))?;
+        let pair = RsaKeyPair::from_pkcs8(private.secret_pkcs8_der()).ok().context("an invalid RSA key")?;
+        issuer.keys[0].pair = KeyPair::Rsa(pair);
+        issuer.publish()?;
+        Ok(issuer)
+    }
+
+    /// Returns the PEM file with the public key of [`Issuer::with_rsa`].
+    pub fn public_key_file(&self) -> PathBuf {
+        self.file.with_file_name("public.pem")
+    }
+
     /// Adds a new signing key. Older keys stay published.
     pub fn add_key(&mut self) -> anyhow::Result<()> {
         let pkcs8 = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).ok().context("no random bytes")?;
         let pair = Ed25519KeyPair::from_pkcs8(pkcs8.as_ref()).ok().context("the generated key is invalid")?;
         self.key_count += 1;
-        self.keys.push(Key { id: format!("key-{}", self.key_count), pair });
+        self.keys.push(Key { id: format!("key-{}", self.key_count), pair: KeyPair::Ed25519(pair) });
         self.publish()
     }
 
@@ -60,11 +128,7 @@ impl Issuer {
     }
 
     fn publish(&self) -> anyhow::Result<()> {
-        let jwk = |Key { id, pair }: &Key| {
-            let x = BASE64URL_NOPAD.encode(pair.public_key().as_ref());
-            json!({"kty": "OKP", "crv": "Ed25519", "use": "sig", "kid": id, "x": x})
-        };
-        let keys: Vec<Value> = self.keys.iter().map(jwk).collect();
+        let keys: Vec<Value> = self.keys.iter().map(Key::to_jwk).collect();
         let set = json!({"keys": keys}).to_string();
         let new = self.file.with_extension("new");
         std::fs::write(&new, &set).context("writing the key set")?;
@@ -115,10 +179,10 @@ impl Issuer {
         for (name, value) in claims.as_object().into_iter().flatten() {
             all[name] = value.clone();
         }
-        let header = json!({"alg": "EdDSA", "typ": "at+jwt", "kid": key.id});
+        let header = json!({"alg": key.algorithm(), "typ": "at+jwt", "kid": key.id});
         let message =
             [&header, &all].map(|part| BASE64URL_NOPAD.encode(part.to_string().as_bytes())).join(".");
-        let signature = BASE64URL_NOPAD.encode(key.pair.sign(message.as_bytes()).as_ref());
+        let signature = BASE64URL_NOPAD.encode(&key.sign(message.as_bytes()));
         format!("{message}.{signature}")
     }
 }

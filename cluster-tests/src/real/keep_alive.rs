@@ -12,7 +12,11 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 /// A node holds a request for at most 10 s, so a longer silence indicates a bug.
-const READ_TIMEOUT: Duration = Duration::from_secs(12);
+pub const READ_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// A connection with or without TLS.
+pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
 
 /// A response, borrowed from the read buffer.
 #[derive(Debug)]

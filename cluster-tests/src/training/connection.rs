@@ -8,17 +8,13 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::deployment::Endpoint;
 use super::sdk::Request;
 use crate::real::http::{HttpResponse, RESPONSE_TIMEOUT};
-use crate::real::keep_alive;
-
-trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+use crate::real::keep_alive::{self, Transport};
 
 /// A connection to one node, with one request in flight at a time.
 pub(super) struct Connection(Version);
@@ -28,7 +24,7 @@ enum Version {
     Http2 { sender: SendRequest<Full<Bytes>>, body: Option<Incoming> },
 }
 
-type Http1 = keep_alive::Client<Box<dyn Io>>;
+type Http1 = keep_alive::Client<Box<dyn Transport>>;
 
 impl Connection {
     pub(super) async fn open(endpoint: &Endpoint) -> anyhow::Result<Connection> {
@@ -47,7 +43,7 @@ impl Connection {
         Ok(Connection(Version::Http2 { sender, body: None }))
     }
 
-    fn http_1(io: Box<dyn Io>) -> Connection {
+    fn http_1(io: Box<dyn Transport>) -> Connection {
         Connection(Version::Http1(Http1::new(io, RESPONSE_TIMEOUT)))
     }
 

@@ -1,4 +1,4 @@
-//! Generates a CA and the certificate that the benchmarked proxies present.
+//! Generates the certificate that the benchmarked proxies present.
 
 use std::path::{Path, PathBuf};
 
@@ -19,8 +19,7 @@ pub(in super::super) struct Certificates {
 }
 
 impl Certificates {
-    pub(in super::super) fn generate(dir: &Path) -> anyhow::Result<Certificates> {
-        let authority = Authority::new();
+    pub(in super::super) fn generate(authority: &Authority, dir: &Path) -> anyhow::Result<Certificates> {
         let (certificate, key) = authority.issue();
 
         let write = |name: &str, text: &str| {

@@ -5,8 +5,9 @@ use std::path::Path;
 use tokio::process::Command;
 
 use super::certificates::NAME;
-use super::proxy::{HttpVersion, ProxyConfig, TlsSide};
+use super::proxy::{HttpVersion, Login, ProxyConfig, TlsSide};
 use crate::cores::CoreSet;
+use cluster_tests::real::issuer::{AUDIENCE, ISSUER};
 
 /// Adds HAProxy's arguments. `-db` keeps it in the foreground.
 pub(super) fn arguments(command: &mut Command, config: &Path) {
@@ -27,6 +28,7 @@ pub(super) fn config(proxy: &ProxyConfig<'_>) -> String {
     let shown = format!(" ssl crt {both} ca-file {authority} verify required ssl-min-ver TLSv1.3");
     let accepting = match side {
         TlsSide::Proxy => format!("{shown} alpn h2,http/1.1"),
+        _ if proxy.login.is_some() => format!(" ssl crt {both} alpn h2,http/1.1"),
         TlsSide::Neither | TlsSide::Upstream => String::new(),
     };
     let dialling = match (side, http) {
@@ -34,6 +36,7 @@ pub(super) fn config(proxy: &ProxyConfig<'_>) -> String {
         (TlsSide::Upstream, HttpVersion::One) => format!("{shown} sni str({NAME}) verifyhost {NAME}"),
         (TlsSide::Neither | TlsSide::Proxy, _) => String::new(),
     };
+    let login = proxy.login.as_ref().map(login_rules).unwrap_or_default();
     format!(
         "global
 {threads}    maxconn 4096
@@ -48,13 +51,47 @@ defaults
     http-reuse always
 frontend in
     bind {listen}{accepting}
-    default_backend behind
+{login}    default_backend behind
 backend behind
     balance hdr(mcp-session-id)
     hash-type consistent
-    server one {upstream}{dialling}
+    server one {upstream} pool-purge-delay 1h{dialling}
 "
     )
+}
+
+/// Checks a token's algorithm, issuer, audience, signature and expiry, and logs each request with its subject.
+///
+/// With a cache, a stick table maps a token's digest to its expiry, and a known token skips the other checks.
+fn login_rules(Login { public_key, is_cached }: &Login) -> String {
+    let claim = |name: &str| format!("http_auth_bearer,jwt_payload_query('$.{name}')");
+    let deny = "http-request deny deny_status 401 unless";
+    let mut lines = vec!["log stderr format raw local0".to_owned(), "option httplog".to_owned()];
+    let checks = [
+        "http_auth_bearer,jwt_header_query('$.alg') -m str RS256".to_owned(),
+        format!("{} -m str {ISSUER}", claim("iss")),
+        format!("{} -m str {AUDIENCE}", claim("aud")),
+        format!("http_auth_bearer,jwt_verify(RS256,{public_key:?}) -m int 1"),
+    ];
+    let is_valid = checks.map(|check| format!("{{ {check} }}")).join(" ");
+    let mut expiry = "http_auth_bearer,jwt_payload_query('$.exp','int')";
+    if *is_cached {
+        lines.extend([
+            "stick-table type binary len 32 size 10k expire 1h store gpt0".to_owned(),
+            "http-request track-sc0 http_auth_bearer,sha2(256)".to_owned(),
+            format!("http-request sc-set-gpt0(0) {expiry} if {{ sc_get_gpt0(0) eq 0 }} {is_valid}"),
+        ]);
+        expiry = "sc_get_gpt0(0)";
+    } else {
+        lines.push(format!("{deny} {is_valid}"));
+    }
+    lines.extend([
+        "http-request set-var(txn.now) date".to_owned(),
+        format!("{deny} {{ {expiry},sub(txn.now) -m int gt 0 }}"),
+        format!("http-request capture {} len 64", claim("sub")),
+        "http-request del-header authorization".to_owned(),
+    ]);
+    lines.iter().map(|line| format!("    {line}\n")).collect()
 }
 
 #[cfg(test)]

@@ -1,13 +1,13 @@
 //! The settings from which a proxy's config is generated.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::certificates::Certificates;
 use crate::cores::CoreSet;
 
 /// Size of a proxy's upstream keep-alive pool: enough for the largest load, so that it closes no connection.
-pub(super) const POOL_SIZE: usize = 64;
+pub(crate) const POOL_SIZE: usize = 64;
 
 /// The side on which a proxy uses TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,6 +26,13 @@ pub(super) enum HttpVersion {
     Two,
 }
 
+/// TLS for clients, a check of their tokens, and an access log.
+#[derive(Debug)]
+pub(super) struct Login {
+    pub(super) public_key: PathBuf,
+    pub(super) is_cached: bool,
+}
+
 /// The settings of one third-party proxy process.
 #[derive(Debug)]
 pub(super) struct ProxyConfig<'a> {
@@ -38,6 +45,8 @@ pub(super) struct ProxyConfig<'a> {
     pub(super) certificates: &'a Certificates,
     pub(super) dir: &'a Path,
     pub(super) response_len: usize,
+    /// Only HAProxy supports this.
+    pub(super) login: Option<Login>,
 }
 
 impl ProxyConfig<'_> {

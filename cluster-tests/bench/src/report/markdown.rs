@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::{Comparison, ComparisonKind, Goal, Report, Row, Spread, format_number};
+use super::{Comparison, ComparisonKind, Figure, Goal, Report, Row, Spread, format_number};
 
 const INFALLIBLE: &str = "writing to memory can't fail";
 
@@ -14,12 +14,19 @@ impl Report {
 
 fn write(report: &Report) -> String {
     let mut text = String::new();
+    if !report.is_usable() {
+        text += "## This run is unusable\n\nTwo instances of one program differ by over 5 %. Repeat the run on an idle machine.\n\n";
+        report.unusable.iter().for_each(|line| writeln!(text, "- {line}").expect(INFALLIBLE));
+        text.push('\n');
+    }
     goals(report, &mut text);
     for case in distinct(report.rows.iter().map(|row| row.figure.case)) {
         writeln!(text, "## {case}\n").expect(INFALLIBLE);
         let rows: Vec<&Row> = report.rows.iter().filter(|row| row.figure.case == case).collect();
         if report.compact_cases.contains(&case) {
-            compact_table(&rows, &mut text);
+            for name in distinct(rows.iter().map(|row| &row.figure.name)) {
+                compact_tables(report, |figure| figure.case == case && figure.name == *name, &mut text);
+            }
             continue;
         }
         for setting in distinct(rows.iter().map(|row| row.figure.setting.as_str())) {
@@ -87,19 +94,33 @@ fn table(rows: &[&Row], setting: &str, text: &mut String) {
     text.push('\n');
 }
 
-/// Writes the medians of one figure: settings by products.
-fn compact_table(rows: &[&Row], text: &mut String) {
-    let peers = distinct(rows.iter().map(|row| row.peer.as_str()));
-    let figure = &rows[0].figure;
-    writeln!(text, "| {}, {} | {} |", figure.name, figure.unit, peers.join(" | ")).expect(INFALLIBLE);
-    writeln!(text, "|---|{}", "---:|".repeat(peers.len())).expect(INFALLIBLE);
-    for setting in distinct(rows.iter().map(|row| &row.figure.setting)) {
-        let cell = |peer: &&str| {
-            let row = rows.iter().find(|row| row.peer == *peer && row.figure.setting == *setting);
-            row.map_or_else(|| "-".to_owned(), |row| format_number(row.spread.median()))
+/// Writes the medians of one figure, and then its ratios with their quartiles.
+fn compact_tables(report: &Report, is_wanted: impl Fn(&Figure) -> bool, text: &mut String) {
+    let rows = report.rows.iter().filter(|row| is_wanted(&row.figure));
+    let medians = rows.map(|row| (&row.figure, row.peer.clone(), format_number(row.spread.median())));
+    grid(&medians.collect::<Vec<_>>(), |figure| format!("{}, {}", figure.name, figure.unit), text);
+
+    let ratios = report.comparisons.iter().filter(|one| is_wanted(&one.figure)).map(|one| {
+        let [low, median, high] = [0.25, 0.5, 0.75].map(|share| format_number(one.spread.quantile(share)));
+        (&one.figure, format!("{} / {}", one.peer, one.against), format!("{median} ({low}-{high})"))
+    });
+    grid(&ratios.collect::<Vec<_>>(), |_| "paired ratio (quartiles)".to_owned(), text);
+}
+
+/// Writes a table with a row for each setting. A cell has its figure, its column and its text.
+fn grid(cells: &[(&Figure, String, String)], title: impl Fn(&Figure) -> String, text: &mut String) {
+    let Some((first, ..)) = cells.first() else { return };
+    let columns = distinct(cells.iter().map(|(_, column, _)| column.as_str()));
+    writeln!(text, "| {} | {} |", title(first), columns.join(" | ")).expect(INFALLIBLE);
+    writeln!(text, "|---|{}", "---:|".repeat(columns.len())).expect(INFALLIBLE);
+    for setting in distinct(cells.iter().map(|(figure, ..)| &figure.setting)) {
+        let cell = |wanted: &&str| {
+            let cell =
+                cells.iter().find(|(figure, column, _)| column == wanted && figure.setting == *setting);
+            cell.map_or("-", |(.., text)| text)
         };
-        let cells: Vec<_> = peers.iter().map(cell).collect();
-        writeln!(text, "| {setting} | {} |", cells.join(" | ")).expect(INFALLIBLE);
+        writeln!(text, "| {setting} | {} |", columns.iter().map(cell).collect::<Vec<_>>().join(" | "))
+            .expect(INFALLIBLE);
     }
     text.push('\n');
 }
@@ -145,7 +166,6 @@ fn distinct<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Figure;
     use super::*;
 
     #[test]

@@ -12,6 +12,10 @@ pub(super) use spread::Spread;
 
 /// Ringway's product name in reports.
 pub(super) const RINGWAY: &str = "Ringway";
+/// The name of a second instance of the same Ringway.
+pub(super) const CONTROL: &str = "control";
+/// A run is unusable if either instance costs more than the other by this factor.
+const CONTROL_FACTOR_MAX: f64 = 1.05;
 
 /// A measured quantity, identified by case, setting and name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -105,11 +109,13 @@ impl GoalResult {
 /// All results of a run, in the order of measurement.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Report {
+    /// The figures in which Ringway differs too much from its control.
+    unusable: Vec<String>,
     rows: Vec<Row>,
     comparisons: Vec<Comparison>,
     goals: Vec<GoalResult>,
     notes: Vec<String>,
-    /// The cases that are printed as one table of medians.
+    /// The cases that are printed as tables of settings by products.
     #[serde(skip)]
     compact_cases: Vec<&'static str>,
 }
@@ -163,7 +169,20 @@ impl Report {
         self.goal(format!("{case}: {name}, {setting}, {peer} / {against}"), goal, "x", ratio.as_ref());
     }
 
-    /// Prints `case`, which must have one figure, as a table of settings by products.
+    /// Marks the run as unusable if Ringway and its control differ too much in `figure`.
+    pub(super) fn check_control(&mut self, figure: &Figure) {
+        let ratio = self.ratio(figure, RINGWAY, CONTROL).expect("both instances were measured").median();
+        if ratio.max(ratio.recip()) > CONTROL_FACTOR_MAX {
+            let Figure { case, setting, name, .. } = figure;
+            self.unusable.push(format!("{case}: {name}, {setting}, {RINGWAY} / {CONTROL} = {ratio:.3}"));
+        }
+    }
+
+    pub(super) fn is_usable(&self) -> bool {
+        self.unusable.is_empty()
+    }
+
+    /// Prints each figure of `case` as a table of settings by products.
     pub(super) fn print_compactly(&mut self, case: &'static str) {
         self.compact_cases.push(case);
     }
@@ -231,6 +250,20 @@ mod tests {
         assert_eq!(report.difference(&figure, RINGWAY, "nginx"), Some(Spread::new([2.0, 4.0])));
         let other = Figure { setting: "2,000/s".to_owned(), ..figure };
         assert_eq!(report.ratio(&other, RINGWAY, "nginx"), None);
+    }
+
+    #[test]
+    fn control_that_differs_by_over_5_percent_makes_the_run_unusable() {
+        for (factor, is_usable) in [(1.0, true), (1.04, true), (0.96, true), (1.06, false), (0.94, false)] {
+            let figure = Figure::new("calls", "15 kB", "CPU per call", "us");
+            let mut report = Report::default();
+            // The machine slows down for both, and one turn is disturbed.
+            report.row(figure.clone(), RINGWAY, Spread::new([10.0, 20.0, 30.0]));
+            report.row(figure.clone(), CONTROL, Spread::new([90.0, 20.0 * factor, 30.0 * factor]));
+            report.check_control(&figure);
+            assert_eq!(report.is_usable(), is_usable, "{factor}");
+            assert_eq!(report.to_markdown().starts_with("## This run is unusable"), !is_usable);
+        }
     }
 
     #[test]

@@ -15,10 +15,16 @@ impl Spread {
     }
 
     pub(in super::super) fn median(&self) -> f64 {
+        self.quantile(0.5)
+    }
+
+    /// Returns the value that `share` of the values are below, interpolated between neighbors.
+    pub(super) fn quantile(&self, share: f64) -> f64 {
         let mut sorted = self.0.clone();
         sorted.sort_by(f64::total_cmp);
-        let half = sorted.len() / 2;
-        if sorted.len() % 2 == 1 { sorted[half] } else { (sorted[half - 1] + sorted[half]) / 2.0 }
+        let position = share * (sorted.len() - 1) as f64;
+        let (below, above) = (sorted[position as usize], sorted[position.ceil() as usize]);
+        below + (above - below) * position.fract()
     }
 
     pub(in super::super) fn min(&self) -> f64 {
