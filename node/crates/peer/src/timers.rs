@@ -23,8 +23,6 @@ pub(crate) const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const REVOCATION_GRACE: Duration = Duration::from_secs(30);
 /// How long a handshake over UDP may take before a tunnel is opened. Allows for three lost Initial packets.
 pub(crate) const UDP_HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(250);
-/// A deadline this far ahead is a keep-alive, an idle timeout or a late retransmission, and need not be exact.
-pub(crate) const DISTANT_DEADLINE: Duration = Duration::from_millis(500);
 /// How often connections are checked and failed replacements are retried.
 pub(crate) const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for the requests that a peer serves from memory.
