@@ -85,18 +85,20 @@ impl CallerValues {
     }
 }
 
-/// Returns the values that a request has for `sources`, by key.
-pub(super) fn read<'a>(
-    sources: impl Iterator<Item = &'a ValueSource>,
-    headers: &Headers,
-) -> BTreeMap<String, String> {
+/// Returns the keys of the `sources` whose values come from a request.
+pub(super) fn keys<'a>(sources: impl Iterator<Item = &'a ValueSource>) -> impl Iterator<Item = String> {
+    sources.filter(|source| source.is_per_request()).map(ValueSource::key)
+}
+
+/// Returns the values that a request has for `keys`.
+pub(super) fn read(keys: impl Iterator<Item = String>, headers: &Headers) -> BTreeMap<String, String> {
     let attached = decode_caller_values(headers);
     let value = |key: String| {
         let text = attached.get(&key).cloned().unwrap_or_else(|| header_text(headers, &key))?;
         Some((key, text))
     };
     // Only the key of a header can be a header's name: the others have a colon.
-    sources.filter(|source| source.is_per_request()).map(ValueSource::key).filter_map(value).collect()
+    keys.filter_map(value).collect()
 }
 
 fn header_text(headers: &Headers, name: &str) -> Option<String> {

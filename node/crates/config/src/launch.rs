@@ -52,7 +52,7 @@ pub enum CwdError {
 impl ChildCommand {
     /// Returns the request's values that `env` refers to.
     pub fn caller_env(&self, headers: &Headers) -> BTreeMap<String, String> {
-        caller_values::read(self.sources().iter(), headers)
+        caller_values::read(self.request_keys.iter().cloned(), headers)
     }
 
     /// Expands all references, rereading files so that each child gets the current token.
@@ -106,8 +106,7 @@ impl ChildCommand {
 
     pub(super) fn sources(&self) -> Vec<ValueSource> {
         let texts = [&self.program].into_iter().chain(&self.arguments).chain(self.env.values());
-        // This runs for each request, so parse only the texts that may have a reference.
-        let texts = texts.chain(&self.cwd).chain(&self.env_file).filter(|text| text.contains('$'));
+        let texts = texts.chain(&self.cwd).chain(&self.env_file);
         let templates: Vec<_> = texts.map(|text| self.template(text)).collect();
         let env_file = self.env_file.as_ref().and_then(|text| self.expand_path(text, None).ok());
         templates.iter().flat_map(Template::sources).cloned().chain(env_file.map(ValueSource::File)).collect()

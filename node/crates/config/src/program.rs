@@ -24,7 +24,7 @@ impl ChildCommand {
 
     /// Returns whether a start needs a caller's values, or a program from a saved state.
     pub fn depends_on_caller(&self) -> bool {
-        self.program.contains(STATE_PLACEHOLDER) || self.sources().iter().any(ValueSource::is_per_request)
+        self.program.contains(STATE_PLACEHOLDER) || !self.request_keys.is_empty()
     }
 
     /// Returns why the program can't be started. The text contains no arguments and no values of references.

@@ -1,5 +1,6 @@
 //! Reads the upstreams or the command of a route.
 
+use super::caller_values;
 use super::command::CommandSettings;
 use super::launch::LaunchError;
 use super::literal_references::LiteralReferences;
@@ -165,6 +166,7 @@ pub(super) fn stdio_upstream(
     }
 
     literals.escape_command(&mut command, location);
+    command.request_keys = caller_values::keys(command.sources().iter()).collect();
     if let Err(error) = command.launch(None, &Default::default()) {
         errors.add(location, error);
     }

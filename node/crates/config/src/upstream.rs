@@ -63,6 +63,8 @@ pub struct ChildCommand {
     pub arguments: Vec<String>,
     /// Added to the node's own environment.
     pub env: BTreeMap<String, String>,
+    /// The keys of the request's values that `env` refers to.
+    pub request_keys: Vec<String>,
     /// A file with further variables, which `env` overrides.
     pub env_file: Option<String>,
     pub cwd: Option<String>,
