@@ -337,6 +337,7 @@ impl Backends {
             target,
             headers: headers.clone_to_extend(),
             body: &RequestBody::Buffered(body.clone()),
+            is_valid_json: false,
             caller: Some(*caller),
             state: state.as_ref(),
             merger: Some(merger),

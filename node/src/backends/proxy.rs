@@ -92,11 +92,6 @@ impl Proxy {
         request: &RoutedRequest,
         order: Vec<Arc<Replica>>,
     ) -> Result<(Arc<Replica>, Response), Refusal> {
-        let mut headers = request.headers.clone_to_extend();
-        if request.route.speaks_mcp() {
-            headers.remove(SESSION_ID); // any session id is meaningless to this upstream
-        }
-
         let mut last_refusal = Refusal::not_run(Reason::UpstreamUnreachable);
         // Try unreachable replicas last, except for an occasional probe: each attempt may cost a connect timeout.
         let is_worth_trying = |replica: &Arc<Replica>| {
@@ -107,7 +102,11 @@ impl Proxy {
         let is_message =
             request.method == Method::POST && faults::is_endpoint(&request.route, &request.target);
         for replica in preferred.into_iter().chain(unreachable) {
-            match self.backends.send(request, &replica, headers.clone()).await {
+            let mut headers = request.headers.clone_to_extend();
+            if request.route.speaks_mcp() {
+                headers.remove(SESSION_ID); // any session id is meaningless to this upstream
+            }
+            match self.backends.send(request, &replica, headers).await {
                 Ok(response) => {
                     replica.record_response();
                     if is_message {

@@ -103,7 +103,7 @@ impl Front {
             Affinity::Open | Affinity::Key(_) | Affinity::Pinned(_) | Affinity::Anyone => None,
         };
 
-        let deadline = self.call_deadline(&parsed.request, &parsed.calls);
+        let deadline = self.call_deadline(&parsed);
         let post = PendingPost {
             router: self.router.clone(),
             cluster: self.cluster.clone(),

@@ -33,12 +33,12 @@ pub(super) struct ToolView {
     route: Arc<Route>,
     identity: Option<Arc<CallerIdentity>>,
     calls: Calls,
-    source: ResponseKind,
+    pub(super) source: ResponseKind,
 }
 
 /// The kind of response being filtered.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum ResponseKind {
+pub(super) enum ResponseKind {
     /// The response to `tools/list`.
     List,
     /// The responses to a batch that contains `tools/list`.

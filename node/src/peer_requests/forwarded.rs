@@ -133,6 +133,7 @@ impl PeerRequests {
             target: forward.target.to_owned(),
             headers,
             body,
+            is_valid_json: false,
         };
         let same_view = cluster.topology().view.fingerprint() == forward.view;
         Ok(Ok((request, Hop::Forwarded { same_view })))

@@ -39,6 +39,8 @@ pub(crate) struct RoutedRequest {
     pub(crate) target: String,
     pub(crate) headers: Headers,
     pub(crate) body: RequestBody,
+    /// Whether this node has validated the body as JSON.
+    pub(crate) is_valid_json: bool,
 }
 
 /// A node's instruction to the node that serves a request. Clients can't set one.
@@ -103,6 +105,7 @@ impl RoutedRequest {
             target,
             headers,
             body: RequestBody::Buffered(body),
+            is_valid_json: false,
         }
     }
 
@@ -122,6 +125,7 @@ impl RoutedRequest {
             method: Method::POST,
             headers: Headers::new(),
             body: RequestBody::Buffered(Bytes::new()),
+            is_valid_json: false,
         }
     }
 

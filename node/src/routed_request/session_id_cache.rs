@@ -4,48 +4,42 @@
 //! An entry is valid only for the keys that unsealed it. Lookups compare a digest of the id's authentication tag first, so that timing
 //! does not reveal how much of a guess is right.
 
+use lru::LruCache;
 use proto::id::{OpenError, SealKeys, SessionId};
 use std::cell::RefCell;
 use std::sync::{Arc, Weak};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Cache entries per thread, of about 300 bytes each.
-const SLOTS: usize = 1024;
-/// Associativity of the cache, so that colliding ids rarely evict each other.
-const WAYS: usize = 4;
+/// Cache entries per thread, of about 400 bytes each. The oldest entry is evicted first.
+const ENTRIES_MAX: usize = 8_192;
 /// The characters at the end of an id that include its 16-byte authentication tag.
 const TAG_TEXT_LEN: usize = 32;
 
 struct CachedId {
-    digest: u64,
     text: Box<[u8]>,
     id: Arc<SessionId>,
 }
 
-#[derive(Default)]
 struct IdCache {
     /// The keys that unsealed the cached ids. Weak, so that replaced keys are freed.
     keys: Weak<SealKeys>,
-    slots: Vec<Option<CachedId>>,
+    by_digest: LruCache<u64, CachedId>,
 }
 
 thread_local! {
-    static CACHE: RefCell<IdCache> = RefCell::default();
+    // Created unbounded, because a bounded `LruCache` would allocate its whole table at once.
+    static CACHE: RefCell<IdCache> = RefCell::new(IdCache { keys: Weak::new(), by_digest: LruCache::unbounded() });
 }
 
 /// Unseals `text`, or finds it in the cache.
 pub(crate) fn open(keys: &Arc<SealKeys>, text: &[u8]) -> Result<Arc<SessionId>, OpenError> {
     let digest = text.last_chunk::<TAG_TEXT_LEN>().map_or(0, |tag| xxh3_64(tag));
-    let index = digest as usize % (SLOTS / WAYS) * WAYS;
     CACHE.with_borrow_mut(|cache| {
         if !std::ptr::eq(cache.keys.as_ptr(), Arc::as_ptr(keys)) {
             cache.keys = Arc::downgrade(keys);
-            cache.slots.clear();
-            cache.slots.resize_with(SLOTS, || None);
+            cache.by_digest.clear();
         }
-        let slots = &mut cache.slots[index..index + WAYS];
-        let mut cached = slots.iter().flatten();
-        if let Some(cached) = cached.find(|cached| cached.digest == digest && *cached.text == *text) {
+        if let Some(cached) = cache.by_digest.peek(&digest).filter(|cached| *cached.text == *text) {
             return Ok(cached.id.clone());
         }
         let ascii = str::from_utf8(text).ok().filter(|text| text.is_ascii());
@@ -53,9 +47,10 @@ pub(crate) fn open(keys: &Arc<SealKeys>, text: &[u8]) -> Result<Arc<SessionId>, 
         let id = Arc::new(id);
         // Don't cache ids sealed by another secret, since each of their uses must be counted.
         if secret == 0 {
-            let free = slots.iter().position(Option::is_none);
-            slots[free.unwrap_or((digest >> 32) as usize % WAYS)] =
-                Some(CachedId { digest, text: text.into(), id: id.clone() });
+            cache.by_digest.put(digest, CachedId { text: text.into(), id: id.clone() });
+            if cache.by_digest.len() > ENTRIES_MAX {
+                cache.by_digest.pop_lru();
+            }
         }
         Ok(id)
     })
@@ -75,11 +70,13 @@ mod tests {
         Arc::new(SealKeys::new(&secrets, "ringway"))
     }
 
-    fn sealed(keys: &SealKeys, nonce: u8) -> String {
+    fn sealed(keys: &SealKeys, number: usize) -> String {
         let home = NodeRef { tag: Tag(1), inc: Incarnation(1) };
         let upstream = Some(UpstreamBirth { url: "http://127.0.0.1:1/mcp".into(), session: "s".into() });
         let birth = Birth { upstream, ..Birth::new(1, home, RouteId(1)) };
-        keys.seal(Nonce([nonce; 12]), &birth).expect("a short id")
+        let mut nonce = [0; 12];
+        nonce[..8].copy_from_slice(&(number as u64).to_be_bytes());
+        keys.seal(Nonce(nonce), &birth).expect("a short id")
     }
 
     #[test]
@@ -91,6 +88,16 @@ mod tests {
                 assert_eq!(open(&keys, text), keys.open(text));
             }
         }
+    }
+
+    #[test]
+    fn keeps_exactly_the_newest_ids() {
+        let keys = keys(&[1]);
+        let texts: Vec<_> = (0..=ENTRIES_MAX).map(|number| sealed(&keys, number)).collect();
+        let open = |text: &String| super::open(&keys, text.as_bytes()).expect("its own id");
+        let ids: Vec<_> = texts.iter().map(open).collect();
+        assert!(texts.iter().zip(&ids).skip(1).all(|(text, id)| Arc::ptr_eq(&open(text), id)));
+        assert!(!Arc::ptr_eq(&open(&texts[0]), &ids[0]));
     }
 
     #[test]

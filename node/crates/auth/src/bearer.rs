@@ -1,8 +1,8 @@
 //! Extracts the bearer token of a request (RFC 6750).
 
 use super::caller::Denied;
-use hyper::header::AUTHORIZATION;
 use ringway_http::headers::Headers;
+use ringway_http::headers::name::AUTHORIZATION;
 
 /// Identity providers' tokens are 1 to 4 KB; all headers together may take 64 KiB.
 pub(crate) const TOKEN_LEN_MAX: usize = 16 * 1024;

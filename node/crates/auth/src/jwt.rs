@@ -13,7 +13,6 @@ use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Validation, decode, decode_header};
 use lru::LruCache;
 use proto::wire::CallerAlias;
-use ring::digest::{SHA256, digest};
 use ringway_config::Jwt;
 use ringway_http::headers::Headers;
 use ringway_runtime::MutexExt;
@@ -27,7 +26,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Allowed clock skew.
 pub(crate) const LEEWAY_S: u64 = 60;
-/// Capacity of the token cache. Entries take about 400 bytes: 4 MiB in all.
+/// Capacity of the token cache, which evicts the oldest token first. Entries take about 400 bytes: 4 MiB in all.
 const VERIFIED_MAX: usize = 10_000;
 
 /// Verifies the tokens of one issuer.
@@ -122,13 +121,12 @@ impl TokenVerifier {
 
     /// Verifies a token of the issuer.
     pub(crate) async fn identify(&self, token: &str) -> Result<Caller, Denied> {
-        let mut token_digest = [0; 32];
-        token_digest.copy_from_slice(digest(&SHA256, token.as_bytes()).as_ref());
-        let mut keys = self.keys.snapshot();
-        if let Some(caller) = self.cached_caller(&token_digest, keys.version) {
+        let token_digest = blake3::hash(token.as_bytes()).into();
+        if let Some(caller) = self.cached_caller(&token_digest, self.keys.version()) {
             return Ok(caller);
         }
 
+        let mut keys = self.keys.snapshot();
         let keys_at_arrival = keys.clone();
         let tracked_count = self.claims.locked().len();
         let mut verified = self.verify(token, keys.set.as_ref());
@@ -162,7 +160,7 @@ impl TokenVerifier {
 
     fn cached_caller(&self, token_digest: &[u8; 32], version: u64) -> Option<Caller> {
         let mut verified = self.verified.locked();
-        let cached = verified.get(token_digest)?;
+        let cached = verified.peek(token_digest)?;
         if cached.version == version && now_s() <= cached.until_s {
             return Some(cached.caller.clone());
         }

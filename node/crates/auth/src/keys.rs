@@ -98,6 +98,10 @@ impl IssuerKeys {
         self.snapshot.borrow().clone()
     }
 
+    pub(crate) fn version(&self) -> u64 {
+        self.snapshot.borrow().version
+    }
+
     /// Returns keys newer than `tried`, for a token that arrived when `arrival` was current. Returns `None` once the
     /// token was tried with keys fetched after its arrival; a fetch already in flight may have missed the new key.
     pub(crate) async fn wait_for_newer_keys(

@@ -1,6 +1,7 @@
 //! The task-local context of a request. It adds fields to every log line ([`logging`](super::logging)) and to the audit
 //! trail, on both the entry node and the session's owner.
 
+use crate::AuditLine;
 use arrayvec::ArrayVec;
 use bytes::Bytes;
 use proto::id::short_id;
@@ -75,11 +76,25 @@ impl RequestContext {
 
     /// Returns the short form of the session id.
     pub fn session(&self) -> Option<String> {
-        self.fields.locked().session()
+        self.fields.locked().session().map(str::to_owned)
     }
 
     pub fn upstream(&self) -> Option<String> {
         self.fields.locked().upstream.as_ref().map(ToString::to_string)
+    }
+
+    /// Adds the client, the session and the upstream, as far as they are known.
+    pub fn add_to_audit_line(&self, line: &mut AuditLine) {
+        let fields = self.fields.locked();
+        if let Some(client) = self.client {
+            line.address("client", client);
+        }
+        if let Some(session) = fields.session() {
+            line.text("session", session);
+        }
+        if let Some(upstream) = &fields.upstream {
+            line.text("upstream", upstream);
+        }
     }
 
     /// Returns the known fields by their names in log lines.
@@ -87,7 +102,7 @@ impl RequestContext {
         let fields = self.fields.locked();
         let tool = fields.tool.get_or_init(|| fields.find_tool?(&fields.message)).as_ref();
         let all = [
-            ("session", fields.session()),
+            ("session", fields.session().map(str::to_owned)),
             ("route", fields.route.as_ref().map(|route| route.path.clone())),
             ("client", self.client.map(|client| client.to_canonical().to_string())),
             ("tool", tool.map(|tool| tool.chars().take(NAME_LEN_MAX).collect())),
@@ -98,8 +113,8 @@ impl RequestContext {
 }
 
 impl RequestFields {
-    fn session(&self) -> Option<String> {
-        Some(short_id(str::from_utf8(self.session.as_ref()?).ok()?).to_owned())
+    fn session(&self) -> Option<&str> {
+        Some(short_id(str::from_utf8(self.session.as_ref()?).ok()?))
     }
 }
 

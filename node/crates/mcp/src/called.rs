@@ -1,6 +1,7 @@
 //! Parses the calls in a request once, for tool rules, rate limits, the audit trail and metrics.
 
 use super::id_hash::IdHash;
+use super::json::Json;
 use super::limits::{DEPTH_MAX, ExceededLimit, LIST_LEN_MAX, NAME_LEN_MAX, is_deeper_than};
 use super::object::{BoundedVec, fold_entries, is_lookalike, range_of, unquote, value_at};
 use super::params::{CallParams, Target};
@@ -72,12 +73,20 @@ pub struct RequestIntent {
 }
 
 /// Parses a client's body and checks its limits. `allows_batches` is whether the request's revision allows batches.
-pub fn read_calls(body: &[u8], allows_batches: bool) -> Result<(MessageInfo, RequestIntent), RpcParseError> {
+pub fn read_calls<'a>(
+    body: impl Into<Json<'a>>,
+    allows_batches: bool,
+) -> Result<(MessageInfo, RequestIntent), RpcParseError> {
+    read_json(body.into(), allows_batches)
+}
+
+fn read_json(json: Json<'_>, allows_batches: bool) -> Result<(MessageInfo, RequestIntent), RpcParseError> {
+    let body = json.bytes();
     if is_deeper_than(body, DEPTH_MAX) {
         return Err(RpcParseError::Exceeds(ExceededLimit::Depth));
     }
     let mut intent = RequestIntent::default();
-    let message = peek::peek_with(body.into(), allows_batches, |envelope| intent.add(envelope, body))?;
+    let message = peek::peek_with(json, allows_batches, |envelope| intent.add(envelope, body))?;
     for call in &mut intent.calls {
         call.id.take_if(|id| message.calls.has_duplicate(*id));
     }

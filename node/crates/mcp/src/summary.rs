@@ -94,6 +94,11 @@ impl MessageSummary {
         if self.task_failed { Some(ResponseOutcome::Error(None)) } else { self.task_result }
     }
 
+    /// Returns whether the result has the shape of a tool list, which no valid call result has.
+    pub fn is_tool_list(&self) -> bool {
+        self.has_tools && !self.has_content
+    }
+
     pub fn task_id(&self) -> Option<&str> {
         self.task_id.as_deref()
     }
@@ -143,16 +148,16 @@ pub fn summarize_sole_message(format: BodyFormat, body: &[u8]) -> Option<Message
     sole.filter(|_| scanner.is_complete() && !scanner.is_batch())
 }
 
-/// Returns whether the start of a response has the shape of a tool list, which no valid call result has.
+/// Returns whether the start of a response has the [shape of a tool list](MessageSummary::is_tool_list).
 pub fn is_tool_list_prefix(format: BodyFormat, prefix: &[u8]) -> bool {
     if memchr::memmem::find(prefix, b"\"inputSchema\"").is_none() {
         return false;
     }
-    let is_list = |summary: &MessageSummary| summary.has_tools && !summary.has_content;
+
     let mut found = false;
     let mut summarizer = Summarizer::new(format);
-    summarizer.feed(prefix, |summary| found |= is_list(summary));
-    found || summarizer.pending.iter().chain([&summarizer.summary]).any(is_list)
+    summarizer.feed(prefix, |summary| found |= summary.is_tool_list());
+    found || summarizer.pending.iter().chain([&summarizer.summary]).any(MessageSummary::is_tool_list)
 }
 
 /// Summarizes a body chunk by chunk, without buffering it.

@@ -70,6 +70,7 @@ pub struct MemberRequest {
     pub client_headers: Arc<Headers>,
     pub method: Method,
     pub headers: Headers,
+    /// [Valid JSON](ringway_mcp::Json::valid), or empty.
     pub body: Bytes,
 }
 

@@ -49,6 +49,8 @@ pub struct UpstreamRequest<'a> {
     pub target: &'a str,
     pub headers: Headers,
     pub body: &'a RequestBody,
+    /// Whether this node has validated the body as JSON, so that a bridge need not.
+    pub is_valid_json: bool,
     /// The caller, if each caller has its own server.
     pub caller: Option<Principal>,
     /// The durable state from which a new server for the session continues.

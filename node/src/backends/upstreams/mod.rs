@@ -150,10 +150,10 @@ impl Upstreams {
         let is_modern = mcp::is_modern(&request.headers);
         let plan = ServerPlan::new(command, &request);
         if is_modern && route.key.is_none() {
-            let time_max = sessionless::probe_timeout(request.body, command.start_timeout);
+            let time_max = sessionless::probe_timeout(&request, command.start_timeout);
             let support = out_of_line(|| self.host.detect_session_support(route, &plan, time_max)).await?;
             if support != SessionSupport::Sessionless || request.caller.is_none() {
-                return Ok(sessionless::reject(replica, support, request.body));
+                return Ok(sessionless::reject(replica, support, &request));
             }
         }
 

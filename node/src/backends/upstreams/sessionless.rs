@@ -10,9 +10,10 @@ use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp::json_with_status;
 use ringway_mcp::{
-    self as mcp, Calls, FIRST_MODERN_REVISION, INVALID_REQUEST, METHOD_NOT_FOUND, UNSUPPORTED_VERSION,
+    self as mcp, Calls, FIRST_MODERN_REVISION, INVALID_REQUEST, Json, METHOD_NOT_FOUND, UNSUPPORTED_VERSION,
 };
 use ringway_upstream::Replica;
+use ringway_upstream::request::UpstreamRequest;
 use serde_json::json;
 use std::time::Duration;
 
@@ -22,13 +23,13 @@ const SET_AFFINITY: &str =
     "to pass MCP 2026-07-28 to the server, set `affinity = { principal = true }` on its Ringway route";
 
 /// Returns how long a request may wait for the probe of its server's session support.
-pub(super) fn probe_timeout(body: &RequestBody, start_timeout: Duration) -> Duration {
-    if peek_discover(body).0 { DISCOVER_TIMEOUT } else { start_timeout.saturating_add(QUEUE_TIME_MAX) }
+pub(super) fn probe_timeout(request: &UpstreamRequest<'_>, start_timeout: Duration) -> Duration {
+    if peek_discover(request).0 { DISCOVER_TIMEOUT } else { start_timeout.saturating_add(QUEUE_TIME_MAX) }
 }
 
 /// Rejects a 2026-07-28 request for which no child process is started.
-pub(super) fn reject(replica: &Replica, support: SessionSupport, body: &RequestBody) -> Response {
-    let (is_discover, calls) = peek_discover(body);
+pub(super) fn reject(replica: &Replica, support: SessionSupport, request: &UpstreamRequest<'_>) -> Response {
+    let (is_discover, calls) = peek_discover(request);
     // Skip this error for `server/discover`, since that client can fall back to a translated session.
     if support == SessionSupport::Sessionless && !is_discover {
         replica.diagnose(NO_SESSIONS, SET_AUTH_OR_AFFINITY);
@@ -81,8 +82,8 @@ pub(super) fn explain_refusal(route: &Route, response: &mut Response) -> bool {
 }
 
 /// Returns whether the request is `server/discover`, and its id.
-fn peek_discover(body: &RequestBody) -> (bool, Calls) {
-    let RequestBody::Buffered(body) = body else { return Default::default() };
-    let message = mcp::peek(body, false);
+fn peek_discover(request: &UpstreamRequest<'_>) -> (bool, Calls) {
+    let RequestBody::Buffered(body) = request.body else { return Default::default() };
+    let message = mcp::peek(if request.is_valid_json { Json::valid(body) } else { body.into() }, false);
     message.map(|message| (message.method == mcp::Method::Discover, message.calls)).unwrap_or_default()
 }

@@ -137,15 +137,7 @@ impl RequestAudit {
             line.text("via", merged);
         }
         if let Some(context) = &self.context {
-            if let Some(client) = context.client {
-                line.address("client", client);
-            }
-            if let Some(session) = context.session() {
-                line.text("session", &session);
-            }
-            if let Some(upstream) = context.upstream() {
-                line.text("upstream", &upstream);
-            }
+            context.add_to_audit_line(line);
         }
 
         if let Some((node, was_forwarded)) = &self.owner {
@@ -186,5 +178,8 @@ fn task_label(id: &str) -> String {
 }
 
 fn truncate_name(name: &str) -> &str {
+    if name.len() <= NAME_LEN_MAX {
+        return name;
+    }
     name.char_indices().nth(NAME_LEN_MAX).map_or(name, |(end, _)| &name[..end])
 }

@@ -1,7 +1,7 @@
 //! On routes with tool rules, rejects requests that a server could parse as a different call than the rules do.
 
-use hyper::header::{self, HeaderName};
-use ringway_http::headers::Headers;
+use hyper::header::HeaderName;
+use ringway_http::headers::{Headers, name};
 use ringway_mcp::{self as mcp, CallKind, RequestIntent, modern};
 use std::fmt;
 
@@ -84,8 +84,8 @@ fn is_plain_text(headers: &Headers) -> bool {
         let mut parameters = media_type.split(';').filter_map(|parameter| parameter.split_once('='));
         parameters.all(|(key, value)| !key.trim().eq_ignore_ascii_case("charset") || is_plain(value))
     };
-    headers.get_all(header::CONTENT_ENCODING).all(|value| value.to_str().is_ok_and(is_plain))
-        && headers.get_all(header::CONTENT_TYPE).all(|value| value.to_str().is_ok_and(has_plain_charset))
+    headers.get_all("content-encoding").all(|value| value.to_str().is_ok_and(is_plain))
+        && headers.get_all(name::CONTENT_TYPE).all(|value| value.to_str().is_ok_and(has_plain_charset))
 }
 
 #[cfg(test)]

@@ -20,11 +20,12 @@ use ringway_config::{Endpoint, Route};
 use ringway_http::headers::Headers;
 use ringway_http::payload::RequestBody;
 use ringway_log::request_context;
-use ringway_mcp::{self as mcp, MessageInfo, RequestIntent};
+use ringway_mcp::{self as mcp, Json, MessageInfo, RequestIntent};
 use ringway_runtime::out_of_line;
 use std::sync::Arc;
 
 pub(super) const EXPIRED: &str = "The caller's credentials are no longer valid";
+const HANDSHAKES: [mcp::Method; 2] = [mcp::Method::Initialize, mcp::Method::Discover];
 
 /// An MCP request whose body has been read, and whose caller has not been rejected.
 pub(super) struct Incoming<'a> {
@@ -53,7 +54,9 @@ impl Front {
         let Incoming { route, via, endpoint, target, mut headers, body, caller, identity, api_key } =
             incoming;
         let RequestRecord { client_ip, started, method, calls: tracker, span, .. } = record;
-        let (message, intent) = parse(&headers, &body, *method == Method::POST && endpoint.is_some())?;
+        // A merger builds its requests from validated messages.
+        let json = if via.is_some() { Json::valid(&body) } else { Json::from(&body) };
+        let (message, intent) = parse(&headers, json, *method == Method::POST && endpoint.is_some())?;
         if message.is_some() && via.is_none() {
             self.traces.read_message(span, &mut headers, &body, *started);
         }
@@ -105,6 +108,8 @@ impl Front {
 
         // GET and DELETE are idempotent.
         let kind = message.as_ref().map_or(RequestKind::Repeatable, |message| message.kind);
+        let is_valid_json = message.is_some();
+        let is_handshake = message.as_ref().is_some_and(|message| HANDSHAKES.contains(&message.method));
         let calls = message.map(|message| message.calls).unwrap_or_default();
         let caller = match caller {
             Caller::Anyone if matches!(affinity, Affinity::Open) => Caller::Counted(counted_as(&headers)),
@@ -124,11 +129,13 @@ impl Front {
             target,
             headers,
             body: RequestBody::Buffered(body),
+            is_valid_json,
         };
         let parsed = ParsedRequest {
             request,
             calls,
             lists_tools: intent.lists_tools,
+            is_handshake,
             without_session,
             upgrade_client: None,
             identity,
@@ -195,7 +202,7 @@ fn reject_unverified(reason: Reason, message: Option<MessageInfo>, endpoint: Opt
 /// ignore the path.
 fn parse(
     headers: &Headers,
-    body: &[u8],
+    body: Json<'_>,
     is_message: bool,
 ) -> Result<(Option<MessageInfo>, RequestIntent), Rejection> {
     match mcp::read_calls(body, mcp::allows_batches(headers) || !is_message) {

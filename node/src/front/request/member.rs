@@ -15,7 +15,7 @@ use proto::id::Principal;
 use proto::wire::Caller;
 use ringway_config::{Endpoint, Route};
 use ringway_http::headers::{Headers, LAST_EVENT_ID};
-use ringway_mcp::modern;
+use ringway_mcp::{Json, modern};
 use ringway_merge::MemberRequest;
 
 impl Front {
@@ -81,8 +81,10 @@ pub(in crate::front) fn needs_claims(route: &Route, request: &MemberRequest) -> 
     let resumes_call =
         || request.headers.get(LAST_EVENT_ID).is_some_and(|id| Resumption::parse(id.as_bytes()).is_some());
     // Answers to the server's questions, and cancellations.
-    let has_no_call =
-        || ringway_mcp::peek(&request.body, false).is_ok_and(|message| message.calls.ids().is_empty());
+    let has_no_call = || {
+        ringway_mcp::peek(Json::valid(&request.body), false)
+            .is_ok_and(|message| message.calls.ids().is_empty())
+    };
     !(route.required_claims.is_empty() || request.method == Method::DELETE || resumes_call() || has_no_call())
 }
 

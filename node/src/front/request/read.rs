@@ -45,6 +45,8 @@ pub(in crate::front) struct ParsedRequest {
     /// The calls that await a response.
     pub(in crate::front) calls: Calls,
     pub(in crate::front) lists_tools: bool,
+    /// Whether the request is `initialize` or `server/discover`.
+    pub(in crate::front) is_handshake: bool,
     pub(in crate::front) without_session: SessionlessPolicy,
     /// The client's connection, if it requests a protocol upgrade.
     pub(in crate::front) upgrade_client: Option<UpgradeClient>,
@@ -203,9 +205,11 @@ impl Front {
                     target,
                     headers,
                     body,
+                    is_valid_json: false,
                 },
                 calls: Calls::None,
                 lists_tools: false,
+                is_handshake: false,
                 without_session: SessionlessPolicy::Forward,
                 upgrade_client: client,
                 identity: None,

@@ -25,9 +25,12 @@ const CALL_ID_LEN_MAX: usize = 256;
 
 /// Returns whether one of the events has an id that [`CallIds`] has written.
 pub(super) fn has_call_id(events: &[u8]) -> bool {
-    let mut ids =
-        events.split(|byte| matches!(byte, b'\n' | b'\r')).filter_map(|line| line.strip_prefix(b"id:"));
-    ids.any(|id| id.trim_ascii_start().starts_with(TAG.as_bytes()))
+    let mut line_starts =
+        std::iter::once(0).chain(memchr::memchr2_iter(b'\n', b'\r', events).map(|end| end + 1));
+    line_starts.any(|start| {
+        let id = events[start..].strip_prefix(b"id:").unwrap_or_default();
+        id.strip_prefix(b" ").unwrap_or(id).starts_with(TAG.as_bytes())
+    })
 }
 
 /// Which events of a stream get an id that names the call.

@@ -5,6 +5,7 @@
 use super::call_ids::{ANSWERED_LINE, Resumption, has_call_id};
 use super::errors::undelivered_body;
 use super::resume::resumption;
+use crate::front::request::read::ParsedRequest;
 use crate::front::state::Front;
 use crate::routed_request::{Affinity, RoutedRequest};
 use crate::router::{RouteError, Router};
@@ -27,7 +28,6 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
-const HANDSHAKES: [mcp::Method; 2] = [mcp::Method::Initialize, mcp::Method::Discover];
 /// Limits the number of deadlines that outlive their client's connection. Each holds up to 64 KiB of headers.
 static DETACHED: Semaphore = Semaphore::const_new(1024);
 
@@ -36,18 +36,14 @@ pub(in crate::front) struct CallDeadline {
     expires_at: Instant,
     unanswered: Calls,
     router: Arc<Router>,
-    /// A POST without a body in the call's session.
-    cancellation: Option<RoutedRequest>,
+    /// The call without its body, if it has a session.
+    call: Option<RoutedRequest>,
 }
 
 impl Front {
     #[inline]
-    pub(in crate::front) fn call_deadline(
-        &self,
-        request: &RoutedRequest,
-        calls: &Calls,
-    ) -> Option<Box<CallDeadline>> {
-        CallDeadline::new(request.route.call_timeout?, request, calls, &self.router)
+    pub(in crate::front) fn call_deadline(&self, parsed: &ParsedRequest) -> Option<Box<CallDeadline>> {
+        CallDeadline::new(parsed.request.route.call_timeout?, parsed, &self.router)
     }
 }
 
@@ -61,8 +57,7 @@ pub(in crate::front) async fn expired(deadline: Option<&CallDeadline>) -> RouteE
 impl CallDeadline {
     fn new(
         limit: Duration,
-        request: &RoutedRequest,
-        calls: &Calls,
+        ParsedRequest { request, calls, is_handshake, .. }: &ParsedRequest,
         router: &Arc<Router>,
     ) -> Option<Box<Self>> {
         let unanswered = match resumption(request) {
@@ -70,30 +65,21 @@ impl CallDeadline {
             Some(Resumption::Answered) | None => calls.clone(),
         };
 
-        let is_handshake = matches!(&request.body, RequestBody::Buffered(body)
-            if mcp::peek(body, true).is_ok_and(|message| HANDSHAKES.contains(&message.method)));
-        if matches!(unanswered, Calls::None) || is_handshake || request.kind == RequestKind::Listens {
+        if matches!(unanswered, Calls::None) || *is_handshake || request.kind == RequestKind::Listens {
             return None;
         }
 
         let session = if let Affinity::Session(id) = &request.affinity { Some(id) } else { None };
-        let cancellation = session.map(|id| {
-            let mut headers = request.headers.clone();
-            headers.retain(|name| !matches!(name.as_str(), "mcp-method" | "mcp-name"));
-            headers.remove(LAST_EVENT_ID);
-            headers.insert(header::ACCEPT, JSON_OR_EVENTS);
-            headers.insert(header::CONTENT_TYPE, JSON);
-            let derived =
-                request.derive(Affinity::Session(id.clone()), request.target.clone(), headers, Bytes::new());
-            RoutedRequest { method: Method::POST, kind: RequestKind::Repeatable, uid: 0, ..derived }
+        let call = session.map(|id| {
+            request.derive(
+                Affinity::Session(id.clone()),
+                request.target.clone(),
+                request.headers.clone(),
+                Bytes::new(),
+            )
         });
 
-        Some(Box::new(Self {
-            expires_at: Instant::now() + limit,
-            unanswered,
-            router: router.clone(),
-            cancellation,
-        }))
+        Some(Box::new(Self { expires_at: Instant::now() + limit, unanswered, router: router.clone(), call }))
     }
 
     /// Records that the client gets a response or `failure`. Only a timeout leaves something to cancel: after other
@@ -129,9 +115,12 @@ impl CallDeadline {
 
 impl Drop for CallDeadline {
     fn drop(&mut self) {
+        if self.unanswered.ids().is_empty() {
+            return;
+        }
+        let (Some(call), Ok(runtime)) = (self.call.take(), Handle::try_current()) else { return };
+        let mut request = into_notification(call);
         let calls = std::mem::take(&mut self.unanswered);
-        let request = self.cancellation.take().filter(|_| !calls.ids().is_empty());
-        let (Some(mut request), Ok(runtime)) = (request, Handle::try_current()) else { return };
         let (expires_at, router) = (self.expires_at, self.router.clone());
         runtime.spawn(ringway_runtime::boxed(async move {
             if Instant::now() < expires_at {
@@ -154,6 +143,15 @@ impl Drop for CallDeadline {
             }
         }));
     }
+}
+
+/// Turns a call, or the GET that resumes it, into a POST for a notification.
+fn into_notification(mut call: RoutedRequest) -> RoutedRequest {
+    call.headers.retain(|name| !matches!(name.as_str(), "mcp-method" | "mcp-name"));
+    call.headers.remove(LAST_EVENT_ID);
+    call.headers.insert(header::ACCEPT, JSON_OR_EVENTS);
+    call.headers.insert(header::CONTENT_TYPE, JSON);
+    RoutedRequest { method: Method::POST, kind: RequestKind::Repeatable, uid: 0, ..call }
 }
 
 /// Ends an event stream with an error for its unanswered calls. An event that has begun is completed first.

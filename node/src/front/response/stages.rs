@@ -2,12 +2,13 @@
 
 use super::rescue::{self, UsableResponse};
 use super::{deadline, errors, resume};
+use crate::front::calls::CallTracker;
 use crate::front::record::RequestRecord;
 use crate::front::request::origin::add_cors_headers;
 use crate::front::request::read::ParsedRequest;
 use crate::front::sessionless::is_sessionless_merged_request;
 use crate::front::state::{Front, OpenStreamGuard};
-use crate::front::tool_lists::ToolView;
+use crate::front::tool_lists::{ResponseKind, ToolView};
 use crate::router::RouteError;
 use crate::stream_credential::StreamCredential;
 use hyper::header::{CONNECTION, CONTENT_LENGTH, HeaderValue};
@@ -19,11 +20,36 @@ use ringway_http::body::{full, until, with_guard};
 use ringway_http::headers::HOPS;
 use ringway_http::response::{DelayedByTakeover, Response};
 use ringway_log::request_context;
-use ringway_mcp::sole_message;
+use ringway_mcp::{MessageSummary, sole_message};
 use ringway_metrics::{ANSWERED, ServedBy};
 use ringway_runtime::out_of_line;
 use std::pin::pin;
 use std::time::Duration;
+
+/// A response before the stages for `call_timeout` and tool rules.
+enum Routed {
+    /// One complete message, which neither stage would change.
+    Final(Response),
+    Unread(Response),
+}
+
+impl Routed {
+    /// Classifies a response by its only message, and records the call's outcome if the client will get that message.
+    fn read(
+        response: Response,
+        message: &MessageSummary,
+        filter: Option<ResponseKind>,
+        tracker: Option<&mut CallTracker>,
+    ) -> Self {
+        if filter.is_some_and(|kind| kind != ResponseKind::Call || message.is_tool_list()) {
+            return Self::Unread(response);
+        }
+        if let Some(tracker) = tracker {
+            tracker.record_sole_message(message);
+        }
+        Self::Final(response)
+    }
+}
 
 impl Front {
     /// Gets the response to a request, and passes it through the first stages. Also returns the outcome label for the
@@ -40,14 +66,14 @@ impl Front {
         }
 
         let tool_view = ToolView::for_request(&parsed);
+        let deadline = self.call_deadline(&parsed);
         let ParsedRequest { request, calls, without_session, upgrade_client: client, api_key, .. } = parsed;
-        let deadline = self.call_deadline(&request, &calls);
-        // A message read here is the one that the client gets, unless a later stage may replace it.
-        let tracker = record.calls.as_mut().filter(|_| tool_view.is_none() && deadline.is_none());
+        let filter = tool_view.as_ref().map(|view| view.source);
+        let tracker = record.calls.as_mut();
         // Pinned in place, because `select!` would move this large future.
         let mut routed = pin!(async {
             if let Some(from) = resume::resumption(&request).filter(|_| endpoint != Endpoint::Sse) {
-                return Ok(out_of_line(|| self.resume(request, from, credential)).await);
+                return Ok(Routed::Unread(out_of_line(|| self.resume(request, from, credential)).await));
             }
             let mut response = if is_sessionless_merged_request(&request) && endpoint == Endpoint::Mcp {
                 out_of_line(|| self.serve_merged(&request, without_session)).await?
@@ -57,39 +83,36 @@ impl Front {
                     // The session's owner watches a token, which the client's later messages can replace.
                     let credential =
                         credential.filter(|_| api_key.is_some() || request.route.jwt().is_none());
-                    return Ok(self.wrap_sse_stream(response, request, credential));
+                    return Ok(Routed::Unread(self.wrap_sse_stream(response, request, credential)));
                 }
                 // 1. Keep a subscription alive.
                 self.keep_subscribed(response, &request, api_key)
             };
             if rescue::is_complete_success(&response, &request) {
-                if let Some(tracker) = tracker
-                    && let Some(message) = sole_message::take(&mut response)
-                {
-                    tracker.record_sole_message(&message);
-                }
-                return Ok(response);
+                return Ok(match tracker.as_ref().and_then(|_| sole_message::take(&mut response)) {
+                    Some(message) => Routed::read(response, &message, filter, tracker),
+                    None => Routed::Unread(response),
+                });
             }
             if let Some(answer) = rescue::sole_answer(&mut response, &calls) {
-                if let Some(tracker) = tracker {
-                    tracker.record_sole_message(&answer);
-                }
                 response.headers_mut().remove(CONTENT_LENGTH); // the owner may have prefixed the event's id
-                return Ok(response);
+                return Ok(Routed::read(response, &answer, filter, tracker));
             }
             // 2. Buffer a short response, so that a broken one can be replaced, or complete an upgrade.
-            Ok(match out_of_line(|| self.rescue(response, &request, &calls, without_session)).await? {
-                UsableResponse::Response(response) => match client {
-                    Some(client) if response.status() == StatusCode::SWITCHING_PROTOCOLS => {
-                        self.complete_upgrade(response, client, credential)
+            Ok(Routed::Unread(
+                match out_of_line(|| self.rescue(response, &request, &calls, without_session)).await? {
+                    UsableResponse::Response(response) => match client {
+                        Some(client) if response.status() == StatusCode::SWITCHING_PROTOCOLS => {
+                            self.complete_upgrade(response, client, credential)
+                        }
+                        Some(_) | None => end_with_credential(response, credential),
+                    },
+                    // 3. Let an event stream outlive its owner.
+                    UsableResponse::Events(response) => {
+                        self.continue_events(response, request, &calls, credential)
                     }
-                    Some(_) | None => end_with_credential(response, credential),
                 },
-                // 3. Let an event stream outlive its owner.
-                UsableResponse::Events(response) => {
-                    self.continue_events(response, request, &calls, credential)
-                }
-            })
+            ))
         });
 
         let result = tokio::select! {
@@ -98,6 +121,16 @@ impl Front {
             failure = deadline::expired(deadline.as_deref()) => Err(failure),
             // Respond before the drain closes the connection.
             () = self.drain_signal.aborted() => Err(RouteError::Refused(Refusal::maybe_run(Reason::OwnerBroke))),
+        };
+        let result = match result {
+            Ok(Routed::Final(response)) => {
+                if let Some(deadline) = deadline {
+                    deadline.finish(None);
+                }
+                return (response, ANSWERED);
+            }
+            Ok(Routed::Unread(response)) => Ok(response),
+            Err(failure) => Err(failure),
         };
         let result = match deadline {
             Some(deadline) => deadline.watch(result),
@@ -193,5 +226,31 @@ pub(super) fn end_with_credential(response: Response, credential: Option<Box<Str
     match credential.filter(|_| ringway_mcp::is_event_stream(response.headers())) {
         Some(credential) => response.map(|body| until(body, credential.ended(), None)),
         None => response,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_call_result_skips_the_list_filter() {
+        let list = r#"{"id":1,"result":{"tools":[{"name":"hidden","inputSchema":{}}]}}"#;
+        let escaped_list = r#"{"id":1,"result":{"\u0074ools":[],"content":null}}"#;
+        let result = r#"{"id":1,"result":{"content":[],"tools":[]}}"#;
+        for (json, filter, is_final) in [
+            (list, None, true),
+            (result, Some(ResponseKind::Call), true),
+            (list, Some(ResponseKind::Call), false),
+            (escaped_list, Some(ResponseKind::Call), false),
+            (result, Some(ResponseKind::List), false),
+            (result, Some(ResponseKind::Batch), false),
+            (result, Some(ResponseKind::Stream), false),
+        ] {
+            let mut response = Response::new(full(json));
+            let message = sole_message::take(&mut response).expect("one message");
+            let routed = Routed::read(response, &message, filter, None);
+            assert_eq!(matches!(routed, Routed::Final(_)), is_final, "{json}");
+        }
     }
 }

@@ -58,5 +58,6 @@ pub(super) fn get_request(
         target: route.path.clone(),
         headers,
         body: RequestBody::Buffered(Bytes::new()),
+        is_valid_json: false,
     }
 }

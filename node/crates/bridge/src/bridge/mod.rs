@@ -109,14 +109,14 @@ impl Bridges {
         start: StartOptions<impl Future<Output = Result<Pipe, OpenPipeError>> + Send + 'static>,
         request: UpstreamRequest<'_>,
     ) -> Result<Response, Refusal> {
-        let UpstreamRequest { route, method, headers, body, caller, .. } = request;
+        let UpstreamRequest { route, method, headers, body, is_valid_json, caller, .. } = request;
         let headers = Arc::new(headers);
         match method {
             Method::POST => {
                 let RequestBody::Buffered(body) = body else {
                     return Err(Refusal::not_run(Reason::UpstreamInvalid));
                 };
-                match parse_post(&headers, body) {
+                match parse_post(&headers, body, is_valid_json) {
                     Ok((post, _)) if post.is_initialize() && !headers.contains_key(SESSION_ID) => {
                         let client = (route.id, caller);
                         let initializing =

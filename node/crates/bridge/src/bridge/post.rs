@@ -14,7 +14,7 @@ pub(super) struct ParsedPost {
 }
 
 impl ParsedPost {
-    fn read(body: &Bytes) -> Result<Self, RpcParseError> {
+    fn read(body: &Bytes, is_valid_json: bool) -> Result<Self, RpcParseError> {
         // Batches in revisions without them were rejected at the entry node.
         if body.trim_ascii_start().starts_with(b"[") {
             let calls = mcp::peek(body, true)?.calls;
@@ -22,7 +22,7 @@ impl ParsedPost {
             return Ok(Self { messages, is_batch: true, calls });
         }
 
-        let message = Message::validate(body)?;
+        let message = if is_valid_json { Message::parse(body.clone()) } else { Message::validate(body) }?;
         let calls =
             if let Kind::Request { id, .. } = message.kind() { Calls::One(id.clone()) } else { Calls::None };
         Ok(Self { messages: vec![message], is_batch: false, calls })
@@ -37,6 +37,7 @@ impl ParsedPost {
 pub(super) fn parse_post(
     headers: &Headers,
     body: &Bytes,
+    is_valid_json: bool,
 ) -> Result<(ParsedPost, ResponseFormat), RejectReason> {
     if !is_json(headers) {
         return Err(RejectReason::MediaType);
@@ -52,7 +53,7 @@ pub(super) fn parse_post(
     } else {
         return Err(RejectReason::NotAcceptable);
     };
-    Ok((ParsedPost::read(body).map_err(RejectReason::NotRpc)?, format))
+    Ok((ParsedPost::read(body, is_valid_json).map_err(RejectReason::NotRpc)?, format))
 }
 
 fn is_json(headers: &Headers) -> bool {
@@ -88,4 +89,22 @@ pub(super) fn match_accept_header(headers: &Headers, media_type: &str) -> Accept
         }
     }
     accepted
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_arguments_are_checked_unless_the_node_has_done_so() {
+        let call = |last: &str| {
+            let arguments = format!("[{}{last}]", "1,".repeat(2_000));
+            Bytes::from(mcp::format_message(Some(1), "tools/call", arguments))
+        };
+        assert!(matches!(ParsedPost::read(&call("nul"), false), Err(RpcParseError::NotJson(_))));
+        for is_valid_json in [false, true] {
+            let post = ParsedPost::read(&call("null"), is_valid_json).expect("a call");
+            assert_eq!((post.calls.ids().len(), &*post.messages[0]), (1, &call("null")));
+        }
+    }
 }

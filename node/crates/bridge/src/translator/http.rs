@@ -143,6 +143,7 @@ impl HttpLink {
                 target: &self.target,
                 headers: headers.clone_to_extend(),
                 body,
+                is_valid_json: false,
                 caller: None,
                 state: None,
                 merger: None,

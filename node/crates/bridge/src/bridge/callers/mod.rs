@@ -51,7 +51,7 @@ impl CallerServers {
         open: impl Future<Output = Result<Pipe, Refusal>>,
         request: UpstreamRequest<'_>,
     ) -> Result<Response, Refusal> {
-        let UpstreamRequest { route, method, headers, body, caller, .. } = request;
+        let UpstreamRequest { route, method, headers, body, is_valid_json, caller, .. } = request;
         let (RequestBody::Buffered(body), Some(caller)) = (body, caller) else {
             return Err(Refusal::not_run(Reason::UpstreamInvalid));
         };
@@ -59,7 +59,7 @@ impl CallerServers {
             return Ok(reject(RejectReason::Method, &Calls::None));
         }
 
-        let (post, format) = match parse_post(&headers, body) {
+        let (post, format) = match parse_post(&headers, body, is_valid_json) {
             Ok(parsed) => parsed,
             Err(reason) => return Ok(reject(reason, &Calls::None)),
         };

@@ -52,6 +52,7 @@ async fn post_as(
         target: "/mcp",
         headers,
         body: &RequestBody::Buffered(Bytes::from(message.to_string())),
+        is_valid_json: false,
         caller: Some(caller),
         state: None,
         merger: None,

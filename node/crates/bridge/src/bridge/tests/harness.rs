@@ -159,6 +159,7 @@ impl TestClient {
             target: "/mcp",
             headers: self.headers.clone(),
             body: &RequestBody::Buffered(body),
+            is_valid_json: false,
             caller: self.caller,
             state: None,
             merger: None,
