@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 
 use anyhow::Context as _;
+use serde_json::json;
 
 use super::web;
 use crate::dice::SeededRng;
@@ -17,15 +18,23 @@ use crate::real::{places, system};
 
 /// An unauthenticated route to two replicas that respond with event streams.
 pub(super) const TOOLS: &str = "/mcp";
-/// A route that requires a JWT or an API key, to a server that responds with JSON.
+/// A route with a login, tool rules and a timeout, to a server that responds with JSON and one that streams.
 pub(super) const TEAM: &str = "/team";
 /// A route to a stdio server, with one process per session.
 pub(super) const LOCAL: &str = "/local";
+/// A route that merges `LOCAL` and `TOOLS`.
+pub(super) const MERGED: &str = "/all";
 /// A route to an HTTP+SSE server.
 pub(super) const SSE: &str = "/old";
 /// Plain HTTP routes: `SITE` has no affinity, and `JOBS` has header affinity.
 pub(super) const SITE: &str = "/site";
 pub(super) const JOBS: &str = "/jobs";
+
+const TOOL_RULES: &str = r#"[
+    { name = "admin_*", deny = true },
+    { name = "*", claim = { roles = "member" } },
+    { name = "*", caller = "a-script" },
+]"#;
 
 /// The training's nodes and servers, all killed on drop.
 pub(super) struct Deployment {
@@ -68,7 +77,12 @@ impl Deployment {
         );
         let routes = [
             Route::upstreams(&[first.url.clone(), second.url.clone()]),
-            Route::upstreams(std::slice::from_ref(&team.url)).at(TEAM).toml("auth", &auth),
+            Route::upstreams(&[team.url.clone(), second.url.clone()])
+                .at(TEAM)
+                .toml("auth", &auth)
+                .toml("tools", TOOL_RULES)
+                .text("call_timeout", "10m"),
+            Route::merge(&[(LOCAL, ""), (TOOLS, "web_")]).at(MERGED),
             Route::command(&upstream::fixture_stdio().await?).at(LOCAL),
             Route::upstreams(&[old]).at(SSE).text("transport", "sse"),
             Route::plain(SITE, &site),
@@ -94,7 +108,7 @@ impl Deployment {
         let endpoints = vec![
             endpoint("a", None, 8),
             endpoint("b", None, 8),
-            endpoint("c", Some(authority.client(&["http/1.1"])), 3),
+            endpoint("c", Some(authority.client(&["http/1.1"])), 6),
             endpoint("c", Some(authority.client(&["h2"])), 1),
         ];
         Ok(Deployment { cluster, endpoints, issuer, api_key, _servers: servers })
@@ -115,7 +129,11 @@ impl Deployment {
     pub(super) fn authorization(&self, route: &str, rng: &mut SeededRng) -> Option<String> {
         match (route, rng.below(3)) {
             (TEAM, 0) => Some(format!("Bearer {}", self.api_key)),
-            (TEAM, _) => Some(format!("Bearer {}", self.issuer.token(&format!("user-{}", rng.below(50))))),
+            (TEAM, _) => {
+                let subject = format!("user-{}", rng.below(50));
+                let claims = json!({ "sub": subject, "roles": ["reader", "member"], "ext": "e".repeat(rng.below(1_500)) });
+                Some(format!("Bearer {}", self.issuer.sign(&claims)))
+            }
             // A token for the upstream, which the node does not check.
             (_, 0) => Some(format!("Bearer {:016x}{:016x}", rng.next_u64(), rng.next_u64())),
             _ => None,
@@ -123,8 +141,11 @@ impl Deployment {
     }
 }
 
-/// Returns a command prefix that pins a process to one core.
+/// Returns a command prefix that pins a process to one core, if the system can.
 fn on_one_core() -> anyhow::Result<Vec<String>> {
+    if !cfg!(target_os = "linux") {
+        return Ok(Vec::new());
+    }
     let first = system::usable_cores()?.first().context("no core is allowed")?.to_string();
     Ok(["taskset", "-c", &first].map(str::to_owned).to_vec())
 }

@@ -34,8 +34,7 @@ pub struct Size {
 }
 
 impl Size {
-    /// 24 x 15 x 250 = 90,000 calls and 40 x 15 = 600 short sessions. That takes about 60 s of CPU time, half of it in
-    /// the nodes, which run several times slower when instrumented.
+    /// About 120,000 calls and 600 short sessions.
     pub const FULL: Size = Size { clients: 48, repeats: 15, calls: 250 };
     /// A smoke test that runs every scenario briefly.
     pub const SMOKE: Size = Size { clients: 16, repeats: 1, calls: 8 };

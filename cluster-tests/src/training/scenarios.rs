@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::client::{Client, Stream, call_params};
 use super::connection::Connection;
-use super::deployment::{Deployment, JOBS, LOCAL, SITE, SSE, TEAM, TOOLS};
+use super::deployment::{Deployment, JOBS, LOCAL, MERGED, SITE, SSE, TEAM, TOOLS};
 use super::sdk::Request;
 use super::web::PAGE_LEN_MAX;
 use crate::dice::SeededRng;
@@ -31,6 +31,8 @@ pub(super) enum Scenario {
     Modern,
     /// A session with a stdio upstream.
     Stdio,
+    /// A session on a merged route.
+    Merged,
     /// A session with an HTTP+SSE upstream.
     SseServer,
     SseClient,
@@ -38,15 +40,16 @@ pub(super) enum Scenario {
     Site,
 }
 
-/// The weight of each scenario, out of 90.
-pub(super) const SHARES: [(Scenario, usize); 10] = [
+/// The weight of each scenario, out of 95.
+pub(super) const SHARES: [(Scenario, usize); 11] = [
     (Scenario::Work, 24),
     (Scenario::Browse, 40),
     (Scenario::Listen, 5),
     (Scenario::Interactive, 3),
     (Scenario::Documents, 3),
     (Scenario::Modern, 8),
-    (Scenario::Stdio, 1),
+    (Scenario::Stdio, 3),
+    (Scenario::Merged, 3),
     (Scenario::SseServer, 1),
     (Scenario::SseClient, 1),
     (Scenario::Site, 4),
@@ -69,6 +72,7 @@ impl Scenario {
             Scenario::Documents => documents(Client::open(deployment, route, rng).await?).await,
             Scenario::Modern => modern(Client::modern(deployment, route, rng), calls).await,
             Scenario::Stdio => work(Client::open(deployment, LOCAL, rng).await?, calls).await,
+            Scenario::Merged => work(Client::open(deployment, MERGED, rng).await?, calls).await,
             Scenario::SseServer => browse(Client::open(deployment, SSE, rng).await?).await,
             Scenario::SseClient => sse_client(deployment).await,
             Scenario::Site => site(deployment, rng).await,
