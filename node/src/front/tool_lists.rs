@@ -33,7 +33,7 @@ pub(super) struct ToolView {
     route: Arc<Route>,
     identity: Option<Arc<CallerIdentity>>,
     calls: Calls,
-    pub(super) source: ResponseKind,
+    source: ResponseKind,
 }
 
 /// The kind of response being filtered.
@@ -52,33 +52,37 @@ pub(super) enum ResponseKind {
     Subscription,
 }
 
-impl ToolView {
+impl ResponseKind {
     /// Returns `None` if the response can't contain a list to filter or need a notification.
-    pub(super) fn for_request(parsed: &ParsedRequest) -> Option<Box<Self>> {
-        let ParsedRequest { request, calls, identity, lists_tools, .. } = parsed;
-        let source = if request.kind == RequestKind::Listens {
-            ResponseKind::Subscription
+    pub(super) fn for_request(parsed: &ParsedRequest) -> Option<Self> {
+        let ParsedRequest { request, calls, lists_tools, .. } = parsed;
+        Some(if request.kind == RequestKind::Listens {
+            Self::Subscription
         } else if request.method == Method::GET && request.route.speaks_mcp() {
-            ResponseKind::Stream
+            Self::Stream
         } else if request.route.tools.is_none()
             || (calls.ids().is_empty() && !lists_tools)
             || request.endpoint() == Endpoint::Messages
         {
             return None;
         } else if !lists_tools {
-            ResponseKind::Call
+            Self::Call
         } else if calls.ids().len() > 1 {
-            ResponseKind::Batch
+            Self::Batch
         } else {
-            ResponseKind::List
-        };
+            Self::List
+        })
+    }
+}
 
-        Some(Box::new(Self {
-            route: request.route.clone(),
-            identity: identity.clone(),
-            calls: calls.clone(),
-            source,
-        }))
+impl ToolView {
+    pub(super) fn new(
+        route: Arc<Route>,
+        identity: Option<Arc<CallerIdentity>>,
+        calls: Calls,
+        source: ResponseKind,
+    ) -> Self {
+        Self { route, identity, calls, source }
     }
 
     /// Returns the filtered response, and its outcome label for the metrics.

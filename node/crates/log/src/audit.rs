@@ -55,7 +55,7 @@ impl AuditTrail {
             text = escape_unprintable_json(&String::from_utf8_lossy(&text)).into_owned().into_bytes();
         }
         text.push(b'\n');
-        let _ = self.0.clone().write_all(&text); // never fails
+        self.0.push(&text);
         SPARE.set(text);
     }
 

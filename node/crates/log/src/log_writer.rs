@@ -89,11 +89,9 @@ impl LogWriter {
             }
         }
     }
-}
 
-/// Each write must hold complete lines.
-impl Write for LogWriter {
-    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+    /// Queues complete lines.
+    pub(super) fn push(&self, event: &[u8]) {
         let mut state = self.0.state.locked();
         // After a dropped line, no other is accepted until the gap has been reported.
         let has_room = state.pending.is_empty() || state.pending.len() + event.len() <= PENDING_LEN_MAX;
@@ -108,6 +106,13 @@ impl Write for LogWriter {
             state.dropped += lines;
             self.0.options.dropped.inc_by(lines);
         }
+    }
+}
+
+/// Each write must hold complete lines.
+impl Write for LogWriter {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        self.push(event);
         Ok(event.len())
     }
 

@@ -50,7 +50,7 @@ impl Front {
 /// Waits for the deadline, or forever if there is none.
 pub(in crate::front) async fn expired(deadline: Option<&CallDeadline>) -> RouteError {
     let Some(deadline) = deadline else { return pending().await };
-    Box::pin(sleep_until(deadline.expires_at)).await; // boxed, to keep every request's future small
+    sleep_until(deadline.expires_at).await;
     RouteError::Refused(Refusal::maybe_run(Reason::CallTimeout))
 }
 

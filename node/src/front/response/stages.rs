@@ -65,10 +65,12 @@ impl Front {
             return out_of_line(|| self.handle_sse_post(parsed, record.calls.take())).await;
         }
 
-        let tool_view = ToolView::for_request(&parsed);
+        let filter = ResponseKind::for_request(&parsed);
         let deadline = self.call_deadline(&parsed);
-        let ParsedRequest { request, calls, without_session, upgrade_client: client, api_key, .. } = parsed;
-        let filter = tool_view.as_ref().map(|view| view.source);
+        let ParsedRequest {
+            request, calls, without_session, upgrade_client: client, api_key, identity, ..
+        } = parsed;
+
         let tracker = record.calls.as_mut();
         // Pinned in place, because `select!` would move this large future.
         let mut routed = pin!(async {
@@ -143,10 +145,10 @@ impl Front {
         };
 
         // 5. Hide tools in lists.
-        match tool_view {
-            Some(view) => out_of_line(|| view.apply(response, &self.latest_routes, &self.metrics)).await,
-            None => (response, ANSWERED),
-        }
+        let Some(kind) = filter else { return (response, ANSWERED) };
+        let route = &self.routes[record.route_index.expect("a parsed request has a route")];
+        let view = || ToolView::new(route.clone(), identity, calls.clone(), kind);
+        out_of_line(|| view().apply(response, &self.latest_routes, &self.metrics)).await
     }
 
     /// Passes a response through the last stages, which also apply to this node's own responses.
