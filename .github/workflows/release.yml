@@ -22,7 +22,7 @@ jobs:
       - uses: dtolnay/rust-toolchain@v1
         with:
           toolchain: 1.95.0
-          components: llvm-tools # for deploy/build-with-profile
+          components: llvm-tools # for deploy/record-profile
       - uses: actions/setup-python@v6 # for the wheel
         with:
           python-version: "3.11"

@@ -1,4 +1,4 @@
-//! `training`: runs a typical workload against a cluster. `deploy/build-with-profile` uses it to profile an
+//! `training`: runs a typical workload against a cluster. `deploy/record-profile` uses it to profile an
 //! instrumented node.
 
 use std::path::PathBuf;

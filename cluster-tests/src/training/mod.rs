@@ -1,4 +1,4 @@
-//! The workload for profile-guided builds, run by `deploy/build-with-profile` through the `training` program.
+//! The workload for profile-guided builds, run by `deploy/record-profile` through the `training` program.
 //!
 //! It shares no requests or backend with the benchmark, so that the build is not tuned to the benchmark. Every response
 //! is checked, since a profile of error paths would be worse than none.

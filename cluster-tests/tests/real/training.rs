@@ -1,4 +1,4 @@
-//! A short run of the PGO training workload that `deploy/build-with-profile` uses.
+//! A short run of the PGO training workload that `deploy/record-profile` uses.
 
 use cluster_tests::real::Cost;
 use cluster_tests::training::{self, Size};
