@@ -91,7 +91,10 @@ async fn open_sessions(
         });
     }
     // supergateway serializes the result again, without its padding.
-    let expect = Expect::FramedResult { len: shape.len / 2, hops: (peer != SUPERGATEWAY).then_some("0") };
+    let expect = match peer.as_str() {
+        SUPERGATEWAY => Expect::FramedResult { len: shape.len / 2, hops: None },
+        _ => Expect::FramedResult { len: shape.len * 99 / 100, hops: Some("0") },
+    };
     Ok(Entry {
         setting: if is_merged { format!("{shape}, merged") } else { shape.to_string() },
         peer,

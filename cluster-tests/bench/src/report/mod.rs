@@ -160,6 +160,13 @@ impl Report {
         measured: Option<&Spread>,
     ) {
         self.goals.push(GoalResult::new(what.into(), goal, unit, measured.map(Spread::median)));
+        self.void_goals_if_unusable();
+    }
+
+    fn void_goals_if_unusable(&mut self) {
+        if !self.is_usable() {
+            self.goals.iter_mut().for_each(|goal| goal.verdict = "unusable");
+        }
     }
 
     /// Records a goal for the median ratio of `peer` to `against`.
@@ -176,6 +183,7 @@ impl Report {
             let Figure { case, setting, name, .. } = figure;
             self.unusable.push(format!("{case}: {name}, {setting}, {RINGWAY} / {CONTROL} = {ratio:.3}"));
         }
+        self.void_goals_if_unusable();
     }
 
     pub(super) fn is_usable(&self) -> bool {
@@ -260,7 +268,11 @@ mod tests {
             // The machine slows down for both, and one turn is disturbed.
             report.row(figure.clone(), RINGWAY, Spread::new([10.0, 20.0, 30.0]));
             report.row(figure.clone(), CONTROL, Spread::new([90.0, 20.0 * factor, 30.0 * factor]));
+            report.ratio_goal(&figure, RINGWAY, CONTROL, Goal::AtMost(2.0));
             report.check_control(&figure);
+            assert_eq!(report.goals[0].verdict == "ok", is_usable);
+            report.ratio_goal(&figure, RINGWAY, CONTROL, Goal::AtMost(2.0));
+            assert_eq!(report.goals[1].verdict == "ok", is_usable);
             assert_eq!(report.is_usable(), is_usable, "{factor}");
             assert_eq!(report.to_markdown().starts_with("## This run is unusable"), !is_usable);
         }

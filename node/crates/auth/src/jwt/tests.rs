@@ -283,7 +283,6 @@ fn cache_entry_ends_on_key_change_or_expiry() {
     assert!(check(&tokens, &token).is_err(), "its key was withdrawn");
 
     let mut name = [0; 32];
-
     let version = tokens.keys.snapshot().version;
     tokens.cache_token(name, CachedToken { caller: caller.clone(), until_s: now_s() + 9, version });
     assert_eq!(tokens.cached_caller(&name, version), Some(caller.clone()));
