@@ -167,6 +167,10 @@ impl Hubs {
             if join.is_passive && actor.read(Machine::has_sessions) {
                 return Err(JoinError::Failed("the server is in use by an incompatible client".into()));
             }
+            // A reservation that nobody uses ends with the slot.
+            if actor.read(|machine| machine.is_succession_reserved(&policy)) {
+                return Err(JoinError::Retry("the server is restarting for another client".into()));
+            }
         }
 
         if let Some((at, refused, error)) = &*refusal

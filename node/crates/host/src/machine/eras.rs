@@ -165,6 +165,12 @@ impl Machine {
         is_compatible
     }
 
+    /// Returns whether the process has stopped for a sessionless client, whose turn a successor with `next` would take.
+    /// That client would then stop the successor too.
+    pub(crate) fn is_succession_reserved(&self, next: &Policy) -> bool {
+        self.era.is_outgrown && self.life.is_ending() && next.required_era == Some(RequiredEra::Session)
+    }
+
     /// Returns whether the process was started for a session, whose `initialize` must be the first message.
     pub(super) fn awaits_initialize(&self) -> bool {
         self.policy.required_era == Some(RequiredEra::Session)

@@ -242,6 +242,22 @@ async fn process_with_a_session_serves_both_eras_until_a_client_needs_more() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn session_leaves_the_next_process_to_the_client_that_caused_the_restart() {
+    let ([_server, mut one, _two], hub) = start_hub().await;
+    let must_wait = |capabilities| {
+        let (_, successor) = admit(&hub, capabilities);
+        hub.read(|machine| machine.is_succession_reserved(&successor))
+    };
+    assert!(!must_wait(json!({ "elicitation": {} })));
+
+    let client = join(&hub, 1);
+    send(&client, json!({ "id": 1, "method": "subscriptions/listen" })).await;
+    assert_eq!(one.from.recv().await, Some(Bytes::new()));
+    assert!(must_wait(json!({ "elicitation": {} })));
+    assert!(!must_wait(json!({})), "a translated session can share the process");
+}
+
+#[tokio::test(start_paused = true)]
 async fn server_that_refuses_discovery_is_never_restarted_for_it() {
     let (mut server, hub) = spawn_hub(policy(Scope::Caller, |_| {}));
     let [mut client, mut session] = [join(&hub, 1), join(&hub, 1)];
