@@ -14,7 +14,7 @@ pub(super) async fn wrapper() -> anyhow::Result<Vec<String>> {
     let source = places::scratch_file("slow_clock.c", include_str!("slow_clock.c"))?;
     let library = source.with_extension("so");
     let mut compiler = Command::new("cc");
-    compiler.args(["-O2", "-shared", "-fPIC", "-o"]).args([&library, &source]);
+    compiler.args(["-O2", "-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl");
     let output = compiler.output().await.context("starting the C compiler `cc`")?;
     ensure!(output.status.success(), "compiling slow_clock.c: {}", String::from_utf8_lossy(&output.stderr));
     Ok(vec!["env".to_owned(), format!("LD_PRELOAD={}", library.display())])
