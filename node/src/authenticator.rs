@@ -17,7 +17,6 @@ use ringway_config as config;
 use ringway_config::{Route, Upstream};
 use ringway_http::forwarded::{self, PROXY_HEADERS};
 use ringway_http::headers::{FieldName, Headers};
-use ringway_runtime::out_of_line;
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -160,13 +159,11 @@ impl Authenticator {
     ) -> Result<AuthenticatedCaller, Denied> {
         let known = match self.routes.get(&route.id) {
             None => return Ok(AuthenticatedCaller { caller: Caller::Anyone, identity: None }),
-            Some(AuthMethod::Token(tokens)) => {
-                out_of_line(|| tokens.check(headers, self.login_seal(route))).await?
-            }
+            Some(AuthMethod::Token(tokens)) => tokens.check(headers, self.login_seal(route)).await?,
             Some(AuthMethod::Header(header)) => header.check(headers)?,
             Some(AuthMethod::ApiKey(keys, tokens)) => match (keys.check(headers), tokens) {
                 (Some(checked), _) => checked?,
-                (None, Some(tokens)) => out_of_line(|| tokens.check(headers, self.login_seal(route))).await?,
+                (None, Some(tokens)) => tokens.check(headers, self.login_seal(route)).await?,
                 (None, None) => return Err(Denied::BadCredentials("An API key is required")),
             },
         };

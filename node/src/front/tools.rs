@@ -14,6 +14,7 @@ use ringway_config::Endpoint;
 use ringway_http::response::Response;
 use ringway_http::{client_network, forwarded};
 use ringway_mcp as mcp;
+use ringway_runtime::out_of_line;
 
 /// Length limit of a tool's name in errors, which repeat it for each call of a batch.
 const SHOWN_LEN_MAX: usize = 128;
@@ -54,7 +55,8 @@ impl Front {
         }
 
         for (tool, limit) in limited {
-            let wait = self.router.acquire_call(&rate_limit_key(&parsed.request, tool), limit).await;
+            let key = rate_limit_key(&parsed.request, tool);
+            let wait = out_of_line(|| self.router.acquire_call(&key, limit)).await;
             if !wait.is_zero() {
                 tracing::info!(?wait, "call refused: calls_per_minute exceeded");
                 let seconds = wait.as_secs_f64().ceil();
@@ -84,7 +86,7 @@ impl Front {
                 tracker.record_rejection(code);
                 match parsed.request.endpoint() {
                     // An HTTP+SSE client never takes a POST's response as the reply.
-                    Endpoint::Messages => self.put_on_stream(&parsed.request, message).await,
+                    Endpoint::Messages => out_of_line(|| self.put_on_stream(&parsed.request, message)).await,
                     Endpoint::Mcp | Endpoint::Sse => errors::local_reply(message),
                 }
             }

@@ -15,7 +15,7 @@ use lru::LruCache;
 use proto::wire::CallerAlias;
 use ringway_config::Jwt;
 use ringway_http::headers::Headers;
-use ringway_runtime::MutexExt;
+use ringway_runtime::{MutexExt, out_of_line};
 use ringway_text::join_list;
 use serde_json::{Number, Value};
 use std::borrow::Cow;
@@ -122,16 +122,19 @@ impl TokenVerifier {
     /// Verifies a token of the issuer.
     pub(crate) async fn identify(&self, token: &str) -> Result<Caller, Denied> {
         let token_digest = blake3::hash(token.as_bytes()).into();
-        if let Some(caller) = self.cached_caller(&token_digest, self.keys.version()) {
-            return Ok(caller);
+        match self.cached_caller(&token_digest, self.keys.version()) {
+            Some(caller) => Ok(caller),
+            None => out_of_line(|| self.verify_and_cache(token, token_digest)).await,
         }
+    }
 
+    async fn verify_and_cache(&self, token: &str, token_digest: [u8; 32]) -> Result<Caller, Denied> {
         let mut keys = self.keys.snapshot();
         let keys_at_arrival = keys.clone();
         let tracked_count = self.claims.locked().len();
         let mut verified = self.verify(token, keys.set.as_ref());
         while let Err(VerifyError::Key(miss)) = verified
-            && let Some(newer) = Box::pin(self.keys.wait_for_newer_keys(&keys_at_arrival, &keys, miss)).await
+            && let Some(newer) = self.keys.wait_for_newer_keys(&keys_at_arrival, &keys, miss).await
         {
             keys = newer;
             verified = self.verify(token, keys.set.as_ref());

@@ -21,7 +21,6 @@ use ringway_http::headers::Headers;
 use ringway_http::payload::RequestBody;
 use ringway_log::request_context;
 use ringway_mcp::{self as mcp, Json, MessageInfo, RequestIntent};
-use ringway_runtime::out_of_line;
 use std::sync::Arc;
 
 pub(super) const EXPIRED: &str = "The caller's credentials are no longer valid";
@@ -143,7 +142,7 @@ impl Front {
         };
         if parsed.request.route.tools.is_some()
             && let Some(called) = tracker
-            && let Some(refusal) = out_of_line(|| self.enforce_tool_rules(&parsed, called)).await
+            && let Some(refusal) = self.enforce_tool_rules(&parsed, called).await
         {
             return Err(Rejection::Tool(refusal));
         }
