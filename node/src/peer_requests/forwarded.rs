@@ -17,6 +17,7 @@ use ringway_http::budget::yield_if_large;
 use ringway_http::headers::{Headers, name};
 use ringway_http::join::split_small_body;
 use ringway_http::payload::RequestBody;
+use ringway_http::read_more::FIRST_READ_LEN;
 use ringway_http::response::{Response, ResponseHead};
 use ringway_http::upgrade;
 use ringway_log::{RequestContext, request_context};
@@ -311,6 +312,10 @@ impl PeerRequests {
             status: head.status.as_u16(),
             headers: encode_headers(&head.headers),
             upstream: context.and_then(|context| context.upstream()),
+            // A small body shares the head's write, and the entry node would not gather a very large one.
+            is_body_ready: body
+                .as_full()
+                .is_some_and(|body| (1..=FIRST_READ_LEN).contains(&split_small_body(body).1.len())),
         };
         writer.encode_with_body(&head, body)
     }

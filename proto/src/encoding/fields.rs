@@ -48,6 +48,8 @@ pub enum Field {
     IdleTime = 16,
     /// In `CallerNamesListed`: the callers' aliases.
     CallerAliases = 17,
+    /// In `ForwardResponseHead`: `true` if the whole body follows at once.
+    BodyIsReady = 18,
 }
 
 /// A set of encoded extension fields, known or not. An empty set, the usual case, takes one word.

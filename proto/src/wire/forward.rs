@@ -136,6 +136,9 @@ pub struct ForwardResponseHead<'a> {
     /// The upstream that responded, if the entry node requested it.
     #[serde(skip)]
     pub upstream: Option<String>,
+    /// Whether the responding node has the whole body, so that waiting for its end takes only the time of the transfer.
+    #[serde(skip)]
+    pub is_body_ready: bool,
 }
 
 /// The response of a node that does not serve the request; the entry node routes it again.
@@ -213,11 +216,15 @@ impl WireMessage for ForwardResponseHead<'_> {
         if let Some(upstream) = &self.upstream {
             fields.set(Field::Upstream, upstream);
         }
+        if self.is_body_ready {
+            fields.set(Field::BodyIsReady, &true);
+        }
         fields
     }
 
     fn apply_fields(&mut self, fields: &ExtensionFields) {
         self.upstream = fields.get(Field::Upstream);
+        self.is_body_ready = fields.get(Field::BodyIsReady).unwrap_or_default();
     }
 }
 
@@ -268,8 +275,14 @@ mod tests {
             "01040000005207090102fb2c010101010707070707070707070707070707070704504f5354042f6d63700206616363657074106170706c69636174696f6e2f6a736f6e0e6d63702d73657373696f6e2d6964057277312e78",
         );
 
-        let response =
-            ForwardResponseHead { view: Fingerprint(7), sessions: 300, status: 200, headers, upstream: None };
+        let response = ForwardResponseHead {
+            view: Fingerprint(7),
+            sessions: 300,
+            status: 200,
+            headers,
+            upstream: None,
+            is_body_ready: false,
+        };
         assert_golden(
             &response,
             "01050000003307fb2c01c80206616363657074106170706c69636174696f6e2f6a736f6e0e6d63702d73657373696f6e2d6964057277312e78",
@@ -308,6 +321,7 @@ mod tests {
             status: 200,
             headers: Headers::new(),
             upstream,
+            is_body_ready: true,
         };
 
         for (version, has_fields) in [(WireVersion::FIRST, false), (WireVersion::FIELDS, true)] {
@@ -316,7 +330,7 @@ mod tests {
             assert_eq!((read.client, read.wants_upstream), (client.filter(|_| has_fields), has_fields));
             let frame = codec::encode_frame(&response, version).expect("short enough");
             let read = codec::read::<ForwardResponseHead<'_>>(&frame).expect("a message");
-            assert_eq!(read.upstream.is_some(), has_fields);
+            assert_eq!((read.upstream.is_some(), read.is_body_ready), (has_fields, has_fields));
         }
     }
 }

@@ -246,7 +246,8 @@ proptest! {
             caller_values: None,
         };
         assert_round_trip(&forward, &mut Vec::new())?;
-        assert_round_trip(&ForwardResponseHead { view, sessions, status, headers, upstream }, &mut Vec::new())?;
+        let response = ForwardResponseHead { view, sessions, status, headers, upstream, is_body_ready: false };
+        assert_round_trip(&response, &mut Vec::new())?;
     }
 
     #[test]

@@ -112,7 +112,7 @@ impl Peers {
 
         let mut reader = FrameReader::new(recv);
         let outcome = match reader.read_frame().await {
-            Ok(frame) => read_response(&frame, reader, permit.clone()).unwrap_or_else(|error| {
+            Ok(frame) => read_response(&frame, reader, permit.clone()).await.unwrap_or_else(|error| {
                 tracing::warn!(to = %outgoing.to, %error, "unreadable response from another node");
                 connection_lost()
             }),
@@ -206,7 +206,7 @@ fn spawn_body_sender(writer: FrameWriter, body: BodyStream, permit: Arc<PeerStre
     });
 }
 
-fn read_response(
+async fn read_response(
     frame: &Frame,
     reader: FrameReader,
     permit: Arc<PeerStreamPermit>,
@@ -221,7 +221,7 @@ fn read_response(
     let upstream = head.upstream.take().map(Arc::from);
     let status = StatusCode::from_u16(head.status).unwrap_or(StatusCode::BAD_GATEWAY);
     let headers = Headers::from_unchecked(&head.headers);
-    let body = reader.into_guarded_body(permit);
+    let body = reader.into_guarded_body(head.is_body_ready, permit).await;
     let response = Response::from_parts(ResponseHead { status, headers, ..ResponseHead::default() }, body);
     Ok(ForwardOutcome::Response { response, sessions: head.sessions, upstream })
 }

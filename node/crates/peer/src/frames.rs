@@ -258,14 +258,25 @@ impl FrameReader {
 
     /// Returns the rest of the stream as a body in memory if all of it has arrived, as most responses have. Otherwise
     /// returns a streamed body, which holds `guard`.
-    pub(super) fn into_guarded_body(mut self, guard: impl Send + Unpin + 'static) -> BodyStream {
+    ///
+    /// Waits for a body that `is_ready` at its sender. QUIC interleaves the packets of concurrent responses, so such a body
+    /// often ends a few packets after its head.
+    pub(super) async fn into_guarded_body(
+        mut self,
+        is_ready: bool,
+        guard: impl Send + Unpin + 'static,
+    ) -> BodyStream {
         let mut arrived = SmallVec::<[Bytes; 4]>::new();
         let mut len = 0;
         let mut rest = loop {
             if len > FIRST_READ_LEN {
                 break self.into_body();
             }
-            let next = pin!(self.read_chunk()).poll(&mut Context::from_waker(Waker::noop()));
+            let next = if is_ready {
+                Poll::Ready(self.read_chunk().await)
+            } else {
+                pin!(self.read_chunk()).poll(&mut Context::from_waker(Waker::noop()))
+            };
             match next {
                 Poll::Ready(Ok(Some(chunk))) => {
                     len += chunk.len();
@@ -367,7 +378,10 @@ mod tests {
             send.write_all(rest.as_bytes()).await.expect("a reader");
             send.finish().expect("an open stream");
             send.stopped().await.expect("an acknowledgement");
-            assert_eq!(*reader.into_guarded_body(()).as_full().expect("a full body"), format!("first{rest}"));
+            assert_eq!(
+                *reader.into_guarded_body(false, ()).await.as_full().expect("a full body"),
+                format!("first{rest}")
+            );
         }
     }
 
@@ -375,21 +389,36 @@ mod tests {
     async fn body_continues_after_the_chunks_that_have_arrived() {
         let Arrival { mut send, reader, connection: _open } = arrival().await;
         send.write_all(b", second").await.expect("a reader");
-        let body = reader.into_guarded_body(());
+        let body = reader.into_guarded_body(false, ()).await;
         send.write_all(b", third").await.expect("a reader");
         send.finish().expect("an open stream");
         assert_eq!(collect(body).await.expect("a whole body"), "first, second, third");
     }
 
     #[tokio::test]
+    async fn ready_body_is_awaited_up_to_a_limit() {
+        for (len, is_gathered) in [(15_000, true), (FIRST_READ_LEN, false)] {
+            let Arrival { mut send, reader, connection: _open } = arrival().await;
+            let rest = "x".repeat(len);
+            let sending = async {
+                send.write_all(rest.as_bytes()).await.expect("a reader");
+                send.finish().expect("an open stream");
+            };
+            let (body, ()) = tokio::join!(biased; reader.into_guarded_body(true, ()), sending);
+            assert_eq!(body.as_full().is_some(), is_gathered);
+            assert_eq!(collect(body).await.expect("a whole body"), format!("first{rest}"));
+        }
+    }
+
+    #[tokio::test]
     async fn reset_body_never_looks_complete() {
-        for has_arrived in [false, true] {
+        for (has_arrived, is_ready) in [(false, false), (true, false), (false, true), (true, true)] {
             let Arrival { mut send, reader, connection } = arrival().await;
             send.reset(VarInt::from_u32(StreamCode::UpstreamBroke as u32)).expect("an open stream");
             if has_arrived {
                 wait_until("the reset arrives", || connection.stats().frame_rx.reset_stream > 0).await;
             }
-            assert_eq!(collect(reader.into_guarded_body(())).await, Err(BodyError::Upstream));
+            assert_eq!(collect(reader.into_guarded_body(is_ready, ()).await).await, Err(BodyError::Upstream));
         }
     }
 }
