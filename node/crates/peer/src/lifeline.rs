@@ -107,7 +107,7 @@ async fn maintain(
     addr: SocketAddr,
     events: mpsc::Sender<LifelineEvent>,
 ) {
-    let mut detector = DeathDetector::new(node, !endpoint.behind_proxy);
+    let mut detector = DeathDetector::new(node);
     loop {
         tokio::time::sleep(detector.backoff()).await;
         let result = connect_lifeline(&endpoint, addr).await;
@@ -191,7 +191,8 @@ pub(super) async fn connect_lifeline(endpoint: &PeerEndpoint, addr: SocketAddr) 
     let connecting = async {
         let tcp = match TcpStream::connect(addr).await {
             Ok(tcp) => tcp,
-            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+            // A proxy that restarts refuses connections, and also silences the live node behind it.
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused && !endpoint.behind_proxy => {
                 return Ok(ConnectResult::Refused);
             }
             Err(error) => return Err(error),
@@ -301,6 +302,16 @@ mod tests {
             let event = next(&mut events).await;
             assert_eq!(event, Some(LifelineEvent::Refuses(incarnation(5))), "it may be open to QUIC alone");
         }
+    }
+
+    #[tokio::test]
+    async fn refusal_by_a_proxy_is_no_evidence() {
+        let (endpoint, addr, accepting) = start(incarnation(5));
+        let (direct, _) = bind(1, incarnation(1));
+        kill(endpoint, accepting).await;
+        assert!(matches!(connect_lifeline(&direct, addr).await, ConnectResult::Refused));
+        let proxied = Arc::into_inner(direct).expect("the only one").behind_proxy(true);
+        assert!(matches!(connect_lifeline(&proxied, addr).await, ConnectResult::Inconclusive));
     }
 
     #[tokio::test]

@@ -1,9 +1,9 @@
 //! Decides from the attempts to open a lifeline whether a process has died.
 //!
 //! A live process may also cause a timeout, an unreachable network or a failed handshake, so none of these is proof.
-//! Refusals prove a death only if there are two (a port may close briefly), if a lifeline was established before (the
-//! port may never have been open to TCP), and without `peers_behind_proxy`. Otherwise the finding is
-//! [`LifelineFinding::Refuses`], which counts only together with silence.
+//! Refusals prove a death only if there are two (a port may close briefly), and if a lifeline was established before
+//! (the port may never have been open to TCP). Otherwise the finding is [`LifelineFinding::Refuses`], which counts only
+//! together with silence.
 
 use super::ConnectResult;
 use crate::timers::{REDIAL_BACKOFF_MAX, REDIAL_BACKOFF_MIN, REFUSAL_GAP_MIN, STABLE_AFTER};
@@ -27,8 +27,6 @@ pub(super) enum LifelineFinding<L> {
 #[derive(Debug)]
 pub(super) struct DeathDetector {
     node: NodeRef,
-    /// Whether refusals prove death; false behind a proxy.
-    refusals_prove: bool,
     /// Whether a lifeline was ever established, which shows that the port was open.
     was_established: bool,
     /// When the current run of consecutive refusals started.
@@ -38,8 +36,8 @@ pub(super) struct DeathDetector {
 }
 
 impl DeathDetector {
-    pub(super) fn new(node: NodeRef, refusals_prove: bool) -> Self {
-        Self { node, refusals_prove, was_established: false, refused: None, attempts: 0 }
+    pub(super) fn new(node: NodeRef) -> Self {
+        Self { node, was_established: false, refused: None, attempts: 0 }
     }
 
     pub(super) fn record_attempt<L>(&mut self, result: ConnectResult<L>, now: Instant) -> LifelineFinding<L> {
@@ -49,7 +47,7 @@ impl DeathDetector {
                 let first = *self.refused.get_or_insert(now);
                 return if now - first < REFUSAL_GAP_MIN {
                     LifelineFinding::Inconclusive
-                } else if self.was_established && self.refusals_prove {
+                } else if self.was_established {
                     LifelineFinding::Gone(None)
                 } else {
                     LifelineFinding::Refuses
@@ -99,7 +97,7 @@ mod tests {
 
     #[test]
     fn only_two_spaced_refusals_prove_death() {
-        let mut detector = DeathDetector::new(incarnation(5), true);
+        let mut detector = DeathDetector::new(incarnation(5));
         let start = Instant::now();
         for (ms, result, expected) in [
             (0, ConnectResult::Refused, LifelineFinding::Inconclusive),
@@ -118,24 +116,9 @@ mod tests {
     }
 
     #[test]
-    fn refusals_behind_proxy_never_prove_death() {
-        let mut detector = DeathDetector::new(incarnation(5), false);
-        let start = Instant::now();
-        let mut attempt =
-            |result, seconds| detector.record_attempt(result, start + Duration::from_secs(seconds));
-        assert_eq!(attempt(ConnectResult::Greeted(incarnation(5), ()), 0), LifelineFinding::Established(()));
-        assert_eq!(attempt(ConnectResult::Refused, 0), LifelineFinding::Inconclusive);
-        for seconds in 1..10 {
-            assert_eq!(attempt(ConnectResult::Refused, seconds), LifelineFinding::Refuses);
-        }
-        let reborn = incarnation(6);
-        assert_eq!(attempt(ConnectResult::Greeted(reborn, ()), 0), LifelineFinding::Gone(Some(reborn)));
-    }
-
-    #[test]
     fn only_later_incarnation_of_same_node_proves_death() {
         let first_attempt =
-            |result| DeathDetector::new(incarnation(5), true).record_attempt(result, Instant::now());
+            |result| DeathDetector::new(incarnation(5)).record_attempt(result, Instant::now());
         for (responder, verdict) in [
             (incarnation(5), LifelineFinding::Established(())),
             (incarnation(6), LifelineFinding::Gone(Some(incarnation(6)))),
@@ -151,7 +134,7 @@ mod tests {
 
     #[test]
     fn backoff_grows_until_lifeline_is_stable() {
-        let mut detector = DeathDetector::new(incarnation(5), true);
+        let mut detector = DeathDetector::new(incarnation(5));
         for expected_ms in [0, 11, 20, 40, 100, 200, 400, 800, 1_000, 1_000] {
             assert_eq!(detector.backoff().as_millis(), expected_ms);
             detector.record_attempt::<()>(ConnectResult::Inconclusive, Instant::now());
