@@ -50,7 +50,8 @@ pub async fn manage_tunnels(endpoint: Arc<PeerEndpoint>) {
         tried.retain(|_, tried_at| tried_at.elapsed() < TUNNEL_RETRY);
         for peer in std::mem::take(&mut *endpoint.tunnels.wanted.locked()) {
             let is_open = endpoint.tunnels.is_open(peer) || open_to.contains(&peer);
-            if !is_open && tried.insert(peer, Instant::now()).is_none() {
+            if !is_open && !tried.contains_key(&peer) {
+                tried.insert(peer, Instant::now());
                 open_to.insert(peer);
                 let endpoint = endpoint.clone();
                 open.spawn(async move {
@@ -182,6 +183,19 @@ mod tests {
         }
         assert_eq!(peers.transport(addr), "tcp");
         assert!(b.endpoint.tunnels.is_open(a.addr), "it answers in the tunnel");
+    }
+
+    #[tokio::test]
+    async fn frequent_requests_do_not_postpone_the_next_attempt() {
+        let (a, proxy) = (node("a", &[1]), TcpListener::bind(loopback()).await.expect("a free port"));
+        let addr = proxy.local_addr().expect("a bound socket");
+        for attempt in ["a first attempt", "a retry"] {
+            wait_until(attempt, || {
+                a.endpoint.tunnels.request(addr);
+                proxy.poll_accept(&mut Context::from_waker(Waker::noop())).is_ready()
+            })
+            .await;
+        }
     }
 
     #[tokio::test]
