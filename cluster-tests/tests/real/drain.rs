@@ -507,7 +507,7 @@ async fn killing_heir_during_drain_loses_no_session() {
 #[tokio::test]
 #[ignore = "runs nine nodes"]
 async fn sessions_survive_majority_draining_at_once() {
-    let _cpu = Cost::Core.reserve().await;
+    let _cpu = Cost::TwoCores.reserve().await;
     // With stdio upstreams, a session survives only through the record that nodes pass on.
     let StdioSetup { mut cluster, .. } = counting_children(9).await;
     let sessions = cluster.open_sessions(18).await;

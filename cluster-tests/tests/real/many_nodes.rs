@@ -55,7 +55,7 @@ async fn twelve_nodes_serve_all_sessions_during_churn() {
 #[tokio::test]
 #[ignore = "runs nine nodes"]
 async fn draining_node_forwards_requests_until_it_leaves() {
-    let _cpu = Cost::Core.reserve().await;
+    let _cpu = Cost::TwoCores.reserve().await;
     let HttpSetup { mut cluster, upstreams: _upstreams } = counting_cluster(9, 1).await;
     let sessions = session_per_node(&cluster).await;
     let url = cluster.url("a");
@@ -115,7 +115,7 @@ async fn sessions_recover_after_operator_forgets_lost_majority() {
 #[tokio::test]
 #[ignore = "runs nine nodes"]
 async fn node_list_shows_death_once_detected() {
-    let _cpu = Cost::Core.reserve().await;
+    let _cpu = Cost::TwoCores.reserve().await;
     let HttpSetup { mut cluster, upstreams: _upstreams } = counting_cluster(9, 1).await;
     cluster.kill_and_detect("d").await.unwrap();
     for name in cluster.names() {
