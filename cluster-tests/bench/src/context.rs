@@ -44,7 +44,7 @@ impl Size {
     /// The full run.
     pub const FULL: Size = Size {
         rounds: 5,
-        paired_rounds: 30,
+        paired_rounds: 60,
         users: 1_000,
         few_rounds: 3,
         measure: Duration::from_millis(1_500),
