@@ -286,6 +286,7 @@ impl Saver<'_> {
     /// Handles a failed save. Returns `Break` if the server must be rolled back to its saved state.
     async fn handle_failure(&mut self, error: &StateError, unsaved_since: Instant) -> ControlFlow<()> {
         if matches!(error, StateError::Fenced | StateError::DiskDown) {
+            tracing::warn!(route = self.checkout.route, state = %self.checkout.volume.id, %error, "stopping a server whose state this node can no longer save");
             self.checkout.volume.retire();
             return ControlFlow::Break(());
         }
