@@ -150,12 +150,14 @@ impl Backends {
     }
 
     /// Returns the upstream session that `record` names, if this node has its replica.
+    ///
+    /// The handle does not own a bridged session, which the record's live session may be using.
     pub(crate) fn session_from_record(&self, route: &Route, record: &Record) -> Option<UpstreamSession> {
         let current_upstream = record.current_upstream.as_ref()?;
         let UpstreamPlace { address, cookies } = recorded_place(record, current_upstream).unwrap_or_default();
         let replica = self.backend(route).replicas.find(&current_upstream.url, address)?;
         let session = HeaderValue::from_str(&current_upstream.session).ok()?;
-        Some(self.upstreams.attach_session(replica, session, Cookies::from_lines(cookies)))
+        Some(UpstreamSession::new(replica, session, Cookies::from_lines(cookies), None))
     }
 
     pub(crate) fn route_path(&self, id: RouteId) -> Option<String> {

@@ -207,6 +207,19 @@ async fn displaced_reader_does_not_confirm_takeover() {
 }
 
 #[tokio::test]
+async fn late_recovery_keeps_the_bridge_of_a_live_session() {
+    let gateway = Server { is_sessionless: true, ..Server::default() }.gateway().await;
+    let node = Node::new(Reinitialize, &gateway);
+    let id = node.initialize().await;
+    let ping = node.request("ping");
+
+    // The search for copies finds the record of the live session.
+    assert!(node.sessions.takeover.recover_for_ending(&ping.route, id.clone()).await.is_none());
+    assert!(node.sessions.serve_request(&ping, &id).await.expect("a response").status().is_success());
+    assert_eq!(node.sessions.deps.table.record(id.nonce).expect("a record").renewals, 0);
+}
+
+#[tokio::test]
 async fn address_limit_applies_without_a_log_context() {
     let node = Node::new(Reinitialize, &Server::default().gateway().await);
     let open = async |address: u8, credentials: u8| {

@@ -70,7 +70,7 @@ impl Upstreams {
         upstreams
     }
 
-    /// Returns a handle for the upstream session with id `session` at `replica`, which keeps a bridged session alive.
+    /// Returns the handle of a newly opened upstream session. Dropping the handle ends a bridged session.
     pub(crate) fn attach_session(
         &self,
         replica: Arc<Replica>,

@@ -19,6 +19,7 @@ use ringway_config::test_util::route;
 use ringway_config::{Protocol, Route, ServedRoutes, SessionLimits, Upstream, UpstreamUrl};
 use ringway_http::headers::{Headers, JSON_OR_EVENTS};
 use ringway_http::payload::RequestBody;
+use ringway_mcp::Message;
 use ringway_metrics::{LossLabels, Metrics};
 use ringway_peer::{PeerEndpoint, Peers};
 use serde_json::{Value, json};
@@ -98,12 +99,21 @@ impl Node {
         }
     }
 
-    /// Opens the node's only session and counts to 1.
-    pub(super) async fn open(&self) -> SessionId {
-        self.sessions.open_session(&self.request("initialize"), Candidates::All).await.expect("a session");
+    /// Opens the node's only session.
+    pub(super) async fn initialize(&self) -> SessionId {
+        let client = json!({"name": "test", "version": "1"});
+        let params = json!({"protocolVersion": "2025-11-25", "capabilities": {}, "clientInfo": client});
+        let body = RequestBody::Buffered(Message::request(1, "initialize", params).into_bytes());
+        let request = RoutedRequest { body, ..self.request("initialize") };
+        self.sessions.open_session(&request, Candidates::All).await.expect("a session");
         let report =
             self.sessions.directory.list(ListSessions { from: Nonce([0; 12]), limit: 1 }).sessions.remove(0);
-        let id = SessionId { nonce: report.nonce, birth: report.birth };
+        SessionId { nonce: report.nonce, birth: report.birth }
+    }
+
+    /// Opens the node's only session and counts to 1.
+    pub(super) async fn open(&self) -> SessionId {
+        let id = self.initialize().await;
         assert_eq!(self.count(&id).await, Reply::Count(1));
         id
     }

@@ -21,6 +21,8 @@ pub(super) struct Server {
     pub(super) sessions: Arc<Mutex<HashMap<String, u64>>>,
     /// Whether a 404 has an empty body.
     pub(super) is_terse: bool,
+    /// Whether the server speaks only 2026-07-28, so that the node translates its sessions.
+    pub(super) is_sessionless: bool,
 }
 
 /// A status that a gateway returns in place of the server.
@@ -94,6 +96,13 @@ impl Server {
                 (status, String::new())
             }
             _ if head.method == Method::POST && head.uri.query() != Some("key=1") => (401, String::new()),
+            (_, Some("initialize"), _) if self.is_sessionless => {
+                let error = json!({"code": ringway_mcp::INVALID_PARAMS, "message": "_meta is missing"});
+                (400, json!({"jsonrpc": "2.0", "id": message["id"], "error": error}).to_string())
+            }
+            (_, Some("server/discover"), _) if self.is_sessionless => {
+                result(json!({"supportedVersions": ["2026-07-28"], "capabilities": {}}))
+            }
             (_, Some("initialize"), _) => {
                 session = format!("{:032}", NEXT.fetch_add(1, Ordering::Relaxed));
                 sessions.insert(session.clone(), 0);
