@@ -17,7 +17,7 @@ use proto::protocol::OnLoss;
 use proto::wire::{ListSessions, NodeInfo, Phase, Refusal};
 use ringway_config::test_util::route;
 use ringway_config::{Protocol, Route, ServedRoutes, SessionLimits, Upstream, UpstreamUrl};
-use ringway_http::headers::{Headers, JSON_OR_EVENTS};
+use ringway_http::headers::{Headers, JSON, JSON_OR_EVENTS};
 use ringway_http::payload::RequestBody;
 use ringway_mcp::Message;
 use ringway_metrics::{LossLabels, Metrics};
@@ -91,7 +91,7 @@ impl Node {
     pub(super) fn request(&self, method: &str) -> RoutedRequest {
         RoutedRequest {
             target: format!("{}?key=1", self.route.path),
-            headers: Headers::from_iter([(header::ACCEPT, JSON_OR_EVENTS)]),
+            headers: Headers::from_iter([(header::ACCEPT, JSON_OR_EVENTS), (header::CONTENT_TYPE, JSON)]),
             body: RequestBody::Buffered(
                 json!({"jsonrpc": "2.0", "id": 1, "method": method}).to_string().into(),
             ),
