@@ -209,12 +209,12 @@ async fn displaced_reader_does_not_confirm_takeover() {
 #[tokio::test]
 async fn late_recovery_keeps_the_bridge_of_a_live_session() {
     let gateway = Server { is_sessionless: true, ..Server::default() }.gateway().await;
-    let node = Node::new(Reinitialize, &gateway);
+    let node = Node::member(Reinitialize, &gateway);
     let id = node.initialize().await;
     let ping = node.request("ping");
 
     // The search for copies finds the record of the live session.
-    assert!(node.sessions.takeover.recover_for_ending(&ping.route, id.clone()).await.is_none());
+    node.sessions.takeover.recover(&ping, &id).await.expect("a copy");
     assert!(node.sessions.serve_request(&ping, &id).await.expect("a response").status().is_success());
     assert_eq!(node.sessions.deps.table.record(id.nonce).expect("a record").renewals, 0);
 }

@@ -47,7 +47,17 @@ pub(super) enum Reply {
 }
 
 impl Node {
+    /// Creates an isolated node, which recovers sessions from their ids.
     pub(super) fn new(on_loss: OnLoss, gateway: &Gateway) -> Self {
+        Self::build(on_loss, gateway, true)
+    }
+
+    /// Creates the only member of a cluster, which can translate sessions.
+    pub(super) fn member(on_loss: OnLoss, gateway: &Gateway) -> Self {
+        Self::build(on_loss, gateway, false)
+    }
+
+    fn build(on_loss: OnLoss, gateway: &Gateway, is_isolated: bool) -> Self {
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
         let name: NodeName = "me".parse().expect("a plain name");
         let secrets = [ClusterSecret::from_entropy([1; 32])];
@@ -56,7 +66,7 @@ impl Node {
         let node = NodeRef { tag: Tag(1), inc: Incarnation(1) };
         let me = NodeInfo::at(name, node, Phase::Active, any);
         let cluster = Arc::new(
-            Cluster::new(&me, SealKeys::new(&secrets, "ringway")).isolated(true).with_endless_lease(),
+            Cluster::new(&me, SealKeys::new(&secrets, "ringway")).isolated(is_isolated).with_endless_lease(),
         );
 
         let metrics = Arc::new(Metrics::new());
