@@ -5,6 +5,7 @@ use super::host_locks;
 use super::load::Load;
 use super::preflight;
 use super::report::print_progress;
+use super::saved_states;
 use super::session::Session;
 use super::tally::{Outcome, Tally};
 use super::testbed::Testbed;
@@ -116,7 +117,9 @@ impl ServerExperiment<'_> {
         }
 
         self.wait_for_round_of_calls().await?;
-        let locks = host_locks::find(&self.testbed.cluster, &self.gateway.routes).await?;
+        let states = saved_states::list(&self.testbed.cluster, &self.gateway.routes).await?;
+        self.tally().locate_servers(states.iter().map(|(route, state)| (route.path.as_str(), state)));
+        let locks = host_locks::find(&self.testbed.cluster, &states)?;
         self.tally().host_locks.extend(locks);
         // A round has just ended, so wait for the next one. The fault should hit running calls.
         sleep(self.args.interval + FAULT_DELAY).await;

@@ -3,15 +3,13 @@
 //! A program ignores a stale lock of its own host, but not of another host. The test's nodes share one host name, so
 //! no fault would reveal such a lock.
 
-use crate::api::{self, State};
+use crate::api::State;
 use crate::local::LocalCluster;
-use hyper::Method;
 use ringway_config::{ExcludedFiles, Route};
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 /// A lock holds little more than a host, a user and a process id.
 const LOCK_LEN_MAX: u64 = 1_024;
@@ -20,18 +18,10 @@ const LOCK_LEN_MAX: u64 = 1_024;
 pub(super) type HostLock = (String, PathBuf);
 
 /// Searches the folders of the running servers.
-pub(super) async fn find(
-    cluster: &LocalCluster,
-    routes: &[Arc<Route>],
-) -> anyhow::Result<BTreeSet<HostLock>> {
+pub(super) fn find(cluster: &LocalCluster, states: &[(&Route, State)]) -> anyhow::Result<BTreeSet<HostLock>> {
     let mut locks = BTreeSet::new();
-    let Some(node) = cluster.nodes.values().next() else { return Ok(locks) };
     let host = nix::unistd::gethostname()?;
-    let mut list = node.admin().fetch(Method::GET, "/v1/state", String::new()).await?;
-    for state in api::decode::<Vec<State>>(list["states"].take())? {
-        let name = state.route.as_deref().unwrap_or_default();
-        let mut commands = routes.iter().filter(|route| route.command().is_some());
-        let Some(route) = commands.find(|route| route.is_named(name)) else { continue };
+    for (route, state) in states {
         let Some(command) = route.command() else { continue };
         let folder = cluster.state_dir().join("folders").join(&state.id);
         let found = search(&folder, &command.excluded_files, &host.to_string_lossy());

@@ -10,6 +10,7 @@ mod host_locks;
 mod load;
 mod preflight;
 mod report;
+mod saved_states;
 mod session;
 mod tally;
 mod testbed;

@@ -60,6 +60,7 @@ impl Session {
         rng: SeededRng,
     ) -> Self {
         let index = traffic.tally.locked().add_session(&workload.listing.path, client.node());
+        traffic.tally.locked().sessions[index].id = client.session_id().unwrap_or_default().to_owned();
         let expected = workload.read.as_ref().map(|(_, blank)| blank.clone());
         // Don't watch a merged route's tool list, which omits members that are restarting. The members are tested in
         // sessions of their own.

@@ -1,6 +1,7 @@
 //! Records what the sessions observe, and attributes it to faults.
 
 use super::host_locks::HostLock;
+use crate::api::State;
 use ringway_chaos::schedule::{Fault, FaultKind};
 use ringway_client::Error;
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,9 +44,20 @@ impl Period {
 pub(super) struct SessionRecord {
     pub(super) path: String,
     pub(super) owner: Option<String>,
+    /// Empty for a sessionless client.
+    pub(super) id: String,
+    /// The nodes other than the owner that may have run the session's stdio server before the current fault.
+    server_nodes: BTreeSet<String>,
     /// The start and the outcome of the last round of calls that no fault has interrupted.
     pub(super) last_round: Option<(Instant, Outcome)>,
     failing_since: Option<Instant>,
+}
+
+impl SessionRecord {
+    /// A short id is a prefix of the id, except for its last character.
+    fn has_short_id(&self, short_id: &str) -> bool {
+        short_id.strip_suffix(|_| true).is_some_and(|prefix| self.id.starts_with(prefix))
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,6 +104,19 @@ impl Tally {
             .collect()
     }
 
+    /// Records where the sessions' servers run, given each state with its route's path. A state without a session may
+    /// serve any session of its route.
+    pub(super) fn locate_servers<'a>(&mut self, states: impl Iterator<Item = (&'a str, &'a State)> + Clone) {
+        for session in &mut self.sessions {
+            let used = states.clone().filter(|(path, state)| {
+                *path == session.path
+                    && state.session.as_ref().is_none_or(|short_id| session.has_short_id(short_id))
+            });
+            let remote = used.filter(|(_, state)| state.owner != session.owner);
+            session.server_nodes = remote.filter_map(|(_, state)| state.owner.clone()).collect();
+        }
+    }
+
     pub(super) fn begin(&mut self, fault: &Fault) {
         let is_hit = |owner: &String| fault.nodes.is_empty() || fault.nodes.contains(owner);
         let hit = (0..self.sessions.len())
@@ -133,15 +158,18 @@ impl Tally {
         session.failing_since.get_or_insert(began);
         period.calls += 1;
 
-        let is_entry_lost = matches!(error, Error::Transport(_))
-            && period.fault.iter().flat_map(|fault| &fault.nodes).any(|node| node == entry);
+        let victims = || period.fault.iter().flat_map(|fault| &fault.nodes);
+        let is_entry_lost = matches!(error, Error::Transport(_)) && victims().any(|node| node == entry);
+        // A session loses its server only once, so a second such error is a failure.
+        let is_server_lost = error.gateway_reason() == Some("upstream_broke")
+            && victims().any(|node| session.server_nodes.remove(node));
         let is_owner_lost = matches!(
             error.gateway_reason(),
             Some("owner_lost" | "owner_broke" | "owner_unreachable" | "answer_lost")
         );
         let is_during_fault =
             period.has_fault_kind(FaultKind::is_abrupt) && period.healed.is_none_or(|healed| began < healed);
-        if is_during_fault && (is_entry_lost || is_owner_lost) {
+        if is_during_fault && (is_entry_lost || is_owner_lost || is_server_lost) {
             period.interrupted += 1;
             return Outcome::Interrupted;
         }
@@ -165,6 +193,29 @@ impl Tally {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn loss_of_the_node_of_a_sessions_server_interrupts_one_call() {
+        let broke = Error::Rpc(json!({ "code": -31001, "data": { "reason": "upstream_broke" } }));
+        for (kind, path, short_id, node, expected) in [
+            (FaultKind::Freeze, "/mcp", Some("rw1.oneA"), "a", Outcome::Interrupted),
+            (FaultKind::Kill, "/mcp", None, "a", Outcome::Interrupted),
+            (FaultKind::Kill, "/mcp", Some("rw1.twoA"), "a", Outcome::Failed),
+            (FaultKind::Kill, "/mcp", Some("rw1.oneA"), "c", Outcome::Failed),
+            (FaultKind::Kill, "/other", None, "a", Outcome::Failed),
+            (FaultKind::Drain, "/mcp", Some("rw1.oneA"), "a", Outcome::Failed),
+        ] {
+            let mut tally = Tally::default();
+            let session = tally.add_session("/mcp", Some("b"));
+            tally.sessions[session].id = "rw1.one-and-the-rest".into();
+            let state =
+                crate::api::decode::<State>(json!({ "session": short_id, "owner": node })).expect("valid");
+            tally.locate_servers([(path, &state)].into_iter());
+            tally.begin(&Fault { kind, nodes: vec!["a".to_owned()] });
+            let outcomes = [(); 2].map(|()| tally.record_error(session, Instant::now(), "b", &broke));
+            assert_eq!(outcomes, [expected, Outcome::Failed], "{kind:?} {path} {short_id:?} {node}");
+        }
+    }
 
     #[test]
     fn failed_call_is_tolerated_only_during_kill_or_freeze() {
