@@ -75,8 +75,9 @@ impl ServerExperiment<'_> {
         let client = Box::pin(preflight::open(self.gateway, &workload.listing, &origin, caller)).await;
         let client = client.with_context(|| format!("{}: can't open a session", workload.listing.path))?;
         let rng = SeededRng::new(self.rng.next_u64());
+        let test_user = self.gateway.connector.test_user(caller).map(str::to_owned);
         self.load.add(
-            Session::new(client, workload.clone(), self.testbed.traffic.clone(), rng),
+            Session::new(client, test_user, workload.clone(), self.testbed.traffic.clone(), rng),
             self.args.interval,
         );
         Ok(())

@@ -2,6 +2,7 @@
 
 use super::host_locks::HostLock;
 use crate::api::State;
+use proto::id::Nonce;
 use ringway_chaos::schedule::{Fault, FaultKind};
 use ringway_client::Error;
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,8 +45,7 @@ impl Period {
 pub(super) struct SessionRecord {
     pub(super) path: String,
     pub(super) owner: Option<String>,
-    /// Empty for a sessionless client.
-    pub(super) id: String,
+    identity: Identity,
     /// The nodes other than the owner that may have run the session's stdio server before the current fault.
     server_nodes: BTreeSet<String>,
     /// The start and the outcome of the last round of calls that no fault has interrupted.
@@ -53,11 +53,12 @@ pub(super) struct SessionRecord {
     failing_since: Option<Instant>,
 }
 
-impl SessionRecord {
-    /// A short id is a prefix of the id, except for its last character.
-    fn has_short_id(&self, short_id: &str) -> bool {
-        short_id.strip_suffix(|_| true).is_some_and(|prefix| self.id.starts_with(prefix))
-    }
+/// Identifies a session in the list of saved states.
+#[derive(Default)]
+pub(super) struct Identity {
+    /// `None` for a sessionless client.
+    pub(super) nonce: Option<Nonce>,
+    pub(super) test_user: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,10 +87,11 @@ impl Tally {
     }
 
     /// Returns the new session's index.
-    pub(super) fn add_session(&mut self, path: &str, owner: Option<&str>) -> usize {
+    pub(super) fn add_session(&mut self, path: &str, owner: Option<&str>, identity: Identity) -> usize {
         self.sessions.push(SessionRecord {
             path: path.to_owned(),
             owner: owner.map(str::to_owned),
+            identity,
             ..SessionRecord::default()
         });
         self.sessions.len() - 1
@@ -104,14 +106,20 @@ impl Tally {
             .collect()
     }
 
-    /// Records where the sessions' servers run, given each state with its route's path. A state without a session may
-    /// serve any session of its route.
+    /// Records where the sessions' servers run, given each state with its route's path. A state of neither a session
+    /// nor a test user serves its whole route: the state is shared, or all sessions use credentials from the flags.
     pub(super) fn locate_servers<'a>(&mut self, states: impl Iterator<Item = (&'a str, &'a State)> + Clone) {
+        let test_users: BTreeSet<_> =
+            self.sessions.iter().filter_map(|session| session.identity.test_user.clone()).collect();
         for session in &mut self.sessions {
-            let used = states.clone().filter(|(path, state)| {
-                *path == session.path
-                    && state.session.as_ref().is_none_or(|short_id| session.has_short_id(short_id))
-            });
+            let is_used = |state: &State| match (&state.session, &state.caller_name) {
+                (Some(short_id), _) => Nonce::from_session_id(short_id) == session.identity.nonce,
+                (None, Some(name)) if test_users.contains(name) => {
+                    state.caller_name == session.identity.test_user
+                }
+                (None, _) => true,
+            };
+            let used = states.clone().filter(|(path, state)| *path == session.path && is_used(state));
             let remote = used.filter(|(_, state)| state.owner != session.owner);
             session.server_nodes = remote.filter_map(|(_, state)| state.owner.clone()).collect();
         }
@@ -197,23 +205,28 @@ mod tests {
     #[test]
     fn loss_of_the_node_of_a_sessions_server_interrupts_one_call() {
         let broke = Error::Rpc(json!({ "code": -31001, "data": { "reason": "upstream_broke" } }));
-        for (kind, path, short_id, node, expected) in [
-            (FaultKind::Freeze, "/mcp", Some("rw1.oneA"), "a", Outcome::Interrupted),
-            (FaultKind::Kill, "/mcp", None, "a", Outcome::Interrupted),
-            (FaultKind::Kill, "/mcp", Some("rw1.twoA"), "a", Outcome::Failed),
-            (FaultKind::Kill, "/mcp", Some("rw1.oneA"), "c", Outcome::Failed),
-            (FaultKind::Kill, "/other", None, "a", Outcome::Failed),
-            (FaultKind::Drain, "/mcp", Some("rw1.oneA"), "a", Outcome::Failed),
+        let [one, two] = ["rw1.EAAAAAAAAAAAAAAAAQ", "rw1.EAAAAAAAAAAAAAAAAg"];
+        for (kind, path, (key, value), node, expected) in [
+            (FaultKind::Freeze, "/mcp", ("session", one), "a", Outcome::Interrupted),
+            (FaultKind::Kill, "/mcp", ("caller_name", "shared"), "a", Outcome::Interrupted),
+            (FaultKind::Kill, "/mcp", ("caller_name", "user-1"), "a", Outcome::Interrupted),
+            (FaultKind::Kill, "/mcp", ("caller_name", "user-2"), "a", Outcome::Failed),
+            (FaultKind::Kill, "/mcp", ("session", two), "a", Outcome::Failed),
+            (FaultKind::Kill, "/mcp", ("session", one), "c", Outcome::Failed),
+            (FaultKind::Kill, "/other", ("caller_name", "shared"), "a", Outcome::Failed),
+            (FaultKind::Drain, "/mcp", ("session", one), "a", Outcome::Failed),
         ] {
             let mut tally = Tally::default();
-            let session = tally.add_session("/mcp", Some("b"));
-            tally.sessions[session].id = "rw1.one-and-the-rest".into();
-            let state =
-                crate::api::decode::<State>(json!({ "session": short_id, "owner": node })).expect("valid");
+            let [session, _] = [(one, "user-1"), (two, "user-2")].map(|(id, user)| {
+                let identity =
+                    Identity { nonce: Nonce::from_session_id(id), test_user: Some(user.to_owned()) };
+                tally.add_session("/mcp", Some("b"), identity)
+            });
+            let state = crate::api::decode::<State>(json!({ key: value, "owner": node })).expect("valid");
             tally.locate_servers([(path, &state)].into_iter());
             tally.begin(&Fault { kind, nodes: vec!["a".to_owned()] });
             let outcomes = [(); 2].map(|()| tally.record_error(session, Instant::now(), "b", &broke));
-            assert_eq!(outcomes, [expected, Outcome::Failed], "{kind:?} {path} {short_id:?} {node}");
+            assert_eq!(outcomes, [expected, Outcome::Failed], "{kind:?} {path} {value} {node}");
         }
     }
 
@@ -238,7 +251,7 @@ mod tests {
             ),
         ] {
             let mut tally = Tally::default();
-            let session = tally.add_session("/mcp", Some("a"));
+            let session = tally.add_session("/mcp", Some("a"), Identity::default());
             tally.begin(&Fault { kind, nodes: vec!["a".to_owned()] });
             tally.current.healed = is_healed.then(Instant::now);
             assert_eq!(
