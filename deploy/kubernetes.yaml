@@ -17,7 +17,7 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
 spec:
   podSelector:
     matchLabels:
@@ -44,7 +44,7 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
 spec:
   maxUnavailable: 1
   selector:
@@ -61,7 +61,7 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
   annotations: { ringway/edition: "2027" }
 data:
   node.toml: |-
@@ -78,7 +78,7 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
 spec:
   type: ClusterIP
   selector:
@@ -96,7 +96,7 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -117,7 +117,7 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
 spec:
   clusterIP: None
   selector:
@@ -134,7 +134,7 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
   annotations:
     checksum/pod: "709578c9c91e4235af57e2771f2e6104bbe534cc31fc6826601d5affacc4ba6b"
     ringway/edition: "2027"
@@ -152,7 +152,7 @@ spec:
       labels:
         app.kubernetes.io/instance: ringway
         app.kubernetes.io/name: ringway
-        app.kubernetes.io/version: 0.5.0
+        app.kubernetes.io/version: 0.6.0
       annotations:
         checksum/config: 05075d97e2ca6a9c0dc16c4c99eeab832dc47c2acc4d6323de76d58b694fca7e
         traffic.sidecar.istio.io/excludeInboundPorts: "7400"
@@ -199,7 +199,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: ringway
-          image: "ringway:0.5.0"
+          image: "ringway:0.6.0"
           imagePullPolicy: IfNotPresent
           args: [node]
           env:
