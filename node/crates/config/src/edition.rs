@@ -7,15 +7,22 @@ use super::raw::{ConfigErrors, ConfigTable, Located};
 use ringway_text::join_list;
 use std::collections::BTreeMap;
 
-/// A set of defaults, named by its year.
+/// A set of defaults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
-pub struct Edition(u16);
+pub enum Edition {
+    #[display("2026")]
+    E2026,
+    #[display("2027")]
+    E2027,
+    #[display("2027.1")]
+    E2027_1,
+}
 
 impl Edition {
     /// The edition of a configuration that names none.
-    const FIRST: Self = Self(2026);
-    pub const LATEST: Self = Self(2027);
-    const ALL: [Self; 2] = [Self::FIRST, Self::LATEST];
+    const FIRST: Self = Self::E2026;
+    pub const LATEST: Self = Self::E2027_1;
+    const ALL: [Self; 3] = [Self::E2026, Self::E2027, Self::E2027_1];
 }
 
 /// A default that replaces an unsafe one.
@@ -32,49 +39,49 @@ pub(super) struct SafeDefault {
 const ROUTE: &str = "the route";
 
 pub(super) const DROPS_VERIFIED_TOKEN: SafeDefault = SafeDefault {
-    since: Edition(2027),
+    since: Edition::E2027,
     setting: r#"authorization = "drop""#,
     table: ROUTE,
     risk: "the server receives each caller's token, and can use the token at other routes",
 };
 pub(super) const PLAIN_ROUTE_INHERITS_AUTH: SafeDefault = SafeDefault {
-    since: Edition(2027),
+    since: Edition::E2027,
     setting: r#"auth = "inherit""#,
     table: ROUTE,
     risk: "a plain HTTP route is open to anyone, despite the top-level auth",
 };
 pub(super) const ASKS_CONSENT: SafeDefault = SafeDefault {
-    since: Edition(2027),
+    since: Edition::E2027,
     setting: "consent = true",
     table: "auth's jwt",
     risk: "an application gets a logged-in user's tokens without the user's consent",
 };
 pub(super) const RECHECKS_PLAIN_STREAMS: SafeDefault = SafeDefault {
-    since: Edition(2027),
+    since: Edition::E2027,
     setting: "recheck_streams = true",
     table: ROUTE,
     risk: "WebSockets and event streams stay open after their token has expired or their key is revoked",
 };
 pub(super) const PRIVATE_HOME: SafeDefault = SafeDefault {
-    since: Edition(2027),
+    since: Edition::E2027,
     setting: r#"home = "private""#,
     table: ROUTE,
     risk: "all users share the files in the node's home directory, which may include logins",
 };
 pub(super) const WORKS_IN_STATE_FOLDER: SafeDefault = SafeDefault {
-    since: Edition(2027),
+    since: Edition::E2027,
     setting: r#"cwd = "{state}""#,
     table: ROUTE,
     risk: "files with relative paths go to the node's working directory, which is shared and not saved",
 };
 pub(super) const WITHHOLDS_ROOTS: SafeDefault = SafeDefault {
-    since: Edition(2027),
+    since: Edition::E2027,
     setting: r#"roots = "none""#,
     table: ROUTE,
     risk: "a client's roots can move the server out of its state folder",
 };
 pub(super) const REFUSES_UNATTRIBUTED_REQUESTS: SafeDefault = SafeDefault {
-    since: Edition(2027),
+    since: Edition::E2027,
     setting: r#"unattributed_requests = "refuse""#,
     table: ROUTE,
     risk: "a question from the shared server can reach the wrong caller",
