@@ -3,6 +3,7 @@
 
 mod comparison;
 mod fingerprint;
+mod shared_machine;
 
 pub(crate) use comparison::Comparison;
 pub(crate) use fingerprint::of_backup;
@@ -18,6 +19,7 @@ use ringway_decisions::view::View;
 use ringway_gossip::{Fingerprints, Gossip};
 use ringway_metrics::{Metrics, PartLabels};
 use ringway_runtime::periodic;
+use shared_machine::SharedMachineWarning;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
@@ -34,6 +36,7 @@ pub(crate) async fn run(
 ) {
     let mut routes = front.load().routes().clone();
     let mut own = fingerprint::of_settings(routes.configured());
+    let mut shared_machine = SharedMachineWarning::default();
     loop {
         let current = front.load_full();
         if !Arc::ptr_eq(&routes, current.routes()) {
@@ -45,7 +48,9 @@ pub(crate) async fn run(
         own.extend(backup.clone());
         gossip.announce_fingerprints(&own).await;
 
-        let nodes = node_fingerprints(&gossip, &cluster.topology().view).await;
+        let topology = cluster.topology();
+        shared_machine.check(routes.configured(), &topology.view, cluster.me());
+        let nodes = node_fingerprints(&gossip, &topology.view).await;
         published.send_modify(|comparison| {
             let next = comparison.next(&nodes, Instant::now());
             report(comparison, &next, &metrics);

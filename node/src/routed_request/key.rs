@@ -28,9 +28,14 @@ pub(super) fn key_principal(
     headers: &Headers,
     caller: Caller,
 ) -> Option<Principal> {
+    let key = || key_text(route, target, headers, caller);
+    let is_per_caller = || route.command().is_some_and(|command| command.has_affinity_per_caller);
     match (route.routing_key(), caller) {
         (Some(AffinityKey::Principal), Caller::Known(principal)) => Some(principal),
-        _ => key_text(route, target, headers, caller).map(|key| hash_principal(&key)),
+        (_, Caller::Known(principal)) if is_per_caller() => {
+            Some(hash_principal(&[&principal.0[..], &key()?].concat()))
+        }
+        _ => Some(hash_principal(&key()?)),
     }
 }
 

@@ -12,6 +12,7 @@ use super::{
 use crate::edition::Defaults;
 use crate::literal_references::LiteralReferences;
 use crate::log_filter::parse_log_filter;
+use crate::sandbox::{self, AdminProtection};
 use crate::template::Template;
 use crate::variables::Variables;
 use clap::ValueEnum;
@@ -66,6 +67,7 @@ fn build(file: Option<(&Path, &str)>, flags: Flags, checks: KeyFileChecks) -> Re
         if flags.trial.is_some() { config.name.to_string() } else { config.cluster.to_string() };
     config.private.set_home_prefix(home_prefix);
     config.warnings.extend(warnings::find(&config.routes));
+    config.warnings.extend(Vec::from_iter(sandbox::warnings(&config)));
     config.warnings.extend(warnings::unenforced_memory_limit(&config));
     Ok(config)
 }
@@ -131,7 +133,8 @@ fn read_config(
     let threads = limits::read_positive(table, "threads", errors);
 
     let mut defaults = Defaults::read(table, flags.edition.as_deref(), errors);
-    let (mut routes, warnings) = read_routes(table, flags, config_file, checks, &mut defaults, errors);
+    let admin = admin_protection(admin_token.as_ref(), flags);
+    let (mut routes, warnings) = read_routes(table, flags, config_file, checks, admin, &mut defaults, errors);
     routes::attach_hidden_resources(&mut routes, &flags.private, &state_folders.parent, errors);
     let buffered_len_max = limits::buffered_len_max(table, &routes, errors);
     root.finish(errors);
@@ -204,27 +207,42 @@ fn address_settings(
     }
 }
 
-/// Returns the routes, and the warnings about their references.
+fn admin_protection(token: Option<&AdminToken>, flags: &Flags) -> AdminProtection {
+    match token {
+        _ if flags.trial.is_some() => AdminProtection::Needless,
+        Some(_) if flags.private.snapshot().is_admin_open => AdminProtection::AfterRestart,
+        Some(_) => AdminProtection::Token,
+        None => AdminProtection::None,
+    }
+}
+
+/// Returns the routes, and the warnings about their references and their sandbox.
 fn read_routes(
     table: &mut ConfigTable<'_>,
     flags: &Flags,
     config_file: Option<&Path>,
     checks: KeyFileChecks,
+    admin: AdminProtection,
     defaults: &mut Defaults,
     errors: &mut ConfigErrors,
 ) -> (Vec<Route>, Vec<String>) {
     let base_dir = config_file.and_then(Path::parent);
     let shorthand = read_shorthand(read_string_list(table, "upstream", errors), flags, errors);
     let auth = auth::read(table, None, base_dir, checks, errors).and_then(|setting| setting.auth);
+    let sandbox = table.take_boolean("sandbox", errors);
     let tables = table.take_tables("route", "a route", errors);
 
     let mut literals = LiteralReferences::new(&flags.private);
-    let context = RouteContext { auth, base_dir, checks, defaults, literals: &mut literals };
-    let mut routes = routes::read(tables, shorthand, context, errors);
+    let context = RouteContext { auth, sandbox, base_dir, checks, defaults, literals: &mut literals };
+    let (mut routes, sandbox_required_at) = routes::read(tables, shorthand, context, errors);
     if let Some(trial) = &flags.trial {
         trial.replace_api_keys(&mut routes);
     }
-    (routes, literals.warnings)
+
+    let mut warnings = literals.finish(defaults, errors);
+    let support = || ringway_os::sys::current().check_sandbox();
+    warnings.extend(sandbox::check_system(&routes, sandbox_required_at, admin, support, errors));
+    (routes, warnings)
 }
 
 /// Validates `allowed_hosts`: host names with an optional port.

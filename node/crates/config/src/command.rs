@@ -2,7 +2,7 @@
 
 use super::raw::{ConfigErrors, ConfigTable, Located, StringOrTable};
 use super::size::read_size;
-use super::state::{self, StatePolicy, StateScope};
+use super::state::{self, StatePolicy};
 use super::template::STATE_PLACEHOLDER;
 use super::time::read_duration;
 use super::upstream::{StateTools, ToolCall};
@@ -20,7 +20,6 @@ pub(super) struct CommandSettings {
     load: Option<Located<ToolCall>>,
     cwd: Option<Located<String>>,
     env_file: Option<Located<String>>,
-    sandbox: Option<Located<bool>>,
     spare: Option<Located<usize>>,
     sleep_after: Option<Located<Duration>>,
     memory_max: Option<Located<u64>>,
@@ -37,7 +36,6 @@ impl CommandSettings {
             load: tool_call(table, "load_state", errors),
             cwd: table.take_string("cwd", errors),
             env_file: table.take_string("env_file", errors),
-            sandbox: table.take_boolean("sandbox", errors),
             spare: table.take_integer("spare", errors),
             sleep_after: read_duration("sleep_after", table.take_string("sleep_after", errors), errors),
             memory_max: read_size(table, "max_memory", errors),
@@ -61,7 +59,6 @@ impl CommandSettings {
             self.load.map(|setting| setting.location),
             self.cwd.map(|setting| setting.location),
             self.env_file.map(|setting| setting.location),
-            self.sandbox.map(|setting| setting.location),
             self.spare.map(|setting| setting.location),
             self.sleep_after.map(|setting| setting.location),
             self.memory_max.map(|setting| setting.location),
@@ -70,14 +67,14 @@ impl CommandSettings {
         ];
         if let Some(location) = locations.into_iter().flatten().next() {
             let keys = state::KEYS.join(", ")
-                + ", state_exclude, cwd, env_file, sandbox, save_state, load_state, max_memory, max_disk, \
+                + ", state_exclude, cwd, env_file, save_state, load_state, max_memory, max_disk, \
                    rebalance, spare and sleep_after";
             errors.add(location, format!("{keys} are for a command"));
         }
     }
 
     pub(super) fn apply(self, command: ChildCommand, errors: &mut ConfigErrors) -> ChildCommand {
-        let Self { state, excluded, save, load, sandbox, spare, sleep_after, .. } = self;
+        let Self { state, excluded, save, load, spare, sleep_after, .. } = self;
         let keeps_state = state.value.scope.is_some();
         for setting in [&save, &load].into_iter().flatten().filter(|_| !keeps_state) {
             if has_placeholder(&setting.value, STATE_PLACEHOLDER) {
@@ -100,19 +97,8 @@ impl CommandSettings {
                 None
             }
         };
-        let by_default =
-            Located { value: state.value.scope == Some(StateScope::Caller), location: state.location };
-        let sandbox = sandbox.unwrap_or(by_default);
-        if sandbox.value
-            && let Err(error) = ringway_os::sys::current().check_sandbox()
-        {
-            let remedy =
-                "set sandbox = false to let the server see the node's files and other servers' state";
-            errors.add(sandbox.location, format!("this system can't provide a sandbox: {error}; {remedy}"));
-        }
 
         ChildCommand {
-            is_sandboxed: sandbox.value,
             state: state.value,
             excluded_files: ExcludedFiles::new(patterns),
             state_tools,

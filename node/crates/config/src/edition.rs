@@ -86,6 +86,29 @@ pub(super) const REFUSES_UNATTRIBUTED_REQUESTS: SafeDefault = SafeDefault {
     table: ROUTE,
     risk: "a question from the shared server can reach the wrong caller",
 };
+pub(super) const SANDBOXED: SafeDefault = SafeDefault {
+    since: Edition::E2027_1,
+    setting: "sandbox = true",
+    table: ROUTE,
+    risk: "one user's server can read other users' data and the node's secrets, and use the admin port",
+};
+pub(super) const WITHHOLDS_ROOTS_WITHOUT_STATE: SafeDefault = SafeDefault {
+    since: Edition::E2027_1,
+    risk: "a client's roots can point the server at any directory of the node",
+    ..WITHHOLDS_ROOTS
+};
+pub(super) const WORKS_IN_HOME: SafeDefault = SafeDefault {
+    since: Edition::E2027_1,
+    setting: r#"cwd = "{home}""#,
+    table: ROUTE,
+    risk: "files with relative paths go to the node's working directory, which all users share",
+};
+pub(super) const AFFINITY_PER_CALLER: SafeDefault = SafeDefault {
+    since: Edition::E2027_1,
+    setting: "affinity_per_caller = true",
+    table: ROUTE,
+    risk: "callers without sessions share a process and its files if they send the same affinity key",
+};
 
 /// A configuration's edition, and the routes that rely on its unsafe defaults.
 pub(super) struct Defaults {
@@ -96,7 +119,7 @@ pub(super) struct Defaults {
 impl Defaults {
     /// Reads `edition`, which `flag` overrides.
     pub(super) fn read(table: &mut ConfigTable<'_>, flag: Option<&str>, errors: &mut ConfigErrors) -> Self {
-        let written = table.take_integer_or_string("edition", errors);
+        let written = table.take_number_or_string("edition", errors);
         let setting = flag.map(|flag| Located { value: flag.to_owned(), location: None }).or(written);
         let edition = setting.and_then(|Located { value, location }| {
             let found = Edition::ALL.into_iter().find(|edition| edition.to_string() == value.trim());
@@ -114,6 +137,11 @@ impl Defaults {
 
     pub(super) fn has(&self, default: &SafeDefault) -> bool {
         self.edition >= default.since
+    }
+
+    /// Returns whether a reference without a value is an error, instead of plain text.
+    pub(super) fn requires_values(&self) -> bool {
+        self.edition >= Edition::E2027_1
     }
 
     /// Returns whether the edition has `default`, and records a warning if not. Call this only for a route that lacks
@@ -135,11 +163,12 @@ impl Defaults {
     }
 
     pub(super) fn into_warnings(self) -> Vec<String> {
-        let warning = |(SafeDefault { since, setting, table, risk }, routes)| {
+        let warning = |(SafeDefault { setting, table, risk, .. }, routes)| {
             format!(
-                "unsafe default on {}: {risk}; add {setting} to {table}, or edition = \"{since}\" at the top of \
+                "unsafe default on {}: {risk}; add {setting} to {table}, or edition = \"{}\" at the top of \
                  the file",
-                join_list(routes)
+                join_list(routes),
+                Edition::LATEST
             )
         };
         self.missed_by.into_iter().map(warning).collect()

@@ -10,6 +10,9 @@ use std::path::{Component, Path, PathBuf};
 /// The name of a private home inside a state folder.
 pub(super) const SAVED_HOME: &str = ".home";
 
+/// The `cwd` that stands for the server's own home.
+pub(super) const HOME_PLACEHOLDER: &str = "{home}";
+
 /// The variables that locate a user's directories, with their default paths below the home.
 pub const HOME_VARIABLES: [(&str, &str); 5] = [
     ("XDG_CACHE_HOME", ".cache"),

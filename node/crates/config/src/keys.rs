@@ -39,6 +39,7 @@ pub(super) const KEYS: &[Key] = &[
     reload("allowed_hosts"),
     reload("allowed_origins"),
     reload("auth"),
+    reload("sandbox"),
     reload("trusted_proxies"),
     reload("takeover_after"),
     reload("log"),

@@ -2,6 +2,7 @@
 
 use super::caller_values;
 use super::env_file::{self, EnvFileError};
+use super::home::HOME_PLACEHOLDER;
 use super::template::{ExpandError, STATE_PLACEHOLDER, Template, ValueSource};
 use super::upstream::ChildCommand;
 use ringway_http::headers::Headers;
@@ -19,11 +20,21 @@ pub struct Launch {
     pub env: BTreeMap<String, String>,
     /// Variables of the node that are not inherited.
     pub withheld: BTreeSet<String>,
-    pub cwd: Option<PathBuf>,
+    pub cwd: WorkingDir,
     pub sandbox: Option<Sandbox>,
     /// `state_dir`, if the child gets directories of its own there.
     pub state_dir: Option<PathBuf>,
     pub memory_max: Option<u64>,
+}
+
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+pub enum WorkingDir {
+    /// The node's own.
+    #[default]
+    Inherited,
+    /// The server's home, which may get its path only when the server starts.
+    Home,
+    Path(PathBuf),
 }
 
 /// A command's settings can't be expanded. The text never contains the value of a reference.
@@ -45,6 +56,8 @@ pub enum CwdError {
     Expand(#[from] ExpandError),
     #[error("{STATE_PLACEHOLDER} is for a command with state = true")]
     NoState,
+    #[error("{HOME_PLACEHOLDER} must be the whole value")]
+    MisplacedHome,
     #[error("no such directory")]
     NotFound,
 }
@@ -75,17 +88,25 @@ impl ChildCommand {
             }
         }
 
-        let cwd = self.cwd.as_ref().map(|text| {
-            self.working_dir(text, folder).map_err(|cause| LaunchError::Cwd { path: text.clone(), cause })
-        });
+        let cwd = match self.cwd.as_deref() {
+            None => WorkingDir::Inherited,
+            Some(HOME_PLACEHOLDER) => WorkingDir::Home,
+            Some(text) => WorkingDir::Path(
+                self.working_dir(text, folder)
+                    .map_err(|cause| LaunchError::Cwd { path: text.into(), cause })?,
+            ),
+        };
         let state_dir = private.state_dir.unwrap_or_default();
-        let has_directories = self.is_sandboxed || self.home.mode.is_separate() || self.disk_max.is_some();
+        let has_directories = self.is_sandboxed
+            || self.home.mode.is_separate()
+            || self.disk_max.is_some()
+            || cwd == WorkingDir::Home;
         Ok(Launch {
             program: word(&self.program)?,
             arguments: self.arguments.iter().map(word).collect::<Result<_, _>>()?,
             env,
             withheld,
-            cwd: cwd.transpose()?,
+            cwd,
             state_dir: has_directories.then(|| state_dir.clone()),
             memory_max: self.memory_max,
             sandbox: self.is_sandboxed.then_some(Sandbox {
@@ -117,6 +138,9 @@ impl ChildCommand {
     }
 
     fn working_dir(&self, text: &str, folder: Option<&str>) -> Result<PathBuf, CwdError> {
+        if text.starts_with(HOME_PLACEHOLDER) {
+            return Err(CwdError::MisplacedHome);
+        }
         if text.starts_with(STATE_PLACEHOLDER) {
             let path = self.template(text).expand(folder)?;
             let path = self.state.scope.map(|_| path.into()); // the warden creates it

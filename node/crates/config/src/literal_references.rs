@@ -1,8 +1,9 @@
-//! Keeps references without a value as plain text in `command`, `env` and `upstream`, with a warning. Version 0.2.0 had
-//! no references there, and passed such text on: a shell may expand `${env:NAME}` itself.
+//! Finds references without a value in `command`, `env` and `upstream`. Older editions keep them as plain text, because
+//! version 0.2.0 had no references there, and passed such text on: a shell may expand `${env:NAME}` itself.
 
+use super::edition::Defaults;
 use super::private::HiddenResources;
-use super::raw::Location;
+use super::raw::{ConfigErrors, Located, Location};
 use super::template::{self, ExpandError, Segment, ValueSource};
 use super::upstream::ChildCommand;
 use std::collections::BTreeSet;
@@ -12,12 +13,31 @@ pub(super) struct LiteralReferences {
     /// Files that an earlier configuration of this node referred to. If such a file disappears, a reload must fail
     /// instead of replacing a token with plain text.
     known_files: BTreeSet<PathBuf>,
-    pub(super) warnings: Vec<String>,
+    problems: Vec<Located<String>>,
 }
 
 impl LiteralReferences {
     pub(super) fn new(private: &HiddenResources) -> Self {
-        Self { known_files: private.snapshot().files, warnings: Vec::new() }
+        Self { known_files: private.snapshot().files, problems: Vec::new() }
+    }
+
+    /// Reports the escaped references as errors, or returns warnings if the edition allows such references.
+    pub(super) fn finish(mut self, defaults: &Defaults, errors: &mut ConfigErrors) -> Vec<String> {
+        if defaults.requires_values() {
+            // An `upstream` that is no URL without its value has been reported already.
+            self.problems.retain(|problem| errors.0.iter().all(|error| error.location != problem.location));
+            for Located { value, location } in self.problems.drain(..) {
+                errors
+                    .add(location, format!("{value}; provide the value, or write $${{...}} for plain text"));
+            }
+        }
+        let warning = |Located { value, location }: Located<String>| {
+            let location = location.map(|location| format!("{location}: ")).unwrap_or_default();
+            format!(
+                "{location}{value}, so the reference is passed on as plain text; write $${{...}} if that is meant"
+            )
+        };
+        self.problems.into_iter().map(warning).collect()
     }
 
     pub(super) fn escape_command(&mut self, command: &mut ChildCommand, location: Option<Location>) {
@@ -39,10 +59,7 @@ impl LiteralReferences {
     ) -> String {
         template::escape_references(text, base, |reference| {
             let Some(problem) = self.find_problem(key, reference) else { return false };
-            let location = location.map(|location| format!("{location}: ")).unwrap_or_default();
-            self.warnings.push(format!(
-                "{location}{key}: {problem}, so the reference is passed on as plain text; write $${{...}} if that is meant"
-            ));
+            self.problems.push(Located { value: format!("{key}: {problem}"), location });
             true
         })
     }

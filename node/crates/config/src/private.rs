@@ -18,12 +18,16 @@ pub(super) struct HiddenItems {
     /// Starts the names of callers' homes in `state_dir`, which other clusters may use too.
     pub(super) home_prefix: Option<String>,
     pub(super) admin_port: u16,
+    /// Whether the node listens there without a token, which only a restart can change.
+    pub(super) is_admin_open: bool,
 }
 
 impl HiddenResources {
     /// Records the admin port, which is known only after binding.
-    pub fn set_admin_port(&self, port: u16) {
-        self.0.locked().admin_port = port;
+    pub fn set_admin_port(&self, port: u16, has_token: bool) {
+        let mut items = self.0.locked();
+        items.admin_port = port;
+        items.is_admin_open = !has_token;
     }
 
     pub(super) fn set_home_prefix(&self, prefix: String) {

@@ -1,6 +1,7 @@
 //! Checks whether a route's program could be started, without starting it.
 
-use super::launch::Launch;
+use super::home::HOME_PLACEHOLDER;
+use super::launch::{Launch, WorkingDir};
 use super::template::{STATE_PLACEHOLDER, ValueSource};
 use super::upstream::ChildCommand;
 use nix::unistd::{AccessFlags, access};
@@ -45,7 +46,11 @@ impl ChildCommand {
 
     /// Returns the files that a start would try, or `None` if these depend on the request or on the state folder.
     fn candidates(&self, launch: &Launch) -> Option<Vec<PathBuf>> {
-        let cwd = launch.cwd.clone().unwrap_or_default();
+        let cwd = match &launch.cwd {
+            WorkingDir::Inherited => Path::new(""),
+            WorkingDir::Home => Path::new(HOME_PLACEHOLDER), // a new home has no programs
+            WorkingDir::Path(path) => path,
+        };
         let mut files = Vec::new();
         if launch.program.contains('/') {
             files.push(cwd.join(&launch.program));

@@ -210,14 +210,15 @@ impl<'a> ConfigTable<'a> {
         })
     }
 
-    /// Reads a string, or a whole number as its digits.
-    pub(crate) fn take_integer_or_string(
+    /// Reads a string, or a number as it is written.
+    pub(crate) fn take_number_or_string(
         &mut self,
         key: &'static str,
         errors: &mut ConfigErrors,
     ) -> Option<Located<String>> {
         self.take(key, VariableSyntax::Toml, "a string", errors, |value| {
-            value.as_integer().map(|integer| integer.as_str()).or(value.as_str()).map(str::to_owned)
+            let integer = value.as_integer().map(|integer| integer.as_str());
+            integer.or(value.as_float().map(|float| float.as_str())).or(value.as_str()).map(str::to_owned)
         })
     }
 

@@ -165,6 +165,10 @@ impl Route {
         self.command().is_some_and(|command| command.state_content().is_some())
     }
 
+    pub fn is_sandboxed(&self) -> bool {
+        self.command().is_some_and(|command| command.is_sandboxed)
+    }
+
     pub fn has_caller_state(&self) -> bool {
         self.command().is_some_and(|command| command.state.is_per_caller())
     }

@@ -2,7 +2,7 @@
 
 use super::caller_values;
 use super::command::CommandSettings;
-use super::launch::LaunchError;
+use super::launch::{LaunchError, WorkingDir};
 use super::literal_references::LiteralReferences;
 use super::raw::{ConfigErrors, ConfigTable, Located, Location};
 use super::template::ValueSource;
@@ -114,6 +114,8 @@ enum HeadersCommandError {
     Empty,
     #[error("all callers share its output, so it can't refer to a request")]
     RefersToRequest,
+    #[error("it has no home of its own; for the node's home, write cwd = \"~\"")]
+    WorksInHome,
     #[error(transparent)]
     Launch(#[from] LaunchError),
 }
@@ -123,7 +125,9 @@ fn check_headers_command(command: Option<ChildCommand>) -> Result<ChildCommand, 
     if command.sources().iter().any(ValueSource::is_per_request) {
         return Err(HeadersCommandError::RefersToRequest);
     }
-    command.launch(None, &Default::default())?;
+    if command.launch(None, &Default::default())?.cwd == WorkingDir::Home {
+        return Err(HeadersCommandError::WorksInHome);
+    }
     Ok(command)
 }
 

@@ -7,7 +7,7 @@ use super::literal_references::LiteralReferences;
 use super::raw::{ConfigErrors, ConfigTable, Located, Location, MOVE_ABOVE_ROUTES};
 use super::route::{BODY_LEN_MAX_DEFAULT, Endpoint, Route};
 use super::route_upstreams::{child_command, parse_upstreams, read_upstreams, stdio_upstream};
-use super::separation::SeparationSettings;
+use super::separation::{NodeSeparation, SeparationSettings};
 use super::{
     AffinityKey, Auth, CallerValues, HiddenResources, Protocol, Upstream, affinity, auth, check_dir, merge,
     state_name, tool_rules,
@@ -16,6 +16,7 @@ use crate::time::{read_duration, read_timeout};
 use hyper::Uri;
 use proto::id::RouteId;
 use proto::protocol::OnLoss;
+use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +40,8 @@ pub(super) enum RouteShorthand {
 pub(super) struct RouteContext<'a> {
     /// The top-level `auth`.
     pub(super) auth: Option<Arc<Auth>>,
+    /// The top-level `sandbox`.
+    pub(super) sandbox: Option<Located<bool>>,
     /// Where relative paths start.
     pub(super) base_dir: Option<&'a Path>,
     pub(super) checks: KeyFileChecks,
@@ -46,15 +49,19 @@ pub(super) struct RouteContext<'a> {
     pub(super) literals: &'a mut LiteralReferences,
 }
 
+/// Returns the routes, and the location of the first `sandbox = true`.
 pub(super) fn read(
     tables: Vec<Located<ConfigTable<'_>>>,
     shorthand: Option<RouteShorthand>,
     mut context: RouteContext<'_>,
     errors: &mut ConfigErrors,
-) -> Vec<Route> {
+) -> (Vec<Route>, Option<Location>) {
     let mut routes: Vec<Route> = Vec::new();
+    let mut separations = HashMap::new();
     for table in tables {
-        let Some(route) = read_route(table.value, table.location, &mut context, errors) else { continue };
+        let Some((route, separation)) = read_route(table.value, table.location, &mut context, errors) else {
+            continue;
+        };
         // Compare ids, because nodes identify routes by id.
         if let Some(duplicate) = routes.iter().find(|earlier| earlier.id == route.id) {
             errors.add(
@@ -63,10 +70,12 @@ pub(super) fn read(
             );
         }
         check_collisions(&routes, &route, table.location, errors);
+        separations.insert(route.id, separation);
         routes.push(route);
     }
+
+    let RouteContext { auth, sandbox, base_dir, defaults, literals, .. } = context;
     if let Some(shorthand) = shorthand {
-        let RouteContext { auth, base_dir, defaults, literals, .. } = context;
         let (location, upstreams) = match shorthand {
             RouteShorthand::Upstreams(listed) => (
                 listed.first().and_then(|first| first.location),
@@ -83,7 +92,7 @@ pub(super) fn read(
         let mut shorthand = Route { auth, ..mcp_route("/mcp".into(), upstreams) };
         defaults.forget_route(&shorthand.path);
         AccessSettings::default().apply(&mut shorthand, location, defaults, errors);
-        SeparationSettings::default().apply(&mut shorthand, defaults, errors);
+        separations.remove(&shorthand.id);
         let before = routes.len();
         routes.retain(|route| route.id != shorthand.id);
         if routes.len() < before && location.and_then(Location::line).is_some() {
@@ -94,14 +103,22 @@ pub(super) fn read(
         routes.push(shorthand);
     }
 
-    for route in &routes {
+    let sandboxes = separations.values().flat_map(|separation| &separation.sandbox).chain(&sandbox);
+    let sandbox_required_at =
+        sandboxes.filter(|setting| setting.value).filter_map(|setting| setting.location).min();
+    let node = NodeSeparation {
+        has_users: routes.iter().any(|route| route.auth.is_some()),
+        sandbox: sandbox.map(|setting| setting.value),
+    };
+    for route in &mut routes {
+        separations.remove(&route.id).unwrap_or_default().apply(route, node, defaults, errors);
         if let Err(error) = route.caller_values.check_auth(route.auth.as_deref()) {
             errors.add(None, format!("{}: {error}", route.path));
         }
     }
     state_name::check_unique(&routes, errors);
     merge::resolve_members(&mut routes, errors);
-    routes
+    (routes, sandbox_required_at)
 }
 
 /// Gives each command the node's list of resources to hide from child processes.
@@ -149,12 +166,13 @@ fn check_collisions(routes: &[Route], route: &Route, location: Option<Location>,
     }
 }
 
+/// Reads a route, and its settings whose defaults depend on the other routes.
 fn read_route(
     mut table: ConfigTable<'_>,
     location: Option<Location>,
     context: &mut RouteContext<'_>,
     errors: &mut ConfigErrors,
-) -> Option<Route> {
+) -> Option<(Route, SeparationSettings)> {
     let path = read_path(&mut table, location, errors);
     let members = merge::read(&mut table, location, errors);
     let upstreams = match members {
@@ -190,10 +208,10 @@ fn read_route(
 
     read_options(&mut table, &mut route, errors);
     AccessSettings::read(&mut table, errors).apply(&mut route, location, context.defaults, errors);
-    SeparationSettings::read(&mut table, errors).apply(&mut route, context.defaults, errors);
+    let separation = SeparationSettings::read(&mut table, errors);
     table.reject_node_keys(crate::keys::is_node_key, errors);
     table.finish(errors);
-    path.map(|_| route)
+    path.map(|_| (route, separation))
 }
 
 /// Routes by caller if sessions share a server, and reports the settings that conflict with that.

@@ -1,16 +1,27 @@
 //! The route settings that keep users apart. Their defaults depend on the [`edition`].
 
 use super::edition::{self, Defaults};
-use super::home::{self, Home, HomeMode};
+use super::home::{self, HOME_PLACEHOLDER, Home, HomeMode};
 use super::raw::{ConfigErrors, ConfigTable, Located, Location};
 use super::template::STATE_PLACEHOLDER;
-use super::{Auth, ChildCommand, Route, ServerSettings, Upstream};
+use super::{AffinityKey, Auth, ChildCommand, Route, ServerSettings, Upstream};
 use hyper::header::AUTHORIZATION;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+/// What the whole configuration contributes to each route's defaults.
+#[derive(Clone, Copy)]
+pub(super) struct NodeSeparation {
+    /// Whether any route has `auth`. A server of any other route could reach that route's data, too.
+    pub(super) has_users: bool,
+    /// The top-level `sandbox`.
+    pub(super) sandbox: Option<bool>,
+}
+
 #[derive(Default)]
 pub(super) struct SeparationSettings {
+    pub(super) sandbox: Option<Located<bool>>,
+    affinity_per_caller: Option<Located<bool>>,
     home: Option<Located<HomeMode>>,
     home_files: Option<Located<Vec<PathBuf>>>,
     withholds_roots: Option<Located<bool>>,
@@ -23,6 +34,8 @@ impl SeparationSettings {
             [("private", HomeMode::Private), ("overlay", HomeMode::Overlay), ("shared", HomeMode::Shared)];
         let requests = [("refuse", true), ("guess", false)];
         Self {
+            sandbox: table.take_boolean("sandbox", errors),
+            affinity_per_caller: table.take_boolean("affinity_per_caller", errors),
             home: table.take_choice("home", &homes, errors),
             home_files: home::read_files(table, errors),
             withholds_roots: table.take_choice("roots", &[("none", true), ("pass", false)], errors),
@@ -31,12 +44,24 @@ impl SeparationSettings {
     }
 
     /// Applies the settings or their defaults to a route whose upstreams and `auth` are known.
-    pub(super) fn apply(self, route: &mut Route, defaults: &mut Defaults, errors: &mut ConfigErrors) {
+    pub(super) fn apply(
+        self,
+        route: &mut Route,
+        node: NodeSeparation,
+        defaults: &mut Defaults,
+        errors: &mut ConfigErrors,
+    ) {
         self.check(route, errors);
         let mut servers = route.upstreams.iter().filter_map(Upstream::server);
         let drops_token = route.auth.as_deref().is_some_and(Auth::accepts_tokens)
             && servers.any(|server| passes_token_by_default(&server.settings))
             && defaults.provide(edition::DROPS_VERIFIED_TOKEN, &route.path);
+        let has_affinity_per_caller = match &self.affinity_per_caller {
+            Some(setting) => setting.value,
+            None => {
+                callers_choose_process(route) && defaults.provide(edition::AFFINITY_PER_CALLER, &route.path)
+            }
+        };
 
         for upstream in &mut route.upstreams {
             match upstream {
@@ -44,12 +69,9 @@ impl SeparationSettings {
                     Arc::make_mut(&mut server.settings).passes_authorization = false;
                 }
                 Upstream::Stdio(command) => {
-                    self.apply_to_command(
-                        Arc::make_mut(command),
-                        &route.path,
-                        route.auth.is_some(),
-                        defaults,
-                    );
+                    let command = Arc::make_mut(command);
+                    command.has_affinity_per_caller = has_affinity_per_caller;
+                    self.apply_to_command(command, &route.path, route.auth.is_some(), node, defaults);
                 }
                 Upstream::Http(_) | Upstream::HttpSse(_) | Upstream::Merged => {}
             }
@@ -61,9 +83,16 @@ impl SeparationSettings {
         command: &mut ChildCommand,
         path: &str,
         has_auth: bool,
+        node: NodeSeparation,
         defaults: &mut Defaults,
     ) {
         let (has_folder, is_shared) = (command.state.scope.is_some(), command.state.is_shared());
+        command.is_sandboxed = match self.sandbox.as_ref().map(|setting| setting.value).or(node.sandbox) {
+            Some(setting) => setting,
+            None if command.state.is_per_caller() => true,
+            None => node.has_users && defaults.provide(edition::SANDBOXED, path),
+        };
+
         let mode = match &self.home {
             Some(setting) => setting.value,
             None if command.written_variable("HOME").is_some() => HomeMode::FromEnv,
@@ -78,14 +107,21 @@ impl SeparationSettings {
         let is_per_caller = mode.is_separate() && has_auth && !uses_spares;
         command.home = Home { mode, files, is_per_caller };
 
-        if has_folder && command.cwd.is_none() && defaults.provide(edition::WORKS_IN_STATE_FOLDER, path) {
-            command.cwd = Some(STATE_PLACEHOLDER.to_owned());
+        if command.cwd.is_none() {
+            let placeholder = if has_folder {
+                defaults.provide(edition::WORKS_IN_STATE_FOLDER, path).then_some(STATE_PLACEHOLDER)
+            } else {
+                let has_own_home = node.has_users && mode != HomeMode::Shared;
+                (has_own_home && defaults.provide(edition::WORKS_IN_HOME, path)).then_some(HOME_PLACEHOLDER)
+            };
+            command.cwd = placeholder.map(str::to_owned);
         }
         command.withholds_roots = match &self.withholds_roots {
             Some(setting) => setting.value,
             // In a session, a shared server is not offered roots in any edition.
             None if is_shared && !command.is_sessionless => defaults.has(&edition::WITHHOLDS_ROOTS),
-            None => has_folder && defaults.provide(edition::WITHHOLDS_ROOTS, path),
+            None if has_folder => defaults.provide(edition::WITHHOLDS_ROOTS, path),
+            None => node.has_users && defaults.provide(edition::WITHHOLDS_ROOTS_WITHOUT_STATE, path),
         };
         command.refuses_unattributed = match &self.refuses_unattributed {
             Some(setting) => setting.value,
@@ -97,11 +133,18 @@ impl SeparationSettings {
         if let Some(setting) = self.refuses_unattributed.as_ref().filter(|_| !route.has_shared_state()) {
             errors.add(setting.location, "unattributed_requests is for a command with state = \"shared\"");
         }
+        if let Some(setting) = self.affinity_per_caller.as_ref().filter(|_| !callers_choose_process(route)) {
+            let expected = "a command with auth, and with a header, cookie or query as its affinity";
+            errors.add(setting.location, format!("affinity_per_caller is for {expected}"));
+        }
 
         let Some(command) = route.command() else {
-            let locations =
-                [location(&self.home), location(&self.home_files), location(&self.withholds_roots)];
-            for (key, location) in ["home", "home_files", "roots"].into_iter().zip(locations) {
+            for (key, location) in [
+                ("home", location(&self.home)),
+                ("home_files", location(&self.home_files)),
+                ("roots", location(&self.withholds_roots)),
+                ("sandbox", location(&self.sandbox)),
+            ] {
                 if location.is_some() {
                     errors.add(location, format!("{key} is for a command"));
                 }
@@ -114,6 +157,12 @@ impl SeparationSettings {
             errors.add(location(&self.home), "home: env sets HOME too; remove one of the two");
         }
     }
+}
+
+/// Returns whether a key that any authenticated caller may send selects the route's process.
+fn callers_choose_process(route: &Route) -> bool {
+    let is_keyed = route.key.as_ref().is_some_and(|key| *key != AffinityKey::Principal);
+    is_keyed && route.auth.is_some() && route.command().is_some()
 }
 
 fn passes_token_by_default(settings: &ServerSettings) -> bool {

@@ -9,7 +9,7 @@ pub(super) fn read_size(
     key: &'static str,
     errors: &mut ConfigErrors,
 ) -> Option<Located<u64>> {
-    let Located { value, location } = table.take_integer_or_string(key, errors)?;
+    let Located { value, location } = table.take_number_or_string(key, errors)?;
     let size = parse_size(&value);
     if size.is_none() {
         let expected = "a size of at least 1 MB, such as \"512MiB\" or \"1.5GB\"";

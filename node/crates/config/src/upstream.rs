@@ -76,6 +76,8 @@ pub struct ChildCommand {
     pub withholds_roots: bool,
     /// Whether a shared server's request is refused unless its caller is certain.
     pub refuses_unattributed: bool,
+    /// Whether callers that send the same affinity key still get separate processes.
+    pub has_affinity_per_caller: bool,
     pub private: HiddenResources,
     /// Timeout for the response to the child's first message.
     pub start_timeout: Duration,

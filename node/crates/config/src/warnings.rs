@@ -1,9 +1,10 @@
 //! Warnings about the routes of a valid configuration.
 
+use super::home::HOME_PLACEHOLDER;
 use super::raw::MOVE_ABOVE_ROUTES;
 use super::rule_conflicts::find_conflicts;
 use super::template::STATE_PLACEHOLDER;
-use super::{AffinityKey, Config, Route, Upstream};
+use super::{Config, Route, Upstream};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -17,10 +18,9 @@ pub(super) fn find(routes: &[Arc<Route>]) -> impl Iterator<Item = String> {
     ineffective_rules(routes)
         .chain(routes.iter().filter_map(|route| only_deny_rules(route)))
         .chain(routes.iter().filter_map(|route| placeholder_without_state(route)))
-        .chain(routes.iter().filter_map(|route| path_outside_state_folder(route)))
+        .chain(routes.iter().filter_map(|route| path_outside_working_dir(route)))
         .chain(routes.iter().flat_map(|route| home_warnings(route)))
         .chain(routes.iter().filter_map(|route| data_in_package_cache(route)))
-        .chain(routes.iter().filter_map(|route| callers_share_key(route)))
         .chain(missing_programs(routes))
         .chain(withheld_variables(routes))
         .chain(misplaced_auth_warning(routes))
@@ -75,17 +75,24 @@ fn placeholder_without_state(route: &Route) -> Option<String> {
     })
 }
 
-/// Warns of a relative path to one of the node's files, which a server that works in its state folder will not find.
-fn path_outside_state_folder(route: &Route) -> Option<String> {
-    let command = route.command().filter(|command| command.cwd.as_deref() == Some(STATE_PLACEHOLDER))?;
+/// Warns of a relative path to one of the node's files, which a server with its own working directory will not find.
+fn path_outside_working_dir(route: &Route) -> Option<String> {
+    let command = route.command()?;
+    let place = match command.cwd.as_deref()? {
+        STATE_PLACEHOLDER => "state folder",
+        HOME_PLACEHOLDER => "own home",
+        _ => return None,
+    };
+    // A single word that names a directory is more likely a subcommand, such as `build`.
+    let exists_in = |dir: &Path, path: &Path| {
+        dir.join(path).is_file() || (path.components().count() > 1 && dir.join(path).is_dir())
+    };
     let program = Some(&command.program).filter(|program| program.contains('/'));
-    let path = program
-        .into_iter()
-        .chain(&command.arguments)
-        .map(Path::new)
-        .find(|path| path.is_relative() && (path.is_file() || command.base.join(path).is_file()))?;
+    let path = program.into_iter().chain(&command.arguments).map(Path::new).find(|path| {
+        path.is_relative() && (exists_in(Path::new(""), path) || exists_in(&command.base, path))
+    })?;
     Some(format!(
-        "command of {}: {} is relative, but the server starts in its state folder; write an absolute path, or set cwd",
+        "command of {}: {} is relative, but the server starts in its {place}; write an absolute path, or set cwd",
         route.path,
         path.display()
     ))
@@ -100,17 +107,6 @@ fn data_in_package_cache(route: &Route) -> Option<String> {
         format!(
             "command of {}: server-memory keeps one unsaved file for all users; with state on the route, add \
              env.MEMORY_FILE_PATH = \"{STATE_PLACEHOLDER}/graph.jsonl\"",
-            route.path
-        )
-    })
-}
-
-fn callers_share_key(route: &Route) -> Option<String> {
-    let is_keyed = route.key.as_ref().is_some_and(|key| *key != AffinityKey::Principal);
-    (is_keyed && route.auth.is_some() && route.command()?.home.mode.is_separate()).then(|| {
-        format!(
-            "command of {}: callers without sessions share a process and its home if they send the same affinity key; \
-             use affinity = {{ principal = true }}, or confirm it with home = \"shared\"",
             route.path
         )
     })
@@ -170,10 +166,6 @@ mod tests {
         for (settings, warning) in [
             ("env = { FILE = '{state}/a' }", Some("only if the route sets state")),
             ("env = { FILE = '{state}/a' }\nstate = true", None),
-            (
-                "auth.header = 'U'\nhome = 'private'\naffinity.header = 'Mcp-Param-A'",
-                Some("same affinity key"),
-            ),
             ("env = { HOME = '/srv' }", Some("the same HOME")),
             ("env = { HOME = '/srv' }\nhome = 'shared'", None),
             ("home_files = ['~/.no-such-file']", Some("has no .no-such-file")),

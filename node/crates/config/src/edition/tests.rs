@@ -52,6 +52,59 @@ fn edition_equals_the_settings_that_warnings_name() {
     }
 }
 
+/// The tests of real nodes cover the sandbox, which not every system has.
+#[test]
+fn auth_on_any_route_separates_the_users_of_every_command() {
+    let guarded = format!("[[route]]\npath = '/b'\n{HTTP}\n{PROXY}");
+    let keyed = "affinity.header = 'Mcp-Param-A'";
+    for (route, other, expected) in [
+        (&[STDIO][..], "", &[][..]),
+        (&[STDIO], &guarded, &[WORKS_IN_HOME, WITHHOLDS_ROOTS_WITHOUT_STATE]),
+        (&[STDIO, PROXY, "env.HOME = '/srv/${caller:name}'", "roots = 'pass'"], "", &[WORKS_IN_HOME]),
+        (&[STDIO, PROXY, "home = 'shared'"], "", &[WITHHOLDS_ROOTS_WITHOUT_STATE]),
+        (&[STDIO, PROXY, "state = true"], "", &[]),
+        (&[STDIO, PROXY, "state = true", keyed], "", &[AFFINITY_PER_CALLER]),
+        (&[STDIO, PROXY, "state = true", keyed, "affinity_per_caller = false"], "", &[]),
+    ] {
+        let load = |edition: &str, settings: &[&str]| {
+            config(&format!("edition = {edition}\nsandbox = false"), &[route, settings, &[other]].concat())
+        };
+        let (released, latest) = (load("2027", &[]), load("2027.1", &[]));
+        assert_eq!(released.unsafe_defaults.len(), expected.len(), "{:?}", released.unsafe_defaults);
+        for (warning, default) in released.unsafe_defaults.iter().zip(expected) {
+            assert!(warning.contains(default.risk), "{warning}");
+            assert_ne!(behaviour(&load("2027", &[default.setting])), behaviour(&released));
+        }
+
+        let settings: Vec<_> = expected.iter().map(|default| default.setting).collect();
+        assert_eq!(behaviour(&load("2027", &settings)), behaviour(&latest));
+        assert_eq!(latest.unsafe_defaults, [""; 0]);
+    }
+}
+
+#[test]
+fn released_edition_warns_of_a_missing_sandbox() {
+    let released = config("edition = 2027", &[STDIO, PROXY, "state = true"]);
+    assert!(!released.routes[0].is_sandboxed());
+    assert!(released.unsafe_defaults[0].contains(SANDBOXED.setting));
+}
+
+#[test]
+fn reference_without_a_value_is_one_error() {
+    for route in [
+        "command = ['sh', '${env:NEVER_SET}']",
+        "command = 'sh'\nenv.A = '${env:NEVER_SET}'",
+        "command = 'sh'\nenv.A = '${file:NEVER_SET}'",
+        "upstream = 'http://127.0.0.1:1/mcp?key=${env:NEVER_SET}'",
+        "upstream = '${env:NEVER_SET}'",
+    ] {
+        let errors = try_config("edition = '2027.1'", &[route]).expect_err(route);
+        assert!(matches!(&errors.0[..], [error] if error.message.contains("NEVER_SET")), "{errors}");
+    }
+    let intended = "command = ['sh', '$${env:NEVER_SET}', '${env:NEVER_SET:-}']";
+    assert_eq!(config("edition = '2027.1'", &[intended]).warnings, [""; 0]);
+}
+
 #[test]
 fn edition_leaves_other_routes_alone() {
     for (top, route) in [
@@ -100,6 +153,10 @@ fn mistakes_name_their_cause() {
         ("", &[STDIO, "edition = '2027'"], "above the first [[route]]"),
         ("", &[HTTP, "auth = 'inherit'"], "top-level auth"),
         ("", &[HTTP, "home = 'private'"], "home is for a command"),
+        ("", &[HTTP, "sandbox = false"], "sandbox is for a command"),
+        ("", &[STDIO, "cwd = '{home}/a'"], "the whole value"),
+        ("", &[HTTP, "headers_command = 'sh'", "cwd = '{home}'"], "no home of its own"),
+        ("", &[STDIO, "affinity_per_caller = true"], "a command with auth"),
         ("", &[STDIO, "home = '/srv'"], "\"private\", \"overlay\", \"shared\""),
         ("", &[STDIO, "home = 'private'", "env.HOME = '/srv'"], "env sets HOME"),
         ("", &[STDIO, "home_files = ['../a']"], "inside the home directory"),

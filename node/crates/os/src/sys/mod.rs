@@ -15,7 +15,9 @@ mod usage;
 pub use linux::Linux;
 pub use portable::Portable;
 pub use reap::reap;
-pub use system::{Clock, FileBroker, FileWatcher, Sandbox, SandboxUnavailable, System, WatchId, WatchKind};
+pub use system::{
+    Clock, FileBroker, FileWatcher, Sandbox, SandboxSupport, SandboxUnavailable, System, WatchId, WatchKind,
+};
 pub use usage::{MemoryFile, MemoryReading, MemorySource, MemorySpace, ProcessSample};
 
 use std::sync::LazyLock;

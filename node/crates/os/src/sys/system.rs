@@ -85,7 +85,7 @@ pub trait System: Debug + Sync {
     fn volunteer_for_oom_kill(&self) {}
 
     /// Checks that [`confine`](Self::confine) can work.
-    fn check_sandbox(&self) -> Result<(), SandboxUnavailable> {
+    fn check_sandbox(&self) -> Result<SandboxSupport, SandboxUnavailable> {
         Err(SandboxUnavailable::Unsupported { system: self.name() })
     }
 
@@ -220,12 +220,21 @@ pub struct Sandbox {
     pub admin_port: u16,
 }
 
+/// What this system's sandbox can do besides hiding paths.
+#[derive(Clone, Copy, Debug)]
+pub struct SandboxSupport {
+    /// Whether the sandbox blocks the admin port.
+    pub denies_ports: bool,
+    /// Whether a confined process can rename or link a file into another directory.
+    pub allows_moves: bool,
+}
+
 /// Why this system can't provide a sandbox.
 #[derive(Debug, thiserror::Error)]
 pub enum SandboxUnavailable {
-    #[error("the {system} system layer has none")]
+    #[error("it needs Linux with Landlock, but this is the {system} system layer")]
     Unsupported { system: &'static str },
-    #[error("it needs Linux 6.7 or later with Landlock enabled")]
+    #[error("it needs Linux 5.13 or later with Landlock enabled")]
     NoLandlock,
     #[error(transparent)]
     Seccomp(io::Error),

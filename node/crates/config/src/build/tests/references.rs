@@ -38,7 +38,7 @@ fn header_reference_expands_in_child_env() {
 #[test]
 fn cwd_is_relative_to_the_file() {
     let launch = launch("command = 'a'\ncwd = 'usr'", &Flags::default(), &Headers::new());
-    assert_eq!(launch.cwd, Some("/usr".into()));
+    assert_eq!(launch.cwd, crate::WorkingDir::Path("/usr".into()));
 }
 
 #[test]

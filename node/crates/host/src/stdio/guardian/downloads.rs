@@ -3,7 +3,7 @@
 //! Variables name the directories instead of links, because installers record absolute paths, and a path through one
 //! server's home would break with that home.
 
-use ringway_config::{HOME_VARIABLES, Launch, check_dir, in_node_home};
+use ringway_config::{HOME_VARIABLES, Launch, WorkingDir, check_dir, in_node_home};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
@@ -72,7 +72,9 @@ fn playwright_variables(launch: &Launch, home: &Path) -> Vec<(&'static str, Path
     // Older versions keep their profiles among the browsers, and have no other setting for that.
     let mut variables = vec![("PWMCP_PROFILES_DIR_FOR_TEST", own_dir.clone())];
     // Copies of visited pages go to the working directory, unless a configuration file names another one.
-    if launch.cwd.is_none() && !launch.arguments.iter().any(|argument| argument.starts_with("--config")) {
+    if launch.cwd == WorkingDir::Inherited
+        && !launch.arguments.iter().any(|argument| argument.starts_with("--config"))
+    {
         variables.push(("PLAYWRIGHT_MCP_OUTPUT_DIR", own_dir.join("output")));
     }
     variables

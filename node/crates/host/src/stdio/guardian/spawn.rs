@@ -6,7 +6,7 @@ use super::{downloads, home};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::SigSet;
 use nix::unistd::Pid;
-use ringway_config::{HOME_VARIABLES, HomePlan, Launch};
+use ringway_config::{HOME_VARIABLES, HomePlan, Launch, WorkingDir};
 use ringway_os::sys::{self, FileBroker};
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
@@ -45,11 +45,11 @@ pub(super) fn spawn(
         command.env_remove(name);
     }
 
-    if let Some(cwd) = &launch.cwd {
+    if let WorkingDir::Path(cwd) = &launch.cwd {
         if folder.as_ref().is_some_and(|folder| cwd.starts_with(folder)) {
             directories::create(cwd)?;
         }
-        command.current_dir(cwd).env("PWD", std::path::absolute(cwd)?);
+        set_working_dir(&mut command, cwd)?;
     }
 
     let broker = separate(&mut command, request, dirs)
@@ -66,6 +66,11 @@ pub(super) fn spawn(
         start_broker(broker, child)?; // after an error, the child dies with this process
     }
     Ok(child)
+}
+
+fn set_working_dir(command: &mut Command, dir: &Path) -> io::Result<()> {
+    command.current_dir(dir).env("PWD", std::path::absolute(dir)?);
+    Ok(())
 }
 
 /// Bounds each process even while the node is stalled. The watchdog must normally act first, because the node can't
@@ -102,23 +107,34 @@ fn separate(
         temporary.clone()
     });
     command.env("TMPDIR", short_path);
-    let mut own_dirs: Vec<_> = folder.iter().cloned().chain([temporary]).collect();
+    let mut own_dirs: Vec<_> = folder.iter().cloned().chain([temporary.clone()]).collect();
 
     if launch.sandbox.is_some() {
         own_dirs.extend(create_shared_paths(request, state_dir, &own_dirs));
     }
+    let mut home_dir = given_home(launch);
     if let Some(plan) = home {
         let path = plan.path.clone().map_or_else(|| dirs.create_temporary(state_dir), Ok)?;
         set_home(command, launch, plan, &path)?;
-        own_dirs.push(path);
+        own_dirs.push(path.clone());
+        home_dir = Some(path);
+    }
+    if launch.cwd == WorkingDir::Home {
+        // A caller may have chosen the `HOME` in `env`, so only the confined server may create that directory.
+        set_working_dir(command, &home_dir.filter(|dir| dir.is_dir()).unwrap_or(temporary))?;
     }
     launch.sandbox.as_ref().map_or(Ok(None), |sandbox| sys::current().confine(command, sandbox, &own_dirs))
+}
+
+/// Returns the home that the route or the node provides.
+fn given_home(launch: &Launch) -> Option<PathBuf> {
+    launch.env.get("HOME").map(PathBuf::from).or_else(std::env::home_dir)
 }
 
 /// Creates the caches of the shared home. Returns the shared paths that a sandbox must allow explicitly, because a
 /// service's home may be inside the hidden `state_dir`.
 fn create_shared_paths(request: &SpawnRequest, state_dir: &Path, own_dirs: &[PathBuf]) -> Vec<PathBuf> {
-    let home = request.launch.env.get("HOME").map(PathBuf::from).or_else(std::env::home_dir);
+    let home = given_home(&request.launch);
     let is_shared = |home: &PathBuf| home.is_absolute() && !own_dirs.iter().any(|dir| home.starts_with(dir));
     let Some(home) = home.filter(is_shared) else { return Vec::new() };
     let files = request.home.iter().flat_map(|plan| &plan.files).map(|file| home.join(file));

@@ -9,7 +9,7 @@ mod sandbox;
 mod usage;
 
 use super::system::{Clock, FileBroker, FileWatcher, ProcessUsage, Sandbox, System};
-use crate::sys::{MemoryFile, MemoryReading, ProcessSample, SandboxUnavailable};
+use crate::sys::{MemoryFile, MemoryReading, ProcessSample, SandboxSupport, SandboxUnavailable};
 use nix::errno::Errno;
 use nix::sys::prctl;
 use nix::sys::signal::{Signal, kill};
@@ -108,7 +108,7 @@ impl System for Linux {
         let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     }
 
-    fn check_sandbox(&self) -> Result<(), SandboxUnavailable> {
+    fn check_sandbox(&self) -> Result<SandboxSupport, SandboxUnavailable> {
         sandbox::check()
     }
 

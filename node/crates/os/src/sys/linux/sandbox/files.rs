@@ -32,7 +32,7 @@ pub(super) fn build_ruleset(
     own: &[PathBuf],
 ) -> io::Result<(RulesetCreated, AllowedFiles)> {
     let ruleset = Ruleset::default().handle_access(AccessFs::from_all(VERSION));
-    // Signal scoping needs Linux 6.12; the library skips it on older kernels.
+    // The library skips what the kernel lacks, such as signal scoping before Linux 6.12.
     let ruleset =
         ruleset.and_then(|ruleset| ruleset.scope(Scope::Signal)?.create()).map_err(io::Error::other)?;
     let mut rules = RulesetBuilder { ruleset, hidden, allowed: AllowedFiles::default() };

@@ -2,7 +2,7 @@
 
 use crate::sys::system::Sandbox;
 use std::collections::HashSet;
-use std::fs::{self, Metadata};
+use std::fs::Metadata;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
@@ -22,10 +22,15 @@ pub(super) struct HiddenPaths {
 impl HiddenPaths {
     pub(super) fn resolve(sandbox: &Sandbox) -> io::Result<Self> {
         let state_dir = sandbox.state_dir.canonicalize()?;
-        let mut paths: Vec<_> = sandbox.files.iter().flat_map(|file| paths_to_protect(file)).collect();
-        paths.push(state_dir.clone());
-        let existing = paths.iter().flat_map(|path| path.ancestors()).flat_map(fs::metadata);
-        Ok(Self { inodes: existing.map(|metadata| inode(&metadata)).collect(), paths, state_dir })
+        let mut paths = vec![state_dir.clone()];
+        for file in &sandbox.files {
+            paths.extend(paths_to_protect(file)?);
+        }
+        let mut inodes = HashSet::new();
+        for path in paths.iter().flat_map(|path| path.ancestors()) {
+            inodes.extend(if_present(path, Path::metadata)?.as_ref().map(inode));
+        }
+        Ok(Self { state_dir, paths, inodes })
     }
 
     /// Returns whether `path` is a hidden path, or a backup of one.
@@ -57,7 +62,37 @@ pub(super) fn is_same_or_backup(path: &Path, original: &Path) -> bool {
 }
 
 /// Returns the file's real or future path, and the symlinks that lead to it, which a child must not replace.
-fn paths_to_protect(file: &Path) -> impl Iterator<Item = PathBuf> {
-    let links_and_gaps = file.ancestors().filter(|path| path.is_symlink() || !path.exists());
-    links_and_gaps.filter_map(with_real_parent).chain(file.canonicalize())
+fn paths_to_protect(file: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = Vec::from_iter(if_present(file, Path::canonicalize)?);
+    for path in file.ancestors() {
+        if if_present(path, Path::symlink_metadata)?.is_none_or(|metadata| metadata.is_symlink())
+            && let Some((parent, name)) = path.parent().zip(path.file_name())
+        {
+            paths.extend(if_present(parent, Path::canonicalize)?.map(|parent| parent.join(name)));
+        }
+    }
+    Ok(paths)
+}
+
+/// Returns `None` only if `path` is known to be missing. After any other error, the rules could expose a secret.
+fn if_present<T>(path: &Path, inspect: fn(&Path) -> io::Result<T>) -> io::Result<Option<T>> {
+    match inspect(path) {
+        Ok(found) => Ok(Some(found)),
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+            Ok(None)
+        }
+        Err(error) => Err(io::Error::new(error.kind(), format!("can't hide {}: {error}", path.display()))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_file_is_hidden_but_unknown_file_is_an_error() -> io::Result<()> {
+        assert_eq!(paths_to_protect(Path::new("/no-such-dir/key"))?, [Path::new("/no-such-dir")]);
+        assert!(paths_to_protect(&Path::new("/").join("too-long".repeat(1000))).is_err());
+        Ok(())
+    }
 }

@@ -9,9 +9,10 @@ mod network;
 
 pub(super) use network::prepare;
 
-use crate::sys::SandboxUnavailable;
 use crate::sys::system::{FileBroker, Sandbox};
+use crate::sys::{SandboxSupport, SandboxUnavailable};
 use hidden::HiddenPaths;
+use landlock::{AccessFs, AccessNet, CompatLevel, Compatible, Ruleset, RulesetAttr, RulesetStatus};
 use late_files::LateFiles;
 use nix::errno::Errno;
 use std::io;
@@ -24,11 +25,20 @@ use std::process::Command;
 const KEPT_CAPABILITIES: u32 = 0b100_1111_1011;
 const CAPABILITY_VERSION_3: u32 = 0x2008_0522;
 
-pub(super) fn check() -> Result<(), SandboxUnavailable> {
-    network::empty_ruleset().map_err(|_| SandboxUnavailable::NoLandlock)?;
-    network::build_seccomp_filter()
-        .map(drop)
-        .map_err(|error| SandboxUnavailable::Seccomp(io::Error::other(error)))
+pub(super) fn check() -> Result<SandboxSupport, SandboxUnavailable> {
+    let support = landlock_support()?;
+    network::build_seccomp_filter().map_err(|error| SandboxUnavailable::Seccomp(io::Error::other(error)))?;
+    Ok(support)
+}
+
+/// Only asks for the version of Landlock, so that a lack of descriptors or memory can't pass for an older kernel.
+fn landlock_support() -> Result<SandboxSupport, SandboxUnavailable> {
+    let strict = || Ruleset::default().set_compatibility(CompatLevel::HardRequirement);
+    strict().handle_access(AccessFs::ReadFile).map_err(|_| SandboxUnavailable::NoLandlock)?;
+    Ok(SandboxSupport {
+        denies_ports: strict().handle_access(AccessNet::ConnectTcp).is_ok(),
+        allows_moves: strict().handle_access(AccessFs::Refer).is_ok(),
+    })
 }
 
 #[expect(unsafe_code, reason = "the compiler can't check code that runs between fork and exec")]
@@ -39,12 +49,18 @@ pub(super) fn confine(
 ) -> io::Result<Option<FileBroker>> {
     let hidden = HiddenPaths::resolve(sandbox)?;
     let (file_rules, allowed) = files::build_ruleset(&hidden, own)?;
-    // The large ruleset comes last, because the kernel copies all earlier rules for each layer.
-    let mut layers = vec![file_rules, network::ruleset(sandbox.admin_port)?];
+    let mut layers = vec![file_rules];
+    if landlock_support().map_err(io::Error::other)?.denies_ports {
+        // The large ruleset comes last, because the kernel copies all earlier rules for each layer.
+        layers.push(network::ruleset(sandbox.admin_port)?);
+    }
     let filter = network::build_seccomp_filter().map_err(io::Error::other)?;
     let enter = move || {
         for layer in layers.drain(..) {
-            layer.restrict_self().map_err(|_| Errno::last())?; // also sets no_new_privs
+            let status = layer.restrict_self().map_err(|_| Errno::last())?; // also sets no_new_privs
+            if status.ruleset == RulesetStatus::NotEnforced {
+                return Err(Errno::EOPNOTSUPP.into());
+            }
         }
         seccompiler::apply_filter(&filter).map_err(|_| Errno::last())?;
         drop_capabilities()

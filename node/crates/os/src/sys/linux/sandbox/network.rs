@@ -32,7 +32,7 @@ pub(super) fn ruleset(denied: u16) -> io::Result<RulesetCreated> {
     cache.insert((denied, ruleset)).1.try_clone()
 }
 
-pub(super) fn empty_ruleset() -> Result<RulesetCreated, RulesetError> {
+fn empty_ruleset() -> Result<RulesetCreated, RulesetError> {
     Ruleset::default()
         .set_compatibility(CompatLevel::HardRequirement)
         .handle_access(AccessNet::ConnectTcp)?

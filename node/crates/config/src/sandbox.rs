@@ -1,0 +1,174 @@
+//! Checks that this system's sandbox gives the protection that a configuration relies on.
+
+use super::raw::{ConfigErrors, Location};
+use super::{Auth, Config, Route, WorkingDir, in_node_home};
+use ringway_os::sys::{SandboxSupport, SandboxUnavailable};
+use ringway_text::join_list;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::{Path, PathBuf};
+
+/// What keeps a server from using the admin port, apart from the sandbox.
+#[derive(Clone, Copy)]
+pub(super) enum AdminProtection {
+    None,
+    /// The file names a token, but the running node was started without one.
+    AfterRestart,
+    Token,
+    /// The node belongs to a trial, whose only user is the operator.
+    Needless,
+}
+
+/// Reports at most one error for all routes, or returns a warning. `required_at` is the first `sandbox = true`.
+pub(super) fn check_system(
+    routes: &[Route],
+    required_at: Option<Location>,
+    admin: AdminProtection,
+    support: impl FnOnce() -> Result<SandboxSupport, SandboxUnavailable>,
+    errors: &mut ConfigErrors,
+) -> Option<String> {
+    let paths = join_list(routes.iter().filter(|route| route.is_sandboxed()).map(|route| &route.path));
+    if paths.is_empty() {
+        return None;
+    }
+
+    let support = support().map_err(|cause| {
+        let place = if required_at.is_some() { "in place of sandbox = true" } else { "at the top of the file" };
+        let message = format!(
+            "this system can't provide a sandbox for {paths}: {cause}. Without a sandbox, one user's server can read \
+             other users' data and the node's secrets; to accept that risk, write sandbox = false {place}"
+        );
+        errors.add(required_at, message);
+    });
+    let SandboxSupport { denies_ports, allows_moves } = support.ok()?;
+
+    let remedy = match admin {
+        AdminProtection::None => {
+            Some("run `openssl rand -hex 32 > admin.token`, and set admin_token_file = \"admin.token\"")
+        }
+        AdminProtection::AfterRestart => Some("restart this node, so that its admin token applies"),
+        AdminProtection::Token | AdminProtection::Needless => None,
+    };
+    if let Some(remedy) = remedy.filter(|_| !denies_ports) {
+        let message = format!(
+            "before Linux 6.7, the sandbox of {paths} can't block the admin port, which exports every user's \
+             state: {remedy}"
+        );
+        errors.add(None, message);
+    }
+    (!allows_moves).then(|| {
+        format!(
+            "before Linux 5.19, the sandboxed servers of {paths} can't move or link a file into another directory, \
+             as installers do; install such a server in advance, or upgrade the kernel"
+        )
+    })
+}
+
+/// Returns warnings about what the sandbox allows or denies unexpectedly. The hidden files must have been registered.
+pub(super) fn warnings(config: &Config) -> impl Iterator<Item = String> {
+    let sandboxed = config.routes.iter().filter(|route| route.is_sandboxed());
+    sandboxed.filter_map(|route| restricted_directory(route)).chain(servers_are_trusted_proxies(config))
+}
+
+/// Warns if the command names a directory above a hidden path, in which the sandbox allows only existing entries.
+fn restricted_directory(route: &Route) -> Option<String> {
+    let launch = route.command()?.launch(None, &Default::default()).ok()?;
+    let sandbox = launch.sandbox?;
+    let cwd = match launch.cwd {
+        WorkingDir::Path(path) => Some(path),
+        WorkingDir::Inherited => Some(PathBuf::new()),
+        WorkingDir::Home => None,
+    };
+    let resolve = |argument: &String| {
+        let path = Path::new(argument.split_once('=').map_or(argument.as_str(), |(_, value)| value));
+        match path.strip_prefix("~") {
+            Ok(below) => in_node_home(below).filter(|_| below.file_name().is_some()),
+            Err(_) if path.is_absolute() => Some(path.to_owned()),
+            Err(_) => Some(cwd.as_ref()?.join(path)),
+        }
+    };
+
+    let hidden = sandbox.files.iter().chain([&sandbox.state_dir]);
+    let hidden: Vec<_> = hidden.map(|path| path.canonicalize().unwrap_or_else(|_| path.clone())).collect();
+    launch.arguments.iter().filter_map(resolve).flat_map(|path| path.canonicalize()).find_map(|dir| {
+        let path = hidden.iter().find(|path| **path != dir && path.starts_with(&dir))?;
+        Some(format!(
+            "command of {}: the server can't add or remove entries directly in {}, because the sandbox hides {}; \
+             keep the node's files and state_dir outside that directory",
+            route.path,
+            dir.display(),
+            path.display()
+        ))
+    })
+}
+
+fn servers_are_trusted_proxies(config: &Config) -> Option<String> {
+    let loopback: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+    let is_exposed = config.routes.iter().any(|route| route.is_sandboxed())
+        && config.routes.iter().any(|route| matches!(route.auth.as_deref(), Some(Auth::Header(_))))
+        && config.trusted_proxies.iter().any(|proxies| loopback.iter().any(|ip| proxies.contains(ip)));
+    is_exposed.then(|| {
+        "auth trusts a header from this machine, so a server that sends requests for its user, such as a browser, can \
+         pose as another user; use tokens or API keys, or name only other machines in trusted_proxies"
+            .to_owned()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Flags, Upstream, load};
+    use std::sync::Arc;
+
+    /// Loads two routes with the same command, and sandboxes them on any system.
+    fn sandboxed(top: &str, command: &str) -> Config {
+        let routes = ["/a", "/b"].map(|path| format!("[[route]]\npath = '{path}'\n{command}\n"));
+        let text = format!("{top}\n{}", routes.concat());
+        let mut config = load(Some((Path::new("/usr/node.toml"), &text)), Flags::default()).expect("valid");
+        for route in &mut config.routes {
+            let upstreams = &mut Arc::get_mut(route).expect("one owner").upstreams;
+            for command in upstreams.iter_mut().filter_map(Upstream::program_mut) {
+                Arc::make_mut(command).is_sandboxed = true;
+            }
+        }
+        config
+    }
+
+    #[test]
+    fn weaker_system_gets_one_message_with_its_remedy() {
+        let routes: Vec<_> =
+            sandboxed("", "command = 'sh'").routes.into_iter().filter_map(Arc::into_inner).collect();
+        let support = |denies_ports, allows_moves| Ok(SandboxSupport { denies_ports, allows_moves });
+        for (support, admin, error, has_warning) in [
+            (support(true, true), AdminProtection::None, None, false),
+            (support(false, true), AdminProtection::None, Some("set admin_token_file"), false),
+            (support(false, true), AdminProtection::AfterRestart, Some("restart"), false),
+            (support(false, true), AdminProtection::Needless, None, false),
+            (support(false, false), AdminProtection::Token, None, true),
+            (
+                Err(SandboxUnavailable::NoLandlock),
+                AdminProtection::Token,
+                Some("sandbox = false at the top"),
+                false,
+            ),
+        ] {
+            let mut errors = ConfigErrors::default();
+            assert_eq!(check_system(&routes, None, admin, || support, &mut errors).is_some(), has_warning);
+            assert_eq!(errors.0.len(), usize::from(error.is_some()), "{errors}");
+            assert!(errors.to_string().contains(error.unwrap_or_default()), "{errors}");
+        }
+    }
+
+    #[test]
+    fn warns_of_restricted_directories_and_trusted_servers() {
+        for (top, command, expected) in [
+            ("", "command = ['sh', '/usr']", Some("directly in /usr")),
+            ("", "command = ['sh', '--root=.']\ncwd = '/usr'", Some("directly in /usr")),
+            ("", "command = ['sh', '/usr/bin']", None),
+            ("auth.header = 'U'", "command = 'sh'", Some("pose as another user")),
+            ("auth.header = 'U'\ntrusted_proxies = ['10.0.0.1']", "command = 'sh'", None),
+        ] {
+            let found: String = warnings(&sandboxed(top, command)).collect();
+            assert!(expected.map_or(found.is_empty(), |part| found.contains(part)), "{command}: {found}");
+        }
+    }
+}
