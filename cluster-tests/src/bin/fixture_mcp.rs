@@ -1,15 +1,16 @@
 //! `fixture-mcp`: the fixture MCP server, over stdio by default.
 //!
-//! `--http ADDR` serves HTTP and prints the URL, `--json` prefers JSON responses, and `--notes` runs the stdio server
-//! that stores numbers.
+//! `--http ADDR` serves HTTP and prints the URL, `--json` prefers JSON responses, `--notes` runs the stdio server
+//! that stores numbers, and `--markers` the one that looks for other users' data.
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
 
 use cluster_tests::fixture::notes::{self, Storage};
-use cluster_tests::fixture::{HttpFixture, serve_stdio};
+use cluster_tests::fixture::{HttpFixture, markers, serve_stdio};
 
-const USAGE: &str = "usage: fixture-mcp [--http ADDR [--json] | --notes (folder DIR | tools | capability)]";
+const USAGE: &str =
+    "usage: fixture-mcp [--http ADDR [--json] | --markers | --notes (folder DIR | tools | capability)]";
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -21,6 +22,7 @@ async fn main() -> ExitCode {
             Ok(address) => serve_http(address, !flags.is_empty()).await,
             Err(error) => return usage_error(&format!("`{address}` is not an address: {error}")),
         },
+        ["--markers"] => markers::serve(),
         ["--notes", "folder", folder] => notes::serve(Storage::Folder(folder.into())),
         ["--notes", "tools"] => notes::serve(Storage::Tools),
         ["--notes", "capability"] => notes::serve(Storage::Capability),

@@ -6,6 +6,7 @@
 
 mod admin;
 mod admin_token;
+mod apart;
 mod api_keys;
 mod audit;
 mod backup;
@@ -54,6 +55,7 @@ mod marked_secrets;
 mod merged;
 mod modern;
 mod node_identity;
+mod old_landlock;
 mod orphans;
 mod outgoing_proxy;
 mod own_servers;

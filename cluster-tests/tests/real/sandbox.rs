@@ -145,7 +145,7 @@ async fn start_with_own_etc(wrapper: &[&str]) -> (Cluster, PathBuf) {
     (Plan::nodes(1).config(config).wrapper("a", prefix).start().await.unwrap(), etc)
 }
 
-async fn wait_for_log(cluster: &Cluster, text: &str) {
+pub(crate) async fn wait_for_log(cluster: &Cluster, text: &str) {
     let is_logged = async || cluster.node("a").process.log().contains(text);
     wait_until(&format!("the log says {text:?}"), Duration::from_secs(30), is_logged).await;
 }

@@ -1,0 +1,204 @@
+//! Tests one promise across features: with the newest edition and `auth`, nothing of one caller reaches another, unless
+//! a line of the configuration shares it.
+//!
+//! On each row of the [`table`], two callers plant markers in files, lists, notifications, errors and their servers'
+//! environments. Each caller then looks for the markers of all rows, and is told where the files are.
+
+mod table;
+mod user;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::time::Duration;
+
+use cluster_tests::fixture::markers::PREFIX;
+use cluster_tests::real::{Cluster, Cost, Node, Plan, binaries, places, prepared, wait_until};
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use table::{Event, TABLE};
+use tokio::task::JoinSet;
+use user::User;
+
+use crate::prepare::api_keys;
+use crate::sandbox::wait_for_log;
+
+const NEWEST_EDITION: &str = "2027.1";
+const NODES: [&str; 3] = ["a", "b", "c"];
+const CALLERS: [&str; 2] = ["ann", "bob"];
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+struct Site {
+    cluster: Cluster,
+    /// The callers of a row are adjacent.
+    users: Vec<User>,
+    /// The paths of all files that have had a marker.
+    files: Vec<Value>,
+}
+
+impl Site {
+    /// Serves the rows of `event`. The nodes share a `state_dir`, so that every file is within reach of every server.
+    async fn start(mut plan: Plan, edition: &str, event: Event) -> Site {
+        let rows = TABLE.iter().filter(|row| row.event() == event);
+        let command = [binaries::fixture_mcp().await.unwrap().display().to_string(), "--markers".to_owned()];
+        let routes: String = rows.clone().map(|row| row.routes(&command)).collect();
+        let (keys, key_file) = api_keys(CALLERS).await;
+        let home = places::scratch("home").unwrap().display().to_string();
+        for name in NODES {
+            let mut wrapper = format!("env\n-C\n{home}\nHOME={home}\nNODE_NAME={name}");
+            if nix::unistd::geteuid().is_root() {
+                // Another user id might not reach the target directory.
+                wrapper +=
+                    "\nsetpriv\n--securebits=+noroot,+noroot_locked\n--inh-caps=-all\n--bounding-set=-all";
+            }
+            plan = plan.wrapper(name, wrapper.lines().map(str::to_owned).collect());
+        }
+        let config = format!(
+            "# {PREFIX}operator-config\nedition = '{edition}'\nstate_dir = 'state'\nauth.api_keys = '{key_file}'\n{routes}"
+        );
+        let cluster = plan.config(config).start().await.unwrap();
+        let status = fs::read_to_string(format!("/proc/{}/status", cluster.node("a").process.pid())).unwrap();
+        assert!(status.contains("CapPrm:\t0000000000000000"), "{status}");
+
+        let mut users = Vec::new();
+        for row in rows {
+            for (name, key) in CALLERS.iter().zip(&keys) {
+                users.push(User::new(*row, name, key).connect(cluster.node("a")).await);
+            }
+        }
+        Site { files: vec![json!(cluster.dir().join("ringway.toml"))], cluster, users }
+    }
+
+    /// Lets all callers plant their markers at once, and then look for markers. Returns their servers' pids.
+    async fn play_round(&mut self, entry: &str) -> Vec<Value> {
+        let node = self.cluster.node(entry);
+        let _listeners = JoinSet::from_iter(join_all(self.users.iter().map(|user| user.listen(node))).await);
+        let planted = join_all(self.users.iter().map(async |user| {
+            let arguments = json!({"marker": user.marker, "directories": user.row.private_directories()});
+            user.call(node, "fail", arguments.clone()).await;
+            user.call(node, "plant", arguments).await
+        }))
+        .await;
+        self.files.extend(planted.iter().flat_map(|report| report["files"].as_array().unwrap().clone()));
+
+        join_all(self.users.chunks(CALLERS.len()).map(async |callers| {
+            for user in callers {
+                self.search(user, node).await;
+            }
+            // New connections are served from what a node remembers of earlier ones.
+            for node in NODES.map(|name| self.cluster.node(name)) {
+                for user in callers {
+                    let returning = user.connect(node).await;
+                    self.search(&returning, node).await;
+                    returning.disconnect(node).await;
+                }
+            }
+        }))
+        .await;
+        planted.iter().map(|report| report["pid"].clone()).collect()
+    }
+
+    /// Returns the markers in the directories and the environment of the user's own server.
+    async fn search(&self, user: &User, node: &Node) -> Value {
+        let admin = BTreeMap::from(NODES.map(|name| (name, self.cluster.node(name).admin)));
+        user.list(node).await;
+        user.call(node, "search", json!({"files": self.files, "admin": admin})).await["own"].take()
+    }
+
+    async fn assert_states_are_kept(&self, entry: &str) {
+        join_all(self.users.iter().map(async |user| {
+            let own = self.search(user, self.cluster.node(entry)).await.to_string();
+            let has_state = own.contains(&format!("{}-RINGWAY_STATE", user.marker));
+            assert_eq!(has_state, user.row.has_private_state(), "{:?}: {own}", user.row);
+        }))
+        .await;
+    }
+
+    /// Describes each marker that a caller other than its owner has seen.
+    fn leaks(&self) -> BTreeSet<String> {
+        let mut leaks = BTreeSet::new();
+        for user in &self.users {
+            let foreign = user.seen().into_iter().filter(|marker| !marker.starts_with(&user.marker));
+            leaks.extend(foreign.map(|marker| format!("{} shows {marker}", user.row.path())));
+        }
+        leaks
+    }
+
+    /// A channel that does not even carry a caller's own marker would prove nothing.
+    fn assert_owners_saw_their_markers(&self) {
+        for user in &self.users {
+            let mut places = user.row.private_directories();
+            places.extend(user.row.has_personal_env().then_some("env"));
+            let is_listed = !places.is_empty();
+            let seen = user.seen();
+            for place in places.into_iter().chain(["error", "progress"]) {
+                assert!(
+                    seen.contains(&format!("{}-{place}", user.marker)),
+                    "{:?}: no {place} in {seen:?}",
+                    user.row
+                );
+            }
+            assert_eq!(seen.iter().any(|marker| marker.ends_with("-listed")), is_listed, "{:?}", user.row);
+        }
+    }
+}
+
+async fn users_stay_apart(event: Event) {
+    let _cpu = Cost::Core.reserve().await;
+    let mut site = Site::start(Plan::nodes(NODES.len()), NEWEST_EDITION, event).await;
+    let mut pids = site.play_round("a").await;
+    for name in NODES {
+        match event {
+            Event::Sleep => {
+                let are_asleep = async || pids.iter().all(|pid| !fs::exists(format!("/proc/{pid}")).unwrap());
+                wait_until("the servers sleep", TIMEOUT, are_asleep).await;
+            }
+            Event::Move => assert!(site.cluster.drain(name, TIMEOUT).await.unwrap().success()),
+            Event::Kill => site.cluster.kill_and_detect(name).await.unwrap(),
+        }
+        if event != Event::Sleep {
+            site.cluster.join(name).await.unwrap();
+        }
+        site.assert_states_are_kept(name).await;
+        pids = site.play_round(name).await;
+    }
+    assert_eq!(site.leaks(), BTreeSet::new());
+    site.assert_owners_saw_their_markers();
+    wait_for_log(&site.cluster, "another node runs on this machine").await;
+}
+
+#[tokio::test]
+#[ignore = "needs Linux 6.7 with Landlock"]
+async fn users_stay_apart_across_sleep() {
+    users_stay_apart(Event::Sleep).await;
+}
+
+#[tokio::test]
+#[ignore = "needs Linux 6.7 with Landlock"]
+async fn users_stay_apart_across_moves() {
+    users_stay_apart(Event::Move).await;
+}
+
+#[tokio::test]
+#[ignore = "needs Linux 6.7 with Landlock"]
+async fn users_stay_apart_across_kills() {
+    users_stay_apart(Event::Kill).await;
+}
+
+#[tokio::test]
+#[ignore = "needs version 0.5.0, and Linux 6.7 with Landlock"]
+async fn finds_the_leaks_of_0_5_0() {
+    let _cpu = Cost::Core.reserve().await;
+    let plan = Plan::nodes(NODES.len()).program(prepared::ringway("0.5.0").unwrap());
+    let mut site = Site::start(plan, "2027", Event::Sleep).await;
+    for name in NODES {
+        site.play_round(name).await;
+    }
+    let leaks = site.leaks();
+    println!("{leaks:#?}");
+    for place in ["HOME", "PWD", "TMPDIR", "RINGWAY_STATE", "env", "config", "admin", "HOME-listed"] {
+        assert!(
+            leaks.iter().any(|leak| leak.starts_with("/Unsaved") && leak.ends_with(place)),
+            "{place}: {leaks:#?}"
+        );
+    }
+}

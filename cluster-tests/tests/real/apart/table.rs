@@ -1,0 +1,182 @@
+//! The combinations of features that are tested. A new feature adds a value or a column, and the rows that
+//! [`covers_all_pairs`] then demands.
+
+use std::collections::BTreeSet;
+
+use cluster_tests::fixture::markers::{DIRECTORIES, PREFIX};
+use cluster_tests::real::Route;
+
+pub(super) const TABLE: &[Row] = &[
+    Row(Scope::Unsaved, Home::Private, Entry::Merged, Era::Sessions, Env::Same, Event::Sleep),
+    Row(Scope::Unsaved, Home::Overlay, Entry::Merged, Era::Modern, Env::Same, Event::Move),
+    Row(Scope::Unsaved, Home::Shared, Entry::Direct, Era::Sessions, Env::Personal, Event::Kill),
+    Row(Scope::Spare, Home::Overlay, Entry::Direct, Era::Modern, Env::Personal, Event::Sleep),
+    Row(Scope::Spare, Home::Shared, Entry::Direct, Era::Modern, Env::Same, Event::Move),
+    Row(Scope::Spare, Home::Private, Entry::Merged, Era::Sessions, Env::Same, Event::Kill),
+    Row(Scope::Keyed, Home::Shared, Entry::Merged, Era::Modern, Env::Same, Event::Sleep),
+    Row(Scope::Keyed, Home::Private, Entry::Direct, Era::Modern, Env::Personal, Event::Move),
+    Row(Scope::Keyed, Home::Overlay, Entry::Direct, Era::Sessions, Env::Personal, Event::Kill),
+    Row(Scope::Session, Home::Private, Entry::Merged, Era::Sessions, Env::Personal, Event::Sleep),
+    Row(Scope::Session, Home::Overlay, Entry::Merged, Era::Modern, Env::Personal, Event::Move),
+    Row(Scope::Session, Home::Shared, Entry::Direct, Era::Modern, Env::Same, Event::Kill),
+    Row(Scope::Caller, Home::Overlay, Entry::Merged, Era::Sessions, Env::Personal, Event::Sleep),
+    Row(Scope::Caller, Home::Shared, Entry::Direct, Era::Sessions, Env::Same, Event::Move),
+    Row(Scope::Caller, Home::Private, Entry::Merged, Era::Modern, Env::Same, Event::Kill),
+    Row(Scope::Shared, Home::Shared, Entry::Direct, Era::Modern, Env::Same, Event::Sleep),
+    Row(Scope::Shared, Home::Private, Entry::Merged, Era::Modern, Env::Same, Event::Move),
+    Row(Scope::Shared, Home::Overlay, Entry::Merged, Era::Sessions, Env::Same, Event::Kill),
+];
+
+/// The affinity key that all callers send.
+pub(super) const KEY_HEADER: (&str, &str) = ("x-project", "same");
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Row(Scope, Home, Entry, Era, Env, Event);
+
+/// Whom a process serves.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Scope {
+    Unsaved,
+    Spare,
+    Keyed,
+    Session,
+    Caller,
+    Shared,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Home {
+    Private,
+    Overlay,
+    Shared,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Entry {
+    Direct,
+    Merged,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Era {
+    Sessions,
+    Modern,
+}
+
+/// A personal environment alone keeps processes and lists apart, and so could mask the faults of other columns.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Env {
+    Same,
+    Personal,
+}
+
+/// What happens to every server between two rounds.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Event {
+    Sleep,
+    Move,
+    Kill,
+}
+
+impl Row {
+    pub(super) fn event(self) -> Event {
+        self.5
+    }
+
+    pub(super) fn is_modern(self) -> bool {
+        self.3 == Era::Modern
+    }
+
+    pub(super) fn has_personal_env(self) -> bool {
+        self.4 == Env::Personal
+    }
+
+    pub(super) fn has_private_state(self) -> bool {
+        matches!(self.0, Scope::Session | Scope::Caller)
+    }
+
+    /// Returns the directories that no line of the row's configuration shares.
+    pub(super) fn private_directories(self) -> Vec<&'static str> {
+        let Row(scope, home, ..) = self;
+        let is_private = |name: &&str| match *name {
+            _ if scope == Scope::Shared => false,
+            "HOME" => home != Home::Shared,
+            "PWD" => home != Home::Shared || self.has_private_state(),
+            "RINGWAY_STATE" => self.has_private_state(),
+            _ => true,
+        };
+        DIRECTORIES.into_iter().filter(is_private).collect()
+    }
+
+    /// Returns the path that clients use.
+    pub(super) fn path(self) -> String {
+        format!("/{}", self.values().join("-"))
+    }
+
+    pub(super) fn routes(self, command: &[String]) -> String {
+        let Row(scope, home, entry, era, env, event) = self;
+        let (route, is_modern) = (Route::command(command), era == Era::Modern);
+        let route = match scope {
+            Scope::Unsaved => route,
+            Scope::Spare => route.number("spare", 1),
+            // The reference makes a merged route pass the header on.
+            Scope::Keyed => route
+                .text("protocol", "mcp")
+                .text("affinity.header", KEY_HEADER.0)
+                .text("env.KEY", &format!("${{header:{}}}", KEY_HEADER.0)),
+            Scope::Session => route.toml("state", "true"),
+            Scope::Caller => route.text("state", "caller"),
+            Scope::Shared => route.text("state", "shared").toml("sessionless", &is_modern.to_string()),
+        };
+        let mut route = match home {
+            Home::Private => route,
+            Home::Overlay => route.text("home", "overlay"),
+            Home::Shared => route.text("home", "shared"),
+        };
+        if is_modern && scope != Scope::Keyed {
+            route = route.principal_affinity();
+        }
+        if env == Env::Personal {
+            route = route.text("env.MARKER", &format!("{PREFIX}${{caller:name}}-env"));
+        }
+        if event == Event::Sleep {
+            route = route.text("sleep_after", "1s");
+        }
+        // Without a session, this setting stops an idle server.
+        let idle_timeout = if is_modern && event == Event::Sleep { "1s" } else { "30m" };
+        route = route.text("idle_timeout", idle_timeout);
+
+        let path = self.path();
+        match entry {
+            Entry::Direct => route.at(&path).to_string(),
+            Entry::Merged => {
+                let member = format!("{path}-member");
+                let merged = Route::merge(&[(&member, "")]).toml("sessionless", &is_modern.to_string());
+                format!("{}{}", route.at(&member), merged.text("idle_timeout", idle_timeout).at(&path))
+            }
+        }
+    }
+
+    fn values(self) -> Vec<String> {
+        let Row(scope, home, entry, era, env, event) = self;
+        format!("{scope:?} {home:?}Home {entry:?} {era:?} {env:?}Env {event:?}")
+            .split(' ')
+            .map(Into::into)
+            .collect()
+    }
+}
+
+#[test]
+fn covers_all_pairs() {
+    let rows: Vec<_> = TABLE.iter().map(|row| row.values()).collect();
+    let values: BTreeSet<_> = rows.iter().flat_map(|row| row.iter().enumerate()).collect();
+    let mut missing = Vec::new();
+    for (column, value) in &values {
+        for (_, other) in values.iter().filter(|(other_column, _)| other_column > column) {
+            if !rows.iter().any(|row| row.contains(value) && row.contains(other)) {
+                missing.push(format!("{value} with {other}"));
+            }
+        }
+    }
+    assert_eq!(missing, ["Shared with PersonalEnv"], "only the pairs that a node refuses may be missing");
+}

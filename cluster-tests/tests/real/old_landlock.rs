@@ -1,0 +1,76 @@
+//! Tests the sandbox on kernels with an older Landlock or none, as `old_landlock.c` imitates them.
+
+use std::fs;
+use std::process::Command;
+
+use cluster_tests::real::http::{self, Client};
+use cluster_tests::real::{Cluster, Plan, Session, places};
+
+use crate::prepare::api_keys;
+use crate::sandbox::{SHELL, Shell, wait_for_log};
+
+/// Returns a cluster that has yet to start its node `a`, with this version of Landlock.
+async fn prepare(version: u8) -> Cluster {
+    let source = places::scratch_file("old_landlock.c", include_str!("old_landlock.c")).unwrap();
+    let library = source.with_extension("so");
+    let status = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).status();
+    assert!(status.unwrap().success());
+    let wrapper =
+        ["env".into(), format!("LD_PRELOAD={}", library.display()), format!("LANDLOCK_ABI={version}")];
+    let cluster = Plan::nodes(0).config("").wrapper("a", wrapper.into()).start().await.unwrap();
+    fs::write(cluster.dir().join("token"), "0123456789abcdef").unwrap();
+    cluster
+}
+
+fn configure(cluster: &Cluster, top: &str) {
+    let route = format!("[[route]]\npath = '/mcp'\ncommand = ['bash', '-c', '''{SHELL}''']");
+    cluster.write_config(&format!("edition = '2027.1'\n{top}\n{route}")).unwrap();
+}
+
+async fn shell(cluster: &Cluster, key: &str) -> Shell {
+    let url = cluster.url("a");
+    Shell(Session::open_as(Client::with_token(key), &url).await.unwrap(), url)
+}
+
+#[tokio::test]
+#[ignore = "needs Linux with Landlock"]
+async fn older_kernel_hides_files_and_needs_an_admin_token() {
+    let ([ann, bob], keys) = api_keys(["ann", "bob"]).await;
+    for version in 1..=3 {
+        let mut cluster = prepare(version).await;
+        configure(&cluster, "");
+        cluster.join("a").await.unwrap();
+        configure(&cluster, &format!("auth.api_keys = '{keys}'"));
+        wait_for_log(&cluster, "set admin_token_file").await;
+        configure(&cluster, &format!("auth.api_keys = '{keys}'\nadmin_token_file = 'token'"));
+        wait_for_log(&cluster, "restart this node, so that its admin token applies").await;
+
+        cluster.kill("a").await.unwrap();
+        cluster.add("a", &[]).await.unwrap();
+        let (ann, bob) = (shell(&cluster, &ann).await, shell(&cluster, &bob).await);
+        let diary = ann.run("echo a >diary && echo ~/diary").await;
+        assert!(ann.succeeds(&format!("cat {diary}")).await);
+        for file in [diary, keys.clone(), cluster.dir().join("token").display().to_string()] {
+            assert!(bob.succeeds(&format!("test -f {file} && ! cat {file}")).await, "{file}");
+        }
+        assert_eq!(http::get(&cluster.node("a").admin_url("/v1/state")).await.unwrap().status, 401);
+        let is_warned = cluster.node("a").process.log().contains("can't move or link");
+        assert_eq!(bob.succeeds("touch a && ln a .cache").await, !is_warned);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs Linux"]
+async fn kernel_without_landlock_needs_one_line_once_there_are_users() {
+    let ([ann], keys) = api_keys(["ann"]).await;
+    let mut cluster = prepare(0).await;
+    configure(&cluster, "");
+    cluster.join("a").await.unwrap();
+    configure(&cluster, &format!("auth.api_keys = '{keys}'"));
+    wait_for_log(&cluster, "write sandbox = false at the top of the file").await;
+
+    cluster.kill("a").await.unwrap();
+    configure(&cluster, &format!("auth.api_keys = '{keys}'\nsandbox = false"));
+    cluster.join("a").await.unwrap();
+    assert!(shell(&cluster, &ann).await.succeeds("test . -ef ~").await);
+}
