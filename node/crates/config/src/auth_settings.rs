@@ -99,10 +99,3 @@ pub struct ToolRule {
     /// Rate limit per caller and tool.
     pub calls_per_minute: Option<u32>,
 }
-
-impl ToolRule {
-    /// Whether the rule depends on the caller.
-    pub fn is_conditional(&self) -> bool {
-        self.callers.is_some() || !self.scopes.is_empty() || !self.claims.is_empty()
-    }
-}

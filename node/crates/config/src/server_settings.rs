@@ -132,8 +132,11 @@ impl HeaderTemplate {
 
     /// Returns `None` if the request lacks a value that has no default.
     pub fn value_for(&self, request: &Headers) -> Option<HeaderValue> {
-        let values = caller_values::read(caller_values::keys(self.0.sources()), request);
-        to_header_value(&self.0.expand_for(None, &values).ok()??).ok()
+        to_header_value(&self.0.expand_for(None, &self.request_values(request)).ok()??).ok()
+    }
+
+    pub(super) fn request_values(&self, request: &Headers) -> BTreeMap<String, String> {
+        caller_values::read(caller_values::keys(self.0.sources()), request)
     }
 }
 
