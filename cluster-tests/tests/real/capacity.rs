@@ -160,3 +160,26 @@ async fn full_owner_runs_a_sessions_server_at_a_node_with_room() {
     let response = inherited.post(&url, &mcp::call(3, "count", json!({}))).await.unwrap();
     assert!(String::from_utf8_lossy(&response.body).contains("is lost"), "{response:?}");
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn full_node_refuses_new_sessions_and_keeps_the_others() {
+    let server = upstream::Upstream::fixture().await.unwrap();
+    let routes =
+        format!("{}{}", Route::merge(&[("/member", "")]), Route::upstream(&server.url).at("/member"));
+    let cluster = Plan::nodes(1).config(&routes).start().await.unwrap();
+    let url = cluster.url("a");
+    let resident = Session::open(&url).await.unwrap();
+
+    cluster.write_config(&format!("max_memory = '1MiB'\n{routes}")).unwrap();
+    cluster.wait_for_metric("a", "ringway_memory_limit_bytes", &[], |limit| limit < 1e7).await;
+    for path in ["/mcp", "/member"] {
+        let refusal = mcp::post(&cluster.node("a").url(path), &[], mcp::initialize(1)).await.reply().unwrap();
+        let data = &refusal["error"]["data"];
+        assert_eq!([&data["reason"], &data["limit"]], ["overloaded", "max_memory"], "{refusal}");
+    }
+    assert_eq!(resident.count(&url, 1).await.unwrap(), 1);
+
+    cluster.write_config(&routes).unwrap();
+    wait_until("sessions open again", TIMEOUT, async || Session::open(&url).await.is_ok()).await;
+}

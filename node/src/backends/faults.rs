@@ -54,7 +54,10 @@ pub(super) fn record_sessionless(replica: &Replica, response: &Response) {
 
 fn fault_in_head(replica: &Replica, response: &Response) -> Option<Fault> {
     let settings = &replica.upstream.server()?.settings;
-    let sends_credentials = || settings.headers.iter().any(|(name, _)| name == header::AUTHORIZATION);
+    // A caller's own token says nothing about the other callers.
+    let sends_credentials = || {
+        settings.headers.iter().any(|(name, value)| name == header::AUTHORIZATION && !value.is_per_request())
+    };
     let is_html = || {
         let media_type = response.headers().get("content-type");
         media_type.is_some_and(|value| value.as_bytes().starts_with(b"text/html"))

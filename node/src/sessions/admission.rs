@@ -1,4 +1,4 @@
-//! Admits new sessions within the node, route, client and rate limits.
+//! Admits new sessions within the node, route, client, memory and rate limits.
 
 use super::open_queue::OpenQueue;
 use super::rate_limiter::QueueKey;
@@ -13,6 +13,10 @@ use ringway_runtime::MutexExt;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+
+/// The memory set aside for each member of a merged session that is being opened, which no measurement shows yet: its
+/// connection, and a list of 50 tools of 1 kB with one copy.
+const OPENING_MEMBER_LEN: usize = 128 << 10;
 
 #[derive(Debug)]
 pub(super) struct Admission {
@@ -77,10 +81,23 @@ impl Admission {
         open + opening >= max
     }
 
+    fn has_memory(&self, usage: &NodeUsage, route: &Route) -> bool {
+        let host = self.backends.host();
+        if !route.is_merged() {
+            return host.permits().fits_session();
+        }
+        host.children.measure_memory(); // lists can fill the node between two regular measurements
+        let opening = usage.routes.get(&route.id).map_or(0, |usage| usage.opening.load(Ordering::Relaxed));
+        host.permits().fits_merged_sessions(((opening + 1) * route.members.len() * OPENING_MEMBER_LEN) as u64)
+    }
+
     fn admit(&self, route: &Route, opener: Opener) -> Result<SessionPermits, Refusal> {
         let mut usage = self.usage.locked();
         if self.is_node_full(&usage) {
             return Err(Refusal::not_run(Reason::Limited(Limit::NodeSessions)));
+        }
+        if !self.has_memory(&usage, route) {
+            return Err(Refusal::not_run(Reason::Limited(Limit::Memory)));
         }
 
         usage

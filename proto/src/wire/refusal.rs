@@ -192,7 +192,7 @@ pub enum Limit {
     NewSessions {
         retry_after_ms: u32,
     },
-    /// The node has no memory for another stdio server. Nodes before 0.5.0 receive `NodeSessions`.
+    /// The node has no memory for another stdio server or session. Nodes before 0.5.0 receive `NodeSessions`.
     Memory,
 }
 

@@ -144,7 +144,10 @@ impl Host {
 
         let support = self.probes.session_support(launch, time_max).await;
         if matches!(support, SessionSupport::Unknown | SessionSupport::Pending) {
-            if self.children.health(&launch.route, &launch.command).recent_start_failure().await.is_some() {
+            let health = self.children.health(&launch.route, &launch.command);
+            if health.recent_start_failure().await.is_some()
+                && (health.is_failing() || launch.command.lacks_caller_value(&launch.env))
+            {
                 return Err(UNREACHABLE);
             }
             if self.probes.is_checked(route) && !self.permits().has_room(route.id) {

@@ -179,7 +179,9 @@ pub(in crate::front) fn undelivered_body(calls: &Calls, reason: Reason, may_have
             "Too many new sessions; this one was not opened. Try again later"
         }
         (Reason::Limited(Limit::ClientSessions), _) => "Session limit reached for this client",
-        (Reason::Limited(Limit::Memory), _) => "No memory is free for another server; try again later",
+        (Reason::Limited(Limit::Memory), _) => {
+            "No memory is free for another server or session; try again later"
+        }
         (Reason::Limited(_), _) => "Session limit reached",
         (_, true) => "The request got no usable answer; it may have run",
         (_, false) => "The request could not be delivered and has not run",

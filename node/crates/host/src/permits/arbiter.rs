@@ -172,6 +172,12 @@ impl Arbiter {
         self.limits.fits(self.without_expected_exits(measured, &self.typical_sizes(), now).bytes, headroom)
     }
 
+    /// Returns whether another `bytes` in the node's own process leave `headroom`.
+    pub(super) fn fits_beside_servers(&self, bytes: u64, headroom: Headroom, now: Instant) -> bool {
+        self.limits
+            .fits(self.usage(&Sizes::default(), |entry| !entry.is_exiting(now)).bytes + bytes, headroom)
+    }
+
     pub(super) fn free_memory(&self, now: Instant) -> Option<u64> {
         let measured = self.usage(&Sizes::default(), |entry| !entry.is_exiting(now));
         Some(self.limits.memory?.budget.saturating_sub(measured.bytes))

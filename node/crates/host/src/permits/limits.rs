@@ -27,7 +27,10 @@ impl Memory {
 /// the next stop.
 #[derive(Clone, Copy)]
 pub(super) enum Headroom {
-    /// For a start while the servers that make room for it are still exiting.
+    /// For a session that is not merged, which takes about a kilobyte.
+    Session = 2,
+    /// For a start while the servers that make room for it are still exiting. Also for a merged session, so that idle
+    /// servers give way to it, and no running server is paused for it.
     Overlap = 5,
     /// For idle servers to keep running.
     Idle = 6,

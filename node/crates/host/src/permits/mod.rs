@@ -189,6 +189,16 @@ impl Permits {
         self.arbiter.locked().has_spare_room(route)
     }
 
+    /// Returns whether the node has memory for a session. A session's process needs a permit as well.
+    pub fn fits_session(&self) -> bool {
+        self.arbiter.locked().fits_beside_servers(0, Headroom::Session, Instant::now())
+    }
+
+    /// Returns whether the node has memory for merged sessions that will take `bytes`.
+    pub fn fits_merged_sessions(&self, bytes: u64) -> bool {
+        self.arbiter.locked().fits_beside_servers(bytes, Headroom::Overlap, Instant::now())
+    }
+
     pub(crate) fn has_spare_memory(&self, route: RouteId) -> bool {
         self.arbiter.locked().limit_for_another()(route, Headroom::Background) != Some(Limit::Memory)
     }

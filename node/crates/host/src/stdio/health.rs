@@ -6,9 +6,9 @@ use super::recent_stderr::RecentStderr;
 use super::secrets::Secrets;
 use super::watchdog::Registration;
 use crate::timers::{ABANDONED_START_MIN, CAUSE_AGE_MAX, CRASH_PERIOD, EXIT_STATUS_WAIT};
-use crate::{Overrun, Permit};
+use crate::{LaunchSpec, Overrun, Permit};
 use proto::wire::{StartFailure, StderrLine};
-use ringway_config::{ChildCommand, Launch};
+use ringway_config::Launch;
 use ringway_mcp::{Kind, Message, Method};
 use ringway_runtime::MutexExt;
 use ringway_upstream::LastError;
@@ -36,6 +36,8 @@ struct Status {
     failure: Option<(Instant, Option<StartFailure>)>,
     /// The last failed start of a shared server. It explains errors, but may concern another node's child.
     shared_failure: Option<(Instant, StartFailure)>,
+    /// The last failed start without a value of its caller. It explains errors, but the command may work for others.
+    keyless_failure: Option<(Instant, StartFailure)>,
     last_error: Option<LastError>,
     /// The number of children that have neither responded nor ended.
     starting: usize,
@@ -47,6 +49,11 @@ struct Status {
 impl Status {
     fn start_failure_since(&self, since: Option<Instant>) -> Option<StartFailure> {
         self.failure.filter(|(at, _)| Some(*at) >= since)?.1
+    }
+
+    fn any_start_failure_since(&self, since: Option<Instant>) -> Option<StartFailure> {
+        self.start_failure_since(since)
+            .or_else(|| Some(self.keyless_failure.filter(|(at, _)| Some(*at) >= since)?.1))
     }
 }
 
@@ -78,9 +85,10 @@ impl CommandHealth {
     /// Returns why a child has failed to start since the given time. Waits briefly for a pending exit status.
     pub(super) async fn start_failure_since(&self, since: Option<Instant>) -> Option<StartFailure> {
         let mut status = self.0.subscribe();
-        let is_known = |status: &Status| status.starting == 0 || status.start_failure_since(since).is_some();
+        let is_known =
+            |status: &Status| status.starting == 0 || status.any_start_failure_since(since).is_some();
         let _ = timeout(EXIT_STATUS_WAIT, status.wait_for(is_known)).await;
-        self.0.borrow().start_failure_since(since)
+        self.0.borrow().any_start_failure_since(since)
     }
 
     /// Returns the start failure that explains a request's error, if there is one.
@@ -92,6 +100,16 @@ impl CommandHealth {
 
     pub(super) fn record_shared_start_failure(&self, cause: StartFailure) {
         self.0.send_modify(|status| status.shared_failure = Some((Instant::now(), cause)));
+    }
+
+    fn record_keyless_failure(&self, cause: StartFailure, what: &str) {
+        self.0.send_modify(|status| {
+            status.keyless_failure = Some((Instant::now(), cause));
+            if status.failure.is_none() {
+                let message = format!("for a caller without a value that env refers to, {what}").into();
+                status.last_error = Some(LastError { at: SystemTime::now(), message });
+            }
+        });
     }
 
     /// Records that no process could be created. `error` contains no secrets.
@@ -133,6 +151,7 @@ pub(super) struct ChildMonitor {
     permit: Permit,
     spawned_at: Instant,
     start_timeout: Duration,
+    lacks_caller_value: bool,
     pub(super) secrets: Secrets,
     is_starting: AtomicBool,
     /// Set once the child has a request that it should answer at once. A spare has none, and a tool may take minutes.
@@ -152,7 +171,7 @@ struct StderrTail {
 impl ChildMonitor {
     pub(super) fn new(
         health: Arc<CommandHealth>,
-        command: &ChildCommand,
+        LaunchSpec { command, env, .. }: &LaunchSpec,
         launch: &Launch,
         watched: Registration,
         permit: Permit,
@@ -164,6 +183,7 @@ impl ChildMonitor {
             permit,
             spawned_at: Instant::now(),
             start_timeout: command.start_timeout,
+            lacks_caller_value: command.lacks_caller_value(env),
             secrets: Secrets::new(command, launch),
             is_starting: AtomicBool::new(true),
             got_request: CancellationToken::new(),
@@ -284,7 +304,10 @@ impl ChildMonitor {
         } else {
             format!("it {what}; stderr: {error_line:.ERROR_LINE_LEN_MAX$} ... {last_line:.LINE_LEN_MAX$}")
         };
-        self.health.record_failure(cause, what);
+        match cause.filter(|_| self.lacks_caller_value) {
+            Some(cause) => self.health.record_keyless_failure(cause, &what),
+            None => self.health.record_failure(cause, what),
+        }
     }
 }
 

@@ -134,6 +134,11 @@ impl Children {
         self.watchdog.set_memory_max(max);
     }
 
+    /// Has the node's memory measured now, without waiting for the result.
+    pub fn measure_memory(&self) {
+        self.watchdog.measure_memory();
+    }
+
     /// Returns the latest measurements of each child.
     pub fn usage(&self) -> Vec<ServerUsage> {
         self.watchdog.servers().iter().map(|server| server.usage()).collect()
@@ -211,7 +216,7 @@ impl Children {
             let watched = self.watchdog.register(server);
             io::Result::Ok((
                 child,
-                ChildMonitor::new(health.clone(), command, &request.launch, watched, permit),
+                ChildMonitor::new(health.clone(), launch, &request.launch, watched, permit),
             ))
         };
         let (child, monitor) = starting.await.inspect_err(|error| health.record_spawn_error(error))?;

@@ -106,7 +106,15 @@ impl Probes {
     pub async fn session_support(&self, launch: &LaunchSpec, time_max: Duration) -> SessionSupport {
         let findings = self.findings(&launch.route, &launch.command).subscribe();
         if findings.borrow().support == SessionSupport::Unknown {
-            let _ = timeout(time_max, self.probe(launch)).await;
+            // A running probe may fail for lack of a value that this caller has.
+            let may_be_foreign = findings.borrow().is_probing && !launch.env.is_empty();
+            let probing = async {
+                self.probe(launch).await;
+                if may_be_foreign && findings.borrow().support == SessionSupport::Unknown {
+                    self.probe(launch).await;
+                }
+            };
+            let _ = timeout(time_max, probing).await;
         }
         match *findings.borrow() {
             Findings { support: SessionSupport::Unknown, is_probing: true, .. } => SessionSupport::Pending,
@@ -205,7 +213,9 @@ async fn run(children: &Children, launcher: &Launcher, launch: &LaunchSpec) -> O
     control.ended.cancelled().await;
 
     let Ok(Some(response)) = response else {
-        health.record_unanswered_probe(launch.command.start_timeout);
+        if !launch.command.lacks_caller_value(&launch.env) {
+            health.record_unanswered_probe(launch.command.start_timeout);
+        }
         return None;
     };
     if mcp::error_code(&response).is_some_and(mcp::is_server_fault) {

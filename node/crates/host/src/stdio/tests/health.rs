@@ -110,3 +110,14 @@ async fn quoted_stderr_has_no_secrets() {
     let error = last_error(&*run_to_end(&Children::new(), &command).await);
     assert!(error.ends_with("stderr: bad ***, --token=***, ***"), "{error}");
 }
+
+#[tokio::test]
+async fn caller_without_a_key_leaves_the_command_healthy() {
+    for (value, is_failing) in [("${header:X-Key}", false), ("${header:X-Key:-default}", true)] {
+        let mut command = sh("exit 1");
+        command.env.insert("KEY".into(), value.into());
+        let health = run_to_end(&Children::new(), &command).await;
+        assert_eq!(health.is_failing(), is_failing);
+        assert_eq!(health.recent_start_failure().await, Some(StartFailure::Exited(1)));
+    }
+}

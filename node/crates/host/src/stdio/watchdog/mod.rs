@@ -42,6 +42,7 @@ use std::time::{Duration, Instant};
 
 /// A slow measurement is followed by a rest of this many times its duration.
 const REST_FACTOR: u32 = 20;
+const MEMORY_THREAD: &str = "memory-watch";
 
 /// The node's memory limit and usage, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -96,7 +97,7 @@ impl Watchdog {
         if let Some(mut memory) = MemoryWatch::new(system, permits) {
             memory.poll(self); // before the first start is admitted
             *self.oom_kills.locked() = [system.oom_kills(); 2];
-            pollers.push(self.repeat("memory-watch", system, move |watchdog| memory.poll(watchdog)));
+            pollers.push(self.repeat(MEMORY_THREAD, system, move |watchdog| memory.poll(watchdog)));
             let mut leftovers = LeftoverWarning::default();
             self.repeat("memory-survey", system, move |watchdog| watchdog.survey(system, &mut leftovers));
         }
@@ -139,6 +140,14 @@ impl Watchdog {
 
     pub(super) fn retain_routes(&self, is_served: impl Fn(&str) -> bool) {
         self.overruns.locked().retain(|(route, _), _| is_served(route));
+    }
+
+    pub(super) fn measure_memory(&self) {
+        self.pollers
+            .locked()
+            .iter()
+            .filter(|thread| thread.name() == Some(MEMORY_THREAD))
+            .for_each(Thread::unpark);
     }
 
     fn wake(&self) {
