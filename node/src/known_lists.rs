@@ -65,7 +65,9 @@ async fn send(gateway: Arc<dyn Gateway>, peers: Arc<Peers>, to: NodeRef, address
         for entry in gateway.list_cache().export(sent.replace(latest)) {
             let mut backoff = Backoff::new(LIST_RESEND_MIN, LIST_RESEND_MAX);
             for _ in 0..ATTEMPTS_MAX {
-                if peers.store_lists(to, address, &entry).await.is_some() {
+                if peers.store_lists(to, address, &entry.brief()).await.is_some()
+                    || peers.store_lists(to, address, &entry.whole()).await.is_some()
+                {
                     break;
                 }
                 sleep(backoff.next_delay()).await;
@@ -90,7 +92,7 @@ pub(crate) async fn receive(
         entry.extend(next.part);
         has_more = next.has_more;
     }
-    list_cache.import(&entry).ok()
+    list_cache.import(&entry)
 }
 
 /// Prefetches the members' lists while this node is the one chosen to do so, and marks the cache as warm when the
@@ -138,6 +140,6 @@ async fn prefetch_lists(gateway: &Arc<dyn Gateway>, cluster: &Cluster, backends:
 fn is_preparing_node(cluster: &Cluster) -> bool {
     let topology = cluster.topology();
     let nodes = topology.view.nodes().iter();
-    let able = nodes.filter(|node| node.phase == Phase::Active && Feature::KnownLists.is_on(node));
+    let able = nodes.filter(|node| node.phase == Phase::Active && Feature::ListsByCaller.is_on(node));
     able.map(|node| node.node).min() == Some(cluster.me())
 }

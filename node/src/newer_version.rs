@@ -15,6 +15,8 @@ const WARN_EVERY_MS: u64 = 10_000;
 pub(crate) enum Feature {
     /// Stores the lists of merged routes' members that other nodes send.
     KnownLists,
+    /// Stores members' lists by caller, and so prefetches them under the keys that this node reads.
+    ListsByCaller,
     /// Resumes a call to a merged route from its ticket.
     CallTickets,
     /// Maps an affinity key to a replica by rendezvous hashing instead of modulo.
@@ -36,6 +38,7 @@ impl Feature {
         let first_version = match self {
             Self::KnownLists | Self::CallTickets | Self::RendezvousHashing | Self::SessionlessMerge => [0, 4],
             Self::CommandCheck | Self::FetchVerdicts | Self::FindUnusedRoutes | Self::KeptSnapshots => [0, 5],
+            Self::ListsByCaller => [0, 6],
         };
         version_numbers(&node.version).ge(first_version)
     }

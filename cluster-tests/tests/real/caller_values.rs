@@ -2,7 +2,7 @@
 
 use cluster_tests::real::issuer::{self, Issuer};
 use cluster_tests::real::mcp::{call, initialize, post, result, result_text};
-use cluster_tests::real::{Cluster, HttpResponse, Plan, wait::wait_until};
+use cluster_tests::real::{Cluster, HttpResponse, Plan, Route, mcp, wait::wait_until};
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -126,4 +126,20 @@ async fn idle_session_is_deleted_with_its_callers_values() {
     wait_until("a DELETE arrives", Duration::from_secs(30), async || !deletes.lock().unwrap().is_empty())
         .await;
     assert_eq!(*deletes.lock().unwrap(), [SEEN]);
+}
+
+#[tokio::test]
+async fn personal_servers_results_are_not_publicly_cacheable() {
+    let script = r#"while read -r line; do
+        id=$(printf %s "$line" | sed -n 's/.*"id":\([^,}]*\).*/\1/p')
+        echo "{\"jsonrpc\":\"2.0\",\"id\":$id,\"result\":{\"resources\":[],\"cacheScope\":\"public\"}}"
+    done"#;
+    let route = Route::command(&["sh", "-c", script].map(String::from)).principal_affinity();
+    let cluster = Plan::nodes(1).routes(&[route]).start().await.unwrap();
+    let mut request = json!({ "jsonrpc": "2.0", "id": 1, "method": "resources/list" });
+    mcp::add_sessionless_meta(&mut request, json!({}));
+    let headers =
+        Vec::from_iter(mcp::mirrored_headers(&request).chain([("mcp-protocol-version", mcp::SESSIONLESS)]));
+    let listed = mcp::post(&cluster.url("a"), &headers, &request).await.reply().unwrap();
+    assert_eq!(listed["result"]["cacheScope"], "private", "{listed}");
 }

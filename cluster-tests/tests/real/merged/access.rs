@@ -139,7 +139,7 @@ async fn member_tool_rules_use_the_token_of_each_request() {
 }
 
 #[tokio::test]
-async fn second_user_starts_a_member_only_by_calling_it() {
+async fn returning_user_starts_a_member_only_by_calling_it() {
     let issuer = Issuer::new().unwrap();
     let member = Server::File.route(Scope::Session, &[]).await.unwrap().at("/file");
     let merged = Route::merge(&[("/file", "file_")]);
@@ -150,7 +150,7 @@ async fn second_user_starts_a_member_only_by_calling_it() {
         http::request("POST", &url, &headers(Some(&bearer), session), message.to_string()).await.unwrap()
     };
     let mut session = String::new();
-    for user in ["alice", "bob"] {
+    for user in ["alice", "bob", "alice", "bob"] {
         let opened = post(cluster.url("a"), user, None, initialize(1)).await;
         session = opened.header("mcp-session-id").unwrap().to_owned();
         let list = json!({"jsonrpc": "2.0", "id": 2, "method": "tools/list"});
@@ -158,7 +158,7 @@ async fn second_user_starts_a_member_only_by_calling_it() {
         assert!(listed.to_string().contains("file_read"), "{listed}");
     }
     let opened = cluster.metric_total("ringway_member_events_total", &[("event", "opened")]).await;
-    assert_eq!(opened.unwrap(), 1.0);
+    assert_eq!(opened.unwrap(), 2.0, "once for each user");
 
     super::replace_node(&mut cluster, "a", true).await;
     let read = post(cluster.url("new-a"), "bob", Some(&session), call(3, "file_read", json!({}))).await;

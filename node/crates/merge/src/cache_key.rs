@@ -1,4 +1,7 @@
 //! Decides which sessions may share a member's cached lists.
+//!
+//! Whatever a session learns of a member is stored under its caller. Only the [prefetch](crate::prefetch), which has no
+//! caller, stores lists that reach several callers.
 
 use crate::context::Context;
 use crate::gateway::Client;
@@ -7,11 +10,14 @@ use crate::probes::Probe;
 use crate::timers::{AGE_MAX, FACT_AGE_MAX, STDIO_AGE_MAX};
 use hyper::Method;
 use hyper::header::AUTHORIZATION;
-use proto::id::RouteId;
-use ringway_config::{Route, SharedSettings, ToolRule};
+use proto::id::{Principal, RouteId};
+use ringway_config::{Personal, Route, SharedSettings};
 use ringway_http::headers::Headers;
 use ringway_mcp::value_at;
 use std::sync::Arc;
+
+/// Stands in for the caller of a prefetch.
+pub(crate) const PREFETCHER: Principal = Principal(*b"ringway prepares");
 
 /// Hashes a sequence of parts, such that their boundaries count.
 #[derive(Default)]
@@ -21,45 +27,73 @@ impl ListCacheKey {
     /// Returns the key under which this session finds a member's cached lists, or `None` if the member's
     /// route is unknown.
     pub(crate) fn for_session(context: &Context, member: &str, headers: &Arc<Headers>) -> Option<Self> {
-        let client = &context.client;
-        let route = client.gateway.route(RouteId::from_path(member))?;
-        let caller_headers = may_know_caller(&route).then_some(headers);
-        Some(Self::new(client, &route, value_at(context.initialize.get()?, &["params"])?, caller_headers))
+        let params = value_at(context.initialize.get()?, &["params"])?;
+        Self::for_caller(&context.client, member, params, headers)
     }
 
     /// Returns the cache key for a member's prefetched lists, or `None` if the member can't be listed without a caller.
     pub(crate) fn for_prepared_lists(client: &Client, member: &str, probe: Probe) -> Option<Self> {
-        let route = client.gateway.route(RouteId::from_path(member))?;
-        if !can_prepare(&route) {
-            return None;
-        }
-        Some(Self::new(client, &route, value_at(&probe.initialize(), &["params"])?, None))
+        client.gateway.route(RouteId::from_path(member)).filter(|route| can_prepare(route))?;
+        let client = Client { principal: PREFETCHER, address: None, ..client.clone() };
+        Self::for_caller(
+            &client,
+            member,
+            value_at(&probe.initialize(), &["params"])?,
+            &Arc::new(Headers::new()),
+        )
     }
 
-    /// Returns the cache key for information about a member that is the same for all callers. No session uses this key.
-    pub(crate) fn for_all_callers(client: &Client, member: &str) -> Option<Self> {
-        let route = client.gateway.route(RouteId::from_path(member))?;
-        Some(Self { age_max: FACT_AGE_MAX, ..Self::new(client, &route, "", None) })
+    /// Returns the keys of a member's session mode: for all callers, and for this caller.
+    pub(crate) fn for_session_mode(client: &Client, member: &str) -> Option<[Self; 2]> {
+        let mut hasher = KeyHasher::with_settings(client, &client.gateway.route(RouteId::from_path(member))?);
+        let digests = [hasher.add("").finish(), hasher.add(client.principal.0).finish()];
+        Some(digests.map(|digest| Self { digest, age_max: FACT_AGE_MAX }))
     }
 
-    /// Hashes the member's settings, the `params` of `initialize`, and the caller if `caller_headers` are given.
-    fn new(client: &Client, route: &Arc<Route>, params: &str, caller_headers: Option<&Arc<Headers>>) -> Self {
-        let mut hasher = KeyHasher::default();
-        let SharedSettings { routes, rules } = SharedSettings::new(std::slice::from_ref(route));
-        for settings in [&client.route.path, &routes, &rules, &ringway_text::join_list(&route.upstreams)] {
-            hasher.add(settings);
-        }
-        hasher.add(params);
-        if let Some(headers) = caller_headers {
-            hasher.add_caller(client, &route.path, headers);
-        }
-
+    /// Hashes the member's settings, the `params` of `initialize`, and all that the member can learn about the caller.
+    pub(crate) fn for_caller(
+        client: &Client,
+        member: &str,
+        params: &str,
+        headers: &Arc<Headers>,
+    ) -> Option<Self> {
+        let route = client.gateway.route(RouteId::from_path(member))?;
+        let mut hasher = KeyHasher::with_settings(client, &route);
+        // Nodes before 0.6.0 have JSON in place of the label, so none of their keys equals this one.
+        hasher.add("by caller").add(params).add_identity(client, &route, headers);
         let age_max = if route.command().is_some() { STDIO_AGE_MAX } else { AGE_MAX };
-        Self { digest: hasher.finish(), age_max }
+        Some(Self { digest: hasher.finish(), age_max })
     }
 }
 
 impl KeyHasher {
+    fn with_settings(client: &Client, route: &Arc<Route>) -> Self {
+        let mut hasher = Self::default();
+        let SharedSettings { routes, rules } = SharedSettings::new(std::slice::from_ref(route));
+        for settings in [&client.route.path, &routes, &rules, &ringway_text::join_list(&route.upstreams)] {
+            hasher.add(settings);
+        }
+        hasher
+    }
+
+    /// Adds the caller. Omits the token and address if the server can't see them, since both change between visits.
+    pub(crate) fn add_identity(
+        &mut self,
+        client: &Client,
+        route: &Route,
+        headers: &Arc<Headers>,
+    ) -> &mut Self {
+        match route.personal() {
+            Personal::ByRequest => self.add_caller(client, &route.path, headers),
+            Personal::No | Personal::ByHome | Personal::ByCaller => {
+                for (name, value) in route.command().iter().flat_map(|command| command.caller_env(headers)) {
+                    self.add(name).add(value);
+                }
+                self.add(client.principal.0)
+            }
+        }
+    }
+
     pub(crate) fn add(&mut self, part: impl AsRef<[u8]>) -> &mut Self {
         self.0.update(&part.as_ref().len().to_le_bytes()).update(part.as_ref());
         self
@@ -87,19 +121,6 @@ impl KeyHasher {
 
 /// Returns whether a member with this route can be listed without a caller.
 pub fn can_prepare(route: &Route) -> bool {
-    !(may_know_caller(route)
-        || !route.required_claims.is_empty()
-        || route.keeps_state()
-        || (route.auth.is_some() && route.tools.is_some()))
-}
-
-/// Returns whether a member's lists may depend on the caller. Only a stdio command that starts in the same way and
-/// under the same rules for all callers is independent of the caller.
-fn may_know_caller(route: &Route) -> bool {
-    let Some(command) = route.command() else { return true };
-    let mut references = command.env.values().flat_map(|value| value.split("${").skip(1));
-    references.any(|reference| !reference.starts_with("env:") && !reference.starts_with("file:"))
-        || command.state.is_per_caller()
-        || route.key.is_some()
-        || route.tools.iter().flatten().any(ToolRule::is_conditional)
+    let needs_identity = route.auth.is_some() && route.tools.is_some();
+    route.personal() <= Personal::ByHome && !route.keeps_state() && !needs_identity
 }

@@ -3,14 +3,32 @@
 use crate::capabilities;
 use crate::list_cache::{Entry, ListCacheKey};
 use crate::list_items::{ListItems, ListKind};
-use crate::member::{Member, SessionState};
+use crate::member::{Member, Mount, SessionState};
 use crate::names::NameFilter;
 use crate::probes::{self, Probe};
+use crate::timers::STDIO_AGE_MAX;
 use proto::wire::MemberSession;
 use ringway_http::headers::Headers;
 use ringway_runtime::MutexExt;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
+
+/// Opens the idle stdio member with the oldest lists, if they are due for a check. A session checks one such member per
+/// period, since all lists of a returning caller are old, and each check starts a process.
+pub(crate) fn check_oldest_lists(mounts: &[Mount]) {
+    let idle = mounts.iter().map(|mount| &mount.member).filter(|member| {
+        matches!(*member.state.borrow(), SessionState::Idle) && member.context.client.is_stdio(&member.path)
+    });
+    let entries = idle.filter_map(|member| Some((member, member.entry.locked().clone()?)));
+    let Some((member, entry)) = entries.max_by_key(|(_, entry)| entry.age()) else { return };
+
+    let mut next_check = member.context.next_list_check.locked();
+    if *next_check <= Instant::now() && entry.claim_check() {
+        *next_check = Instant::now() + STDIO_AGE_MAX;
+        member.wake();
+    }
+}
 
 impl Member {
     /// Initializes a new member from cached data. The member stays idle if the cache or an earlier merger knows its
@@ -54,6 +72,9 @@ impl Member {
 
     /// Copies the prepared lists to a new cache key, if the member would list the same items for this client.
     fn copy_prepared_lists(&self, cache_key: ListCacheKey) -> Option<Entry> {
+        if self.context.client.is_personal(&self.path) {
+            return None;
+        }
         let minimal = self.prepared_entry(Probe::Minimal)?.cached.borrow().clone();
         let full = self.prepared_entry(Probe::Full)?.cached.borrow().clone();
         if !probes::would_get_minimal_lists(self.context.initialize.get()?, &minimal, &full) {
@@ -119,7 +140,7 @@ impl Member {
 
     /// Copies a list from the cache into the session. Returns whether the list is known and up to date.
     fn copy_list(&self, entry: &Entry, kind: ListKind) -> bool {
-        if self.entry.locked().is_some() && entry.claim_check() {
+        if self.entry.locked().is_some() && !self.context.client.is_stdio(&self.path) && entry.claim_check() {
             self.wake();
         }
         let cached = entry.cached.borrow();
@@ -152,7 +173,9 @@ impl Member {
 
     /// Marks a prepared list as stale, so that sessions with a new cache key fetch the list from the member.
     pub(crate) fn mark_prepared_list_stale(&self, kind: ListKind) {
-        if let Some(prepared) = self.prepared_entry(Probe::Minimal) {
+        if !self.context.client.is_personal(&self.path)
+            && let Some(prepared) = self.prepared_entry(Probe::Minimal)
+        {
             prepared.mark_stale(kind);
         }
     }

@@ -199,7 +199,7 @@ impl Call {
     ) -> Result<Option<Message>, ErrorResponse> {
         let member = &mount.member;
         let _running = member.running_calls.read().await;
-        member.retry();
+        member.force_retry();
         let session =
             member.wait_until_open().await.map_err(|failure| failure.to_response(self.id(), &member.path))?;
         if !session.offers(capability) {

@@ -6,6 +6,7 @@ use crate::ledger::Ledger;
 use crate::list_items::ListKind;
 use crate::lists::Freshness;
 use crate::member_by_key::MemberByKey;
+use crate::pins::Pins;
 use crate::sessionless::envelope::Envelope;
 use ringway_http::headers::Headers;
 use ringway_mcp::{Id, LOG_LEVELS, Message, Method};
@@ -38,13 +39,14 @@ pub(crate) struct Context {
     /// The size in bytes of the members' cached data, for a client without a session.
     pub(crate) cached_len: watch::Sender<usize>,
     pub(crate) began: Instant,
+    /// When the session may next start a process only to check its cached lists.
+    pub(crate) next_list_check: Mutex<Instant>,
     pub(crate) log_level: Mutex<Option<&'static str>>,
     pub(crate) absent: Mutex<AbsentMembers>,
     /// The progress tokens of running calls.
     pub(crate) member_by_token: MemberByKey<Id>,
-    /// The member that owns each URI that the client has received or subscribed to without a member's mark. Keys are
-    /// hashes of the URIs.
-    pub(crate) member_by_uri: MemberByKey<blake3::Hash>,
+    /// The member that owns each URI that the client has received or subscribed to without a member's mark.
+    pub(crate) pins: Mutex<Pins>,
     /// For each kind of list, how many `list_changed` the client has not followed with a list request.
     announcements: Mutex<[u8; 4]>,
     /// A weak sender, so that a member that is still being opened does not keep the client's channel open.
@@ -66,10 +68,11 @@ impl Context {
             envelope: OnceLock::new(),
             cached_len: watch::Sender::new(0),
             began: Instant::now(),
+            next_list_check: Instant::now().into(),
             log_level: Mutex::default(),
             absent: Mutex::default(),
             member_by_token: MemberByKey::new(),
-            member_by_uri: MemberByKey::new(),
+            pins: Mutex::default(),
             announcements: Mutex::default(),
             output: output.downgrade(),
             latest_headers: watch::Sender::new(Arc::new(Headers::new())),
@@ -84,17 +87,17 @@ impl Context {
         }
     }
 
-    /// Routes an unmarked URI to `member` from now on, even if an earlier member lists the URI later. Does nothing
+    /// Routes unmarked URIs to `member` from now on, even if an earlier member lists them later. Does nothing
     /// without a session, since all nodes must then route a URI in the same way.
-    pub(crate) fn pin_uri(&self, uri: &str, member: &str) {
+    pub(crate) fn pin_uris(&self, uris: &[&str], member: &str) {
         if self.envelope.get().is_none() {
-            self.member_by_uri.insert(blake3::hash(uri.as_bytes()), member);
+            self.pins.locked().insert(uris, member);
         }
     }
 
-    /// Returns the path of the member that a URI is [pinned](Self::pin_uri) to.
+    /// Returns the path of the member that a URI is [pinned](Self::pin_uris) to.
     pub(crate) fn pinned_member(&self, uri: &str) -> Option<String> {
-        self.member_by_uri.get(&blake3::hash(uri.as_bytes()))
+        self.pins.locked().get(uri).map(str::to_owned)
     }
 
     /// Runs a task until it completes or the merger stops.

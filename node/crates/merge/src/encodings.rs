@@ -1,5 +1,6 @@
 //! The released encodings of values that borrow a field of another meaning, so that older nodes pass them on.
 
+use crate::interner::share_bytes;
 use crate::ledger::LedgerEntry;
 use crate::list_cache::CachedMemberLists;
 use crate::sessionless::session_mode::SessionMode;
@@ -34,6 +35,6 @@ pub(crate) fn decode_greeting(greeting: String) -> (Bytes, Option<SessionMode>) 
     match &*greeting {
         "sessionless" => (Bytes::new(), Some(SessionMode::Sessionless)),
         "needs_session" => (Bytes::new(), Some(SessionMode::NeedsSession)),
-        _ => (greeting.into(), None),
+        _ => (share_bytes(greeting.into()), None),
     }
 }

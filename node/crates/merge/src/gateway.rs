@@ -154,6 +154,10 @@ impl Client {
         excluded
     }
 
+    pub(crate) fn is_personal(&self, member: &str) -> bool {
+        self.gateway.route(RouteId::from_path(member)).is_none_or(|route| route.is_personal())
+    }
+
     pub(crate) fn is_stdio(&self, member: &str) -> bool {
         self.gateway.route(RouteId::from_path(member)).is_some_and(|route| route.command().is_some())
     }

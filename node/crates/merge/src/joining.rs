@@ -5,8 +5,10 @@ use crate::gateway::MemberEvent;
 use crate::list_items::{ListKind, template_start};
 use crate::lists::{Freshness, MountList, await_any, gather};
 use crate::member::{Member, Mount};
-use crate::{marks, resolve};
+use crate::{cached_lists, marks, omissions, resolve};
 use bytes::Bytes;
+use proto::wire::Reason;
+use ringway_http::budget::{BUDGET, BudgetPriority};
 use ringway_http::headers::Headers;
 use ringway_mcp::{self as mcp, Message, edit};
 use serde_json::value::RawValue;
@@ -28,6 +30,7 @@ pub(crate) async fn respond(
     id: &RawValue,
     headers: &Arc<Headers>,
 ) -> Message {
+    cached_lists::check_oldest_lists(mounts);
     let mut lists = gather(mounts.iter().collect(), kind, freshness, headers).await;
     for (mount, items) in &mut lists {
         if items.is_none() {
@@ -39,11 +42,26 @@ pub(crate) async fn respond(
         await_any(&mut lists, kind).await;
     }
 
+    if let Err(error) = omissions::retry_overloaded(&mut lists, kind, id, headers).await {
+        return error;
+    }
+
     let items =
         if kind.has_prefixes() { join_tools_or_prompts(&lists, kind) } else { join_uris(&lists, kind) };
+    let mut permit = BUDGET.permit(BudgetPriority::Response);
+    if permit.grow_to(items.iter().map(Bytes::len).sum()).is_err() {
+        return Message::not_served(
+            id,
+            "No memory is free for this list; try again later",
+            Reason::Overloaded,
+            false,
+        );
+    }
     let items = items.join(&b',');
     let items = mcp::to_text(&items).unwrap_or_default();
-    Message::result(id, format_args!(r#"{{"{}":[{items}]}}"#, kind.field()))
+    let response = Message::result(id, format_args!(r#"{{"{}":[{items}]}}"#, kind.field()));
+    let incomplete = lists.iter().filter(|list| omissions::is_incomplete(list));
+    omissions::name_incomplete(response, &Vec::from_iter(incomplete.map(|(mount, _)| &*mount.member.path)))
 }
 
 /// Returns the member, key and JSON of each well-formed item.
@@ -164,7 +182,9 @@ fn join_uris(lists: &[MountList<'_>], kind: ListKind) -> Vec<Bytes> {
     let mut joined = Vec::new();
     for list in lists {
         follows_unknown |= list.1.is_none();
-        for (Mount { member, .. }, key, json) in items(list) {
+        let member = &list.0.member;
+        let mut unmarked = Vec::new();
+        for (_, key, json) in items(list) {
             let uri_start = if kind == ListKind::Templates { template_start(key) } else { key };
             let is_shared = *owners.entry(uri_start).or_insert(&member.path) != &member.path;
             let is_contested = match member.context.pinned_member(key) {
@@ -174,10 +194,11 @@ fn join_uris(lists: &[MountList<'_>], kind: ListKind) -> Vec<Bytes> {
 
             let needs_mark = is_contested || marks::split(key).is_some();
             if !needs_mark && kind == ListKind::Resources {
-                member.context.pin_uri(key, &member.path);
+                unmarked.push(key);
             }
             joined.push(if needs_mark { marks::add_at(json, &[kind.key()], &member.path) } else { json });
         }
+        member.context.pin_uris(&unmarked, &member.path);
     }
     joined
 }

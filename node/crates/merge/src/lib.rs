@@ -13,6 +13,8 @@
 //! | [`links`], [`tasks`] | route URIs and task ids back to their member |
 //! | [`lists`], [`joining`] | fetch and join the members' lists |
 //! | [`cached_lists`] | answers for a member that is not open yet, from the node's [`list_cache`] |
+//! | [`interner`] | stores equal lists once |
+//! | [`omissions`] | tells the client what a list lacks, such as a member with [`obstacles`] |
 //! | [`prefetch`] | lists stdio members before any client connects, as two [`probes`] |
 //! | [`tickets`] | lets the next merger continue a running call |
 //! | [`refusals`] | passes a member's [`challenge`] on to the client |
@@ -33,6 +35,7 @@ mod encodings;
 mod gateway;
 mod handshake;
 mod inbound;
+mod interner;
 mod joining;
 mod ledger;
 mod links;
@@ -45,8 +48,11 @@ mod member_by_key;
 mod member_ids;
 mod merger;
 mod names;
+mod obstacles;
+mod omissions;
 mod pages;
 mod patterns;
+mod pins;
 mod prefetch;
 mod probes;
 mod refusals;
@@ -69,8 +75,9 @@ mod uris;
 
 pub use cache_key::can_prepare;
 pub use gateway::{BoxFuture, CallerRejected, Client, Gateway, MemberEvent, MemberRequest};
+pub use interner::share_list;
 pub use ledger::Ledger;
-pub use list_cache::ListCache;
+pub use list_cache::{ExportedEntry, ListCache};
 pub use merger::Merger;
 pub use prefetch::ListPrefetches;
 pub use sessionless::server::serve_sessionless;

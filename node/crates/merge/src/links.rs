@@ -42,7 +42,7 @@ impl Call {
         response.with_text(mark_uris(text, uris, mount, |uri| {
             let needs_mark = !uris::uri_resolves_to(&mounts, uri, mount);
             if !needs_mark {
-                self.context.pin_uri(uri, &mount.member.path);
+                self.context.pin_uris(&[uri], &mount.member.path);
             }
             needs_mark
         }))

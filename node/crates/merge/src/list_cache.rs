@@ -8,6 +8,8 @@
 
 mod transfer;
 
+pub use transfer::ExportedEntry;
+
 use crate::list_items::{ListItems, ListKind, list_len};
 use crate::sessionless::session_mode::SessionMode;
 use crate::sessionless::view::CallerView;
@@ -15,6 +17,7 @@ use crate::stalls::Stalls;
 use bytes::Bytes;
 use lru::LruCache;
 use ringway_runtime::MutexExt;
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -41,7 +44,7 @@ pub(crate) struct CachedMemberLists {
     pub(crate) lists: [Option<ListItems>; 4],
     /// For each kind of list, whether the cached copy may be outdated because a session has seen or caused a change.
     pub(crate) is_doubtful: [bool; 4],
-    /// Set instead of the lists in the entry [for all callers](ListCacheKey::for_all_callers).
+    /// Set instead of the lists in the entries [for this purpose](ListCacheKey::for_session_mode).
     pub(crate) session_mode: Option<SessionMode>,
     /// How long the member took to open when its lists were prefetched.
     pub(crate) start_time: Duration,
@@ -101,7 +104,8 @@ pub struct ListCache {
 }
 
 enum Slot {
-    Lists(Entry),
+    /// An entry, and the lists that are counted for it.
+    Lists(Entry, [Option<ListItems>; 4]),
     View(Arc<CallerView>),
 }
 
@@ -111,13 +115,20 @@ impl Slot {
     }
 
     fn entry(&self) -> Option<Entry> {
-        if let Self::Lists(entry) = self { Some(entry.clone()) } else { None }
+        if let Self::Lists(entry, _) = self { Some(entry.clone()) } else { None }
+    }
+
+    fn lists(&self) -> impl Iterator<Item = &ListItems> {
+        let lists = if let Self::Lists(_, lists) = self { &lists[..] } else { &[] };
+        lists.iter().flatten()
     }
 }
 
 struct Entries {
     by_key: LruCache<blake3::Hash, (Slot, usize)>,
-    /// The sums of the lengths in `by_key`, for each kind of slot.
+    /// Each distinct list of the entries, and how often it occurs.
+    by_digest: HashMap<blake3::Hash, (ListItems, usize)>,
+    /// The sums of the lengths in `by_key`, for each kind of slot. `lists_len` also counts each distinct list once.
     lists_len: usize,
     views_len: usize,
     len_max: usize,
@@ -137,6 +148,7 @@ impl ListCache {
     pub fn with_capacity(len_max: usize) -> Self {
         let entries = Entries {
             by_key: LruCache::unbounded(),
+            by_digest: HashMap::new(),
             lists_len: 0,
             views_len: 0,
             len_max,
@@ -162,7 +174,7 @@ impl ListCache {
     pub(crate) fn view(&self, key: blake3::Hash) -> Option<Arc<CallerView>> {
         match &self.entries.locked().by_key.get(&key)?.0 {
             Slot::View(view) => Some(view.clone()),
-            Slot::Lists(_) => None,
+            Slot::Lists(..) => None,
         }
     }
 
@@ -198,7 +210,7 @@ impl ListCache {
     }
 
     pub(crate) fn set_list(&self, entry: &Entry, kind: ListKind, items: &ListItems) {
-        let items = (list_len(items) <= LIST_LEN_MAX).then(|| items.clone());
+        let items = (items.is_whole() && list_len(items) <= LIST_LEN_MAX).then(|| items.clone());
         entry.cached.send_if_modified(|cached| {
             if kind == ListKind::Tools {
                 cached.checked = Instant::now();
@@ -245,16 +257,22 @@ impl Entries {
     /// Stores an entry with its current size.
     fn store(&mut self, entry: &Entry) {
         let cached = entry.cached.borrow();
-        let len = ENTRY_LEN
-            + cached.initialize_response.len()
-            + cached.lists.iter().flatten().map(list_len).sum::<usize>();
-        self.put(entry.cache_key.digest, Slot::Lists(entry.clone()), len);
+        let len = ENTRY_LEN + cached.initialize_response.len();
+        self.put(entry.cache_key.digest, Slot::Lists(entry.clone(), cached.lists.clone()), len);
     }
 
     /// Makes room by dropping the oldest slots of the larger kind, so that neither kind can crowd out the other.
     fn put(&mut self, key: blake3::Hash, slot: Slot, len: usize) {
         self.remove(key);
         *self.total_for(&slot) += len;
+        for list in slot.lists() {
+            let (_, count) = self.by_digest.entry(list.digest()).or_insert_with(|| {
+                self.lists_len += list_len(list);
+                (list.clone(), 0)
+            });
+            *count += 1;
+        }
+
         self.by_key.put(key, (slot, len));
         while self.lists_len + self.views_len > self.len_max {
             let drops_view = self.views_len > self.lists_len;
@@ -265,8 +283,15 @@ impl Entries {
     }
 
     fn remove(&mut self, key: blake3::Hash) {
-        if let Some((slot, len)) = self.by_key.pop(&key) {
-            *self.total_for(&slot) -= len;
+        let Some((slot, len)) = self.by_key.pop(&key) else { return };
+        *self.total_for(&slot) -= len;
+        for list in slot.lists() {
+            let (_, count) = self.by_digest.get_mut(&list.digest()).expect("`put` has counted the list");
+            *count -= 1;
+            if *count == 0 {
+                self.by_digest.remove(&list.digest());
+                self.lists_len -= list_len(list);
+            }
         }
     }
 

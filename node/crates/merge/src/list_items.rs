@@ -1,9 +1,12 @@
 //! The four kinds of lists, their items, and the state of one member's list in one session.
 
+use crate::cache_key::KeyHasher;
+use crate::interner::Interner;
 use bytes::Bytes;
 use proto::wire::MemberSession;
 use ringway_mcp::Method;
-use std::sync::Arc;
+use std::ops::Deref;
+use std::sync::{Arc, LazyLock};
 use tokio::time::Instant;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +76,6 @@ impl ListKind {
 }
 
 /// A tool, prompt, resource or template, as its member lists it.
-#[derive(PartialEq)]
 pub(crate) struct ListItem {
     /// The name, URI or URI template.
     pub(crate) key: Box<str>,
@@ -98,7 +100,57 @@ pub(crate) fn template_start(template: &str) -> &str {
     template.split_once('{').map_or(template, |(start, _)| start)
 }
 
-pub(crate) type ListItems = Arc<[ListItem]>;
+/// One member's list. Equal lists share their memory.
+#[derive(Clone)]
+pub(crate) struct ListItems(Arc<StoredList>);
+
+struct StoredList {
+    digest: blake3::Hash,
+    items: Box<[ListItem]>,
+    is_whole: bool,
+}
+
+impl ListItems {
+    pub(crate) fn new(items: Vec<ListItem>, is_whole: bool) -> Self {
+        static LISTS: Interner<StoredList> = Interner::new();
+        let mut hasher = KeyHasher::default();
+        for ListItem { key, json } in &items {
+            hasher.add(&**key).add(json.as_deref().unwrap_or_default());
+        }
+        let digest = hasher.add([u8::from(is_whole)]).finish();
+        Self(LISTS.intern(digest, StoredList { digest, items: items.into(), is_whole }))
+    }
+
+    pub(crate) fn digest(&self) -> blake3::Hash {
+        self.0.digest
+    }
+
+    /// Returns whether the list was read to its last page.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.0.is_whole
+    }
+}
+
+impl Default for ListItems {
+    fn default() -> Self {
+        static EMPTY: LazyLock<ListItems> = LazyLock::new(|| ListItems::new(Vec::new(), true));
+        EMPTY.clone()
+    }
+}
+
+impl PartialEq for ListItems {
+    fn eq(&self, other: &Self) -> bool {
+        self.digest() == other.digest()
+    }
+}
+
+impl Deref for ListItems {
+    type Target = [ListItem];
+
+    fn deref(&self) -> &[ListItem] {
+        &self.0.items
+    }
+}
 
 #[derive(Default)]
 pub(crate) struct ListState {

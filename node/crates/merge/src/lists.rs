@@ -182,7 +182,7 @@ async fn fetch(member: Arc<Member>, kind: ListKind, wait: Duration, headers: Arc
         cache.failures = failures;
         cache.was_slow = was_open && began.elapsed() >= member.refresh_timeout();
         if let Ok((items, changes)) = fetched {
-            has_changed = cache.items.as_deref().unwrap_or_default() != &*items;
+            has_changed = cache.items.clone().unwrap_or_default() != items;
             has_changed |= std::mem::take(&mut cache.hides_names);
             if context.envelope.get().is_some() {
                 context.count_cached(cache.items.as_ref().map_or(0, list_len), list_len(&items));

@@ -7,6 +7,7 @@ use crate::gateway::{MemberEvent, MemberRequest};
 use crate::list_cache::Entry;
 use crate::list_items::{ListItem, ListItems, ListKind, ListState};
 use crate::names::NameFilter;
+use crate::obstacles::Obstacles;
 use crate::reply::{ErrorResponse, Failure};
 use crate::task_ids::ClientTasks;
 use bytes::Bytes;
@@ -72,6 +73,7 @@ pub(crate) struct Member {
     /// The response to `initialize`, until the merged response has been built from it.
     pub(crate) initialize_response: Mutex<Option<Bytes>>,
     pub(crate) client_tasks: ClientTasks,
+    pub(crate) obstacles: Mutex<Obstacles>,
     pub(crate) challenge: LastChallenge,
     /// The subscribed URIs, as the client names them.
     pub(crate) subscriptions: Mutex<BTreeSet<String>>,
@@ -84,7 +86,8 @@ pub(crate) struct Member {
     /// The cancelled requests whose streams are still being read.
     pub(crate) cancelled: Mutex<HashSet<Id>>,
     lists: [watch::Sender<ListState>; 4],
-    outbox: mpsc::Sender<Outgoing>,
+    /// Messages are boxed, because even an empty channel has room for 32.
+    outbox: mpsc::Sender<Box<Outgoing>>,
     reported: Mutex<BTreeSet<MemberEvent>>,
     omissions: Mutex<BTreeSet<String>>,
 }
@@ -119,7 +122,7 @@ impl Member {
         context: &Arc<Context>,
         path: &str,
         state: SessionState,
-    ) -> (Arc<Self>, mpsc::Receiver<Outgoing>) {
+    ) -> (Arc<Self>, mpsc::Receiver<Box<Outgoing>>) {
         let (outbox, queued) = mpsc::channel(OUTBOX_LEN);
         let names = match &state {
             SessionState::Open(session) => NameFilter(session.names.clone()),
@@ -147,6 +150,7 @@ impl Member {
             reported: Mutex::default(),
             omissions: Mutex::default(),
             client_tasks: ClientTasks::default(),
+            obstacles: Mutex::default(),
             challenge: LastChallenge::default(),
         };
         (Arc::new(member), queued)
@@ -178,7 +182,7 @@ impl Member {
         if self.may_offer(kind.capability()) {
             self.list(kind).borrow().items.clone()
         } else {
-            Some(Arc::default())
+            Some(ListItems::default())
         }
     }
 
@@ -219,8 +223,15 @@ impl Member {
         self.reopen_if(|state| matches!(state, SessionState::Idle));
     }
 
-    /// Starts the next attempt to open a failed member now.
+    /// Starts the next attempt to open a failed member now, unless the caller still lacks a value for it.
     pub(crate) fn retry(&self) {
+        if !self.awaits_caller_value() {
+            self.force_retry();
+        }
+    }
+
+    /// Like [`Self::retry`], whatever the caller's values. The missing value may be optional.
+    pub(crate) fn force_retry(&self) {
         self.reopen_if(|state| matches!(state, SessionState::Failed(_)) && !self.removed.is_cancelled());
     }
 
@@ -254,7 +265,7 @@ impl Member {
 
     /// Queues a message whose response does not matter. Queued messages are sent in order.
     pub(crate) fn enqueue(&self, message: Outgoing) {
-        if self.outbox.try_send(message).is_err() {
+        if self.outbox.try_send(Box::new(message)).is_err() {
             tracing::debug!(member = self.path, "dropped a message: the member's queue is full or closed");
         }
     }

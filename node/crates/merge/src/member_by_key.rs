@@ -1,4 +1,4 @@
-//! Records which member has a progress token or a URI in a session, so that no other member can take it.
+//! Records which member has a progress token in a session, so that no other member can take it.
 
 use ringway_runtime::MutexExt;
 use std::collections::HashMap;
@@ -8,7 +8,7 @@ use std::sync::Mutex;
 /// Limit on recorded keys. Further keys are ignored.
 const KEYS_MAX: usize = 4_096;
 
-/// Maps each progress token or URI to the path of the member that owns it.
+/// Maps each progress token to the path of the member that owns it.
 pub(crate) struct MemberByKey<K>(Mutex<HashMap<K, String>>);
 
 impl<K: Clone + Eq + Hash> MemberByKey<K> {
@@ -16,7 +16,7 @@ impl<K: Clone + Eq + Hash> MemberByKey<K> {
         Self(Mutex::default())
     }
 
-    pub(crate) fn insert(&self, key: K, member: &str) {
+    fn insert(&self, key: K, member: &str) {
         let mut members = self.0.locked();
         if members.len() < KEYS_MAX {
             members.insert(key, member.to_owned());
@@ -27,14 +27,6 @@ impl<K: Clone + Eq + Hash> MemberByKey<K> {
     pub(crate) fn insert_scoped(&self, key: K, member: &str) -> ScopedKey<'_, K> {
         self.insert(key.clone(), member);
         ScopedKey { members: self, key }
-    }
-
-    pub(crate) fn get(&self, key: &K) -> Option<String> {
-        self.0.locked().get(key).cloned()
-    }
-
-    pub(crate) fn remove_member(&self, member: &str) {
-        self.0.locked().retain(|_, owner| owner != member);
     }
 
     pub(crate) fn belongs_to_other(&self, key: &K, member: &str) -> bool {

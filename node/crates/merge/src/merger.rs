@@ -188,7 +188,7 @@ impl Merger {
 
         for mount in former {
             mount.member.removed.cancel();
-            context.member_by_uri.remove_member(&mount.member.path);
+            context.pins.locked().remove_member(&mount.member.path);
         }
         record_absent(context, &self.mounts, &mounts);
         self.mounts = mounts.into();

@@ -15,13 +15,19 @@ use std::sync::Arc;
 
 const PAGES_MAX: usize = 2_000;
 
+pub(crate) struct Pages {
+    pub(crate) items: Vec<String>,
+    /// False if the member's pages did not end within the limits.
+    pub(crate) is_whole: bool,
+}
+
 /// Returns the items in `field` of each page.
 pub(crate) async fn fetch(
     member: &Member,
     method: Method,
     field: &str,
     headers: &Arc<Headers>,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Pages, Failure> {
     let invalid = |detail: &str| Failure::maybe_run(Reason::UpstreamInvalid, detail);
     let mut items = Vec::new();
     let mut cursors = HashSet::new();
@@ -33,22 +39,24 @@ pub(crate) async fn fetch(
         let Some(result) = mcp::value_at(&response, &["result"]).map(str::as_bytes) else {
             // Many servers with resources have no method for templates.
             if mcp::error_code(&response) == Some(METHOD_NOT_FOUND) {
-                return Ok(items);
+                return Ok(Pages { items, is_whole: true });
             }
-            return Err(invalid(&error_message(&response).unwrap_or_default()));
+            return Err(invalid(&error_message(&response).unwrap_or_default()).with_overload_of(&response));
         };
 
         let page = mcp::value_at(result, &[field]).unwrap_or_default();
         let page: Option<Vec<&RawValue>> =
             serde_json::from_str(page).map_err(|_| invalid("the result has no list"))?;
         items.extend(page.into_iter().flatten().map(|json| json.get().to_owned()));
-        let Some(cursor) = edit::string_at(result, &["nextCursor"]) else { return Ok(items) };
+        let Some(cursor) = edit::string_at(result, &["nextCursor"]) else {
+            return Ok(Pages { items, is_whole: true });
+        };
         len += response.len();
         params["cursor"] = cursor.as_str().into();
         if !cursors.insert(cursor) || cursors.len() >= PAGES_MAX || len > EVENT_LEN_MAX {
             let detail = || format!("{method} does not end; only {} items were read", items.len());
             member.report_once(MemberEvent::ListFailed, detail);
-            return Ok(items);
+            return Ok(Pages { items, is_whole: false });
         }
     }
 }
@@ -62,7 +70,8 @@ pub(crate) async fn fetch_items(
     let fetching = Box::pin(fetch(member, kind.method(), kind.field(), headers));
     let mut keys = HashSet::new();
     let mut items = Vec::new();
-    for item in member.observe(kind.method(), fetching).await? {
+    let pages = member.observe(kind.method(), fetching).await?;
+    for item in pages.items {
         let key: Box<str> = edit::string_at(item.as_bytes(), &[kind.key()]).unwrap_or_default().into();
         let json = shapes::normalize_item(kind, &item, member.context.envelope.get().is_none())
             .inspect_err(|invalid| member.report_omitted(kind, &key, invalid));
@@ -77,5 +86,5 @@ pub(crate) async fn fetch_items(
         }
         tokio::task::coop::consume_budget().await;
     }
-    Ok(items.into())
+    Ok(ListItems::new(items, pages.is_whole))
 }

@@ -1,7 +1,8 @@
 //! Prefetches the lists of stdio members before any client connects. These *prepared* lists belong to no caller. The
-//! first session with a new cache key uses them if they [don't depend on the client](crate::probes), or if the member
-//! starts too slowly.
+//! first session with a new cache key uses them if they depend on neither the caller nor [the client](crate::probes),
+//! or if the member starts too slowly.
 
+use crate::cache_key::PREFETCHER;
 use crate::context::Context;
 use crate::gateway::{Client, Gateway};
 use crate::ledger::Ledger;
@@ -11,7 +12,6 @@ use crate::probes::Probe;
 use crate::reply::Failure;
 use crate::timers::{PREFETCH_TIMEOUT, RENEW_AFTER, RETRY_AFTER};
 use crate::upkeep;
-use proto::id::Principal;
 use ringway_config::Route;
 use ringway_runtime::MutexExt;
 use std::collections::HashMap;
@@ -19,8 +19,6 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
-
-const PRINCIPAL: Principal = Principal(*b"ringway prepares");
 
 /// Tracks the list prefetches that this node has started.
 #[derive(Default)]
@@ -35,7 +33,7 @@ impl ListPrefetches {
     pub fn start(&mut self, gateway: &Arc<dyn Gateway>, route: &Arc<Route>) {
         self.started.retain(|_, started| started.elapsed() < RETRY_AFTER);
         let client =
-            Client { gateway: gateway.clone(), route: route.clone(), principal: PRINCIPAL, address: None };
+            Client { gateway: gateway.clone(), route: route.clone(), principal: PREFETCHER, address: None };
 
         for member in &route.members {
             let mut due = Vec::new();

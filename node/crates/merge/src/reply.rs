@@ -29,16 +29,18 @@ pub(crate) type ErrorResponse = Message;
 pub(crate) struct Failure {
     pub(crate) reason: Reason,
     may_have_run: bool,
+    /// Whether the request met a limit of the whole node, instead of a limit or fault of the member.
+    pub(crate) is_node_full: bool,
     pub(crate) detail: String,
 }
 
 impl Failure {
     pub(crate) fn not_run(reason: Reason, detail: impl Into<String>) -> Self {
-        Self { reason, may_have_run: false, detail: detail.into() }
+        Self { reason, may_have_run: false, is_node_full: false, detail: detail.into() }
     }
 
     pub(crate) fn maybe_run(reason: Reason, detail: impl Into<String>) -> Self {
-        Self { reason, may_have_run: true, detail: detail.into() }
+        Self { reason, may_have_run: true, is_node_full: false, detail: detail.into() }
     }
 
     pub(crate) fn unanswered() -> Self {
@@ -56,7 +58,23 @@ impl Failure {
             None => format!("refused with {status}"),
         };
         let reason = Reason::UpstreamStatus(status.as_u16());
-        Self { reason, may_have_run: status.is_server_error(), detail }
+        Self { reason, may_have_run: status.is_server_error(), is_node_full: false, detail }
+            .with_overload_of(body)
+    }
+
+    /// Takes the reason from an error `response`, if that is Ringway's `overloaded`.
+    pub(crate) fn with_overload_of(self, response: &[u8]) -> Self {
+        let Some(reason @ (Reason::Overloaded | Reason::Limited(_))) = mcp::host_reason(response) else {
+            return self;
+        };
+        let is_node_full =
+            edit::string_at(response, &["error", "data", "scope"]).is_none_or(|scope| scope == "node");
+        Self { reason, is_node_full, ..self }
+    }
+
+    /// Returns this failure as the cause of a later request that was never sent.
+    pub(crate) fn into_not_run(self) -> Self {
+        Self { may_have_run: false, ..self }
     }
 
     /// Builds the client's error, in the form of Ringway's other errors (docs/clients.md).

@@ -40,7 +40,7 @@ impl Call {
         if is_new && !matches!(&response, Ok(Some(response)) if mcp::error_code(response).is_none()) {
             mount.member.subscriptions.locked().remove(&uri);
         } else if is_new {
-            self.context.pin_uri(&uri, &mount.member.path);
+            self.context.pin_uris(&[&uri], &mount.member.path);
         }
         response?.ok_or_else(|| {
             self.error(METHOD_NOT_FOUND, &format!("Member {} has no subscriptions", mount.member.path))

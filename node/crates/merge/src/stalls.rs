@@ -1,29 +1,51 @@
-//! Remembers which members have been slow to respond, so that the node's other sessions don't wait for them too.
+//! Remembers which members have been slow for a caller, so that the caller's other sessions don't wait for them too.
 
+use crate::cache_key::KeyHasher;
 use crate::member::Member;
+use crate::reply::Failure;
 use crate::timers::{AGE_MAX, STALLED_WAIT};
+use lru::LruCache;
+use proto::id::RouteId;
 use ringway_mcp::Method;
 use ringway_runtime::MutexExt;
-use std::collections::HashMap;
+use std::num::NonZeroUsize;
 use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// When each member was last seen to stall, by its path, the method and the `list_timeout` that it has missed.
-#[derive(Debug, Default)]
-pub(crate) struct Stalls(Mutex<HashMap<(String, Method, Duration), Instant>>);
+/// Limit on remembered stalls, at about 100 bytes each.
+const STALLS_MAX: NonZeroUsize = NonZeroUsize::new(10_000).expect("not zero");
+
+/// When each stall was last seen, by its [key](Member::stall_key).
+pub(crate) struct Stalls(Mutex<LruCache<blake3::Hash, Instant>>);
+
+impl Default for Stalls {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::new(STALLS_MAX)))
+    }
+}
 
 impl Member {
     fn stalls(&self) -> &Stalls {
         &self.context.client.gateway.list_cache().stalls
     }
 
+    /// Hashes the member's path, the method, the `list_timeout` and the caller.
+    fn stall_key(&self, method: Method) -> blake3::Hash {
+        let client = &self.context.client;
+        let mut hasher = KeyHasher::default();
+        hasher.add(&self.path).add(method.name()).add(client.list_timeout().as_nanos().to_le_bytes());
+        if let Some(route) = client.gateway.route(RouteId::from_path(&self.path)) {
+            hasher.add_identity(client, &route, &self.context.latest_headers());
+        }
+        hasher.finish()
+    }
+
     /// Returns how long to wait for the response to `method` before going on without this member.
     pub(crate) fn patience(&self, method: Method) -> Duration {
-        let list_timeout = self.context.client.list_timeout();
-        let seen = self.stalls().0.locked().get(&(self.path.clone(), method, list_timeout)).copied();
-        let is_stalled = seen.is_some_and(|seen| seen.elapsed() < AGE_MAX);
-        if is_stalled { STALLED_WAIT } else { list_timeout }
+        let key = self.stall_key(method);
+        let is_stalled = self.stalls().0.locked().peek(&key).is_some_and(|seen| seen.elapsed() < AGE_MAX);
+        if is_stalled { STALLED_WAIT } else { self.context.client.list_timeout() }
     }
 
     /// Returns how long to wait for a list that an earlier one can replace.
@@ -31,25 +53,23 @@ impl Member {
         self.context.client.list_timeout() / 4
     }
 
-    /// Runs a request, and records whether it stalls: it outlasts `list_timeout`, or is slow to fail.
-    pub(crate) async fn observe<T, E>(
+    /// Runs a request, and records whether it outlasts `list_timeout`, and how it [fails](crate::obstacles).
+    pub(crate) async fn observe<T>(
         &self,
         method: Method,
-        mut request: impl Future<Output = Result<T, E>> + Unpin,
-    ) -> Result<T, E> {
-        let list_timeout = self.context.client.list_timeout();
-        let key = (self.path.clone(), method, list_timeout);
-        let began = Instant::now();
-        loop {
-            let outcome = timeout(list_timeout, &mut request).await;
-            if matches!(outcome, Ok(Ok(_))) {
-                self.stalls().0.locked().remove(&key);
-            } else if began.elapsed() >= self.refresh_timeout() {
-                self.stalls().0.locked().insert(key.clone(), Instant::now());
+        mut request: impl Future<Output = Result<T, Failure>> + Unpin,
+    ) -> Result<T, Failure> {
+        let (key, headers) = (self.stall_key(method), self.context.latest_headers());
+        let outcome = loop {
+            match timeout(self.context.client.list_timeout(), &mut request).await {
+                Ok(outcome) => break outcome,
+                Err(_) => _ = self.stalls().0.locked().put(key, Instant::now()),
             }
-            if let Ok(outcome) = outcome {
-                return outcome;
-            }
+        };
+        if outcome.is_ok() {
+            self.stalls().0.locked().pop(&key);
         }
+        self.record_obstacles(method, outcome.as_ref().err(), &headers);
+        outcome
     }
 }

@@ -4,6 +4,7 @@
 //! Once a member has received a call or a response from the client, its lists may reveal the client's data. Such lists
 //! are never shared.
 
+use crate::interner::share_bytes;
 use crate::list_cache::{Entry, ListCacheKey};
 use crate::list_items::ListKind;
 use crate::member::Member;
@@ -26,8 +27,9 @@ impl Member {
         let Some(cache_key) = ListCacheKey::for_session(&self.context, &self.path, headers) else { return };
         let list_cache = self.context.client.gateway.list_cache();
         let is_first = list_cache.get(cache_key).is_none();
-        let entry = list_cache
-            .update(cache_key, |cached| cached.initialize_response = initialize_response.to_vec().into());
+        let entry = list_cache.update(cache_key, |cached| {
+            cached.initialize_response = share_bytes(initialize_response.to_vec().into())
+        });
         *self.entry.locked() = Some(entry.clone());
         for kind in ListKind::ALL.into_iter().filter(|kind| capabilities & kind.capability() != 0) {
             // A list that was too long or too slow for the cache is tried again only if a client asks for it.

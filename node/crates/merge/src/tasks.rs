@@ -5,7 +5,7 @@ use crate::capabilities::{ANY, TASK_LIST};
 use crate::gateway::MemberEvent;
 use crate::member::Mount;
 use crate::reply::ErrorResponse;
-use crate::{member_ids, pages, task_ids};
+use crate::{member_ids, omissions, pages, task_ids};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use ringway_mcp::{INVALID_PARAMS, METHOD_NOT_FOUND, Message, Method};
@@ -40,20 +40,27 @@ impl Call {
         let listing = self.mounts.iter().filter(|mount| mount.member.offers(TASK_LIST));
         let fetches = listing.map(|Mount { member, .. }| async move {
             member.retry();
-            let fetching = pages::fetch(member, Method::ListTasks, "tasks", &self.request.headers);
-            (&member.path, timeout(self.context.client.list_timeout(), fetching).await)
+            let fetching = Box::pin(pages::fetch(member, Method::ListTasks, "tasks", &self.request.headers));
+            let fetching = member.observe(Method::ListTasks, fetching);
+            (member, timeout(self.context.client.list_timeout(), fetching).await)
         });
 
         let mut tasks = Vec::new();
-        for (path, list) in join_all(fetches).await {
+        let mut incomplete = Vec::new();
+        for (member, list) in join_all(fetches).await {
+            let path = &*member.path;
             let Ok(Ok(list)) = list else {
+                omissions::fail_if_overloaded(member, Method::ListTasks, self.id())?;
+                incomplete.push(path);
                 self.context.warn(path, MemberEvent::ListFailed, "its tasks can't be listed").await;
                 continue;
             };
-            let wrapped = list.into_iter().map(|task| member_ids::wrap(Bytes::from(task), &["taskId"], path));
+            incomplete.extend((!list.is_whole).then_some(path));
+            let wrapped =
+                list.items.into_iter().map(|task| member_ids::wrap(Bytes::from(task), &["taskId"], path));
             tasks.extend(wrapped.filter_map(|task| serde_json::from_slice::<Value>(&task).ok()));
         }
         tasks.retain(|task| task["taskId"].is_string() && task["status"].is_string());
-        Ok(self.result(json!({ "tasks": tasks })))
+        Ok(omissions::name_incomplete(self.result(json!({ "tasks": tasks })), &incomplete))
     }
 }

@@ -37,15 +37,16 @@ pub(crate) fn start(context: &Arc<Context>, path: &str, resumed: Option<MemberSe
     member
 }
 
-/// Serves one session after another until the member is stopped.
+/// Serves one session after another until the member is stopped. The steps that an idle member does not wait in are
+/// boxed, since each session has this future for each member.
 async fn run(
     member: Arc<Member>,
     mut resumed: Option<Arc<MemberSession>>,
-    mut outbox: mpsc::Receiver<Outgoing>,
+    mut outbox: mpsc::Receiver<Box<Outgoing>>,
 ) {
     let context = &member.context;
     tokio::select! {
-        () = member.announce_changes_while_idle() => {}
+        () = Box::pin(member.announce_changes_while_idle()) => {}
         () = stopped(&member) => {}
     }
 
@@ -57,7 +58,7 @@ async fn run(
         let is_new = resumed.is_none();
         let session = match resumed.take() {
             Some(session) => Some(session),
-            None => open_with_retries(&member).await,
+            None => Box::pin(open_with_retries(&member)).await,
         };
 
         let Some(session) = session else { break };
@@ -67,16 +68,20 @@ async fn run(
         let serving = async {
             let restoring = async {
                 if is_new {
-                    restore(&member, subscriptions).await;
+                    Box::pin(restore(&member, subscriptions)).await;
                 }
             };
-            tokio::join!(restoring, listen(&member, &session), deliver(&member, &session, &mut outbox));
+            let listening = async {
+                Box::pin(listen(&member, &session)).await;
+                keep_alive(&member, &session).await;
+            };
+            tokio::join!(restoring, listening, deliver(&member, &session, &mut outbox));
         };
 
         tokio::select! {
             biased;
             () = stopped(&member) => {
-                release(&member, &session).await;
+                Box::pin(release(&member, &session)).await;
                 break;
             }
             () = lost => {}
@@ -165,11 +170,23 @@ async fn open_with_retries(member: &Arc<Member>) -> Option<Arc<MemberSession>> {
         let needed = async { drop(state.wait_for(|state| matches!(state, SessionState::Opening)).await) };
         tokio::select! {
             () = needed => {}
-            () = sleep(backoff.next_delay()) => member.retry(),
+            () = wait_for_next_attempt(member, &mut backoff) => member.force_retry(),
             () = stopped(member) => {}
         }
     }
     None
+}
+
+/// Waits out an outage, or waits for the value that the caller has not sent.
+async fn wait_for_next_attempt(member: &Member, backoff: &mut Backoff) {
+    sleep(backoff.next_delay()).await;
+    loop {
+        let headers = member.context.latest_headers();
+        if !member.awaits_caller_value() {
+            return;
+        }
+        member.context.wait_for_request_after(&headers).await;
+    }
 }
 
 /// Makes a new session available to requests.
@@ -252,6 +269,7 @@ pub(crate) async fn open(member: &Member, headers: &Arc<Headers>) -> Result<(Mem
                 .filter(|reason| !matches!(reason, Reason::StateUnavailable(_)))
                 .unwrap_or(Reason::UpstreamUnreachable);
             Failure::not_run(reason, format!("no session could be opened: {cause}"))
+                .with_overload_of(&initialize_response)
         })?;
         session.capabilities = capabilities::read(&initialize_response);
         let json = Message::notification(Method::Initialized, "{}");
@@ -285,10 +303,10 @@ async fn restore(member: &Member, uris: BTreeSet<String>) {
 }
 
 /// Sends the client's notifications and responses.
-async fn deliver(member: &Member, session: &Arc<MemberSession>, outbox: &mut mpsc::Receiver<Outgoing>) {
+async fn deliver(member: &Member, session: &Arc<MemberSession>, outbox: &mut mpsc::Receiver<Box<Outgoing>>) {
     while let Some(message) = outbox.recv().await {
-        member.prepare_for_use().await;
-        let response = timeout(MESSAGE_TIMEOUT, member.post(Some(session), &message)).await;
+        Box::pin(member.prepare_for_use()).await;
+        let response = Box::pin(timeout(MESSAGE_TIMEOUT, member.post(Some(session), &message))).await;
         if mcp::value_at(&message.json, &["result", "roots"]).is_some() {
             member.startup.send_modify(|startup| startup.has_roots = true);
         }
@@ -299,7 +317,7 @@ async fn deliver(member: &Member, session: &Arc<MemberSession>, outbox: &mut mps
 }
 
 /// Reads the member's standalone stream. The open stream also keeps the session from expiring, without waking a
-/// sleeping server.
+/// sleeping server. Returns if the session is lost, or the server offers no stream.
 async fn listen(member: &Member, session: &Arc<MemberSession>) {
     let context = &member.context;
     let mut stream = ResumableStream::new(LISTEN_PAUSE_MIN, LISTEN_PAUSE_MAX);
@@ -316,7 +334,7 @@ async fn listen(member: &Member, session: &Arc<MemberSession>) {
             }
             StreamStep::Message(json) => {
                 if let Ok(message) = Message::parse(json) {
-                    member.receive(Some(session), message).await;
+                    Box::pin(member.receive(Some(session), message)).await;
                 }
                 continue;
             }
@@ -333,9 +351,9 @@ async fn listen(member: &Member, session: &Arc<MemberSession>) {
         if status.is_success() && mcp::is_event_stream(response.headers()) {
             if is_down {
                 is_down = false;
-                member.announce_lists(session.capabilities).await; // changes may have been missed
+                Box::pin(member.announce_lists(session.capabilities)).await; // changes may have been missed
             }
-            member.send_log_level(BLOCKING_MESSAGE_WAIT).await;
+            Box::pin(member.send_log_level(BLOCKING_MESSAGE_WAIT)).await;
             stream.attach(Messages::new(response));
         } else if is_denial(status) && response.extensions().get::<CallerRejected>().is_some() {
             // The client's token has expired, or lacks a claim that the member requires.
@@ -344,12 +362,11 @@ async fn listen(member: &Member, session: &Arc<MemberSession>) {
         } else if status.is_client_error() && stream.last_event_id.is_some() {
             stream.restart(); // the server can't resume from that event
         } else if status.is_success() || status == StatusCode::METHOD_NOT_ALLOWED {
-            drop(response);
-            return keep_alive(member, session).await;
+            return;
         } else if !is_down {
             is_down = true;
             let detail = format!("its notifications can't be received ({status})");
-            context.warn(&member.path, MemberEvent::StreamLost, &detail).await;
+            Box::pin(context.warn(&member.path, MemberEvent::StreamLost, &detail)).await;
         }
     }
 }
@@ -364,6 +381,6 @@ async fn keep_alive(member: &Member, session: &MemberSession) {
     loop {
         sleep(PING_PAUSE_MAX.min(context.client.current_route().idle_timeout / 3)).await;
         let ping = context.request(Method::Ping, "{}", context.latest_headers());
-        let _ = timeout(MESSAGE_TIMEOUT, member.request(&ping)).await;
+        let _ = Box::pin(timeout(MESSAGE_TIMEOUT, member.request(&ping))).await;
     }
 }

@@ -90,6 +90,13 @@ impl FramedMessage {
         Self::Whole([prefix.as_bytes(), &message, &EVENT_END].concat().into())
     }
 
+    /// Stores a large list once for all sessions that retain it. The prefix then ends inside the message.
+    fn with_shared_list(self) -> Self {
+        let Self::Parts { prefix, message } = &self else { return self };
+        let Some((head, list)) = ringway_merge::share_list(message) else { return self };
+        Self::Parts { prefix: [prefix, head].concat().into(), message: list }
+    }
+
     /// Returns the message of an event, which is its last line.
     fn event_data(&self) -> Bytes {
         match self {
@@ -262,6 +269,8 @@ impl BridgedStream {
         self.last_seq += 1;
         self.has_unsent_ticket = false;
         let text = FramedMessage::new(self.format, self.last_id(), &self.ticket, message);
+        // A request may move to another stream, and must stay in one piece for that.
+        let text = if request_id.is_none() { text.with_shared_list() } else { text };
         let event = BufferedEvent { seq: self.last_seq, text, request_id };
 
         self.cost += event.cost();

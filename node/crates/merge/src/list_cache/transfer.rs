@@ -25,6 +25,25 @@ struct EntryCopy {
     greeting: String,
     lists: [Option<Vec<ItemCopy>>; 4],
     is_doubtful: [bool; 4],
+    /// The lists' digests, which stand for omitted `lists`. Nodes before 0.6.0 send none.
+    #[serde(default)]
+    digests: Option<[Option<[u8; 32]>; 4]>,
+}
+
+/// An entry to send to another node.
+pub struct ExportedEntry(Entry);
+
+impl ExportedEntry {
+    /// Encodes the entry with only the digests of its lists. Most callers' lists equal some that the receiver has.
+    pub fn brief(&self) -> Vec<u8> {
+        encode(&self.0, |_| None)
+    }
+
+    pub fn whole(&self) -> Vec<u8> {
+        let text = |json: &[u8]| String::from_utf8_lossy(json).into_owned();
+        let copy_item = |item: &ListItem| (item.key.clone(), item.json.as_deref().map(text));
+        encode(&self.0, |items| Some(items.iter().map(copy_item).collect()))
+    }
 }
 
 impl ListCache {
@@ -33,25 +52,35 @@ impl ListCache {
         self.entries.locked().changes.subscribe()
     }
 
-    /// Encodes the entries that this node has changed `since` a change, or else all entries.
-    pub fn export(&self, since: Option<u64>) -> impl Iterator<Item = Vec<u8>> + use<> {
+    /// Returns the entries that this node has changed `since` a change, or else all entries.
+    pub fn export(&self, since: Option<u64>) -> impl Iterator<Item = ExportedEntry> + use<> {
         let mut entries: Vec<_> =
             self.entries.locked().by_key.iter().filter_map(|(_, (slot, _))| slot.entry()).collect();
         entries.retain(|entry| {
             let cached = entry.cached.borrow();
             cached.generation > 0 && since.is_none_or(|since| cached.change > since)
         });
-        entries.into_iter().rev().map(encode)
+        entries.into_iter().rev().map(ExportedEntry)
     }
 
     /// Stores another node's entry, unless this node has a later one.
     ///
-    /// # Errors
-    /// If `json` is not an encoded entry.
-    pub fn import(&self, json: &[u8]) -> Result<(), serde_json::Error> {
-        let copy: EntryCopy = serde_json::from_slice(json)?;
-        let lists = copy.lists.map(|items| items.map(decode_items));
+    /// Returns `None` if `json` is not an encoded entry, or omits a list that this node lacks.
+    pub fn import(&self, json: &[u8]) -> Option<()> {
+        let copy: EntryCopy = serde_json::from_slice(json).ok()?;
+        let (initialize_response, session_mode) = encodings::decode_greeting(copy.greeting);
+        if copy.digests.is_none() && session_mode.is_none() {
+            return Some(()); // an older node may have stored one caller's lists for all, so they must not spread
+        }
+
+        let mut lists = copy.lists.map(|items| items.map(decode_items));
         let mut entries = self.entries.locked();
+        for (list, digest) in lists.iter_mut().zip(copy.digests.unwrap_or_default()) {
+            if let (None, Some(digest)) = (&list, digest) {
+                *list = Some(entries.by_digest.get(&blake3::Hash::from(digest))?.0.clone());
+            }
+        }
+
         let entry =
             entries.get_or_create(ListCacheKey { digest: copy.cache_key.into(), age_max: copy.age_max });
         entry.cached.send_if_modified(|cached| {
@@ -59,13 +88,13 @@ impl ListCache {
             if is_later {
                 cached.generation = copy.generation;
                 cached.start_time = copy.start_time;
-                (cached.initialize_response, cached.session_mode) = encodings::decode_greeting(copy.greeting);
+                (cached.initialize_response, cached.session_mode) = (initialize_response, session_mode);
                 cached.checked = Instant::now().checked_sub(copy.age).unwrap_or(cached.checked);
             }
             let mut has_changed = false;
             for (index, items) in lists.into_iter().enumerate().filter(|(_, items)| items.is_some()) {
                 if is_later || cached.lists[index].is_none() {
-                    cached.is_doubtful[index] |= copy.is_doubtful[index];
+                    cached.is_doubtful[index] = copy.is_doubtful[index];
                     has_changed |= cached.lists[index].is_some() && cached.lists[index] != items;
                     cached.lists[index] = items;
                 }
@@ -73,13 +102,11 @@ impl ListCache {
             has_changed
         });
         entries.store(&entry);
-        Ok(())
+        Some(())
     }
 }
 
-fn encode(entry: Entry) -> Vec<u8> {
-    let text = |json: &[u8]| String::from_utf8_lossy(json).into_owned();
-    let copy_item = |item: &ListItem| (item.key.clone(), item.json.as_deref().map(text));
+fn encode(entry: &Entry, copy_list: impl Fn(&ListItems) -> Option<Vec<ItemCopy>>) -> Vec<u8> {
     let cached = entry.cached.borrow();
     let copy = EntryCopy {
         cache_key: entry.cache_key.digest.into(),
@@ -88,7 +115,8 @@ fn encode(entry: Entry) -> Vec<u8> {
         generation: cached.generation,
         start_time: cached.start_time,
         greeting: encodings::encode_greeting(&cached),
-        lists: cached.lists.each_ref().map(|items| Some(items.as_ref()?.iter().map(copy_item).collect())),
+        lists: cached.lists.each_ref().map(|items| copy_list(items.as_ref()?)),
+        digests: Some(cached.lists.each_ref().map(|items| Some(items.as_ref()?.digest().into()))),
         is_doubtful: cached.is_doubtful,
     };
     drop(cached);
@@ -96,5 +124,6 @@ fn encode(entry: Entry) -> Vec<u8> {
 }
 
 fn decode_items(items: Vec<ItemCopy>) -> ListItems {
-    items.into_iter().map(|(key, json)| ListItem { key, json: json.map(Into::into) }).collect()
+    let items = items.into_iter().map(|(key, json)| ListItem { key, json: json.map(Into::into) });
+    ListItems::new(items.collect(), true)
 }

@@ -4,8 +4,8 @@ use super::member_discovery::EVENTS;
 use super::request::{Request, with_no_cache_hints};
 use crate::gateway::MemberEvent;
 use crate::member::Mount;
-use crate::pages;
 use crate::reply::{ErrorResponse, Failure};
+use crate::{omissions, pages};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use proto::wire::Reason;
@@ -28,8 +28,13 @@ impl Request {
         let mut events = Vec::new();
         let mut names = HashSet::new();
         let mut unknown: Vec<&Mount> = Vec::new();
+        let mut incomplete = Vec::new();
         for (mount, list) in sources.into_iter().zip(lists) {
-            let Some(list) = list else {
+            if list.as_ref().is_none_or(|(_, is_whole)| !is_whole) {
+                omissions::fail_if_overloaded(&mount.member, Method::ListEvents, self.call.id())?;
+                incomplete.push(&*mount.member.path);
+            }
+            let Some((list, _)) = list else {
                 unknown.push(mount);
                 continue;
             };
@@ -47,7 +52,8 @@ impl Request {
             let failure = Failure::not_run(Reason::UpstreamUnreachable, "no events can be listed");
             return Err(failure.to_response(self.call.id(), &mount.member.path));
         }
-        Ok(with_no_cache_hints(self.call.result(json!({ "events": events }))))
+        let response = self.call.result(json!({ "events": events }));
+        Ok(with_no_cache_hints(omissions::name_incomplete(response, &incomplete)))
     }
 
     pub(super) async fn forward_to_event(&self) -> Result<Message, ErrorResponse> {
@@ -88,7 +94,9 @@ impl Request {
                 break;
             }
             match self.events_of(mount).await {
-                Some(events) if events.iter().any(|event| event["name"] == name) => return Ok(Some(mount)),
+                Some((events, _)) if events.iter().any(|event| event["name"] == name) => {
+                    return Ok(Some(mount));
+                }
                 Some(_) => {}
                 None => unknown = unknown.or(Some(mount)),
             }
@@ -96,12 +104,12 @@ impl Request {
         unknown.map_or(Ok(None), |mount| Err(self.call.unknown_list_error(mount, &[], "event", name)))
     }
 
-    /// Returns a member's events under their merged names, or `None` if they are unknown.
-    async fn events_of(&self, mount: &Mount) -> Option<Vec<Value>> {
+    /// Returns a member's events under their merged names, and whether those are all. `None` if they are unknown.
+    async fn events_of(&self, mount: &Mount) -> Option<(Vec<Value>, bool)> {
         let member = &mount.member;
         self.open(&[mount], &[]).await;
         if member.capabilities()? & EVENTS == 0 {
-            return Some(Vec::new());
+            return Some((Vec::new(), true));
         }
 
         member.retry();
@@ -114,8 +122,9 @@ impl Request {
         };
 
         let named =
-            events.into_iter().map(|event| edit::prepend(Bytes::from(event), &["name"], &mount.prefix));
+            events.items.into_iter().map(|event| edit::prepend(Bytes::from(event), &["name"], &mount.prefix));
         let parsed = named.filter_map(|event| serde_json::from_slice::<Value>(&event).ok());
-        Some(parsed.filter(|event| event["name"].is_string() && event["delivery"].is_array()).collect())
+        let valid = parsed.filter(|event| event["name"].is_string() && event["delivery"].is_array());
+        Some((valid.collect(), events.is_whole))
     }
 }

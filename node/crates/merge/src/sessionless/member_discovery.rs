@@ -6,7 +6,7 @@ use crate::context::{Context, Outgoing};
 use crate::gateway::MemberEvent;
 use crate::member::{Member, SessionState};
 use crate::reply::{Failure, Messages, error_message};
-use crate::timers::{AGE_MAX, DISCOVER_TIMEOUT, OPEN_PAUSE_MIN, RECHECK_WAIT};
+use crate::timers::{AGE_MAX, DISCOVER_TIMEOUT, IDLE_MAX, OPEN_PAUSE_MIN, RECHECK_WAIT};
 use bytes::Bytes;
 use proto::wire::{MemberSession, Reason};
 use ringway_http::response::Response;
@@ -85,11 +85,15 @@ impl Discovery {
         match state {
             SessionState::Open(_) if last_attempt.elapsed() < AGE_MAX => return,
             SessionState::Open(_) => return self.recheck().await,
+            // A client without a session can't reconnect to get another attempt.
+            SessionState::Failed(_) if member.awaits_caller_value() && last_attempt.elapsed() < IDLE_MAX => {
+                return;
+            }
             SessionState::Idle | SessionState::Failed(_) => last_attempt = Instant::now(),
             SessionState::Opening => {}
         }
         *self.last_attempt.locked() = last_attempt;
-        member.retry();
+        member.force_retry();
         let wait = member.patience(Method::Discover);
         let _ = timeout_at(last_attempt + wait, member.wait_until_open()).await;
     }
@@ -134,7 +138,7 @@ impl Discovery {
         let member = &self.member;
         let discover_response = self.discover().await.map_err(|failure| {
             member.report_once(MemberEvent::OpenFailed, || failure.detail.clone());
-            Failure::not_run(failure.reason, failure.detail)
+            failure.into_not_run()
         })?;
         let session_mode =
             if discover_response.is_some() { SessionMode::Sessionless } else { SessionMode::NeedsSession };
@@ -176,7 +180,9 @@ impl Discovery {
         let code = mcp::error_code(&discover_response);
         if code.is_some_and(|code| code == NOT_SERVED || mcp::is_server_fault(code)) {
             let detail = error_message(&discover_response).unwrap_or_default();
-            return Err(Failure::not_run(Reason::UpstreamUnreachable, detail));
+            return Err(
+                Failure::not_run(Reason::UpstreamUnreachable, detail).with_overload_of(&discover_response)
+            );
         }
 
         let versions = edit::elements(&discover_response, &["result", "supportedVersions"]);

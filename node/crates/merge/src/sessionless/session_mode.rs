@@ -15,30 +15,40 @@ pub(crate) enum SessionMode {
     NeedsSession,
 }
 
-/// A member's last known need for sessions, shared by all callers and nodes.
+/// A member's last known need for sessions, shared by all nodes. A personal server may refuse only one caller, so its
+/// refusal counts only for that caller.
 pub(super) struct CachedSessionMode {
     gateway: Arc<dyn Gateway>,
     /// `None` if the member's route is unknown.
     cache_key: Option<ListCacheKey>,
+    /// The key of this caller's own result, if the server is personal.
+    own_key: Option<ListCacheKey>,
     is_stdio: bool,
 }
 
 impl CachedSessionMode {
     pub(super) fn new(client: &Client, member: &str) -> Self {
-        let cache_key = ListCacheKey::for_all_callers(client, member);
-        Self { gateway: client.gateway.clone(), cache_key, is_stdio: client.is_stdio(member) }
+        let (cache_key, own_key) = ListCacheKey::for_session_mode(client, member).map(<(_, _)>::from).unzip();
+        let own_key = own_key.filter(|_| client.is_personal(member));
+        Self { gateway: client.gateway.clone(), cache_key, own_key, is_stdio: client.is_stdio(member) }
     }
 
     pub(super) fn get(&self) -> Option<SessionMode> {
-        self.entry()?.cached.borrow().session_mode
+        let holds_for_caller =
+            |mode: &SessionMode| self.own_key.is_none() || *mode == SessionMode::Sessionless;
+        self.stored(self.own_key).or_else(|| self.stored(self.cache_key).filter(holds_for_caller))
     }
 
     pub(super) fn set(&self, mode: SessionMode) {
-        if let Some(cache_key) = self.cache_key
-            && self.get() != Some(mode)
-        {
-            self.gateway.list_cache().update(cache_key, |cached| cached.session_mode = Some(mode));
+        for key in [self.cache_key, self.own_key].into_iter().flatten() {
+            if self.stored(Some(key)) != Some(mode) {
+                self.gateway.list_cache().update(key, |cached| cached.session_mode = Some(mode));
+            }
         }
+    }
+
+    fn stored(&self, key: Option<ListCacheKey>) -> Option<SessionMode> {
+        self.gateway.list_cache().get(key?)?.cached.borrow().session_mode
     }
 
     /// Returns whether the caller should ask the member again. Asking a stdio member starts a process.
@@ -49,7 +59,7 @@ impl CachedSessionMode {
     }
 
     fn entry(&self) -> Option<Entry> {
-        self.gateway.list_cache().get(self.cache_key?)
+        self.gateway.list_cache().get(self.own_key.or(self.cache_key)?)
     }
 }
 

@@ -9,7 +9,7 @@ use serde_json::json;
 use std::sync::Arc;
 use tokio::time::{Instant, sleep};
 
-const STDIO: &str = "command = ['server']\nsandbox = false";
+pub(crate) const STDIO: &str = "command = ['server']\nsandbox = false";
 
 /// Returns a node on which one session has opened the members.
 async fn known(servers: impl IntoIterator<Item = Server>) -> Arc<World> {
@@ -18,18 +18,17 @@ async fn known(servers: impl IntoIterator<Item = Server>) -> Arc<World> {
     world
 }
 
-fn stdio(name: &str) -> Server {
+pub(crate) fn stdio(name: &str) -> Server {
     Server { settings: Some(STDIO), ..Server::with_tools("", &[name]) }
 }
 
-fn set_tool(world: &World, name: &str) {
+pub(crate) fn set_tool(world: &World, name: &str) {
     world.server("/a", |server| server.lists.insert("tools", vec![tool(name)]));
 }
 
 #[tokio::test(start_paused = true)]
 async fn cached_lists_avoid_opening_uncalled_members() {
     let world = known([stdio("slow").delay("initialize", 15), stdio("other")]).await;
-    world.caller.locked().principal = 2;
     let began = Instant::now();
     let mut session = world.connect_anew().await;
     session.request("logging/setLevel", json!({ "level": "error" })).await;
@@ -201,12 +200,17 @@ async fn lists_that_may_depend_on_caller_values_are_not_shared() {
 #[tokio::test(start_paused = true)]
 async fn replicated_lists_stay_per_caller_and_newest_wins() {
     let first = known([Server::with_tools("", &["old"])]).await;
-    let old: Vec<_> = first.list_cache.export(None).collect();
+    let old: Vec<_> = first.list_cache.export(None).map(|entry| entry.whole()).collect();
     let sent = *first.list_cache.watch().borrow();
     set_tool(&first, "new");
     first.connect_anew().await.call("new").await;
     let second = first.new_node();
-    for entry in old.iter().cloned().chain(first.list_cache.export(Some(sent))).chain(old.clone()) {
+    for entry in old
+        .iter()
+        .cloned()
+        .chain(first.list_cache.export(Some(sent)).map(|entry| entry.whole()))
+        .chain(old.clone())
+    {
         second.list_cache.import(&entry).unwrap();
     }
     assert_eq!([Some(0), None].map(|since| second.list_cache.export(since).count()), [0, 1]);
@@ -327,4 +331,18 @@ async fn restarting_member_keeps_its_tools_after_a_takeover() {
     assert_eq!(session.tools().await, ["slow", "quick"]);
     assert_eq!(began.elapsed().as_secs(), 2);
     assert_eq!(session.call("slow").await["result"]["member"], "/a");
+}
+
+#[tokio::test(start_paused = true)]
+async fn newer_copy_replaces_a_doubtful_list() {
+    let first = World::new([stdio("write").resources("", &["note:1"], &[])]);
+    first.connect().await.call("write").await;
+    let second = first.new_node();
+    for _ in ["doubtful", "fetched anew"] {
+        second.list_cache.import(&first.list_cache.export(None).next().unwrap().whole()).unwrap();
+        first.connect_anew().await.request("resources/list", json!({})).await;
+        sleep(SECOND).await;
+    }
+    second.connect_anew().await.request("resources/list", json!({})).await;
+    assert_eq!(second.received("/a", "initialize").len(), 2);
 }

@@ -2,12 +2,14 @@
 
 #![allow(clippy::unwrap_used)] // test setup may panic
 
+mod callers;
 mod calls;
 mod challenges;
 mod client;
 mod differential;
 mod known_lists;
 mod lists;
+mod memory;
 mod modern_client;
 mod origins;
 mod outages;

@@ -241,7 +241,7 @@ async fn copied_discovery_result_avoids_a_second_probe() {
     let first = Node::new(World::new([Server { settings, ..refusing(404) }]));
     assert!(!is_offered(&first).await);
     let second = Node::new(first.world.new_node());
-    for entry in first.world.list_cache.export(None) {
+    for entry in first.world.list_cache.export(None).map(|entry| entry.whole()) {
         assert_eq!(
             serde_json::from_slice::<Value>(&entry).unwrap()["greeting"],
             "needs_session",
@@ -420,6 +420,47 @@ async fn callers_do_not_evict_the_lists_of_sessions() {
         node.post("server/discover", json!({}), &[]).await;
         sleep(SECOND).await;
     }
+    node.world.caller.locked().principal = 0;
     assert_eq!(node.world.connect_anew().await.tools().await, ["t"]);
     assert_eq!(node.world.received("/a", "initialize").len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn refusal_of_one_caller_does_not_count_for_another() {
+    let server = Server::default().delay("server/discover", 2).script(|request| {
+        Some(if request.principal.0[0] == 0 { status(400) } else { respond("t", request) })
+    });
+    let node = Node::new(World::new([server]));
+    assert!(!is_offered(&node).await);
+    node.world.caller.locked().principal = 2;
+    assert!(is_offered(&node).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lists_do_not_reopen_a_member_whose_key_is_missing() {
+    let settings = Some("upstream = 'http://127.0.0.1:1/mcp'\nheaders = { K = '${header:X-Token}' }");
+    let node = Node::new(World::new([Server { settings, ..refusing(401) }, modern("", "t")]));
+    for _ in 0..5 {
+        let (listed, _) = node.request("tools/list", json!({})).await;
+        assert_eq!(listed["result"]["_meta"]["ringway/incompleteMembers"], json!(["/a"]));
+        sleep(10 * SECOND).await;
+    }
+    assert_eq!(node.world.received("/a", "server/discover").len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_node_fails_a_list_without_a_session() {
+    for (refused, method) in
+        [("server/discover", "tools/list"), ("tools/list", "tools/list"), ("events/list", "events/list")]
+    {
+        let server = Server::default().script(move |request| {
+            Some(if request.method == refused {
+                crate::memory::overloaded(request, "node")
+            } else {
+                respond("x", request)
+            })
+        });
+        let (listed, _) = Node::new(World::new([server, modern("", "t")])).request(method, json!({})).await;
+        assert_eq!(listed["error"]["data"]["reason"], "overloaded", "{refused}");
+    }
 }

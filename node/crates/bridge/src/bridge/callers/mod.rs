@@ -94,7 +94,8 @@ impl CallerServers {
         };
         let call = server.call(message).await?;
         let names_foreign_work = call.names_foreign_work;
-        let mut response = build_response(call, format).await?;
+        let is_private = message.method() != mcp::Method::CallTool && route.is_personal();
+        let mut response = build_response(call, format, is_private).await?;
         if names_foreign_work {
             response.extensions_mut().insert(ForeignWork);
         }
@@ -186,7 +187,11 @@ impl CallerServers {
 }
 
 /// Builds the HTTP response to a request, in a format that depends on the server's first message.
-async fn build_response(mut call: CallHandle, format: ResponseFormat) -> Result<Response, Refusal> {
+async fn build_response(
+    mut call: CallHandle,
+    format: ResponseFormat,
+    is_private: bool,
+) -> Result<Response, Refusal> {
     let first = match tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, call.from.recv()).await {
         Ok(Some(first)) => Some(first),
         Ok(None) => return Err(Refusal::maybe_run(Reason::UpstreamBroke)),
@@ -202,13 +207,13 @@ async fn build_response(mut call: CallHandle, format: ResponseFormat) -> Result<
         .filter(|first| first.message.is_error())
         .and_then(|first| mcp::host_reason(&first.message));
     if format == ResponseFormat::Events {
-        return Ok(mcp::with_retry_after(call_events(call, first), refusal));
+        return Ok(mcp::with_retry_after(call_events(call, first, is_private), refusal));
     }
 
     let mut next = first;
     loop {
         if let Some(last) = next.filter(|next| next.message.is_response()) {
-            let response = mcp::json_with_status(StatusCode::OK, last.message.clone().into_bytes());
+            let response = mcp::json_with_status(StatusCode::OK, with_cache_scope(&last.message, is_private));
             return Ok(mcp::with_retry_after(response, refusal));
         }
         next = Some(call.from.recv().await.ok_or(Refusal::maybe_run(Reason::UpstreamBroke))?);
@@ -216,7 +221,7 @@ async fn build_response(mut call: CallHandle, format: ResponseFormat) -> Result<
 }
 
 /// Sends a request's messages as events, up to its response.
-fn call_events(call: CallHandle, mut next: Option<CallMessage>) -> Response {
+fn call_events(call: CallHandle, mut next: Option<CallMessage>, is_private: bool) -> Response {
     let mut running = Some(call);
     // A message counts as unread until its chunks are sent.
     let mut sending = None;
@@ -231,9 +236,18 @@ fn call_events(call: CallHandle, mut next: Option<CallMessage>) -> Response {
         }
 
         let message = &sending.insert(next.take().ok_or(BodyError::Upstream)?).message;
-        chunks.extend(["event: message\ndata: ".into(), Bytes::clone(message), EVENT_END]);
+        chunks.extend(["event: message\ndata: ".into(), with_cache_scope(message, is_private), EVENT_END]);
         Poll::Ready(Ok(()))
     })
+}
+
+/// Keeps a personal server's result out of shared caches. The server does not know that each caller has another process.
+fn with_cache_scope(message: &Bytes, is_private: bool) -> Bytes {
+    const CACHE_SCOPE: &[&str] = &["result", "cacheScope"];
+    if is_private && mcp::edit::string_at(message, CACHE_SCOPE).is_some_and(|scope| scope != "private") {
+        return mcp::edit::replace_string(message.clone(), CACHE_SCOPE, |_| "private".into());
+    }
+    message.clone()
 }
 
 /// Maps a JSON-RPC error to an HTTP status (2026-07-28, Streamable HTTP, and the SDKs' servers).

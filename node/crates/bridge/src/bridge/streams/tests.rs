@@ -663,3 +663,19 @@ fn random_operations_respect_limits_and_accounting() {
         assert!(harness.streams.ended.is_empty(), "seed {seed}: ended streams must expire");
     }
 }
+
+#[test]
+fn sessions_retain_one_copy_of_equal_lists() {
+    let lists = [("1", "a"), ("22", "a"), ("1", "b")].map(|(id, letter)| {
+        let mut session = Harness::new();
+        let client = session.call(id, None, ResponseFormat::Events);
+        let response =
+            format!(r#"{{"jsonrpc":"2.0","id":{id},"result":{{"tools":["{}"]}}}}"#, letter.repeat(20_000));
+        session.server_sends(&response);
+        let event = session.streams.take(client.stream, client.reader, session.now);
+        let NextEvent::Event(FramedMessage::Parts { prefix, message }) = event else { panic!("{event:?}") };
+        assert!([&prefix[..], &message].concat().ends_with(format!("data: {response}").as_bytes()));
+        message
+    });
+    assert_eq!(lists[0].as_ptr(), lists[1].as_ptr());
+}
