@@ -22,6 +22,8 @@ pub struct Size {
     pub(super) warm_up: Duration,
     /// Number of calls per round through a merged route.
     pub(super) merged_calls: usize,
+    /// Number of idle merged sessions.
+    pub(super) merged_sessions: usize,
     /// Number of sessions opened between two memory readings.
     pub(super) sessions: u64,
     /// Number of idle streams.
@@ -50,6 +52,7 @@ impl Size {
         measure: Duration::from_millis(1_500),
         warm_up: Duration::from_millis(300),
         merged_calls: 2_000,
+        merged_sessions: 5_000,
         sessions: 20_000,
         streams: 2_000,
         overload: Duration::from_secs(60),
@@ -68,6 +71,7 @@ impl Size {
         measure: Duration::from_millis(600),
         warm_up: Duration::from_millis(200),
         merged_calls: 500,
+        merged_sessions: 500,
         sessions: 5_000,
         streams: 500,
         overload: Duration::from_secs(10),
@@ -85,6 +89,7 @@ impl Size {
         measure: Duration::from_millis(100),
         warm_up: Duration::from_millis(50),
         merged_calls: 20,
+        merged_sessions: 8,
         sessions: 200,
         streams: 50,
         overload: Duration::from_millis(200),

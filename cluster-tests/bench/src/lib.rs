@@ -20,6 +20,7 @@ mod flood;
 mod guards;
 mod idle;
 pub mod instructions;
+mod lists;
 mod load;
 mod memory;
 mod merged;
@@ -127,6 +128,11 @@ pub const CASES: &[Case] = &[
         name: merged::CASE,
         about: "a merged route: latency added to a call, and to a list of 20 members",
         measure: |bench, report| Box::pin(merged::measure(bench, report)),
+    },
+    Case {
+        name: lists::CASE,
+        about: "5,000 users' idle merged sessions with 500 tools of 1 kB, on a node of 512 MiB",
+        measure: |bench, report| Box::pin(lists::measure(bench, report)),
     },
 ];
 
