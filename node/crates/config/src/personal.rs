@@ -125,6 +125,7 @@ fn classify_command(command: &ChildCommand) -> Personal {
         home,
         withholds_roots: _,
         refuses_unattributed: _,
+        has_affinity_per_caller: _, // any affinity makes the route personal
         private: _,
         start_timeout: _,
         state,
