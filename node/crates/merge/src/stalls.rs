@@ -53,13 +53,15 @@ impl Member {
         self.context.client.list_timeout() / 4
     }
 
-    /// Runs a request, and records whether it outlasts `list_timeout`, and how it [fails](crate::obstacles).
+    /// Runs a request, and records its [obstacles](crate::obstacles) and whether it stalls: it outlasts `list_timeout`,
+    /// or is slow to fail, as at an unreachable host.
     pub(crate) async fn observe<T>(
         &self,
         method: Method,
         mut request: impl Future<Output = Result<T, Failure>> + Unpin,
     ) -> Result<T, Failure> {
         let (key, headers) = (self.stall_key(method), self.context.latest_headers());
+        let began = Instant::now();
         let outcome = loop {
             match timeout(self.context.client.list_timeout(), &mut request).await {
                 Ok(outcome) => break outcome,
@@ -68,6 +70,8 @@ impl Member {
         };
         if outcome.is_ok() {
             self.stalls().0.locked().pop(&key);
+        } else if began.elapsed() >= self.refresh_timeout() {
+            self.stalls().0.locked().put(key, Instant::now());
         }
         self.record_obstacles(method, outcome.as_ref().err(), &headers);
         outcome
