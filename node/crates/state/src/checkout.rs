@@ -35,8 +35,8 @@ pub trait Processes: Send + Sync {
 
     fn kill(&self);
 
-    /// Returns the inodes of the files that the processes can change through a memory map.
-    fn mapped_inodes(&self) -> Vec<u64>;
+    /// Returns the inodes of the files that the processes can change through a memory map, or `None` if unknown.
+    fn mapped_inodes(&self) -> Option<Vec<u64>>;
 }
 
 #[derive(Debug)]

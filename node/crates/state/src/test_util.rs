@@ -362,7 +362,7 @@ impl crate::Processes for ThisProcess {
 
     fn kill(&self) {}
 
-    fn mapped_inodes(&self) -> Vec<u64> {
+    fn mapped_inodes(&self) -> Option<Vec<u64>> {
         ringway_os::sys::current().mapped_inodes(nix::unistd::Pid::this())
     }
 }

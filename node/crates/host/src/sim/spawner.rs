@@ -123,7 +123,7 @@ impl Processes for KillSwitch {
         self.0.cancel();
     }
 
-    fn mapped_inodes(&self) -> Vec<u64> {
-        Vec::new()
+    fn mapped_inodes(&self) -> Option<Vec<u64>> {
+        Some(Vec::new())
     }
 }

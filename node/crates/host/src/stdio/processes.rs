@@ -3,7 +3,7 @@
 use crate::timers::{PAUSE_POLL_MIN, PAUSE_TIMEOUT};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
-use ringway_os::sys::System;
+use ringway_os::sys::{Descendants, System};
 use ringway_runtime::MutexExt;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -47,8 +47,16 @@ impl ProcessTree {
         Some(self.child.load(Ordering::SeqCst)).filter(|pid| *pid > 0).map(Pid::from_raw)
     }
 
+    /// Returns the processes that can be found.
     pub(super) fn list(&self) -> Vec<Pid> {
-        self.child().and(self.warden).map(|warden| self.system.descendants(warden)).unwrap_or_default()
+        self.descendants().pids
+    }
+
+    fn descendants(&self) -> Descendants {
+        match (self.child(), self.warden) {
+            (Some(_), Some(warden)) => self.system.descendants(warden),
+            (child, _) => Descendants { pids: Vec::new(), is_complete: child.is_none() },
+        }
     }
 
     pub(super) fn was_killed(&self) -> bool {
@@ -110,8 +118,10 @@ impl ringway_state::Processes for ProcessTree {
         }
     }
 
-    fn mapped_inodes(&self) -> Vec<u64> {
-        self.list().into_iter().flat_map(|pid| self.system.mapped_inodes(pid)).collect()
+    fn mapped_inodes(&self) -> Option<Vec<u64>> {
+        let Descendants { pids, is_complete } = self.descendants();
+        let lists: Option<Vec<_>> = pids.into_iter().map(|pid| self.system.mapped_inodes(pid)).collect();
+        lists.filter(|_| is_complete).map(|lists| lists.concat())
     }
 }
 

@@ -53,17 +53,16 @@ pub trait System: Debug + Sync {
     /// 1024.
     fn withhold_low_ports(&self) {}
 
-    /// Returns the descendants of `ancestor`, parents first.
-    fn descendants(&self, _ancestor: Pid) -> Vec<Pid> {
-        Vec::new()
+    fn descendants(&self, _ancestor: Pid) -> Descendants {
+        Descendants { pids: Vec::new(), is_complete: false }
     }
 
-    /// Returns the inodes of the files that a process can change through a memory map.
-    fn mapped_inodes(&self, _pid: Pid) -> Vec<u64> {
-        Vec::new()
+    /// Returns the inodes of the files that a process can change through a memory map, or `None` if they are unknown.
+    fn mapped_inodes(&self, _pid: Pid) -> Option<Vec<u64>> {
+        None
     }
 
-    /// Whether a process is known to have a thread that is neither stopped nor dead.
+    /// Whether a [listed](Self::descendants) process may have a thread that is neither stopped nor dead.
     fn is_running(&self, _pid: Pid) -> bool {
         false
     }
@@ -182,6 +181,15 @@ pub trait System: Debug + Sync {
     fn file_watcher(&self, _folder: &File) -> io::Result<Box<dyn FileWatcher>> {
         Err(io::ErrorKind::Unsupported.into())
     }
+}
+
+/// The processes below one process.
+#[derive(Debug)]
+pub struct Descendants {
+    /// Parents come before their children.
+    pub pids: Vec<Pid>,
+    /// False if the children of a process could not be read.
+    pub is_complete: bool,
 }
 
 /// Reports which files may have changed.

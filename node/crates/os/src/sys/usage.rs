@@ -67,8 +67,8 @@ pub struct ProcessSample {
     pub mapped_shared: u64,
     /// The number of page faults times the page size. Copying a shared page raises this, but not `memory`.
     pub faulted: u64,
-    /// The total of all writes, including those of reaped children.
-    pub written: u64,
+    /// The total of all writes, including those of reaped children. `None` if the process forbids inspection.
+    pub written: Option<u64>,
     /// Includes the time of reaped children.
     pub cpu_time: Duration,
 }

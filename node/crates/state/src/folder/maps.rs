@@ -7,8 +7,8 @@ use super::stamp::FileStamp;
 use std::cell::OnceCell;
 use std::time::SystemTime;
 
-/// Lists the inodes of the files that are mapped for writing.
-pub(crate) type ListMapped<'a> = &'a dyn Fn() -> Vec<u64>;
+/// Lists the inodes of the files that are mapped for writing. After `None`, any file may be mapped.
+pub(crate) type ListMapped<'a> = &'a dyn Fn() -> Option<Vec<u64>>;
 
 /// The mapped files during one scan. Most scans never need the list.
 pub(super) struct MappedFiles<'a> {
@@ -18,7 +18,7 @@ pub(super) struct MappedFiles<'a> {
 
 struct Listing {
     listed_at: SystemTime,
-    inodes: Vec<u64>,
+    inodes: Option<Vec<u64>>,
 }
 
 impl<'a> MappedFiles<'a> {
@@ -26,7 +26,7 @@ impl<'a> MappedFiles<'a> {
         Self { list, listed: OnceCell::new() }
     }
 
-    /// Returns whether a file is mapped, or `None` if the file has changed since the list was made.
+    /// Returns whether a file may be mapped, or `None` if the file has changed since the list was made.
     pub(super) fn contains(&self, name: &[u8], stamp: FileStamp) -> Option<bool> {
         // SQLite changes its `-shm` index even on a read, and rebuilds the index when it opens the database.
         if name.ends_with(b"-shm") {
@@ -34,6 +34,7 @@ impl<'a> MappedFiles<'a> {
         }
         let Listing { listed_at, inodes } =
             self.listed.get_or_init(|| Listing { listed_at: SystemTime::now(), inodes: (self.list)() });
-        (!stamp.may_have_changed_since(*listed_at)).then(|| inodes.contains(&stamp.inode))
+        (!stamp.may_have_changed_since(*listed_at))
+            .then(|| inodes.as_ref().is_none_or(|inodes| inodes.contains(&stamp.inode)))
     }
 }

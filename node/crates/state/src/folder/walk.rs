@@ -31,7 +31,7 @@ pub(super) struct ScannedEntry {
     pub(super) stamp: FileStamp,
     /// Whether the entry was read so soon after a change that an equal stamp does not prove equal content.
     pub(super) is_racy: bool,
-    /// Whether the file is memory-mapped, so that its content can change while its stamp stays the same.
+    /// Whether the file may be memory-mapped, so that its content can change while its stamp stays the same.
     is_mapped: bool,
     /// The epoch in which [`CurrentStamps`] had the stamp, or 0.
     pub(super) found_in: u64,
@@ -121,7 +121,7 @@ impl<'a> FolderWalk<'a> {
             current,
             len_max: u64::MAX,
             sink: None,
-            mapped: MappedFiles::new(&Vec::new),
+            mapped: MappedFiles::new(&|| Some(Vec::new())),
             count: 0,
             files: None,
             scanned: Vec::new(),

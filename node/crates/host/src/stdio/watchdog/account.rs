@@ -70,7 +70,7 @@ impl Account {
             self.estimate.open_files = self.server.find_memory_files();
         }
 
-        let [before, after] = [&previous, &self.estimate].map(|tree| tree.sum(|process| process.written));
+        let [before, after] = [&previous, &self.estimate].map(Estimate::known_writes);
         self.in_files += after.saturating_sub(before).min(shared.saturating_sub(self.shared));
         self.in_files = self.in_files.saturating_sub(self.shared.saturating_sub(shared));
         self.shared = shared;

@@ -115,7 +115,9 @@ impl DiskWatch {
         let mut suspects =
             Vec::from_iter(self.accounts.values_mut().map(|account| (account.recent_writes(), account)));
         if space.free >= reserve {
-            suspects.retain(|(writes, account)| *writes > reserve / 8 || account.route_room().is_some());
+            suspects.retain(|((writes, may_be_more), account)| {
+                *may_be_more || *writes > reserve / 8 || account.route_room().is_some()
+            });
         }
         suspects.sort_by_key(|(writes, _)| Reverse(*writes));
         for (_, account) in suspects {
@@ -148,17 +150,20 @@ impl Account {
         folders.limit().map(|(max, allowed)| allowed.saturating_sub(folders.last_size()).max(max / 16))
     }
 
-    fn recent_writes(&self) -> u64 {
-        self.server.sample().sum(|process| process.written).saturating_sub(self.written)
+    /// Returns the known writes, and whether there may be others.
+    fn recent_writes(&self) -> (u64, bool) {
+        let sample = self.server.sample();
+        let may_be_more = sample.processes.iter().any(|process| process.written.is_none());
+        (sample.known_writes().saturating_sub(self.written), may_be_more)
     }
 
     /// Measures the server's folders, and kills the server if they are too large.
     fn check(&mut self, watchdog: &Watchdog, space: DiskSpace) {
         let WatchedServer { folders, processes, .. } = &*self.server;
-        let (reserve, writes) = (reserve(space), self.recent_writes());
+        let (reserve, (writes, may_be_more)) = (reserve(space), self.recent_writes());
         let (temporary, home) = folders.measure(processes);
         let size = temporary + home;
-        if writes > 0 || self.baseline.is_none() {
+        if writes > 0 || may_be_more || self.baseline.is_none() {
             self.state_size = folders.measure_state();
         }
         let used = size + self.state_size;

@@ -44,6 +44,11 @@ impl Estimate {
         self.processes.iter().map(counter).sum()
     }
 
+    /// Returns the total of the writes that the processes disclose.
+    pub(super) fn known_writes(&self) -> u64 {
+        self.sum(|process| process.written.unwrap_or(0))
+    }
+
     /// Counts the processes, except zombies.
     pub(super) fn live_processes(&self) -> usize {
         self.processes.iter().filter(|process| process.memory > 0).count()

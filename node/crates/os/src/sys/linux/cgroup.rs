@@ -4,7 +4,7 @@ use super::procfs::named_value;
 use crate::sys::{MemorySource, MemorySpace};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 
 /// Version 1 shows the absence of a limit as almost `i64::MAX`.
 const UNLIMITED: u64 = 1 << 62;
@@ -33,11 +33,12 @@ pub(super) struct Cgroup<'a> {
 impl<'a> Cgroup<'a> {
     /// Returns the cgroup that this process is in now.
     pub(super) fn current() -> Option<Self> {
-        static MOUNTS: LazyLock<Vec<Mount>> = LazyLock::new(|| {
-            let table = fs::read("/proc/self/mountinfo").unwrap_or_default();
-            String::from_utf8_lossy(&table).lines().filter_map(Mount::parse).collect()
-        });
-        Self::locate(&fs::read_to_string("/proc/self/cgroup").ok()?, &MOUNTS)
+        static MOUNTS: OnceLock<Vec<Mount>> = OnceLock::new();
+        if MOUNTS.get().is_none() {
+            let table = fs::read("/proc/self/mountinfo").ok()?;
+            MOUNTS.get_or_init(|| String::from_utf8_lossy(&table).lines().filter_map(Mount::parse).collect());
+        }
+        Self::locate(&fs::read_to_string("/proc/self/cgroup").ok()?, MOUNTS.get()?)
     }
 
     /// Each line of `membership` is `number:controllers:path`. Version 2 has the controllers that no line names.

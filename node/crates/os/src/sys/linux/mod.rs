@@ -8,7 +8,8 @@ mod procfs;
 mod sandbox;
 mod usage;
 
-use super::system::{Clock, FileBroker, FileWatcher, ProcessUsage, Sandbox, System};
+use super::portable::Portable;
+use super::system::{Clock, Descendants, FileBroker, FileWatcher, ProcessUsage, Sandbox, System};
 use crate::sys::{MemoryFile, MemoryReading, ProcessSample, SandboxSupport, SandboxUnavailable};
 use nix::errno::Errno;
 use nix::sys::prctl;
@@ -46,8 +47,12 @@ impl System for Linux {
 
     #[expect(unsafe_code, reason = "close_range(2) has no safe wrapper")]
     unsafe fn close_inherited(&self) {
-        // SAFETY: the caller guarantees that the descriptors have no owner. Before Linux 5.9 they stay open.
-        unsafe { libc::syscall(libc::SYS_close_range, 3_u32, u32::MAX, 0_u32) };
+        // SAFETY: the caller guarantees that the descriptors have no owner.
+        unsafe {
+            if libc::syscall(libc::SYS_close_range, 3_u32, u32::MAX, 0_u32) != 0 {
+                Portable.close_inherited(); // before Linux 5.9, or under a seccomp filter
+            }
+        }
     }
 
     fn adopt_orphans(&self) -> io::Result<()> {
@@ -82,11 +87,11 @@ impl System for Linux {
         unsafe { libc::prctl(libc::PR_CAP_AMBIENT, lower, CAP_NET_BIND_SERVICE, unused, unused) };
     }
 
-    fn mapped_inodes(&self, pid: Pid) -> Vec<u64> {
-        procfs::mapped_inodes(pid)
+    fn mapped_inodes(&self, pid: Pid) -> Option<Vec<u64>> {
+        procfs::mapped_inodes(pid).ok()
     }
 
-    fn descendants(&self, ancestor: Pid) -> Vec<Pid> {
+    fn descendants(&self, ancestor: Pid) -> Descendants {
         procfs::descendants(ancestor)
     }
 

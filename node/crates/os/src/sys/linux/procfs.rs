@@ -1,50 +1,64 @@
 //! Reads `/proc` and `/sys`.
 
-use crate::sys::system::ProcessUsage;
+use crate::sys::system::{Descendants, ProcessUsage};
+use nix::errno::Errno;
+use nix::sys::signal::kill;
 use nix::unistd::Pid;
-use std::fs;
 use std::path::Path;
 use std::time::Duration;
+use std::{fs, io};
 
-/// Returns all descendants of `ancestor`, parents before their children.
-pub(super) fn descendants(ancestor: Pid) -> Vec<Pid> {
-    let mut found = children(ancestor);
+pub(super) fn descendants(ancestor: Pid) -> Descendants {
+    let mut found = Descendants { pids: vec![ancestor], is_complete: true };
     let mut next = 0;
-    while let Some(&pid) = found.get(next) {
-        found.extend(children(pid));
+    while let Some(&pid) = found.pids.get(next) {
+        match children(pid) {
+            Ok(children) => found.pids.extend(children),
+            Err(_) => found.is_complete = false,
+        }
         next += 1;
     }
+    found.pids.remove(0);
     found
 }
 
 pub(super) fn is_running(pid: Pid) -> bool {
-    read_per_thread(pid, "stat")
-        .any(|stat| !matches!(stat_field(&stat, 3), None | Some("T" | "t" | "Z" | "X")))
+    let is_halted = |stat: Vec<u8>| matches!(stat_field(&stat, 3), Some("T" | "t" | "Z" | "X"));
+    !read_per_thread(pid, "stat").is_ok_and(|mut stats| stats.all(|stat| stat.is_ok_and(is_halted)))
 }
 
 /// Reads the shared, writable maps. Each line is `address perms offset device inode path`.
-pub(super) fn mapped_inodes(pid: Pid) -> Vec<u64> {
-    let maps = fs::read(format!("/proc/{pid}/maps")).unwrap_or_default();
+pub(super) fn mapped_inodes(pid: Pid) -> io::Result<Vec<u64>> {
+    // All threads have the same maps, but a main thread that has exited shows none.
+    let maps = read_per_thread(pid, "maps")?.find(|maps| !maps.as_ref().is_ok_and(Vec::is_empty));
+    let maps = maps.transpose()?.unwrap_or_default();
     let inode = |line: &str| {
         let mut fields = line.split_ascii_whitespace();
         fields.nth(1).filter(|perms| matches!(perms.as_bytes(), [_, b'w', _, b's']))?;
         fields.nth(2)?.parse().ok()
     };
-    String::from_utf8_lossy(&maps).lines().filter_map(inode).collect()
+    Ok(String::from_utf8_lossy(&maps).lines().filter_map(inode).collect())
 }
 
-fn children(pid: Pid) -> Vec<Pid> {
+fn children(pid: Pid) -> io::Result<Vec<Pid>> {
+    let lists = read_per_thread(pid, "children")?;
     if !Path::new("/proc/thread-self/children").exists() {
-        return scan_children(pid).collect(); // a kernel without CONFIG_PROC_CHILDREN
+        return Ok(scan_children(pid).collect()); // a kernel without CONFIG_PROC_CHILDREN
     }
-    let lists = read_per_thread(pid, "children").collect::<Vec<_>>().join(&b' ');
-    String::from_utf8_lossy(&lists).split_whitespace().flat_map(str::parse).map(Pid::from_raw).collect()
+    let lists = lists.collect::<io::Result<Vec<_>>>()?.join(&b' ');
+    Ok(String::from_utf8_lossy(&lists).split_whitespace().flat_map(str::parse).map(Pid::from_raw).collect())
 }
 
-/// Reads `file` for each thread of a process.
-fn read_per_thread(pid: Pid, file: &str) -> impl Iterator<Item = Vec<u8>> {
-    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    threads.flat_map(move |thread| fs::read(thread.path().join(file)))
+/// Reads `file` for each thread of a process. Only the threads that have ended are left out.
+fn read_per_thread(pid: Pid, file: &str) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>>> {
+    let threads = match fs::read_dir(format!("/proc/{pid}/task")) {
+        // With `hidepid`, a living process may be missing too.
+        Err(_) if kill(pid, None) == Err(Errno::ESRCH) => None,
+        threads => Some(threads?),
+    };
+    let has_ended = |error: &io::Error| matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESRCH));
+    let contents = threads.into_iter().flatten().map(move |thread| fs::read(thread?.path().join(file)));
+    Ok(contents.filter(move |content| !content.as_ref().is_err_and(has_ended)))
 }
 
 /// Finds the children of a process by scanning the whole process table.
@@ -157,5 +171,22 @@ mod tests {
         assert!(usage.started_s < now + 2.0 && usage.started_s > now - 86_400.0, "{}", usage.started_s);
         assert!(usage.resident > 1 << 20 && usage.virtual_len > usage.resident);
         assert!(usage.open_files >= 3 && usage.open_files < usage.files_max);
+    }
+
+    #[test]
+    fn ended_process_is_known_to_have_nothing() {
+        let absent = Pid::from_raw(i32::MAX);
+        assert!(mapped_inodes(absent).is_ok_and(|inodes| inodes.is_empty()));
+        assert!(descendants(absent).is_complete && !is_running(absent));
+    }
+
+    #[test]
+    fn unreadable_process_is_unknown() {
+        // Like a hidden process, the number 0 exists for kill(2), but not in `/proc`.
+        let hidden = Pid::from_raw(0);
+        assert!(mapped_inodes(hidden).is_err() && !descendants(hidden).is_complete && is_running(hidden));
+
+        // Not even root can read a directory as a file.
+        assert!(read_per_thread(Pid::this(), "fd").expect("threads").any(|content| content.is_err()));
     }
 }

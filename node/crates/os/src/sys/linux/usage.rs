@@ -58,7 +58,7 @@ pub(super) fn sample(pid: Pid) -> Option<ProcessSample> {
         swapped,
         mapped_shared: sum_kib(&status, &["RssShmem:"]).unwrap_or(0),
         faulted: field(10)? * page_len,
-        written: read(pid, "io").and_then(|io| named_value(&io, "wchar:")).unwrap_or(0),
+        written: read(pid, "io").and_then(|io| named_value(&io, "wchar:")),
         cpu_time: Duration::from_millis((14..=17).filter_map(field).sum::<u64>() * TICK_MS),
     })
 }

@@ -392,18 +392,30 @@ fn small_folder_gets_no_watcher() -> io::Result<()> {
 #[test]
 #[cfg(target_os = "linux")]
 fn finds_repeated_writes_to_a_mapped_page() {
+    assert_finds_mapped_writes(|inode| Some(vec![inode]));
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn rereads_files_while_maps_are_unknown() {
+    assert_finds_mapped_writes(|_| None);
+}
+
+#[cfg(target_os = "linux")]
+fn assert_finds_mapped_writes(list_mapped: fn(u64) -> Option<Vec<u64>>) {
     let dir = tempfile::tempdir().expect("a folder");
     let file = File::create_new(dir.path().join("data.mdb")).expect("a file");
     file.set_len(1).expect("space");
     let inode = std::os::unix::fs::MetadataExt::ino(&file.metadata().expect("metadata"));
     let map = Map::new(file).expect("a map");
-    assert_eq!(ThisProcess.mapped_inodes().contains(&inode), sys::current().name() == "linux");
+    let is_listed = ThisProcess.mapped_inodes().map(|inodes| inodes.contains(&inode));
+    assert_eq!(is_listed, (sys::current().name() == "linux").then_some(true));
 
     let folder = File::open(&dir).expect("a folder");
     let rescan = |before: &Snapshot| {
         let scan =
             FolderWatch::default()
-                .rescan(before, &folder, u64::MAX, &|chunk| Ok(hash(chunk)), &|| vec![inode]);
+                .rescan(before, &folder, u64::MAX, &|chunk| Ok(hash(chunk)), &|| list_mapped(inode));
         scan.expect("readable")
     };
     map.write(1);
