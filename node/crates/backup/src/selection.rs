@@ -57,6 +57,11 @@ impl Lookup {
         self.default_index().is_some_and(|index| self.tip.catalog.superseded_s(head, index).is_some())
     }
 
+    /// Returns whether a take-over lets `head` supersede the default generation.
+    pub fn is_overruled_by(&self, head: &StateHead) -> bool {
+        self.default_index().is_some_and(|index| self.tip.catalog.is_overruled_by(index, head, &self.claims))
+    }
+
     /// Chooses the last snapshot up to `at_s`. Generations are numbered from 1.
     pub fn select(&self, generation: Option<usize>, at_s: Option<u64>) -> Result<Selection> {
         let index = generation.map(|number| number.wrapping_sub(1)).or_else(|| self.default_index());

@@ -33,7 +33,7 @@ pub trait Source: Send + Sync {
     /// Saves on disk that this cluster was the writer, and could not reach the store at a Unix time.
     async fn save_cut_off(&self, cut_off: Option<(ClusterIdentity, u64)>);
 
-    /// Reports that the repository is ahead of this node's copy of a state.
+    /// Reports that the repository has changes that this node's copy of a state lacks.
     fn report_outdated(&self, id: StateId);
 
     /// Returns the states whose backup has failed a verification since the last call.

@@ -222,7 +222,12 @@ impl Writer {
                 // This is normal for a former owner. No other node can have continued from a sole holder's version.
                 head.holders.len() == 1
             }
-            Comparison::Forked => true,
+            Comparison::Forked => {
+                if head.is_unchecked {
+                    context.source.report_outdated(catalog.id);
+                }
+                true
+            }
         };
 
         let needs_whole = tip.damage.is_some() || (tip.abridged_commits() > 0 && !tip.may_abridge);

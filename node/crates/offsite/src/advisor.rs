@@ -2,7 +2,7 @@
 
 use crate::timers::{ANSWER_TIMEOUT, PRECAUTION_TIMEOUT};
 use futures_util::TryStreamExt;
-use proto::wire::{ChunkHash, RestoreMark, StateId, StateLabel, StateVersion};
+use proto::wire::{ChunkHash, RestoreMark, StateHead, StateId, StateLabel, StateVersion};
 use ringway_backup::{BackupError, Comparison, Election, Lookup, Repository, Role, Selection};
 use ringway_runtime::{BoxFuture, boxed};
 use ringway_state::decide::survey::BackupEpoch;
@@ -59,7 +59,13 @@ impl Advisor {
         }
     }
 
-    async fn look_up(&self, id: StateId, time_max: Duration) -> Result<Lookup> {
+    /// Returns whether the callers of a forked state miss the backup's side. A cluster that only reads differs from the
+    /// backup on purpose, and so does a cluster that an operator has chosen over that side's.
+    pub(crate) fn is_fork_a_loss(&self, lookup: &Lookup, head: &StateHead) -> bool {
+        matches!(self.election.role(), Role::Writer | Role::Claiming) && !lookup.is_overruled_by(head)
+    }
+
+    pub(crate) async fn look_up(&self, id: StateId, time_max: Duration) -> Result<Lookup> {
         let Ok(lookup) = timeout(time_max, self.repository.look_up(id)).await else {
             self.repository.mark_unreachable();
             return Err(failure(no_response()));
@@ -91,6 +97,9 @@ impl Advisor {
         }
 
         Ok(match lookup.compare(head, newest) {
+            Comparison::Forked if head.is_some_and(|head| self.is_fork_a_loss(&lookup, head)) => {
+                Advice::Forked
+            }
             Comparison::UpToDate | Comparison::Forked => Advice::Keep,
             Comparison::Deleted => Advice::Delete,
             Comparison::Behind => {

@@ -14,7 +14,8 @@
 //! The simulator checks these with lost disks, stale survivors, a failing store and a second cluster.
 //!
 //! 1. A caller never reads a state that is older than the backup's newest, unless an operator has asked for that. The
-//!    exception is a cluster that starts on old copies of all its disks while the store is down.
+//!    exception is a cluster that starts on old copies of all its disks while the store is down. Its states
+//!    catch up later, or their callers are told of the fork.
 //! 2. A cluster never erases or supersedes the backup of another living cluster.
 //! 3. A deleted state does not come back by itself.
 //! 4. A restore or a verification succeeds only if the data is whole and the newest.
@@ -30,6 +31,7 @@ mod source;
 mod timers;
 
 pub use coverage::Coverage;
+pub use refresh::RefreshError;
 pub use restore::{RestoreError, RestoreOutcome, RestoreRequest};
 
 use crate::timers::FLUSH_WITH_HEIR_MAX;
@@ -37,7 +39,7 @@ use advisor::Advisor;
 use proto::wire::StateId;
 use ringway_backup::{BackupError, Election, Repository, Role, Uploader};
 use ringway_metrics::Metrics;
-use ringway_state::{StateError, States, offsite};
+use ringway_state::{States, offsite};
 use source::LocalStates;
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +52,7 @@ pub enum TakeOverError {
     #[error(
         "this cluster writes the backup, but a state may still lack the former writer's last changes: {0}"
     )]
-    Outdated(#[from] StateError),
+    Outdated(#[from] RefreshError),
 }
 
 /// One node's part in the backup.

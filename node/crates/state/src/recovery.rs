@@ -68,6 +68,8 @@ pub enum Advice {
     Keep,
     /// The backup can't tell now. Given only for [`Doubt::Restarted`].
     Unknown,
+    /// The backup has changes that the state lacks, and the state has changes of its own.
+    Forked,
     /// The state has been deleted since.
     Delete,
     Restore(Box<dyn Snapshot>),
@@ -95,7 +97,8 @@ pub enum Occasion {
     Restore,
 }
 
-/// Restores or deletes a state if the backup is ahead of the cluster, and returns whether it was.
+/// Restores or deletes a state if the backup is ahead of the cluster, and returns whether it was. A state that has
+/// forked keeps its content, and its next client is told that changes are missing.
 pub async fn recover(states: &States, id: StateId, occasion: Occasion) -> Result<bool> {
     if states.backup.last_resort.get().is_none() {
         return Ok(false);
@@ -169,7 +172,19 @@ pub(super) async fn consult(
 ) -> Result<Advice> {
     let Some(question) = question(states, id, survey, mode) else { return Ok(Advice::Keep) };
     let Some(backup) = last_resort(states)? else { return Ok(Advice::Keep) };
-    backup.advise(question).await
+    let is_news = question.head.is_some_and(|head| head.root.is_some() && is_unchecked(states, survey, head));
+    let advice = backup.advise(question).await?;
+    // Only the first check reports a fork.
+    Ok(if matches!(advice, Advice::Forked) && !is_news { Advice::Keep } else { advice })
+}
+
+/// Returns whether `head` has yet to be compared with the backup.
+fn is_unchecked(states: &States, survey: &StateSurvey, head: &StateHead) -> bool {
+    head.is_unchecked || (!reports_complete(states, survey) && predates_start(states, head))
+}
+
+fn reports_complete(states: &States, survey: &StateSurvey) -> bool {
+    survey.reports.iter().filter_map(|report| report.complete_for).any(|epoch| is_current(states, epoch))
 }
 
 fn last_resort(states: &States) -> Result<Option<Arc<dyn LastResort>>> {
@@ -190,8 +205,7 @@ fn question<'a>(
         StartingPoint::WaitFor(_) => return None,
     };
     let tombstone = newest.filter(|newest| newest.root.is_none());
-    let is_complete =
-        survey.reports.iter().filter_map(|report| report.complete_for).any(|epoch| is_current(states, epoch));
+    let is_complete = reports_complete(states, survey);
     let is_of_session = label.is_some_and(|label| label.session.is_some());
 
     let doubt = match (mode, head) {
@@ -199,7 +213,7 @@ fn question<'a>(
         (OpenMode::New(_) | OpenMode::Overwrite(_), _) | (OpenMode::Existing, None) => return None,
         (OpenMode::Recover(Occasion::Restore), _) => Doubt::Requested,
         (_, Some(_)) if is_lost && Rule::AskAfterLoss.is_enabled() => Doubt::Lost,
-        (_, Some(head)) if head.is_unchecked || (!is_complete && predates_start(states, head)) => {
+        (_, Some(head)) if is_unchecked(states, survey, head) => {
             let needs_answer = matches!(mode, OpenMode::Recover(Occasion::Comparison));
             Rule::AskAfterRestart.is_enabled().then_some(if needs_answer {
                 Doubt::Lost
@@ -223,6 +237,7 @@ pub(super) async fn apply(states: &States, draft: &mut Draft, advice: Advice) ->
     let id = draft.copy.id;
     match advice {
         Advice::Keep | Advice::Unknown => {}
+        Advice::Forked => draft.head.is_incomplete = true,
         Advice::Delete => {
             tracing::warn!(state = %id, "deleting an outdated copy of a state that was deleted since");
             // Any snapshots that remain were kept on purpose, or belong to a cluster that may still run.

@@ -273,7 +273,8 @@ impl States {
         let mut survey =
             if is_new { StateSurvey::default() } else { self.survey_unowned(id, survey).await? };
         let advice = recovery::consult(self, id, &survey, mode).await?;
-        if matches!(mode, OpenMode::Recover(_)) && !advice.is_outdated() {
+        let has_nothing_to_recover = matches!(mode, OpenMode::Recover(_)) && !advice.is_outdated();
+        if has_nothing_to_recover && !matches!(advice, Advice::Forked) {
             return Err(match self.decide(&survey, None) {
                 StartingPoint::WaitFor(nodes) => StateError::AwaitingNodes(nodes),
                 StartingPoint::From { .. } | StartingPoint::Damaged => StateError::NotFound,
@@ -332,6 +333,10 @@ impl States {
         let replication = Replication::new(&self.client, &copy, claim);
         let mut draft = Draft::new(&self.client, copy, head, replication);
         boxed(recovery::apply(self, &mut draft, advice)).await?;
+        if has_nothing_to_recover {
+            draft.save_head().await?; // with the notice of the fork
+            return Err(StateError::NotFound);
+        }
         Ok(Volume::new(ownership, draft))
     }
 

@@ -132,11 +132,10 @@ impl Catalog {
 
         let may_supersede = |default: usize| {
             let other = &self.generations[default];
-            let is_imposed = claim.is_imposed && !other.has_any_of(head.histories());
             let is_later = comparison == Comparison::UpToDate
                 && (head.root.is_some() || other.live_root().is_some())
                 && !(is_outdated_copy && head.lineage.last_deleted() >= Some(known));
-            default == own || is_later || is_imposed
+            default == own || is_later || self.is_overruled_by(default, head, claims)
         };
         if default.is_none_or(may_supersede) {
             self.make_main(own, default, now_s);
@@ -157,6 +156,12 @@ impl Catalog {
         let same = snapshots.iter().rfind(|snapshot| Some(snapshot.root) == head.root);
         placement.base = same.or(placement.base.as_ref()).or(snapshots.last()).copied();
         Some(placement)
+    }
+
+    /// Returns whether an operator has chosen the cluster of `head` over that of a generation.
+    pub(crate) fn is_overruled_by(&self, index: usize, head: &StateHead, claims: &Claims) -> bool {
+        claims.last().is_some_and(|last| last.is_imposed)
+            && !self.generations[index].has_any_of(head.histories())
     }
 
     /// Applies a version's facts to its generation. Returns the generation whose snapshots it has copied, if any.

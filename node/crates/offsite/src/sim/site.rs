@@ -133,6 +133,11 @@ impl Visit {
         self.checkout.text.as_ref().map(|text| text.parse().expect("a number"))
     }
 
+    /// Returns whether the caller gets a notice of lost changes. The next write records that.
+    pub(super) fn is_told_of_loss(&self) -> bool {
+        self.checkout.is_incomplete
+    }
+
     pub(super) async fn write(&mut self, number: u64) -> Result<()> {
         self.checkout.begin_save().await.commit(Some(number.to_string().into()), false).await
     }

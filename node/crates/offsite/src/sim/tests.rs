@@ -1,7 +1,7 @@
 use super::checker::{Checked, Invariant};
 use super::faults::{FAULTS, Fault, Run};
 use super::site::{self, NODES, Site, Visit, id_of, pass};
-use crate::{RestoreError, RestoreOutcome, RestoreRequest};
+use crate::{RefreshError, RestoreError, RestoreOutcome, RestoreRequest, TakeOverError};
 use ringway_backup::test_util::MemoryBucket;
 use ringway_backup::{Role, rules};
 use ringway_runtime::MutexExt;
@@ -294,9 +294,10 @@ async fn old_disks_that_were_only_read_catch_up_when_the_store_returns() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn old_disks_that_were_read_before_a_write_supersede_nothing() {
+/// Returns a site without its store, whose disks lack the 3 that caller 0 has written. The state 1 lacks nothing.
+async fn on_old_disks() -> Site {
     let (_, mut site) = backed_up().await;
+    write(&site, 1, 1).await;
     let old_disks = site.cluster.copy_disks();
     write(&site, 0, 3).await;
     assert!(site.wait_for_uploads().await);
@@ -304,6 +305,12 @@ async fn old_disks_that_were_read_before_a_write_supersede_nothing() {
     site.cluster.replace_disks(&old_disks, NODES);
     site.network().is_down = true;
     site.start(NODES).await;
+    site
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_disks_that_were_read_before_a_write_supersede_nothing() {
+    let mut site = on_old_disks().await;
     assert_eq!(read(&site, 0).await.ok(), Some(Some(2)));
     write(&site, 0, 4).await;
 
@@ -312,4 +319,51 @@ async fn old_disks_that_were_read_before_a_write_supersede_nothing() {
     assert_eq!(site.node(0).list(true).await.expect("a list").problems.len(), 1, "the state has forked");
     site.replace().await;
     assert_eq!(read(&site, 0).await.ok(), Some(Some(3)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn caller_is_told_of_a_fork_once() {
+    for has_server in [false, true] {
+        let site = on_old_disks().await;
+        write(&site, 1, 4).await;
+        let mut visit = Visit::begin(site.node(1), 0).await.expect("opened");
+        visit.write(4).await.expect("saved");
+        let server = has_server.then(|| tokio::spawn(visit.idle()));
+
+        site.network().is_down = false;
+        for (caller, is_told) in [(0, true), (0, false), (1, false)] {
+            assert!(site.wait_for_uploads().await);
+            assert!(server.as_ref().is_none_or(|server| server.is_finished()));
+            let mut visit = Visit::begin(site.node(2), caller).await.expect("opened");
+            assert_eq!((visit.read(), visit.is_told_of_loss()), (Some(4), is_told), "caller {caller}");
+            visit.write(4).await.expect("saved");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn take_over_fails_until_the_node_knows_all_states() {
+    let (_, mut site) = backed_up().await;
+    site.kill("a").await;
+    write(&site, 1, 1).await;
+    site.kill("bc").await;
+
+    site.start("a").await;
+    let outcome = site.node(0).take_over().await;
+    assert!(matches!(outcome, Err(TakeOverError::Outdated(RefreshError::Uninformed))), "{outcome:?}");
+    site.start("bc").await;
+    site.node(0).take_over().await.expect("all nodes are back");
+}
+
+#[tokio::test(start_paused = true)]
+async fn take_over_names_a_state_that_stays_in_use() {
+    let (bucket, old) = backed_up().await;
+    let mut new = Site::new(&bucket, 1);
+    new.start("s").await;
+    let _hung_server = Visit::begin(new.node(0), 0).await.expect("opened");
+    write(&old, 0, 3).await;
+    assert!(old.wait_for_uploads().await);
+
+    let error = new.node(0).take_over().await.expect_err("the state is outdated");
+    assert!(matches!(error, TakeOverError::Outdated(RefreshError::InUse(id)) if id == id_of(0)), "{error}");
 }
