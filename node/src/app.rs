@@ -11,7 +11,7 @@ mod sockets;
 mod tasks;
 
 use crate::lifecycle::drain::Drain;
-use crate::lifecycle::reload::ConfigSource;
+use crate::lifecycle::reload::{ConfigSource, publish_file_faults};
 use crate::membership::command_check::CommandCheck;
 use anyhow::Context;
 use clients::ClientService;
@@ -79,6 +79,7 @@ impl Node {
 
         let mut tasks = Tasks::default();
         let telemetry = Telemetry::start(&config, &mut sockets);
+        publish_file_faults(telemetry.events.clone(), telemetry.metrics.clone());
         let guard = build_admin_guard(&config, sockets.operators.addr, &telemetry.events, &mut tasks)?;
         let components = Components::build(&config, &me, store, repository, sockets.endpoint, &telemetry)?;
         let cluster = &components.cluster;

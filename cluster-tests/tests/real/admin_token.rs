@@ -75,9 +75,14 @@ async fn token_guards_all_but_health_and_is_reloaded() {
     }
     assert_eq!(status(&cluster, "GET", "/no/such/path", None).await, 401);
     assert_eq!(status(&cluster, "GET", "/v1/members", Some(TOKEN)).await, 200);
-    std::fs::write(&file, "short").unwrap();
+    std::fs::write(&file, "").unwrap();
     cluster.wait_for_log("a", "refused").await;
     assert_eq!(status(&cluster, "GET", "/v1/members", Some(TOKEN)).await, 200, "the old token is accepted");
+    std::fs::write(&file, "short").unwrap();
+    cluster.wait_for_log("a", "refusing all admin tokens").await;
+    for token in [Some(TOKEN), Some("short"), None] {
+        assert_eq!(status(&cluster, "GET", "/v1/members", token).await, 401, "{token:?}");
+    }
     std::fs::write(&file, OTHER).unwrap();
     wait_until("the new token is accepted", RELOAD_TIMEOUT, async || {
         status(&cluster, "GET", "/v1/members", Some(OTHER)).await == 200

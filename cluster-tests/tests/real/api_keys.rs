@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use cluster_tests::real::mcp::{call, initialize};
-use cluster_tests::real::{HttpResponse, Plan, Recorder, Route, Upstream, http, issuer, wait_for};
+use cluster_tests::real::{
+    HttpResponse, Plan, Recorder, Route, Upstream, binaries, http, issuer, places, wait_for,
+};
 use serde_json::{Value, json};
 
 use super::prepare::api_keys;
@@ -60,4 +62,40 @@ async fn session_is_bound_to_key_name_and_key_is_not_forwarded() {
         })
         .await;
     }
+}
+
+#[tokio::test]
+async fn bad_line_prevents_neither_revocation_nor_restart() {
+    let ([ann, bob], file) = api_keys(["ann", "bob"]).await;
+    let server = Upstream::fixture().await.unwrap();
+    let route = Route::upstream(&server.url).table("auth", &[("api_keys", &file)]);
+    let mut cluster = Plan::nodes(1).routes(&[route]).start().await.unwrap();
+    let lines = std::fs::read_to_string(&file).unwrap();
+    std::fs::write(&file, format!("dana sha256:0\n{}", lines.lines().next().unwrap())).unwrap();
+
+    for restarts in [false, true] {
+        if restarts {
+            cluster.terminate("a", TIMEOUT).await.unwrap();
+            cluster.join("a").await.unwrap();
+        }
+        cluster
+            .wait_for_metric("a", "ringway_events_total", &[("kind", "refused")], |count| count == 1.0)
+            .await;
+        for (key, status) in [(&ann, 200), (&bob, 401)] {
+            assert_eq!(post(&cluster.url("a"), Some(key), None, &initialize(1)).await.status, status);
+        }
+    }
+}
+
+#[tokio::test]
+async fn appended_key_starts_its_own_line() {
+    let file = places::scratch_file("api-keys", "# no final newline").unwrap();
+    for name in ["ann", "bob"] {
+        let mut command = std::process::Command::new(binaries::ringway().await.unwrap());
+        command.args(["api-key", name]).stdout(std::fs::File::options().append(true).open(&file).unwrap());
+        assert!(command.output().unwrap().status.success());
+    }
+    let text = std::fs::read_to_string(&file).unwrap();
+    let first_words: Vec<_> = text.lines().filter_map(|line| line.split_whitespace().next()).collect();
+    assert_eq!(first_words, ["#", "ann", "bob"]);
 }

@@ -385,6 +385,7 @@ async fn invalid_secret_file_is_rejected_and_logged() {
     }
     std::fs::remove_file(files.path("a")).unwrap();
     cluster.wait_for_log("a", "can't be read").await;
+    assert_eq!(cluster.metric("a", "ringway_config_refused_total", &[]).await.unwrap(), 4.0);
     // A valid file is still loaded afterwards, with a warning about its permissions.
     files.write_text("a", &format!("{}\n{}\n", old.text, new.text), 0o644);
     cluster.wait_for_metric("a", "ringway_secrets", &[], |all| all == 2.0).await;

@@ -206,6 +206,7 @@ async fn certificate_with_wrong_key_is_ignored_and_logged_once() {
     authority.renew();
     let after = der(&authority.dir.join("cert.pem"));
     wait_until("the good pair is used", TIMEOUT, async || client.server_certificate(to).await == after).await;
+    assert_eq!(cluster.metric("a", "ringway_config_refused_total", &[]).await.unwrap(), 2.0);
     assert_eq!(complaints(), 1, "{}", cluster.node("a").process.log());
 }
 

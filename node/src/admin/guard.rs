@@ -4,6 +4,7 @@
 //! rebinding is detected by `Host`.
 
 use crate::events::{Event, Events};
+use anyhow::Context;
 use hyper::Method;
 use hyper::header;
 use hyper::http::uri::{Authority, Uri};
@@ -12,9 +13,10 @@ use ring::rand::SystemRandom;
 use ringway_config::parse_admin_token;
 use ringway_http::headers::FieldValue;
 use ringway_http::headers::Headers;
-use ringway_os::file_watch::WatchedFiles;
+use ringway_os::file_watch::watch_file;
+use std::io;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 
 const SETTING: &str = "admin_token_file";
@@ -22,7 +24,8 @@ const SETTING: &str = "admin_token_file";
 /// The bearer token that operators must send.
 #[derive(Debug)]
 pub(crate) struct BearerToken {
-    current: RwLock<TokenDigest>,
+    /// `None` while the file is invalid or unreadable, which admits nobody.
+    current: RwLock<Option<TokenDigest>>,
 }
 
 /// HMAC of the token, for constant-time comparison.
@@ -43,7 +46,7 @@ impl TokenDigest {
 
 impl BearerToken {
     pub(crate) fn with_fixed_token(token: &str) -> Arc<Self> {
-        Arc::new(Self { current: RwLock::new(TokenDigest::new(token)) })
+        Arc::new(Self { current: RwLock::new(Some(TokenDigest::new(token))) })
     }
 
     /// Reads the token. The returned future reloads it whenever the file changes.
@@ -54,28 +57,31 @@ impl BearerToken {
         file: &Path,
         events: Arc<Events>,
     ) -> anyhow::Result<(Arc<Self>, impl Future<Output = anyhow::Result<()>> + use<>)> {
-        let (mut watched, contents) = WatchedFiles::read(vec![PathBuf::from(file)])?;
-        let token = parse_admin_token(&contents.concat())
-            .map_err(|why| anyhow::anyhow!("{SETTING} {}: {why}", file.display()))?;
-        let token = Self::with_fixed_token(&token);
-        let current = token.clone();
+        let first =
+            parse_token(std::fs::read(file)).with_context(|| format!("{SETTING} {}", file.display()))?;
+        let token = Self::with_fixed_token(&first);
+        let (current, file) = (token.clone(), file.to_owned());
         let watching = async move {
-            loop {
-                match parse_admin_token(&watched.changed().await.concat()) {
-                    Ok(token) => {
-                        *current.current.write().unwrap_or_else(PoisonError::into_inner) =
-                            TokenDigest::new(&token);
-                        events.emit(Event::Reloaded { what: SETTING });
-                    }
-                    Err(why) => {
-                        let file = watched.paths().next().unwrap_or(Path::new(""));
-                        let why = format!("{}: {why}", file.display());
-                        events.emit(Event::ReloadFailed { what: SETTING, why });
-                    }
-                }
-            }
+            watch_file(SETTING, &file, |content| current.reload(content, &events)).await;
+            Ok(())
         };
         Ok((token, watching))
+    }
+
+    /// Ends the previous token even if the new one is unusable. An empty file, as a failed `command > file` leaves it,
+    /// changes nothing.
+    fn reload(&self, content: io::Result<Vec<u8>>, events: &Events) -> anyhow::Result<()> {
+        let is_empty = content.as_ref().is_ok_and(|bytes| bytes.trim_ascii().is_empty());
+        anyhow::ensure!(!is_empty, "keeping the previous token: the file is empty");
+
+        let token = parse_token(content);
+        if !token.as_ref().is_ok_and(|token| self.matches(token.as_bytes())) {
+            *self.current.write().unwrap_or_else(PoisonError::into_inner) =
+                token.as_deref().ok().map(TokenDigest::new);
+            token.context("refusing all admin tokens")?;
+            events.emit(Event::Reloaded { what: SETTING });
+        }
+        Ok(())
     }
 
     fn matches_request(&self, headers: &Headers) -> bool {
@@ -85,10 +91,19 @@ impl BearerToken {
         else {
             return false;
         };
-        let current = self.current.read().unwrap_or_else(PoisonError::into_inner);
-        scheme.eq_ignore_ascii_case(b"Bearer ")
-            && hmac::verify(&current.key, token, current.tag.as_ref()).is_ok()
+        scheme.eq_ignore_ascii_case(b"Bearer ") && self.matches(token)
     }
+
+    fn matches(&self, token: &[u8]) -> bool {
+        let current = self.current.read().unwrap_or_else(PoisonError::into_inner);
+        current
+            .as_ref()
+            .is_some_and(|current| hmac::verify(&current.key, token, current.tag.as_ref()).is_ok())
+    }
+}
+
+fn parse_token(content: io::Result<Vec<u8>>) -> anyhow::Result<String> {
+    Ok(parse_admin_token(&content?)?)
 }
 
 /// Reason for rejecting an admin request.

@@ -5,7 +5,7 @@ use crate::app::Node;
 use crate::lifecycle::reload::ConfigSource;
 use crate::membership::name_check::NameTaken;
 use anyhow::Context;
-use ringway_auth::KEY_FILE_CHECKS;
+use ringway_auth::NODE_KEY_FILE_CHECKS;
 use ringway_cli::{CliError, NodeArgs, build_runtime};
 use ringway_config::{self as config, Config, Flags, Variables};
 use ringway_os::file_watch::WatchedFiles;
@@ -69,7 +69,7 @@ fn configure(args: NodeArgs) -> Result<(Config, Option<WatchedFiles>, Flags), Cl
 
     let path = file.as_ref().and_then(|file| file.paths().next());
     let text = contents.map(|all| all.concat());
-    let config = config::load_file(path.zip(text.as_deref()), flags.clone(), KEY_FILE_CHECKS);
+    let config = config::load_file(path.zip(text.as_deref()), flags.clone(), NODE_KEY_FILE_CHECKS);
     let config =
         config.map_err(|errors| CliError::Usage(format!("ringway: invalid configuration\n{errors}")))?;
     Ok((config, file, flags))

@@ -116,7 +116,7 @@ pub(crate) enum Event {
     Reloaded {
         what: &'static str,
     },
-    /// A changed file is invalid; the previous content stays in use.
+    /// A file is invalid or unreadable. `why` also says what is in use instead.
     ReloadFailed {
         what: &'static str,
         why: String,

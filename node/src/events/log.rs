@@ -83,7 +83,7 @@ pub(super) fn log_event(event: &Event) {
         }
         Event::Reloaded { what } => info!(kind, what, "reloaded"),
         Event::ReloadFailed { what, why } => {
-            warn!(kind, what, why, "reload failed; keeping the previous version")
+            tracing::error!(kind, what, why, "reload failed")
         }
     }
 }

@@ -10,11 +10,11 @@ use crate::front::{ConnectionTable, Front};
 use crate::sessions::Sessions;
 use crate::timers::RELOAD_RETRY;
 use arc_swap::ArcSwap;
-use ringway_auth::KEY_FILE_CHECKS;
+use ringway_auth::NODE_KEY_FILE_CHECKS;
 use ringway_config::{self as config, Config, ConfigErrors, FixedSetting, Flags, Location, ServedRoutes};
 use ringway_http::budget::BUDGET;
 use ringway_metrics::Metrics;
-use ringway_os::file_watch::WatchedFiles;
+use ringway_os::file_watch::{self, WatchedFiles, report_fault};
 use ringway_peer::Peers;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ use tokio::signal::unix::Signal;
 
 const SUBJECT: &str = "configuration";
 /// Length limit in characters of the errors in an event, since broadcast events may have at most 2 KiB. The log has all
-/// errors.
+/// errors of a configuration.
 const WHY_LEN_MAX: usize = 500;
 
 /// Where the node's configuration comes from.
@@ -94,7 +94,6 @@ impl Reloader {
                 }
                 Err(errors) => {
                     if previous_errors.as_ref() != Some(&errors) {
-                        metrics.config_refused.inc();
                         self.report_rejected(&errors);
                     }
                     refused = Some((text, errors));
@@ -112,8 +111,7 @@ impl Reloader {
         match file.read_now().await {
             Ok(contents) => Some(contents.concat()),
             Err(error) => {
-                self.metrics.config_refused.inc();
-                self.events.emit(Event::ReloadFailed { what: SUBJECT, why: error.to_string() });
+                report_fault(SUBJECT, error);
                 None
             }
         }
@@ -174,12 +172,7 @@ impl Reloader {
             let line = config_error.location.and_then(Location::line);
             tracing::error!(file = %file.display(), line, "{}", config_error.message);
         }
-        let why = format!("{}: {errors}", file.display()).replace('\n', "; ");
-        let mut shown: String = why.chars().take(WHY_LEN_MAX).collect();
-        if shown.len() < why.len() {
-            shown.push_str(" ...");
-        }
-        self.events.emit(Event::ReloadFailed { what: SUBJECT, why: shown });
+        report_fault(SUBJECT, format!("{}: keeping the previous version: {errors}", file.display()));
     }
 
     fn path(&self) -> PathBuf {
@@ -188,8 +181,21 @@ impl Reloader {
     }
 }
 
+/// Turns the faults of all reloaded files into events, and counts them.
+pub(crate) fn publish_file_faults(events: Arc<Events>, metrics: Arc<Metrics>) {
+    file_watch::set_fault_handler(move |what, why| {
+        let why = why.replace('\n', "; ");
+        let mut shown: String = why.chars().take(WHY_LEN_MAX).collect();
+        if shown.len() < why.len() {
+            shown.push_str(" ...");
+        }
+        metrics.config_refused.inc();
+        events.emit(Event::ReloadFailed { what, why: shown });
+    });
+}
+
 fn prepare(path: &Path, text: &[u8], flags: Flags, before: &Front) -> Result<PreparedConfig, ConfigErrors> {
-    let config = config::load_file(Some((path, text)), flags, KEY_FILE_CHECKS)?;
+    let config = config::load_file(Some((path, text)), flags, NODE_KEY_FILE_CHECKS)?;
     let routes = Arc::new(before.routes().updated(&config.routes));
     let auth = before.auth().updated(&routes, config.trusted_proxies.clone());
     let auth = auth.map_err(|error| config_error(&format!("auth: {error:#}")))?;
@@ -205,7 +211,7 @@ fn config_error(error: &dyn fmt::Display) -> ConfigErrors {
 
 async fn wait_for_change(file: &mut Option<WatchedFiles>) -> Vec<u8> {
     match file {
-        Some(file) => file.changed().await.concat(),
+        Some(file) => file.changed(SUBJECT).await.concat(),
         None => std::future::pending().await,
     }
 }

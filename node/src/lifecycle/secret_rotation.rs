@@ -13,13 +13,15 @@ use crate::timers::{PEER_WARN_EVERY, STATUS_INTERVAL};
 use proto::id::{ClusterSecret, SealKeys};
 use ringway_config as config;
 use ringway_metrics::{Metrics, SecretLabels, SecretUseLabels, StrangerLabels};
-use ringway_os::file_watch::WatchedFiles;
+use ringway_os::file_watch::{WatchedFiles, report_fault};
 use ringway_peer::{PeerChannel, PeerEndpoint};
 use ringway_runtime::periodic;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::time::{Instant, MissedTickBehavior};
+
+const SETTING: &str = "secret_file";
 
 /// Applies changes of the secret file to the components that use the secrets.
 pub(crate) struct SecretRotation {
@@ -35,20 +37,8 @@ impl SecretRotation {
     /// Watches the secret file for as long as the node runs.
     pub(crate) async fn run(mut self) {
         self.publish("secrets of this cluster");
-        let mut watched = None;
-        if let Some(file) = &self.file {
-            match WatchedFiles::read(vec![file.clone()]) {
-                // The file may have changed since startup.
-                Ok((watching, contents)) => {
-                    tracing::debug!(file = %file.display(), "watching the secret file");
-                    watched = Some(watching);
-                    self.reload(&contents.concat());
-                }
-                Err(error) => {
-                    tracing::error!(%error, "the secret file can't be watched for changes: restart the node")
-                }
-            }
-        }
+        // The file may have changed since startup.
+        let mut watched = self.file.clone().map(|file| WatchedFiles::unread(vec![file]));
 
         let mut snapshot = CounterSnapshot::default();
         let mut ticks = periodic::interval(STATUS_INTERVAL);
@@ -57,7 +47,7 @@ impl SecretRotation {
         loop {
             let changed = async {
                 match &mut watched {
-                    Some(watched) => watched.changed().await,
+                    Some(watched) => watched.changed(SETTING).await,
                     None => std::future::pending().await,
                 }
             };
@@ -81,7 +71,10 @@ impl SecretRotation {
         }
     }
 
-    /// Applies the file's new secrets, or logs why not. Returns whether they changed.
+    /// Applies the file's new secrets, or reports why not. Returns whether they changed.
+    ///
+    /// A file with a bad line changes nothing. That line may be a secret in use, without which this node would lose
+    /// its peers or its sessions.
     fn reload(&mut self, text: &[u8]) -> bool {
         match validate_change(&self.secrets, text) {
             Ok(None) => false,
@@ -93,13 +86,16 @@ impl SecretRotation {
                     true
                 }
                 Err(error) => {
-                    tracing::error!(%error, "the new secrets can't be used; keeping the previous ones");
+                    report_fault(
+                        SETTING,
+                        format!("the new secrets can't be used; keeping the previous ones: {error}"),
+                    );
                     false
                 }
             },
             Err(why) => {
                 let file = self.file.as_deref().unwrap_or_else(|| "".as_ref()).display();
-                tracing::error!(%file, %why, "the changed secret file was rejected; keeping the previous secrets");
+                report_fault(SETTING, format!("{file} was rejected; keeping the previous secrets: {why}"));
                 false
             }
         }

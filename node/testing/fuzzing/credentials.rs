@@ -67,9 +67,9 @@ fn check_claims(claims: &Claims, json: &Value) {
 }
 
 fn check_key_files(input: &[u8]) {
-    let keys = api_keys::parse(input).ok();
+    let keys = api_keys::parse(input).digests;
     let token = parse_admin_token(input).ok();
-    let mut names = keys.iter().flatten().map(|(_, caller)| &caller.identity.name);
+    let mut names = keys.values().map(|caller| &caller.identity.name);
     assert!(names.all(|name| (1..=64).contains(&name.len()) && !name.contains(is_unprintable)));
     assert!(token.as_ref().is_none_or(|token| token.len() >= 16 && HeaderValue::from_str(token).is_ok()));
 
@@ -78,7 +78,7 @@ fn check_key_files(input: &[u8]) {
     {
         let from_windows = format!("\u{feff}{}\r\n", text.replace('\n', "\r\n")).into_bytes();
         assert_eq!(
-            (api_keys::parse(&from_windows).ok(), parse_admin_token(&from_windows).ok()),
+            (api_keys::parse(&from_windows).digests, parse_admin_token(&from_windows).ok()),
             (keys, token)
         );
     }

@@ -2,6 +2,7 @@
 
 use super::bearer;
 use super::caller::{CallerIdentity, Denied, VerifiedCaller, hash_identity};
+use anyhow::Context;
 use arc_swap::ArcSwap;
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use hyper::header::AUTHORIZATION;
@@ -10,8 +11,9 @@ use ring::digest::{SHA256, digest};
 use ringway_http::headers::Headers;
 use ringway_os::file_watch::watch_file;
 use ringway_os::random;
-use ringway_text::{DecodeError, decode_text, is_unprintable};
+use ringway_text::{DecodeError, decode_text, is_unprintable, join_list, strip_bom};
 use std::collections::HashMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -33,15 +35,22 @@ pub struct ApiKeys {
     reloads: watch::Sender<()>,
 }
 
-/// A file of API keys is invalid.
+/// The content of a key file. Each line stands alone, so that a mistake in one line can't delay a revocation.
+#[derive(Debug, Default)]
+pub struct KeyFile {
+    pub digests: Digests,
+    pub errors: Vec<KeyFileError>,
+}
+
+/// A mistake in a file of API keys. The text never contains a line's content.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyFileError {
     #[error(transparent)]
     Decode(#[from] DecodeError),
     #[error("line {line}: this is a key itself: write the line that `ringway api-key NAME` prints")]
     PlainKey { line: usize },
-    #[error("line {line}: {cause}")]
-    Name { line: usize, cause: BadKeyName },
+    #[error("line {line}: invalid key name: use 1 to {NAME_LEN_MAX} bytes without spaces")]
+    Name { line: usize },
     #[error("line {line}: not of the form NAME sha256:DIGEST, as `ringway api-key NAME` prints")]
     Malformed { line: usize },
 }
@@ -60,28 +69,39 @@ pub fn new_key(name: &str) -> anyhow::Result<(String, String)> {
 }
 
 /// Parses a key file with one `NAME sha256:DIGEST` per line. Errors include the line number.
-pub fn parse(bytes: &[u8]) -> Result<Digests, KeyFileError> {
-    let mut digests = Digests::new();
-    for (number, line) in (1..).zip(decode_text(bytes)?.lines()) {
-        let line = line.trim();
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
-
-        let (name, digest_text) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
-        if name.starts_with(PREFIX) || digest_text.contains(PREFIX) {
-            return Err(KeyFileError::PlainKey { line: number });
-        }
-        if !is_valid_name(name) {
-            return Err(KeyFileError::Name { line: number, cause: BadKeyName(name.to_owned()) });
-        }
-        let digest = digest_text.trim().strip_prefix(DIGEST_PREFIX);
-        let digest = digest.and_then(|hex| HEXLOWER_PERMISSIVE.decode(hex.as_bytes()).ok()?.try_into().ok());
-        let digest = digest.ok_or(KeyFileError::Malformed { line: number })?;
-        let principal = hash_identity("api key", [name.as_bytes(), b""]);
-        digests.insert(digest, VerifiedCaller { principal, identity: CallerIdentity::named(name) });
+pub fn parse(bytes: &[u8]) -> KeyFile {
+    let mut file = KeyFile::default();
+    if let Err(error @ DecodeError::Utf16) = decode_text(bytes) {
+        file.errors.push(error.into());
+        return file;
     }
-    Ok(digests)
+    for (number, line) in (1..).zip(strip_bom(bytes).split(|byte| *byte == b'\n')) {
+        match parse_line(number, line) {
+            Ok(key) => file.digests.extend(key),
+            Err(error) => file.errors.push(error),
+        }
+    }
+    file
+}
+
+fn parse_line(line: usize, bytes: &[u8]) -> Result<Option<([u8; 32], VerifiedCaller)>, KeyFileError> {
+    let text = str::from_utf8(bytes).map_err(|_| DecodeError::InvalidUtf8 { line })?.trim();
+    if text.is_empty() || text.starts_with('#') {
+        return Ok(None);
+    }
+
+    let (name, digest_text) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
+    if name.starts_with(PREFIX) || digest_text.contains(PREFIX) {
+        return Err(KeyFileError::PlainKey { line });
+    }
+    if !is_valid_name(name) {
+        return Err(KeyFileError::Name { line });
+    }
+    let digest = digest_text.trim().strip_prefix(DIGEST_PREFIX);
+    let digest = digest.and_then(|hex| HEXLOWER_PERMISSIVE.decode(hex.as_bytes()).ok()?.try_into().ok());
+    let digest = digest.ok_or(KeyFileError::Malformed { line })?;
+    let principal = hash_identity("api key", [name.as_bytes(), b""]);
+    Ok(Some((digest, VerifiedCaller { principal, identity: CallerIdentity::named(name) })))
 }
 
 fn is_valid_name(name: &str) -> bool {
@@ -102,7 +122,7 @@ fn fingerprint_of(digests: &Digests) -> Fingerprint {
 
 impl ApiKeys {
     pub fn read(file: &Path) -> anyhow::Result<Self> {
-        let digests = parse(&std::fs::read(file)?)?;
+        let digests = parse(&std::fs::read(file)?).digests; // `watch` reports the mistakes
         let fingerprint = ArcSwap::from_pointee(fingerprint_of(&digests));
         Ok(Self {
             file: file.to_owned(),
@@ -124,7 +144,7 @@ impl ApiKeys {
         self.digests.load().values().find(|caller| caller.principal == principal).cloned()
     }
 
-    /// Returns the keys in use, which differ from the file's while the file is invalid.
+    /// Returns the keys in use.
     pub fn snapshot(&self) -> Arc<Digests> {
         self.digests.load_full()
     }
@@ -141,22 +161,20 @@ impl ApiKeys {
 
     /// Reloads the file whenever it changes. Never returns.
     pub async fn watch(&self) {
-        watch_file(&self.file, |bytes| self.reload(bytes)).await;
+        watch_file("api_keys", &self.file, |content| self.reload(content)).await;
     }
 
-    fn reload(&self, bytes: &[u8]) {
-        let file = self.file.display();
-        match parse(bytes) {
-            Ok(digests) => {
-                tracing::info!(%file, keys = digests.len(), "the API keys were loaded");
-                self.fingerprint.store(fingerprint_of(&digests).into());
-                self.digests.store(digests.into());
-                self.reloads.send_replace(());
-            }
-            Err(error) => {
-                tracing::error!(%file, why = error.to_string(), "invalid API key file; keeping the previous keys")
-            }
-        }
+    /// Admits only the keys that the file is known to list.
+    fn reload(&self, content: io::Result<Vec<u8>>) -> anyhow::Result<()> {
+        let KeyFile { digests, errors } = content.as_deref().map(parse).unwrap_or_default();
+        tracing::info!(file = %self.file.display(), keys = digests.len(), "the API keys were loaded");
+        self.fingerprint.store(fingerprint_of(&digests).into());
+        self.digests.store(digests.into());
+        self.reloads.send_replace(());
+
+        content.context("refusing all API keys")?;
+        anyhow::ensure!(errors.is_empty(), "only the valid lines apply: {}", join_list(errors));
+        Ok(())
     }
 }
 
@@ -178,7 +196,7 @@ mod tests {
             (new_key("alice").expect("a name"), new_key("bob").expect("a name"));
         let (spare, line) = new_key("alice").expect("a name");
         let file = format!("\u{feff}# scripts\r\n{one}\r\n\r\n  {other}  \r\n{line}");
-        let digests = ArcSwap::from_pointee(parse(file.as_bytes()).expect("keys"));
+        let digests = ArcSwap::from_pointee(parse(file.as_bytes()).digests);
         let keys = ApiKeys {
             file: PathBuf::new(),
             digests,
@@ -232,14 +250,34 @@ mod tests {
         for (text, cause) in [
             (format!("a {key}"), "line 1: this is a key itself"),
             (key.clone(), "line 1: this is a key itself"),
+            (format!("{key:?}"), "line 1: invalid key name"),
             ("\nalice".to_owned(), "line 2: not of the form"),
             (line[..line.len() - 1].to_owned(), "not of the form"),
             (line.replace("sha256:", "md5:"), "not of the form"),
             (format!("{}{line}", "a".repeat(NAME_LEN_MAX)), "1 to 64"),
         ] {
-            let error = parse(text.as_bytes()).expect_err(&text).to_string();
+            let error = join_list(parse(text.as_bytes()).errors);
             assert!(error.contains(cause) && !error.contains(&key[10..]), "{error}");
         }
         assert!(new_key("two words").is_err() && new_key("").is_err());
+    }
+
+    #[test]
+    fn removed_key_ends_despite_other_faults() -> anyhow::Result<()> {
+        let (ann, bob) = (new_key("ann")?.1, new_key("bob")?.1);
+        let file = tempfile::NamedTempFile::new()?;
+        std::fs::write(&file, format!("{ann}\n{bob}"))?;
+        let before_ann = |line: &[u8]| Ok([line, b"\n", ann.as_bytes()].concat());
+        for (content, admitted) in [
+            (before_ann(b"dana sha256:0"), "ann"),
+            (before_ann(b"# J\xf6rg"), "ann"),
+            (Ok(b"\xff\xfea\0".to_vec()), ""),
+            (Err(io::ErrorKind::PermissionDenied.into()), ""),
+        ] {
+            let keys = ApiKeys::read(file.path())?;
+            assert!(keys.reload(content).is_err());
+            assert_eq!(join_list(keys.snapshot().values().map(|caller| &caller.identity.name)), admitted);
+        }
+        Ok(())
     }
 }

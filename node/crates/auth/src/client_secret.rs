@@ -1,6 +1,7 @@
 //! The secret of a [`SharedOAuthClient`](crate::login::SharedOAuthClient). While its file is empty or unreadable,
 //! the previous secret stays in use.
 
+use anyhow::Context;
 use ringway_os::file_watch::watch_file;
 use ringway_runtime::MutexExt;
 use ringway_text::{DecodeError, decode_text};
@@ -42,17 +43,16 @@ impl ClientSecret {
     /// Reads the file again, so that a new secret applies to the next login.
     pub(super) async fn current(&self) -> String {
         if let Ok(bytes) = tokio::fs::read(&self.file).await {
-            let _ = self.update(&bytes); // `watch` logs the error once
+            let _ = self.update(&bytes); // `watch` reports the error once
         }
         self.last.locked().clone()
     }
 
     /// Reloads the file whenever it changes. Never returns.
     pub async fn watch(&self) {
-        watch_file(&self.file, |bytes| {
-            if let Err(error) = self.update(bytes) {
-                tracing::error!(file = %self.file.display(), why = error.to_string(), "keeping the previous client secret");
-            }
+        let apply = |content: std::io::Result<Vec<u8>>| self.update(&content?);
+        watch_file("client_secret_file", &self.file, |content| {
+            apply(content).context("keeping the previous client secret")
         })
         .await;
     }

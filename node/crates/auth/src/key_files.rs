@@ -5,9 +5,20 @@ use ringway_config::KeyFileChecks;
 
 /// The checks for [`ringway_config::load_file`].
 pub const KEY_FILE_CHECKS: KeyFileChecks = KeyFileChecks {
-    api_keys: |bytes| api_keys::parse(bytes).map(drop).map_err(Box::from),
+    api_keys: |bytes| {
+        api_keys::parse(bytes).errors.into_iter().next().map_or(Ok(()), |error| Err(error.into()))
+    },
     key_set: |bytes| KeySet::parse(bytes).map(drop).map_err(Box::from),
     client_secret: |file| ClientSecret::read(file).map(drop).map_err(Box::from),
+};
+
+/// The checks of a node. A node serves the valid lines of an API key file, so the other lines prevent neither its
+/// restart nor a change of its configuration.
+pub const NODE_KEY_FILE_CHECKS: KeyFileChecks = KeyFileChecks {
+    api_keys: |bytes| {
+        if api_keys::parse(bytes).digests.is_empty() { (KEY_FILE_CHECKS.api_keys)(bytes) } else { Ok(()) }
+    },
+    ..KEY_FILE_CHECKS
 };
 
 #[cfg(test)]

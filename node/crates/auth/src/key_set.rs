@@ -9,7 +9,7 @@ use ringway_text::{DecodeError, decode_text};
 /// Issuers publish only a few keys. A token without a key id is tried against every key for its algorithm.
 const KEYS_MAX: usize = 100;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct KeySet(Vec<IssuerKey>);
 
 #[derive(Debug)]

@@ -3,14 +3,16 @@
 //! unreachable.
 
 use super::fetch::{Authorities, fetch};
-use super::key_set::KeySet;
+use super::key_set::{KeySet, KeySetError};
 use super::saved_keys::SavedKeys;
 use crate::timers::{FETCH_EVERY, FETCH_RETRY, FETCH_TIME_MAX, REFILL_EVERY};
+use anyhow::Context;
 use hyper::Uri;
 use proto::id::Fingerprint;
 use ringway_config::Jwks;
-use ringway_os::file_watch::watch_file;
+use ringway_os::file_watch::{report_fault, watch_file};
 use ringway_runtime::MutexExt;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
@@ -153,7 +155,9 @@ impl IssuerKeys {
     /// Keeps the keys up to date. Fetched keys are saved in `state_dir`. Never returns.
     pub async fn refresh(&self, state_dir: Option<&Path>) {
         match &self.source {
-            KeySource::File(path) => watch_file(path, |bytes| self.reload(bytes, &path.display())).await,
+            KeySource::File(path) => {
+                watch_file("jwks", path, |content| self.reload(content, &path.display())).await
+            }
             KeySource::Url { uri, authorities, ca } => {
                 let saved = state_dir.map(|dir| SavedKeys::new(dir, uri));
                 self.refresh_from_url(uri, authorities.clone(), ca.as_deref(), saved).await;
@@ -168,24 +172,41 @@ impl IssuerKeys {
         ca: Option<&Path>,
         saved: Option<SavedKeys>,
     ) {
-        let mut is_healthy = true;
+        let (mut is_healthy, mut is_ca_usable) = (true, true);
         // Saves run one at a time and in the background, so that a hung disk can't delay new keys.
         let mut saving = JoinSet::new();
         loop {
             // The CA file may have been replaced.
-            if let Some(Ok(read)) = ca.map(Authorities::read) {
-                authorities = read;
+            if let Some(ca) = ca {
+                let read = Authorities::read(ca).map(|read| authorities = read);
+                if std::mem::replace(&mut is_ca_usable, read.is_ok())
+                    && let Err(error) = read
+                {
+                    report_fault(
+                        "ca",
+                        format!("{}: keeping the previous authorities: {error}", ca.display()),
+                    );
+                }
             }
             self.snapshot.send_modify(|snapshot| {
                 snapshot.started = snapshot.finished + 1;
                 snapshot.requested = snapshot.started;
             });
             let fetched = fetch(uri, &authorities).await;
-            let parsed = fetched.and_then(|bytes| Ok((KeySet::parse(&bytes)?, bytes)));
-            let was_healthy = std::mem::replace(&mut is_healthy, parsed.is_ok());
+            let parsed = fetched.and_then(|bytes| match KeySet::parse(&bytes) {
+                Err(KeySetError::NoUsableKey) => Ok((KeySet::default(), bytes)), // the known keys are withdrawn
+                set => Ok((set?, bytes)),
+            });
+            let has_keys = parsed.as_ref().is_ok_and(|(set, _)| set.len() > 0);
+            let was_healthy = std::mem::replace(&mut is_healthy, has_keys);
             let set = match parsed {
                 Ok((set, json)) => {
-                    if !was_healthy {
+                    if was_healthy && !has_keys {
+                        report_fault(
+                            "jwks",
+                            format!("{uri}: refusing all tokens: {}", KeySetError::NoUsableKey),
+                        );
+                    } else if !was_healthy && has_keys {
                         tracing::info!(%uri, "fetching the issuer's keys works again");
                     }
                     if let Some(saved) = saved.clone()
@@ -235,19 +256,20 @@ impl IssuerKeys {
         loaded.ok()
     }
 
-    fn reload(&self, bytes: &[u8], from: &dyn std::fmt::Display) {
-        match KeySet::parse(bytes) {
-            Ok(set) => {
-                tracing::info!(%from, keys = set.len(), "the issuer's keys were loaded");
-                self.snapshot.send_modify(|snapshot| {
-                    snapshot.set = Some(Arc::new(set));
-                    snapshot.version += 1;
-                });
-            }
-            Err(error) => {
-                tracing::warn!(%from, %error, "can't load the issuer's keys; keeping the previous ones")
-            }
-        }
+    /// Trusts only the keys that the file is known to list. An empty file, as a failed `command > file` leaves it,
+    /// changes nothing.
+    fn reload(&self, content: io::Result<Vec<u8>>, from: &dyn std::fmt::Display) -> anyhow::Result<()> {
+        let is_empty = content.as_ref().is_ok_and(|bytes| bytes.trim_ascii().is_empty());
+        anyhow::ensure!(!is_empty, "keeping the previous keys: the file is empty");
+
+        let set = content.map_err(anyhow::Error::from).and_then(|bytes| Ok(Arc::new(KeySet::parse(&bytes)?)));
+        self.snapshot.send_modify(|snapshot| {
+            snapshot.set = set.as_ref().ok().cloned();
+            snapshot.version += 1;
+        });
+        let keys = set.context("refusing all tokens")?.len();
+        tracing::info!(%from, keys, "the issuer's keys were loaded");
+        Ok(())
     }
 }
 
@@ -293,7 +315,7 @@ pub(crate) mod tests {
 
     impl IssuerKeys {
         pub(crate) fn replace(&self, set: &serde_json::Value) {
-            self.reload(set.to_string().as_bytes(), &"a test");
+            self.reload(Ok(set.to_string().into()), &"a test").expect("a key set");
         }
     }
 
@@ -389,7 +411,27 @@ pub(crate) mod tests {
         std::fs::write(&file, key_set("new")).expect("a temporary file");
         assert!(find(&keys, "new").await && !find(&keys, "other").await);
         std::fs::remove_file(&file).expect("it exists");
-        keys.reload(b"", &"a test");
+        assert!(keys.reload(Ok(Vec::new()), &"a test").is_err());
         assert!(find(&keys, "old").await);
+    }
+
+    #[tokio::test]
+    async fn faulty_key_file_keeps_no_key() {
+        for content in [Ok(r#"{"keys":[]}"#), Ok(r#"{"keys":[,]}"#), Err(io::ErrorKind::NotFound.into())] {
+            let keys = Arc::new(fixed(&key_set("old").parse().expect("JSON")));
+            assert!(keys.reload(content.map(Vec::from), &"a test").is_err());
+            assert!(!find(&keys, "old").await && keys.version() > 0);
+        }
+    }
+
+    #[tokio::test]
+    async fn issuer_can_withdraw_its_last_key() {
+        let (listener, keys) = issuer().await;
+        publish(accept(&listener).await, "old").await;
+        assert!(find(&keys, "old").await);
+        let call = find(&keys, "new");
+        accept(&listener).await.write_all(b"HTTP/1.0 200 OK\r\n\r\n{\"keys\":[]}").await.expect("sent");
+        drop(listener);
+        assert!(!call.await && !find(&keys, "old").await);
     }
 }

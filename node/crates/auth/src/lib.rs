@@ -30,5 +30,5 @@ pub mod tool_access;
 
 pub use client_secret::{ClientSecret, ClientSecretError};
 pub use fetch::IssuerError;
-pub use key_files::KEY_FILE_CHECKS;
+pub use key_files::{KEY_FILE_CHECKS, NODE_KEY_FILE_CHECKS};
 pub use key_set::{KeySet, KeySetError};

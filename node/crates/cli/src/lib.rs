@@ -271,13 +271,23 @@ fn run(cli: Cli, servers: &Servers) -> ExitCode {
 
 fn api_key(name: &str) -> Result<(), CliError> {
     let (key, line) = new_key(name)?;
-    println!("{line}");
+    print_own_line(&line);
     ringway_log::print_stderr(&format!("the key, which is shown only now: {key}"));
     ringway_log::flush_log();
     Ok(())
 }
 
 fn print_new_secret() -> Result<(), CliError> {
-    println!("{}", proto::id::ClusterSecret::from_entropy(random()?).to_text());
+    print_own_line(&proto::id::ClusterSecret::from_entropy(random()?).to_text());
     Ok(())
+}
+
+/// Prints a line that stays separate even if `>>` appends it to a file without a final newline.
+fn print_own_line(line: &str) {
+    const STDOUT: &str = "/dev/stdout";
+    let has_content = std::fs::metadata(STDOUT).is_ok_and(|file| file.is_file() && file.len() > 0);
+    if has_content && !std::fs::read(STDOUT).is_ok_and(|content| content.ends_with(b"\n")) {
+        println!();
+    }
+    println!("{line}");
 }

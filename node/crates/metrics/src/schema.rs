@@ -100,7 +100,7 @@ pub(super) const SCHEMA: [MetricInfo; 78] = [
     counter(
         "ringway_config_refused_total",
         "",
-        "Changed configurations that were not applied because of a mistake",
+        "Reloads of the configuration, or of a file that it names, that found a mistake or an unreadable file",
     ),
     gauge(
         "ringway_config_differs",

@@ -1,21 +1,30 @@
 //! Watches reloadable files: secrets, certificates, key sets. Compares contents, since a file may be written in place,
 //! renamed, or replaced through a symlink as in Kubernetes. A change needs two equal reads, so that a half-written file
 //! is not used.
+//!
+//! Every file that can't be applied in full is reported through [`report_fault`].
 
+use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 /// A change is detected within two intervals.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Failed reads before an error is logged: a file may be briefly absent while it is replaced.
+/// Failed reads before a file counts as unreadable: a file may be briefly absent while it is replaced.
 const FAILED_READS_MAX: u32 = 5;
+
+type FaultHandler = Box<dyn Fn(&'static str, String) + Send + Sync>;
+
+static FAULT_HANDLER: OnceLock<FaultHandler> = OnceLock::new();
 
 /// Files that are reloaded together, such as a certificate and its key.
 #[derive(Debug)]
 pub struct WatchedFiles {
     paths: Vec<PathBuf>,
     last_contents: Option<Vec<Vec<u8>>>,
+    failed_reads: u32,
 }
 
 impl WatchedFiles {
@@ -23,7 +32,12 @@ impl WatchedFiles {
     pub fn read(paths: Vec<PathBuf>) -> io::Result<(Self, Vec<Vec<u8>>)> {
         let read = |path: &PathBuf| std::fs::read(path).map_err(|error| error_with_path(path, &error));
         let contents: Vec<_> = paths.iter().map(read).collect::<Result<_, _>>()?;
-        Ok((Self { paths, last_contents: Some(contents.clone()) }, contents))
+        Ok((Self { last_contents: Some(contents.clone()), ..Self::unread(paths) }, contents))
+    }
+
+    /// Returns a watcher for which the present contents count as a change.
+    pub fn unread(paths: Vec<PathBuf>) -> Self {
+        Self { paths, last_contents: None, failed_reads: 0 }
     }
 
     pub fn paths(&self) -> impl Iterator<Item = &Path> {
@@ -38,35 +52,41 @@ impl WatchedFiles {
         Ok(contents)
     }
 
-    /// Resolves with the files' contents once they have changed and two reads in a row agree.
-    pub async fn changed(&mut self) -> Vec<Vec<u8>> {
+    /// Waits for new contents. Reports an unreadable file as a fault of `setting`, whose previous content stays in use.
+    pub async fn changed(&mut self, setting: &'static str) -> Vec<Vec<u8>> {
+        loop {
+            match self.next_change().await {
+                Ok(contents) => return contents,
+                Err((path, error)) => {
+                    report_fault(
+                        setting,
+                        format!("{}: {error}; keeping its previous content", path.display()),
+                    );
+                }
+            }
+        }
+    }
+
+    /// Resolves with the files' contents once they have changed and two reads in a row agree. Fails once when a file
+    /// has become unreadable.
+    async fn next_change(&mut self) -> Result<Vec<Vec<u8>>, (PathBuf, io::Error)> {
         let mut candidate = None;
-        let mut failed_reads = 0;
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let current = match self.read_all().await {
-                Ok(contents) => {
-                    failed_reads = 0;
-                    Some(contents)
+            let read = self.read_all().await.map_err(|(path, error)| (path.to_owned(), error));
+            self.failed_reads = if read.is_ok() { 0 } else { self.failed_reads.saturating_add(1) };
+            match read {
+                Err((path, error)) if self.failed_reads == FAILED_READS_MAX => {
+                    self.last_contents = None;
+                    return Err((path, io::Error::other(format!("the file can't be read: {error}"))));
                 }
-                Err((path, error)) => {
-                    failed_reads += 1;
-                    if failed_reads == FAILED_READS_MAX {
-                        let file = path.display();
-                        tracing::error!(%file, %error, "the file can't be read; keeping its previous content");
-                    }
-                    None
+                Err(_) => candidate = None,
+                Ok(contents) if self.last_contents.as_ref() == Some(&contents) => candidate = None,
+                Ok(contents) if candidate.as_ref() == Some(&contents) => {
+                    self.last_contents = candidate;
+                    return Ok(contents);
                 }
-            };
-            match current {
-                // Missing or unreadable: retry at the next poll.
-                None => candidate = None,
-                Some(_) if current == self.last_contents => candidate = None,
-                Some(contents) if candidate.as_ref() == Some(&contents) => {
-                    self.last_contents = Some(contents.clone());
-                    return contents;
-                }
-                Some(contents) => candidate = Some(contents),
+                Ok(contents) => candidate = Some(contents),
             }
         }
     }
@@ -80,21 +100,38 @@ impl WatchedFiles {
     }
 }
 
-/// Calls `on_change` with a file's content now and after each change. The first call covers writes made since the
-/// caller read the file.
-pub async fn watch_file(path: &Path, mut on_change: impl FnMut(&[u8])) {
-    let mut watched = loop {
-        match WatchedFiles::read(vec![path.to_owned()]) {
-            Ok((watched, contents)) => {
-                on_change(&contents.concat());
-                break watched;
-            }
-            Err(_) => tokio::time::sleep(POLL_INTERVAL).await, // the file is being replaced
+/// Calls `apply` with a file's content now and after each change, and with an error when the file becomes unreadable.
+/// The first call covers writes made since the caller read the file. The errors of `apply` are faults of `setting`.
+pub async fn watch_file(
+    setting: &'static str,
+    path: &Path,
+    mut apply: impl FnMut(io::Result<Vec<u8>>) -> anyhow::Result<()>,
+) {
+    let mut handle = |read: io::Result<Vec<Vec<u8>>>| {
+        if let Err(error) = apply(read.map(|contents| contents.concat())) {
+            report_fault(setting, format!("{}: {error:#}", path.display()));
         }
     };
-    loop {
-        on_change(&watched.changed().await.concat());
+    let mut watched = WatchedFiles::unread(vec![path.to_owned()]);
+    if let Ok(contents) = watched.read_now().await {
+        handle(Ok(contents));
     }
+    loop {
+        handle(watched.next_change().await.map_err(|(_, error)| error));
+    }
+}
+
+/// Reports that the file of `setting` is not in use, or only in part. `why` names the file, the cause and the effect.
+pub fn report_fault(setting: &'static str, why: impl Display) {
+    match FAULT_HANDLER.get() {
+        Some(handler) => handler(setting, why.to_string()),
+        None => tracing::error!(setting, "{why}"),
+    }
+}
+
+/// Sends this process's [faults](report_fault) to `handler` instead of the log. Only the first call has an effect.
+pub fn set_fault_handler(handler: impl Fn(&'static str, String) + Send + Sync + 'static) {
+    FAULT_HANDLER.get_or_init(|| Box::new(handler));
 }
 
 fn error_with_path(path: &Path, error: &io::Error) -> io::Error {
@@ -117,20 +154,35 @@ mod tests {
         let (mut watched, contents) = WatchedFiles::read(paths.to_vec()).expect("both are there");
         assert_eq!(contents, [b"old", b"old"]);
         assert!(
-            tokio::time::timeout(POLL_INTERVAL * 4, watched.changed()).await.is_err(),
+            tokio::time::timeout(POLL_INTERVAL * 4, watched.changed("tls")).await.is_err(),
             "nothing has changed"
         );
         std::fs::remove_file(&paths[0]).expect("it is there");
-        assert!(tokio::time::timeout(POLL_INTERVAL * 4, watched.changed()).await.is_err(), "one is missing");
+        assert!(
+            tokio::time::timeout(POLL_INTERVAL * 4, watched.changed("tls")).await.is_err(),
+            "one is missing"
+        );
         for path in &paths {
             std::fs::write(path, "new").expect("it can be written");
         }
-        assert_eq!(watched.changed().await, [b"new", b"new"]);
+        assert_eq!(watched.changed("tls").await, [b"new", b"new"]);
         assert!(
-            tokio::time::timeout(POLL_INTERVAL * 4, watched.changed()).await.is_err(),
+            tokio::time::timeout(POLL_INTERVAL * 4, watched.changed("tls")).await.is_err(),
             "that is known now"
         );
         assert!(WatchedFiles::read(vec![dir.join("absent")]).is_err());
         std::fs::remove_dir_all(&dir).expect("it is ours");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unreadable_file_and_its_return_are_changes() -> io::Result<()> {
+        let file = tempfile::NamedTempFile::new()?;
+        let (mut watched, contents) = WatchedFiles::read(vec![file.path().to_owned()])?;
+        let mut next = async || tokio::time::timeout(POLL_INTERVAL * 20, watched.next_change()).await.ok();
+        std::fs::remove_file(&file)?;
+        assert!(matches!((next().await, next().await), (Some(Err(_)), None)));
+        std::fs::write(&file, "")?;
+        assert_eq!(next().await.and_then(Result::ok), Some(contents));
+        Ok(())
     }
 }

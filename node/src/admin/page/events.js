@@ -70,7 +70,7 @@ function words(event) {
     case 'upstream_retired': return `has taken ${server(event)} out of service for an operator`;
     case 'upstream_restored': return `has put ${server(event)} back into service for an operator`;
     case 'reloaded': return `has reloaded ${event.what}`;
-    case 'refused': return `could not reload ${event.what} and keeps the previous version: ${event.why}`;
+    case 'refused': return `could not reload ${event.what}: ${event.why}`;
     case 'missed': return `${plural(event.missed, 'event')} missed: they came too fast`;
     default: return `${event.kind} ${rest(event)}`;
   }

@@ -1,6 +1,6 @@
 //! TLS for client connections: loads a certificate and its key, reloads them on change, and performs handshakes.
 
-use ringway_os::file_watch::WatchedFiles;
+use ringway_os::file_watch::{WatchedFiles, report_fault};
 use ringway_text::strip_bom;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem};
@@ -147,16 +147,16 @@ impl CertReloader {
     /// Installs each new valid certificate and key. Open connections keep the old ones.
     pub async fn run(mut self) -> anyhow::Result<()> {
         loop {
-            let contents = self.watched.changed().await;
+            let contents = self.watched.changed("tls").await;
             match self.files.server_config(&contents[0], &contents[1]) {
                 Ok(config) => {
                     self.current.send_replace(config);
                     let files = ringway_text::join_list(self.watched.paths().map(|path| path.display()));
                     tracing::info!(files, "the TLS certificate was reloaded");
                 }
-                Err(error) => tracing::error!(
-                    %error,
-                    "the new certificate can't be used; keeping the previous one until the files change"
+                Err(error) => report_fault(
+                    "tls",
+                    format!("the new certificate can't be used; keeping the previous one: {error}"),
                 ),
             }
         }

@@ -6,13 +6,15 @@ use hyper::header::{AUTHORIZATION, HeaderName};
 use ringway_config::{HeaderTemplate, HttpServer, ServerAddress, ServerSettings};
 use ringway_http::headers::{CALLER_VALUES, Headers};
 use ringway_http::tls::client::{Authorities, ClientIdentity, Connector};
-use ringway_os::file_watch::WatchedFiles;
+use ringway_os::file_watch::{WatchedFiles, report_fault};
 use std::error::Error;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
+
+const SETTING: &str = "upstream";
 
 /// An upstream's headers and TLS settings, shared by all its replicas.
 #[derive(Debug)]
@@ -24,7 +26,7 @@ pub(crate) struct Credentials {
     reload_task: OnceLock<AbortHandle>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct LoadedCredentials {
     headers: HeaderList,
     /// The headers that depend on the request.
@@ -50,7 +52,20 @@ impl fmt::Display for CredentialsError {
 }
 
 impl LoadedCredentials {
-    fn read(settings: &ServerSettings, is_tls: bool) -> Result<Self, CredentialsError> {
+    /// Reads the headers and the certificates separately, so that a mistake in one part can't delay a change of the
+    /// other. Reports each fault, and returns whether there was none.
+    fn update(&mut self, settings: &ServerSettings, is_tls: bool) -> bool {
+        let outcomes = [self.read_headers(settings), if is_tls { self.read_tls(settings) } else { Ok(()) }];
+        for error in outcomes.iter().filter_map(|outcome| outcome.as_ref().err()) {
+            report_fault(
+                SETTING,
+                format!("an upstream's new settings can't be used; keeping the previous ones: {error}"),
+            );
+        }
+        outcomes.iter().all(Result::is_ok)
+    }
+
+    fn read_headers(&mut self, settings: &ServerSettings) -> Result<(), CredentialsError> {
         let (mut headers, mut templates) = (Vec::new(), Vec::new());
         for (name, template) in &settings.headers {
             if template.is_per_request() {
@@ -61,11 +76,11 @@ impl LoadedCredentials {
                 headers.push((name.clone(), value));
             }
         }
+        (self.headers, self.templates) = (headers, templates);
+        Ok(())
+    }
 
-        if !is_tls {
-            return Ok(Self { headers, templates, tls: None });
-        }
-
+    fn read_tls(&mut self, settings: &ServerSettings) -> Result<(), CredentialsError> {
         let authorities = match &settings.ca {
             Some(file) => Authorities::read(file)
                 .map_err(|error| CredentialsError::Authorities(file.clone(), error.into()))?,
@@ -75,7 +90,8 @@ impl LoadedCredentials {
         let identity = identity.map_err(|error| CredentialsError::Identity(error.into()))?;
         let connector = Connector::new(&authorities, identity)
             .map_err(|error| CredentialsError::Identity(error.into()))?;
-        Ok(Self { headers, templates, tls: Some(connector) })
+        self.tls = Some(connector);
+        Ok(())
     }
 }
 
@@ -88,16 +104,19 @@ impl Credentials {
     pub(crate) fn for_server(server: &HttpServer, runner: CommandRunner) -> Arc<Self> {
         let settings = server.settings.clone();
         let is_tls = matches!(server.url.server(), ServerAddress::Tcp { is_tls: true, .. });
-        let current = LoadedCredentials::read(&settings, is_tls).unwrap_or_else(|error| {
-            tracing::error!(upstream = %server.url, %error, "the upstream's settings can't be read");
-            LoadedCredentials::default()
-        });
+        // The watch begins first, so that it misses no change.
+        let watched = WatchedFiles::read(settings.files());
+        let mut current = LoadedCredentials::default();
+        let watched = match (current.update(&settings, is_tls), watched) {
+            (true, Ok((watched, _))) => watched,
+            _ => WatchedFiles::unread(settings.files()),
+        };
 
         let current = RwLock::new(Arc::new(current));
         let command =
             settings.headers_command.as_ref().map(|command| HeadersCommand::shared(command, runner));
         let credentials = Arc::new(Self { settings, command, is_tls, current, reload_task: OnceLock::new() });
-        credentials.watch_files();
+        credentials.watch_files(watched);
         credentials
     }
 
@@ -150,12 +169,11 @@ impl Credentials {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn watch_files(self: &Arc<Self>) {
-        let files = self.settings.files();
-        if !files.is_empty()
+    fn watch_files(self: &Arc<Self>, watched: WatchedFiles) {
+        if watched.paths().next().is_some()
             && let Ok(runtime) = Handle::try_current()
         {
-            let task = runtime.spawn(watch_files(Arc::downgrade(self), files));
+            let task = runtime.spawn(watch_files(Arc::downgrade(self), watched));
             self.reload_task.get_or_init(|| task.abort_handle());
         }
     }
@@ -174,20 +192,16 @@ fn normalize_header_name(name: &str) -> impl Iterator<Item = u8> {
     name.bytes().map(|byte| if byte.is_ascii_alphanumeric() { byte } else { b'-' })
 }
 
-async fn watch_files(credentials: Weak<Credentials>, files: Vec<PathBuf>) {
-    let Ok((mut watched, _)) = WatchedFiles::read(files) else { return };
+async fn watch_files(credentials: Weak<Credentials>, mut watched: WatchedFiles) {
     loop {
-        watched.changed().await;
+        watched.changed(SETTING).await;
         let Some(credentials) = credentials.upgrade() else { return };
-        let files = ringway_text::join_list(watched.paths().map(|path| path.display()));
-        match LoadedCredentials::read(&credentials.settings, credentials.is_tls) {
-            Ok(current) => {
-                *credentials.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(current);
-                tracing::info!(files, "the headers and certificates for an upstream were reloaded");
-            }
-            Err(error) => {
-                tracing::error!(%error, "an upstream's new settings can't be used; keeping the previous ones")
-            }
+        let mut current = Arc::unwrap_or_clone(credentials.current());
+        let is_whole = current.update(&credentials.settings, credentials.is_tls);
+        *credentials.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(current);
+        if is_whole {
+            let files = ringway_text::join_list(watched.paths().map(|path| path.display()));
+            tracing::info!(files, "the headers and certificates for an upstream were reloaded");
         }
     }
 }
