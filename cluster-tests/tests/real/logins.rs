@@ -135,10 +135,14 @@ async fn login_works_without_dynamic_client_registration() {
 
 #[tokio::test]
 #[ignore = "needs other versions of Ringway, Node.js and Python"]
-async fn logins_survive_upgrade_from_0_4_0() {
+async fn logins_survive_upgrade_from_0_5_0() {
     let _cpu = Cost::Core.reserve().await;
-    let mut company =
-        Company::start(Plan::nodes(3).program(prepared::ringway("0.4.0").unwrap()), "", "okta").await;
+    upgrade_with_logins("0.5.0", EDITION).await;
+}
+
+async fn upgrade_with_logins(version: &str, edition: &str) -> (Company, [User; 2]) {
+    let plan = Plan::nodes(3).program(prepared::ringway(version).unwrap());
+    let mut company = Company::start(plan, edition, "okta").await;
     let mut users = company.log_in().await;
     company.cluster.set_program(binaries::ringway().await.unwrap());
     for (round, name) in (2..).zip(company.cluster.names()) {
@@ -147,7 +151,14 @@ async fn logins_survive_upgrade_from_0_4_0() {
         company.check_round(&mut users, round).await;
         company.log_in().await; // its steps alternate between the versions
     }
+    (company, users)
+}
 
+#[tokio::test]
+#[ignore = "needs other versions of Ringway, Node.js and Python"]
+async fn logins_survive_upgrade_from_0_4_0() {
+    let _cpu = Cost::Core.reserve().await;
+    let (company, mut users) = upgrade_with_logins("0.4.0", "").await;
     company.cluster.write_config(&format!("{EDITION}{}", company.config)).unwrap();
     for url in company.cluster.urls() {
         let url = format!(

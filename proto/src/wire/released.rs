@@ -4,6 +4,7 @@ use super::*;
 use crate::id::{Birth, UpstreamPlace};
 use serde::Serialize;
 use serde_reflection::{ContainerFormat, Registry, Samples, Tracer, TracerConfig};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 const RULE: &str = "\
@@ -78,6 +79,19 @@ fn v0_4_additions_are_unchanged() {
         Field::CallerValues => CallerValueMap,
     );
     assert_unchanged(&(additions + &format_added_types(tracer)), include_str!("released_0_4_0.txt"));
+}
+
+#[test]
+fn v0_5_additions_are_unchanged() {
+    let mut tracer = tracer();
+    let _ = trace!(tracer: UsageOrder);
+    let additions = additions!(tracer:
+        GetUsage, UsageReport, FetchVerdicts, VerdictsFetched, FindUnusedRoutes, UnusedRoutes;
+        Field::IdleTime => u64,
+        Field::CallerAliases => BTreeMap<usize, CallerAlias>,
+        Field::BodyIsReady => bool,
+    );
+    assert_unchanged(&(additions + &format_added_types(tracer)), include_str!("released_0_5_0.txt"));
 }
 
 /// Formats the traced types that 0.1.0 lacks.

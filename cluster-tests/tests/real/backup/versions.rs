@@ -8,11 +8,21 @@ use super::{TIMEOUT, backup_table, caller_routes, command, read_restored, start_
 #[tokio::test]
 #[ignore = "needs other versions of Ringway"]
 async fn backup_survives_upgrade_from_0_4_0_and_rollback() {
+    upgrade_and_roll_back("0.4.0").await;
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn backup_survives_upgrade_from_0_5_0_and_rollback() {
+    upgrade_and_roll_back("0.5.0").await;
+}
+
+async fn upgrade_and_roll_back(version: &str) {
     let folder = places::scratch("backup").unwrap();
     let (routes, [key, _]) = caller_routes(&[Server::File]).await;
     let config = routes + &backup_table(folder.to_str().unwrap(), 1);
     let ann = Client::new(Server::File, Some(&key));
-    let release = prepared::ringway("0.4.0").unwrap();
+    let release = prepared::ringway(version).unwrap();
 
     let mut notes = Vec::new();
     for (number, program) in (1..).zip([release.clone(), binaries::ringway().await.unwrap(), release]) {
@@ -22,8 +32,11 @@ async fn backup_survives_upgrade_from_0_4_0_and_rollback() {
             command(&cluster, "backup restore --all --yes").await.assert_code(0);
             // Only 0.4.0 tells the model of a recovery.
             let node = cluster.listen("a");
-            let read =
-                if number == 2 { ann.read(node).await.unwrap() } else { read_restored(&ann, node).await };
+            let read = if number == 2 || version != "0.4.0" {
+                ann.read(node).await.unwrap()
+            } else {
+                read_restored(&ann, node).await
+            };
             assert_eq!(read, notes);
         }
         ann.write(cluster.listen("a"), number).await.unwrap();
@@ -56,11 +69,21 @@ async fn all_generations_of_0_4_0_restore() {
 #[tokio::test]
 #[ignore = "needs other versions of Ringway"]
 async fn cluster_with_nodes_of_0_4_0_keeps_its_backup() {
+    back_up_in_mixed_cluster("0.4.0").await;
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn cluster_with_nodes_of_0_5_0_keeps_its_backup() {
+    back_up_in_mixed_cluster("0.5.0").await;
+}
+
+async fn back_up_in_mixed_cluster(version: &str) {
     let folder = places::scratch("backup").unwrap();
     let (routes, keys) = caller_routes(&[Server::File]).await;
     let config = format!("{routes}{}interval = '100ms'", backup_table(folder.to_str().unwrap(), 1));
     let clients = keys.map(|key| Client::new(Server::File, Some(&key)));
-    let plan = Plan::nodes(3).config(&config).program(prepared::ringway("0.4.0").unwrap());
+    let plan = Plan::nodes(3).config(&config).program(prepared::ringway(version).unwrap());
     let mut cluster = plan.start().await.unwrap();
 
     let mut notes = Vec::new();

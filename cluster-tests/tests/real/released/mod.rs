@@ -10,6 +10,7 @@ mod durable;
 mod events;
 mod gateway;
 mod help;
+mod homes;
 mod metrics;
 mod operators;
 mod recovery;

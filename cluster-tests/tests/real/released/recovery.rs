@@ -1,4 +1,5 @@
-//! Collects the 0.4.0 interface from one node: the backup, the history and moves of states, routes, stderr and drains.
+//! Collects the additions of 0.4.0 and 0.5.0 from one node: the backup, the history and moves of states, routes,
+//! servers, stderr and drains.
 
 use anyhow::ensure;
 use cluster_tests::real::binaries::ringway;
@@ -25,6 +26,9 @@ pub(super) async fn interface() -> Vec<String> {
     for (method, path) in [
         ("GET", "/v1/routes"),
         ("GET", "/v1/stderr?route=/mcp"),
+        ("GET", "/v1/servers"),
+        ("GET", "/v1/backup-role"),
+        ("POST", "/v1/backup-role"),
         ("GET", "/v1/backup"),
         ("GET", "/v1/backup/ID"),
         ("GET", "/v1/backup/ID?verify=1"),

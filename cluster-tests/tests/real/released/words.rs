@@ -2,7 +2,7 @@
 
 use proto::wire::{CommandFailure, GoneReason, Limit, Reason, StartFailure, StateFailure};
 
-const REASONS: [Reason; 19] = [
+const REASONS: [Reason; 21] = [
     Reason::OwnerLost,
     Reason::OwnerUnreachable,
     Reason::OwnerBroke,
@@ -22,6 +22,8 @@ const REASONS: [Reason; 19] = [
     Reason::CallerUnknown,
     Reason::CallTimeout,
     Reason::StateUnavailable(StateFailure::Disk),
+    Reason::OutOfMemory,
+    Reason::OutOfDisk,
 ];
 
 const GONE: [GoneReason; 9] = [

@@ -147,8 +147,18 @@ async fn rollback_to_0_3_0_loses_only_the_history() {
 #[tokio::test]
 #[ignore = "needs other versions of Ringway"]
 async fn history_survives_upgrade_from_0_4_0_and_rollback() {
+    upgrade_and_roll_back("0.4.0").await;
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn history_survives_upgrade_from_0_5_0_and_rollback() {
+    upgrade_and_roll_back("0.5.0").await;
+}
+
+async fn upgrade_and_roll_back(version: &str) {
     let (route, ann) = route_for_ann(Server::File).await;
-    let release = prepared::ringway("0.4.0").unwrap();
+    let release = prepared::ringway(version).unwrap();
     let plan = Plan::nodes(2).routes(&[route.text("state_history", "1d")]).program(release.clone());
     let mut cluster = plan.start().await.unwrap();
     let name = format!("{}:ann", ann.path());

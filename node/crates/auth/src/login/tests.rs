@@ -1,5 +1,6 @@
 //! Tests the login proxy against the requirements of MCP's "Authorization" and "Security Best Practices".
 
+mod released;
 mod site;
 
 use super::authorization::STEP_TIME_MAX_S;

@@ -1,19 +1,25 @@
-//! Pins repository format 1. `format-1.txt` holds each object's name and content as 0.4.0 writes them, and must never
-//! change.
+//! Pins repository format 1. `format-1.txt` holds each object's name and content as 0.4.0 writes them, and
+//! `format-1-claims.txt` holds the claims as 0.5.0 writes them. Neither file may ever change.
 
 use super::world::{Version, World, pass};
 use crate::catalog::{Catalog, Generation, Label, ObjectUse, Snapshot};
+use crate::claims::Claims;
 use crate::format::{BlockRef, Location, ObjectId, decode, encode, table_hash};
 use proto::wire::{StateId, StateVersion};
 use ringway_runtime::MutexExt;
 
-async fn released_world() -> (World, StateId) {
+fn world_with(objects: &str) -> World {
     let world = World::new(0);
-    for (name, hex) in include_str!("format-1.txt").lines().filter_map(|line| line.split_once(' ')) {
+    for (name, hex) in objects.lines().filter_map(|line| line.split_once(' ')) {
         let byte = |index| u8::from_str_radix(&hex[index..index + 2], 16).expect("hexadecimal");
         let data = (0..hex.len()).step_by(2).map(byte).collect();
         world.bucket.memory.objects.locked().insert(name.to_owned(), (data, 0));
     }
+    world
+}
+
+async fn released_world() -> (World, StateId) {
+    let world = world_with(include_str!("format-1.txt"));
     let id = world.repository().list(0).await.expect("a list").states[0].id.parse().expect("an id");
     (world, id)
 }
@@ -100,4 +106,36 @@ fn format_1_bundle_name_is_unchanged() {
     let (bundle, name) = (ObjectId { commit: 10, bundle: Some(11) }, "000000000010-000000000000000b.bundle");
     assert_eq!(bundle.name_in("folder"), format!("folder/{name}"));
     assert_eq!(ObjectId::parse(name), Some(bundle));
+}
+
+/// An operator has chosen cluster 2 after cluster 1 has resigned, and cluster 3 waits for an objection.
+fn released_claims() -> Claims {
+    Claims::default().with_claim(1, 100).with_resignation().with_take_over(2, 200).with_claim(3, 300)
+}
+
+#[tokio::test]
+async fn reads_and_writes_format_1_claims() {
+    let released = world_with(include_str!("format-1-claims.txt"));
+    let claims = released.repository().read_register().await.expect("no fault").claims;
+    assert_eq!(*claims, released_claims());
+    assert_eq!(claims.epoch(), 403, "nodes compare this number");
+
+    let current = World::new(0);
+    current.repository().write_register(&Default::default(), released_claims()).await.expect("no fault");
+    let [written, expected] = [current, released].map(|world| {
+        let (name, (object, _)) = world.bucket.memory.objects.locked().pop_first().expect("an object");
+        (world.repository().keys.open_trailer::<String>(&name, &object).expect("intact"), name)
+    });
+    assert_eq!(written, expected);
+}
+
+#[test]
+fn format_1_label_keeps_the_fields_of_0_5_0() {
+    let json = concat!(
+        r#"{"writer":1,"changes":2,"is_kept":true,"superseded":[{"generation":3,"#,
+        r#""version":{"history":4,"term":5,"seq":6},"at_s":7,"is_obsolete":true}],"whole":{"last":9,"previous":8}}"#,
+    );
+    let mut label: Label = serde_json::from_str(json).expect("a label");
+    label.set_state(&Default::default()); // drops the unknown fields
+    assert!(serde_json::to_string(&label).expect("JSON").ends_with(&json[1..]));
 }

@@ -127,6 +127,21 @@ fn reads_disk_format_1() {
 }
 
 #[test]
+fn reads_the_backup_claim_of_format_1() -> std::io::Result<()> {
+    let identity = r#"{"format":1,"cluster":"c","name":"a","former_names":[],"secret":null,
+        "roster":{"members":[],"ended":[]},"cut_off":[{"id":1,"backup":2,"has_claimed":true},3]}"#;
+    let dir = tempfile::tempdir()?;
+    fs::create_dir(dir.path().join("store-1"))?;
+    fs::write(dir.path().join("store-1/node.json"), identity)?;
+    let store = Store::open(dir.path(), "c", &"a".parse().expect("a name")).expect("a store");
+    assert_eq!(
+        store.cut_off(),
+        Some((proto::wire::ClusterIdentity { id: 1, backup: 2, has_claimed: true }, 3))
+    );
+    Ok(())
+}
+
+#[test]
 fn nodes_find_own_stores_in_shared_state_dir() {
     let dir = tempfile::tempdir().expect("a directory");
     let open = |name: &str| {
