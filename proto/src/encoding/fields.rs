@@ -82,6 +82,7 @@ impl ExtensionFields {
     }
 
     pub(crate) fn set_number(&mut self, number: u32, value: &impl Serialize) {
+        let replaces = find(self.bytes(), number).is_some();
         let mut packed = Vec::with_capacity(32);
         encode_into(&mut packed, value);
         let mut bytes = Vec::with_capacity(self.bytes().len() + packed.len() + 8);
@@ -89,6 +90,9 @@ impl ExtensionFields {
             encode_into(&mut bytes, &(other, RawBytes(value)));
         }
         encode_into(&mut bytes, &(number, RawBytes(&packed)));
+        if replaces {
+            bytes.shrink_to_fit(); // a record lasts as long as its session
+        }
         self.0 = Some(Arc::new(bytes));
     }
 

@@ -184,16 +184,17 @@ impl Member {
     pub(crate) async fn announce_changes_while_idle(&self) {
         let entry = self.entry.locked().clone();
         let announcing = async {
-            let mut cached = entry?.cached.subscribe();
-            while cached.changed().await.is_ok() {
-                self.announce_lists(self.capabilities()?).await;
+            let Some(Entry { cached, .. }) = entry else { return std::future::pending().await };
+            let mut changed = cached.changed();
+            loop {
+                changed.await;
+                changed = cached.changed();
+                Box::pin(self.announce_lists(self.capabilities().unwrap_or_default())).await;
             }
-            None::<()>
         };
-        let mut state = self.state.subscribe();
         tokio::select! {
-            () = async { drop(state.wait_for(|state| !matches!(state, SessionState::Idle)).await) } => {}
-            Some(()) = announcing => {}
+            () = self.state.wait_for(|state| !matches!(state, SessionState::Idle)) => {}
+            () = announcing => {}
         }
     }
 }

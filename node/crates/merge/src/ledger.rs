@@ -18,9 +18,10 @@ pub struct Ledger {
     save: OnceLock<Save>,
 }
 
+/// Both lists share the entries that are unchanged since the last commit.
 struct Entries {
-    current: Vec<LedgerEntry>,
-    recorded: Vec<LedgerEntry>,
+    current: Vec<Arc<LedgerEntry>>,
+    recorded: Vec<Arc<LedgerEntry>>,
 }
 
 #[derive(Clone, PartialEq)]
@@ -41,14 +42,19 @@ impl LedgerEntry {
 }
 
 impl Entries {
-    fn sessions_of(&mut self, member: &str) -> impl Iterator<Item = &mut MemberSession> {
-        self.current.iter_mut().map(|entry| &mut entry.session).filter(move |session| session.route == member)
+    fn sessions_of(&self, member: &str) -> impl Iterator<Item = &MemberSession> {
+        self.current.iter().map(|entry| &entry.session).filter(move |session| session.route == member)
+    }
+
+    fn sessions_to_change(&mut self, member: &str) -> impl Iterator<Item = &mut MemberSession> {
+        let entries = self.current.iter_mut().filter(move |entry| entry.session.route == member);
+        entries.map(|entry| &mut Arc::make_mut(entry).session)
     }
 }
 
 impl Ledger {
     pub(crate) fn new(recorded: &[MemberSession]) -> Self {
-        let recorded: Vec<_> = recorded.iter().map(decode_member).collect();
+        let recorded: Vec<_> = recorded.iter().map(decode_member).map(Arc::new).collect();
         let entries = Entries { current: recorded.clone(), recorded };
         Self { entries: Mutex::new(entries), save: OnceLock::new() }
     }
@@ -57,7 +63,7 @@ impl Ledger {
     pub fn commit(&self) -> Vec<MemberSession> {
         let mut entries = self.entries.locked();
         entries.recorded = entries.current.clone();
-        entries.current.iter().map(encode_member).collect()
+        entries.current.iter().map(|entry| encode_member(entry)).collect()
     }
 
     pub fn is_bound(&self) -> bool {
@@ -73,7 +79,7 @@ impl Ledger {
     pub(crate) async fn add(self: &Arc<Self>, session: &MemberSession) {
         let mut entry = session.clone();
         entry.capabilities |= self.idle(&session.route).map_or(0, |idle| idle.capabilities & CALLED);
-        self.entries.locked().current.push(LedgerEntry { session: entry, is_idle: false });
+        self.entries.locked().current.push(LedgerEntry { session: entry, is_idle: false }.into());
         self.remove_idle(&session.route).await;
     }
 
@@ -88,7 +94,7 @@ impl Ledger {
             let route = member.to_owned();
             let session =
                 MemberSession { route, id: None, revision: String::new(), capabilities, names: Vec::new() };
-            self.entries.locked().current.push(LedgerEntry { session, is_idle: true });
+            self.entries.locked().current.push(LedgerEntry { session, is_idle: true }.into());
         }
     }
 
@@ -108,7 +114,11 @@ impl Ledger {
 
     /// Updates a member's name filter. The change needs a [`Self::save`].
     pub(crate) fn set_name_filter(&self, member: &str, names: &[u8]) {
-        for entry in self.entries.locked().sessions_of(member) {
+        let mut entries = self.entries.locked();
+        if entries.sessions_of(member).all(|entry| entry.names == names) {
+            return;
+        }
+        for entry in entries.sessions_to_change(member) {
             entry.names = names.to_vec();
         }
     }
@@ -116,9 +126,10 @@ impl Ledger {
     /// Notes a call of a member's tool. Returns whether it is the first. The change needs a [`Self::save`].
     pub(crate) fn mark_called(&self, member: &str) -> bool {
         let mut entries = self.entries.locked();
-        let Some(entry) = entries.sessions_of(member).next() else { return false };
-        let is_first = !entry.offers(CALLED);
-        entry.capabilities |= CALLED;
+        let is_first = entries.sessions_of(member).next().is_some_and(|entry| !entry.offers(CALLED));
+        if is_first && let Some(entry) = entries.sessions_to_change(member).next() {
+            entry.capabilities |= CALLED;
+        }
         is_first
     }
 

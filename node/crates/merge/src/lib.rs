@@ -72,6 +72,7 @@ mod tickets;
 mod timers;
 mod upkeep;
 mod uris;
+mod watched;
 
 pub use cache_key::can_prepare;
 pub use gateway::{BoxFuture, CallerRejected, Client, Gateway, MemberEvent, MemberRequest};

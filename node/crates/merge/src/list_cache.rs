@@ -14,6 +14,7 @@ use crate::list_items::{ListItems, ListKind, list_len};
 use crate::sessionless::session_mode::SessionMode;
 use crate::sessionless::view::CallerView;
 use crate::stalls::Stalls;
+use crate::watched::Watched;
 use bytes::Bytes;
 use lru::LruCache;
 use ringway_runtime::MutexExt;
@@ -59,7 +60,7 @@ pub(crate) struct CachedMemberLists {
 #[derive(Clone)]
 pub(crate) struct Entry {
     pub(crate) cache_key: ListCacheKey,
-    pub(crate) cached: watch::Sender<CachedMemberLists>,
+    pub(crate) cached: Arc<Watched<CachedMemberLists>>,
 }
 
 impl Entry {
@@ -238,7 +239,7 @@ impl Entries {
                 generation: 0,
                 change: 0,
             };
-            Entry { cache_key, cached: watch::Sender::new(cached) }
+            Entry { cache_key, cached: Arc::new(Watched::new(cached)) }
         })
     }
 

@@ -43,7 +43,7 @@ pub(crate) async fn gather<'a>(
         mounts.iter().map(|mount| start_fetch(&mount.member, kind, freshness, headers)).collect();
     let mut lists = Vec::with_capacity(mounts.len());
     for (mount, deadline) in mounts.into_iter().zip(deadlines) {
-        let mut cache = mount.member.list(kind).subscribe();
+        let cache = mount.member.list(kind);
         if let Some(deadline) = deadline {
             let _ = timeout_at(deadline, cache.wait_for(|cache| cache.deadline != Some(deadline))).await;
         }
@@ -56,7 +56,7 @@ pub(crate) async fn gather<'a>(
 pub(crate) async fn await_any(lists: &mut [MountList<'_>], kind: ListKind) {
     let unknown = lists.iter_mut().filter(|(_, items)| items.is_none());
     let fetches = unknown.map(|(mount, items)| async move {
-        drop(mount.member.list(kind).subscribe().wait_for(|list| list.deadline.is_none()).await);
+        mount.member.list(kind).wait_for(|list| list.deadline.is_none()).await;
         *items = mount.member.items(kind);
         items.is_some()
     });
@@ -74,7 +74,7 @@ pub(crate) async fn await_start(member: &Arc<Member>, kind: ListKind, headers: &
         let has_listed = member.names.locked().may_contain(kind, "").is_some();
         let may_be_starting = has_listed && member.context.client.is_stdio(&member.path);
         let wait = if may_be_starting { FETCH_TIMEOUT } else { member.context.client.list_timeout() };
-        let _ = timeout(wait, member.list(kind).subscribe().wait_for(|cache| cache.deadline.is_none())).await;
+        let _ = timeout(wait, member.list(kind).wait_for(|cache| cache.deadline.is_none())).await;
     }
 }
 

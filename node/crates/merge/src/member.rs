@@ -10,6 +10,7 @@ use crate::names::NameFilter;
 use crate::obstacles::Obstacles;
 use crate::reply::{ErrorResponse, Failure};
 use crate::task_ids::ClientTasks;
+use crate::watched::Watched;
 use bytes::Bytes;
 use hyper::header::HeaderValue;
 use hyper::{Method, StatusCode};
@@ -18,11 +19,11 @@ use ringway_http::headers::{Headers, LAST_EVENT_ID};
 use ringway_http::response::Response;
 use ringway_mcp::{Id, Message, edit};
 use ringway_runtime::MutexExt;
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::fmt::Display;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
-use tokio::sync::{RwLock, mpsc, watch};
+use std::sync::{Arc, Mutex, OnceLock};
+use tokio::sync::RwLock;
 use tokio_util::sync::CancellationToken;
 
 /// Limit on queued notifications and responses. Equals the limit on requests that may await the client's response.
@@ -62,8 +63,8 @@ pub(crate) struct Member {
     /// Whether the member's `require` excludes the caller.
     pub(crate) is_excluded: bool,
     pub(crate) context: Arc<Context>,
-    pub(crate) state: watch::Sender<SessionState>,
-    pub(crate) startup: watch::Sender<Startup>,
+    pub(crate) state: Watched<SessionState>,
+    pub(crate) startup: Watched<Startup>,
     /// The member's entry in the cache.
     pub(crate) entry: Mutex<Option<Entry>>,
     /// The capabilities assumed for a member that has not been opened yet.
@@ -85,9 +86,9 @@ pub(crate) struct Member {
     pub(crate) running_calls: RwLock<()>,
     /// The cancelled requests whose streams are still being read.
     pub(crate) cancelled: Mutex<HashSet<Id>>,
-    lists: [watch::Sender<ListState>; 4],
-    /// Messages are boxed, because even an empty channel has room for 32.
-    outbox: mpsc::Sender<Box<Outgoing>>,
+    /// Each list is created at its first use, since most members have only tools.
+    lists: [OnceLock<Box<Watched<ListState>>>; 4],
+    outbox: Watched<VecDeque<Outgoing>>,
     reported: Mutex<BTreeSet<MemberEvent>>,
     omissions: Mutex<BTreeSet<String>>,
 }
@@ -117,13 +118,7 @@ impl Mount {
 }
 
 impl Member {
-    /// Creates a member, and returns it with the receiver of the messages passed to [`Self::enqueue`].
-    pub(crate) fn new(
-        context: &Arc<Context>,
-        path: &str,
-        state: SessionState,
-    ) -> (Arc<Self>, mpsc::Receiver<Box<Outgoing>>) {
-        let (outbox, queued) = mpsc::channel(OUTBOX_LEN);
+    pub(crate) fn new(context: &Arc<Context>, path: &str, state: SessionState) -> Arc<Self> {
         let names = match &state {
             SessionState::Open(session) => NameFilter(session.names.clone()),
             SessionState::Idle | SessionState::Opening | SessionState::Failed(_) => NameFilter::default(),
@@ -134,10 +129,10 @@ impl Member {
             path: path.to_owned(),
             is_excluded: false,
             context: context.clone(),
-            startup: watch::Sender::new(Startup { is_used, ..Startup::default() }),
+            startup: Watched::new(Startup { is_used, ..Startup::default() }),
             entry: Mutex::default(),
             expected_capabilities: Mutex::default(),
-            state: watch::Sender::new(state),
+            state: Watched::new(state),
             removed: CancellationToken::new(),
             initialize_response: Mutex::default(),
             subscriptions: Mutex::default(),
@@ -146,33 +141,33 @@ impl Member {
             running_calls: RwLock::new(()),
             cancelled: Mutex::default(),
             lists: Default::default(),
-            outbox,
+            outbox: Watched::default(),
             reported: Mutex::default(),
             omissions: Mutex::default(),
             client_tasks: ClientTasks::default(),
             obstacles: Mutex::default(),
             challenge: LastChallenge::default(),
         };
-        (Arc::new(member), queued)
+        Arc::new(member)
     }
 
     /// Creates a member that offers nothing and is never opened. It keeps its prefix from the other members.
     pub(crate) fn excluded(context: &Arc<Context>, path: &str) -> Arc<Self> {
         let failure = Failure::not_run(Reason::NoUpstream, "it is not open to this caller");
-        let (mut member, _) = Self::new(context, path, SessionState::Failed(failure));
+        let mut member = Self::new(context, path, SessionState::Failed(failure));
         Arc::get_mut(&mut member).expect("the member is new").is_excluded = true;
         *member.expected_capabilities.locked() = Some(0);
         member.removed.cancel();
         member
     }
 
-    pub(crate) fn list(&self, kind: ListKind) -> &watch::Sender<ListState> {
-        &self.lists[kind as usize]
+    pub(crate) fn list(&self, kind: ListKind) -> &Watched<ListState> {
+        self.lists[kind as usize].get_or_init(Box::default)
     }
 
     /// Makes the client's next list request reach this member, whose lists may have changed unannounced.
     pub(crate) fn expire_lists(&self) {
-        for list in &self.lists {
+        for list in self.lists.iter().filter_map(OnceLock::get) {
             list.send_modify(|cache| cache.fetched = None);
         }
     }
@@ -253,20 +248,42 @@ impl Member {
     /// Wakes the member, and waits for the result of the running attempt to open it, if there is one.
     pub(crate) async fn wait_until_open(&self) -> Result<Arc<MemberSession>, Failure> {
         self.wake();
-        let mut state = self.state.subscribe();
-        match state.wait_for(|state| !matches!(state, SessionState::Opening)).await.as_deref() {
-            Ok(SessionState::Open(session)) => Ok(session.clone()),
-            Ok(SessionState::Failed(failure)) => Err(failure.clone()),
-            Ok(SessionState::Idle | SessionState::Opening) | Err(_) => {
-                unreachable!("the member holds the sender, and never becomes idle again")
+        loop {
+            let changed = self.state.changed();
+            match &*self.state.borrow() {
+                SessionState::Open(session) => return Ok(session.clone()),
+                SessionState::Failed(failure) => return Err(failure.clone()),
+                SessionState::Idle | SessionState::Opening => {}
             }
+            changed.await;
         }
+    }
+
+    /// Waits until a request needs the member, or its session is lost.
+    pub(crate) fn wait_until_opening(&self) -> impl Future<Output = ()> {
+        self.state.wait_for(|state| matches!(state, SessionState::Opening))
     }
 
     /// Queues a message whose response does not matter. Queued messages are sent in order.
     pub(crate) fn enqueue(&self, message: Outgoing) {
-        if self.outbox.try_send(Box::new(message)).is_err() {
-            tracing::debug!(member = self.path, "dropped a message: the member's queue is full or closed");
+        self.outbox.send_modify(|outbox| {
+            if outbox.len() < OUTBOX_LEN {
+                outbox.push_back(message);
+            } else {
+                tracing::debug!(member = self.path, "dropped a message: the member's queue is full");
+            }
+        });
+    }
+
+    /// Waits for the next queued message.
+    pub(crate) async fn dequeue(&self) -> Outgoing {
+        loop {
+            self.outbox.wait_for(|outbox| !outbox.is_empty()).await;
+            let mut next = None;
+            self.outbox.send_modify(|outbox| next = outbox.pop_front());
+            if let Some(message) = next {
+                return message;
+            }
         }
     }
 

@@ -75,7 +75,7 @@ async fn prepare(client: Client, path: String, probes: Vec<Probe>) {
 async fn run_probe(client: Client, path: &str, probe: Probe) -> Result<(), Failure> {
     let context = Arc::new(Context::new(client, Ledger::new(&[]), &mpsc::channel(1).0));
     context.initialize.get_or_init(|| probe.initialize());
-    let (member, _) = Member::new(&context, path, SessionState::Opening);
+    let member = Member::new(&context, path, SessionState::Opening);
     let headers = context.latest_headers();
 
     let (session, initialize_response) = upkeep::open(&member, &headers).await?;

@@ -79,7 +79,7 @@ impl Member {
         self.startup.send_modify(|startup| startup.holds_calls = true);
         let member = self.clone();
         self.context.spawn(async move {
-            let mut startup = member.startup.subscribe();
+            let startup = &member.startup;
             if timeout(ROOTS_REQUEST_WAIT, startup.wait_for(|startup| startup.wants_roots)).await.is_ok() {
                 let _ = timeout(ROOTS_ANSWER_WAIT, startup.wait_for(|startup| startup.has_roots)).await;
                 sleep(ROOTS_APPLY_WAIT).await;
@@ -90,7 +90,7 @@ impl Member {
 
     /// Waits up to `wait` until the lists for the cache have been fetched.
     pub(crate) async fn await_prefetch(&self, wait: Duration) {
-        let _ = timeout(wait, self.startup.subscribe().wait_for(|startup| startup.prefetches == 0)).await;
+        let _ = timeout(wait, self.startup.wait_for(|startup| startup.prefetches == 0)).await;
     }
 
     /// Waits until the member may receive the client's messages. Must complete before any such message is sent.
@@ -103,7 +103,7 @@ impl Member {
 
     /// Like [`Self::prepare_for_use`], and also waits until the member has the client's roots.
     pub(crate) async fn prepare_for_call(&self) {
-        let _ = self.startup.subscribe().wait_for(|startup| !startup.holds_calls).await;
+        self.startup.wait_for(|startup| !startup.holds_calls).await;
         self.prepare_for_use().await;
     }
 }

@@ -23,27 +23,22 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Creates a member and starts its background task. The member continues the session `resumed`, or else opens a new
 /// session, either at once or when a request needs it.
 pub(crate) fn start(context: &Arc<Context>, path: &str, resumed: Option<MemberSession>) -> Arc<Member> {
     let resumed = resumed.map(Arc::new);
-    let (member, outbox) =
+    let member =
         Member::new(context, path, resumed.clone().map_or(SessionState::Opening, SessionState::Open));
     member.init_from_cache();
-    ringway_runtime::spawn(run(member.clone(), resumed, outbox));
+    ringway_runtime::spawn(run(member.clone(), resumed));
     member
 }
 
 /// Serves one session after another until the member is stopped. The steps that an idle member does not wait in are
 /// boxed, since each session has this future for each member.
-async fn run(
-    member: Arc<Member>,
-    mut resumed: Option<Arc<MemberSession>>,
-    mut outbox: mpsc::Receiver<Box<Outgoing>>,
-) {
+async fn run(member: Arc<Member>, mut resumed: Option<Arc<MemberSession>>) {
     let context = &member.context;
     tokio::select! {
         () = Box::pin(member.announce_changes_while_idle()) => {}
@@ -63,8 +58,6 @@ async fn run(
 
         let Some(session) = session else { break };
         let since = Instant::now();
-        let mut state = member.state.subscribe();
-        let lost = async { drop(state.wait_for(|state| matches!(state, SessionState::Opening)).await) };
         let serving = async {
             let restoring = async {
                 if is_new {
@@ -75,7 +68,7 @@ async fn run(
                 Box::pin(listen(&member, &session)).await;
                 keep_alive(&member, &session).await;
             };
-            tokio::join!(restoring, listening, deliver(&member, &session, &mut outbox));
+            tokio::join!(restoring, listening, deliver(&member, &session));
         };
 
         tokio::select! {
@@ -84,7 +77,7 @@ async fn run(
                 Box::pin(release(&member, &session)).await;
                 break;
             }
-            () = lost => {}
+            () = member.wait_until_opening() => {}
             () = serving => {}
         }
 
@@ -166,10 +159,8 @@ async fn open_with_retries(member: &Arc<Member>) -> Option<Arc<MemberSession>> {
             }
         }
 
-        let mut state = member.state.subscribe();
-        let needed = async { drop(state.wait_for(|state| matches!(state, SessionState::Opening)).await) };
         tokio::select! {
-            () = needed => {}
+            () = member.wait_until_opening() => {}
             () = wait_for_next_attempt(member, &mut backoff) => member.force_retry(),
             () = stopped(member) => {}
         }
@@ -303,8 +294,9 @@ async fn restore(member: &Member, uris: BTreeSet<String>) {
 }
 
 /// Sends the client's notifications and responses.
-async fn deliver(member: &Member, session: &Arc<MemberSession>, outbox: &mut mpsc::Receiver<Box<Outgoing>>) {
-    while let Some(message) = outbox.recv().await {
+async fn deliver(member: &Member, session: &Arc<MemberSession>) {
+    loop {
+        let message = member.dequeue().await;
         Box::pin(member.prepare_for_use()).await;
         let response = Box::pin(timeout(MESSAGE_TIMEOUT, member.post(Some(session), &message))).await;
         if mcp::value_at(&message.json, &["result", "roots"]).is_some() {

@@ -44,7 +44,7 @@ impl Discovery {
         let member = if is_excluded {
             Member::excluded(context, path)
         } else {
-            Member::new(context, path, SessionState::Idle).0
+            Member::new(context, path, SessionState::Idle)
         };
         if session_requirement.is_some() {
             *member.expected_capabilities.locked() = Some(0);
@@ -101,7 +101,7 @@ impl Discovery {
     /// Asks an open member again. The member stays open meanwhile, so that its calls don't wait.
     async fn recheck(self: &Arc<Self>) {
         *self.last_attempt.locked() = Instant::now();
-        let mut state = self.member.state.subscribe();
+        let changed = self.member.state.changed();
         let discovery = self.clone();
         self.member.context.spawn(async move {
             let opened = timeout(AGE_MAX, discovery.open()).await;
@@ -112,14 +112,14 @@ impl Discovery {
                 Ok(Err(_)) | Err(_) => {}
             });
         });
-        let _ = timeout(RECHECK_WAIT, state.changed()).await;
+        let _ = timeout(RECHECK_WAIT, changed).await;
     }
 
     /// Opens the member whenever a request needs it.
     async fn run(self: Arc<Self>) {
         let member = &self.member;
-        let mut state = member.state.subscribe();
-        while state.wait_for(|state| matches!(state, SessionState::Opening)).await.is_ok() {
+        loop {
+            member.wait_until_opening().await;
             *self.last_attempt.locked() = Instant::now();
             let opening = member.observe(Method::Discover, Box::pin(self.open()));
             let timed_out = |_| Err(Failure::not_run(Reason::UpstreamUnreachable, "it does not answer"));
