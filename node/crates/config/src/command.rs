@@ -28,9 +28,9 @@ pub(super) struct CommandSettings {
 }
 
 impl CommandSettings {
-    pub(super) fn read(table: &mut ConfigTable<'_>, errors: &mut ConfigErrors) -> Self {
+    pub(super) fn read(table: &mut ConfigTable<'_>, has_auth: bool, errors: &mut ConfigErrors) -> Self {
         Self {
-            state: StatePolicy::read(table, errors),
+            state: StatePolicy::read(table, has_auth, errors),
             excluded: table.take_strings("state_exclude", errors),
             save: tool_call(table, "save_state", errors),
             load: tool_call(table, "load_state", errors),
@@ -193,7 +193,7 @@ mod tests {
         let mut errors = ConfigErrors::default();
         let variables = Variables::default();
         let mut table = ConfigTable::parse(text, &variables, &mut errors);
-        let settings = CommandSettings::read(&mut table, &mut errors);
+        let settings = CommandSettings::read(&mut table, false, &mut errors);
         table.finish(&mut errors);
         let command = super::super::route_upstreams::child_command(vec!["x".to_owned()]).expect("a program");
         let state_tools = settings.apply(command, &mut errors).state_tools;

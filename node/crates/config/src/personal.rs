@@ -140,7 +140,8 @@ fn classify_command(command: &ChildCommand) -> Personal {
         is_pinned: _,
     } = command;
     let Home { mode, is_per_caller, files: _ } = home;
-    let StatePolicy { scope, len_max: _, lag: _, retention: _, history: _, is_serial: _ } = state;
+    let StatePolicy { scope, is_fallback: _, len_max: _, lag: _, retention: _, history: _, is_serial: _ } =
+        state;
 
     let by_home = match mode {
         HomeMode::Shared | HomeMode::FromEnv => Personal::No,

@@ -21,6 +21,7 @@ const HEADERS_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 pub(super) fn read_upstreams(
     table: &mut ConfigTable<'_>,
     location: Option<Location>,
+    has_auth: bool,
     base_dir: Option<&Path>,
     literals: &mut LiteralReferences,
     errors: &mut ConfigErrors,
@@ -32,7 +33,7 @@ pub(super) fn read_upstreams(
     let mut env = table.take_pairs("env", errors);
     let mut start_timeout =
         read_duration("start_timeout", table.take_string("start_timeout", errors), errors);
-    let mut command_settings = CommandSettings::read(table, errors);
+    let mut command_settings = CommandSettings::read(table, has_auth, errors);
     let (mut settings, server_setting_location) = server_settings::read(table, base_dir, errors);
     let server_setting_location =
         server_setting_location.or(headers_command.as_ref().and_then(|setting| setting.location));

@@ -116,6 +116,7 @@ pub(super) fn read(
             errors.add(None, format!("{}: {error}", route.path));
         }
     }
+    crate::state::check_fallbacks(&routes, errors);
     state_name::check_unique(&routes, errors);
     merge::resolve_members(&mut routes, errors);
     (routes, sandbox_required_at)
@@ -175,9 +176,11 @@ fn read_route(
 ) -> Option<(Route, SeparationSettings)> {
     let path = read_path(&mut table, location, errors);
     let members = merge::read(&mut table, location, errors);
+    let own_auth = auth::read(&mut table, context.auth.as_ref(), context.base_dir, context.checks, errors);
+    let has_auth = own_auth.as_ref().map_or(&context.auth, |setting| &setting.auth).is_some();
     let upstreams = match members {
         Some(_) => vec![Upstream::Merged],
-        None => read_upstreams(&mut table, location, context.base_dir, context.literals, errors),
+        None => read_upstreams(&mut table, location, has_auth, context.base_dir, context.literals, errors),
     };
     let mut route = mcp_route(path.clone().unwrap_or_default(), upstreams);
     route.members = members.unwrap_or_default();
@@ -188,8 +191,7 @@ fn read_route(
         errors.add(location, "the route's upstream is an MCP server, and its protocol is plain HTTP");
     }
 
-    route.auth = match auth::read(&mut table, context.auth.as_ref(), context.base_dir, context.checks, errors)
-    {
+    route.auth = match own_auth {
         Some(setting) => setting.auth,
         None => context.auth.clone().filter(|_| {
             route.speaks_mcp() || context.defaults.provide(edition::PLAIN_ROUTE_INHERITS_AUTH, &route.path)

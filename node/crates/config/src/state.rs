@@ -1,8 +1,8 @@
 //! Settings for the saved state of stdio servers.
 
-use super::ChildCommand;
-use super::raw::{ConfigErrors, ConfigTable, Located};
+use super::raw::{ConfigErrors, ConfigTable, Located, MOVE_ABOVE_ROUTES};
 use super::time::read_duration;
+use super::{ChildCommand, Route};
 use proto::wire::StateContent;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,8 +15,15 @@ const RETENTION_DEFAULT: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// session.
 pub const EVICTABLE_AFTER: Duration = Duration::from_secs(10);
 
-pub(super) const KEYS: [&str; 6] =
-    ["state", "max_state_bytes", "max_state_lag", "state_retention", "state_history", "serial_calls"];
+pub(super) const KEYS: [&str; 7] = [
+    "state",
+    "state_without_auth",
+    "max_state_bytes",
+    "max_state_lag",
+    "state_retention",
+    "state_history",
+    "serial_calls",
+];
 
 /// Whether each session, each caller or the whole route has a state folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +38,8 @@ pub enum StateScope {
 pub struct StatePolicy {
     /// `None` if the route's servers get no folder.
     pub scope: Option<StateScope>,
+    /// Whether `scope` stands in for `"caller"`, because the route has no `auth`.
+    pub is_fallback: bool,
     pub len_max: u64,
     /// How long a change may stay unsaved after its call's response.
     pub lag: Duration,
@@ -46,6 +55,7 @@ impl Default for StatePolicy {
     fn default() -> Self {
         Self {
             scope: None,
+            is_fallback: false,
             len_max: LEN_MAX_DEFAULT,
             lag: Duration::ZERO,
             retention: Some(RETENTION_DEFAULT),
@@ -70,8 +80,14 @@ impl StatePolicy {
     }
 
     /// Reads the state settings, with the location of the first one present.
-    pub(super) fn read(table: &mut ConfigTable<'_>, errors: &mut ConfigErrors) -> Located<Self> {
+    pub(super) fn read(
+        table: &mut ConfigTable<'_>,
+        has_auth: bool,
+        errors: &mut ConfigErrors,
+    ) -> Located<Self> {
         let state = table.take_bool_or_string("state", errors);
+        let fallbacks = [("session", StateScope::Session), ("shared", StateScope::Shared)];
+        let fallback = table.take_choice("state_without_auth", &fallbacks, errors);
         let len_max = table.take_integer("max_state_bytes", errors);
         let lag = read_duration("max_state_lag", table.take_string("max_state_lag", errors), errors);
         let retention = table.take_string("state_retention", errors);
@@ -85,19 +101,13 @@ impl StatePolicy {
             history.as_ref().map(|setting| setting.location),
             is_serial.as_ref().map(|setting| setting.location),
         ];
-        let scope = state.and_then(|setting| match setting.value.as_str() {
-            "false" => None,
-            "true" | "session" => Some(StateScope::Session),
-            "caller" => Some(StateScope::Caller),
-            "shared" => Some(StateScope::Shared),
-            other => {
-                errors.add(
-                    setting.location,
-                    format!("state {other:?} is not true, false, \"session\", \"caller\" or \"shared\""),
-                );
-                None
-            }
-        });
+
+        let scope = state.and_then(|setting| parse_scope(&setting, errors));
+        if let Some(setting) = fallback.as_ref().filter(|_| scope != Some(StateScope::Caller)) {
+            errors.add(setting.location, "state_without_auth is for a command with state = \"caller\"");
+        }
+        let fallback = fallback.filter(|_| !has_auth).map(|setting| setting.value);
+        let scope = fallback.or(scope);
         if let Some(setting) = len_max.as_ref().filter(|_| scope.is_none()) {
             errors.add(setting.location, "max_state_bytes is for a command with state = true");
         }
@@ -113,6 +123,7 @@ impl StatePolicy {
         };
         let value = Self {
             scope,
+            is_fallback: fallback.is_some(),
             len_max: len_max.map_or(LEN_MAX_DEFAULT, |setting| setting.value as u64),
             history: history.map(|setting| setting.value),
             lag: lag.map(|setting| setting.value).unwrap_or_default(),
@@ -120,6 +131,34 @@ impl StatePolicy {
             is_serial: is_serial.map_or(scope == Some(StateScope::Shared), |setting| setting.value),
         };
         Located { value, location: locations.into_iter().flatten().next().flatten() }
+    }
+}
+
+fn parse_scope(setting: &Located<String>, errors: &mut ConfigErrors) -> Option<StateScope> {
+    match setting.value.as_str() {
+        "false" => None,
+        "true" | "session" => Some(StateScope::Session),
+        "caller" => Some(StateScope::Caller),
+        "shared" => Some(StateScope::Shared),
+        other => {
+            let known = "true, false, \"session\", \"caller\" or \"shared\"";
+            errors.add(setting.location, format!("state {other:?} is not {known}"));
+            None
+        }
+    }
+}
+
+/// Refuses a shared fallback once the node has users, who could otherwise meet in that state through a merged route.
+pub(super) fn check_fallbacks(routes: &[Route], errors: &mut ConfigErrors) {
+    let Some(protected) = routes.iter().find(|route| route.auth.is_some()) else { return };
+    for route in routes {
+        if route.command().is_some_and(|command| command.state.is_fallback && command.state.is_shared()) {
+            let message = format!(
+                "all users would share the state of {}, because it lacks the auth of {}: {MOVE_ABOVE_ROUTES}",
+                route.path, protected.path
+            );
+            errors.add(None, message);
+        }
     }
 }
 
