@@ -57,6 +57,23 @@ impl Listing {
             .collect()
     }
 
+    /// Describes the tools that this merged route lists but refuses to call, since no longest prefix selects a member.
+    pub(crate) fn conflicts(&self) -> impl Iterator<Item = String> {
+        self.tools.iter().filter_map(|tool| {
+            let mut members: Vec<_> = self.members.iter().filter(|member| member.provides(tool)).collect();
+            let longest = members.iter().map(|member| member.prefix.len()).max()?;
+            members.retain(|member| member.prefix.len() == longest);
+
+            let paths = join_list(members.iter().map(|member| &member.listing.path));
+            (members.len() > 1).then(|| {
+                format!(
+                    "{} can't be called, because several members have it ({paths}): set a prefix",
+                    tool.name()
+                )
+            })
+        })
+    }
+
     /// Describes the failures of the route and its members.
     pub(crate) fn failures(&self) -> impl Iterator<Item = String> {
         let all = self.members.iter().map(|member| &member.listing).chain([self]);

@@ -30,7 +30,8 @@ pub(crate) fn run(ToolsArgs { route, target }: &ToolsArgs) -> Result<(), CliErro
         if target.client.json {
             print_json(&json!({ "routes": listings.iter().map(to_json).collect::<Value>() }))?;
         }
-        let has_failed = listings.iter().flat_map(Listing::failures).next().is_some();
+        let has_failed =
+            listings.iter().any(|listing| listing.failures().chain(listing.conflicts()).next().is_some());
         if has_failed { Err(CliError::Reported) } else { Ok(()) }
     })
 }
@@ -53,6 +54,9 @@ fn print(listing: &Listing) {
     }
     if !listing.tools.is_empty() {
         table::print(&rows);
+    }
+    for conflict in listing.conflicts() {
+        print_line(&format!("  FAILED: {}", escape_unprintable(&conflict)));
     }
     print_line("");
 }
@@ -83,6 +87,7 @@ fn to_json(listing: &Listing) -> Value {
     json!({
         "route": listing.path,
         "error": listing.error,
+        "conflicts": listing.conflicts().collect::<Value>(),
         "protocol": listing.revision,
         "start_s": listing.error.is_none().then_some(listing.start_time.as_secs_f64()),
         "tools": tools.collect::<Value>(),
