@@ -19,7 +19,7 @@ const USERS: [&str; 4] = ["ann", "bob", "cat", "dan"];
 const DEADLINE: Duration = Duration::from_secs(120);
 
 /// Serves a page whose title shows the browser's cookies. The query `?NAME` logs that user in.
-async fn start_site() -> String {
+pub(super) async fn start_site() -> String {
     server(|request| {
         let cookies = request.headers().get("cookie").map_or("", |value| value.to_str().unwrap());
         let mut response = json_response(200, format!("<title>cookies[{cookies}]</title>"));
@@ -80,9 +80,7 @@ async fn users_keep_their_own_logins() {
     let (site, issuer) = (start_site().await, Issuer::new().unwrap());
     let entry = places::scratch_file("mcp.json", USUAL_ENTRY).unwrap();
     let imported = run_ringway(&["import", entry.to_str().unwrap()]).await.unwrap().stdout;
-    // The imported file advises this change for a route with `auth`.
-    let config = issuer::auth_config_for_file(&issuer.file)
-        + &imported.replace("\nstate = true", "\nstate = 'caller'");
+    let config = issuer::auth_config_for_file(&issuer.file) + &imported;
     let plan = ["a", "b", "c"].iter().fold(Plan::nodes(3), |plan, name| plan.wrapper(name, host(name)));
     let mut cluster = plan.config(config).start().await.unwrap();
 

@@ -41,6 +41,7 @@ mod hosted_servers;
 mod http_sse;
 mod http_sse_servers;
 mod http_versions;
+mod imported;
 mod isolated;
 mod join;
 mod join_names;

@@ -65,6 +65,20 @@ async fn tools_and_call_commands_accept_production_config() {
 }
 
 #[tokio::test]
+async fn tools_command_fails_for_an_uncallable_duplicate() {
+    let user = User::new().await;
+    let server = json!({ "command": "ringway mcp-demo" });
+    user.write(".mcp.json", &json!({ "a": server, "b": server }).to_string());
+    let config = user.run("import .mcp.json --merge /mcp", 0).await.stdout;
+    user.write("node.toml", &config);
+    let list = user.run("tools --config node.toml", 1).await.stdout;
+    assert!(list.contains("count can't be called") && list.contains("(/a, /b)"), "{list}");
+
+    user.write("node.toml", &config.replace("route = \"/b\"", "route = '/b', prefix = 'b_'"));
+    user.run("tools --config node.toml", 0).await;
+}
+
+#[tokio::test]
 async fn call_command_works_with_and_without_session() {
     let server = Upstream::fixture().await.unwrap();
     for (protocol, words, code, text) in [
@@ -174,15 +188,18 @@ async fn imported_servers_pass_chaos_only_with_durable_state() {
 
     let flags = r#"--config ringway.toml --pause 0 --read read_graph
         --call create_entities {"entities":[{"name":"{id}","entityType":"test","observations":[]}]}"#;
+    let memory = json!(["node", script("memory")]);
+    let unsaved =
+        format!("[[route]]\npath = '/memory'\ncommand = {memory}\nenv.MEMORY_FILE_PATH = '{graph}'\n");
+    user.write("ringway.toml", &unsaved);
     let report = user.run(&format!("chaos --faults kill {flags}"), 1).await.stdout;
     assert!(report.contains("problem: /memory: state is lost") && report.contains("`state = true`"));
 
-    let config = config.replace("\npath = \"/memory\"", "\nstate = true\npath = \"/memory\"");
-    user.write("ringway.toml", &config);
+    user.write("ringway.toml", &format!("{unsaved}state = true"));
     let report = user.json("chaos", &format!("--faults drain --route /memory {flags}"), 1).await;
     assert_eq!(report["problems"][0]["setting"], "state", "the file is still outside the state folder");
 
-    user.write("ringway.toml", &config.replace(&graph, "{state}/graph.jsonl"));
+    user.write("ringway.toml", &config);
     let report = user.json("chaos", flags, 0).await;
     for fault in [0, 1, 2, 3].map(|index| &report["faults"][index]) {
         assert!(fault["sessions"].as_u64() >= Some(3) && fault["lost_state"] == 0, "{fault}");

@@ -23,11 +23,8 @@ pub(super) fn run(file: &Path, merge: Option<&str>) -> Result<(), CliError> {
             message("added only routes, which follow the existing file's edition: run `ringway check`")
         );
     }
-    for warning in &imported.warnings {
+    for warning in imported.warnings.iter().map(String::as_str).chain(imported.notices) {
         eprintln!("{}", message(warning));
-    }
-    if imported.has_commands {
-        eprintln!("{}", message(ringway_config::LOCAL_FILES));
     }
     Ok(())
 }

@@ -1,12 +1,15 @@
 //! Converts the servers in an MCP client's file into a configuration. Runs nothing, and reads neither the variables
 //! nor the files that the servers refer to.
 
+mod browsers;
 mod codex;
+mod command;
 mod entry;
 mod error;
 mod formats;
 mod home;
 mod known_servers;
+mod project;
 mod restrictions;
 mod secrets;
 mod server;
@@ -31,7 +34,8 @@ const TITLE: &str =
 
 const NODE_SETTINGS: &str = r#"
 # Settings of the node belong here, above the routes. All clients of a route use its server's tokens:
-# set `auth` before other people can reach this node.
+# set `auth` before other people can reach this node. Each caller's commands then run in a sandbox, with their own
+# home and state. Callers still share the files and folders that a route names.
 # auth = { api_keys = "api-keys" }  # from `ringway api-key NAME >> api-keys`
 # listen = "0.0.0.0:8080"
 #
@@ -39,13 +43,15 @@ const NODE_SETTINGS: &str = r#"
 # peer = "0.0.0.0:7400"
 # seeds = ["10.0.0.1:7400", "10.0.0.2:7400", "10.0.0.3:7400"]
 # secret_file = "secret"  # from `ringway secret`, the same on all hosts
-#
-# A command's home folder starts empty. If it needs files such as .npmrc, name them in its route's `home_files`.
 "#;
 
 /// The warning about commands without `state`.
-pub const LOCAL_FILES: &str = "files that a command writes stay on one host, so each node has its own: \
-                               a route's `state` keeps them at every node";
+pub const LOCAL_FILES: &str = "files that a command writes stay on one host, and without `auth` a private home is \
+                               deleted when its process ends: a route's `state` keeps files at every node";
+
+const PRIVATE_HOME: &str = "a command's home folder starts empty, so your settings there no longer apply, such as a \
+                            server's own restrictions, its logins, or the registry in .npmrc: name such files in \
+                            the route's `home_files`";
 
 /// Where clients list their servers, as JSON pointers. opencode's list is `/mcp` itself.
 const SERVER_LISTS: [&str; 4] = ["/mcpServers", "/servers", "/mcp/servers", "/context_servers"];
@@ -58,8 +64,8 @@ pub struct Imported {
     pub routes_toml: String,
     /// Servers that were left out, and settings that need a review. `toml` has them as comments.
     pub warnings: Vec<String>,
-    /// Whether [`LOCAL_FILES`] applies.
-    pub has_commands: bool,
+    /// What changes for all commands. `toml` has these as comments too.
+    pub notices: BTreeSet<&'static str>,
 }
 
 /// Converts the content of the file at the absolute `path`. With `merged_path`, adds a route that merges the others.
@@ -80,7 +86,7 @@ pub fn import(path: &Path, bytes: &[u8], merged_path: Option<&str>) -> Result<Im
     let mut paths = Vec::new();
     let mut names = BTreeSet::new();
     let mut inputs = Inputs::default();
-    let mut has_commands = false;
+    let mut notices = BTreeSet::new();
     for (index, &(folder, scope)) in scopes.iter().enumerate() {
         // Claude Code's files name the project's own folder, which may be hidden.
         let workspace =
@@ -93,7 +99,7 @@ pub fn import(path: &Path, bytes: &[u8], merged_path: Option<&str>) -> Result<Im
                     names.insert(name.to_ascii_lowercase());
                     let path = allocate_route_path(name, &mut ids);
                     paths.push((path.clone(), converter.logs_users_in));
-                    has_commands |= converter.has_command;
+                    notices.append(&mut converter.notices);
                     warnings.extend(converter.warnings.iter().map(|warning| format!("{name:?}: {warning}")));
                     let notes: String = converter.into_notes().iter().map(|note| comment(note)).collect();
                     routes += &format!("\n{}{notes}[[route]]\npath = \"{path}\"\n{settings}", comment(name));
@@ -127,7 +133,7 @@ pub fn import(path: &Path, bytes: &[u8], merged_path: Option<&str>) -> Result<Im
     let comments: String = warnings
         .iter()
         .map(String::as_str)
-        .chain(has_commands.then_some(LOCAL_FILES))
+        .chain(notices.iter().copied())
         .map(|warning| comment(&format!("Warning: {warning}")))
         .collect();
     let edition = format!(
@@ -138,7 +144,7 @@ pub fn import(path: &Path, bytes: &[u8], merged_path: Option<&str>) -> Result<Im
         toml: format!("{TITLE}{edition}{NODE_SETTINGS}\n{comments}{routes}"),
         routes_toml: format!("\n{TITLE}{comments}{routes}"),
         warnings,
-        has_commands,
+        notices,
     })
 }
 

@@ -5,6 +5,7 @@ use super::error::SkipReason;
 use super::toml_text::toml_line;
 use super::values::{Converter, is_name};
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Codex's keys, and the keys under which other clients have the same setting.
@@ -53,13 +54,13 @@ pub(super) fn forwarded_variables(
     entry: &mut Entry,
     overridden: &[(String, String)],
     converter: &mut Converter<'_>,
-) -> Result<toml::Table, SkipReason> {
+) -> Result<BTreeMap<String, String>, SkipReason> {
     for item in entry.0.get_mut("env_vars").and_then(Value::as_array_mut).into_iter().flatten() {
         if let Some(name) = item.get("name") {
             *item = name.clone();
         }
     }
-    let mut env = toml::Table::new();
+    let mut env = BTreeMap::new();
     for name in entry.list(&["env_vars"])?.unwrap_or_default() {
         // The node sets these itself, and its own values would replace a caller's private folders.
         if ["HOME", "PATH", "TMPDIR"].contains(&name.as_str())
@@ -72,7 +73,7 @@ pub(super) fn forwarded_variables(
         }
         check_variable("env_vars", &name)?;
         converter.note(format!("{name} is empty unless the node has that environment variable."));
-        env.insert(name.clone(), format!("${{env:{name}:-}}").into());
+        env.insert(name.clone(), format!("${{env:{name}:-}}"));
     }
     Ok(env)
 }

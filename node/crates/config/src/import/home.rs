@@ -1,8 +1,15 @@
 //! Keeps a command working although it gets a private, empty home folder instead of its user's.
+//!
+//! `~` always means the server's own home. A path that the entry names below the user's home is linked into the server's,
+//! so that the path names the same file in the command and in a call.
 
-use super::known_servers::program_name;
+use super::command::Command;
+use super::known_servers::folders_start;
 use super::toml_text::{format_value, toml_line};
-use super::values::Converter;
+use ringway_text::{escape_unprintable, join_list};
+use std::collections::BTreeSet;
+
+const NODE_HOME: &str = "${env:HOME}";
 
 /// Programs that can't start their server without these files.
 const PROGRAM_FILES: [(&str, &[&str]); 6] = [
@@ -23,43 +30,98 @@ const LOGIN_FILES: [(&[&str], &str); 6] = [
     (&["remote"], ".mcp-auth"),
 ];
 
-/// Returns a `home_files` line. It is a comment if the need is a guess, since the files hold the user's logins.
-pub(super) fn home_files(command: &[String], env: &toml::Table, converter: &mut Converter<'_>) -> String {
-    if env.contains_key("HOME") {
+/// Rewrites the command's paths below `~`, and returns the route's home settings.
+pub(super) fn give_home(command: &mut Command, warnings: &mut BTreeSet<String>) -> String {
+    // Many entries only pass the user's own home on.
+    command.env.retain(|name, value| name != "HOME" || !["~", NODE_HOME].contains(&value.as_str()));
+    write_link_targets(command);
+    if command.env.contains_key("HOME") {
+        warnings.insert("all callers share the HOME that it sets, also with `auth`".to_owned());
         return String::new();
     }
-    let mentions_home = |word: &String| [" ~/", "$HOME", "${HOME}"].iter().any(|form| word.contains(form));
-    if command.iter().any(mentions_home) {
-        let warning = "~ and $HOME in its command are each caller's private folder: name the files that it needs in home_files";
-        converter.warnings.insert(warning.to_owned());
-    }
-    if let Some((_, files)) = PROGRAM_FILES.iter().find(|(name, _)| *name == program_name(command)) {
-        return toml_line("home_files", Some(files.to_vec()));
+
+    let mut files = named_files(command);
+    let program_files = PROGRAM_FILES.iter().find(|(name, _)| *name == command.program_name());
+    files.extend(program_files.iter().flat_map(|(_, files)| *files).map(|file| (*file).to_owned()));
+    if !files.is_empty() {
+        let files = join_list(files.iter().map(|file| escape_unprintable(file)));
+        warnings.insert(format!("home_files gives all callers {files} of the node's user"));
     }
 
-    let words =
-        command.iter().filter(|word| !word.starts_with('-') && !word.contains("://")).chain(env.keys());
+    // server-filesystem compares a call's path with its folders before it follows links.
+    if let Some(start) = folders_start(command).filter(|_| !command.runs_elsewhere()) {
+        for word in &mut command.words[start..] {
+            if word.trim_end_matches('/') == NODE_HOME || path_in_home(word).is_some() {
+                *word = word.trim_end_matches('/').replacen(NODE_HOME, "~", 1);
+            }
+        }
+    }
+    warnings.extend(whole_home_warning(command).map(str::to_owned));
+
+    let logins = if program_files.is_none() { suggest_logins(command, &files, warnings) } else { None };
+    let files = Some(Vec::from_iter(files)).filter(|files| !files.is_empty());
+    format!("home = \"private\"\n{}{}", toml_line("home_files", files), logins.unwrap_or_default())
+}
+
+/// Names the files themselves instead of their links: few programs expand `~`, and a program that replaces a file
+/// would replace only the link.
+fn write_link_targets(command: &mut Command) {
+    if !command.runs_elsewhere() {
+        command.replace_values(|value| Some(format!("{NODE_HOME}/{}", value.strip_prefix("~/")?)));
+    }
+    for path in command.cwd.iter_mut().chain(&mut command.env_file) {
+        if path.split('/').next() == Some("~") {
+            path.replace_range(..1, NODE_HOME);
+        }
+    }
+}
+
+/// Returns the paths below the user's home that the server gets, except for the program's own path.
+fn named_files(command: &Command) -> BTreeSet<String> {
+    let values = command.values().skip(1).chain(command.cwd.as_deref()).filter(|_| !command.runs_elsewhere());
+    values.filter_map(path_in_home).map(str::to_owned).collect()
+}
+
+/// Returns a value as an entry of `home_files`, unless it is a list of paths or has further references.
+fn path_in_home(value: &str) -> Option<&str> {
+    let path = value.strip_prefix(NODE_HOME)?.strip_prefix('/')?.trim_end_matches('/');
+    let is_plain = path.split('/').all(|part| !["", ".", "..", "~"].contains(&part));
+    (is_plain && !path.contains(['$', ':'])).then_some(path)
+}
+
+fn whole_home_warning(command: &Command) -> Option<&'static str> {
+    let is_own_home =
+        |value: &str| value == "~" || [" ~/", "$HOME", "${HOME}"].iter().any(|form| value.contains(form));
+    if command.values().any(|value| value.trim_end_matches('/') == NODE_HOME) {
+        return Some("all callers share the whole home of the node's user: name a folder in it instead");
+    }
+    command.values().any(is_own_home).then_some(
+        "~ and $HOME in its command are each caller's private folder: name the files that it needs in home_files",
+    )
+}
+
+/// Returns a `home_files` line as a comment, since the need is a guess and the files hold the user's logins.
+fn suggest_logins(
+    command: &Command,
+    linked: &BTreeSet<String>,
+    warnings: &mut BTreeSet<String>,
+) -> Option<String> {
+    let words = command.words.iter().filter(|word| !word.starts_with('-') && !word.contains("://"));
     let parts: Vec<_> = words
+        .chain(command.env.keys())
         .flat_map(|word| word.split(|c: char| !c.is_ascii_alphanumeric()))
         .map(str::to_ascii_lowercase)
         .collect();
     let needed =
         LOGIN_FILES.iter().filter(|(names, _)| parts.iter().any(|part| names.contains(&part.as_str())));
-    let files: Vec<_> = needed.map(|(_, file)| *file).collect();
+    let files: Vec<_> = needed.map(|(_, file)| *file).filter(|file| !linked.contains(*file)).collect();
     if files.is_empty() {
-        return String::new();
+        return None;
     }
-    converter
-        .warnings
-        .insert(format!("if it needs {} of the node's user, uncomment home_files", files.join(" and ")));
-    format!("# home_files = {}  # all callers then act with these files\n", format_value(&files.into()))
-}
 
-/// Points a converted value that is a path below `~` at the home of the node's user.
-pub(super) fn expand_tilde(value: String) -> String {
-    let flag_len = value.find('=').filter(|_| value.starts_with('-')).map_or(0, |index| index + 1);
-    match value.split_at(flag_len) {
-        (flag, path) if path == "~" || path.starts_with("~/") => format!("{flag}${{env:HOME}}{}", &path[1..]),
-        _ => value,
-    }
+    let remedy = if linked.is_empty() { "uncomment" } else { "add that to" };
+    warnings.insert(format!("if it needs {} of the node's user, {remedy} home_files", files.join(" and ")));
+    let line =
+        format!("# home_files = {}  # all callers then act with these files\n", format_value(&files.into()));
+    linked.is_empty().then_some(line)
 }

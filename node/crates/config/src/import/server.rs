@@ -1,18 +1,17 @@
 //! Converts one server's entry into the settings of a route.
 
+use super::command::Command;
 use super::entry::Entry;
 use super::error::SkipReason;
-use super::known_servers::{
-    is_self_contained_browser, runs_elsewhere, shared_browser_warning, suggest_state_settings,
-};
-use super::toml_text::{format_key, format_value, toml_line};
+use super::toml_text::{format_value, toml_line};
 use super::values::{Converter, Dialect};
-use super::{codex, home};
+use super::{browsers, codex, home, known_servers, project};
 use crate::UpstreamUrl;
 use crate::server_settings::is_reserved_header;
-use crate::template::{Segment, Template};
+use crate::template::{STATE_PLACEHOLDER, Segment, Template};
 use hyper::header::{HeaderName, HeaderValue};
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::path::Path;
 
 /// Returns the route's settings as lines of TOML, or the reason to leave the server out.
@@ -104,22 +103,71 @@ fn has_windows_path(word: &str) -> bool {
 }
 
 fn command(entry: &mut Entry, converter: &mut Converter<'_>) -> Result<String, SkipReason> {
-    converter.has_command = true;
+    let mut command = read_command(entry, converter)?;
+    let mut state = known_servers::give_state(&mut command, &mut converter.warnings);
+    if command.cwd.is_none() {
+        choose_cwd(&mut command, state.is_some(), converter)?;
+    }
+    let home = home::give_home(&mut command, &mut converter.warnings);
+
+    if command.cwd.is_some() {
+        converter.warnings.insert("all callers share its cwd, which must exist on every host".to_owned());
+    }
+    if command.runs_elsewhere() {
+        let program = command.program_name();
+        converter.warnings.insert(format!(
+            "Ringway can't keep callers apart behind {program}: they share all volumes and remote files"
+        ));
+    }
+    if let Some(settings) = &mut state {
+        // Written out, because the route may be added to a file of an earlier edition.
+        command.cwd.get_or_insert_with(|| STATE_PLACEHOLDER.to_owned());
+        *settings += "roots = \"none\"\n";
+    }
+
+    converter.notices.extend((!home.is_empty()).then_some(super::PRIVATE_HOME));
+    converter.notices.extend(state.is_none().then_some(super::LOCAL_FILES));
+    Ok(command.into_toml() + &home + &state.unwrap_or_default())
+}
+
+/// Starts the command in its project's folder only if the command depends on that.
+fn choose_cwd(
+    command: &mut Command,
+    has_state: bool,
+    converter: &mut Converter<'_>,
+) -> Result<(), SkipReason> {
+    let is_needed = if has_state && browsers::is_browser(command) {
+        // In the project's folder, all callers would share their screenshots.
+        let folder = converter.convert_path("")?;
+        command.replace_values(|value| project::is_relative_path(value).then(|| format!("{folder}{value}")));
+        converter.is_project && project::runs_project_code(command)
+    } else if converter.is_project {
+        let folder = Path::new(converter.workspace);
+        project::is_needed(command, folder) || (!has_state && project::has_package(command, folder))
+    } else {
+        command.words.iter().any(|word| word.starts_with("./") || word.starts_with("../"))
+    };
+
+    if is_needed {
+        command.cwd = Some(converter.convert_path("")?);
+    } else if converter.is_project && !has_state {
+        converter.note("If this server works on the project that it is started in, set cwd.");
+    }
+    Ok(())
+}
+
+fn read_command(entry: &mut Entry, converter: &mut Converter<'_>) -> Result<Command, SkipReason> {
     let words = command_words(entry, converter)?;
     let variables = entry.pairs(&["env", "environment"])?;
-    let expand_tilde = |value| if runs_elsewhere(&words) { value } else { home::expand_tilde(value) };
-    let mut env = toml::Table::new();
+    let mut env = BTreeMap::new();
     if converter.dialect == Dialect::Codex {
         env = codex::forwarded_variables(entry, &variables, converter)?;
     }
     for (name, value) in &variables {
-        env.insert(name.clone(), expand_tilde(converter.convert_named(name, value)?.1).into());
+        env.insert(name.clone(), converter.convert_named(name, value)?.1);
     }
 
-    let is_relative = words.iter().any(|word| word.starts_with("./") || word.starts_with("../"));
-    let needs_project = converter.is_project && !is_self_contained_browser(&words, &env);
-    let cwd = entry.string(&["cwd"])?.or((needs_project || is_relative).then(String::new));
-    let cwd = cwd.map(|cwd| converter.convert_path(&cwd)).transpose()?;
+    let cwd = entry.string(&["cwd"])?.map(|cwd| converter.convert_path(&cwd)).transpose()?;
     let env_file = entry.string(&["envFile"])?.filter(|path| !path.is_empty());
     let env_file = env_file.map(|path| converter.convert_path(&path)).transpose()?;
 
@@ -133,26 +181,10 @@ fn command(entry: &mut Entry, converter: &mut Converter<'_>) -> Result<String, S
     for (index, word) in words.iter().enumerate() {
         let is_flag = word.starts_with('-');
         let name = if is_flag { "" } else { flag };
-        converted.push(expand_tilde(converter.convert(&format!("Argument {index}"), name, word)?.1));
+        converted.push(converter.convert(&format!("Argument {index}"), name, word)?.1);
         flag = if is_flag && !word.contains('=') { word.as_str() } else { "" };
     }
-
-    converter.warnings.extend(shared_browser_warning(&converted, &env));
-    let home_files = home::home_files(&converted, &env, converter);
-    let offer = suggest_state_settings(&converted, &env, cwd.is_some());
-    let env: String = match offer {
-        Some(_) => env
-            .into_iter()
-            .map(|(name, value)| toml_line(&format!("env.{}", format_key(&name)), Some(value)))
-            .collect(),
-        None => toml_line("env", Some(env).filter(|env| !env.is_empty())),
-    };
-    Ok(toml_line("command", Some(converted))
-        + &env
-        + &toml_line("env_file", env_file)
-        + &toml_line("cwd", cwd)
-        + &home_files
-        + &offer.unwrap_or_default())
+    Ok(Command { words: converted, env, env_file, cwd })
 }
 
 /// `is_sse` is `None` if the entry does not name its transport.

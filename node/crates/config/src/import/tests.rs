@@ -2,6 +2,7 @@
 
 mod codex;
 mod projects;
+mod teams;
 
 use super::*;
 use crate::{Flags, Upstream, load};
@@ -29,8 +30,13 @@ fn convert_server(entry: &Value) -> Imported {
     convert(&json!({ "mcpServers": { "a": entry, "z": { "command": "z" } } }).to_string())
 }
 
+/// Returns the routes without `home`, after asserting that each command's is private.
 fn routes(imported: &Imported) -> Value {
-    toml::from_str::<Value>(&imported.toml).expect("TOML")["route"].take()
+    let mut routes = toml::from_str::<Value>(&imported.toml).expect("TOML")["route"].take();
+    for route in routes.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
+        assert_eq!(route.remove("home"), route.get("command").map(|_| "private".into()));
+    }
+    routes
 }
 
 #[test]

@@ -45,7 +45,7 @@ pub(super) struct Converter<'a> {
     /// The folder of the client's file.
     folder: &'a str,
     /// The project's folder, in which the client starts commands.
-    workspace: &'a str,
+    pub(super) workspace: &'a str,
     pub(super) dialect: Dialect,
     inputs: &'a mut Inputs,
     /// Variables whose references stay text.
@@ -57,7 +57,8 @@ pub(super) struct Converter<'a> {
     pub(super) warnings: BTreeSet<String>,
     /// Whether the entry belongs to a project, and not to the user.
     pub(super) is_project: bool,
-    pub(super) has_command: bool,
+    /// Warnings that are given once for all servers.
+    pub(super) notices: BTreeSet<&'static str>,
     pub(super) logs_users_in: bool,
 }
 
@@ -79,7 +80,7 @@ impl<'a> Converter<'a> {
             notes: BTreeSet::new(),
             warnings: BTreeSet::new(),
             is_project: false,
-            has_command: false,
+            notices: BTreeSet::new(),
             logs_users_in: false,
         }
     }

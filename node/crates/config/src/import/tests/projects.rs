@@ -23,7 +23,7 @@ fn converts_plugin_files() {
         "web": { "url": "http://h/", "headersHelper": "${CLAUDE_PLUGIN_ROOT}/token ${A} ${env:B}" },
     });
     let imported = import_at("/p/.mcp.json", &file);
-    assert_eq!(routes(&imported)[0], json!({ "path": "/mcp", "command": ["/p/x", "/p"], "cwd": "/p/" }));
+    assert_eq!(routes(&imported)[0], json!({ "path": "/mcp", "command": ["/p/x", "/p"] }));
     assert!(
         matches!(&imported.warnings[..], [only] if only.contains("will run the command of headersHelper"))
     );
@@ -35,7 +35,7 @@ fn converts_plugin_files() {
 
 #[test]
 fn project_in_hidden_folder_is_used_as_cwd() {
-    let file = json!({ "a": { "command": "x" } });
+    let file = json!({ "a": { "command": "./x" } });
     assert_eq!(routes(&import_at("/p/.dotfiles/.mcp.json", &file))[0]["cwd"], "/p/.dotfiles/");
     assert_eq!(routes(&import_at("/p/.vscode/mcp.json", &file))[0]["cwd"], "/p/");
 }
@@ -58,33 +58,6 @@ fn env_file_is_reread_and_env_overrides_it() {
 }
 
 #[test]
-fn suggested_state_settings_work_when_uncommented() {
-    for (command, variable, expected) in [
-        ("npx -y @modelcontextprotocol/server-memory@1", "A", r#""/s/graph.jsonl""#),
-        ("mcp-server-memory", "MEMORY_FILE_PATH", r#""/s/graph.jsonl""#),
-        ("node /m/server-filesystem/index.js /a /b", "A", r#"index.js", "/s"]"#),
-        ("npx @playwright/mcp@latest", "A", "/s/.home/playwright"),
-        ("npx chrome-devtools-mcp@latest", "A", r#"["chrome-devtools-mcp@latest"]"#),
-        ("npx @modelcontextprotocol/server-puppeteer", "A", "/s/.home/puppeteer"),
-        ("uvx mcp-server-sqlite --db-path a.db", "A", r#"sqlite", "--db-path", "/s/data.db"]"#),
-    ] {
-        let text =
-            import_at("/mcp.json", &json!({ "a": { "command": command, "env": { variable: "x" } } })).toml;
-        let text = text.replace("\nstate = true", "\nstate = 'caller'");
-        let mut edited = "auth = { header = 'X-User' }\n[[route]]\n".to_owned();
-        for line in text.lines().skip_while(|line| *line != "[[route]]") {
-            if line.split_once(" = ").is_some_and(|(key, _)| !text.contains(&format!("remove the `{key}`"))) {
-                edited += &format!("{}\n", line.trim_start_matches("# "));
-            }
-        }
-        let config = load(Some((Path::new("/node.toml"), &edited)), Flags::default()).expect(&edited);
-        assert!(config.routes[0].has_caller_state());
-        let launch = config.routes[0].command().expect("a command").launch(Some("/s"), &BTreeMap::new());
-        assert!(format!("{launch:?}").contains(expected), "{launch:?}");
-    }
-}
-
-#[test]
 fn errors_in_appended_lines_name_a_remedy() {
     let imported = convert_server(&json!({ "command": "x" })).toml;
     for (line, remedy) in [
@@ -99,33 +72,6 @@ fn errors_in_appended_lines_name_a_remedy() {
         let loaded = load(Some((Path::new("/node.toml"), &format!("{imported}{line}"))), Flags::default());
         let message = loaded.map_or_else(|errors| errors.to_string(), |config| config.warnings.concat());
         assert!(message.contains(remedy), "{line}: {message}");
-    }
-}
-
-#[test]
-fn browser_with_one_profile_gets_a_warning() {
-    for entry in [
-        json!({ "command": "npx @playwright/mcp --user-data-dir=/p" }),
-        json!({ "command": "playwright-mcp", "env": { "PLAYWRIGHT_MCP_CDP_ENDPOINT": "ws://h" } }),
-        json!({ "command": "npx chrome-devtools-mcp -u http://h" }),
-        json!({ "command": "npx chrome-devtools-mcp --autoConnect" }),
-        json!({ "command": "mcp-server-puppeteer", "env": { "PUPPETEER_LAUNCH_OPTIONS": r#"{"userDataDir":"/p"}"# } }),
-    ] {
-        let imported = convert_server(&entry);
-        assert!(imported.warnings[0].contains("same browser logins") && !imported.toml.contains("# state ="));
-    }
-}
-
-#[test]
-fn commands_keep_their_files_of_the_home_folder() {
-    for (command, expected) in [
-        (json!("docker run -v v:/data image ~/a"), "\"~/a\"]\nhome_files = [\".docker\"]"),
-        (json!("x ~ --db=~/a ~b"), r#"["x", "${env:HOME}", "--db=${env:HOME}/a", "~b"]"#),
-        (json!("uvx awslabs.core-mcp-server"), r#"# home_files = [".aws"]"#),
-        (json!(["sh", "-c", ". ~/.profile; x"]), "each caller's private folder"),
-    ] {
-        let text = convert_server(&json!({ "command": command })).toml;
-        assert!(text.contains(expected), "{text}");
     }
 }
 
@@ -145,10 +91,38 @@ fn only_a_whole_configuration_has_the_edition() {
 }
 
 #[test]
-fn browser_runs_in_project_only_if_it_names_a_file() {
-    for (options, cwd) in [("--executable-path /bin/a", json!("{state}")), ("--config a.json", json!("/p/"))]
-    {
-        let file = json!({ "a": { "command": format!("npx @playwright/mcp@latest {options}") } });
-        assert_eq!(routes(&import_at("/p/.mcp.json", &file))[0]["cwd"], cwd);
+fn only_commands_that_need_the_project_run_in_it() {
+    let project = env!("CARGO_MANIFEST_DIR");
+    let cwd = |command| {
+        let imported = import_at(format!("{project}/.mcp.json"), &json!({ "a": { "command": command } }));
+        routes(&imported)[0]["cwd"].take()
+    };
+    for command in [
+        "uvx mcp-server-git --repository .",
+        "x --db=new/a.db",
+        "x src",
+        "bin/x",
+        "uv run x",
+        "python3 -m x",
+        "docker compose run x",
+        "pnpm exec playwright-mcp",
+    ] {
+        assert_eq!(cwd(command), format!("{project}/"), "{command}");
     }
+    for command in [
+        "npx -y @scope/x@1.2 https://h/a.json",
+        "uvx awslabs.core-mcp-server",
+        "docker run -i ghcr.io/a/b",
+        "node /opt/x.js",
+        "github-mcp-server stdio",
+    ] {
+        assert_eq!(cwd(command), Value::Null, "{command}");
+    }
+}
+
+#[test]
+fn browser_finds_project_files_from_its_state_folder() {
+    let file = json!({ "a": { "command": "npx @playwright/mcp@latest --config a.json" } });
+    let route = &routes(&import_at("/p/.mcp.json", &file))[0];
+    assert_eq!([&route["command"][3], &route["cwd"]], ["/p/a.json", "{state}"]);
 }

@@ -1,0 +1,120 @@
+//! Tests that an imported file works as it is, and keeps callers apart once it has `auth`.
+
+use super::*;
+use crate::StateScope::{Caller, Session, Shared};
+use crate::{Config, ConfigErrors};
+
+const AUTH: &str = "auth.header = 'X-User'\n";
+
+/// Imports a project that this host lacks.
+fn import_project(command: &str, env: &Value) -> Imported {
+    let file = json!({ "a": { "command": command, "env": env } }).to_string();
+    import(Path::new("/no-project/.mcp.json"), file.as_bytes(), Some("/mcp")).expect("a server")
+}
+
+fn load_text(text: &str) -> Result<Config, ConfigErrors> {
+    load(Some((Path::new("/node.toml"), text)), Flags::default())
+}
+
+#[test]
+fn auth_alone_gives_each_caller_a_state() {
+    let puppeteer = json!({ "PUPPETEER_LAUNCH_OPTIONS": r#"{"userDataDir":"/mine"}"# });
+    for (command, env, open_scope, expected) in [
+        ("npx -y @modelcontextprotocol/server-memory@1", json!({}), Shared, "/s/graph.jsonl"),
+        ("mcp-server-memory", json!({ "MEMORY_FILE_PATH": "./mine.json" }), Shared, "/s/graph.jsonl"),
+        ("uvx mcp-server-sqlite", json!({}), Shared, r#""--db-path", "/s/data.db""#),
+        (
+            "npx @playwright/mcp --user-data-dir=/mine --output-dir mine",
+            json!({}),
+            Session,
+            "/s/.home/playwright",
+        ),
+        (
+            "npx chrome-devtools-mcp --userDataDir ~/mine --headless",
+            json!({}),
+            Session,
+            r#"mcp", "--headless"]"#,
+        ),
+        ("mcp-server-puppeteer", puppeteer, Session, "/s/.home/puppeteer"),
+    ] {
+        let imported = import_project(command, &env);
+        assert!(!imported.toml.contains("mine"), "{}", imported.toml);
+        assert_eq!(
+            imported.warnings.concat().contains("starts empty"),
+            format!("{command}{env}").contains("mine")
+        );
+
+        for (top, scope) in [("", open_scope), (AUTH, Caller)] {
+            let config = load_text(&format!("sandbox = false\n{top}{}", imported.toml)).expect(command);
+            let command = config.routes[0].command().expect("a command");
+            assert_eq!(command.state.scope, Some(scope));
+            assert_eq!(command.state.retention.is_some(), scope == Session);
+            let launch = command.launch(Some("/s"), &BTreeMap::new());
+            assert!(format!("{launch:?}").contains(expected), "{launch:?}");
+        }
+    }
+}
+
+#[test]
+fn misplaced_settings_share_no_state() {
+    let text = import_project("mcp-server-memory", &json!({})).toml;
+    for (text, expected) in [
+        (format!("{text}{AUTH}"), "would share the state of /a"),
+        (text.replace("state = \"caller\"", "state = true"), "state_without_auth is for"),
+    ] {
+        assert!(load_text(&text).expect_err(&text).to_string().contains(expected), "{text}");
+    }
+}
+
+#[test]
+fn warns_of_all_that_callers_still_share() {
+    for (command, env, expected) in [
+        ("playwright-mcp", json!({ "PLAYWRIGHT_MCP_CDP_ENDPOINT": "ws://h" }), "same browser logins"),
+        ("npx chrome-devtools-mcp -u http://h", json!({}), "same browser logins"),
+        ("npx chrome-devtools-mcp --autoConnect", json!({}), "same browser logins"),
+        ("mcp-server-filesystem /a", json!({}), "share the folders"),
+        ("uvx mcp-server-git", json!({}), "share the repositories"),
+        ("uvx mcp-server-sqlite --db-path /a.db", json!({}), "share the database"),
+        ("docker run -v v:/data mcp/memory", json!({}), "share all volumes"),
+        ("node a.js", json!({}), "share its cwd"),
+        ("x ~/a", json!({}), "gives all callers a of"),
+        ("x ${HOME}", json!({}), "share the whole home"),
+        ("x", json!({ "HOME": "/a" }), "share the HOME"),
+    ] {
+        let Imported { warnings, toml, .. } = import_project(command, &env);
+        assert!(warnings.concat().contains(expected) && !toml.contains("\nstate"), "{toml}");
+    }
+}
+
+#[test]
+fn paths_below_the_home_are_linked() {
+    for (command, expected, files) in [
+        ("docker run image ~/a", "docker run image ~/a", json!([".docker"])),
+        ("x ~ --db=~/a ~b ~/../c", "x ~ --db=${env:HOME}/a ~b ${env:HOME}/../c", json!(["a"])),
+        (
+            "mcp-server-filesystem ~/a/ ${userHome}/b /c",
+            "mcp-server-filesystem ~/a ~/b /c",
+            json!(["a", "b"]),
+        ),
+        ("mcp-server-filesystem", "mcp-server-filesystem ~", Value::Null),
+        ("~/bin/x", "${env:HOME}/bin/x", Value::Null),
+    ] {
+        let entry = json!({ "command": command, "env": { "HOME": "${HOME}" } });
+        let route = &routes(&convert_server(&entry))[0];
+        assert_eq!(route["command"], expected.split(' ').collect::<Value>());
+        assert_eq!(route["home_files"], files);
+    }
+}
+
+#[test]
+fn says_what_the_private_home_changes() {
+    for (command, expected) in [
+        (json!("x"), "a server's own restrictions"),
+        (json!("x"), "deleted when its process ends"),
+        (json!("uvx awslabs.core-mcp-server"), r#"# home_files = [".aws"]"#),
+        (json!(["sh", "-c", ". ~/.profile; x"]), "each caller's private folder"),
+    ] {
+        let text = convert_server(&json!({ "command": command })).toml;
+        assert!(text.contains(expected), "{text}");
+    }
+}
