@@ -13,7 +13,7 @@
 x-node: &node
   image: ringway-runtimes:0.6.0
   environment:
-    RINGWAY_EDITION: "2027"
+    RINGWAY_EDITION: "2027.1"
     RINGWAY_SECRET: ${RINGWAY_SECRET:?see the head of this file; use the same secret each time}
     RINGWAY_DRAIN_TIMEOUT: ${DRAIN_MINUTES:-1}m
     RINGWAY_SEEDS: ringway:7400

@@ -12,7 +12,7 @@ services:
   ringway:
     image: ringway:0.6.0
     environment:
-      RINGWAY_EDITION: "2027"
+      RINGWAY_EDITION: "2027.1"
       RINGWAY_SECRET: ${RINGWAY_SECRET:?see the head of this file}
       RINGWAY_DRAIN_TIMEOUT: ${DRAIN_MINUTES:-1}m
       RINGWAY_SEEDS: ringway:7400

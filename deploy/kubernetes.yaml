@@ -5,7 +5,7 @@
 #       --from-literal=admin.token="$(openssl rand -hex 32)"
 #   kubectl apply -f deploy/kubernetes.yaml
 #
-# To update an installation of 0.4.0 and keep its defaults, remove `edition` from the ConfigMap.
+# To update an installation and keep its defaults, keep the `edition` of its ConfigMap: 2027 in 0.5.0, none in 0.4.0.
 #
 # Made from deploy/helm/ringway; a test compares the two.
 ---
@@ -62,10 +62,10 @@ metadata:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
     app.kubernetes.io/version: "0.6.0"
-  annotations: { ringway/edition: "2027" }
+  annotations: { ringway/edition: "2027.1" }
 data:
   node.toml: |-
-    edition = "2027"
+    edition = "2027.1"
     upstream = ["http://ringway-servers:3001/mcp"]
 
 ---
@@ -136,8 +136,8 @@ metadata:
     app.kubernetes.io/instance: "ringway"
     app.kubernetes.io/version: "0.6.0"
   annotations:
-    checksum/pod: "709578c9c91e4235af57e2771f2e6104bbe534cc31fc6826601d5affacc4ba6b"
-    ringway/edition: "2027"
+    checksum/pod: "7c86eeba8c6adbe891d27af04508ce19f9281ff4db9fca52ab9cee1b897bd199"
+    ringway/edition: "2027.1"
 spec:
   serviceName: ringway-peers
   replicas: 3
@@ -154,7 +154,7 @@ spec:
         app.kubernetes.io/name: ringway
         app.kubernetes.io/version: 0.6.0
       annotations:
-        checksum/config: 05075d97e2ca6a9c0dc16c4c99eeab832dc47c2acc4d6323de76d58b694fca7e
+        checksum/config: a781ea6389dbc48e2a2060e587d383517fbd9d0e4b9b954fabeef62341f35e8a
         traffic.sidecar.istio.io/excludeInboundPorts: "7400"
         traffic.sidecar.istio.io/excludeOutboundPorts: "7400"
     spec:

@@ -11,7 +11,7 @@ use cluster_tests::real::mcp::{self, Session};
 use cluster_tests::real::process::{Process, Ready};
 use cluster_tests::real::upstream::Upstream;
 use cluster_tests::real::wait::{wait_for, wait_until};
-use cluster_tests::real::{places, ports};
+use cluster_tests::real::{places, ports, system};
 use serde_json::json;
 use tokio::process::Command;
 
@@ -38,7 +38,9 @@ impl Example {
     async fn copy(file: &str) -> Example {
         let dir = places::scratch("example").unwrap();
         let config = dir.join(file);
-        std::fs::copy(examples_dir().join(file), &config).unwrap();
+        let text = std::fs::read_to_string(examples_dir().join(file)).unwrap();
+        let text = if system::is_portable() { text.replace("# sandbox =", "sandbox =") } else { text };
+        std::fs::write(&config, text).unwrap();
         std::os::unix::fs::symlink(binaries::ringway().await.unwrap(), dir.join("ringway")).unwrap();
         Example { dir, config }
     }

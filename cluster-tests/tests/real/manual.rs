@@ -5,7 +5,7 @@ mod tutorial;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use cluster_tests::real::{Authority, places, run_ringway};
+use cluster_tests::real::{Authority, places, run_ringway, system};
 
 /// Links in the messages, charts and packages of released versions, which users still follow.
 const RELEASED_LINKS: &[&str] = &[
@@ -118,7 +118,9 @@ async fn documented_configs_are_valid() {
     for page in doc_pages() {
         for block in page.blocks("toml") {
             let file = authority.dir.join("node.toml");
-            std::fs::write(&file, &block.code).unwrap();
+            let lacks_consent = system::is_portable() && !block.code.contains("sandbox =");
+            let consent = if lacks_consent { "sandbox = false\n" } else { "" };
+            std::fs::write(&file, format!("{consent}{}", block.code)).unwrap();
             let said = run_ringway(&["check", file.to_str().unwrap()]).await.unwrap();
             if said.code != Some(0) {
                 wrong += &format!("{}:{}: {}\n", page.file.display(), block.line, said.stderr);

@@ -26,7 +26,7 @@ locals {
   cluster_secret = "rwsec1.${replace(replace(trimsuffix(random_bytes.cluster_secret.base64, "="), "+", "-"), "/", "_")}"
 
   settings = {
-    RINGWAY_EDITION = "2027"
+    RINGWAY_EDITION = "2027.1"
     # The replicas of an app can't reach each other, so each node serves any session from its id.
     RINGWAY_ISOLATED = "true"
     RINGWAY_UPSTREAM = var.upstream

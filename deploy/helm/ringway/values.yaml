@@ -13,8 +13,8 @@ upstream: http://mcp:3001/mcp
 # A whole configuration instead, as TOML: docs/configuration.md. Route changes apply without a restart.
 config: ""
 
-# The edition of the nodes' defaults: "2027" or "2026". If this is empty and `config` names none, `helm install` chooses
-# "2027", and upgrades keep what is installed. `helm template` and Argo CD choose "2026", so set it there.
+# The edition of the nodes' defaults: "2027.1", "2027" or "2026". If this is empty and `config` names none, `helm install`
+# chooses "2027.1", and upgrades keep what is installed. `helm template` and Argo CD choose "2026", so set it there.
 edition: ""
 
 replicas: 3
@@ -60,7 +60,7 @@ backup:
   interval: 2s
   readOnly: false         # restore from the backup, but never change it
 
-# In edition 2027, a route with state needs `persistence` or `backup`. This accepts the risk of having neither.
+# From edition 2027, a route with state needs `persistence` or `backup`. This accepts the risk of having neither.
 acceptEphemeralState: false
 
 # How long a node may take to finish its calls and hand over its sessions: the nodes' drain_timeout. The pods' grace

@@ -13,9 +13,11 @@ use super::{STATE_ROUTE, chart, helm, stdout_of};
 const APPLY_METHODS: [(&str, &str); 2] =
     [("server", "--server-side=true"), ("client", "--server-side=false")];
 
-async fn chart_0_4_0() -> PathBuf {
+async fn released_chart(version: &str) -> PathBuf {
+    let mut releases = include_str!("../../../released/commits").lines();
+    let commit = releases.find_map(|line| line.strip_prefix(version)).unwrap().trim();
     let mut git = Command::new("git");
-    git.args(["archive", "44540015:deploy/helm/ringway"]).current_dir(places::workspace());
+    git.args(["archive", &format!("{commit}:deploy/helm/ringway")]).current_dir(places::workspace());
     let archive = stdout_of(git.output().await.unwrap());
     let dir = places::scratch("chart").unwrap();
     tar::Archive::new(archive.as_bytes()).unpack(&dir).unwrap();
@@ -97,7 +99,8 @@ async fn each_value_turns_on_and_off_again() {
 #[ignore = "needs Helm and Kubernetes"]
 async fn rollbacks_restore_the_stateful_set() {
     let server = ApiServer::start().await;
-    let charts: [(&str, &Path); 2] = [("old", &chart_0_4_0().await), ("new", &chart())];
+    let charts: [(&str, &Path); 3] =
+        [("v4", &released_chart("0.4.0").await), ("v5", &released_chart("0.5.0").await), ("new", &chart())];
     for (method, flag) in APPLY_METHODS {
         for (age, first_chart) in charts {
             let release = server.release(&format!("{method}-{age}")).await;
@@ -133,7 +136,7 @@ async fn autoscaling_keeps_the_live_count() {
         assert_eq!(release.spec().await["replicas"], 7);
 
         let old = server.release(&format!("{method}-old")).await;
-        stdout_of(old.try_upgrade(&chart_0_4_0().await, flag, &autoscaling).await);
+        stdout_of(old.try_upgrade(&released_chart("0.4.0").await, flag, &autoscaling).await);
         old.run("kubectl scale statefulset ringway --replicas 4").await;
         old.upgrade("--reuse-values", json!({})).await;
         old.run("helm rollback ringway").await;
@@ -155,7 +158,9 @@ async fn autoscaling_keeps_the_live_count() {
 async fn upgrades_keep_the_memory_request_of_0_4_0() {
     let server = ApiServer::start().await;
     let values = json!({ "config": "route = [{ path = '/a', command = ['a'] }]" });
-    for (age, first_chart, request) in [("old", chart_0_4_0().await, "64Mi"), ("new", chart(), "1Gi")] {
+    for (age, first_chart, request) in
+        [("old", released_chart("0.4.0").await, "64Mi"), ("new", chart(), "1Gi")]
+    {
         let release = server.release(age).await;
         stdout_of(release.try_upgrade(&first_chart, "", &values).await);
         for flag in ["--reuse-values", "--reset-values"] {
@@ -171,48 +176,48 @@ async fn upgrades_keep_the_memory_request_of_0_4_0() {
     }
 }
 
-async fn has_edition(release: &Release<'_>) -> bool {
+async fn edition(release: &Release<'_>) -> String {
     let maps = release.get("configmaps").await;
     let config = maps["items"][0]["data"]["node.toml"].as_str().unwrap();
     assert!(config.matches("edition").count() <= 1, "{config}");
-    config.starts_with("edition = \"2027\"\n")
+    config.strip_prefix("edition = \"").and_then(|rest| rest.split('"').next()).unwrap_or("2026").to_owned()
 }
 
 #[tokio::test]
 #[ignore = "needs Helm and Kubernetes"]
 async fn installations_keep_their_edition() {
     let server = ApiServer::start().await;
-    let old_image = json!({ "image": { "tag": "0.4.0" } });
-    let new = server.release("new").await;
-    new.upgrade("", json!({})).await;
-    new.assert_refused(old_image.clone(), "needs Ringway 0.5.0").await;
-    let old = server.release("old").await;
-    stdout_of(old.try_upgrade(&chart_0_4_0().await, "", &json!({})).await);
-    let pinned = server.release("pinned").await;
-    pinned.upgrade("", old_image).await;
-
-    for (release, expected, opposite) in [
-        (&new, true, json!({ "edition": "2026" })),
-        (&old, false, json!({ "edition": 2027 })),
-        (&pinned, false, json!({ "config": "edition = \"2027\"\n" })),
+    let image = |tag| json!({ "image": { "tag": tag } });
+    for (name, first_chart, values, expected, change, changed) in [
+        ("new", chart(), json!({}), "2027.1", json!({ "edition": "2026" }), "2026"),
+        ("chart-4", released_chart("0.4.0").await, json!({}), "2026", json!({ "edition": 2027 }), "2027"),
+        ("chart-5", released_chart("0.5.0").await, json!({}), "2027", json!({ "edition": 2027.1 }), "2027.1"),
+        ("image-4", chart(), image("0.4.0"), "2026", json!({ "config": "edition = \"2027\"\n" }), "2027"),
+        ("image-5", chart(), image("0.5.0"), "2027", json!({ "edition": "2027.1" }), "2027.1"),
     ] {
+        let release = server.release(name).await;
+        stdout_of(release.try_upgrade(&first_chart, "", &values).await);
+        if expected != "2026" {
+            release.assert_refused(image("0.4.0"), &format!("edition {expected} needs Ringway")).await;
+        }
+
         for (flags, values, expected) in [
             ("--reuse-values", json!({ "config": "log = 'debug'" }), expected),
             ("--reset-values", json!({ "nameOverride": "renamed" }), expected),
-            ("--reset-values", opposite, !expected),
-            ("--reset-values", json!({}), !expected),
+            ("--reset-values", change, changed),
+            ("--reset-values", json!({}), changed),
         ] {
             release.upgrade(flags, values.clone()).await;
-            assert_eq!(has_edition(release).await, expected, "{flags} {values}");
+            assert_eq!(edition(&release).await, expected, "{flags} {values}");
         }
         release.run("helm rollback ringway 1").await;
         release.upgrade("--reset-values", json!({})).await;
-        assert_eq!(has_edition(release).await, expected);
+        assert_eq!(edition(&release).await, expected);
 
         // Adding volumes takes a new StatefulSet.
         release.run("kubectl delete statefulset ringway").await;
         release.upgrade("", json!({ "persistence": { "enabled": true } })).await;
-        assert_eq!(has_edition(release).await, expected);
+        assert_eq!(edition(&release).await, expected);
     }
 }
 

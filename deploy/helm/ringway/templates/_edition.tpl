@@ -1,7 +1,10 @@
-{{/* Not empty if the image is known to be older than 0.5.0. The tag of a derived image is not Ringway's version. */}}
-{{- define "ringway.predatesEditions" -}}
+{{/* The last edition of an image that is known to be old. The tag of a derived image is not Ringway's version. */}}
+{{- define "ringway.editionLimit" -}}
 {{- with .Values.image }}
-  {{- if and (has (base .repository) (list "ringway" "ringway-runtimes")) (regexMatch `^v?0\.[1-4]\.\d` (toString .tag)) }}true{{ end }}
+  {{- if has (base .repository) (list "ringway" "ringway-runtimes") }}
+    {{- if regexMatch `^v?0\.[1-4]\.\d` (toString .tag) }}2026{{ end }}
+    {{- if regexMatch `^v?0\.5\.\d` (toString .tag) }}2027{{ end }}
+  {{- end }}
 {{- end }}
 {{- end }}
 
@@ -21,18 +24,20 @@ new, and so adds no edition.
   {{- $edition = . }}
 {{- end }}
 
+{{- $limit := include "ringway.editionLimit" . }}
 {{- if not $edition }}
   {{- $live := include "ringway.live" . | fromJson }}
   {{- with $live.statefulSet | default $live.configMap }}
     {{- $edition = dig "annotations" "ringway/edition" "" .metadata }}
   {{- else }}
-    {{- if and (include "ringway.hasCluster" .) (not (include "ringway.predatesEditions" .)) }}{{ $edition = "2027" }}{{ end }}
+    {{- if include "ringway.hasCluster" . }}{{ $edition = $limit | default "2027.1" }}{{ end }}
   {{- end }}
 {{- end }}
 
 {{- if not (has $edition (list "" "2026")) }}
-  {{- if include "ringway.predatesEditions" . }}
-    {{- fail (printf "edition %s needs Ringway 0.5.0 or later, but image.tag is %s. To give up the edition's safe defaults, set edition=2026" $edition .Values.image.tag) }}
+  {{- if and $limit (gt $edition $limit) }}
+    {{- $needed := eq $edition "2027" | ternary "0.5.0" "0.6.0" }}
+    {{- fail (printf "edition %s needs Ringway %s or later, but image.tag is %s. To give up the edition's safe defaults, set edition=%s" $edition $needed .Values.image.tag $limit) }}
   {{- end }}
   {{- $edition }}
 {{- end }}
