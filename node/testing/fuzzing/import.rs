@@ -44,7 +44,7 @@ pub fn import(bytes: &[u8]) {
 
     let errors = load(Some((Path::new("/nowhere-at-all/node.toml"), text)), Flags::default()).err();
     for error in errors.unwrap_or_default().0 {
-        let message = error.message;
+        let message = error.message.split("; provide the value").next().unwrap_or_default();
         assert!(
             message.ends_with("is not set") || message.ends_with("no such directory"),
             "{message}\n{text}"

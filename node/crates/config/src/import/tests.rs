@@ -18,7 +18,7 @@ fn convert(file: &str) -> Imported {
     for error in errors.unwrap_or_default().0 {
         let message = error.message.to_lowercase();
         assert!(
-            message.contains("is not set") || message.contains("no such"),
+            ["is not set", "no such", "does not exist"].iter().any(|cause| message.contains(cause)),
             "{message}\n{}",
             imported.toml
         );
