@@ -6,6 +6,7 @@
 
 use std::fmt::Display;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -17,6 +18,9 @@ const FAILED_READS_MAX: u32 = 5;
 
 type FaultHandler = Box<dyn Fn(&'static str, String) + Send + Sync>;
 
+/// A file's device, inode, length and time of its last change, which can be read without a descriptor.
+type FileStamp = (u64, u64, u64, i64, i64);
+
 static FAULT_HANDLER: OnceLock<FaultHandler> = OnceLock::new();
 
 /// Files that are reloaded together, such as a certificate and its key.
@@ -24,6 +28,8 @@ static FAULT_HANDLER: OnceLock<FaultHandler> = OnceLock::new();
 pub struct WatchedFiles {
     paths: Vec<PathBuf>,
     last_contents: Option<Vec<Vec<u8>>>,
+    /// Taken before the latest read that has returned `last_contents`.
+    last_stamps: Option<Vec<FileStamp>>,
     failed_reads: u32,
 }
 
@@ -37,7 +43,7 @@ impl WatchedFiles {
 
     /// Returns a watcher for which the present contents count as a change.
     pub fn unread(paths: Vec<PathBuf>) -> Self {
-        Self { paths, last_contents: None, failed_reads: 0 }
+        Self { paths, last_contents: None, last_stamps: None, failed_reads: 0 }
     }
 
     pub fn paths(&self) -> impl Iterator<Item = &Path> {
@@ -46,9 +52,10 @@ impl WatchedFiles {
 
     /// Reads the files now, whether or not they have changed.
     pub async fn read_now(&mut self) -> io::Result<Vec<Vec<u8>>> {
+        let stamps = self.stamps().await;
         let read = self.read_all().await;
         let contents = read.map_err(|(path, error)| error_with_path(path, &error))?;
-        self.last_contents = Some(contents.clone());
+        (self.last_contents, self.last_stamps) = (Some(contents.clone()), stamps);
         Ok(contents)
     }
 
@@ -73,22 +80,38 @@ impl WatchedFiles {
         let mut candidate = None;
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
+            let stamps = self.stamps().await;
             let read = self.read_all().await.map_err(|(path, error)| (path.to_owned(), error));
+            if read.is_err() && stamps.is_some() && stamps == self.last_stamps {
+                continue; // the contents are known, as when the node has run out of descriptors
+            }
+
             self.failed_reads = if read.is_ok() { 0 } else { self.failed_reads.saturating_add(1) };
             match read {
                 Err((path, error)) if self.failed_reads == FAILED_READS_MAX => {
-                    self.last_contents = None;
+                    (self.last_contents, self.last_stamps) = (None, None);
                     return Err((path, io::Error::other(format!("the file can't be read: {error}"))));
                 }
                 Err(_) => candidate = None,
-                Ok(contents) if self.last_contents.as_ref() == Some(&contents) => candidate = None,
+                Ok(contents) if self.last_contents.as_ref() == Some(&contents) => {
+                    (candidate, self.last_stamps) = (None, stamps)
+                }
                 Ok(contents) if candidate.as_ref() == Some(&contents) => {
-                    self.last_contents = candidate;
+                    (self.last_contents, self.last_stamps) = (candidate, stamps);
                     return Ok(contents);
                 }
                 Ok(contents) => candidate = Some(contents),
             }
         }
+    }
+
+    async fn stamps(&self) -> Option<Vec<FileStamp>> {
+        let mut stamps = Vec::with_capacity(self.paths.len());
+        for path in &self.paths {
+            let file = tokio::fs::metadata(path).await.ok()?;
+            stamps.push((file.dev(), file.ino(), file.len(), file.ctime(), file.ctime_nsec()));
+        }
+        Some(stamps)
     }
 
     async fn read_all(&self) -> Result<Vec<Vec<u8>>, (&Path, io::Error)> {
@@ -172,6 +195,17 @@ mod tests {
         );
         assert!(WatchedFiles::read(vec![dir.join("absent")]).is_err());
         std::fs::remove_dir_all(&dir).expect("it is ours");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failed_reads_count_only_after_a_change() -> io::Result<()> {
+        let unreadable = tempfile::tempdir()?;
+        let mut watched = WatchedFiles::unread(vec![unreadable.path().to_owned()]);
+        watched.last_stamps = watched.stamps().await;
+        assert!(tokio::time::timeout(POLL_INTERVAL * 20, watched.next_change()).await.is_err());
+        unreadable.close()?;
+        assert!(watched.next_change().await.is_err());
+        Ok(())
     }
 
     #[tokio::test(start_paused = true)]
