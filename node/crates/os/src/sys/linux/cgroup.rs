@@ -2,9 +2,9 @@
 
 use super::procfs::named_value;
 use crate::sys::{MemorySource, MemorySpace};
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::{fs, io};
 
 /// Version 1 shows the absence of a limit as almost `i64::MAX`.
 const UNLIMITED: u64 = 1 << 62;
@@ -32,13 +32,17 @@ pub(super) struct Cgroup<'a> {
 
 impl<'a> Cgroup<'a> {
     /// Returns the cgroup that this process is in now.
-    pub(super) fn current() -> Option<Self> {
+    pub(super) fn current() -> io::Result<Option<Self>> {
         static MOUNTS: OnceLock<Vec<Mount>> = OnceLock::new();
-        if MOUNTS.get().is_none() {
-            let table = fs::read("/proc/self/mountinfo").ok()?;
-            MOUNTS.get_or_init(|| String::from_utf8_lossy(&table).lines().filter_map(Mount::parse).collect());
-        }
-        Self::locate(&fs::read_to_string("/proc/self/cgroup").ok()?, MOUNTS.get()?)
+        let process = Path::new("/proc/self");
+        let mounts = match MOUNTS.get() {
+            Some(mounts) => mounts,
+            None => {
+                let table = read(process, "mountinfo")?;
+                MOUNTS.get_or_init(|| table.lines().filter_map(Mount::parse).collect())
+            }
+        };
+        Ok(Self::locate(&read(process, "cgroup")?, mounts))
     }
 
     /// Each line of `membership` is `number:controllers:path`. Version 2 has the controllers that no line names.
@@ -60,20 +64,21 @@ impl<'a> Cgroup<'a> {
     }
 
     /// Returns what the limits of this cgroup and its ancestors leave, if there are any.
-    pub(super) fn space(&self) -> Option<MemorySpace> {
-        let spaces = self.ancestors().filter_map(|dir| match self.mount.version {
+    pub(super) fn space(&self) -> io::Result<Option<MemorySpace>> {
+        let spaces = self.ancestors().map(|dir| match self.mount.version {
             Version::V1 => space_v1(dir, dir == self.dir),
             Version::V2 => space_v2(dir),
         });
-        spaces.reduce(MemorySpace::intersect)
+        Ok(spaces.collect::<io::Result<Vec<_>>>()?.into_iter().flatten().reduce(MemorySpace::intersect))
     }
 
-    pub(super) fn oom_kills(&self) -> Option<u64> {
+    pub(super) fn oom_kills(&self) -> io::Result<Option<u64>> {
         let file = match self.mount.version {
             Version::V1 => "memory.oom_control",
             Version::V2 => "memory.events",
         };
-        self.ancestors().find_map(|dir| named_value(&read(dir, file)?, "oom_kill"))
+        let count = |dir| read(dir, file).map(|events| named_value(&events, "oom_kill"));
+        self.ancestors().map(count).find_map(Result::transpose).transpose()
     }
 
     fn ancestors(&self) -> impl Iterator<Item = &Path> {
@@ -96,47 +101,55 @@ impl Mount {
     }
 }
 
-fn space_v1(dir: &Path, is_own: bool) -> Option<MemorySpace> {
-    let limit = read_number(dir, "memory.limit_in_bytes").filter(|limit| is_own || *limit < UNLIMITED)?;
-    let (usage, stat) = read_usage(dir, "memory.usage_in_bytes")?;
+fn space_v1(dir: &Path, is_own: bool) -> io::Result<Option<MemorySpace>> {
+    let limit = read_number(dir, "memory.limit_in_bytes")?;
+    let Some(limit) = limit.filter(|limit| is_own || *limit < UNLIMITED) else { return Ok(None) };
+    let Some((usage, stat)) = read_usage(dir, "memory.usage_in_bytes")? else { return Ok(None) };
     // This covers the ancestors that a container can't see.
     let limit = named_value(&stat, "hierarchical_memory_limit").unwrap_or(limit);
 
     // Version 1 does not break down kernel memory. Where that is large, it is mostly the cache of file names.
-    let kernel = read_number(dir, "memory.kmem.usage_in_bytes").unwrap_or(0);
+    let kernel = read_number(dir, "memory.kmem.usage_in_bytes")?.unwrap_or(0);
     let reclaimable = sum(&stat, &["total_active_file", "total_inactive_file"]) + kernel;
     let used = usage.saturating_sub(reclaimable).max(sum(&stat, &["total_rss", "total_shmem"]));
     let free = limit.saturating_sub(used);
-    (limit < UNLIMITED).then_some(MemorySpace { limit, free, source: MemorySource::CgroupV1 })
+    Ok((limit < UNLIMITED).then_some(MemorySpace { limit, free, source: MemorySource::CgroupV1 }))
 }
 
-fn space_v2(dir: &Path) -> Option<MemorySpace> {
+fn space_v2(dir: &Path) -> io::Result<Option<MemorySpace>> {
     // Above `memory.high`, the kernel stalls every process that allocates, including the node.
-    let limit = ["memory.max", "memory.high"].iter().filter_map(|file| read_number(dir, file)).min()?;
-    let (usage, stat) = read_usage(dir, "memory.current")?;
+    let limits = [read_number(dir, "memory.max")?, read_number(dir, "memory.high")?];
+    let Some(limit) = limits.into_iter().flatten().min() else { return Ok(None) };
+    let Some((usage, stat)) = read_usage(dir, "memory.current")? else { return Ok(None) };
     let reclaimable = sum(&stat, &["active_file", "inactive_file", "slab_reclaimable"]);
     let used = usage.saturating_sub(reclaimable).max(sum(&stat, &["anon", "shmem"]));
-    Some(MemorySpace { limit, free: limit.saturating_sub(used), source: MemorySource::CgroupV2 })
+    Ok(Some(MemorySpace { limit, free: limit.saturating_sub(used), source: MemorySource::CgroupV2 }))
 }
 
 /// Returns the usage and the statistics. Reads the usage twice, so that cache that comes or goes meanwhile does not
 /// count as used.
-fn read_usage(dir: &Path, file: &str) -> Option<(u64, String)> {
+fn read_usage(dir: &Path, file: &str) -> io::Result<Option<(u64, String)>> {
     let before = read_number(dir, file)?;
     let stat = read(dir, "memory.stat")?;
-    Some((before.min(read_number(dir, file)?), stat))
+    Ok(before.min(read_number(dir, file)?).map(|usage| (usage, stat)))
 }
 
 fn sum(stat: &str, names: &[&str]) -> u64 {
     names.iter().filter_map(|name| named_value(stat, name)).sum()
 }
 
-fn read(dir: &Path, file: &str) -> Option<String> {
-    fs::read_to_string(dir.join(file)).ok()
+/// Returns no text for a file that this system does not offer to the node. Any other failure says nothing about a limit.
+fn read(dir: &Path, file: &str) -> io::Result<String> {
+    match fs::read(dir.join(file)) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {
+            Ok(String::new())
+        }
+        bytes => Ok(String::from_utf8_lossy(&bytes?).into_owned()),
+    }
 }
 
-fn read_number(dir: &Path, file: &str) -> Option<u64> {
-    read(dir, file)?.trim().parse().ok()
+fn read_number(dir: &Path, file: &str) -> io::Result<Option<u64>> {
+    Ok(read(dir, file)?.trim().parse().ok())
 }
 
 fn lists(list: &str, name: &str) -> bool {
@@ -156,7 +169,10 @@ mod tests {
 
     fn limit_and_free(version: Version, point: &Path, path: &str) -> Option<(u64, u64)> {
         let mount = &Mount { version, root: "/".into(), point: point.into() };
-        Cgroup { mount, dir: point.join(path) }.space().map(|space| (space.limit, space.free))
+        Cgroup { mount, dir: point.join(path) }
+            .space()
+            .expect("readable")
+            .map(|space| (space.limit, space.free))
     }
 
     #[test]
@@ -192,6 +208,13 @@ mod tests {
         assert_eq!(space(), Some((500, 360)), "the statistics still show a dropped cache");
         write(parent, &[("max", "2000\n"), ("current", "1900\n"), ("stat", "")]);
         assert_eq!(space(), Some((500, 100)));
+    }
+
+    #[test]
+    fn unreadable_limit_is_unknown() {
+        let root = tempfile::tempdir().expect("a directory");
+        fs::create_dir(root.path().join("memory.max")).expect("a directory");
+        assert!(space_v2(root.path()).is_err());
     }
 
     #[test]

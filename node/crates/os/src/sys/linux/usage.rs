@@ -20,7 +20,7 @@ const SHM_DIR: &str = "/dev/shm";
 
 pub(super) fn memory() -> Option<MemoryReading> {
     let machine = parse_meminfo(&fs::read_to_string("/proc/meminfo").ok()?)?;
-    let cgroup = Cgroup::current().and_then(|cgroup| cgroup.space());
+    let cgroup = Cgroup::current().ok()?.map_or(Ok(None), |cgroup| cgroup.space()).ok()?;
     let space = cgroup.map_or(machine.space, |cgroup| cgroup.intersect(machine.space));
     Some(MemoryReading { space, ..machine })
 }
@@ -37,7 +37,7 @@ fn parse_meminfo(text: &str) -> Option<MemoryReading> {
 }
 
 pub(super) fn oom_kills() -> Option<u64> {
-    let of_cgroup = Cgroup::current().and_then(|cgroup| cgroup.oom_kills());
+    let of_cgroup = Cgroup::current().ok()?.map_or(Ok(None), |cgroup| cgroup.oom_kills()).ok()?;
     of_cgroup.or_else(|| named_value(&fs::read_to_string("/proc/vmstat").ok()?, "oom_kill"))
 }
 
