@@ -7,7 +7,7 @@ use cluster_tests::real::http::{self, Client};
 use cluster_tests::real::{Cluster, Plan, Session, places};
 
 use crate::prepare::api_keys;
-use crate::sandbox::{SHELL, Shell, wait_for_log};
+use crate::sandbox::{SHELL, Shell};
 
 /// Returns a cluster that has yet to start its node `a`, with this version of Landlock.
 async fn prepare(version: u8) -> Cluster {
@@ -41,9 +41,9 @@ async fn older_kernel_hides_files_and_needs_an_admin_token() {
         configure(&cluster, "");
         cluster.join("a").await.unwrap();
         configure(&cluster, &format!("auth.api_keys = '{keys}'"));
-        wait_for_log(&cluster, "set admin_token_file").await;
+        cluster.wait_for_log("a", "set admin_token_file").await;
         configure(&cluster, &format!("auth.api_keys = '{keys}'\nadmin_token_file = 'token'"));
-        wait_for_log(&cluster, "restart this node, so that its admin token applies").await;
+        cluster.wait_for_log("a", "restart this node, so that its admin token applies").await;
 
         cluster.kill("a").await.unwrap();
         cluster.add("a", &[]).await.unwrap();
@@ -67,7 +67,7 @@ async fn kernel_without_landlock_needs_one_line_once_there_are_users() {
     configure(&cluster, "");
     cluster.join("a").await.unwrap();
     configure(&cluster, &format!("auth.api_keys = '{keys}'"));
-    wait_for_log(&cluster, "write sandbox = false at the top of the file").await;
+    cluster.wait_for_log("a", "write sandbox = false at the top of the file").await;
 
     cluster.kill("a").await.unwrap();
     configure(&cluster, &format!("auth.api_keys = '{keys}'\nsandbox = false"));

@@ -145,11 +145,6 @@ async fn start_with_own_etc(wrapper: &[&str]) -> (Cluster, PathBuf) {
     (Plan::nodes(1).config(config).wrapper("a", prefix).start().await.unwrap(), etc)
 }
 
-pub(crate) async fn wait_for_log(cluster: &Cluster, text: &str) {
-    let is_logged = async || cluster.node("a").process.log().contains(text);
-    wait_until(&format!("the log says {text:?}"), Duration::from_secs(30), is_logged).await;
-}
-
 #[tokio::test]
 #[ignore = "needs root, and Linux 6.7 with Landlock"]
 async fn sandbox_reads_changed_files_of_etc_as_root() {
@@ -201,8 +196,8 @@ async fn sandbox_hides_rotated_files_of_etc_as_root() {
     assert_denied(&["ringway/token", "former-token", "hard-link", "symlink"]).await;
     assert_denied(&["ringway/key", "keys/v1/key", "v2/key"]).await;
     assert_denied(&["ringway/token.new", "ringway.new/token", "ringway/staged", "staged"]).await;
-    wait_for_log(&cluster, "can't read /etc/ringway/staged until it restarts").await;
-    wait_for_log(&cluster, "can't read /etc/staged until it restarts").await;
+    cluster.wait_for_log("a", "can't read /etc/ringway/staged until it restarts").await;
+    cluster.wait_for_log("a", "can't read /etc/staged until it restarts").await;
 
     fs::rename(etc.join("ringway"), etc.join("former")).unwrap();
     fs::rename(etc.join("ringway.new"), etc.join("ringway")).unwrap();
@@ -225,7 +220,7 @@ async fn sandbox_logs_etc_changes_that_it_cannot_follow_as_root() {
     assert_eq!(shell.run("cat /etc/hosts").await, "first");
     assert!(!cluster.node("a").process.log().contains("can't read"));
     replace(&etc.join("hosts"), "second", 0o644);
-    wait_for_log(&cluster, "can't read the files that have just changed in /etc").await;
+    cluster.wait_for_log("a", "can't read the files that have just changed in /etc").await;
     assert!(!shell.succeeds("cat /etc/ringway/token").await);
 }
 

@@ -20,7 +20,6 @@ use tokio::task::JoinSet;
 use user::User;
 
 use crate::prepare::api_keys;
-use crate::sandbox::wait_for_log;
 
 const NEWEST_EDITION: &str = "2027.1";
 const NODES: [&str; 3] = ["a", "b", "c"];
@@ -163,7 +162,7 @@ async fn users_stay_apart(event: Event) {
     }
     assert_eq!(site.leaks(), BTreeSet::new());
     site.assert_owners_saw_their_markers();
-    wait_for_log(&site.cluster, "another node runs on this machine").await;
+    site.cluster.wait_for_log("a", "another node runs on this machine").await;
 }
 
 #[tokio::test]
