@@ -1,8 +1,9 @@
-//! The two causes of a member's failure that are no outage: the caller has sent no key, or the node is full.
+//! The causes of a member's failure that are no outage: the caller has sent no key, the caller's own process does not
+//! start, or the node is full.
 
 use crate::list_cache::ListCacheKey;
 use crate::member::Member;
-use crate::reply::Failure;
+use crate::reply::{Failure, FailureSource};
 use proto::id::RouteId;
 use proto::wire::Reason;
 use ringway_http::headers::Headers;
@@ -22,7 +23,7 @@ impl Member {
     pub(crate) fn record_obstacles(&self, method: Method, failure: Option<&Failure>, headers: &Arc<Headers>) {
         let mut obstacles = self.obstacles.locked();
         obstacles.overloads.retain(|(refused, _)| *refused != method);
-        if let Some(failure) = failure.filter(|failure| failure.is_node_full) {
+        if let Some(failure) = failure.filter(|failure| failure.source == FailureSource::FullNode) {
             obstacles.overloads.push((method, failure.clone()));
         }
         if opens_member(method) {
@@ -35,6 +36,13 @@ impl Member {
     pub(crate) fn awaits_caller_value(&self) -> bool {
         let failed = self.obstacles.locked().keyless_attempt;
         failed.is_some() && failed == self.attempt_key(&self.context.latest_headers())
+    }
+
+    /// Returns whether `failure` comes from a process that may fail only for this caller, as with a wrong key.
+    pub(crate) fn is_personal_failure(&self, failure: &Failure) -> bool {
+        let route = self.context.client.gateway.route(RouteId::from_path(&self.path));
+        failure.source == FailureSource::Server
+            && route.is_some_and(|route| route.command().is_some() && route.is_personal())
     }
 
     /// Returns the refusal, if a full node has kept the member from opening or from answering `method`.
@@ -54,10 +62,7 @@ impl Member {
             return false;
         };
         let is_servers_refusal = if route.command().is_some() {
-            !matches!(
-                failure.reason,
-                Reason::Overloaded | Reason::Limited(_) | Reason::OutOfMemory | Reason::OutOfDisk
-            )
+            failure.source == FailureSource::Server
         } else {
             matches!(failure.reason, Reason::UpstreamStatus(400..=403))
         };

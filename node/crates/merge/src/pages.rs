@@ -41,7 +41,7 @@ pub(crate) async fn fetch(
             if mcp::error_code(&response) == Some(METHOD_NOT_FOUND) {
                 return Ok(Pages { items, is_whole: true });
             }
-            return Err(invalid(&error_message(&response).unwrap_or_default()).with_overload_of(&response));
+            return Err(invalid(&error_message(&response).unwrap_or_default()).with_source_of(&response));
         };
 
         let page = mcp::value_at(result, &[field]).unwrap_or_default();

@@ -29,18 +29,27 @@ pub(crate) type ErrorResponse = Message;
 pub(crate) struct Failure {
     pub(crate) reason: Reason,
     may_have_run: bool,
-    /// Whether the request met a limit of the whole node, instead of a limit or fault of the member.
-    pub(crate) is_node_full: bool,
+    pub(crate) source: FailureSource,
     pub(crate) detail: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FailureSource {
+    /// The member's server itself.
+    Server,
+    /// A limit of the whole node.
+    FullNode,
+    /// Another part of Ringway, such as a route's limit, a lost node or an unavailable state.
+    Gateway,
 }
 
 impl Failure {
     pub(crate) fn not_run(reason: Reason, detail: impl Into<String>) -> Self {
-        Self { reason, may_have_run: false, is_node_full: false, detail: detail.into() }
+        Self { reason, may_have_run: false, source: FailureSource::Server, detail: detail.into() }
     }
 
     pub(crate) fn maybe_run(reason: Reason, detail: impl Into<String>) -> Self {
-        Self { reason, may_have_run: true, is_node_full: false, detail: detail.into() }
+        Self { reason, may_have_run: true, source: FailureSource::Server, detail: detail.into() }
     }
 
     pub(crate) fn unanswered() -> Self {
@@ -58,18 +67,23 @@ impl Failure {
             None => format!("refused with {status}"),
         };
         let reason = Reason::UpstreamStatus(status.as_u16());
-        Self { reason, may_have_run: status.is_server_error(), is_node_full: false, detail }
-            .with_overload_of(body)
+        Self { reason, may_have_run: status.is_server_error(), source: FailureSource::Server, detail }
+            .with_source_of(body)
     }
 
-    /// Takes the reason from an error `response`, if that is Ringway's `overloaded`.
-    pub(crate) fn with_overload_of(self, response: &[u8]) -> Self {
-        let Some(reason @ (Reason::Overloaded | Reason::Limited(_))) = mcp::host_reason(response) else {
-            return self;
-        };
-        let is_node_full =
-            edit::string_at(response, &["error", "data", "scope"]).is_none_or(|scope| scope == "node");
-        Self { reason, is_node_full, ..self }
+    /// Takes the source from `response` if that is an error of Ringway, and the reason too if that is `overloaded`.
+    pub(crate) fn with_source_of(self, response: &[u8]) -> Self {
+        let data = |key| edit::string_at(response, &["error", "data", key]);
+        if let Some(reason @ (Reason::Overloaded | Reason::Limited(_))) = mcp::host_reason(response) {
+            let is_node_full = data("scope").is_none_or(|scope| scope == "node");
+            let source = if is_node_full { FailureSource::FullNode } else { FailureSource::Gateway };
+            return Self { reason, source, ..self };
+        }
+
+        let of_server = [Reason::UpstreamUnreachable, Reason::UpstreamBroke, Reason::UpstreamInvalid];
+        let is_of_gateway = mcp::error_code(response) == Some(NOT_SERVED)
+            && data("reason").is_some_and(|word| of_server.iter().all(|reason| word != reason.word()));
+        if is_of_gateway { Self { source: FailureSource::Gateway, ..self } } else { self }
     }
 
     /// Returns this failure as the cause of a later request that was never sent.

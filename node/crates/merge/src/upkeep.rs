@@ -140,7 +140,7 @@ async fn open_with_retries(member: &Arc<Member>) -> Option<Arc<MemberSession>> {
     while !context.stop.is_cancelled() && !member.removed.is_cancelled() {
         let headers = context.latest_headers();
         let opening = Box::pin(open(member, &headers));
-        match member.observe(Method::Initialize, opening).await {
+        let is_personal = match member.observe(Method::Initialize, opening).await {
             Ok((session, initialize_response)) => {
                 return Some(adopt(member, session, initialize_response, &headers).await);
             }
@@ -155,22 +155,28 @@ async fn open_with_retries(member: &Arc<Member>) -> Option<Arc<MemberSession>> {
                         context.warn(&member.path, MemberEvent::OpenFailed, &failure.detail).await;
                     }
                 }
+                let is_personal = member.is_personal_failure(&failure);
                 member.state.send_replace(SessionState::Failed(failure));
+                is_personal
             }
-        }
+        };
 
         tokio::select! {
             () = member.wait_until_opening() => {}
-            () = wait_for_next_attempt(member, &mut backoff) => member.force_retry(),
+            () = wait_for_next_attempt(member, &mut backoff, is_personal.then_some(&headers)) => member.force_retry(),
             () = stopped(member) => {}
         }
     }
     None
 }
 
-/// Waits out an outage, or waits for the value that the caller has not sent.
-async fn wait_for_next_attempt(member: &Member, backoff: &mut Backoff) {
+/// Waits out an outage, or waits for the value that the caller has not sent. A personal process that failed for the
+/// request `failed_for` also waits for another request, so that an idle client starts no process.
+async fn wait_for_next_attempt(member: &Member, backoff: &mut Backoff, failed_for: Option<&Arc<Headers>>) {
     sleep(backoff.next_delay()).await;
+    if let Some(headers) = failed_for {
+        member.context.wait_for_request_after(headers).await;
+    }
     loop {
         let headers = member.context.latest_headers();
         if !member.awaits_caller_value() {
@@ -260,7 +266,7 @@ pub(crate) async fn open(member: &Member, headers: &Arc<Headers>) -> Result<(Mem
                 .filter(|reason| !matches!(reason, Reason::StateUnavailable(_)))
                 .unwrap_or(Reason::UpstreamUnreachable);
             Failure::not_run(reason, format!("no session could be opened: {cause}"))
-                .with_overload_of(&initialize_response)
+                .with_source_of(&initialize_response)
         })?;
         session.capabilities = capabilities::read(&initialize_response);
         let json = Message::notification(Method::Initialized, "{}");

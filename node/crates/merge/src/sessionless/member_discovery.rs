@@ -181,7 +181,7 @@ impl Discovery {
         if code.is_some_and(|code| code == NOT_SERVED || mcp::is_server_fault(code)) {
             let detail = error_message(&discover_response).unwrap_or_default();
             return Err(
-                Failure::not_run(Reason::UpstreamUnreachable, detail).with_overload_of(&discover_response)
+                Failure::not_run(Reason::UpstreamUnreachable, detail).with_source_of(&discover_response)
             );
         }
 

@@ -4,6 +4,8 @@ use crate::known_lists::{STDIO, set_tool, stdio};
 use crate::world::{SECOND, Server, World, status};
 use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue};
 use proto::id::RouteId;
+use ringway_http::body::full;
+use ringway_http::response::Response;
 use ringway_merge::{Gateway, ListPrefetches};
 use ringway_runtime::MutexExt;
 use serde_json::{Value, json};
@@ -125,6 +127,35 @@ async fn member_waits_for_a_missing_key_but_not_after_an_outage() {
             assert_eq!(session.notifications_after(1).await, ["tools/list_changed"]);
             assert_eq!(session.tools().await, ["own", "other"]);
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_client_restarts_its_own_server_only_after_a_fault_of_the_cluster() {
+    for (header, reason, is_retried) in [
+        ("X-Key", "upstream_broke", false),
+        ("X-Key", "owner_lost", true),
+        ("X-Optional", "owner_lost", true),
+        ("X-Optional", "state_unavailable", true),
+    ] {
+        let settings = format!("{STDIO}\nenv.K = '${{header:{header}}}'").leak();
+        let server = Server { settings: Some(settings), ..stdio("own") }.script(move |request| {
+            let error = json!({ "code": -31001, "message": "no", "data": { "reason": reason } });
+            Some(Response::new(full(
+                json!({ "jsonrpc": "2.0", "id": request.json["id"], "error": error }).to_string(),
+            )))
+        });
+        let world = World::new([server, stdio("other")]);
+        let mut session = world.connect().await;
+        session.messages_after(60).await;
+        let before = world.received("/a", "initialize").len();
+        session.messages_after(600).await;
+        assert_eq!(world.received("/a", "initialize").len() > before, is_retried, "{header}: {reason}");
+
+        world.server("/a", |server| server.script = None);
+        session.request("ping", json!({})).await;
+        session.messages_after(600).await;
+        assert_eq!(world.received("/a", "notifications/initialized").len(), 1, "{header}: {reason}");
     }
 }
 
