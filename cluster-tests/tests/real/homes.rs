@@ -60,7 +60,7 @@ async fn count_logins(shell: &Shell) -> usize {
 
 #[tokio::test]
 async fn callers_share_only_downloads_and_named_files() {
-    let site = Site::start(&["a"], EDITION, "home_files = ['~/.npmrc']").await;
+    let site = Site::start(&["a"], "edition = '2027.1'\nsandbox = false", "home_files = ['~/.npmrc']").await;
     log_in(&site.shell("ann").await).await;
     let bob = site.shell("bob").await;
     assert_eq!([count_logins(&site.shell("ann").await).await, count_logins(&bob).await], [5, 0]);

@@ -119,6 +119,19 @@ async fn sandbox_hides_folders_secrets_and_admin_port() {
     wait_until("the temporary file is removed", Duration::from_secs(30), is_gone).await;
 }
 
+#[tokio::test]
+#[ignore = "needs Linux 6.7 with Landlock"]
+async fn reload_confines_new_servers_and_warns_of_running_ones() {
+    let (cluster, _) = start("").await;
+    let running = Shell::open(&cluster, "/mcp").await;
+    let config = fs::read_to_string(cluster.dir().join("ringway.toml")).unwrap();
+    cluster.write_config(&format!("sandbox = true\n{config}")).unwrap();
+    cluster.wait_for_log("a", "restart this node to confine them").await;
+    cluster.wait_for_log("a", "kind=\"reloaded\"").await;
+    assert!(running.succeeds("cat ~/token").await);
+    assert!(!Shell::open(&cluster, "/mcp").await.succeeds("cat ~/token").await);
+}
+
 /// Renames a new file with this mode over `path`, as system tools do.
 fn replace(path: &Path, text: &str, mode: u32) {
     let new = path.with_file_name("next");

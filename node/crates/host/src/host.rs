@@ -82,6 +82,7 @@ impl Host {
         let stdio_routes = served.iter().filter(|route| route.command().is_some());
         self.launcher.retain_routes(&Vec::from_iter(stdio_routes.map(|route| route.id)));
         self.children.retain_routes(served);
+        self.children.warn_of_unconfined(served);
         self.probes.retain_routes(served);
         self.launcher.set_removed_routes(removed);
         self.spares.configure(&self.launcher, commands);

@@ -161,6 +161,21 @@ impl Children {
         self.watchdog.retain_routes(is_served);
     }
 
+    /// Warns of the children that a reload leaves outside their route's new sandbox. Stopping them could lose their memory.
+    pub(crate) fn warn_of_unconfined(&self, served: &ServedRoutes) {
+        let running = self.watchdog.servers();
+        for route in served.configured().iter().filter(|route| route.is_sandboxed()) {
+            let servers = running.iter().filter(|server| server.is_unconfined_on(&route.path)).count();
+            if servers > 0 {
+                tracing::warn!(
+                    route = route.path,
+                    servers,
+                    "servers that started before this reload have no sandbox; restart this node to confine them"
+                );
+            }
+        }
+    }
+
     /// Returns the health of a route's command, which starts afresh when the command changes.
     pub fn health(&self, route: &str, command: &ChildCommand) -> Arc<CommandHealth> {
         let mut by_route = self.health.locked();

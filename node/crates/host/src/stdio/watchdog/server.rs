@@ -97,6 +97,10 @@ impl WatchedServer {
         }
     }
 
+    pub(in crate::stdio) fn is_unconfined_on(&self, route: &str) -> bool {
+        self.route == route && self.sandboxed_since.is_none()
+    }
+
     pub(in crate::stdio) fn usage(&self) -> ServerUsage {
         let cpu = *self.cpu.locked();
         ServerUsage {
