@@ -396,6 +396,11 @@ async fn draining_node_is_unready_and_sheds_new_work() {
     let gate = Gate::closed().await;
     let slow = spawn_post(&busy, &cluster.url("b"), gate.call(7));
     gate.wait_for_calls(1).await;
+    // A draining node closes its port once clients are quiet, as this test is while it asks the admin API.
+    let (bystander, entry) = (Session::open(&url).await.unwrap(), url.clone());
+    let traffic = tokio::spawn(async move {
+        while bystander.post(&entry, &json!({"jsonrpc": "2.0", "id": 1, "method": "ping"})).await.is_ok() {}
+    });
     cluster.begin_drain("a", NO_DEADLINE).await.unwrap();
     wait_for("the node reports that it is draining", TIMEOUT, async || {
         let ready = cluster.admin("a", "/readyz").await?;
@@ -414,6 +419,7 @@ async fn draining_node_is_unready_and_sheds_new_work() {
         assert_ne!(owner, "a");
         assert_eq!(new.count(&url, 2).await.unwrap(), 1);
     }
+    traffic.abort();
     let mut draining_node = cluster.take("a");
     gate.open();
     Gate::assert_result(&slow.await.unwrap().reply().unwrap(), 7);
