@@ -2,7 +2,7 @@
 //! start, or the node is full.
 
 use crate::list_cache::ListCacheKey;
-use crate::member::Member;
+use crate::member::{Member, SessionState};
 use crate::reply::{Failure, FailureSource};
 use proto::id::RouteId;
 use proto::wire::Reason;
@@ -38,11 +38,12 @@ impl Member {
         failed.is_some() && failed == self.attempt_key(&self.context.latest_headers())
     }
 
-    /// Returns whether `failure` comes from a process that may fail only for this caller, as with a wrong key.
-    pub(crate) fn is_personal_failure(&self, failure: &Failure) -> bool {
+    /// Returns whether the member's process has failed to start, and may do so only for this caller, as with a wrong key.
+    /// Only a request of the client justifies another start.
+    pub(crate) fn has_personal_failure(&self) -> bool {
         let route = self.context.client.gateway.route(RouteId::from_path(&self.path));
-        failure.source == FailureSource::Server
-            && route.is_some_and(|route| route.command().is_some() && route.is_personal())
+        route.is_some_and(|route| route.command().is_some() && route.is_personal())
+            && matches!(&*self.state.borrow(), SessionState::Failed(failure) if failure.source == FailureSource::Server)
     }
 
     /// Returns the refusal, if a full node has kept the member from opening or from answering `method`.

@@ -140,7 +140,7 @@ async fn open_with_retries(member: &Arc<Member>) -> Option<Arc<MemberSession>> {
     while !context.stop.is_cancelled() && !member.removed.is_cancelled() {
         let headers = context.latest_headers();
         let opening = Box::pin(open(member, &headers));
-        let is_personal = match member.observe(Method::Initialize, opening).await {
+        match member.observe(Method::Initialize, opening).await {
             Ok((session, initialize_response)) => {
                 return Some(adopt(member, session, initialize_response, &headers).await);
             }
@@ -155,27 +155,24 @@ async fn open_with_retries(member: &Arc<Member>) -> Option<Arc<MemberSession>> {
                         context.warn(&member.path, MemberEvent::OpenFailed, &failure.detail).await;
                     }
                 }
-                let is_personal = member.is_personal_failure(&failure);
                 member.state.send_replace(SessionState::Failed(failure));
-                is_personal
             }
-        };
+        }
 
         tokio::select! {
             () = member.wait_until_opening() => {}
-            () = wait_for_next_attempt(member, &mut backoff, is_personal.then_some(&headers)) => member.force_retry(),
+            () = wait_for_next_attempt(member, &mut backoff, &headers) => member.force_retry(),
             () = stopped(member) => {}
         }
     }
     None
 }
 
-/// Waits out an outage, or waits for the value that the caller has not sent. A personal process that failed for the
-/// request `failed_for` also waits for another request, so that an idle client starts no process.
-async fn wait_for_next_attempt(member: &Member, backoff: &mut Backoff, failed_for: Option<&Arc<Headers>>) {
+/// Waits out an outage, or waits for the client's next request or for the value that the caller has not sent.
+async fn wait_for_next_attempt(member: &Member, backoff: &mut Backoff, failed_with: &Arc<Headers>) {
     sleep(backoff.next_delay()).await;
-    if let Some(headers) = failed_for {
-        member.context.wait_for_request_after(headers).await;
+    if member.has_personal_failure() {
+        member.context.wait_for_request_after(failed_with).await;
     }
     loop {
         let headers = member.context.latest_headers();

@@ -176,7 +176,9 @@ impl Request {
             return Attempt::Unsupported;
         }
 
-        member.retry();
+        if !member.has_personal_failure() {
+            member.retry();
+        }
         if member.wait_until_open().await.is_err() {
             return Attempt::Failed;
         }

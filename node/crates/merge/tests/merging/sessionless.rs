@@ -464,3 +464,14 @@ async fn full_node_fails_a_list_without_a_session() {
         assert_eq!(listed["error"]["data"]["reason"], "overloaded", "{refused}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn subscription_does_not_restart_a_callers_failed_server() {
+    let settings = Some("command = ['s']\naffinity.principal = true\nenv.K = '${header:X-Key}'");
+    let node = Node::new(World::new([Server { settings, ..refusing(503) }, modern("", "t")]));
+    let filter = json!({ "notifications": { "toolsListChanged": true } });
+    node.request("subscriptions/listen", filter).await; // for ten minutes
+    assert_eq!(node.world.received("/a", "server/discover").len(), 1);
+    node.request("tools/list", json!({})).await;
+    assert!(node.world.received("/a", "server/discover").len() > 1);
+}
