@@ -58,6 +58,10 @@ impl LiteralReferences {
         location: Option<Location>,
     ) -> String {
         template::escape_references(text, base, |reference| {
+            if matches!(reference, Segment::Reference(_, Some(default)) if default.contains("${")) {
+                self.problems
+                    .push(Located { value: format!("{key}: a default can't contain a reference"), location });
+            }
             let Some(problem) = self.find_problem(key, reference) else { return false };
             self.problems.push(Located { value: format!("{key}: {problem}"), location });
             true

@@ -153,6 +153,7 @@ fn mistakes_name_their_cause() {
         ("", &[STDIO, "edition = '2027'"], "above the first [[route]]"),
         ("", &[HTTP, "auth = 'inherit'"], "top-level auth"),
         ("", &[HTTP, "home = 'private'"], "home is for a command"),
+        ("edition = 2027.1", &[STDIO, "env.A = '${header:A:-${env:A}}'"], "can't contain a reference"),
         ("", &[HTTP, "sandbox = false"], "sandbox is for a command"),
         ("", &[STDIO, "cwd = '{home}/a'"], "the whole value"),
         ("", &[HTTP, "headers_command = 'sh'", "cwd = '{home}'"], "no home of its own"),
