@@ -4,12 +4,12 @@
 //! so that the path names the same file in the command and in a call.
 
 use super::command::Command;
-use super::known_servers::folders_start;
+use super::known_servers::{folders_start, pinned_major};
 use super::toml_text::{format_value, toml_line};
 use ringway_text::{escape_unprintable, join_list};
 use std::collections::BTreeSet;
 
-const NODE_HOME: &str = "${env:HOME}";
+pub(super) const NODE_HOME: &str = "${env:HOME}";
 
 /// Programs that can't start their server without these files.
 const PROGRAM_FILES: [(&str, &[&str]); 6] = [
@@ -50,10 +50,17 @@ pub(super) fn give_home(command: &mut Command, warnings: &mut BTreeSet<String>) 
 
     // server-filesystem compares a call's path with its folders before it follows links.
     if let Some(start) = folders_start(command).filter(|_| !command.runs_elsewhere()) {
+        let targets = Vec::from_iter(
+            command.words[start..].iter().filter(|word| path_in_home(word).is_some()).cloned(),
+        );
         for word in &mut command.words[start..] {
             if word.trim_end_matches('/') == NODE_HOME || path_in_home(word).is_some() {
                 *word = word.trim_end_matches('/').replacen(NODE_HOME, "~", 1);
             }
+        }
+        // Older versions don't add the targets of their folders themselves.
+        if pinned_major(command, "server-filesystem").is_some() {
+            command.words.extend(targets);
         }
     }
     warnings.extend(whole_home_warning(command).map(str::to_owned));

@@ -2,6 +2,7 @@
 
 use super::browsers;
 use super::command::Command;
+use super::home::NODE_HOME;
 use std::collections::BTreeSet;
 
 /// Without `auth`, the data still outlasts a session, as it does in the client.
@@ -18,12 +19,13 @@ pub(super) fn give_state(command: &mut Command, warnings: &mut BTreeSet<String>)
     if browsers::is_browser(command) {
         return browsers::give_state(command, warnings);
     }
-    if arguments_start(command, "server-memory").is_some() {
-        if command.env.contains_key(MEMORY_FILE) {
-            warnings.insert(replacement_warning(MEMORY_FILE));
-        }
-        command.set_variable(MEMORY_FILE, "{state}/graph.jsonl");
-        return Some(DATA_STATE.to_owned());
+    if command
+        .words
+        .iter()
+        .flat_map(|word| word.split_whitespace())
+        .any(|word| names_package(word, "server-memory"))
+    {
+        return give_memory_state(command, warnings);
     }
 
     let end = Some(command.words.len());
@@ -39,6 +41,36 @@ pub(super) fn give_state(command: &mut Command, warnings: &mut BTreeSet<String>)
     None
 }
 
+fn give_memory_state(command: &mut Command, warnings: &mut BTreeSet<String>) -> Option<String> {
+    // The program `env` or a script would override the route's variable.
+    let assignment = format!("{MEMORY_FILE}=");
+    let assigns_file = command.words.iter().any(|word| word.contains(&assignment));
+    let problem = if pinned_major(command, "server-memory") == Some(0) {
+        Some("its version keeps one graph for all callers: name a current version")
+    } else if assigns_file && command.program_name() != "env" {
+        Some("all callers share the MEMORY_FILE_PATH in its command: remove that")
+    } else {
+        None
+    };
+    if let Some(problem) = problem {
+        warnings.insert(format!("{problem}, and import the file again"));
+        return None;
+    }
+
+    if assigns_file || command.env.contains_key(MEMORY_FILE) {
+        warnings.insert(replacement_warning(MEMORY_FILE));
+    }
+    command.words.retain(|word| !word.starts_with(&assignment));
+    command.set_variable(MEMORY_FILE, "{state}/graph.jsonl");
+    Some(DATA_STATE.to_owned())
+}
+
+/// Returns the first number of the version in `package@version`.
+pub(super) fn pinned_major(command: &Command, package: &str) -> Option<u32> {
+    let version = command.words.iter().find_map(|word| word.split_once(package)?.1.strip_prefix('@'))?;
+    version.trim_start_matches(['^', '~', '=', 'v']).split(['.', ' ']).next()?.parse().ok()
+}
+
 fn shared_data(command: &Command) -> Option<&'static str> {
     let servers = [
         ("server-filesystem", "the folders that its command names"),
@@ -46,7 +78,8 @@ fn shared_data(command: &Command) -> Option<&'static str> {
         ("server-sqlite", "the database that its command names"),
     ];
     servers.into_iter().find_map(|(package, data)| {
-        (command.words[arguments_start(command, package)?..] != ["~"]).then_some(data)
+        let arguments = &command.words[arguments_start(command, package)?..];
+        (arguments != ["~"] && arguments != [NODE_HOME]).then_some(data)
     })
 }
 
@@ -63,10 +96,13 @@ pub(super) fn folders_start(command: &Command) -> Option<usize> {
 
 /// Returns the index after the last word that names a server's package or program, with any path or version.
 pub(super) fn arguments_start(command: &Command, package: &str) -> Option<usize> {
-    let is_package = |part: &str| part.replace('_', "-").trim_start_matches("mcp-") == package;
     let index = command.words.iter().rposition(|word| {
         let is_script = word.contains(' ') && !word.starts_with('/');
-        !is_script && word.split(['/', '@', '=']).any(is_package)
+        !is_script && names_package(word, package)
     });
     index.map(|index| index + 1)
+}
+
+fn names_package(word: &str, package: &str) -> bool {
+    word.split(['/', '@', '=']).any(|part| part.replace('_', "-").trim_start_matches("mcp-") == package)
 }

@@ -74,7 +74,14 @@ pub(super) fn runs_project_code(command: &Command) -> bool {
     if command.runs_elsewhere() {
         return operand == "compose";
     }
-    (RUNNERS.contains(&program) || program.starts_with("python")) && operand != "dlx" && !is_absolute(operand)
+    if operand.starts_with("npx ") || operand.starts_with("uvx ") {
+        return operand.split([' ', '=', '"', '\'']).any(|word| is_runner(word) || is_relative_path(word)); // a shell's script
+    }
+    is_runner(program) && operand != "dlx" && !is_absolute(operand)
+}
+
+fn is_runner(program: &str) -> bool {
+    RUNNERS.contains(&program) || program.starts_with("python")
 }
 
 fn is_absolute(value: &str) -> bool {

@@ -22,6 +22,7 @@ fn auth_alone_gives_each_caller_a_state() {
     for (command, env, open_scope, expected) in [
         ("npx -y @modelcontextprotocol/server-memory@1", json!({}), Shared, "/s/graph.jsonl"),
         ("mcp-server-memory", json!({ "MEMORY_FILE_PATH": "./mine.json" }), Shared, "/s/graph.jsonl"),
+        ("env MEMORY_FILE_PATH=/mine mcp-server-memory", json!({}), Shared, "/s/graph.jsonl"),
         ("uvx mcp-server-sqlite", json!({}), Shared, r#""--db-path", "/s/data.db""#),
         (
             "npx @playwright/mcp --user-data-dir=/mine --output-dir mine",
@@ -56,6 +57,15 @@ fn auth_alone_gives_each_caller_a_state() {
 }
 
 #[test]
+fn known_server_in_a_script_works_in_its_state() {
+    for script in ["npx -y @modelcontextprotocol/server-memory", "npx @playwright/mcp --headless"] {
+        let file = json!({ "a": { "command": "sh", "args": ["-c", script] } }).to_string();
+        let toml = import(Path::new("/no-project/.mcp.json"), file.as_bytes(), None).expect("a server").toml;
+        assert!(toml.contains("state = \"caller\"") && toml.contains("cwd = \"{state}\""), "{toml}");
+    }
+}
+
+#[test]
 fn misplaced_settings_share_no_state() {
     let text = import_project("mcp-server-memory", &json!({})).toml;
     for (text, expected) in [
@@ -73,6 +83,8 @@ fn warns_of_all_that_callers_still_share() {
         ("npx chrome-devtools-mcp -u http://h", json!({}), "same browser logins"),
         ("npx chrome-devtools-mcp --autoConnect", json!({}), "same browser logins"),
         ("mcp-server-filesystem /a", json!({}), "share the folders"),
+        ("npx @modelcontextprotocol/server-memory@0.6.2", json!({}), "one graph for all"),
+        ("cross-env MEMORY_FILE_PATH=/a mcp-server-memory", json!({}), "share the MEMORY_FILE_PATH"),
         ("uvx mcp-server-git", json!({}), "share the repositories"),
         ("uvx mcp-server-sqlite --db-path /a.db", json!({}), "share the database"),
         ("docker run -v v:/data mcp/memory", json!({}), "share all volumes"),
@@ -96,6 +108,7 @@ fn paths_below_the_home_are_linked() {
             "mcp-server-filesystem ~/a ~/b /c",
             json!(["a", "b"]),
         ),
+        ("npx server-filesystem@2025.3 ~/a", "npx server-filesystem@2025.3 ~/a ${env:HOME}/a", json!(["a"])),
         ("mcp-server-filesystem", "mcp-server-filesystem ~", Value::Null),
         ("~/bin/x", "${env:HOME}/bin/x", Value::Null),
     ] {
