@@ -49,8 +49,9 @@ pub(crate) fn fail_if_overloaded(
 /// Returns whether a member that is open to the caller may have more items than its list shows.
 pub(crate) fn is_incomplete((mount, items): &MountList<'_>) -> bool {
     let member = &mount.member;
-    let needs_session =
-        member.capabilities() == Some(0) && matches!(*member.state.borrow(), SessionState::Failed(_));
+    // Each list asks such a member again, without waiting for the answer.
+    let needs_session = member.capabilities() == Some(0)
+        && matches!(*member.state.borrow(), SessionState::Failed(_) | SessionState::Opening);
     !member.is_excluded && (needs_session || items.as_ref().is_none_or(|items| !items.is_whole()))
 }
 

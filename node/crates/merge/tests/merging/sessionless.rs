@@ -475,3 +475,10 @@ async fn subscription_does_not_restart_a_callers_failed_server() {
     node.request("tools/list", json!({})).await;
     assert!(node.world.received("/a", "server/discover").len() > 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn member_that_needs_a_session_is_named_while_it_is_asked_again() {
+    let node = Node::new(World::new([refusing(404).delay("server/discover", 1), modern("", "t")]));
+    let (listed, _) = node.request("tools/list", json!({})).await;
+    assert_eq!(listed["result"]["_meta"]["ringway/incompleteMembers"], json!(["/a"]));
+}
