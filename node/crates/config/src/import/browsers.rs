@@ -1,7 +1,7 @@
 //! Gives each caller of a browser server its own profile, screenshots and downloads.
 
 use super::command::Command;
-use super::known_servers::{arguments_start, replacement_warning};
+use super::known_servers::{replacement_warning, runs_package};
 use std::collections::BTreeSet;
 
 const PACKAGES: [&str; 4] = ["playwright-mcp", "server-playwright", "chrome-devtools-mcp", PUPPETEER];
@@ -24,12 +24,14 @@ load_state = { tool = "browser_set_storage_state", arguments = { filename = "{st
 
 pub(super) fn is_browser(command: &Command) -> bool {
     command.words.iter().any(|word| word.contains("@playwright/mcp"))
-        || PACKAGES.iter().any(|package| arguments_start(command, package).is_some())
+        || PACKAGES.iter().any(|package| runs_package(command, package))
 }
 
 /// Moves the browser's files into a state folder, and returns the route's state settings.
 pub(super) fn give_state(command: &mut Command, warnings: &mut BTreeSet<String>) -> Option<String> {
-    if let Some(option) = find_option(command, &SHARING_OPTIONS) {
+    let in_script = command.script_words().filter(|word| word.starts_with("--") || word.contains('='));
+    let in_script = first_named(in_script, &[&SHARING_OPTIONS[..], &FOLDER_OPTIONS].concat());
+    if let Some(option) = find_option(command, &SHARING_OPTIONS).or(in_script) {
         warnings.insert(format!(
             "{option} gives all callers the same browser logins: remove it, and import the file again"
         ));
@@ -51,7 +53,7 @@ pub(super) fn give_state(command: &mut Command, warnings: &mut BTreeSet<String>)
     }
 
     let mut settings = PROFILE_STATE.to_owned();
-    if arguments_start(command, PUPPETEER).is_some() {
+    if runs_package(command, PUPPETEER) {
         move_puppeteer_profile(command, warnings);
     } else if !has_config && command.words.iter().any(|word| word.contains("playwright")) {
         // Playwright names its default profile after the working directory, which changes with `state_dir`.
@@ -83,8 +85,11 @@ fn move_puppeteer_profile(command: &mut Command, warnings: &mut BTreeSet<String>
 /// Returns the first flag or variable with one of these names, as it is written.
 fn find_option(command: &Command, names: &[&str]) -> Option<String> {
     let flags = command.words[1..].iter().filter(|word| word.starts_with('-'));
-    let flags = flags.filter_map(|word| word.split('=').next());
-    let mut options = flags.chain(command.env.keys().map(String::as_str));
+    first_named(flags.chain(command.env.keys()).map(String::as_str), names)
+}
+
+fn first_named<'a>(words: impl Iterator<Item = &'a str>, names: &[&str]) -> Option<String> {
+    let mut options = words.filter_map(|word| word.split('=').next());
     options.find(|option| names.contains(&option_name(option).as_str())).map(str::to_owned)
 }
 

@@ -21,6 +21,15 @@ impl Command {
         ["docker", "podman", "kubectl", "ssh"].contains(&self.program_name())
     }
 
+    /// Returns the words inside a script after `-c` or `-lc`. The import changes no script.
+    pub(super) fn script_words(&self) -> impl Iterator<Item = &str> {
+        let is_separator = |c: char| c.is_whitespace() || ";&|()'\"".contains(c);
+        let is_script = |pair: &&[String]| {
+            pair[0].starts_with('-') && !pair[0].starts_with("--") && pair[0].ends_with('c')
+        };
+        self.words.windows(2).filter(is_script).flat_map(move |pair| pair[1].split(is_separator))
+    }
+
     /// Returns the words and the variables' values, without any `--option=`.
     pub(super) fn values(&self) -> impl Iterator<Item = &str> {
         self.words.iter().chain(self.env.values()).map(|text| split_option(text).1)

@@ -16,16 +16,16 @@ pub(super) fn give_state(command: &mut Command, warnings: &mut BTreeSet<String>)
     if command.runs_elsewhere() {
         return None;
     }
-    if browsers::is_browser(command) {
-        return browsers::give_state(command, warnings);
-    }
-    if command
-        .words
-        .iter()
-        .flat_map(|word| word.split_whitespace())
-        .any(|word| names_package(word, "server-memory"))
-    {
-        return give_memory_state(command, warnings);
+    let is_browser = browsers::is_browser(command);
+    if is_browser || runs_package(command, "server-memory") {
+        if command.script_words().next().is_some() {
+            warnings.insert("all callers share any file or profile that its script chooses: start the server without a shell".to_owned());
+        }
+        return if is_browser {
+            browsers::give_state(command, warnings)
+        } else {
+            give_memory_state(command, warnings)
+        };
     }
 
     let end = Some(command.words.len());
@@ -101,6 +101,12 @@ pub(super) fn arguments_start(command: &Command, package: &str) -> Option<usize>
         !is_script && names_package(word, package)
     });
     index.map(|index| index + 1)
+}
+
+/// Returns whether the command or its script names a server's package or program.
+pub(super) fn runs_package(command: &Command, package: &str) -> bool {
+    arguments_start(command, package).is_some()
+        || command.script_words().any(|word| names_package(word, package))
 }
 
 fn names_package(word: &str, package: &str) -> bool {

@@ -57,11 +57,23 @@ fn auth_alone_gives_each_caller_a_state() {
 }
 
 #[test]
-fn known_server_in_a_script_works_in_its_state() {
-    for script in ["npx -y @modelcontextprotocol/server-memory", "npx @playwright/mcp --headless"] {
+fn known_server_in_a_script_gets_a_state_unless_the_script_overrides_it() {
+    for (script, has_state) in [
+        ("npx -y @modelcontextprotocol/server-memory;", true),
+        ("npx @playwright/mcp --headless", true),
+        ("npx @playwright/mcp --user-data-dir /a", false),
+        ("npx chrome-devtools-mcp --browserUrl=http://h", false),
+    ] {
         let file = json!({ "a": { "command": "sh", "args": ["-c", script] } }).to_string();
-        let toml = import(Path::new("/no-project/.mcp.json"), file.as_bytes(), None).expect("a server").toml;
-        assert!(toml.contains("state = \"caller\"") && toml.contains("cwd = \"{state}\""), "{toml}");
+        let Imported { toml, warnings, .. } =
+            import(Path::new("/no-project/.mcp.json"), file.as_bytes(), None).expect("a server");
+        assert_eq!(
+            toml.contains("\nstate = \"caller\"") && toml.contains("cwd = \"{state}\""),
+            has_state,
+            "{toml}"
+        );
+        assert_eq!(warnings.concat().contains("same browser logins"), !has_state, "{warnings:?}");
+        assert!(warnings.concat().contains("its script chooses"), "{warnings:?}");
     }
 }
 
