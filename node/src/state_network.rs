@@ -7,6 +7,7 @@ use ringway_peer::Peers;
 use ringway_state::{FrameLink, Network, Seeds, StatePeer};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::futures::Notified;
 
 #[derive(Debug)]
 pub(crate) struct StateNetwork {
@@ -88,6 +89,10 @@ impl Network for StateNetwork {
 
     fn report_ended(&self, node: NodeRef) {
         self.cluster.forget_if_absent(node);
+    }
+
+    fn changed(&self) -> Notified<'_> {
+        self.cluster.changed()
     }
 
     fn connect(&self, to: NodeRef, stream: StateStream) -> FrameLink {

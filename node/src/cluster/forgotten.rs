@@ -30,8 +30,9 @@ impl ForgottenNodes {
         self.own.subscribe()
     }
 
-    pub(super) fn set_all(&self, nodes: &[NodeRef]) {
-        *self.all.locked() = nodes.to_vec();
+    /// Returns whether the list has changed.
+    pub(super) fn set_all(&self, nodes: &[NodeRef]) -> bool {
+        std::mem::replace(&mut *self.all.locked(), nodes.to_vec()) != nodes
     }
 
     /// Records that an operator has declared all incarnations of the node so far permanently gone.

@@ -30,6 +30,7 @@ use ringway_runtime::out_of_line;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, watch};
 
 #[derive(Debug)]
@@ -59,6 +60,10 @@ pub(crate) struct Cluster {
     lease_updated: Notify,
     /// Signals that a peer has acknowledged a beat.
     acknowledged: Notify,
+    /// See [`Cluster::changed`].
+    changes: Notify,
+    /// Whether this node had its lease at the latest change, and how many deaths the lease had counted.
+    announced: Mutex<(bool, u64)>,
     phase: watch::Sender<Phase>,
     topology: watch::Sender<Arc<Topology>>,
     /// Whether every seed has been identified.
@@ -97,6 +102,8 @@ impl Cluster {
             lease_changed: Notify::new(),
             lease_updated: Notify::new(),
             acknowledged: Notify::new(),
+            changes: Notify::new(),
+            announced: Mutex::default(),
             phase: watch::Sender::new(me.phase),
             topology: watch::Sender::new(Arc::new(topology)),
             seeds_known: AtomicBool::new(false),
@@ -218,6 +225,7 @@ impl Cluster {
 
     pub(crate) fn set_phase(&self, phase: Phase) {
         self.phase.send_replace(phase);
+        self.changes.notify_waiters();
     }
 
     /// Moves from `Joining` to `Active`; does nothing in any other phase.
@@ -229,6 +237,7 @@ impl Cluster {
             }
             is_joining
         });
+        self.changes.notify_waiters();
     }
 
     pub(crate) fn sessions(&self) -> &Arc<AtomicU32> {
@@ -265,6 +274,12 @@ impl Cluster {
             .map_or_else(|| format!("{:08x}", node.tag.0), |info| info.name.to_string())
     }
 
+    /// Resolves at the first change after this call: of the topology, the forgotten nodes, the missing seeds, or this
+    /// node's phase or lease.
+    pub(crate) fn changed(&self) -> Notified<'_> {
+        self.changes.notified()
+    }
+
     /// Subscribes to topology changes.
     pub(crate) fn watch_topology(&self) -> watch::Receiver<Arc<Topology>> {
         self.topology.subscribe()
@@ -289,7 +304,10 @@ impl Cluster {
     /// Stores the results of contacting the seeds, and whether all of them are identified.
     pub(crate) fn set_join_status(&self, are_seeds_known: bool, join_status: JoinStatus) {
         self.seeds_known.store(are_seeds_known, Ordering::Relaxed);
-        self.join_status.send_replace(Arc::new(join_status));
+        let missing = join_status.count_missing();
+        if self.join_status.send_replace(Arc::new(join_status)).count_missing() != missing {
+            self.changes.notify_waiters();
+        }
     }
 
     pub(crate) fn join_status(&self) -> watch::Receiver<Arc<JoinStatus>> {
@@ -305,7 +323,7 @@ impl Cluster {
         lease.set_node_settings(&view);
 
         // Updated atomically, since verdicts modify the same value.
-        self.topology.send_if_modified(|topology| {
+        let has_changed = self.topology.send_if_modified(|topology| {
             let changed = view.nodes() != topology.view.nodes();
             if changed {
                 let is_same_view = view.fingerprint() == topology.view.fingerprint();
@@ -317,6 +335,9 @@ impl Cluster {
             }
             changed
         });
+        if has_changed {
+            self.changes.notify_waiters();
+        }
     }
 
     /// Passes the nodes to the lease state machine. Call this when the nodes or the lease change, and periodically,
@@ -395,7 +416,9 @@ impl Cluster {
 
     /// Applies the cluster-wide list of nodes that operators have declared permanently gone.
     pub(crate) fn forget(&self, last: &[NodeRef]) -> Vec<Effect> {
-        self.forgotten.set_all(last);
+        if self.forgotten.set_all(last) {
+            self.changes.notify_waiters();
+        }
         self.update_lease(|lease, now| {
             let newly_forgotten = last.iter().filter(|last| lease.forget(**last, now)).count();
             if newly_forgotten > 0 {
@@ -503,6 +526,7 @@ impl Cluster {
     fn update_lease(&self, update: impl FnOnce(&mut Lease, u64)) -> Vec<Effect> {
         let mut lease = self.lease.locked();
         let deaths = lease.death_count();
+        self.announce_changes(&lease);
         update(&mut lease, clock::now());
         let effects = lease.effects();
         if lease.death_count() != deaths || lease.me() != self.me() {
@@ -524,9 +548,19 @@ impl Cluster {
                     topology.sessions.iter().map(|count| count.load(Ordering::Relaxed).into()).collect();
                 *topology = Arc::new(next);
             });
+            self.changes.notify_waiters();
         }
+        self.announce_changes(&lease);
         self.lease_updated.notify_waiters();
         effects
+    }
+
+    /// Signals a [change](Self::changed) if the lease has lapsed or returned, or has learned of a death.
+    fn announce_changes(&self, lease: &Lease) {
+        let current = (self.is_leased(), lease.death_count());
+        if std::mem::replace(&mut *self.announced.locked(), current) != current {
+            self.changes.notify_waiters();
+        }
     }
 
     /// Waits until a condition on the lease's state or the verdicts holds.

@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use std::fmt::Debug;
 use std::io;
 use std::time::Duration;
+use tokio::sync::futures::Notified;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -64,8 +65,27 @@ pub trait Network: Debug + Send + Sync {
     /// Reports an incarnation that ended before the cluster restarted, so that its sessions get an heir.
     fn report_ended(&self, node: NodeRef);
 
+    /// Resolves at the next change of the membership, the verdicts, the seeds, or this node's phase or lease. Changes
+    /// count from this call on, not from the first poll, so call this before reading what may change.
+    ///
+    /// A silent peer that responds again is no change.
+    fn changed(&self) -> Notified<'_>;
+
     /// Opens a link to a node. The link closes if the node is unreachable.
     fn connect(&self, to: NodeRef, stream: StateStream) -> FrameLink;
+}
+
+impl dyn Network + '_ {
+    /// Waits for a condition that only a [change](Network::changed) of the cluster can make true.
+    pub async fn wait_until(&self, mut condition: impl FnMut() -> bool) {
+        loop {
+            let changed = self.changed();
+            if condition() {
+                return;
+            }
+            changed.await;
+        }
+    }
 }
 
 /// One end of a bidirectional channel of frames.

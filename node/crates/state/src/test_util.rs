@@ -12,7 +12,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::futures::Notified;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
 #[derive(Debug)]
@@ -33,6 +34,7 @@ pub struct ServerLink {
 pub struct NetworkState {
     running: BTreeMap<char, RunningNode>,
     starts: u64,
+    changes: Arc<Notify>,
     server_links: Option<mpsc::UnboundedSender<ServerLink>>,
     /// Nodes whose tasks still run, but reach no other node.
     cut_off: String,
@@ -64,6 +66,7 @@ pub struct NetworkState {
 struct FakeNetwork {
     me: StatePeer,
     state: Arc<Mutex<NetworkState>>,
+    changes: Arc<Notify>,
 }
 
 impl FakeNetwork {
@@ -124,6 +127,10 @@ impl Network for FakeNetwork {
     }
 
     fn report_ended(&self, _: NodeRef) {}
+
+    fn changed(&self) -> Notified<'_> {
+        self.changes.notified()
+    }
 
     fn connect(&self, to: NodeRef, stream: StateStream) -> FrameLink {
         let (ours, FrameLink { to: back, mut from }) = FrameLink::pair();
@@ -222,10 +229,15 @@ impl Cluster {
             state.starts += 1;
             let node = NodeRef { tag: Tag(letter.into()), inc: Incarnation(state.starts) };
             let me = StatePeer { name, node, zone: state.zone.clone(), is_active: true, is_draining: false };
-            let network = Arc::new(FakeNetwork { me: me.clone(), state: self.network_state.clone() });
+            let network = Arc::new(FakeNetwork {
+                me: me.clone(),
+                state: self.network_state.clone(),
+                changes: state.changes.clone(),
+            });
             let states = States::new(store, state.limits, network, &Arc::new(Metrics::new()))
                 .expect("a readable store");
             state.running.insert(letter, RunningNode { peer: me, states: Arc::downgrade(&states) });
+            state.changes.notify_waiters();
             self.nodes.insert(letter, states);
         }
     }
@@ -286,8 +298,11 @@ impl Cluster {
         &self.nodes[&name]
     }
 
+    /// Each access counts as a [change](Network::changed), which the nodes read once the guard is dropped.
     pub fn network_state(&self) -> MutexGuard<'_, NetworkState> {
-        self.network_state.locked()
+        let state = self.network_state.locked();
+        state.changes.notify_waiters();
+        state
     }
 
     /// Makes `owner` accept a claim of `rival`. Returns the state as `owner` had opened it.

@@ -11,6 +11,7 @@ use proto::id::{NodeName, NodeRef};
 use proto::wire::{Phase, StateStream};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::futures::Notified;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
@@ -63,6 +64,17 @@ impl Host {
                 return;
             }
         }
+    }
+}
+
+impl World {
+    /// Returns a value that differs after each [change](Network::changed) at any node.
+    pub(super) fn summarize_views(&self) -> impl PartialEq + use<> {
+        let summarize = |view: &View| {
+            let peers: Vec<_> = view.live().map(|peer| (peer.node, peer.phase)).collect();
+            (view.me, view.phase, view.is_leased(), peers, view.ended.len(), view.forgotten.len())
+        };
+        self.machines().all.iter().map(|machine| summarize(&machine.view)).collect::<Vec<_>>()
     }
 }
 
@@ -148,6 +160,10 @@ impl Network for Host {
     }
 
     fn report_ended(&self, _: NodeRef) {}
+
+    fn changed(&self) -> Notified<'_> {
+        self.world.changes.notified()
+    }
 
     fn connect(&self, to: NodeRef, _: StateStream) -> FrameLink {
         let (ours, near) = FrameLink::pair();

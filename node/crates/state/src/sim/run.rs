@@ -43,8 +43,16 @@ impl World {
     pub(super) async fn boot(self: &Arc<Self>) -> AbortOnDropHandle<()> {
         let world = self.clone();
         let membership = AbortOnDropHandle::new(tokio::spawn(async move {
+            let mut announced = world.summarize_views();
             loop {
+                // The step may renew a lease that has just lapsed.
+                let before = world.summarize_views();
                 world.machines().step_membership();
+                let after = world.summarize_views();
+                if before != announced || after != announced {
+                    world.changes.notify_waiters();
+                }
+                announced = after;
                 sleep(STEP).await;
             }
         }));

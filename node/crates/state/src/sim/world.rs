@@ -17,6 +17,7 @@ use ringway_runtime::MutexExt;
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -32,6 +33,7 @@ pub(super) struct World {
     pub(super) versions: Mutex<VersionLedger>,
     pub(super) rng: Rng,
     pub(super) began: Instant,
+    pub(super) changes: Notify,
     is_traced: bool,
 }
 
@@ -59,6 +61,7 @@ impl World {
             versions: Mutex::default(),
             rng,
             began: Instant::now(),
+            changes: Notify::new(),
             is_traced,
         })
     }
