@@ -1,6 +1,6 @@
 //! Converts between chitchat's key-value states and nodes.
 
-use super::liveness::{Liveness, Observation};
+use super::liveness::{Liveness, Observation, WatchClock};
 use crate::timers::CENSUS_POLL;
 use chitchat::{Chitchat, ChitchatId, NodeState};
 use proto::id::{ClusterName, Incarnation, NodeName, NodeRef, Tag};
@@ -93,18 +93,21 @@ pub(super) async fn watch(
 
 /// The observed heartbeats of all known nodes.
 #[derive(Default)]
-struct Observations(BTreeMap<ChitchatId, Observation>);
+struct Observations {
+    nodes: BTreeMap<ChitchatId, Observation>,
+    clock: WatchClock,
+}
 
 impl Observations {
     fn census(&mut self, chitchat: &Chitchat, cluster: &ClusterName) -> Census {
-        self.0.retain(|id, _| chitchat.node_state(id).is_some());
-        let now = Instant::now();
+        self.nodes.retain(|id, _| chitchat.node_state(id).is_some());
+        let now = self.clock.read(Instant::now());
         let mut census = Census::new();
         for (id, is_suspected) in
             chitchat.live_nodes().map(|id| (id, false)).chain(chitchat.dead_nodes().map(|id| (id, true)))
         {
             let Some(state) = chitchat.node_state(id) else { continue };
-            let observation = self.0.entry(id.clone()).or_insert_with(|| Observation::new(now));
+            let observation = self.nodes.entry(id.clone()).or_insert_with(|| Observation::new(now));
             let liveness =
                 observation.update(state.heartbeat().into(), is_suspected, takeover_after(state), now);
             if liveness != Liveness::Unknown {
