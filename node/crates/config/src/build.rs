@@ -128,11 +128,11 @@ fn read_config(
     let trusted_proxies = auth::read_trusted_proxies(table.take_strings("trusted_proxies", errors), errors);
     let peers_behind_proxy =
         table.take_boolean("peers_behind_proxy", errors).is_some_and(|setting| setting.value);
-    let takeover_after = crate::takeover::read(table, errors);
     let isolated = table.take_boolean("isolated", errors).filter(|setting| setting.value);
     let threads = limits::read_positive(table, "threads", errors);
 
     let mut defaults = Defaults::read(table, flags.edition.as_deref(), errors);
+    let takeover_after = crate::takeover::TakeoverAfter::read(table, &defaults, errors);
     let admin = admin_protection(admin_token.as_ref(), flags);
     let (mut routes, warnings) = read_routes(table, flags, config_file, checks, admin, &mut defaults, errors);
     routes::attach_hidden_resources(&mut routes, &flags.private, &state_folders.parent, errors);

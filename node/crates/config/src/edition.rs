@@ -139,6 +139,11 @@ impl Defaults {
         self.edition >= default.since
     }
 
+    /// Returns whether the default `takeover_after` protects the memory of servers with saved state too.
+    pub(super) fn waits_for_saved_servers(&self) -> bool {
+        self.edition >= Edition::E2027_1
+    }
+
     /// Returns whether a reference without a value is an error, instead of plain text.
     pub(super) fn requires_values(&self) -> bool {
         self.edition >= Edition::E2027_1

@@ -156,7 +156,7 @@ pub struct Config {
     /// Whether nodes connect through a proxy, which may refuse connections while the node behind it is alive.
     pub peers_behind_proxy: bool,
     /// The setting as written; see [`Config::takeover_delay`].
-    takeover_after: Option<std::time::Duration>,
+    takeover_after: takeover::TakeoverAfter,
     /// Whether nodes can't reach each other at all.
     pub isolated: bool,
     /// The maximum number of runtime threads. Without it, there is one per core.

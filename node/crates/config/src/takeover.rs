@@ -1,5 +1,6 @@
 //! The `takeover_after` setting: how long a node may be silent before other nodes take over its sessions.
 
+use super::edition::Defaults;
 use super::raw::{ConfigErrors, ConfigTable};
 use super::time::read_duration;
 use super::{Config, Route, ServerAddress, Upstream};
@@ -14,12 +15,32 @@ const MIN: Duration = Duration::from_millis(SILENCE_TIMEOUT);
 /// The maximum `takeover_after`. Requests for a lost node's sessions wait this long.
 const MAX: Duration = Duration::from_secs(300);
 
-pub(super) fn read(table: &mut ConfigTable<'_>, errors: &mut ConfigErrors) -> Option<Duration> {
-    let silence = read_duration("takeover_after", table.take_string("takeover_after", errors), errors)?;
-    if !(MIN..=MAX).contains(&silence.value) {
-        errors.add(silence.location, "takeover_after must be between \"1500ms\" and \"5min\"");
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct TakeoverAfter {
+    written: Option<Duration>,
+    waits_for_saved_servers: bool,
+}
+
+impl TakeoverAfter {
+    pub(super) fn read(table: &mut ConfigTable<'_>, defaults: &Defaults, errors: &mut ConfigErrors) -> Self {
+        let setting = read_duration("takeover_after", table.take_string("takeover_after", errors), errors);
+        let written = setting.as_ref().map(|silence| silence.value);
+        if let Some(silence) = setting.filter(|silence| !(MIN..=MAX).contains(&silence.value)) {
+            errors.add(silence.location, "takeover_after must be between \"1500ms\" and \"5min\"");
+        }
+        Self { written, waits_for_saved_servers: defaults.waits_for_saved_servers() }
     }
-    Some(silence.value)
+
+    fn loses_state(self, route: &Route, has_own_host: bool) -> bool {
+        route.upstreams.iter().any(|upstream| match upstream {
+            Upstream::Stdio(command) => {
+                self.waits_for_saved_servers || !route.keeps_state() || !command.state.lag.is_zero()
+            }
+            Upstream::HttpSse(_) => true,
+            Upstream::Http(server) => has_own_host && is_sidecar(server.url.server()),
+            Upstream::Merged => false, // its members are routes too
+        })
+    }
 }
 
 impl Config {
@@ -28,19 +49,10 @@ impl Config {
     pub fn takeover_delay(&self, advertise: IpAddr) -> Option<Duration> {
         // Nodes with loopback peer addresses share one host, so all of them reach that host's servers.
         let has_own_host = !advertise.is_loopback();
-        let has_state = self.routes.iter().any(|route| takeover_loses_state(route, has_own_host));
-        let silence = self.takeover_after.or(has_state.then_some(WITH_STATE_DEFAULT));
+        let has_state = self.routes.iter().any(|route| self.takeover_after.loses_state(route, has_own_host));
+        let silence = self.takeover_after.written.or(has_state.then_some(WITH_STATE_DEFAULT));
         silence.filter(|silence| *silence > MIN)
     }
-}
-
-fn takeover_loses_state(route: &Route, has_own_host: bool) -> bool {
-    route.upstreams.iter().any(|upstream| match upstream {
-        Upstream::Stdio(command) => !route.keeps_state() || !command.state.lag.is_zero(),
-        Upstream::HttpSse(_) => true,
-        Upstream::Http(server) => has_own_host && is_sidecar(server.url.server()),
-        Upstream::Merged => false, // its members are routes too
-    })
 }
 
 fn is_sidecar(server: &ServerAddress) -> bool {
@@ -83,6 +95,14 @@ mod tests {
             assert_eq!(takeover_after_s("", route, OWN_HOST), expected, "{route}");
         }
         assert_eq!(takeover_after_s("", "upstream = 'http://127.0.0.1:3000/mcp'", [127, 0, 0, 1]), None);
+    }
+
+    #[test]
+    fn edition_2027_1_waits_for_every_stdio_server() {
+        let saved = "command = ['cat', '{state}']\nstate = true";
+        assert_eq!(takeover_after_s("edition = '2027'", saved, OWN_HOST), None);
+        assert_eq!(takeover_after_s("edition = '2027.1'", saved, OWN_HOST), Some(10));
+        assert_eq!(takeover_after_s("edition = '2027.1'", "upstream = 'http://mcp.example'", OWN_HOST), None);
     }
 
     #[test]
