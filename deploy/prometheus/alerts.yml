@@ -13,7 +13,7 @@ groups:
           description: "Other nodes have taken over its sessions, except those whose upstreams ended with it. Check the process."
 
       - alert: RingwayParked
-        # A lease is renewed every 100 ms and ends after 1.2 s: a node that is parked for a minute is cut off, not slow.
+        # A lease is renewed every 100 ms: a node that is parked for a minute is cut off, not slow.
         expr: ringway_parked_seconds > 30
         for: 30s
         labels: { severity: critical }

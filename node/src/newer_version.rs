@@ -23,6 +23,8 @@ pub(crate) enum Feature {
     RendezvousHashing,
     /// Serves sessionless requests to merged routes.
     SessionlessMerge,
+    /// Waits for the `takeover_after` that a silent node has announced in gossip.
+    TakeoverAfter,
     /// Reports a command as `Up` only after starting it.
     CommandCheck,
     /// Answers [`proto::wire::FetchVerdicts`].
@@ -36,7 +38,11 @@ pub(crate) enum Feature {
 impl Feature {
     pub(crate) fn is_on(self, node: &NodeInfo) -> bool {
         let first_version = match self {
-            Self::KnownLists | Self::CallTickets | Self::RendezvousHashing | Self::SessionlessMerge => [0, 4],
+            Self::KnownLists
+            | Self::CallTickets
+            | Self::RendezvousHashing
+            | Self::SessionlessMerge
+            | Self::TakeoverAfter => [0, 4],
             Self::CommandCheck | Self::FetchVerdicts | Self::FindUnusedRoutes | Self::KeptSnapshots => [0, 5],
             Self::ListsByCaller => [0, 6],
         };

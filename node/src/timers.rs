@@ -291,7 +291,7 @@ pub(crate) const DNS_ROSTER_POLL: Duration = Duration::from_millis(100);
 /// How often a node checks whether it can serve, and the backoff for reopening its client port.
 pub(crate) const OUTAGE_POLL: Duration = Duration::from_millis(100);
 pub(crate) const REBIND_PAUSE_MAX: Duration = Duration::from_secs(5);
-/// How long a parked node keeps its port open. Together with the lease, this covers a network outage of 7 s.
+/// How long a node with the shortest lease keeps its port open while parked. This covers a network outage of 7 s.
 pub(crate) const PARKED_PORT_MAX: Duration = Duration::from_secs(6);
 /// How long a joining node keeps its port open. A node without reachable seeds starts a cluster after 10 s.
 pub(crate) const JOINING_PORT_MAX: Duration = Duration::from_secs(15);

@@ -8,7 +8,8 @@ pub use crate::wire::Ms;
 
 /// The interval between beats. Five missing beats make a node count as unresponsive.
 pub const BEAT_INTERVAL: Ms = 100;
-/// How long an acknowledged beat lets a node serve, counted from when the beat was *sent*.
+/// How long an acknowledged beat lets a node serve, counted from when the beat was *sent*. A longer `takeover_after`
+/// extends this time.
 pub const LEASE: Ms = 1_200;
 /// How long after its last message *arrived* a node counts as silent. Exceeds [`LEASE`] even if clock rates differ by
 /// 10 %.

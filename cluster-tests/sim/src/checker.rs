@@ -166,6 +166,9 @@ impl World {
         self.checker.verdicts.insert(over, heirs);
         self.counts.verdicts += 1;
         self.check_needless_verdict(over);
+        if let Some(process) = &self.hosts[self.by_tag[&over.tag]].process {
+            self.checker.rebuilds_at_verdict.insert(over, process.lease.rebuilds());
+        }
         let owner = self.running(self.by_tag[&over.tag]).filter(|process| process.me() == over);
         let Some(owner) = owner else { return };
         let serves = owner.may_serve(self.now);
@@ -177,6 +180,16 @@ impl World {
         } else if was_up && !resigned {
             let text = format!("{} ran and could be heard for 4 s, and is over", self.node_label(over));
             self.report_violation("I4", text);
+        }
+    }
+
+    /// Checks I27, on which the tenures of durable state rely: only a rebuilt lease can follow a verdict.
+    pub(super) fn check_renewal(&mut self, pid: Pid) {
+        let Some(process) = self.running(pid.host) else { return };
+        let before = self.checker.rebuilds_at_verdict.get(&process.me());
+        if before == Some(&process.lease.rebuilds()) && process.may_serve(self.now) {
+            let text = format!("{} has renewed its lease after its verdict", self.names[pid.host]);
+            self.report_violation("I27", text);
         }
     }
 

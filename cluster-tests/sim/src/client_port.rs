@@ -4,7 +4,7 @@ use super::requests::{ClientResponse, Pid, RequestState};
 use super::rules::NodeRule;
 use super::world::{TICK, World};
 use proto::wire::Phase;
-use ringway_decisions::lease::Ms;
+use ringway_decisions::lease::{LEASE, Ms};
 
 /// How long a parked node keeps its port open.
 const PARKED_MAX: Ms = 6_000;
@@ -21,10 +21,15 @@ impl World {
             return;
         }
         let now = self.now;
-        let limit =
-            if self.rules.enforces(NodeRule::PortOutlastsOutage) { PARKED_MAX } else { PARKED_MAX_IMPATIENT };
+        let takeover_after =
+            self.plan.settings[pid.host].takeover_after.unwrap_or_default().as_millis() as Ms;
+        let limit = if self.rules.enforces(NodeRule::PortOutlastsOutage) {
+            PARKED_MAX.max(takeover_after.saturating_sub(LEASE))
+        } else {
+            PARKED_MAX_IMPATIENT
+        };
         let Some(process) = self.process(pid) else { return };
-        let is_parked = process.phase == Phase::Active && !process.may_serve(now);
+        let is_parked = process.phase == Phase::Active && !process.is_in_contact(now);
         process.parked_for = if is_parked { process.parked_for + TICK } else { 0 };
         let was_closed = std::mem::replace(&mut process.is_port_closed, process.parked_for >= limit);
         if process.is_port_closed && !was_closed {

@@ -151,6 +151,10 @@ impl Process {
         self.lease.me()
     }
 
+    pub(super) fn is_in_contact(&self, now: Ms) -> bool {
+        self.clock.read(now) < self.lease.in_contact_until()
+    }
+
     pub(super) fn may_serve(&self, now: Ms) -> bool {
         self.lease.may_serve(self.clock.read(now))
     }

@@ -63,6 +63,8 @@ impl SessionTruth {
 pub(super) struct Checker {
     pub(super) violation: Option<Violation>,
     pub(super) verdicts: BTreeMap<NodeRef, Vec<NodeRef>>,
+    /// How often each incarnation had rebuilt its lease when it got its verdict, even one that is forgotten.
+    pub(super) rebuilds_at_verdict: BTreeMap<NodeRef, u64>,
     /// The number of processes that have crashed or left.
     pub(super) ends: usize,
     pub(super) sessions: BTreeMap<Nonce, SessionTruth>,

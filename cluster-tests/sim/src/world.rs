@@ -324,6 +324,7 @@ impl World {
         self.hosts[host].starts += 1;
         let pid = Pid { host, start: self.hosts[host].starts };
         let mut process = Process::new(pid, me, clock, now, self.rules.lease());
+        process.lease.set_takeover_after(self.plan.settings[host].takeover_after, process.clock.read(now));
         process
             .gossip
             .insert(tag, GossipEntry { inc: me.inc, beat: 0, phase: Phase::Joining, updated_at: now });
@@ -370,6 +371,8 @@ impl World {
         self.step_client_port(pid);
         self.check_exit(pid);
         self.check_parked(pid);
+        self.check_lease_kept(pid);
+        self.check_renewal(pid);
         self.events.schedule(now + TICK, Event::Tick(pid));
     }
 

@@ -11,6 +11,7 @@ mod topology;
 
 pub(crate) use topology::Topology;
 
+use crate::newer_version::Feature;
 use crate::timers::{LIVENESS_TIMEOUT, TAKEOVER_MARGIN, UNKNOWN_IS_GONE_AFTER, VIEW_SETTLED_AFTER};
 use arc_swap::{ArcSwap, Guard};
 use forgotten::ForgottenNodes;
@@ -47,6 +48,8 @@ pub(crate) struct Cluster {
     lease: Arc<Mutex<Lease>>,
     /// Expiry of this node's lease, by [`clock::now`].
     serves_until: AtomicU64,
+    /// See [`Lease::in_contact_until`].
+    in_contact_until: AtomicU64,
     /// How often the lease was acquired after a time without one.
     lapses: AtomicU64,
     /// See [`Cluster::is_stranded`].
@@ -86,7 +89,9 @@ pub(crate) struct Cluster {
 impl Cluster {
     pub(crate) fn new(me: &NodeInfo, seal: SealKeys) -> Self {
         let topology = Topology::new(View::new(vec![me.clone()]), Succession::default(), Instant::now());
-        let lease = Arc::new(Mutex::new(Lease::new(me.node, clock::now(), LeaseRules::ALL)));
+        let mut lease = Lease::new(me.node, clock::now(), LeaseRules::ALL);
+        lease.set_takeover_after(me.takeover_after, clock::now());
+        let lease = Arc::new(Mutex::new(lease));
         Self {
             name: me.name.clone(),
             tag: me.node.tag,
@@ -95,6 +100,7 @@ impl Cluster {
             seal: Arc::new(ArcSwap::from_pointee(seal)),
             lease: lease.clone(),
             serves_until: AtomicU64::new(0),
+            in_contact_until: AtomicU64::new(0),
             lapses: AtomicU64::new(0),
             stranded: AtomicBool::new(false),
             is_learning_verdicts: AtomicBool::new(false),
@@ -125,7 +131,7 @@ impl Cluster {
 
     #[cfg(test)]
     pub(crate) fn with_endless_lease(self) -> Self {
-        Self { serves_until: AtomicU64::new(u64::MAX), ..self }
+        Self { serves_until: AtomicU64::new(u64::MAX), in_contact_until: AtomicU64::new(u64::MAX), ..self }
     }
 
     pub(crate) fn is_isolated(&self) -> bool {
@@ -148,6 +154,21 @@ impl Cluster {
     /// Whether this node may serve sessions now.
     pub(crate) fn is_leased(&self) -> bool {
         clock::now() < self.serves_until.load(Ordering::Acquire)
+    }
+
+    /// Whether this node may open sessions now; see [`Lease::in_contact_until`].
+    pub(crate) fn is_in_contact(&self) -> bool {
+        clock::now() < self.in_contact_until.load(Ordering::Acquire)
+    }
+
+    /// See [`Lease::is_quorum_silent`].
+    pub(crate) fn is_quorum_silent(&self) -> bool {
+        !self.is_in_contact() && self.lease.locked().is_quorum_silent(clock::now())
+    }
+
+    /// See [`Lease::rebuilds`].
+    pub(crate) fn lease_rebuilds(&self) -> u64 {
+        self.lease.locked().rebuilds()
     }
 
     /// Returns how often this node has acquired its lease after a time without one.
@@ -193,6 +214,9 @@ impl Cluster {
     }
 
     pub(crate) fn set_takeover_after(&self, silence: Option<Duration>) {
+        let mut lease = self.lease.locked();
+        lease.set_takeover_after(silence, clock::now());
+        self.serves_until.fetch_min(lease.serves_until(), Ordering::AcqRel);
         *self.takeover_after.locked() = silence;
     }
 
@@ -321,6 +345,8 @@ impl Cluster {
         let mut lease = self.lease.locked(); // held, so that no node ends in between
         let view = view_with_deaths(nodes, &lease);
         lease.set_node_settings(&view);
+        let patient = view.nodes().iter().filter(|info| Feature::TakeoverAfter.is_on(info));
+        lease.set_patient_witnesses(patient.map(|info| info.node));
 
         // Updated atomically, since verdicts modify the same value.
         let has_changed = self.topology.send_if_modified(|topology| {
@@ -536,6 +562,7 @@ impl Cluster {
             self.lapses.fetch_add(1, Ordering::AcqRel);
         }
         self.serves_until.store(lease.serves_until(), Ordering::Release);
+        self.in_contact_until.store(lease.in_contact_until(), Ordering::Release);
 
         let has_new_verdict = effects.iter().any(|effect| matches!(effect, Effect::IncarnationEnded(_)));
         if has_new_verdict || lease.death_count() != deaths {
@@ -596,7 +623,11 @@ impl Cluster {
             view: &topology.view,
             ring: &topology.ring,
             succession: &topology.succession,
-            leased: self.is_leased(),
+            leased: if matches!(target, RoutingTarget::Open { .. }) {
+                self.is_in_contact()
+            } else {
+                self.is_leased()
+            },
             isolated: self.isolated,
             unknown_is_gone: self.unknown_is_gone.load(Ordering::Relaxed),
             hop,

@@ -27,7 +27,7 @@ pub(crate) fn choose_home(cluster: &Cluster, tried: &[NodeRef]) -> Option<NodeRe
     // The view reflects this node's own drain with a short delay.
     let is_usable = |index: usize| {
         !tried.contains(&nodes[index])
-            && (nodes[index] != me || (cluster.phase() == Phase::Active && cluster.is_leased()))
+            && (nodes[index] != me || (cluster.phase() == Phase::Active && cluster.is_in_contact()))
             && !topology.succession.has_verdict(nodes[index])
     };
     placement::choose_home(me, &topology.ring, sessions, is_usable, [random_u64(), random_u64()])

@@ -8,6 +8,7 @@ use crate::cluster::Cluster;
 use crate::drain_signal::DrainSignal;
 use crate::front::{Listener, RequestGuard};
 use crate::timers::{JOINING_PORT_MAX, OUTAGE_POLL, PARKED_PORT_MAX, REBIND_PAUSE_MAX, STREAMS_END_OVER};
+use proto::protocol::LEASE;
 use proto::wire::Phase;
 use ringway_http::request::Request;
 use ringway_http::response::Response;
@@ -17,7 +18,6 @@ use ringway_runtime::periodic;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -60,14 +60,10 @@ impl ClientPort {
     }
 
     async fn reopen(&mut self) {
-        let taken_over_at = Instant::now()
-            + self.cluster.takeover_after().unwrap_or_default().saturating_sub(PARKED_PORT_MAX);
         while !(self.cluster.phase() == Phase::Active && self.cluster.is_leased()) {
             // After the takeover, clients send their answers to the heirs. Fail the servers' pending requests, which
             // would otherwise wait forever.
-            if Instant::now() >= taken_over_at {
-                self.backends.upstreams.bridges.fail_server_requests();
-            }
+            self.backends.upstreams.bridges.fail_server_requests();
             periodic::sleep(OUTAGE_POLL).await;
         }
 
@@ -86,7 +82,11 @@ impl ClientPort {
 fn outage_limit(cluster: &Cluster) -> Option<Duration> {
     match cluster.phase() {
         Phase::Joining => Some(JOINING_PORT_MAX),
-        Phase::Active => (!cluster.is_leased() && cluster.is_parked()).then_some(PARKED_PORT_MAX),
+        // Until its `takeover_after` has passed, no other node could serve this node's sessions.
+        Phase::Active => cluster.is_quorum_silent().then(|| {
+            let takeover_after = cluster.takeover_after().unwrap_or_default();
+            PARKED_PORT_MAX.max(takeover_after.saturating_sub(Duration::from_millis(LEASE)))
+        }),
         Phase::Draining | Phase::Dead => None,
     }
 }

@@ -166,7 +166,7 @@ mod tests {
             assert!(timeout(VERDICTS_TIMEOUT / 2, &mut waiting).await.is_err());
         }
         let digest = cluster.topology().succession.digest();
-        receive(&cluster, LeaseMessageBody::Beat { sent: 1, digest });
+        receive(&cluster, LeaseMessageBody::Beat { sent: 1, digest, takeover_after: None });
         assert!(timeout(Duration::ZERO, waiting).await.is_ok());
     }
 

@@ -53,7 +53,7 @@ impl Router {
                     if refusal.is_retryable()
                         && is_upstream_failure(refusal)
                         && began.elapsed() < NODE_HEDGE_DELAY
-                        && self.cluster.is_leased() =>
+                        && self.cluster.is_in_contact() =>
                 {
                     let opened = self.sessions.open_session(request, Candidates::All).await;
                     self.stamp_response(opened, Hop::Entry, false).map_err(RouteError::Refused)

@@ -50,6 +50,8 @@ pub enum Field {
     CallerAliases = 17,
     /// In `ForwardResponseHead`: `true` if the whole body follows at once.
     BodyIsReady = 18,
+    /// In a beat and in its acknowledgement: the requested and the promised `takeover_after`, in milliseconds.
+    TakeoverAfter = 19,
 }
 
 /// A set of encoded extension fields, known or not. An empty set, the usual case, takes one word.

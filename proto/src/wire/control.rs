@@ -1,5 +1,6 @@
 //! Messages about leases and verdicts: small, sealed datagrams that may be lost.
 
+use super::{ExtensionFields, Field, FrameKind, WireMessage};
 use crate::id::NodeRef;
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +21,9 @@ pub enum LeaseMessageBody {
     Beat {
         sent: Ms,
         digest: u64,
+        /// The silence that the witness is asked to tolerate. `None` before 0.6.0.
+        #[serde(skip)]
+        takeover_after: Option<Ms>,
     },
     /// From a witness to an owner: acknowledges the beat sent at `sent`, and reports the stored version of the witness
     /// set.
@@ -27,6 +31,9 @@ pub enum LeaseMessageBody {
         sent: Ms,
         stored: u32,
         digest: u64,
+        /// The silence that the witness promises to tolerate. `None` before 0.6.0.
+        #[serde(skip)]
+        takeover_after: Option<Ms>,
     },
     /// From a witness to an owner: the witness has accepted a verdict on the owner.
     Fenced,
@@ -113,7 +120,27 @@ pub enum VetoReason {
     Newer(WitnessSet),
 }
 
-wire_messages!(LeaseMessage);
+impl WireMessage for LeaseMessage {
+    const KIND: FrameKind = FrameKind::LeaseMessage;
+
+    fn fields(&self) -> ExtensionFields {
+        let mut fields = ExtensionFields::default();
+        if let LeaseMessageBody::Beat { takeover_after: Some(silence), .. }
+        | LeaseMessageBody::Acked { takeover_after: Some(silence), .. } = &self.body
+        {
+            fields.set(Field::TakeoverAfter, silence);
+        }
+        fields
+    }
+
+    fn apply_fields(&mut self, fields: &ExtensionFields) {
+        if let LeaseMessageBody::Beat { takeover_after, .. }
+        | LeaseMessageBody::Acked { takeover_after, .. } = &mut self.body
+        {
+            *takeover_after = fields.get(Field::TakeoverAfter);
+        }
+    }
+}
 
 #[cfg(test)]
 mod tests {
@@ -138,8 +165,14 @@ mod tests {
         };
         let heirs = vec![node(1)];
         for (body, golden) in [
-            (LeaseMessageBody::Beat { sent: 7, digest: 9 }, "010a0000000701050206000709"),
-            (LeaseMessageBody::Acked { sent: 7, stored: 2, digest: 9 }, "010a000000080105020601070209"),
+            (
+                LeaseMessageBody::Beat { sent: 7, digest: 9, takeover_after: None },
+                "010a0000000701050206000709",
+            ),
+            (
+                LeaseMessageBody::Acked { sent: 7, stored: 2, digest: 9, takeover_after: None },
+                "010a000000080105020601070209",
+            ),
             (LeaseMessageBody::Fenced, "010a000000050105020602"),
             (LeaseMessageBody::Declare { set: set.clone() }, "010a0000001001050206030202010502060101010500"),
             (LeaseMessageBody::Stored { ver: 2 }, "010a00000006010502060402"),

@@ -120,11 +120,13 @@ fn lease_body() -> impl Strategy<Value = LeaseMessageBody> {
     let proposal = || (node(), ballot(), any::<u32>(), nodes(), nodes());
     let verdict = (node(), nodes()).prop_map(|(over, heirs)| Verdict { over, heirs });
     prop_oneof![
-        any::<(u64, u64)>().prop_map(|(sent, digest)| LeaseMessageBody::Beat { sent, digest }),
-        any::<(u64, u32, u64)>().prop_map(|(sent, stored, digest)| LeaseMessageBody::Acked {
+        any::<(u64, u64, Option<u64>)>().prop_map(|(sent, digest, takeover_after)| LeaseMessageBody::Beat {
             sent,
-            stored,
-            digest
+            digest,
+            takeover_after
+        }),
+        any::<(u64, u32, u64, Option<u64>)>().prop_map(|(sent, stored, digest, takeover_after)| {
+            LeaseMessageBody::Acked { sent, stored, digest, takeover_after }
         }),
         Just(LeaseMessageBody::Fenced),
         witness_set().prop_map(|set| LeaseMessageBody::Declare { set }),

@@ -130,6 +130,15 @@ impl World {
         self.report_violation(invariant, format!("{} is healthy, and is taken over", self.node_label(over)));
     }
 
+    /// Checks I23: a short silence costs no patient node its lease.
+    pub(crate) fn check_lease_kept(&mut self, pid: Pid) {
+        let Some(process) = self.running(pid.host) else { return };
+        let has_begun = self.plan.faults.first().is_some_and(|(due, _)| self.now >= *due);
+        if self.plan.operation() == Some(Operation::Blip) && has_begun && !process.may_serve(self.now) {
+            self.report_violation("I23", format!("{} has lost its lease", self.names[pid.host]));
+        }
+    }
+
     /// Schedules the checks of I25 and I26 for a lasting fault that starts now. `cut_off` is the host that stays up.
     pub(crate) fn expect_recovery(&mut self, cut_off: Option<usize>) {
         self.events.schedule(self.now + RECOVERY_TIME - PROBE_TIME, Event::ProbeRecovery { cut_off });
@@ -148,7 +157,7 @@ impl World {
         let entries: Vec<_> = hosts.filter_map(|host| self.hosts[host].pid()).collect();
         let known: Vec<_> = self.clients.iter().flat_map(|client| client.sessions.clone()).collect();
         for (nonce, birth, kind) in known {
-            // In the last second of its lease, a cut-off node opens sessions that no other node has a copy of.
+            // In the first second after the cut, the node opens sessions that no other node has a copy of.
             if cut_off.is_some() && self.checker.sessions[&nonce].opened == Some(false) {
                 continue;
             }

@@ -353,7 +353,7 @@ impl World {
                         process.loads.get(&nodes[index]).copied().unwrap_or(0)
                     }
                 };
-                let serves = process.phase == Phase::Active && process.may_serve(now);
+                let serves = process.phase == Phase::Active && process.is_in_contact(now);
                 let usable = |index: usize| {
                     !tried.contains(&nodes[index])
                         && (nodes[index] != me || serves)
@@ -372,7 +372,11 @@ impl World {
             view: &process.view,
             ring: &process.ring,
             succession: process.lease.succession(),
-            leased: process.lease.may_serve(process.clock.read(now)),
+            leased: if matches!(target, routing::RoutingTarget::Open { .. }) {
+                process.is_in_contact(now)
+            } else {
+                process.may_serve(now)
+            },
             isolated: false,
             unknown_is_gone: false,
             hop,

@@ -16,7 +16,7 @@ pub fn is_idle(lease: &Lease, now: Ms) -> bool {
         && !lease.is_leaving
         && lease.effects.is_empty()
         && lease.proposals.is_empty()
-        && lease.may_serve(now + BEAT_INTERVAL)
+        && now + BEAT_INTERVAL < lease.in_contact_until()
         && !lease.roster.peers.iter().any(|(node, peer)| is_in_doubt(lease, *node, peer, now))
 }
 

@@ -1,6 +1,6 @@
 //! The lease protocol, which decides which nodes may own sessions, as a state machine for one node.
 //!
-//! A node may serve while a quorum of its witnesses has acknowledged a beat sent less than a [lease](LEASE) ago. When
+//! A node may serve while a quorum of its witnesses has acknowledged a beat sent less than a lease ago. When
 //! it is proven dead, or silent for longer than a lease, its witnesses agree on a verdict that ends its incarnation and
 //! names its heirs. A witness that accepts the proposal fences the node: it never acknowledges its beats again. So once
 //! a verdict is decided, the node has no lease and can't regain one.
@@ -10,6 +10,7 @@
 
 mod acceptor;
 pub mod idle;
+mod length;
 mod outrank;
 mod owner;
 mod proposal;
@@ -24,6 +25,7 @@ use super::succession::Succession;
 use super::view::View;
 use super::{witness, zones};
 use crate::witness::Quorum;
+use length::Ack;
 use owner::OwnLease;
 use proposal::{Proposal, VoteRequest};
 use proto::id::{Incarnation, NodeRef, Tag, Zone};
@@ -31,6 +33,7 @@ use proto::wire::{LeaseMessage, LeaseMessageBody, Phase, Verdict, WitnessSet};
 use roster::{LeasePeer, Roster, TimeSpan, next_incarnation};
 use silence::SilenceDetector;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// Silence after which a node counts as unresponsive. Five consecutive beats are lost 1 % of the time at 40 % loss.
 const UNRESPONSIVE_AFTER: Ms = 5 * BEAT_INTERVAL;
@@ -82,6 +85,8 @@ pub struct Lease {
     roster: Roster,
     silence: SilenceDetector,
     zones: BTreeMap<Tag, Zone>,
+    /// See [`Lease::set_patient_witnesses`].
+    patient_witnesses: BTreeSet<NodeRef>,
     own: OwnLease,
     desired: WitnessChoice,
     proposals: BTreeMap<NodeRef, Proposal>,
@@ -103,7 +108,8 @@ impl Lease {
             roster: Roster::new(me, now),
             silence: SilenceDetector::new(now, rules),
             zones: BTreeMap::new(),
-            own: OwnLease::new(),
+            patient_witnesses: BTreeSet::new(),
+            own: OwnLease::default(),
             desired: WitnessChoice::alone(me),
             proposals: BTreeMap::new(),
             ballots: 0,
@@ -180,12 +186,31 @@ impl Lease {
         now < self.serves_until()
     }
 
+    /// Returns until when a quorum counts as responsive. After that time, the node may be cut off. It keeps its sessions
+    /// for the rest of its lease, but opens none, because their records might reach no standby.
+    pub fn in_contact_until(&self) -> Ms {
+        self.own.in_contact_until(self.me())
+    }
+
+    /// Returns how often this node has replaced a quorum of witnesses that died while it had no lease.
+    ///
+    /// Those witnesses may have decided a verdict that no live node knows. Any other lease proves that this incarnation
+    /// has never had a verdict, however long the lapse before it.
+    pub fn rebuilds(&self) -> u64 {
+        self.own.rebuilds
+    }
+
     /// Returns whether this node lacks its lease because of a failure. For reporting only.
     ///
     /// After declaring new witnesses, a node can't serve until enough of them respond, usually for one round trip. That
-    /// counts as a failure only once they have been silent for a whole lease.
+    /// counts as a failure only once they have been silent for [`LEASE`].
     pub fn is_parked(&self, now: Ms) -> bool {
-        !self.may_serve(now) && !self.own.expects_quorum(self.me(), now)
+        !self.may_serve(now) && self.is_quorum_silent(now)
+    }
+
+    /// Returns whether too few witnesses have responded for [`LEASE`]. The lease itself may last longer.
+    pub fn is_quorum_silent(&self, now: Ms) -> bool {
+        now >= self.in_contact_until() && !self.own.expects_quorum(self.me(), now)
     }
 
     /// Probes `node`, and returns whether it has recently shown that it is alive, so that a request to it won't be
@@ -272,6 +297,17 @@ impl Lease {
         self.silence.set_takeover_delays(view);
     }
 
+    /// Sets this node's own `takeover_after`, which may shorten the lease. Call this before announcing the value.
+    pub fn set_takeover_after(&mut self, silence: Option<Duration>, now: Ms) {
+        let silence = silence.and_then(|silence| Ms::try_from(silence.as_millis()).ok());
+        self.own.length.set_takeover_after(silence.unwrap_or(SILENCE_TIMEOUT), now);
+    }
+
+    /// Sets the nodes whose version waits for the `takeover_after` in gossip, even if it promises nothing.
+    pub fn set_patient_witnesses(&mut self, nodes: impl IntoIterator<Item = NodeRef>) {
+        self.patient_witnesses = nodes.into_iter().collect();
+    }
+
     /// Records proof that the node's process has exited.
     pub fn record_exit(&mut self, node: NodeRef, now: Ms) {
         if node != self.me() {
@@ -300,7 +336,7 @@ impl Lease {
         self.probed.insert(node, TimeSpan::extend(known, now));
         if known.is_none() && now.saturating_sub(self.last_contact(node)) > UNRESPONSIVE_AFTER {
             let digest = self.roster.succession.digest();
-            self.send(node, LeaseMessageBody::Beat { sent: now, digest });
+            self.send(node, self.own.beat(digest, now));
         }
     }
 
@@ -317,7 +353,8 @@ impl Lease {
     /// place when all live nodes must vote.
     pub fn record_connect(&mut self, node: NodeRef, now: Ms) {
         if node.tag != self.me().tag && !self.is_gone(node) {
-            self.roster.peer(node, now).refusals = None;
+            let peer = self.roster.peer(node, now);
+            (peer.refusals, peer.has_connected) = (None, true);
             self.observe_incarnation(node, now);
         }
     }
@@ -363,7 +400,12 @@ impl Lease {
     /// Advances time. Call this about every 20 ms, or once per beat while [idle](idle::is_idle). Then
     /// execute the result of [`effects`](Self::effects).
     pub fn tick(&mut self, now: Ms) {
-        self.silence.on_tick(now);
+        if let Some(stall) = self.silence.on_tick(now) {
+            for (node, peer) in &mut self.roster.peers {
+                let since = peer.watched_since.max(peer.heard_at).max(self.own.last_acknowledged(*node));
+                peer.watched_since = now.min(since + stall);
+            }
+        }
         self.probed.retain(|_, probe| now.saturating_sub(probe.last) < PROBE_DURATION);
         self.detect_deaths_from_refusals(now);
         self.maintain_own_lease(now);
@@ -397,10 +439,13 @@ impl Lease {
 
         self.observe_incarnation(from, now);
         match &message.body {
-            LeaseMessageBody::Beat { sent, digest } => self.on_beat(from, *sent, *digest, now),
-            LeaseMessageBody::Acked { sent, stored, digest } => {
-                let lease_start = if self.rules.enforces(LeaseRule::LeaseFromSending) { *sent } else { now };
-                self.own.record_ack(from, lease_start, *stored);
+            &LeaseMessageBody::Beat { sent, digest, takeover_after } => {
+                self.on_beat(from, sent, digest, takeover_after, now)
+            }
+            LeaseMessageBody::Acked { sent, stored, digest, takeover_after } => {
+                let sent = if self.rules.enforces(LeaseRule::LeaseFromSending) { *sent } else { now };
+                let promised = takeover_after.unwrap_or_else(|| self.implied_promise(from));
+                self.own.record_ack(from, Ack { sent, promised }, *stored);
                 for verdicts in self.roster.sync_verdicts(from, *digest) {
                     self.send(from, verdicts);
                 }
@@ -436,7 +481,7 @@ impl Lease {
 
     // --- as a witness of others ---
 
-    fn on_beat(&mut self, from: NodeRef, sent: Ms, digest: u64, now: Ms) {
+    fn on_beat(&mut self, from: NodeRef, sent: Ms, digest: u64, requested: Option<Ms>, now: Ms) {
         if let Some(verdict) = self.roster.succession.verdict(from) {
             return self.send(from, LeaseMessageBody::Verdicts(vec![verdict]));
         }
@@ -451,10 +496,16 @@ impl Lease {
         if peer.beat.is_none_or(|latest| latest < sent) {
             peer.beat = Some(sent);
             peer.heard_at = now;
+            // Without a lifeline, only silence reveals a crash, and a promise would delay that takeover.
+            peer.promised = requested.filter(|_| peer.has_connected).unwrap_or(peer.promised);
         }
 
         let stored = peer.set.as_ref().map_or(0, |set| set.ver);
-        self.send(from, LeaseMessageBody::Acked { sent, stored, digest: self.roster.succession.digest() });
+        let takeover_after = Some(peer.promised);
+        self.send(
+            from,
+            LeaseMessageBody::Acked { sent, stored, digest: self.roster.succession.digest(), takeover_after },
+        );
         for verdicts in self.roster.sync_verdicts(from, digest) {
             self.send(from, verdicts);
         }
@@ -503,7 +554,7 @@ impl Lease {
             // Check the cheap condition first: most nodes have just sent a beat.
             let is_silent = self.silence.is_silent_since(peer.heard_at, now)
                 && now.saturating_sub(self.last_contact(node))
-                    > self.silence.takeover_after(node.tag, self.is_gone(node));
+                    > self.silence.takeover_after(node.tag, peer.promised);
             is_silent || peer.acceptor.is_fencing() || self.is_gone(node)
         })
     }
@@ -515,7 +566,8 @@ impl Lease {
             let refusals =
                 peer.refusals.filter(|refusals| now.saturating_sub(refusals.last) <= REFUSAL_TTL)?;
             // The node has been probed since its first refusal, so its silence since then counts as evidence.
-            self.silence.is_silent_since(refusals.since.max(self.last_contact(*node)), now).then_some(*node)
+            let is_silent = self.silence.is_silent_since(refusals.since.max(self.last_contact(*node)), now);
+            (is_silent && now.saturating_sub(peer.heard_at) > peer.promised).then_some(*node)
         };
         let gone: Vec<_> =
             self.roster.peers.iter().filter_map(is_gone).filter(|node| !self.is_gone(*node)).collect();
@@ -575,7 +627,7 @@ impl Lease {
         let was = self.me();
         self.roster.me = next;
         self.roster.latest.insert(self.me().tag, self.me().inc);
-        self.own = OwnLease::new();
+        self.own.reset();
         self.own.resigned = self.is_leaving;
         self.proposals.clear();
         self.silence.on_rebirth(now);
@@ -606,7 +658,7 @@ impl Lease {
         let living = living.chain([self.me()]);
         let joint = self.rules.enforces(LeaseRule::JointChange);
         let desired = &self.desired.witnesses;
-        self.own.update_witnesses(self.me(), desired, gone, living.clone(), joint);
+        self.own.update_witnesses(self.me(), desired, gone, living.clone(), joint, now);
         if self.is_leaving {
             self.own.freeze_heirs(desired, now);
             if self.rules.enforces(LeaseRule::SubstituteWitnesses) {
@@ -619,6 +671,19 @@ impl Lease {
         let probed = self.probed.keys().copied().chain(refusing).filter(|node| !gone(*node));
         let messages = self.own.due_messages(self.me(), digest, gone, living, probed, now);
         self.effects.extend(messages.into_iter().map(|(to, body)| Effect::Send { to, body }));
+    }
+
+    /// Returns the silence that a witness from before 0.6.0 is known to tolerate.
+    fn implied_promise(&self, witness: NodeRef) -> Ms {
+        // A node chooses its witnesses from gossip. If it has chosen this node, it has this node's `takeover_after`.
+        let has_announcement = self.roster.peers.get(&witness).is_some_and(|peer| {
+            peer.has_connected && peer.set.as_ref().is_some_and(|set| set.witnesses.contains(&self.me()))
+        });
+        if has_announcement && self.patient_witnesses.contains(&witness) {
+            self.own.length.shortest_takeover_after()
+        } else {
+            SILENCE_TIMEOUT
+        }
     }
 
     /// Stops serving after being fenced, and proposes a verdict that names this node's next incarnation as its heir. If

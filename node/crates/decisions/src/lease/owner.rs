@@ -1,18 +1,24 @@
 //! A node's own lease: its witness set, the witnesses' acknowledgements, and the messages sent to them.
 
+use super::length::{Ack, LeaseLength};
 use super::{BEAT_INTERVAL, LEASE, Ms, SILENCE_TIMEOUT};
 use crate::witness::Quorum;
 use proto::id::NodeRef;
 use proto::wire::{LeaseMessageBody, WitnessSet};
 use std::collections::{BTreeMap, BTreeSet};
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct OwnLease {
     pub(super) set: WitnessSet,
     /// The highest version of the set that each witness has stored.
     stored: BTreeMap<NodeRef, u32>,
-    /// The send time of the latest beat that each witness has acknowledged.
-    acked: BTreeMap<NodeRef, Ms>,
+    /// The latest beat that each witness has acknowledged.
+    acked: BTreeMap<NodeRef, Ack>,
+    pub(super) length: LeaseLength,
+    /// The witnesses that were dead while this node still had its lease, and so have decided no verdict on it.
+    dead_under_lease: Vec<NodeRef>,
+    /// See [`Lease::rebuilds`](super::Lease::rebuilds).
+    pub(super) rebuilds: u64,
     /// When each current witness was sent its first beat.
     first_beat_at: BTreeMap<NodeRef, Ms>,
     /// Whether a quorum has stored a first set. Until then the heirs can't be determined.
@@ -31,20 +37,9 @@ pub(super) struct OwnLease {
 }
 
 impl OwnLease {
-    pub(super) fn new() -> Self {
-        Self {
-            set: WitnessSet::default(),
-            stored: BTreeMap::new(),
-            acked: BTreeMap::new(),
-            first_beat_at: BTreeMap::new(),
-            established: false,
-            settled: 0,
-            next_beat: 0,
-            retiring: false,
-            heirs_frozen: false,
-            substitute_witnesses: None,
-            resigned: false,
-        }
+    /// Discards all that belongs to the incarnation rather than to the process.
+    pub(super) fn reset(&mut self) {
+        *self = Self { length: self.length, rebuilds: self.rebuilds, ..Self::default() };
     }
 
     /// Returns whether a quorum has stored the current set, and no change is in progress.
@@ -96,35 +91,42 @@ impl OwnLease {
         self.substitute_witnesses = Some(WitnessSet { witnesses: living.collect(), ..WitnessSet::default() });
     }
 
-    /// Returns the lease's expiry: [`LEASE`] after the latest send time that a quorum has acknowledged.
     pub(super) fn lease_until(&self, me: NodeRef) -> Ms {
+        self.quorum_until(me, |ack| self.length.expiry(ack))
+    }
+
+    pub(super) fn in_contact_until(&self, me: NodeRef) -> Ms {
+        self.quorum_until(me, |ack| ack.sent + LEASE)
+    }
+
+    /// Returns until when the acknowledgements form a quorum, if each counts until its `expiry`.
+    fn quorum_until(&self, me: NodeRef, expiry: impl Fn(Ack) -> Ms) -> Ms {
         if self.resigned || !self.established {
             return 0;
         }
         let set = self.substitute_witnesses.as_ref().filter(|_| self.is_settled()).unwrap_or(&self.set);
-        let has_quorum_since = |since: Ms| {
-            set.has_quorum(|node| {
-                node == me || self.acked.get(&node).is_some_and(|sent_at| *sent_at >= since)
-            })
-        };
-        if has_quorum_since(Ms::MAX) {
+        let expiry_of = |node: &NodeRef| self.acked.get(node).copied().map(&expiry);
+        let has_quorum_until =
+            |until: Ms| set.has_quorum(|node| node == me || expiry_of(&node) >= Some(until));
+        if has_quorum_until(Ms::MAX) {
             return Ms::MAX; // this node alone is a quorum
         }
 
         let witnesses = set.witnesses.iter().chain(set.before.iter().flatten());
-        let send_times = witnesses.filter_map(|node| self.acked.get(node).copied());
-        let latest = send_times.fold(None, |latest, sent_at| {
-            if Some(sent_at) > latest && has_quorum_since(sent_at) { Some(sent_at) } else { latest }
-        });
-        latest.map_or(0, |sent_at| sent_at + LEASE)
+        witnesses
+            .filter_map(expiry_of)
+            .fold(0, |latest, until| if until > latest && has_quorum_until(until) { until } else { latest })
     }
 
-    /// Whether a quorum has acknowledged a beat, or was sent its first one, less than a lease ago.
+    /// Whether a quorum has acknowledged a beat, or was sent its first one, less than [`LEASE`] ago.
     pub(super) fn expects_quorum(&self, me: NodeRef, now: Ms) -> bool {
         let is_recent =
             |sent_at: Option<&Ms>| sent_at.is_some_and(|sent_at| now < sent_at.saturating_add(LEASE));
-        let counts =
-            |node| node == me || is_recent(self.acked.get(&node)) || is_recent(self.first_beat_at.get(&node));
+        let counts = |node| {
+            node == me
+                || is_recent(self.acked.get(&node).map(|ack| &ack.sent))
+                || is_recent(self.first_beat_at.get(&node))
+        };
         self.established && !self.resigned && self.set.has_quorum(counts)
     }
 
@@ -135,12 +137,12 @@ impl OwnLease {
 
     /// Returns whether this witness has acknowledged a beat sent at or after `since`.
     pub(super) fn has_acked_since(&self, node: NodeRef, since: Ms) -> bool {
-        self.set.witnesses.contains(&node) && self.acked.get(&node).is_some_and(|sent_at| *sent_at >= since)
+        self.set.witnesses.contains(&node) && self.acked.get(&node).is_some_and(|ack| ack.sent >= since)
     }
 
     /// Returns the send time of the latest beat that `node` has acknowledged, whether or not it is a witness.
     pub(super) fn last_acknowledged(&self, node: NodeRef) -> Ms {
-        self.acked.get(&node).copied().unwrap_or(0)
+        self.acked.get(&node).map_or(0, |ack| ack.sent)
     }
 
     /// Drops the state about an ended node, unless it is still a witness.
@@ -151,9 +153,9 @@ impl OwnLease {
         }
     }
 
-    pub(super) fn record_ack(&mut self, from: NodeRef, sent: Ms, stored: u32) {
-        let acked = self.acked.entry(from).or_insert(sent);
-        *acked = sent.max(*acked);
+    pub(super) fn record_ack(&mut self, from: NodeRef, ack: Ack, stored: u32) {
+        let acked = self.acked.entry(from).or_insert(ack);
+        *acked = ack.max(*acked);
         self.record_stored(from, stored);
     }
 
@@ -171,6 +173,7 @@ impl OwnLease {
         is_gone: impl Fn(NodeRef) -> bool,
         living: impl Iterator<Item = NodeRef>,
         joint: bool,
+        now: Ms,
     ) {
         if self.is_settled() && desired == self.set.witnesses {
             return;
@@ -178,7 +181,13 @@ impl OwnLease {
         self.record_stored(me, self.set.ver);
         let ver = self.set.ver;
         let has_stored = |node: NodeRef| self.stored.get(&node) == Some(&ver);
-        let is_stored = ver > 0 && self.set.is_decided(has_stored, is_gone, living);
+        let is_stored = ver > 0 && self.set.is_decided(has_stored, &is_gone, living);
+        let dead: Vec<_> = self.set.voters().into_iter().filter(|node| is_gone(*node)).collect();
+        if now < self.lease_until(me) {
+            self.dead_under_lease = dead;
+        } else if is_stored && self.settled != ver && !self.set.has_quorum(|node| !is_gone(node)) {
+            self.rebuilds += u64::from(dead.iter().any(|node| !self.dead_under_lease.contains(node)));
+        }
         if is_stored {
             self.established = true;
             self.settled = ver;
@@ -210,6 +219,10 @@ impl OwnLease {
         self.record_stored(me, ver + 1);
     }
 
+    pub(super) fn beat(&self, digest: u64, now: Ms) -> LeaseMessageBody {
+        LeaseMessageBody::Beat { sent: now, digest, takeover_after: Some(self.length.takeover_after()) }
+    }
+
     /// Returns the messages that are due: beats for the witnesses and the `probed` nodes, and the set for nodes that
     /// have not stored it.
     pub(super) fn due_messages(
@@ -234,10 +247,9 @@ impl OwnLease {
         let substitute_witnesses = self.substitute_witnesses.iter().flat_map(WitnessSet::voters);
         let probed: BTreeSet<_> =
             probed.chain(substitute_witnesses).filter(|node| !voters.contains(node)).collect();
-        let mut messages: Vec<_> =
-            probed.into_iter().map(|node| (node, LeaseMessageBody::Beat { sent: now, digest })).collect();
+        let mut messages: Vec<_> = probed.into_iter().map(|node| (node, self.beat(digest, now))).collect();
         for node in voters.iter().copied().filter(|node| *node != me) {
-            messages.push((node, LeaseMessageBody::Beat { sent: now, digest }));
+            messages.push((node, self.beat(digest, now)));
             if self.stored.get(&node).is_none_or(|ver| *ver < self.set.ver) {
                 messages.push((node, LeaseMessageBody::Declare { set: self.set.clone() }));
             }

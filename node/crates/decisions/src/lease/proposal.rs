@@ -1,7 +1,9 @@
 //! The proposer role of Paxos for verdicts, and the conditions for starting a proposal.
 
 use super::roster::Roster;
-use super::{BEAT_INTERVAL, Lease, LeasePeer, LeaseRule, Ms, RANK_STEP_PROOF, RANK_STEP_SILENCE};
+use super::{
+    BEAT_INTERVAL, Lease, LeasePeer, LeaseRule, Ms, RANK_STEP_PROOF, RANK_STEP_SILENCE, SILENCE_TIMEOUT,
+};
 use crate::witness;
 use crate::witness::Quorum;
 use proto::id::NodeRef;
@@ -114,8 +116,13 @@ impl Lease {
         // Give a node that was just probed time to respond.
         let probe_deadline = probe.map_or(0, |probe| probe.since + BEAT_INTERVAL);
         (is_needed && self.has_evidence_of_death(node, now) && is_known()).then(|| {
-            let silent_at =
-                self.last_contact(node) + self.silence.takeover_after(node.tag, self.is_gone(node));
+            // A proposer must have watched the whole silence. Voters need not, so that their stalls delay no takeover.
+            let silent_at = if self.is_gone(node) {
+                self.last_contact(node) + SILENCE_TIMEOUT
+            } else {
+                self.last_contact(node).max(peer.watched_since)
+                    + self.silence.takeover_after(node.tag, peer.promised)
+            };
             probe_deadline.max(silent_at + self.roster.rank(node) * RANK_STEP_SILENCE)
         })
     }

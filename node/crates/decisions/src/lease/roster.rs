@@ -51,6 +51,12 @@ pub(super) struct LeasePeer {
     pub(super) heard_at: Ms,
     /// The send time of its latest beat, by its own clock.
     pub(super) beat: Option<Ms>,
+    /// The silence after that beat which this node has promised to tolerate.
+    pub(super) promised: Ms,
+    /// The start of its silence, moved forward by this node's own stalls. Outdated by any later contact.
+    pub(super) watched_since: Ms,
+    /// Whether it has ever accepted a lifeline, so that its exit can be proven at once.
+    pub(super) has_connected: bool,
     pub(super) acceptor: Acceptor,
     /// Its witness set, as stored by this node.
     pub(super) set: Option<WitnessSet>,
@@ -171,6 +177,9 @@ impl Roster {
         self.peers.entry(node).or_insert_with(|| LeasePeer {
             heard_at: now,
             beat: None,
+            promised: 0,
+            watched_since: now,
+            has_connected: false,
             acceptor: Acceptor::default(),
             set: None,
             has_synced: false,

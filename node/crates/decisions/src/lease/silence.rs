@@ -45,12 +45,14 @@ impl SilenceDetector {
         self.takeover_delays = takeover_delays.collect();
     }
 
-    pub(super) fn on_tick(&mut self, now: Ms) {
-        let has_stalled = now.saturating_sub(self.last_tick) > STALL_THRESHOLD;
-        if has_stalled && self.rules.enforces(LeaseRule::ObserverGrace) {
+    /// Returns for how long this node has stalled since the last tick, if it has.
+    pub(super) fn on_tick(&mut self, now: Ms) -> Option<Ms> {
+        let gap = now.saturating_sub(std::mem::replace(&mut self.last_tick, now));
+        let has_stalled = gap > STALL_THRESHOLD && self.rules.enforces(LeaseRule::ObserverGrace);
+        if has_stalled {
             self.grace_until = self.grace_until.max(now + STALL_GRACE);
         }
-        self.last_tick = now;
+        has_stalled.then_some(gap)
     }
 
     pub(super) fn on_message(&mut self, now: Ms) {
@@ -70,14 +72,15 @@ impl SilenceDetector {
         now >= self.grace_until && now.saturating_sub(last) > self.timeout()
     }
 
-    /// Returns how long a node must be silent to justify a verdict. Waiting longer is always safe, so the witnesses
-    /// need not agree on it.
-    pub(super) fn takeover_after(&self, node: Tag, is_gone: bool) -> Ms {
-        let delay = self
-            .takeover_delays
-            .get(&node)
-            .filter(|_| self.rules.enforces(LeaseRule::TakeoverDelay) && !is_gone);
-        self.timeout().max(delay.copied().unwrap_or(0))
+    /// Returns how long a node must be silent to justify a verdict, given the time `promised` to it. Waiting longer is
+    /// always safe, so the witnesses need not agree on it.
+    pub(super) fn takeover_after(&self, node: Tag, promised: Ms) -> Ms {
+        let delay = self.takeover_delays.get(&node).map_or(promised, |announced| promised.max(*announced));
+        if delay > SILENCE_TIMEOUT && self.rules.enforces(LeaseRule::TakeoverDelay) {
+            delay
+        } else {
+            self.timeout()
+        }
     }
 
     fn timeout(&self) -> Ms {

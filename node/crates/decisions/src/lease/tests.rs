@@ -1,6 +1,8 @@
 //! Tests of the lease protocol, including replays: an on-path attacker can record sealed datagrams and resend them to
 //! any node.
 
+mod stalls;
+
 use super::silence::OUTAGE_GRACE;
 use super::*;
 use crate::view::tests::node_info;
@@ -196,7 +198,7 @@ fn ignores_messages_of_previous_incarnation() {
     assert_eq!(format!("{restarted:?}"), before);
 
     // Node 2 has seen the new incarnation, and receives replays from the old one.
-    let beat = LeaseMessageBody::Beat { sent: pair.now, digest: 0 };
+    let beat = LeaseMessageBody::Beat { sent: pair.now, digest: 0, takeover_after: None };
     pair.nodes[1]
         .handle_message(&LeaseMessage { from: incarnation(1, 2), to: node(2), body: beat }, pair.now);
     pair.nodes[1].effects();
@@ -520,7 +522,11 @@ fn restarted_witness_gives_no_lease_to_ended_node() {
 fn restarted_node_votes_once_synced_or_after_timeout() {
     let mut scenario = RejoinScenario::new();
     for from in [RejoinScenario::PROPOSER, RejoinScenario::INFORMED] {
-        let beat = LeaseMessageBody::Beat { sent: 100, digest: Succession::default().digest() };
+        let beat = LeaseMessageBody::Beat {
+            sent: 100,
+            digest: Succession::default().digest(),
+            takeover_after: None,
+        };
         scenario.deliver(from, beat, 100);
     }
     assert!(matches!(scenario.propose(400)[..], [LeaseMessageBody::Promised { .. }]));
@@ -535,7 +541,8 @@ fn reborn_node_missing_from_gossip_is_a_voter() {
     let mut lease = Lease::new(node(4), 0, LeaseRules::ALL);
     lease.set_nodes([dead, node(2)].map(|node| (node, Phase::Active)).into_iter(), true, 3_000);
     // Node 2's previous incarnation may have accepted a verdict on the dead node.
-    let beat = LeaseMessageBody::Beat { sent: 1, digest: Succession::default().digest() };
+    let beat =
+        LeaseMessageBody::Beat { sent: 1, digest: Succession::default().digest(), takeover_after: None };
     lease.handle_message(&LeaseMessage { from: reborn, to: node(4), body: beat }, 3_000);
     assert_eq!(lease.later_incarnation(node(2)), Some(reborn));
     lease.record_exit(dead, 3_000);
