@@ -51,6 +51,10 @@ impl Network for StateNetwork {
         self.cluster.is_leased()
     }
 
+    fn lease_rebuilds(&self) -> u64 {
+        self.cluster.lease_rebuilds()
+    }
+
     fn lease_lapses(&self) -> u64 {
         self.cluster.lease_lapses()
     }

@@ -189,7 +189,7 @@ impl Holder {
     pub(super) fn standing(&self) -> MutexGuard<'_, Standing> {
         let network = &self.network;
         let mut standing = self.standing.locked();
-        // The lease is read last, so that a lapse during which the membership changed is not missed.
+        // The counters are read last, so that they include any lapse before the observed membership and lease.
         let (me, mut others) = (network.me(), network.others());
         others.sort_unstable_by_key(|peer| peer.node);
         let observation = Observation {
@@ -198,6 +198,7 @@ impl Holder {
             seeds: if standing.has_never_joined() { network.seeds() } else { Seeds::Reached },
             is_leased: network.is_leased(),
             lease_lapses: network.lease_lapses(),
+            lease_rebuilds: network.lease_rebuilds(),
             uptime: self.started.elapsed(),
         };
         standing.observe(observation, |name| network.is_forgotten(name));

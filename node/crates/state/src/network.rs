@@ -42,6 +42,9 @@ pub trait Network: Debug + Send + Sync {
 
     fn is_leased(&self) -> bool;
 
+    /// Returns how often this node has regained its lease without the witnesses that could have declared it dead.
+    fn lease_rebuilds(&self) -> u64;
+
     /// Returns how often this node has acquired its lease after a time without one.
     fn lease_lapses(&self) -> u64;
 

@@ -98,6 +98,10 @@ impl Network for FakeNetwork {
         true
     }
 
+    fn lease_rebuilds(&self) -> u64 {
+        self.lease_lapses()
+    }
+
     fn lease_lapses(&self) -> u64 {
         self.state.locked().lapsed.contains(self.me.name.as_str()).into()
     }

@@ -2,7 +2,7 @@
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
-    /// A lapse of the lease, during which the membership changed, ends a node's tenure.
+    /// A lapse of the lease, during which a quorum of witnesses died, ends a node's tenure.
     LapseEndsTenure,
     /// A holder is dropped only after it has been notified, or has ended.
     AwaitRelease,

@@ -2,8 +2,9 @@
 //!
 //! An owner notifies a peer before it drops that peer as a holder, and before it acknowledges a new caller's state.
 //! It skips the notice only if the peer has ended. A *tenure* is a period in which this node can't have been skipped.
-//! It ends with a restart or a new incarnation. It also ends if the membership changes while the lease has lapsed: the
-//! nodes that knew of this node's end may have died since.
+//! It ends with a restart or a new incarnation. A lapse of the lease does not end it, because the witnesses that renew
+//! the lease prove that this node has not ended. Only if the lease must be rebuilt without those witnesses may the nodes
+//! that knew of this node's end have died since.
 //!
 //! In a new tenure, the node does not know which states exist. It is *informed* once it has compared its list with all
 //! peers, and either one of them was informed or no former peer is missing.
@@ -50,6 +51,7 @@ pub(crate) struct Observation {
     pub(crate) others: Vec<StatePeer>,
     pub(crate) is_leased: bool,
     pub(crate) lease_lapses: u64,
+    pub(crate) lease_rebuilds: u64,
     pub(crate) seeds: Seeds,
     /// The monotonic time since this node started.
     pub(crate) uptime: Duration,
@@ -66,6 +68,8 @@ impl Observation {
 pub(crate) struct Standing {
     tenure: Tenure,
     last: Option<Observation>,
+    /// The peers seen since this node last had its lease. Any of them may have skipped this node.
+    peers_in_lapse: BTreeMap<NodeName, NodeRef>,
     /// Whether this node started with saved state and a roster, or has reached all its seeds.
     knows_cluster: bool,
     is_informed: bool,
@@ -126,17 +130,17 @@ impl Standing {
     }
 
     fn update_tenure(&mut self, last: &Observation, current: &Observation) {
-        let has_lapsed = !current.is_leased || current.lease_lapses != last.lease_lapses;
-        let is_same = |a: &[StatePeer], b: &[StatePeer]| {
-            a.iter().map(|peer| peer.node).eq(b.iter().map(|peer| peer.node))
-        };
-        if last.me.node != current.me.node
-            || (has_lapsed && !is_same(&last.others, &current.others) && Rule::LapseEndsTenure.is_enabled())
-        {
+        let is_rebuilt = current.lease_rebuilds != last.lease_rebuilds && Rule::LapseEndsTenure.is_enabled();
+        let has_ended = last.me.node != current.me.node || is_rebuilt;
+        if current.is_leased && !has_ended {
+            return self.peers_in_lapse.clear();
+        }
+        self.peers_in_lapse.extend(last.others.iter().map(|peer| (peer.name.clone(), peer.node)));
+        if has_ended {
             self.tenure.0 += 1;
             self.is_informed = false;
             self.compared.clear();
-            self.awaited.extend(last.others.iter().map(|peer| (peer.name.clone(), peer.node)));
+            self.awaited.append(&mut self.peers_in_lapse);
         }
     }
 

@@ -3,6 +3,9 @@
 //! A node has a lease while most nodes that have not ended answer it. A node ends when its host refuses a
 //! connection, or when most others have not heard it for a while and its lease has lapsed. A node that learns of its own
 //! end continues as a new incarnation. A node that starts alone forms a cluster of its own.
+//!
+//! A lease counts as rebuilt if most witnesses have ended during its lapse. So does any lease that follows a verdict, as
+//! the simulator of the real lease shows (I27).
 
 use super::machines::Machines;
 use proto::id::{Incarnation, NodeRef};
@@ -34,6 +37,11 @@ pub(super) struct View {
     /// The last incarnations of the machines that an operator has declared gone.
     pub(super) forgotten: BTreeSet<NodeRef>,
     pub(super) lapses: u64,
+    pub(super) rebuilds: u64,
+    /// The incarnation of this process that last got a verdict, which the process may not know.
+    judged: Option<NodeRef>,
+    /// The live peers at the last renewal of the lease.
+    witnesses: Vec<KnownPeer>,
     leased_until: Instant,
     heard: BTreeMap<usize, Instant>,
 }
@@ -50,6 +58,9 @@ impl View {
             ended,
             forgotten,
             lapses: 0,
+            rebuilds: 0,
+            judged: None,
+            witnesses: Vec::new(),
             leased_until: now,
             heard,
         }
@@ -131,6 +142,11 @@ impl Machines {
             && 2 * (1 + view.live().filter(answers).count()) > 1 + view.live().count()
         {
             view.lapses += u64::from(!view.is_leased());
+            let remaining = view.witnesses.iter().filter(|peer| !view.ended.contains(&peer.node)).count();
+            let has_lost_quorum = 2 * (1 + remaining) <= 1 + view.witnesses.len();
+            view.rebuilds +=
+                u64::from(!view.is_leased() && (has_lost_quorum || view.judged == Some(view.me)));
+            view.witnesses = view.live().collect();
             view.leased_until = Instant::now() + LEASE;
         }
     }
@@ -150,6 +166,8 @@ impl Machines {
                 |voter: &&usize| self.hears(machine, **voter) && !self.hears(**voter, silent.machine);
             let voters: Vec<_> = live.iter().filter(agrees).collect();
             if 2 * voters.len() > live.len() {
+                let judged = &mut self.view_mut(silent.machine).judged;
+                *judged = Some(silent.node).max(*judged);
                 for voter in voters {
                     self.view_mut(*voter).ended.insert(silent.node);
                 }

@@ -14,6 +14,7 @@ mod machines;
 mod membership;
 mod network;
 mod run;
+mod stalls;
 mod tests;
 mod world;
 

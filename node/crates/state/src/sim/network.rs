@@ -105,6 +105,10 @@ impl Network for Host {
         self.with_view(|_, view| view.is_leased())
     }
 
+    fn lease_rebuilds(&self) -> u64 {
+        self.with_view(|_, view| view.rebuilds)
+    }
+
     fn lease_lapses(&self) -> u64 {
         self.with_view(|_, view| view.lapses)
     }

@@ -22,11 +22,17 @@ pub(super) struct Outcome {
 
 impl World {
     pub(super) fn run(seed: u64, is_traced: bool) -> Outcome {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-        runtime.expect("a runtime").block_on(async {
-            let world = Self::new(Rng::new(seed), is_traced);
+        Self::run_script(Rng::new(seed), is_traced, async |world| {
             world.machines().history = (seed >= history::FIRST_SEED).then_some(RETENTION);
             world.run_phases().await;
+        })
+    }
+
+    pub(super) fn run_script(rng: Rng, is_traced: bool, script: impl AsyncFnOnce(&Arc<Self>)) -> Outcome {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+        runtime.expect("a runtime").block_on(async {
+            let world = Self::new(rng, is_traced);
+            script(&world).await;
             let processes: Vec<_> =
                 world.machines().all.iter_mut().map(|machine| machine.process.take()).collect();
             drop(processes);

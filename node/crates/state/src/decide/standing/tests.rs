@@ -26,6 +26,7 @@ impl Standing {
             others,
             is_leased: true,
             lease_lapses: 0,
+            lease_rebuilds: 0,
             seeds: Seeds::Reached,
             uptime: Duration::ZERO,
         };
