@@ -18,8 +18,8 @@ use proto::wire::{EventNotice, LeaseMessage, NodeInfo, Phase, codec};
 use ringway_config::Config;
 use ringway_gossip::{Gossip, GossipChannel, SeedResolver};
 use ringway_peer::{ControlInbox, LifelineEvent, Lifelines, PeerAcceptor, Peers, accept_tcp, manage_tunnels};
-use ringway_runtime::periodic;
 use ringway_runtime::priority::with_priority;
+use ringway_runtime::{awake, periodic};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -62,6 +62,7 @@ impl PeerService {
         let channel =
             GossipChannel { send: Box::new(move |to, message| sender.send_gossip(to, message)), inbox };
         periodic::align(SystemTime::now());
+        tasks.spawn_essential("the clock stopped", with_priority(awake::detect_stalls()));
         sleep_until(periodic::next_after(Instant::now())).await; // puts chitchat's timer on the grid
         let gossip = Arc::new(Gossip::start(me, &config.cluster, seeds.clone(), channel).await?);
         gossip.announce_client_addresses(client_addresses).await;

@@ -13,6 +13,7 @@ use proto::id::Tag;
 use proto::wire::{CloseCode, EventNotice, Hello, HelloAck, Lane, StreamCode};
 use quinn::{Connection, ConnectionError, Incoming, VarInt};
 use quinn_proto::TransportErrorCode;
+use ringway_runtime::awake;
 use ringway_runtime::cores::CoreBalancer;
 use ringway_runtime::pin_in_place;
 use std::net::SocketAddr;
@@ -69,7 +70,7 @@ impl<H: Handler> PeerAcceptor<H> {
     async fn serve_connection(self: Arc<Self>, incoming: Incoming, handshake_slot: ConnectionSlot) {
         let from = incoming.remote_address();
         // Fails if the other end lacks the secret, or if the network lost packets.
-        let connection = match tokio::time::timeout(GREETING_TIMEOUT, incoming.into_future()).await {
+        let connection = match awake::timeout(GREETING_TIMEOUT, incoming.into_future()).await {
             Ok(Ok(connection)) => connection,
             Ok(Err(error)) => {
                 if is_refusal(&error) {
@@ -79,7 +80,7 @@ impl<H: Handler> PeerAcceptor<H> {
             }
             Err(_) => return tracing::debug!(%from, "peer handshake timed out"),
         };
-        let hello = match tokio::time::timeout(GREETING_TIMEOUT, self.greet(&connection)).await {
+        let hello = match awake::timeout(GREETING_TIMEOUT, self.greet(&connection)).await {
             Ok(Ok(hello)) => hello,
             Ok(Err(error)) if connection.close_reason().is_some() => {
                 return tracing::debug!(%from, %error, "a peer left before its greeting");

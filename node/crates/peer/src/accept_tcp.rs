@@ -5,6 +5,7 @@ use super::tcp_port::{TcpPurpose, greet, peer_key, set_socket_options};
 use super::unauthenticated::PeerChannel;
 use super::{lifeline, tunnel};
 use crate::timers::{ACCEPT_RETRY, GREETING_TIMEOUT};
+use ringway_runtime::awake;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -55,7 +56,7 @@ async fn serve_connection(
         let hello = greet(&mut stream, &greeting).await?;
         io::Result::Ok((stream, hello))
     };
-    let (stream, hello) = match tokio::time::timeout(GREETING_TIMEOUT, greeted).await {
+    let (stream, hello) = match awake::timeout(GREETING_TIMEOUT, greeted).await {
         Ok(Ok(greeted)) => greeted,
         Ok(Err(error)) => return tracing::debug!(%from, %error, "TCP greeting failed"),
         Err(_) => return tracing::debug!(%from, "TCP greeting timed out"),

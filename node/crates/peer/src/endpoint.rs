@@ -21,6 +21,7 @@ use quinn::congestion::CubicConfig;
 use quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
 use quinn::{Connection, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 use quinn_proto::{ConnectionIdGenerator, HashedConnectionIdGenerator, RandomConnectionIdGenerator};
+use ringway_runtime::awake;
 use rustls::pki_types::CertificateDer;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::sync::Arc;
@@ -426,7 +427,7 @@ pub(super) async fn dial(
         let config = if lane == Lane::Control { &credentials.control_client } else { &credentials.client };
         let connecting = endpoint.quic.connect_with(config.clone(), addr, SERVER_NAME);
         let mut connecting = connecting.map_err(DialError::Connect)?;
-        let connected = match tokio::time::timeout(UDP_HANDSHAKE_TIMEOUT, &mut connecting).await {
+        let connected = match awake::timeout(UDP_HANDSHAKE_TIMEOUT, &mut connecting).await {
             Ok(connected) => connected,
             Err(_) => {
                 // QUIC's retransmissions will go through the tunnel or the relay.
@@ -448,7 +449,7 @@ pub(super) async fn dial(
             PresentedKeys { own: credentials.keys.own().clone(), peer: peer_key(&connection) };
         Ok(OutgoingConnection { connection, version, ack, presented_keys })
     };
-    tokio::time::timeout(GREETING_TIMEOUT, dialled).await.map_err(|_| DialError::TimedOut)?
+    awake::timeout(GREETING_TIMEOUT, dialled).await.map_err(|_| DialError::TimedOut)?
 }
 
 /// Why no connection was available; nothing of the request was sent.

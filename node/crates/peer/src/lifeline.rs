@@ -14,6 +14,7 @@ use crate::timers::{GREETING_TIMEOUT, REDIAL_BACKOFF_MAX};
 use death_detector::{DeathDetector, LifelineFinding};
 use proto::id::NodeRef;
 use ringway_runtime::MutexExt;
+use ringway_runtime::awake;
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
@@ -201,7 +202,7 @@ pub(super) async fn connect_lifeline(endpoint: &PeerEndpoint, addr: SocketAddr) 
             open(endpoint, tcp, TcpPurpose::Lifeline).await?;
         Ok(ConnectResult::Greeted(hello.node, Lifeline { stream, presented_keys }))
     };
-    match tokio::time::timeout(GREETING_TIMEOUT, connecting).await {
+    match awake::timeout(GREETING_TIMEOUT, connecting).await {
         Ok(Ok(result)) => result,
         Ok(Err(error)) => {
             tracing::debug!(%addr, %error, "can't open a lifeline");

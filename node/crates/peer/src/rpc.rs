@@ -13,6 +13,7 @@ use proto::wire::{
     SessionsListed, StderrListed, StoreCallCounts, StoreLists, StoreRecords, UnusedRoutes, UpstreamsListed,
     UsageReport, VerdictsFetched, WireMessage,
 };
+use ringway_runtime::awake;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -251,6 +252,6 @@ impl Peers {
             let response = reader.read_frame().await.ok()?.read::<A>().ok()?;
             Some((response, reader))
         };
-        tokio::time::timeout(RPC_TIMEOUT, exchange).await.ok()?
+        awake::timeout(RPC_TIMEOUT, exchange).await.ok()?
     }
 }

@@ -1,15 +1,19 @@
 //! The runtime that quinn spawns its tasks on.
 
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
+use ringway_runtime::awake;
 use ringway_runtime::priority::with_priority;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
 use std::time::Instant;
 
 /// The tokio runtime, with priority for the first spawned task. That task is the endpoint's driver, which reads the
 /// socket and so receives the heartbeats of other nodes.
+///
+/// Its clock is [`awake`], so that this node's own pause neither times out a connection nor counts as a round trip.
 #[derive(Debug, Default)]
 pub(super) struct EndpointRuntime {
     has_spawned: AtomicBool,
@@ -25,7 +29,7 @@ impl Runtime for EndpointRuntime {
     }
 
     fn new_timer(&self, deadline: Instant) -> Pin<Box<dyn AsyncTimer>> {
-        TokioRuntime.new_timer(deadline)
+        Box::pin(Timer(awake::sleep_until(awake::Instant::from_std(deadline))))
     }
 
     fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
@@ -33,6 +37,19 @@ impl Runtime for EndpointRuntime {
     }
 
     fn now(&self) -> Instant {
-        TokioRuntime.now()
+        awake::Instant::now().into_std()
+    }
+}
+
+#[derive(Debug)]
+struct Timer(awake::Sleep);
+
+impl AsyncTimer for Timer {
+    fn reset(mut self: Pin<&mut Self>, deadline: Instant) {
+        self.0.reset(awake::Instant::from_std(deadline));
+    }
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        Pin::new(&mut self.0).poll(cx)
     }
 }

@@ -14,6 +14,7 @@ use super::tcp_port::{PeerTlsStream, TcpPurpose, open};
 use super::tunnels::{DatagramBatch, Tunnels, canonical_address};
 use crate::timers::{GREETING_TIMEOUT, TUNNEL_HANDSHAKE_TIMEOUT, TUNNEL_RETRY, UDP_PROBE_INTERVAL};
 use ringway_runtime::MutexExt;
+use ringway_runtime::awake;
 use std::collections::{HashMap, HashSet};
 use std::io;
 use std::net::SocketAddr;
@@ -65,13 +66,13 @@ pub async fn manage_tunnels(endpoint: Arc<PeerEndpoint>) {
 
 /// Opens a tunnel and runs it until it closes.
 async fn open_and_run(endpoint: &PeerEndpoint, peer: SocketAddr) {
-    let tcp = match tokio::time::timeout(GREETING_TIMEOUT, TcpStream::connect(peer)).await {
+    let tcp = match awake::timeout(GREETING_TIMEOUT, TcpStream::connect(peer)).await {
         Ok(Ok(tcp)) => tcp,
         Ok(Err(error)) => return tracing::debug!(%peer, %error, "can't open a tunnel"),
         Err(_) => return tracing::debug!(%peer, "opening a tunnel timed out"),
     };
     let opening = async { io::Result::Ok(open(endpoint, tcp, TcpPurpose::Tunnel).await?) };
-    match tokio::time::timeout(TUNNEL_HANDSHAKE_TIMEOUT, opening).await {
+    match awake::timeout(TUNNEL_HANDSHAKE_TIMEOUT, opening).await {
         Ok(Ok(PeerTlsStream { stream, presented_keys, .. })) => {
             run_tunnel(endpoint, peer, stream, &presented_keys.peer).await
         }

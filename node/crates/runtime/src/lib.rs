@@ -2,6 +2,7 @@
 //!
 //! [`cores`] starts the threads. The other modules spawn, prioritize, synchronize and retry tasks.
 
+pub mod awake;
 mod backoff;
 mod boxed;
 pub mod cores;
