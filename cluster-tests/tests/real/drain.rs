@@ -396,11 +396,17 @@ async fn draining_node_is_unready_and_sheds_new_work() {
     let gate = Gate::closed().await;
     let slow = spawn_post(&busy, &cluster.url("b"), gate.call(7));
     gate.wait_for_calls(1).await;
-    // A draining node closes its port once clients are quiet, as this test is while it asks the admin API.
-    let (bystander, entry) = (Session::open(&url).await.unwrap(), url.clone());
-    let traffic = tokio::spawn(async move {
-        while bystander.post(&entry, &json!({"jsonrpc": "2.0", "id": 1, "method": "ping"})).await.is_ok() {}
-    });
+    // The port closes within seconds, however slow this test is. Requests that have begun by then are still served.
+    let connect = async || TcpStream::connect(cluster.listen("a")).await.unwrap();
+    let ping =
+        HeldRequest::begin(pooled, Some(&session), json!({"jsonrpc": "2.0", "id": 6, "method": "ping"}))
+            .await;
+    let mut requests = Vec::new();
+    for id in 1..=3 {
+        let count = HeldRequest::begin(connect().await, Some(&session), call(id, "count", json!({}))).await;
+        requests.push((id, count, HeldRequest::begin(connect().await, None, mcp::initialize(1)).await));
+    }
+    let traffic = tokio::spawn(open_sessions_until_port_closes(url, Instant::now()));
     cluster.begin_drain("a", NO_DEADLINE).await.unwrap();
     wait_for("the node reports that it is draining", TIMEOUT, async || {
         let ready = cluster.admin("a", "/readyz").await?;
@@ -410,22 +416,79 @@ async fn draining_node_is_unready_and_sheds_new_work() {
         Ok(())
     })
     .await;
-    assert!(send_ping(&mut pooled, &session).await.contains("connection: close"));
-    assert_eq!(pooled.read(&mut [0; 64]).await.unwrap(), 0, "the connection stays open");
-    for counted in 1..=3 {
-        assert_eq!(session.count(&url, counted).await.unwrap(), counted, "the node owned the session");
-        let new = Session::open(&url).await.unwrap();
-        let owner = cluster.owner("b", &new.id).await.unwrap();
-        assert_ne!(owner, "a");
-        assert_eq!(new.count(&url, 2).await.unwrap(), 1);
+    assert!(ping.finish().await.contains("connection: close"));
+    for (counted, count, initialize) in requests {
+        let response = count.finish().await;
+        assert!(
+            response.contains(&format!(r#""text":"{counted}""#)),
+            "the node owned the session: {response}"
+        );
+        let response = initialize.finish().await;
+        let id = response.lines().find_map(|line| line.strip_prefix("mcp-session-id: ")).unwrap();
+        assert_ne!(cluster.owner("b", id).await.unwrap(), "a");
+        let new = Session { id: id.to_owned(), ..session.clone() };
+        new.confirm(&cluster.url("b")).await.unwrap();
+        assert_eq!(new.count(&cluster.url("b"), 2).await.unwrap(), 1);
     }
-    traffic.abort();
+    traffic.await.unwrap();
     let mut draining_node = cluster.take("a");
     gate.open();
     Gate::assert_result(&slow.await.unwrap().reply().unwrap(), 7);
     assert_eq!(draining_node.process.wait(EXIT_TIMEOUT).await.unwrap().code(), Some(0));
     assert_eq!(session.count(&cluster.url("b"), 9).await.unwrap(), 4);
     assert_eq!(busy.count(&cluster.url("c"), 9).await.unwrap(), 1);
+}
+
+/// Opens and uses sessions at a node whose drain begins after `began`. The node must serve them for 5 s, or until it
+/// has had no request for 2 s.
+async fn open_sessions_until_port_closes(url: String, began: Instant) {
+    let mut last_served = began;
+    loop {
+        let sent = Instant::now();
+        match async { Session::open(&url).await?.count(&url, 2).await }.await {
+            Ok(count) => assert_eq!(count, 1),
+            Err(error) => {
+                let open_until = (began + Duration::from_secs(5)).min(last_served + Duration::from_secs(2));
+                return assert!(Instant::now() >= open_until, "{error:#}");
+            }
+        }
+        last_served = sent;
+        assert!(began.elapsed() < 2 * EXIT_TIMEOUT, "the port stays open");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// A request whose head the node has read. The node routes the request once it has the body.
+struct HeldRequest {
+    connection: TcpStream,
+    body: String,
+}
+
+impl HeldRequest {
+    async fn begin(mut connection: TcpStream, session: Option<&Session>, message: Value) -> HeldRequest {
+        const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
+        let mut headers = vec![("expect", "100-continue")];
+        if let Some(Session { id, protocol, .. }) = session {
+            headers.extend([("mcp-session-id", id.as_str()), ("mcp-protocol-version", protocol)]);
+        }
+        let body = message.to_string();
+        let request = mcp::raw_request("POST /mcp", &headers, &body);
+        connection.write_all(request.strip_suffix(&body).unwrap().as_bytes()).await.unwrap();
+        let mut interim = [0; CONTINUE.len()];
+        tokio::time::timeout(TIMEOUT, connection.read_exact(&mut interim)).await.unwrap().unwrap();
+        assert_eq!(interim, CONTINUE);
+        HeldRequest { connection, body }
+    }
+
+    /// Returns the raw response, after which the node must close the connection.
+    async fn finish(mut self) -> String {
+        self.connection.write_all(self.body.as_bytes()).await.unwrap();
+        let mut response = String::new();
+        let reading = tokio::time::timeout(TIMEOUT, self.connection.read_to_string(&mut response));
+        reading.await.expect("the connection stays open").unwrap();
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+        response
+    }
 }
 
 /// In a larger cluster, a draining node keeps serving while clients keep arriving.
@@ -561,7 +624,7 @@ async fn spawn_drain(cluster: &mut Cluster, name: &str, deadline: Duration) -> J
 }
 
 /// Sends a message in the background.
-fn spawn_post(session: &Session, url: &str, message: Value) -> JoinHandle<http::HttpResponse> {
+pub(super) fn spawn_post(session: &Session, url: &str, message: Value) -> JoinHandle<http::HttpResponse> {
     let session = session.clone();
     let url = url.to_owned();
     tokio::spawn(async move { session.post(&url, &message).await.unwrap() })
