@@ -1,19 +1,67 @@
 //! Implements the cluster interface of [durable state](ringway_state): nodes, leases and connections.
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, PeerWait};
 use proto::id::{NodeName, NodeRef, Tag, Zone};
 use proto::wire::{Phase, StateStream, WireVersion};
-use ringway_peer::Peers;
+use ringway_peer::{OpenStream, Peers};
+use ringway_runtime::{BoxFuture, awake, boxed};
 use ringway_state::{FrameLink, Network, Seeds, StatePeer};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::futures::Notified;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct StateNetwork {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) zone: Option<Zone>,
+}
+
+impl StateNetwork {
+    fn peer(&self, node: NodeRef) -> PeerWait<'_> {
+        PeerWait { cluster: &self.cluster, peers: &self.peers, node }
+    }
+
+    /// Carries a link's frames until either end closes the link, or the peer is lost.
+    async fn carry(&self, to: NodeRef, stream: StateStream, link: FrameLink) -> Option<()> {
+        let open = self.open(to, stream, &link).await?;
+        // A link to a store exists only while a request waits. A link to a process may be idle, so its user probes.
+        tokio::select! {
+            () = open.run(link.to, link.from) => Some(()),
+            never = self.peer(to).keep_probing(), if matches!(stream, StateStream::Store) => match never {},
+        }
+    }
+
+    /// Opens a stream. Waits for a silent peer until the peer responds or ends, or the link's user gives up.
+    async fn open(&self, to: NodeRef, stream: StateStream, link: &FrameLink) -> Option<OpenStream> {
+        let peer = self.peer(to);
+        let deadline = awake::Instant::now() + self.takeover_time_max();
+        // A node that is joining or has drained may serve links without answering probes.
+        let is_awaited = || {
+            let topology = self.cluster.topology();
+            let is_member = topology.view.get(to).is_some_and(|info| match info.phase {
+                Phase::Active => true,
+                Phase::Draining => !topology.owns_nothing(to),
+                Phase::Joining | Phase::Dead => false,
+            });
+            is_member && peer.can_probe()
+        };
+        loop {
+            if !peer.is_alive() && is_awaited() {
+                tokio::select! {
+                    alive = awake::timeout_at(deadline, peer.wait_alive()) => alive.ok()?,
+                    () = <dyn Network>::wait_until(self, || !is_awaited()) => return None,
+                    () = link.to.closed() => return None,
+                }
+            }
+            let addr = self.cluster.topology().view.get(to)?.peer;
+            let opened = self.peers.open_state_stream(to, addr, stream).await;
+            if opened.is_some() || peer.is_alive() || !is_awaited() {
+                return opened;
+            }
+        }
+    }
 }
 
 impl Network for StateNetwork {
@@ -99,15 +147,27 @@ impl Network for StateNetwork {
         self.cluster.changed()
     }
 
+    fn is_alive(&self, node: NodeRef) -> bool {
+        let peer = self.peer(node);
+        if peer.can_probe() { peer.is_alive() } else { !self.is_gone(node) }
+    }
+
+    fn wait_alive(&self, node: NodeRef) -> BoxFuture<'_, ()> {
+        boxed(async move {
+            if !self.is_alive(node) {
+                self.peer(node).wait_alive().await;
+            }
+        })
+    }
+
+    fn keep_probing(&self, node: NodeRef) -> BoxFuture<'_, Infallible> {
+        boxed(self.peer(node).keep_probing())
+    }
+
     fn connect(&self, to: NodeRef, stream: StateStream) -> FrameLink {
         let (ours, theirs) = FrameLink::pair();
-        self.cluster.request_probe(to); // gets an unresponsive node declared dead, which ends the wait
-        if let Some(addr) = self.cluster.topology().view.get(to).map(|info| info.peer) {
-            let peers = self.peers.clone();
-            ringway_runtime::spawn(async move {
-                peers.run_state_stream(to, addr, stream, theirs.to, theirs.from).await
-            });
-        }
+        let network = self.clone();
+        ringway_runtime::spawn(async move { network.carry(to, stream, theirs).await });
         ours
     }
 }

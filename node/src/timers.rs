@@ -115,7 +115,7 @@ pub(crate) const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a POST waits for its message's outcome before it gets 202. Some clients send one message at a time and time
 /// out after 5 s; a missing session is usually detected at once.
 pub(crate) const SSE_POST_WAIT: Duration = Duration::from_secs(1);
-/// Timeout for a sent reply to appear on the client's stream. A client may read slowly.
+/// Timeout for a sent reply to appear on the client's stream, besides the time for a takeover. A client may read slowly.
 pub(crate) const SSE_REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Retry interval for ending a session whose owner runs a call or lacks a lease. The owner may change meanwhile.
 pub(crate) const SSE_END_RETRY: Duration = Duration::from_secs(1);
@@ -144,7 +144,8 @@ pub(crate) const LIVENESS_EVERY: Duration = Duration::from_secs(1);
 pub(crate) const LIVENESS_TIMEOUT: Duration = Duration::from_millis(250);
 /// Time after a node's `takeover_after` until every node has its verdict, if the first proposers are lost too.
 pub(crate) const TAKEOVER_MARGIN: Duration = Duration::from_secs(5);
-/// Timeout for a cancellation. Outlasts the search for a session's owner, which takes up to 15 s.
+/// Timeout for a cancellation, or another message whose client has left. Outlasts the search for a session's owner,
+/// which takes up to 15 s.
 pub(crate) const CANCEL_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long an undelivered response is retained. The entry node retries within 10 s.
 pub(crate) const RESPONSE_RETENTION: Duration = Duration::from_secs(60);

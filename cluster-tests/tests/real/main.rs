@@ -33,6 +33,7 @@ mod events;
 mod examples;
 mod first_minute;
 mod forged;
+mod frozen_host;
 mod frozen_owner;
 mod get_streams;
 mod headers_command;

@@ -2,6 +2,7 @@
 
 use super::Admin;
 use super::respond::{error_response, ok_response};
+use crate::cluster::PeerWait;
 use http_body_util::{BodyExt, Limited};
 use hyper::StatusCode;
 use proto::id::{NodeName, Tag};
@@ -33,8 +34,10 @@ pub(super) async fn forget(admin: &Admin, body: IncomingBody) -> Response {
 
     let topology = cluster.topology();
     let info = topology.view.nodes().iter().find(|info| info.name == name);
+    // A heartbeat counts even if the lifeline has just closed.
     if let Some(info) = info
-        && cluster.confirm_alive(info.node).await
+        && (PeerWait { cluster, peers: &admin.peers, node: info.node }.confirm_alive().await
+            || cluster.is_responsive(info.node))
     {
         let message = format!("{name} still answers at {}: drain it instead", info.peer);
         return error_response(StatusCode::CONFLICT, &message);

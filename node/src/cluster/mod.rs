@@ -6,13 +6,15 @@ mod forgotten;
 pub(crate) mod heartbeats;
 pub(crate) mod join_status;
 mod neighbors;
+mod peer_wait;
 pub(crate) mod placement;
 mod topology;
 
+pub(crate) use peer_wait::PeerWait;
 pub(crate) use topology::Topology;
 
 use crate::newer_version::Feature;
-use crate::timers::{LIVENESS_TIMEOUT, TAKEOVER_MARGIN, UNKNOWN_IS_GONE_AFTER, VIEW_SETTLED_AFTER};
+use crate::timers::{TAKEOVER_MARGIN, UNKNOWN_IS_GONE_AFTER, VIEW_SETTLED_AFTER};
 use arc_swap::{ArcSwap, Guard};
 use forgotten::ForgottenNodes;
 use join_status::JoinStatus;
@@ -27,7 +29,6 @@ use ringway_decisions::view::View;
 use ringway_gossip::Rooms;
 use ringway_os::clock;
 use ringway_runtime::MutexExt;
-use ringway_runtime::out_of_line;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -490,12 +491,6 @@ impl Cluster {
         is_alive
     }
 
-    /// Returns whether the node is alive, so that a request sent to it won't be lost. Without a recent acknowledgement,
-    /// probes it and waits up to [`LIVENESS_TIMEOUT`].
-    pub(crate) async fn confirm_alive(&self, node: NodeRef) -> bool {
-        self.is_responsive(node) || out_of_line(|| wait_for_probe(self, node)).await
-    }
-
     /// Records that the node refuses connections and has never accepted one from this node.
     pub(crate) fn record_refusal(&self, node: NodeRef) {
         self.lease.locked().record_refusal(node, clock::now());
@@ -637,24 +632,6 @@ impl Cluster {
             on_loss,
         };
         routing::decide(target, &context)
-    }
-}
-
-/// Returns whether `node` acknowledges a probe in time.
-async fn wait_for_probe(cluster: &Cluster, node: NodeRef) -> bool {
-    let is_responsive = || cluster.is_responsive(node);
-    let mut topology_rx = cluster.watch_topology();
-    let deadline = tokio::time::Instant::now() + LIVENESS_TIMEOUT;
-    loop {
-        let acknowledged = cluster.acknowledged.notified(); // registers before the check
-        if is_responsive() {
-            return true;
-        }
-        tokio::select! {
-            () = acknowledged => {}
-            _ = topology_rx.changed() => return is_responsive(),
-            () = tokio::time::sleep_until(deadline) => return false,
-        }
     }
 }
 

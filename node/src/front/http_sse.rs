@@ -294,10 +294,11 @@ impl PendingPost {
     /// appears or the owner dies.
     async fn confirm_delivery(&self, owner: Option<NodeRef>) -> bool {
         let (Some(expected), Some(owner)) = (&self.expected, owner) else { return true };
+        let time_max = SSE_REPLY_TIMEOUT + self.cluster.takeover_time_max();
         let is_lost = || self.cluster.is_gone(owner) || self.cluster.topology().succession.has_verdict(owner);
         tokio::select! {
             biased;
-            _ = tokio::time::timeout(SSE_REPLY_TIMEOUT, expected.wait_for_local_delivery()) => true,
+            _ = ringway_runtime::awake::timeout(time_max, expected.wait_for_local_delivery()) => true,
             () = self.cluster.wait_until(is_lost) => false,
         }
     }

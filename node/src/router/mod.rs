@@ -10,11 +10,11 @@ mod subscriptions;
 pub(crate) use replicas::ReplicaLocation;
 
 use crate::backends::{Backends, Proxy};
-use crate::cluster::{Cluster, placement};
+use crate::cluster::{Cluster, PeerWait, placement};
 use crate::hop_encoding;
 use crate::routed_request::{Affinity, RoutedRequest};
 use crate::sessions::Sessions;
-use crate::timers::{CALL_COUNT_TIMEOUT, LIVENESS_EVERY};
+use crate::timers::CALL_COUNT_TIMEOUT;
 use call_limits::CallLimits;
 use hyper::header::HeaderValue;
 use proto::id::NodeRef;
@@ -30,10 +30,10 @@ use ringway_log::request_context;
 use ringway_metrics::{ForwardStatus, Metrics};
 use ringway_os::clock;
 use ringway_peer::{ForwardOutcome, ForwardRequest, Peers};
-use ringway_runtime::out_of_line;
+use ringway_runtime::{awake, out_of_line};
 use ringway_traces::{SpanKind, TRACEPARENT, Traces};
 use search::{OwnerSearch, Round};
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -179,7 +179,12 @@ impl Router {
         self.cluster.decide_route(affinity, hop, &round.tried, round.hint, holding, request.route.on_loss)
     }
 
-    async fn forward(&self, node: NodeRef, request: &RoutedRequest, deadline: Instant) -> ForwardOutcome {
+    async fn forward(
+        &self,
+        node: NodeRef,
+        request: &RoutedRequest,
+        deadline: awake::Instant,
+    ) -> ForwardOutcome {
         let topology = self.cluster.topology();
         let (Some(info), Some(affinity)) = (topology.view.get(node), request.affinity.to_wire()) else {
             return ForwardOutcome::Unsent; // the node left since the decision
@@ -188,7 +193,8 @@ impl Router {
         // Yield first, so that a pending notice of that node's closed lifeline is processed. This avoids sending the
         // request to a process that has just died.
         tokio::task::yield_now().await;
-        if !self.cluster.confirm_alive(node).await {
+        let peer = PeerWait { cluster: &self.cluster, peers: &self.peers, node };
+        if !peer.confirm_alive().await {
             return ForwardOutcome::Unsent;
         }
 
@@ -222,7 +228,11 @@ impl Router {
 
         let began = Instant::now();
         let forward = pin!(self.peers.forward(&outgoing, deadline));
-        let mut result = self.await_while_owner_lives(node, forward).await;
+        let mut result = tokio::select! {
+            biased;
+            result = forward => result,
+            never = peer.keep_probing() => match never {},
+        };
         match result {
             ForwardOutcome::Unsent | ForwardOutcome::NotHere(_) => {}
             ForwardOutcome::Response { .. } | ForwardOutcome::Refused(_) => request.sent.record(node),
@@ -260,21 +270,6 @@ impl Router {
             ForwardOutcome::Refused(_) | ForwardOutcome::Unsent => {}
         }
         result
-    }
-
-    /// Awaits a forwarded request while checking its owner's liveness. If the owner is declared dead, its connections
-    /// are closed, which ends the wait.
-    async fn await_while_owner_lives(
-        &self,
-        node: NodeRef,
-        mut forward: Pin<&mut impl Future<Output = ForwardOutcome>>,
-    ) -> ForwardOutcome {
-        loop {
-            match tokio::time::timeout(LIVENESS_EVERY, forward.as_mut()).await {
-                Ok(result) => return result,
-                Err(_) => self.cluster.request_probe(node),
-            }
-        }
     }
 
     /// Adds this node's name and hop count to a local response. `waited` is true if the request waited for a new owner.

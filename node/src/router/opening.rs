@@ -13,9 +13,9 @@ use ringway_config::Upstream;
 use ringway_decisions::routing::Hop;
 use ringway_http::response::Response;
 use ringway_runtime::MutexExt;
+use ringway_runtime::awake::{Instant, timeout, timeout_at};
 use std::pin::Pin;
 use std::sync::Mutex;
-use tokio::time::{Instant, timeout, timeout_at};
 
 /// The nodes that a request for a new session has been sent to.
 #[derive(Debug, Default)]

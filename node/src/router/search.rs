@@ -4,7 +4,6 @@
 use super::opening::TriedNodes;
 use super::{RouteError, Router};
 use crate::backends::opening::Candidates;
-use crate::cluster::Topology;
 use crate::routed_request::{Affinity, RoutedRequest};
 use crate::timers::{LONG_FORWARD, ROUTING_PAUSE_MAX, ROUTING_PAUSE_MIN, ROUTING_TIME};
 use hyper::header::HeaderValue;
@@ -17,10 +16,10 @@ use ringway_http::headers::HOPS;
 use ringway_http::response::{DelayedByTakeover, Response};
 use ringway_peer::ForwardOutcome;
 use ringway_runtime::Backoff;
+use ringway_runtime::awake::{self, Instant};
 use ringway_runtime::out_of_line;
-use std::sync::Arc;
-use tokio::sync::watch;
-use tokio::time::Instant;
+use std::pin::Pin;
+use tokio::sync::futures::Notified;
 
 pub(super) struct OwnerSearch<'a> {
     router: &'a Router,
@@ -32,8 +31,8 @@ pub(super) struct OwnerSearch<'a> {
     deadline: Option<Instant>,
     is_deadline_renewed: bool,
     round: Round,
-    /// Subscribed at the first pause.
-    topology_rx: Option<watch::Receiver<Arc<Topology>>>,
+    /// The first change of the cluster since the latest pause.
+    change: Option<Pin<Box<Notified<'a>>>>,
     backoff: Backoff,
     /// The most recent rejection by a node.
     last_refusal: Option<Refusal>,
@@ -56,7 +55,7 @@ impl<'a> OwnerSearch<'a> {
             deadline: None,
             is_deadline_renewed: false,
             round: Round::excluding(excluded),
-            topology_rx: None,
+            change: None,
             backoff: Backoff::new(ROUTING_PAUSE_MIN, ROUTING_PAUSE_MAX),
             last_refusal: None,
             waited: false,
@@ -244,12 +243,11 @@ impl<'a> OwnerSearch<'a> {
             let unreachable = Refusal::not_run(Reason::OwnerUnreachable);
             return Err(RouteError::Refused(self.last_refusal.unwrap_or(unreachable)));
         }
-        if let Some(topology_rx) = &mut self.topology_rx {
+        if let Some(change) = self.change.take() {
             let end = deadline.min(Instant::now() + self.backoff.next_delay());
-            let _ = tokio::time::timeout_at(end, topology_rx.changed()).await;
-        } else {
-            self.topology_rx = Some(self.router.cluster.watch_topology());
+            let _ = awake::timeout_at(end, change).await;
         }
+        self.change = Some(Box::pin(self.router.cluster.changed()));
         self.round = Round::excluding(self.excluded);
         Ok(())
     }

@@ -11,9 +11,10 @@ use ringway_http::headers::NODE;
 use ringway_http::response::Response;
 use ringway_peer::ForwardOutcome;
 use ringway_runtime::Backoff;
+use ringway_runtime::awake::Instant;
 use std::sync::Arc;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 impl Router {
     /// Subscribes to the route's replicas on all nodes. The list is empty until they are known.

@@ -106,6 +106,9 @@ pub enum Reason {
     OutOfMemory,
     /// The same for the size of its temporary and home folders.
     OutOfDisk,
+    /// The node that ran the stdio server, which is not the session's owner, was lost. Nodes before 0.6.0 receive
+    /// `UpstreamBroke`.
+    ServerLost,
 }
 
 /// Why a saved state is unavailable.
@@ -273,6 +276,7 @@ words!(Reason {
     Self::KeysUnknown => "keys_unknown",
     Self::OutOfMemory => "out_of_memory",
     Self::OutOfDisk => "out_of_disk",
+    Self::ServerLost => "server_lost",
 });
 
 impl WireMessage for Refusal {
@@ -281,7 +285,7 @@ impl WireMessage for Refusal {
     fn fallback(&self) -> Option<Self> {
         let Self::Undelivered { reason, may_have_run } = *self else { return None };
         let reason = match reason {
-            Reason::NotStarted { is_broken: true, .. } => Reason::UpstreamBroke,
+            Reason::NotStarted { is_broken: true, .. } | Reason::ServerLost => Reason::UpstreamBroke,
             Reason::NotStarted { .. }
             | Reason::NoHeaders(_)
             | Reason::CallerUnknown

@@ -2,7 +2,7 @@
 
 use proto::wire::{CommandFailure, GoneReason, Limit, Reason, StartFailure, StateFailure};
 
-const REASONS: [Reason; 21] = [
+const REASONS: [Reason; 22] = [
     Reason::OwnerLost,
     Reason::OwnerUnreachable,
     Reason::OwnerBroke,
@@ -24,6 +24,7 @@ const REASONS: [Reason; 21] = [
     Reason::StateUnavailable(StateFailure::Disk),
     Reason::OutOfMemory,
     Reason::OutOfDisk,
+    Reason::ServerLost,
 ];
 
 const GONE: [GoneReason; 9] = [

@@ -2,7 +2,7 @@
 
 use proto::wire::{Refusal, StateContent, StateId};
 use ringway_http::response::Response;
-use ringway_mcp::channel::Channel;
+use ringway_mcp::channel::{CallGate, Channel};
 pub(super) use ringway_mcp::channel::{ClientRequestInfo, ServerBoundMessage};
 use ringway_mcp::{self as mcp, Message};
 use ringway_merge::Ledger;
@@ -22,11 +22,12 @@ pub struct Pipe {
     pub state: PipeState,
     /// Whether the pipe leads to a stub, so that another holder stops and moves the process.
     pub has_stub: bool,
+    pub gate: Option<CallGate>,
 }
 
 impl Pipe {
     pub fn new(to: mpsc::Sender<ServerBoundMessage>, from: mpsc::Receiver<Message>) -> Self {
-        Self { to, from, needs_client_info: false, state: PipeState::None, has_stub: false }
+        Self { to, from, needs_client_info: false, state: PipeState::None, has_stub: false, gate: None }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::machine::{Ending, Machine, Output, Policy, Saving, Scope, SessionNumber};
 use crate::timers::SEND_TIMEOUT;
-use proto::id::Principal;
+use proto::id::{NodeRef, Principal};
 use ringway_mcp::Message;
 use ringway_mcp::channel::{Channel, ServerBoundMessage};
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
@@ -28,6 +28,8 @@ pub(crate) struct Attachment {
     pub(crate) channel: Channel,
     /// Resolves once the channel has closed.
     pub(crate) ending: BoxFuture<'static, Ending>,
+    /// The other node that runs the process, if any.
+    pub(crate) peer: Option<NodeRef>,
 }
 
 pub(crate) struct Actor(Mutex<Shared>);
@@ -72,7 +74,7 @@ impl Actor {
         shared.ports.insert(session, port);
         shared.task.wake_by_ref();
         let ending = boxed(async { ended.await.unwrap_or(Ending::Broken) });
-        Some(Attachment { channel: Channel { to, from }, ending })
+        Some(Attachment { channel: Channel { to, from }, ending, peer: None })
     }
 
     /// Calls `notify` once the process begins to stop, which may be long before its last save is done.

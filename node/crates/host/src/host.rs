@@ -104,6 +104,7 @@ impl Host {
                     channel,
                     state: ServerState::Durable(id, StateContent::RecordOnly),
                     has_stub: true,
+                    gate: None,
                 });
             }
             Source::Session(state) => Box::pin(remote::resume(&self.hubs, &launch, Some(&state))).await,

@@ -11,7 +11,7 @@ use crate::profile::Profile;
 use crate::remote;
 use crate::timers::{DRAIN_POLL, QUEUE_TIME_MAX};
 use proto::id::{NodeName, Principal, RouteId};
-use proto::wire::{Limit, StateId, StateLabel, StateStream};
+use proto::wire::{Limit, StateId, StateLabel};
 use ringway_config::ChildCommand;
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
 use ringway_state::{
@@ -69,10 +69,9 @@ impl Hubs {
                 let join =
                     JoinRequest { search: (attempts < ATTEMPTS_MAX).then(|| search.clone()), ..join.clone() };
                 if let Some(peer) = &peer {
-                    let link = network.connect(peer.node, StateStream::Server(state_name));
                     let opening =
                         if is_shared { Opening::Shared { shared: join } } else { Opening::PerCaller(join) };
-                    return Some(link::join(link, &opening).await);
+                    return Some(link::join(network, peer.node, state_name, &opening).await);
                 }
                 // In a task, so that a session that leaves can't interrupt a start.
                 let ((mut reply, replied), hubs) = (oneshot::channel(), self.clone());
@@ -85,6 +84,9 @@ impl Hubs {
 
             let asked = Instant::now();
             let joined = timeout(launch.command.start_timeout.saturating_add(QUEUE_TIME_MAX), joining).await;
+            if peer.as_ref().is_some_and(|peer| network.is_gone(peer.node)) {
+                began += asked.elapsed(); // the wait for the verdict leaves the search its full time
+            }
             let may_retry = self.launcher.states.may_retry(began);
             let was_chosen = std::mem::take(&mut search.is_chosen);
             match joined.ok().flatten().ok_or(JoinError::Failed(BUSY.into()))? {
@@ -320,7 +322,7 @@ impl Hubs {
             }
             ending
         });
-        Attachment { channel: attachment.channel, ending }
+        Attachment { channel: attachment.channel, ending, peer: attachment.peer }
     }
 
     /// Retires a process for a drain or a reload. Holds its slot until the sessions have had time to join again.

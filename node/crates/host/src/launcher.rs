@@ -9,7 +9,7 @@ use super::saver::SavedProcess;
 use proto::id::{Principal, RouteId};
 use proto::wire::{StateContent, StateId, StateRef};
 use ringway_config::ChildCommand;
-use ringway_mcp::channel::Channel;
+use ringway_mcp::channel::{CallGate, Channel};
 use ringway_runtime::MutexExt;
 use ringway_state::{Checkout, DiskSpace, OpenMode, StateError, States, Volume, random_state_id};
 use std::collections::{HashMap, HashSet};
@@ -28,6 +28,8 @@ pub struct Server {
     pub state: ServerState,
     /// Whether the channel leads to a stub. The host then stops and moves the process by itself.
     pub has_stub: bool,
+    /// Set for a session's own process at another node.
+    pub gate: Option<CallGate>,
 }
 
 /// Whether and how a server's state is saved.
@@ -65,7 +67,7 @@ pub(super) struct Started {
 
 impl From<Started> for Server {
     fn from(started: Started) -> Self {
-        Self { channel: started.attachment.channel, state: started.state, has_stub: false }
+        Self { channel: started.attachment.channel, state: started.state, has_stub: false, gate: None }
     }
 }
 

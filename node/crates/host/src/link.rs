@@ -7,17 +7,17 @@ use crate::profile::Profile;
 use crate::remote::RemoteRequest;
 use crate::timers::CAUSE_TIMEOUT;
 use bytes::Bytes;
-use proto::id::{NodeName, NodeRef, Principal};
-use proto::wire::{Limit, StartFailure, StateFailure};
+use proto::id::{NodeName, NodeRef, Principal, RouteId};
+use proto::wire::{Limit, StartFailure, StateFailure, StateStream};
 use ringway_mcp::Message;
 use ringway_mcp::channel::{Channel, ServerBoundMessage};
+use ringway_runtime::awake::timeout;
 use ringway_runtime::boxed;
-use ringway_state::{FrameLink, StateError};
+use ringway_state::{FrameLink, Network, StateError};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::ops::Not;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
 
 /// Begins the last frame of a shared server that did not start. The cause follows as JSON, and is `null` if unknown.
 const NOT_STARTED: &str = "not started: ";
@@ -139,14 +139,20 @@ impl Output {
 }
 
 /// Asks another node for an attachment.
-pub(crate) async fn join(mut link: FrameLink, opening: &Opening) -> Result<Attachment, JoinError> {
+pub(crate) async fn join(
+    network: &dyn Network,
+    node: NodeRef,
+    state_name: RouteId,
+    opening: &Opening,
+) -> Result<Attachment, JoinError> {
+    let mut link = network.connect(node, StateStream::Server(state_name));
     let _ = link.send_json(opening).await;
-    let reply = link.from.recv().await.and_then(|reply| serde_json::from_slice(&reply).ok());
+    let reply = network.reply(node, &mut link).await.and_then(|reply| serde_json::from_slice(&reply).ok());
     let mut reply = reply.ok_or(JoinError::Retry("the node that runs the server does not respond".into()))?;
     if let Err(JoinError::Retry(explanation) | JoinError::Failed(explanation)) = &mut reply {
         explanation.cause = timeout(CAUSE_TIMEOUT, link.receive_json()).await.ok().and_then(Result::ok);
     }
-    reply.map(|()| attach(link))
+    reply.map(|()| attach(node, link))
 }
 
 /// Replies to [`join`], and serves the attachment.
@@ -162,7 +168,7 @@ pub(crate) async fn reply(link: FrameLink, joined: Result<Attachment, JoinError>
 }
 
 /// Returns the attachment that the other node [serves](serve).
-pub(crate) fn attach(FrameLink { to: frames, from: mut replies }: FrameLink) -> Attachment {
+pub(crate) fn attach(node: NodeRef, FrameLink { to: frames, from: mut replies }: FrameLink) -> Attachment {
     let (to, mut input) = mpsc::channel::<ServerBoundMessage>(INPUT_CAPACITY);
     let (output, from) = mpsc::channel(OUTPUT_CAPACITY);
     let sending = async move {
@@ -177,11 +183,11 @@ pub(crate) fn attach(FrameLink { to: frames, from: mut replies }: FrameLink) -> 
         }
     });
     let ending = boxed(async { ending.await.unwrap_or(Ending::Broken) });
-    Attachment { channel: Channel { to, from }, ending }
+    Attachment { channel: Channel { to, from }, ending, peer: Some(node) }
 }
 
 /// Forwards messages until the attachment ends or the link closes.
-pub(crate) async fn serve(mut link: FrameLink, Attachment { mut channel, ending }: Attachment) {
+pub(crate) async fn serve(mut link: FrameLink, Attachment { mut channel, ending, .. }: Attachment) {
     let send = async |frame: Output| link.to.send(frame.encode()?).await.ok();
     let sending = async {
         while let Some(message) = channel.from.recv().await {

@@ -13,9 +13,10 @@ use crate::placement::ATTEMPTS_MAX;
 use crate::process::{LaunchSpec, StartError};
 use crate::records::{self, StoreRecord};
 use crate::stub::session_stub;
-use crate::timers::{OWNER_POLL, QUEUE_TIME_MAX};
+use crate::timers::{QUEUE_TIME_MAX, REPLY_TIMEOUT};
 use proto::id::{NodeRef, Principal, RouteId};
 use proto::wire::{Limit, StateContent, StateId, StateRef, StateStream};
+use ringway_runtime::awake::timeout;
 use ringway_runtime::boxed;
 use ringway_state::decide::placement;
 use ringway_state::{FrameLink, StateError, StatePeer, States, random_state_id};
@@ -23,7 +24,6 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use tokio::time::{sleep, timeout};
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum RemoteRequest {
@@ -78,9 +78,11 @@ pub(crate) async fn ask<T: DeserializeOwned>(
     node: NodeRef,
     request: &RemoteRequest,
 ) -> Option<T> {
-    let mut link = states.network().connect(node, StateStream::Server(RouteId::from_path("")));
+    let network = states.network();
+    let mut link = network.connect(node, StateStream::Server(RouteId::from_path("")));
     link.send_json(request).await.ok()?;
-    link.receive_json().await.ok()
+    let reply = timeout(REPLY_TIMEOUT + network.takeover_time_max(), network.reply(node, &mut link)).await;
+    serde_json::from_slice(&reply.ok()??).ok()
 }
 
 /// Starts the process of a client that this node must keep serving, at a node that has room.
@@ -91,11 +93,15 @@ pub(crate) async fn resume(
 ) -> Result<Server, StartError> {
     Ok(match place(hubs, launch, state).await? {
         Placed::Here(started) => started.into(),
-        Placed::AtPeer(attachment, content) => Server {
-            channel: session_stub(hubs.clone(), launch.clone(), state.cloned(), attachment),
-            state: state.map_or(ServerState::Unsaved, |state| ServerState::Durable(state.id, content)),
-            has_stub: true,
-        },
+        Placed::AtPeer(attachment, content) => {
+            let (channel, gate) = session_stub(hubs.clone(), launch.clone(), state.cloned(), attachment);
+            Server {
+                channel,
+                state: state.map_or(ServerState::Unsaved, |state| ServerState::Durable(state.id, content)),
+                has_stub: true,
+                gate: Some(gate),
+            }
+        }
     })
 }
 
@@ -172,12 +178,12 @@ async fn start_at(
     };
     link.send_json(&RemoteRequest::Resume(request)).await.ok()?;
     let time_max = launch.command.start_timeout.saturating_add(QUEUE_TIME_MAX);
-    let reply = timeout(time_max, link.from.recv()).await.ok()??;
+    let reply = timeout(time_max, network.reply(node, &mut link)).await.ok()??;
     let state = state.map(|state| tracing::field::display(state.id));
     match serde_json::from_slice(&reply).ok()? {
         ResumeReply::Started(content) => {
             tracing::info!(state, node = %peer, "started a session's stdio server on another node");
-            Some(Ok(Placed::AtPeer(link::attach(link), content)))
+            Some(Ok(Placed::AtPeer(link::attach(node, link), content)))
         }
         ResumeReply::Failed(error) => {
             tracing::warn!(state, node = %peer, error, "another node can't run a session's server");
@@ -234,11 +240,9 @@ async fn run_server(hubs: &Arc<Hubs>, route: String, request: ResumeRequest, lin
         attachment.ending = boxed(async { Ending::Broken });
     }
 
-    let owner_ended = async {
-        while !launcher.states.network().is_gone(request.session_owner) {
-            sleep(OWNER_POLL).await;
-        }
-    };
+    // The link to a dead node closes too late for the session's next owner.
+    let network = launcher.states.network();
+    let owner_ended = network.wait_until(|| network.is_gone(request.session_owner));
     if link.send_json(&ResumeReply::Started(content)).await.is_ok() {
         tokio::select! {
             () = link::serve(link, attachment) => {}

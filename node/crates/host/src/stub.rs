@@ -1,6 +1,8 @@
 //! A session's channel to its hub, or to its own process at another node. When the process sleeps, moves or restarts,
 //! the stub attaches to the next one, and replays the handshake, the subscriptions, and the requests that have not run.
 
+mod peer;
+
 use crate::actor::{Attachment, INPUT_CAPACITY, OUTPUT_CAPACITY};
 use crate::hubs::Hubs;
 use crate::link::{Cause, Explanation, JoinError, JoinRequest};
@@ -11,19 +13,21 @@ use crate::profile::{Profile, downgrade_response};
 use crate::remote::{self, Placed};
 use crate::timers::LISTENER_RETRY;
 use bytes::Bytes;
-use proto::id::Principal;
+use peer::ServerNode;
+use proto::id::{NodeRef, Principal};
 use proto::wire::{Reason, StartFailure, StateFailure, StateRef};
-use ringway_mcp::channel::{Channel, ServerBoundMessage};
+use ringway_mcp::channel::{CallGate, Channel, ServerBoundMessage};
 use ringway_mcp::open_work::WorkTracker;
 use ringway_mcp::{self as mcp, Id, Kind, Message, Method, NotificationTarget};
+use ringway_runtime::awake::timeout;
 use ringway_runtime::{BoxFuture, boxed};
 use ringway_state::StateError;
 use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep};
 
 /// The first id of replayed requests, whose responses are dropped: one above the largest safe JSON integer.
 const REPLAY_ID: u64 = 1 << 53;
@@ -46,13 +50,29 @@ pub(crate) fn session_stub(
     launch: LaunchSpec,
     state: Option<StateRef>,
     first: Attachment,
-) -> Channel {
-    spawn(hubs, launch, Principal::ANYONE, Target::Session(state), Some(first))
+) -> (Channel, CallGate) {
+    let (peer, watched) = watch::channel(first.peer);
+    let gate = peer::gate(hubs.clone(), watched);
+    (spawn(hubs, launch, Principal::ANYONE, Target::Session(OwnProcess { state, peer }), Some(first)), gate)
 }
 
 enum Target {
     Hub(Translate),
-    Session(Option<StateRef>),
+    Session(OwnProcess),
+}
+
+struct OwnProcess {
+    state: Option<StateRef>,
+    /// The node that the session's [gate](peer::gate) waits for.
+    peer: watch::Sender<Option<NodeRef>>,
+}
+
+impl Target {
+    fn set_peer(&self, node: Option<NodeRef>) {
+        if let Self::Session(process) = self {
+            process.peer.send_replace(node);
+        }
+    }
 }
 
 fn spawn(
@@ -139,6 +159,7 @@ impl Stub {
         let mut previous = None;
         loop {
             if first.is_none() {
+                self.target.set_peer(None);
                 self.wait_for_demand(previous).await?;
             }
             let began = Instant::now();
@@ -228,7 +249,7 @@ impl Stub {
                 && (!is_new || (lacks_session && !self.is_shared()))
                 && let Some(channel) = self.open_translator(&initialize).await
             {
-                attachment = Attachment { channel, ending: boxed(async { Ending::Broken }) };
+                attachment = Attachment { channel, ending: boxed(async { Ending::Broken }), peer: None };
                 response = self.handshake(&mut attachment, &initialize).await?.unwrap_or(response);
             }
 
@@ -242,7 +263,7 @@ impl Stub {
     }
 
     async fn attach(&self) -> Result<Attachment, JoinError> {
-        let Target::Session(state) = &self.target else {
+        let Target::Session(OwnProcess { state, .. }) = &self.target else {
             return self.hubs.connect(&self.launch, &self.join).await;
         };
         let priority = if self.join.is_passive { Priority::Listener } else { Priority::Call };
@@ -270,9 +291,15 @@ impl Stub {
     ) -> Result<Option<Message>, ConnectError> {
         let _ = attachment.channel.to.send(initialize.clone().into()).await;
         // The hub applies `start_timeout` and knows the cause. This timeout is for hubs before 0.5.0.
-        let time_max = self.launch.command.start_timeout.saturating_add(LISTENER_RETRY);
+        let margin = LISTENER_RETRY + self.hubs.launcher.states.network().takeover_time_max();
+        let time_max = self.launch.command.start_timeout.saturating_add(margin);
+        let node = ServerNode::new(&self.hubs, attachment.peer);
         loop {
-            let message = timeout(time_max, attachment.channel.from.recv()).await;
+            let message = tokio::select! {
+                biased;
+                message = timeout(time_max, attachment.channel.from.recv()) => message,
+                never = node.keep_probing() => match never {},
+            };
             let Some(message) = message.map_err(|_| ConnectError::NotStarted(None))? else { break };
             match message.kind() {
                 Kind::Response { .. } => return Ok(Some(message)),
@@ -282,13 +309,17 @@ impl Stub {
         }
         match attachment.ending.as_mut().await {
             Ending::Released | Ending::Moved => Ok(None),
+            Ending::Broken if node.is_lost() => Ok(None),
             Ending::Broken => Err(ConnectError::NotStarted(None)),
             Ending::NotStarted(cause) => Err(ConnectError::NotStarted(cause)),
         }
     }
 
     /// Forwards messages in both directions until the attachment ends. Returns `None` if the session ends first.
-    async fn forward(&mut self, Attachment { mut channel, ending }: Attachment) -> Option<Ending> {
+    async fn forward(&mut self, Attachment { mut channel, ending, peer }: Attachment) -> Option<Ending> {
+        self.target.set_peer(peer);
+        let hubs = self.hubs.clone();
+        let node = ServerNode::new(&hubs, peer);
         let renumber = |(setting, id): (&Message, u64)| {
             setting.renumber(id).map_or(setting.clone(), |(request, _)| request)
         };
@@ -308,18 +339,25 @@ impl Stub {
         loop {
             tokio::select! {
                 biased;
-                Ok(permit) = channel.to.reserve(), if !outbox.is_empty() => permit.send(outbox.pop_front()?.into()),
+                Some(permit) = node.reserve(&channel.to), if !outbox.is_empty() => {
+                    permit.send(outbox.pop_front()?.into());
+                }
                 message = channel.from.recv() => match message {
                     Some(message) => self.deliver(message).await?,
-                    None => return Some(ending.await),
+                    None => break,
                 },
                 input = self.input.recv(), if outbox.len() < INPUT_CAPACITY => {
                     let message = input?.message;
                     self.record_for_replay(&message);
-                    outbox.push_back(message);
+                    peer::enqueue(&mut outbox, message);
                 }
+                never = node.keep_probing(), if self.has_calls() => match never {},
             }
         }
+
+        let ending = ending.await;
+        let is_rescued = ending == Ending::Broken && Box::pin(self.rescue_calls(&node, &outbox)).await?;
+        Some(if is_rescued { Ending::Released } else { ending })
     }
 
     /// Tells the client to read its subscribed resources again. Other sessions may have changed them while this session

@@ -47,8 +47,8 @@ pub(crate) const RESULT_WAIT: Duration = Duration::from_secs(30);
 pub(crate) const DRAIN_POLL: Duration = Duration::from_millis(250);
 /// Timeout for the frame that follows a refusal.
 pub(crate) const CAUSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often the session's owner is checked. The link to a dead node closes too late for the session's next owner.
-pub(crate) const OWNER_POLL: Duration = Duration::from_millis(250);
+/// How long a live peer may take to change a session's saved state, which it may have to fetch first.
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Reconnect interval for a session that only listens.
 pub(crate) const LISTENER_RETRY: Duration = Duration::from_secs(2);
 /// A peer that takes longer to report its load is no place for a server.

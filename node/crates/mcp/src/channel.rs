@@ -3,6 +3,7 @@
 use crate::{Id, Message};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
+use std::pin::Pin;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
@@ -12,6 +13,28 @@ pub struct Channel {
     pub to: mpsc::Sender<ServerBoundMessage>,
     /// The server's messages. Closed when the server has ended.
     pub from: mpsc::Receiver<Message>,
+}
+
+/// Holds calls back while the node of their server is silent. A held call has not run if the channel closes meanwhile.
+pub struct CallGate(Box<dyn Fn() -> GateWait + Send + Sync>);
+
+type GateWait = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+impl CallGate {
+    pub fn new(wait: impl Fn() -> GateWait + Send + Sync + 'static) -> Self {
+        Self(Box::new(wait))
+    }
+
+    /// Resolves when a call may be sent, which is never if the server's node is lost.
+    pub async fn pass(&self) {
+        self.0().await;
+    }
+}
+
+impl std::fmt::Debug for CallGate {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("CallGate").finish_non_exhaustive()
+    }
 }
 
 #[derive(Debug)]

@@ -1,6 +1,5 @@
 //! Presents a node's states to the uploader and the election.
 
-use crate::timers::JOIN_POLL;
 use async_trait::async_trait;
 use proto::wire::{ChunkHash, ClusterIdentity, StateHead, StateId};
 use ringway_backup::{Duty, Peers, Source, SourceVersion};
@@ -23,16 +22,8 @@ struct LocalVersion(StoredVersion);
 #[async_trait]
 impl Source for LocalStates {
     async fn peers(&self) -> Peers {
-        loop {
-            if let Some((identities, is_whole)) = offsite::peer_identities(&self.states).await {
-                return Peers {
-                    identities,
-                    has_silent: !is_whole,
-                    is_leaving: self.states.network().is_draining(),
-                };
-            }
-            tokio::time::sleep(JOIN_POLL).await;
-        }
+        let (identities, is_whole) = offsite::peer_identities(&self.states).await;
+        Peers { identities, has_silent: !is_whole, is_leaving: self.states.network().is_draining() }
     }
 
     fn has_older_peers(&self) -> bool {

@@ -9,8 +9,6 @@ pub(crate) const PRECAUTION_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a drain waits for uploads that the remaining nodes can finish instead.
 pub(crate) const FLUSH_WITH_HEIR_MAX: Duration = Duration::from_secs(5);
-/// How often the uploader asks for the peers' identities while they are unknown.
-pub(crate) const JOIN_POLL: Duration = Duration::from_millis(100);
 /// How often a node checks whether the cluster may lack states, and the longest backoff while it restores them.
 pub(crate) const COMPLETION_POLL: Duration = Duration::from_secs(1);
 pub(crate) const COMPLETION_RETRY_MAX: Duration = Duration::from_secs(300);

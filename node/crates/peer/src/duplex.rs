@@ -1,6 +1,7 @@
 //! Exchanges length-prefixed frames in both directions of a stream.
 
 use super::frames::{FrameReader, FrameWriter};
+use super::lane_pool::PeerStreamPermit;
 use super::link::Peers;
 use bytes::Bytes;
 use proto::id::NodeRef;
@@ -10,22 +11,34 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 impl Peers {
-    pub async fn run_state_stream(
+    /// Returns `None` if the node can't be reached.
+    pub async fn open_state_stream(
         self: &Arc<Self>,
         to: NodeRef,
         addr: SocketAddr,
         opening: StateStream,
-        received: mpsc::Sender<Bytes>,
-        to_send: mpsc::Receiver<Bytes>,
-    ) -> Option<()> {
+    ) -> Option<OpenStream> {
         // Avoid the calls lane, where large transfers would delay calls.
         let permit =
             self.reserve_stream(addr, Lane::Streams).await.ok().filter(|permit| permit.node() == to)?;
         let (send, recv) = permit.connection().open_bi().await.ok()?;
         let mut writer = permit.writer(send);
         writer.write_message(&opening).await.ok()?;
-        copy_frames(FrameReader::new(recv), writer, received, to_send).await;
-        Some(())
+        Some(OpenStream { reader: FrameReader::new(recv), writer, _permit: permit })
+    }
+}
+
+/// An outgoing stream that has carried no frame yet.
+pub struct OpenStream {
+    reader: FrameReader,
+    writer: FrameWriter,
+    _permit: PeerStreamPermit,
+}
+
+impl OpenStream {
+    /// See [`copy_frames`].
+    pub async fn run(self, received: mpsc::Sender<Bytes>, to_send: mpsc::Receiver<Bytes>) {
+        copy_frames(self.reader, self.writer, received, to_send).await;
     }
 }
 

@@ -16,10 +16,10 @@ use ringway_http::headers::Headers;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::{Response, ResponseHead};
 use ringway_http::upgrade;
+use ringway_runtime::awake::{self, Instant};
 use std::borrow::Cow;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use tokio::time::Instant;
 
 #[derive(Debug)]
 pub struct ForwardRequest<'a> {
@@ -67,14 +67,11 @@ impl Peers {
         outgoing: &ForwardRequest<'_>,
         deadline: Instant,
     ) -> ForwardOutcome {
-        if self.is_suspect(outgoing.to) {
-            return ForwardOutcome::Unsent;
-        }
         // Streams that may stay open for hours, and upgraded connections, use connections of their own.
         let is_long_lived = outgoing.method == Method::GET || outgoing.kind == RequestKind::Listens;
         let is_upgrade = upgrade::is_upgrade_request(outgoing.headers);
         let lane = if is_long_lived || is_upgrade { Lane::Streams } else { Lane::Calls };
-        let opening = tokio::time::timeout_at(deadline, self.open_forward_stream(outgoing, lane));
+        let opening = awake::timeout_at(deadline, self.open_forward_stream(outgoing, lane));
         let Ok(Some((permit, (stream, recv)))) = opening.await else { return ForwardOutcome::Unsent };
         let permit = Arc::new(permit);
         let writer = permit.writer(stream);

@@ -45,7 +45,7 @@ mod upkeep;
 pub use accept::{Handler, PeerAcceptor};
 pub use accept_tcp::accept_tcp;
 pub use datagrams::ControlInbox;
-pub use duplex::copy_frames;
+pub use duplex::{OpenStream, copy_frames};
 pub use endpoint::{Greeting, PeerEndpoint};
 pub use forward::{ForwardOutcome, ForwardRequest};
 pub use frames::{Frame, FrameError, FrameReader, FrameWriter, StreamStopReason, encode_headers};

@@ -98,7 +98,7 @@ impl Peers {
         self.suspects.locked().remove(&node);
     }
 
-    pub(super) fn is_suspect(&self, node: NodeRef) -> bool {
+    pub fn is_suspect(&self, node: NodeRef) -> bool {
         let mut suspects = self.suspects.locked();
         let suspect_for = if self.endpoint.behind_proxy { SUSPECT_BEHIND_PROXY_FOR } else { SUSPECT_FOR };
         // A full scan is cheap, because the map is small and mostly empty.

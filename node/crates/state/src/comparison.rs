@@ -80,6 +80,7 @@ async fn compare(client: &HolderClient, peer: &StatePeer, tenure: Tenure) -> Res
         after = differences.next;
         if after.is_none() {
             holder.standing().record_comparison(tenure, peer.node, awaited.take());
+            holder.lists_compared.notify_waiters();
             return Ok(());
         }
     }
@@ -99,6 +100,7 @@ async fn read_list(client: &HolderClient, peer: &StatePeer, tenure: Tenure) -> R
     }
     if client.live_nodes() == nodes {
         client.holder.standing().record_comparison(tenure, peer.node, (!is_informed).then(Vec::new));
+        client.holder.lists_compared.notify_waiters();
     }
     Ok(())
 }

@@ -24,7 +24,7 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 /// Maximum number of reports in one reply.
@@ -59,6 +59,8 @@ pub struct Holder {
     /// The tenure in which the cluster was found [complete](super::recovery).
     pub(super) complete_in: Mutex<Option<(Tenure, BackupEpoch)>>,
     pub(super) backup_inbox: BackupInbox,
+    /// Signals a finished [comparison](crate::comparison) with a peer.
+    pub(super) lists_compared: Notify,
     pub(super) clocks: PeerClocks,
     started: Instant,
     allows_one_copy: bool,
@@ -96,6 +98,7 @@ impl Holder {
             standing: Mutex::new(Standing::new(!copies.is_empty(), roster)),
             complete_in: Mutex::default(),
             backup_inbox: BackupInbox::default(),
+            lists_compared: Notify::new(),
             clocks: PeerClocks::new(store.clock.clone()),
             started: Instant::now(),
             allows_one_copy,

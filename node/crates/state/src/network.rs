@@ -4,14 +4,16 @@ use crate::timers::FRAME_TIMEOUT;
 use bytes::Bytes;
 use proto::id::{NodeName, NodeRef, Zone};
 use proto::wire::StateStream;
+use ringway_runtime::BoxFuture;
+use ringway_runtime::awake::timeout;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::convert::Infallible;
 use std::fmt::Debug;
 use std::io;
 use std::time::Duration;
 use tokio::sync::futures::Notified;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
 
 const FRAMES_MAX: usize = 64;
 
@@ -74,11 +76,30 @@ pub trait Network: Debug + Send + Sync {
     /// A silent peer that responds again is no change.
     fn changed(&self) -> Notified<'_>;
 
-    /// Opens a link to a node. The link closes if the node is unreachable.
+    /// Probes a peer, and returns whether the peer has recently shown that it is alive.
+    fn is_alive(&self, node: NodeRef) -> bool;
+
+    /// Probes a peer until the peer [is alive](Self::is_alive). Never resolves for a peer that has ended.
+    fn wait_alive(&self, node: NodeRef) -> BoxFuture<'_, ()>;
+
+    /// Probes a peer whose response is due. A peer that stays silent then gets a verdict, which closes its links.
+    fn keep_probing(&self, node: NodeRef) -> BoxFuture<'_, Infallible>;
+
+    /// Opens a link to a node. The first frame waits for a sign of life, and the link closes if the node is lost. A link
+    /// to a store keeps probing by itself.
     fn connect(&self, to: NodeRef, stream: StateStream) -> FrameLink;
 }
 
 impl dyn Network + '_ {
+    /// Waits for the next frame from a peer's host, while probing the peer. Returns `None` if the link closes.
+    pub async fn reply(&self, node: NodeRef, link: &mut FrameLink) -> Option<Bytes> {
+        tokio::select! {
+            biased;
+            frame = link.from.recv() => frame,
+            never = self.keep_probing(node) => match never {},
+        }
+    }
+
     /// Waits for a condition that only a [change](Network::changed) of the cluster can make true.
     pub async fn wait_until(&self, mut condition: impl FnMut() -> bool) {
         loop {

@@ -87,14 +87,23 @@ pub async fn save_cut_off(states: &States, cut_off: Option<(ClusterIdentity, u64
     states.store().run(move || Ok(store.save_cut_off(cut_off)?)).await
 }
 
-/// Returns the identities of the other nodes, and whether every node has responded. Returns `None` while this node has
-/// not found its cluster.
-pub async fn peer_identities(states: &States) -> Option<(Vec<ClusterIdentity>, bool)> {
+/// Returns the identities of the other nodes, and whether every node has responded. Waits until this node has
+/// found its cluster.
+pub async fn peer_identities(states: &States) -> (Vec<ClusterIdentity>, bool) {
     let network = states.network();
-    let is_member = (network.me().is_active && network.is_leased()) || network.is_draining();
-    if !is_member || states.holder().standing().has_never_joined() {
-        return None;
+    loop {
+        let (changed, compared) = (network.changed(), states.holder().lists_compared.notified());
+        let is_member = (network.me().is_active && network.is_leased()) || network.is_draining();
+        if is_member && !states.holder().standing().has_never_joined() {
+            break;
+        }
+        tokio::select! {
+            biased;
+            () = changed => {}
+            () = compared => {}
+        }
     }
+
     let (mut identities, mut is_whole) = (Vec::new(), true);
     for peer in network.others() {
         match states.client.request(&peer, &StoreRequest::BackupIdentity).await {
@@ -103,7 +112,7 @@ pub async fn peer_identities(states: &States) -> Option<(Vec<ClusterIdentity>, b
             Err(_) => is_whole = false,
         }
     }
-    Some((identities, is_whole))
+    (identities, is_whole)
 }
 
 /// Asks the node that uploads a state to check all of that state's backup.

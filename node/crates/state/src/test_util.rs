@@ -5,8 +5,9 @@ use crate::{Checkout, FrameLink, Network, OpenMode, Result, StatePeer, States, S
 use proto::id::{Incarnation, NodeName, NodeRef, Principal, RouteId, Tag};
 use proto::wire::{StateId, StateLabel, StateStream};
 use ringway_metrics::Metrics;
-use ringway_runtime::MutexExt;
+use ringway_runtime::{BoxFuture, MutexExt, boxed};
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -40,6 +41,9 @@ pub struct NetworkState {
     cut_off: String,
     /// Nodes that don't respond.
     pub silent: String,
+    /// Nodes that give no sign of life, but would still get what is sent to them.
+    pub without_beats: String,
+    pub probes: usize,
     /// Nodes that respond, but store no version.
     pub(crate) refusing: String,
     /// Nodes that get new requests a second late.
@@ -134,6 +138,26 @@ impl Network for FakeNetwork {
 
     fn changed(&self) -> Notified<'_> {
         self.changes.notified()
+    }
+
+    fn is_alive(&self, node: NodeRef) -> bool {
+        let mut state = self.state.locked();
+        state.probes += 1;
+        let is_heard = |name: char| !state.silent.contains(name) && !state.without_beats.contains(name);
+        state.running.iter().any(|(name, running)| running.peer.node == node && is_heard(*name))
+    }
+
+    fn wait_alive(&self, node: NodeRef) -> BoxFuture<'_, ()> {
+        boxed(<dyn Network>::wait_until(self, move || self.is_alive(node)))
+    }
+
+    fn keep_probing(&self, node: NodeRef) -> BoxFuture<'_, Infallible> {
+        boxed(async move {
+            loop {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                self.is_alive(node);
+            }
+        })
     }
 
     fn connect(&self, to: NodeRef, stream: StateStream) -> FrameLink {

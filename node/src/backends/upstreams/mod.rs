@@ -278,5 +278,5 @@ fn into_pipe(server: Server) -> Pipe {
         ServerState::IfOffered(offer) => PipeState::IfOffered(Box::new(|| offer.accept())),
         ServerState::Unsaved => PipeState::None,
     };
-    Pipe { state, has_stub: server.has_stub, ..server.channel.into() }
+    Pipe { state, has_stub: server.has_stub, gate: server.gate, ..server.channel.into() }
 }

@@ -9,7 +9,7 @@ mod writer;
 
 use super::long_lived::LongLived;
 use super::socket::Socket;
-use crate::timers::{CLOSE_CROSSING_TIME, DETACHED_REQUEST_TIMEOUT};
+use crate::timers::{CANCEL_TIMEOUT, CLOSE_CROSSING_TIME};
 use bytes::{Bytes, BytesMut};
 use hyper::http::Extensions;
 use hyper::{Method, Uri, Version};
@@ -146,7 +146,7 @@ async fn close_and_deliver<Fut: Future>(socket: &mut Socket, handler: &impl Fn(R
     if let IncomingBody::Buffered(body) = &request.body
         && mcp::peek(body, true).is_ok_and(|message| matches!(message.calls, Calls::None))
     {
-        let _ = tokio::time::timeout(DETACHED_REQUEST_TIMEOUT, handler(request)).await;
+        let _ = tokio::time::timeout(CANCEL_TIMEOUT, handler(request)).await;
     }
 }
 

@@ -207,6 +207,7 @@ fn describe_server_failure(reason: Reason) -> Option<String> {
         Reason::OutOfDisk => Some("the server needs more disk space than it can get; ask the operator to delete its files or give it more".to_owned()),
         Reason::NoHeaders(cause) => Some(cause.to_string()),
         Reason::UpstreamUnreachable => Some("the server is unavailable".to_owned()),
+        Reason::ServerLost => Some("the node that ran the server was lost".to_owned()),
         Reason::UpstreamBroke => Some("the connection to the server broke".to_owned()),
         Reason::UpstreamStatus(status) => Some(format!("the server answered with HTTP status {status}")),
         Reason::UpstreamInvalid

@@ -14,6 +14,7 @@ use proto::wire::{StateContent, StateId};
 use ringway_http::body::full;
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
+use ringway_mcp::channel::CallGate;
 use ringway_mcp::open_work::{OpenWork, WorkTracker};
 use ringway_mcp::{self as mcp, INTERNAL_ERROR, Id, Kind, Message, Method, NotificationTarget};
 use ringway_merge::Ledger;
@@ -33,6 +34,7 @@ pub(super) struct BridgedSession {
     version: OnceLock<Box<str>>,
     needs_client_info: bool,
     pub(super) has_stub: bool,
+    gate: Option<CallGate>,
     /// The id and kind of the server's durable state.
     pub(super) durable_state: OnceLock<(StateId, StateContent)>,
     pub(super) ledger: OnceLock<Arc<Ledger>>,
@@ -93,9 +95,9 @@ impl BridgedSession {
     pub(super) fn start(tag: u32, pipe: Pipe) -> (Arc<Self>, impl Future<Output = ()> + Send + 'static) {
         let streams = Streams::new(tag, Instant::now());
         let state = BridgedSessionState { to_server: Some(pipe.to), streams, ..Default::default() };
-        let Pipe { needs_client_info, has_stub, .. } = pipe;
+        let Pipe { needs_client_info, has_stub, gate, .. } = pipe;
         let session =
-            Arc::new(Self { state: Mutex::new(state), needs_client_info, has_stub, ..Self::default() });
+            Arc::new(Self { state: Mutex::new(state), needs_client_info, has_stub, gate, ..Self::default() });
         (session.clone(), session.read_loop(pipe.from, pipe.state))
     }
 
@@ -140,6 +142,12 @@ impl BridgedSession {
         headers: &Arc<Headers>,
         format: ResponseFormat,
     ) -> Result<SentCall, BridgeSendError> {
+        // A new session loses nothing with its process, so the stub takes its handshake to the next one.
+        if let Some(gate) = self.gate.as_ref().filter(|_| self.version().is_some()) {
+            let passed = Box::pin(self.ended.run_until_cancelled(gate.pass())).await;
+            passed.ok_or(BridgeSendError::Ended { may_have_run: false })?;
+        }
+
         let (handle, priming_event) = self.update(|state, now| {
             let (stream, reader) = state.streams.open_stream(format, now);
             let priming_event =

@@ -9,6 +9,8 @@ use crate::{FrameLink, Network, Seeds, StatePeer};
 use bytes::Bytes;
 use proto::id::{NodeName, NodeRef};
 use proto::wire::{Phase, StateStream};
+use ringway_runtime::{BoxFuture, boxed};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::futures::Notified;
@@ -167,6 +169,24 @@ impl Network for Host {
 
     fn changed(&self) -> Notified<'_> {
         self.world.changes.notified()
+    }
+
+    fn is_alive(&self, node: NodeRef) -> bool {
+        let peer = node.tag.0 as usize;
+        self.with_view(|machines, _| machines.hears(self.machine, peer) && machines.runs(peer, node))
+    }
+
+    fn wait_alive(&self, node: NodeRef) -> BoxFuture<'_, ()> {
+        boxed(async move {
+            while !self.is_alive(node) {
+                sleep(STEP).await;
+            }
+        })
+    }
+
+    /// The modelled cluster judges every silent node, without a probe.
+    fn keep_probing(&self, _: NodeRef) -> BoxFuture<'_, Infallible> {
+        boxed(std::future::pending())
     }
 
     fn connect(&self, to: NodeRef, _: StateStream) -> FrameLink {
