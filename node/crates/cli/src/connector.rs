@@ -126,11 +126,6 @@ impl Connector {
         Ok(connector)
     }
 
-    /// Returns the name of the test user with the index `caller`. Indices wrap around.
-    pub(crate) fn test_user(&self, caller: usize) -> Option<&str> {
-        self.callers.get(caller.checked_rem(self.callers.len())?).map(String::as_str)
-    }
-
     /// Connects to `url`. If `route` is known and has `auth`, the client is the test user with the index `caller`.
     pub(crate) async fn connect(
         &self,

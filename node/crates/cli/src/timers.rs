@@ -50,6 +50,9 @@ pub(crate) const EARLY_EXIT: Duration = Duration::from_secs(1);
 
 /// The time from the start of a round of calls to a fault, so that the calls have reached their servers.
 pub(crate) const FAULT_DELAY: Duration = Duration::from_millis(50);
+/// A call that begins this long after a fault must succeed. Nodes send nothing to a peer that has been silent for half a
+/// second, and a busy node may read the peer's last heartbeat late.
+pub(crate) const NOTICE_TIME: Duration = Duration::from_secs(2);
 /// How long a node stays killed or frozen after every session has been answered without it.
 pub(crate) const FAULT_HOLD_TIME: Duration = Duration::from_secs(2);
 /// How long a node may need to exit after its drain's deadline.

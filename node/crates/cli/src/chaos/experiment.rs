@@ -75,9 +75,8 @@ impl ServerExperiment<'_> {
         let client = Box::pin(preflight::open(self.gateway, &workload.listing, &origin, caller)).await;
         let client = client.with_context(|| format!("{}: can't open a session", workload.listing.path))?;
         let rng = SeededRng::new(self.rng.next_u64());
-        let test_user = self.gateway.connector.test_user(caller).map(str::to_owned);
         self.load.add(
-            Session::new(client, test_user, workload.clone(), self.testbed.traffic.clone(), rng),
+            Session::new(client, workload.clone(), self.testbed.traffic.clone(), rng),
             self.args.interval,
         );
         Ok(())
@@ -119,7 +118,6 @@ impl ServerExperiment<'_> {
 
         self.wait_for_round_of_calls().await?;
         let states = saved_states::list(&self.testbed.cluster, &self.gateway.routes).await?;
-        self.tally().locate_servers(states.iter().map(|(route, state)| (route.path.as_str(), state)));
         let locks = host_locks::find(&self.testbed.cluster, &states)?;
         self.tally().host_locks.extend(locks);
         // A round has just ended, so wait for the next one. The fault should hit running calls.
@@ -149,7 +147,6 @@ impl Experiment for ServerExperiment<'_> {
 
     fn record_healing(&mut self) {
         self.since = Instant::now();
-        self.tally().current.healed = Some(self.since);
     }
 
     async fn end(&mut self, _fault: &Fault, is_settled: bool) {

@@ -1,12 +1,11 @@
 //! A client that repeats its workload through random nodes.
 
 use super::expectation::{Expectation, ToolWatch};
-use super::tally::{Identity, Outcome, Tally};
+use super::tally::{Outcome, Tally};
 use super::workload::{Workload, invoke, is_from_server, new_id};
 use crate::connector::{McpClient, close, with_timeout};
 use crate::tool_call::ToolCall;
 use anyhow::anyhow;
-use proto::id::Nonce;
 use ringway_chaos::dice::SeededRng;
 use ringway_client::Error;
 use ringway_runtime::MutexExt;
@@ -56,13 +55,11 @@ pub(super) enum SnapshotStep {
 impl Session {
     pub(super) fn new(
         client: McpClient,
-        test_user: Option<String>,
         workload: Arc<Workload>,
         traffic: Arc<Traffic>,
         rng: SeededRng,
     ) -> Self {
-        let identity = Identity { nonce: client.session_id().and_then(Nonce::from_session_id), test_user };
-        let index = traffic.tally.locked().add_session(&workload.listing.path, client.node(), identity);
+        let index = traffic.tally.locked().add_session(&workload.listing.path, client.node());
         let expected = workload.read.as_ref().map(|(_, blank)| blank.clone());
         // Don't watch a merged route's tool list, which omits members that are restarting. The members are tested in
         // sessions of their own.

@@ -1,8 +1,7 @@
 //! Records what the sessions observe, and attributes it to faults.
 
 use super::host_locks::HostLock;
-use crate::api::State;
-use proto::id::Nonce;
+use crate::timers::NOTICE_TIME;
 use ringway_chaos::schedule::{Fault, FaultKind};
 use ringway_client::Error;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,11 +30,17 @@ pub(super) struct Period {
     pub(super) longest_wait: Duration,
     pub(super) longest_drain: Duration,
     pub(super) has_recovered: bool,
-    /// When the fault was reverted.
-    pub(super) healed: Option<Instant>,
+    /// When a node was killed or frozen.
+    pub(super) struck: Option<Instant>,
 }
 
 impl Period {
+    /// Returns whether a call may have been sent to the fault's node. A later call must wait for the next node.
+    fn may_interrupt(&self, began: Instant) -> bool {
+        self.struck.is_some_and(|struck| began < struck + NOTICE_TIME)
+            && self.has_fault_kind(FaultKind::is_abrupt)
+    }
+
     pub(super) fn has_fault_kind(&self, test: impl FnOnce(FaultKind) -> bool) -> bool {
         self.fault.as_ref().is_some_and(|fault| test(fault.kind))
     }
@@ -45,20 +50,9 @@ impl Period {
 pub(super) struct SessionRecord {
     pub(super) path: String,
     pub(super) owner: Option<String>,
-    identity: Identity,
-    /// The nodes other than the owner that may have run the session's stdio server before the current fault.
-    server_nodes: BTreeSet<String>,
     /// The start and the outcome of the last round of calls that no fault has interrupted.
     pub(super) last_round: Option<(Instant, Outcome)>,
     failing_since: Option<Instant>,
-}
-
-/// Identifies a session in the list of saved states.
-#[derive(Default)]
-pub(super) struct Identity {
-    /// `None` for a sessionless client.
-    pub(super) nonce: Option<Nonce>,
-    pub(super) test_user: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,11 +81,10 @@ impl Tally {
     }
 
     /// Returns the new session's index.
-    pub(super) fn add_session(&mut self, path: &str, owner: Option<&str>, identity: Identity) -> usize {
+    pub(super) fn add_session(&mut self, path: &str, owner: Option<&str>) -> usize {
         self.sessions.push(SessionRecord {
             path: path.to_owned(),
             owner: owner.map(str::to_owned),
-            identity,
             ..SessionRecord::default()
         });
         self.sessions.len() - 1
@@ -104,25 +97,6 @@ impl Tally {
             .filter(|session| session.path == path)
             .filter_map(|session| session.owner.clone())
             .collect()
-    }
-
-    /// Records where the sessions' servers run, given each state with its route's path. A state of neither a session
-    /// nor a test user serves its whole route: the state is shared, or all sessions use credentials from the flags.
-    pub(super) fn locate_servers<'a>(&mut self, states: impl Iterator<Item = (&'a str, &'a State)> + Clone) {
-        let test_users: BTreeSet<_> =
-            self.sessions.iter().filter_map(|session| session.identity.test_user.clone()).collect();
-        for session in &mut self.sessions {
-            let is_used = |state: &State| match (&state.session, &state.caller_name) {
-                (Some(short_id), _) => Nonce::from_session_id(short_id) == session.identity.nonce,
-                (None, Some(name)) if test_users.contains(name) => {
-                    state.caller_name == session.identity.test_user
-                }
-                (None, _) => true,
-            };
-            let used = states.clone().filter(|(path, state)| *path == session.path && is_used(state));
-            let remote = used.filter(|(_, state)| state.owner != session.owner);
-            session.server_nodes = remote.filter_map(|(_, state)| state.owner.clone()).collect();
-        }
     }
 
     pub(super) fn begin(&mut self, fault: &Fault) {
@@ -168,16 +142,11 @@ impl Tally {
 
         let victims = || period.fault.iter().flat_map(|fault| &fault.nodes);
         let is_entry_lost = matches!(error, Error::Transport(_)) && victims().any(|node| node == entry);
-        // A session loses its server only once, so a second such error is a failure.
-        let is_server_lost = error.gateway_reason() == Some("upstream_broke")
-            && victims().any(|node| session.server_nodes.remove(node));
-        let is_owner_lost = matches!(
+        let is_node_lost = matches!(
             error.gateway_reason(),
-            Some("owner_lost" | "owner_broke" | "owner_unreachable" | "answer_lost")
+            Some("owner_lost" | "owner_broke" | "answer_lost" | "server_lost")
         );
-        let is_during_fault =
-            period.has_fault_kind(FaultKind::is_abrupt) && period.healed.is_none_or(|healed| began < healed);
-        if is_during_fault && (is_entry_lost || is_owner_lost || is_server_lost) {
+        if period.may_interrupt(began) && (is_entry_lost || is_node_lost) {
             period.interrupted += 1;
             return Outcome::Interrupted;
         }
@@ -203,44 +172,19 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn loss_of_the_node_of_a_sessions_server_interrupts_one_call() {
-        let broke = Error::Rpc(json!({ "code": -31001, "data": { "reason": "upstream_broke" } }));
-        let [one, two] = ["rw1.EAAAAAAAAAAAAAAAAQ", "rw1.EAAAAAAAAAAAAAAAAg"];
-        for (kind, path, (key, value), node, expected) in [
-            (FaultKind::Freeze, "/mcp", ("session", one), "a", Outcome::Interrupted),
-            (FaultKind::Kill, "/mcp", ("caller_name", "shared"), "a", Outcome::Interrupted),
-            (FaultKind::Kill, "/mcp", ("caller_name", "user-1"), "a", Outcome::Interrupted),
-            (FaultKind::Kill, "/mcp", ("caller_name", "user-2"), "a", Outcome::Failed),
-            (FaultKind::Kill, "/mcp", ("session", two), "a", Outcome::Failed),
-            (FaultKind::Kill, "/mcp", ("session", one), "c", Outcome::Failed),
-            (FaultKind::Kill, "/other", ("caller_name", "shared"), "a", Outcome::Failed),
-            (FaultKind::Drain, "/mcp", ("session", one), "a", Outcome::Failed),
-        ] {
-            let mut tally = Tally::default();
-            let [session, _] = [(one, "user-1"), (two, "user-2")].map(|(id, user)| {
-                let identity =
-                    Identity { nonce: Nonce::from_session_id(id), test_user: Some(user.to_owned()) };
-                tally.add_session("/mcp", Some("b"), identity)
-            });
-            let state = crate::api::decode::<State>(json!({ key: value, "owner": node })).expect("valid");
-            tally.locate_servers([(path, &state)].into_iter());
-            tally.begin(&Fault { kind, nodes: vec!["a".to_owned()] });
-            let outcomes = [(); 2].map(|()| tally.record_error(session, Instant::now(), "b", &broke));
-            assert_eq!(outcomes, [expected, Outcome::Failed], "{kind:?} {path} {value} {node}");
-        }
-    }
-
-    #[test]
-    fn failed_call_is_tolerated_only_during_kill_or_freeze() {
+    fn failed_call_is_tolerated_only_if_a_kill_or_freeze_hit_it() {
         let gateway = |reason: &str| Error::Rpc(json!({ "code": -31001, "data": { "reason": reason } }));
         let reset = || Error::Transport(anyhow::anyhow!("reset"));
-        for (kind, is_healed, entry, error, expected) in [
+        for (kind, is_late, entry, error, expected) in [
             (FaultKind::Kill, false, "b", gateway("owner_lost"), Outcome::Interrupted),
             (FaultKind::Freeze, false, "a", reset(), Outcome::Interrupted),
             (FaultKind::Kill, false, "b", reset(), Outcome::Failed),
             (FaultKind::Kill, true, "b", gateway("owner_lost"), Outcome::Failed),
             (FaultKind::Kill, false, "b", gateway("upstream_broke"), Outcome::Failed),
             (FaultKind::Kill, false, "a", Error::Tool(String::new()), Outcome::Failed),
+            (FaultKind::Freeze, false, "b", gateway("server_lost"), Outcome::Interrupted),
+            (FaultKind::Freeze, true, "b", gateway("server_lost"), Outcome::Failed),
+            (FaultKind::Freeze, false, "b", gateway("owner_unreachable"), Outcome::Failed),
             (FaultKind::Drain, false, "b", gateway("owner_lost"), Outcome::Failed),
             (
                 FaultKind::Kill,
@@ -251,14 +195,11 @@ mod tests {
             ),
         ] {
             let mut tally = Tally::default();
-            let session = tally.add_session("/mcp", Some("a"), Identity::default());
+            let session = tally.add_session("/mcp", Some("a"));
             tally.begin(&Fault { kind, nodes: vec!["a".to_owned()] });
-            tally.current.healed = is_healed.then(Instant::now);
-            assert_eq!(
-                tally.record_error(session, Instant::now(), entry, &error),
-                expected,
-                "{kind:?}: {error:?}"
-            );
+            let struck = *tally.current.struck.insert(Instant::now());
+            let began = if is_late { struck + NOTICE_TIME } else { struck };
+            assert_eq!(tally.record_error(session, began, entry, &error), expected, "{kind:?}: {error:?}");
         }
     }
 }

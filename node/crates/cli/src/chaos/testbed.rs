@@ -27,6 +27,15 @@ impl Testbed {
         }
     }
 
+    /// Stops a node without warning, and records the time before any session can record an error.
+    fn strike(&mut self, name: &str, signal: Signal) -> anyhow::Result<()> {
+        self.traffic.rotation.locked().remove(name);
+        let mut tally = self.traffic.tally.locked();
+        self.cluster.node(name)?.process.signal(signal)?;
+        tally.current.struck = Some(Instant::now());
+        Ok(())
+    }
+
     /// Waits until the nodes agree, and then lets all of them get requests.
     pub(super) async fn settle(&self) -> anyhow::Result<()> {
         self.cluster.wait_until_settled().await?;
@@ -54,16 +63,14 @@ impl Nodes for Testbed {
     }
 
     async fn kill(&mut self, name: &str) -> anyhow::Result<()> {
-        self.traffic.rotation.locked().remove(name);
-        let process = &mut self.cluster.node(name)?.process;
-        process.signal(Signal::SIGKILL)?;
-        process.wait().await.map(drop)
+        self.strike(name, Signal::SIGKILL)?;
+        self.cluster.node(name)?.process.wait().await.map(drop)
     }
 
     fn freeze(&mut self, name: &str) -> anyhow::Result<()> {
-        self.traffic.rotation.locked().remove(name);
+        self.strike(name, Signal::SIGSTOP)?;
         self.traffic.frozen.send_replace(Some(name.to_owned()));
-        self.cluster.node(name)?.process.signal(Signal::SIGSTOP)
+        Ok(())
     }
 
     fn thaw(&mut self, name: &str) -> anyhow::Result<()> {

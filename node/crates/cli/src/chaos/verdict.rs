@@ -224,7 +224,6 @@ fn describe_period(period: &Period) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::chaos::tally::Identity;
     use ringway_chaos::schedule::Fault;
     use ringway_client::Error;
     use ringway_config::{Flags, load};
@@ -257,7 +256,7 @@ mod tests {
             (FaultKind::Restart, 1, status(503), None),
         ] {
             let mut tally = Tally::default();
-            let session = tally.add_session("/mcp", Some("a"), Identity::default());
+            let session = tally.add_session("/mcp", Some("a"));
             tally.begin(&Fault { kind, nodes: vec!["a".to_owned()] });
             tally.current.longest_drain = Duration::from_secs(drain_s);
             tally.record_error(session, Instant::now(), "b", &error);
