@@ -152,7 +152,7 @@ pub(crate) async fn join(
     if let Err(JoinError::Retry(explanation) | JoinError::Failed(explanation)) = &mut reply {
         explanation.cause = timeout(CAUSE_TIMEOUT, link.receive_json()).await.ok().and_then(Result::ok);
     }
-    reply.map(|()| attach(node, link))
+    reply.map(|()| attach(Some(node), link))
 }
 
 /// Replies to [`join`], and serves the attachment.
@@ -168,7 +168,10 @@ pub(crate) async fn reply(link: FrameLink, joined: Result<Attachment, JoinError>
 }
 
 /// Returns the attachment that the other node [serves](serve).
-pub(crate) fn attach(node: NodeRef, FrameLink { to: frames, from: mut replies }: FrameLink) -> Attachment {
+pub(crate) fn attach(
+    peer: Option<NodeRef>,
+    FrameLink { to: frames, from: mut replies }: FrameLink,
+) -> Attachment {
     let (to, mut input) = mpsc::channel::<ServerBoundMessage>(INPUT_CAPACITY);
     let (output, from) = mpsc::channel(OUTPUT_CAPACITY);
     let sending = async move {
@@ -183,7 +186,7 @@ pub(crate) fn attach(node: NodeRef, FrameLink { to: frames, from: mut replies }:
         }
     });
     let ending = boxed(async { ending.await.unwrap_or(Ending::Broken) });
-    Attachment { channel: Channel { to, from }, ending, peer: Some(node) }
+    Attachment { channel: Channel { to, from }, ending, peer }
 }
 
 /// Forwards messages until the attachment ends or the link closes.

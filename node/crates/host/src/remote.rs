@@ -183,7 +183,7 @@ async fn start_at(
     match serde_json::from_slice(&reply).ok()? {
         ResumeReply::Started(content) => {
             tracing::info!(state, node = %peer, "started a session's stdio server on another node");
-            Some(Ok(Placed::AtPeer(link::attach(node, link), content)))
+            Some(Ok(Placed::AtPeer(link::attach(Some(node), link), content)))
         }
         ResumeReply::Failed(error) => {
             tracing::warn!(state, node = %peer, error, "another node can't run a session's server");

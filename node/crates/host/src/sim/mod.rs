@@ -11,6 +11,7 @@ mod links;
 mod node;
 mod scaling;
 mod server;
+mod silence;
 mod spawner;
 mod user;
 mod world;

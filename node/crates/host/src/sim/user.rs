@@ -27,7 +27,7 @@ const REFUSALS_MAX: usize = 4;
 const STARTS_MAX: usize = 5;
 
 #[derive(Debug)]
-enum Failure {
+pub(super) enum Failure {
     NoRoom,
     Other(String),
 }
@@ -211,7 +211,7 @@ impl User {
 }
 
 /// Returns a request's result, and answers the server's questions meanwhile.
-async fn request(channel: &mut Channel, method: &str, params: Value) -> Result<Value, Failure> {
+pub(super) async fn request(channel: &mut Channel, method: &str, params: Value) -> Result<Value, Failure> {
     let _ = channel
         .to
         .send(encode(json!({ "id": params["call"], "method": method, "params": params })).into())
