@@ -237,6 +237,8 @@ tests:
     input_series:
       - { series: 'ringway_state_unsaved_seconds{job="ringway",instance="a",cluster="c"}', values: "0+60x60" }
       - { series: 'ringway_state_unsaved_seconds{job="ringway",instance="lone",cluster="d"}', values: "2x60" }
+      - { series: 'ringway_state_disk_slow{job="ringway",instance="a",cluster="c"}', values: "1x60" }
+      - { series: 'ringway_state_disk_slow{job="ringway",instance="b",cluster="c"}', values: "0x60" }
       - { series: 'ringway_state_copies_min{job="ringway",instance="a",cluster="c"}', values: "3 1x59" }
       - { series: 'ringway_state_copies_min{job="ringway",instance="b",cluster="c"}', values: "0x60" }
       - { series: 'ringway_state_copies_min{job="ringway",instance="lone",cluster="d"}', values: "1x60" }
@@ -258,6 +260,14 @@ tests:
             exp_annotations:
               summary: "a has had unsaved changes of state for more than a minute"
               description: "Tool calls fail, or with max_state_lag their changes are at risk. Check ringway state list, and the free space in state_dir on all nodes."
+      - { eval_time: 1m, alertname: RingwayStateDiskSlow, exp_alerts: [] }
+      - eval_time: 10m
+        alertname: RingwayStateDiskSlow
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringway, instance: a, cluster: c }
+            exp_annotations:
+              summary: "The disk of state_dir at a is slow or down"
+              description: "The node stays ready, but new servers and copies avoid it. Repair its volume, or drain the node."
       - { eval_time: 1m, alertname: RingwayStateSingleCopy, exp_alerts: [] }
       - eval_time: 10m
         alertname: RingwayStateSingleCopy

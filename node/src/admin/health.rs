@@ -13,9 +13,6 @@ use ringway_state::restoration::{self, Restoration};
 pub(super) fn readiness_response(admin: &Admin) -> Response {
     let unready = |why: &str| text_response(StatusCode::SERVICE_UNAVAILABLE, "text/plain", why.to_owned());
     match admin.cluster.phase() {
-        Phase::Active if admin.backends.states().store().is_down() => {
-            unready("disk: the disk of state_dir hangs or fails\n")
-        }
         Phase::Active if admin.cluster.is_leased() => {
             match explain_restoration(admin).or_else(|| admin.commands.explain()) {
                 Some(why) => unready(&why),

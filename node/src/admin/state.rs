@@ -124,13 +124,14 @@ pub(super) fn failure_response(failure: &StateError) -> Response {
         | StateError::DiskDown
         | StateError::MayBeOld(_)
         | StateError::Backup(_)
+        | StateError::Stalled(_)
         | StateError::Unconfirmed(_) => StatusCode::SERVICE_UNAVAILABLE,
         StateError::Io(_) if failure.is_disk_full() => StatusCode::INSUFFICIENT_STORAGE,
         StateError::Damaged | StateError::HistoryDamaged | StateError::FolderGone | StateError::Io(_) => {
             StatusCode::INTERNAL_SERVER_ERROR
         }
     };
-    if let StateError::Unconfirmed(_) = failure {
+    if let StateError::Unconfirmed(_) | StateError::Stalled(_) = failure {
         return error_response(
             status,
             &format!("the change is made on this node, but {failure}; the node keeps trying"),

@@ -27,11 +27,26 @@ async fn start_with_failed_disk() -> (Cluster, Client) {
     std::fs::rename(cluster.state_home("a"), cluster.state_home("detached")).unwrap();
     let is_reported = async || {
         let _ = client.read(cluster.listen("b")).await;
-        cluster.admin("a", "/readyz").await.unwrap().text().starts_with("disk")
+        is_disk_down(&cluster).await
     };
     wait_until("a reports its disk", TIMEOUT, is_reported).await;
     wait_for("the session is served", TIMEOUT, async || client.read(cluster.listen("b")).await).await;
     (cluster, client)
+}
+
+async fn is_disk_down(cluster: &Cluster) -> bool {
+    let metrics = cluster.admin("a", "/metrics").await.unwrap();
+    metrics.text().lines().any(|line| line.starts_with("ringway_state_disk_down") && line.ends_with(" 1"))
+}
+
+#[tokio::test]
+async fn node_with_a_failed_disk_is_ready_and_admits_sessions() {
+    let (cluster, _client) = start_with_failed_disk().await;
+    assert_eq!(cluster.admin("a", "/readyz").await.unwrap().text(), "ready\n");
+    for _ in 0..4 {
+        let newcomer = Client::new(Server::File, None).open(cluster.listen("a")).await.unwrap();
+        newcomer.write(cluster.listen("a"), 1).await.unwrap();
+    }
 }
 
 #[tokio::test]
@@ -57,8 +72,7 @@ async fn session_continues_while_its_owners_disk_is_down() {
     client.write(cluster.listen("b"), 2).await.unwrap();
 
     std::fs::rename(cluster.state_home("detached"), cluster.state_home("a")).unwrap();
-    let is_ready = async || cluster.admin("a", "/readyz").await.unwrap().text() == "ready\n";
-    wait_until("a is ready again", TIMEOUT, is_ready).await;
+    wait_until("the disk works again", TIMEOUT, async || !is_disk_down(&cluster).await).await;
     client.write(cluster.listen("a"), 3).await.unwrap();
     cluster.kill_and_detect("a").await.unwrap();
     assert_eq!(client.read(cluster.listen("c")).await.unwrap(), [1, 2, 3]);

@@ -149,6 +149,14 @@ groups:
           summary: "The backup's store refuses the deletions of {{ $labels.instance }}"
           description: "Deleted states and expired snapshots stay in the bucket. Give the nodes the right to delete objects."
 
+      - alert: RingwayStateDiskSlow
+        expr: ringway_state_disk_slow == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of state_dir at {{ $labels.instance }} is slow or down"
+          description: "The node stays ready, but new servers and copies avoid it. Repair its volume, or drain the node."
+
       - alert: RingwayStateSingleCopy
         # The gauge is 0 without states, and a cluster of one node has no backups.
         expr: >

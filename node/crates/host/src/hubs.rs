@@ -293,6 +293,10 @@ impl Hubs {
         owner: Principal,
     ) -> Result<Arc<Volume>, JoinError> {
         if let Some(heir) = self.heir(RouteId::from_path(&launch.route), id) {
+            if self.launcher.states.store().is_down() {
+                // The heir's disk may be down too, while a third node still runs the server.
+                self.launcher.states.check_unowned(id).await.map_err(StartError::from)?;
+            }
             return Err(JoinError::Ask(heir));
         }
         let content = launch.command.state_content().unwrap_or_default();
@@ -335,8 +339,9 @@ impl Hubs {
                 launch.command != configured || self.launcher.is_removed(&launch.route)
             };
             let (scope, saving) = actor.read(|machine| (machine.policy.scope, machine.gate.saving));
-            // A process without saved state outlasts a failed disk.
-            let must_leave = (saving != Saving::Off || self.launcher.states.network().is_draining())
+            // The states decide whether a process leaves a disk that is down.
+            let lacks_space = saving != Saving::Off && self.launcher.permits.is_disk_full();
+            let must_leave = (lacks_space || self.launcher.states.network().is_draining())
                 && self.heir(RouteId::from_path(&launch.route), id).is_some();
             if must_leave || (is_outdated && scope != Scope::Session) {
                 actor.update(|machine| machine.leave(Leave::Retired));

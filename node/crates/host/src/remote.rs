@@ -114,8 +114,10 @@ pub(crate) async fn place(
     let (me, route) = (launcher.states.network().me().node, RouteId::from_path(&launch.route));
     let id = state.map_or_else(random_state_id, |state| state.id);
     // At a peer, unsaved state would be lost with either of two nodes. Only a lack of room is worth that.
-    let mut prefers_here =
-        state.is_none() && launch.command.sleep_after.is_none() && launcher.permits.has_room(route);
+    let mut prefers_here = state.is_none()
+        && launch.command.sleep_after.is_none()
+        && launcher.permits.has_room(route)
+        && !launcher.states.store().is_down();
 
     let (mut tried, mut local_error) = (Vec::new(), None);
     loop {

@@ -86,6 +86,9 @@ pub(crate) const SPARE_BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// How often the folder is checked for changes outside calls.
 pub(crate) const FOLDER_POLL: Duration = Duration::from_secs(1);
+/// How long a held result's save is repeated while peers or disks are silent. Each attempt outlasts a verdict, so this
+/// matters only if none comes. The last attempt should end within the 60 s that the TypeScript SDK waits.
+pub(crate) const SILENCE_WAIT: Duration = Duration::from_secs(30);
 /// How often the server's state text is requested outside calls.
 pub(crate) const TEXT_POLL: Duration = Duration::from_secs(3);
 /// Upper bound for both intervals, which grow for large states so that polling takes about a tenth of the time.

@@ -71,6 +71,8 @@ pub struct Metrics {
     pub state_unsaved: Gauge,
     pub state_copies_min: Gauge,
     pub state_dead_peers: Gauge,
+    pub state_disk_slow: Gauge,
+    pub state_disk_down: Gauge,
     pub saved_states: Family<OutcomeLabels, Counter>,
     pub login_errors: RouteFamily<ErrorLabels>,
     pub member_events: RouteFamily<MemberLabels>,
@@ -143,6 +145,8 @@ impl Metrics {
             state_unsaved: Gauge::default(),
             state_copies_min: Gauge::default(),
             state_dead_peers: Gauge::default(),
+            state_disk_slow: Gauge::default(),
+            state_disk_down: Gauge::default(),
             saved_states: Family::default(),
             login_errors: RouteFamily::default(),
             member_events: RouteFamily::default(),
@@ -196,6 +200,8 @@ impl Metrics {
         self.add("ringway_state_unsaved_seconds", self.state_unsaved.clone());
         self.add("ringway_state_copies_min", self.state_copies_min.clone());
         self.add("ringway_state_dead_peers", self.state_dead_peers.clone());
+        self.add("ringway_state_disk_slow", self.state_disk_slow.clone());
+        self.add("ringway_state_disk_down", self.state_disk_down.clone());
         self.add("ringway_saved_states_total", self.saved_states.clone());
         self.add("ringway_login_errors_total", self.login_errors.family.clone());
         self.add("ringway_member_events_total", self.member_events.family.clone());

@@ -32,7 +32,7 @@ const fn histogram(name: &'static str, labels: &'static str, help: &'static str)
     MetricInfo { name, kind: MetricType::Histogram, labels, help }
 }
 
-pub(super) const SCHEMA: [MetricInfo; 78] = [
+pub(super) const SCHEMA: [MetricInfo; 80] = [
     counter("ringway_requests_total", "route, outcome, hops", "Requests by route, outcome and peer hops"),
     histogram(
         "ringway_request_seconds",
@@ -194,6 +194,12 @@ pub(super) const SCHEMA: [MetricInfo; 78] = [
         "",
         "Age of the oldest change of a state that this node has not saved",
     ),
+    gauge(
+        "ringway_state_disk_slow",
+        "",
+        "1 while the disk of state_dir is slow or down, so that new servers and copies prefer other nodes",
+    ),
+    gauge("ringway_state_disk_down", "", "1 while the disk of state_dir hangs or refuses all writes"),
     gauge(
         "ringway_state_dead_peers",
         "",

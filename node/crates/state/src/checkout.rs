@@ -1,5 +1,6 @@
 //! Lends a state to one server: its working folder, and the saves made from that folder.
 
+use super::disk::health::DiskCondition;
 use super::disk::pack::Pack;
 use super::error::{Result, StateError, run_blocking};
 use super::folder::restore::{restore, without_excluded};
@@ -151,6 +152,12 @@ impl Checkout {
         async move { _ = stopping.run_until_cancelled(evictions.changed()).await }
     }
 
+    /// Returns whether a failed save proves that the server can't continue at this node. Silence proves nothing.
+    pub fn must_stop_after(&self, error: &StateError) -> bool {
+        let has_failed = self.states.store().condition() == DiskCondition::Failed;
+        matches!(error, StateError::Fenced) || (has_failed && matches!(error, StateError::DiskDown))
+    }
+
     pub fn is_node_stopping(&self) -> bool {
         self.states.stopping.is_cancelled()
     }
@@ -169,12 +176,16 @@ impl Checkout {
         let Some(folder) = self.folder.clone() else { return false };
         let snapshot = self.snapshot.clone();
         let watch = self.watch.clone();
-        run_blocking(move || {
-            let mut watch = watch.locked();
-            Ok(watch.is_racy(&snapshot) || !folder.is_in_place() || !watch.matches(&snapshot, &folder.dir))
-        })
-        .await
-        .unwrap_or(true)
+        self.states
+            .store()
+            .run(move || {
+                let mut watch = watch.locked();
+                Ok(watch.is_racy(&snapshot)
+                    || !folder.is_in_place()
+                    || !watch.matches(&snapshot, &folder.dir))
+            })
+            .await
+            .unwrap_or(true)
     }
 
     /// Adds kernel watches for the files of a large folder that have not changed recently. Call about once a second.
@@ -254,7 +265,7 @@ impl PendingSave<'_> {
         let before = self.snapshot.clone();
         let watch = self.checkout.watch.clone();
 
-        let scanning = run_blocking(move || {
+        let scanning = self.checkout.states.store().run(move || {
             if !folder.is_in_place() {
                 return Err(StateError::FolderGone);
             }
@@ -286,7 +297,11 @@ impl PendingSave<'_> {
             Err(io::Error::other("another program keeps writing to the folder").into())
         });
 
-        self.snapshot = match scanning.await.inspect_err(|_| self.draft.unload()) {
+        let scanned = scanning.await;
+        if scanned.as_ref().is_err_and(|error| !error.is_silence()) {
+            self.draft.unload();
+        }
+        self.snapshot = match scanned {
             Err(StateError::TooLarge(limit)) if limit < route_limit => return Err(StateError::NodeFull),
             scanned => scanned?.into(),
         };

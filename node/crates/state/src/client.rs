@@ -2,19 +2,20 @@
 
 use super::copy::LocalCopy;
 use super::disk::chunks::{CompleteVersion, VersionLookup};
+use super::disk::health::DiskCondition;
 use super::error::{Result, StateError};
 use super::holder::{Holder, PAGE_SIZE};
 use super::network::{FrameLink, Network, StatePeer};
 use super::transfer::{self, BatchItem, Reply, StoreRequest};
 use crate::decide::survey::{HolderReport, StateSurvey};
-use crate::timers::{CLAIM_TIMEOUT, RESPONSE_TIMEOUT};
+use crate::timers::{CLAIM_TIMEOUT, RESPONSE_TIMEOUT, SILENCE_RETRY};
 use bytes::Bytes;
 use proto::id::NodeRef;
 use proto::wire::{ChunkHash, StateHead, StateId, StateStream};
 use std::io;
 use std::sync::Arc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 pub(super) type Reports = Vec<(StateId, HolderReport)>;
 
@@ -57,8 +58,11 @@ impl HolderClient {
 
     pub(super) async fn request(&self, peer: &StatePeer, request: &StoreRequest) -> Result<Reply> {
         let mut link = self.start_request(peer, request).await?;
-        let limit =
-            if matches!(request, StoreRequest::Claim { .. }) { CLAIM_TIMEOUT } else { RESPONSE_TIMEOUT };
+        let limit = if matches!(request, StoreRequest::Claim { .. } | StoreRequest::SyncDisk) {
+            CLAIM_TIMEOUT
+        } else {
+            RESPONSE_TIMEOUT
+        };
         Ok(timeout(limit, link.receive_json::<Reply>()).await.map_err(io::Error::from)??)
     }
 
@@ -68,6 +72,12 @@ impl HolderClient {
             self.holder.clocks.record(&peer.name, now_s);
         }
         Ok(reports)
+    }
+
+    /// Returns whether `peer` says that its disk is slow or hangs.
+    pub(super) async fn has_slow_disk(&self, peer: &StatePeer) -> bool {
+        let reply = self.request(peer, &StoreRequest::CheckDisk).await;
+        matches!(reply, Ok(Reply::Disk(DiskCondition::Slow | DiskCondition::Hanging)))
     }
 
     /// Sends a batch, and returns whether each step has succeeded. `None` if the peer is slow, or older than 0.4.0.
@@ -106,13 +116,14 @@ impl HolderClient {
     ) -> Result<()> {
         let mut unaware = nodes.to_vec();
         loop {
+            let changed = self.network().changed();
             let mut peers = self.network().others();
             peers.retain(|peer| unaware.contains(&peer.node));
-            let mut failure = "a former holder is not known to have ended; start the absent nodes, or run `ringway forget NAME`".to_owned();
+            let mut failure = None;
             for (peer, reply) in self.call_all(peers, request).await {
                 match reply {
                     Ok(_) => unaware.retain(|node| *node != peer.node),
-                    Err(error) => failure = format!("{}: {error}", peer.name),
+                    Err(error) => failure = Some(StateError::Stalled(format!("{}: {error}", peer.name))),
                 }
             }
 
@@ -120,10 +131,12 @@ impl HolderClient {
             if unaware.is_empty() {
                 return Ok(());
             }
-            if Instant::now() > deadline {
-                return Err(StateError::Unconfirmed(failure));
+            if Instant::now() >= deadline {
+                let absence = "a former holder is not known to have ended; start the absent nodes, or run `ringway forget NAME`";
+                return Err(failure.unwrap_or_else(|| StateError::Unconfirmed(absence.to_owned())));
             }
-            sleep(RESPONSE_TIMEOUT / 20).await;
+            let retry_at = if failure.is_some() { Instant::now() + SILENCE_RETRY } else { deadline };
+            let _ = timeout_at(retry_at, changed).await;
         }
     }
 

@@ -42,6 +42,9 @@ pub enum StateError {
     NodeFull,
     #[error("no second node has stored it ({0})")]
     Unconfirmed(String),
+    /// A live peer or its disk has not responded in time.
+    #[error("another node does not respond ({0})")]
+    Stalled(String),
     #[error("this node's disk hangs or fails")]
     DiskDown,
     /// An export may lack acknowledged changes, for this reason.
@@ -80,6 +83,11 @@ impl StateError {
         )
     }
 
+    /// Returns whether a save has failed only for lack of a response, so that waiting may help.
+    pub fn is_silence(&self) -> bool {
+        matches!(self, Self::Stalled(_) | Self::NoLease | Self::AwaitingNodes(_) | Self::DiskDown)
+    }
+
     /// Returns the refusal of a request that has not run because of this error.
     pub fn to_refusal(&self) -> Refusal {
         if matches!(self, Self::SessionDeleted) {
@@ -94,7 +102,7 @@ impl StateError {
             Self::AwaitingNodes(_) | Self::MissingSeeds => StateFailure::AbsentNodes,
             Self::Damaged => StateFailure::Damaged,
             Self::Backup(_) => StateFailure::Backup,
-            Self::Unconfirmed(_) => StateFailure::NoSecondCopy,
+            Self::Unconfirmed(_) | Self::Stalled(_) => StateFailure::NoSecondCopy,
             Self::DiskDown => StateFailure::Disk,
             Self::Io(_) if self.is_disk_full() => StateFailure::Disk,
             Self::OwnedBy(_)

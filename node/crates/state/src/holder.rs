@@ -250,9 +250,10 @@ impl Holder {
         self.clocks.latest_time_s(&self.network.others())
     }
 
-    /// Stops the servers of all states that this node owns.
-    pub(super) fn evict_all(&self) {
-        for ownership in self.ownerships() {
+    /// Stops the servers of some of the states that this node owns.
+    pub(super) fn evict_where(&self, is_chosen: impl Fn(StateId) -> bool) {
+        let ids: Vec<_> = self.owned.locked().keys().copied().collect();
+        for ownership in ids.into_iter().filter(|id| is_chosen(*id)).filter_map(|id| self.ownership(id)) {
             ownership.evictions.send_replace(());
         }
     }

@@ -13,7 +13,7 @@
 //! | [`states`], [`names`], [`operations`], [`offsite`], [`recovery`] | make this node the owner; name a state's caller; operators' commands; read and restore versions for the backup; ask it for what the cluster lacks |
 //! | [`checkout`] | lends a state to one server |
 //! | [`listing`], [`versions`], [`orphans`], [`moving`] | list states; read earlier versions; give a state another route or caller |
-//! | [`relocation`], [`repair`], [`roster`], [`scrub`], [`handover`], [`restoration`], [`maintenance`] | keep the copies in the background, through a drain, and after a return with an empty disk |
+//! | [`relocation`], [`repair`], [`roster`], [`scrub`], [`disk_watch`], [`handover`], [`restoration`], [`maintenance`] | keep the copies in the background, through a drain, and after a return with an empty disk |
 //! | [`timers`] | the durations, with their reasons |
 //!
 //! The code uses these terms, besides those of ARCHITECTURE.md:
@@ -41,6 +41,7 @@ mod comparison;
 mod copy;
 pub mod decide;
 mod disk;
+mod disk_watch;
 mod error;
 mod folder;
 pub mod handover;

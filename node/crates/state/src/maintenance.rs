@@ -10,7 +10,7 @@ use super::holder::PAGE_SIZE;
 use super::network::StatePeer;
 use super::repair::{DueCopy, maintain_due};
 use super::states::States;
-use super::{comparison, history, roster, scrub};
+use super::{comparison, disk_watch, history, roster, scrub};
 use crate::timers::{
     COMPARISON_WAIT, IDLE_CHECK_INTERVAL, MAINTENANCE_RETRY_MAX, PACK_IDLE_TIMEOUT, POINTER_DELAY,
     POINTER_RETRY_MAX, TICK,
@@ -109,7 +109,7 @@ impl Maintenance {
                     comparison::run(&states.client),
                     roster::run(&states),
                     scrub::run(&states),
-                    watch_disk(&states)
+                    disk_watch::run(&states)
                 )
             };
             tokio::join!(copies, history::run(&states.client));
@@ -273,25 +273,6 @@ fn holders<'a>(status: &'a CopyStatus, nodes: &'a [StatePeer]) -> impl Iterator<
     nodes.iter().filter(|peer| status.holder_nodes.contains(&peer.node))
 }
 
-/// Gives up this node's states while its disk is down. Never returns.
-async fn watch_disk(states: &States) {
-    loop {
-        periodic::sleep(TICK).await;
-        states.store().probe().await;
-        if states.store().is_down() {
-            tracing::error!(
-                "the disk of state_dir hangs or fails; this node gives up its states and is not ready"
-            );
-            while states.store().is_down() {
-                states.holder().evict_all();
-                periodic::sleep(TICK).await;
-                states.store().probe().await;
-            }
-            tracing::info!("the disk of state_dir works again");
-        }
-    }
-}
-
 fn clean_up(states: &States, idle: Vec<StateId>) -> Result<()> {
     working::remove_abandoned(states.store());
     states.drop_unused_slots();
@@ -319,6 +300,8 @@ pub fn update_gauges(states: &States) {
     });
     let unsaved = holder.ownerships().iter().filter_map(|ownership| *ownership.unsaved_since.locked()).min();
 
+    holder.metrics.state_disk_slow.set(states.store().is_slow().into());
+    holder.metrics.state_disk_down.set(states.store().is_down().into());
     holder.metrics.state_len.set(holder.folders_len().cast_signed());
     holder.metrics.state_dead_peers.set(holder.standing().dead_nodes().len() as i64);
     holder.metrics.state_copies_min.set(copies_min.unwrap_or(0) as i64);

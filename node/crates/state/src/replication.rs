@@ -3,9 +3,12 @@
 //! A version is saved once all its holders have synced it. A failing standby is dropped only if another one works,
 //! and only after it has been notified or has ended. A new standby is filled in the background before it becomes a
 //! holder, and becomes current once the other holders know of it.
+//!
+//! A standby with a slow disk counts as failing, unless the state needs it for a copy outside the owner's zone.
 
 use super::client::{HolderClient, PutRole};
 use super::copy::LocalCopy;
+use super::decide::continuation::{self, Continuation};
 use super::decide::placement;
 use super::decide::rules::Rule;
 use super::decide::standing::Tenure;
@@ -13,17 +16,21 @@ use super::disk::chunks::CompleteVersion;
 use super::error::{Result, StateError};
 use super::network::StatePeer;
 use super::transfer::StoreRequest;
-use crate::timers::{FAILURE_COOLDOWN, RESPONSE_TIMEOUT, SAVE_RETRY_MAX, SAVE_RETRY_MIN, SAVE_TIMEOUT};
+use crate::timers::{
+    FAILURE_COOLDOWN, RESPONSE_TIMEOUT, SAVE_RETRY_MAX, SAVE_RETRY_MIN, SAVE_TIMEOUT, SILENCE_RETRY,
+    SLOW_SYNC,
+};
 use bytes::Bytes;
 use proto::id::{NodeName, NodeRef};
-use proto::wire::{ChunkHash, StateContent, StateHead};
+use proto::wire::{ChunkHash, StateContent, StateHead, StateVersion};
 use ringway_decisions::records::STANDBYS;
 use ringway_decisions::zones;
 use std::collections::HashMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// The content of a version. `complete` is `None` for a deletion.
 #[derive(Clone, Debug, Default)]
@@ -73,6 +80,12 @@ pub(super) struct Replication {
     /// When each failing standby last failed.
     failed: HashMap<NodeRef, Instant>,
     last_failure: String,
+    /// The failing standbys that have not responded, as opposed to those that have refused.
+    silent: Vec<NodeRef>,
+    /// A standby whose disk has delayed the last write, and that stays until another node can replace it.
+    lagging: Option<NodeRef>,
+    /// Set while no client waits for the writes, so that a third copy matters more than speed.
+    pub(super) accepts_slow_disks: bool,
     /// Whether a node has rejected a version because of a newer claim.
     is_fenced: bool,
 }
@@ -92,6 +105,9 @@ impl Replication {
             fills: JoinSet::new(),
             failed: HashMap::new(),
             last_failure: String::new(),
+            silent: Vec::new(),
+            lagging: None,
+            accepts_slow_disks: false,
             is_fenced: false,
         }
     }
@@ -100,40 +116,56 @@ impl Replication {
         Instant::now() + SAVE_TIMEOUT.max(self.client.network().takeover_time_max())
     }
 
-    /// Checks that this node still owns the state in `term`. Queries other nodes only in a new tenure.
-    pub(super) async fn check_ownership(&mut self, term: u64) -> Result<()> {
+    /// Checks that this node, the writer of `version`, still owns the state. Queries other nodes only in a new tenure.
+    pub(super) async fn check_ownership(&mut self, version: StateVersion) -> Result<()> {
         let network = self.client.network();
         let deadline = self.retry_deadline();
+        let mut backoff = ringway_runtime::Backoff::new(SILENCE_RETRY, SAVE_RETRY_MAX);
         loop {
+            let changed = network.changed();
             let tenure = self.client.holder.tenure();
-            if self.is_fenced || self.copy.term() > term {
+            if self.is_fenced || self.copy.term() > version.term {
                 return Err(StateError::Fenced);
             }
 
+            let mut awaited = None;
             if tenure != self.claimed_in && network.is_leased() {
-                // A node that was frozen may wrongly consider others dead, so require a response from every holder.
                 let survey = self.client.survey(self.copy.id).await?;
-                let has_answered = |name: &NodeName| survey.reports.iter().any(|report| report.node == *name);
-                if survey.term() > term || !self.last_holders.iter().all(has_answered) {
-                    return Err(StateError::Fenced);
+                let is_forgotten = |name: &NodeName| network.is_forgotten(name);
+                match continuation::decide(
+                    &survey,
+                    &network.me().name,
+                    version,
+                    &self.last_holders,
+                    is_forgotten,
+                ) {
+                    Continuation::Confirmed => self.claimed_in = tenure,
+                    Continuation::Fenced => return Err(StateError::Fenced),
+                    Continuation::WaitFor(nodes) => awaited = Some(nodes),
                 }
-                self.claimed_in = tenure;
             }
 
             if network.is_leased() && self.client.holder.tenure() == self.claimed_in {
                 return Ok(());
             }
-            if Instant::now() > deadline {
-                return Err(StateError::NoLease);
+            if Instant::now() >= deadline {
+                return Err(awaited.map_or(StateError::NoLease, StateError::AwaitingNodes));
             }
-            sleep(SAVE_RETRY_MIN * 5).await;
+            let retry_at = if network.is_leased() { Instant::now() + backoff.next_delay() } else { deadline };
+            let _ = timeout_at(retry_at, changed).await;
         }
     }
 
     /// Saves `head` under a new version number, and sets its holders.
     pub(super) async fn save(&mut self, head: &mut StateHead, content: &VersionContent) -> Result<()> {
         let saved = self.save_with_retries(head, content).await;
-        if matches!(saved, Err(StateError::NoLease | StateError::Unconfirmed(_))) {
+        if matches!(
+            saved,
+            Err(StateError::NoLease
+                | StateError::Unconfirmed(_)
+                | StateError::Stalled(_)
+                | StateError::AwaitingNodes(_))
+        ) {
             self.store_locally(head, content).await?; // unacknowledged, but survives a restart
             self.copy.mark_unconfirmed();
         }
@@ -160,11 +192,11 @@ impl Replication {
         let deadline = self.retry_deadline();
         let mut backoff = ringway_runtime::Backoff::new(SAVE_RETRY_MIN, SAVE_RETRY_MAX);
         loop {
-            self.check_ownership(head.version.term).await?;
+            self.check_ownership(head.version).await?;
             self.choose_standbys(head);
             if self.healthy_standbys().next().is_none() {
                 self.wait_for_new_standbys(RESPONSE_TIMEOUT / 10).await;
-                self.check_ownership(head.version.term).await?;
+                self.check_ownership(head.version).await?;
             }
 
             let is_alone = !self.client.network().others().iter().any(|peer| peer.is_active);
@@ -172,7 +204,7 @@ impl Replication {
             if !required.is_empty() && self.healthy_standbys().next().is_none() {
                 if head.root.is_some() && head.root == self.replicated {
                     self.store_locally(head, content).await?;
-                    return self.check_ownership(head.version.term).await;
+                    return self.check_ownership(head.version).await;
                 }
                 self.last_failure = format!(
                     "down without a drain: {}; start a node, run `ringway forget NAME`, or set min_state_copies = 1",
@@ -183,16 +215,42 @@ impl Replication {
             if (is_alone && required.is_empty() || !self.standbys.is_empty())
                 && self.write(head, content).await?
             {
-                return self.check_ownership(head.version.term).await;
+                return self.check_ownership(head.version).await;
             }
 
             if self.healthy_standbys().next().is_none() {
                 if Instant::now() > deadline {
-                    return Err(StateError::Unconfirmed(self.last_failure.clone()));
+                    return Err(self.explain_missing_standby().await);
                 }
                 sleep(backoff.next_delay()).await;
             }
         }
+    }
+
+    async fn explain_missing_standby(&self) -> StateError {
+        for peer in self.client.network().others().iter().filter(|peer| self.failed.contains_key(&peer.node))
+        {
+            if self.silent.contains(&peer.node) || self.client.has_slow_disk(peer).await {
+                return StateError::Stalled(self.last_failure.clone());
+            }
+        }
+        StateError::Unconfirmed(self.last_failure.clone())
+    }
+
+    /// Returns whether the state can do without a slow `peer`: another standby stays, and survives the loss of this
+    /// node's zone if `peer` does.
+    fn can_spare(&self, peer: &StatePeer) -> bool {
+        let own_zone = self.client.network().me().zone;
+        let is_near = |peer: &StatePeer| zones::is_same_zone(own_zone.as_ref(), peer.zone.as_ref());
+        let is_as_good = |other: &StatePeer| {
+            other.node != peer.node && other.is_active && (is_near(peer) || !is_near(other))
+        };
+        self.healthy_standbys().any(is_as_good) && self.avoids_slow_disks()
+    }
+
+    /// An owner whose own disk is slow would gain nothing.
+    fn avoids_slow_disks(&self) -> bool {
+        !self.accepts_slow_disks && !self.client.holder.store.is_slow()
     }
 
     /// Updates the standbys to match the membership, and starts filling new ones. Returns whether the holders changed.
@@ -203,10 +261,18 @@ impl Replication {
 
         let mut others = self.client.network().others();
         self.failed.retain(|node, _| others.iter().any(|peer| peer.node == *node));
+        self.silent.retain(|node| self.failed.contains_key(node));
         let before = std::mem::take(&mut self.standbys);
         self.standbys.extend(
             before.iter().filter_map(|standby| others.iter().find(|peer| peer.node == standby.node).cloned()),
         );
+
+        if let Some(lagging) = self.standbys.iter().find(|peer| Some(peer.node) == self.lagging).cloned()
+            && self.can_spare(&lagging)
+        {
+            self.lagging = None;
+            self.record_result(&lagging, &Err(slow_disk_error()));
+        }
 
         let own_zone = self.client.network().me().zone;
         let active = self.healthy_standbys().filter(|peer| peer.is_active);
@@ -233,16 +299,25 @@ impl Replication {
         });
 
         // A standby in a new zone replaces an existing standby once it has received its copy. While the state has no
-        // standby, prefer a working node to a failed node in another zone.
+        // standby, prefer a working node to a failed node in another zone. A lagging standby's zone needs another node.
         let candidates = staying.iter().chain(&filling).chain(&others).map(|peer| {
-            let is_last_resort = !has_standby && self.failed.contains_key(&peer.node);
+            let is_last_resort =
+                (!has_standby && self.failed.contains_key(&peer.node)) || self.lagging == Some(peer.node);
             (peer, if is_last_resort { own_zone.as_ref() } else { peer.zone.as_ref() })
         });
         let desired = zones::pick_across_zones(own_zone.as_ref(), candidates, STANDBYS);
         for peer in desired.into_iter().filter(|peer| others.contains(peer)).cloned() {
             head.version.seq += 1;
             self.filling.push(peer.node);
-            self.fills.spawn(self.put(peer, head, PutRole::default(), Vec::new()));
+            let must_be_fast = self.can_spare(&peer);
+            let client = self.client.clone();
+            let fill = self.put(peer.clone(), head, PutRole::default(), Vec::new());
+            self.fills.spawn(async move {
+                if must_be_fast && client.has_slow_disk(&peer).await {
+                    return PutOutcome { peer, result: Err(slow_disk_error()) };
+                }
+                fill.await
+            });
         }
 
         self.written_to != self.standbys.iter().map(|peer| peer.node).collect::<Vec<_>>()
@@ -267,12 +342,18 @@ impl Replication {
     }
 
     fn record_result(&mut self, peer: &StatePeer, result: &Result<()>) {
+        self.silent.retain(|node| *node != peer.node);
         let Err(error) = result else {
             self.failed.remove(&peer.node);
             return;
         };
         self.is_fenced |= matches!(error, StateError::Fenced);
         self.failed.insert(peer.node, Instant::now());
+        if let StateError::Io(cause) = error
+            && matches!(cause.kind(), io::ErrorKind::TimedOut | io::ErrorKind::ConnectionAborted)
+        {
+            self.silent.push(peer.node);
+        }
         let failure = format!("{}: {error}", peer.name);
         if failure != self.last_failure {
             tracing::info!(state = %self.copy.id, failure, "a backup failed to store a state");
@@ -308,11 +389,10 @@ impl Replication {
         head.version.seq += 1;
 
         let began = Instant::now();
-        let mut pending = self.standbys.clone();
         let holder_nodes = [&[self.client.network().me().node][..], &standby_nodes].concat();
         let mut puts = JoinSet::new();
         let mut new_holders = Vec::new();
-        for peer in &pending {
+        for peer in &self.standbys {
             let is_new = !self.current.contains(&peer.node) && Rule::ConfirmLater.is_enabled();
             if is_new {
                 new_holders.push(peer.clone());
@@ -322,24 +402,10 @@ impl Replication {
         }
 
         self.written_to.clear();
-        let is_current = self.copy.is_current_in(self.claimed_in) || pending.is_empty();
+        let is_current = self.copy.is_current_in(self.claimed_in) || self.standbys.is_empty();
         self.store(head, content, is_current.then_some(self.claimed_in), holder_nodes).await?;
 
-        // Once one standby has succeeded, the others get a limited time.
-        let mut limit = Duration::MAX;
-        while let Ok(Some(Ok(PutOutcome { peer, result }))) = timeout(limit, puts.join_next()).await {
-            match result {
-                Ok(()) => limit = began.elapsed().max(RESPONSE_TIMEOUT),
-                Err(StateError::Fenced) => return Err(StateError::Fenced),
-                Err(_) => {}
-            }
-            pending.retain(|other| *other != peer);
-            self.record_result(&peer, &result);
-        }
-        for peer in pending {
-            self.record_result(&peer, &Err(StateError::Io(std::io::ErrorKind::TimedOut.into())));
-        }
-
+        self.wait_for_puts(puts, began).await?;
         if self.healthy_standbys().count() < self.standbys.len() {
             return Ok(false);
         }
@@ -350,6 +416,51 @@ impl Replication {
         let confirmation = StoreRequest::Confirm { id: self.copy.id, version: head.version };
         self.client.call_all(new_holders, &confirmation).await;
         Ok(true)
+    }
+
+    /// Records the outcome of each standby's put. Once one standby has succeeded, the other gets a limited time.
+    async fn wait_for_puts(&mut self, mut puts: JoinSet<PutOutcome>, began: Instant) -> Result<()> {
+        let mut pending = self.standbys.clone();
+        let mut fastest = None;
+        self.lagging = None;
+        while let Some(next) = pending.first().cloned() {
+            let PutOutcome { peer, result } = tokio::select! {
+                biased;
+                outcome = puts.join_next() => match outcome {
+                    Some(Ok(outcome)) => outcome,
+                    Some(Err(_)) | None => PutOutcome { peer: next, result: Err(io::Error::other("the transfer has ended").into()) },
+                },
+                error = self.wait_until_overdue(&next, fastest) => PutOutcome { peer: next, result: Err(error) },
+            };
+            self.record_result(&peer, &result);
+            match result {
+                Ok(()) => fastest = fastest.or(Some(began.elapsed())),
+                Err(StateError::Fenced) => return Err(StateError::Fenced),
+                Err(_) => {}
+            }
+            pending.retain(|other| *other != peer);
+        }
+        Ok(())
+    }
+
+    /// Resolves when a write should go on without `peer`. `fastest` is the time that another standby has needed.
+    ///
+    /// Only the peer can tell a slow disk from a long distance or a busy moment.
+    async fn wait_until_overdue(&mut self, peer: &StatePeer, fastest: Option<Duration>) -> StateError {
+        let Some(fastest) = fastest else { return std::future::pending().await };
+        let found_slow = async {
+            loop {
+                sleep(fastest.max(SLOW_SYNC)).await;
+                if self.client.has_slow_disk(peer).await {
+                    if self.can_spare(peer) {
+                        return slow_disk_error();
+                    }
+                    self.lagging = Some(peer.node).filter(|_| self.avoids_slow_disks());
+                }
+            }
+        };
+        let overdue = timeout(fastest.max(RESPONSE_TIMEOUT), found_slow).await;
+        overdue.unwrap_or_else(|elapsed| StateError::Io(elapsed.into()))
     }
 
     /// Sets the time of the last use by the fastest clock, so that a slow clock does not shorten the retention.
@@ -411,4 +522,8 @@ impl Replication {
         self.current.retain(|node| staying.contains(node));
         Ok(())
     }
+}
+
+fn slow_disk_error() -> StateError {
+    io::Error::other("its disk is slow").into()
 }

@@ -84,6 +84,11 @@ impl Holder {
             }
             StoreRequest::BackupIdentity => return Ok(Reply::BackupIdentity(self.backup_inbox.identity())),
             StoreRequest::CheckBackup(id) => self.backup_inbox.add_suspect(id),
+            StoreRequest::CheckDisk => return Ok(Reply::Disk(self.store.momentary_condition())),
+            StoreRequest::SyncDisk => {
+                self.store.probe().await;
+                return Ok(Reply::Disk(self.store.condition()));
+            }
             StoreRequest::Lost(id) => self.record_loss(id),
             StoreRequest::HandedOver(node) => self.standing().record_handover(node),
             StoreRequest::Ended(nodes) => self.ended_nodes.locked().extend(nodes),

@@ -130,7 +130,7 @@ async fn save_waits_for_a_restarted_holder() {
     cluster.maintain("c").await;
     cluster.network_state().silent.push('c');
     let mut checkout = cluster.check_out('a').await.expect("open");
-    assert!(matches!(write(&mut checkout, "two").await, Err(StateError::Unconfirmed(_))));
+    assert!(matches!(write(&mut checkout, "two").await, Err(StateError::Stalled(_))));
 }
 
 #[tokio::test(start_paused = true)]
@@ -242,6 +242,19 @@ async fn former_owner_is_fenced() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn reborn_owner_confirms_no_read_until_it_hears_the_holders() {
+    let mut cluster = Cluster::new("abc");
+    let former = cluster.write('a', "one").await;
+    cluster.kill("a").await;
+    cluster.write('b', "two").await;
+    cluster.network_state().thawed.push('a');
+    let mut draft = former.volume.draft().await;
+    assert!(matches!(draft.save_head().await, Err(StateError::AwaitingNodes(_))));
+    cluster.network_state().thawed.clear();
+    assert!(matches!(draft.save_head().await, Err(StateError::Fenced)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn exactly_one_concurrent_claim_wins() {
     let cluster = Cluster::new("abc");
     let (a, b, c) = tokio::join!(cluster.check_out('a'), cluster.check_out('b'), cluster.check_out('c'));
@@ -269,7 +282,7 @@ async fn save_needs_a_standby_and_drops_a_failing_one() {
     let mut cluster = Cluster::new("abc");
     let mut checkout = cluster.write('a', "one").await;
     cluster.network_state().silent = "bc".into();
-    assert!(matches!(write(&mut checkout, "two").await, Err(StateError::Unconfirmed(_))));
+    assert!(matches!(write(&mut checkout, "two").await, Err(StateError::Stalled(_))));
     assert!(cluster.node('a').holder().copy(id()).status().is_unconfirmed);
     cluster.network_state().silent = "c".into();
     assert!(write(&mut checkout, "three").await.is_err(), "c considers itself current");

@@ -26,11 +26,15 @@ pub(crate) const OPEN_RETRY_MAX: Duration = Duration::from_millis(200);
 pub(crate) const SAVE_TIMEOUT: Duration = Duration::from_secs(6);
 pub(crate) const SAVE_RETRY_MIN: Duration = Duration::from_millis(20);
 pub(crate) const SAVE_RETRY_MAX: Duration = Duration::from_secs(1);
+/// The pause before a silent peer is asked again. No event reports that it responds again.
+pub(crate) const SILENCE_RETRY: Duration = Duration::from_millis(100);
 /// How long a node that has failed to store a version is not chosen as a standby, provided another standby works.
 pub(crate) const FAILURE_COOLDOWN: Duration = Duration::from_secs(5);
 
 // The disk.
 
+/// A disk counts as slow if syncing a few bytes keeps taking longer than this: ten times what a hard disk needs.
+pub(crate) const SLOW_SYNC: Duration = Duration::from_millis(250);
 /// A disk counts as hung if one operation takes longer than this. Syncing a large state on a slow disk takes a few
 /// seconds.
 pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(10);

@@ -2,6 +2,7 @@
 
 use super::copy::LocalCopy;
 use super::disk::chunks::{self, CompleteVersion, VersionLookup};
+use super::disk::health::DiskCondition;
 use super::disk::pack::Pack;
 use super::error::{Result, StateError};
 use super::network::FrameLink;
@@ -79,6 +80,10 @@ pub(super) enum StoreRequest {
     BackupIdentity,
     /// The backup of this state is damaged or incomplete. Since 0.5.0.
     CheckBackup(StateId),
+    /// Requests the momentary condition of the receiver's disk, without waiting for that disk. Since 0.6.0.
+    CheckDisk,
+    /// Requests the condition of the receiver's disk after a sync. Since 0.6.0.
+    SyncDisk,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -88,6 +93,7 @@ pub(super) enum Reply {
     Need,
     Differences(Differences),
     Census(CensusPage),
+    Disk(DiskCondition),
     BackupIdentity(Option<ClusterIdentity>),
     /// Whether each step of a batch has succeeded.
     Outcomes(Vec<bool>),
@@ -200,6 +206,7 @@ impl Reply {
             Self::Need
             | Self::Differences(_)
             | Self::Census(_)
+            | Self::Disk(_)
             | Self::Outcomes(_)
             | Self::BackupIdentity(_) => Err(io::Error::other("unexpected reply").into()),
         }

@@ -5,6 +5,7 @@ use super::comparison::needs_pointers;
 use super::copy::LocalCopy;
 use super::decide::rules::Rule;
 use super::disk::chunks::{self, CompleteVersion};
+use super::disk::health::DiskCondition;
 use super::disk::presence;
 use super::error::{Result, StateError};
 use super::history::recorder::Recorder;
@@ -164,7 +165,7 @@ impl Draft {
             let former = self.content.clone();
             if former.as_ref().is_some_and(|former| *former.manifest == manifest) {
                 if self.is_saved() {
-                    return self.replication.check_ownership(self.head.version.term).await;
+                    return self.replication.check_ownership(self.head.version).await;
                 }
                 return self.commit(VersionContent { complete: former, new_chunks: Vec::new() }).await;
             }
@@ -265,6 +266,7 @@ impl Draft {
             return Ok(());
         }
         let manifest = self.manifest().await?;
+        self.replication.accepts_slow_disks = !wait_max.is_zero();
         let mut is_due = self.replication.choose_standbys(&mut self.head);
         if !wait_max.is_zero() {
             self.replication.wait_for_new_standbys(wait_max).await;
@@ -292,7 +294,11 @@ impl Draft {
         self.content.clone_from(&content.complete);
 
         let saved = self.replication.save(&mut self.head, &content).await;
-        if matches!(saved, Err(StateError::Io(_) | StateError::Damaged | StateError::DiskDown)) {
+        // A hanging disk may still store the version, and then drop the chunks of the former one.
+        let has_failed = self.client.holder.store.condition() == DiskCondition::Failed;
+        if matches!(saved, Err(StateError::Io(_) | StateError::Damaged))
+            || (has_failed && matches!(saved, Err(StateError::DiskDown)))
+        {
             // The version did not reach this node's disk.
             self.head.root = former_root;
             self.content = None;

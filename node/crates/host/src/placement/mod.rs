@@ -170,7 +170,7 @@ impl Placement {
     fn report(&self) -> Load {
         let mut reported = self.reported.locked();
         let load = self.own_load(|route, command| !self.spawner.is_failing(route, command));
-        if (load.capacity, &load.routes) != (reported.capacity, &reported.routes) {
+        if (Load { version: reported.version, ..load.clone() }) != *reported {
             *reported = Load { version: reported.version + 1, ..load };
         }
         reported.clone()
@@ -190,6 +190,7 @@ impl Placement {
             capacity: capacity.try_into().unwrap_or(u32::MAX),
             routes: self.permits.occupancy(routes.keys().map(|route| RouteId::from_path(route))),
             free: None,
+            has_slow_disk: self.states.store().is_slow(),
         }
     }
 

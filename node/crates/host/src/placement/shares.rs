@@ -27,6 +27,9 @@ pub(crate) struct Load {
     /// The free memory in MiB. Only in the answer to a peer, because each change would be gossiped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) free: Option<u64>,
+    /// Whether the disk with the servers' states and homes is slow or down. Since 0.6.0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_slow_disk: bool,
 }
 
 impl Load {
@@ -66,11 +69,13 @@ pub(super) struct Shares<'a> {
 
 impl Shares<'_> {
     /// Returns the nodes that can run the route, in the order in which a new server prefers them. Nodes without
-    /// `wanted` room come last.
+    /// `wanted` room come late, and only full nodes come after those with a slow disk.
     pub(super) fn rank(&self, wanted: Room) -> Vec<usize> {
         let (is_over, nodes) = (self.is_over_with_another(1), self.nodes.iter().enumerate());
-        let keys =
-            nodes.filter_map(|(node, load)| Some((load.room(self.route)?.max(wanted), is_over[node], node)));
+        let keys = nodes.filter_map(|(node, load)| {
+            let room = load.room(self.route)?.max(wanted);
+            Some((room == Room::Full, load.has_slow_disk, room, is_over[node], node))
+        });
         let mut keys = Vec::from_iter(keys);
         keys.sort_unstable();
         keys.into_iter().map(|(.., node)| node).collect()
@@ -80,6 +85,9 @@ impl Shares<'_> {
     ///
     /// A move lowers the excess of the class, or else lowers that of the route and keeps the former. So moves end.
     pub(super) fn surplus(&self) -> Option<(u64, usize)> {
+        if self.nodes[0].has_slow_disk {
+            return None; // the node has no share, but slowness stops no server
+        }
         let [of_class, of_route] = [self.class, &[self.route]].map(|routes| {
             self.nodes[0].servers(routes).unwrap_or(0).saturating_sub(self.bounds(routes, Bound::Stay, 0)[0])
         });
@@ -107,12 +115,15 @@ impl Shares<'_> {
 
     fn bounds(&self, routes: &[RouteId], bound: Bound, new_servers: u64) -> Vec<u64> {
         let is_weighted = self.nodes.iter().all(|load| load.capacity > 0);
-        let weight = |load: &Load| match load.servers(routes) {
+        let has_fast_disk =
+            self.nodes.iter().any(|load| !load.has_slow_disk && load.servers(routes).is_some());
+        let counted = |load: &Load| load.servers(routes).filter(|_| !(load.has_slow_disk && has_fast_disk));
+        let weight = |load: &Load| match counted(load) {
             Some(_) if is_weighted => u64::from(load.capacity),
             Some(_) => 1,
             None => 0,
         };
-        let servers = self.nodes.iter().filter_map(|load| load.servers(routes)).sum::<u64>() + new_servers;
+        let servers = self.nodes.iter().filter_map(counted).sum::<u64>() + new_servers;
         let divisor = 8 * self.nodes.iter().map(weight).sum::<u64>().max(1);
         let bound_of = |load| servers.saturating_mul(bound as u64 * weight(load)).div_ceil(divisor);
         self.nodes.iter().map(bound_of).collect()

@@ -93,7 +93,7 @@ fn clusters() -> impl Iterator<Item = Cluster> {
 }
 
 fn load(capacity: u32, servers: u32, room: Room) -> Load {
-    Load { version: 1, capacity, routes: vec![(ROUTE, servers, room)], free: None }
+    Load { version: 1, capacity, routes: vec![(ROUTE, servers, room)], ..Load::default() }
 }
 
 fn shares(nodes: &[Load]) -> Shares<'_> {
@@ -148,6 +148,16 @@ fn room_ranks_before_share_and_ring_order() {
     let nodes = nodes.map(|(servers, room)| load(1, servers, room));
     assert_eq!(shares(&nodes).rank(Room::Free), [3, 4, 2, 1, 0]);
     assert_eq!(shares(&nodes).rank(Room::Ample), [4, 2, 3, 1, 0]);
+}
+
+#[test]
+fn slow_disk_is_the_last_choice_and_moves_nothing() {
+    let slow = |servers| Load { has_slow_disk: true, ..load(1, servers, Room::Ample) };
+    let nodes = [slow(0), load(1, 0, Room::Full), load(1, 9, Room::Evictable), load(1, 9, Room::Free)];
+    assert_eq!(shares(&nodes).rank(Room::Free), [3, 2, 0, 1]);
+    assert_eq!(shares(&[slow(9), slow(0)]).rank(Room::Free), [1, 0]);
+    assert_eq!(shares(&[slow(50), load(1, 0, Room::Ample)]).surplus(), None);
+    assert_eq!(shares(&[load(1, 50, Room::Ample), slow(0)]).surplus(), None);
 }
 
 #[test]

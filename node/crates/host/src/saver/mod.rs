@@ -9,7 +9,7 @@ mod text;
 use crate::actor::Actor;
 use crate::machine::{Machine, Saving};
 use crate::process::ChildControl;
-use crate::timers::{FOLDER_POLL, STATE_POLL_MAX, STOP_TIMEOUT, TEXT_POLL};
+use crate::timers::{FOLDER_POLL, SILENCE_WAIT, STATE_POLL_MAX, STOP_TIMEOUT, TEXT_POLL};
 use proto::wire::{StateId, StateLabel};
 use rewrites::ScanOutcome;
 use ringway_config::ChildCommand;
@@ -202,8 +202,7 @@ impl Saver<'_> {
         let has_results = covered > 0 || lagging_since.is_some();
         self.checkout
             .set_unsaved_since(self.failing_since.or(lagging_since).or(has_results.then_some(began)));
-        let saved = self.save(&mut covered, has_results, is_last).await;
-        actor.update(|machine| machine.gate.is_paused = false);
+        let saved = self.save_despite_silence(&mut covered, has_results, is_last).await;
 
         let failure_text = match saved {
             Ok(()) => {
@@ -223,6 +222,39 @@ impl Saver<'_> {
         self.checkout.set_unsaved_since(self.failing_since);
         actor.update(|machine| machine.release(covered, failure_text.as_deref()));
         ControlFlow::Continue(())
+    }
+
+    /// Like [`Self::save`], but held results wait for silent peers and disks.
+    async fn save_despite_silence(
+        &mut self,
+        covered: &mut usize,
+        has_results: bool,
+        is_last: bool,
+    ) -> Result<()> {
+        let deadline = Instant::now() + SILENCE_WAIT;
+        let mut saved = self.save(covered, has_results, is_last).await;
+        loop {
+            self.actor.update(|machine| machine.gate.is_paused = false);
+            let may_wait =
+                saved.as_ref().is_err_and(|error| error.is_silence() && !self.must_stop_after(error));
+            if !may_wait || *covered == 0 || Instant::now() >= deadline || self.checkout.is_node_stopping() {
+                return saved;
+            }
+
+            sleep(FOLDER_POLL).await;
+            // Later results share a success, but have not waited long enough to share a failure.
+            let mut held = self.actor.read(|machine| machine.calls.held().count());
+            saved = self.save(&mut held, true, is_last).await;
+            if saved.is_ok() {
+                *covered = held;
+            }
+        }
+    }
+
+    /// A server that is stopping anyway does not wait for its disk, so that its state can move.
+    fn must_stop_after(&self, error: &StateError) -> bool {
+        self.checkout.must_stop_after(error)
+            || (matches!(error, StateError::DiskDown) && self.actor.read(|machine| machine.life.is_ending()))
     }
 
     /// Saves the state, and sets `covered` to the number of held results whose changes it includes.
@@ -285,7 +317,7 @@ impl Saver<'_> {
 
     /// Handles a failed save. Returns `Break` if the server must be rolled back to its saved state.
     async fn handle_failure(&mut self, error: &StateError, unsaved_since: Instant) -> ControlFlow<()> {
-        if matches!(error, StateError::Fenced | StateError::DiskDown) {
+        if self.must_stop_after(error) {
             tracing::warn!(route = self.checkout.route, state = %self.checkout.volume.id, %error, "stopping a server whose state this node can no longer save");
             self.checkout.volume.retire();
             return ControlFlow::Break(());

@@ -131,6 +131,19 @@ async fn result_waits_for_standby_only_if_state_changed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn result_outwaits_a_silent_standby() {
+    let (cluster, mut harness) = start_with_saved_file(StatePolicy::default()).await;
+    cluster.network_state().silent.push('b');
+    harness.call(1).await;
+    harness.complete(1, Some("second")).await;
+    sleep(SILENCE_WAIT - FOLDER_POLL).await;
+    cluster.network_state().silent.clear();
+    assert_eq!(harness.result().await, "ok");
+    drop(harness);
+    assert_eq!(cluster.read('b').await, "second");
+}
+
+#[tokio::test(start_paused = true)]
 async fn concurrent_calls_share_a_save() {
     let (cluster, mut harness) = start_with_saved_file(StatePolicy::default()).await;
     for id in 1..=5 {

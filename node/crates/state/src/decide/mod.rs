@@ -1,6 +1,7 @@
 //! The store's decisions, as pure functions of what a node has stored and heard.
 
 pub(crate) mod aging;
+pub(crate) mod continuation;
 pub(crate) mod expiry;
 pub mod placement;
 pub mod rules;

@@ -4,7 +4,7 @@
 pub(super) mod chunks;
 pub(super) mod device;
 mod group_sync;
-mod health;
+pub(crate) mod health;
 pub(super) mod history_file;
 pub(super) mod history_files;
 pub(super) mod manifest;

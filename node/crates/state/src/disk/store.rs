@@ -1,7 +1,7 @@
 //! A node's directory in `state_dir`. Several nodes may share a `state_dir`; each locks its own store.
 
 use super::device::{Access, Disk, DiskFile, FileSystem, sync_parent};
-use super::health::DiskHealth;
+use super::health::{DiskCondition, DiskHealth};
 use super::history_files::HistoryFiles;
 use super::open_packs::OpenPacks;
 use super::pack::PackPath;
@@ -332,7 +332,26 @@ impl Store {
 
     /// Returns whether the disk hangs or refuses all writes.
     pub fn is_down(&self) -> bool {
-        self.health.is_down(&*self.disk)
+        self.condition().is_down()
+    }
+
+    /// Returns whether the disk is slow or down.
+    pub fn is_slow(&self) -> bool {
+        self.condition() != DiskCondition::Healthy
+    }
+
+    pub(crate) fn condition(&self) -> DiskCondition {
+        self.health.condition(&*self.disk)
+    }
+
+    /// See [`DiskHealth::momentary_condition`].
+    pub(crate) fn momentary_condition(&self) -> DiskCondition {
+        self.health.momentary_condition(&*self.disk)
+    }
+
+    /// Returns whether the disk's condition is bad or in doubt.
+    pub(crate) fn needs_probe(&self) -> bool {
+        self.health.needs_probe(&*self.disk)
     }
 
     /// Runs blocking work on the disk. Fails if the disk is down; the work may then still finish later.

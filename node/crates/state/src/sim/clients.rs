@@ -4,7 +4,7 @@ use super::callers::{STATES, label, state_id};
 use super::ledger::Read;
 use super::network::Host;
 use super::world::World;
-use super::{faults, history};
+use super::{faults, history, silence};
 use crate::operations::{self, Export, UnpackedArchive};
 use crate::{Checkout, OpenMode, Result, StateError, States};
 use ringway_runtime::MutexExt;
@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// The number of states created before the faults begin. The other states are created during the faults.
 const INITIAL_STATES: usize = 3;
+const SAVE_RETRIES: usize = 3;
 
 pub(super) fn parse(text: Option<&str>) -> Vec<u64> {
     text.unwrap_or_default().split_whitespace().map(|number| number.parse().expect("a number")).collect()
@@ -31,7 +32,7 @@ pub(super) async fn visit(host: &Host, states: &Arc<States>, state: usize, write
 
     // As in a server's gate, a result is released only after a save.
     let is_loss_reported = checkout.is_incomplete;
-    checkout.begin_save().await.commit(None, is_loss_reported).await?;
+    save(host, state, &mut checkout, None, is_loss_reported).await?;
     if !host.mount.is_alive() {
         return Err(StateError::NoLease);
     }
@@ -46,7 +47,7 @@ pub(super) async fn visit(host: &Host, states: &Arc<States>, state: usize, write
         let number = world.ledger.locked().begin_write(state, began);
         let text = format!("{} {number}", checkout.text.as_deref().unwrap_or_default());
         let attempt = world.versions.locked().begin(state, parse(Some(&text)));
-        let saved = checkout.begin_save().await.commit(Some(text.into()), false).await;
+        let saved = save(host, state, &mut checkout, Some(text.into()), false).await;
         let draft = checkout.volume.draft().await;
         let (head, is_deleted) = (draft.head.clone(), draft.is_deleted());
         drop(draft);
@@ -68,6 +69,36 @@ pub(super) async fn visit(host: &Host, states: &Arc<States>, state: usize, write
         checkout.maintain(false).await?;
     }
     Ok(())
+}
+
+/// Saves as a server's saver does, which tries again after a silence.
+async fn save(
+    host: &Host,
+    state: usize,
+    checkout: &mut Checkout,
+    text: Option<Arc<str>>,
+    is_incomplete: bool,
+) -> Result<()> {
+    let mut evicted = Box::pin(checkout.evicted());
+    let mut retries = 0..SAVE_RETRIES;
+    while let Err(error) = checkout.begin_save().await.commit(text.clone(), is_incomplete).await {
+        silence::check_stop(host, state, checkout, &error).await;
+        let may_wait = error.is_silence() && !checkout.must_stop_after(&error) && host.mount.is_alive();
+        if !may_wait
+            || retries.next().is_none()
+            || timeout(Duration::from_secs(2), &mut evicted).await.is_ok()
+        {
+            return Err(error);
+        }
+    }
+    Ok(())
+}
+
+/// Opens the first state for a scripted world.
+pub(super) async fn check_out(world: &Arc<World>, machine: usize) -> Checkout {
+    let (_, states) = world.node(machine).expect("a node");
+    let volume = states.open(state_id(0), OpenMode::OrCreate(&label(0))).await.expect("open");
+    Checkout::new(&states, volume).await.expect("a checkout")
 }
 
 pub(super) async fn populate(world: &Arc<World>) {

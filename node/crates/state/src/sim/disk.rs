@@ -32,6 +32,7 @@ pub(super) struct Drive {
     pub(super) hangs_since: Option<Instant>,
     pub(super) is_full: bool,
     pub(super) is_read_only: bool,
+    pub(super) has_refused_write: bool,
     /// The reported size of the disk.
     pub(super) size: Option<u64>,
     /// A limit on the total size of the files, which the disk does not report.
@@ -123,6 +124,7 @@ impl Mount {
     fn lock_for_change(&self) -> io::Result<MutexGuard<'_, Drive>> {
         let mut drive = self.lock()?;
         if drive.is_read_only {
+            drive.has_refused_write = true;
             return Err(io::ErrorKind::ReadOnlyFilesystem.into());
         }
         match &mut drive.changes_until_power_loss {
@@ -151,7 +153,8 @@ impl Disk for Mount {
     }
 
     fn stalled_for(&self) -> Duration {
-        self.drive.locked().hangs_since.map(|since| since.elapsed()).unwrap_or_default()
+        let drive = self.drive.locked();
+        drive.hangs_since.map_or(drive.latency, |since| since.elapsed())
     }
 
     fn list(&self, _: &Path) -> io::Result<Vec<PathBuf>> {

@@ -102,6 +102,10 @@ fn is_only_holder(machines: &Machines, machine: usize, state: usize) -> bool {
 }
 
 impl Ledger {
+    pub(super) fn has_destroyed_copy(&self, state: usize) -> bool {
+        !self.histories[state].destroyed.is_empty()
+    }
+
     pub(super) fn fail(&mut self, violation: String) {
         let kind = |violation: &str| violation.split(':').next().map(str::to_owned);
         if self.violations.iter().all(|known| kind(known) != kind(&violation)) {

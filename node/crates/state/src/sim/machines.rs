@@ -43,6 +43,8 @@ pub(super) struct Machines {
     pub(super) epoch: Duration,
     /// How long a peer may be silent.
     pub(super) silence_timeout: Duration,
+    /// Whether a few frames take seconds.
+    pub(super) delays_frames: bool,
     pub(super) has_zones: bool,
     /// The route's `state_history`. Without it, the nodes keep no earlier versions at all.
     pub(super) history: Option<Duration>,

@@ -13,8 +13,10 @@ mod ledger;
 mod machines;
 mod membership;
 mod network;
+mod rare_worlds;
 mod run;
 mod stalls;
+mod silence;
 mod tests;
 mod world;
 

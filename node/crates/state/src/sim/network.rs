@@ -48,7 +48,8 @@ impl Host {
                 return;
             }
             if from.is_empty() {
-                sleep(if rng.below(200) == 0 { rng.millis(0..2_500) } else { rng.millis(0..4) }).await;
+                let is_late = rng.below(200) == 0 && self.world.machines().delays_frames;
+                sleep(if is_late { rng.millis(0..2_500) } else { rng.millis(0..4) }).await;
             }
             let began = Instant::now();
             while self.world.machines().cuts.contains(&(self.machine, receiver.machine)) {

@@ -58,16 +58,13 @@ fn run_worlds(seeds: Range<u64>) {
     assert!(failed == 0 && writes > 0);
 }
 
-/// Each rule, with a world that fails without it. [`Rule::StoreClaim`] and [`Rule::AwaitUnaskedPeers`] have scripted
-/// worlds instead.
-const COUNTEREXAMPLES: [(Rule, u64); 14] = [
+/// Each rule, with a world that fails without it. The other rules have scripted worlds, below and in
+/// [`super::rare_worlds`].
+const COUNTEREXAMPLES: [(Rule, u64); 11] = [
     (Rule::SaveReturns, 43467),
-    (Rule::ClaimantIsKnown, 73089),
-    (Rule::ClaimantIsHolder, 22554),
     (Rule::AwaitSeeds, 7),
     (Rule::LapseEndsTenure, 72),
     (Rule::AwaitRelease, 48),
-    (Rule::ConfirmLater, 6792),
     (Rule::AwaitAnnouncement, 23),
     (Rule::CompareLists, 7),
     (Rule::PointerIsNoCopy, 429),

@@ -45,6 +45,7 @@ impl World {
             epoch: DAY * 20_000,
             silence_timeout: Duration::from_millis(if rng.percent(50) { 1_500 } else { 10_000 }),
             has_zones: rng.percent(30),
+            delays_frames: true,
             history: None,
             has_drained: false,
             is_ambushed: false,
@@ -64,6 +65,19 @@ impl World {
             changes: Notify::new(),
             is_traced,
         })
+    }
+
+    /// Creates a world with prompt links and one machine for each letter, which names the machine's zone.
+    pub(super) fn scripted(zones: &str) -> Arc<Self> {
+        let world = Self::new(Rng::new(0), false);
+        world.machines().all.clear();
+        world.machines().silence_timeout = Duration::from_secs(10);
+        world.machines().delays_frames = false;
+        for zone in zones.chars() {
+            let machine = world.machines().add();
+            world.machines().all[machine].zone = zone.to_string().parse().ok();
+        }
+        world
     }
 
     pub(super) fn machines(&self) -> MutexGuard<'_, Machines> {

@@ -1,0 +1,88 @@
+//! Reports the condition of this node's disk, and gives up the states that the disk can no longer serve.
+
+use super::disk::health::DiskCondition;
+use super::states::States;
+use super::transfer::{Reply, StoreRequest};
+use crate::timers::{RESPONSE_TIMEOUT, TICK};
+use proto::id::NodeName;
+use proto::wire::StateId;
+use ringway_runtime::periodic;
+use tokio::task::JoinSet;
+
+/// Never returns.
+pub(super) async fn run(states: &States) {
+    let mut reported = DiskCondition::Healthy;
+    loop {
+        periodic::sleep(TICK).await;
+        if states.store().needs_probe() {
+            states.store().probe().await;
+        }
+        let condition = states.store().condition();
+        if std::mem::replace(&mut reported, condition) != condition {
+            log(condition);
+        }
+        match condition {
+            DiskCondition::Healthy | DiskCondition::Slow => {}
+            DiskCondition::Hanging => yield_to_working_disks(states).await,
+            // The servers' own writes may have failed halfway.
+            DiskCondition::Failed => states.holder().evict_where(|_| true),
+        }
+    }
+}
+
+fn log(condition: DiskCondition) {
+    match condition {
+        DiskCondition::Healthy => tracing::info!("the disk of state_dir works again"),
+        DiskCondition::Slow => {
+            tracing::warn!("the disk of state_dir is slow; new servers and copies prefer other nodes")
+        }
+        DiskCondition::Hanging => {
+            tracing::error!("the disk of state_dir hangs; its states wait, or move to nodes whose disks work")
+        }
+        DiskCondition::Failed => {
+            tracing::error!("the disk of state_dir fails; this node gives up its states")
+        }
+    }
+}
+
+/// Stops the servers that can continue elsewhere: a holder must store the claim, and a save needs two disks.
+async fn yield_to_working_disks(states: &States) {
+    let holder = states.holder();
+    if holder.ownerships().is_empty() {
+        return;
+    }
+    let working = peers_that_sync(states).await;
+    if working.len() < 2 {
+        return;
+    }
+
+    // The volumes of one storage system don't return at the same instant.
+    tokio::time::sleep(RESPONSE_TIMEOUT).await;
+    if states.store().is_down() {
+        holder.evict_where(|id| {
+            holder.head(id).is_none_or(|head| head.holders.iter().any(|name| working.contains(name)))
+        });
+    }
+}
+
+/// Returns the active peers that sync a file now. An idle peer would not know that its disk hangs too.
+async fn peers_that_sync(states: &States) -> Vec<NodeName> {
+    let mut checks = JoinSet::new();
+    for peer in states.network().others().into_iter().filter(|peer| peer.is_active) {
+        let client = states.client.clone();
+        checks.spawn(async move {
+            let reply = client.request(&peer, &StoreRequest::SyncDisk).await;
+            // A node before 0.6.0 refuses the request, and reports only what it has noticed.
+            let works = match reply {
+                Ok(Reply::Disk(condition)) => !condition.is_down(),
+                Ok(_) => client
+                    .request_reports(&peer, &StoreRequest::Look(StateId([0; 16])))
+                    .await
+                    .is_ok_and(|reports| reports.iter().all(|(_, report)| !report.is_disk_down)),
+                Err(_) => false,
+            };
+            works.then_some(peer.name)
+        });
+    }
+    checks.join_all().await.into_iter().flatten().collect()
+}
