@@ -152,6 +152,11 @@ impl Checkout {
         async move { _ = stopping.run_until_cancelled(evictions.changed()).await }
     }
 
+    /// Tells whether this node's disk hangs while other nodes could save the state.
+    pub fn should_move(&self) -> watch::Receiver<bool> {
+        self.volume.ownership.should_move.subscribe()
+    }
+
     /// Returns whether a failed save proves that the server can't continue at this node. Silence proves nothing.
     pub fn must_stop_after(&self, error: &StateError) -> bool {
         let has_failed = self.states.store().condition() == DiskCondition::Failed;

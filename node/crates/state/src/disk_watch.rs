@@ -1,4 +1,4 @@
-//! Reports the condition of this node's disk, and gives up the states that the disk can no longer serve.
+//! Reports the condition of this node's disk, and decides which states should leave that disk.
 
 use super::disk::health::DiskCondition;
 use super::states::States;
@@ -20,12 +20,13 @@ pub(super) async fn run(states: &States) {
         let condition = states.store().condition();
         if std::mem::replace(&mut reported, condition) != condition {
             log(condition);
+            advise_moves(states, &[]);
         }
         match condition {
             DiskCondition::Healthy | DiskCondition::Slow => {}
             DiskCondition::Hanging => yield_to_working_disks(states).await,
             // The servers' own writes may have failed halfway.
-            DiskCondition::Failed => states.holder().evict_where(|_| true),
+            DiskCondition::Failed => states.holder().evict_all(),
         }
     }
 }
@@ -45,23 +46,25 @@ fn log(condition: DiskCondition) {
     }
 }
 
-/// Stops the servers that can continue elsewhere: a holder must store the claim, and a save needs two disks.
 async fn yield_to_working_disks(states: &States) {
-    let holder = states.holder();
-    if holder.ownerships().is_empty() {
+    if states.holder().ownerships().is_empty() {
         return;
     }
     let working = peers_that_sync(states).await;
-    if working.len() < 2 {
-        return;
-    }
-
     // The volumes of one storage system don't return at the same instant.
     tokio::time::sleep(RESPONSE_TIMEOUT).await;
-    if states.store().is_down() {
-        holder.evict_where(|id| {
-            holder.head(id).is_none_or(|head| head.holders.iter().any(|name| working.contains(name)))
-        });
+    advise_moves(states, if states.store().is_down() { &working } else { &[] });
+}
+
+/// Tells each server whether it can continue at the `working` peers: a holder must store the claim, and a save needs
+/// two disks.
+fn advise_moves(states: &States, working: &[NodeName]) {
+    let holder = states.holder();
+    for id in holder.owned_ids() {
+        let Some(ownership) = holder.ownership(id) else { continue };
+        let has_holder =
+            holder.head(id).is_none_or(|head| head.holders.iter().any(|name| working.contains(name)));
+        ownership.should_move.send_replace(has_holder && working.len() >= 2);
     }
 }
 

@@ -35,6 +35,8 @@ pub(super) const PAGE_SIZE: usize = 1_000;
 pub(super) struct Ownership {
     /// Signals the state's server to stop.
     pub(super) evictions: watch::Sender<()>,
+    /// Whether this node's disk hangs, and other nodes could save the state.
+    pub(super) should_move: watch::Sender<bool>,
     pub(super) unsaved_since: Mutex<Option<Instant>>,
     /// The size of the working folder.
     pub(super) folder_len: AtomicU64,
@@ -250,12 +252,15 @@ impl Holder {
         self.clocks.latest_time_s(&self.network.others())
     }
 
-    /// Stops the servers of some of the states that this node owns.
-    pub(super) fn evict_where(&self, is_chosen: impl Fn(StateId) -> bool) {
-        let ids: Vec<_> = self.owned.locked().keys().copied().collect();
-        for ownership in ids.into_iter().filter(|id| is_chosen(*id)).filter_map(|id| self.ownership(id)) {
+    /// Stops the servers of all states that this node owns.
+    pub(super) fn evict_all(&self) {
+        for ownership in self.ownerships() {
             ownership.evictions.send_replace(());
         }
+    }
+
+    pub(super) fn owned_ids(&self) -> Vec<StateId> {
+        self.owned.locked().keys().copied().collect()
     }
 
     /// Returns whether this node is receiving a state of which it is not a holder yet.

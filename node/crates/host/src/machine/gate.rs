@@ -27,6 +27,8 @@ pub(crate) struct Gate {
     pub(crate) saving: Saving,
     /// Whether new calls are blocked because the folder is being scanned.
     pub(crate) is_paused: bool,
+    /// Whether new calls wait for a process at another node, because the disk hangs.
+    pub(crate) is_diverting: bool,
     pub(crate) is_serial: bool,
     /// Whether the state's disk was nearly full when it was last measured.
     pub(crate) is_space_low: bool,
@@ -99,6 +101,12 @@ impl Machine {
             self.work.on_cancel(&numeric_id(call.number), self.timers.now);
             self.fail(&call, explanation, call.held_response().filter(|response| is_failure(response)));
         }
+    }
+
+    /// Returns whether a client waits for a call, or would lose its next call in a stop.
+    pub(crate) fn needs_disk(&self) -> bool {
+        let is_waiting = |call: &Call| call.is_queued() && call.owner().is_some();
+        !self.has_stubs() || self.calls.iter().any(is_waiting) || self.calls.awaited().next().is_some()
     }
 
     /// Returns whether a call waits for the server to load its state.

@@ -31,7 +31,7 @@ impl Machine {
             return None;
         }
 
-        let is_gate_open = self.gate.is_open_for_calls() && !self.gate.is_paused;
+        let is_gate_open = self.gate.is_open_for_calls() && !self.gate.is_paused && !self.gate.is_diverting;
         let waits_for_turn = self.waits_for_turn();
         self.calls.iter().position(|call| {
             let must_wait = waits_for_turn(call) || (is_closing && call.class == Class::Work);

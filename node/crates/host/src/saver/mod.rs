@@ -53,8 +53,13 @@ impl SavedProcess {
             let space =
                 &SpaceMonitor { actor, folder: checkout.path().map(|path| Path::new(path).into()), measure };
             let evicted = checkout.evicted();
+            let should_move = checkout.should_move();
             let stop_on_eviction = async {
-                evicted.await;
+                tokio::select! {
+                    biased;
+                    () = evicted => {}
+                    () = wait_for_move(actor, should_move) => {}
+                }
                 actor.update(Machine::stop);
                 std::future::pending::<()>().await;
             };
@@ -101,6 +106,19 @@ impl SavedProcess {
                 }
             }
         })
+    }
+}
+
+/// Resolves when a call needs a state that should leave a hanging disk. Until then, the disk may return.
+async fn wait_for_move(actor: &Actor, mut should_move: watch::Receiver<bool>) {
+    while should_move.wait_for(|should_move| *should_move).await.is_ok() {
+        actor.update(|machine| machine.gate.is_diverting = true);
+        tokio::select! {
+            biased;
+            _ = should_move.wait_for(|should_move| !should_move) => {}
+            () = actor.wait_until(Machine::needs_disk) => return,
+        }
+        actor.update(|machine| machine.gate.is_diverting = false);
     }
 }
 

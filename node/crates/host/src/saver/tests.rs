@@ -144,6 +144,25 @@ async fn result_outwaits_a_silent_standby() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn server_leaves_a_hanging_disk_only_for_a_call() {
+    let (_cluster, mut harness) = start_with_saved_file(StatePolicy::default()).await;
+    let actor = harness.actor.clone();
+    actor.update(|machine| machine.policy.has_stub = true);
+    let (advice, should_move) = watch::channel(true);
+    let mut moving = Box::pin(wait_for_move(&actor, should_move));
+    let mut moves = async || timeout(FOLDER_POLL, &mut moving).await.is_ok();
+    assert!(!moves().await);
+    advice.send_replace(false);
+    assert!(!moves().await);
+    assert_eq!(harness.run(1, None).await, "ok");
+
+    advice.send_replace(true);
+    assert!(!moves().await);
+    assert_eq!(harness.call(2).await, Value::Null, "the next process gets the call");
+    assert!(moves().await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn concurrent_calls_share_a_save() {
     let (cluster, mut harness) = start_with_saved_file(StatePolicy::default()).await;
     for id in 1..=5 {

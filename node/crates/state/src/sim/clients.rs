@@ -66,7 +66,15 @@ pub(super) async fn visit(host: &Host, states: &Arc<States>, state: usize, write
         if timeout(world.rng.millis(0..3_000), &mut evicted).await.is_ok() {
             break;
         }
+
+        // An owner that continues answers reads from its own copy.
+        let began = Instant::now();
         checkout.maintain(false).await?;
+        if host.mount.is_alive() {
+            let numbers = parse(checkout.text.as_deref());
+            let read = Read { machine, state, began, numbers, is_loss_reported: true };
+            world.ledger.locked().check_export(&world.machines(), &read);
+        }
     }
     Ok(())
 }

@@ -15,8 +15,8 @@ mod membership;
 mod network;
 mod rare_worlds;
 mod run;
-mod stalls;
 mod silence;
+mod stalls;
 mod tests;
 mod world;
 

@@ -92,8 +92,13 @@ impl Scene {
         }
     }
 
-    async fn is_evicted_within(&self, time: Duration) -> bool {
-        timeout(time, self.checkout.evicted()).await.is_ok()
+    async fn is_sent_away_within(&self, time: Duration) -> bool {
+        let mut should_move = self.checkout.should_move();
+        tokio::select! {
+            biased;
+            () = self.checkout.evicted() => true,
+            advised = timeout(time, should_move.wait_for(|should_move| *should_move)) => advised.is_ok(),
+        }
     }
 }
 
@@ -115,22 +120,33 @@ async fn server_outlasts_hanging_disks_without_a_better_node() {
         scene.set_hanging(hanging, true);
         let error = scene.write().await.expect_err("no two disks work");
         assert!(error.is_silence() && !scene.checkout.must_stop_after(&error), "{hanging:?}: {error}");
-        assert!(!scene.is_evicted_within(HANG_TIMEOUT * 3).await, "{hanging:?}");
+        assert!(!scene.is_sent_away_within(HANG_TIMEOUT * 3).await, "{hanging:?}");
 
         // The owner's disk is the last to return.
         scene.set_hanging(&[1, 2], false);
         sleep(Duration::from_secs(1)).await;
         scene.set_hanging(&[0], false);
-        assert!(!scene.is_evicted_within(HANG_TIMEOUT).await, "{hanging:?}");
+        assert!(!scene.is_sent_away_within(HANG_TIMEOUT).await, "{hanging:?}");
         scene.write().await.expect("saved");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_server_stays_if_its_disk_returns() {
+    let mut scene = Scene::new("aaa").await;
+    scene.set_hanging(&[0], true);
+    sleep(HANG_TIMEOUT * 3).await;
+    scene.set_hanging(&[0], false);
+    sleep(Duration::from_secs(3)).await;
+    assert!(!scene.is_sent_away_within(HANG_TIMEOUT).await);
+    scene.write().await.expect("saved");
 }
 
 #[tokio::test(start_paused = true)]
 async fn state_leaves_the_only_hanging_disk() {
     let mut scene = Scene::new("aaa").await;
     scene.set_hanging(&[0], true);
-    assert!(scene.is_evicted_within(HANG_TIMEOUT * 2).await);
+    assert!(scene.is_sent_away_within(HANG_TIMEOUT * 2).await);
     drop(scene.checkout);
     scene.checkout = check_out(&scene.world, 1).await;
     assert_eq!((scene.checkout.text.as_deref(), scene.checkout.is_incomplete), (Some("3"), false));
