@@ -1,11 +1,11 @@
-//! Scripted worlds that need one safety rule each. Only one seed in thousands produces such a world.
+//! Scripted worlds that need one safety rule each. Few seeds produce such a world.
 
 use super::callers::state_id;
 use super::clients::{check_out, export, visit};
 use super::disk::Snapshot;
-use super::world::World;
-use crate::OpenMode;
+use super::world::{DAY, World};
 use crate::decide::rules::{DISABLED, Rule};
+use crate::{OpenMode, operations};
 use ringway_runtime::MutexExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -116,4 +116,24 @@ async fn claim_as_stranger(disabled: Option<Rule>) -> usize {
 async fn claimant_must_be_known_to_the_holders() {
     assert_eq!(claim_as_stranger(None).await, 1);
     assert_eq!(claim_as_stranger(Some(Rule::ClaimantIsKnown)).await, 2);
+}
+
+/// A holder misses a deletion, and returns months later. Returns whether the deleted data is served.
+async fn return_long_after_deletion(disabled: Option<Rule>) -> bool {
+    let (world, _membership) = boot(disabled).await;
+    crash(&world, &[2]).await;
+    let (_, states) = world.node(0).expect("a node");
+    operations::delete(&states, state_id(0)).await.expect("deleted");
+    world.machines().epoch += DAY * 280;
+    sleep(SECOND * 60).await;
+
+    world.start(2);
+    sleep(SECOND * 5).await;
+    check_out(&world, 2).await.text.is_some()
+}
+
+#[tokio::test(start_paused = true)]
+async fn deletion_outlasts_an_absent_holder() {
+    assert!(!return_long_after_deletion(None).await);
+    assert!(return_long_after_deletion(Some(Rule::KeepTombstones)).await);
 }

@@ -60,18 +60,17 @@ fn run_worlds(seeds: Range<u64>) {
 
 /// Each rule, with a world that fails without it. The other rules have scripted worlds, below and in
 /// [`super::rare_worlds`].
-const COUNTEREXAMPLES: [(Rule, u64); 11] = [
+const COUNTEREXAMPLES: [(Rule, u64); 10] = [
     (Rule::SaveReturns, 43467),
-    (Rule::AwaitSeeds, 7),
+    (Rule::AwaitSeeds, 2),
     (Rule::LapseEndsTenure, 72),
     (Rule::AwaitRelease, 48),
     (Rule::AwaitAnnouncement, 23),
-    (Rule::CompareLists, 7),
+    (Rule::CompareLists, 2),
     (Rule::PointerIsNoCopy, 429),
     (Rule::TwoCopies, 16),
     (Rule::ClocksAgree, 14),
     (Rule::ExportNewest, 8),
-    (Rule::KeepTombstones, 420),
 ];
 
 /// After a change that alters the worlds, `RINGWAY_WORLDS` finds new counterexamples.
