@@ -13,7 +13,6 @@ use ringway_http::headers::SESSION_ID;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp::{self as mcp, Calls};
-use serde_json::json;
 use std::sync::atomic::Ordering;
 
 /// Larger JSON responses are not buffered to carry the notice; the next response gets it.
@@ -55,11 +54,7 @@ pub(super) async fn mask_not_found(
 
 /// Builds the event with the log message that tells the client of lost state.
 pub(super) fn loss_notice(description: &str) -> Bytes {
-    let data = format!(
-        "The server of this session was restarted, {description}. Check its state before you continue."
-    );
-    let params = json!({ "level": "warning", "logger": "ringway", "data": data });
-    mcp::format_event(&mcp::Message::notification(mcp::Method::Log, params))
+    mcp::format_event(&mcp::loss::notice(description))
 }
 
 /// Notifies the client of lost state: by a log message before a streamed response, or in the `_meta` of a JSON result.
@@ -87,18 +82,9 @@ pub(super) async fn with_notice(
     if json.len() > NOTICE_CARRIER_LEN_MAX {
         return Ok(response);
     }
-    let marked = with_lost_flag(&json).filter(|_| recovery.is_notice_pending.swap(false, Ordering::Relaxed));
+    let marked = mcp::loss::with_lost_flag(&json)
+        .filter(|_| recovery.is_notice_pending.swap(false, Ordering::Relaxed));
     Ok(response.map(|body| marked.map_or(body, full)))
-}
-
-/// Adds the `ringway/stateLost` flag to a result, leaving all other bytes unchanged.
-fn with_lost_flag(json: &[u8]) -> Option<Vec<u8>> {
-    let (path, field): (&[&str], _) = match mcp::value_at(json, &["result", "_meta"]) {
-        Some(_) => (&["result", "_meta"], r#""ringway/stateLost":true"#),
-        None => (&["result"], r#""_meta":{"ringway/stateLost":true}"#),
-    };
-    let is_object = mcp::value_at(json, path)?.starts_with('{');
-    is_object.then(|| mcp::edit::add_fields(Bytes::copy_from_slice(json), path, field).into())
 }
 
 pub(super) fn buffered_body(request: &RoutedRequest) -> &[u8] {
@@ -113,24 +99,4 @@ pub(super) fn is_call(request: &RoutedRequest) -> bool {
     let RequestBody::Buffered(body) = &request.body else { return false };
     request.method == Method::POST
         && mcp::peek(body, true).is_ok_and(|message| !matches!(message.calls, Calls::None))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn state_lost_flag_merges_into_existing_meta() {
-        for (json, expected) in [
-            (r#"{"result":{ }}"#, Some(r#"{"result":{"_meta":{MARK} }}"#)),
-            (r#"{"result": {"a":1.0}}"#, Some(r#"{"result": {"_meta":{MARK},"a":1.0}}"#)),
-            (r#"{"result":{"_meta":{"a":1}}}"#, Some(r#"{"result":{"_meta":{MARK,"a":1}}}"#)),
-            (r#"{"result":{"_meta":null}}"#, None),
-            (r#"{"error":{}}"#, None),
-        ] {
-            let expected =
-                expected.map(|text| text.replace("MARK", r#""ringway/stateLost":true"#).into_bytes());
-            assert_eq!(with_lost_flag(json.as_bytes()), expected, "{json}");
-        }
-    }
 }

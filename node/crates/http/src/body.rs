@@ -28,6 +28,8 @@ pub enum BodyError {
     /// The entry node could not complete a partly sent response.
     #[error("the response could not be completed")]
     Response,
+    #[error("the route's call_timeout has passed")]
+    CallTimeout,
 }
 
 /// The next part of a body; `None` at its end.
@@ -133,6 +135,11 @@ pub trait Stage: Send + Unpin + 'static {
         Poll::Pending
     }
 
+    /// Called when the body has nothing to yield. A ready value is yielded instead of waiting.
+    fn poll_stalled(&mut self, _cx: &mut Context<'_>) -> Poll<NextChunk> {
+        Poll::Pending
+    }
+
     /// Returns the bytes to forward for `chunk`, which may be none. May replace the `rest` of the body.
     fn on_chunk(&mut self, chunk: Bytes, _rest: &mut BodyStream) -> Result<Bytes, BodyError> {
         Ok(chunk)
@@ -165,7 +172,9 @@ impl<S: Stage> Body for StagedBody<S> {
             return own.map_ok(Frame::data);
         }
         loop {
-            let frame = ready!(Pin::new(&mut *body).poll_frame(cx)).transpose();
+            let Poll::Ready(frame) = Pin::new(&mut *body).poll_frame(cx).map(Option::transpose) else {
+                return stage.poll_stalled(cx).map_ok(Frame::data);
+            };
             let Some(mut frame) = frame.inspect_err(|_| stage.on_error())? else {
                 let last = stage.on_end().inspect(|_| *body = full(""));
                 return Poll::Ready(last.map(|last| Ok(Frame::data(last))));

@@ -5,6 +5,7 @@ use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tokio::sync::{mpsc, oneshot};
 
 /// The client's end of a channel. Dropping `to` stops the server.
@@ -42,6 +43,36 @@ pub struct ServerBoundMessage {
     pub message: Message,
     /// `None` if this node originated the message, or the transport does not need it.
     pub origin: Option<ClientRequestInfo>,
+}
+
+/// What a server's calls may have done to its memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Usage {
+    /// No tool has been called.
+    Unused,
+    /// All called tools have a trusted `readOnlyHint`.
+    OnlyRead,
+    Changed,
+}
+
+/// Lets the host of a process tell the channel's holder that all calls so far have only read.
+#[derive(Clone, Debug, Default)]
+pub struct ReadOnlyFlag(Arc<AtomicBool>);
+
+impl ReadOnlyFlag {
+    pub fn set(&self, has_only_read: bool) {
+        self.0.store(has_only_read, Relaxed);
+    }
+}
+
+impl Usage {
+    pub fn of(has_calls: bool, flag: Option<&ReadOnlyFlag>) -> Self {
+        match has_calls {
+            false => Self::Unused,
+            true if flag.is_some_and(|flag| flag.0.load(Relaxed)) => Self::OnlyRead,
+            true => Self::Changed,
+        }
+    }
 }
 
 /// The client's HTTP request that carried a message.

@@ -1,7 +1,7 @@
 //! Reads and edits single values of [valid JSON](Json::valid). All other bytes pass unchanged.
 
 use crate::object::{parse_at, range_of};
-use crate::{Json, to_text, value_at};
+use crate::{Json, possible_values_at, to_text, value_at};
 use bytes::Bytes;
 use ringway_http::budget::BUDGET;
 use serde_json::Value;
@@ -65,6 +65,25 @@ pub fn replace<D: Document>(json: D, path: &[&str], new: impl FnOnce(&str) -> St
     let Some(old) = value_at(Json::valid(text), path) else { return json };
     let range = range_of(old, text);
     let edited = [&text[..range.start], new(old).as_bytes(), &text[range.end..]].concat();
+    json.with_text(BUDGET.count_copy(edited.into()))
+}
+
+/// Like [`replace`], and also replaces the repetitions of that value under a duplicate key.
+pub fn replace_repeated<D: Document>(json: D, path: &[&str], new: &str) -> D {
+    let text = json.text();
+    let mut values = possible_values_at(Json::valid(text), path);
+    if values.len() > 1 {
+        let old = value_at(Json::valid(text), path);
+        values.retain(|value| Some(*value) == old);
+    }
+    let mut edited = Vec::with_capacity(text.len());
+    let mut copied = 0;
+    for range in values.into_iter().map(|value| range_of(value, text)) {
+        edited.extend_from_slice(&text[copied..range.start]);
+        edited.extend_from_slice(new.as_bytes());
+        copied = range.end;
+    }
+    edited.extend_from_slice(&text[copied..]);
     json.with_text(BUDGET.count_copy(edited.into()))
 }
 

@@ -11,6 +11,7 @@ mod event_stage;
 mod id_hash;
 mod json;
 mod limits;
+pub mod loss;
 mod malformed;
 mod message;
 mod method;
@@ -59,15 +60,15 @@ pub use rpc::{
 };
 pub use sse::{
     EventAssembler, EventBoundary, EventFramer, EventReader, FramedChunk, IdPrefixer, MessageSource,
-    OwnedEvent, ReadEventError, ResumableStream, SourceMessage, StreamStep, format_event, is_event_stream,
-    leading_event_id, priming_event, split_events,
+    OversizedEvent, OwnedEvent, ReadEventError, ResumableStream, SourceMessage, StreamStep, TRUNCATION,
+    format_event, is_event_stream, priming_event, split_events,
 };
 pub use summary::{
     BodyFormat, MessageSummary, ResponseOutcome, Summarizer, is_tool_list_prefix, summarize,
     summarize_sole_message,
 };
 pub use tool_list::{ListFilter, UnparsableList};
-pub use tools::{repeatable_tools, requested_log_level, resource_uri};
+pub use tools::{read_only_tools, repeatable_tools, requested_log_level, resource_uri};
 
 use ringway_http::headers::{FieldValue, Headers, SESSION_ID};
 

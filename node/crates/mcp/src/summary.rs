@@ -198,10 +198,12 @@ impl Summarizer {
                 let scanner = std::mem::take(scanner);
                 *had_invalid_event |= !scanner.is_blank() && !scanner.is_complete();
                 let summaries = std::mem::take(pending);
-                if scanner.is_complete() {
-                    for summary in &summaries {
-                        on_message(summary);
-                    }
+                if !scanner.is_complete() {
+                    *summary = MessageSummary::default();
+                    return;
+                }
+                for summary in &summaries {
+                    on_message(summary);
                 }
             }
         });
@@ -215,6 +217,11 @@ impl Summarizer {
     /// Returns whether any part of the body was invalid JSON.
     pub fn has_invalid_json(&self) -> bool {
         self.had_invalid_event || self.scanner.is_invalid()
+    }
+
+    /// Returns whether the incomplete event has begun as a single result.
+    pub(crate) fn is_in_result(&self) -> bool {
+        self.summary.has_result && self.summary.is_response() && !self.scanner.is_batch()
     }
 
     /// Returns whether the incomplete event is known not to be a tool list.

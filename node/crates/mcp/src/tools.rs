@@ -32,6 +32,15 @@ pub fn repeatable_tools(body: &[u8], is_event_stream: bool) -> BTreeMap<String, 
     tools.into_iter().flatten().map(|Object(tool)| (tool.name, is_repeatable(tool.annotations.0))).collect()
 }
 
+/// Returns the tools that a `tools/list` response annotates with `readOnlyHint`.
+pub fn read_only_tools(response: &[u8]) -> Vec<String> {
+    let tools = parse_at::<Vec<Object<AnnotatedTool>>>(response, &["result", "tools"]).unwrap_or_default();
+    tools
+        .into_iter()
+        .filter_map(|Object(tool)| tool.annotations.0.read_only_hint.then_some(tool.name))
+        .collect()
+}
+
 /// Returns the level that a `logging/setLevel` request sets.
 pub fn requested_log_level(body: &[u8]) -> Option<String> {
     parse_at(body, &["params", "level"])

@@ -127,7 +127,9 @@ impl Call {
             .and_then(|found| if found.0.member.is_excluded { Err(Unresolved::Unknown) } else { Ok(found) })
         {
             Ok((mount, own)) if own == name => Ok((mount, json)),
-            Ok((mount, own)) => Ok((mount, edit::replace(json, path, |_| Value::from(own).to_string()))),
+            Ok((mount, own)) => {
+                Ok((mount, edit::replace_repeated(json, path, &Value::from(own).to_string())))
+            }
             Err(Unresolved::Unknown) => {
                 Err(self.error(INVALID_PARAMS, &format!("Unknown {noun}: {name:.128}")))
             }

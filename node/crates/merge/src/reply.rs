@@ -7,7 +7,7 @@ use http_body_util::BodyExt;
 use hyper::StatusCode;
 use hyper::header::HeaderValue;
 use proto::wire::Reason;
-use ringway_http::body::BodyStream;
+use ringway_http::body::{BodyError, BodyStream};
 use ringway_http::budget::yield_if_large;
 use ringway_http::response::Response;
 use ringway_mcp::{
@@ -56,9 +56,19 @@ impl Failure {
         Self::maybe_run(Reason::UpstreamBroke, "the request got no response; it may have run")
     }
 
-    pub(crate) fn too_large() -> Self {
-        let detail = format!("its response exceeds {} MiB, the limit of a merged route", EVENT_LEN_MAX >> 20);
-        Self::maybe_run(Reason::UpstreamInvalid, detail)
+    /// Returns the failure of a call whose response has ended with `error`, unless resuming the response may help.
+    pub(crate) fn if_final(error: ReadEventError) -> Option<Self> {
+        match error {
+            ReadEventError::TooLarge => {
+                let detail =
+                    format!("its response exceeds {} MiB, the limit of a merged route", EVENT_LEN_MAX >> 20);
+                Some(Self::maybe_run(Reason::UpstreamInvalid, detail))
+            }
+            ReadEventError::Body(BodyError::CallTimeout) => {
+                Some(Self::maybe_run(Reason::CallTimeout, "its call_timeout has passed"))
+            }
+            ReadEventError::Body(_) => None,
+        }
     }
 
     pub(crate) fn from_status(status: StatusCode, body: &[u8]) -> Self {
@@ -117,8 +127,8 @@ pub(crate) struct Messages {
     /// The body, if it is an event stream that has not ended.
     events: Option<EventReader>,
     ready: VecDeque<SourceMessage>,
-    /// Whether reading stopped at a message longer than [`EVENT_LEN_MAX`].
-    pub(crate) is_too_large: bool,
+    /// The error at which reading has stopped.
+    pub(crate) error: Option<ReadEventError>,
 }
 
 impl Messages {
@@ -128,7 +138,7 @@ impl Messages {
         } else {
             (Some(response.into_body()), None)
         };
-        Self { json, events, ready: VecDeque::new(), is_too_large: false }
+        Self { json, events, ready: VecDeque::new(), error: None }
     }
 
     /// Discards the remaining messages in the background.
@@ -144,8 +154,7 @@ impl Messages {
     pub(crate) async fn next(&mut self) -> Option<Bytes> {
         loop {
             let message = self.next_message().await;
-            self.is_too_large |= matches!(message, Err(ReadEventError::TooLarge));
-            let json = message.ok()??.json;
+            let json = message.inspect_err(|error| self.error = Some(*error)).ok()??.json;
             if !json.is_empty() {
                 return Some(json);
             }

@@ -11,7 +11,7 @@ use proto::wire::{MemberSession, Reason};
 use ringway_http::response::Response;
 use ringway_mcp::channel::Checkpoint;
 use ringway_mcp::edit::REQUEST_TOKEN;
-use ringway_mcp::{Id, Message, Method, NOT_SERVED, ReadEventError, ResumableStream, StreamStep, error_code};
+use ringway_mcp::{Id, Message, Method, NOT_SERVED, ResumableStream, StreamStep, error_code};
 use ringway_runtime::MutexExt;
 use serde_json::json;
 use std::pin::pin;
@@ -123,12 +123,14 @@ impl Member {
                     self.send_checkpoint(checkpoint(&stream.last_event_id, false)).await;
                     self.receive(session, json).await;
                 }
-                StreamStep::Ended(Some(ReadEventError::TooLarge)) => return Err(Failure::too_large()),
                 // A cancelled request gets no response, and its task is about to be dropped.
                 StreamStep::Ended(_) if self.cancelled.locked().contains(&id) => {
                     return std::future::pending().await;
                 }
-                StreamStep::Ended(_) => {
+                StreamStep::Ended(error) => {
+                    if let Some(failure) = error.and_then(Failure::if_final) {
+                        return Err(failure);
+                    }
                     empty_resumes = if position == resumed_after { empty_resumes + 1 } else { 0 };
                     if position.is_none() || empty_resumes > EMPTY_RESUMES_MAX {
                         return Err(Failure::unanswered());

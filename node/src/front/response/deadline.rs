@@ -93,10 +93,15 @@ impl CallDeadline {
         }
     }
 
-    /// Applies the deadline to an event stream. Any other response already holds the call's result.
-    pub(super) fn watch(self, result: Result<Response, RouteError>) -> Result<Response, RouteError> {
+    /// Applies the deadline to the part of a response that has yet to arrive.
+    pub(super) fn watch(mut self, result: Result<Response, RouteError>) -> Result<Response, RouteError> {
         let headers = result.as_ref().map(Response::headers);
         if !headers.is_ok_and(|headers| mcp::is_event_stream(headers) && !mcp::is_compressed(headers)) {
+            if result.as_ref().is_ok_and(|response| response.body().as_full().is_none()) {
+                let timer = Box::pin(sleep_until(self.expires_at));
+                let stage = BreakStage { timer, calls: std::mem::take(&mut self.unanswered), deadline: self };
+                return Ok(result?.map(|body| body.through(stage)));
+            }
             self.finish(result.as_ref().err());
             return result;
         }
@@ -154,7 +159,26 @@ fn into_notification(mut call: RoutedRequest) -> RoutedRequest {
     RoutedRequest { method: Method::POST, kind: RequestKind::Repeatable, uid: 0, ..call }
 }
 
-/// Ends an event stream with an error for its unanswered calls. An event that has begun is completed first.
+/// Breaks a response that has no place for an error: a partly sent document, or a compressed stream.
+struct BreakStage {
+    deadline: CallDeadline,
+    timer: Pin<Box<Sleep>>,
+    /// Cancelled only after a break, since the response may have answered them otherwise.
+    calls: Calls,
+}
+
+impl Stage for BreakStage {
+    const EFFECT: StageEffect = StageEffect::Observes;
+
+    fn poll_stalled(&mut self, cx: &mut Context<'_>) -> Poll<NextChunk> {
+        ready!(self.timer.as_mut().poll(cx));
+        tracing::info!(reason = %Reason::CallTimeout, "breaking off an incomplete response");
+        self.deadline.unanswered = self.calls.clone();
+        Poll::Ready(Some(Err(BodyError::CallTimeout)))
+    }
+}
+
+/// Ends an event stream with an error for its unanswered calls. An event that has begun continues until it stalls.
 struct DeadlineStage {
     /// `None` after the error.
     deadline: Option<CallDeadline>,
@@ -169,14 +193,24 @@ impl Stage for DeadlineStage {
     const EFFECT: StageEffect = StageEffect::Interrupts;
 
     fn poll_interrupt(&mut self, cx: &mut Context<'_>) -> Poll<NextChunk> {
+        if self.is_in_event { Poll::Pending } else { self.poll_stalled(cx) }
+    }
+
+    fn poll_stalled(&mut self, cx: &mut Context<'_>) -> Poll<NextChunk> {
         let Some(deadline) = &self.deadline else { return Poll::Ready(None) };
-        if self.is_in_event || deadline.unanswered.ids().is_empty() {
+        if deadline.unanswered.ids().is_empty() {
             return Poll::Pending;
         }
         ready!(self.timer.as_mut().poll(cx));
         tracing::info!(reason = %Reason::CallTimeout, may_have_run = true, "request not served");
 
-        let mut events = if self.has_call_id { ANSWERED_LINE.to_vec() } else { Vec::new() };
+        let mut events = Vec::new();
+        if std::mem::take(&mut self.is_in_event) {
+            events.extend(mcp::TRUNCATION);
+        }
+        if self.has_call_id {
+            events.extend(ANSWERED_LINE);
+        }
         for id in deadline.unanswered.ids() {
             let error = undelivered_body(&Calls::One(id.clone()), Reason::CallTimeout, true);
             events.extend(mcp::format_event(&error));

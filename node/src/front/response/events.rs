@@ -7,7 +7,7 @@ use bytes::Bytes;
 use hyper::header::HeaderValue;
 use proto::wire::Reason;
 use ringway_http::body::{BodyError, NextChunk};
-use ringway_mcp::{self as mcp, Calls, EventFramer, FramedChunk, is_response};
+use ringway_mcp::{self as mcp, Calls, EventFramer, FramedChunk, OversizedEvent, is_response};
 use ringway_text::strip_bom;
 use std::ops::Range;
 
@@ -50,10 +50,8 @@ pub(crate) struct EventTracker {
     may_repeat_last: bool,
     is_resumed: bool,
     framer: EventFramer,
-    /// The oversized event's id, if it was on the first line.
-    oversized_id: Option<Vec<u8>>,
-    /// Whether an oversized event passed unparsed: it may have been the response, and its id is unknown.
-    has_unparsed_event: bool,
+    /// The event that passes through unbuffered.
+    oversized: Option<Box<OversizedEvent>>,
     /// Boxed, because long-lived streams have none.
     call_ids: Option<Box<CallIds>>,
 }
@@ -99,7 +97,7 @@ impl EventTracker {
 
     /// Returns an event with an id if the call is pending and the client has no id to resume with.
     pub(in crate::front) fn prime(&mut self) -> Option<Bytes> {
-        let is_needed = !self.has_unparsed_event && !matches!(self.unanswered, Calls::None);
+        let is_needed = self.is_between_events() && !matches!(self.unanswered, Calls::None);
         self.call_ids.as_mut().filter(|_| is_needed)?.take_priming_event(&self.last_event.id)
     }
 
@@ -145,24 +143,33 @@ impl EventTracker {
         let FramedChunk { mut bytes, tail_len } = self.framer.push(chunk);
         if tail_len == 0 {
             bytes = self.record_events(bytes);
-        } else if self.is_between_events()
-            && let Some(id) = self.oversized_id.take()
-        {
-            // The oversized event ends here, so parsing resumes after it.
-            self.last_event.update(&id, OVERSIZED_LEN);
-            self.has_unparsed_event = false;
-            self.record_events(bytes.slice(tail_len..));
+        } else if let Some(oversized) = &mut self.oversized {
+            oversized.feed(&bytes[..tail_len]);
+            if self.is_between_events() {
+                self.record_oversized();
+                let rest = self.record_events(bytes.split_off(tail_len));
+                if !rest.is_empty() {
+                    bytes = [bytes, rest].concat().into();
+                }
+            }
         }
 
         if self.framer.partial().len() > BUFFERED_LEN_MAX {
             let oversized = self.framer.take_partial();
-            self.has_unparsed_event = true;
-            // With a pending call, the event may be the response, so its id is no resume point.
-            self.oversized_id =
-                mcp::leading_event_id(&oversized).filter(|_| self.is_standalone()).map(<[u8]>::to_vec);
+            self.has_message |= !self.is_standalone();
+            self.oversized =
+                Some(OversizedEvent::begin(&oversized, self.unanswered.clone(), self.is_resumed).into());
             return Some(if bytes.is_empty() { oversized } else { [bytes, oversized].concat().into() });
         }
         (!bytes.is_empty()).then_some(bytes)
+    }
+
+    fn record_oversized(&mut self) {
+        let Some((id, unanswered)) = self.oversized.take().map(|event| event.finish()) else { return };
+        self.unanswered = unanswered;
+        if let Some(id) = id {
+            self.last_event.update(&id, OVERSIZED_LEN);
+        }
     }
 
     /// Records the ids and responses of complete events, until all calls are answered. Returns the events to forward.
@@ -187,8 +194,6 @@ impl EventTracker {
 
             if let Some(id) = event.id {
                 self.last_event.update(id, event.data.len());
-                // Without a pending call, only the last id was unknown, and this event has a new one.
-                self.has_unparsed_event &= !self.is_standalone();
             }
 
             if !self.is_standalone() && !event.data.is_empty() {
@@ -219,7 +224,7 @@ impl EventTracker {
 
     /// Returns the resume point if the stream broke now, or `None` if resuming would be harmful or useless.
     pub(in crate::front) fn resume_point(&self) -> Option<ResumePoint> {
-        if !self.is_between_events() || self.has_unparsed_event || !self.expects_events() {
+        if !self.is_between_events() || !self.expects_events() {
             return None;
         }
         if self.last_event.id.is_empty() {
@@ -263,7 +268,7 @@ impl EventTracker {
         }
 
         // A buffered, incomplete event is dropped; it will be resent in full.
-        if self.is_between_events() && !self.has_unparsed_event && self.client_can_resume() {
+        if self.is_between_events() && self.client_can_resume() {
             let event = Bytes::from([b"id: ", &*self.last_event.id, b"\n", &*RECONNECT_HINT].concat());
             return Some(Ok(match &mut self.call_ids {
                 Some(call_ids) => call_ids.mark_pending(event),
@@ -283,7 +288,13 @@ impl EventTracker {
         // If the upstream failed, the owner is still alive and the client can resume there.
         let client_resumes =
             self.client_can_resume() && error.is_none_or(|error| error == BodyError::Upstream);
+        let reason = error_reason(error.unwrap_or(BodyError::Upstream));
+        let needs_error = !is_answered && !self.client_can_resume() && self.role != StreamRole::Subscription;
         match error {
+            _ if needs_error && !self.is_between_events() => {
+                Some(Ok([mcp::TRUNCATION, &self.error_event(reason)].concat().into()))
+            }
+            // The client discards the partial event, and asks for it again.
             Some(_) if !self.is_between_events() => Some(Err(BodyError::Response)),
             Some(_) if self.is_standalone() => Some(Ok(RECONNECT_HINT)),
             Some(_) if self.role == StreamRole::Subscription => None,
@@ -291,12 +302,11 @@ impl EventTracker {
                 let rest = self.framer.take_partial();
                 (!rest.is_empty()).then_some(Ok(rest))
             }
-            Some(_) if self.has_unparsed_event && !is_answered => Some(Err(BodyError::Response)),
-            _ if is_answered || client_resumes || self.has_unparsed_event => {
+            _ if is_answered || client_resumes => {
                 let rest = self.framer.take_partial();
                 (error.is_none() && !rest.is_empty()).then_some(Ok(rest))
             }
-            None | Some(_) => Some(Ok(self.error_event(error_reason(error.unwrap_or(BodyError::Upstream))))),
+            None | Some(_) => Some(Ok(self.error_event(reason))),
         }
     }
 }
@@ -306,6 +316,7 @@ pub(in crate::front) fn error_reason(error: BodyError) -> Reason {
     match error {
         BodyError::Upstream | BodyError::Client | BodyError::Response => Reason::UpstreamBroke,
         BodyError::Hop | BodyError::Moved | BodyError::Displaced => Reason::OwnerBroke,
+        BodyError::CallTimeout => Reason::CallTimeout,
     }
 }
 
@@ -344,18 +355,6 @@ impl LastEvent {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn leading_id_needs_a_complete_line() {
-        for (beginning, id) in [
-            ("id: 7\ndata: x", Some("7")),
-            ("\u{feff}id:7\r\n", Some("7")),
-            ("id: 7", None),
-            ("data: 7\nid: 8\n", None),
-        ] {
-            assert_eq!(mcp::leading_event_id(beginning.as_bytes()), id.map(str::as_bytes), "{beginning:?}");
-        }
-    }
 
     fn calls() -> Calls {
         mcp::peek(br#"{"jsonrpc":"2.0","id":7,"method":"tools/call"}"#, false).expect("a request").calls
@@ -444,7 +443,7 @@ mod tests {
         let mut tracker = EventTracker::new(StreamRole::Response, calls());
         push_text(&mut tracker, &long);
         push_text(&mut tracker, "\n\n");
-        assert!(resume_id(&tracker).is_none(), "it may have been the answer");
+        assert_eq!(resume_id(&tracker).as_deref(), Some("2"));
     }
 
     #[test]
@@ -455,11 +454,8 @@ mod tests {
         push_text(&mut tracker, &long);
         assert!(!tracker.is_between_events() && resume_id(&tracker).is_none(), "in the middle of an event");
 
-        push_text(&mut tracker, "\n\n");
-        assert!(
-            tracker.is_between_events() && resume_id(&tracker).is_none(),
-            "the id of the long event is not known"
-        );
+        push_text(&mut tracker, "\nid: 2\n\n");
+        assert_eq!(resume_id(&tracker).as_deref(), Some("2"));
         push_text(&mut tracker, "id: 3\ndata: x\n\n");
         assert_eq!(resume_id(&tracker).as_deref(), Some("3"));
 

@@ -64,6 +64,38 @@ impl DataLines {
     }
 }
 
+/// Finds the last id in a stream.
+#[derive(Debug, Default)]
+pub(super) struct IdReader {
+    lines: LineSplitter,
+    field: FieldMatcher,
+    /// The value of the current line, if that is an id.
+    partial: Option<Vec<u8>>,
+    pub(super) id: Option<Vec<u8>>,
+}
+
+impl IdReader {
+    /// A longer id counts as empty, since few servers would accept it in a header.
+    const LEN_MAX: usize = 16 * 1024;
+
+    pub(super) fn feed(&mut self, mut chunk: &[u8]) {
+        while let Some((piece, end)) = self.lines.take_piece(&mut chunk) {
+            if let Some(value) = self.field.value_in(piece, ID_START) {
+                let partial = self.partial.get_or_insert_default();
+                partial.extend(value.iter().take(Self::LEN_MAX - partial.len()));
+            }
+            if end != PieceEnd::Line {
+                continue;
+            }
+            self.field = FieldMatcher::default();
+            if let Some(value) = self.partial.take() {
+                let id = value.strip_prefix(b" ").unwrap_or(&value);
+                self.id = Some(if value.len() < Self::LEN_MAX { id.to_vec() } else { Vec::new() });
+            }
+        }
+    }
+}
+
 /// Adds a prefix to every event id of a stream.
 #[derive(Debug, Default)]
 pub struct IdPrefixer {

@@ -7,6 +7,7 @@
 mod fields;
 mod framer;
 mod lines;
+mod oversized;
 mod reader;
 mod resume;
 
@@ -14,6 +15,7 @@ pub use fields::IdPrefixer;
 pub(crate) use fields::{DataChunk, DataLines};
 pub use framer::{EventBoundary, EventFramer, FramedChunk};
 pub(crate) use lines::take_line;
+pub use oversized::{OversizedEvent, TRUNCATION};
 pub use reader::{EventAssembler, EventReader, OwnedEvent, ReadEventError};
 pub use resume::{MessageSource, ResumableStream, SourceMessage, StreamStep};
 
@@ -84,13 +86,6 @@ pub fn split_events(chunk: &[u8]) -> impl Iterator<Item = SseEvent<'_>> {
         }
         None
     })
-}
-
-/// Returns the id of an incomplete event, if the id is on the first line and that line is complete.
-pub fn leading_event_id(mut partial: &[u8]) -> Option<&[u8]> {
-    let (line, line_break) = take_line(&mut partial);
-    let id = strip_bom(line).strip_prefix(b"id:")?;
-    (!line_break.is_empty()).then(|| id.strip_prefix(b" ").unwrap_or(id))
 }
 
 /// Returns the value of `line` if it is the field `name`. A bare name has an empty value.

@@ -48,7 +48,7 @@ impl Exchange {
                 self.notify(for_client(mount, json)).await;
             }
         }
-        Err(if messages.is_too_large { Failure::too_large() } else { Failure::unanswered() })
+        Err(messages.error.and_then(Failure::if_final).unwrap_or_else(Failure::unanswered))
     }
 }
 

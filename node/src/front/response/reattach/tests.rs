@@ -109,11 +109,21 @@ async fn oversized_response_is_not_followed_by_error() {
     ] {
         assert_eq!(received(&chunks, calls(), None).await, (chunks.concat(), false));
     }
-    // The oversized event may have been the response, so the stream is reset rather than risk a second one.
     let (text, reset) = received(&[&response, "\n\n"], calls(), Some(BodyError::Hop)).await;
-    assert_eq!((text, reset), (format!("{response}\n\n"), true));
+    assert_eq!((text, reset), (format!("{response}\n\n"), false));
     let (_, reset) = received(&[ANSWER, &response, "\n\n"], calls(), Some(BodyError::Hop)).await;
     assert!(!reset, "the answer had come before");
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_gets_one_answer_after_oversized_notification() {
+    let long = format!("data: {{\"method\":\"m\",\"params\":\"{}\"}}", "x".repeat(BUFFERED_LEN_MAX));
+    for error in [None, Some(BodyError::Upstream), Some(BodyError::Hop)] {
+        for (rest, errors) in [("x", 1), ("\n\n", 1), (&format!("\n\n{ANSWER}"), 0)] {
+            let (text, reset) = received(&[&long, rest], calls(), error).await;
+            assert_eq!((text.matches("-31001").count(), reset), (errors, false), "{rest:?} {error:?}");
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
