@@ -9,6 +9,7 @@ use proto::wire::{Record, StateRef};
 use ringway_bridge::is_translated;
 use ringway_http::cookies::Cookies;
 use ringway_http::headers::{Headers, SESSION_ID, name};
+use ringway_mcp::channel::ReadOnlyFlag;
 use ringway_merge::Ledger;
 use ringway_runtime::MutexExt;
 use ringway_upstream::{Replica, UNREACHABLE_ADDRESS};
@@ -61,6 +62,10 @@ impl UpstreamSession {
     /// Returns the reference to the server's durable state.
     pub(crate) fn state(&self) -> Option<&StateRef> {
         self.bridge_guard.as_ref()?.state.as_ref()
+    }
+
+    pub(crate) fn read_only_flag(&self) -> Option<&ReadOnlyFlag> {
+        self.bridge_guard.as_ref()?.has_only_read.as_ref()
     }
 
     pub(crate) fn has_stub(&self) -> bool {

@@ -73,6 +73,9 @@ impl Exchange {
             if self.deps.table.drain.holds_calls_of(&live) && is_call(request) {
                 return Err(MOVED); // the session is about to move
             }
+            if is_stream {
+                live.record_listener(&request.headers);
+            }
             live.record_credentials(&request.headers);
             live.record_protocol(&request.headers);
             is_inherited |= live.is_unconfirmed();

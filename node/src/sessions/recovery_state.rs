@@ -78,6 +78,8 @@ pub(super) struct RecoveryState {
     pub(super) called_at: AtomicU64,
     /// Whether the server has had a call that may have changed its state.
     pub(super) is_changed: AtomicBool,
+    /// Whether the session's stream leads only to a merger whose own client has no stream.
+    pub(super) is_unattended: AtomicBool,
     /// Whether the session is about to be handed over, so that new calls wait for its next owner.
     pub(super) is_leaving: AtomicBool,
     /// The deadline for a client to resume a call whose stream was cut short.
@@ -154,6 +156,7 @@ impl RecoveryState {
             asleep_count: Mutex::default(),
             called_at: AtomicU64::new(clock::coarse_now()),
             is_changed: AtomicBool::new(false),
+            is_unattended: AtomicBool::new(false),
             is_leaving: AtomicBool::new(false),
             resume_by: AtomicU64::new(0),
             sidecar_work: OnceLock::new(),

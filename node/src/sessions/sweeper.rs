@@ -6,11 +6,10 @@ use super::table::live::LiveSession;
 use crate::timers::BATCH_PAUSE;
 use proto::id::RouteId;
 use proto::wire::{GoneReason, NodeInfo, Phase};
-use ringway_host::{Durability, IdleServers, Need};
+use ringway_host::{IdleServers, Need};
 use ringway_log::SESSION;
 use ringway_upstream::Replica;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Visits the sessions in batches, so that requests get the table's lock in between.
@@ -109,10 +108,11 @@ impl Sweeper {
 
     fn may_evict(&self, live: &LiveSession, need: Need) -> bool {
         let state = live.upstream.as_ref().and_then(|upstream| upstream.state());
-        let is_saved = state.is_some_and(|state| !self.deps.backends.host().has_helpers(state.id));
-        let is_changed = live.recovery().is_changed.load(Ordering::Relaxed);
-        let durability = live.route().command().map(|command| Durability::of(command, is_saved, is_changed));
-        durability.is_some_and(|durability| need.allows(durability, live.recovery().time_since_call()))
+        let server =
+            live.server_facts(state.is_some_and(|state| self.deps.backends.host().has_helpers(state.id)));
+        live.route()
+            .command()
+            .is_some_and(|command| need.allows(command, server, live.recovery().time_since_call()))
             && self.is_saved(live)
     }
 }

@@ -2,7 +2,7 @@
 
 use proto::wire::{Refusal, StateContent, StateId};
 use ringway_http::response::Response;
-use ringway_mcp::channel::{CallGate, Channel};
+use ringway_mcp::channel::{CallGate, Channel, ReadOnlyFlag};
 pub(super) use ringway_mcp::channel::{ClientRequestInfo, ServerBoundMessage};
 use ringway_mcp::{self as mcp, Message};
 use ringway_merge::Ledger;
@@ -23,11 +23,20 @@ pub struct Pipe {
     /// Whether the pipe leads to a stub, so that another holder stops and moves the process.
     pub has_stub: bool,
     pub gate: Option<CallGate>,
+    pub has_only_read: Option<ReadOnlyFlag>,
 }
 
 impl Pipe {
     pub fn new(to: mpsc::Sender<ServerBoundMessage>, from: mpsc::Receiver<Message>) -> Self {
-        Self { to, from, needs_client_info: false, state: PipeState::None, has_stub: false, gate: None }
+        Self {
+            to,
+            from,
+            needs_client_info: false,
+            state: PipeState::None,
+            has_stub: false,
+            has_only_read: None,
+            gate: None,
+        }
     }
 }
 

@@ -144,6 +144,11 @@ impl Defaults {
         self.edition >= Edition::E2027_1
     }
 
+    /// Returns whether an idle server gives way to a newcomer exactly if the server loses nothing.
+    pub(super) fn evicts_by_loss(&self) -> bool {
+        self.edition >= Edition::E2027_1
+    }
+
     /// Returns whether a reference without a value is an error, instead of plain text.
     pub(super) fn requires_values(&self) -> bool {
         self.edition >= Edition::E2027_1

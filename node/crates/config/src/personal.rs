@@ -138,6 +138,8 @@ fn classify_command(command: &ChildCommand) -> Personal {
         memory_max: _,
         disk_max: _,
         is_pinned: _,
+        trusts_read_only: _,
+        protects_memory: _,
     } = command;
     let Home { mode, is_per_caller, files: _ } = home;
     let StatePolicy { scope, is_fallback: _, len_max: _, lag: _, retention: _, history: _, is_serial: _ } =

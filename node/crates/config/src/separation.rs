@@ -71,6 +71,9 @@ impl SeparationSettings {
                 Upstream::Stdio(command) => {
                     let command = Arc::make_mut(command);
                     command.has_affinity_per_caller = has_affinity_per_caller;
+                    command.protects_memory = defaults.evicts_by_loss();
+                    command.trusts_read_only =
+                        defaults.evicts_by_loss() && route.trust_annotations && !command.is_pinned;
                     self.apply_to_command(command, &route.path, route.auth.is_some(), node, defaults);
                 }
                 Upstream::Http(_) | Upstream::HttpSse(_) | Upstream::Merged => {}

@@ -99,6 +99,10 @@ pub struct ChildCommand {
     pub disk_max: Option<u64>,
     /// Whether running servers never move for balance.
     pub is_pinned: bool,
+    /// Whether a call of a tool with `readOnlyHint` leaves its server free to stop.
+    pub trusts_read_only: bool,
+    /// Whether `max_sessions` stops no server that keeps more in memory than in its saved state.
+    pub protects_memory: bool,
 }
 
 /// The pair of tools that save and restore a server's state.

@@ -1,7 +1,8 @@
 //! Drives the [`Machine`] of one process. A single task moves the messages, keeps the time and runs the saver.
 
 use crate::machine::{Ending, Machine, Output, Policy, Saving, Scope, SessionNumber};
-use crate::timers::SEND_TIMEOUT;
+use crate::process::ReadActivity;
+use crate::timers::{SEND_TIMEOUT, SILENCE_POLL};
 use proto::id::{NodeRef, Principal};
 use ringway_mcp::Message;
 use ringway_mcp::channel::{Channel, ServerBoundMessage};
@@ -13,7 +14,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::SystemTime;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, Sleep, sleep_until};
+use tokio::time::{Instant, Sleep, sleep_until, timeout};
 use tokio_util::sync::PollSender;
 
 /// Messages queued for a server before the sender blocks: at most 32 MiB with requests of 4 MiB.
@@ -95,6 +96,23 @@ impl Actor {
     /// Waits for a condition. Works only within the `saver` of [`Self::spawn`], which is polled after every change.
     pub(crate) async fn wait_until(&self, condition: impl Fn(&Machine) -> bool) {
         poll_fn(|_| if self.read(&condition) { Poll::Ready(()) } else { Poll::Pending }).await;
+    }
+
+    /// Shows the machine what a server that may hang is doing, until the process stops. Runs beside the saver.
+    pub(crate) async fn watch_silence(self: Arc<Self>, read_activity: ReadActivity) {
+        loop {
+            self.wait_until(|machine| machine.is_in_doubt() || machine.life.is_ending()).await;
+            if self.read(|machine| machine.life.is_ending()) {
+                return;
+            }
+            let is_over = |machine: &Machine| !machine.is_in_doubt() || machine.life.is_ending();
+            let read_activity = read_activity.clone();
+            if timeout(SILENCE_POLL, self.wait_until(is_over)).await.is_err()
+                && let Ok(activity) = tokio::task::spawn_blocking(move || read_activity()).await
+            {
+                self.update(|machine| machine.examine(activity));
+            }
+        }
     }
 
     /// Serves until the process has ended. Once `saver` has returned, the process stops without a last save.

@@ -1,14 +1,14 @@
 //! The node's interface to its stdio servers.
 
+use crate::machine::Visit;
 use crate::spares::Spares;
 use crate::stdio::probe::{Probes, SessionSupport};
 use crate::stdio::{Children, CommandHealth};
+use crate::stub::hub_stub;
 use crate::timers::QUEUE_TIME_MAX;
-use crate::{
-    Hubs, LaunchSpec, Launcher, Permits, Priority, Server, ServerState, StartError, Translate, stub,
-};
+use crate::{Hubs, LaunchSpec, Launcher, Permits, Priority, Server, ServerState, StartError, Translate};
 use crate::{Placement, remote};
-use proto::id::Principal;
+use proto::id::{Principal, RouteId};
 use proto::wire::{Reason, Refusal, StateContent, StateFailure, StateId, StateRef};
 use ringway_config::{AffinityKey, ChildCommand, Route, ServedRoutes};
 use ringway_mcp as mcp;
@@ -45,7 +45,7 @@ enum Source {
     New,
     Session(StateRef),
     /// A caller's or a shared process. The id is that of the session's record.
-    Hub(Principal, Option<StateId>),
+    Hub(Principal, StateId, Visit),
 }
 
 impl Host {
@@ -97,14 +97,14 @@ impl Host {
 
         let ServerPlan { launch, source, may_overflow } = plan;
         let started = match source {
-            Source::Hub(caller, record) => {
-                let id = record.unwrap_or_else(random_state_id);
-                let channel = stub(self.hubs.clone(), launch, caller, self.translate);
+            Source::Hub(caller, id, visit) => {
+                let channel = hub_stub(self.hubs.clone(), launch, caller, visit, self.translate);
                 return Ok(Server {
                     channel,
                     state: ServerState::Durable(id, StateContent::RecordOnly),
                     has_stub: true,
                     gate: None,
+                    has_only_read: None,
                 });
             }
             Source::Session(state) => Box::pin(remote::resume(&self.hubs, &launch, Some(&state))).await,
@@ -169,6 +169,11 @@ impl Host {
         self.launcher.has_helpers(id)
     }
 
+    /// Returns a route's current command.
+    pub fn command(&self, route: RouteId) -> Option<Arc<ChildCommand>> {
+        self.launcher.command(&self.launcher.route_path(route)?)
+    }
+
     pub fn permits(&self) -> &Permits {
         &self.launcher.permits
     }
@@ -211,15 +216,18 @@ impl ServerPlan {
             Some(state) => state.content == StateContent::RecordOnly,
             None => command.state.outlives_sessions() || (command.state_content().is_some() && is_modern),
         };
-        let record = request.state.map(|state| state.id);
+        let hub = |caller: Option<Principal>| {
+            let record = request.state.map_or_else(random_state_id, |state| state.id);
+            // With save tools, the session's owner gives the notice itself.
+            let is_returning = request.state.is_some() && command.state_tools.is_none();
+            let visit = Visit { session: (!is_modern).then_some(record), is_returning };
+            Source::Hub(caller.unwrap_or(Principal(record.0)), record, visit)
+        };
         let source = match (request.caller, request.state) {
             // Each anonymous session is a separate caller, identified by the record's id, which stays the same when the
             // session moves.
-            (Some(Principal::ANYONE), _) if uses_hub && !is_modern => {
-                let record = record.unwrap_or_else(random_state_id);
-                Source::Hub(Principal(record.0), Some(record))
-            }
-            (Some(caller), _) if uses_hub => Source::Hub(caller, record),
+            (Some(Principal::ANYONE), _) if uses_hub && !is_modern => hub(None),
+            (Some(caller), _) if uses_hub => hub(Some(caller)),
             (_, Some(state)) => Source::Session(state.clone()),
             (_, None) if launch.env.is_empty() => Source::Spare,
             (_, None) => Source::New,

@@ -164,6 +164,7 @@ impl Hubs {
         if let Some((actor, began)) = &*latest {
             let is_compatible = actor.update(|machine| machine.admit(&mut policy, &join));
             if is_compatible && let Some(attachment) = actor.attach(join.caller) {
+                actor.update(|machine| machine.record_visit(&join));
                 return Ok(self.with_start_failure(attachment, launch, *began));
             }
             if join.is_passive && actor.read(Machine::has_sessions) {
@@ -212,6 +213,7 @@ impl Hubs {
             permit = making_room => permit?,
         };
 
+        policy.has_predecessor = volume.draft().await.head.changes > 0;
         let began = Instant::now();
         let started = match self.launcher.start(&launch, policy, join.caller, Some(volume), permit).await {
             Err(error @ StartError::State(StateError::Io(_))) if is_shared => {
@@ -220,6 +222,7 @@ impl Hubs {
             }
             started => started?,
         };
+        started.actor.update(|machine| machine.record_visit(&join));
         *latest = Some((started.actor.clone(), began));
         ringway_runtime::spawn(self.clone().watch(id, launch.clone(), started.actor, slot.clone()));
         Ok(self.with_start_failure(started.attachment, launch, began))
@@ -419,8 +422,7 @@ impl IdleServers for Hubs {
 /// Returns the idle time of a process that may be stopped.
 fn evictable_for(machine: &Machine, need: Need) -> Option<Duration> {
     let time = machine.idle_time(Instant::now())?;
-    need.allows(machine.durability(), if machine.has_sessions() { time } else { Duration::MAX })
-        .then_some(time)
+    need.allows(&machine.policy.command, machine.facts(), time).then_some(time)
 }
 
 /// Returns whether a reload must restart a server. A shared server may never be without sessions, and would otherwise

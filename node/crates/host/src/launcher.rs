@@ -9,8 +9,8 @@ use super::saver::SavedProcess;
 use proto::id::{Principal, RouteId};
 use proto::wire::{StateContent, StateId, StateRef};
 use ringway_config::ChildCommand;
-use ringway_mcp::channel::{CallGate, Channel};
-use ringway_runtime::MutexExt;
+use ringway_mcp::channel::{CallGate, Channel, ReadOnlyFlag};
+use ringway_runtime::{MutexExt, boxed};
 use ringway_state::{Checkout, DiskSpace, OpenMode, StateError, States, Volume, random_state_id};
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -30,6 +30,8 @@ pub struct Server {
     pub has_stub: bool,
     /// Set for a session's own process at another node.
     pub gate: Option<CallGate>,
+    /// `None` behind a stub.
+    pub has_only_read: Option<ReadOnlyFlag>,
 }
 
 /// Whether and how a server's state is saved.
@@ -67,7 +69,14 @@ pub(super) struct Started {
 
 impl From<Started> for Server {
     fn from(started: Started) -> Self {
-        Self { channel: started.attachment.channel, state: started.state, has_stub: false, gate: None }
+        let has_only_read = Some(started.actor.read(|machine| machine.policy.has_only_read.clone()));
+        Self {
+            channel: started.attachment.channel,
+            state: started.state,
+            has_stub: false,
+            gate: None,
+            has_only_read,
+        }
     }
 }
 
@@ -252,6 +261,7 @@ impl Launcher {
             self.track_shared_server(&launch.route, &control, actor.clone());
         }
         let caller = control.caller.clone();
+        let watcher = actor.clone().watch_silence(control.activity.clone());
         let process = SavedProcess {
             actor: actor.clone(),
             control,
@@ -266,7 +276,7 @@ impl Launcher {
                 (ServerState::IfOffered(offer), saver)
             }
         };
-        actor.clone().spawn(channel, saver);
+        actor.clone().spawn(channel, boxed(async { _ = tokio::join!(saver, watcher) }));
         Ok(Started { actor, attachment, state, caller })
     }
 

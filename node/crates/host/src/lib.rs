@@ -35,7 +35,8 @@ pub use host::{Host, ServerPlan};
 pub use hubs::Hubs;
 pub use launcher::{Launcher, Server, ServerState, StateOffer};
 pub use permits::{
-    Counters, Cpu, Durability, IdleServers, Memory, Meter, Need, Permit, Permits, Priority, QUEUE_TIME_MAX,
+    Clients, Counters, Cpu, Durability, IdleServers, Memory, Meter, Need, Permit, Permits, Priority,
+    QUEUE_TIME_MAX, ServerFacts,
 };
 pub use placement::{Neighbors, Placement};
 pub use process::{ChildControl, LaunchSpec, Overrun, Spawner, StartError};

@@ -1,7 +1,7 @@
 //! The frames between a session's node and the node that runs its server. Their bytes are part of the wire format.
 
 use crate::actor::{Attachment, INPUT_CAPACITY, OUTPUT_CAPACITY};
-use crate::machine::{Ending, Output};
+use crate::machine::{Ending, Output, Visit};
 use crate::process::StartError;
 use crate::profile::Profile;
 use crate::remote::RemoteRequest;
@@ -48,6 +48,9 @@ pub(crate) struct JoinRequest {
     /// `None` if the session's node follows no (further) [`JoinError::StartAt`], as nodes before 0.5.0 don't.
     #[serde(default)]
     pub(crate) search: Option<RoomSearch>,
+    /// Since 0.6.0.
+    #[serde(default)]
+    pub(crate) visit: Visit,
 }
 
 /// The progress of a session's search for a node that starts its server.

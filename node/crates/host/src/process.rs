@@ -5,6 +5,7 @@ use proto::id::Principal;
 use proto::wire::{Limit, Reason, StartFailure, StateContent, StateLabel};
 use ringway_config::ChildCommand;
 use ringway_mcp::channel::Channel;
+use ringway_os::sys::Activity;
 use ringway_runtime::BoxFuture;
 use ringway_state::{Processes, StateError};
 use std::collections::BTreeMap;
@@ -45,9 +46,13 @@ pub trait Spawner: Debug + Send + Sync {
     fn record_shared_start_failure(&self, launch: &LaunchSpec, cause: StartFailure);
 }
 
+/// Returns what a child's processes are doing. Blocks.
+pub(crate) type ReadActivity = Arc<dyn Fn() -> Activity + Send + Sync>;
+
 /// Pauses, kills or awaits the processes of one child.
 pub struct ChildControl {
     pub processes: Arc<dyn Processes>,
+    pub activity: ReadActivity,
     /// Cancelled when no process is left.
     pub ended: CancellationToken,
     /// Set before the child's output closes, if a limit has ended the child.

@@ -99,6 +99,7 @@ pub(crate) async fn resume(
                 channel,
                 state: state.map_or(ServerState::Unsaved, |state| ServerState::Durable(state.id, content)),
                 has_stub: true,
+                has_only_read: None,
                 gate: Some(gate),
             }
         }

@@ -6,8 +6,8 @@ mod peer;
 use crate::actor::{Attachment, INPUT_CAPACITY, OUTPUT_CAPACITY};
 use crate::hubs::Hubs;
 use crate::link::{Cause, Explanation, JoinError, JoinRequest};
-use crate::machine::Ending;
-use crate::permits::Priority;
+use crate::machine::{Ending, Visit};
+use crate::permits::{Durability, Priority};
 use crate::process::LaunchSpec;
 use crate::profile::{Profile, downgrade_response};
 use crate::remote::{self, Placed};
@@ -41,7 +41,18 @@ pub type Translate = fn(Bytes, Channel) -> BoxFuture<'static, Option<Channel>>;
 
 /// Returns a channel to the caller's server. The first request opens the connection.
 pub fn stub(hubs: Arc<Hubs>, launch: LaunchSpec, caller: Principal, translate: Translate) -> Channel {
-    spawn(hubs, launch, caller, Target::Hub(translate), None)
+    hub_stub(hubs, launch, caller, Visit::default(), translate)
+}
+
+/// Like [`stub`], for a client that may have used the server through another stub.
+pub(crate) fn hub_stub(
+    hubs: Arc<Hubs>,
+    launch: LaunchSpec,
+    caller: Principal,
+    visit: Visit,
+    translate: Translate,
+) -> Channel {
+    spawn(hubs, launch, caller, visit, Target::Hub(translate), None)
 }
 
 /// Returns a channel to a session's own server, whose `first` process runs at another node.
@@ -53,7 +64,17 @@ pub(crate) fn session_stub(
 ) -> (Channel, CallGate) {
     let (peer, watched) = watch::channel(first.peer);
     let gate = peer::gate(hubs.clone(), watched);
-    (spawn(hubs, launch, Principal::ANYONE, Target::Session(OwnProcess { state, peer }), Some(first)), gate)
+    (
+        spawn(
+            hubs,
+            launch,
+            Principal::ANYONE,
+            Visit::default(),
+            Target::Session(OwnProcess { state, peer }),
+            Some(first),
+        ),
+        gate,
+    )
 }
 
 enum Target {
@@ -79,6 +100,7 @@ fn spawn(
     hubs: Arc<Hubs>,
     launch: LaunchSpec,
     caller: Principal,
+    visit: Visit,
     target: Target,
     first: Option<Attachment>,
 ) -> Channel {
@@ -91,6 +113,7 @@ fn spawn(
         is_for_listener: launch.priority == Priority::Listener,
         can_translate: true,
         search: None,
+        visit,
     };
     let stub = Stub {
         hubs,
@@ -103,6 +126,7 @@ fn spawn(
         settings: BTreeMap::new(),
         pending: Vec::new(),
         successor_work: None,
+        unreported_loss: None,
     };
 
     ringway_runtime::spawn(async move {
@@ -151,6 +175,8 @@ struct Stub {
     pending: Vec<(Id, Message)>,
     /// The work begun since the latest reconnect, if there was one. Other work may have been lost with its server.
     successor_work: Option<WorkTracker>,
+    /// What the session's own process has lost in a restart. A hub reports that itself.
+    unreported_loss: Option<&'static str>,
 }
 
 impl Stub {
@@ -178,6 +204,11 @@ impl Stub {
                     return None;
                 }
                 Ok(Ending::Released | Ending::Moved | Ending::Broken) => {
+                    if matches!(self.target, Target::Session(OwnProcess { state: Some(_), .. }))
+                        && self.join.visit.is_returning
+                    {
+                        self.unreported_loss = Durability::when_changed(&self.launch.command, true).loss();
+                    }
                     let work = self.successor_work.insert(WorkTracker::default());
                     for (id, request) in &self.pending {
                         work.on_request(|| id.clone(), request, Instant::now());
@@ -279,7 +310,8 @@ impl Stub {
 
     async fn open_translator(&self, initialize: &Bytes) -> Option<Channel> {
         let Target::Hub(translate) = self.target else { return None };
-        let server = stub(self.hubs.clone(), self.launch.clone(), self.join.caller, translate);
+        let server =
+            hub_stub(self.hubs.clone(), self.launch.clone(), self.join.caller, self.join.visit, translate);
         timeout(self.launch.command.start_timeout, translate(initialize.clone(), server)).await.ok()?
     }
 
@@ -380,6 +412,17 @@ impl Stub {
             message = lost;
         }
 
+        if let Some(description) = self.unreported_loss
+            && self
+                .pending
+                .iter()
+                .any(|(_, call)| call.method() == Method::CallTool && message.responds_to(call))
+            && let Some(flagged) = mcp::loss::flagged(&message)
+        {
+            (message, self.unreported_loss) = (flagged, None);
+            self.output.send(mcp::loss::notice(description)).await.ok()?;
+        }
+
         let is_expected = match message.kind() {
             Kind::Response { id } => self.remove_pending(&Id::from_raw(id)),
             Kind::Notification(NotificationTarget::Cancelled(id)) if self.initialize.is_none() => {
@@ -394,7 +437,10 @@ impl Stub {
     }
 
     fn remove_pending(&mut self, id: &Id) -> bool {
-        self.pending.extract_if(.., |(pending, _)| pending == id).count() > 0
+        let removed = self.pending.extract_if(.., |(pending, _)| pending == id).last();
+        self.join.visit.is_returning |=
+            removed.as_ref().is_some_and(|(_, call)| call.method() == Method::CallTool);
+        removed.is_some()
     }
 
     /// Records the parts of a client's message that may have to be replayed.

@@ -23,6 +23,13 @@ pub(crate) const CANCEL_DELAY: Duration = Duration::from_secs(2);
 pub(crate) const CANCELLED_WRITES: Duration = Duration::from_millis(1_500);
 /// How much longer a cancelled call is assumed to send messages.
 pub(crate) const CANCELLED_LINGER: Duration = Duration::from_millis(58_500);
+/// How often a server that leaves a ping unanswered is examined.
+pub(crate) const SILENCE_POLL: Duration = Duration::from_secs(1);
+/// For how long a server must have been able to answer a ping before it counts as hung. A server with one thread can
+/// finish a cancelled call in that time, and the next call still succeeds before clients give up, after 30 s.
+pub(crate) const HUNG_AFTER: Duration = Duration::from_secs(10);
+/// The CPU time in which any server can answer a ping: the SDKs need a few milliseconds.
+pub(crate) const PING_CPU_TIME: Duration = Duration::from_millis(200);
 /// Timeout for a server's request that blocks other sessions, since a client may vanish without ending its session.
 pub(crate) const QUESTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a shared server's request is held. If the running call ends meanwhile, the request came from elsewhere.

@@ -158,6 +158,11 @@ impl Client {
         self.gateway.route(RouteId::from_path(member)).is_none_or(|route| route.is_personal())
     }
 
+    pub(crate) fn trusts_read_only(&self, member: &str) -> bool {
+        let Some(route) = self.gateway.route(RouteId::from_path(member)) else { return false };
+        !route.keeps_state() && route.command().is_some_and(|command| command.trusts_read_only)
+    }
+
     pub(crate) fn is_stdio(&self, member: &str) -> bool {
         self.gateway.route(RouteId::from_path(member)).is_some_and(|route| route.command().is_some())
     }

@@ -3,6 +3,7 @@
 //! A recorded member session belongs to the record: it outlives the merger, and the node deletes it when the merged
 //! session ends. The merger deletes the others when it stops.
 
+use crate::attendance::Attendance;
 use crate::capabilities::CALLED;
 use crate::encodings::{decode_member, encode_member};
 use crate::gateway::BoxFuture;
@@ -16,6 +17,7 @@ type Save = Box<dyn Fn(Arc<Ledger>) -> BoxFuture<()> + Send + Sync>;
 pub struct Ledger {
     entries: Mutex<Entries>,
     save: OnceLock<Save>,
+    pub attendance: Attendance,
 }
 
 /// Both lists share the entries that are unchanged since the last commit.
@@ -56,7 +58,7 @@ impl Ledger {
     pub(crate) fn new(recorded: &[MemberSession]) -> Self {
         let recorded: Vec<_> = recorded.iter().map(decode_member).map(Arc::new).collect();
         let entries = Entries { current: recorded.clone(), recorded };
-        Self { entries: Mutex::new(entries), save: OnceLock::new() }
+        Self { entries: Mutex::new(entries), save: OnceLock::new(), attendance: Attendance::default() }
     }
 
     /// Returns the member sessions, which the caller must store in the record.

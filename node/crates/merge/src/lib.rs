@@ -25,6 +25,7 @@
 //! | [`timers`] | lists every duration, with its reason |
 
 mod absent;
+mod attendance;
 mod cache_key;
 mod cached_lists;
 mod calls;
@@ -74,6 +75,7 @@ mod upkeep;
 mod uris;
 mod watched;
 
+pub use attendance::{Attendance, is_unattended};
 pub use cache_key::can_prepare;
 pub use gateway::{BoxFuture, CallerRejected, Client, Gateway, MemberEvent, MemberRequest};
 pub use interner::share_list;

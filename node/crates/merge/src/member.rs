@@ -1,6 +1,7 @@
 //! The state of one member, and the HTTP requests to its route.
 
 use crate::absent::AbsentMember;
+use crate::attendance::mark_unattended;
 use crate::challenge::LastChallenge;
 use crate::context::{Context, Outgoing};
 use crate::gateway::{MemberEvent, MemberRequest};
@@ -304,9 +305,13 @@ impl Member {
         session: Option<&MemberSession>,
         headers: &Arc<Headers>,
         last_event_id: Option<&HeaderValue>,
+        is_attended: bool,
     ) -> Response {
         let client = &self.context.client;
         let mut request = client.request(Method::GET, &self.path, session, headers);
+        if !is_attended {
+            mark_unattended(&mut request.headers);
+        }
         if let Some(id) = last_event_id {
             request.headers.insert(LAST_EVENT_ID, id.clone());
         }

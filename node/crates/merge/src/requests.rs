@@ -139,7 +139,8 @@ impl Member {
                     resumed_after = position;
                 }
                 StreamStep::Connect => {
-                    let response = Box::pin(self.get(session, &request.headers, position.as_ref())).await;
+                    let response =
+                        Box::pin(self.get(session, &request.headers, position.as_ref(), true)).await;
                     if !response.status().is_success() {
                         return Err(Failure::unanswered());
                     }

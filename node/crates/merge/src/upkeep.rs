@@ -318,11 +318,24 @@ async fn listen(member: &Member, session: &Arc<MemberSession>) {
     let mut stream = ResumableStream::new(LISTEN_PAUSE_MIN, LISTEN_PAUSE_MAX);
     let mut attempted_at = Instant::now();
     let mut is_down = false;
+    let mut is_attended = true;
+    let watch_client = |is_attended| Box::pin(context.ledger.attendance.changed_from(is_attended));
+    let mut client_change = context.client.trusts_read_only(&member.path).then(|| watch_client(true));
     loop {
         if !stream.is_attached() && attempted_at.elapsed() >= STABLE_AFTER {
             stream.reset_backoff();
         }
-        match stream.next().await {
+        let step = tokio::select! {
+            biased;
+            step = stream.next() => step,
+            Some(()) = async { client_change.as_mut()?.await; Some(()) } => {
+                stream.detach();
+                is_attended = !is_attended;
+                client_change = Some(watch_client(is_attended));
+                StreamStep::Connect
+            }
+        };
+        match step {
             StreamStep::Connect => {
                 member.expire_lists();
                 attempted_at = Instant::now();
@@ -337,7 +350,8 @@ async fn listen(member: &Member, session: &Arc<MemberSession>) {
         }
 
         let headers = context.latest_headers();
-        let response = Box::pin(member.get(Some(session), &headers, stream.last_event_id.as_ref())).await;
+        let response =
+            Box::pin(member.get(Some(session), &headers, stream.last_event_id.as_ref(), is_attended)).await;
         if is_lost(session, &response) {
             return member.mark_lost(session);
         }

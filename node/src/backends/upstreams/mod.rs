@@ -15,11 +15,12 @@ use ringway_bridge::{
 };
 use ringway_config::{ChildCommand, Route, Upstream};
 use ringway_host::stdio::probe::SessionSupport;
-use ringway_host::{Durability, Host, IdleServers, Need, Server, ServerPlan, ServerState};
+use ringway_host::{Clients, Host, IdleServers, Need, Server, ServerFacts, ServerPlan, ServerState};
 use ringway_http::cookies::Cookies;
 use ringway_http::headers::SESSION_ID;
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
+use ringway_mcp::channel::ReadOnlyFlag;
 use ringway_mcp::open_work::OpenWork;
 use ringway_merge::{Gateway, Ledger};
 use ringway_os::clock;
@@ -48,6 +49,7 @@ pub(crate) struct BridgedSessionGuard {
     pub(super) session: Box<str>,
     pub(crate) state: Option<StateRef>,
     pub(super) has_stub: bool,
+    pub(super) has_only_read: Option<ReadOnlyFlag>,
     /// The member sessions, if the session is merged.
     pub(crate) ledger: Option<Arc<Ledger>>,
 }
@@ -87,6 +89,7 @@ impl Upstreams {
                 session: session.into(),
                 state,
                 has_stub,
+                has_only_read: self.bridges.read_only_flag(session),
                 ledger,
             }
         });
@@ -235,8 +238,13 @@ impl Upstreams {
     }
 
     fn idlest_caller(&self, route: RouteId, need: Need) -> Option<(Duration, Principal)> {
-        self.callers.idlest(route, |is_changed, idle_time| {
-            need.allows(if is_changed { Durability::Unsaved } else { Durability::Unchanged }, idle_time)
+        let command = self.host.command(route).unwrap_or_default();
+        self.callers.idlest(route, |usage, idle_time| {
+            let clients = Clients::OnlySessionless;
+            // A subscription is a running call, so an idle server has no stream.
+            let server =
+                ServerFacts { is_saved: false, has_helpers: false, usage, clients, has_stream: false };
+            need.allows(&command, server, idle_time)
         })
     }
 
@@ -278,5 +286,11 @@ fn into_pipe(server: Server) -> Pipe {
         ServerState::IfOffered(offer) => PipeState::IfOffered(Box::new(|| offer.accept())),
         ServerState::Unsaved => PipeState::None,
     };
-    Pipe { state, has_stub: server.has_stub, gate: server.gate, ..server.channel.into() }
+    Pipe {
+        state,
+        has_stub: server.has_stub,
+        has_only_read: server.has_only_read,
+        gate: server.gate,
+        ..server.channel.into()
+    }
 }

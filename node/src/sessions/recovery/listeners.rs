@@ -26,6 +26,9 @@ impl SessionRecovery {
         request: &RoutedRequest,
     ) -> Option<AbortOnDropHandle<()>> {
         let cause = live.recovery().sleep_cause().filter(|cause| *cause != SleepCause::Unneeded)?;
+        if cause == SleepCause::Evicted && live.recovery().is_unattended.load(Ordering::Relaxed) {
+            return None;
+        }
         let prober =
             Prober { is_for_listener: true, ..Prober::new(&self.deps.backends, live.route(), request) };
         Some(AbortOnDropHandle::new(ringway_runtime::spawn(self.clone().wake(live.clone(), cause, prober))))

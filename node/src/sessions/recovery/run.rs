@@ -12,11 +12,12 @@ use crate::sessions::responses::loss_notice;
 use crate::sessions::table::live::LiveSession;
 use hyper::header;
 use proto::protocol::OnLoss;
-use proto::wire::{GoneReason, Ms, Reason, Record, Refusal};
+use proto::wire::{GoneReason, Ms, Reason, Record, Refusal, StateContent};
 use ringway_config::Route;
 use ringway_decisions::link::{
     Evidence, LinkRules, Observation, Repair, RepairAction, RepairOutcome, RepairPolicy,
 };
+use ringway_host::Durability;
 use ringway_http::headers::AsFieldValue;
 use ringway_mcp::{Message, Method, format_event};
 use ringway_metrics::LossLabels;
@@ -298,10 +299,12 @@ impl RepairRun {
             return None; // the server keeps nothing for a session
         }
         if !self.record.has_state() {
-            return self.record.current_upstream.as_ref().map(|_| "and its state for this session is lost");
+            return self.record.current_upstream.as_ref().and(Durability::Unsaved.loss());
         }
-        let has_save_tool = self.route().command().is_some_and(|command| command.state_tools.is_some());
-        has_save_tool.then_some("with only the state that its save tool exported")
+        let durability = Durability::when_changed(self.route().command()?, true);
+        // Only a hub knows whether its process has restarted, and it tells the session itself.
+        let has_hub = self.record.state().is_some_and(|state| state.content == StateContent::RecordOnly);
+        durability.loss().filter(|_| !has_hub || durability == Durability::Exported)
     }
 
     fn end(&self, evidence: Evidence) -> Refusal {

@@ -10,13 +10,14 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use hyper::header::HeaderValue;
 use proto::id::Nonce;
-use proto::protocol::OnLoss;
 use proto::wire::{Ms, Record, SessionOrigin};
 use ringway_config::Route;
 use ringway_decisions::link::LinkState;
+use ringway_host::{Clients, ServerFacts};
 use ringway_http::body::{Stage, StageEffect};
 use ringway_http::headers::{CALLER_VALUES, Headers, KnownName, PROTOCOL_VERSION, name};
 use ringway_mcp as mcp;
+use ringway_mcp::channel::Usage;
 use ringway_os::clock;
 use ringway_runtime::MutexExt;
 use ringway_upstream::Replica;
@@ -166,14 +167,25 @@ impl LiveSession {
         }
     }
 
-    /// Returns whether the session has a stdio server that can be stopped without losing state.
-    pub(in crate::sessions) fn can_stop_losslessly(&self) -> bool {
-        let route = self.route.load();
-        let (Some(command), Some(upstream)) = (route.command(), &self.upstream) else { return false };
-        // State that is saved through tools doesn't count, since the tools may cover only part of it.
-        let is_saved = upstream.state().is_some() && command.state_tools.is_none();
-        let is_unchanged = !self.recovery().is_changed.load(Ordering::Relaxed);
-        route.on_loss == OnLoss::Reinitialize && (is_saved || is_unchanged || command.sleep_after.is_some())
+    /// Records who reads the stream that a request with these headers opens.
+    pub(in crate::sessions) fn record_listener(&self, headers: &Headers) {
+        if let Some(recovery) = self.recovery.get() {
+            recovery.is_unattended.store(ringway_merge::is_unattended(headers), Ordering::Relaxed);
+        }
+    }
+
+    /// Describes the session's stdio server.
+    pub(in crate::sessions) fn server_facts(&self, has_helpers: bool) -> ServerFacts {
+        let (upstream, recovery) = (self.upstream.as_ref(), self.recovery());
+        let has_calls = recovery.is_changed.load(Ordering::Relaxed);
+        ServerFacts {
+            is_saved: upstream.is_some_and(|upstream| upstream.state().is_some()),
+            has_helpers,
+            usage: Usage::of(has_calls, upstream.and_then(UpstreamSession::read_only_flag)),
+            clients: Clients::Sessions,
+            has_stream: self.streams.load(Ordering::Relaxed) > 0
+                && !recovery.is_unattended.load(Ordering::Relaxed),
+        }
     }
 
     /// Returns whether the session was inherited, and its upstream has not responded to this node yet.

@@ -5,6 +5,7 @@ use super::state::is_settled;
 use super::{SessionTable, TableEntries};
 use crate::sessions::recovery_state::SleepCause;
 use proto::id::RouteId;
+use proto::protocol::OnLoss;
 use ringway_runtime::MutexExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -39,7 +40,7 @@ impl SessionTable {
         Some(idlest(&self.entries.locked(), Some(route), filter)?.recovery().time_since_call())
     }
 
-    /// Disconnects the longest-idle session that matches `filter` and loses nothing, even if it has a stream.
+    /// Disconnects the longest-idle session that matches `filter` and can wake again.
     /// Returns the session as it was, and as it is now.
     pub(in crate::sessions) fn evict_idlest(
         &self,
@@ -102,7 +103,7 @@ fn idlest(
 ) -> Option<Arc<LiveSession>> {
     let may_sleep = |live: &&Arc<LiveSession>| {
         route.is_none_or(|route| route == live.route.load().id)
-            && live.can_stop_losslessly()
+            && live.route.load().on_loss == OnLoss::Reinitialize
             && filter(live)
             && can_sleep(entries, live)
     };

@@ -28,6 +28,7 @@ use ringway_http::body::full;
 use ringway_http::headers::{Headers, LAST_EVENT_ID, PROTOCOL_VERSION, SESSION_ID};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
+use ringway_mcp::channel::ReadOnlyFlag;
 use ringway_mcp::open_work::OpenWork;
 use ringway_mcp::{self as mcp, Calls};
 use ringway_merge::Ledger;
@@ -160,6 +161,10 @@ impl Bridges {
     /// Returns the id and kind of the durable state of a session's server.
     pub fn state(&self, session: &str) -> Option<(StateId, StateContent)> {
         self.sessions.get(session)?.durable_state.get().copied()
+    }
+
+    pub fn read_only_flag(&self, session: &str) -> Option<ReadOnlyFlag> {
+        self.sessions.get(session)?.has_only_read.clone()
     }
 
     /// Returns whether the session's pipe [leads to a stub](Pipe::has_stub).

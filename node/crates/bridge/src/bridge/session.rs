@@ -11,10 +11,10 @@ use crate::pipe::{ClientRequestInfo, Pipe, PipeState, ServerBoundMessage};
 use crate::timers::{ACCEPT_TIMEOUT, NOTIFY_TIMEOUT};
 use bytes::Bytes;
 use proto::wire::{StateContent, StateId};
-use ringway_http::body::full;
+use ringway_http::body::{full, with_guard};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
-use ringway_mcp::channel::CallGate;
+use ringway_mcp::channel::{CallGate, ReadOnlyFlag};
 use ringway_mcp::open_work::{OpenWork, WorkTracker};
 use ringway_mcp::{self as mcp, INTERNAL_ERROR, Id, Kind, Message, Method, NotificationTarget};
 use ringway_merge::Ledger;
@@ -35,6 +35,7 @@ pub(super) struct BridgedSession {
     needs_client_info: bool,
     pub(super) has_stub: bool,
     gate: Option<CallGate>,
+    pub(super) has_only_read: Option<ReadOnlyFlag>,
     /// The id and kind of the server's durable state.
     pub(super) durable_state: OnceLock<(StateId, StateContent)>,
     pub(super) ledger: OnceLock<Arc<Ledger>>,
@@ -95,9 +96,15 @@ impl BridgedSession {
     pub(super) fn start(tag: u32, pipe: Pipe) -> (Arc<Self>, impl Future<Output = ()> + Send + 'static) {
         let streams = Streams::new(tag, Instant::now());
         let state = BridgedSessionState { to_server: Some(pipe.to), streams, ..Default::default() };
-        let Pipe { needs_client_info, has_stub, gate, .. } = pipe;
-        let session =
-            Arc::new(Self { state: Mutex::new(state), needs_client_info, has_stub, gate, ..Self::default() });
+        let Pipe { needs_client_info, has_stub, gate, has_only_read, .. } = pipe;
+        let session = Arc::new(Self {
+            state: Mutex::new(state),
+            needs_client_info,
+            has_stub,
+            gate,
+            has_only_read,
+            ..Self::default()
+        });
         (session.clone(), session.read_loop(pipe.from, pipe.state))
     }
 
@@ -253,7 +260,11 @@ impl BridgedSession {
             ListenOutcome::Stream(stream, reader) => {
                 let priming_event = state.streams.priming_event(stream).filter(|_| last_event.is_none());
                 let reader = StreamReaderHandle { session: self.clone(), stream, reader };
-                session_events(StreamKind::Listener, reader, priming_event)
+                let events = session_events(StreamKind::Listener, reader, priming_event);
+                match self.ledger.get() {
+                    Some(ledger) => events.map(|body| with_guard(body, ledger.attendance.attend())),
+                    None => events,
+                }
             }
             // All clients treat 405 as the end, whereas they retry an empty stream forever.
             ListenOutcome::Over => reject(RejectReason::Method, &mcp::Calls::None),

@@ -83,6 +83,20 @@ fn auth_on_any_route_separates_the_users_of_every_command() {
 }
 
 #[test]
+fn only_new_edition_evicts_by_loss() {
+    for (edition, setting, expected) in [
+        ("2027", "trust_annotations = true", (false, false)),
+        ("2027.1", "", (true, true)),
+        ("2027.1", "trust_annotations = false", (false, true)),
+        ("2027.1", "rebalance = false", (false, true)),
+    ] {
+        let config = config(&format!("edition = {edition}"), &[STDIO, setting]);
+        let command = config.routes[0].command().expect("a command");
+        assert_eq!((command.trusts_read_only, command.protects_memory), expected, "{edition} {setting}");
+    }
+}
+
+#[test]
 fn released_edition_warns_of_a_missing_sandbox() {
     let released = config("edition = 2027", &[STDIO, PROXY, "state = true"]);
     assert!(!released.routes[0].is_sandboxed());

@@ -31,6 +31,10 @@ pub(super) enum Purpose {
     /// Polls the task that the call with this number has started.
     Poll(u64),
     List(Method),
+    /// Asks whether the server hangs.
+    Inquiry,
+    /// Asks which tools only read.
+    Annotations,
 }
 
 /// What a request waits for.
@@ -118,6 +122,8 @@ pub(crate) struct Call {
     pub(super) subject: Option<String>,
     /// Whether no other call may overlap this work. Set once the call is abandoned, or has started a task.
     pub(super) is_exclusive: bool,
+    /// Whether the request was sent to a server that may hang, so that its response ends the doubt.
+    pub(super) follows_inquiry: bool,
 }
 
 impl Call {
@@ -139,6 +145,7 @@ impl Call {
             needs_own_era: false,
             subject: None,
             is_exclusive: false,
+            follows_inquiry: false,
         }
     }
 

@@ -131,7 +131,7 @@ impl Machine {
         let outgrown = self.era.is_outgrown.then_some(RequiredEra::Sessionless);
         next.required_era = needs_session.then_some(RequiredEra::Session).or(outgrown);
 
-        // A process that has outlived its sessions must not pass on old settings, old roots or a hang.
+        // A process that has outlived its sessions must not pass on old settings or old roots.
         let has_sessions = self.sessions.keys().any(|session| !self.is_sessionless(*session));
         let has_old_settings =
             next.command != *command || (next.resolved.is_some() && next.resolved != self.policy.resolved);
@@ -139,8 +139,7 @@ impl Machine {
             && self.era.is_initialized
             && declares(profile, "roots")
             && !declares(client, "roots");
-        let may_be_hung = self.life.may_be_hung && client.has_session();
-        if (has_old_settings || has_old_roots || may_be_hung) && !has_sessions && !join.is_passive {
+        if (has_old_settings || has_old_roots) && !has_sessions && !join.is_passive {
             return false;
         }
 

@@ -17,7 +17,7 @@ impl Machine {
             Kind::Request { .. } => return self.enqueue(session, message),
             Kind::Notification(NotificationTarget::Cancelled(id)) => {
                 self.cancel(|call| call.is_from(session) && Id::from_raw(&call.client_id) == *id);
-                if self.policy.has_stub {
+                if self.tracks_own_work() {
                     self.work.on_cancel(id, self.timers.now);
                 }
                 is_own_process
@@ -92,7 +92,9 @@ impl Machine {
             // A client may reuse the id of a cancelled call.
             let has_same_id = |old: &Call| old.client_id.get() == call.client_id.get();
             self.calls.retain(|old| !(old.is_cancelled() && old.is_running() && has_same_id(old)));
-            if self.policy.has_stub {
+            self.record_use(&request);
+            self.may_have_tasks |= call.expects_task || self.speaks_sessionless();
+            if self.tracks_own_work() {
                 self.work.on_request(|| Id::from_raw(&call.client_id), &request, self.timers.now);
             }
         } else if call.method == Method::Initialize {

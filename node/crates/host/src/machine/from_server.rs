@@ -2,13 +2,16 @@
 
 use super::calls::{Call, Class, Interest, Origin, Purpose};
 use super::owners::IdKind;
-use super::{Machine, Saving, Scope, SessionNumber, eras};
+use super::{Machine, OWN_ID_START, Saving, Scope, SessionNumber, eras};
 use ringway_mcp::{self as mcp, Id, Kind, Message, Method, NotificationTarget};
 use std::collections::BTreeSet;
 
 impl Machine {
     pub(crate) fn handle_server_message(&mut self, message: Message) {
-        if self.policy.has_stub {
+        if message.method() == Method::ToolsChanged {
+            self.forget_annotations();
+        }
+        if self.tracks_own_work() {
             self.work.on_server_message(&message, self.timers.now);
         }
         match message.kind() {
@@ -34,9 +37,14 @@ impl Machine {
 
     fn handle_response(&mut self, id: Option<Id>, response: Message) {
         self.life.first_response.get_or_insert(self.timers.now);
-        self.life.may_be_hung = false;
         match self.calls.take(|call| call.is_running() && call.server_id == id) {
-            Some(call) => self.hold_or_finish(call, response),
+            Some(mut call) => {
+                if std::mem::take(&mut call.follows_inquiry) {
+                    self.end_inquiry();
+                }
+                self.hold_or_finish(call, response);
+            }
+            None if response.id().get().starts_with(OWN_ID_START) => {}
             // The call was cancelled long ago. Its result may pass only if it acknowledges no unsaved change.
             None if self.policy.scope == Scope::Session && self.gate.saving != Saving::On => {
                 self.send_to_session(self.last_session, response);
@@ -51,7 +59,8 @@ impl Machine {
             Origin::Client(owner) => owner,
             Origin::Host(Purpose::Handshake) => return self.finish_handshake(&response),
             Origin::Host(Purpose::Discovery) => return self.record_discovery(&response),
-            Origin::Host(Purpose::Setting) => return,
+            Origin::Host(Purpose::Setting | Purpose::Inquiry) => return,
+            Origin::Host(Purpose::Annotations) => return self.record_annotations(&response),
             Origin::Host(Purpose::State) => return self.gate.state_response = Some(response),
             Origin::Host(Purpose::Poll(number)) => return self.finish_poll(number, &response),
             Origin::Host(Purpose::List(method)) => return self.lists.store(method, &response),
@@ -83,6 +92,7 @@ impl Machine {
         if self.era.converts() && self.is_sessionless(owner.session) {
             response = eras::to_sessionless_response(call, &response);
         }
+        let response = self.with_loss_notice(owner.session, call, response);
         self.last_used = self.timers.now;
         self.send_to_session(owner.session, response);
     }

@@ -2,11 +2,12 @@
 
 use super::calls::{Call, Class, Interest};
 use super::{Machine, Output, Saving, Scope, Session, SessionNumber};
-use crate::permits::Durability;
+use crate::permits::{Clients, Durability, ServerFacts};
 use crate::process::Overrun;
 use crate::timers::{LINGER, RESTART_DELAY, SERVE_TIME_MIN, WORK_POLL};
 use proto::id::Principal;
 use proto::wire::StartFailure;
+use ringway_mcp::channel::Usage;
 use ringway_mcp::{Message, Method};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -40,8 +41,6 @@ pub(crate) struct Lifecycle {
     /// The end of the start.
     pub(super) first_response: Option<Instant>,
     pub(super) last_task_end: Option<Instant>,
-    /// Whether a client has given up on a call, and the server has not responded to anything since.
-    pub(super) may_be_hung: bool,
     leaving: Option<(Leave, Instant)>,
     /// Whether new calls wait for the next process. A running call that creates open work ends this.
     pub(super) is_closing: bool,
@@ -116,35 +115,45 @@ impl Machine {
         self.life.is_interrupted |= self.calls.iter().any(|call| call.task().is_some());
     }
 
-    /// Returns how long the process has been idle, if stopping the process would lose nothing.
+    /// Returns how long the process has been idle, if it has no work and its stubs could continue without it.
     pub(crate) fn idle_time(&self, now: Instant) -> Option<Duration> {
-        let command = &self.policy.command;
-        // Save tools may cover only part of the state, which a client with a session expects to keep.
-        let is_partly_saved =
-            self.gate.is_used && command.state_tools.is_some() && command.sleep_after.is_none();
-        let is_needed = is_partly_saved && self.sessions.keys().any(|session| !self.is_sessionless(*session));
-        let is_needed = is_needed || self.loses_state();
         let is_over =
             |call: &Call| call.class == Class::Stream || call.is_cancelled() || call.owner().is_none();
         let is_idle = self.calls.iter().all(is_over) && !self.has_open_work(now);
-        (is_idle && !is_needed && self.has_stubs() && self.gate.is_saved() && !self.life.is_ending())
+        (is_idle && !self.loses_state() && self.has_stubs() && self.gate.is_saved() && !self.life.is_ending())
             .then(|| now - self.last_used)
     }
 
-    pub(crate) fn durability(&self) -> Durability {
-        let is_saved = self.gate.saving != Saving::Off && !self.policy.has_helpers.load(Relaxed);
-        // What a process without sessions has only in memory was never promised to the next session.
-        Durability::of(&self.policy.command, is_saved, self.gate.is_used && self.has_sessions())
+    pub(crate) fn facts(&self) -> ServerFacts {
+        let clients = match self.sessions.values().any(|session| session.capabilities.is_some()) {
+            true => Clients::Sessions,
+            false if self.has_sessions() => Clients::OnlySessionless,
+            false => Clients::None,
+        };
+        ServerFacts {
+            is_saved: self.gate.saving != Saving::Off,
+            has_helpers: self.policy.has_helpers.load(Relaxed),
+            usage: Usage::of(self.gate.is_used, Some(&self.policy.has_only_read)),
+            clients,
+            // Only a session's owner sees the session's stream.
+            has_stream: clients == Clients::Sessions
+                || self.calls.iter().any(|call| call.class == Class::Stream),
+        }
+    }
+
+    pub(super) fn durability(&self) -> Durability {
+        Durability::of(&self.policy.command, self.facts())
     }
 
     /// Returns whether a session's own process has state that only ends with a notice from the session's owner.
-    fn loses_state(&self) -> bool {
-        self.policy.scope == Scope::Session && self.gate.is_used && self.gate.saving == Saving::Off
+    pub(super) fn loses_state(&self) -> bool {
+        self.policy.scope == Scope::Session && self.durability() == Durability::Unsaved
     }
 
     /// Stops the process, and leaves the sessions to the next one.
     pub(crate) fn sleep(&mut self) {
         self.stop();
+        self.announce_lost_helpers();
         for (capability, changed) in Method::LIST_CHANGES {
             // The next process may run another command. An idle one says nothing, or its clients would wake it.
             if self.is_shared() && self.life.leaving.is_some() && self.era.offers(capability) {
@@ -193,6 +202,7 @@ impl Machine {
             self.policy.support.lacks_discover.store(true, Relaxed); // some servers exit or hang unless `initialize` comes first
         }
         let is_repeatable = |call: &Call| is_planned && call.class != Class::Work;
+        let loses_state = self.loses_state();
         for session in std::mem::take(&mut self.sessions).into_keys() {
             // After a crash, a released session starts the next process at once. That must not become a loop.
             let is_waiting =
@@ -200,7 +210,7 @@ impl Machine {
             let may_have_run = self.calls.awaited().any(|call| call.is_from(session) && !is_repeatable(call));
             let ending = match has_failed_start {
                 true if self.is_shared() => Ending::NotStarted(None),
-                _ if self.loses_state() => Ending::Broken,
+                _ if loses_state => Ending::Broken,
                 _ if self.life.is_moving => Ending::Moved,
                 false if (is_planned || is_waiting) && !may_have_run => Ending::Released,
                 true | false => Ending::Broken,
@@ -245,19 +255,17 @@ impl Machine {
         }
     }
 
-    /// Returns whether a process without sessions waits for the next one. A new session replaces a broken process.
+    /// Returns whether a process without sessions waits for the next one.
     fn is_lingering(&self) -> bool {
         let command = &self.policy.command;
         // A state does not expire while its process runs.
         let linger =
             command.sleep_after.unwrap_or(LINGER).min(command.state.retention.unwrap_or(Duration::MAX));
-        (self.gate.is_used || self.era.has_session())
-            && !self.life.may_be_hung
-            && !self.timers.has_passed(self.last_used, linger)
+        (self.gate.is_used || self.era.has_session()) && !self.timers.has_passed(self.last_used, linger)
     }
 
     /// Returns whether stopping the process would lose work that a client still wants.
-    fn has_open_work(&self, now: Instant) -> bool {
+    pub(super) fn has_open_work(&self, now: Instant) -> bool {
         let open = self.work.open(now);
         open.questions > 0 || (open.tasks > 0 && (!self.is_shared() || self.has_active_task(now)))
     }
@@ -267,7 +275,7 @@ impl Machine {
         self.life.first_response.is_none() && !self.calls.started().any(|(call, _)| call.class == Class::Work)
     }
 
-    fn is_start_overdue(&self) -> bool {
+    pub(super) fn is_start_overdue(&self) -> bool {
         let timeout = self.policy.command.start_timeout;
         self.life.first_request.is_some_and(|since| self.timers.has_passed(since, timeout))
     }

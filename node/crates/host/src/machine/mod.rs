@@ -4,6 +4,7 @@
 //! [`from_clients`] and [`from_server`] route the two directions through the table of [`calls`]. [`turns`] decides when
 //! a call starts, [`gate`] when its result leaves, and [`lifecycle`] when the process stops. [`eras`] serves clients
 //! with and without sessions. [`screening`], [`attribution`], [`owners`] and [`tasks`] keep several callers apart.
+//! [`hangs`] finds a server that hangs, [`reads`] one that has only read, and [`visits`] the clients that have lost one.
 
 mod attribution;
 mod calls;
@@ -11,26 +12,32 @@ mod eras;
 mod from_clients;
 mod from_server;
 mod gate;
+mod hangs;
 mod lifecycle;
 mod lists;
 mod owners;
 mod questions;
+mod reads;
 mod screening;
 mod tasks;
 #[cfg(test)]
 mod tests;
 mod timers;
 mod turns;
+mod visits;
 
 pub(crate) use eras::EraSupport;
 pub(crate) use gate::Saving;
 pub(crate) use lifecycle::{Ending, Leave};
+pub(crate) use visits::Visit;
 
 use crate::process::Overrun;
 use crate::profile::Profile;
 use calls::{Call, CallTable, Origin, Purpose};
 use proto::id::Principal;
+use proto::wire::StateId;
 use ringway_config::ChildCommand;
+use ringway_mcp::channel::ReadOnlyFlag;
 use ringway_mcp::open_work::WorkTracker;
 use ringway_mcp::{Id, LOG_LEVELS, Message};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -41,6 +48,8 @@ use std::time::SystemTime;
 use timers::Timers;
 use tokio::time::Instant;
 
+/// Begins the JSON of the ids of the machine's own requests.
+const OWN_ID_START: &str = "\"ringway-host-";
 const CLIENT_CAPABILITIES: [&str; 3] = ["sampling", "elicitation", "roots"];
 const RELATED_TASK: [&str; 4] = ["params", "_meta", "io.modelcontextprotocol/related-task", "taskId"];
 
@@ -70,6 +79,9 @@ pub(crate) struct Policy {
     /// Whether a session reaches its own process through a stub.
     pub(crate) has_stub: bool,
     pub(crate) has_helpers: Arc<AtomicBool>,
+    pub(crate) has_only_read: ReadOnlyFlag,
+    /// Whether an earlier process has changed the state of this hub.
+    pub(crate) has_predecessor: bool,
     pub(crate) overrun: Arc<OnceLock<Overrun>>,
 }
 
@@ -79,6 +91,8 @@ pub(crate) type SessionNumber = u64;
 #[derive(Default)]
 struct Session {
     caller: Principal,
+    /// See [`Visit::session`].
+    record: Option<StateId>,
     subscriptions: BTreeSet<String>,
     /// The kinds of server request that the client supports. `None` if the client has not sent `initialize`.
     capabilities: Option<Vec<&'static str>>,
@@ -110,9 +124,13 @@ pub(crate) struct Machine {
     era: eras::Era,
     questions: Vec<questions::Question>,
     work: WorkTracker,
+    may_have_tasks: bool,
     owners: owners::Owners,
     history: attribution::ProcessHistory,
     lists: lists::KnownLists,
+    inquiry: Option<hangs::Inquiry>,
+    reads: Option<reads::Reads>,
+    visitors: visits::Visitors,
 }
 
 impl Machine {
@@ -131,9 +149,13 @@ impl Machine {
             era: Default::default(),
             questions: Vec::new(),
             work: WorkTracker::default(),
+            may_have_tasks: false,
             owners: Default::default(),
             history: Default::default(),
             lists: Default::default(),
+            inquiry: None,
+            reads: reads::Reads::if_useful(&policy, saving),
+            visitors: Default::default(),
             policy,
         };
         if machine.is_shared() {
@@ -150,7 +172,9 @@ impl Machine {
         let result = event(self);
         if !self.life.is_ending() {
             self.expire_calls();
+            self.send_inquiry();
             self.start_calls();
+            self.check_annotations();
         }
         if !self.life.is_ending() && self.policy.scope != Scope::Session {
             self.settle_questions();
@@ -167,6 +191,12 @@ impl Machine {
         self.policy.scope != Scope::Session || self.policy.has_stub
     }
 
+    /// Returns whether a session's own process needs its tasks tracked. Without a stub, that starts with the first call
+    /// that may create one.
+    fn tracks_own_work(&self) -> bool {
+        self.policy.has_stub || self.may_have_tasks
+    }
+
     fn is_shared(&self) -> bool {
         self.policy.scope == Scope::Everyone
     }
@@ -181,8 +211,13 @@ impl Machine {
         // A session's own process gets the client's ids, which a number could collide with.
         let id = match purpose {
             Purpose::Handshake | Purpose::Discovery => number.to_string(),
-            Purpose::State | Purpose::Setting | Purpose::Poll(_) | Purpose::List(_) => {
-                format!(r#""ringway-host-{number}""#)
+            Purpose::State
+            | Purpose::Inquiry
+            | Purpose::Annotations
+            | Purpose::Setting
+            | Purpose::Poll(_)
+            | Purpose::List(_) => {
+                format!(r#"{OWN_ID_START}{number}""#)
             }
         };
         let request = self.era.mark_own_request(Message::request(id, method, params));
@@ -194,6 +229,7 @@ impl Machine {
         call.server_id = Some(Id::from_raw(request.id()));
         call.since = self.timers.now;
         call.started = self.timers.wall;
+        call.follows_inquiry = self.is_in_doubt();
         call.saw_low_space = self.gate.is_space_low;
         self.life.first_request.get_or_insert(call.since);
         self.calls.push(call);

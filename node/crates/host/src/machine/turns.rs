@@ -5,6 +5,7 @@
 //! omit the response.
 
 use super::calls::{Call, Class, Interest, Stage};
+use super::hangs::Inquiry;
 use super::{Leave, Machine, Scope};
 use crate::timers::{CANCEL_DELAY, CANCELLED_LINGER, CANCELLED_WRITES};
 use ringway_mcp::open_work::numeric_id;
@@ -32,9 +33,10 @@ impl Machine {
         }
 
         let is_gate_open = self.gate.is_open_for_calls() && !self.gate.is_paused && !self.gate.is_diverting;
+        let holds_work = is_closing || self.is_in_doubt();
         let waits_for_turn = self.waits_for_turn();
         self.calls.iter().position(|call| {
-            let must_wait = waits_for_turn(call) || (is_closing && call.class == Class::Work);
+            let must_wait = waits_for_turn(call) || (holds_work && call.class == Class::Work);
             call.is_queued()
                 && (is_gate_open || call.class == Class::Handshake)
                 && !must_wait
@@ -64,7 +66,6 @@ impl Machine {
             if !is_selected(call) || call.interest != Interest::Awaited || call.task().is_some() {
                 continue;
             }
-            self.life.may_be_hung |= call.is_running() && call.class != Class::Stream;
             if self.is_shared() && call.class != Class::Stream {
                 self.abandon(position);
             } else {
@@ -89,8 +90,13 @@ impl Machine {
     fn send_cancellation(&mut self, position: usize) {
         let (call, now) = (&mut self.calls[position], self.timers.now);
         call.interest = Interest::Cancelled(now);
-        // A session's own process gets the client's notification.
         let is_running = call.is_running();
+        // A server must get no other request before its handshake, which `start_timeout` covers.
+        let has_begun = self.life.first_response.is_some() || call.class == Class::Work;
+        if is_running && call.class != Class::Stream && has_begun {
+            self.inquiry.get_or_insert(Inquiry::after(call.method));
+        }
+        // A session's own process gets the client's notification.
         if is_running && self.policy.scope != Scope::Session {
             self.to_server.push_back(Message::cancellation(call.number));
             self.work.on_cancel(&numeric_id(call.number), now);

@@ -1,8 +1,12 @@
-//! Decides which idle servers may be stopped, and for what.
+//! The rule for stopping servers: what a stop loses, which servers may give way, and what their clients are told.
+//!
+//! A stop for a [`Need`] happens only if the rule allows it. `sleep_after`, a reload, a drain and a hang stop a server
+//! regardless, and the rule only decides on the notice.
 
 use crate::timers::IDLE_TIME_MIN;
 use proto::id::RouteId;
 use ringway_config::{ChildCommand, EVICTABLE_AFTER};
+use ringway_mcp::channel::Usage;
 use std::time::Duration;
 
 /// A holder of servers, which can stop those that have no work.
@@ -25,36 +29,175 @@ pub enum Need {
     Balance,
 }
 
+/// What a holder knows about one of its servers.
+#[derive(Clone, Copy, Debug)]
+pub struct ServerFacts {
+    pub is_saved: bool,
+    /// See [`crate::Meter::set_has_helpers`].
+    pub has_helpers: bool,
+    pub usage: Usage,
+    pub clients: Clients,
+    /// Whether a client may have an open stream, and so is still there.
+    pub has_stream: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Clients {
+    None,
+    OnlySessionless,
+    Sessions,
+}
+
 /// How much of a server's state outlasts its process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
     Saved,
-    /// No call has changed the server.
+    /// The server has nothing that a client counts on.
     Unchanged,
-    /// Some or all of the state is only in memory.
+    /// Save tools may cover only a part of the state.
+    Exported,
+    /// The server keeps more in memory than in its saved state.
+    PartlySaved,
     Unsaved,
 }
 
 impl Durability {
-    /// Save tools may cover only a part of a state, and `rebalance = false` says the same of a folder.
-    pub fn of(command: &ChildCommand, is_saved: bool, is_changed: bool) -> Self {
-        match is_saved && command.state_tools.is_none() && !command.is_pinned {
+    pub fn of(command: &ChildCommand, server: ServerFacts) -> Self {
+        let if_changed = match Self::when_changed(command, server.is_saved) {
+            Self::Saved if server.has_helpers => Self::PartlySaved,
+            Self::Saved => return Self::Saved,
+            lossy @ (Self::Unchanged | Self::Exported | Self::PartlySaved | Self::Unsaved) => lossy,
+        };
+        let is_changed = match server.usage {
+            Usage::Unused => false,
+            Usage::OnlyRead => server.has_stream || !command.trusts_read_only,
+            Usage::Changed => true,
+        };
+        // What a process without clients has only in memory was never promised to the next session.
+        if is_changed && server.clients != Clients::None { if_changed } else { Self::Unchanged }
+    }
+
+    /// Judges a used server by its route alone, as is necessary once its process has gone.
+    pub fn when_changed(command: &ChildCommand, is_saved: bool) -> Self {
+        match is_saved {
+            false => Self::Unsaved,
+            true if command.state_tools.is_some() => Self::Exported,
+            true if command.is_pinned => Self::PartlySaved,
             true => Self::Saved,
-            false if is_changed => Self::Unsaved,
-            false => Self::Unchanged,
+        }
+    }
+
+    /// Describes the next process for a [notice](ringway_mcp::loss::notice). Returns `None` if a stop loses nothing.
+    pub fn loss(self) -> Option<&'static str> {
+        match self {
+            Self::Saved | Self::Unchanged => None,
+            Self::Exported => Some("with only the state that its save tool exported"),
+            Self::PartlySaved => Some("with its saved state, but without what it kept only in memory"),
+            Self::Unsaved => Some("and its state for this session is lost"),
         }
     }
 }
 
 impl Need {
-    /// Returns whether a server may be stopped. For a place, holders apply the further conditions of
-    /// docs/stdio.md#the-limit-on-processes.
-    pub fn allows(self, durability: Durability, idle_time: Duration) -> bool {
-        match (self, durability) {
-            (Self::Balance, _) => durability == Durability::Saved,
-            (Self::Memory, Durability::Saved) => idle_time >= IDLE_TIME_MIN,
-            (Self::Memory, Durability::Unsaved) => false,
-            (Self::Memory | Self::Place, _) => idle_time >= EVICTABLE_AFTER,
+    /// Returns whether a server without work may be stopped.
+    pub fn allows(self, command: &ChildCommand, server: ServerFacts, idle_time: Duration) -> bool {
+        let durability = Durability::of(command, server);
+        let has_waited = |time| idle_time >= time || server.clients == Clients::None;
+        match self {
+            Self::Balance => durability == Durability::Saved,
+            Self::Memory if durability == Durability::Saved => has_waited(IDLE_TIME_MIN),
+            Self::Memory => durability.loss().is_none() && has_waited(EVICTABLE_AFTER),
+            Self::Place => {
+                accepts_for_place(command, durability, server.clients) && has_waited(EVICTABLE_AFTER)
+            }
+        }
+    }
+}
+
+/// Returns whether a route accepts what a stop for `max_sessions` loses. Released editions accept more.
+fn accepts_for_place(command: &ChildCommand, durability: Durability, clients: Clients) -> bool {
+    command.sleep_after.is_some()
+        || match durability {
+            Durability::Saved | Durability::Unchanged => true,
+            Durability::Exported => !command.protects_memory && clients != Clients::Sessions,
+            Durability::PartlySaved => !command.protects_memory,
+            Durability::Unsaved => false,
+        }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringway_config::{StateTools, ToolCall};
+
+    fn describe(words: &str) -> (ChildCommand, ServerFacts) {
+        let has = |word| words.split(' ').any(|found| found == word);
+        let tool = || ToolCall { tool: String::new(), arguments: Default::default() };
+        let command = ChildCommand {
+            is_pinned: has("pinned"),
+            state_tools: has("tools").then(|| StateTools { save: tool(), load: tool() }),
+            sleep_after: has("sleeps").then_some(Duration::MAX),
+            trusts_read_only: !has("released"),
+            protects_memory: !has("released"),
+            ..ChildCommand::default()
+        };
+        let usage = if has("read") { Usage::OnlyRead } else { Usage::Changed };
+        let clients = if has("sessionless") { Clients::OnlySessionless } else { Clients::Sessions };
+        let server = ServerFacts {
+            is_saved: has("saved"),
+            has_helpers: has("helpers"),
+            usage: if has("unused") { Usage::Unused } else { usage },
+            clients: if has("alone") { Clients::None } else { clients },
+            has_stream: has("stream"),
+        };
+        (command, server)
+    }
+
+    #[test]
+    fn each_kind_of_server_gives_way_as_documented() {
+        use Need::{Balance, Memory, Place};
+        for (words, needs, is_loss) in [
+            ("", &[][..], true),
+            ("sleeps", &[Place], true),
+            ("unused stream", &[Place, Memory], false),
+            ("read", &[Place, Memory], false),
+            ("read stream", &[], true),
+            ("read released", &[], true),
+            ("saved stream", &[Place, Memory, Balance], false),
+            ("saved pinned", &[], true),
+            ("saved pinned released", &[Place], true),
+            ("saved pinned unused", &[Place, Memory], false),
+            ("saved pinned alone", &[Place, Memory], false),
+            ("saved helpers", &[], true),
+            ("saved helpers released", &[Place], true),
+            ("saved tools released", &[], true),
+            ("saved tools sessionless", &[], true),
+            ("saved tools sessionless released", &[Place], true),
+        ] {
+            let (command, server) = describe(words);
+            assert_eq!(Durability::of(&command, server).loss().is_some(), is_loss, "{words}");
+            for need in [Place, Memory, Balance] {
+                assert_eq!(
+                    need.allows(&command, server, EVICTABLE_AFTER),
+                    needs.contains(&need),
+                    "{words}: {need:?}"
+                );
+            }
+            assert_eq!(Place.allows(&command, server, EVICTABLE_AFTER / 2), server.clients == Clients::None);
+        }
+    }
+
+    #[test]
+    fn room_is_made_exactly_when_nothing_is_lost() {
+        let all = ["saved", "pinned", "tools", "helpers", "read", "unused", "sessionless", "alone", "stream"];
+        for bits in 0..1 << all.len() {
+            let words =
+                Vec::from_iter((0..all.len()).filter(|bit| bits & (1 << bit) != 0).map(|bit| all[bit]));
+            let (command, server) = describe(&words.join(" "));
+            let is_lossless = Durability::of(&command, server).loss().is_none();
+            let allows = |need: Need| need.allows(&command, server, EVICTABLE_AFTER);
+            assert_eq!([allows(Need::Place), allows(Need::Memory)], [is_lossless; 2], "{words:?}");
+            assert!(is_lossless || !allows(Need::Balance), "{words:?}");
         }
     }
 }

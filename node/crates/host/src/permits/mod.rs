@@ -10,7 +10,7 @@ mod limits;
 #[cfg(test)]
 mod tests;
 
-pub use eviction::{Durability, IdleServers, Need};
+pub use eviction::{Clients, Durability, IdleServers, Need, ServerFacts};
 pub use limits::Memory;
 
 use crate::timers::QUEUE_POLL;

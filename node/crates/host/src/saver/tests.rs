@@ -40,6 +40,7 @@ impl GateHarness {
         let (stdout, from) = mpsc::channel(8);
         let control = ChildControl {
             processes: Arc::new(ThisProcess),
+            activity: Arc::new(Default::default),
             ended: CancellationToken::new(),
             overrun: Arc::default(),
             caller: Arc::default(),

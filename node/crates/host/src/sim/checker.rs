@@ -24,6 +24,10 @@ pub(super) enum Invariant {
     Durability,
     /// After the faults every client can write, and after the clients every process ends.
     Liveness,
+    /// A call that is sent well after a fault succeeds, also if the fault is a server that hangs.
+    Recovery,
+    /// A server that lacks CPU, or works on an awaited call, keeps running.
+    SlowIsNotHung,
     /// No start takes a node's servers beyond its budget.
     Budget,
     /// A server with unsaved state runs until its node or its session's owner leaves.
@@ -38,6 +42,13 @@ pub(super) enum Invariant {
     Balance,
     /// Nothing moves after that, and no server ever restarts again and again.
     Calm,
+}
+
+/// Why a process reads and sends nothing.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stall {
+    Blocked,
+    Starved,
 }
 
 pub(super) struct LiveProcess {
@@ -65,6 +76,7 @@ pub(super) struct Checker {
     /// The kinds of message that have passed the host.
     pub(super) delivered: BTreeSet<String>,
     pub(super) processes: BTreeMap<u64, LiveProcess>,
+    pub(super) stalls: BTreeMap<u64, Stall>,
     /// The calls and the servers' questions whose senders wait for an answer.
     pub(super) awaited: BTreeSet<u64>,
     /// The tool calls that have run, or must never run.

@@ -106,7 +106,7 @@ pub(super) fn translate(
 }
 
 /// A caller's process must run without a session for a client that takes questions.
-fn mark_sessionless(params: &mut Value, takes_questions: bool) {
+pub(super) fn mark_sessionless(params: &mut Value, takes_questions: bool) {
     params["_meta"][REVISION] = json!("2026-07-28");
     if takes_questions {
         params["_meta"]["io.modelcontextprotocol/clientCapabilities"]["elicitation"] = json!({});

@@ -1,6 +1,6 @@
 //! A seeded simulator of several nodes' hosts (docs/internals/testing.md).
 //!
-//! A scenario, [`faults`] or [`scaling`], changes the [`world`]. Meanwhile each [`client`], [`user`] and [`server`] acts at
+//! A scenario, [`faults`], [`recovery`] or [`scaling`], changes the [`world`]. Meanwhile each [`client`], [`user`] and [`server`] acts at
 //! random, and reports to the [`checker`].
 
 mod checker;
@@ -9,6 +9,7 @@ mod faults;
 mod gossip;
 mod links;
 mod node;
+mod recovery;
 mod scaling;
 mod server;
 mod silence;
@@ -79,6 +80,11 @@ fn hosts_keep_the_invariants() {
 fn scaling_keeps_the_invariants() {
     let expected = ["Caller move", "Session move", "balanced cluster"];
     check_worlds(scaling::run, 1..2, &expected);
+}
+
+#[test]
+fn service_returns_after_each_fault() {
+    check_worlds(recovery::run, 0..4, &["Hang", "Starvation", "LongCall", "Crash", "BrokenLinks"]);
 }
 
 /// Runs the seeds' worlds, and further ones until everything `expected` has happened.

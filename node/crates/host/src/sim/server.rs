@@ -20,6 +20,7 @@ pub(super) struct Server<'a> {
     pub(super) world: &'a World,
     pub(super) rng: &'a Rng,
     pub(super) name: String,
+    pub(super) number: u64,
     pub(super) node: char,
     pub(super) is_shared: bool,
     pub(super) notes: File,
@@ -67,6 +68,12 @@ impl Server<'_> {
                 }
             }
 
+            while self.world.checker().stalls.contains_key(&self.number) {
+                if stdin.is_closed() {
+                    return; // by its warden's signal
+                }
+                sleep(Duration::from_millis(500)).await;
+            }
             while self.is_hurried() && !self.memory.running.is_empty() {
                 self.respond();
             }
@@ -103,6 +110,10 @@ impl Server<'_> {
                 call["hasLostTurn"] = json!(!self.is_shared);
             }
             return;
+        }
+
+        if method == "ping" && self.number.is_multiple_of(3) {
+            return; // some servers ignore methods that they don't know
         }
 
         let era = if params["_meta"][REVISION].is_null() { Era::Sessions } else { Era::Sessionless };

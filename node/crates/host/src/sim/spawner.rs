@@ -1,13 +1,14 @@
 //! Runs each [`Server`] as a task, which may be slow to start and to exit.
 
 use super::PlantedFault;
-use super::checker::LiveProcess;
+use super::checker::{LiveProcess, Stall};
 use super::node::Capacity;
 use super::server::{Memory, Server};
 use super::world::{World, server_size};
 use crate::{ChildControl, Cpu, LaunchSpec, Permit, Spawner};
 use proto::wire::StartFailure;
 use ringway_mcp::channel::Channel;
+use ringway_os::sys::Activity;
 use ringway_runtime::BoxFuture;
 use ringway_state::Processes;
 use std::fs::File;
@@ -51,7 +52,10 @@ impl FakeSpawner {
 
         let (to, stdin) = mpsc::channel(8);
         let (stdout, from) = mpsc::channel(2);
+        let observed = world.clone();
+        let is_starved = move || observed.checker().stalls.get(&number) == Some(&Stall::Starved);
         let control = ChildControl {
+            activity: Arc::new(move || Activity { wants_cpu: is_starved(), ..Activity::default() }),
             processes: Arc::new(KillSwitch(killed.clone())),
             ended: ended.clone(),
             overrun: Arc::default(),
@@ -70,7 +74,9 @@ impl FakeSpawner {
                     permit.mark_started();
                 }
                 let (name, memory) = (format!("process {number}"), Memory::default());
-                Server { world: &world, rng, name, node, is_shared, notes, memory }.run(stdin, stdout).await;
+                Server { world: &world, rng, name, number, node, is_shared, notes, memory }
+                    .run(stdin, stdout)
+                    .await;
                 permit.iter().for_each(Permit::mark_stopping);
                 if world.has(PlantedFault::SpawnerReportsExitEarly) {
                     ended.cancel();

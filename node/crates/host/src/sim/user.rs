@@ -5,11 +5,11 @@ use super::client::{start_session, translate};
 use super::node::Node;
 use super::world::{Phase, World, server_size};
 use super::{decode, encode};
-use crate::{Durability, IdleServers, LaunchSpec, Need, Priority, StartError, stub};
+use crate::{Clients, IdleServers, LaunchSpec, Need, Priority, ServerFacts, StartError, stub};
 use proto::id::{Principal, RouteId};
 use proto::wire::StateRef;
 use ringway_config::StateScope;
-use ringway_mcp::channel::Channel;
+use ringway_mcp::channel::{Channel, Usage};
 use ringway_runtime::MutexExt;
 use ringway_state::caller_state_id;
 use ringway_state::rng::Rng;
@@ -246,8 +246,14 @@ struct IdleSession {
 impl IdleServers for IdleSession {
     fn idlest(&self, route: RouteId, need: Need) -> Option<Duration> {
         let (command, idle_time) = (&self.launch.command, self.offer.locked().as_ref()?.0.elapsed());
-        let durability = Durability::of(command, command.state.scope.is_some(), true);
-        (need.allows(durability, idle_time) && route == RouteId::from_path(&self.launch.route))
+        let server = ServerFacts {
+            is_saved: command.state.scope.is_some(),
+            has_helpers: false,
+            usage: Usage::Changed,
+            clients: Clients::Sessions,
+            has_stream: false,
+        };
+        (need.allows(command, server, idle_time) && route == RouteId::from_path(&self.launch.route))
             .then_some(idle_time)
     }
 

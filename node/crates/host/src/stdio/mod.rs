@@ -245,7 +245,9 @@ impl Children {
         let processes = Arc::new(child.reports.processes.clone());
         let overrun = monitor.watched.server.overrun.clone();
         let caller = monitor.watched.server.caller.clone();
-        let control = ChildControl { processes, ended: CancellationToken::new(), overrun, caller };
+        let tree = processes.clone();
+        let activity = Arc::new(move || tree.activity());
+        let control = ChildControl { processes, activity, ended: CancellationToken::new(), overrun, caller };
         let ended = control.ended.clone().drop_guard();
         let withholds_roots = command.withholds_roots;
         self.running.spawn(async move {
@@ -261,6 +263,7 @@ impl Children {
         let ((to, mut messages), (output_tx, from)) = (mpsc::channel(1), mpsc::channel(1));
         let control = ChildControl {
             processes: Arc::new(ProcessTree::new(self.system)),
+            activity: Arc::new(Default::default),
             ended: CancellationToken::new(),
             overrun: Arc::new(overrun.into()),
             caller: Arc::default(),

@@ -3,7 +3,7 @@
 use crate::timers::{PAUSE_POLL_MIN, PAUSE_TIMEOUT};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
-use ringway_os::sys::{Descendants, System};
+use ringway_os::sys::{Activity, Descendants, System};
 use ringway_runtime::MutexExt;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -57,6 +57,12 @@ impl ProcessTree {
             (Some(_), Some(warden)) => self.system.descendants(warden),
             (child, _) => Descendants { pids: Vec::new(), is_complete: child.is_none() },
         }
+    }
+
+    pub(super) fn activity(&self) -> Activity {
+        let mut activity: Activity = self.list().into_iter().map(|pid| self.system.activity(pid)).sum();
+        activity.is_held_up |= self.pauses.locked().count > 0;
+        activity
     }
 
     pub(super) fn was_killed(&self) -> bool {

@@ -66,6 +66,11 @@ impl<S: MessageSource> ResumableStream<S> {
         self.needs_pause = true;
     }
 
+    /// Closes the current response, and keeps the position.
+    pub fn detach(&mut self) {
+        self.source = None;
+    }
+
     pub fn is_attached(&self) -> bool {
         self.source.is_some()
     }

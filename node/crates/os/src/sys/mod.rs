@@ -16,8 +16,8 @@ pub use linux::Linux;
 pub use portable::Portable;
 pub use reap::reap;
 pub use system::{
-    Clock, Descendants, FileBroker, FileWatcher, Sandbox, SandboxSupport, SandboxUnavailable, System,
-    WatchId, WatchKind,
+    Activity, Clock, Descendants, FileBroker, FileWatcher, Sandbox, SandboxSupport, SandboxUnavailable,
+    System, WatchId, WatchKind,
 };
 pub use usage::{MemoryFile, MemoryReading, MemorySource, MemorySpace, ProcessSample};
 

@@ -67,6 +67,11 @@ pub trait System: Debug + Sync {
         false
     }
 
+    /// Returns what a [listed](Self::descendants) process does, as far as the system shows it.
+    fn activity(&self, _pid: Pid) -> Activity {
+        Activity::default()
+    }
+
     /// Removes this process's environment from the process table. The variables keep their values.
     ///
     /// # Safety
@@ -190,6 +195,26 @@ pub struct Descendants {
     pub pids: Vec<Pid>,
     /// False if the children of a process could not be read.
     pub is_complete: bool,
+}
+
+/// What some threads are doing. By default they sleep.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Activity {
+    /// Whether a thread runs, or waits for a processor.
+    pub wants_cpu: bool,
+    /// Whether a thread can't continue, as during a wait for a disk.
+    pub is_held_up: bool,
+    pub cpu_time: Duration,
+}
+
+impl std::iter::Sum for Activity {
+    fn sum<I: Iterator<Item = Self>>(parts: I) -> Self {
+        parts.fold(Self::default(), |sum, part| Self {
+            wants_cpu: sum.wants_cpu || part.wants_cpu,
+            is_held_up: sum.is_held_up || part.is_held_up,
+            cpu_time: sum.cpu_time + part.cpu_time,
+        })
+    }
 }
 
 /// Reports which files may have changed.

@@ -17,12 +17,13 @@ use ringway_config::{EVICTABLE_AFTER, Route};
 use ringway_http::body::BodyError;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
+use ringway_mcp::channel::Usage;
 use ringway_mcp::open_work::{ForeignWork, OpenWork};
 use ringway_mcp::{self as mcp, Calls, modern};
 use ringway_runtime::MutexExt;
 use ringway_upstream::request::UpstreamRequest;
 use server::{CallHandle, CallMessage, CallerServer};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
 use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
@@ -30,6 +31,8 @@ use tokio::sync::OnceCell;
 
 /// Limit on the entries of that cache, at 48 bytes each.
 const NEEDS_SESSION_MAX: usize = 10_000;
+/// Limit on the callers who are owed a notice, at 24 bytes each.
+const LOSSES_MAX: usize = 10_000;
 /// From this many callers on, idle stubs are closed. They hold no process, so no permit limits them.
 const STUBS_MAX: usize = 1_000;
 
@@ -42,6 +45,8 @@ pub struct CallerServers {
     servers: Mutex<ServersByCaller>,
     /// By caller, since a caller's request and environment can influence the server's response.
     needs_sessions: Mutex<HashMap<(RouteId, Principal), Instant>>,
+    /// The callers whose servers have ended with their memory.
+    losses: Mutex<HashSet<(RouteId, Principal)>>,
 }
 
 impl CallerServers {
@@ -118,17 +123,16 @@ impl CallerServers {
         }
     }
 
-    /// Returns the idle time and the caller of the route's idlest process that loses nothing by stopping.
-    /// `may_stop` gets whether a call has changed the server, and its idle time.
+    /// Returns the idle time and the caller of the route's idlest process among those that `may_stop`.
     pub fn idlest(
         &self,
         route: RouteId,
-        may_stop: impl Fn(bool, Duration) -> bool,
+        may_stop: impl Fn(Usage, Duration) -> bool,
     ) -> Option<(Duration, Principal)> {
         let servers = self.servers.locked();
         let idle = servers.iter().filter_map(|((id, caller), server)| {
-            let server = server.get().filter(|server| *id == route && server.is_evictable())?;
-            Some((server.idle_for().filter(|time| may_stop(server.is_changed(), *time))?, *caller))
+            let server = server.get().filter(|server| *id == route && server.holds_process())?;
+            Some((server.idle_for().filter(|time| may_stop(server.usage(), *time))?, *caller))
         });
         idle.max_by_key(|(time, _)| *time)
     }
@@ -137,7 +141,18 @@ impl CallerServers {
         let ended = self.servers.locked().remove(&(route, caller));
         if let Some(server) = ended.as_ref().and_then(|server| server.get()) {
             server.end();
+            if server.has_unreported_loss() {
+                self.record_loss((route, caller));
+            }
         }
+    }
+
+    fn record_loss(&self, key: (RouteId, Principal)) {
+        let mut losses = self.losses.locked();
+        if losses.len() >= LOSSES_MAX {
+            losses.clear();
+        }
+        losses.insert(key);
     }
 
     fn record_needs_sessions(&self, route: RouteId, caller: Principal) {
@@ -175,14 +190,21 @@ impl CallerServers {
                 }
             }
             // Also remove entries whose server failed to start.
-            servers.retain(|_, server| match server.get() {
-                Some(started) => !started.has_ended(),
+            servers.retain(|key, server| match server.get() {
+                Some(ended) if ended.has_ended() => {
+                    if ended.owes_notice() {
+                        self.record_loss(*key);
+                    }
+                    false
+                }
+                Some(_) => true,
                 None => Arc::strong_count(server) > 1,
             });
             servers.entry((route.id, caller)).or_default().clone()
         };
 
-        server.get_or_try_init(async || Ok(CallerServer::spawn(open.await?, route))).await.cloned()
+        let spawn = |pipe| CallerServer::spawn(pipe, route, self.losses.locked().remove(&(route.id, caller)));
+        server.get_or_try_init(async || open.await.map(spawn)).await.cloned()
     }
 }
 

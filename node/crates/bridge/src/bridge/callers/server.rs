@@ -6,9 +6,10 @@ use crate::timers::NOTIFY_TIMEOUT;
 use proto::wire::{Reason, Refusal, RequestKind, StateContent};
 use ringway_config::Route;
 use ringway_http::headers::Headers;
+use ringway_mcp::channel::{ReadOnlyFlag, Usage};
 use ringway_mcp::modern::{self, MirroredParams, OriginalIds};
 use ringway_mcp::open_work::{OpenWork, WorkTracker, numeric_id};
-use ringway_mcp::{Json, Message, Method};
+use ringway_mcp::{Json, Message, Method, loss};
 use ringway_runtime::MutexExt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -31,8 +32,7 @@ pub(super) struct CallerServer {
     /// Whether the pipe leads to a hub, which holds the process.
     pub(super) is_hub: bool,
     has_stub: bool,
-    /// Whether the route has `sleep_after`, and so allows discarding the server's memory.
-    may_sleep: bool,
+    has_only_read: Option<ReadOnlyFlag>,
 }
 
 #[derive(Debug)]
@@ -43,6 +43,8 @@ struct CallerServerState {
     last_used: Instant,
     /// Whether a call may have changed the server's memory.
     is_changed: bool,
+    /// Whether the next tool result must report the loss of the previous server's memory.
+    has_unreported_loss: bool,
     work: WorkTracker,
 }
 
@@ -84,13 +86,14 @@ pub(super) struct CallHandle {
 
 impl CallerServer {
     /// Starts the task that reads from the server, until the server exits or is idle for `idle_timeout`.
-    pub(super) fn spawn(pipe: Pipe, route: &Route) -> Arc<Self> {
+    pub(super) fn spawn(pipe: Pipe, route: &Route, has_unreported_loss: bool) -> Arc<Self> {
         let state = CallerServerState {
             connection: Connection::new(Some(pipe.to)),
             last_number: 0,
             mirrored: MirroredParams::default(),
             last_used: Instant::now(),
             is_changed: false,
+            has_unreported_loss,
             work: WorkTracker::default(),
         };
         let server = Arc::new(Self {
@@ -98,7 +101,7 @@ impl CallerServer {
             ended: CancellationToken::new(),
             has_stub: pipe.has_stub,
             is_hub: matches!(pipe.state, PipeState::Durable(_, StateContent::RecordOnly)),
-            may_sleep: route.sleep_after().is_some(),
+            has_only_read: pipe.has_only_read,
         });
         ringway_runtime::spawn(server.clone().read_loop(pipe.from, route.idle_timeout));
         server
@@ -108,13 +111,22 @@ impl CallerServer {
         self.ended.is_cancelled()
     }
 
-    /// Returns whether ending the server frees a process, and loses no state.
-    pub(super) fn is_evictable(&self) -> bool {
-        !self.has_stub && !self.has_ended() && (self.may_sleep || !self.is_changed())
+    /// Returns whether ending the server frees a process.
+    pub(super) fn holds_process(&self) -> bool {
+        !self.has_stub && !self.has_ended()
     }
 
-    pub(super) fn is_changed(&self) -> bool {
-        self.state.locked().is_changed
+    pub(super) fn usage(&self) -> Usage {
+        Usage::of(self.state.locked().is_changed, self.has_only_read.as_ref())
+    }
+
+    /// Returns whether the caller must be told of this server's end. A hub tells its clients itself.
+    pub(super) fn owes_notice(&self) -> bool {
+        !self.is_hub && (self.usage() == Usage::Changed || self.has_unreported_loss())
+    }
+
+    pub(super) fn has_unreported_loss(&self) -> bool {
+        self.state.locked().has_unreported_loss
     }
 
     /// Returns the idle time, or `None` while a request is in flight or work is open.
@@ -241,7 +253,10 @@ impl CallerServerState {
     fn finish(&mut self, number: u64, call: &InFlightCall, response: &Message) {
         self.last_used = Instant::now();
         self.work.on_response(|| numeric_id(number), response, self.last_used);
-        call.deliver(response);
+        let reports_loss = self.has_unreported_loss && call.kind == RequestKind::NotRepeatable;
+        let flagged = reports_loss.then(|| loss::flagged(response)).flatten();
+        self.has_unreported_loss &= flagged.is_none();
+        call.deliver(flagged.as_ref().unwrap_or(response));
         if call.kind == RequestKind::ListsTools {
             self.mirrored.update(response);
         }

@@ -14,6 +14,7 @@ use ringway_http::body::BodyError;
 use ringway_http::headers::PROTOCOL_VERSION;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
+use ringway_mcp::channel::Usage;
 use ringway_upstream::request::{StartReason, UpstreamRequest};
 use serde_json::{Value, json};
 use std::future::ready;
@@ -275,7 +276,12 @@ async fn only_idle_server_without_tool_calls_is_evictable() {
 
         assert_eq!(callers.idlest(route().id, |_, time| time >= EVICTABLE_AFTER), None);
         tokio::time::sleep(ringway_config::EVICTABLE_AFTER).await;
-        assert_eq!(callers.idlest(route().id, |_, time| time >= EVICTABLE_AFTER).is_some(), is_evictable);
+        assert_eq!(
+            callers
+                .idlest(route().id, |usage, time| usage == Usage::Unused && time >= EVICTABLE_AFTER)
+                .is_some(),
+            is_evictable
+        );
     }
 }
 

@@ -274,15 +274,16 @@ async fn server_that_refuses_discovery_is_never_restarted_for_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn process_that_may_be_hung_ends_with_its_last_session() {
+async fn process_that_answers_a_ping_outlives_a_cancelled_call() {
     let ([mut server, one, two], hub) = start_hub().await;
     let sessionless = join(&hub, 1);
     call(&one, &mut server).await;
     drop((one, two));
     assert_eq!(next(&mut server).await["method"], "notifications/cancelled");
-    assert!(!admit(&hub, json!({})).0);
+    answer_ping(&mut server).await;
     drop(sessionless);
-    assert_eq!(timeout(Duration::from_secs(1), server.from.recv()).await, Ok(None));
+    sleep(LINGER / 2).await;
+    assert!(admit(&hub, json!({})).0 && !server.from.is_closed());
 }
 
 #[tokio::test(start_paused = true)]

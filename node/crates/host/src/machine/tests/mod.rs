@@ -1,7 +1,9 @@
 //! Tests that act as the server and as the clients of one process, over the links between nodes.
 
 mod caller;
+mod hangs;
 mod late_messages;
+mod reads;
 mod restarts;
 mod stops;
 mod turns;
@@ -50,6 +52,13 @@ async fn next(link: &mut FrameLink) -> Value {
 async fn respond_to_next(server: &mut FrameLink) {
     let id = next(server).await["id"].take();
     send(server, json!({ "id": id, "result": {} })).await;
+}
+
+/// Answers the request with which the host asks whether the server hangs.
+async fn answer_ping(server: &mut FrameLink) {
+    let ping = next(server).await;
+    assert_eq!(ping["method"], "ping");
+    send(server, json!({ "id": ping["id"], "result": {} })).await;
 }
 
 fn initialize() -> Value {
@@ -122,6 +131,7 @@ async fn cancelled_read_keeps_its_turn_and_then_prevents_attribution() {
     assert_eq!(call(&bob, &mut server).await, Value::Null);
     sleep(CANCEL_DELAY).await;
     assert_eq!(next(&mut server).await["method"], "notifications/cancelled");
+    answer_ping(&mut server).await;
     assert_eq!(next(&mut server).await["method"], "tools/call");
 
     send(&server, question(7)).await;

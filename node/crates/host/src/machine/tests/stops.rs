@@ -4,7 +4,7 @@ use super::*;
 use crate::timers::{LINGER, STOP_TIMEOUT};
 
 /// Starts a process that a session reaches through a stub. Returns the links of the server and of the session.
-async fn start_with_stub(scope: Scope) -> (FrameLink, FrameLink, Arc<Actor>) {
+pub(super) async fn start_with_stub(scope: Scope) -> (FrameLink, FrameLink, Arc<Actor>) {
     let (mut server, actor) =
         spawn_hub(Policy { has_stub: scope == Scope::Session, ..policy(scope, |_| {}) });
     let mut session = join(&actor, 1);

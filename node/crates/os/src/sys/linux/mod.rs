@@ -9,7 +9,7 @@ mod sandbox;
 mod usage;
 
 use super::portable::Portable;
-use super::system::{Clock, Descendants, FileBroker, FileWatcher, ProcessUsage, Sandbox, System};
+use super::system::{Activity, Clock, Descendants, FileBroker, FileWatcher, ProcessUsage, Sandbox, System};
 use crate::sys::{MemoryFile, MemoryReading, ProcessSample, SandboxSupport, SandboxUnavailable};
 use nix::errno::Errno;
 use nix::sys::prctl;
@@ -93,6 +93,10 @@ impl System for Linux {
 
     fn descendants(&self, ancestor: Pid) -> Descendants {
         procfs::descendants(ancestor)
+    }
+
+    fn activity(&self, pid: Pid) -> Activity {
+        procfs::activity(pid)
     }
 
     fn is_running(&self, pid: Pid) -> bool {

@@ -1,6 +1,6 @@
 //! Reads `/proc` and `/sys`.
 
-use crate::sys::system::{Descendants, ProcessUsage};
+use crate::sys::system::{Activity, Descendants, ProcessUsage};
 use nix::errno::Errno;
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
@@ -25,6 +25,19 @@ pub(super) fn descendants(ancestor: Pid) -> Descendants {
 pub(super) fn is_running(pid: Pid) -> bool {
     let is_halted = |stat: Vec<u8>| matches!(stat_field(&stat, 3), Some("T" | "t" | "Z" | "X"));
     !read_per_thread(pid, "stat").is_ok_and(|mut stats| stats.all(|stat| stat.is_ok_and(is_halted)))
+}
+
+pub(super) fn activity(pid: Pid) -> Activity {
+    let threads = Vec::from_iter(read_per_thread(pid, "stat").into_iter().flatten().flatten());
+    let has_state = |state| threads.iter().any(|stat| stat_field(stat, 3) == Some(state));
+    // The user and system times of the process and of its ended children, in units of 10 ms.
+    let stat = fs::read(format!("/proc/{pid}/stat")).unwrap_or_default();
+    let ticks: u64 = (14..=17).filter_map(|number| stat_field(&stat, number)?.parse::<u64>().ok()).sum();
+    Activity {
+        wants_cpu: has_state("R"),
+        is_held_up: has_state("D"),
+        cpu_time: Duration::from_millis(ticks * 10),
+    }
 }
 
 /// Reads the shared, writable maps. Each line is `address perms offset device inode path`.

@@ -1,0 +1,170 @@
+//! A scenario in which service must return after each fault. Clients of every scope give up on a call, keep their
+//! sessions, and call again.
+
+use super::checker::{Checker, Invariant, Stall};
+use super::client::{mark_sessionless, start_session, translate};
+use super::node::{Capacity, Node};
+use super::world::{Era, Phase, ROUTES, SETTLE_TIMEOUT, Settings, World};
+use super::{PlantedFault, decode, encode};
+use crate::{LaunchSpec, stub};
+use proto::id::Principal;
+use proto::wire::StateRef;
+use ringway_mcp::channel::Channel;
+use ringway_state::rng::Rng;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+const PATIENCE: Duration = Duration::from_secs(5);
+/// How long slowness lasts, and how long after a fault a call must succeed.
+const A_WHILE: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    Hang,
+    Starvation,
+    /// Servers with one thread work on calls that their clients wait for.
+    LongCall,
+    Crash,
+    BrokenLinks,
+}
+
+pub(super) fn run(seed: u64, planted: Option<PlantedFault>) -> Checker {
+    let rng = &Rng::new(seed);
+    let server_eras = if seed.is_multiple_of(2) { &[Era::Sessions] } else { &[Era::Sessionless] };
+    let settings = Settings { planted, server_eras, is_serial: seed % 4 < 2, ..Settings::default() };
+    World::run(seed, settings, async |world| {
+        (0..3).for_each(|_| world.add_node(Capacity { permits: 10, cores: 4, budget: 2_000 }));
+        world.maintain_states().await;
+        world.set_phase(Phase::Steady);
+        let mut clients = Vec::new();
+        for scope in ROUTES.repeat(2) {
+            let (launch, node) = (world.launch(scope, 1), world.pick_node(rng));
+            let mut client =
+                Client { world: world.clone(), node, launch, saved: None, channel: None, process: None };
+            client.process = client.call().await;
+            clients.push(client);
+        }
+
+        let mut faults =
+            vec![Fault::Hang, Fault::Starvation, Fault::LongCall, Fault::Crash, Fault::BrokenLinks];
+        while !faults.is_empty() {
+            let fault = faults.swap_remove(rng.below(faults.len()));
+            let tasks =
+                clients.into_iter().map(|client| Box::pin(client.live_through(fault, rng.percent(50))));
+            ((), clients) = tokio::join!(inject(world, fault), JoinSet::from_iter(tasks).join_all());
+            world.checker().delivered.insert(format!("{fault:?}"));
+        }
+    })
+}
+
+async fn inject(world: &World, fault: Fault) {
+    world.fail(format_args!("{fault:?}"));
+    let stall = match fault {
+        Fault::Hang | Fault::LongCall => Stall::Blocked,
+        Fault::Starvation => Stall::Starved,
+        Fault::Crash => {
+            return world.checker().processes.values().for_each(|process| process.killed.cancel());
+        }
+        Fault::BrokenLinks => return world.breaks_links.notify_waiters(),
+    };
+    let stalls = world.checker().processes.keys().map(|number| (*number, stall)).collect();
+    world.checker().stalls = stalls;
+    if fault != Fault::Hang {
+        sleep(A_WHILE).await;
+        world.checker().stalls.clear();
+    }
+}
+
+struct Client {
+    world: Arc<World>,
+    node: Arc<Node>,
+    launch: LaunchSpec,
+    saved: Option<StateRef>,
+    channel: Option<Channel>,
+    /// The process that has served the call before the fault.
+    process: Option<Value>,
+}
+
+impl Client {
+    async fn live_through(mut self, fault: Fault, retries_at_once: bool) -> Self {
+        let awaited = if fault == Fault::LongCall { self.request("tools/call").await } else { None };
+        let method = if awaited.is_some() { "tools/list" } else { "tools/call" };
+        if let Some(id) = self.request(method).await
+            && timeout(PATIENCE, self.result(id)).await.is_err()
+        {
+            self.send(json!({ "method": "notifications/cancelled", "params": { "requestId": id } })).await;
+        }
+        if let Some(id) = awaited {
+            self.result(id).await;
+        } else if retries_at_once {
+            sleep(PATIENCE).await;
+            self.call().await;
+        }
+        sleep(A_WHILE).await;
+
+        let process = self.call().await;
+        let (state, context) = (self.launch.command.state, format!("{} after {fault:?}", self.launch.route));
+        self.world.checker().check(Invariant::Recovery, process.is_some(), &context);
+        // An abandoned write that keeps its turn restarts even a sound server.
+        if fault == Fault::LongCall || (fault == Fault::Starvation && !(state.is_shared() && state.is_serial))
+        {
+            self.world.checker().check(Invariant::SlowIsNotHung, process == self.process, &context);
+        }
+        Self { process, ..self }
+    }
+
+    /// Calls a tool, and returns the process that has served the call.
+    async fn call(&mut self) -> Option<Value> {
+        if self.channel.as_ref().is_none_or(|channel| channel.from.is_closed()) {
+            self.connect().await?;
+        }
+        let id = self.request("tools/call").await?;
+        self.result(id).await?.get("process").cloned()
+    }
+
+    async fn connect(&mut self) -> Option<()> {
+        self.channel = Some(if self.launch.command.state.outlives_sessions() {
+            stub(self.node.hubs.clone(), self.launch.clone(), Principal([1; 16]), translate)
+        } else {
+            Box::pin(start_session(&self.node.hubs, &self.launch, &mut self.saved)).await.ok()?.channel
+        });
+        if self.world.settings.server_eras == [Era::Sessions] {
+            let id = self.request("initialize").await?;
+            self.result(id).await?;
+            self.send(json!({ "method": "notifications/initialized" })).await?;
+        }
+        Some(())
+    }
+
+    /// Sends a request without a caller, for which the server asks no questions.
+    async fn request(&self, method: &str) -> Option<u64> {
+        let id = self.world.next_number();
+        let mut params = json!({ "call": id, "protocolVersion": "2025-11-25" });
+        if self.world.settings.server_eras == [Era::Sessionless] {
+            mark_sessionless(&mut params, false);
+        }
+        self.send(json!({ "id": id, "method": method, "params": params })).await.map(|()| id)
+    }
+
+    async fn send(&self, message: Value) -> Option<()> {
+        self.world.record(format_args!("a client of {} sends {message}", self.launch.route));
+        self.channel.as_ref()?.to.send(encode(message).into()).await.ok()
+    }
+
+    /// Returns `None` for an error, and for a closed channel, which a bridge turns into an error.
+    async fn result(&mut self, id: u64) -> Option<Value> {
+        loop {
+            let received = timeout(SETTLE_TIMEOUT, self.channel.as_mut()?.from.recv()).await;
+            let context = format!("call {id} of {} has no answer", self.launch.route);
+            self.world.checker().check(Invariant::OneAnswer, received.is_ok(), context);
+            let message = decode(&received.ok()??);
+            self.world.record(format_args!("a client of {} gets {message}", self.launch.route));
+            if message["id"] == id {
+                return message.get("result").cloned();
+            }
+        }
+    }
+}
