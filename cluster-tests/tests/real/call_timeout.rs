@@ -1,7 +1,7 @@
 //! Tests that `call_timeout` fails a call and cancels it at its server.
 
-use cluster_tests::real::mcp::{Session, call};
-use cluster_tests::real::{Plan, server, wait::wait_until};
+use cluster_tests::real::mcp::{self, Session, call};
+use cluster_tests::real::{Plan, Route, server, wait::wait_until};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::{Request, Response};
@@ -60,4 +60,71 @@ async fn call_timeout_cancels_only_unanswered_calls() {
     session.count(&url, 2).await.unwrap();
     CANCELLED.lock().unwrap().sort();
     assert_eq!(*CANCELLED.lock().unwrap(), ["a silent", "a streams", "b silent", "b streams", "left"]);
+}
+
+/// Stalls within a long result of the tools `json` and `events`.
+async fn serve_partly(request: Request<Incoming>) -> Response<BodyStream> {
+    let body = request.collect().await.unwrap().to_bytes();
+    let message: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let (media_type, start) = match message["params"]["name"].as_str() {
+        Some("json") => ("application/json", ""),
+        Some("events") => ("text/event-stream", "data: "),
+        _ => {
+            let tools = ["json", "events", "quick"]
+                .map(|name| json!({"name": name, "inputSchema": {"type": "object"}}));
+            let result = json!({"protocolVersion": mcp::PROTOCOL, "capabilities": {"tools": {}}, "tools": tools, "content": []});
+            let mut response = mcp_response(&Request::new(body));
+            if message.is_null() {
+                *response.status_mut() = hyper::StatusCode::METHOD_NOT_ALLOWED;
+            }
+            return response.map(|_| full(mcp::result(&message["id"], result).to_string()));
+        }
+    };
+    let part = format!(r#"{start}{{"id":{},"result":{{"content":"{}"#, message["id"], "x".repeat(100_000));
+    Response::builder()
+        .header("content-type", media_type)
+        .body(with_prefix(part.into(), pending_body()))
+        .unwrap()
+}
+
+async fn start_with_merged_route() -> cluster_tests::real::Cluster {
+    let member = Route::upstream(&format!("http://{}", server::start(serve_partly).await));
+    let member = member.text("call_timeout", "3s").toml("tools", "[{ name = '*' }]");
+    Plan::nodes(1).routes(&[member, Route::merge(&[("/mcp", "m_")]).at("/all")]).start().await.unwrap()
+}
+
+#[tokio::test]
+async fn call_timeout_interrupts_a_long_message() {
+    let cluster = start_with_merged_route().await;
+    let time_out = async |path, tool| {
+        let url = cluster.node("a").url(path);
+        let response = Session::open(&url).await.unwrap().post(&url, &call(1, tool, json!({}))).await;
+        if tool == "json" && response.is_err() {
+            let is_logged = async || cluster.node("a").process.log().contains("breaking off");
+            wait_until("the node has ended the response", Duration::from_secs(30), is_logged).await;
+        } else {
+            let text = response.unwrap().text();
+            assert!(text.trim_end().lines().last().unwrap().contains(r#""reason":"call_timeout""#), "{tool}");
+        }
+    };
+    tokio::join!(
+        time_out("/mcp", "json"),
+        time_out("/mcp", "events"),
+        time_out("/all", "m_json"),
+        time_out("/all", "m_events")
+    );
+}
+
+#[tokio::test]
+async fn merged_call_may_repeat_only_the_same_name() {
+    let cluster = start_with_merged_route().await;
+    let url = cluster.node("a").url("/all");
+    let session = Session::open(&url).await.unwrap();
+    for (first, is_served) in [("m_quick", true), ("m_json", false)] {
+        let request = call(first, "m_quick", json!({}))
+            .to_string()
+            .replace(r#""name""#, &format!(r#""name":"{first}","name""#));
+        let reply = mcp::post(&url, &[("mcp-session-id", &session.id)], request).await.reply().unwrap();
+        assert_eq!(reply["result"].is_object(), is_served, "{reply}");
+    }
 }

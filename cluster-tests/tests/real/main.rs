@@ -88,6 +88,7 @@ mod stdio_loss;
 mod stdio_overruns;
 mod stdio_permits;
 mod stdio_state;
+mod stdio_stops;
 mod stdio_streams;
 mod stream_failover;
 mod streams;

@@ -34,7 +34,11 @@ async fn subscribe(session: &Session, url: &str) {
 }
 
 async fn post_sessionless(url: &str, token: &str) -> Value {
-    let mut request = call(1, "count", json!({}));
+    call_sessionless(url, token, "count").await
+}
+
+pub(crate) async fn call_sessionless(url: &str, token: &str, tool: &str) -> Value {
+    let mut request = call(1, tool, json!({}));
     mcp::add_sessionless_meta(&mut request, json!({}));
     let headers = [("authorization", token), ("mcp-protocol-version", "2026-07-28")];
     let headers: Vec<_> = mcp::mirrored_headers(&request).chain(headers).collect();

@@ -65,6 +65,7 @@ async fn cancelled_read_only_tool_needs_no_restart() {
     queue_call(&bob).await;
     sleep(CANCEL_DELAY).await;
     assert_eq!(next(&mut server).await["method"], "notifications/cancelled");
+    answer_ping(&mut server).await;
     assert_eq!(next(&mut server).await["method"], "tools/call");
 }
 

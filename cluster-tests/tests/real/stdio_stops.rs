@@ -1,0 +1,118 @@
+//! Tests which stdio servers are stopped, and what their clients are told.
+
+use std::time::Duration;
+
+use cluster_tests::real::mcp::{call, result_text};
+use cluster_tests::real::system::{kill, signal};
+use cluster_tests::real::{Cluster, Plan, Route, Session, upstream, wait_for, wait_until};
+use serde_json::{Value, json};
+
+use super::prepare::open_owned_by;
+use super::stdio_permits::call_sessionless;
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+async fn fixture() -> Route {
+    Route::command(&upstream::fixture_stdio().await.unwrap())
+}
+
+async fn start(nodes: usize, routes: &[Route]) -> Cluster {
+    let routes: String = routes.iter().map(Route::to_string).collect();
+    Plan::nodes(nodes).config(format!("edition = '2027.1'\n{routes}")).start().await.unwrap()
+}
+
+/// Calls a read-only tool until it succeeds. Returns the server's process, and whether a loss was reported.
+async fn whoami(session: Option<&Session>, url: &str) -> (libc::pid_t, bool) {
+    let mut received = Vec::<Value>::new();
+    wait_until("a call succeeds", TIMEOUT, async || {
+        received.extend(match session {
+            Some(session) => {
+                let request = call(received.len(), "whoami", json!({}));
+                session.post(url, &request).await.unwrap().messages().unwrap()
+            }
+            None => vec![call_sessionless(url, "Bearer a", "whoami").await],
+        });
+        received.last().and_then(result_text).is_some()
+    })
+    .await;
+    let name = received.last().and_then(result_text).unwrap();
+    let is_notice = |message: &Value| {
+        message["params"]["level"] == "warning" || message["result"]["_meta"]["ringway/stateLost"] == true
+    };
+    (name.split(':').next().unwrap().parse().unwrap(), received.iter().any(is_notice))
+}
+
+#[tokio::test]
+async fn hung_server_is_replaced_within_its_session() {
+    let cluster = start(1, &[fixture().await.text("call_timeout", "3s")]).await;
+    let url = cluster.url("a");
+    let session = Session::open(&url).await.unwrap();
+    let (hung, _) = whoami(Some(&session), &url).await;
+    signal(hung, libc::SIGSTOP).unwrap();
+    let (next, is_told) = whoami(Some(&session), &url).await;
+    assert!(next != hung && is_told);
+}
+
+#[tokio::test]
+async fn lost_memory_is_reported_once() {
+    let mut routes = vec![fixture().await.at("/unsaved").principal_affinity()];
+    for scope in ["session", "shared"] {
+        let route = fixture().await.text("state", scope).principal_affinity();
+        routes.push(route.clone().at(&format!("/{scope}")));
+        routes.push(route.at(&format!("/{scope}-pinned")).toml("rebalance", "false"));
+    }
+    let cluster = start(1, &routes).await;
+    for path in ["/unsaved", "/session", "/session-pinned", "/shared", "/shared-pinned"] {
+        let url = cluster.node("a").url(path);
+        let session = Session::open(&url).await.unwrap();
+        session.count(&url, 1).await.unwrap();
+        call_sessionless(&url, "Bearer a", "count").await;
+        for client in [Some(&session), None] {
+            let (process, _) = whoami(client, &url).await;
+            kill(process);
+            wait_until("the process is gone", TIMEOUT, async || signal(process, 0).is_err()).await;
+            let notices = [whoami(client, &url).await.1, whoami(client, &url).await.1];
+            let is_loss = !["/session", "/shared"].contains(&path);
+            assert_eq!(notices, [is_loss, false], "{path}, with a session: {}", client.is_some());
+        }
+        assert!(!whoami(Some(&Session::open(&url).await.unwrap()), &url).await.1, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn takeover_reports_a_loss_only_if_the_process_is_new() {
+    let mut cluster = start(3, &[fixture().await.text("state", "shared").toml("rebalance", "false")]).await;
+    for owner in ["a", "b"] {
+        let (session, url) = (open_owned_by(&cluster, owner, "/mcp").await, cluster.url("c"));
+        let (before, _) = whoami(Some(&session), &url).await;
+        cluster.drain(owner).await.unwrap();
+        let (after, is_told) = whoami(Some(&session), &url).await;
+        assert_eq!(is_told, after != before);
+    }
+}
+
+#[tokio::test]
+async fn only_a_reader_without_a_stream_gives_way() {
+    let check = async |path| {
+        let routes = [fixture().await.number("max_sessions", 3), Route::merge(&[("/mcp", "")]).at("/all")];
+        let cluster = start(1, &routes).await;
+        let url = cluster.node("a").url(path);
+        let mut clients = Vec::new();
+        // The listener and the writer are idle for longer than the reader, and would be stopped first.
+        for (tool, listens) in [("whoami", true), ("count", false), ("whoami", false)] {
+            let session = Session::open(&url).await.unwrap();
+            let stream = Some(session.listen(&url).await.unwrap()).filter(|_| listens);
+            let (process, _) = whoami(Some(&session), &url).await;
+            session.call(&url, 1, tool, json!({})).await.unwrap();
+            clients.push((session, process, stream));
+        }
+
+        let newcomer =
+            wait_for("there is room", TIMEOUT, async || Session::open(&cluster.url("a")).await).await;
+        newcomer.delete(&cluster.url("a")).await.unwrap();
+        for ((session, process, _), is_kept) in clients.iter().zip([true, true, false]) {
+            assert_eq!(whoami(Some(session), &url).await.0 == *process, is_kept, "{path}");
+        }
+    };
+    tokio::join!(check("/mcp"), check("/all"));
+}
