@@ -85,7 +85,7 @@ async fn takeover_reports_a_loss_only_if_the_process_is_new() {
     for owner in ["a", "b"] {
         let (session, url) = (open_owned_by(&cluster, owner, "/mcp").await, cluster.url("c"));
         let (before, _) = whoami(Some(&session), &url).await;
-        cluster.drain(owner).await.unwrap();
+        cluster.drain(owner, TIMEOUT).await.unwrap();
         let (after, is_told) = whoami(Some(&session), &url).await;
         assert_eq!(is_told, after != before);
     }
