@@ -1,16 +1,15 @@
 //! `fixture-mcp`: the fixture MCP server, over stdio by default.
 //!
 //! `--http ADDR` serves HTTP and prints the URL, `--json` prefers JSON responses, `--notes` runs the stdio server
-//! that stores numbers, and `--markers` the one that looks for other users' data.
+//! that stores numbers, `--markers` the one that looks for other users' data, and `--journal` the one that records its calls.
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
 
 use cluster_tests::fixture::notes::{self, Storage};
-use cluster_tests::fixture::{HttpFixture, markers, serve_stdio};
+use cluster_tests::fixture::{HttpFixture, journal, markers, serve_stdio};
 
-const USAGE: &str =
-    "usage: fixture-mcp [--http ADDR [--json] | --markers | --notes (folder DIR | tools | capability)]";
+const USAGE: &str = "usage: fixture-mcp [--http ADDR [--json] | --markers | --journal FILE | --notes (folder DIR | tools | capability)]";
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -22,6 +21,7 @@ async fn main() -> ExitCode {
             Ok(address) => serve_http(address, !flags.is_empty()).await,
             Err(error) => return usage_error(&format!("`{address}` is not an address: {error}")),
         },
+        ["--journal", file] => journal::serve(file.as_ref()),
         ["--markers"] => markers::serve(),
         ["--notes", "folder", folder] => notes::serve(Storage::Folder(folder.into())),
         ["--notes", "tools"] => notes::serve(Storage::Tools),

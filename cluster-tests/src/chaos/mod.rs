@@ -6,6 +6,7 @@
 //! - `load`, `streams` and `agents` are the clients, which pick nodes from `targets` and classify `answers`.
 //! - `ledger` checks their observations, and `report` prints the result.
 //! - `state` is a separate mode, which checks durable state.
+//! - `overlap` has the modes that turn all features on.
 
 mod agents;
 mod answers;
@@ -17,6 +18,7 @@ pub mod links;
 mod load;
 mod namespace;
 pub mod options;
+mod overlap;
 mod progress;
 mod quantiles;
 mod recent_calls;
@@ -66,9 +68,16 @@ pub fn run(options: &Options) -> anyhow::Result<bool> {
         binaries::ringway().await?;
         binaries::fixture_mcp().await
     })?;
-    if let Some(Mode::State(state)) = &options.mode {
-        let state = state.enter_namespaces()?;
-        return runtime.block_on(state::run(&state, options.seed.unwrap_or_else(clock_seed))).map(|()| true);
+    if let Some(mode) = &options.mode {
+        let seed = options.seed.unwrap_or_else(clock_seed);
+        return match mode {
+            Mode::State(state) => {
+                runtime.block_on(state::run(&state.enter_namespaces()?, seed)).map(|()| true)
+            }
+            Mode::Overlap { count } => run_until_interrupt(&runtime, overlap::run(seed, *count)),
+            Mode::Upgrade { from } => run_until_interrupt(&runtime, overlap::upgrade(seed, from)),
+            Mode::Impact => run_until_interrupt(&runtime, overlap::measure_impact(seed)),
+        };
     }
     let loopback = if NETWORK.is_entered() {
         None
@@ -81,9 +90,17 @@ pub fn run(options: &Options) -> anyhow::Result<bool> {
             Err(why) => Some(why),
         }
     };
+    run_until_interrupt(&runtime, run_faults(options, loopback))
+}
+
+/// Drops `test` at Ctrl-C, which ends its faults and its processes.
+fn run_until_interrupt(
+    runtime: &Runtime,
+    test: impl Future<Output = anyhow::Result<bool>>,
+) -> anyhow::Result<bool> {
     runtime.block_on(async {
         tokio::select! {
-            verdict = run_faults(options, loopback) => verdict,
+            verdict = test => verdict,
             _ = tokio::signal::ctrl_c() => anyhow::bail!("interrupted; no verdict"),
         }
     })

@@ -125,6 +125,23 @@ pub enum Mode {
     /// Exits with 1 at the first lost or repeated write, corrupt database, 404 or notice of loss, and if a state does
     /// not come back or a writer makes no progress.
     State(StateOptions),
+    /// Injects overlapping faults into a cluster with all features on
+    ///
+    /// Exits with 1 if data is lost or leaked, a call runs twice or gets no answer, a node exits, or a call fails or a
+    /// server restarts without a fault that explains it.
+    Overlap {
+        /// The number of kills, drains, hangs and changes of size. The other faults continue meanwhile
+        #[arg(long, default_value_t = 3)]
+        count: usize,
+    },
+    /// Upgrades the cluster of `overlap` node by node, and back, under pauses
+    Upgrade {
+        /// The released ringway binary, 0.5.0 or later
+        #[arg(long, value_name = "FILE")]
+        from: PathBuf,
+    },
+    /// Injects each kind of fault alone, and prints a table of what users notice
+    Impact,
 }
 
 /// How the MCP servers behind the cluster are deployed.

@@ -82,6 +82,10 @@ impl Targets {
         self.lock().0.insert(target.name.clone(), target);
     }
 
+    pub(super) fn remove(&self, name: &str) {
+        self.lock().0.remove(name);
+    }
+
     /// Takes a node out of rotation until its next successful readiness check.
     pub(super) fn record_refusal(&self, name: &str) {
         if let Some(node) = self.lock().0.get_mut(name) {

@@ -328,8 +328,13 @@ impl Cluster {
 
     /// Waits until all running nodes are ready and share one view in which exactly they are active.
     pub async fn settled(&self) -> anyhow::Result<()> {
+        self.settled_within(SETTLE_DEADLINE).await
+    }
+
+    /// Like [`Cluster::settled`], for nodes that faults keep disturbing.
+    pub async fn settled_within(&self, deadline: Duration) -> anyhow::Result<()> {
         let what = format!("the nodes {:?} know each other", self.names());
-        wait::try_wait_for(&what, SETTLE_DEADLINE, async || self.check_settled().await).await
+        wait::try_wait_for(&what, deadline, async || self.check_settled().await).await
     }
 
     async fn check_settled(&self) -> anyhow::Result<()> {

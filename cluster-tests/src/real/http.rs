@@ -92,7 +92,12 @@ impl Client {
 
     /// Returns a client for requests that a node holds for longer than [`RESPONSE_TIMEOUT`].
     pub fn with_timeout(timeout: Duration) -> Client {
-        Client { timeout: Some(timeout), ..Client::default() }
+        Client::default().timeout(timeout)
+    }
+
+    /// Replaces [`RESPONSE_TIMEOUT`].
+    pub fn timeout(self, timeout: Duration) -> Client {
+        Client { timeout: Some(timeout), ..self }
     }
 
     /// Sends a request and reads the whole response.

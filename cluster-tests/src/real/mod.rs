@@ -26,6 +26,7 @@ pub mod name_server;
 pub mod nginx;
 pub mod places;
 pub mod ports;
+pub mod preload;
 pub mod prepared;
 pub mod process;
 pub mod prometheus;

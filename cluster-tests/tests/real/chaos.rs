@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use cluster_tests::real::cpu::reserve_nodes;
 use cluster_tests::real::process::die_with_parent;
-use cluster_tests::real::{Cost, binaries};
+use cluster_tests::real::{Cost, binaries, prepared};
+use futures_util::{StreamExt as _, stream};
 use tokio::process::Command;
 
-const DEADLINE: Duration = Duration::from_secs(180);
+const DEADLINE: Duration = Duration::from_secs(360);
 
 /// Clients keep using a draining node for a second.
 const ROLLOUT: &str = "--faults rollout --pause 0s --count 1 --rate 40 --linger 1s";
@@ -104,6 +105,33 @@ async fn partitions_and_scale_out_lose_no_write_as_root() {
     assert!(cuts.contains("StaleSurvivor"), "no link was cut");
 }
 
+#[tokio::test]
+#[ignore = "needs Linux 6.7 with Landlock, and takes 40 s"]
+async fn overlapping_faults_keep_the_invariants() {
+    let _cpu = Cost::Core.reserve().await;
+    let report = run("overlap --seed 1", &[]).await;
+    for event in ["Kill", "Drain", "Start n1", "Pause", "SlowDisk", "BusyCpu", "Reload"] {
+        assert!(report.contains(event), "the timeline has no {event}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs Linux 6.7 with Landlock, and takes five minutes"]
+async fn twenty_seeds_of_overlapping_faults_pass() {
+    let _cpu = Cost::TwoCores.reserve().await;
+    let run_seed = async |seed| try_run(&format!("overlap --seed {seed}"), &[]).await.err();
+    let verdicts: Vec<_> = stream::iter(2..22).map(run_seed).buffer_unordered(4).collect().await;
+    let failures = Vec::from_iter(verdicts.into_iter().flatten());
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
+#[tokio::test]
+#[ignore = "needs version 0.5.0 and Landlock, and takes two minutes"]
+async fn paused_upgrade_from_0_5_0_loses_no_write() {
+    let _cpu = Cost::HalfCore.reserve().await;
+    run("upgrade --seed 1 --from", &[prepared::ringway("0.5.0").unwrap().to_str().unwrap()]).await;
+}
+
 /// Injects each of the faults once, in a cluster whose links can be cut.
 async fn inject_each_in_namespaces(load: &str, faults: &str) {
     let arguments = format!("{load} --faults {faults} --count {}", faults.split(',').count());
@@ -123,6 +151,11 @@ async fn chaos(arguments: &str) -> String {
 
 /// Runs `chaos`, asserts that it succeeds and returns its report.
 async fn run(arguments: &str, more: &[&str]) -> String {
+    try_run(arguments, more).await.unwrap_or_else(|verdict| panic!("{verdict}"))
+}
+
+/// Returns the report of a successful run, or else the verdict.
+async fn try_run(arguments: &str, more: &[&str]) -> Result<String, String> {
     let nodes = arguments.split(' ').skip_while(|word| *word != "--nodes").nth(1);
     let _cpu = reserve_nodes(nodes.map_or(3, |count| count.parse().unwrap())).await;
     let mut chaos = Command::new(env!("CARGO_BIN_EXE_chaos"));
@@ -135,6 +168,5 @@ async fn run(arguments: &str, more: &[&str]) -> String {
     // The verdict comes first, because CI logs may cut long output.
     let verdict = report.lines().last().unwrap_or_default();
     println!("{verdict}\n{}{report}", String::from_utf8_lossy(&output.stderr));
-    assert_eq!(output.status.code(), Some(0), "{verdict}");
-    report
+    if output.status.success() { Ok(report) } else { Err(format!("{arguments}: {verdict}")) }
 }

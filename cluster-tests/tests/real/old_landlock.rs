@@ -1,22 +1,17 @@
 //! Tests the sandbox on kernels with an older Landlock or none, as `old_landlock.c` imitates them.
 
 use std::fs;
-use std::process::Command;
 
 use cluster_tests::real::http::{self, Client};
-use cluster_tests::real::{Cluster, Plan, Session, places};
+use cluster_tests::real::{Cluster, Plan, Session, preload};
 
 use crate::prepare::api_keys;
 use crate::sandbox::{SHELL, Shell};
 
 /// Returns a cluster that has yet to start its node `a`, with this version of Landlock.
 async fn prepare(version: u8) -> Cluster {
-    let source = places::scratch_file("old_landlock.c", include_str!("old_landlock.c")).unwrap();
-    let library = source.with_extension("so");
-    let status = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).status();
-    assert!(status.unwrap().success());
-    let wrapper =
-        ["env".into(), format!("LD_PRELOAD={}", library.display()), format!("LANDLOCK_ABI={version}")];
+    let preload = preload::compile(include_str!("old_landlock.c")).unwrap();
+    let wrapper = ["env".into(), preload, format!("LANDLOCK_ABI={version}")];
     let cluster = Plan::nodes(0).config("").wrapper("a", wrapper.into()).start().await.unwrap();
     fs::write(cluster.dir().join("token"), "0123456789abcdef").unwrap();
     cluster

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use serde_json::{Value, json};
@@ -38,6 +39,11 @@ impl Client {
     /// Uses the route at `path` instead.
     pub fn at(self, path: &str) -> Client {
         Client { path: path.to_owned(), ..self }
+    }
+
+    /// Sets how long the client, and each session that it opens, waits for a response.
+    pub fn timeout(self, timeout: Duration) -> Client {
+        Client { http: self.http.timeout(timeout), ..self }
     }
 
     /// Opens a new session for the same caller.
@@ -77,18 +83,23 @@ impl Client {
 
     /// Calls a tool once, and returns the text of a successful result.
     pub async fn call(&self, node: SocketAddr, tool: &str, arguments: Value) -> anyhow::Result<String> {
+        parse_result(&self.send(node, tool, arguments).await?)
+    }
+
+    /// Calls a tool once, and returns any response.
+    pub async fn send(&self, node: SocketAddr, tool: &str, arguments: Value) -> anyhow::Result<HttpResponse> {
         static NEXT_ID: AtomicU64 = AtomicU64::new(1);
         let mut request = mcp::call(NEXT_ID.fetch_add(1, Ordering::Relaxed), tool, arguments);
         let url = self.url(node);
         if let Some(session) = &self.session {
-            return parse_result(&session.post(&url, &request).await?);
+            return session.post(&url, &request).await;
         }
 
         mcp::add_sessionless_meta(&mut request, json!({}));
         let mut headers = mcp::POST_HEADERS.to_vec();
         headers.push(("mcp-protocol-version", SESSIONLESS));
         headers.extend(mcp::mirrored_headers(&request));
-        parse_result(&self.http.request("POST", &url, &headers, request.to_string()).await?)
+        self.http.request("POST", &url, &headers, request.to_string()).await
     }
 
     fn url(&self, node: SocketAddr) -> String {

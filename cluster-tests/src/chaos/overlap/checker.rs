@@ -1,0 +1,128 @@
+//! Judges a [`History`]. The checker knows no log, metric or admin response, and demands no speed.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::config::Scope;
+use super::history::{Action, Call, Event, EventKind, History, Outcome, Phase, Restart, Span};
+use crate::fixture::journal::Snapshot;
+
+/// A pause of this length may end in a verdict: `takeover_after` is 10 s, and counts from the last heartbeat.
+const VERDICT_PAUSE: Duration = Duration::from_secs(9);
+/// For this long after a node is lost, its running peers may still send calls to it.
+const NOTICE_TIME: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Violation {
+    LostWrite,
+    RanTwice,
+    /// The client was told that the call had not run.
+    RanDespiteRefusal,
+    ForeignData,
+    WrongAnswer,
+    /// A call failed before the first fault, or after the last.
+    NotServed,
+    Unanswered,
+    UnexplainedFailure,
+    UnexplainedRestart,
+}
+
+impl Violation {
+    /// Returns whether the violation only concerns the service while faults last.
+    pub(super) fn is_disruption(self) -> bool {
+        matches!(self, Self::Unanswered | Self::UnexplainedFailure | Self::UnexplainedRestart)
+    }
+}
+
+/// The offending calls or servers of each violation.
+pub(super) type Findings = BTreeMap<Violation, Vec<String>>;
+
+pub(super) fn check(history: &History) -> Findings {
+    let mut findings = Findings::new();
+    let mut report = |violation, text| findings.entry(violation).or_default().push(text);
+    for call in &history.calls {
+        for violation in [check_outcome(history, call), check_runs(history, call)].into_iter().flatten() {
+            report(violation, call.to_string());
+        }
+    }
+    for (call, snapshot) in history.results() {
+        if let Some(write) = find_lost_write(history, call, snapshot) {
+            report(Violation::LostWrite, format!("{call} lacks {write}"));
+        }
+        let is_own = |number: usize| history.calls.get(number).is_some_and(|write| write.state == call.state);
+        if let Some(number) = snapshot.writes.iter().find(|number| !is_own(**number)) {
+            report(Violation::ForeignData, format!("{call} shows call {number}"));
+        }
+    }
+    for restart in history.restarts().iter().filter(|restart| !explains_restart(history, restart)) {
+        report(Violation::UnexplainedRestart, restart.to_string());
+    }
+    findings
+}
+
+fn check_outcome(history: &History, call: &Call) -> Option<Violation> {
+    match &call.outcome {
+        Outcome::Opened => None,
+        Outcome::Result(snapshot) => (snapshot.call != call.number).then_some(Violation::WrongAnswer),
+        Outcome::Wrong(_) => Some(Violation::WrongAnswer),
+        _ if call.phase != Phase::Faults => Some(Violation::NotServed),
+        Outcome::Unanswered => Some(Violation::Unanswered),
+        Outcome::Failed { .. } => (!explains_failure(history, call)).then_some(Violation::UnexplainedFailure),
+    }
+}
+
+fn check_runs(history: &History, call: &Call) -> Option<Violation> {
+    let runs = history.journal.iter().filter(|number| **number == call.number).count();
+    match (runs, &call.outcome) {
+        (0, Outcome::Result(_)) => Some(Violation::WrongAnswer),
+        _ if call.action == Action::Read => None,
+        (2.., _) => Some(Violation::RanTwice),
+        (1, Outcome::Failed { may_have_run: false, .. }) => Some(Violation::RanDespiteRefusal),
+        _ => None,
+    }
+}
+
+/// A write is acknowledged once any result has shown it, even if its own call has failed.
+fn find_lost_write<'a>(history: &'a History, call: &Call, snapshot: &Snapshot) -> Option<&'a Call> {
+    let present = BTreeSet::from_iter(&snapshot.writes);
+    history
+        .results()
+        .filter(|(earlier, _)| earlier.span.end < call.span.start && earlier.state == call.state)
+        .filter(|(_, shown)| call.state.scope != Scope::Unsaved || shown.process == snapshot.process)
+        .max_by_key(|(_, shown)| shown.writes.len())
+        .and_then(|(_, shown)| shown.writes.iter().find(|number| !present.contains(number)))
+        .and_then(|number| history.calls.get(*number))
+}
+
+/// A call may fail only if it met the loss of a node before the others could know, or entered through that node.
+fn explains_failure(history: &History, call: &Call) -> bool {
+    history.events.iter().filter(|event| loses_node(event)).any(|loss| {
+        call.span.overlaps(unnoticed_span(history, loss))
+            || (call.entry == loss.node && call.span.overlaps(loss.span))
+    })
+}
+
+/// A paused peer notices nothing, so its time starts over when it resumes.
+fn unnoticed_span(history: &History, loss: &Event) -> Span {
+    let first = Span { start: loss.span.start, end: loss.span.start + NOTICE_TIME };
+    let pauses =
+        history.events.iter().filter(|event| event.kind == EventKind::Pause && event.node != loss.node);
+    let ends = pauses.filter(|pause| pause.span.overlaps(first)).map(|pause| pause.span.end + NOTICE_TIME);
+    Span { end: ends.max().unwrap_or(first.end), ..first }
+}
+
+fn explains_restart(history: &History, restart: &Restart<'_>) -> bool {
+    let stops_servers = |event: &&Event| loses_node(event) || event.kind == EventKind::Drain;
+    // A session's saved server also ends with the session's owner, which may be any other node.
+    let depends_on = |node: &str| node == restart.old.node || restart.state.scope == Scope::Session;
+    let mut stops = history.events.iter().filter(stops_servers);
+    restart.old.settings != restart.new.settings
+        || stops.any(|stop| depends_on(&stop.node) && stop.span.overlaps(restart.span))
+}
+
+fn loses_node(event: &Event) -> bool {
+    event.kind == EventKind::Kill || (event.kind == EventKind::Pause && event.span.length() >= VERDICT_PAUSE)
+}

@@ -1,0 +1,156 @@
+use std::time::UNIX_EPOCH;
+
+use super::EventKind::{BusyCpu, Drain, Kill, Pause, Reload, SlowDisk, Start};
+use super::Violation::*;
+use super::*;
+use crate::chaos::overlap::history::StateId;
+use crate::fixture::journal::ServerProcess;
+
+fn span(start: u64, end: u64) -> Span {
+    Span { start: Duration::from_secs(start), end: Duration::from_secs(end) }
+}
+
+/// Returns the result of a process at the node `a`.
+fn result(call: usize, pid: u32, writes: &[usize]) -> Outcome {
+    let process = ServerProcess { started: UNIX_EPOCH, pid, node: "a".into(), settings: String::new() };
+    Outcome::Result(Snapshot { call, process, writes: writes.to_vec() })
+}
+
+fn failure(may_have_run: bool) -> Outcome {
+    Outcome::Failed { error: String::new(), may_have_run }
+}
+
+/// Returns two writes through the node `b`: a successful one from 10 to 11 s, and one from 30 to 31 s.
+fn two_writes(second: Outcome, events: &[(EventKind, &str, u64, u64)]) -> History {
+    let write = |number, start, outcome| Call {
+        number,
+        client: "ann".into(),
+        state: StateId { scope: Scope::Caller, owner: "ann".into() },
+        action: Action::Write,
+        entry: "b".into(),
+        phase: Phase::Faults,
+        span: span(start, start + 1),
+        outcome,
+    };
+    let events = events.iter().map(|&(kind, node, start, end)| Event {
+        kind,
+        node: node.into(),
+        span: span(start, end),
+    });
+    let calls = vec![write(0, 10, result(0, 1, &[0])), write(1, 30, second)];
+    History { events: events.collect(), calls, journal: vec![0, 1], ..History::default() }
+}
+
+fn violations(history: &History) -> Vec<Violation> {
+    check(history).into_keys().collect()
+}
+
+#[test]
+fn only_unsaved_writes_may_be_lost_in_a_kill() {
+    let mut history = two_writes(result(1, 2, &[1]), &[(Kill, "a", 20, 20)]);
+    assert_eq!(violations(&history), [LostWrite]);
+    history.calls.iter_mut().for_each(|call| call.state.scope = Scope::Unsaved);
+    assert_eq!(violations(&history), []);
+}
+
+#[test]
+fn result_may_lack_a_concurrent_write() {
+    let mut history = two_writes(result(1, 1, &[1]), &[]);
+    history.calls[0].span = span(10, 32);
+    history.calls[0].outcome = result(0, 1, &[1, 0]);
+    assert_eq!(violations(&history), []);
+}
+
+#[test]
+fn restored_state_needs_all_writes() {
+    let mut history = two_writes(result(1, 2, &[1]), &[]);
+    history.calls[1].phase = Phase::Restored;
+    assert_eq!(violations(&history), [LostWrite]);
+}
+
+#[test]
+fn only_reads_may_run_twice() {
+    let mut history = two_writes(result(1, 1, &[0, 1]), &[]);
+    history.journal.push(1);
+    assert_eq!(violations(&history), [RanTwice]);
+    history.calls[1].action = Action::Read;
+    assert_eq!(violations(&history), []);
+}
+
+#[test]
+fn refused_call_must_not_run() {
+    let mut history = two_writes(failure(false), &[(Kill, "a", 30, 30)]);
+    assert_eq!(violations(&history), [RanDespiteRefusal]);
+    history.journal.pop();
+    assert_eq!(violations(&history), []);
+}
+
+#[test]
+fn finds_another_callers_write() {
+    let mut history = two_writes(result(1, 2, &[0, 1]), &[]);
+    history.calls[1].state.owner = "bob".into();
+    assert_eq!(violations(&history), [ForeignData]);
+}
+
+#[test]
+fn result_must_come_from_its_own_run() {
+    assert_eq!(violations(&two_writes(result(0, 1, &[0]), &[])), [WrongAnswer]);
+    let history = History { journal: vec![0], ..two_writes(result(1, 1, &[0, 1]), &[]) };
+    assert_eq!(violations(&history), [WrongAnswer]);
+}
+
+#[test]
+fn kill_explains_no_silence_wrong_answer_or_final_failure() {
+    let kill = [(Kill, "a", 30, 30)];
+    assert_eq!(violations(&two_writes(Outcome::Unanswered, &kill)), [Unanswered]);
+    assert_eq!(violations(&two_writes(Outcome::Wrong("404".into()), &kill)), [WrongAnswer]);
+    let mut history = two_writes(failure(true), &kill);
+    history.calls[1].phase = Phase::Healed;
+    assert_eq!(violations(&history), [NotServed]);
+}
+
+#[test]
+fn only_a_recent_loss_explains_a_failure() {
+    let judge = |events: &[_]| violations(&two_writes(failure(true), events));
+    for event in [(Kill, "a", 28, 28), (Pause, "a", 28, 40), (Pause, "b", 20, 35)] {
+        assert_eq!(judge(&[event]), [], "{event:?}");
+    }
+    assert_eq!(judge(&[(Kill, "a", 24, 24), (Pause, "c", 25, 29)]), []);
+    for event in [(Kill, "a", 24, 24), (Kill, "a", 32, 32), (Pause, "a", 20, 35)] {
+        assert_eq!(judge(&[event]), [UnexplainedFailure], "{event:?}");
+    }
+    for kind in [Drain, Start, Pause, SlowDisk(Duration::MAX), BusyCpu, Reload] {
+        assert_eq!(judge(&[(kind, "b", 29, 35)]), [UnexplainedFailure], "{kind:?}");
+    }
+}
+
+#[test]
+fn only_its_own_node_explains_a_restart() {
+    let judge = |event| violations(&two_writes(result(1, 2, &[0, 1]), &[event]));
+    for event in [(Kill, "a", 20, 20), (Drain, "a", 5, 12), (Pause, "a", 12, 25)] {
+        assert_eq!(judge(event), [], "{event:?}");
+    }
+    let stall = SlowDisk(Duration::MAX);
+    for event in [(Kill, "c", 20, 20), (Kill, "a", 5, 5), (Pause, "a", 12, 18), (stall, "a", 12, 29)] {
+        assert_eq!(judge(event), [UnexplainedRestart], "{event:?}");
+    }
+}
+
+#[test]
+fn loss_of_any_node_explains_a_saved_sessions_restart() {
+    let mut history = two_writes(result(1, 2, &[0, 1]), &[(Kill, "c", 20, 20)]);
+    history.calls.iter_mut().for_each(|call| call.state.scope = Scope::Session);
+    assert_eq!(violations(&history), []);
+    history.events[0].kind = Pause;
+    assert_eq!(violations(&history), [UnexplainedRestart]);
+}
+
+#[test]
+fn reload_explains_a_restart_with_new_settings() {
+    let mut history = two_writes(result(1, 2, &[0, 1]), &[(Reload, "", 20, 20)]);
+    assert_eq!(violations(&history), [UnexplainedRestart]);
+    if let Outcome::Result(snapshot) = &mut history.calls[1].outcome {
+        snapshot.process.settings = "new".into();
+    }
+    assert_eq!(violations(&history), []);
+}

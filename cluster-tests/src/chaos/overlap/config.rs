@@ -1,0 +1,85 @@
+//! The nodes' configuration, with all features on.
+
+use std::fmt::{self, Display};
+use std::path::PathBuf;
+
+use proto::id::ClusterSecret;
+
+use crate::fixture::journal;
+use crate::real::{Route, binaries, places};
+
+pub(super) const MERGED_PATH: &str = "/merged";
+
+/// Whom a server serves. Each scope has a route of its name, which is also a member of the merged route.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Scope {
+    /// One session, without saved state.
+    Unsaved,
+    Session,
+    Caller,
+    Shared,
+}
+
+impl Scope {
+    pub(super) const ALL: [Scope; 4] = [Scope::Unsaved, Scope::Session, Scope::Caller, Scope::Shared];
+}
+
+impl Display for Scope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&format!("{self:?}").to_lowercase())
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Config {
+    pub(super) journal: PathBuf,
+    edition: &'static str,
+    fixture: PathBuf,
+    api_keys: PathBuf,
+    backup: PathBuf,
+}
+
+impl Config {
+    pub(super) async fn create(edition: &'static str, api_keys: &str) -> anyhow::Result<Config> {
+        Ok(Config {
+            journal: places::scratch_file("journal", "")?,
+            edition,
+            fixture: binaries::fixture_mcp().await?,
+            api_keys: places::scratch_file("api-keys", api_keys)?,
+            backup: places::scratch("backup")?,
+        })
+    }
+
+    /// Returns the file's text. Each `version` has other limits, and another environment for the shared server.
+    pub(super) fn text(&self, version: usize) -> String {
+        let Config { edition, api_keys, backup, .. } = self;
+        let routes = String::from_iter(Scope::ALL.map(|scope| self.route(scope, version).to_string()));
+        let members = Scope::ALL.map(|scope| (format!("/{scope}"), format!("{scope}_")));
+        let members = members.each_ref().map(|(path, prefix)| (path.as_str(), prefix.as_str()));
+        let merged = Route::merge(&members).at(MERGED_PATH);
+        let key = ClusterSecret::from_entropy([1; 32]).to_text();
+        format!(
+            "edition = '{edition}'\nauth.api_keys = {api_keys:?}\ndrain_timeout = '60s'\nmax_memory = '8GiB'\n\
+             {routes}{merged}[backup]\nurl = {backup:?}\nkey = {key:?}\ninterval = '2s'\n"
+        )
+    }
+
+    /// The workload stays below all limits, so a refusal is a violation.
+    fn route(&self, scope: Scope, version: usize) -> Route {
+        let [fixture, journal] = [&self.fixture, &self.journal].map(|path| path.display().to_string());
+        let settings = if scope == Scope::Shared { version } else { 0 };
+        let route = Route::command(&[fixture, "--journal".to_owned(), journal])
+            .at(&format!("/{scope}"))
+            .env(&[(journal::SETTINGS, &settings.to_string())])
+            .number("max_sessions", 50 + version)
+            .text("max_memory", "512MiB")
+            .text("max_disk", "64MiB")
+            .text("call_timeout", "5m")
+            .toml("tools", "[{ name = '*', calls_per_minute = 6000 }]");
+        if scope == Scope::Unsaved {
+            return route;
+        }
+        // A move for balance would look like a stop without a cause.
+        route.text("state", &scope.to_string()).toml("rebalance", "false")
+    }
+}

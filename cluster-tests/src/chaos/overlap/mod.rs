@@ -1,0 +1,120 @@
+//! `chaos overlap`, `upgrade` and `impact`: faults in a cluster with all features on.
+//!
+//! A `site` runs the nodes of one `config`, and applies a `schedule` to their `machines`. Each `user` of the `workload`
+//! adds its calls to the `history`, which the `checker` judges and `impact` measures.
+
+mod checker;
+mod config;
+mod history;
+mod impact;
+mod machines;
+mod schedule;
+mod site;
+mod user;
+mod workload;
+
+use std::path::Path;
+
+use super::progress::progress;
+use crate::fixture::journal;
+use crate::real::binaries;
+use checker::Violation;
+use history::Action;
+use schedule::Schedule;
+use site::{FIRST_NODES, Site};
+use workload::Pace;
+
+const NEWEST_EDITION: &str = "2027.1";
+/// The newest edition that 0.5.0 knows.
+const RELEASED_EDITION: &str = "2027";
+/// How many offending calls of each violation are printed.
+const FINDINGS_SHOWN: usize = 8;
+
+/// Injects overlapping faults, and returns whether all invariants held.
+pub(super) async fn run(seed: u64, count: usize) -> anyhow::Result<bool> {
+    let site = Site::start(binaries::ringway().await?, NEWEST_EDITION, seed).await?;
+    let outcome = run_and_restore(&site, &Schedule::overlapping(seed, count)).await;
+    report(&site, seed, outcome, |_| true)
+}
+
+/// Upgrades from `release` and rolls back under pauses. Pauses disrupt nodes of 0.5.0, but must lose no data.
+pub(super) async fn upgrade(seed: u64, release: &Path) -> anyhow::Result<bool> {
+    let release = binaries::find(release.to_owned())?;
+    let schedule = Schedule::rollouts(seed, [&binaries::ringway().await?, &release]);
+    let site = Site::start(release, RELEASED_EDITION, seed).await?;
+    let outcome = run_and_restore(&site, &schedule).await;
+    report(&site, seed, outcome, |violation| !violation.is_disruption())
+}
+
+/// Injects each fault into a cluster of its own, and prints what the users noticed.
+pub(super) async fn measure_impact(seed: u64) -> anyhow::Result<bool> {
+    let (mut table, mut has_passed) = (vec![impact::TABLE_HEAD.to_owned()], true);
+    for (name, fault_at) in impact::FAULTS {
+        progress(name);
+        let site = Site::start(binaries::ringway().await?, NEWEST_EDITION, seed).await?;
+        let busiest = busiest_node(&site);
+        let fault = fault_at(busiest);
+        let faulty = (!impact::strikes_all_nodes(&fault)).then_some(FIRST_NODES[busiest]);
+        // A call through a paused node would only measure the pause.
+        if let Some(faulty) = faulty {
+            site.targets.remove(faulty);
+        }
+
+        let schedule = Schedule { main: impact::steps(fault), ..Schedule::default() };
+        let outcome = site.run(&schedule, Pace::Sequential).await;
+        has_passed &= report(&site, seed, outcome, |_| true)?;
+        table.push(impact::rows(&site.recording.history(), name, faulty));
+    }
+    println!("\n{}", table.join("\n"));
+    Ok(has_passed)
+}
+
+/// Returns the index of the node with the most servers.
+fn busiest_node(site: &Site) -> usize {
+    let history = site.recording.history();
+    let hosts = impact::hosts(&history);
+    let servers = |index: &usize| hosts.values().filter(|node| **node == FIRST_NODES[*index]).count();
+    (0..FIRST_NODES.len()).max_by_key(servers).unwrap_or_default()
+}
+
+async fn run_and_restore(site: &Site, schedule: &Schedule) -> anyhow::Result<()> {
+    site.run(schedule, Pace::Overlapping).await?;
+    site.restore_backup().await
+}
+
+/// Prints the timeline, the violations that count and the verdict. Returns whether the run has passed.
+fn report(
+    site: &Site,
+    seed: u64,
+    outcome: anyhow::Result<()>,
+    counts: fn(Violation) -> bool,
+) -> anyhow::Result<bool> {
+    let mut history = site.recording.history();
+    history.journal = journal::read_numbers(&site.config.journal)?;
+    let calls: String = history.calls.iter().map(|call| format!("{call}\n")).collect();
+    std::fs::write(site.logs.join("calls.txt"), calls)?;
+    let origin = humantime::format_rfc3339_millis(site.recording.origin());
+    println!("times count from {origin}; logs and calls.txt are in {}", site.logs.display());
+    history.events.iter().for_each(|event| println!("{event}"));
+
+    let mut failures = Vec::new();
+    for (violation, findings) in
+        checker::check(&history).into_iter().filter(|(violation, _)| counts(*violation))
+    {
+        println!("{violation:?}:");
+        findings.iter().take(FINDINGS_SHOWN).for_each(|finding| println!("{finding}"));
+        failures.push(format!("{} {violation:?}", findings.len()));
+    }
+    failures.extend(outcome.err().map(|error| format!("{error:#}")));
+
+    let verdict =
+        if failures.is_empty() { "passed".to_owned() } else { format!("FAILED: {}", failures.join(", ")) };
+    println!(
+        "seed {seed} {verdict} ({} calls, {} failed, {} acknowledged writes, {} restarts of servers)",
+        history.calls.len(),
+        history.calls.iter().filter(|call| !call.has_succeeded()).count(),
+        history.results().filter(|(call, _)| call.action == Action::Write).count(),
+        history.restarts().len(),
+    );
+    Ok(failures.is_empty())
+}

@@ -1,0 +1,157 @@
+//! The faults of a run, in lanes that run at the same time.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::dice::SeededRng;
+
+/// Longer than `takeover_after`, and than the time after which a node gives up on its disk. Both are 10 s.
+const LONG_STALL: Duration = Duration::from_secs(13);
+/// The delay of a sync on a slow disk.
+pub(super) const SLOW_SYNC: Duration = Duration::from_millis(800);
+/// The pauses of a rollout and its rollback, which last over two minutes.
+const ROLLOUT_PAUSES: usize = 20;
+
+/// Selects among the running nodes, in the order of their names. An index wraps around.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Victims {
+    One(usize),
+    AllBut(usize),
+    All,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Step {
+    Wait(Duration),
+    /// SIGKILL for a node and its servers.
+    Kill(usize),
+    Drain(usize),
+    /// The node that stopped last starts again, with its disk.
+    Restart,
+    /// A node starts with a new name and an empty disk.
+    Add,
+    /// Nodes start with this program from now on.
+    Install(PathBuf),
+    /// Waits until all running nodes are ready, as an operator does before stopping the next one.
+    Settle,
+    /// SIGSTOP for nodes and their servers.
+    Pause(Victims, Duration),
+    SlowDisk {
+        victims: Victims,
+        delay: Duration,
+        time: Duration,
+    },
+    BusyCpu {
+        threads: u32,
+        time: Duration,
+    },
+    Reload,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Schedule {
+    /// Takes away one node at a time, so that a majority remains. The end of this lane ends the others.
+    pub(super) main: Vec<Step>,
+    pub(super) pauses: Vec<Step>,
+    pub(super) disks: Vec<Step>,
+    pub(super) servers: Vec<Step>,
+}
+
+impl Schedule {
+    /// Draws `count` faults of the main lane, and about 10 s of background faults for each.
+    pub(super) fn overlapping(seed: u64, count: usize) -> Schedule {
+        let rng = &mut SeededRng::new(seed);
+        let (pauses, disks, servers) =
+            (short_pauses(rng, count * 3 / 2), disk_faults(rng, count), server_faults(rng, count));
+        let faults = std::iter::repeat_with(|| node_faults(rng)).flatten();
+        Schedule { main: faults.take(count).flatten().collect(), pauses, disks, servers }
+    }
+
+    /// Replaces three nodes with each program in turn. In each mixed cluster, the node `b` hangs: once before its
+    /// replacement, and once after it.
+    pub(super) fn rollouts(seed: u64, programs: [&Path; 2]) -> Schedule {
+        let mut main = Vec::new();
+        for program in programs {
+            main.push(Step::Install(program.to_owned()));
+            for node in 0..3 {
+                if node > 0 {
+                    main.extend([Step::Pause(Victims::One(1), LONG_STALL), Step::Settle]);
+                }
+                main.extend([
+                    Step::Drain(node),
+                    Step::Restart,
+                    Step::Settle,
+                    Step::Wait(Duration::from_secs(2)),
+                ]);
+            }
+        }
+        Schedule {
+            main,
+            pauses: short_pauses(&mut SeededRng::new(seed), ROLLOUT_PAUSES),
+            ..Schedule::default()
+        }
+    }
+}
+
+/// Returns one fault of each kind, in random order.
+fn node_faults(rng: &mut SeededRng) -> [Vec<Step>; 5] {
+    let mut faults = [
+        vec![Step::Kill(node(rng)), wait(rng, 0, 4), Step::Restart],
+        vec![Step::Kill(node(rng)), wait(rng, 0, 4), Step::Add],
+        vec![Step::Drain(node(rng)), wait(rng, 0, 2), Step::Restart],
+        vec![Step::Add, Step::Settle, wait(rng, 0, 2), Step::Drain(node(rng))],
+        vec![Step::Pause(Victims::One(node(rng)), LONG_STALL)],
+    ];
+    rng.shuffle(&mut faults);
+    faults.map(|steps| [vec![wait(rng, 1, 4)], steps, vec![Step::Settle]].concat())
+}
+
+fn short_pauses(rng: &mut SeededRng, rounds: usize) -> Vec<Step> {
+    let round = |_| {
+        let node = node(rng);
+        let victims =
+            [Victims::One(node), Victims::One(node), Victims::AllBut(node), Victims::All][rng.below(4)];
+        [wait(rng, 2, 6), Step::Pause(victims, seconds(rng, 1, 4))]
+    };
+    (0..rounds).flat_map(round).collect()
+}
+
+fn disk_faults(rng: &mut SeededRng, rounds: usize) -> Vec<Step> {
+    let round = |_| {
+        let fault = match rng.below(5) {
+            0 => Step::SlowDisk { victims: Victims::All, delay: LONG_STALL, time: LONG_STALL },
+            _ => Step::SlowDisk {
+                victims: Victims::One(node(rng)),
+                delay: SLOW_SYNC,
+                time: seconds(rng, 3, 7),
+            },
+        };
+        [wait(rng, 4, 10), fault]
+    };
+    (0..rounds).flat_map(round).collect()
+}
+
+fn server_faults(rng: &mut SeededRng, rounds: usize) -> Vec<Step> {
+    let round = |_| {
+        [
+            wait(rng, 2, 9),
+            Step::Reload,
+            wait(rng, 2, 9),
+            Step::BusyCpu { threads: 16, time: seconds(rng, 1, 3) },
+        ]
+    };
+    (0..rounds).flat_map(round).collect()
+}
+
+/// Returns an index that is uniform among three nodes and among four.
+fn node(rng: &mut SeededRng) -> usize {
+    rng.below(12)
+}
+
+fn wait(rng: &mut SeededRng, min: u64, max: u64) -> Step {
+    Step::Wait(seconds(rng, min, max))
+}
+
+fn seconds(rng: &mut SeededRng, min: u64, max: u64) -> Duration {
+    Duration::from_secs(min) + rng.duration(Duration::from_secs(max - min))
+}
