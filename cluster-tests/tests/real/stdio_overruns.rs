@@ -1,5 +1,7 @@
 //! Tests that a server which takes too much memory or disk space is stopped, and that no other server is.
 
+mod threads;
+
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -92,7 +94,7 @@ impl User {
     }
 }
 
-/// A memory cgroup below this process's own.
+/// A cgroup below this process's own.
 struct Cgroup {
     dir: PathBuf,
     limit_file: &'static str,
@@ -100,15 +102,20 @@ struct Cgroup {
 
 impl Cgroup {
     fn new(mib: u64) -> Cgroup {
+        let cgroup = Cgroup::with_controller("memory", ["memory.limit_in_bytes", "memory.max"]);
+        cgroup.set_limit(mib);
+        cgroup
+    }
+
+    fn with_controller(controller: &str, [limit_v1, limit_v2]: [&'static str; 2]) -> Cgroup {
         let membership = fs::read_to_string("/proc/self/cgroup").unwrap();
-        let path_after = |marker| membership.lines().find_map(|line| Some(line.split_once(marker)?.1));
-        let (parent, limit_file) = match path_after(":memory:") {
-            Some(path) => (format!("/sys/fs/cgroup/memory{path}"), "memory.limit_in_bytes"),
-            None => (format!("/sys/fs/cgroup{}", path_after("0::").unwrap()), "memory.max"),
+        let path_after = |marker: &str| membership.lines().find_map(|line| Some(line.split_once(marker)?.1));
+        let (parent, limit_file) = match path_after(&format!(":{controller}:")) {
+            Some(path) => (format!("/sys/fs/cgroup/{controller}{path}"), limit_v1),
+            None => (format!("/sys/fs/cgroup{}", path_after("0::").unwrap()), limit_v2),
         };
         let cgroup = Cgroup { dir: PathBuf::from(parent).join(marked::new("cgroup")), limit_file };
         fs::create_dir(&cgroup.dir).unwrap();
-        cgroup.set_limit(mib);
         cgroup
     }
 

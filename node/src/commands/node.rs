@@ -91,7 +91,7 @@ async fn serve(config: Config, file: Option<WatchedFiles>, flags: Flags) -> anyh
     };
     // On a separate thread, because the write may block if nothing reads stdout.
     let ready_line = node.ready_line();
-    std::thread::spawn(move || {
+    tokio::task::spawn_blocking(move || {
         let mut stdout = std::io::stdout();
         let _ = writeln!(stdout, "{ready_line}").and_then(|()| stdout.flush());
     });

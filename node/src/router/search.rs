@@ -9,7 +9,7 @@ use crate::timers::{LONG_FORWARD, ROUTING_PAUSE_MAX, ROUTING_PAUSE_MIN, ROUTING_
 use hyper::header::HeaderValue;
 use proto::id::NodeRef;
 use proto::protocol::FORWARDS_MAX;
-use proto::wire::{GoneReason, Limit, NotHere, NotHereReason, Reason, Refusal, StateFailure};
+use proto::wire::{GoneReason, NotHere, NotHereReason, Reason, Refusal, StateFailure};
 use ringway_decisions::routing::{Hop, RoutingDecision};
 use ringway_host::Priority;
 use ringway_http::headers::HOPS;
@@ -143,9 +143,12 @@ impl<'a> OwnerSearch<'a> {
         let key = ringway_os::random::<8>().unwrap_or_default();
         self.round.home = placement.choose(route.id, &key, Priority::Call, &self.round.tried).await;
         // Each further node would wait for room before it refuses.
-        let no_memory = Refusal::not_run(Reason::Limited(Limit::Memory));
-        if self.round.home.is_none() && self.last_refusal == Some(no_memory) {
-            return Err(RouteError::Refused(no_memory));
+        if self.round.home.is_none()
+            && let Some(refusal @ Refusal::Undelivered { reason: Reason::Limited(limit), .. }) =
+                self.last_refusal
+            && limit.is_shortage()
+        {
+            return Err(RouteError::Refused(refusal));
         }
         Ok(())
     }

@@ -109,6 +109,8 @@ pub enum Reason {
     /// The node that ran the stdio server, which is not the session's owner, was lost. Nodes before 0.6.0 receive
     /// `UpstreamBroke`.
     ServerLost,
+    /// A stdio server was stopped for its threads and processes. Nodes before 0.6.0 receive `UpstreamInvalid`.
+    OutOfPids,
 }
 
 /// Why a saved state is unavailable.
@@ -197,16 +199,24 @@ pub enum Limit {
     },
     /// The node has no memory for another stdio server or session. Nodes before 0.5.0 receive `NodeSessions`.
     Memory,
+    /// The node can't start the threads and processes of another stdio server. Nodes before 0.6.0 receive `NodeSessions`.
+    Pids,
 }
 
 impl Limit {
-    /// The setting's name in the configuration.
+    /// Returns whether the node lacks a measured resource, as opposed to a place within a configured number.
+    pub fn is_shortage(self) -> bool {
+        matches!(self, Self::Memory | Self::Pids)
+    }
+
+    /// The setting's name in the configuration, or else in the system.
     pub fn setting(self) -> &'static str {
         match self {
             Self::NodeSessions | Self::RouteSessions => "max_sessions",
             Self::ClientSessions => "max_sessions_per_client",
             Self::NewSessions { .. } => "new_sessions_per_second",
             Self::Memory => "max_memory",
+            Self::Pids => "pids",
         }
     }
 
@@ -214,7 +224,7 @@ impl Limit {
     pub fn retry_after_ms(self) -> Option<u32> {
         match self {
             Self::NewSessions { retry_after_ms } => Some(retry_after_ms),
-            Self::Memory => Some(5_000),
+            Self::Memory | Self::Pids => Some(5_000),
             Self::NodeSessions | Self::RouteSessions | Self::ClientSessions => None,
         }
     }
@@ -222,7 +232,7 @@ impl Limit {
     /// Returns whether the limit applies to the "node" or the "route".
     pub fn scope(self) -> &'static str {
         match self {
-            Self::NodeSessions | Self::NewSessions { .. } | Self::Memory => "node",
+            Self::NodeSessions | Self::NewSessions { .. } | Self::Memory | Self::Pids => "node",
             Self::RouteSessions | Self::ClientSessions => "route",
         }
     }
@@ -277,6 +287,7 @@ words!(Reason {
     Self::OutOfMemory => "out_of_memory",
     Self::OutOfDisk => "out_of_disk",
     Self::ServerLost => "server_lost",
+    Self::OutOfPids => "out_of_pids",
 });
 
 impl WireMessage for Refusal {
@@ -290,8 +301,8 @@ impl WireMessage for Refusal {
             | Reason::NoHeaders(_)
             | Reason::CallerUnknown
             | Reason::StateUnavailable(_) => Reason::UpstreamUnreachable,
-            Reason::Limited(Limit::Memory) => Reason::Limited(Limit::NodeSessions),
-            Reason::OutOfMemory | Reason::OutOfDisk => Reason::UpstreamInvalid,
+            Reason::Limited(Limit::Memory | Limit::Pids) => Reason::Limited(Limit::NodeSessions),
+            Reason::OutOfMemory | Reason::OutOfDisk | Reason::OutOfPids => Reason::UpstreamInvalid,
             Reason::OwnerLost
             | Reason::OwnerUnreachable
             | Reason::OwnerBroke

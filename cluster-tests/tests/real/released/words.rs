@@ -2,7 +2,7 @@
 
 use proto::wire::{CommandFailure, GoneReason, Limit, Reason, StartFailure, StateFailure};
 
-const REASONS: [Reason; 22] = [
+const REASONS: [Reason; 23] = [
     Reason::OwnerLost,
     Reason::OwnerUnreachable,
     Reason::OwnerBroke,
@@ -25,6 +25,7 @@ const REASONS: [Reason; 22] = [
     Reason::OutOfMemory,
     Reason::OutOfDisk,
     Reason::ServerLost,
+    Reason::OutOfPids,
 ];
 
 const GONE: [GoneReason; 9] = [

@@ -35,7 +35,7 @@ state = true
 "#;
 
 /// What servers and their runtimes commonly do. Each command must succeed.
-const ORDINARY_WORK: [&str; 7] = [
+const ORDINARY_WORK: [&str; 8] = [
     "node -e 'os.networkInterfaces().eth0[0].address'",
     "/opt/newer-node/node -e 'os.networkInterfaces().eth0[0].address'",
     "python3 -c 'import multiprocessing, os; multiprocessing.Lock(); os.openpty()'",
@@ -44,6 +44,8 @@ const ORDINARY_WORK: [&str; 7] = [
     // A denied call must fail instead of killing its caller.
     "python3 -c 'import ctypes; assert ctypes.CDLL(None).swapoff(None) == -1'",
     "getent hosts localhost",
+    // The unit lets the node lower its servers' priority.
+    "test $(nice) -ge 5",
 ];
 
 /// Starts Chromium with its own sandbox.

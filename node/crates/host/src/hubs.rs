@@ -189,11 +189,11 @@ impl Hubs {
         }
         if priority == Priority::Listener
             && latest.is_none()
-            && !self.launcher.permits.has_spare_memory(RouteId::from_path(&launch.route))
+            && let Some(limit) = self.launcher.permits.background_shortage(RouteId::from_path(&launch.route))
         {
             // Thousands of streams may wait for memory, and a claim writes to several disks.
             self.launcher.states.check_unowned(id).await.map_err(StartError::from)?;
-            return Err(StartError::NoRoom(Limit::Memory).into());
+            return Err(StartError::NoRoom(limit).into());
         }
         // The claim precedes the permit, because a full node must still refer a session to the state's owner.
         let volume = self.open_state(&launch, id, owner).await?;

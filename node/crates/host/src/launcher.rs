@@ -4,10 +4,10 @@ use super::actor::{Actor, Attachment};
 use super::machine::{EraSupport, Policy, Saving};
 use super::permits::{Permit, Permits};
 use super::placement::Placement;
-use super::process::{ChildControl, LaunchSpec, Spawner, StartError};
+use super::process::{ChildControl, LaunchSpec, Spawner, StartError, lacks_pids};
 use super::saver::SavedProcess;
 use proto::id::{Principal, RouteId};
-use proto::wire::{StateContent, StateId, StateRef};
+use proto::wire::{Limit, StateContent, StateId, StateRef};
 use ringway_config::ChildCommand;
 use ringway_mcp::channel::{CallGate, Channel, ReadOnlyFlag};
 use ringway_runtime::{MutexExt, boxed};
@@ -250,7 +250,9 @@ impl Launcher {
         let (mark_stopping, has_helpers) = (permit.stop_marker(), permit.has_helpers.clone());
         self.has_helpers.locked().retain(|_, flag| flag.strong_count() > 0);
         self.has_helpers.locked().insert(id, Arc::downgrade(&has_helpers));
-        let (channel, control) = self.spawner.spawn(launch, folder, permit).await?;
+        let (channel, control) = self.spawner.spawn(launch, folder, permit).await.map_err(|error| {
+            if lacks_pids(&error) { StartError::NoRoom(Limit::Pids) } else { error.into() }
+        })?;
         self.placement.record_start(id, control.overrun.clone());
 
         let policy = Policy { overrun: control.overrun.clone(), has_helpers, ..policy };

@@ -94,6 +94,11 @@ pub enum Overrun {
         "its home folder has kept growing while its node is short of disk space. Ask the operator to free some space"
     )]
     NoDiskForHome,
+    #[error("it grew to {used} threads and processes, and its node could start no more")]
+    NodePids { used: u64 },
+    /// The server has failed by itself, just after the system refused a thread or process.
+    #[error("it failed while its node could start no more threads or processes")]
+    PidShortage,
 }
 
 impl Overrun {
@@ -104,6 +109,7 @@ impl Overrun {
             Self::NodeMemory { .. } | Self::NodeShortage { .. } => "node_memory",
             Self::RouteDisk { .. } | Self::FullHome { .. } | Self::ClosedHome { .. } => "route_disk",
             Self::NodeDisk { .. } | Self::NoDiskForHome => "node_disk",
+            Self::NodePids { .. } | Self::PidShortage => "node_pids",
         }
     }
 
@@ -117,6 +123,7 @@ impl Overrun {
             | Self::ClosedHome { .. }
             | Self::NodeDisk { .. }
             | Self::NoDiskForHome => Reason::OutOfDisk,
+            Self::NodePids { .. } | Self::PidShortage => Reason::OutOfPids,
         }
     }
 }
@@ -164,9 +171,17 @@ pub enum StartError {
     State(StateError),
 }
 
+/// Returns whether a spawn has failed at a limit on pids, which says nothing about the command.
+pub(crate) fn lacks_pids(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::WouldBlock
+}
+
 fn explain_no_room(limit: Limit) -> String {
     if limit == Limit::Memory {
         return "the node has no free memory for it".into(); // the limit may be a cgroup's or the machine's
+    }
+    if limit == Limit::Pids {
+        return "the node has no free threads or processes for it".into();
     }
     format!("the {}'s {} leaves no room for it", limit.scope(), limit.setting())
 }

@@ -120,8 +120,8 @@ pub(crate) const BLOCKED_WRITE_POLL: Duration = Duration::from_secs(1);
 pub(crate) const PIPE_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a report of a child's exit waits for the rest of its stderr.
 pub(crate) const STDERR_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long the end of a child's output waits for its exit status, if that may show an OOM kill.
-pub(crate) const OOM_STATUS_WAIT: Duration = Duration::from_secs(1);
+/// How long the end of a child's output waits for its exit status, if that may show a lack of memory or pids.
+pub(crate) const SHORTAGE_STATUS_WAIT: Duration = Duration::from_secs(1);
 /// How long a crash marks the command as failing, unless another child starts first. Other children may be running well.
 pub(crate) const CRASH_PERIOD: Duration = Duration::from_secs(10);
 /// A start that is abandoned without a response after this long has failed. Clients give up after 30 s.
@@ -156,6 +156,8 @@ pub(crate) const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const MEMORY_POLL_MIN: Duration = Duration::from_micros(500);
 /// Briefly exceeding a route's limit harms no other server, so that limit is worth fewer polls.
 pub(crate) const ROUTE_MEMORY_POLL_MIN: Duration = Duration::from_millis(10);
+/// The node itself works without free pids, so only other servers' new threads depend on a quick reaction.
+pub(crate) const PID_POLL_MIN: Duration = Duration::from_millis(50);
 /// The time between sweeps while a server is paused.
 pub(crate) const PAUSED_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a paused server waits for idle ones to exit. Their wardens kill them after 5 s.

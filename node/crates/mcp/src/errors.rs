@@ -78,12 +78,15 @@ pub fn host_reason(response: &[u8]) -> Option<Reason> {
 /// Like [`host_reason`], for the error's `data`.
 pub fn read_host_reason(data: &serde_json::Value) -> Option<Reason> {
     let cause = serde_json::from_value(data["stateFailure"].clone()).unwrap_or(StateFailure::Other);
-    let overloaded = if data["limit"] == Limit::Memory.setting() {
-        Reason::Limited(Limit::Memory)
-    } else {
-        Reason::Overloaded
-    };
-    let reasons = [overloaded, Reason::StateUnavailable(cause), Reason::OutOfMemory, Reason::OutOfDisk];
+    let shortage = [Limit::Memory, Limit::Pids].into_iter().find(|limit| data["limit"] == limit.setting());
+    let overloaded = shortage.map_or(Reason::Overloaded, Reason::Limited);
+    let reasons = [
+        overloaded,
+        Reason::StateUnavailable(cause),
+        Reason::OutOfMemory,
+        Reason::OutOfDisk,
+        Reason::OutOfPids,
+    ];
     reasons.into_iter().find(|reason| data["reason"] == reason.word())
 }
 

@@ -132,7 +132,7 @@ pub(super) const SCHEMA: [MetricInfo; 80] = [
     gauge("ringway_server_cpu_cores", "route", "Recent CPU load of stdio servers and their descendants"),
     counter(
         "ringway_server_stops_total",
-        "route, cause = route_memory, node_memory, route_disk, node_disk",
+        "route, cause = route_memory, node_memory, route_disk, node_disk, node_pids",
         "Stdio servers stopped because they exceeded their route's limit, or to protect the node",
     ),
     counter("ringway_server_evictions_total", "", "Idle stdio servers put to sleep to make room"),

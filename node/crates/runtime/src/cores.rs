@@ -5,6 +5,7 @@
 //! Core 0 is the runtime that calls [`start`]. Before that call, as in tests, it is the only one.
 
 use crate::periodic;
+use crate::spare_thread::build_with_spare_thread;
 use std::cell::Cell;
 use std::cmp::Reverse;
 use std::future::{Future, pending};
@@ -39,9 +40,9 @@ fn start_runtimes(cores: usize, threads_max: Option<usize>) -> io::Result<Box<[H
     std::iter::once(Ok(Handle::current())).chain(others).collect()
 }
 
-/// Builds a single-threaded runtime.
+/// Builds a single-threaded runtime, whose blocking jobs run even while the system refuses new threads.
 pub fn build_runtime() -> io::Result<Runtime> {
-    Builder::new_current_thread().enable_all().thread_keep_alive(BLOCKING_KEEP_ALIVE).build()
+    build_with_spare_thread(Builder::new_current_thread().enable_all().thread_keep_alive(BLOCKING_KEEP_ALIVE))
 }
 
 fn start_runtime(core: usize) -> io::Result<Handle> {

@@ -11,6 +11,7 @@ pub mod periodic;
 mod poll_on_wake;
 pub mod priority;
 mod rules;
+mod spare_thread;
 #[cfg(any(test, feature = "test-util"))]
 pub mod test_util;
 

@@ -182,6 +182,9 @@ pub(in crate::front) fn undelivered_body(calls: &Calls, reason: Reason, may_have
         (Reason::Limited(Limit::Memory), _) => {
             "No memory is free for another server or session; try again later"
         }
+        (Reason::Limited(Limit::Pids), _) => {
+            "No threads or processes are free for another server; try again later"
+        }
         (Reason::Limited(_), _) => "Session limit reached",
         (_, true) => "The request got no usable answer; it may have run",
         (_, false) => "The request could not be delivered and has not run",
@@ -205,6 +208,7 @@ fn describe_server_failure(reason: Reason) -> Option<String> {
         Reason::StateUnavailable(cause) => Some(format!("the server's state is unavailable: {cause}")),
         Reason::OutOfMemory => Some("the server needs more memory than it can get".to_owned()),
         Reason::OutOfDisk => Some("the server needs more disk space than it can get; ask the operator to delete its files or give it more".to_owned()),
+        Reason::OutOfPids => Some("the server needs more threads or processes than it can get".to_owned()),
         Reason::NoHeaders(cause) => Some(cause.to_string()),
         Reason::UpstreamUnreachable => Some("the server is unavailable".to_owned()),
         Reason::ServerLost => Some("the node that ran the server was lost".to_owned()),

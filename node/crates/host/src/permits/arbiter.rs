@@ -1,7 +1,7 @@
 //! Decides which server may start, without IO or a clock.
 
 use super::Priority;
-use super::limits::{Headroom, Limits, Usage};
+use super::limits::{Headroom, Limits, Size, Usage};
 use crate::timers::{
     BACKGROUND_WAIT, ROOM_WAIT, SLOT_TIME_MAX, SPARE_SLOT_TIME, STOP_DELAY_MAX, STUCK_AFTER,
 };
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, HashMap};
 use tokio::time::Instant;
 
 /// The reservation for a start while its route's size is unknown, unless that is over a third of the budget.
-const UNKNOWN_SIZE: u64 = 512 << 20;
+const UNKNOWN_SIZE: Size = Size { bytes: 512 << 20, pids: 64 };
 
 /// Identifies a permit. Tickets are issued in ascending order.
 pub(super) type Ticket = u64;
@@ -43,8 +43,8 @@ pub(super) struct Arbiter {
     last_ticket: Ticket,
     /// The servers that were told to stop, and are not yet [`Phase::Stopping`].
     expected_exits: Vec<(RouteId, Instant)>,
-    /// The memory of each route's latest server at its first response.
-    start_sizes: HashMap<RouteId, u64>,
+    /// The size of each route's latest server at its first response.
+    start_sizes: HashMap<RouteId, Size>,
 }
 
 #[derive(Debug)]
@@ -54,17 +54,17 @@ struct Entry {
     phase: Phase,
     /// When the phase began, or when a waiting start last had room in prospect.
     since: Instant,
-    /// The latest measurement, in bytes.
-    memory: u64,
+    /// The latest measurement.
+    size: Size,
 }
 
-/// The typical memory of a server, for each route that has started one.
+/// The typical size of a server, for each route that has started one.
 #[derive(Default)]
-pub(super) struct Sizes(HashMap<RouteId, u64>);
+pub(super) struct Sizes(HashMap<RouteId, Size>);
 
 impl Sizes {
-    pub(super) fn of(&self, route: RouteId) -> u64 {
-        self.0.get(&route).copied().unwrap_or(0)
+    pub(super) fn of(&self, route: RouteId) -> Size {
+        self.0.get(&route).copied().unwrap_or_default()
     }
 }
 
@@ -77,7 +77,7 @@ impl Arbiter {
         self.last_ticket += 1;
         self.entries.insert(
             self.last_ticket,
-            Entry { route, priority, phase: Phase::Waiting, since: now, memory: 0 },
+            Entry { route, priority, phase: Phase::Waiting, since: now, size: Size::default() },
         );
         self.last_ticket
     }
@@ -92,13 +92,13 @@ impl Arbiter {
             self.expected_exits.remove(index);
         }
         if phase == Phase::Running {
-            self.start_sizes.insert(entry.route, entry.memory);
+            self.start_sizes.insert(entry.route, entry.size);
         }
         entry.enter(phase, now);
     }
 
-    pub(super) fn measure(&mut self, ticket: Ticket, bytes: u64) {
-        self.entries.entry(ticket).and_modify(|entry| entry.memory = bytes);
+    pub(super) fn measure(&mut self, ticket: Ticket, update: impl FnOnce(&mut Size)) {
+        self.entries.entry(ticket).and_modify(|entry| update(&mut entry.size));
     }
 
     pub(super) fn retain_routes(&mut self, routes: &[RouteId]) {
@@ -112,11 +112,13 @@ impl Arbiter {
         let mut samples: HashMap<_, _> =
             self.start_sizes.iter().map(|(route, size)| (*route, vec![*size])).collect();
         for entry in self.entries.values().filter(|entry| entry.phase == Phase::Running) {
-            samples.entry(entry.route).or_default().push(entry.memory);
+            samples.entry(entry.route).or_default().push(entry.size);
         }
-        let median = |(route, mut sizes): (RouteId, Vec<u64>)| {
+        let median = |(route, mut sizes): (RouteId, Vec<Size>)| {
             let middle = (sizes.len() - 1) / 2;
-            (route, *sizes.select_nth_unstable(middle).1)
+            let bytes = sizes.select_nth_unstable_by_key(middle, |size| size.bytes).1.bytes;
+            let pids = sizes.select_nth_unstable_by_key(middle, |size| size.pids).1.pids;
+            (route, Size { bytes, pids })
         };
         Sizes(samples.into_iter().map(median).collect())
     }
@@ -166,21 +168,23 @@ impl Arbiter {
         self.without_expected_exits(servers, &sizes, now)
     }
 
-    /// Returns whether the measured memory leaves `headroom`, once the stopping servers have exited.
+    /// Returns whether the measured sizes leave `headroom`, once the stopping servers have exited.
     pub(super) fn has_headroom(&self, headroom: Headroom, now: Instant) -> bool {
         let measured = self.usage(&Sizes::default(), |entry| !entry.is_exiting(now));
-        self.limits.fits(self.without_expected_exits(measured, &self.typical_sizes(), now).bytes, headroom)
+        self.limits.fits(self.without_expected_exits(measured, &self.typical_sizes(), now).size, headroom)
     }
 
     /// Returns whether another `bytes` in the node's own process leave `headroom`.
     pub(super) fn fits_beside_servers(&self, bytes: u64, headroom: Headroom, now: Instant) -> bool {
-        self.limits
-            .fits(self.usage(&Sizes::default(), |entry| !entry.is_exiting(now)).bytes + bytes, headroom)
+        self.limits.fits_memory(
+            self.usage(&Sizes::default(), |entry| !entry.is_exiting(now)).size.bytes + bytes,
+            headroom,
+        )
     }
 
     pub(super) fn free_memory(&self, now: Instant) -> Option<u64> {
         let measured = self.usage(&Sizes::default(), |entry| !entry.is_exiting(now));
-        Some(self.limits.memory?.budget.saturating_sub(measured.bytes))
+        Some(self.limits.memory?.budget.saturating_sub(measured.size.bytes))
     }
 
     pub(super) fn awaits_exit(&self, now: Instant) -> bool {
@@ -207,7 +211,7 @@ impl Arbiter {
         let mut starting = self.usage(&sizes, |entry| entry.priority.is_urgent() && entry.has_slot(now));
         for (ticket, entry) in self.entries.iter_mut().filter(|(_, entry)| entry.phase == Phase::Queued) {
             if starting.of(entry.route) < self.slots || std::mem::take(&mut is_cpu_idle) {
-                starting.add(entry.route, 0);
+                starting.add(entry.route, Size::default());
                 entry.enter(Phase::Starting, now);
                 decisions.answers.push((*ticket, Ok(())));
             }
@@ -219,13 +223,13 @@ impl Arbiter {
             let has_slot = starting.of(route) < self.slots;
             let limit = self.limit_for_another()(route, Headroom::Background);
             let has_room =
-                limit.is_none() && self.limits.fits(self.reserved(&sizes, now).bytes, Headroom::Background);
+                limit.is_none() && self.limits.fits(self.reserved(&sizes, now).size, Headroom::Background);
             if (has_slot || is_cpu_idle) && has_room && !self.has_queue() {
                 is_cpu_idle = false;
-                starting.add(route, 0);
+                starting.add(route, Size::default());
                 self.advance(ticket, Phase::Starting, now);
                 decisions.answers.push((ticket, Ok(())));
-            } else if now >= since + BACKGROUND_WAIT || limit == Some(Limit::Memory) {
+            } else if now >= since + BACKGROUND_WAIT || limit.is_some_and(Limit::is_shortage) {
                 decisions.answers.push((ticket, Err(limit.unwrap_or(Limit::RouteSessions))));
             }
         }
@@ -268,7 +272,7 @@ impl Arbiter {
             }
             after_exits.add(route, size);
             let guess = self.unknown_size(sizes, route);
-            let headroom = if guess > 0 { Headroom::Call } else { Headroom::Overlap };
+            let headroom = if guess != Size::default() { Headroom::Call } else { Headroom::Overlap };
             if self.limits.forbids(&used, route, size, headroom).is_none() {
                 used.add(route, size + guess);
                 self.advance(ticket, Phase::Queued, now);
@@ -282,14 +286,18 @@ impl Arbiter {
     fn reserved(&self, sizes: &Sizes, now: Instant) -> Usage {
         let mut usage = self.usage(sizes, |entry| entry.phase != Phase::Waiting);
         let starting = self.entries.values().filter(|entry| entry.is_growing(now));
-        usage.bytes += starting.map(|entry| self.unknown_size(sizes, entry.route)).sum::<u64>();
+        usage.size = starting.fold(usage.size, |sum, entry| sum + self.unknown_size(sizes, entry.route));
         usage
     }
 
     /// Returns the guess for a route whose size is unknown, and otherwise 0.
-    fn unknown_size(&self, sizes: &Sizes, route: RouteId) -> u64 {
-        let memory = self.limits.memory.filter(|_| !sizes.0.contains_key(&route));
-        memory.map_or(0, |memory| UNKNOWN_SIZE.min(memory.budget / 3))
+    fn unknown_size(&self, sizes: &Sizes, route: RouteId) -> Size {
+        if sizes.0.contains_key(&route) {
+            return Size::default();
+        }
+        let bytes = self.limits.memory.map_or(0, |memory| memory.budget / 3);
+        let pids = self.limits.pids.map_or(0, |pids| pids.budget / 3);
+        UNKNOWN_SIZE.combine(Size { bytes, pids }, u64::min)
     }
 
     fn waiting(&self, priority: Priority) -> Vec<Ticket> {
@@ -301,7 +309,7 @@ impl Arbiter {
     fn usage(&self, sizes: &Sizes, counts: impl Fn(&Entry) -> bool) -> Usage {
         let mut usage = Usage::default();
         for entry in self.entries.values().filter(|entry| counts(entry)) {
-            usage.add(entry.route, entry.memory.max(sizes.of(entry.route)));
+            usage.add(entry.route, entry.size.combine(sizes.of(entry.route), u64::max));
         }
         usage
     }

@@ -1,11 +1,13 @@
-//! Checks a set of processes against the limits on their number and their memory.
+//! Checks a set of processes against the limits on their number, their memory and their pids.
 
 use proto::id::RouteId;
 use proto::wire::Limit;
 use std::collections::HashMap;
+use std::ops::Add;
 
 /// The least margin, unless that is over a tenth of the limit.
 const MARGIN_MIN: u64 = 64 << 20;
+const PID_MARGIN_MIN: u64 = 64;
 
 /// A measurement of the node's memory, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +25,41 @@ impl Memory {
     }
 }
 
-/// How much memory must stay free, in quarters of the [margin](Memory::margin). The gaps keep a start from causing
+/// Like [`Memory`], for threads and processes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pids {
+    pub(crate) limit: u64,
+    pub(crate) budget: u64,
+}
+
+impl Pids {
+    pub(crate) fn margin(self) -> u64 {
+        (self.budget / 10).max(PID_MARGIN_MIN.min(self.limit / 10))
+    }
+}
+
+/// What servers take of each measured resource.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Size {
+    pub(crate) bytes: u64,
+    pub(crate) pids: u64,
+}
+
+impl Size {
+    pub(super) fn combine(self, other: Self, operation: fn(u64, u64) -> u64) -> Self {
+        Self { bytes: operation(self.bytes, other.bytes), pids: operation(self.pids, other.pids) }
+    }
+}
+
+impl Add for Size {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        self.combine(other, u64::saturating_add)
+    }
+}
+
+/// How much of a resource must stay free, in quarters of the [margin](Memory::margin). The gaps keep a start from causing
 /// the next stop.
 #[derive(Clone, Copy)]
 pub(super) enum Headroom {
@@ -44,15 +80,16 @@ pub(super) struct Limits {
     pub(super) node: Option<usize>,
     pub(super) routes: HashMap<RouteId, usize>,
     pub(super) memory: Option<Memory>,
+    pub(super) pids: Option<Pids>,
 }
 
 impl Limits {
-    /// Returns the limit that forbids another process of `route`, which needs `size` bytes.
+    /// Returns the limit that forbids another process of `route`, which needs `size`.
     pub(super) fn reached(
         &self,
         usage: &Usage,
         route: RouteId,
-        size: u64,
+        size: Size,
         headroom: Headroom,
     ) -> Option<Limit> {
         if self.routes.get(&route).is_some_and(|max| usage.of(route) >= *max) {
@@ -62,7 +99,7 @@ impl Limits {
         if self.node.is_some_and(|max| count >= max) {
             return Some(Limit::NodeSessions);
         }
-        (!self.fits(usage.bytes + size, headroom)).then_some(Limit::Memory)
+        self.shortage(usage.size + size, headroom)
     }
 
     /// Like [`Self::reached`], but a node's only server is tried whatever its size.
@@ -70,23 +107,35 @@ impl Limits {
         &self,
         usage: &Usage,
         route: RouteId,
-        size: u64,
+        size: Size,
         headroom: Headroom,
     ) -> Option<Limit> {
         let is_alone = usage.processes.values().all(|count| *count == 0);
-        self.reached(usage, route, size, headroom).filter(|limit| *limit != Limit::Memory || !is_alone)
+        self.reached(usage, route, size, headroom).filter(|limit| !limit.is_shortage() || !is_alone)
     }
 
-    pub(super) fn fits(&self, bytes: u64, headroom: Headroom) -> bool {
+    pub(super) fn fits(&self, size: Size, headroom: Headroom) -> bool {
+        self.shortage(size, headroom).is_none()
+    }
+
+    fn shortage(&self, size: Size, headroom: Headroom) -> Option<Limit> {
+        if !self.fits_memory(size.bytes, headroom) {
+            return Some(Limit::Memory);
+        }
+        let is_short = |pids: Pids| size.pids + pids.margin() * headroom as u64 / 4 > pids.budget;
+        self.pids.is_some_and(is_short).then_some(Limit::Pids)
+    }
+
+    pub(super) fn fits_memory(&self, bytes: u64, headroom: Headroom) -> bool {
         self.memory.is_none_or(|memory| bytes + memory.margin() / 4 * headroom as u64 <= memory.budget)
     }
 }
 
-/// A number of processes for each route, and their total memory.
+/// A number of processes for each route, and their total size.
 #[derive(Default)]
 pub(super) struct Usage {
     processes: HashMap<RouteId, usize>,
-    pub(super) bytes: u64,
+    pub(super) size: Size,
 }
 
 impl Usage {
@@ -94,13 +143,13 @@ impl Usage {
         self.processes.get(&route).copied().unwrap_or(0)
     }
 
-    pub(super) fn add(&mut self, route: RouteId, size: u64) {
+    pub(super) fn add(&mut self, route: RouteId, size: Size) {
         *self.processes.entry(route).or_default() += 1;
-        self.bytes += size;
+        self.size = self.size + size;
     }
 
-    pub(super) fn remove(&mut self, route: RouteId, size: u64) {
+    pub(super) fn remove(&mut self, route: RouteId, size: Size) {
         self.processes.insert(route, self.of(route).saturating_sub(1));
-        self.bytes = self.bytes.saturating_sub(size);
+        self.size = self.size.combine(size, u64::saturating_sub);
     }
 }

@@ -1,6 +1,6 @@
 //! One permit for every server, held from before its start until its last process has exited.
 //!
-//! A permit needs room within the node's memory and the route's and the node's `max_sessions`, and then a CPU slot: a
+//! A permit needs room within the node's memory and pids and the route's and the node's `max_sessions`, and then a CPU slot: a
 //! start takes seconds of CPU with `npx`, so hundreds at once would all time out. The [`arbiter`] decides, and this
 //! module waits and evicts.
 
@@ -12,6 +12,7 @@ mod tests;
 
 pub use eviction::{Clients, Durability, IdleServers, Need, ServerFacts};
 pub use limits::Memory;
+pub(crate) use limits::{Pids, Size};
 
 use crate::timers::QUEUE_POLL;
 pub use crate::timers::QUEUE_TIME_MAX;
@@ -138,6 +139,10 @@ impl Permits {
         self.update(|arbiter, _| arbiter.limits.memory = Some(memory));
     }
 
+    pub(crate) fn set_pids(&self, pids: Pids) {
+        self.update(|arbiter, _| arbiter.limits.pids = Some(pids));
+    }
+
     pub(crate) fn memory(&self) -> Option<Memory> {
         self.arbiter.locked().limits.memory
     }
@@ -199,8 +204,10 @@ impl Permits {
         self.arbiter.locked().fits_beside_servers(bytes, Headroom::Overlap, Instant::now())
     }
 
-    pub(crate) fn has_spare_memory(&self, route: RouteId) -> bool {
-        self.arbiter.locked().limit_for_another()(route, Headroom::Background) != Some(Limit::Memory)
+    /// Returns the resource that is too short for a server that no request waits for.
+    pub(crate) fn background_shortage(&self, route: RouteId) -> Option<Limit> {
+        self.arbiter.locked().limit_for_another()(route, Headroom::Background)
+            .filter(|limit| limit.is_shortage())
     }
 
     /// Returns whether a call would get room for a server now.
@@ -236,7 +243,7 @@ impl Permits {
         occupancy.collect()
     }
 
-    /// Stops idle servers while memory is short. Returns whether any server is about to exit. Needs a runtime context.
+    /// Stops idle servers while memory or pids are short. Returns whether any server is about to exit. Needs a runtime context.
     pub fn relieve(&self) -> bool {
         let is_short = || !self.arbiter.locked().has_headroom(Headroom::Idle, Instant::now());
         while is_short() && self.evict(self.idlest(None, Need::Memory)) {}
@@ -299,7 +306,7 @@ impl Permits {
 
     /// Finds the idlest server whose exit helps a start that has met `limit`.
     fn victim_for(&self, route: RouteId, limit: Limit) -> Option<Victim> {
-        let need = if limit == Limit::Memory { Need::Memory } else { Need::Place };
+        let need = if limit.is_shortage() { Need::Memory } else { Need::Place };
         self.idlest((limit == Limit::RouteSessions).then_some(route), need)
     }
 
@@ -333,7 +340,7 @@ struct Victim {
     need: Need,
 }
 
-/// Reports one server's memory, without holding its permit.
+/// Reports one server's size, without holding its permit.
 #[derive(Clone, Debug)]
 pub struct Meter {
     permits: Arc<Permits>,
@@ -350,11 +357,15 @@ impl Meter {
     }
 
     pub fn set(&self, bytes: u64) {
-        self.permits.arbiter.locked().measure(self.ticket, bytes);
+        self.permits.arbiter.locked().measure(self.ticket, |size| size.bytes = bytes);
     }
 
-    /// Returns the typical memory of the route's servers, or 0 before one has started.
-    pub fn typical(&self) -> u64 {
+    pub(crate) fn set_pids(&self, pids: u64) {
+        self.permits.arbiter.locked().measure(self.ticket, |size| size.pids = pids);
+    }
+
+    /// Returns the typical size of the route's servers, or 0 before one has started.
+    pub(crate) fn typical(&self) -> Size {
         self.permits.arbiter.locked().typical_sizes().of(self.route)
     }
 }

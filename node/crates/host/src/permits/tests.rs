@@ -214,3 +214,21 @@ async fn relief_stops_only_as_many_servers_as_needed() {
     }
     assert_eq!(permits.counters().evicted, 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn pids_are_room_like_memory() {
+    let permits = with_memory();
+    permits.set_pids(Pids { limit: 100, budget: 100 });
+    let idle = idle_server(&permits, OTHER, 1).await;
+    idle.permit.locked().as_ref().expect("a running server").meter().set_pids(30);
+    let first = permits.acquire(ROUTE, Call).await.expect("room");
+    first.meter().set_pids(30);
+    first.mark_started();
+    assert_eq!(room(&permits), Room::Evictable);
+
+    let _second = permits.acquire(ROUTE, Call).await.expect("the idle server's pids");
+    assert_eq!((permits.counters().evicted, room(&permits)), (1, Room::Full));
+    assert_eq!(permits.acquire(ROUTE, Call).await.err(), Some(Limit::Pids));
+    first.meter().set_pids(100);
+    assert!(permits.fits_session(), "a session without a process needs no pids");
+}

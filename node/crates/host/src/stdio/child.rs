@@ -5,7 +5,7 @@ use super::health::ChildMonitor;
 use super::lines::{LineSplitter, LineTooLong};
 use super::log::{ChildLabel, InvalidOutputLogger, log_stderr};
 use super::roots;
-use crate::timers::{BLOCKED_WRITE_POLL, OOM_STATUS_WAIT, PIPE_DRAIN_TIMEOUT, STDERR_DRAIN_TIMEOUT};
+use crate::timers::{BLOCKED_WRITE_POLL, PIPE_DRAIN_TIMEOUT, SHORTAGE_STATUS_WAIT, STDERR_DRAIN_TIMEOUT};
 use bytes::{Buf, Bytes};
 use ringway_http::budget::yield_if_large;
 use ringway_mcp::channel::ServerBoundMessage;
@@ -181,8 +181,8 @@ async fn read_stdout(
     }
 
     // The cause must be known before the channel closes, or the running calls would be repeated.
-    if monitor.watched.may_be_oom_victim() {
-        let _ = timeout(OOM_STATUS_WAIT, signals.reaped.cancelled()).await;
+    if monitor.watched.may_be_oom_victim() || monitor.watched.may_lack_pids() {
+        let _ = timeout(SHORTAGE_STATUS_WAIT, signals.reaped.cancelled()).await;
     }
 }
 

@@ -5,6 +5,7 @@
 use super::recent_stderr::RecentStderr;
 use super::secrets::Secrets;
 use super::watchdog::Registration;
+use crate::process::lacks_pids;
 use crate::timers::{ABANDONED_START_MIN, CAUSE_AGE_MAX, CRASH_PERIOD, EXIT_STATUS_WAIT};
 use crate::{LaunchSpec, Overrun, Permit};
 use proto::wire::{StartFailure, StderrLine};
@@ -114,7 +115,9 @@ impl CommandHealth {
 
     /// Records that no process could be created. `error` contains no secrets.
     pub(super) fn record_spawn_error(&self, error: &io::Error) {
-        self.record_failure(Some(classify_spawn_error(error)), error.to_string());
+        if !lacks_pids(error) {
+            self.record_failure(Some(classify_spawn_error(error)), error.to_string());
+        }
     }
 
     pub(super) fn record_program_check(&self, problem: Option<String>) {

@@ -23,6 +23,7 @@
 //! pipes close.
 
 mod child;
+mod cpu_share;
 mod guarded;
 pub mod guardian;
 mod health;
@@ -124,7 +125,7 @@ impl Children {
         }
     }
 
-    /// Starts to measure the children for `permits`, and to enforce the limits on memory and disk.
+    /// Starts to measure the children for `permits`, and to enforce the limits on memory, pids and disk.
     pub(crate) fn watch(&self, permits: &Arc<Permits>, state_dir: &Path) {
         self.watchdog.start(self.system, permits, state_dir);
     }

@@ -7,6 +7,7 @@
 mod linux;
 pub mod open_files;
 mod portable;
+mod priority;
 mod reap;
 mod system;
 mod usage;
@@ -14,12 +15,15 @@ mod usage;
 #[cfg(target_os = "linux")]
 pub use linux::Linux;
 pub use portable::Portable;
+pub use priority::lower_priority;
 pub use reap::reap;
 pub use system::{
     Activity, Clock, Descendants, FileBroker, FileWatcher, Sandbox, SandboxSupport, SandboxUnavailable,
     System, WatchId, WatchKind,
 };
-pub use usage::{MemoryFile, MemoryReading, MemorySource, MemorySpace, ProcessSample};
+pub use usage::{
+    MemoryFile, MemoryReading, MemorySource, MemorySpace, PidSpace, ProcessSample, ThreadSample,
+};
 
 use std::sync::LazyLock;
 

@@ -1,6 +1,6 @@
 //! The interface to the operating system.
 
-use super::usage::{MemoryFile, MemoryReading, ProcessSample};
+use super::usage::{MemoryFile, MemoryReading, PidSpace, ProcessSample, ThreadSample};
 use nix::sys::stat::FileStat;
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
@@ -151,6 +151,20 @@ pub trait System: Debug + Sync {
     /// Returns how many processes the kernel has killed for lack of memory in this cgroup, or else on the machine.
     fn oom_kills(&self) -> Option<u64> {
         None
+    }
+
+    /// Reads the tightest limit on threads and processes. A container can't see the limits of the cgroups above it.
+    fn pids(&self) -> Option<PidSpace> {
+        None
+    }
+
+    /// Returns a number that rises when the limit of a cgroup refuses a thread or process.
+    fn pid_refusals(&self) -> Option<u64> {
+        None
+    }
+
+    fn threads(&self, _pid: Pid) -> Vec<ThreadSample> {
+        Vec::new()
     }
 
     fn sample_process(&self, _pid: Pid) -> Option<ProcessSample> {

@@ -1,5 +1,6 @@
 //! Measurements of memory and processes. All sizes are in bytes.
 
+use nix::unistd::Pid;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
@@ -53,6 +54,19 @@ pub struct MemoryReading {
     pub shared: u64,
 }
 
+/// The pids that this process and its descendants can use. Each thread takes one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PidSpace {
+    pub limit: u64,
+    pub free: u64,
+}
+
+impl PidSpace {
+    pub fn new(limit: u64, used: u64) -> Self {
+        Self { limit, free: limit.saturating_sub(used) }
+    }
+}
+
 /// The counters of one process, whose cost to read does not depend on its size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProcessSample {
@@ -65,12 +79,20 @@ pub struct ProcessSample {
     pub swapped: u64,
     /// The part of `memory` that is mapped shared memory.
     pub mapped_shared: u64,
+    pub threads: u64,
     /// The number of page faults times the page size. Copying a shared page raises this, but not `memory`.
     pub faulted: u64,
     /// The total of all writes, including those of reaped children. `None` if the process forbids inspection.
     pub written: Option<u64>,
     /// Includes the time of reaped children.
     pub cpu_time: Duration,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct ThreadSample {
+    pub id: Pid,
+    /// Whether the thread runs or waits for a core.
+    pub is_runnable: bool,
 }
 
 /// A file that consists of memory, and that a process holds open.

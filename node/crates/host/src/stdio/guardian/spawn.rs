@@ -3,6 +3,7 @@
 use super::directories::{self, ChildDirectories};
 use super::wire::SpawnRequest;
 use super::{downloads, home};
+use crate::stdio::cpu_share::STEPS_AT_START;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::SigSet;
 use nix::unistd::Pid;
@@ -18,7 +19,7 @@ use std::process::Command;
 /// touched, such as 8 MiB for the stack of each of 500 threads.
 const UNTOUCHED_DATA_MAX: u64 = 4 << 30;
 
-/// Starts the child in its own process group, with an empty signal mask.
+/// Starts the child in its own process group, with an empty signal mask and a lower priority.
 #[expect(unsafe_code, reason = "what a child does between fork and exec can't be checked by the compiler")]
 pub(super) fn spawn(
     request: &SpawnRequest,
@@ -59,8 +60,12 @@ pub(super) fn spawn(
     command.stdin(stdin).stdout(stdout).stderr(stderr);
     sys::current().kill_with_parent(&mut command);
 
-    // SAFETY: the closure makes one system call and does not allocate.
-    unsafe { command.pre_exec(|| Ok(SigSet::empty().thread_set_mask()?)) };
+    let prepare = || {
+        sys::lower_priority(Pid::this(), STEPS_AT_START);
+        Ok(SigSet::empty().thread_set_mask()?)
+    };
+    // SAFETY: the closure only makes system calls, and does not allocate.
+    unsafe { command.pre_exec(prepare) };
     let child = Pid::from_raw(command.spawn()?.id().cast_signed());
     if let Some(broker) = broker {
         start_broker(broker, child)?; // after an error, the child dies with this process

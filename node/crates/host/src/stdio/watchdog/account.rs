@@ -31,7 +31,7 @@ pub(super) struct Account {
 
 impl Account {
     pub(super) fn new(server: Arc<WatchedServer>, shared: u64) -> Self {
-        let admitted = server.meter.typical();
+        let admitted = server.meter.typical().bytes;
         let estimate = Estimate::default();
         Self {
             server,

@@ -10,9 +10,7 @@ use super::pressure::{Candidate, Pressure, Verdict};
 use super::relief::Relief;
 use super::{NodeMemory, Watchdog, time_to_fill};
 use crate::permits::Memory;
-use crate::timers::{
-    MEMORY_POLL_MIN, PAUSED_INTERVAL, RELIEF_TIMEOUT, ROUTE_MEMORY_POLL_MIN, WATCHDOG_INTERVAL,
-};
+use crate::timers::{MEMORY_POLL_MIN, PAUSED_INTERVAL, ROUTE_MEMORY_POLL_MIN, WATCHDOG_INTERVAL};
 use crate::{Overrun, Permits};
 use nix::unistd::Pid;
 use ringway_http::budget::BUDGET;
@@ -61,9 +59,7 @@ impl MemoryWatch {
     /// Returns the time until the next poll.
     pub(super) fn poll(&mut self, watchdog: &Watchdog) -> Duration {
         // Both come before the reading, which then includes the memory of each server that is known to have exited.
-        let is_in_vain =
-            |since: Instant| self.relief.has_failed_since(since) || since.elapsed() > RELIEF_TIMEOUT;
-        let expects_relief = !self.paused_since.is_some_and(is_in_vain);
+        let expects_relief = self.relief.is_expected(self.paused_since);
         self.follow(watchdog);
 
         let (began, buffered) = (Instant::now(), BUDGET.used());
@@ -137,6 +133,7 @@ impl MemoryWatch {
         let has_plenty = space.free >= 2 * self.reserve(space);
         for account in &mut self.accounts {
             account.settle(has_plenty);
+            account.server.limit_cpu_share();
         }
         let memory = Memory { limit: space.limit, budget: space.free + self.servers_size() };
         self.permits.set_memory(memory);

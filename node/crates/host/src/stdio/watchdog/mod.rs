@@ -1,11 +1,12 @@
-//! Measures servers, and stops one before it exhausts its route's limits or the node's memory or disk.
+//! Measures servers, and stops one before it exhausts its route's limits or the node's memory, pids or disk.
 //!
-//! An unprivileged node can't give each server a cgroup, so it polls. Three threads do that, independently of the
+//! An unprivileged node can't give each server a cgroup, so it polls. Four threads do that, independently of the
 //! runtime's load:
 //!
 //! - [`memory`] must outrun an allocator. It reads cheap counters, and does what [`pressure`] decides.
 //! - The survey corrects the [`estimate`]s of servers whose processes share memory, which is slow. It also looks for
 //!   leftovers in [`named_memory`].
+//! - [`pids`] applies the same decisions to threads and processes.
 //! - [`disk`] walks directories, and may hang with its file system.
 
 mod account;
@@ -14,6 +15,7 @@ mod estimate;
 mod folders;
 mod memory;
 mod named_memory;
+mod pids;
 mod pressure;
 mod relief;
 mod server;
@@ -28,6 +30,7 @@ use disk::DiskWatch;
 use folders::FullHomes;
 use memory::MemoryWatch;
 use named_memory::LeftoverWarning;
+use pids::PidWatch;
 use proto::id::Principal;
 use proto::wire::Reason;
 use ringway_os::sys::{MemorySource, MemorySpace, System};
@@ -71,6 +74,8 @@ pub(super) struct Watchdog {
     memory: Mutex<Option<NodeMemory>>,
     /// The kernel's count at the last two surveys, the older first.
     oom_kills: Mutex<[Option<u64>; 2]>,
+    /// The same for refused threads and processes.
+    pid_refusals: Mutex<[Option<u64>; 2]>,
     /// The number of stopped servers, by route and cause.
     overruns: Mutex<BTreeMap<(String, &'static str), u64>>,
     full_homes: Mutex<FullHomes>,
@@ -98,6 +103,10 @@ impl Watchdog {
             memory.poll(self); // before the first start is admitted
             *self.oom_kills.locked() = [system.oom_kills(); 2];
             pollers.push(self.repeat(MEMORY_THREAD, system, move |watchdog| memory.poll(watchdog)));
+            let mut pids = PidWatch::new(system, permits);
+            pids.poll(self);
+            *self.pid_refusals.locked() = [system.pid_refusals(); 2];
+            pollers.push(self.repeat("pid-watch", system, move |watchdog| pids.poll(watchdog)));
             let mut leftovers = LeftoverWarning::default();
             self.repeat("memory-survey", system, move |watchdog| watchdog.survey(system, &mut leftovers));
         }
@@ -181,8 +190,12 @@ impl Watchdog {
             leftovers.check(system, memory, &servers);
         }
 
-        let [_, previous] = *self.oom_kills.locked();
-        *self.oom_kills.locked() = [previous, system.oom_kills()];
+        for (counts, latest) in
+            [(&self.oom_kills, system.oom_kills()), (&self.pid_refusals, system.pid_refusals())]
+        {
+            let mut counts = counts.locked();
+            *counts = [counts[1], latest];
+        }
         WATCHDOG_INTERVAL.max(began.elapsed() * REST_FACTOR)
     }
 
@@ -215,7 +228,14 @@ impl Registration {
         earlier.is_some() && !processes.was_killed() && processes.system.oom_kills() > earlier
     }
 
-    /// Names memory as the cause if the server's exit is the kernel's doing.
+    /// Like [`Self::may_be_oom_victim`], for a refused thread or process. Many programs exit after such a refusal.
+    pub(super) fn may_lack_pids(&self) -> bool {
+        let [earlier, _] = *self.watchdog.pid_refusals.locked();
+        let processes = &self.server.processes;
+        earlier.is_some() && !processes.was_killed() && processes.system.pid_refusals() > earlier
+    }
+
+    /// Names memory or pids as the cause if the server's exit is the kernel's doing.
     pub(super) fn explain_exit(&self, status: ExitStatus) {
         // A shell or launcher reports its child's signal as 128 plus the signal's number.
         let signal = status.signal().or(status.code().map(|code| code - 128));
@@ -226,6 +246,11 @@ impl Registration {
             && self.server.overrun.set(overrun).is_ok()
         {
             self.watchdog.report(&self.server, overrun, used, "the kernel's OOM killer ended a stdio server");
+        } else if !status.success()
+            && self.may_lack_pids()
+            && self.server.overrun.set(Overrun::PidShortage).is_ok()
+        {
+            self.watchdog.report(&self.server, Overrun::PidShortage, used, "a stdio server has exited");
         }
     }
 }
@@ -236,7 +261,7 @@ impl Drop for Registration {
     }
 }
 
-/// Returns how soon servers could use up `room` bytes, but at most [`WATCHDOG_INTERVAL`].
-fn time_to_fill(room: u64, bytes_per_second: u64) -> Duration {
-    Duration::from_secs_f64(room as f64 / bytes_per_second as f64).min(WATCHDOG_INTERVAL)
+/// Returns how soon servers could use up `room`, but at most [`WATCHDOG_INTERVAL`].
+fn time_to_fill(room: u64, per_second: u64) -> Duration {
+    Duration::from_secs_f64(room as f64 / per_second as f64).min(WATCHDOG_INTERVAL)
 }

@@ -1,4 +1,4 @@
-//! Decides which servers to pause or kill when the node's memory runs out. Pure.
+//! Decides which servers to pause or kill when the node's memory or pids run out. Pure.
 //!
 //! The node keeps a *reserve* free. A server's *growth* is what it has gained since two reserves were last free, so the
 //! growths add up to a reserve if servers have caused a shortage, and to little if other programs have.
@@ -6,7 +6,7 @@
 use crate::timers::WATCHDOG_INTERVAL;
 use std::time::Instant;
 
-/// The node's memory, in bytes.
+/// The node's memory in bytes, or its pids.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pressure {
     pub(super) free: u64,

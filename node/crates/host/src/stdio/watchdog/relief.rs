@@ -1,6 +1,7 @@
 //! Has idle servers put to sleep, without waiting for the locks that this takes.
 
 use crate::Permits;
+use crate::timers::RELIEF_TIMEOUT;
 use ringway_runtime::MutexExt;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
@@ -32,7 +33,9 @@ impl Relief {
         let _ = self.requests.try_send(()); // one pending request is enough
     }
 
-    pub(super) fn has_failed_since(&self, time: Instant) -> bool {
-        *self.failed_at.locked() >= Some(time)
+    /// Returns whether idle servers may yet make room for servers that are paused since the given time.
+    pub(super) fn is_expected(&self, paused_since: Option<Instant>) -> bool {
+        paused_since
+            .is_none_or(|since| *self.failed_at.locked() < Some(since) && since.elapsed() <= RELIEF_TIMEOUT)
     }
 }

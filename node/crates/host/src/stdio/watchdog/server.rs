@@ -3,6 +3,7 @@
 use super::Folders;
 use super::estimate::Estimate;
 use crate::permits::Meter;
+use crate::stdio::cpu_share;
 use crate::stdio::processes::ProcessTree;
 use crate::timers::WATCHDOG_INTERVAL;
 use crate::{LaunchSpec, Overrun};
@@ -54,6 +55,7 @@ pub(in crate::stdio) struct WatchedServer {
     /// The time of the start, if the server is sandboxed.
     pub(super) sandboxed_since: Option<SystemTime>,
     peak_memory: AtomicU64,
+    threads: AtomicU64,
     cpu: Mutex<CpuUsage>,
 }
 
@@ -65,6 +67,8 @@ struct CpuUsage {
     sampled: Duration,
     total: Duration,
     cores: f64,
+    /// Whether the last update has found a change that the priority may not reflect yet.
+    has_run: bool,
 }
 
 impl WatchedServer {
@@ -93,6 +97,7 @@ impl WatchedServer {
             memory_files: Mutex::default(),
             sandboxed_since: launch.command.is_sandboxed.then(SystemTime::now),
             peak_memory: AtomicU64::new(0),
+            threads: AtomicU64::new(1),
             cpu: Mutex::default(),
         }
     }
@@ -119,6 +124,7 @@ impl WatchedServer {
     /// Reports the server's size at its first response, which replaces the size that was reserved for it.
     pub(in crate::stdio) fn finish_start(&self) {
         let _ = self.started_with.set(self.sample().live_processes());
+        self.meter.set_pids(self.pids());
         self.update_meter();
     }
 
@@ -137,10 +143,30 @@ impl WatchedServer {
         self.peak_memory.load(Relaxed)
     }
 
-    /// Reads the counters of the server's processes.
-    pub(super) fn sample(&self) -> Estimate {
+    /// Returns the pids at the latest reading, including the warden's and the file broker's.
+    pub(super) fn pids(&self) -> u64 {
+        self.threads.load(Relaxed) + 1 + u64::from(self.sandboxed_since.is_some())
+    }
+
+    pub(super) fn read_processes(&self) -> Vec<ProcessSample> {
         let pids = self.processes.list().into_iter();
-        let processes = pids.filter_map(|pid| self.processes.system.sample_process(pid)).collect();
+        let processes = Vec::from_iter(pids.filter_map(|pid| self.processes.system.sample_process(pid)));
+        self.threads.store(processes.iter().map(|process| process.threads).sum(), Relaxed);
+        processes
+    }
+
+    /// Does nothing unless the latest samples show that the server has used CPU time.
+    pub(super) fn limit_cpu_share(&self) {
+        let has_run = std::mem::take(&mut self.cpu.locked().has_run);
+        if has_run {
+            let processes = self.estimate.locked().processes.clone();
+            cpu_share::limit(self.processes.system, &processes);
+        }
+    }
+
+    /// Updates the estimate from the counters of the server's processes.
+    pub(super) fn sample(&self) -> Estimate {
+        let processes = self.read_processes();
         let mut estimate = self.estimate.locked();
         estimate.update(processes);
         self.peak_memory.fetch_max(estimate.total(), Relaxed);
@@ -182,7 +208,13 @@ impl CpuUsage {
     fn update(&mut self, age: Duration, sampled: Duration) {
         let (elapsed, spent) = (age.saturating_sub(self.age), sampled.saturating_sub(self.sampled));
         if elapsed >= WATCHDOG_INTERVAL / 2 {
-            *self = Self { age, sampled, total: self.total + spent, cores: spent.div_duration_f64(elapsed) };
+            *self = Self {
+                age,
+                sampled,
+                total: self.total + spent,
+                cores: spent.div_duration_f64(elapsed),
+                has_run: sampled != self.sampled,
+            };
         }
     }
 }

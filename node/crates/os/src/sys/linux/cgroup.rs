@@ -1,7 +1,7 @@
-//! Reads the memory controller of cgroup v1 and v2.
+//! Reads the memory and pids controllers of cgroup v1 and v2.
 
 use super::procfs::named_value;
-use crate::sys::{MemorySource, MemorySpace};
+use crate::sys::{MemorySource, MemorySpace, PidSpace};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::{fs, io};
@@ -18,12 +18,14 @@ enum Version {
 #[derive(Debug)]
 struct Mount {
     version: Version,
+    /// In version 1, these include the controllers.
+    options: String,
     /// The cgroup that appears at `point`.
     root: PathBuf,
     point: PathBuf,
 }
 
-/// A cgroup in the hierarchy that has the memory controller.
+/// A cgroup in the hierarchy that has a certain controller.
 #[derive(Debug)]
 pub(super) struct Cgroup<'a> {
     mount: &'a Mount,
@@ -32,7 +34,7 @@ pub(super) struct Cgroup<'a> {
 
 impl<'a> Cgroup<'a> {
     /// Returns the cgroup that this process is in now.
-    pub(super) fn current() -> io::Result<Option<Self>> {
+    pub(super) fn current(controller: &str) -> io::Result<Option<Self>> {
         static MOUNTS: OnceLock<Vec<Mount>> = OnceLock::new();
         let process = Path::new("/proc/self");
         let mounts = match MOUNTS.get() {
@@ -42,22 +44,24 @@ impl<'a> Cgroup<'a> {
                 MOUNTS.get_or_init(|| table.lines().filter_map(Mount::parse).collect())
             }
         };
-        Ok(Self::locate(&read(process, "cgroup")?, mounts))
+        Ok(Self::locate(&read(process, "cgroup")?, mounts, controller))
     }
 
     /// Each line of `membership` is `number:controllers:path`. Version 2 has the controllers that no line names.
-    fn locate(membership: &str, mounts: &'a [Mount]) -> Option<Self> {
+    fn locate(membership: &str, mounts: &'a [Mount], controller: &str) -> Option<Self> {
         let path_of = |controller| {
             let mut entries = membership.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
             entries.find_map(|(names, path)| lists(names, controller).then_some(Path::new(path)))
         };
-        let (version, path) = match path_of("memory") {
+        let (version, path) = match path_of(controller) {
             Some(path) => (Version::V1, path),
             None => (Version::V2, path_of("")?),
         };
 
         // A later mount may cover an earlier one.
-        let mut candidates = mounts.iter().rev().filter(|mount| mount.version == version);
+        let mut candidates = mounts.iter().rev().filter(|mount| {
+            mount.version == version && (version == Version::V2 || lists(&mount.options, controller))
+        });
         candidates.find_map(|mount| {
             Some(Self { mount, dir: mount.point.join(path.strip_prefix(&mount.root).ok()?) })
         })
@@ -81,6 +85,28 @@ impl<'a> Cgroup<'a> {
         self.ancestors().map(count).find_map(Result::transpose).transpose()
     }
 
+    /// Returns what the limit on pids leaves, for this cgroup and each ancestor that has one.
+    pub(super) fn pid_spaces(&self) -> io::Result<Vec<PidSpace>> {
+        let mut spaces = Vec::new();
+        for dir in self.ancestors() {
+            if let Some(limit) = read_number(dir, "pids.max")? {
+                spaces.extend(read_number(dir, "pids.current")?.map(|used| PidSpace::new(limit, used)));
+            }
+        }
+        Ok(spaces)
+    }
+
+    /// Depending on its version, the kernel counts a refusal in the cgroup of the process or in that of the limit.
+    pub(super) fn pid_refusals(&self) -> io::Result<u64> {
+        let mut count = 0;
+        for dir in self.ancestors() {
+            if dir == self.dir || read_number(dir, "pids.max")?.is_some() {
+                count += named_value(&read(dir, "pids.events")?, "max").unwrap_or(0);
+            }
+        }
+        Ok(count)
+    }
+
     fn ancestors(&self) -> impl Iterator<Item = &Path> {
         self.dir.ancestors().take_while(|dir| dir.starts_with(&self.mount.point))
     }
@@ -90,14 +116,19 @@ impl Mount {
     /// Parses `id parent device root point ... - type source options` (proc_pid_mountinfo(5)).
     fn parse(line: &str) -> Option<Self> {
         let (mount, file_system) = line.split_once(" - ")?;
-        let version = match file_system.split(' ').collect::<Vec<_>>()[..] {
-            ["cgroup", _, options] if lists(options, "memory") => Version::V1,
-            ["cgroup2", ..] => Version::V2,
+        let (version, options) = match file_system.split(' ').collect::<Vec<_>>()[..] {
+            ["cgroup", _, options] => (Version::V1, options),
+            ["cgroup2", ..] => (Version::V2, ""),
             _ => return None,
         };
         let mut paths =
             mount.split(' ').skip(3).map(|path| path.replace(r"\040", " ").replace(r"\134", r"\"));
-        Some(Self { version, root: paths.next()?.into(), point: paths.next()?.into() })
+        Some(Self {
+            version,
+            options: options.to_owned(),
+            root: paths.next()?.into(),
+            point: paths.next()?.into(),
+        })
     }
 }
 
@@ -168,7 +199,7 @@ mod tests {
     }
 
     fn limit_and_free(version: Version, point: &Path, path: &str) -> Option<(u64, u64)> {
-        let mount = &Mount { version, root: "/".into(), point: point.into() };
+        let mount = &Mount { version, options: String::new(), root: "/".into(), point: point.into() };
         Cgroup { mount, dir: point.join(path) }
             .space()
             .expect("readable")
@@ -189,7 +220,10 @@ mod tests {
             ("4:cpu,memory:/docker/a\\x2db/c\n0::/", Some("/v1/c")),
             ("4:cpu,memory:/other\n0::/", None),
         ] {
-            assert_eq!(Cgroup::locate(membership, &mounts).map(|found| found.dir), dir.map(PathBuf::from));
+            assert_eq!(
+                Cgroup::locate(membership, &mounts, "memory").map(|found| found.dir),
+                dir.map(PathBuf::from)
+            );
         }
     }
 
@@ -228,5 +262,25 @@ mod tests {
         assert_eq!(space(), None);
         write(root.path(), &[("stat", "hierarchical_memory_limit 600\ntotal_inactive_file 100\n")]);
         assert_eq!(space(), Some((600, 300)));
+    }
+
+    #[test]
+    fn pids_are_limited_by_ancestors_in_both_versions() -> io::Result<()> {
+        let root = tempfile::tempdir()?;
+        for (dir, max, current) in [("", "max", "900"), ("pod", "100", "70"), ("pod/own", "max", "20")] {
+            let dir = root.path().join(dir);
+            fs::create_dir_all(&dir)?;
+            for (file, text) in [("pids.max", max), ("pids.current", current), ("pids.events", "max 1")] {
+                fs::write(dir.join(file), text)?;
+            }
+        }
+        for (membership, kind) in [("3:pids:/pod/own", "cgroup x rw,pids"), ("0::/pod/own", "cgroup2 x rw")] {
+            let own = format!("1 0 0:1 / {} rw - {kind}", root.path().display());
+            let table = [&own, "2 0 0:2 / /memory rw - cgroup x rw,memory"];
+            let mounts = Vec::from_iter(table.into_iter().filter_map(Mount::parse));
+            let cgroup = Cgroup::locate(membership, &mounts, "pids").expect("a cgroup");
+            assert_eq!((cgroup.pid_spaces()?, cgroup.pid_refusals()?), (vec![PidSpace::new(100, 70)], 2));
+        }
+        Ok(())
     }
 }

@@ -4,13 +4,16 @@ mod cgroup;
 mod environment;
 mod init;
 mod inotify;
+mod pids;
 mod procfs;
 mod sandbox;
 mod usage;
 
 use super::portable::Portable;
 use super::system::{Activity, Clock, Descendants, FileBroker, FileWatcher, ProcessUsage, Sandbox, System};
-use crate::sys::{MemoryFile, MemoryReading, ProcessSample, SandboxSupport, SandboxUnavailable};
+use crate::sys::{
+    MemoryFile, MemoryReading, PidSpace, ProcessSample, SandboxSupport, SandboxUnavailable, ThreadSample,
+};
 use nix::errno::Errno;
 use nix::sys::prctl;
 use nix::sys::signal::{Signal, kill};
@@ -176,6 +179,18 @@ impl System for Linux {
 
     fn oom_kills(&self) -> Option<u64> {
         usage::oom_kills()
+    }
+
+    fn pids(&self) -> Option<PidSpace> {
+        pids::space()
+    }
+
+    fn pid_refusals(&self) -> Option<u64> {
+        pids::refusals()
+    }
+
+    fn threads(&self, pid: Pid) -> Vec<ThreadSample> {
+        procfs::threads(pid)
     }
 
     fn sample_process(&self, pid: Pid) -> Option<ProcessSample> {

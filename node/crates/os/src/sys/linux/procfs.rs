@@ -1,5 +1,6 @@
 //! Reads `/proc` and `/sys`.
 
+use crate::sys::ThreadSample;
 use crate::sys::system::{Activity, Descendants, ProcessUsage};
 use nix::errno::Errno;
 use nix::sys::signal::kill;
@@ -38,6 +39,14 @@ pub(super) fn activity(pid: Pid) -> Activity {
         is_held_up: has_state("D"),
         cpu_time: Duration::from_millis(ticks * 10),
     }
+}
+
+pub(super) fn threads(pid: Pid) -> Vec<ThreadSample> {
+    let parse = |stat: Vec<u8>| {
+        let id = std::str::from_utf8(stat.split(|byte| *byte == b' ').next()?).ok()?.parse().ok()?;
+        Some(ThreadSample { id: Pid::from_raw(id), is_runnable: stat_field(&stat, 3)? == "R" })
+    };
+    read_per_thread(pid, "stat").into_iter().flatten().flatten().filter_map(parse).collect()
 }
 
 /// Reads the shared, writable maps. Each line is `address perms offset device inode path`.

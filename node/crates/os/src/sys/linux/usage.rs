@@ -20,7 +20,7 @@ const SHM_DIR: &str = "/dev/shm";
 
 pub(super) fn memory() -> Option<MemoryReading> {
     let machine = parse_meminfo(&fs::read_to_string("/proc/meminfo").ok()?)?;
-    let cgroup = Cgroup::current().ok()?.map_or(Ok(None), |cgroup| cgroup.space()).ok()?;
+    let cgroup = Cgroup::current("memory").ok()?.map_or(Ok(None), |cgroup| cgroup.space()).ok()?;
     let space = cgroup.map_or(machine.space, |cgroup| cgroup.intersect(machine.space));
     Some(MemoryReading { space, ..machine })
 }
@@ -37,13 +37,13 @@ fn parse_meminfo(text: &str) -> Option<MemoryReading> {
 }
 
 pub(super) fn oom_kills() -> Option<u64> {
-    let of_cgroup = Cgroup::current().ok()?.map_or(Ok(None), |cgroup| cgroup.oom_kills()).ok()?;
+    let of_cgroup = Cgroup::current("memory").ok()?.map_or(Ok(None), |cgroup| cgroup.oom_kills()).ok()?;
     of_cgroup.or_else(|| named_value(&fs::read_to_string("/proc/vmstat").ok()?, "oom_kill"))
 }
 
 pub(super) fn sample(pid: Pid) -> Option<ProcessSample> {
     let stat = read(pid, "stat")?;
-    let fields: Vec<_> = stat_fields(stat.as_bytes())?.take(15).collect();
+    let fields: Vec<_> = stat_fields(stat.as_bytes())?.take(18).collect();
     let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
     let page_len = sysconf(SysconfVar::PAGE_SIZE).ok()?? as u64;
 
@@ -56,6 +56,7 @@ pub(super) fn sample(pid: Pid) -> Option<ProcessSample> {
         forked_from: (field(9)? & libc::PF_FORKNOEXEC as u64 != 0).then_some(field(4)? as i32),
         memory: resident.unwrap_or(0) + swapped,
         swapped,
+        threads: field(20)?,
         mapped_shared: sum_kib(&status, &["RssShmem:"]).unwrap_or(0),
         faulted: field(10)? * page_len,
         written: read(pid, "io").and_then(|io| named_value(&io, "wchar:")),

@@ -1,0 +1,47 @@
+//! Keeps servers from starving their node of CPU time.
+//!
+//! The scheduler divides a cgroup's time among threads, by weights that fall by a fifth with each step of niceness. No
+//! fixed niceness suits: a mild one lets hundreds of busy threads outweigh the node, and the strongest leaves a starting
+//! server a seventieth of what another program gets. So the niceness follows the number of a server's busy threads.
+
+use nix::unistd::Pid;
+use ringway_os::sys::{ProcessSample, System, lower_priority};
+use ringway_runtime::cores;
+
+/// A new server's thread has a third of the weight of the node's.
+pub(super) const STEPS_AT_START: i32 = 5;
+const WEIGHT_RATIO: f64 = 1.25;
+/// The most that one server weighs on each core, in threads of the node. Allows 12 busy threads at the first priority,
+/// so that the compiler and collector threads of a runtime cost its server nothing.
+const WEIGHT_MAX: f64 = 4.0;
+
+/// Lowers the priority of a server's processes if their busy threads weigh too much.
+pub(super) fn limit(system: &dyn System, processes: &[ProcessSample]) {
+    let steps = |threads| steps_for(threads, cores::count());
+    if steps(processes.iter().map(|process| process.threads as usize).sum()) == STEPS_AT_START {
+        return;
+    }
+    let threads =
+        Vec::from_iter(processes.iter().flat_map(|process| system.threads(Pid::from_raw(process.pid))));
+    let steps = steps(threads.iter().filter(|thread| thread.is_runnable).count());
+    if steps > STEPS_AT_START {
+        // Sleeping threads too, since they start the next busy ones.
+        threads.iter().for_each(|thread| lower_priority(thread.id, steps));
+    }
+}
+
+fn steps_for(busy_threads: usize, cores: usize) -> i32 {
+    let excess = busy_threads as f64 / (WEIGHT_MAX * cores as f64);
+    (excess.log(WEIGHT_RATIO).ceil() as i32).max(STEPS_AT_START)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn niceness_follows_busy_threads_per_core() {
+        assert_eq!([0, 12, 13, 64, 256].map(|threads| steps_for(threads, 1)), [5, 5, 6, 13, 19]);
+        assert_eq!(steps_for(64, 8), 5);
+    }
+}
