@@ -47,7 +47,7 @@ pub(crate) fn encode_request(request: &RoutedRequest) -> EncodedRequest<'_> {
             encoded.headers.to_mut().insert(REPLICA, HeaderValue::from(replica.0));
         }
         Some(Directive::SendToClient) => encoded.method = &Method::PUT,
-        Some(Directive::TranslateIfStateless) => encoded.wants_translation = true,
+        Some(Directive::TranslateIfStateless | Directive::OpenBeside(_)) => encoded.wants_translation = true,
     }
     encoded
 }

@@ -87,7 +87,7 @@ impl InitializeRequest {
         let RoutedRequest { route, target, headers, caller, client_ip, .. } = request;
         let mut handshake = Self::new(route, target, headers.clone(), body.clone(), caller.principal());
         handshake.merger.client_ip = *client_ip;
-        if request.directive == Some(Directive::TranslateIfStateless)
+        if matches!(request.directive, Some(Directive::TranslateIfStateless | Directive::OpenBeside(_)))
             && handshake.translation == Translation::IfRefused
             && route.on_loss == OnLoss::Reinitialize
         {

@@ -57,6 +57,11 @@ pub(crate) fn draw_nonce(cluster: &Cluster) -> Nonce {
     })
 }
 
+/// Draws the nonce of a session that is to have the same heirs as `leader`.
+pub(crate) fn draw_nonce_beside(cluster: &Cluster, leader: Nonce) -> Nonce {
+    placement::draw_nonce_beside(&cluster.topology().ring, leader, Nonce(random_bytes()))
+}
+
 /// Returns this node's index among the nodes of the ring.
 pub(crate) fn rank(cluster: &Cluster) -> usize {
     let me = cluster.me();

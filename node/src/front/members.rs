@@ -10,12 +10,16 @@ use crate::newer_version::Feature;
 use arc_swap::ArcSwap;
 use hyper::{Method, Version};
 use proto::id::RouteId;
-use proto::wire::MemberSession;
+use proto::wire::{MemberSession, Phase};
 use ringway_auth::tool_access::{Access, decide_access};
 use ringway_config::{Route, ServedRoutes};
+use ringway_host::colocated_members;
+use ringway_http::headers::HOPS;
 use ringway_http::response::Response;
 use ringway_log::RequestContext;
-use ringway_merge::{BoxFuture, CallerRejected, Gateway, ListCache, MemberEvent, MemberRequest, can_prepare};
+use ringway_merge::{
+    BoxFuture, CallerRejected, Gateway, ListCache, MemberEvent, MemberRequest, ServedElsewhere, can_prepare,
+};
 use ringway_metrics::MemberLabels;
 use ringway_text::escape_unprintable;
 use std::sync::Arc;
@@ -135,7 +139,8 @@ impl Front {
         let is_restricted = index.is_some_and(|index| needs_claims(&self.routes[index], &request));
         let credential = (is_restricted && request.method == Method::GET && request.merged.rechecks_streams)
             .then(|| self.latest_auth.watch(&request.merged, &request.client_headers));
-        let (response, outcome) = match self.read_member_request(request, &mut record).await {
+        let merged = request.session.map(|_| request.merged.clone());
+        let (mut response, outcome) = match self.read_member_request(request, &mut record).await {
             Ok(parsed) => self.respond(parsed, credential, &mut record).await,
             Err(refused) => {
                 let outcome = self.record_rejection(&refused);
@@ -150,6 +155,22 @@ impl Front {
             drop(response);
             return std::future::pending().await;
         }
+        if merged
+            .zip(index)
+            .is_some_and(|(merged, index)| self.is_separated(&merged, &self.routes[index], &response))
+        {
+            response.extensions_mut().insert(ServedElsewhere);
+        }
         self.finish(response, outcome, &mut record)
+    }
+
+    /// Returns whether a peer has answered for a member that should run at this node. A drain moves sessions one by one,
+    /// so the answer means nothing meanwhile.
+    fn is_separated(&self, merged: &Route, member: &Route, response: &Response) -> bool {
+        member.command().is_some()
+            && response.headers().get(HOPS).is_some_and(|hops| hops == "1")
+            && colocated_members(merged, &self.routes).contains(&member.id)
+            && self.cluster.phase() == Phase::Active
+            && self.cluster.topology().view.nodes().iter().all(|info| info.phase != Phase::Draining)
     }
 }

@@ -34,6 +34,7 @@ impl Front {
                 route: request.route.clone(),
                 principal: request.caller.principal(),
                 address: request.client_ip,
+                session: None,
             };
             if let Some(response) =
                 ringway_merge::serve_sessionless(client, Arc::new(request.headers.clone()), body).await

@@ -8,7 +8,7 @@ use hyper::Method;
 use hyper::header::HeaderValue;
 use key::{affinity_position, query_value};
 pub(crate) use key::{client_principal, network_principal};
-use proto::id::{NodeRef, OpenError, Principal, SealKeys, SessionId, UpstreamTag, WrappedValue};
+use proto::id::{NodeRef, Nonce, OpenError, Principal, SealKeys, SessionId, UpstreamTag, WrappedValue};
 use proto::wire::{self, Caller, GoneReason, Reason, Refusal, RequestKind};
 use ringway_config::{Endpoint, Route};
 use ringway_decisions::ring::Position;
@@ -52,6 +52,9 @@ pub(crate) enum Directive {
     SendToClient,
     /// Open a translated session if the server has no sessions. Mergers request this for their members.
     TranslateIfStateless,
+    /// Open the session at this node, with the same heirs as the given merged session. A peer that opens the session instead
+    /// gets [`Self::TranslateIfStateless`], which this implies.
+    OpenBeside(Nonce),
 }
 
 /// Response extension from a session's owner: the client accepts priming events, although the session's MCP revision

@@ -4,14 +4,15 @@
 use super::opening::TriedNodes;
 use super::{RouteError, Router};
 use crate::backends::opening::Candidates;
-use crate::routed_request::{Affinity, RoutedRequest};
+use crate::cluster::placement::choose_home;
+use crate::routed_request::{Affinity, Directive, RoutedRequest};
 use crate::timers::{LONG_FORWARD, ROUTING_PAUSE_MAX, ROUTING_PAUSE_MIN, ROUTING_TIME};
 use hyper::header::HeaderValue;
 use proto::id::NodeRef;
 use proto::protocol::FORWARDS_MAX;
 use proto::wire::{GoneReason, NotHere, NotHereReason, Reason, Refusal, StateFailure};
 use ringway_decisions::routing::{Hop, RoutingDecision};
-use ringway_host::Priority;
+use ringway_host::{Priority, colocated_members};
 use ringway_http::headers::HOPS;
 use ringway_http::response::{DelayedByTakeover, Response};
 use ringway_peer::ForwardOutcome;
@@ -134,8 +135,9 @@ impl<'a> OwnerSearch<'a> {
     /// Chooses the home of a new session that has a process of its own, by processes rather than by sessions.
     async fn place_process(&mut self) -> Result<(), RouteError> {
         let (route, placement) = (&self.request.route, self.router.backends.host().placement());
-        self.round.home = None;
-        if route.command().is_none_or(|command| command.state.outlives_sessions())
+        self.round.home = self.colocated_home();
+        if self.round.home.is_some()
+            || route.command().is_none_or(|command| command.state.outlives_sessions())
             || !placement.knows_all_peers()
         {
             return Ok(());
@@ -151,6 +153,21 @@ impl<'a> OwnerSearch<'a> {
             return Err(RouteError::Refused(refusal));
         }
         Ok(())
+    }
+
+    /// Returns the home of a merged session whose members share a host, or of such a member.
+    fn colocated_home(&self) -> Option<NodeRef> {
+        let (Router { cluster, backends, .. }, route) = (self.router, &self.request.route);
+        if let Some(Directive::OpenBeside(_)) = self.request.directive {
+            let has_room = backends.host().placement().has_room_here(route.id);
+            return Some(cluster.me()).filter(|me| has_room && !self.round.tried.contains(me));
+        }
+        let members = route.is_merged().then(|| colocated_members(route, &backends.served_routes()));
+        let members = members.filter(|members| !members.is_empty())?;
+        // Members start at their first call, so the number of sessions predicts a node's load better than its processes.
+        let mut avoided = backends.host().placement().fuller_nodes(&members);
+        avoided.extend(&self.round.tried);
+        choose_home(cluster, &avoided)
     }
 
     fn deadline(&mut self) -> Instant {

@@ -14,10 +14,10 @@ use crate::backends::opening::{Candidates, InitializeRequest, OpenResponse};
 use crate::backends::translation::Translation;
 use crate::backends::upstream_session::response_cookies;
 use crate::cluster::{placement, seconds_since_epoch};
-use crate::routed_request::RoutedRequest;
+use crate::routed_request::{Directive, RoutedRequest};
 use hyper::header::HeaderValue;
 use proto::encoding::{ExtensionFields, Field};
-use proto::id::{Birth, COOKIES_IN_ID_LEN_MAX, SessionId, UpstreamBirth, UpstreamPlace};
+use proto::id::{Birth, COOKIES_IN_ID_LEN_MAX, Nonce, SessionId, UpstreamBirth, UpstreamPlace};
 use proto::protocol::OnLoss;
 use proto::wire::{GoneReason, INITIALIZE_LEN_MAX, Limit, Reason, Record, Refusal, WireVersion};
 use ringway_config::Route;
@@ -66,13 +66,21 @@ impl SessionCreator {
     ) -> Result<Response, Refusal> {
         let began = Instant::now();
         let permits = self.admit(request).await?;
-        let opened = self.initialize(request, candidates).await?;
-        let response = self.create_from_response(request, opened, permits).await?;
+        let nonce = self.draw_nonce(request);
+        let opened = self.initialize(request, nonce, candidates).await?;
+        let response = self.create_from_response(request, nonce, opened, permits).await?;
         if response.headers().contains_key(SESSION_ID) {
             self.deps.metrics.open_seconds.observe(began.elapsed().as_secs_f64());
             self.record_opened(&request.route);
         }
         Ok(response)
+    }
+
+    pub(super) fn draw_nonce(&self, request: &RoutedRequest) -> Nonce {
+        if let Some(Directive::OpenBeside(merged)) = request.directive {
+            return placement::draw_nonce_beside(&self.deps.cluster, merged);
+        }
+        placement::draw_nonce(&self.deps.cluster)
     }
 
     /// Admits a session. At a session limit, first evicts an idle server without unsaved state.
@@ -102,9 +110,11 @@ impl SessionCreator {
     async fn initialize(
         &self,
         request: &RoutedRequest,
+        nonce: Nonce,
         candidates: Candidates,
     ) -> Result<OpenResponse, Refusal> {
         let mut handshake = InitializeRequest::from_request(request)?;
+        handshake.merger.session = Some(nonce);
         if self.deps.cluster.is_isolated() {
             handshake.translation = Translation::Never; // other nodes could not reach the translator
         }
@@ -131,7 +141,7 @@ impl SessionCreator {
     ) -> Result<(Response, bool), Refusal> {
         // This node already owns the session, so no other node is tried.
         let OpenResponse { mut response, opening, cleanup } =
-            self.initialize(request, Candidates::All).await?;
+            self.initialize(request, live.nonce, Candidates::All).await?;
         let session_header =
             response.headers_mut().take(SESSION_ID).filter(|_| response.status().is_success());
         let Some(session) = session_header else { return Ok((response, false)) };
@@ -164,6 +174,7 @@ impl SessionCreator {
     async fn create_from_response(
         &self,
         request: &RoutedRequest,
+        nonce: Nonce,
         opened: OpenResponse,
         permits: SessionPermits,
     ) -> Result<Response, Refusal> {
@@ -197,7 +208,7 @@ impl SessionCreator {
             Some(table.insert(record, route.unwrap_or_else(|| request.route.clone()), upstream))
         };
         let NewSession { sealed, guard, .. } =
-            self.create_session(request, Some(birth), fields, client_permit, insert).await?;
+            self.create_session(request, nonce, Some(birth), fields, client_permit, insert).await?;
 
         if let Some(state) = guard.live.upstream.as_ref().and_then(|upstream| upstream.state()) {
             let record = table.record(guard.live.nonce).ok_or(Refusal::not_run(Reason::Moved))?;
@@ -245,6 +256,7 @@ impl SessionCreator {
     pub(super) async fn create_session(
         &self,
         request: &RoutedRequest,
+        nonce: Nonce,
         upstream: Option<UpstreamBirth>,
         fields: ExtensionFields,
         client_permit: Option<ClientPermit>,
@@ -260,7 +272,7 @@ impl SessionCreator {
             upstream,
             fields,
         };
-        let id = SessionId { nonce: placement::draw_nonce(cluster), birth };
+        let id = SessionId { nonce, birth };
         let sealed = cluster.seal_keys().seal(id.nonce, &id.birth);
         let sealed = sealed.map_err(|error| invalid_session_id(&request.route, &error))?;
         let guard = insert(&id).ok_or(Refusal::not_run(Reason::Moved))?;

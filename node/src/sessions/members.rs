@@ -37,7 +37,7 @@ pub(super) async fn delete_ended(table: Arc<SessionTable>, gateway: Arc<dyn Gate
     let mut ended = table.watch_ended_members();
     let permits = Arc::new(Semaphore::new(CONCURRENT_DELETES_MAX));
     while let Some(EndedMembers { members, why, route, principal, headers }) = ended.recv().await {
-        let client = Client { gateway: gateway.clone(), route, principal, address: None };
+        let client = Client { gateway: gateway.clone(), route, principal, address: None, session: None };
         let headers = Arc::new(headers);
         for member in members {
             let Ok(permit) = permits.clone().acquire_owned().await else { return };

@@ -2,6 +2,7 @@
 
 mod access;
 mod continuity;
+mod one_host;
 mod sdks;
 mod server_requests;
 

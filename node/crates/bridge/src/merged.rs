@@ -28,7 +28,10 @@ impl Bridges {
             let gateway = gateway?.clone();
             let route = gateway.route(request.route.id)?;
             let principal = request.caller.unwrap_or(Principal::ANYONE);
-            Some((Client { gateway, route, principal, address: start.client_ip }, start.members.clone()))
+            Some((
+                Client { gateway, route, principal, address: start.client_ip, session: start.session },
+                start.members.clone(),
+            ))
         });
         let open = async move {
             let (client, members) = start.ok_or(Refusal::not_run(Reason::UpstreamUnreachable))?;

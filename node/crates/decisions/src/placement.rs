@@ -9,6 +9,12 @@ use proto::id::{NodeRef, Nonce};
 /// Mirrokni et al., 2017).
 const LOAD_BOUND: (u64, u64) = (5, 4);
 
+/// The greatest distance of a session from the session that it follows. Finding such a position takes 2^18 hashes on
+/// average. One of a new node's 128 points falls between the two with a probability of 128 × 2^-20, or 1 in 8,192.
+const DISTANCE_MAX: u64 = 1 << 45;
+/// 32 times the average. Exceeded only if points of the ring enclose the leader closely.
+const HASHES_MAX: u32 = 1 << 23;
+
 /// Chooses a home among the ring's nodes: `me` while within the load bound, else the less loaded of
 /// two drawn at random (Mitzenmacher's power of two choices). `sessions(i)` is the load of the ring's
 /// i-th node, `usable(i)` whether it may be chosen.
@@ -52,6 +58,22 @@ pub fn draw_nonce(ring: &Ring, home: NodeRef, mut generate: impl FnMut() -> Nonc
             break;
         }
         nonce = generate();
+    }
+    nonce
+}
+
+/// Derives a nonce from `random` that is next to `leader` on the ring. Two such sessions at one node have the same heirs,
+/// so they stay together through drains and takeovers, also among nodes of earlier versions.
+pub fn draw_nonce_beside(ring: &Ring, leader: Nonce, random: Nonce) -> Nonce {
+    let (target, mut nonce) = (Position::for_session(leader), random);
+    let [first, second, third, fourth, ..] = random.0;
+    for count in 0..HASHES_MAX {
+        nonce.0[..4]
+            .copy_from_slice(&(u32::from_le_bytes([first, second, third, fourth]) ^ count).to_le_bytes());
+        let position = Position::for_session(nonce);
+        if position.0.abs_diff(target.0) <= DISTANCE_MAX && ring.are_adjacent(position, target) {
+            break;
+        }
     }
     nonce
 }
@@ -159,5 +181,16 @@ mod tests {
         }
         let stranger = node_info("stranger", 1, Phase::Active).node;
         draw_nonce(&ring(3), stranger, &mut nonce); // must terminate
+    }
+
+    #[test]
+    fn follower_has_its_leaders_heirs_in_later_rings() {
+        let (present, later) = (ring(3), ring(9));
+        for byte in 0..10 {
+            let leader = Nonce([byte; 12]);
+            let follower = draw_nonce_beside(&present, leader, Nonce([100 + byte; 12]));
+            let heirs = |nonce| Vec::from_iter(later.successors(Position::for_session(nonce)));
+            assert!(follower != leader && heirs(follower) == heirs(leader));
+        }
     }
 }

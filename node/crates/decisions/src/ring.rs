@@ -135,6 +135,11 @@ impl Ring {
         self.points.get(&position).map(|point| self.nodes[point.node as usize])
     }
 
+    /// Returns whether no point lies between two positions, which then have the same successors.
+    pub fn are_adjacent(&self, first: Position, second: Position) -> bool {
+        self.successors(first).next == self.successors(second).next
+    }
+
     /// Iterates over all nodes once, in ring order starting at the owner of `position`.
     pub fn successors(&self, position: Position) -> Successors<'_> {
         let start = self.sorted_points.partition_point(|point| point.position < position);

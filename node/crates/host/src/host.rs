@@ -84,6 +84,7 @@ impl Host {
         self.children.retain_routes(served);
         self.children.warn_of_unconfined(served);
         self.probes.retain_routes(served);
+        self.placement().configure_colocation(served);
         self.launcher.set_removed_routes(removed);
         self.spares.configure(&self.launcher, commands);
     }

@@ -38,7 +38,7 @@ pub use permits::{
     Clients, Counters, Cpu, Durability, IdleServers, Memory, Meter, Need, Permit, Permits, Priority,
     QUEUE_TIME_MAX, ServerFacts,
 };
-pub use placement::{Neighbors, Placement};
+pub use placement::{Neighbors, Placement, colocated_members};
 pub use process::{ChildControl, LaunchSpec, Overrun, Spawner, StartError};
 pub use records::{delete_session, store_record};
 pub use stub::{Translate, stub};

@@ -114,11 +114,11 @@ pub(crate) async fn place(
     let launcher = &hubs.launcher;
     let (me, route) = (launcher.states.network().me().node, RouteId::from_path(&launch.route));
     let id = state.map_or_else(random_state_id, |state| state.id);
+    let is_colocated = state.is_none() && launcher.placement.is_colocated(route);
     // At a peer, unsaved state would be lost with either of two nodes. Only a lack of room is worth that.
     let mut prefers_here = state.is_none()
-        && launch.command.sleep_after.is_none()
-        && launcher.permits.has_room(route)
-        && !launcher.states.store().is_down();
+        && (launch.command.sleep_after.is_none() || is_colocated)
+        && launcher.placement.has_room_here(route);
 
     let (mut tried, mut local_error) = (Vec::new(), None);
     loop {
@@ -138,7 +138,16 @@ pub(crate) async fn place(
         tried.push(node);
         if node != me {
             match start_at(&launcher.states, node, launch, state).await {
-                Some(Ok(placed)) => return Ok(placed),
+                Some(Ok(placed)) => {
+                    if is_colocated {
+                        tracing::warn!(
+                            route = launch.route,
+                            "this node is full, so a merged route's member runs at another node, and may not see the \
+                             other members' files"
+                        );
+                    }
+                    return Ok(placed);
+                }
                 Some(Err(_)) => {}
                 None => prefers_here = true, // the state may be unavailable everywhere, and only this node can say why
             }

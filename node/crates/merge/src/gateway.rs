@@ -5,7 +5,7 @@ use crate::timers::{LIST_TIMEOUT_DEFAULT, MESSAGE_TIMEOUT};
 use bytes::Bytes;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, StatusCode};
-use proto::id::{Principal, RouteId};
+use proto::id::{Nonce, Principal, RouteId};
 use proto::wire::MemberSession;
 use ringway_config::{Route, ServedRoutes};
 use ringway_http::forwarded::PROXY_HEADERS;
@@ -66,6 +66,8 @@ pub struct MemberRequest {
     pub member: String,
     pub principal: Principal,
     pub address: Option<IpAddr>,
+    /// The merged session, if this node serves one for the client.
+    pub session: Option<Nonce>,
     /// All of the client's headers, used to identify the caller. They are not sent to the member.
     pub client_headers: Arc<Headers>,
     pub method: Method,
@@ -77,6 +79,10 @@ pub struct MemberRequest {
 /// Marks a response as the node's own rejection of a [`MemberRequest`]. The member's server did not send the response.
 #[derive(Clone, Copy, Debug)]
 pub struct CallerRejected;
+
+/// Marks the response of a member that should run at the merged session's node, but runs at another.
+#[derive(Clone, Copy, Debug)]
+pub struct ServedElsewhere;
 
 /// An event at a member that operators should see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,6 +96,7 @@ pub enum MemberEvent {
     NameConflict,
     NameTooLong,
     ItemOmitted,
+    Separated,
 }
 
 impl MemberEvent {
@@ -105,6 +112,7 @@ impl MemberEvent {
             Self::NameConflict => "name_conflict",
             Self::NameTooLong => "name_too_long",
             Self::ItemOmitted => "item_omitted",
+            Self::Separated => "separated",
         }
     }
 }
@@ -117,6 +125,8 @@ pub struct Client {
     pub route: Arc<Route>,
     pub principal: Principal,
     pub address: Option<IpAddr>,
+    /// The merged session, if this node serves one for the client.
+    pub session: Option<Nonce>,
 }
 
 impl Client {
@@ -203,6 +213,7 @@ impl Client {
             member: member.to_owned(),
             principal: self.principal,
             address: self.address,
+            session: self.session,
             client_headers: client_headers.clone(),
             method,
             headers,

@@ -77,7 +77,7 @@ mod watched;
 
 pub use attendance::{Attendance, is_unattended};
 pub use cache_key::can_prepare;
-pub use gateway::{BoxFuture, CallerRejected, Client, Gateway, MemberEvent, MemberRequest};
+pub use gateway::{BoxFuture, CallerRejected, Client, Gateway, MemberEvent, MemberRequest, ServedElsewhere};
 pub use interner::share_list;
 pub use ledger::Ledger;
 pub use list_cache::{ExportedEntry, ListCache};

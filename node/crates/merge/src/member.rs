@@ -4,7 +4,7 @@ use crate::absent::AbsentMember;
 use crate::attendance::mark_unattended;
 use crate::challenge::LastChallenge;
 use crate::context::{Context, Outgoing};
-use crate::gateway::{MemberEvent, MemberRequest};
+use crate::gateway::{MemberEvent, MemberRequest, ServedElsewhere};
 use crate::list_cache::Entry;
 use crate::list_items::{ListItem, ListItems, ListKind, ListState};
 use crate::names::NameFilter;
@@ -297,6 +297,12 @@ impl Member {
         }
         let response = client.gateway.send(request).await;
         self.challenge.observe(client, &self.path, &message.headers, &response);
+        if response.extensions().get::<ServedElsewhere>().is_some() {
+            self.report_once(MemberEvent::Separated, || {
+                "it runs at another node than its merged session, and may not see the other members' files"
+                    .into()
+            });
+        }
         response
     }
 

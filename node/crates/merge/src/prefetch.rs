@@ -32,8 +32,13 @@ impl ListPrefetches {
     /// Starts to prepare the members of `route` whose lists are missing or old.
     pub fn start(&mut self, gateway: &Arc<dyn Gateway>, route: &Arc<Route>) {
         self.started.retain(|_, started| started.elapsed() < RETRY_AFTER);
-        let client =
-            Client { gateway: gateway.clone(), route: route.clone(), principal: PREFETCHER, address: None };
+        let client = Client {
+            gateway: gateway.clone(),
+            route: route.clone(),
+            principal: PREFETCHER,
+            address: None,
+            session: None,
+        };
 
         for member in &route.members {
             let mut due = Vec::new();

@@ -218,7 +218,7 @@ pub(super) const SCHEMA: [MetricInfo; 80] = [
     counter(
         "ringway_member_events_total",
         "route, member, event = opened, open_failed, session_lost, stream_lost, list_slow, list_failed, name_conflict, \
-         name_too_long, item_omitted",
+         name_too_long, item_omitted, separated",
         "Events at the members of merged routes",
     ),
     counter(

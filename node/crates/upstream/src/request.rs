@@ -1,7 +1,7 @@
 //! A request to an upstream, and the removal of hop-by-hop headers.
 
 use hyper::Method;
-use proto::id::Principal;
+use proto::id::{Nonce, Principal};
 use proto::wire::{MemberSession, StateRef};
 use ringway_config::Route;
 use ringway_http::headers::{Headers, NameSet, name};
@@ -75,6 +75,8 @@ pub enum StartReason {
 /// What a merger needs besides the client's `initialize`.
 #[derive(Clone, Debug, Default)]
 pub struct MergerStart {
+    /// The merged session.
+    pub session: Option<Nonce>,
     /// The member sessions to continue.
     pub members: Vec<MemberSession>,
     pub client_ip: Option<IpAddr>,

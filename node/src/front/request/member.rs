@@ -14,6 +14,7 @@ use hyper::Method;
 use proto::id::Principal;
 use proto::wire::Caller;
 use ringway_config::{Endpoint, Route};
+use ringway_host::colocated_members;
 use ringway_http::headers::{Headers, LAST_EVENT_ID};
 use ringway_mcp::{Json, modern};
 use ringway_merge::MemberRequest;
@@ -28,7 +29,8 @@ impl Front {
         let index = index.ok_or_else(|| Rejection::denied("The route is not open to this session"))?;
         let route = &self.routes[index];
         let needs_claims = needs_claims(route, &request);
-        let MemberRequest { merged, principal, address, client_headers, mut headers, body, .. } = request;
+        let MemberRequest { merged, principal, address, session, client_headers, mut headers, body, .. } =
+            request;
         route.caller_values.retain_own_values(&mut headers);
         if body.len() > route.body_len_max {
             return Err(Rejection::TooLarge { len_max: route.body_len_max });
@@ -69,7 +71,9 @@ impl Front {
             return Err(Rejection::denied("The route has been removed"));
         }
         if matches!(parsed.request.affinity, Affinity::Open) {
-            parsed.request.directive = Some(Directive::TranslateIfStateless);
+            let leader = session.filter(|_| colocated_members(&merged, &self.routes).contains(&route.id));
+            parsed.request.directive =
+                Some(leader.map_or(Directive::TranslateIfStateless, Directive::OpenBeside));
         }
         Ok(parsed)
     }

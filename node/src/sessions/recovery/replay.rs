@@ -68,7 +68,8 @@ impl<'a> HandshakeReplay<'a> {
         if was_translated(record) {
             handshake.translation = Translation::Again;
         }
-        handshake.merger = MergerStart { members: record.members(), client_ip: *client_ip };
+        handshake.merger =
+            MergerStart { session: Some(record.nonce), members: record.members(), client_ip: *client_ip };
         Self { backends, handshake: Arc::new(handshake), negotiated }
     }
 

@@ -4,11 +4,13 @@
 //! have the last word. [`shares`] decides, and the [`balancer`] moves running servers.
 
 mod balancer;
+mod colocated;
 mod outgrown;
 mod shares;
 #[cfg(test)]
 mod tests;
 
+pub use colocated::colocated_members;
 pub(crate) use shares::Load;
 
 use crate::permits::{Permits, Priority, Room};
@@ -23,7 +25,7 @@ use ringway_runtime::MutexExt;
 use ringway_state::States;
 use shares::Shares;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt::Debug;
 use std::sync::{Arc, Mutex, OnceLock};
 use tokio::time::timeout;
@@ -54,6 +56,8 @@ pub struct Placement {
     reported: Mutex<Load>,
     peers: Mutex<HashMap<NodeRef, PeerLoad>>,
     outgrown: Mutex<OutgrownStates>,
+    /// The [`colocated_members`] of all merged routes.
+    colocated: Mutex<HashSet<RouteId>>,
 }
 
 #[derive(Debug, Default)]
@@ -65,8 +69,8 @@ struct PeerLoad {
 
 impl Placement {
     pub(crate) fn new(permits: Arc<Permits>, spawner: Arc<dyn Spawner>, states: Arc<States>) -> Self {
-        let (neighbors, routes, reported, peers, outgrown) = Default::default();
-        Self { permits, spawner, states, neighbors, routes, reported, peers, outgrown }
+        let (neighbors, routes, reported, peers, outgrown, colocated) = Default::default();
+        Self { permits, spawner, states, neighbors, routes, reported, peers, outgrown, colocated }
     }
 
     pub(crate) fn configure(&self, routes: BTreeMap<String, Arc<ChildCommand>>) {
@@ -152,6 +156,11 @@ impl Placement {
 
     fn knows(&self, node: NodeRef) -> bool {
         self.peers.locked().contains_key(&node)
+    }
+
+    /// Returns whether a call's server can start at this node, whatever the node's share.
+    pub fn has_room_here(&self, route: RouteId) -> bool {
+        self.permits.has_room(route) && !self.states.store().is_down()
     }
 
     /// Returns whether a peer seems to have room for a call's server.

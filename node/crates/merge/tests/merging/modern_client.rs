@@ -51,6 +51,7 @@ impl Node {
             route,
             principal: Principal([principal; 16]),
             address: None,
+            session: None,
         };
         serve_sessionless(client, Arc::new(headers), &body).await
     }

@@ -326,8 +326,13 @@ impl World {
     pub(crate) async fn initialize(self: &Arc<Self>) -> Session {
         let route = self.routes.locked()[0].clone();
         let Caller { key, principal, initialize } = self.caller.locked().clone();
-        let client =
-            Client { gateway: self.clone(), route, principal: Principal([principal; 16]), address: None };
+        let client = Client {
+            gateway: self.clone(),
+            route,
+            principal: Principal([principal; 16]),
+            address: None,
+            session: None,
+        };
         let (merger, output) = Merger::new(client, &self.record.locked());
         let headers =
             [("authorization", "Bearer t"), ("x-key", key), ("cookie", "c=1"), ("user-agent", "test")];

@@ -1,0 +1,107 @@
+//! Tests that the members of a merged session that have no state run at one node.
+
+use std::collections::BTreeSet;
+
+use cluster_tests::real::{Cluster, Plan, Route, Session, marked, wait_until};
+use serde_json::json;
+
+use super::TIMEOUT;
+
+const NODES: [&str; 3] = ["a", "b", "c"];
+
+/// Answers every request with the name of its node.
+const SERVER: &str = r#"while read -r line; do
+    case $line in *'"id":'*) id=${line#*'"id":'}; printf "$RESULT\n" "${id%%[,\}]*}" "$HOST_NAME"; esac
+done"#;
+const RESULT: &str = concat!(
+    r#"{"jsonrpc":"2.0","id":%s,"result":{"content":[{"type":"text","text":"%s"}],"protocolVersion":"2025-11-25","#,
+    r#""tools":[{"name":"host","inputSchema":{"type":"object"}}],"capabilities":{"tools":{}},"#,
+    r#""serverInfo":{"name":"host","version":"1"}}}"#
+);
+
+fn member(mark: &str) -> Route {
+    Route::command(&["sh", "-c", SERVER].map(str::to_owned))
+        .env(&[("RESULT", RESULT), (marked::VARIABLE, mark)])
+}
+
+async fn start(files: Route, git: Route) -> Cluster {
+    let routes =
+        [Route::merge(&[("/files", "files_"), ("/git", "git_")]), files.at("/files"), git.at("/git")];
+    let name_host = |plan: Plan, name| plan.wrapper(name, vec!["env".into(), format!("HOST_NAME={name}")]);
+    NODES.into_iter().fold(Plan::nodes(3).routes(&routes), name_host).start().await.unwrap()
+}
+
+async fn host(cluster: &Cluster, session: &Session, member: &str) -> String {
+    let text = session.call(&cluster.url("a"), 1, &format!("{member}_host"), json!({})).await.unwrap();
+    assert!(NODES.contains(&text.as_str()), "{text}");
+    text
+}
+
+/// Opens sessions, and starts only their first member.
+async fn open_sessions(cluster: &Cluster, count: usize) -> Vec<Session> {
+    let (mut sessions, mut hosts) = (Vec::new(), BTreeSet::new());
+    for _ in 0..count {
+        let session = Session::open(&cluster.url("a")).await.unwrap();
+        hosts.insert(host(cluster, &session, "files").await);
+        sessions.push(session);
+    }
+    assert!(hosts.len() > 1, "the sessions are spread");
+    sessions
+}
+
+async fn assert_together(cluster: &Cluster, sessions: &[Session]) {
+    for session in sessions.iter().rev() {
+        let hosts = [host(cluster, session, "git").await, host(cluster, session, "files").await];
+        let owner = cluster.owner("a", &session.id).await.unwrap();
+        assert_eq!(hosts, [owner.as_str(); 2]);
+    }
+}
+
+async fn separations(cluster: &Cluster) -> f64 {
+    cluster.metric_total("ringway_member_events_total", &[("event", "separated")]).await.unwrap()
+}
+
+#[tokio::test]
+async fn members_stay_together_through_drains_and_crashes() {
+    let mark = marked::new("together");
+    let mut cluster = start(member(&mark), member(&mark)).await;
+    let sessions = open_sessions(&cluster, 12).await;
+    // The other sessions open their second member after a move.
+    assert_together(&cluster, &sessions[..6]).await;
+    for (name, drains) in [("a", true), ("b", false)] {
+        if drains {
+            assert!(cluster.drain(name, TIMEOUT).await.unwrap().success());
+        } else {
+            cluster.kill_and_detect(name).await.unwrap();
+        }
+        cluster.join(name).await.unwrap();
+        assert_together(&cluster, &sessions).await;
+    }
+    assert_eq!(separations(&cluster).await, 0.0);
+}
+
+#[tokio::test]
+async fn members_wake_at_their_sessions_owner() {
+    let mark = marked::new("sleeper");
+    let sleeper = member(&mark).text("sleep_after", "1s");
+    let cluster = start(sleeper.clone(), sleeper).await;
+    let sessions = open_sessions(&cluster, 9).await;
+    assert_together(&cluster, &sessions).await;
+    wait_until("all members sleep", TIMEOUT, async || marked::all(&mark).is_empty()).await;
+    assert_together(&cluster, &sessions).await;
+}
+
+#[tokio::test]
+async fn full_node_reports_a_separated_member() {
+    let mark = marked::new("separated");
+    let cluster = start(member(&mark), member(&mark).number("max_sessions", 1)).await;
+    wait_until("the lists are prefetched", TIMEOUT, async || marked::all(&mark).is_empty()).await;
+    let session = Session::open(&cluster.url("a")).await.unwrap();
+    let owner = host(&cluster, &session, "files").await;
+
+    let url = cluster.node(&owner).url("/git");
+    assert_eq!(Session::open(&url).await.unwrap().call(&url, 1, "host", json!({})).await.unwrap(), owner);
+    assert_ne!(host(&cluster, &session, "git").await, owner);
+    cluster.wait_for_log(&owner, "may not see the other members' files").await;
+    assert_eq!(separations(&cluster).await, 1.0);
+}
