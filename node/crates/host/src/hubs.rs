@@ -11,7 +11,7 @@ use crate::profile::Profile;
 use crate::remote;
 use crate::timers::{DRAIN_POLL, QUEUE_TIME_MAX};
 use proto::id::{NodeName, Principal, RouteId};
-use proto::wire::{Limit, StateId, StateLabel};
+use proto::wire::{StateId, StateLabel};
 use ringway_config::ChildCommand;
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
 use ringway_state::{
