@@ -97,10 +97,11 @@ async fn full_node_reports_a_separated_member() {
     let cluster = start(member(&mark), member(&mark).number("max_sessions", 1)).await;
     wait_until("the lists are prefetched", TIMEOUT, async || marked::all(&mark).is_empty()).await;
     let session = Session::open(&cluster.url("a")).await.unwrap();
-    let owner = host(&cluster, &session, "files").await;
+    let owner = cluster.owner("a", &session.id).await.unwrap();
 
     let url = cluster.node(&owner).url("/git");
     assert_eq!(Session::open(&url).await.unwrap().call(&url, 1, "host", json!({})).await.unwrap(), owner);
+    assert_eq!(host(&cluster, &session, "files").await, owner);
     assert_ne!(host(&cluster, &session, "git").await, owner);
     cluster.wait_for_log(&owner, "may not see the other members' files").await;
     assert_eq!(separations(&cluster).await, 1.0);
