@@ -13,7 +13,7 @@ use crate::timers::{DRAIN_POLL, QUEUE_TIME_MAX};
 use proto::id::{NodeName, Principal, RouteId};
 use proto::wire::{StateId, StateLabel};
 use ringway_config::ChildCommand;
-use ringway_runtime::{BoxFuture, MutexExt, boxed};
+use ringway_runtime::{BoxFuture, MutexExt, awake, boxed};
 use ringway_state::{
     FrameLink, OpenMode, SHARED_CALLER, StateError, StatePeer, Volume, caller_state_id, random_state_id,
 };
@@ -57,7 +57,7 @@ impl Hubs {
         launch: &LaunchSpec,
         join: &JoinRequest,
     ) -> Result<Attachment, JoinError> {
-        let (network, mut began) = (self.launcher.states.network(), Instant::now());
+        let (network, mut began) = (self.launcher.states.network(), awake::Instant::now());
         let (mut peer, mut search, mut attempts) = (None::<StatePeer>, RoomSearch::default(), 1);
         let mut is_first_referral = true;
         loop {
@@ -82,7 +82,7 @@ impl Hubs {
                 replied.await.ok()
             };
 
-            let asked = Instant::now();
+            let asked = awake::Instant::now();
             let joined = timeout(launch.command.start_timeout.saturating_add(QUEUE_TIME_MAX), joining).await;
             if peer.as_ref().is_some_and(|peer| network.is_gone(peer.node)) {
                 began += asked.elapsed(); // the wait for the verdict leaves the search its full time

@@ -3,10 +3,11 @@
 use crate::remote::{self, RemoteRequest};
 use proto::id::NodeName;
 use proto::wire::{Record, StateId, StateLabel, StateRef};
+use ringway_runtime::awake::Instant;
 use ringway_state::{OpenMode, Result, StateError, States, Volume, operations};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct StoreRecord {

@@ -12,10 +12,9 @@ use crate::timers::{CLAIM_TIMEOUT, RESPONSE_TIMEOUT, SILENCE_RETRY};
 use bytes::Bytes;
 use proto::id::NodeRef;
 use proto::wire::{ChunkHash, StateHead, StateId, StateStream};
-use std::io;
+use ringway_runtime::awake::{Instant, timeout, timeout_at};
 use std::sync::Arc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout, timeout_at};
 
 pub(super) type Reports = Vec<(StateId, HolderReport)>;
 
@@ -63,7 +62,7 @@ impl HolderClient {
         } else {
             RESPONSE_TIMEOUT
         };
-        Ok(timeout(limit, link.receive_json::<Reply>()).await.map_err(io::Error::from)??)
+        Ok(timeout(limit, link.receive_json::<Reply>()).await??)
     }
 
     pub(super) async fn request_reports(&self, peer: &StatePeer, request: &StoreRequest) -> Result<Reports> {

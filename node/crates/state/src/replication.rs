@@ -25,12 +25,13 @@ use proto::id::{NodeName, NodeRef};
 use proto::wire::{ChunkHash, StateContent, StateHead, StateVersion};
 use ringway_decisions::records::STANDBYS;
 use ringway_decisions::zones;
+use ringway_runtime::awake::{Instant, timeout, timeout_at};
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::sleep;
 
 /// The content of a version. `complete` is `None` for a deletion.
 #[derive(Clone, Debug, Default)]

@@ -20,13 +20,14 @@ use proto::wire::{StateHead, StateId, StateLabel, StateVersion};
 use ringway_config::{StateFolders, StatePolicy};
 use ringway_metrics::Metrics;
 use ringway_os::random;
+use ringway_runtime::awake::Instant;
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
 use std::collections::HashMap;
 use std::io;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 /// Stands for all callers in the id and the label of a route's shared state. No identity hashes to this value.
