@@ -15,7 +15,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::SystemTime;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
-use tokio_util::sync::PollSender;
+use tokio_util::sync::{CancellationToken, PollSender};
 
 /// Messages queued for a server before the sender blocks: at most 32 MiB with requests of 4 MiB.
 pub(crate) const INPUT_CAPACITY: usize = 8;
@@ -40,6 +40,7 @@ struct Shared {
     ports: BTreeMap<SessionNumber, SessionPort>,
     task: Waker,
     on_ending: Option<Box<dyn FnOnce() + Send>>,
+    ending: CancellationToken,
 }
 
 /// The actor's end of an [`Attachment`].
@@ -54,7 +55,13 @@ struct SessionPort {
 impl Actor {
     pub(crate) fn new(policy: Policy, saving: Saving) -> Arc<Self> {
         let machine = Machine::new(policy, saving, Instant::now());
-        let shared = Shared { machine, ports: BTreeMap::new(), task: Waker::noop().clone(), on_ending: None };
+        let shared = Shared {
+            machine,
+            ports: BTreeMap::new(),
+            task: Waker::noop().clone(),
+            on_ending: None,
+            ending: CancellationToken::new(),
+        };
         Arc::new(Self(Mutex::new(shared)))
     }
 
@@ -81,6 +88,12 @@ impl Actor {
     /// Calls `notify` once the process begins to stop, which may be long before its last save is done.
     pub(crate) fn on_ending(&self, notify: impl FnOnce() + Send + 'static) {
         self.0.locked().on_ending = Some(Box::new(notify));
+    }
+
+    /// Waits until the process begins to stop.
+    pub(crate) async fn wait_ending(&self) {
+        let ending = self.0.locked().ending.clone();
+        ending.cancelled().await;
     }
 
     pub(crate) fn read<T>(&self, read: impl FnOnce(&Machine) -> T) -> T {
@@ -124,6 +137,7 @@ impl Actor {
                 timer: Box::pin(sleep_until(Instant::now())),
                 blocked_since: None,
             };
+            let _ending = self.0.locked().ending.clone().drop_guard();
             self.update(|_| ()); // arms the first timers
             let mut life = pin!(async {
                 saver.await;
@@ -164,6 +178,9 @@ impl Driver {
         }
         if let Some(notify) = shared.on_ending.take_if(|_| shared.machine.life.is_ending()) {
             notify();
+        }
+        if shared.machine.life.is_ending() {
+            shared.ending.cancel();
         }
     }
 

@@ -9,7 +9,7 @@ use crate::placement::ATTEMPTS_MAX;
 use crate::process::{LaunchSpec, StartError};
 use crate::profile::Profile;
 use crate::remote;
-use crate::timers::{DRAIN_POLL, QUEUE_TIME_MAX};
+use crate::timers::{DRAIN_POLL, QUEUE_TIME_MAX, REJOIN_TIME};
 use proto::id::{NodeName, Principal, RouteId};
 use proto::wire::{StateId, StateLabel};
 use ringway_config::ChildCommand;
@@ -334,12 +334,16 @@ impl Hubs {
 
     /// Retires a process for a drain or a reload. Holds its slot until the sessions have had time to join again.
     async fn watch(self: Arc<Self>, id: StateId, launch: LaunchSpec, actor: Arc<Actor>, _slot: Arc<Slot>) {
+        let Launcher { states, permits, reconfigured, .. } = &*self.launcher;
         while !actor.read(|machine| machine.life.is_ending()) {
+            let cluster_changed = states.network().changed();
+            let (reconfigured, disk_filled) = (reconfigured.notified(), permits.disk_filled.notified());
             let configured = self.launcher.current(&launch).command;
+            let has_changed = launch.command != configured || self.launcher.is_removed(&launch.route);
             let is_outdated = if actor.read(Machine::has_sessions) {
                 needs_restart(&launch.command, &configured) || self.launcher.is_renamed(&launch)
             } else {
-                launch.command != configured || self.launcher.is_removed(&launch.route)
+                has_changed
             };
             let (scope, saving) = actor.read(|machine| (machine.policy.scope, machine.gate.saving));
             // The states decide whether a process leaves a disk that is down.
@@ -349,9 +353,19 @@ impl Hubs {
             if must_leave || (is_outdated && scope != Scope::Session) {
                 actor.update(|machine| machine.leave(Leave::Retired));
             }
-            sleep(DRAIN_POLL).await;
+
+            // No event reports that the last session has left, or that a peer has room.
+            let is_undecided = (has_changed && scope != Scope::Session) || permits.is_disk_full();
+            tokio::select! {
+                biased;
+                () = actor.wait_ending() => {}
+                () = cluster_changed => {}
+                () = reconfigured => {}
+                () = disk_filled => {}
+                () = sleep(DRAIN_POLL), if is_undecided => {}
+            }
         }
-        sleep(DRAIN_POLL).await;
+        sleep(REJOIN_TIME).await;
     }
 
     /// Waits for the calls that this node runs for other nodes, and until the calls and open work of all hubs have

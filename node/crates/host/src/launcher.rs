@@ -15,7 +15,7 @@ use ringway_state::{Checkout, DiskSpace, OpenMode, StateError, States, Volume, r
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -96,6 +96,8 @@ pub struct Launcher {
     commands: Mutex<HashMap<String, RouteEntry>>,
     /// The routes that are no longer configured, but may still have sessions.
     removed_routes: Mutex<HashSet<String>>,
+    /// Signals a change of the commands or the removed routes.
+    pub(super) reconfigured: Notify,
     /// One task for each shared server, which ends with the server's last process.
     shared_servers: TaskTracker,
     kills_shared_servers: CancellationToken,
@@ -112,6 +114,7 @@ impl Launcher {
             states,
             commands: Mutex::default(),
             removed_routes: Mutex::default(),
+            reconfigured: Notify::new(),
             shared_servers: TaskTracker::new(),
             kills_shared_servers: CancellationToken::new(),
             has_helpers: Mutex::default(),
@@ -122,6 +125,7 @@ impl Launcher {
     pub fn configure(&self, route: &str, command: &Arc<ChildCommand>) {
         self.commands.locked().entry(route.to_owned()).or_default().command.send_replace(command.clone());
         self.configure_placement();
+        self.reconfigured.notify_waiters();
     }
 
     /// Forgets all other routes.
@@ -139,6 +143,7 @@ impl Launcher {
 
     pub fn set_removed_routes(&self, routes: HashSet<String>) {
         *self.removed_routes.locked() = routes;
+        self.reconfigured.notify_waiters();
     }
 
     pub(super) fn is_removed(&self, route: &str) -> bool {

@@ -50,7 +50,9 @@ pub(crate) const RESULT_WAIT: Duration = Duration::from_secs(30);
 
 // Finding and reaching a process.
 
-/// How often a process is checked for a drain, a reload, a failed disk and an heir with room.
+/// How long a stopped process keeps its slot, so that its sessions can join the next one.
+pub(crate) const REJOIN_TIME: Duration = Duration::from_millis(500);
+/// How often a process is checked once a drain, a reload or a full disk waits for it.
 pub(crate) const DRAIN_POLL: Duration = Duration::from_millis(250);
 /// Timeout for the frame that follows a refusal.
 pub(crate) const CAUSE_TIMEOUT: Duration = Duration::from_secs(1);

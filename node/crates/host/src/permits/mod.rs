@@ -95,6 +95,7 @@ pub struct Permits {
     driver: tokio::sync::Mutex<()>,
     changed: Notify,
     is_disk_full: AtomicBool,
+    pub(crate) disk_filled: Notify,
     counters: Mutex<Counters>,
 }
 
@@ -118,6 +119,7 @@ impl Permits {
             driver: tokio::sync::Mutex::default(),
             changed: Notify::new(),
             is_disk_full: AtomicBool::new(false),
+            disk_filled: Notify::new(),
             counters: Mutex::default(),
         })
     }
@@ -154,7 +156,9 @@ impl Permits {
 
     /// While the disk is full, servers start at this node only if no other node has room.
     pub fn set_disk_full(&self, is_full: bool) {
-        self.is_disk_full.store(is_full, Relaxed);
+        if !self.is_disk_full.swap(is_full, Relaxed) && is_full {
+            self.disk_filled.notify_waiters();
+        }
     }
 
     pub(crate) fn is_disk_full(&self) -> bool {
