@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use cluster_tests::real::{Cluster, Gate, Plan, Route, Session, http, marked, mcp, system, upstream};
+use cluster_tests::real::{
+    Cluster, Gate, Plan, Route, Session, http, keep_alive, marked, mcp, system, upstream,
+};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -142,12 +144,17 @@ async fn long_pause_of_all_nodes_breaks_nothing() {
 
     let (setup, gate) = (Setup::start(Some("caller")).await, Gate::closed().await);
     let Setup { cluster, session, url, process, .. } = &setup;
+    let mut client = keep_alive::Client::connect(cluster.listen("a")).await.unwrap();
     let mut running = session.post_stream(url, &gate.call(3)).await.unwrap();
     gate.wait_for_calls(1).await;
     cluster.names().iter().for_each(|name| cluster.freeze(name).unwrap());
     sleep(PAUSE).await;
     cluster.names().iter().for_each(|name| cluster.thaw(name).unwrap());
 
+    // The pause has not used up the `header_timeout` of a new connection. Its request lacks only a key.
+    cluster.admin("a", "/livez").await.unwrap();
+    let request = mcp::raw_request("POST /mcp", &[], &mcp::initialize(1).to_string());
+    assert_eq!(client.exchange(request.as_bytes()).await.unwrap().status().unwrap(), 401);
     gate.open();
     Gate::assert_result(&running.message(http::RESPONSE_TIMEOUT).await.unwrap().unwrap(), 3);
     mcp::assert_result(&reply(setup.ask_for_process()).await, 4, process);

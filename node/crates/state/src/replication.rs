@@ -461,7 +461,7 @@ impl Replication {
             }
         };
         let overdue = timeout(fastest.max(RESPONSE_TIMEOUT), found_slow).await;
-        overdue.unwrap_or_else(|elapsed| StateError::Io(elapsed.into()))
+        overdue.unwrap_or_else(StateError::Io)
     }
 
     /// Sets the time of the last use by the fastest clock, so that a slow clock does not shorten the retention.

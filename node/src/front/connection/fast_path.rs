@@ -20,6 +20,7 @@ use ringway_http::read_more::poll_read_more;
 use ringway_http::request::{IncomingBody, Request};
 use ringway_http::response::Response;
 use ringway_mcp::{self as mcp, Calls};
+use ringway_runtime::awake::{self, Instant};
 use ringway_runtime::out_of_line;
 use std::future::{Future, poll_fn};
 use std::io;
@@ -28,7 +29,6 @@ use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
-use tokio::time::Instant;
 use writer::write_response;
 
 /// Size limit of a request including its body, and of the read-ahead while a request is in flight.
@@ -91,7 +91,7 @@ where
                 }
             } else {
                 let deadline = *partial_since.get_or_insert_with(Instant::now) + read_timeout;
-                match tokio::time::timeout_at(deadline, read_more(socket, &mut buffer)).await {
+                match awake::timeout_at(deadline, read_more(socket, &mut buffer)).await {
                     Ok(read) => read,
                     Err(_) => return hand_over(buffer, partial_since),
                 }

@@ -6,10 +6,10 @@
 
 use bytes::{Buf, BytesMut};
 use ringway_http::headers::parse_length;
+use ringway_runtime::awake::Instant;
 use ringway_upstream::framing::{Chunked, Framing};
 use std::mem::MaybeUninit;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 /// hyper's limit on the headers of a request.
 const HEADERS_MAX: usize = 100;

@@ -19,6 +19,7 @@ use ringway_http::request::Request;
 use ringway_http::response::Response;
 use ringway_http::tls::server;
 use ringway_http::tls::server::ServerTls;
+use ringway_runtime::awake::{self, Instant};
 use ringway_runtime::cores::PerCore;
 use ringway_runtime::{PollOnWake, out_of_line};
 use std::convert::Infallible;
@@ -30,7 +31,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -75,7 +75,7 @@ pub(super) struct Server<F> {
     /// Tells connections to close after their requests in flight.
     closing: PerCore<CancellationToken>,
     /// When `closing` was cancelled.
-    closing_since: Arc<OnceLock<Instant>>,
+    closing_since: Arc<OnceLock<tokio::time::Instant>>,
     tasks: TaskTracker,
 }
 
@@ -112,7 +112,7 @@ where
 
     /// Closes each connection after its requests in flight.
     pub(super) fn close_when_idle(&self) {
-        self.closing_since.get_or_init(Instant::now);
+        self.closing_since.get_or_init(tokio::time::Instant::now);
         for token in self.closing.iter() {
             token.cancel();
         }
@@ -125,7 +125,7 @@ where
     /// together with the end of the response; see [`Socket::cork_once_set`].
     async fn wait_for_port_close(&self, handle: &ConnectionHandle) {
         self.closing.local().cancelled().await;
-        let closing_for = self.closing_since.get().map_or(Duration::ZERO, Instant::elapsed);
+        let closing_for = self.closing_since.get().map_or(Duration::ZERO, tokio::time::Instant::elapsed);
         if let Some(idle) = handle.idle_time().filter(|idle| (closing_for..PORT_CLOSE_GRACE).contains(idle)) {
             out_of_line(|| tokio::time::sleep(PORT_CLOSE_GRACE - idle)).await;
         }
@@ -141,7 +141,8 @@ where
         let handle = permit.handle(self.tls.is_some());
         let evicted = permit.must_close();
         let limits = self.table.limits();
-        let header_timer = tokio::time::sleep(limits.header_time_max);
+        // A request that arrives while this node is paused is not late.
+        let header_timer = awake::sleep_until(Instant::now() + limits.header_time_max);
         tokio::pin!(evicted, header_timer);
 
         let mut evicted = PollOnWake::new(evicted);
@@ -359,7 +360,7 @@ async fn wait_for_header_timeout(
         let since = *partial_since.borrow_and_update();
         let timeout = async {
             let Some(since) = since else { return std::future::pending().await };
-            tokio::time::sleep_until(since + table.limits().header_time_max).await;
+            awake::sleep_until(since + table.limits().header_time_max).await;
             // hyper reads the rest of a pipelined head only after the previous response.
             handle.idle_for(|limits| limits.header_time_max).await;
         };

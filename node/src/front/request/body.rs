@@ -37,7 +37,7 @@ pub(in crate::front) async fn read_body(
     } else {
         let time_max = time_max();
         let buffer = MessageBuffer::new(BodyFormat::Json, permit);
-        out_of_line(|| tokio::time::timeout(time_max, collect(body, buffer, len_max)))
+        out_of_line(|| ringway_runtime::awake::timeout(time_max, collect(body, buffer, len_max)))
             .await
             .map_err(|_| Rejection::SlowBody(time_max))??
     };
