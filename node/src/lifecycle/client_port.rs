@@ -38,7 +38,8 @@ impl ClientPort {
     {
         let closing = TaskTracker::new();
         while !stop.is_cancelled() {
-            let stranded = stop.run_until_cancelled(wait_outage_limit(|| outage_limit(&self.cluster)));
+            let outage = wait_outage_limit(|| outage_limit(&self.cluster), || can_serve(&self.cluster));
+            let stranded = stop.run_until_cancelled(outage);
             closing.spawn(self.listener.accept_until(handler.clone(), stranded).await);
             if !stop.is_cancelled() {
                 self.disconnect_waiting_clients();
@@ -60,7 +61,7 @@ impl ClientPort {
     }
 
     async fn reopen(&mut self) {
-        while !(self.cluster.phase() == Phase::Active && self.cluster.is_leased()) {
+        while !can_serve(&self.cluster) {
             // After the takeover, clients send their answers to the heirs. Fail the servers' pending requests, which
             // would otherwise wait forever.
             self.backends.upstreams.bridges.fail_server_requests();
@@ -78,6 +79,10 @@ impl ClientPort {
     }
 }
 
+fn can_serve(cluster: &Cluster) -> bool {
+    cluster.phase() == Phase::Active && cluster.is_leased()
+}
+
 /// Returns how long the node's current outage may last, or `None` if it is serving or draining.
 fn outage_limit(cluster: &Cluster) -> Option<Duration> {
     match cluster.phase() {
@@ -91,17 +96,18 @@ fn outage_limit(cluster: &Cluster) -> Option<Duration> {
     }
 }
 
-/// Resolves when one outage has lasted for its limit.
+/// Resolves when one outage has lasted for its limit, and the node can't serve. Witnesses that always respond late
+/// count as silent, but keep renewing the lease.
 ///
 /// Counts polls instead of reading a clock, so that a process that was paused gets the time to renew its lease.
-async fn wait_outage_limit(limit: impl Fn() -> Option<Duration>) {
+async fn wait_outage_limit(limit: impl Fn() -> Option<Duration>, can_serve: impl Fn() -> bool) {
     let mut current = None;
     let mut lasted = Duration::ZERO;
     loop {
         periodic::sleep(OUTAGE_POLL).await;
         let previous = std::mem::replace(&mut current, limit());
         lasted = if current == previous { lasted + OUTAGE_POLL } else { Duration::ZERO };
-        if current.is_some_and(|limit| lasted >= limit) {
+        if current.is_some_and(|limit| lasted >= limit) && !can_serve() {
             return;
         }
     }
@@ -115,7 +121,7 @@ mod tests {
     /// Returns the time in ms at which the port closes, if within a minute, given the outage limit at each millisecond.
     async fn closes_at(limit: impl Fn(u128) -> Option<Duration>) -> Option<u128> {
         let began = Instant::now();
-        let waiting = wait_outage_limit(|| limit(began.elapsed().as_millis()));
+        let waiting = wait_outage_limit(|| limit(began.elapsed().as_millis()), || false);
         timeout(Duration::from_secs(60), waiting).await.ok().map(|()| began.elapsed().as_millis())
     }
 
@@ -123,6 +129,13 @@ mod tests {
     async fn closes_after_a_long_outage() {
         assert_eq!(closes_at(|ms| (ms >= 5_000).then_some(PARKED_PORT_MAX)).await, Some(11_000));
         assert_eq!(closes_at(|_| Some(JOINING_PORT_MAX)).await, Some(15_100));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stays_open_while_the_lease_lasts() {
+        let (began, lease) = (Instant::now(), 3 * PARKED_PORT_MAX);
+        wait_outage_limit(|| Some(PARKED_PORT_MAX), || began.elapsed() < lease).await;
+        assert_eq!(began.elapsed(), lease);
     }
 
     #[tokio::test(start_paused = true)]
@@ -142,7 +155,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn process_pause_does_not_count_as_outage() {
-        let mut waiting = std::pin::pin!(wait_outage_limit(|| Some(PARKED_PORT_MAX)));
+        let mut waiting = std::pin::pin!(wait_outage_limit(|| Some(PARKED_PORT_MAX), || false));
         assert!(timeout(PARKED_PORT_MAX / 4, &mut waiting).await.is_err());
         tokio::time::advance(Duration::from_secs(60)).await;
         assert!(timeout(PARKED_PORT_MAX / 4, &mut waiting).await.is_err());
