@@ -106,7 +106,7 @@ async fn partitions_and_scale_out_lose_no_write_as_root() {
 }
 
 #[tokio::test]
-#[ignore = "needs Linux 6.7 with Landlock, and takes 40 s"]
+#[ignore = "needs Linux 6.7 with Landlock, and takes a minute"]
 async fn overlapping_faults_keep_the_invariants() {
     let _cpu = Cost::Core.reserve().await;
     let report = run("overlap --seed 1", &[]).await;
