@@ -1,7 +1,8 @@
-//! Decides when a node that chitchat suspects counts as dead.
+//! Decides when a node that chitchat suspects counts as dead. This node's own stalls don't count as silence.
 
-use crate::timers::{CENSUS_POLL, NEWCOMER_GRACE, SILENCE_MIN};
-use std::time::{Duration, Instant};
+use crate::timers::{NEWCOMER_GRACE, SILENCE_MIN};
+use ringway_runtime::awake::Instant;
+use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Liveness {
@@ -9,22 +10,6 @@ pub(super) enum Liveness {
     Dead,
     /// The node is too new to tell: chitchat suspects every node until it has received a few heartbeats.
     Unknown,
-}
-
-/// A clock that stands still while this node stalls, so that the stall does not count as the silence of others.
-#[derive(Debug, Default)]
-pub(super) struct WatchClock {
-    last_read: Option<Instant>,
-    stalled: Duration,
-}
-
-impl WatchClock {
-    /// Converts the real time. Call this at every census.
-    pub(super) fn read(&mut self, now: Instant) -> Instant {
-        let last = self.last_read.replace(now).unwrap_or(now);
-        self.stalled += (now - last).saturating_sub(2 * CENSUS_POLL);
-        now - self.stalled
-    }
 }
 
 /// What this node has seen of another node's heartbeats.
@@ -86,17 +71,6 @@ mod tests {
     fn suspected_node_stays_alive_until_takeover_after() {
         check(None, &[(0, 1, false, Alive), (7, 1, true, Alive), (8, 1, true, Dead), (9, 5, false, Alive)]);
         check(Some(30), &[(0, 1, false, Alive), (29, 1, true, Alive), (30, 1, true, Dead)]);
-    }
-
-    #[test]
-    fn own_stall_is_not_the_silence_of_others() {
-        let (start, mut clock) = (Instant::now(), WatchClock::default());
-        let mut observation = Observation::new(start);
-        observation.update(1, false, None, clock.read(start));
-        let is_dead = |second: &u64| {
-            observation.update(1, true, None, clock.read(start + Duration::from_secs(*second))) == Dead
-        };
-        assert_eq!((60..80).find(is_dead), Some(67));
     }
 
     #[test]

@@ -1,15 +1,16 @@
 //! Converts between chitchat's key-value states and nodes.
 
-use super::liveness::{Liveness, Observation, WatchClock};
+use super::liveness::{Liveness, Observation};
 use crate::timers::CENSUS_POLL;
 use chitchat::{Chitchat, ChitchatId, NodeState};
 use proto::id::{ClusterName, Incarnation, NodeName, NodeRef, Tag};
 use proto::wire::{NodeInfo, Phase, WireVersion};
+use ringway_runtime::awake::Instant;
 use ringway_runtime::periodic;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::{Mutex, Notify, watch};
 
 /// Nodes with the number of sessions that each owns.
@@ -93,21 +94,18 @@ pub(super) async fn watch(
 
 /// The observed heartbeats of all known nodes.
 #[derive(Default)]
-struct Observations {
-    nodes: BTreeMap<ChitchatId, Observation>,
-    clock: WatchClock,
-}
+struct Observations(BTreeMap<ChitchatId, Observation>);
 
 impl Observations {
     fn census(&mut self, chitchat: &Chitchat, cluster: &ClusterName) -> Census {
-        self.nodes.retain(|id, _| chitchat.node_state(id).is_some());
-        let now = self.clock.read(Instant::now());
+        self.0.retain(|id, _| chitchat.node_state(id).is_some());
+        let now = Instant::now();
         let mut census = Census::new();
         for (id, is_suspected) in
             chitchat.live_nodes().map(|id| (id, false)).chain(chitchat.dead_nodes().map(|id| (id, true)))
         {
             let Some(state) = chitchat.node_state(id) else { continue };
-            let observation = self.nodes.entry(id.clone()).or_insert_with(|| Observation::new(now));
+            let observation = self.0.entry(id.clone()).or_insert_with(|| Observation::new(now));
             let liveness =
                 observation.update(state.heartbeat().into(), is_suspected, takeover_after(state), now);
             if liveness != Liveness::Unknown {
