@@ -119,8 +119,17 @@ fn explains_restart(history: &History, restart: &Restart<'_>) -> bool {
     // A session's saved server also ends with the session's owner, which may be any other node.
     let depends_on = |node: &str| node == restart.old.node || restart.state.scope == Scope::Session;
     let mut stops = history.events.iter().filter(stops_servers);
-    restart.old.settings != restart.new.settings
+    is_outdated(history, restart)
         || stops.any(|stop| depends_on(&stop.node) && stop.span.overlaps(restart.span))
+}
+
+/// Each reload changes the shared server's settings. The next process may start at a node that has yet to reload, and
+/// so have the old settings too.
+fn is_outdated(history: &History, restart: &Restart<'_>) -> bool {
+    let is_earlier_reload =
+        |event: &&Event| event.kind == EventKind::Reload && event.span.start < restart.span.end;
+    let version = history.events.iter().filter(is_earlier_reload).count();
+    restart.state.scope == Scope::Shared && restart.old.settings != version.to_string()
 }
 
 fn loses_node(event: &Event) -> bool {

@@ -12,7 +12,7 @@ fn span(start: u64, end: u64) -> Span {
 
 /// Returns the result of a process at the node `a`.
 fn result(call: usize, pid: u32, writes: &[usize]) -> Outcome {
-    let process = ServerProcess { started: UNIX_EPOCH, pid, node: "a".into(), settings: String::new() };
+    let process = ServerProcess { started: UNIX_EPOCH, pid, node: "a".into(), settings: "0".into() };
     Outcome::Result(Snapshot { call, process, writes: writes.to_vec() })
 }
 
@@ -146,11 +146,13 @@ fn loss_of_any_node_explains_a_saved_sessions_restart() {
 }
 
 #[test]
-fn reload_explains_a_restart_with_new_settings() {
+fn reload_explains_only_an_outdated_servers_restart() {
     let mut history = two_writes(result(1, 2, &[0, 1]), &[(Reload, "", 20, 20)]);
     assert_eq!(violations(&history), [UnexplainedRestart]);
-    if let Outcome::Result(snapshot) = &mut history.calls[1].outcome {
-        snapshot.process.settings = "new".into();
-    }
+    history.calls.iter_mut().for_each(|call| call.state.scope = Scope::Shared);
     assert_eq!(violations(&history), []);
+    if let Outcome::Result(snapshot) = &mut history.calls[0].outcome {
+        snapshot.process.settings = "1".into();
+    }
+    assert_eq!(violations(&history), [UnexplainedRestart]);
 }
