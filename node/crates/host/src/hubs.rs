@@ -1,6 +1,7 @@
 //! Finds the *hub* of a caller or a route, the process that its sessions share, and starts it if no node runs it.
 
 use crate::actor::{Actor, Attachment};
+use crate::disk_wait::outlast_hang;
 use crate::launcher::Launcher;
 use crate::link::{self, Cause, Explanation, JoinError, JoinRequest, Opening, RoomSearch};
 use crate::machine::{Ending, Leave, Machine, Policy, Saving, Scope};
@@ -53,6 +54,20 @@ impl Hubs {
 
     /// Attaches to the hub at the owner of the caller's state. This node becomes the owner if there is none.
     pub(crate) async fn connect(
+        self: &Arc<Self>,
+        launch: &LaunchSpec,
+        join: &JoinRequest,
+    ) -> Result<Attachment, JoinError> {
+        let needs_disk = |error: &JoinError| match error {
+            JoinError::Failed(explanation) => matches!(explanation.cause, Some(Cause::State(_))),
+            JoinError::Ask(_) | JoinError::Retry(_) => true,
+            JoinError::NotStarted(_) | JoinError::StartAt { .. } => false,
+        };
+        outlast_hang(|| self.launcher.states.store().is_hanging(), needs_disk, || self.search(launch, join))
+            .await
+    }
+
+    async fn search(
         self: &Arc<Self>,
         launch: &LaunchSpec,
         join: &JoinRequest,

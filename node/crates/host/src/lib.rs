@@ -12,6 +12,7 @@
 //! process may run at a [`remote`] node too.
 
 mod actor;
+mod disk_wait;
 mod host;
 mod hubs;
 mod launcher;

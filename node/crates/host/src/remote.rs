@@ -5,6 +5,7 @@
 
 use crate::Priority;
 use crate::actor::Attachment;
+use crate::disk_wait::outlast_hang;
 use crate::hubs::Hubs;
 use crate::launcher::{Server, ServerState, Started};
 use crate::link;
@@ -111,6 +112,12 @@ pub(crate) async fn place(
     launch: &LaunchSpec,
     state: Option<&StateRef>,
 ) -> Result<Placed, StartError> {
+    let needs_disk = |error: &StartError| state.is_some() && matches!(error, StartError::State(_));
+    outlast_hang(|| hubs.launcher.states.store().is_hanging(), needs_disk, || try_nodes(hubs, launch, state))
+        .await
+}
+
+async fn try_nodes(hubs: &Hubs, launch: &LaunchSpec, state: Option<&StateRef>) -> Result<Placed, StartError> {
     let launcher = &hubs.launcher;
     let (me, route) = (launcher.states.network().me().node, RouteId::from_path(&launch.route));
     let id = state.map_or_else(random_state_id, |state| state.id);

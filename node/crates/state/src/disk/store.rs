@@ -335,6 +335,10 @@ impl Store {
         self.condition().is_down()
     }
 
+    pub fn is_hanging(&self) -> bool {
+        self.condition() == DiskCondition::Hanging
+    }
+
     /// Returns whether the disk is slow or down.
     pub fn is_slow(&self) -> bool {
         self.condition() != DiskCondition::Healthy
