@@ -246,7 +246,15 @@ impl Replication {
         let is_as_good = |other: &StatePeer| {
             other.node != peer.node && other.is_active && (is_near(peer) || !is_near(other))
         };
-        self.healthy_standbys().any(is_as_good) && self.avoids_slow_disks()
+        self.healthy_standbys().any(is_as_good) && self.avoids_slow_disks() && !self.is_last_current(peer)
+    }
+
+    /// Returns whether `peer` is the only standby that could prove the latest version if this node died now.
+    fn is_last_current(&self, peer: &StatePeer) -> bool {
+        self.healthy_standbys()
+            .map(|standby| standby.node)
+            .filter(|node| self.current.contains(node))
+            .eq([peer.node])
     }
 
     /// An owner whose own disk is slow would gain nothing.
@@ -448,7 +456,9 @@ impl Replication {
     ///
     /// Only the peer can tell a slow disk from a long distance or a busy moment.
     async fn wait_until_overdue(&mut self, peer: &StatePeer, fastest: Option<Duration>) -> StateError {
-        let Some(fastest) = fastest else { return std::future::pending().await };
+        let Some(fastest) = fastest.filter(|_| !self.is_last_current(peer)) else {
+            return std::future::pending().await;
+        };
         let found_slow = async {
             loop {
                 sleep(fastest.max(SLOW_SYNC)).await;

@@ -191,3 +191,30 @@ async fn slow_standby_stays_if_no_other_is_as_good() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn slow_standby_stays_current_until_its_replacement_is() {
+    let mut scene = Scene::new("aaa").await;
+    scene.world.stop(1, false);
+    scene.count_slow_writes(3).await;
+    scene.set_latency(2, SLOW_SYNC * 2);
+    scene.world.start(1);
+
+    let world = scene.world.clone();
+    let is_current = |machine| {
+        world
+            .node(machine)
+            .is_some_and(|(_, states)| states.holder().reports(vec![state_id(0)])[0].1.is_current)
+    };
+    let watching = async {
+        while is_current(1) || is_current(2) {
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = watching => panic!("the owner's death would lock the state"),
+        _ = scene.count_slow_writes(6) => {}
+    }
+    assert_eq!(scene.standbys().await, [1]);
+}
