@@ -40,6 +40,7 @@ struct Shared {
     ports: BTreeMap<SessionNumber, SessionPort>,
     task: Waker,
     on_ending: Option<Box<dyn FnOnce() + Send>>,
+    lease_changes: Option<Box<dyn Fn() -> u64 + Send>>,
     ending: CancellationToken,
 }
 
@@ -60,6 +61,7 @@ impl Actor {
             ports: BTreeMap::new(),
             task: Waker::noop().clone(),
             on_ending: None,
+            lease_changes: None,
             ending: CancellationToken::new(),
         };
         Arc::new(Self(Mutex::new(shared)))
@@ -88,6 +90,14 @@ impl Actor {
     /// Calls `notify` once the process begins to stop, which may be long before its last save is done.
     pub(crate) fn on_ending(&self, notify: impl FnOnce() + Send + 'static) {
         self.0.locked().on_ending = Some(Box::new(notify));
+    }
+
+    /// Shows the machine a counter of the lease's changes before each message, even the first one after a pause.
+    pub(crate) fn follow_lease(&self, changes: impl Fn() -> u64 + Send + 'static) {
+        let shared = &mut *self.0.locked();
+        shared.machine.gate.lease_changes = changes();
+        shared.machine.gate.checked_lease_changes = shared.machine.gate.lease_changes;
+        shared.lease_changes = Some(Box::new(changes));
     }
 
     /// Waits until the process begins to stop.
@@ -168,6 +178,9 @@ impl Driver {
     /// Moves messages until all channels are pending. The runtime's budget bounds the loop.
     fn poll(&mut self, cx: &mut Context<'_>, shared: &mut Shared) {
         shared.task.clone_from(cx.waker());
+        if let Some(changes) = &shared.lease_changes {
+            shared.machine.gate.lease_changes = changes();
+        }
         loop {
             self.write_server(cx, &mut shared.machine);
             let has_detached = self.write_sessions(cx, shared);

@@ -163,6 +163,12 @@ impl Checkout {
         matches!(error, StateError::Fenced) || (has_failed && matches!(error, StateError::DiskDown))
     }
 
+    /// Returns a counter of the times that this node has lost or regained its lease.
+    pub fn lease_changes(&self) -> impl Fn() -> u64 + use<> {
+        let states = self.states.clone();
+        move || u64::from(!states.network().is_leased()) + 2 * states.network().lease_lapses()
+    }
+
     pub fn is_node_stopping(&self) -> bool {
         self.states.stopping.is_cancelled()
     }

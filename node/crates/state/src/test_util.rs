@@ -51,7 +51,7 @@ pub struct NetworkState {
     /// Nodes that were reborn and consider all others dead.
     pub(crate) thawed: String,
     /// Nodes whose lease has lapsed once.
-    pub(crate) lapsed: String,
+    pub lapsed: String,
     pub draining: String,
     /// Draining nodes that the others still consider active.
     pub(crate) unannounced: String,

@@ -127,6 +127,11 @@ impl Draft {
         self.head.label.session.is_some() || self.head.label.caller.is_some()
     }
 
+    /// Waits for this node's lease, and checks that no other node has taken the state over.
+    pub async fn check_ownership(&mut self) -> Result<()> {
+        self.replication.check_ownership(self.head.version).await
+    }
+
     /// Returns the manifest, first fetching any chunks that this node lacks.
     pub async fn manifest(&mut self) -> Result<Manifest> {
         if let (None, Some(root)) = (&self.content, self.head.root) {
@@ -165,7 +170,7 @@ impl Draft {
             let former = self.content.clone();
             if former.as_ref().is_some_and(|former| *former.manifest == manifest) {
                 if self.is_saved() {
-                    return self.replication.check_ownership(self.head.version).await;
+                    return self.check_ownership().await;
                 }
                 return self.commit(VersionContent { complete: former, new_chunks: Vec::new() }).await;
             }

@@ -29,6 +29,10 @@ pub(crate) struct Gate {
     pub(crate) is_paused: bool,
     /// Whether new calls wait for a process at another node, because the disk hangs.
     pub(crate) is_diverting: bool,
+    /// How often the node's lease has ended or begun, now and at the last check of the state's ownership. While the two
+    /// differ, another node may own the state, so new work waits.
+    pub(crate) lease_changes: u64,
+    pub(crate) checked_lease_changes: u64,
     pub(crate) is_serial: bool,
     /// Whether the state's disk was nearly full when it was last measured.
     pub(crate) is_space_low: bool,
@@ -52,6 +56,10 @@ pub(crate) struct Gate {
 impl Gate {
     pub(super) fn is_open_for_calls(&self) -> bool {
         self.saving != Saving::Unloaded
+    }
+
+    pub(super) fn may_be_fenced(&self) -> bool {
+        self.lease_changes != self.checked_lease_changes
     }
 
     pub(super) fn is_saved(&self) -> bool {
@@ -101,6 +109,10 @@ impl Machine {
             self.work.on_cancel(&numeric_id(call.number), self.timers.now);
             self.fail(&call, explanation, call.held_response().filter(|response| is_failure(response)));
         }
+    }
+
+    pub(crate) fn needs_ownership_check(&self) -> bool {
+        self.gate.may_be_fenced() && !self.life.is_ending() && self.calls.iter().any(Call::is_queued)
     }
 
     /// Returns whether a client waits for a call, or would lose its next call in a stop.

@@ -33,7 +33,7 @@ impl Machine {
         }
 
         let is_gate_open = self.gate.is_open_for_calls() && !self.gate.is_paused && !self.gate.is_diverting;
-        let holds_work = is_closing || self.is_in_doubt();
+        let holds_work = is_closing || self.is_in_doubt() || self.gate.may_be_fenced();
         let waits_for_turn = self.waits_for_turn();
         self.calls.iter().position(|call| {
             let must_wait = waits_for_turn(call) || (holds_work && call.class == Class::Work);

@@ -39,6 +39,7 @@ impl SavedProcess {
     pub(crate) fn save(self, checkout: Checkout) -> BoxFuture<'static, ()> {
         boxed(async move {
             let Self { ref actor, control, configured, measure } = self;
+            actor.follow_lease(checkout.lease_changes());
             actor.update(|machine| {
                 machine.gate.is_serial = checkout.policy().is_serial;
                 machine.gate.is_loss_unreported = checkout.is_incomplete;
@@ -171,8 +172,12 @@ impl Saver<'_> {
         loop {
             let is_done =
                 |machine: &Machine| machine.life.stopping_since.is_some() && !machine.calls.is_writing();
-            let has_work =
-                |machine: &Machine| machine.life.has_ended || is_done(machine) || machine.calls.has_held();
+            let has_work = |machine: &Machine| {
+                machine.life.has_ended
+                    || is_done(machine)
+                    || machine.calls.has_held()
+                    || machine.needs_ownership_check()
+            };
             let is_last = tokio::select! {
                 biased;
                 () = wait_stop_timeout(actor) => true,
@@ -180,6 +185,11 @@ impl Saver<'_> {
             };
             if actor.read(|machine| machine.life.has_ended) {
                 return ControlFlow::Continue(());
+            }
+
+            if actor.read(Machine::needs_ownership_check) {
+                Box::pin(self.check_ownership()).await?;
+                continue;
             }
 
             let began = Instant::now();
@@ -192,6 +202,18 @@ impl Saver<'_> {
                 self.schedule_poll_and_maintain(began.elapsed()).await;
             }
         }
+    }
+
+    /// Lets the waiting calls start, unless they must go to the state's new owner. If that stays unknown, the calls run,
+    /// and their save decides.
+    async fn check_ownership(&mut self) -> ControlFlow<()> {
+        let changes = self.actor.read(|machine| machine.gate.lease_changes);
+        let checked = self.checkout.volume.draft().await.check_ownership().await;
+        if let Err(error @ StateError::Fenced) = checked {
+            return self.handle_failure(&error, Instant::now()).await;
+        }
+        self.actor.update(|machine| machine.gate.checked_lease_changes = changes);
+        ControlFlow::Continue(())
     }
 
     async fn schedule_poll_and_maintain(&mut self, last_save: Duration) {

@@ -398,3 +398,14 @@ async fn call_that_expects_a_task_gets_a_notice_as_an_error() {
     let response = harness.client.from.recv().await.expect("a response");
     assert!(response.raw(&["error", "message"]).expect("an error").contains("may be missing"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn call_after_a_lapse_waits_until_the_ownership_is_confirmed() {
+    let (cluster, mut harness) = start_with_saved_file(StatePolicy::default()).await;
+    cluster.network_state().silent.push('b');
+    cluster.network_state().lapsed.push('a');
+    assert_eq!(harness.call(1).await, Value::Null);
+    cluster.network_state().silent.clear();
+    sleep(SILENCE_WAIT).await;
+    assert_eq!(harness.next_request().await["id"], 1);
+}
