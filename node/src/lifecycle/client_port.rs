@@ -96,8 +96,7 @@ fn outage_limit(cluster: &Cluster) -> Option<Duration> {
     }
 }
 
-/// Resolves when one outage has lasted for its limit, and the node can't serve. Witnesses that always respond late
-/// count as silent, but keep renewing the lease.
+/// Resolves when one outage has lasted for its limit, and the node can't serve.
 ///
 /// Counts polls instead of reading a clock, so that a process that was paused gets the time to renew its lease.
 async fn wait_outage_limit(limit: impl Fn() -> Option<Duration>, can_serve: impl Fn() -> bool) {

@@ -7,11 +7,12 @@
 use super::{LEASE, Ms, SILENCE_TIMEOUT};
 
 /// A witness's acknowledgement of a beat.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Ack {
     pub(super) sent: Ms,
     /// The silence that the witness tolerates after the beat.
     pub(super) promised: Ms,
+    pub(super) arrived: Ms,
 }
 
 /// This process's `takeover_after`, and what its witnesses may still remember of earlier values.

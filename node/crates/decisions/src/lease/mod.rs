@@ -445,7 +445,7 @@ impl Lease {
             LeaseMessageBody::Acked { sent, stored, digest, takeover_after } => {
                 let sent = if self.rules.enforces(LeaseRule::LeaseFromSending) { *sent } else { now };
                 let promised = takeover_after.unwrap_or_else(|| self.implied_promise(from));
-                self.own.record_ack(from, Ack { sent, promised }, *stored);
+                self.own.record_ack(from, Ack { sent, promised, arrived: now }, *stored);
                 for verdicts in self.roster.sync_verdicts(from, *digest) {
                     self.send(from, verdicts);
                 }

@@ -96,7 +96,7 @@ impl OwnLease {
     }
 
     pub(super) fn in_contact_until(&self, me: NodeRef) -> Ms {
-        self.quorum_until(me, |ack| ack.sent + LEASE)
+        self.quorum_until(me, |ack| self.length.expiry(ack).min(ack.arrived + LEASE))
     }
 
     /// Returns until when the acknowledgements form a quorum, if each counts until its `expiry`.
@@ -155,7 +155,9 @@ impl OwnLease {
 
     pub(super) fn record_ack(&mut self, from: NodeRef, ack: Ack, stored: u32) {
         let acked = self.acked.entry(from).or_insert(ack);
-        *acked = ack.max(*acked);
+        if ack.sent > acked.sent {
+            *acked = ack;
+        }
         self.record_stored(from, stored);
     }
 

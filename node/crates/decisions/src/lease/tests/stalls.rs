@@ -69,6 +69,16 @@ fn lease_lasts_nearly_takeover_after() {
 }
 
 #[test]
+fn witness_that_responds_late_is_not_silent() {
+    let mut nodes = Witnessed::new(false);
+    nodes.pair.advance(BEAT_INTERVAL, |message| is_beat(&message.body));
+    nodes.pair.advance(2 * LEASE, |_| false);
+    assert!(nodes.pair.nodes[1].is_quorum_silent(nodes.pair.now));
+    nodes.deliver(nodes.pair.last_message(node(1), is_ack));
+    assert_eq!(nodes.pair.nodes[1].in_contact_until(), nodes.pair.now + LEASE);
+}
+
+#[test]
 fn witness_that_ignores_takeover_after_gives_the_shortest_lease() {
     let mut nodes = Witnessed::new(true);
     nodes.pair.nodes[1].set_patient_witnesses([]);
