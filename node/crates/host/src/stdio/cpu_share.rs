@@ -11,9 +11,9 @@ use ringway_runtime::cores;
 /// A new server's thread has a third of the weight of the node's.
 pub(super) const STEPS_AT_START: i32 = 5;
 const WEIGHT_RATIO: f64 = 1.25;
-/// The most that one server weighs on each core, in threads of the node. Allows 12 busy threads at the first priority,
-/// so that the compiler and collector threads of a runtime cost its server nothing.
-const WEIGHT_MAX: f64 = 4.0;
+/// The busy threads for each core that a server may have at the first priority, so that the compiler and collector
+/// threads of a runtime cost its server nothing.
+const FREE_THREADS: usize = 12;
 
 /// Lowers the priority of a server's processes if their busy threads weigh too much.
 pub(super) fn limit(system: &dyn System, processes: &[ProcessSample]) {
@@ -30,9 +30,12 @@ pub(super) fn limit(system: &dyn System, processes: &[ProcessSample]) {
     }
 }
 
+/// Beyond [`FREE_THREADS`], all busy threads together weigh no more than the node's own thread on each core.
 fn steps_for(busy_threads: usize, cores: usize) -> i32 {
-    let excess = busy_threads as f64 / (WEIGHT_MAX * cores as f64);
-    (excess.log(WEIGHT_RATIO).ceil() as i32).max(STEPS_AT_START)
+    if busy_threads <= FREE_THREADS * cores {
+        return STEPS_AT_START;
+    }
+    (busy_threads as f64 / cores as f64).log(WEIGHT_RATIO).ceil() as i32
 }
 
 #[cfg(test)]
@@ -41,7 +44,7 @@ mod tests {
 
     #[test]
     fn niceness_follows_busy_threads_per_core() {
-        assert_eq!([0, 12, 13, 64, 256].map(|threads| steps_for(threads, 1)), [5, 5, 6, 13, 19]);
+        assert_eq!([0, 12, 13, 32, 64].map(|threads| steps_for(threads, 1)), [5, 5, 12, 16, 19]);
         assert_eq!(steps_for(64, 8), 5);
     }
 }
