@@ -74,6 +74,7 @@ mod timers;
 mod upkeep;
 mod uris;
 mod watched;
+mod well_formed;
 
 pub use attendance::{Attendance, is_unattended};
 pub use cache_key::can_prepare;

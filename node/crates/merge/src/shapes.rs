@@ -6,6 +6,7 @@
 
 use crate::list_items::ListKind;
 use crate::schemas;
+use crate::well_formed::WellFormed;
 use Shape::{Boolean, List, Map, Number, Object, OnlyIf, Required, Schema, Text, Word};
 use jiff::fmt::temporal::Pieces;
 use ringway_mcp::edit;
@@ -13,6 +14,9 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 use std::fmt;
+
+/// The longest value that is parsed into a tree for a check. The tree takes up to 40 MiB.
+const CHECKED_LEN_MAX: usize = 512 << 10;
 
 enum Shape {
     Text,
@@ -104,7 +108,7 @@ impl From<serde_json::Error> for InvalidField {
 /// Returns the item in a form that clients accept.
 pub(crate) fn normalize_item(kind: ListKind, item: &str, has_session: bool) -> Result<String, InvalidField> {
     // Parse the whole item. Like Python's parser, serde_json rejects deep nesting and unpaired surrogates.
-    serde_json::from_str::<Value>(item)?;
+    serde_json::from_str::<WellFormed>(item)?;
     let shape = match kind {
         ListKind::Tools => TOOL,
         ListKind::Prompts => PROMPT,
@@ -152,6 +156,7 @@ fn normalize_object(shapes: &[(&'static str, Shape)], json: &str) -> Result<Stri
     let mut fields = fields(json)?;
     let count = fields.len();
     fields.retain(|key, value| match shapes.iter().find(|(name, _)| name == key) {
+        Some((_, OnlyIf(_))) if value.get().len() > CHECKED_LEN_MAX => false,
         Some((_, OnlyIf(check))) => serde_json::from_str(value.get()).is_ok_and(|value| check(&value)),
         Some(_) => value.get() != "null",
         None => true,
@@ -181,4 +186,17 @@ fn is_timestamp(value: &Value) -> bool {
     Pieces::parse(text).is_ok_and(|time| {
         time.offset().is_some() && time.time_zone_annotation().is_none() && format!("{time:.digits$}") == text
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_output_schema_is_removed_for_its_size() {
+        let schema = format!(r#"{{"type":"object","examples":[{}0]}}"#, "0,".repeat(CHECKED_LEN_MAX));
+        let tool = format!(r#"{{"name":"t","inputSchema":{schema},"outputSchema":{schema}}}"#);
+        let listed = normalize_item(ListKind::Tools, &tool, true).unwrap_or_default();
+        assert!(listed.contains(&schema) && !listed.contains("outputSchema"));
+    }
 }
