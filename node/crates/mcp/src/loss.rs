@@ -22,6 +22,9 @@ pub fn flagged(response: &Message) -> Option<Message> {
 /// Adds the `ringway/stateLost` flag to a result, leaving all other bytes unchanged.
 pub fn with_lost_flag(json: &[u8]) -> Option<Vec<u8>> {
     let (path, field): (&[&str], _) = match value_at(json, &["result", "_meta"]) {
+        Some(meta) if value_at(meta.as_bytes(), &["ringway/stateLost"]).is_some() => {
+            return Some(json.to_vec());
+        }
         Some(_) => (&["result", "_meta"], r#""ringway/stateLost":true"#),
         None => (&["result"], r#""_meta":{"ringway/stateLost":true}"#),
     };
@@ -40,6 +43,7 @@ mod tests {
             (r#"{"result": {"a":1.0}}"#, Some(r#"{"result": {"_meta":{MARK},"a":1.0}}"#)),
             (r#"{"result":{"_meta":{"a":1}}}"#, Some(r#"{"result":{"_meta":{MARK,"a":1}}}"#)),
             (r#"{"result":{"_meta":null}}"#, None),
+            (r#"{"result":{"_meta":{"ringway/stateLost":true}}}"#, Some(r#"{"result":{"_meta":{MARK}}}"#)),
             (r#"{"error":{}}"#, None),
         ] {
             let expected =

@@ -6,8 +6,9 @@ use crate::member::Member;
 use crate::timers::BLOCKING_MESSAGE_WAIT;
 use crate::{marks, member_ids, task_ids};
 use proto::wire::MemberSession;
-use ringway_mcp::{Kind, Message, Method, NotificationTarget, edit};
+use ringway_mcp::{Kind, Message, Method, NotificationTarget, edit, loss};
 use ringway_runtime::MutexExt;
+use std::sync::atomic::Ordering::Relaxed;
 use tokio::time::timeout;
 
 impl Member {
@@ -43,6 +44,7 @@ impl Member {
                 // Add the member's name to Ringway's own warnings from the member's route, which only say "this
                 // session".
                 if json.raw(&["params", "logger"]) == Some(r#""ringway""#) {
+                    self.has_unreported_loss.store(true, Relaxed);
                     json = edit::prepend(json, &["params", "data"], &format!("Member {}: ", self.path));
                 }
                 &[]
@@ -63,6 +65,12 @@ impl Member {
             json = member_ids::wrap(json, path, &self.path);
         }
         self.context.send(json).await;
+    }
+
+    /// Flags the first tool result after a loss of the member's state.
+    pub(crate) fn with_loss_flag(&self, response: Message) -> Message {
+        let flagged = self.has_unreported_loss.load(Relaxed).then(|| loss::flagged(&response)).flatten();
+        flagged.inspect(|_| self.has_unreported_loss.store(false, Relaxed)).unwrap_or(response)
     }
 
     async fn pass_update(&self, json: Message) {

@@ -83,6 +83,8 @@ pub(crate) struct Member {
     pub(crate) names: Mutex<NameFilter>,
     /// Whether the client's log level has yet to be sent to the member.
     pub(crate) lacks_log_level: AtomicBool,
+    /// Whether the next tool result must report a loss of state. A client without a stream misses the warning.
+    pub(crate) has_unreported_loss: AtomicBool,
     /// Each running call holds a read lock.
     pub(crate) running_calls: RwLock<()>,
     /// The cancelled requests whose streams are still being read.
@@ -139,6 +141,7 @@ impl Member {
             subscriptions: Mutex::default(),
             names: Mutex::new(names),
             lacks_log_level: AtomicBool::new(false),
+            has_unreported_loss: AtomicBool::new(false),
             running_calls: RwLock::new(()),
             cancelled: Mutex::default(),
             lists: Default::default(),
