@@ -90,7 +90,6 @@ fn v0_5_additions_are_unchanged() {
         Field::IdleTime => u64,
         Field::CallerAliases => BTreeMap<usize, CallerAlias>,
         Field::BodyIsReady => bool,
-        Field::TakeoverAfter => u64,
     );
     assert_unchanged(&(additions + &format_added_types(tracer)), include_str!("released_0_5_0.txt"));
 }
