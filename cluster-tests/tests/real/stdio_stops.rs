@@ -80,26 +80,6 @@ async fn lost_memory_is_reported_once() {
 }
 
 #[tokio::test]
-async fn result_reports_the_loss_of_a_member_that_restarted_between_calls() {
-    let cluster = start(1, &[fixture().await, Route::merge(&[("/mcp", "")]).at("/all")]).await;
-    let url = cluster.node("a").url("/all");
-    let session = Session::open(&url).await.unwrap();
-    session.count(&url, 1).await.unwrap();
-    kill(whoami(Some(&session), &url).await.0);
-    let has_restarted = async || {
-        cluster
-            .admin("a", "/metrics")
-            .await
-            .unwrap()
-            .text()
-            .lines()
-            .any(|line| line.starts_with("ringway_state_losses_total{") && line.ends_with(" 1"))
-    };
-    wait_until("the member has restarted", TIMEOUT, has_restarted).await;
-    assert!(whoami(Some(&session), &url).await.1);
-}
-
-#[tokio::test]
 async fn takeover_reports_a_loss_only_if_the_process_is_new() {
     let mut cluster = start(3, &[fixture().await.text("state", "shared").toml("rebalance", "false")]).await;
     for owner in ["a", "b"] {

@@ -6,12 +6,20 @@ use bytes::Bytes;
 use ringway_http::budget::BUDGET;
 use serde_json::json;
 
+const FLAG: &str = "ringway/stateLost";
+
 /// Builds the log message. `description` says what the new server lacks.
 pub fn notice(description: &str) -> Message {
     let data = format!(
         "The server of this session was restarted, {description}. Check its state before you continue."
     );
-    Message::notification(Method::Log, json!({ "level": "warning", "logger": "ringway", "data": data }))
+    let params = json!({ "level": "warning", "logger": "ringway", "data": data, "_meta": { FLAG: true } });
+    Message::notification(Method::Log, params)
+}
+
+/// Returns whether a log message is a [`notice`].
+pub fn is_notice(log: &Message) -> bool {
+    log.raw(&["params", "_meta", FLAG]).is_some()
 }
 
 /// Returns a response with the flag, or `None` if the response has no place for the flag.
@@ -22,7 +30,7 @@ pub fn flagged(response: &Message) -> Option<Message> {
 /// Adds the `ringway/stateLost` flag to a result, leaving all other bytes unchanged.
 pub fn with_lost_flag(json: &[u8]) -> Option<Vec<u8>> {
     let (path, field): (&[&str], _) = match value_at(json, &["result", "_meta"]) {
-        Some(meta) if value_at(meta.as_bytes(), &["ringway/stateLost"]).is_some() => {
+        Some(meta) if value_at(meta.as_bytes(), &[FLAG]).is_some() => {
             return Some(json.to_vec());
         }
         Some(_) => (&["result", "_meta"], r#""ringway/stateLost":true"#),

@@ -44,7 +44,7 @@ impl Member {
                 // Add the member's name to Ringway's own warnings from the member's route, which only say "this
                 // session".
                 if json.raw(&["params", "logger"]) == Some(r#""ringway""#) {
-                    self.has_unreported_loss.store(true, Relaxed);
+                    self.has_unreported_loss.fetch_or(loss::is_notice(&json), Relaxed);
                     json = edit::prepend(json, &["params", "data"], &format!("Member {}: ", self.path));
                 }
                 &[]
