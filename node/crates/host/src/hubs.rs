@@ -218,6 +218,11 @@ impl Hubs {
             }
             let exit = timeout(launch.command.start_timeout, volume.lock_exclusive()).await;
             drop(exit.map_err(|_| JoinError::Failed(BUSY.into()))?);
+            // The claim may be that of the previous process, from before this node was taken over.
+            if let Err(error @ StateError::Fenced) = volume.draft().await.check_ownership().await {
+                volume.retire();
+                return Err(StartError::from(error).into());
+            }
             let permit = self.find_room(&launch, id, join.search.as_ref()).await;
             *refusal = permit.as_ref().err().map(|error| (Instant::now(), priority, error.clone()));
             permit

@@ -210,6 +210,7 @@ impl Saver<'_> {
         let changes = self.actor.read(|machine| machine.gate.lease_changes);
         let checked = self.checkout.volume.draft().await.check_ownership().await;
         if let Err(error @ StateError::Fenced) = checked {
+            self.actor.update(Machine::stop);
             return self.handle_failure(&error, Instant::now()).await;
         }
         self.actor.update(|machine| machine.gate.checked_lease_changes = changes);
