@@ -138,6 +138,12 @@ impl Drain {
         let mut topology_rx = cluster.watch_topology();
         let verdict = topology_rx.wait_for(|topology| topology.succession.has_verdict(me));
         let _ = tokio::time::timeout(schedule.step, verdict).await;
+        // A paused peer keeps sending requests to this node until that peer has the verdict.
+        let decided = topology_rx.wait_for(|topology| {
+            topology.succession.has_verdict(me) || topology.view.active().all(|info| info.node.tag == me.tag)
+        });
+        let time_max = cluster.takeover_after().unwrap_or_default().min(self.drain_signal.timeout());
+        let _ = tokio::time::timeout_at(schedule.abort_at.min(Instant::now() + time_max), decided).await;
         if !is_alone {
             // Requests still on their way to this node are redirected meanwhile.
             tokio::time::sleep(schedule.step).await;
