@@ -10,7 +10,7 @@ use ringway_runtime::MutexExt;
 use ringway_state::DiskSpace;
 use std::cmp::Reverse;
 use std::collections::HashMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -121,13 +121,13 @@ impl DiskWatch {
         }
         suspects.sort_by_key(|(writes, _)| Reverse(*writes));
         for (_, account) in suspects {
-            account.check(watchdog, DiskSpace::of(&self.state_dir).unwrap_or(space));
+            account.check(watchdog, &self.state_dir, space);
         }
     }
 
     fn walk_stalest(&mut self, watchdog: &Watchdog, space: DiskSpace) {
         if let Some(account) = self.accounts.values_mut().min_by_key(|account| account.walked_at) {
-            account.check(watchdog, space);
+            account.check(watchdog, &self.state_dir, space);
         }
     }
 
@@ -158,7 +158,7 @@ impl Account {
     }
 
     /// Measures the server's folders, and kills the server if they are too large.
-    fn check(&mut self, watchdog: &Watchdog, space: DiskSpace) {
+    fn check(&mut self, watchdog: &Watchdog, state_dir: &Path, space: DiskSpace) {
         let WatchedServer { folders, processes, .. } = &*self.server;
         let (reserve, (writes, may_be_more)) = (reserve(space), self.recent_writes());
         let (temporary, home) = folders.measure(processes);
@@ -166,6 +166,8 @@ impl Account {
         if writes > 0 || may_be_more || self.baseline.is_none() {
             self.state_size = folders.measure_state();
         }
+        // Read after the walk, or growth during the walk would count as harmless.
+        let space = DiskSpace::of(state_dir).unwrap_or(space);
         let used = size + self.state_size;
         let baseline = self.baseline.unwrap_or((home + self.state_size).saturating_sub(writes)).min(used);
         (self.baseline, self.walked_at) = (Some(baseline), Some(Instant::now()));
