@@ -135,7 +135,7 @@ impl<'a> OwnerSearch<'a> {
     /// Chooses the home of a new session that has a process of its own, by processes rather than by sessions.
     async fn place_process(&mut self) -> Result<(), RouteError> {
         let (route, placement) = (&self.request.route, self.router.backends.host().placement());
-        self.round.home = self.colocated_home();
+        self.round.home = self.colocated_home().await;
         if self.round.home.is_some()
             || route.command().is_none_or(|command| command.state.outlives_sessions())
             || !placement.knows_all_peers()
@@ -156,7 +156,7 @@ impl<'a> OwnerSearch<'a> {
     }
 
     /// Returns the home of a merged session whose members share a host, or of such a member.
-    fn colocated_home(&self) -> Option<NodeRef> {
+    async fn colocated_home(&self) -> Option<NodeRef> {
         let (Router { cluster, backends, .. }, route) = (self.router, &self.request.route);
         if let Some(Directive::OpenBeside(_)) = self.request.directive {
             let has_room = backends.host().placement().has_room_here(route.id);
@@ -165,7 +165,7 @@ impl<'a> OwnerSearch<'a> {
         let members = route.is_merged().then(|| colocated_members(route, &backends.served_routes()));
         let members = members.filter(|members| !members.is_empty())?;
         // Members start at their first call, so the number of sessions predicts a node's load better than its processes.
-        let mut avoided = backends.host().placement().fuller_nodes(&members);
+        let mut avoided = backends.host().placement().fuller_nodes(&members).await;
         avoided.extend(&self.round.tried);
         choose_home(cluster, &avoided)
     }

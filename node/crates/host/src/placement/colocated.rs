@@ -1,6 +1,6 @@
 //! Keeps the members of a merged session at the session's owner, because they may work on the same files.
 
-use super::Placement;
+use super::{ATTEMPTS_MAX, Placement};
 use crate::permits::Room;
 use proto::id::{NodeRef, RouteId};
 use ringway_config::{Route, ServedRoutes};
@@ -25,7 +25,14 @@ impl Placement {
 
     /// Returns the nodes that seem to have less room for one of `members` than another node has for all. A slow disk counts
     /// as almost no room.
-    pub fn fuller_nodes(&self, members: &[RouteId]) -> Vec<NodeRef> {
+    pub async fn fuller_nodes(&self, members: &[RouteId]) -> Vec<NodeRef> {
+        // A load without routes may date from before its node had joined.
+        let (nodes, loads) = self.survey(&[]);
+        let blank = nodes.into_iter().zip(loads).skip(1).filter(|(_, load)| load.routes.is_empty());
+        for (node, _) in Vec::from_iter(blank.take(ATTEMPTS_MAX)) {
+            self.refresh(node).await;
+        }
+
         let (nodes, loads) = self.survey(&[]);
         let rooms = loads.iter().map(|load| {
             let room = members.iter().map(|route| load.room(*route).unwrap_or(Room::Full)).max();
