@@ -67,6 +67,7 @@ mod roster;
 mod scrub;
 #[cfg(test)]
 mod sim;
+mod standby;
 mod states;
 #[cfg(any(test, feature = "test-util"))]
 pub mod test_util;

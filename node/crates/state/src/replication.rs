@@ -2,7 +2,8 @@
 //!
 //! A version is saved once all its holders have synced it. A failing standby is dropped only if another one works,
 //! and only after it has been notified or has ended. A new standby is filled in the background before it becomes a
-//! holder, and becomes current once the other holders know of it.
+//! holder, and becomes current once the other holders know of it. Some standby is current throughout, so that the
+//! owner can die at any moment.
 //!
 //! A standby with a slow disk counts as failing, unless the state needs it for a copy outside the owner's zone.
 
@@ -15,6 +16,7 @@ use super::decide::standing::Tenure;
 use super::disk::chunks::CompleteVersion;
 use super::error::{Result, StateError};
 use super::network::StatePeer;
+use super::standby::{Fill, slow_disk_error};
 use super::transfer::StoreRequest;
 use crate::timers::{
     FAILURE_COOLDOWN, RESPONSE_TIMEOUT, SAVE_RETRY_MAX, SAVE_RETRY_MIN, SAVE_TIMEOUT, SILENCE_RETRY,
@@ -71,6 +73,11 @@ pub(super) struct Replication {
     current: Vec<NodeRef>,
     /// The holders of the last version that was written.
     last_holders: Vec<NodeName>,
+    /// Whether no node has stored any content. A next owner then asks every node, so no standby can be overlooked, and
+    /// none needs a confirmation.
+    is_first_version: bool,
+    /// A standby that is being replaced, and stays only until another one is current.
+    outgoing: Option<NodeRef>,
     /// The root of the last version that got enough copies.
     replicated: Option<ChunkHash>,
     /// The standbys that have all stored the last version. Empty after a failed write.
@@ -100,6 +107,8 @@ impl Replication {
             standbys: claimed.standbys,
             current: claimed.current,
             last_holders: claimed.head.holders,
+            is_first_version: claimed.head.root.is_none(),
+            outgoing: None,
             replicated: claimed.head.root.filter(|_| !copy.status().is_unconfirmed),
             written_to: Vec::new(),
             filling: Vec::new(),
@@ -175,7 +184,7 @@ impl Replication {
     }
 
     /// Stores a version on this node only, without dropping any holder.
-    async fn store_locally(&self, head: &mut StateHead, content: &VersionContent) -> Result<()> {
+    async fn store_locally(&mut self, head: &mut StateHead, content: &VersionContent) -> Result<()> {
         head.version.seq += 1;
         head.has_strays |= head.root.is_none(); // the other holders still have the deleted data
         let nodes = self.current.iter().copied().chain([self.client.network().me().node]).collect();
@@ -215,6 +224,7 @@ impl Replication {
 
             if (is_alone && required.is_empty() || !self.standbys.is_empty())
                 && self.write(head, content).await?
+                && self.outgoing.is_none()
             {
                 return self.check_ownership(head.version).await;
             }
@@ -289,8 +299,13 @@ impl Replication {
         let staying = zones::pick_across_zones(own_zone.as_ref(), active, STANDBYS);
         let filling: Vec<_> = others.iter().filter(|peer| self.is_filling_standby(peer)).cloned().collect();
         let has_standby = self.healthy_standbys().next().is_some();
+        self.outgoing = None;
         if !staying.is_empty() {
-            self.standbys.clone_from(&staying);
+            let is_current = |peer: &&StatePeer| self.current.contains(&peer.node);
+            let proving = staying.iter().chain(self.healthy_standbys()).find(is_current);
+            let outgoing = proving.filter(|peer| !staying.contains(peer)).cloned();
+            self.outgoing = outgoing.as_ref().map(|peer| peer.node);
+            self.standbys = staying.iter().cloned().chain(outgoing).collect();
         } else if has_standby {
             self.standbys = self.healthy_standbys().cloned().collect();
         }
@@ -318,15 +333,15 @@ impl Replication {
         for peer in desired.into_iter().filter(|peer| others.contains(peer)).cloned() {
             head.version.seq += 1;
             self.filling.push(peer.node);
-            let must_be_fast = self.can_spare(&peer);
-            let client = self.client.clone();
-            let fill = self.put(peer.clone(), head, PutRole::default(), Vec::new());
-            self.fills.spawn(async move {
-                if must_be_fast && client.has_slow_disk(&peer).await {
-                    return PutOutcome { peer, result: Err(slow_disk_error()) };
-                }
-                fill.await
-            });
+            let fill = Fill {
+                client: self.client.clone(),
+                copy: self.copy.clone(),
+                head: head.clone(),
+                is_first_version: self.is_first_version,
+                needs_fast_disk: self.can_spare(&peer),
+                peer,
+            };
+            self.fills.spawn(async move { PutOutcome { result: fill.run().await, peer: fill.peer } });
         }
 
         self.written_to != self.standbys.iter().map(|peer| peer.node).collect::<Vec<_>>()
@@ -397,6 +412,9 @@ impl Replication {
         self.last_holders.clone_from(&head.holders);
         head.version.seq += 1;
 
+        if self.is_first_version {
+            self.current.clone_from(&standby_nodes);
+        }
         let began = Instant::now();
         let holder_nodes = [&[self.client.network().me().node][..], &standby_nodes].concat();
         let mut puts = JoinSet::new();
@@ -486,12 +504,13 @@ impl Replication {
     }
 
     async fn store(
-        &self,
+        &mut self,
         head: &StateHead,
         content: &VersionContent,
         current_in: Option<Tenure>,
         holder_nodes: Vec<NodeRef>,
     ) -> Result<()> {
+        self.is_first_version = false;
         let copy = self.copy.clone();
         let head = head.clone();
         let complete = content.complete.clone();
@@ -533,8 +552,4 @@ impl Replication {
         self.current.retain(|node| staying.contains(node));
         Ok(())
     }
-}
-
-fn slow_disk_error() -> StateError {
-    io::Error::other("its disk is slow").into()
 }

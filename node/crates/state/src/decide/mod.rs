@@ -4,6 +4,7 @@ pub(crate) mod aging;
 pub(crate) mod continuation;
 pub(crate) mod expiry;
 pub mod placement;
+pub(crate) mod rejection;
 pub mod rules;
 pub(crate) mod standing;
 pub mod survey;

@@ -271,7 +271,7 @@ impl StateSurvey {
         self.all_heads().any(|other| unverified::is_deletion_before(head, other))
     }
 
-    fn all_heads(&self) -> impl Iterator<Item = &StateHead> {
+    pub(super) fn all_heads(&self) -> impl Iterator<Item = &StateHead> {
         self.later_heads().chain(self.heads(|_| true))
     }
 

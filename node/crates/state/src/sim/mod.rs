@@ -13,6 +13,7 @@ mod ledger;
 mod machines;
 mod membership;
 mod network;
+mod owner_loss;
 mod rare_worlds;
 mod run;
 mod silence;

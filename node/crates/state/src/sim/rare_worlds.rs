@@ -5,7 +5,8 @@ use super::clients::{check_out, export, visit};
 use super::disk::Snapshot;
 use super::world::{DAY, World};
 use crate::decide::rules::{DISABLED, Rule};
-use crate::{OpenMode, operations};
+use crate::{OpenMode, handover, operations};
+use proto::wire::Phase;
 use ringway_runtime::MutexExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,6 +80,7 @@ async fn hide_new_holder(disabled: Option<Rule>) -> bool {
     crash(&world, &[2]).await;
     owner.maintain(false).await.expect("saved");
     grow(&world).await;
+    let _also_spared = world.node(4).expect("a node").1.holder().copy(state_id(0));
 
     world.machines().cuts.insert((0, 1));
     timeout(SECOND / 5, owner.maintain(false)).await.expect_err("a holder is cut off");
@@ -136,4 +138,43 @@ async fn return_long_after_deletion(disabled: Option<Rule>) -> bool {
 async fn deletion_outlasts_an_absent_holder() {
     assert!(!return_long_after_deletion(None).await);
     assert!(return_long_after_deletion(Some(Rule::KeepTombstones)).await);
+}
+
+/// Two drained nodes return and claim a state just before the others crash, and only those others restart. `delay`
+/// shifts the return against the periodic saves of the roster.
+async fn return_after_drain(disabled: Option<Rule>, delay: Duration) -> bool {
+    let (world, _membership) = boot(disabled).await;
+    for machine in [3, 2] {
+        world.machines().view_mut(machine).phase = Phase::Draining;
+        sleep(SECOND * 2).await;
+        handover::finish(&world.node(machine).expect("a node").1).await;
+        crash(&world, &[machine]).await;
+    }
+    sleep(SECOND * 20 + delay).await;
+
+    world.start_all();
+    for machine in [2, 3].repeat(3) {
+        world.machines().view_mut(machine).phase = Phase::Active;
+        world.machines().step_membership();
+    }
+    let claimed = check_out(&world, 2).await.volume.clone();
+    (0..2).for_each(|machine| world.stop(machine, false));
+    let (host, states) = world.node(2).expect("a node");
+    let _ = visit(&host, &states, 0, 1).await;
+    drop(claimed);
+
+    crash(&world, &[2, 3]).await;
+    (0..2).for_each(|machine| world.start(machine));
+    sleep(SECOND * 2).await;
+    reads_old_copy(&world, 0).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn return_of_a_drained_node_is_saved_before_its_claim() {
+    let mut is_needed = false;
+    for delay in [Duration::ZERO, SECOND / 4] {
+        assert!(!return_after_drain(None, delay).await);
+        is_needed |= return_after_drain(Some(Rule::SaveReturns), delay).await;
+    }
+    assert!(is_needed);
 }

@@ -60,17 +60,16 @@ fn run_worlds(seeds: Range<u64>) {
 
 /// Each rule, with a world that fails without it. The other rules have scripted worlds, below and in
 /// [`super::rare_worlds`].
-const COUNTEREXAMPLES: [(Rule, u64); 10] = [
-    (Rule::SaveReturns, 43467),
-    (Rule::AwaitSeeds, 2),
-    (Rule::LapseEndsTenure, 72),
-    (Rule::AwaitRelease, 48),
-    (Rule::AwaitAnnouncement, 23),
-    (Rule::CompareLists, 2),
-    (Rule::PointerIsNoCopy, 429),
-    (Rule::TwoCopies, 16),
-    (Rule::ClocksAgree, 14),
-    (Rule::ExportNewest, 8),
+const COUNTEREXAMPLES: [(Rule, u64); 9] = [
+    (Rule::AwaitSeeds, 6),
+    (Rule::LapseEndsTenure, 167),
+    (Rule::AwaitRelease, 10),
+    (Rule::AwaitAnnouncement, 404),
+    (Rule::CompareLists, 11),
+    (Rule::PointerIsNoCopy, 105),
+    (Rule::TwoCopies, 5),
+    (Rule::ClocksAgree, 874),
+    (Rule::ExportNewest, 6),
 ];
 
 /// After a change that alters the worlds, `RINGWAY_WORLDS` finds new counterexamples.
