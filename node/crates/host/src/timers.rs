@@ -136,6 +136,8 @@ pub(crate) const CAUSE_AGE_MAX: Duration = Duration::from_secs(10);
 pub(crate) const PROBE_TIME_MAX: Duration = Duration::from_secs(20);
 /// How long to wait for threads to stop. A thread that waits in vfork(2) for a stopped process never does.
 pub(crate) const PAUSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a pause waits for the end of a message. A server may never finish its line.
+pub(crate) const MESSAGE_END_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const PAUSE_POLL_MIN: Duration = Duration::from_micros(20);
 /// Time from closing the child's stdin, which is MCP's shutdown request, to SIGTERM. All measured servers exit within
 /// half a second.

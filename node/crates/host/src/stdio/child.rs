@@ -5,14 +5,16 @@ use super::health::ChildMonitor;
 use super::lines::{LineSplitter, LineTooLong};
 use super::log::{ChildLabel, InvalidOutputLogger, log_stderr};
 use super::roots;
+use super::stdout::Stdout;
 use crate::timers::{BLOCKED_WRITE_POLL, PIPE_DRAIN_TIMEOUT, SHORTAGE_STATUS_WAIT, STDERR_DRAIN_TIMEOUT};
 use bytes::{Buf, Bytes};
 use ringway_http::budget::yield_if_large;
 use ringway_mcp::channel::ServerBoundMessage;
 use ringway_mcp::{self as mcp, Message};
+use std::io;
 use std::pin::pin;
-use std::sync::OnceLock;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use std::sync::{Arc, OnceLock};
+use tokio::io::AsyncWriteExt;
 use tokio::net::unix::pipe;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -132,7 +134,7 @@ async fn write_stdin(
 /// Forwards the child's messages until it closes its stdout.
 async fn read_stdout(
     label: &ChildLabel,
-    mut stdout: pipe::Receiver,
+    stdout: Arc<Stdout>,
     output_tx: mpsc::Sender<Message>,
     monitor: &ChildMonitor,
     signals: &ShutdownSignals,
@@ -157,8 +159,9 @@ async fn read_stdout(
         }
 
         let reading = async {
+            tokio::task::consume_budget().await;
             stdout.readable().await?;
-            stdout.read_buf(lines.read_buffer()).await
+            stdout.try_read(lines.read_buffer())
         };
         let read = tokio::select! {
             read = reading => read,
@@ -169,7 +172,7 @@ async fn read_stdout(
             }
             () = signals.exited.cancelled() => return,
         };
-        if !read.is_ok_and(|len| len > 0) {
+        if read.map_or_else(|error| error.kind() != io::ErrorKind::WouldBlock, |len| len == 0) {
             signals.record_end(Side::Child);
             break;
         }

@@ -3,6 +3,7 @@
 
 use super::guardian::{END_SESSION, SpawnRequest, WardenReport, send_descriptors};
 use super::processes::ProcessTree;
+use super::stdout::Stdout;
 use nix::unistd::Pid;
 use ringway_config::{ChildCommand, is_confidential};
 use ringway_os::sys::{self, System};
@@ -11,6 +12,7 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream as Socket;
 use std::process::{ExitStatus, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Interest};
 use tokio::net::UnixStream;
@@ -113,7 +115,7 @@ impl GuardianHandle {
         let mut guarded = GuardedChild {
             pid: 0,
             stdin: pipe::Sender::from_owned_fd(stdin.into())?,
-            stdout: pipe::Receiver::from_owned_fd(stdout.into())?,
+            stdout: Arc::new(Stdout::new(pipe::Receiver::from_owned_fd(stdout.into())?)),
             stderr: pipe::Receiver::from_owned_fd(stderr.into())?,
             warden_link: WardenLink(warden_link),
             reports: WardenReports {
@@ -122,11 +124,12 @@ impl GuardianHandle {
                 temporary_ids: Vec::new(),
             },
         };
+        guarded.reports.processes.stdout = Arc::downgrade(&guarded.stdout);
 
         tokio::select! {
-        biased;
-        result = guarded.send_request(request) => result?,
-        () = self.wait_exited() => return Err(io::ErrorKind::ConnectionAborted.into()),
+            biased;
+            result = guarded.send_request(request) => result?,
+            () = self.wait_exited() => return Err(io::ErrorKind::ConnectionAborted.into()),
         }
 
         // Kept open until now, because macOS may garbage-collect a socket whose only descriptor is in transit.
@@ -153,7 +156,7 @@ fn guardian_command(system: &dyn System) -> io::Result<Command> {
 pub(super) struct GuardedChild {
     pub(super) pid: i32,
     pub(super) stdin: pipe::Sender,
-    pub(super) stdout: pipe::Receiver,
+    pub(super) stdout: Arc<Stdout>,
     pub(super) stderr: pipe::Receiver,
     pub(super) warden_link: WardenLink,
     pub(super) reports: WardenReports,

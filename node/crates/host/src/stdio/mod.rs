@@ -36,6 +36,7 @@ mod rate_limit;
 mod recent_stderr;
 mod roots;
 mod secrets;
+mod stdout;
 mod watchdog;
 
 use crate::actor::{INPUT_CAPACITY, OUTPUT_CAPACITY};

@@ -10,7 +10,6 @@ use ringway_os::sys;
 use ringway_runtime::{BoxFuture, boxed};
 use std::collections::BTreeMap;
 use std::io;
-use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 
 /// Returns the command's stdout. Its stderr is discarded, because that may quote secrets which the node can't mask.
@@ -28,9 +27,10 @@ async fn read_output(command: &ChildCommand, len_max: u64) -> Result<Vec<u8>, Co
     ringway_runtime::spawn(async move { _ = tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await });
 
     let running = async {
-        let mut output = Vec::new();
-        let len = stdout.take(len_max + 1).read_to_end(&mut output).await;
-        if len.map_err(|_| CommandFailure::InvalidOutput)? as u64 > len_max {
+        let is_too_long = |output: &[u8]| output.len() as u64 > len_max;
+        let output =
+            Vec::from(stdout.read_until(is_too_long).await.map_err(|_| CommandFailure::InvalidOutput)?);
+        if is_too_long(&output) {
             return Err(CommandFailure::OutputTooLong);
         }
         let cause = classify_exit(reports.wait_exit_status(pid).await);

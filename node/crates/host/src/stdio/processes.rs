@@ -1,13 +1,19 @@
 //! Pauses or kills a child with its descendants.
 
-use crate::timers::{PAUSE_POLL_MIN, PAUSE_TIMEOUT};
+use super::stdout::Stdout;
+use crate::timers::{MESSAGE_END_TIMEOUT, PAUSE_POLL_MIN, PAUSE_TIMEOUT};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use ringway_os::sys::{Activity, Descendants, System};
 use ringway_runtime::MutexExt;
+use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Instant;
+
+const PIPE_CAPACITY: i32 = 64 << 10;
+/// The most that an unprivileged process gets. A user's pipes can have only 64 MiB together, so this is for pauses only.
+const PAUSED_PIPE_CAPACITY: i32 = 1 << 20;
 
 /// The processes of one child. The methods block, and do nothing once the child's exit has been reported.
 #[derive(Clone, Debug)]
@@ -16,6 +22,7 @@ pub(crate) struct ProcessTree {
     child: Arc<AtomicI32>,
     pub(super) warden: Option<Pid>,
     pub(super) system: &'static dyn System,
+    pub(super) stdout: Weak<Stdout>,
     pauses: Arc<Mutex<Pauses>>,
     was_killed: Arc<AtomicBool>,
 }
@@ -34,6 +41,7 @@ impl ProcessTree {
             child: Arc::default(),
             warden: None,
             system,
+            stdout: Weak::new(),
             pauses: Arc::default(),
             was_killed: Arc::default(),
         }
@@ -78,8 +86,24 @@ impl ProcessTree {
 
     fn pause_group(&self) -> PauseGuard {
         self.pauses.locked().count += 1;
+        self.resize_stdout(PAUSED_PIPE_CAPACITY); // so that a write that has just begun can finish
         self.signal_group(Signal::SIGSTOP);
         PauseGuard { processes: self.clone(), stopped: Vec::new() }
+    }
+
+    fn resize_stdout(&self, capacity: i32) {
+        if let Some(stdout) = self.stdout.upgrade() {
+            self.system.resize_pipe(stdout.as_fd(), capacity);
+        }
+    }
+
+    fn wait_for_message_end(&self) {
+        let began = Instant::now();
+        while self.stdout.upgrade().is_some_and(|stdout| stdout.is_in_use())
+            && began.elapsed() < MESSAGE_END_TIMEOUT
+        {
+            std::thread::sleep(PAUSE_POLL_MIN.max(began.elapsed() / 16));
+        }
     }
 
     fn signal_group(&self, signal: Signal) {
@@ -92,6 +116,7 @@ impl ProcessTree {
 impl ringway_state::Processes for ProcessTree {
     /// Stops the processes with SIGSTOP. On Linux, also waits up to [`PAUSE_TIMEOUT`] for all their threads.
     fn pause(&self) -> Box<dyn Send> {
+        self.wait_for_message_end();
         let mut paused = self.pause_group();
         let began = Instant::now();
 
@@ -143,6 +168,7 @@ impl Drop for PauseGuard {
         pauses.count -= 1;
         pauses.stopped.append(&mut self.stopped);
         if pauses.count == 0 && self.processes.child().is_some() {
+            self.processes.resize_stdout(PIPE_CAPACITY);
             for pid in pauses.stopped.drain(..).rev() {
                 let _ = kill(pid, Signal::SIGCONT);
             }

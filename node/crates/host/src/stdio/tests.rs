@@ -252,9 +252,9 @@ async fn child_gets_requested_open_file_limit(children: Children) {
     let mut request =
         SpawnRequest::for_command(&sh("ulimit -Sn"), "limit", None, &Default::default()).expect("no folder");
     request.open_files = Some(123);
-    let mut child = guardian.start_child(&request.to_bytes().expect("short")).await.expect("a shell");
-    let mut output = String::new();
-    tokio::io::AsyncReadExt::read_to_string(&mut child.stdout, &mut output).await.expect("read");
+    let child = guardian.start_child(&request.to_bytes().expect("short")).await.expect("a shell");
+    let output = child.stdout.read_until(|_| false).await.expect("read");
+    let output = String::from_utf8_lossy(&output);
     assert_eq!(output, "123\n");
 }
 

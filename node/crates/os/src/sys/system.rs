@@ -9,6 +9,7 @@ use std::ffi::CStr;
 use std::fmt::Debug;
 use std::fs::{File, Metadata};
 use std::io;
+use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
@@ -118,6 +119,9 @@ pub trait System: Debug + Sync {
 
     /// Allows or forbids transparent huge pages for this process and its future children.
     fn allow_huge_pages(&self, _allow: bool) {}
+
+    /// Sets a pipe's capacity, unless the pipe holds more, or the user's pipes are at their limit.
+    fn resize_pipe(&self, _pipe: BorrowedFd<'_>, _capacity: i32) {}
 
     /// Limits the bytes that the kernel buffers for a connection before sending them.
     fn limit_unsent(&self, _tcp: &TcpStream, _len: u32) {}

@@ -14,12 +14,11 @@ async fn start_guarded(children: &Children, script: &str, folder: Option<&str>) 
 
 on_each_system!(pause_stops_all_processes);
 async fn pause_stops_all_processes(children: Children) {
-    use tokio::io::{AsyncBufReadExt, BufReader};
     let detach = if adopts_orphans(&children) { "setsid" } else { "" };
     let script = format!("({detach} sh -c 'echo $$; exec sleep 600' &); exec cat");
-    let mut child = start_guarded(&children, &script, None).await;
-    let mut orphan = String::new();
-    BufReader::new(&mut child.stdout).read_line(&mut orphan).await.expect("a line");
+    let child = start_guarded(&children, &script, None).await;
+    let orphan = child.stdout.read_until(|output| output.ends_with(b"\n")).await.expect("a line");
+    let orphan = String::from_utf8_lossy(&orphan);
 
     let pids = [child.pid, orphan.trim().parse().expect("a pid")].map(Pid::from_raw);
     let count = |is_stopped| {
@@ -47,4 +46,22 @@ async fn warden_locks_the_folder(children: Children) {
     child.reports.wait_all_exited().await;
     assert!(can_lock(FlockArg::LockExclusiveNonblock));
     fs::remove_dir(&dir).expect("it is empty");
+}
+
+/// The line's second half comes only after the pause has begun. A stopped child could not write it.
+#[tokio::test]
+async fn pause_waits_for_the_end_of_a_message() {
+    let children = Children::new();
+    let mut child = start_guarded(&children, "printf half; read line; echo; exec cat", None).await;
+    child.stdout.read_until(|output| !output.is_empty()).await.expect("a beginning");
+    assert!(child.stdout.is_in_use());
+
+    let processes = child.reports.processes.clone();
+    let pausing = tokio::task::spawn_blocking(move || processes.pause());
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    tokio::io::AsyncWriteExt::write_u8(&mut child.stdin, b'\n').await.expect("an open pipe");
+    let rest = child.stdout.read_until(|output| output.ends_with(b"\n"));
+    tokio::time::timeout(Duration::from_secs(60), rest).await.expect("a running child").expect("an end");
+    assert!(!child.stdout.is_in_use());
+    pausing.await.expect("no panic");
 }

@@ -15,6 +15,7 @@ use crate::sys::{
     MemoryFile, MemoryReading, PidSpace, ProcessSample, SandboxSupport, SandboxUnavailable, ThreadSample,
 };
 use nix::errno::Errno;
+use nix::fcntl::{FcntlArg, fcntl};
 use nix::sys::prctl;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -22,6 +23,7 @@ use socket2::SockRef;
 use std::ffi::CStr;
 use std::fs::{File, Metadata};
 use std::io;
+use std::os::fd::BorrowedFd;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
@@ -143,6 +145,10 @@ impl System for Linux {
 
     fn set_process_name(&self, name: &CStr) {
         let _ = prctl::set_name(name);
+    }
+
+    fn resize_pipe(&self, pipe: BorrowedFd<'_>, capacity: i32) {
+        let _ = fcntl(pipe, FcntlArg::F_SETPIPE_SZ(capacity));
     }
 
     fn allow_huge_pages(&self, allow: bool) {
