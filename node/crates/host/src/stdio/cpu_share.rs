@@ -3,6 +3,9 @@
 //! The scheduler divides a cgroup's time among threads, by weights that fall by a fifth with each step of niceness. No
 //! fixed niceness suits: a mild one lets hundreds of busy threads outweigh the node, and the strongest leaves a starting
 //! server a seventieth of what another program gets. So the niceness follows the number of a server's busy threads.
+//!
+//! Priorities don't suffice under a CPU quota: a node that queues behind busy threads on every CPU finds the quota used
+//! up for seconds. So such threads get only as many CPUs as the quota pays for, and the node finds a free one.
 
 use nix::unistd::Pid;
 use ringway_os::sys::{ProcessSample, System, lower_priority};
@@ -26,6 +29,7 @@ pub(super) fn limit(system: &dyn System, processes: &[ProcessSample]) {
     let steps = steps(threads.iter().filter(|thread| thread.is_runnable).count());
     if steps > STEPS_AT_START {
         // Sleeping threads too, since they start the next busy ones.
+        system.pin_within_quota(&threads);
         threads.iter().for_each(|thread| lower_priority(thread.id, steps));
     }
 }

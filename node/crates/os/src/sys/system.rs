@@ -171,6 +171,10 @@ pub trait System: Debug + Sync {
         Vec::new()
     }
 
+    /// Keeps threads and their future children on as many CPUs as this container's quota pays for. Every call chooses the
+    /// same CPUs. Does nothing without a quota.
+    fn pin_within_quota(&self, _threads: &[ThreadSample]) {}
+
     fn sample_process(&self, _pid: Pid) -> Option<ProcessSample> {
         None
     }

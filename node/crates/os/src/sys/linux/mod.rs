@@ -1,5 +1,6 @@
 //! The Linux implementation. Errors of optional settings are ignored, because some sandboxes lack them.
 
+mod affinity;
 mod cgroup;
 mod environment;
 mod init;
@@ -197,6 +198,10 @@ impl System for Linux {
 
     fn threads(&self, pid: Pid) -> Vec<ThreadSample> {
         procfs::threads(pid)
+    }
+
+    fn pin_within_quota(&self, threads: &[ThreadSample]) {
+        affinity::pin_within_quota(threads);
     }
 
     fn sample_process(&self, pid: Pid) -> Option<ProcessSample> {
