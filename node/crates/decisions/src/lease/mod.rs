@@ -223,7 +223,9 @@ impl Lease {
             return false;
         }
         self.probe(node, now);
-        now.saturating_sub(self.last_contact(node)) <= UNRESPONSIVE_AFTER
+        // A node that returns during a vote on its silence still ends if any witness has accepted.
+        let is_judged = self.roster.peers.get(&node).is_some_and(|peer| now < peer.judged_until);
+        (now.saturating_sub(self.last_contact(node)) <= UNRESPONSIVE_AFTER && !is_judged)
             || !self.rules.enforces(LeaseRule::SignOfLife)
     }
 

@@ -255,8 +255,12 @@ impl Lease {
         if let Some(refusal) = self.reject_invalid_vote_request(request, now) {
             return refusal;
         }
-        let VoteRequest { over, ballot, .. } = request;
-        match self.roster.peer(over, now).acceptor.prepare(ballot) {
+        let VoteRequest { from, over, ballot, .. } = request;
+        let peer = self.roster.peer(over, now);
+        if from != over || now < peer.judged_until {
+            peer.judged_until = now + PROPOSAL_TIMEOUT;
+        }
+        match peer.acceptor.prepare(ballot) {
             Ok(accepted) => LeaseMessageBody::Promised { over, ballot, accepted },
             Err(promised) => LeaseMessageBody::No { over, ballot, why: VetoReason::Promised(promised) },
         }

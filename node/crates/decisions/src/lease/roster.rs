@@ -58,6 +58,8 @@ pub(super) struct LeasePeer {
     /// Whether it has ever accepted a lifeline, so that its exit can be proven at once.
     pub(super) has_connected: bool,
     pub(super) acceptor: Acceptor,
+    /// When the last proposal on its silence expires, of those that this node has supported.
+    pub(super) judged_until: Ms,
     /// Its witness set, as stored by this node.
     pub(super) set: Option<WitnessSet>,
     /// Whether its verdict digest has ever matched this process's.
@@ -181,6 +183,7 @@ impl Roster {
             watched_since: now,
             has_connected: false,
             acceptor: Acceptor::default(),
+            judged_until: 0,
             set: None,
             has_synced: false,
             refusals: None,

@@ -132,6 +132,28 @@ fn silence_during_an_outage_causes_no_verdict() {
 }
 
 #[test]
+fn node_that_returns_during_a_vote_gets_no_requests_until_the_vote_ends() {
+    let mut witness = Lease::new(node(1), 0, LeaseRules::ALL);
+    let message = |from, body| LeaseMessage { from: node(from), to: node(1), body };
+    let beat = |sent| LeaseMessageBody::Beat { sent, digest: 0, takeover_after: None };
+    let witnesses = vec![node(1), node(2), node(3)];
+    let set = WitnessSet { ver: 1, witnesses, before: None, is_handing_over: false };
+    witness.handle_message(&message(3, LeaseMessageBody::Declare { set }), 0);
+    for now in (0..5_000).step_by(100) {
+        witness.handle_message(&message(2, beat(now)), now);
+    }
+
+    let ballot = Ballot { n: 1, by: node(2) };
+    let prepare = LeaseMessageBody::Prepare { over: node(3), ballot, ver: 1, without: Vec::new() };
+    witness.handle_message(&message(2, prepare), 5_000);
+    let alive_at = (5_000..9_000).step_by(100).find(|now| {
+        witness.handle_message(&message(3, beat(*now)), *now);
+        witness.probe_is_alive(node(3), *now)
+    });
+    assert_eq!(alive_at, Some(7_000));
+}
+
+#[test]
 fn replayed_ack_does_not_extend_lease() {
     let mut pair = NodePair::new();
     let acks: Vec<_> =
