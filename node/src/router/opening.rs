@@ -11,6 +11,7 @@ use proto::id::NodeRef;
 use proto::wire::{Reason, Refusal};
 use ringway_config::Upstream;
 use ringway_decisions::routing::Hop;
+use ringway_host::outlast_hang;
 use ringway_http::response::Response;
 use ringway_runtime::MutexExt;
 use ringway_runtime::awake::{Instant, timeout, timeout_at};
@@ -41,7 +42,16 @@ impl Router {
     pub(super) async fn open(&self, request: &RoutedRequest) -> Result<Response, RouteError> {
         if request.route.upstreams.iter().any(Upstream::is_local) {
             // A child process or a merger has its own timeout, and another node's would be no faster.
-            return OwnerSearch::new(self, request, Hop::Entry, &[]).run(Some(&TriedNodes::default())).await;
+            let search = || async {
+                OwnerSearch::new(self, request, Hop::Entry, &[]).run(Some(&TriedNodes::default())).await
+            };
+            let needs_disk = |error: &RouteError| {
+                matches!(
+                    error,
+                    RouteError::Refused(Refusal::Undelivered { reason: Reason::StateUnavailable(_), .. })
+                )
+            };
+            return outlast_hang(|| self.backends.states().store().is_hanging(), needs_disk, search).await;
         }
 
         let deadline = Instant::now() + CLUSTER_OPEN_TIMEOUT;

@@ -5,7 +5,7 @@ use ringway_runtime::awake::Instant;
 use tokio::time::sleep;
 
 /// Repeats `start` while it fails during a hang of this node's disk. `start` must try the other nodes itself.
-pub(crate) async fn outlast_hang<T, E, F: Future<Output = Result<T, E>>>(
+pub async fn outlast_hang<T, E, F: Future<Output = Result<T, E>>>(
     is_hanging: impl Fn() -> bool,
     needs_disk: impl Fn(&E) -> bool,
     start: impl Fn() -> F,

@@ -32,6 +32,7 @@ pub mod stdio;
 mod stub;
 mod timers;
 
+pub use disk_wait::outlast_hang;
 pub use host::{Host, ServerPlan};
 pub use hubs::Hubs;
 pub use launcher::{Launcher, Server, ServerState, StateOffer};

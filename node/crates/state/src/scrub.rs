@@ -18,7 +18,9 @@ pub(super) async fn run(states: &States) {
         next_pass = Instant::now() + SCRUB_INTERVAL;
         for copy in states.holder().copies() {
             if let Err(error) = scrub(states, &copy).await {
-                tracing::error!(state = %copy.id, %error, "can't verify or repair a copy of a state");
+                if !states.store().is_down() {
+                    tracing::error!(state = %copy.id, %error, "can't verify or repair a copy of a state");
+                }
                 next_pass = next_pass.min(Instant::now() + SCRUB_INTERVAL / 24);
             }
         }
