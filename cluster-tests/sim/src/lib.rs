@@ -60,7 +60,7 @@ mod tests {
         (LeaseRule::LatestSet, 159),
         (LeaseRule::RecordsNeverRegress, 3),
         (LeaseRule::HandoverIsFinal, 0),
-        (LeaseRule::CopiedBeforeAnswered, 28),
+        (LeaseRule::CopiedBeforeAnswered, 69),
         (LeaseRule::EndedStaysEnded, 34),
         (LeaseRule::NeverTwice, 7),
         (LeaseRule::SignOfLife, 18),
