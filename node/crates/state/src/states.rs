@@ -290,8 +290,10 @@ impl States {
 
         let ownership = self.holder().take_ownership(id);
         if !is_new {
-            // This claim overwrites the previous one. If that claimant has lost its disk, keep a record of the loss.
-            let store_id = if survey.has_lost_claimant() { LOST_STORE } else { self.store().id };
+            // This claim overwrites the previous one. If that claimant's disk is lost, keep a record of the loss.
+            let is_lost = survey.has_lost_claimant()
+                || survey.has_forgotten_claimant(|name| self.network().is_forgotten(name));
+            let store_id = if is_lost { LOST_STORE } else { self.store().id };
             let claim = OwnershipClaim { term, by: me.name.clone(), store_id: Some(store_id) };
             survey = self.send_claim(id, claim, survey).await?;
             // The former owner may have written in the meantime.

@@ -228,6 +228,14 @@ impl StateSurvey {
             && Rule::ClaimantIsHolder.is_enabled()
     }
 
+    /// Like [`Self::has_lost_claimant`], for a claimant that an operator has declared gone.
+    pub(crate) fn has_forgotten_claimant(&self, is_forgotten: impl Fn(&NodeName) -> bool) -> bool {
+        let (Some(claim), Some(newest)) = (self.latest_claim(), self.newest()) else { return false };
+        claim.term > newest.version.term
+            && self.report_of(&claim.by).is_none()
+            && matches!(self.decide(None, is_forgotten), StartingPoint::From { may_have_lost: true, .. })
+    }
+
     /// Returns whether a node may have had a version that no node reports, although none was acknowledged.
     pub(crate) fn may_hide_version(&self) -> bool {
         let holders = self.newest().into_iter().flat_map(|newest| &newest.holders);

@@ -71,6 +71,22 @@ async fn wiped_claimant_counts_as_a_lost_holder() {
     assert!(wipe_claimant(Some(Rule::ClaimantIsHolder)).await);
 }
 
+#[tokio::test(start_paused = true)]
+async fn loss_of_a_forgotten_claimant_is_reported() {
+    let (world, _membership) = boot(None).await;
+    grow(&world).await;
+    let _claimed = check_out(&world, 3).await.volume.clone();
+    crash(&world, &[0, 1, 2]).await;
+    write(&world, 3).await;
+    let gone = [3, 4].map(|machine| world.machines().view(machine).me);
+    crash(&world, &[3, 4]).await;
+    for machine in 0..3 {
+        world.start(machine);
+        world.machines().view_mut(machine).forgotten.extend(gone);
+    }
+    assert!(check_out(&world, 0).await.is_incomplete);
+}
+
 /// An owner crashes in the write that adds a holder, and the next owner never hears of that holder.
 async fn hide_new_holder(disabled: Option<Rule>) -> bool {
     let (world, _membership) = boot(disabled).await;
