@@ -290,18 +290,18 @@ impl LocalCopy {
     ) -> Option<Result<()>> {
         let _pack = self.pack.try_lock().ok()?;
         let has_data = self.status.locked().stored.has_data;
-        (!has_data).then(|| self.accept_claim_in_memory(claim.clone(), seen_term))
+        let accepted = (!has_data).then(|| self.accept_claim_in_memory(claim.clone(), seen_term))?;
+        Some(accepted.map(|()| self.status.locked().current_in = None))
     }
 
-    /// Accepts a claim without writing it to disk. The copy then stops being current, so that the claimant does not
-    /// rely on this node.
+    /// Accepts a claim without writing it to disk. This claimant must not rely on the copy. A later one can, because
+    /// the copy stays current until an owner releases it.
     pub(super) fn accept_claim_in_memory(&self, claim: OwnershipClaim, seen_term: u64) -> Result<()> {
         let mut status = self.status.locked();
         if status.stored.term() > seen_term {
             return Err(StateError::Fenced);
         }
         status.stored.claim = Some(claim);
-        status.current_in = None;
         Ok(())
     }
 

@@ -39,7 +39,7 @@ impl Holder {
             self.save_returned_nodes(None).await?;
         }
         match request {
-            StoreRequest::Look(id) => return Ok(self.survey_reply(id)),
+            StoreRequest::Look(id) => return Ok(self.survey_reply(id, false)),
             StoreRequest::Find(nonce) => return reports(self.find_by_session(nonce)),
             StoreRequest::List { after } => {
                 return reports(self.copies_after(after, PAGE_SIZE).iter().map(|copy| copy.id).collect());
@@ -53,12 +53,13 @@ impl Holder {
                     return Err(StateError::Fenced);
                 }
                 let copy = self.copy(id);
+                let is_disk_down = self.store.is_down();
                 match copy.accept_claim_without_data(&claim, seen_term) {
                     Some(accepted) => accepted?,
-                    None if self.store.is_down() => copy.accept_claim_in_memory(claim, seen_term)?,
+                    None if is_disk_down => copy.accept_claim_in_memory(claim, seen_term)?,
                     None => copy.run(move |copy| copy.accept_claim(claim, seen_term)).await?,
                 }
-                return Ok(self.survey_reply(id));
+                return Ok(self.survey_reply(id, is_disk_down));
             }
             StoreRequest::Put { id, head, is_holder, mut holder_nodes, is_provisional, chunks } => {
                 if holder_nodes.is_empty() {
@@ -107,8 +108,10 @@ impl Holder {
     }
 
     /// Reports on one state, and names the other nodes that a survey has to include.
-    fn survey_reply(&self, id: StateId) -> Reply {
+    fn survey_reply(&self, id: StateId, was_disk_down: bool) -> Reply {
         let mut reports = self.reports(vec![id]);
+        reports[0].1.is_disk_down |= was_disk_down;
+        reports[0].1.is_current &= !was_disk_down;
         reports[0].1.peers = self.network.others().into_iter().map(|peer| (peer.name, peer.node)).collect();
         Reply::Reports(reports)
     }

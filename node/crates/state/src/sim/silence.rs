@@ -5,7 +5,9 @@ use super::clients::check_out;
 use super::ledger::stored;
 use super::network::Host;
 use super::world::World;
+use crate::decide::survey::OwnershipClaim;
 use crate::timers::HANG_TIMEOUT;
+use crate::transfer::StoreRequest;
 use crate::{Checkout, Result, StateError};
 use ringway_runtime::MutexExt;
 use std::sync::Arc;
@@ -129,6 +131,26 @@ async fn server_outlasts_hanging_disks_without_a_better_node() {
         assert!(!scene.is_sent_away_within(HANG_TIMEOUT).await, "{hanging:?}");
         scene.write().await.expect("saved");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn claim_at_hanging_disks_leaves_the_copies_current() {
+    let scene = Scene::new("aaa").await;
+    scene.world.stop(0, false);
+    scene.set_hanging(&[1, 2], true);
+    let (_, states) = scene.world.node(1).expect("a node");
+    sleep(HANG_TIMEOUT * 2).await;
+
+    // The claimant's survey was made before the disks counted as hanging.
+    let seen_term = states.client.survey(state_id(0)).await.expect("reports").term();
+    let claim = OwnershipClaim::of_holder(seen_term + 1, states.network().me().name);
+    let request = StoreRequest::Claim { id: state_id(0), claim, seen_term };
+    let survey = states.client.collect_reports(states.client.live_nodes(), &request).await.expect("accepted");
+    assert!(survey.reports.len() == 2 && survey.reports.iter().all(|report| !report.is_current));
+
+    scene.set_hanging(&[1, 2], false);
+    sleep(HANG_TIMEOUT).await;
+    assert_eq!(check_out(&scene.world, 1).await.text.as_deref(), Some("3"));
 }
 
 #[tokio::test(start_paused = true)]
