@@ -12,8 +12,16 @@ pub async fn outlast_hang<T, E, F: Future<Output = Result<T, E>>>(
 ) -> Result<T, E> {
     let mut deadline = None;
     loop {
-        let was_hanging = is_hanging();
-        match start().await {
+        let mut was_hanging = is_hanging();
+        let mut starting = std::pin::pin!(start());
+        let started = loop {
+            tokio::select! {
+                biased;
+                started = &mut starting => break started,
+                () = sleep(FOLDER_POLL), if !was_hanging => was_hanging = is_hanging(),
+            }
+        };
+        match started {
             Err(error)
                 if needs_disk(&error)
                     && (was_hanging || is_hanging())
@@ -40,5 +48,18 @@ mod tests {
             let started = outlast_hang(|| is_before(hang_s), |()| needs_disk, start).await;
             assert_eq!((started.is_ok(), began.elapsed().as_secs()), expected, "a hang of {hang_s} s");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn start_is_repeated_after_a_hang_within_it() {
+        let began = Instant::now();
+        let start = || async {
+            sleep(Duration::from_secs(15)).await;
+            if began.elapsed().as_secs() < 20 { Err(()) } else { Ok(()) }
+        };
+        assert_eq!(
+            outlast_hang(|| (10..13).contains(&began.elapsed().as_secs()), |()| true, start).await,
+            Ok(())
+        );
     }
 }

@@ -123,9 +123,8 @@ async fn try_nodes(hubs: &Hubs, launch: &LaunchSpec, state: Option<&StateRef>) -
     let id = state.map_or_else(random_state_id, |state| state.id);
     let is_colocated = state.is_none() && launcher.placement.is_colocated(route);
     // At a peer, unsaved state would be lost with either of two nodes. Only a lack of room is worth that.
-    let mut prefers_here = state.is_none()
-        && (launch.command.sleep_after.is_none() || is_colocated)
-        && launcher.placement.has_room_here(route);
+    let belongs_here = state.is_none() && (launch.command.sleep_after.is_none() || is_colocated);
+    let mut prefers_here = belongs_here && launcher.placement.has_room_here(route);
 
     let (mut tried, mut local_error) = (Vec::new(), None);
     loop {
@@ -135,6 +134,9 @@ async fn try_nodes(hubs: &Hubs, launch: &LaunchSpec, state: Option<&StateRef>) -
             if chosen.is_none() {
                 chosen = launcher.placement.choose(route, &id.0, launch.priority, &tried).await;
             }
+        }
+        if belongs_here && local_error.is_none() && launcher.states.store().is_down() {
+            chosen = chosen.filter(|node| !launcher.placement.has_slow_disk(*node));
         }
         if chosen.is_none() && matches!(local_error, Some(StartError::State(StateError::DiskDown))) {
             let mut peers = candidates(&launcher.states, id).into_iter().map(|peer| peer.node);

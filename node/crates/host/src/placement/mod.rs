@@ -168,6 +168,10 @@ impl Placement {
         self.peers.locked().get(&node).is_some_and(|peer| peer.load.has_room(route))
     }
 
+    pub(crate) fn has_slow_disk(&self, node: NodeRef) -> bool {
+        self.peers.locked().get(&node).is_some_and(|peer| peer.load.has_slow_disk)
+    }
+
     /// Returns whether some node seems to have room for a server that no request waits for.
     pub fn has_spare_room(&self, route: RouteId) -> bool {
         self.permits.has_spare_room(route)
