@@ -88,10 +88,12 @@ impl Node {
             PeerService::start(&config, &me, &sockets.client_addresses, &components, &mut tasks).await?;
         tasks.spawn(broadcast_events(telemetry.outgoing_events, cluster.clone(), components.peers.clone()));
         components.start_maintenance(&mut tasks);
+        let host = components.backends.host().clone();
+        tasks.spawn_essential("the package upkeep stopped", host.keep_packages(config.cluster.to_string()));
         if source.flags.trial.is_some() {
             components.backends.finish_startup(); // the command line reports its servers' failures itself
         }
-        let commands = Arc::new(CommandCheck::new(&peers.gossip, &components.queries, has_secret));
+        let commands = Arc::new(CommandCheck::new(&components.queries, has_secret));
         peers.join_cluster(me, sockets.control, may_lack_state, &commands, &mut tasks);
 
         if let Some(name_server) = sockets.name_server {

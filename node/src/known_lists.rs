@@ -99,7 +99,7 @@ pub(crate) async fn receive(
 /// first round is done or has timed out.
 async fn prefetch_lists(gateway: &Arc<dyn Gateway>, cluster: &Cluster, backends: &Backends) {
     let mut warm_up_end = Instant::now() + WARM_UP_MAX;
-    let mut probed_count = 0;
+    let (mut probed_count, mut is_new) = (0, true);
     let mut prefetches = ListPrefetches::default();
     let (mut reloads, mut topologies) = (gateway.watch_routes(), cluster.watch_topology());
     loop {
@@ -109,15 +109,17 @@ async fn prefetch_lists(gateway: &Arc<dyn Gateway>, cluster: &Cluster, backends:
         }
 
         let routes = backends.served_routes();
-        if is_preparing_node(cluster) {
-            for (index, route) in routes.iter().enumerate() {
-                if !routes.is_former(index) {
-                    prefetches.start(gateway, route);
-                }
+        let is_starting = !backends.probes().startup.is_cancelled();
+        for route in routes.configured() {
+            if is_preparing_node(cluster) {
+                prefetches.start(gateway, route);
+            } else if is_new {
+                prefetches.refresh_inherited(gateway, route);
             }
         }
+        is_new = is_starting;
 
-        if gateway.list_cache().is_warm() {
+        if gateway.list_cache().is_warm() && !is_starting {
             tokio::select! {
                 Ok(()) = reloads.changed() => {}
                 Ok(()) = topologies.changed() => {}

@@ -27,6 +27,8 @@ pub(crate) enum Feature {
     TakeoverAfter,
     /// Reports a command as `Up` only after starting it.
     CommandCheck,
+    /// Joins whether or not its commands start.
+    JoinsWithoutCommands,
     /// Answers [`proto::wire::FetchVerdicts`].
     FetchVerdicts,
     /// Answers [`proto::wire::FindUnusedRoutes`].
@@ -44,7 +46,7 @@ impl Feature {
             | Self::SessionlessMerge
             | Self::TakeoverAfter => [0, 4],
             Self::CommandCheck | Self::FetchVerdicts | Self::FindUnusedRoutes | Self::KeptSnapshots => [0, 5],
-            Self::ListsByCaller => [0, 6],
+            Self::ListsByCaller | Self::JoinsWithoutCommands => [0, 6],
         };
         version_numbers(&node.version).ge(first_version)
     }

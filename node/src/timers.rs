@@ -343,6 +343,8 @@ pub(crate) const DRAIN_END_WAIT: Duration = Duration::from_secs(2);
 /// Retry interval for an invalid file. The error may concern another file that it names, such as a key set written a
 /// moment later.
 pub(crate) const RELOAD_RETRY: Duration = Duration::from_secs(5);
+/// The longest pause between two probes of a new command that does not start.
+pub(crate) const PROOF_RETRY_MAX: Duration = Duration::from_secs(60);
 /// Backoff between checks whether a removed route is unused. Its last session may live for weeks.
 pub(crate) const REMOVED_ROUTE_POLL_MIN: Duration = Duration::from_millis(250);
 pub(crate) const REMOVED_ROUTE_POLL_MAX: Duration = Duration::from_secs(15);

@@ -35,9 +35,7 @@ pub(super) fn readiness_response(admin: &Admin) -> Response {
                 }
             }
         }
-        Phase::Joining => unready(
-            &admin.commands.explain().unwrap_or_else(|| admin.cluster.join_status().borrow().explain()),
-        ),
+        Phase::Joining => unready(&admin.cluster.join_status().borrow().explain()),
         Phase::Draining | Phase::Dead => unready("draining\n"),
     }
 }

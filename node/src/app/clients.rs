@@ -7,6 +7,7 @@ use crate::known_lists;
 use crate::lifecycle::client_port::ClientPort;
 use crate::lifecycle::drain::RunningListener;
 use crate::lifecycle::reload::{ConfigSource, Reloader};
+use crate::lifecycle::revisions::Revisions;
 use anyhow::Context;
 use arc_swap::ArcSwap;
 use ringway_config::Config;
@@ -58,6 +59,7 @@ impl ClientService {
         let connections = listener.table();
         let reloader = Reloader {
             source,
+            revisions: Revisions::new(components.backends.host().clone()),
             fixed: config.fixed_settings(),
             has_settings: config.file_has_settings,
             peers: peers.clone(),

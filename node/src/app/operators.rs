@@ -53,6 +53,7 @@ impl AdminService {
             cluster.clone(),
             gossip.clone(),
             metrics.clone(),
+            backends.host().clone(),
             backup,
             comparison_tx,
         );

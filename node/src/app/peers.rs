@@ -128,7 +128,7 @@ impl PeerService {
         let name_check = NameCheck { gossip: gossip.clone(), runner: runner.clone(), own_addr: me.peer };
         tasks.spawn(run_membership(Arc::new(name_check), me));
         tasks.spawn_essential("the command check stopped", commands.clone().run());
-        tasks.spawn(join(commands.clone(), runner.clone(), !seeds.snapshot().is_empty(), may_lack_state));
+        tasks.spawn(join(gossip.clone(), runner.clone(), !seeds.snapshot().is_empty(), may_lack_state));
 
         let endpoint = runner.endpoint.clone();
         let (lifelines, lifeline_events) = Lifelines::new(endpoint.clone());

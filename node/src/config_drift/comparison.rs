@@ -1,6 +1,6 @@
 //! Groups the nodes by their fingerprints, and tracks how long they have differed.
 
-use super::fingerprint::{BACKUPS, KEYS, PARTS};
+use super::fingerprint::{BACKUPS, KEYS, PACKAGES, PARTS};
 use crate::timers::CONFIG_DRIFT_GRACE;
 use proto::id::NodeName;
 use ringway_gossip::Fingerprints;
@@ -57,6 +57,7 @@ impl Difference {
     pub(crate) fn remedy(&self) -> &'static str {
         match self.part {
             KEYS => "give every node the same api_keys and jwks files",
+            PACKAGES => "write exact versions with `ringway update FILE`, and give every node that file",
             BACKUPS => "restart every node with the same [backup], or else the backup lacks some states",
             _ => "give every node the same configuration, and check the logs for a rejected reload",
         }

@@ -1,4 +1,4 @@
-//! One-way digests of a node's routes, rules, keys and backup. Only the cluster's own nodes get them, since a digest
+//! One-way digests of a node's routes, rules, keys, packages and backup. Only the cluster's own nodes get them, since a digest
 //! would let its reader test guesses at a password that is written in the configuration.
 
 use crate::authenticator::Authenticator;
@@ -6,13 +6,16 @@ use data_encoding::HEXLOWER;
 use ring::digest::{SHA256, digest};
 use ringway_config::{BackupSettings, BackupTarget, Route, SharedSettings};
 use ringway_gossip::Fingerprints;
+use ringway_host::stdio::packages::Packages;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const ROUTES: &str = "routes";
 const RULES: &str = "rules";
 pub(super) const KEYS: &str = "keys";
 pub(super) const BACKUPS: &str = "backups";
-pub(super) const PARTS: [&str; 4] = [ROUTES, RULES, KEYS, BACKUPS];
+pub(super) const PACKAGES: &str = "packages";
+pub(super) const PARTS: [&str; 5] = [ROUTES, RULES, KEYS, BACKUPS, PACKAGES];
 
 pub(super) fn of_settings(routes: &[Arc<Route>]) -> Fingerprints {
     let SharedSettings { routes, rules } = SharedSettings::new(routes);
@@ -32,6 +35,15 @@ pub(super) fn of_keys(routes: &[Arc<Route>], auth: &Authenticator) -> Fingerprin
         }
     }
     [entry(KEYS, &sets.join(" "))].into()
+}
+
+/// Covers the versions of the packages that commands name. Empty until all are installed.
+pub(super) fn of_packages(routes: &[Arc<Route>], packages: &Packages) -> Fingerprints {
+    let commands =
+        routes.iter().filter_map(|route| route.command()).filter(|command| command.package.is_some());
+    let versions: Option<BTreeSet<_>> =
+        commands.map(|command| Some(packages.installed(command)?.to_string())).collect();
+    versions.map(|versions| entry(PACKAGES, &Vec::from_iter(versions).join("\n"))).into_iter().collect()
 }
 
 /// Nodes may mount one folder at different paths.

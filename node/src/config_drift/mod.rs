@@ -1,4 +1,4 @@
-//! Detects nodes whose routes, rules, keys or backups differ. Each node gossips a [`fingerprint`] of each part, and makes
+//! Detects nodes whose routes, rules, keys, packages or backups differ. Each node gossips a [`fingerprint`] of each part, and makes
 //! its own [`comparison`].
 
 mod comparison;
@@ -17,6 +17,7 @@ use proto::id::NodeName;
 use proto::wire::Phase;
 use ringway_decisions::view::View;
 use ringway_gossip::{Fingerprints, Gossip};
+use ringway_host::Host;
 use ringway_metrics::{Metrics, PartLabels};
 use ringway_runtime::periodic;
 use shared_machine::SharedMachineWarning;
@@ -31,6 +32,7 @@ pub(crate) async fn run(
     cluster: Arc<Cluster>,
     gossip: Arc<Gossip>,
     metrics: Arc<Metrics>,
+    host: Arc<Host>,
     backup: Fingerprints,
     published: watch::Sender<Comparison>,
 ) {
@@ -45,6 +47,7 @@ pub(crate) async fn run(
         }
         // Key files change without a reload.
         own.extend(fingerprint::of_keys(routes.configured(), current.auth()));
+        own.extend(fingerprint::of_packages(routes.configured(), &host.children.packages));
         own.extend(backup.clone());
         gossip.announce_fingerprints(&own).await;
 

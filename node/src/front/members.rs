@@ -50,6 +50,10 @@ impl Gateway for MemberGateway {
         self.front.load().routes.by_id(id).cloned()
     }
 
+    fn fingerprint(&self, route: &Route) -> Option<u64> {
+        self.queries.backends.probes().fingerprint(route)
+    }
+
     fn watch_routes(&self) -> watch::Receiver<Arc<ServedRoutes>> {
         self.front.load().latest_routes.subscribe()
     }

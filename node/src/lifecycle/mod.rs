@@ -4,4 +4,5 @@ pub(crate) mod client_port;
 pub(crate) mod drain;
 pub(crate) mod reload;
 mod removed_routes;
+pub(crate) mod revisions;
 pub(crate) mod secret_rotation;

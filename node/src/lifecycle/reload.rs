@@ -1,7 +1,9 @@
 //! Reloads the configuration on SIGHUP and when its file changes. An invalid file changes nothing. Requests, sessions
-//! and connections continue: removed routes and upstreams still serve their existing sessions.
+//! and connections continue: removed routes and upstreams still serve their existing sessions. A changed
+//! command waits for its [proof](super::revisions).
 
 use super::removed_routes::wait_for_unused;
+use super::revisions::{Plan, Revisions};
 use crate::authenticator::Authenticator;
 use crate::cluster::{Cluster, seconds_since_epoch};
 use crate::drain_signal::DrainSignal;
@@ -17,11 +19,11 @@ use ringway_metrics::Metrics;
 use ringway_os::file_watch::{self, WatchedFiles, report_fault};
 use ringway_peer::Peers;
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::signal::unix::Signal;
 
-const SUBJECT: &str = "configuration";
+pub(super) const SUBJECT: &str = "configuration";
 /// Length limit in characters of the errors in an event, since broadcast events may have at most 2 KiB. The log has all
 /// errors of a configuration.
 const WHY_LEN_MAX: usize = 500;
@@ -39,6 +41,7 @@ pub(crate) struct ConfigSource {
 /// Applies configuration changes to a running node.
 pub(crate) struct Reloader {
     pub(crate) source: ConfigSource,
+    pub(crate) revisions: Revisions,
     /// The startup values of the settings that need a restart.
     pub(crate) fixed: Vec<FixedSetting>,
     /// Whether the file in use sets anything.
@@ -53,21 +56,15 @@ pub(crate) struct Reloader {
     pub(crate) events: Arc<Events>,
 }
 
-/// A valid configuration, with the routes and authenticator built from it.
-struct PreparedConfig {
-    config: Config,
-    routes: Arc<ServedRoutes>,
-    auth: Arc<Authenticator>,
-}
-
 impl Reloader {
     /// Watches the configuration and keeps the issuers' keys up to date, for as long as the node runs.
     pub(crate) async fn run(mut self) -> anyhow::Result<()> {
-        let metrics = self.metrics.clone();
-        metrics.config_loaded.set(seconds_since_epoch().into());
+        self.metrics.config_loaded.set(seconds_since_epoch().into());
         let mut key_refresh = Box::pin(self.front.load().auth().clone().refresh());
         // The rejected text and its errors, to be retried.
         let mut refused: Option<(Vec<u8>, ConfigErrors)> = None;
+        // The configuration of the latest reload.
+        let mut latest: Option<Config> = None;
         loop {
             let served = self.front.load().routes().clone();
             let (text, previous_errors) = tokio::select! {
@@ -78,6 +75,15 @@ impl Reloader {
                 },
                 text = wait_for_change(&mut self.source.file) => (text, None),
                 Some((text, previous_errors)) = next_retry(&mut refused) => (text, Some(previous_errors)),
+                plan = self.revisions.next(), if latest.is_some() => {
+                    if let Some(config) = &latest
+                        && let Err(errors) = self.switch(config, plan).await
+                    {
+                        self.report_rejected(&errors);
+                    }
+                    key_refresh = Box::pin(self.front.load().auth().clone().refresh());
+                    continue;
+                }
                 remaining = wait_for_unused(served, &self.cluster, &self.peers, &self.sessions) => {
                     self.discard_routes(Arc::new(remaining))?;
                     key_refresh = Box::pin(self.front.load().auth().clone().refresh());
@@ -86,11 +92,9 @@ impl Reloader {
             };
 
             match self.apply(&text).await {
-                Ok(()) => {
-                    refused = None;
+                Ok(config) => {
+                    (latest, refused) = (Some(config), None);
                     key_refresh = Box::pin(self.front.load().auth().clone().refresh());
-                    metrics.config_loaded.set(seconds_since_epoch().into());
-                    self.events.emit(Event::Reloaded { what: SUBJECT });
                 }
                 Err(errors) => {
                     if previous_errors.as_ref() != Some(&errors) {
@@ -118,22 +122,18 @@ impl Reloader {
     }
 
     /// Applies a configuration if it is valid.
-    async fn apply(&mut self, text: &[u8]) -> Result<(), ConfigErrors> {
-        let front = self.front.load_full();
-        let flags = self.source.flags.clone();
-        let text = text.to_vec();
-        let path = self.path();
-        // Blocking, because it reads the files that the configuration names.
-        let preparing = tokio::task::spawn_blocking(move || prepare(&path, &text, flags, &front));
-        let prepared = preparing.await.unwrap_or_else(|panicked| Err(config_error(&panicked)));
-        let PreparedConfig { config, routes, auth } = prepared?;
+    async fn apply(&mut self, text: &[u8]) -> Result<Config, ConfigErrors> {
+        let (path, text, flags) = (self.path(), text.to_vec(), self.source.flags.clone());
+        let config =
+            read_files(move || config::load_file(Some((&path, &text)), flags, NODE_KEY_FILE_CHECKS)).await?;
         // Reject an empty file, such as one left by a failed `command > file`. Applying it would remove every route, or
         // the `auth` of a route that flags define.
         if self.has_settings && !config.file_has_settings {
             return Err(config_error(&"the file is empty; to serve no routes, write route = []"));
         }
+        let plan = self.revisions.plan(self.front.load().routes(), &config.routes);
+        let (routes, auth) = self.prepare(&config, &plan).await?;
         ringway_log::change_logging(&config.log, config.log_format).map_err(|error| config_error(&error))?;
-        self.sessions.configure(&routes, &config.new_sessions);
         self.connections.set_limits(config.limits);
         self.cluster.set_takeover_after(config.takeover_delay(self.peers.own_address().ip()));
         self.drain_signal.set_timeout(config.drain_timeout);
@@ -144,9 +144,43 @@ impl Reloader {
             tracing::warn!("{warning}");
         }
         self.warn_needs_restart(&config.fixed_settings());
-        Front::reload(&self.front, &config, routes, auth);
-        self.sessions.sweeper.reroute().await;
+        self.serve(&config, plan, routes, auth).await;
+        Ok(config)
+    }
+
+    /// Applies the outcome of a proof.
+    async fn switch(&mut self, config: &Config, plan: Plan) -> Result<(), ConfigErrors> {
+        let (routes, auth) = self.prepare(config, &plan).await?;
+        self.serve(config, plan, routes, auth).await;
         Ok(())
+    }
+
+    async fn prepare(
+        &self,
+        config: &Config,
+        plan: &Plan,
+    ) -> Result<(Arc<ServedRoutes>, Authenticator), ConfigErrors> {
+        let (before, proxies) = (self.front.load_full(), config.trusted_proxies.clone());
+        let routes = Arc::new(before.routes().updated(&plan.apply_to(&config.routes)));
+        read_files(move || {
+            let auth = before
+                .auth()
+                .updated(&routes, proxies)
+                .map_err(|error| config_error(&format!("auth: {error:#}")))?;
+            Ok((routes, auth))
+        })
+        .await
+    }
+
+    async fn serve(&mut self, config: &Config, plan: Plan, routes: Arc<ServedRoutes>, auth: Authenticator) {
+        let is_complete = self.revisions.adopt(plan);
+        self.sessions.configure(&routes, &config.new_sessions);
+        Front::reload(&self.front, config, routes, auth.into());
+        self.sessions.sweeper.reroute().await;
+        if is_complete {
+            self.metrics.config_loaded.set(seconds_since_epoch().into());
+            self.events.emit(Event::Reloaded { what: SUBJECT });
+        }
     }
 
     /// Discards the former routes that `remaining` lacks.
@@ -194,12 +228,11 @@ pub(crate) fn publish_file_faults(events: Arc<Events>, metrics: Arc<Metrics>) {
     });
 }
 
-fn prepare(path: &Path, text: &[u8], flags: Flags, before: &Front) -> Result<PreparedConfig, ConfigErrors> {
-    let config = config::load_file(Some((path, text)), flags, NODE_KEY_FILE_CHECKS)?;
-    let routes = Arc::new(before.routes().updated(&config.routes));
-    let auth = before.auth().updated(&routes, config.trusted_proxies.clone());
-    let auth = auth.map_err(|error| config_error(&format!("auth: {error:#}")))?;
-    Ok(PreparedConfig { config, routes, auth: Arc::new(auth) })
+/// Runs work that blocks, because it reads the files that the configuration names.
+async fn read_files<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, ConfigErrors> + Send + 'static,
+) -> Result<T, ConfigErrors> {
+    tokio::task::spawn_blocking(work).await.unwrap_or_else(|panicked| Err(config_error(&panicked)))
 }
 
 /// Wraps an error that has no location.

@@ -1,219 +1,204 @@
-//! Keeps a new node in the phase `Joining` while it can't start a stdio server that its peers serve.
+//! Checks a new node's stdio commands. The node joins and serves meanwhile.
 //!
-//! A joining node is not on the ring, so peers of any version give it no sessions, keys or states.
+//! While a command starts at a peer but not here, this node leaves the route's servers to its peers, and is unready so
+//! that a rollout halts. A command that starts nowhere is no fault of this node.
 
 use crate::backends::Backends;
 use crate::cluster::Cluster;
 use crate::cluster_queries::ClusterQueries;
-use crate::cluster_queries::upstreams::UpstreamStatus;
 use crate::newer_version::Feature;
 use crate::timers::{COMMAND_POLL, COMMAND_RETRY_MAX, CONTACT_TIMEOUT};
+use futures_util::future::join_all;
 use proto::id::RouteId;
 use proto::wire::{NodeInfo, Phase, ReplicaState};
 use ringway_config::Route;
-use ringway_gossip::Gossip;
 use ringway_runtime::{Backoff, MutexExt};
 use ringway_text::escape_unprintable;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use tokio::sync::Notify;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 pub(crate) struct CommandCheck {
-    pub(super) cluster: Arc<Cluster>,
-    pub(super) gossip: Arc<Gossip>,
+    cluster: Arc<Cluster>,
     backends: Arc<Backends>,
     queries: Arc<ClusterQueries>,
-    began: Instant,
-    /// False for a node without a cluster secret.
-    may_have_peers: bool,
-    /// The routes that keep this node from joining.
-    blocking: Mutex<Vec<Arc<Route>>>,
-    checked: Notify,
+    /// Until when running nodes may still find this one.
+    contact_deadline: Instant,
+    /// The routes that keep this node unready.
+    unproven: Mutex<Vec<RouteId>>,
 }
 
 impl CommandCheck {
-    pub(crate) fn new(gossip: &Arc<Gossip>, queries: &Arc<ClusterQueries>, may_have_peers: bool) -> Self {
+    pub(crate) fn new(queries: &Arc<ClusterQueries>, may_have_peers: bool) -> Self {
+        let backends = queries.backends.clone();
+        let is_checked =
+            |route: &&Arc<Route>| route.command().is_some() && !backends.probes().startup.is_cancelled();
+        let unproven =
+            Vec::from_iter(backends.served_routes().iter().filter(is_checked).map(|route| route.id));
+        unproven.iter().for_each(|route| backends.host().placement().leave_to_peers(*route, true));
         Self {
             cluster: queries.cluster.clone(),
-            gossip: gossip.clone(),
-            backends: queries.backends.clone(),
+            backends,
             queries: queries.clone(),
-            began: Instant::now(),
-            may_have_peers,
-            blocking: Mutex::default(),
-            checked: Notify::new(),
+            contact_deadline: Instant::now() + CONTACT_TIMEOUT * may_have_peers.into(),
+            unproven: unproven.into(),
         }
     }
 
-    /// Checks the commands one by one, and retries the failed ones until the node has joined. Never returns.
+    /// Never returns.
     pub(crate) async fn run(self: Arc<Self>) {
-        let probes = self.backends.probes();
+        let routes = self.unproven.locked().clone();
+        let checks = join_all(routes.iter().map(|route| self.settle(*route)));
         let mut phase = self.cluster.watch_phase();
-        let mut backoff = Backoff::new(COMMAND_POLL, COMMAND_RETRY_MAX);
-        while !probes.startup.is_cancelled() {
-            for route in self.unproven_routes() {
-                if !probes.is_checked(&route)
-                    || self.blocking.locked().iter().any(|other| other.id == route.id)
-                {
-                    let (this, checked) = (self.clone(), route.clone());
-                    tokio::select! {
-                        _ = ringway_runtime::spawn(async move { this.check(&checked).await }) => {}
-                        () = self.wait_until_irrelevant(&route) => {}
-                    }
-                }
-            }
-            tokio::select! {
-                // A draining node must not start spares after it has stopped its children.
-                _ = phase.wait_for(|phase| *phase == Phase::Active) => self.backends.finish_startup(),
-                () = sleep(backoff.next_delay()) => {}
-            }
+        // A draining node must start nothing after it has stopped its children.
+        tokio::select! {
+            _ = async { tokio::join!(checks, self.finish_startup(), self.recheck_for_old_newcomers()) } => {}
+            _ = phase.wait_for(|phase| matches!(phase, Phase::Draining | Phase::Dead)) => {}
         }
-        self.recheck_for_newcomers().await;
-    }
-
-    /// Waits until only other routes keep this node from joining. A command that hangs everywhere must not delay them.
-    async fn wait_until_irrelevant(&self, route: &Route) {
-        let is_relevant = |blocking: &[Arc<Route>]| {
-            blocking.is_empty() || blocking.iter().any(|other| other.id == route.id)
-        };
-        loop {
-            sleep(COMMAND_POLL).await;
-            if !is_relevant(&self.blocking.locked()) {
-                return;
-            }
-        }
-    }
-
-    /// Waits until this node can start every command that its peers serve.
-    pub(super) async fn wait_until_able(&self) {
-        let mut topology = self.cluster.watch_topology();
-        loop {
-            let mut routes = self.unproven_routes();
-            let knows_cluster = self.nodes_in(&[Phase::Active, Phase::Draining]).next().is_some();
-            let may_be_found =
-                self.may_have_peers && !knows_cluster && self.began.elapsed() < CONTACT_TIMEOUT;
-            if !routes.is_empty() && !may_be_found {
-                self.retain_served(&mut routes).await;
-            }
-            self.blocking.locked().clone_from(&routes);
-            if routes.is_empty() {
-                return;
-            }
-            tokio::select! {
-                _ = topology.changed() => {}
-                () = self.checked.notified() => {}
-                () = sleep(COMMAND_POLL) => {}
-            }
-        }
+        std::future::pending().await
     }
 
     /// Explains why the commands keep this node unready, if they do.
     pub(crate) fn explain(&self) -> Option<String> {
-        let mut routes = self.blocking.locked().clone();
-        if self.cluster.phase() == Phase::Active && Instant::now() < self.backends.probes().startup_deadline {
-            routes = self.unproven_routes();
-            routes.retain(|route| !self.backends.probes().is_checked(route));
-        }
-        let lines: String =
-            routes.iter().map(|route| format!("starting: {}\n", self.describe(route))).collect();
+        let routes =
+            self.unproven.locked().clone().into_iter().filter_map(|id| self.backends.current_route(id));
+        let lines: String = routes.map(|route| format!("starting: {}\n", self.describe(&route))).collect();
         (!lines.is_empty()).then_some(lines)
     }
 
     fn describe(&self, route: &Route) -> String {
         let program = route.command().map(|command| command.display_program()).unwrap_or_default();
+        let packages = &self.backends.host().children.packages;
         let problem = match self.backends.probes().failure(route) {
             Some(cause) => format!("does not start: {}", escape_unprintable(&cause)),
+            None if route.command().is_some_and(|command| packages.lacks(command)) => {
+                "is being installed".to_owned()
+            }
             None => "has not started yet".to_owned(),
         };
         format!("the command of {} ({program}) {problem}", route.path)
     }
 
-    async fn check(&self, route: &Route) {
-        if matches!(self.cluster.phase(), Phase::Draining | Phase::Dead) {
-            return;
-        }
-        self.backends.probes().check(route).await;
-        if self.backends.probes().failure(route).is_some() {
-            tracing::warn!("{}", self.describe(route));
-        }
-        self.checked.notify_one();
+    async fn finish_startup(&self) {
+        let (probes, routes) = (self.backends.probes(), self.backends.served_routes());
+        let _ = timeout_at(
+            probes.startup_deadline,
+            join_all(routes.iter().map(|route| probes.wait_checked(route))),
+        )
+        .await;
+        let _ = self.cluster.watch_phase().wait_for(|phase| *phase == Phase::Active).await;
+        self.backends.finish_startup();
     }
 
-    /// Returns the routes whose command a new node has not checked yet, or can't start.
-    fn unproven_routes(&self) -> Vec<Arc<Route>> {
+    /// Checks a route until its command starts here, or at no peer.
+    async fn settle(&self, id: RouteId) {
         let probes = self.backends.probes();
-        if probes.startup.is_cancelled() {
-            return Vec::new();
+        let mut backoff = Backoff::new(COMMAND_POLL, COMMAND_RETRY_MAX);
+        while let Some(route) = self.backends.current_route(id) {
+            let hangs_everywhere = async {
+                sleep_until(probes.startup_deadline.max(Instant::now() + COMMAND_RETRY_MAX)).await;
+                while self.starts_at_a_peer(&route).await {
+                    sleep(COMMAND_RETRY_MAX).await;
+                }
+            };
+            tokio::select! {
+                () = self.check_in_turn(&route) => {}
+                () = hangs_everywhere => break,
+            }
+            if !probes.is_checked(&route) {
+                continue; // a reload has replaced the command
+            }
+            if probes.failure(&route).is_none() {
+                break;
+            }
+            tracing::warn!("{}", self.describe(&route));
+            if !self.starts_at_a_peer(&route).await {
+                break;
+            }
+            sleep(backoff.next_delay()).await;
         }
-        let mut routes = self.backends.served_routes().configured().to_vec();
-        routes.retain(|route| !probes.is_checked(route) || probes.failure(route).is_some());
-        routes
+        self.backends.host().placement().leave_to_peers(id, false);
+        self.unproven.locked().retain(|other| *other != id);
     }
 
-    async fn retain_served(&self, routes: &mut Vec<Arc<Route>>) {
+    /// Launchers that run as written would damage their cache by downloading one package at the same time.
+    async fn check_in_turn(&self, route: &Route) {
+        let download =
+            |route: &Route| Some(route.command().filter(|it| !it.installs)?.find_package().ok()??.identity());
+        let (probes, routes, own) = (self.backends.probes(), self.backends.served_routes(), download(route));
+        let first = routes.iter().find(|other| own.is_some() && download(other) == own);
+        if let Some(first) = first.filter(|first| first.id != route.id && !probes.is_checked(first)) {
+            probes.check(first).await;
+        }
+        probes.check(route).await;
+    }
+
+    /// A silent peer counts as able.
+    async fn starts_at_a_peer(&self, route: &Route) -> bool {
+        let _ = self.cluster.watch_phase().wait_for(|phase| *phase == Phase::Active).await;
+        let mut topology = self.cluster.watch_topology();
+        let _ =
+            timeout_at(self.contact_deadline, topology.wait_for(|topology| topology.view.nodes().len() > 1))
+                .await;
+
+        for peer in self.peers_in(Phase::Active) {
+            let starts = match self.backends.host().starts_at(peer.node, route).await {
+                Some(starts) => starts,
+                None => self.has_started_at(&peer, route).await,
+            };
+            if starts {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Reads the outcome of a peer's latest start.
+    async fn has_started_at(&self, peer: &NodeInfo, route: &Route) -> bool {
         let (upstreams, unreachable) = self.queries.query_upstreams().await;
-        // A parked peer serves nothing, and may be waiting for this node.
-        let live = self.gossip.reachability().await;
-        let is_parked = |peer: &NodeInfo| live.iter().any(|reach| reach.node == peer.node && reach.is_parked);
-        let peers: Vec<_> = self.nodes_in(&[Phase::Active]).filter(|peer| !is_parked(peer)).collect();
-        if peers.iter().all(|peer| !unreachable.contains(&peer.name)) {
-            routes.retain(|route| is_served(route, &peers, &upstreams));
-        }
+        let mut reports =
+            upstreams.iter().filter(|it| *it.all.route == route.path).flat_map(|upstream| &upstream.nodes);
+        unreachable.contains(&peer.name)
+            || reports.any(|(name, report)| {
+                *name == peer.name
+                    && report.state == ReplicaState::Up
+                    && (Feature::CommandCheck.is_on(peer) || report.sessions > 0)
+            })
     }
 
-    /// Checks a command again when a joining node can't start it. The command may have broken everywhere since this
-    /// node last started it, or may run only once. The joining node must wait for neither.
-    async fn recheck_for_newcomers(&self) {
+    /// A node of 0.5.0 that can't start a command does not ask for a check, and joins only once its peers fail too.
+    async fn recheck_for_old_newcomers(&self) {
         let mut topology = self.cluster.watch_topology();
         let mut rechecked = BTreeSet::new();
         loop {
             sleep(COMMAND_POLL).await;
-            let newcomers: Vec<_> = self.nodes_in(&[Phase::Joining]).collect();
+            let mut newcomers = self.peers_in(Phase::Joining);
+            newcomers.retain(|peer| !Feature::JoinsWithoutCommands.is_on(peer));
             if newcomers.is_empty() {
                 rechecked.clear();
                 let _ = topology.changed().await;
-                continue;
             }
-
             for newcomer in newcomers {
                 for report in self.queries.upstreams_at(&newcomer).await {
-                    let Some(route) = self.backends.current_route(RouteId::from_path(&report.route)) else {
-                        continue;
-                    };
-                    // Keep running servers even if no more can start, as when a registry is down. A single server
-                    // without state may itself be the reason, by holding a port or a lock.
-                    let is_in_use =
-                        self.backends.probes().running(&route) > usize::from(!route.keeps_state());
-                    if report.state == ReplicaState::Failing
-                        && !(is_in_use && self.backends.probes().has_passed(&route))
+                    if let Some(route) = self.backends.current_route(RouteId::from_path(&report.route))
+                        && report.state == ReplicaState::Failing
                         && rechecked.insert((newcomer.node, route.id))
                     {
-                        self.check(&route).await;
+                        self.backends.probes().check(&route).await;
                     }
                 }
             }
         }
     }
 
-    fn nodes_in(&self, phases: &[Phase]) -> impl Iterator<Item = NodeInfo> {
-        let nodes = self.cluster.topology().view.nodes().to_vec();
-        nodes.into_iter().filter(|info| phases.contains(&info.phase))
+    fn peers_in(&self, phase: Phase) -> Vec<NodeInfo> {
+        let topology = self.cluster.topology();
+        topology
+            .view
+            .nodes()
+            .iter()
+            .filter(|info| info.phase == phase && info.name != *self.cluster.name())
+            .cloned()
+            .collect()
     }
-}
-
-/// Returns whether a peer can start the route's server, or the peers still run several.
-fn is_served(route: &Route, peers: &[NodeInfo], upstreams: &[UpstreamStatus]) -> bool {
-    let of_route = upstreams.iter().filter(|upstream| *upstream.all.route == route.path);
-    let reports: Vec<_> = of_route
-        .flat_map(|upstream| &upstream.nodes)
-        .filter_map(|(name, report)| Some((peers.iter().find(|peer| peer.name == *name)?, report)))
-        .collect();
-
-    let can_start = reports.iter().any(|(peer, report)| {
-        report.state == ReplicaState::Up && (Feature::CommandCheck.is_on(peer) || report.sessions > 0)
-    });
-    let sessions: u32 = reports.iter().map(|(_, report)| report.sessions).sum();
-    let has_server_per_session = !route.has_caller_state() && !route.has_shared_state();
-    can_start || (has_server_per_session && sessions > 1)
 }

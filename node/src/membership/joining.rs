@@ -1,7 +1,6 @@
 //! Joins the cluster: checks that this node's name is free, announces the node, and activates it once another node is
 //! found or the seed timeout passes.
 
-use super::command_check::CommandCheck;
 use super::effects::EffectRunner;
 use super::name_check::NameCheck;
 use super::past_verdicts;
@@ -66,17 +65,17 @@ async fn exchange_state(gossip: &Gossip, cluster: &Cluster) -> anyhow::Result<()
     }
 }
 
-/// Activates the node once it finds a peer or times out, and can start the commands that its peers serve.
+/// Activates the node once it finds a peer or times out.
 ///
 /// A node without seeds is active at once, unless it `may_lack_state`. It may then be the seed of running nodes, and an
 /// empty state that it created before they find it would replace the real one.
 pub(crate) async fn join(
-    commands: Arc<CommandCheck>,
+    gossip: Arc<Gossip>,
     runner: Arc<EffectRunner>,
     has_seeds: bool,
     may_lack_state: bool,
 ) -> anyhow::Result<()> {
-    let cluster = &commands.cluster;
+    let cluster = &runner.cluster;
     let mut topology_rx = cluster.watch_topology();
     let is_alive = |info: &&NodeInfo| info.phase != Phase::Dead;
     if has_seeds || may_lack_state {
@@ -88,8 +87,7 @@ pub(crate) async fn join(
             () = tokio::time::sleep(CONTACT_TIMEOUT), if !has_seeds => {}
         }
     }
-    commands.wait_until_able().await;
-    past_verdicts::learn_and_activate(&runner, &commands.gossip).await;
+    past_verdicts::learn_and_activate(&runner, &gossip).await;
     std::future::pending().await
 }
 

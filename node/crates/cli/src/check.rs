@@ -1,11 +1,12 @@
 //! `ringway check`: validates a configuration file.
 
 use super::runtime::CliError;
-use super::table;
+use super::versions::exact_version;
+use super::{Servers, table};
 use proto::id::ClusterSecret;
 use ringway_auth::KEY_FILE_CHECKS;
 use ringway_auth::named::is_principal_of;
-use ringway_config::{self as config, Auth, Flags, Route, Variables};
+use ringway_config::{self as config, Auth, Config, Flags, Route, Variables};
 use ringway_state::Store;
 use ringway_state::names::stored_labels;
 use ringway_state::orphans::OrphanCheck;
@@ -15,77 +16,92 @@ use std::sync::Arc;
 
 /// Makes a missing program an error. Unlike a flag, a variable can also be passed to versions that don't know it.
 const REQUIRE_PROGRAMS: &str = "RINGWAY_REQUIRE_PROGRAMS";
+/// Names the configuration that is in use before an upgrade. Implies `--start` for the routes that the upgrade changes.
+const PREVIOUS_CONFIG: &str = "RINGWAY_PREVIOUS_CONFIG";
 
-pub(super) fn run(file: &Path) -> Result<(), CliError> {
+pub(super) fn run(file: &Path, starts: bool, servers: &Servers) -> Result<(), CliError> {
+    let variables = Variables::from_env().without_admin_url();
+    for name in variables.unknown_names().filter(|name| name != REQUIRE_PROGRAMS && name != PREVIOUS_CONFIG) {
+        eprintln!("ringway: the environment variable {name} is not a Ringway setting");
+    }
+    let config = load(file)?;
+    report(&config, &escape_unprintable(&file.display().to_string()))?;
+
+    // The previous file may refer to secrets that the upgrade removes.
+    let previous = std::env::var_os(PREVIOUS_CONFIG).and_then(|file| {
+        load(file.as_ref())
+            .inspect_err(|_| {
+                print_line("warning: the previous configuration is not valid here, so changes are unknown")
+            })
+            .ok()
+    });
+    if starts || previous.is_some() { (servers.prove)(&config, previous.as_ref()) } else { Ok(()) }
+}
+
+pub(super) fn load(file: &Path) -> Result<Config, CliError> {
     let shown = file.display().to_string();
     let shown = escape_unprintable(&shown);
     let text = std::fs::read(file).map_err(|error| CliError::Usage(format!("ringway: {shown}: {error}")))?;
     let flags = Flags { variables: Variables::from_env().without_admin_url(), ..Flags::default() };
-    for name in flags.variables.unknown_names().filter(|name| name != REQUIRE_PROGRAMS) {
-        eprintln!("ringway: the environment variable {name} is not a Ringway setting");
-    }
+    config::load_file(Some((file, &text)), flags, KEY_FILE_CHECKS)
+        .map_err(|errors| CliError::Usage(format!("{shown}: errors: {}\n{errors}", errors.0.len())))
+}
 
-    match config::load_file(Some((file, &text)), flags, KEY_FILE_CHECKS) {
-        Ok(config) => {
-            let state_dir = &config.state_folders.parent;
-            let has_state = config.routes.iter().any(|route| route.keeps_state());
-            let state_warning =
-                config.check_state_dir().map_err(|problem| CliError::Usage(format!("{shown}: {problem}")))?;
-            if has_state && state_warning.is_none() {
-                Store::check(state_dir)
-                    .map_err(|error| CliError::Usage(format!("{shown}: state_dir: {error}")))?;
-            }
-            if let Some(Err(error)) = config.backup.as_ref().map(ringway_backup::Repository::new) {
-                return Err(CliError::Usage(format!("{shown}: {error}")));
-            }
-            if std::env::var(REQUIRE_PROGRAMS).is_ok_and(|value| value == "true")
-                && let Some(problem) =
-                    config.routes.iter().find_map(|route| missing_program(route, state_dir))
-            {
-                return Err(CliError::Usage(format!("{shown}: {problem}")));
-            }
-            table::print_line(&format!("{shown}: valid, {}", table::count(config.routes.len(), "route")));
-            // The same fingerprints as in a node's log and metrics, so that files can be compared with nodes.
-            let secrets: Vec<_> = config.secrets.iter().map(ClusterSecret::fingerprint).collect();
-            if let (Some(file), Some((used, others))) = (&config.secret_file, secrets.split_first()) {
-                let others = if others.is_empty() { "no other".to_owned() } else { others.join(", ") };
-                print_line(&format!("secrets in {}: uses {used}, also accepts {others}", file.display()));
-            }
-            let secret = config.secret_file.as_deref().and_then(config::permission_warning);
-            for exposure in secret.iter().chain(&config.permission_warnings()) {
-                print_line(exposure);
-            }
-            if let Some(backup) = &config.backup {
-                let verb = if backup.is_read_only { "only reads the backup in" } else { "backs up to" };
-                print_line(&format!("{verb} {} with key {}", backup.target, backup.key.fingerprint()));
-            }
-            if let Some(dns) = &config.dns {
-                print_line(&format!("answers DNS for {dns}"));
-            }
-            if has_state {
-                print_line(&format!("state is kept in {}", state_dir.display()));
-            }
-            if !config.file_has_settings {
-                print_line("warning: the file is empty; a running node does not apply such a file");
-            }
-            let orphans = OrphanCheck { routes: &config.routes, is_principal_of }
-                .warnings(&stored_labels(state_dir, config.cluster.as_str()));
-            for warning in config
-                .warnings
-                .iter()
-                .chain(&config.unsafe_defaults)
-                .cloned()
-                .chain(config.member_warnings())
-                .chain(state_warning)
-                .chain(orphans)
-            {
-                print_line(&format!("warning: {warning}"));
-            }
-            print_routes(&config.routes);
-            Ok(())
-        }
-        Err(errors) => Err(CliError::Usage(format!("{shown}: errors: {}\n{errors}", errors.0.len()))),
+fn report(config: &Config, shown: &str) -> Result<(), CliError> {
+    let state_dir = &config.state_folders.parent;
+    let has_state = config.routes.iter().any(|route| route.keeps_state());
+    let state_warning =
+        config.check_state_dir().map_err(|problem| CliError::Usage(format!("{shown}: {problem}")))?;
+    if has_state && state_warning.is_none() {
+        Store::check(state_dir).map_err(|error| CliError::Usage(format!("{shown}: state_dir: {error}")))?;
     }
+    if let Some(Err(error)) = config.backup.as_ref().map(ringway_backup::Repository::new) {
+        return Err(CliError::Usage(format!("{shown}: {error}")));
+    }
+    if std::env::var(REQUIRE_PROGRAMS).is_ok_and(|value| value == "true")
+        && let Some(problem) = config.routes.iter().find_map(|route| missing_program(route, state_dir))
+    {
+        return Err(CliError::Usage(format!("{shown}: {problem}")));
+    }
+    table::print_line(&format!("{shown}: valid, {}", table::count(config.routes.len(), "route")));
+    // The same fingerprints as in a node's log and metrics, so that files can be compared with nodes.
+    let secrets: Vec<_> = config.secrets.iter().map(ClusterSecret::fingerprint).collect();
+    if let (Some(file), Some((used, others))) = (&config.secret_file, secrets.split_first()) {
+        let others = if others.is_empty() { "no other".to_owned() } else { others.join(", ") };
+        print_line(&format!("secrets in {}: uses {used}, also accepts {others}", file.display()));
+    }
+    let secret = config.secret_file.as_deref().and_then(config::permission_warning);
+    for exposure in secret.iter().chain(&config.permission_warnings()) {
+        print_line(exposure);
+    }
+    if let Some(backup) = &config.backup {
+        let verb = if backup.is_read_only { "only reads the backup in" } else { "backs up to" };
+        print_line(&format!("{verb} {} with key {}", backup.target, backup.key.fingerprint()));
+    }
+    if let Some(dns) = &config.dns {
+        print_line(&format!("answers DNS for {dns}"));
+    }
+    if has_state {
+        print_line(&format!("state is kept in {}", state_dir.display()));
+    }
+    if !config.file_has_settings {
+        print_line("warning: the file is empty; a running node does not apply such a file");
+    }
+    let orphans = OrphanCheck { routes: &config.routes, is_principal_of }
+        .warnings(&stored_labels(state_dir, config.cluster.as_str()));
+    for warning in config
+        .warnings
+        .iter()
+        .chain(&config.unsafe_defaults)
+        .cloned()
+        .chain(config.member_warnings())
+        .chain(state_warning)
+        .chain(orphans)
+    {
+        print_line(&format!("warning: {warning}"));
+    }
+    print_routes(&config.routes);
+    Ok(())
 }
 
 /// Skips a program in `state_dir`, because a check may run without the node's disk.
@@ -98,6 +114,15 @@ fn print_routes(routes: &[Arc<Route>]) {
     for route in routes {
         print_line(&format!("{} -> {}", route.path, join_list(&route.upstreams)));
         print_line(&format!("  auth: {}", describe_auth(route)));
+        if let Some(package) = route.command().and_then(|command| command.package.as_ref()) {
+            let is_unpinned = |spec| package.split(spec).is_some() && exact_version(package, spec).is_none();
+            let advice = if package.specs.iter().any(is_unpinned) {
+                "; `ringway update` writes an exact version"
+            } else {
+                ""
+            };
+            print_line(&format!("  package: each node installs it once with {}{advice}", package.manager));
+        }
         if route.state_name() != route.path {
             print_line(&format!("  state_name: {}", route.state_name()));
         }

@@ -34,7 +34,9 @@ mod table;
 mod timers;
 mod tool_call;
 mod top;
+mod update;
 mod upstreams;
+mod versions;
 
 pub use args::NodeArgs;
 pub use runtime::{CliError, build_runtime};
@@ -42,6 +44,7 @@ pub use runtime::{CliError, build_runtime};
 use args::{AdminArgs, RetireArgs, SessionsArgs, UpstreamsArgs};
 use clap::{CommandFactory, Parser, Subcommand};
 use ringway_auth::api_keys::new_key;
+use ringway_config::Config;
 use ringway_os::{random, sys};
 use std::io;
 use std::net::SocketAddr;
@@ -54,6 +57,9 @@ pub struct Servers {
     pub node: fn(NodeArgs) -> Result<(), CliError>,
     pub mcp_demo: fn(Option<SocketAddr>) -> anyhow::Result<()>,
     pub guardian: fn() -> io::Result<()>,
+    pub install: fn(&Config) -> Result<(), CliError>,
+    /// Starts each route's server, except where a previous configuration has the same revision.
+    pub prove: fn(&Config, Option<&Config>) -> Result<(), CliError>,
 }
 
 /// A cluster of equal gateway nodes for the Model Context Protocol: any node serves any session.
@@ -101,7 +107,17 @@ enum Command {
     Check {
         /// The TOML configuration file
         file: PathBuf,
+        /// Also install and start each stdio server once, and exit with 1 if one does not start
+        #[arg(long)]
+        start: bool,
     },
+    /// Install the packages of npx and uvx commands in advance, for an image or an offline host
+    Install {
+        /// The TOML configuration file
+        file: PathBuf,
+    },
+    /// Write the newest versions of npx and uvx packages into a configuration
+    Update(update::UpdateArgs),
     /// Print a configuration for the servers in an MCP client's file (mcpServers)
     Import {
         /// The JSON file of Claude, Cursor, VS Code, Gemini CLI, Windsurf or opencode; - for standard input
@@ -109,6 +125,9 @@ enum Command {
         /// Add a route at this path, such as /all, that serves all servers as one
         #[arg(long, value_name = "PATH")]
         merge: Option<String>,
+        /// Ask no registry for the packages' exact versions
+        #[arg(long)]
+        offline: bool,
     },
     /// Exit with 0 if a node is ready; otherwise print the reason and exit with 1
     Ready(AdminArgs),
@@ -234,8 +253,10 @@ fn run(cli: Cli, servers: &Servers) -> ExitCode {
         Command::McpDemo { http } => (servers.mcp_demo)(http).map_err(CliError::from),
         Command::Secret => print_new_secret(),
         Command::ApiKey { name } => api_key(&name),
-        Command::Check { file } => check::run(&file),
-        Command::Import { file, merge } => import::run(&file, merge.as_deref()),
+        Command::Check { file, start } => check::run(&file, start, servers),
+        Command::Install { file } => check::load(&file).and_then(|config| (servers.install)(&config)),
+        Command::Update(args) => update::run(&args),
+        Command::Import { file, merge, offline } => import::run(&file, merge.as_deref(), offline),
         Command::Ready(args) => query::check_ready(&args),
         Command::Members(args) => query::print_nodes(&args),
         Command::Ring(args) => query::print_ring(&args),

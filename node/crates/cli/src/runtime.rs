@@ -20,7 +20,7 @@ pub enum CliError {
 
 /// These constructors escape the message, which may quote a server.
 impl CliError {
-    pub(crate) fn usage(message: impl AsRef<str>) -> Self {
+    pub fn usage(message: impl AsRef<str>) -> Self {
         Self::Usage(format!("ringway: {}", escape_unprintable(message.as_ref())))
     }
 

@@ -59,3 +59,6 @@ pub(crate) const FAULT_HOLD_TIME: Duration = Duration::from_secs(2);
 pub(crate) const LEAVE_GRACE: Duration = Duration::from_secs(15);
 /// A server that takes this long to start gets a note.
 pub(crate) const SLOW_START: Duration = Duration::from_secs(3);
+
+/// How long `npm` or `uv` may take to name a package's version.
+pub(crate) const LOOKUP_TIME: Duration = Duration::from_secs(30);

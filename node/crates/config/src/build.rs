@@ -65,7 +65,7 @@ fn build(file: Option<(&Path, &str)>, flags: Flags, checks: KeyFileChecks) -> Re
     // The nodes of a trial share their `state_dir`, but an unsaved home must be lost with its node, as on real hosts.
     let home_prefix =
         if flags.trial.is_some() { config.name.to_string() } else { config.cluster.to_string() };
-    config.private.set_home_prefix(home_prefix);
+    config.private.set_places(home_prefix, config.install_dir.clone());
     config.warnings.extend(warnings::find(&config.routes));
     config.warnings.extend(Vec::from_iter(sandbox::warnings(&config)));
     config.warnings.extend(warnings::unenforced_memory_limit(&config));
@@ -115,6 +115,8 @@ fn read_config(
     let drain_timeout = limits::drain_timeout(table, errors);
     let state_dir = table.take_string("state_dir", errors).map(|dir| resolve_setting_path(config_file, &dir));
     let state_folders = limits::state_folders(table, state_dir, errors);
+    let install_dir =
+        table.take_string("install_dir", errors).map(|dir| resolve_setting_path(config_file, &dir));
     let backup = crate::BackupSettings::read(table, config_file.and_then(Path::parent), errors);
     let allowed_hosts = read_hosts(read_string_list(table, "allowed_hosts", errors), errors);
     let allowed_origins = read_origins(read_string_list(table, "allowed_origins", errors), errors);
@@ -171,6 +173,7 @@ fn read_config(
         new_sessions,
         drain_timeout,
         state_folders,
+        install_dir: install_dir.map(|dir| std::path::absolute(&dir).unwrap_or(dir)),
         backup,
         private: flags.private.clone(),
         allowed_hosts,

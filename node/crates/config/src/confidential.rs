@@ -77,7 +77,7 @@ fn auth_files(auth: &Auth) -> Vec<PathBuf> {
     files
 }
 
-fn is_ordinary_variable(name: &str) -> bool {
+pub(super) fn is_ordinary_variable(name: &str) -> bool {
     ORDINARY.contains(&name) || ORDINARY_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 

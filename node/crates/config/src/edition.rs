@@ -149,6 +149,11 @@ impl Defaults {
         self.edition >= Edition::E2027_1
     }
 
+    /// Returns whether nodes install the packages of launchers, and keep sandboxed servers from changing their own home.
+    pub(super) fn separates_installing(&self) -> bool {
+        self.edition >= Edition::E2027_1
+    }
+
     /// Returns whether a reference without a value is an error, instead of plain text.
     pub(super) fn requires_values(&self) -> bool {
         self.edition >= Edition::E2027_1

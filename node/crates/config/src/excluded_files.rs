@@ -10,6 +10,9 @@ const LOCKS: [&str; 4] = ["SingletonLock", "SingletonSocket", "SingletonCookie",
 /// The web caches of Chromium and Firefox in a saved home, which would outgrow `max_state_bytes`.
 const BROWSER_CACHES: [&str; 3] = ["/Default/Cache", "/Default/Code Cache", "/cache2/entries"];
 
+/// The package caches in the home of a server that may not change the node's.
+pub const OWN_DOWNLOADS: &str = ".cache/ringway-downloads";
+
 /// The built-in exclusions, and the patterns of a route's `state_exclude`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ExcludedFiles(Arc<[Pattern]>);
@@ -54,7 +57,8 @@ impl ExcludedFiles {
         let name = path.rsplit('/').next().unwrap_or_default();
         let is_in_home = path.split('/').next() == Some(SAVED_HOME);
         LOCKS.contains(&name)
-            || (is_in_home && BROWSER_CACHES.iter().any(|cache| path.ends_with(cache)))
+            || (is_in_home
+                && BROWSER_CACHES.iter().chain([&OWN_DOWNLOADS]).any(|cache| path.ends_with(cache)))
             || self.0.iter().any(|pattern| pattern.matches(&path))
     }
 

@@ -50,7 +50,7 @@ pub const LOCAL_FILES: &str = "files that a command writes stay on one host, and
                                deleted when its process ends: a route's `state` keeps files at every node";
 
 const PRIVATE_HOME: &str = "a command's home folder starts empty, so your settings there no longer apply, such as a \
-                            server's own restrictions, its logins, or the registry in .npmrc: name such files in \
+                            server's own restrictions or its logins: name such files in \
                             the route's `home_files`";
 
 /// Where clients list their servers, as JSON pointers. opencode's list is `/mcp` itself.

@@ -30,6 +30,7 @@ pub(super) const KEYS: &[Key] = &[
     restart("otlp", |config| list(&config.otlp)).confidential(),
     restart("otlp_sample", |config| config.otlp_sample.to_string()),
     restart("state_dir", |config| config.state_folders.parent.display().to_string()),
+    restart("install_dir", |config| list(config.install_dir.iter().map(|dir| dir.display()))),
     restart("max_state_bytes", |config| config.state_folders.len_max.to_string()),
     restart("min_state_copies", |config| config.state_folders.copies_min.to_string()),
     restart("backup", |config| list(config.backup.iter().map(|backup| format!("{backup:?}")))).confidential(),

@@ -3,10 +3,11 @@
 use super::caller_values;
 use super::env_file::{self, EnvFileError};
 use super::home::HOME_PLACEHOLDER;
+use super::package::registry;
 use super::template::{ExpandError, STATE_PLACEHOLDER, Template, ValueSource};
 use super::upstream::ChildCommand;
 use ringway_http::headers::Headers;
-use ringway_os::sys::Sandbox;
+use ringway_os::sys::{self, Sandbox};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -75,10 +76,10 @@ impl ChildCommand {
         caller_env: &BTreeMap<String, String>,
     ) -> Result<Launch, LaunchError> {
         let word = |text: &String| self.template(text).expand(folder).map_err(LaunchError::Command);
-        let private = self.private.snapshot();
         let mut env = self.file_variables()?;
         env.retain(|name, _| !self.env.contains_key(name));
         let mut withheld = self.withheld_variables();
+        withheld.extend(self.installer_variables());
         for (name, text) in &self.env {
             let value = self.template(text).expand_for(folder, caller_env);
             match value.map_err(|cause| LaunchError::Env { name: name.clone(), cause })? {
@@ -96,7 +97,6 @@ impl ChildCommand {
                     .map_err(|cause| LaunchError::Cwd { path: text.into(), cause })?,
             ),
         };
-        let state_dir = private.state_dir.unwrap_or_default();
         let has_directories = self.is_sandboxed
             || self.home.mode.is_separate()
             || self.disk_max.is_some()
@@ -107,14 +107,63 @@ impl ChildCommand {
             env,
             withheld,
             cwd,
-            state_dir: has_directories.then(|| state_dir.clone()),
+            state_dir: has_directories.then(|| self.private.state_dir()),
             memory_max: self.memory_max,
-            sandbox: self.is_sandboxed.then_some(Sandbox {
-                state_dir,
-                files: private.files,
-                admin_port: private.admin_port,
-            }),
+            sandbox: self.is_sandboxed.then(|| self.server_sandbox()),
         })
+    }
+
+    /// Returns the launch of a tool that installs the route's package into `dir`. The tool has the operator's home and
+    /// credentials, and a sandbox on every system that has a usable one.
+    pub fn installer_launch(&self, program: &Path, arguments: Vec<String>, dir: &Path) -> Launch {
+        let can_confine = sys::current().check_sandbox().is_ok_and(|support| support.allows_moves);
+        let mut withheld = self.withheld_variables();
+        registry::credential_variables().for_each(|name| _ = withheld.remove(&name));
+        Launch {
+            program: program.display().to_string(),
+            arguments,
+            env: self.operator_variables(),
+            withheld,
+            cwd: WorkingDir::Path(dir.to_owned()),
+            state_dir: Some(self.private.state_dir()),
+            memory_max: None,
+            sandbox: (can_confine || self.is_sandboxed).then(|| self.node_sandbox()),
+        }
+    }
+
+    fn node_sandbox(&self) -> Sandbox {
+        let private = self.private.snapshot();
+        Sandbox {
+            state_dir: private.state_dir.unwrap_or_default(),
+            files: private.files,
+            admin_port: private.admin_port,
+            read_only: private.install_dir.iter().flat_map(|dir| dir.canonicalize()).collect(),
+            ..Sandbox::default()
+        }
+    }
+
+    fn server_sandbox(&self) -> Sandbox {
+        let mut sandbox = self.node_sandbox();
+        if self.has_read_only_home {
+            self.protect_home(&mut sandbox);
+        }
+        sandbox
+    }
+
+    /// Returns the route's variables that depend on neither a caller nor a state.
+    pub(super) fn operator_variables(&self) -> BTreeMap<String, String> {
+        let written = self.env.iter().filter(|(_, text)| !text.contains(STATE_PLACEHOLDER));
+        let mut variables = self.file_variables().unwrap_or_default();
+        variables.extend(
+            written.filter_map(|(name, text)| Some((name.clone(), self.template(text).expand(None).ok()?))),
+        );
+        variables
+    }
+
+    /// Returns the route's `cwd`, unless each server has its own.
+    pub(super) fn fixed_working_dir(&self) -> Option<PathBuf> {
+        let text = self.cwd.as_ref().filter(|text| !text.contains(STATE_PLACEHOLDER))?;
+        self.working_dir(text, None).ok()?.canonicalize().ok()
     }
 
     /// Returns the variables that only other routes refer to.

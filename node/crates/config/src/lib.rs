@@ -31,11 +31,14 @@ mod log_filter;
 mod login;
 mod merge;
 mod outgoing_proxy;
+mod package;
 mod pasted;
 mod personal;
 mod private;
 mod program;
 mod raw;
+mod read_only_home;
+mod revision;
 mod route;
 mod route_upstreams;
 mod routes;
@@ -74,15 +77,18 @@ pub use collector::{Collector, otel_variable};
 pub use command::SAVED_PLACEHOLDER;
 pub use dns::Dns;
 pub use edition::Edition;
-pub use excluded_files::ExcludedFiles;
+pub use excluded_files::{ExcludedFiles, OWN_DOWNLOADS};
 pub use home::{HOME_VARIABLES, Home, HomeMode, HomePlan, in_node_home};
 pub use import::{ImportError, Imported, LOCAL_FILES, import};
 pub use keys::FixedSetting;
 pub use launch::{Launch, LaunchError, WorkingDir};
 pub use limits::{Limits, SessionLimits, StateFolders};
+pub use package::registry::without_login;
+pub use package::{AsWritten, Manager, Package, Spec, WrittenPackage, rewrite_versions, written_packages};
 pub use personal::Personal;
 pub use private::HiddenResources;
 pub use raw::{ConfigErrors, Location};
+pub use revision::with_kept_revisions;
 pub use route::{Endpoint, Route, find_route};
 pub use secrets::{SecretsError, parse as parse_secrets, permission_warning};
 pub use served::ServedRoutes;
@@ -149,6 +155,8 @@ pub struct Config {
     /// The deadline of a drain that a signal starts.
     pub drain_timeout: Duration,
     pub state_folders: StateFolders,
+    /// Where `ringway install` puts packages, if not in `state_dir`. Nodes only read this directory.
+    pub install_dir: Option<PathBuf>,
     pub backup: Option<BackupSettings>,
     pub private: HiddenResources,
     /// Proxies whose headers about the caller are trusted.

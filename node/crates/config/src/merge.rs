@@ -133,7 +133,7 @@ pub(super) fn open_member_warnings(routes: &[Arc<Route>]) -> impl Iterator<Item 
 }
 
 /// Returns the headers that a member's route explicitly asks for.
-fn passed_headers(member: &Route) -> Vec<HeaderName> {
+pub(super) fn passed_headers(member: &Route) -> Vec<HeaderName> {
     let mut names = Vec::new();
     if let Some(Auth::Header(name)) = member.auth.as_deref() {
         names.push(name.clone());

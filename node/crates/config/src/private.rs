@@ -17,6 +17,7 @@ pub(super) struct HiddenItems {
     pub(super) state_dir: Option<PathBuf>,
     /// Starts the names of callers' homes in `state_dir`, which other clusters may use too.
     pub(super) home_prefix: Option<String>,
+    pub(super) install_dir: Option<PathBuf>,
     pub(super) admin_port: u16,
     /// Whether the node listens there without a token, which only a restart can change.
     pub(super) is_admin_open: bool,
@@ -30,8 +31,20 @@ impl HiddenResources {
         items.is_admin_open = !has_token;
     }
 
-    pub(super) fn set_home_prefix(&self, prefix: String) {
-        self.0.locked().home_prefix.get_or_insert(prefix);
+    /// Only the first call has an effect.
+    pub(super) fn set_places(&self, home_prefix: String, install_dir: Option<PathBuf>) {
+        let mut items = self.0.locked();
+        if items.home_prefix.is_none() {
+            (items.home_prefix, items.install_dir) = (Some(home_prefix), install_dir);
+        }
+    }
+
+    pub fn state_dir(&self) -> PathBuf {
+        self.0.locked().state_dir.clone().unwrap_or_default()
+    }
+
+    pub fn install_dir(&self) -> Option<PathBuf> {
+        self.0.locked().install_dir.clone()
     }
 
     pub(super) fn add(&self, variables: Vec<String>, files: Vec<PathBuf>, state_dir: PathBuf) {

@@ -21,6 +21,8 @@ pub(super) struct NodeSeparation {
 #[derive(Default)]
 pub(super) struct SeparationSettings {
     pub(super) sandbox: Option<Located<bool>>,
+    install: Option<Located<bool>>,
+    read_only_home: Option<Located<bool>>,
     affinity_per_caller: Option<Located<bool>>,
     home: Option<Located<HomeMode>>,
     home_files: Option<Located<Vec<PathBuf>>>,
@@ -35,6 +37,8 @@ impl SeparationSettings {
         let requests = [("refuse", true), ("guess", false)];
         Self {
             sandbox: table.take_boolean("sandbox", errors),
+            install: table.take_boolean("install", errors),
+            read_only_home: table.take_boolean("read_only_home", errors),
             affinity_per_caller: table.take_boolean("affinity_per_caller", errors),
             home: table.take_choice("home", &homes, errors),
             home_files: home::read_files(table, errors),
@@ -75,6 +79,7 @@ impl SeparationSettings {
                     command.trusts_read_only =
                         defaults.evicts_by_loss() && route.trust_annotations && !command.is_pinned;
                     self.apply_to_command(command, &route.path, route.auth.is_some(), node, defaults);
+                    self.apply_installing(command, defaults, errors);
                 }
                 Upstream::Http(_) | Upstream::HttpSse(_) | Upstream::Merged => {}
             }
@@ -132,6 +137,22 @@ impl SeparationSettings {
         };
     }
 
+    /// The command must have its sandbox, home and working directory.
+    fn apply_installing(&self, command: &mut ChildCommand, defaults: &Defaults, errors: &mut ConfigErrors) {
+        command.installs =
+            self.install.as_ref().map_or(defaults.separates_installing(), |setting| setting.value);
+        if command.installs {
+            command.package = command.find_package().ok().flatten().map(Arc::new);
+        }
+
+        let has_own_home = matches!(command.home.mode, HomeMode::Private | HomeMode::FromEnv);
+        let by_default = defaults.separates_installing() && command.is_sandboxed && has_own_home;
+        command.has_read_only_home = self.read_only_home.as_ref().map_or(by_default, |setting| setting.value);
+        if command.has_read_only_home && !command.is_sandboxed {
+            errors.add(location(&self.read_only_home), "read_only_home needs sandbox = true");
+        }
+    }
+
     fn check(&self, route: &Route, errors: &mut ConfigErrors) {
         if let Some(setting) = self.refuses_unattributed.as_ref().filter(|_| !route.has_shared_state()) {
             errors.add(setting.location, "unattributed_requests is for a command with state = \"shared\"");
@@ -145,6 +166,8 @@ impl SeparationSettings {
             for (key, location) in [
                 ("home", location(&self.home)),
                 ("home_files", location(&self.home_files)),
+                ("install", location(&self.install)),
+                ("read_only_home", location(&self.read_only_home)),
                 ("roots", location(&self.withholds_roots)),
                 ("sandbox", location(&self.sandbox)),
             ] {

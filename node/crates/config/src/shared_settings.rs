@@ -219,6 +219,8 @@ fn command_json(command: &ChildCommand) -> Value {
         ("affinity_per_caller", command.has_affinity_per_caller.then_some(json!(true))),
         ("home", (command.home.mode == HomeMode::Private).then(|| json!("private"))),
         ("home_files", list(sorted(command.home.files.iter().map(|file| file.display())))),
+        ("install", command.package.as_ref().map(|_| json!(true))),
+        ("read_only_home", command.has_read_only_home.then_some(json!(true))),
         ("rebalance", command.is_pinned.then_some(json!(false))),
         ("roots", command.withholds_roots.then(|| json!("none"))),
         ("state_exclude", list(sorted(command.excluded_files.patterns()))),

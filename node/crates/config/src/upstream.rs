@@ -1,7 +1,9 @@
 //! The kinds of upstreams.
 
 use super::template::ValueSource;
-use super::{ExcludedFiles, HiddenResources, Home, Location, ServerSettings, StatePolicy, UpstreamUrl};
+use super::{
+    ExcludedFiles, HiddenResources, Home, Location, Package, ServerSettings, StatePolicy, UpstreamUrl,
+};
 use hyper::header::HeaderName;
 use proto::id::UpstreamTag;
 use std::collections::BTreeMap;
@@ -61,6 +63,10 @@ impl From<UpstreamUrl> for HttpServer {
 pub struct ChildCommand {
     pub program: String,
     pub arguments: Vec<String>,
+    /// Whether the node installs the package of a launcher.
+    pub installs: bool,
+    /// The package that replaces the launcher.
+    pub package: Option<Arc<Package>>,
     /// Added to the node's own environment.
     pub env: BTreeMap<String, String>,
     /// The keys of the request's values that `env` refers to.
@@ -71,6 +77,8 @@ pub struct ChildCommand {
     /// Base directory of relative paths in `cwd` and in references.
     pub base: PathBuf,
     pub is_sandboxed: bool,
+    /// Whether the sandbox keeps the server from changing the node's home.
+    pub has_read_only_home: bool,
     pub home: Home,
     /// Whether the server never learns its clients' roots.
     pub withholds_roots: bool,

@@ -21,6 +21,7 @@ pub(super) fn find(routes: &[Arc<Route>]) -> impl Iterator<Item = String> {
         .chain(routes.iter().filter_map(|route| path_outside_working_dir(route)))
         .chain(routes.iter().flat_map(|route| home_warnings(route)))
         .chain(routes.iter().filter_map(|route| data_in_package_cache(route)))
+        .chain(routes.iter().filter_map(|route| crate::package::as_written_warning(route)))
         .chain(missing_programs(routes))
         .chain(withheld_variables(routes))
         .chain(misplaced_auth_warning(routes))

@@ -1,6 +1,7 @@
 //! The node's interface to its stdio servers.
 
 use crate::machine::Visit;
+use crate::remote::RemoteRequest;
 use crate::spares::Spares;
 use crate::stdio::probe::{Probes, SessionSupport};
 use crate::stdio::{Children, CommandHealth};
@@ -8,7 +9,7 @@ use crate::stub::hub_stub;
 use crate::timers::QUEUE_TIME_MAX;
 use crate::{Hubs, LaunchSpec, Launcher, Permits, Priority, Server, ServerState, StartError, Translate};
 use crate::{Placement, remote};
-use proto::id::{Principal, RouteId};
+use proto::id::{NodeRef, Principal, RouteId};
 use proto::wire::{Reason, Refusal, StateContent, StateFailure, StateId, StateRef};
 use ringway_config::{AffinityKey, ChildCommand, Route, ServedRoutes};
 use ringway_mcp as mcp;
@@ -17,6 +18,7 @@ use ringway_upstream::request::{StartReason, UpstreamRequest};
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 const UNREACHABLE: Refusal = Refusal::not_run(Reason::UpstreamUnreachable);
 
@@ -27,8 +29,23 @@ pub struct Host {
     launcher: Arc<Launcher>,
     pub hubs: Arc<Hubs>,
     spares: Arc<Spares>,
-    pub probes: Probes,
+    pub probes: Arc<Probes>,
+    pub(crate) routes: watch::Sender<RoutesInUse>,
     translate: Translate,
+}
+
+/// The routes whose installations, health and probes the host keeps.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RoutesInUse {
+    pub(crate) served: Arc<ServedRoutes>,
+    /// The revisions between which a reload has yet to decide.
+    undecided: Vec<Arc<Route>>,
+}
+
+impl RoutesInUse {
+    pub(crate) fn all(&self) -> Vec<Arc<Route>> {
+        [&self.served[..], &self.undecided].concat()
+    }
 }
 
 /// The server that a request needs, and where it comes from.
@@ -56,12 +73,31 @@ impl Host {
         let spares = Arc::<Spares>::default();
         launcher.permits.register(&spares);
         let hubs = Hubs::new(&launcher);
-        let probes = Probes::new(children.clone(), launcher.clone());
-        Arc::new(Self { children, launcher, hubs, spares, probes, translate })
+        let probes = Arc::new(Probes::new(children.clone(), launcher.permits.clone()));
+        hubs.probes.get_or_init(|| probes.clone());
+        Arc::new(Self { children, launcher, hubs, spares, probes, routes: Default::default(), translate })
+    }
+
+    /// Keeps what is known of these routes besides the served ones, from the next [`Self::configure`] on.
+    pub fn set_undecided(&self, routes: Vec<Arc<Route>>) {
+        self.routes.send_if_modified(|in_use| {
+            in_use.undecided = routes;
+            false
+        });
+    }
+
+    /// Asks a peer to check a route's command. `None` if the peer does not answer, as before 0.6.0.
+    pub async fn starts_at(&self, node: NodeRef, route: &Route) -> Option<bool> {
+        let support: Option<SessionSupport> =
+            remote::ask(self.states(), node, &RemoteRequest::Check(route.id)).await?;
+        if let Some(support) = support {
+            self.probes.record_support(&route.path, route.command()?, support);
+        }
+        Some(support.is_some())
     }
 
     /// Applies the settings of stdio routes, and starts their spares.
-    pub fn configure(&self, served: &ServedRoutes) {
+    pub fn configure(&self, served: &Arc<ServedRoutes>) {
         let mut commands = Vec::new();
         let mut removed = HashSet::new();
         let mut names = HashSet::new();
@@ -81,9 +117,11 @@ impl Host {
         }
         let stdio_routes = served.iter().filter(|route| route.command().is_some());
         self.launcher.retain_routes(&Vec::from_iter(stdio_routes.map(|route| route.id)));
-        self.children.retain_routes(served);
+        self.routes.send_modify(|in_use| in_use.served = served.clone());
+        let in_use = self.routes.borrow().all();
+        self.children.retain_routes(&in_use);
         self.children.warn_of_unconfined(served);
-        self.probes.retain_routes(served);
+        self.probes.configure(served, &in_use);
         self.placement().configure_colocation(served);
         self.launcher.set_removed_routes(removed);
         self.spares.configure(&self.launcher, commands);
@@ -189,7 +227,7 @@ impl Host {
 
     /// Stops probes and spares, and waits until no child process is left.
     pub async fn close(&self) {
-        self.probes.abort_all();
+        self.probes.configure(&Arc::default(), &[]);
         self.spares.end_all();
         self.children.wait_all_exited().await;
     }

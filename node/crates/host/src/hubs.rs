@@ -10,6 +10,7 @@ use crate::placement::ATTEMPTS_MAX;
 use crate::process::{LaunchSpec, StartError};
 use crate::profile::Profile;
 use crate::remote;
+use crate::stdio::probe::Probes;
 use crate::timers::{DRAIN_POLL, QUEUE_TIME_MAX, REJOIN_TIME};
 use proto::id::{NodeName, Principal, RouteId};
 use proto::wire::{StateId, StateLabel};
@@ -19,7 +20,7 @@ use ringway_state::{
     FrameLink, OpenMode, SHARED_CALLER, StateError, StatePeer, Volume, caller_state_id, random_state_id,
 };
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
@@ -41,13 +42,16 @@ struct SlotState {
 #[derive(Debug)]
 pub struct Hubs {
     pub(crate) launcher: Arc<Launcher>,
+    /// Answers peers' requests for a check.
+    pub(crate) probes: OnceLock<Arc<Probes>>,
     /// Each slot has the route of its latest session, which changes with a rename.
     slots: Mutex<HashMap<StateId, (RouteId, Weak<Slot>)>>,
 }
 
 impl Hubs {
     pub fn new(launcher: &Arc<Launcher>) -> Arc<Self> {
-        let hubs = Arc::new(Self { launcher: launcher.clone(), slots: Mutex::default() });
+        let hubs =
+            Arc::new(Self { launcher: launcher.clone(), probes: OnceLock::new(), slots: Mutex::default() });
         launcher.permits.register(&hubs);
         hubs
     }
@@ -463,12 +467,12 @@ fn evictable_for(machine: &Machine, need: Need) -> Option<Duration> {
 /// keep its settings forever. After a change of `state_name`, a caller's sessions would use two states.
 fn needs_restart(running: &ChildCommand, configured: &ChildCommand) -> bool {
     fn start_settings(command: &ChildCommand) -> impl PartialEq {
-        let ChildCommand { program, arguments, env, env_file, cwd, state, .. } = command;
-        let modes =
-            [command.is_sandboxed, command.is_sessionless, command.state_tools.is_some(), state.is_serial];
-        (program, arguments, env, env_file, cwd, state.scope, modes)
+        let ChildCommand { is_sandboxed, has_read_only_home, is_sessionless, state, .. } = command;
+        (is_sandboxed, has_read_only_home, is_sessionless, state.is_serial, state.scope)
     }
     let is_shared = running.state.is_shared() || configured.state.is_shared();
     running.state_name != configured.state_name
-        || (is_shared && start_settings(running) != start_settings(configured))
+        || (is_shared
+            && (start_settings(running) != start_settings(configured)
+                || !running.has_revision_of(configured)))
 }

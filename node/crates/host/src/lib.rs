@@ -18,6 +18,7 @@ mod hubs;
 mod launcher;
 mod link;
 mod machine;
+mod package_upkeep;
 mod permits;
 mod placement;
 mod process;

@@ -35,6 +35,11 @@ pub trait Spawner: Debug + Send + Sync {
         false
     }
 
+    /// Returns whether a start would have to wait for an installation.
+    fn lacks_package(&self, _command: &ChildCommand) -> bool {
+        false
+    }
+
     /// Returns why a child has failed to start since the given time. Waits briefly for a pending exit status.
     fn start_failure_since<'a>(
         &'a self,

@@ -35,6 +35,8 @@ pub(super) enum RemoteRequest {
     StoreRecord(StoreRecord),
     /// Answered with the node's [load](crate::placement::Load). Since 0.5.0.
     Load,
+    /// Answered with the server's support for sessions if it starts, and otherwise with null. Since 0.6.0.
+    Check(RouteId),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -220,6 +222,10 @@ pub(super) async fn serve(hubs: &Arc<Hubs>, route: String, request: RemoteReques
         RemoteRequest::Resume(request) => return run_server(hubs, route, request, link).await,
         RemoteRequest::Load => {
             return link.send_json(&hubs.launcher.placement.answer()).await.unwrap_or_default();
+        }
+        RemoteRequest::Check(route) => {
+            let Some(probes) = hubs.probes.get() else { return };
+            return link.send_json(&probes.check_for_peer(route).await).await.unwrap_or_default();
         }
         RemoteRequest::DeleteSession(id) => ringway_state::operations::delete_session(states, id).await,
         RemoteRequest::StoreRecord(request) => records::store_for_peer(states, request).await,

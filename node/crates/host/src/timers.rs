@@ -134,6 +134,8 @@ pub(crate) const EXIT_STATUS_WAIT: Duration = Duration::from_millis(500);
 pub(crate) const CAUSE_AGE_MAX: Duration = Duration::from_secs(10);
 /// A command that hangs must not block the other routes, and a slow one must not make a client wait for two starts.
 pub(crate) const PROBE_TIME_MAX: Duration = Duration::from_secs(20);
+/// A server that lists its tools more slowly is recognized only by its package and files.
+pub(crate) const PROBE_LIST_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for threads to stop. A thread that waits in vfork(2) for a stopped process never does.
 pub(crate) const PAUSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a pause waits for the end of a message. A server may never finish its line.
@@ -173,3 +175,14 @@ pub(crate) const DISK_POLL_MIN: Duration = Duration::from_millis(2);
 pub(crate) const ROUTE_DISK_POLL_MIN: Duration = Duration::from_millis(20);
 /// Long enough to stop a server and remove its files, or to undo a call.
 pub(crate) const DISK_FULL_AFTER: Duration = Duration::from_secs(3);
+
+// Packages.
+
+/// Long enough to compile a native addon, or to download a browser.
+pub(crate) const INSTALL_TIMEOUT: Duration = Duration::from_secs(20 * 60);
+/// How often an installation is checked while another process has it locked.
+pub(crate) const INSTALL_LOCK_POLL: Duration = Duration::from_millis(100);
+pub(crate) const INSTALL_RETRY_MIN: Duration = Duration::from_secs(2);
+pub(crate) const INSTALL_RETRY_MAX: Duration = Duration::from_secs(60);
+/// How often an unneeded installation is checked until it can be removed. Its last server may be another node's.
+pub(crate) const UNUSED_PACKAGE_POLL: Duration = Duration::from_secs(5);

@@ -47,7 +47,7 @@ impl ListCacheKey {
     pub(crate) fn for_session_mode(client: &Client, member: &str) -> Option<[Self; 2]> {
         let mut hasher = KeyHasher::with_settings(client, &client.gateway.route(RouteId::from_path(member))?);
         let digests = [hasher.add("").finish(), hasher.add(client.principal.0).finish()];
-        Some(digests.map(|digest| Self { digest, age_max: FACT_AGE_MAX }))
+        Some(digests.map(|digest| Self { digest, age_max: FACT_AGE_MAX, program: None }))
     }
 
     /// Hashes the member's settings, the `params` of `initialize`, and all that the member can learn about the caller.
@@ -62,7 +62,7 @@ impl ListCacheKey {
         // Nodes before 0.6.0 have JSON in place of the label, so none of their keys equals this one.
         hasher.add("by caller").add(params).add_identity(client, &route, headers);
         let age_max = if route.command().is_some() { STDIO_AGE_MAX } else { AGE_MAX };
-        Some(Self { digest: hasher.finish(), age_max })
+        Some(Self { digest: hasher.finish(), age_max, program: client.gateway.fingerprint(&route) })
     }
 }
 

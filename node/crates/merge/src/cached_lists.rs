@@ -125,7 +125,9 @@ impl Member {
     /// session drops the lists that it took from the cache.
     pub(crate) fn current_entry(&self, headers: &Arc<Headers>) -> Option<Entry> {
         let entry = self.entry.locked().clone()?;
-        if ListCacheKey::for_session(&self.context, &self.path, headers) == Some(entry.cache_key) {
+        if ListCacheKey::for_session(&self.context, &self.path, headers)
+            .is_some_and(|key| key.accepts(entry.cache_key))
+        {
             return Some(entry);
         }
         for kind in ListKind::ALL {

@@ -49,6 +49,11 @@ pub trait Gateway: Debug + Send + Sync {
     /// Returns this node's cache of the members' lists.
     fn list_cache(&self) -> &ListCache;
 
+    /// Identifies the program that this node runs for a stdio route, if the node has checked it.
+    fn fingerprint(&self, _route: &Route) -> Option<u64> {
+        None
+    }
+
     /// Returns whether all nodes can resume a call from a ticket. Only then does a merger emit checkpoints.
     fn all_nodes_support_tickets(&self) -> bool {
         false

@@ -36,6 +36,15 @@ const ENTRY_LEN: usize = 1_024;
 pub(crate) struct ListCacheKey {
     pub(crate) digest: blake3::Hash,
     pub(crate) age_max: Duration,
+    /// The member's [fingerprint](crate::Gateway::fingerprint). An upgrade can replace a program under the same settings.
+    pub(crate) program: Option<u64>,
+}
+
+impl ListCacheKey {
+    /// Returns whether the lists under `stored` are valid for this key.
+    pub(crate) fn accepts(self, stored: Self) -> bool {
+        self.digest == stored.digest && (self.program.is_none() || self.program == stored.program)
+    }
 }
 
 /// A member's `initialize` response and lists, as a new session gets them before its first call.
@@ -169,7 +178,18 @@ impl ListCache {
     }
 
     pub(crate) fn get(&self, cache_key: ListCacheKey) -> Option<Entry> {
-        self.entries.locked().by_key.get(&cache_key.digest)?.0.entry()
+        self.entries
+            .locked()
+            .by_key
+            .get(&cache_key.digest)?
+            .0
+            .entry()
+            .filter(|entry| cache_key.accepts(entry.cache_key))
+    }
+
+    /// Returns whether the key has lists, but of another program than this node's.
+    pub(crate) fn is_outdated(&self, cache_key: ListCacheKey) -> bool {
+        self.get(cache_key).is_none() && self.get(ListCacheKey { program: None, ..cache_key }).is_some()
     }
 
     pub(crate) fn view(&self, key: blake3::Hash) -> Option<Arc<CallerView>> {
@@ -228,7 +248,8 @@ impl ListCache {
 
 impl Entries {
     fn get_or_create(&mut self, cache_key: ListCacheKey) -> Entry {
-        self.by_key.get(&cache_key.digest).and_then(|(slot, _)| slot.entry()).unwrap_or_else(|| {
+        let stored = self.by_key.get(&cache_key.digest).and_then(|(slot, _)| slot.entry());
+        stored.filter(|entry| cache_key.accepts(entry.cache_key)).unwrap_or_else(|| {
             let cached = CachedMemberLists {
                 initialize_response: Bytes::new(),
                 lists: Default::default(),

@@ -24,13 +24,29 @@ use tokio_util::task::TaskTracker;
 #[derive(Default)]
 pub struct ListPrefetches {
     /// When each probe of a member was last started.
-    started: HashMap<ListCacheKey, Instant>,
+    started: HashMap<blake3::Hash, Instant>,
     tasks: TaskTracker,
 }
 
 impl ListPrefetches {
     /// Starts to prepare the members of `route` whose lists are missing or old.
     pub fn start(&mut self, gateway: &Arc<dyn Gateway>, route: &Arc<Route>) {
+        self.start_due(gateway, route, |key| {
+            gateway.list_cache().get(key).is_none_or(|entry| entry.age() >= RENEW_AFTER)
+        });
+    }
+
+    /// Starts to prepare the members whose lists this node has inherited from another program.
+    pub fn refresh_inherited(&mut self, gateway: &Arc<dyn Gateway>, route: &Arc<Route>) {
+        self.start_due(gateway, route, |key| gateway.list_cache().is_outdated(key));
+    }
+
+    fn start_due(
+        &mut self,
+        gateway: &Arc<dyn Gateway>,
+        route: &Arc<Route>,
+        is_due: impl Fn(ListCacheKey) -> bool,
+    ) {
         self.started.retain(|_, started| started.elapsed() < RETRY_AFTER);
         let client = Client {
             gateway: gateway.clone(),
@@ -46,10 +62,8 @@ impl ListPrefetches {
                 let Some(cache_key) = ListCacheKey::for_prepared_lists(&client, &member.route, probe) else {
                     break;
                 };
-                let is_known =
-                    gateway.list_cache().get(cache_key).is_some_and(|entry| entry.age() < RENEW_AFTER);
-                if !is_known && !self.started.contains_key(&cache_key) {
-                    self.started.insert(cache_key, Instant::now());
+                if is_due(cache_key) && !self.started.contains_key(&cache_key.digest) {
+                    self.started.insert(cache_key.digest, Instant::now());
                     due.push(probe);
                 }
             }

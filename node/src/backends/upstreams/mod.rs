@@ -160,7 +160,10 @@ impl Upstreams {
             }
         }
 
-        if !self.host.probes.startup.is_cancelled() && !self.host.probes.is_checked(route) {
+        if !self.host.probes.startup.is_cancelled()
+            && !self.host.probes.is_checked(route)
+            && !self.host.placement().has_room_elsewhere(route.id)
+        {
             let probes = &self.host.probes; // the first start fills the package cache alone
             let _ =
                 out_of_line(|| tokio::time::timeout_at(probes.startup_deadline, probes.check(route))).await;

@@ -58,6 +58,8 @@ pub struct Placement {
     outgrown: Mutex<OutgrownStates>,
     /// The [`colocated_members`] of all merged routes.
     colocated: Mutex<HashSet<RouteId>>,
+    /// The routes whose servers this node leaves to its peers.
+    unproven: Mutex<HashSet<RouteId>>,
 }
 
 #[derive(Debug, Default)]
@@ -69,12 +71,33 @@ struct PeerLoad {
 
 impl Placement {
     pub(crate) fn new(permits: Arc<Permits>, spawner: Arc<dyn Spawner>, states: Arc<States>) -> Self {
-        let (neighbors, routes, reported, peers, outgrown, colocated) = Default::default();
-        Self { permits, spawner, states, neighbors, routes, reported, peers, outgrown, colocated }
+        let (neighbors, routes, reported, peers, outgrown, colocated, unproven) = Default::default();
+        Self { permits, spawner, states, neighbors, routes, reported, peers, outgrown, colocated, unproven }
     }
 
     pub(crate) fn configure(&self, routes: BTreeMap<String, Arc<ChildCommand>>) {
         *self.routes.locked() = routes;
+    }
+
+    /// Sets whether the route's servers start at this node only if no peer can run them.
+    pub fn leave_to_peers(&self, route: RouteId, is_left: bool) {
+        let mut unproven = self.unproven.locked();
+        _ = if is_left { unproven.insert(route) } else { unproven.remove(&route) };
+    }
+
+    fn is_left_to_peers(&self, route: RouteId) -> bool {
+        let lacks_package = |(path, command): (&String, &Arc<ChildCommand>)| {
+            command.package.is_some()
+                && RouteId::from_path(path) == route
+                && self.spawner.lacks_package(command)
+        };
+        let is_unproven = self.unproven.locked().contains(&route);
+        is_unproven || self.routes.locked().iter().any(lacks_package)
+    }
+
+    /// Returns whether any peer seems to have room for a call's server.
+    pub fn has_room_elsewhere(&self, route: RouteId) -> bool {
+        self.peers.locked().values().any(|peer| peer.load.has_room(route))
     }
 
     /// Returns the first node that has room and is within its share: this node, and then the ring from `key` on.
@@ -89,6 +112,12 @@ impl Placement {
         let (wanted, least) =
             if priority.is_urgent() { (Room::Free, Room::Evictable) } else { (Room::Ample, Room::Ample) };
         let (class, mut excluded, mut asked) = (self.class(route), tried.to_vec(), Vec::new());
+        if self.is_left_to_peers(route) && !self.has_room_elsewhere(route) {
+            // A new node may not have read any load yet.
+            for peer in self.states.network().others().into_iter().take(ATTEMPTS_MAX) {
+                self.refresh(peer.node).await;
+            }
+        }
         loop {
             let (nodes, loads) = self.survey(key);
             let is_fresh = |index: usize| index == 0 || asked.contains(&nodes[index]);
@@ -160,7 +189,7 @@ impl Placement {
 
     /// Returns whether a call's server can start at this node, whatever the node's share.
     pub fn has_room_here(&self, route: RouteId) -> bool {
-        self.permits.has_room(route) && !self.states.store().is_down()
+        self.permits.has_room(route) && !self.states.store().is_down() && !self.is_left_to_peers(route)
     }
 
     /// Returns whether a peer seems to have room for a call's server.
@@ -195,7 +224,12 @@ impl Placement {
         let mut routes = self.routes.locked().clone();
         routes.retain(|route, command| {
             let lacks_disk = command.state_content().is_some() && self.states.store().is_down();
-            is_serving && !lacks_disk && can_run(route, command)
+            let is_unproven = self.unproven.locked().contains(&RouteId::from_path(route));
+            is_serving
+                && !lacks_disk
+                && !is_unproven
+                && !self.spawner.lacks_package(command)
+                && can_run(route, command)
         });
         let capacity = self.permits.memory().map_or(0, |memory| memory.limit >> 20);
         Load {

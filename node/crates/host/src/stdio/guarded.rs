@@ -257,7 +257,12 @@ impl SpawnRequest {
         let mut launch = command.launch(folder, caller_env).map_err(io::Error::other)?;
         launch.env.extend(folder.map(|path| (FOLDER_ENV_VAR.to_owned(), path.to_owned())));
         launch.env.insert(SESSION_ENV_VAR.to_owned(), name.to_owned());
-        Ok(Self { launch, folder: absolute, home: None, open_files: sys::open_files::original_limit() })
+        Ok(Self {
+            launch,
+            folder: absolute,
+            open_files: sys::open_files::original_limit(),
+            ..Self::default()
+        })
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Each child has a [`ChildMonitor`], which reports to its route's [`CommandHealth`].
 
+use super::denied_writes::DeniedWrites;
 use super::recent_stderr::RecentStderr;
 use super::secrets::Secrets;
 use super::watchdog::Registration;
@@ -17,7 +18,7 @@ use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -42,8 +43,8 @@ struct Status {
     last_error: Option<LastError>,
     /// The number of children that have neither responded nor ended.
     starting: usize,
-    /// The number of children that have responded, and not ended.
-    running: usize,
+    /// Whether any child has responded.
+    has_started: bool,
     stderr: RecentStderr,
 }
 
@@ -72,8 +73,16 @@ impl CommandHealth {
         self.0.borrow().last_error.clone()
     }
 
-    pub(super) fn running(&self) -> usize {
-        self.0.borrow().running
+    pub fn has_started(&self) -> bool {
+        self.0.borrow().has_started
+    }
+
+    /// Forgets the failures so far, and waits until a child has responded or has failed to start.
+    pub(super) async fn next_start(&self) -> Result<(), String> {
+        self.0.send_modify(|status| status.failure = None);
+        let has_ended = |status: &Status| status.has_started || status.start_failure_since(None).is_some();
+        let _ = self.0.subscribe().wait_for(has_ended).await;
+        self.start_error().filter(|_| !self.has_started()).map_or(Ok(()), Err)
     }
 
     /// Describes the last start, if it has failed.
@@ -160,7 +169,9 @@ pub(super) struct ChildMonitor {
     /// Set once the child has a request that it should answer at once. A spare has none, and a tool may take minutes.
     got_request: CancellationToken,
     has_written: AtomicBool,
-    has_responded: AtomicBool,
+    denied_writes: DeniedWrites,
+    /// Set at the first denied write.
+    remedy: OnceLock<&'static str>,
     stderr: Mutex<StderrTail>,
 }
 
@@ -191,7 +202,8 @@ impl ChildMonitor {
             is_starting: AtomicBool::new(true),
             got_request: CancellationToken::new(),
             has_written: AtomicBool::new(false),
-            has_responded: AtomicBool::new(false),
+            denied_writes: launch.sandbox.as_ref().map(DeniedWrites::new).unwrap_or_default(),
+            remedy: OnceLock::new(),
             stderr: Mutex::default(),
         }
     }
@@ -216,16 +228,16 @@ impl ChildMonitor {
 
     /// Records a message from the child. The first response completes the start.
     pub(super) fn record_output(&self, message: &Message) {
+        self.explain_denied_write(message);
         if !self.is_starting.load(Relaxed) {
             return;
         }
         match message.kind() {
             Kind::Response { .. } => {
                 self.watched.server.finish_start();
-                self.has_responded.store(true, Relaxed);
                 self.health.0.send_modify(|status| {
                     status.failure = None;
-                    status.running += 1;
+                    status.has_started = true;
                 });
                 self.mark_start_finished();
             }
@@ -233,7 +245,20 @@ impl ChildMonitor {
         }
     }
 
+    fn explain_denied_write(&self, output: &[u8]) {
+        if let Some(remedy) = self.denied_writes.remedy(output)
+            && self.remedy.set(remedy).is_ok()
+        {
+            let server = self.watched.server.usage();
+            tracing::warn!(target: "ringway::child", route = server.route, session = server.name, "{remedy}");
+            self.publish_stderr(&server.name, &format!("ringway: {remedy}"));
+            let error = LastError { at: SystemTime::now(), message: remedy.into() };
+            self.health.0.send_modify(|status| status.last_error = Some(error));
+        }
+    }
+
     pub(super) fn record_stderr(&self, line: &str) {
+        self.explain_denied_write(line.as_bytes());
         let line = line.trim();
         if line.is_empty() {
             return;
@@ -300,6 +325,7 @@ impl ChildMonitor {
     fn record_failure(&self, cause: Option<StartFailure>, what: String) {
         let StderrTail { last_line, error_line } = &*self.stderr.locked();
         let [last_line, error_line] = [last_line, error_line].map(|line| self.secrets.mask_all(line));
+        let what = self.remedy.get().map_or(what.clone(), |remedy| format!("{what} ({remedy})"));
         let what = if last_line.is_empty() {
             format!("it {what}")
         } else if error_line.is_empty() || mentions_error(&last_line) {
@@ -316,7 +342,6 @@ impl ChildMonitor {
 
 impl Drop for ChildMonitor {
     fn drop(&mut self) {
-        self.health.0.send_modify(|status| status.running -= usize::from(self.has_responded.load(Relaxed)));
         self.mark_start_finished();
     }
 }

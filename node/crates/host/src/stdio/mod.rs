@@ -22,14 +22,17 @@
 //! Not covered: if node, guardian and warden get SIGKILL at once, only the child dies. Its descendants just see their
 //! pipes close.
 
+mod by_command;
 mod child;
 mod cpu_share;
+mod denied_writes;
 mod guarded;
 pub mod guardian;
 mod health;
 pub mod lines;
 mod log;
 pub mod output;
+pub mod packages;
 pub mod probe;
 mod processes;
 mod rate_limit;
@@ -41,18 +44,19 @@ mod watchdog;
 
 use crate::actor::{INPUT_CAPACITY, OUTPUT_CAPACITY};
 use crate::{ChildControl, Cpu, LaunchSpec, Overrun, Permit, Permits, Spawner};
+use by_command::ByCommand;
 use guarded::{GuardedChild, GuardianHandle};
 use guardian::SpawnRequest;
 use health::ChildMonitor;
 pub use health::CommandHealth;
 use log::ChildLabel;
+use packages::{Installation, Packages};
 use processes::ProcessTree;
 use proto::wire::StartFailure;
-use ringway_config::{ChildCommand, ServedRoutes};
+use ringway_config::{ChildCommand, Route, ServedRoutes};
 use ringway_mcp::channel::Channel;
 use ringway_os::sys::{self, System};
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
-use std::collections::HashMap;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -64,6 +68,8 @@ use tokio_util::task::TaskTracker;
 use watchdog::{Folders, Watchdog, WatchedServer};
 pub use watchdog::{NodeMemory, ServerUsage};
 
+const NOT_INSTALLED: &str = "can't install its package";
+
 /// The child processes of this node.
 #[derive(Debug)]
 pub struct Children {
@@ -73,8 +79,8 @@ pub struct Children {
     running: TaskTracker,
     /// Numbers the children, for the log.
     last_number: AtomicU64,
-    /// The health of each route's latest command.
-    health: Mutex<HashMap<String, (ChildCommand, Arc<CommandHealth>)>>,
+    health: ByCommand<CommandHealth>,
+    pub packages: Packages,
     watchdog: Arc<Watchdog>,
 }
 
@@ -94,8 +100,11 @@ impl Spawner for Children {
     }
 
     fn is_failing(&self, route: &str, command: &ChildCommand) -> bool {
-        let by_route = self.health.locked();
-        by_route.get(route).is_some_and(|(known, health)| known == command && health.start_error().is_some())
+        self.health(route, command).start_error().is_some()
+    }
+
+    fn lacks_package(&self, command: &ChildCommand) -> bool {
+        self.packages.lacks(command)
     }
 
     fn start_failure_since<'a>(
@@ -121,7 +130,8 @@ impl Children {
             system: sys::current(),
             running,
             last_number: AtomicU64::new(0),
-            health: Mutex::default(),
+            health: ByCommand::default(),
+            packages: Packages::default(),
             watchdog: Arc::default(),
         }
     }
@@ -156,11 +166,11 @@ impl Children {
         self.watchdog.overruns()
     }
 
-    /// Forgets all other routes.
-    pub(crate) fn retain_routes(&self, served: &ServedRoutes) {
-        let is_served = |path: &str| served.iter().any(|route| route.path == path);
-        self.health.locked().retain(|route, _| is_served(route));
-        self.watchdog.retain_routes(is_served);
+    /// Forgets all other routes and commands.
+    pub(crate) fn retain_routes(&self, routes: &[Arc<Route>]) {
+        self.health.retain(routes);
+        self.packages.retain(routes);
+        self.watchdog.retain_routes(|path| routes.iter().any(|route| route.path == path));
     }
 
     /// Warns of the children that a reload leaves outside their route's new sandbox. Stopping them could lose their memory.
@@ -180,15 +190,37 @@ impl Children {
 
     /// Returns the health of a route's command, which starts afresh when the command changes.
     pub fn health(&self, route: &str, command: &ChildCommand) -> Arc<CommandHealth> {
-        let mut by_route = self.health.locked();
-        match by_route.get(route) {
-            Some((known, health)) if known == command => health.clone(),
-            Some(_) | None => {
-                let health = Arc::<CommandHealth>::default();
-                by_route.insert(route.to_owned(), (command.clone(), health.clone()));
-                health
-            }
+        self.health.get(route, command)
+    }
+
+    /// Installs the command's package, or else checks that its program exists. Updates the command's health.
+    pub(crate) async fn prepare(&self, route: &str, command: &Arc<ChildCommand>) -> Result<(), String> {
+        let problem = match self.packages.prepare(route, command).await {
+            Some(installed) => installed.err().map(|error| format!("{NOT_INSTALLED}: {error}")),
+            None => command.program_warning(),
+        };
+        self.health(route, command).record_program_check(problem.clone());
+        problem.map_or(Ok(()), Err)
+    }
+
+    /// Makes `request` run the installed program in place of the launcher.
+    async fn use_installation(
+        &self,
+        LaunchSpec { route, command, .. }: &LaunchSpec,
+        request: &mut SpawnRequest,
+    ) -> io::Result<Option<Arc<Installation>>> {
+        let Some((installed, package)) =
+            self.packages.for_start(route, command).await.zip(command.package.as_ref())
+        else {
+            return Ok(None);
+        };
+        let installation = installed
+            .map_err(|error| io::Error::new(io::ErrorKind::NotFound, format!("{NOT_INSTALLED}: {error}")))?;
+        request.installed = Some(installation.program(package)?);
+        if let Some(sandbox) = &mut request.launch.sandbox {
+            sandbox.readable.push(installation.files());
         }
+        Ok(Some(installation))
     }
 
     #[cfg(test)]
@@ -216,6 +248,10 @@ impl Children {
         let health = self.health(route, command);
         let mut request = SpawnRequest::for_command(command, name, folder, env)
             .inspect_err(|error| health.record_spawn_error(error))?;
+        let installation = self
+            .use_installation(launch, &mut request)
+            .await
+            .inspect_err(|error| health.record_spawn_error(error))?;
         request.home = command.home_plan(route, *caller, request.folder.as_deref());
         let folders = Folders::new(command, &request).await;
         if let Err(overrun) = self.watchdog.admit(route, &folders) {
@@ -224,7 +260,13 @@ impl Children {
 
         let starting = async {
             let child = self.start_guarded(&request).await.map_err(|error| {
-                io::Error::new(error.kind(), format!("can't start {}: {error}", command.display_program()))
+                let program = match request.installed.as_ref().zip(installation.as_ref()) {
+                    Some((program, installation)) => {
+                        format!("the program {} of {installation}", program.name)
+                    }
+                    None => command.display_program(),
+                };
+                io::Error::new(error.kind(), format!("can't start {program}: {error}"))
             })?;
 
             let folders = folders.with_temporary(&request, &child.reports.temporary_ids);
@@ -254,7 +296,7 @@ impl Children {
         let withholds_roots = command.withholds_roots;
         self.running.spawn(async move {
             child::serve(name, child, monitor, messages, output_tx, withholds_roots).await;
-            drop(ended);
+            drop((installation, ended));
         });
         Ok((Channel { to, from }, control))
     }

@@ -3,28 +3,53 @@
 use super::guarded::{GuardedChild, GuardianHandle};
 use super::guardian::SpawnRequest;
 use super::health::{classify_exit, classify_spawn_error};
+use super::lines::LogLineSplitter;
+use super::log::LOG_LINE_LEN_MAX;
 use crate::timers::WARDEN_EXIT_TIMEOUT;
+use futures_util::FutureExt;
 use proto::wire::{CommandFailure, StartFailure};
 use ringway_config::ChildCommand;
 use ringway_os::sys;
 use ringway_runtime::{BoxFuture, boxed};
 use std::collections::BTreeMap;
 use std::io;
+use std::time::Duration;
+use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 
 /// Returns the command's stdout. Its stderr is discarded, because that may quote secrets which the node can't mask.
 pub fn run_command(command: &ChildCommand, len_max: u64) -> BoxFuture<'_, Result<Vec<u8>, CommandFailure>> {
-    boxed(read_output(command, len_max))
+    boxed(async move {
+        let request =
+            SpawnRequest::for_command(command, "headers", None, &BTreeMap::new()).map_err(not_started)?;
+        run_to_end(&request, len_max, command.start_timeout, drop).await
+    })
 }
 
-async fn read_output(command: &ChildCommand, len_max: u64) -> Result<Vec<u8>, CommandFailure> {
+fn not_started(error: io::Error) -> CommandFailure {
+    tracing::warn!(%error, "can't start a route's headers_command or installer");
+    CommandFailure::Process(classify_spawn_error(&error))
+}
+
+pub(super) async fn run_to_end(
+    request: &SpawnRequest,
+    len_max: u64,
+    time_max: Duration,
+    mut on_stderr_line: impl FnMut(String),
+) -> Result<Vec<u8>, CommandFailure> {
     let GuardedChild { pid, stdin, stdout, mut stderr, warden_link, mut reports } =
-        start(command).await.map_err(|error| {
-            tracing::warn!(program = command.display_program(), %error, "can't start the route's headers_command");
-            CommandFailure::Process(classify_spawn_error(&error))
-        })?;
+        start(request).await.map_err(not_started)?;
     drop(stdin);
-    ringway_runtime::spawn(async move { _ = tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await });
+    let mut reading_stderr = Box::pin(
+        async {
+            let (mut lines, mut bytes) = (LogLineSplitter::new(LOG_LINE_LEN_MAX), [0; 1024]);
+            while let Ok(len @ 1..) = stderr.read(&mut bytes).await {
+                lines.push(&bytes[..len], &mut on_stderr_line);
+            }
+            lines.finish(on_stderr_line);
+        }
+        .fuse(),
+    );
 
     let running = async {
         let is_too_long = |output: &[u8]| output.len() as u64 > len_max;
@@ -37,16 +62,19 @@ async fn read_output(command: &ChildCommand, len_max: u64) -> Result<Vec<u8>, Co
         if cause == StartFailure::Exited(0) { Ok(output) } else { Err(CommandFailure::Process(cause)) }
     };
 
-    let result = timeout(command.start_timeout, running).await.unwrap_or(Err(CommandFailure::TimedOut));
+    let result = tokio::select! {
+        result = timeout(time_max, running) => result.unwrap_or(Err(CommandFailure::TimedOut)),
+        never = reading_stderr.as_mut().then(|()| std::future::pending()) => never,
+    };
     drop(warden_link);
     let _ = timeout(WARDEN_EXIT_TIMEOUT, reports.wait_all_exited()).await;
+    reading_stderr.now_or_never();
     result
 }
 
 /// Starts the command with a guardian of its own, which exits after the command.
-async fn start(command: &ChildCommand) -> io::Result<GuardedChild> {
-    let request = SpawnRequest::for_command(command, "headers", None, &BTreeMap::new())?.to_bytes()?;
-    GuardianHandle::start(sys::current())?.start_child(&request).await
+async fn start(request: &SpawnRequest) -> io::Result<GuardedChild> {
+    GuardianHandle::start(sys::current())?.start_child(&request.to_bytes()?).await
 }
 
 #[cfg(test)]

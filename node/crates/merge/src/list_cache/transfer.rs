@@ -28,6 +28,8 @@ struct EntryCopy {
     /// The lists' digests, which stand for omitted `lists`. Nodes before 0.6.0 send none.
     #[serde(default)]
     digests: Option<[Option<[u8; 32]>; 4]>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    program: Option<u64>,
 }
 
 /// An entry to send to another node.
@@ -81,8 +83,11 @@ impl ListCache {
             }
         }
 
-        let entry =
-            entries.get_or_create(ListCacheKey { digest: copy.cache_key.into(), age_max: copy.age_max });
+        let entry = entries.get_or_create(ListCacheKey {
+            digest: copy.cache_key.into(),
+            age_max: copy.age_max,
+            program: copy.program,
+        });
         entry.cached.send_if_modified(|cached| {
             let is_later = copy.generation > cached.generation;
             if is_later {
@@ -111,6 +116,7 @@ fn encode(entry: &Entry, copy_list: impl Fn(&ListItems) -> Option<Vec<ItemCopy>>
     let copy = EntryCopy {
         cache_key: entry.cache_key.digest.into(),
         age_max: entry.cache_key.age_max,
+        program: entry.cache_key.program,
         age: cached.checked.elapsed(),
         generation: cached.generation,
         start_time: cached.start_time,

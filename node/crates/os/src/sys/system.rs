@@ -120,6 +120,12 @@ pub trait System: Debug + Sync {
     /// Allows or forbids transparent huge pages for this process and its future children.
     fn allow_huge_pages(&self, _allow: bool) {}
 
+    /// Writes the changed data of the file system that has `file` to its disk.
+    fn sync_file_system(&self, _file: &File) -> io::Result<()> {
+        nix::unistd::sync();
+        Ok(())
+    }
+
     /// Sets a pipe's capacity, unless the pipe holds more, or the user's pipes are at their limit.
     fn resize_pipe(&self, _pipe: BorrowedFd<'_>, _capacity: i32) {}
 
@@ -268,11 +274,25 @@ pub enum WatchKind {
 }
 
 /// The paths and the port that a sandbox hides from a child process.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Sandbox {
     pub state_dir: PathBuf,
     pub files: BTreeSet<PathBuf>,
     pub admin_port: u16,
+    /// Trees in `state_dir` that the child may read.
+    pub readable: Vec<PathBuf>,
+    /// The real paths of trees that the child can't change, except for those in `writable`.
+    pub read_only: BTreeSet<PathBuf>,
+    pub writable: Vec<PathBuf>,
+}
+
+impl Sandbox {
+    /// Returns whether `path` is in a read-only tree. The path need not exist.
+    pub fn is_read_only(&self, path: &std::path::Path) -> bool {
+        let real = path.ancestors().find_map(|path| path.canonicalize().ok()).unwrap_or_default();
+        let contains = |tree: &PathBuf| real.starts_with(tree);
+        self.read_only.iter().any(contains) && !self.writable.iter().any(contains)
+    }
 }
 
 /// What this system's sandbox can do besides hiding paths.

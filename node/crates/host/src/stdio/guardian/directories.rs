@@ -18,7 +18,7 @@ const LINK_DIRS: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
 
 /// A child's locked directories. Dropping this releases the locks and removes the temporary directories.
 #[derive(Default)]
-pub(super) struct ChildDirectories {
+pub(in super::super) struct ChildDirectories {
     locks: Vec<Flock<File>>,
     temporary: Vec<PathBuf>,
     /// The arguments of [`temporary_path`] for those directories.
@@ -33,7 +33,7 @@ impl ChildDirectories {
     }
 
     /// Creates a temporary directory in `state_dir`, where other sandboxes can't see it.
-    pub(super) fn create_temporary(&mut self, state_dir: &Path) -> io::Result<PathBuf> {
+    pub(in super::super) fn create_temporary(&mut self, state_dir: &Path) -> io::Result<PathBuf> {
         create(&state_dir.join(TEMPORARY_PARENT))?;
         let (id, dir) = loop {
             let id = i32::from_ne_bytes(ringway_os::random().map_err(io::Error::other)?);
@@ -102,7 +102,7 @@ pub(super) fn create_caches(home: &Path) -> impl Iterator<Item = PathBuf> {
     CACHES.into_iter().map(|name| home.join(name)).filter(|dir| create(dir).is_ok())
 }
 
-pub(super) fn create(dir: &Path) -> io::Result<()> {
+pub(in super::super) fn create(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 

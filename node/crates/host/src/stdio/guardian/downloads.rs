@@ -1,9 +1,9 @@
 //! Lets servers with separate homes share the packages and browsers in the node's home.
 //!
 //! Variables name the directories instead of links, because installers record absolute paths, and a path through one
-//! server's home would break with that home.
+//! server's home would break with that home. If the node's home is read-only, a server shares only whole programs.
 
-use ringway_config::{HOME_VARIABLES, Launch, WorkingDir, check_dir, in_node_home};
+use ringway_config::{HOME_VARIABLES, Launch, OWN_DOWNLOADS, WorkingDir, check_dir, in_node_home};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
@@ -24,6 +24,10 @@ const CACHES: [(&str, &str); 14] = [
     ("UV_CACHE_DIR", ".cache/uv"),
     ("UV_PYTHON_INSTALL_DIR", ".local/share/uv/python"),
 ];
+
+/// The [`CACHES`] whose programs run without any write there.
+const PROGRAMS: [&str; 4] =
+    ["COREPACK_HOME", "PLAYWRIGHT_BROWSERS_PATH", "PUPPETEER_CACHE_DIR", "UV_PYTHON_INSTALL_DIR"];
 
 /// Directories that count only if the operator has installed something there. They override [`CACHES`].
 const INSTALLATIONS: [(&str, &str); 9] = [
@@ -63,7 +67,18 @@ pub(super) fn variables(launch: &Launch, home: &Path) -> Vec<(&'static str, Path
 
     let chosen = chosen_by_operator(launch, home);
     let all = caches.chain(installations).chain(playwright_variables(launch, home));
-    all.filter(|(name, _)| !chosen.contains(*name)).collect()
+    all.filter(|(name, _)| !chosen.contains(*name)).chain(own_caches(launch, home)).collect()
+}
+
+/// Replaces the caches that the sandbox makes read-only.
+fn own_caches(launch: &Launch, home: &Path) -> impl Iterator<Item = (&'static str, PathBuf)> {
+    let lower_case = Some(("npm_config_cache", "")).filter(|(name, _)| std::env::var_os(name).is_some());
+    CACHES.into_iter().chain(lower_case).filter_map(|(name, path)| {
+        let shared = std::env::var_os(name).map(PathBuf::from).or_else(|| in_node_home(path.as_ref()))?;
+        let has_programs = PROGRAMS.contains(&name) && shared.exists();
+        (launch.sandbox.as_ref()?.is_read_only(&shared) && !has_programs)
+            .then(|| (name, home.join(OWN_DOWNLOADS).join(name.to_ascii_lowercase())))
+    })
 }
 
 /// Moves what Playwright's server would write to shared directories into `home`.

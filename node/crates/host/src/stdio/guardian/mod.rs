@@ -16,7 +16,7 @@ mod spawn;
 mod warden;
 pub mod wire;
 
-pub(super) use directories::temporary_path;
+pub(super) use directories::{ChildDirectories, create as create_dir, temporary_path};
 pub(super) use wire::{END_SESSION, SpawnRequest, WardenReport, send_descriptors};
 
 use nix::poll::PollTimeout;

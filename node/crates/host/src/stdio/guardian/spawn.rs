@@ -26,7 +26,7 @@ pub(super) fn spawn(
     [stdin, stdout, stderr]: [OwnedFd; 3],
     dirs: &mut ChildDirectories,
 ) -> io::Result<Pid> {
-    let SpawnRequest { launch, folder, open_files, .. } = request;
+    let SpawnRequest { launch, installed, folder, open_files, .. } = request;
     if let Some(open_files) = *open_files {
         let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
         setrlimit(Resource::RLIMIT_NOFILE, open_files.min(hard), hard)?;
@@ -41,7 +41,7 @@ pub(super) fn spawn(
         dirs.lock_shared(folder)?;
     }
 
-    let mut command = Command::new(&launch.program);
+    let mut command = Command::new(installed.as_ref().map_or(&launch.program, |installed| &installed.name));
     for name in launch.withheld.iter().map(String::as_str).chain([sys::SYSTEM_ENV_VAR]) {
         command.env_remove(name);
     }
@@ -56,7 +56,16 @@ pub(super) fn spawn(
     let broker = separate(&mut command, request, dirs)
         .inspect_err(|error| log(&format!("can't set up a child's directories or sandbox: {error}")))?;
 
-    command.args(&launch.arguments).envs(&launch.env).process_group(0);
+    command.args(
+        launch.arguments.iter().skip(installed.as_ref().map_or(0, |installed| installed.arguments_start)),
+    );
+    command.envs(&launch.env).process_group(0);
+    if let Some(installed) = installed {
+        let path = launch.env.get("PATH").map(Into::into).or_else(|| std::env::var_os("PATH"));
+        let rest = std::env::split_paths(path.as_deref().unwrap_or("/bin:/usr/bin".as_ref()));
+        let dirs = [installed.bin.clone()].into_iter().chain(rest);
+        command.env("PATH", std::env::join_paths(dirs).map_err(io::Error::other)?);
+    }
     command.stdin(stdin).stdout(stdout).stderr(stderr);
     sys::current().kill_with_parent(&mut command);
 
@@ -114,8 +123,11 @@ fn separate(
     command.env("TMPDIR", short_path);
     let mut own_dirs: Vec<_> = folder.iter().cloned().chain([temporary.clone()]).collect();
 
-    if launch.sandbox.is_some() {
-        own_dirs.extend(create_shared_paths(request, state_dir, &own_dirs));
+    let mut sandbox = launch.sandbox.clone();
+    if let Some(sandbox) = &mut sandbox {
+        for path in create_shared_paths(request, state_dir, &own_dirs) {
+            if sandbox.is_read_only(&path) { sandbox.readable.push(path) } else { own_dirs.push(path) }
+        }
     }
     let mut home_dir = given_home(launch);
     if let Some(plan) = home {
@@ -128,7 +140,7 @@ fn separate(
         // A caller may have chosen the `HOME` in `env`, so only the confined server may create that directory.
         set_working_dir(command, &home_dir.filter(|dir| dir.is_dir()).unwrap_or(temporary))?;
     }
-    launch.sandbox.as_ref().map_or(Ok(None), |sandbox| sys::current().confine(command, sandbox, &own_dirs))
+    sandbox.map_or(Ok(None), |sandbox| sys::current().confine(command, &sandbox, &own_dirs))
 }
 
 /// Returns the home that the route or the node provides.

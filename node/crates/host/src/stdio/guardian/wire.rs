@@ -6,6 +6,7 @@
 //! On the control socket the node sends one [`SpawnRequest`] and later [`END_SESSION`]; EOF means that the node is
 //! gone. The warden sends [`WardenReport`]s, and closes the socket when no process is left.
 
+use crate::stdio::packages::InstalledProgram;
 use nix::cmsg_space;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
@@ -27,9 +28,10 @@ const REQUEST_LEN_MAX: u32 = 12 * 1024 * 1024;
 pub(in super::super) const END_SESSION: u8 = 0;
 
 /// Describes the child process that a warden is to start.
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SpawnRequest {
     pub(in super::super) launch: Launch,
+    pub(in super::super) installed: Option<InstalledProgram>,
     /// The state folder. The warden holds a shared lock on it until no process is left.
     pub(in super::super) folder: Option<PathBuf>,
     pub(in super::super) home: Option<HomePlan>,
@@ -170,8 +172,12 @@ mod tests {
             ..Launch::default()
         };
 
-        let request =
-            SpawnRequest { launch, folder: Some("/state".into()), home: None, open_files: Some(1_024) };
+        let request = SpawnRequest {
+            launch,
+            folder: Some("/state".into()),
+            open_files: Some(1_024),
+            ..Default::default()
+        };
         let sent = request.to_bytes().expect("a short request");
         assert_eq!(SpawnRequest::read(&sent[..]).expect("a valid request"), request);
         assert!(SpawnRequest::read(&sent[..sent.len() - 1]).is_err(), "a truncated request is invalid");
@@ -187,7 +193,7 @@ mod tests {
     fn rejects_oversized_spawn_request() {
         let arguments = vec!["\0".repeat(REQUEST_LEN_MAX as usize / 6)];
         let launch = Launch { arguments, ..Launch::default() };
-        let request = SpawnRequest { launch, folder: None, home: None, open_files: None };
+        let request = SpawnRequest { launch, ..Default::default() };
         let error = request.to_bytes().expect_err("too long");
         assert_eq!(error.kind(), io::ErrorKind::ArgumentListTooLong);
     }

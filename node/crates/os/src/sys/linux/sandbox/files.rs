@@ -5,6 +5,7 @@
 //! [broker](super::broker) makes up for that in `/etc`.
 
 use super::hidden::{HiddenPaths, Inode, inode, with_real_parent};
+use crate::sys::Sandbox;
 use landlock::{
     ABI, Access, AccessFs, BitFlags, PathBeneath, Ruleset, RulesetAttr, RulesetCreated, RulesetCreatedAttr,
     Scope,
@@ -26,31 +27,58 @@ pub(super) struct AllowedFiles {
     pub(super) paths: HashSet<PathBuf>,
 }
 
-/// Builds the file system ruleset. The trees in `own` are allowed even inside `state_dir`.
+/// Builds the file system ruleset. The trees in `own` and `readable` are allowed even inside `state_dir`.
 pub(super) fn build_ruleset(
     hidden: &HiddenPaths,
     own: &[PathBuf],
+    readable: &[PathBuf],
 ) -> io::Result<(RulesetCreated, AllowedFiles)> {
     let ruleset = Ruleset::default().handle_access(AccessFs::from_all(VERSION));
     // The library skips what the kernel lacks, such as signal scoping before Linux 6.12.
     let ruleset =
         ruleset.and_then(|ruleset| ruleset.scope(Scope::Signal)?.create()).map_err(io::Error::other)?;
-    let mut rules = RulesetBuilder { ruleset, hidden, allowed: AllowedFiles::default() };
-    rules.allow(Path::new("/"))?;
-    for path in own {
-        // Don't follow a final symlink, which another child could have created.
-        rules.allow(&with_real_parent(path).unwrap_or_default())?;
-    }
+    let mut rules = RulesetBuilder::new(ruleset, hidden, AccessFs::from_all(VERSION), own)?;
+    rules.access = AccessFs::from_read(VERSION);
+    rules.allow_each(readable)?;
     Ok((rules.ruleset, rules.allowed))
+}
+
+/// Builds a further layer, which denies writes to the read-only trees in the same way.
+pub(super) fn build_write_ruleset(sandbox: &Sandbox, own: &[PathBuf]) -> io::Result<RulesetCreated> {
+    let access = AccessFs::from_write(VERSION);
+    let read_only = HiddenPaths::resolve(&Sandbox { files: sandbox.read_only.clone(), ..sandbox.clone() })?;
+    let ruleset =
+        Ruleset::default().handle_access(access).and_then(Ruleset::create).map_err(io::Error::other)?;
+    Ok(RulesetBuilder::new(ruleset, &read_only, access, &[own, &sandbox.writable].concat())?.ruleset)
 }
 
 struct RulesetBuilder<'a> {
     ruleset: RulesetCreated,
     hidden: &'a HiddenPaths,
+    /// What the next rules allow.
+    access: BitFlags<AccessFs>,
     allowed: AllowedFiles,
 }
 
-impl RulesetBuilder<'_> {
+impl<'a> RulesetBuilder<'a> {
+    /// Allows `access` to all that is not hidden, and to the `exceptions` within hidden trees.
+    fn new(
+        ruleset: RulesetCreated,
+        hidden: &'a HiddenPaths,
+        access: BitFlags<AccessFs>,
+        exceptions: &[PathBuf],
+    ) -> io::Result<Self> {
+        let mut rules = Self { ruleset, hidden, access, allowed: AllowedFiles::default() };
+        rules.allow(Path::new("/"))?;
+        rules.allow_each(exceptions)?;
+        Ok(rules)
+    }
+
+    /// Follows no final symlink, which another child could have created.
+    fn allow_each(&mut self, paths: &[PathBuf]) -> io::Result<()> {
+        paths.iter().try_for_each(|path| self.allow(&with_real_parent(path).unwrap_or_default()))
+    }
+
     /// Allows everything at and below `path` that is not hidden. Paths that can't be opened stay denied.
     fn allow(&mut self, path: &Path) -> io::Result<()> {
         if self.hidden.contains(path) {
@@ -67,7 +95,7 @@ impl RulesetBuilder<'_> {
             self.allowed.inodes.insert(inode(&metadata));
             self.allowed.paths.insert(path.to_owned());
             let access = if metadata.is_dir() { AccessFs::from_all } else { AccessFs::from_file };
-            return self.add(file, access(VERSION));
+            return self.add(file, access(VERSION) & self.access);
         }
 
         // Entries that lead to hidden paths are known even if the directory can't be listed.
@@ -78,7 +106,7 @@ impl RulesetBuilder<'_> {
         }
 
         // `ReadDir` is inherited, so above `state_dir` it would reveal other callers' file names.
-        if !self.hidden.state_dir.starts_with(path) {
+        if !self.hidden.state_dir.starts_with(path) && self.access.contains(AccessFs::ReadDir) {
             self.add(file, AccessFs::ReadDir.into())?;
         }
         entries.extend(fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path()));

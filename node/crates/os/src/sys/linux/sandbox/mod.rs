@@ -48,8 +48,11 @@ pub(super) fn confine(
     own: &[PathBuf],
 ) -> io::Result<Option<FileBroker>> {
     let hidden = HiddenPaths::resolve(sandbox)?;
-    let (file_rules, allowed) = files::build_ruleset(&hidden, own)?;
+    let (file_rules, allowed) = files::build_ruleset(&hidden, own, &sandbox.readable)?;
     let mut layers = vec![file_rules];
+    if !sandbox.read_only.is_empty() {
+        layers.push(files::build_write_ruleset(sandbox, own)?);
+    }
     if landlock_support().map_err(io::Error::other)?.denies_ports {
         // The large ruleset comes last, because the kernel copies all earlier rules for each layer.
         layers.push(network::ruleset(sandbox.admin_port)?);

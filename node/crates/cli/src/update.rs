@@ -1,0 +1,94 @@
+//! `ringway update`: writes the newest versions of packages into a configuration file.
+
+use crate::runtime::CliError;
+use crate::table;
+use crate::versions::{exact_version, is_newer, look_up_all};
+use anyhow::{Context, ensure};
+use clap::Args;
+use ringway_config::{WrittenPackage, rewrite_versions, without_login, written_packages};
+use ringway_text::{decode_text, escape_unprintable};
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, Args)]
+pub(crate) struct UpdateArgs {
+    /// The TOML configuration file
+    file: PathBuf,
+    /// Update only these routes, such as /memory
+    routes: Vec<String>,
+    /// Show the newer versions, and leave the file as it is
+    #[arg(long)]
+    dry_run: bool,
+}
+
+pub(super) fn run(UpdateArgs { file, routes, dry_run }: &UpdateArgs) -> Result<(), CliError> {
+    let invalid = |error: &dyn std::fmt::Display| CliError::usage(format!("{}: {error}", file.display()));
+    let bytes = fs::read(file).map_err(|error| invalid(&error))?;
+    let text = decode_text(&bytes).map_err(|error| invalid(&error))?;
+    let packages = written_packages(text, file.parent().unwrap_or(file))
+        .map_err(|error| invalid(&format!("{}; `ringway check` shows the line", error.message())))?;
+
+    let is_at =
+        |written: &WrittenPackage, path: &str| written.route.trim_matches('/') == path.trim_matches('/');
+    if let Some(path) = routes.iter().find(|path| !packages.iter().any(|written| is_at(written, path))) {
+        return Err(invalid(&format!("{path} is not a route with a package of npx or uvx")));
+    }
+    let chosen = packages.iter().filter(|it| routes.is_empty() || routes.iter().any(|path| is_at(it, path)));
+    let (fixed, chosen): (Vec<_>, Vec<_>) =
+        chosen.partition(|it| it.place.is_none() || it.package.split(&it.spec).is_none());
+
+    let (mut changes, mut has_failed) = (Vec::new(), false);
+    for (written, found) in look_up_all(chosen)? {
+        let spec = without_login(&written.spec.text);
+        has_failed |= found.is_err();
+        match found {
+            Ok(newest)
+                if exact_version(&written.package, &written.spec)
+                    .is_none_or(|old| is_newer(&newest, old)) =>
+            {
+                print(&format!("{}: {spec} -> {newest}", written.route));
+                changes.push((written, newest));
+            }
+            Ok(_) => print(&format!("{}: {spec} is up to date", written.route)),
+            Err(error) => print(&format!("{}: {spec}: {error:#}", written.route)),
+        }
+    }
+    for written in fixed {
+        print(&format!("{}: skipped, because a URL, a file or a reference names its package", written.route));
+    }
+
+    if changes.is_empty() || *dry_run {
+        print(&format!("{} is unchanged", file.display()));
+    } else {
+        let byte_order_mark = &bytes[..bytes.len() - text.len()];
+        let content = [byte_order_mark, rewrite_versions(text, &changes).as_bytes()].concat();
+        replace(file, &bytes, &content).with_context(|| format!("can't write {}", file.display()))?;
+        print(&format!("wrote {} to {}", table::count(changes.len(), "version"), file.display()));
+    }
+    if has_failed { Err(CliError::Reported) } else { Ok(()) }
+}
+
+fn print(line: &str) {
+    table::print_line(&escape_unprintable(line));
+}
+
+/// Replaces the content in one step, since a node may be watching. Keeps the owner, the permissions and any symlink.
+fn replace(file: &Path, old: &[u8], new: &[u8]) -> anyhow::Result<()> {
+    let file = file.canonicalize()?;
+    ensure!(fs::read(&file)? == old, "it has changed meanwhile");
+    let metadata = file.metadata()?;
+    // A sandbox hides this name too.
+    let mut staged = file.clone().into_os_string();
+    staged.push(format!(".{}", std::process::id()));
+    let mut output = File::options().write(true).create_new(true).mode(0o600).open(&staged)?;
+    let mut write = || {
+        output.write_all(new)?;
+        fchown(&output, Some(metadata.uid()), Some(metadata.gid()))?;
+        output.set_permissions(metadata.permissions())?;
+        output.sync_all()?;
+        fs::rename(&staged, &file)
+    };
+    Ok(write().inspect_err(|_| _ = fs::remove_file(&staged))?)
+}

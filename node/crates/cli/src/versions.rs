@@ -1,0 +1,124 @@
+//! Asks the user's own `npm` or `uv` for the version of a package. Runs none of the package's code.
+
+use crate::runtime::{CliError, build_runtime};
+use crate::timers::LOOKUP_TIME;
+use anyhow::{Context, ensure};
+use futures_util::{StreamExt, stream};
+use ringway_config::{Manager, Package, Spec, WrittenPackage, without_login};
+use serde_json::Value;
+use std::io::Write;
+use tokio::process::Command;
+
+const CONCURRENT_MAX: usize = 8;
+
+type Lookup<'a> = (&'a WrittenPackage, anyhow::Result<String>);
+
+/// Returns the version that a spec names, unless it has none, a tag or a range.
+pub(super) fn exact_version<'a>(package: &Package, spec: &'a Spec) -> Option<&'a str> {
+    let version = package.split(spec)?.1.trim_start_matches(['@', '=', 'v', ' ']);
+    let is_whole = package.manager == Manager::Uv || numbers(version).len() == 3;
+    (is_version(version) && is_whole).then_some(version)
+}
+
+/// A final release is newer than its pre-releases.
+pub(super) fn is_newer(version: &str, than: &str) -> bool {
+    version != than && numbers(version) >= numbers(than)
+}
+
+fn is_version(text: &str) -> bool {
+    text.starts_with(|c: char| c.is_ascii_digit())
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || ".-+!".contains(c))
+}
+
+fn numbers(version: &str) -> Vec<u64> {
+    let release = version.split(|c: char| !c.is_ascii_digit() && c != '.').next().unwrap_or_default();
+    release.split('.').map_while(|part| part.parse().ok()).collect()
+}
+
+/// Finds the newest version of each package, within its tag or range if it has one.
+pub(super) fn look_up_all(packages: Vec<&WrittenPackage>) -> Result<Vec<Lookup<'_>>, CliError> {
+    let lookups = stream::iter(packages).map(|it| async move { (it, look_up(&it.package, &it.spec).await) });
+    Ok(build_runtime()?.block_on(lookups.buffered(CONCURRENT_MAX).collect()))
+}
+
+async fn look_up(package: &Package, spec: &Spec) -> anyhow::Result<String> {
+    let (name, range) = package.split(spec).context("it comes from no registry")?;
+    let range = if exact_version(package, spec).is_some() || range == "@latest" { "" } else { range };
+    let mut command = Command::new(&package.tool);
+    // As for an installation, only an `.npmrc` of the working directory counts.
+    let project = package.project_settings().and(package.project_dir.as_deref());
+    command.envs(&package.variables).current_dir(project.unwrap_or("/".as_ref())).kill_on_drop(true);
+
+    let version = match package.manager {
+        Manager::Npm => {
+            command.args(["view", "--json", "--prefer-online", "--fetch-retries=0"]).args(&package.options);
+            let output = run(command.args(["--", &format!("{name}{range}"), "version"]), package).await?;
+            let found: Value = serde_json::from_str(&output).unwrap_or_default();
+            let versions = found.as_array().into_iter().flatten().chain([&found]).filter_map(Value::as_str);
+            versions.max_by_key(|version| numbers(version)).map(str::to_owned)
+        }
+        Manager::Uv => {
+            let (input, mut requirement) = std::io::pipe()?;
+            ensure!(spec.text.len() < 1_024, "its name is too long");
+            writeln!(requirement, "{name}{range}")?;
+            drop(requirement);
+            command.args([
+                "pip",
+                "compile",
+                "-",
+                "--no-deps",
+                "--only-binary=:all:",
+                "--no-header",
+                "--color=never",
+            ]);
+            let options = package
+                .options
+                .iter()
+                .filter(|option| !option.starts_with("--with") && *option != "--no-build");
+            let output = run(command.args(options).env("UV_NO_CACHE", "1").stdin(input), package).await?;
+            output.split_whitespace().find_map(|word| Some(word.split_once("==")?.1.to_owned()))
+        }
+    };
+    version.filter(|version| is_version(version)).context("the registry has no such version")
+}
+
+async fn run(command: &mut Command, Package { manager, .. }: &Package) -> anyhow::Result<String> {
+    let output = tokio::time::timeout(LOOKUP_TIME, command.output())
+        .await
+        .ok()
+        .context("the registry does not answer")?;
+    let output = output.with_context(|| format!("can't run {manager}"))?;
+    let stderr = without_login(&String::from_utf8_lossy(&output.stderr)).replace("npm error ", "");
+    let cause =
+        Vec::from_iter(stderr.lines().map(str::trim).filter(|line| !line.contains("warn")).take(3)).join(" ");
+    ensure!(output.status.success(), "{manager} failed: {cause}");
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_whole_version_is_exact() {
+        for (launcher, spec, expected) in [
+            ("npx", "@a/b@1.2.3-rc.1", Some("1.2.3-rc.1")),
+            ("npx", "a@1.2", None),
+            ("npx", "a@1.2.x", None),
+            ("npx", "a@next", None),
+            ("uvx", "a@1.2", Some("1.2")),
+            ("uvx", "a==1.*", None),
+            ("uvx", "a>=1", None),
+        ] {
+            let text = format!("[[route]]\ncommand = ['/absent/{launcher}', '{spec}']");
+            let written = ringway_config::written_packages(&text, "".as_ref()).expect("TOML").remove(0);
+            assert_eq!(exact_version(&written.package, &written.spec), expected, "{spec}");
+        }
+    }
+
+    #[test]
+    fn update_never_goes_back() {
+        assert!(is_newer("1.10.0", "1.9.0") && is_newer("2.0.0", "2.0.0-rc.1"));
+        assert!(!is_newer("1.9.0", "2.0.0rc1") && !is_newer("1.0", "1.0"));
+    }
+}

@@ -1,0 +1,129 @@
+use super::*;
+use crate::{Flags, load};
+use proptest::prelude::*;
+
+fn parse(line: &str) -> Result<Package, AsWritten> {
+    let mut words = line.split(' ');
+    let program = words.next().expect("a program");
+    forms::parse(program, &Vec::from_iter(words.map(|word| (word != "?").then(|| word.to_owned()))))
+}
+
+#[test]
+fn understands_the_published_forms() {
+    for (line, specs, options, executable, arguments_start) in [
+        ("npx -y @a/b -y ?", "@a/b", "", None, 2),
+        ("/opt/bin/npx --yes -- b@latest", "b@latest", "", None, 3),
+        (
+            "npx --registry https://r --package=a@1 -p b run x",
+            "a@1 b",
+            "--registry=https://r",
+            Some("run"),
+            6,
+        ),
+        ("npx github:a/b#v1", "github:a/b#v1", "", None, 1),
+        ("npx file:/a/b.tgz", "file:/a/b.tgz", "", None, 1),
+        ("uvx a.b-c[x,y]@1.2 --with z", "a.b-c[x,y]@1.2", "", Some("a.b-c"), 1),
+        ("uvx -p 3.12 --with mcp<2 a==1", "a==1", "--python=3.12 --with=mcp<2", Some("a"), 5),
+        ("uv tool run --from git+https://h/a@v1 b", "git+https://h/a@v1", "", Some("b"), 5),
+        ("uvx git+https://h/a", "git+https://h/a", "", None, 1),
+        ("uvx python-lsp", "python-lsp", "", Some("python-lsp"), 1),
+    ] {
+        let package = parse(line).expect(line);
+        let found = Vec::from_iter(package.specs.iter().map(|spec| &*spec.text)).join(" ");
+        assert_eq!(
+            (&*found, &*package.options.join(" "), package.executable.as_deref(), package.arguments_start),
+            (specs, options, executable, arguments_start),
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn other_forms_run_as_written() {
+    for (line, reason) in [
+        ("npx --node-options=s3cret a", AsWritten::Option("--node-options".into())),
+        ("npx --yes=false a", AsWritten::Option("--yes".into())),
+        ("npx -y", AsWritten::NoPackage),
+        ("uvx --with a python3.12 -m a", AsWritten::NoPackage),
+        ("uvx --from . a", AsWritten::Local),
+        ("npx /srv/project", AsWritten::Local),
+        ("npx a.tgz", AsWritten::Local),
+        ("npx ?", AsWritten::Variable),
+        ("uv run a", AsWritten::OtherLauncher),
+    ] {
+        assert_eq!(parse(line), Err(reason), "{line}");
+    }
+}
+
+#[test]
+fn identity_ignores_what_installs_nothing_else() {
+    let identity = |line| parse(line).expect(line).identity();
+    assert_eq!(
+        identity("npx --registry=https://u:old@r a"),
+        identity("npx -y --offline --registry https://u:new@r a x")
+    );
+    assert_ne!(identity("npx a"), identity("npx --registry=https://r a"));
+    // Names the installations on disk, so another value would update every unpinned route.
+    assert_eq!(identity("uvx -w b a"), r#"["uv",["--with=b","a"],null]"#);
+}
+
+#[test]
+fn edition_or_setting_decides() {
+    for (top, route, is_installed, warning) in [
+        ("", "command = ['/absent/npx', 'a']", false, false),
+        ("", "command = ['/absent/npx', 'a']\ninstall = true", true, false),
+        ("edition = '2027.1'", "command = ['/absent/uvx', 'a']", true, false),
+        ("edition = '2027.1'", "command = ['sh', '-c', 'exec npx a']", false, true),
+        ("edition = '2027.1'", "command = ['sh', '-c', 'exec npx a']\ninstall = false", false, false),
+    ] {
+        let text = format!("{top}\n[[route]]\npath = '/a'\n{route}");
+        let config = load(Some((Path::new("node.toml"), &text)), Flags::default()).expect("valid");
+        assert_eq!(config.routes[0].command().expect("a command").package.is_some(), is_installed, "{text}");
+        assert_eq!(config.warnings.concat().contains("runs as written"), warning, "{text}");
+    }
+}
+
+#[test]
+fn recognizes_credentials() {
+    let npmrc = "cache=${HOME}/c\n//r/:_authToken=${TEAM}";
+    for (name, value, expected) in [
+        ("NPM_TOKEN", "", true),
+        ("npm_config_//r/:_authToken", "", true),
+        ("UV_INDEX_TEAM_PASSWORD", "", true),
+        ("UV_INDEX", "https://u:p@r/simple", true),
+        ("TEAM", "", true),
+        ("UV_INDEX", "https://r/@team", false),
+        ("HOME", "", false),
+        ("GITHUB_TOKEN", "", false),
+    ] {
+        assert_eq!(registry::is_credential(name, value, npmrc), expected, "{name}");
+    }
+}
+
+#[test]
+fn rewrites_only_versions() {
+    let file = |[a, b, c, d]: [&str; 4]| {
+        format!(
+            "# é a\r\n[[route]]\r\ncommand = [ '/x/npx', # a\r\n \"--package={a}\", '-p', '{b}', 'a', '${{env:UNSET}}' ]\r\n\
+             [[route]]\ncommand = ['/x/uvx', '--with=e==1', '''{c}''']\n[[route]]\ncommand = ['/x/uvx', '--from', '{d}', 'd']\n\
+             [[route]]\ncommand = ['/x/npx', 'github:a/b']"
+        )
+    };
+    let text = file(["a", "@s/b@^1", "c[x]", "d>=1"]);
+    let written = written_packages(&text, Path::new("")).expect("TOML");
+    let versions = Vec::from_iter(written.iter().map(|written| (written, "2.0.0".to_owned())));
+    assert_eq!(rewrite_versions(&text, &versions), file(["a@2.0.0", "@s/b@2.0.0", "c[x]@2.0.0", "d==2.0.0"]));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..Default::default() })]
+
+    #[test]
+    fn specs_end_their_arguments(line in "(npx|uvx)( (-y|-p|--|--from|--with=|--package=)?[aé@/:=.\\[]{0,5}){0,5}") {
+        let Ok(package) = parse(&line) else { return Ok(()) };
+        for spec in &package.specs {
+            prop_assert!(line.split(' ').nth(spec.argument + 1).is_some_and(|word| word.ends_with(&spec.text)));
+            prop_assert!(package.pinned(spec, "1").is_none_or(|pinned| pinned.ends_with('1')));
+        }
+    }
+}

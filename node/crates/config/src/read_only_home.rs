@@ -1,0 +1,60 @@
+//! Keeps a sandboxed server from changing the node's home, from which other users' servers and installers read.
+
+use super::package::registry;
+use super::{ChildCommand, HOME_VARIABLES, in_node_home};
+use ringway_os::sys::Sandbox;
+use std::path::{Path, PathBuf};
+
+/// Variables that move a directory with programs out of the home.
+const CACHE_VARIABLES: [&str; 6] = [
+    "NPM_CONFIG_CACHE",
+    "npm_config_cache",
+    "UV_CACHE_DIR",
+    "UV_PYTHON_INSTALL_DIR",
+    "PLAYWRIGHT_BROWSERS_PATH",
+    "PUPPETEER_CACHE_DIR",
+];
+
+impl ChildCommand {
+    /// Makes the node's home read-only and hides its registry credentials, except for what the route names.
+    pub(super) fn protect_home(&self, sandbox: &mut Sandbox) {
+        let named = self.named_paths();
+        let is_named = |path: &Path| named.iter().any(|named| path.starts_with(named));
+
+        let home = HOME_VARIABLES.iter().filter_map(|(_, dir)| in_node_home(dir.as_ref()));
+        let caches = CACHE_VARIABLES.iter().filter_map(std::env::var_os).map(PathBuf::from);
+        // A user without a home of its own has the root directory instead.
+        let dirs = Vec::from_iter(
+            home.chain(caches).flat_map(|dir| dir.canonicalize()).filter(|dir| dir.parent().is_some()),
+        );
+        sandbox.read_only.extend(dirs.iter().filter(|dir| !is_named(dir)).cloned());
+        sandbox
+            .writable
+            .extend(named.iter().filter(|path| dirs.iter().any(|dir| path.starts_with(dir))).cloned());
+
+        if self.hides_registry_credentials() {
+            sandbox.files.extend(
+                registry::credential_files()
+                    .filter(|file| !file.canonicalize().is_ok_and(|file| is_named(&file))),
+            );
+        }
+    }
+
+    /// Returns the existing paths that the operator has written. A caller's values and state name nothing.
+    fn named_paths(&self) -> Vec<PathBuf> {
+        let mut variables = self.operator_variables();
+        variables.remove("PATH");
+        let own_arguments =
+            self.arguments.iter().skip(self.package.as_ref().map_or(0, |package| package.arguments_start));
+        let arguments = own_arguments.flat_map(|text| self.template(text).expand(None));
+        let written = arguments.chain(variables.into_values()).filter_map(|text| {
+            let (option, path) = text.split_at(text.find('/')?);
+            // The root would lift the whole rule, and is as likely the path of a URL.
+            let is_path =
+                (option.is_empty() || option.ends_with(['=', ':'])) && Path::new(path).parent().is_some();
+            is_path.then(|| PathBuf::from(path))
+        });
+        let linked = self.home.files.iter().filter_map(|file| in_node_home(file));
+        written.chain(self.fixed_working_dir()).chain(linked).flat_map(|path| path.canonicalize()).collect()
+    }
+}

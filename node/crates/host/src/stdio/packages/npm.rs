@@ -1,0 +1,98 @@
+//! Installs a package as `npx` does: as the dependency of an empty project.
+
+use super::installer::{InstallError, Installer};
+use super::store::{FILES, Receipt};
+use ringway_state::remove_tree;
+use serde_json::Value;
+use std::path::Path;
+use std::{fs, io};
+
+/// Overrides the operator's settings that would change the layout. npm's own pauses would delay an error by 70 s.
+const INSTALL: [&str; 11] = [
+    "install",
+    "--global=false",
+    "--save",
+    "--save-prod",
+    "--package-lock",
+    "--lockfile-version=3",
+    "--no-audit",
+    "--no-fund",
+    "--no-update-notifier",
+    "--fetch-retry-mintimeout=1000",
+    "--fetch-retry-maxtimeout=3000",
+];
+
+pub(super) async fn install(
+    installer: &Installer<'_>,
+    arguments: Vec<String>,
+) -> Result<Receipt, InstallError> {
+    let settings = installer.package.project_settings();
+    let create_project = move |dir: &Path| {
+        settings.map(|file| std::os::unix::fs::symlink(file, dir.join(FILES).join(".npmrc"))).transpose()?;
+        fs::write(dir.join(FILES).join("package.json"), "{}")
+    };
+    installer.on_disk(create_project).await?;
+    installer.run(installer.launch(&installer.package.tool, &INSTALL, arguments)).await?;
+
+    let (mut receipt, has_addons) = installer.on_disk(|dir| inspect(&dir.join(FILES))).await?;
+    if has_addons {
+        receipt.runtime = Some(runtime(installer).await?);
+    }
+    Ok(receipt)
+}
+
+/// Returns the version of Node.js's interface for native addons.
+pub(super) async fn runtime(installer: &Installer<'_>) -> Result<String, InstallError> {
+    let launch = installer.launch("node".as_ref(), &["--print", "process.versions.modules"], Vec::new());
+    Ok(String::from_utf8_lossy(&installer.run(launch).await?).trim().to_owned())
+}
+
+/// Describes the installation, and returns whether it has native addons.
+fn inspect(files: &Path) -> io::Result<(Receipt, bool)> {
+    let lock: Value = serde_json::from_slice(&fs::read(files.join("package-lock.json"))?)?;
+    // Servers can read the installation, and these files may have credentials.
+    for name in [".npmrc", "package.json", "package-lock.json", "node_modules/.package-lock.json"] {
+        remove_tree(&files.join(name));
+    }
+
+    let mut receipt = Receipt { bin: "node_modules/.bin".into(), ..Receipt::default() };
+    for name in keys(&lock["packages"][""]["dependencies"]) {
+        let entry = &lock["packages"][format!("node_modules/{name}")];
+        let commit =
+            entry["resolved"].as_str().and_then(|url| Some(&url[url.rfind('#')?..])).unwrap_or_default();
+        receipt
+            .packages
+            .push((name.clone(), format!("{}{commit}", entry["version"].as_str().unwrap_or_default())));
+        receipt.default_program = default_program(entry["name"].as_str().unwrap_or(name), &entry["bin"]);
+    }
+    Ok((receipt, keys(&lock["packages"]).any(|path| files.join(path).join("binding.gyp").exists())))
+}
+
+/// As documented for `npx`: the only program, or else the one that is named after the package.
+fn default_program(package: &str, programs: &Value) -> Option<String> {
+    let first = keys(programs).next()?;
+    let are_aliases = keys(programs).all(|name| programs[name] == programs[first]);
+    keys(programs).find(|name| are_aliases || package.rsplit('/').next() == Some(name)).cloned()
+}
+
+fn keys(object: &Value) -> impl Iterator<Item = &String> {
+    object.as_object().into_iter().flat_map(|object| object.keys())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn chooses_the_program_as_npx_does() {
+        for (programs, expected) in [
+            (json!({"a": "1.js", "b": "1.js"}), Some("a")),
+            (json!({"a": "1.js", "server": "2.js"}), Some("server")),
+            (json!({"a": "1.js", "b": "2.js"}), None),
+            (Value::Null, None),
+        ] {
+            assert_eq!(default_program("@team/server", &programs).as_deref(), expected);
+        }
+    }
+}

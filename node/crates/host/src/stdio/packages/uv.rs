@@ -1,0 +1,65 @@
+//! Installs a package with `uv tool install`, which takes the options of `uvx`.
+
+use super::installer::{InstallError, Installer};
+use super::store::{FILES, Receipt};
+use ringway_config::WorkingDir;
+use ringway_state::remove_tree;
+use serde_json::Value;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+use walkdir::WalkDir;
+
+/// Servers can't write bytecode. With links, whoever can write uv's cache could change the installation.
+const INSTALL: [&str; 5] = ["tool", "install", "--compile-bytecode", "--link-mode=copy", "--color=never"];
+const TOOLS: &str = "tools";
+
+pub(super) async fn install(
+    installer: &Installer<'_>,
+    arguments: Vec<String>,
+) -> Result<Receipt, InstallError> {
+    let mut launch = installer.launch(&installer.package.tool, &INSTALL, arguments);
+    let [tools, links] = [TOOLS, "bin"].map(|name| installer.files().join(name).display().to_string());
+    // Otherwise uv advises the operator to extend PATH.
+    let path =
+        launch.env.remove("PATH").or_else(|| std::env::var("PATH").ok()).unwrap_or_default() + ":" + &links;
+    launch.env.extend([
+        ("PATH".into(), path),
+        ("UV_TOOL_DIR".into(), tools),
+        ("UV_TOOL_BIN_DIR".into(), links),
+    ]);
+    // Options may have relative paths.
+    launch.cwd = installer.package.project_dir.clone().map_or(launch.cwd, WorkingDir::Path);
+    installer.run(launch).await?;
+    Ok(installer.on_disk(|dir| inspect(&dir.join(FILES))).await?)
+}
+
+/// Returns the name of the environment's interpreter, such as `python3.12`. `None` if that is gone.
+pub(super) fn runtime(bin: &Path) -> Option<String> {
+    Some(bin.join("python").canonicalize().ok()?.file_name()?.to_string_lossy().into_owned())
+}
+
+fn inspect(files: &Path) -> io::Result<Receipt> {
+    let mut entries = fs::read_dir(files.join(TOOLS))?.flatten();
+    let tool = entries.find(|entry| entry.path().join("pyvenv.cfg").exists());
+    let tool = tool.ok_or_else(|| io::Error::other("uv has created no environment"))?;
+    remove_tree(&tool.path().join("uv-receipt.toml")); // servers could read an index's credentials there
+
+    let name = tool.file_name().to_string_lossy().into_owned();
+    let bin = PathBuf::from_iter([TOOLS, &name, "bin"]);
+    let packages = vec![(name.clone(), version(&tool.path(), &name).unwrap_or_default())];
+    Ok(Receipt { packages, runtime: runtime(&files.join(&bin)), bin, default_program: Some(name) })
+}
+
+/// Reads `lib/python*/site-packages/NAME-VERSION.dist-info`.
+fn version(environment: &Path, package: &str) -> Option<String> {
+    WalkDir::new(environment.join("lib")).max_depth(3).into_iter().flatten().find_map(|entry| {
+        let (name, version) = entry.file_name().to_str()?.strip_suffix(".dist-info")?.rsplit_once('-')?;
+        name.replace(['_', '.'], "-").eq_ignore_ascii_case(package).then(|| {
+            let origin = fs::read(entry.path().join("direct_url.json")).unwrap_or_default();
+            let origin: Value = serde_json::from_slice(&origin).unwrap_or_default();
+            origin["vcs_info"]["commit_id"]
+                .as_str()
+                .map_or(version.to_owned(), |commit| format!("{version}#{commit}"))
+        })
+    })
+}

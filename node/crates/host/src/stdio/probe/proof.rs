@@ -1,0 +1,52 @@
+//! Decides whether a route's new revision works, for reloads and for `ringway check --start`.
+
+use super::process::Outcome;
+use super::{Probes, runs_only_once};
+use ringway_config::Route;
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Proof {
+    Passed,
+    /// Holds the cause, without secrets.
+    Failed(String),
+    /// The program exists, but only a client's start can tell whether it works. Holds the reason.
+    Inconclusive(String),
+}
+
+impl Probes {
+    /// Installs and starts a route's server. A failed start counts only if the `previous` revision passes the same probe,
+    /// because some servers need their caller's key or their saved files.
+    pub async fn prove(&self, route: &Route, previous: Option<&Route>) -> Proof {
+        let Some(command) = route.command() else { return Proof::Passed };
+        if let Err(cause) = self.children.prepare(&route.path, command).await {
+            return Proof::Failed(cause);
+        }
+        if runs_only_once(route) {
+            return Proof::Inconclusive("the route's server must not run twice".to_owned());
+        }
+        let cause = match self.probe_route(route).await {
+            Outcome::Started { .. } => return Proof::Passed,
+            Outcome::NoRoom => return Proof::Inconclusive("there is no room for another server".to_owned()),
+            Outcome::Failed => match self.children.health(&route.path, command).last_error() {
+                Some(error) => error.message.to_string(),
+                None => "it has not accepted initialize".to_owned(),
+            },
+        };
+
+        let needs_same_values =
+            |old: &&Route| old.command().is_some_and(|old| old.request_keys == command.request_keys);
+        let is_conclusive = match previous.filter(needs_same_values) {
+            Some(previous) => {
+                self.has_passed(previous)
+                    || matches!(self.probe_route(previous).await, Outcome::Started { .. })
+            }
+            None => !command.depends_on_caller(),
+        };
+        if is_conclusive { Proof::Failed(cause) } else { Proof::Inconclusive(cause) }
+    }
+
+    /// Waits for the next start of the route's server, and returns the cause if that fails.
+    pub async fn observe_start(&self, route: &Route) -> Option<String> {
+        self.children.health(&route.path, route.command()?).next_start().await.err()
+    }
+}

@@ -1,0 +1,154 @@
+//! Lets a route's previous revision serve until the new one has started once.
+//!
+//! Where no probe can tell, the new revision serves on trial, and the previous one returns if the first start fails.
+
+use super::reload::SUBJECT;
+use crate::timers::{PROOF_RETRY_MAX, RELOAD_RETRY};
+use ringway_config::{Route, ServedRoutes, with_kept_revisions};
+use ringway_host::Host;
+use ringway_host::stdio::probe::Proof;
+use ringway_os::file_watch::report_fault;
+use ringway_runtime::Backoff;
+use std::sync::Arc;
+use tokio::task::JoinSet;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Proving,
+    OnTrial,
+    /// Until the next reload, because each trial fails a client's request.
+    Rejected,
+}
+
+#[derive(Clone)]
+struct Change {
+    new: Arc<Route>,
+    /// The new route with the previous revision.
+    previous: Arc<Route>,
+    stage: Stage,
+}
+
+/// The changes of a configuration that are not final.
+#[derive(Clone, Default)]
+pub(super) struct Plan {
+    changes: Vec<Change>,
+    /// The route whose change has just advanced. `None` after a reload.
+    advanced: Option<Arc<Route>>,
+}
+
+impl Plan {
+    /// Returns the routes to serve.
+    pub(super) fn apply_to(&self, configured: &[Arc<Route>]) -> Vec<Arc<Route>> {
+        with_kept_revisions(configured, &self.kept())
+    }
+
+    fn kept(&self) -> Vec<Arc<Route>> {
+        let waiting = self.changes.iter().filter(|change| change.stage != Stage::OnTrial);
+        waiting.map(|change| change.previous.clone()).collect()
+    }
+}
+
+pub(crate) struct Revisions {
+    host: Arc<Host>,
+    plan: Plan,
+    /// Each yields a change and its next stage, or `None` if the change is final.
+    steps: JoinSet<(Change, Option<Stage>)>,
+}
+
+impl Revisions {
+    pub(crate) fn new(host: Arc<Host>) -> Self {
+        Self { host, plan: Plan::default(), steps: JoinSet::new() }
+    }
+
+    /// Finds the routes of a new configuration that need a proof.
+    pub(super) fn plan(&self, served: &ServedRoutes, configured: &[Arc<Route>]) -> Plan {
+        let changes = configured.iter().filter_map(|new| {
+            let continues = |it: &&Change| {
+                it.new.id == new.id && it.stage == Stage::OnTrial && new.with_revision_of(&it.new).is_none()
+            };
+            let (previous, stage) = match self.plan.changes.iter().find(continues) {
+                Some(trial) => (&trial.previous, Stage::OnTrial),
+                None => (served.configured_by_id(new.id)?, Stage::Proving),
+            };
+            Some(Change { new: new.clone(), previous: new.with_revision_of(previous)?.into(), stage })
+        });
+        Plan { changes: changes.collect(), advanced: None }
+    }
+
+    /// Begins the next steps of `plan`. Returns whether the plan completes a reload.
+    pub(super) fn adopt(&mut self, plan: Plan) -> bool {
+        let is_reload = plan.advanced.is_none();
+        if is_reload {
+            self.steps = JoinSet::new();
+        }
+        self.host.set_undecided(
+            plan.changes.iter().flat_map(|it| [it.new.clone(), it.previous.clone()]).collect(),
+        );
+        for change in
+            plan.changes.iter().filter(|it| plan.advanced.as_ref().is_none_or(|route| route.id == it.new.id))
+        {
+            let (change, host) = (change.clone(), self.host.clone());
+            self.steps.spawn(async move { (change.clone(), change.advance(&host).await) });
+        }
+        let before = std::mem::replace(&mut self.plan, plan);
+        self.plan.kept().is_empty() && (is_reload || !before.kept().is_empty())
+    }
+
+    /// Waits until a change advances, and returns the resulting plan. Cancel safe.
+    pub(super) async fn next(&mut self) -> Plan {
+        let Some(Ok((change, stage))) = self.steps.join_next().await else {
+            return std::future::pending().await;
+        };
+        let mut changes = self.plan.changes.clone();
+        changes.retain(|other| other.new.id != change.new.id);
+        changes.extend(stage.map(|stage| Change { stage, ..change.clone() }));
+        Plan { changes, advanced: Some(change.new) }
+    }
+}
+
+impl Change {
+    async fn advance(&self, host: &Host) -> Option<Stage> {
+        match self.stage {
+            Stage::Proving => self.prove(host).await,
+            Stage::OnTrial => {
+                let cause = host.probes.observe_start(&self.new).await?;
+                let is_no_better =
+                    |route| host.health(route).is_some_and(|it| it.is_failing() && !it.has_started());
+                (!is_no_better(&self.previous)).then(|| {
+                    self.report(&cause);
+                    Stage::Rejected
+                })
+            }
+            Stage::Rejected => std::future::pending().await,
+        }
+    }
+
+    async fn prove(&self, host: &Host) -> Option<Stage> {
+        let route = &self.new.path;
+        tracing::info!(route, "the previous command serves until the new one has started");
+        let (mut backoff, mut is_reported) = (Backoff::new(RELOAD_RETRY, PROOF_RETRY_MAX), false);
+        loop {
+            match host.probes.prove(&self.new, Some(&self.previous)).await {
+                Proof::Passed => return None,
+                Proof::Inconclusive(reason) => {
+                    tracing::info!(route, reason, "using the new command unless its first start fails");
+                    return Some(Stage::OnTrial);
+                }
+                Proof::Failed(_) if std::mem::replace(&mut is_reported, true) => {}
+                Proof::Failed(cause) => self.report(&cause),
+            }
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
+    }
+
+    fn report(&self, cause: &str) {
+        let cause = ringway_text::escape_unprintable(cause);
+        report_fault(
+            SUBJECT,
+            format!(
+                "{}: keeping the previous command, because the new one does not start: {cause}",
+                self.new.path
+            ),
+        );
+    }
+}
