@@ -225,8 +225,15 @@ impl Lease {
         self.probe(node, now);
         // A node that returns during a vote on its silence still ends if any witness has accepted.
         let is_judged = self.roster.peers.get(&node).is_some_and(|peer| now < peer.judged_until);
-        (now.saturating_sub(self.last_contact(node)) <= UNRESPONSIVE_AFTER && !is_judged)
-            || !self.rules.enforces(LeaseRule::SignOfLife)
+        (self.has_shown_life(node, now) && !is_judged) || !self.rules.enforces(LeaseRule::SignOfLife)
+    }
+
+    /// After a stall of this node, only an acknowledgement counts, because only its age is known.
+    fn has_shown_life(&self, node: NodeRef, now: Ms) -> bool {
+        let contact = self.last_contact(node);
+        let at =
+            if self.silence.may_be_backlog(contact) { self.own.last_acknowledged(node) } else { contact };
+        now.saturating_sub(at) <= UNRESPONSIVE_AFTER
     }
 
     /// Returns when the node's last beat arrived or its last acknowledged beat was sent, whichever is later.
@@ -336,7 +343,7 @@ impl Lease {
         self.roster.peer(node, now);
         let known = self.probed.get(&node).copied();
         self.probed.insert(node, TimeSpan::extend(known, now));
-        if known.is_none() && now.saturating_sub(self.last_contact(node)) > UNRESPONSIVE_AFTER {
+        if known.is_none() && !self.has_shown_life(node, now) {
             let digest = self.roster.succession.digest();
             self.send(node, self.own.beat(digest, now));
         }

@@ -23,6 +23,8 @@ pub(super) struct SilenceDetector {
     last_message: Ms,
     /// Silence is not evidence before this time.
     grace_until: Ms,
+    /// Until when messages may have queued up during this node's own stall.
+    backlog_until: Ms,
 }
 
 impl SilenceDetector {
@@ -33,6 +35,7 @@ impl SilenceDetector {
             last_tick: now,
             last_message: now,
             grace_until: now + STALL_GRACE,
+            backlog_until: 0,
         }
     }
 
@@ -51,8 +54,14 @@ impl SilenceDetector {
         let has_stalled = gap > STALL_THRESHOLD && self.rules.enforces(LeaseRule::ObserverGrace);
         if has_stalled {
             self.grace_until = self.grace_until.max(now + STALL_GRACE);
+            self.backlog_until = now + STALL_GRACE;
         }
         has_stalled.then_some(gap)
+    }
+
+    /// Returns whether a message that was read `at` may be as old as a stall of this node.
+    pub(super) fn may_be_backlog(&self, at: Ms) -> bool {
+        at < self.backlog_until || at > self.last_tick + STALL_THRESHOLD
     }
 
     pub(super) fn on_message(&mut self, now: Ms) {

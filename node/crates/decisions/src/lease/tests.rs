@@ -147,10 +147,25 @@ fn node_that_returns_during_a_vote_gets_no_requests_until_the_vote_ends() {
     let prepare = LeaseMessageBody::Prepare { over: node(3), ballot, ver: 1, without: Vec::new() };
     witness.handle_message(&message(2, prepare), 5_000);
     let alive_at = (5_000..9_000).step_by(100).find(|now| {
+        witness.tick(*now);
         witness.handle_message(&message(3, beat(*now)), *now);
         witness.probe_is_alive(node(3), *now)
     });
     assert_eq!(alive_at, Some(7_000));
+}
+
+#[test]
+fn beat_that_waited_through_a_stall_is_no_sign_of_life() {
+    let mut lease = Lease::new(node(1), 0, LeaseRules::ALL);
+    lease.probe(node(2), 0);
+    let alive_at = (4_000..5_000).step_by(100).find(|now| {
+        let body = LeaseMessageBody::Beat { sent: *now, digest: 0, takeover_after: None };
+        lease.handle_message(&LeaseMessage { from: node(2), to: node(1), body }, *now);
+        let is_alive = lease.probe_is_alive(node(2), *now);
+        lease.tick(*now);
+        is_alive
+    });
+    assert_eq!(alive_at, Some(4_300));
 }
 
 #[test]
