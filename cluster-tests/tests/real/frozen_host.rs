@@ -46,18 +46,17 @@ impl Setup {
             sessions.push((cluster.owner("a", &session.id).await.unwrap(), session));
         }
 
-        // Restart only one owner's servers, until gossip has told that owner that it has more than its share.
-        let count = |name: &String| sessions.iter().filter(|(owner, _)| owner == name).count();
-        let owner = cluster.names().into_iter().max_by_key(count).unwrap();
-        let url = cluster.url(&owner);
-        for _ in 0..30 {
+        // One owner's servers restart first, until gossip has told an owner that it has more than its share.
+        for first in cluster.names().into_iter().cycle().take(30) {
             marked::kill_all(&mark);
             cluster.wait_for_total("ringway_children", &[], |children| children == 0.0).await;
             sleep(WELL_AFTER).await;
-            for (_, session) in sessions.iter().filter(|(name, _)| *name == owner) {
+            sessions.sort_by_key(|(owner, _)| *owner != first);
+            for (owner, session) in &sessions {
+                let url = cluster.url(owner);
                 let process = session.call(&url, 2, "whoami", json!({})).await.unwrap();
                 let host = host_of(&cluster, &process);
-                if host != owner {
+                if host != *owner {
                     return Setup { cluster, session: session.clone(), url, host, process };
                 }
             }
