@@ -6,7 +6,7 @@ use super::{Servers, table};
 use proto::id::ClusterSecret;
 use ringway_auth::KEY_FILE_CHECKS;
 use ringway_auth::named::is_principal_of;
-use ringway_config::{self as config, Auth, Config, Flags, Route, Variables};
+use ringway_config::{self as config, Auth, Config, Flags, KeyFileChecks, Route, Variables};
 use ringway_state::Store;
 use ringway_state::names::stored_labels;
 use ringway_state::orphans::OrphanCheck;
@@ -24,12 +24,12 @@ pub(super) fn run(file: &Path, starts: bool, servers: &Servers) -> Result<(), Cl
     for name in variables.unknown_names().filter(|name| name != REQUIRE_PROGRAMS && name != PREVIOUS_CONFIG) {
         eprintln!("ringway: the environment variable {name} is not a Ringway setting");
     }
-    let config = load(file)?;
+    let config = load(file, Flags::default(), KEY_FILE_CHECKS)?;
     report(&config, &escape_unprintable(&file.display().to_string()))?;
 
     // The previous file may refer to secrets that the upgrade removes.
     let previous = std::env::var_os(PREVIOUS_CONFIG).and_then(|file| {
-        load(file.as_ref())
+        load(file.as_ref(), Flags::default(), KEY_FILE_CHECKS)
             .inspect_err(|_| {
                 print_line("warning: the previous configuration is not valid here, so changes are unknown")
             })
@@ -38,12 +38,16 @@ pub(super) fn run(file: &Path, starts: bool, servers: &Servers) -> Result<(), Cl
     if starts || previous.is_some() { (servers.prove)(&config, previous.as_ref()) } else { Ok(()) }
 }
 
-pub(super) fn load(file: &Path) -> Result<Config, CliError> {
+pub(super) fn load_to_install(file: &Path) -> Result<Config, CliError> {
+    load(file, Flags { only_installs: true, ..Flags::default() }, KeyFileChecks::NONE)
+}
+
+fn load(file: &Path, flags: Flags, checks: KeyFileChecks) -> Result<Config, CliError> {
     let shown = file.display().to_string();
     let shown = escape_unprintable(&shown);
     let text = std::fs::read(file).map_err(|error| CliError::Usage(format!("ringway: {shown}: {error}")))?;
-    let flags = Flags { variables: Variables::from_env().without_admin_url(), ..Flags::default() };
-    config::load_file(Some((file, &text)), flags, KEY_FILE_CHECKS)
+    let flags = Flags { variables: Variables::from_env().without_admin_url(), ..flags };
+    config::load_file(Some((file, &text)), flags, checks)
         .map_err(|errors| CliError::Usage(format!("{shown}: errors: {}\n{errors}", errors.0.len())))
 }
 

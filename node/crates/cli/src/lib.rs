@@ -254,7 +254,9 @@ fn run(cli: Cli, servers: &Servers) -> ExitCode {
         Command::Secret => print_new_secret(),
         Command::ApiKey { name } => api_key(&name),
         Command::Check { file, start } => check::run(&file, start, servers),
-        Command::Install { file } => check::load(&file).and_then(|config| (servers.install)(&config)),
+        Command::Install { file } => {
+            check::load_to_install(&file).and_then(|config| (servers.install)(&config))
+        }
         Command::Update(args) => update::run(&args),
         Command::Import { file, merge, offline } => import::run(&file, merge.as_deref(), offline),
         Command::Ready(args) => query::check_ready(&args),

@@ -50,33 +50,40 @@ async fn look_up(package: &Package, spec: &Spec) -> anyhow::Result<String> {
     command.envs(&package.variables).current_dir(project.unwrap_or("/".as_ref())).kill_on_drop(true);
 
     let version = match package.manager {
+        // Unlike `npm view`, this chooses as an installation does, which prefers versions for this Node.js.
         Manager::Npm => {
-            command.args(["view", "--json", "--prefer-online", "--fetch-retries=0"]).args(&package.options);
-            let output = run(command.args(["--", &format!("{name}{range}"), "version"]), package).await?;
+            command.args([
+                "pack",
+                "--dry-run",
+                "--ignore-scripts",
+                "--json",
+                "--prefer-online",
+                "--fetch-retries=0",
+            ]);
+            let output =
+                run(command.args(&package.options).args(["--", &format!("{name}{range}")]), package).await?;
             let found: Value = serde_json::from_str(&output).unwrap_or_default();
-            let versions = found.as_array().into_iter().flatten().chain([&found]).filter_map(Value::as_str);
-            versions.max_by_key(|version| numbers(version)).map(str::to_owned)
+            found.get(0).unwrap_or(&found[name])["version"].as_str().map(str::to_owned)
         }
         Manager::Uv => {
-            let (input, mut requirement) = std::io::pipe()?;
-            ensure!(spec.text.len() < 1_024, "its name is too long");
-            writeln!(requirement, "{name}{range}")?;
-            drop(requirement);
-            command.args([
-                "pip",
-                "compile",
-                "-",
-                "--no-deps",
-                "--only-binary=:all:",
-                "--no-header",
-                "--color=never",
-            ]);
-            let options = package
-                .options
-                .iter()
-                .filter(|option| !option.starts_with("--with") && *option != "--no-build");
+            let others = package.options.iter().filter_map(|option| option.strip_prefix("--with="));
+            // A URL or a path would be built, which runs its code.
+            let others = Vec::from_iter(
+                others.filter(|it| it.starts_with(char::is_alphanumeric) && !it.contains(['/', '@', '\n'])),
+            );
+            let requirements = format!("{name}{range}\n{}\n", others.join("\n"));
+            ensure!(requirements.len() < 4_096, "its name is too long");
+            let (input, mut writer) = std::io::pipe()?;
+            writer.write_all(requirements.as_bytes())?;
+            drop(writer);
+
+            command.args(["pip", "compile", "-", "--only-binary=:all:", "--no-header", "--color=never"]);
+            command.args(others.is_empty().then_some("--no-deps"));
+            let options =
+                package.options.iter().filter(|it| !it.starts_with("--with") && *it != "--no-build");
             let output = run(command.args(options).env("UV_NO_CACHE", "1").stdin(input), package).await?;
-            output.split_whitespace().find_map(|word| Some(word.split_once("==")?.1.to_owned()))
+            let name = name.split('[').next().unwrap_or(name).replace(['_', '.'], "-").to_lowercase() + "==";
+            output.split_whitespace().find_map(|word| word.strip_prefix(&name)).map(str::to_owned)
         }
     };
     version.filter(|version| is_version(version)).context("the registry has no such version")

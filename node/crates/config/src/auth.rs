@@ -23,8 +23,7 @@ pub struct KeyFileChecks {
 type CheckResult = Result<(), Box<dyn std::error::Error>>;
 
 impl KeyFileChecks {
-    pub(super) const NONE: Self =
-        Self { api_keys: |_| Ok(()), key_set: |_| Ok(()), client_secret: |_| Ok(()) };
+    pub const NONE: Self = Self { api_keys: |_| Ok(()), key_set: |_| Ok(()), client_secret: |_| Ok(()) };
 }
 
 /// An explicit `auth` setting; `auth` is `None` for "none".

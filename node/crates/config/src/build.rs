@@ -242,7 +242,7 @@ fn read_routes(
         trial.replace_api_keys(&mut routes);
     }
 
-    let mut warnings = literals.finish(defaults, errors);
+    let mut warnings = literals.finish(defaults.requires_values() && !flags.only_installs, errors);
     let support = || ringway_os::sys::current().check_sandbox();
     warnings.extend(sandbox::check_system(&routes, sandbox_required_at, admin, support, errors));
     (routes, warnings)

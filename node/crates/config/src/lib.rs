@@ -262,6 +262,8 @@ pub struct Flags {
     pub log_format: Option<LogFormat>,
     pub otlp: Option<String>,
     pub trial: Option<TrialOverrides>,
+    /// Makes a reference without a value a warning, because the build of an image has no secrets.
+    pub only_installs: bool,
     /// Environment variables override the file, and flags override both.
     pub variables: Variables,
     /// Shared by all configurations that are loaded with these flags.

@@ -1,7 +1,6 @@
 //! Finds references without a value in `command`, `env` and `upstream`. Older editions keep them as plain text, because
 //! version 0.2.0 had no references there, and passed such text on: a shell may expand `${env:NAME}` itself.
 
-use super::edition::Defaults;
 use super::private::HiddenResources;
 use super::raw::{ConfigErrors, Located, Location};
 use super::template::{self, ExpandError, Segment, ValueSource};
@@ -21,9 +20,9 @@ impl LiteralReferences {
         Self { known_files: private.snapshot().files, problems: Vec::new() }
     }
 
-    /// Reports the escaped references as errors, or returns warnings if the edition allows such references.
-    pub(super) fn finish(mut self, defaults: &Defaults, errors: &mut ConfigErrors) -> Vec<String> {
-        if defaults.requires_values() {
+    /// Reports the escaped references as errors, or returns warnings if such references are allowed.
+    pub(super) fn finish(mut self, requires_values: bool, errors: &mut ConfigErrors) -> Vec<String> {
+        if requires_values {
             // An `upstream` that is no URL without its value has been reported already.
             self.problems.retain(|problem| errors.0.iter().all(|error| error.location != problem.location));
             for Located { value, location } in self.problems.drain(..) {

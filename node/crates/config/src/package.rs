@@ -62,7 +62,7 @@ pub enum AsWritten {
     OtherLauncher,
     #[error("the option {0} is not understood")]
     Option(String),
-    #[error("it names no package")]
+    #[error("it names no package for its program")]
     NoPackage,
     #[error("it runs local code, or a package that is installed in its project or globally")]
     Local,
@@ -78,12 +78,17 @@ impl Package {
         forms::split_spec(self.manager, &spec.text)
     }
 
+    /// Returns whether an option names the package, and a later word the program.
+    pub fn names_its_program(&self) -> bool {
+        self.specs[0].argument + 1 != self.arguments_start
+    }
+
     /// Returns `spec` with an exact version, in the notation that it has.
     pub fn pinned(&self, spec: &Spec, version: &str) -> Option<String> {
         let (name, rest) = self.split(spec)?;
-        let is_command = spec.argument + 1 == self.arguments_start;
-        let uses_at =
-            self.manager == Manager::Npm || rest.starts_with('@') || (rest.is_empty() && is_command);
+        let uses_at = self.manager == Manager::Npm
+            || rest.starts_with('@')
+            || (rest.is_empty() && !self.names_its_program());
         Some(format!("{name}{}{version}", if uses_at { "@" } else { "==" }))
     }
 
@@ -144,6 +149,9 @@ impl ChildCommand {
         package.variables = self.operator_variables();
         let path = package.variables.get("PATH").map(OsString::from).or_else(|| std::env::var_os("PATH"));
         package.variables.retain(|name, _| registry::chooses_source(name));
+        if package.variables.values().any(|value| value.contains("${env:") || value.contains("${file:")) {
+            return Err(AsWritten::Variable);
+        }
         package.project_dir =
             if self.cwd.is_some() { self.fixed_working_dir() } else { std::env::current_dir().ok() };
 

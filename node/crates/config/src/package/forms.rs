@@ -59,9 +59,11 @@ pub(super) fn parse(program: &str, arguments: &[Option<String>]) -> Result<Packa
             split_spec(manager, &command.text).and_then(|(name, _)| Some(name.split('[').next()?.to_owned()))
         }
     };
-    // uv installs only packages that have programs.
+    // A version after `python` chooses the interpreter.
     let runs_python = executable.as_ref().and_then(|name| name.strip_prefix("python"));
-    if manager == Manager::Uv && runs_python.is_some_and(|rest| !rest.contains(char::is_alphabetic)) {
+    let is_bare =
+        |rest: &str| !rest.contains(char::is_alphabetic) && (specs.is_empty() || !matches!(rest, "" | "3"));
+    if manager == Manager::Uv && runs_python.is_some_and(is_bare) {
         return Err(AsWritten::NoPackage);
     }
     if specs.is_empty() {

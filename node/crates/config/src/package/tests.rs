@@ -26,6 +26,7 @@ fn understands_the_published_forms() {
         ("uvx -p 3.12 --with mcp<2 a==1", "a==1", "--python=3.12 --with=mcp<2", Some("a"), 5),
         ("uv tool run --from git+https://h/a@v1 b", "git+https://h/a@v1", "", Some("b"), 5),
         ("uvx git+https://h/a", "git+https://h/a", "", None, 1),
+        ("uvx --from a python -m a", "a", "", Some("python"), 3),
         ("uvx python-lsp", "python-lsp", "", Some("python-lsp"), 1),
     ] {
         let package = parse(line).expect(line);

@@ -262,7 +262,11 @@ impl Children {
             let child = self.start_guarded(&request).await.map_err(|error| {
                 let program = match request.installed.as_ref().zip(installation.as_ref()) {
                     Some((program, installation)) => {
-                        format!("the program {} of {installation}", program.name)
+                        format!(
+                            "the program {} of {installation}, whose programs are in {}",
+                            program.name,
+                            program.bin.display()
+                        )
                     }
                     None => command.display_program(),
                 };

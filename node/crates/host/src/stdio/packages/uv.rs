@@ -11,13 +11,39 @@ use walkdir::WalkDir;
 
 /// Servers can't write bytecode. With links, whoever can write uv's cache could change the installation.
 const INSTALL: [&str; 5] = ["tool", "install", "--compile-bytecode", "--link-mode=copy", "--color=never"];
+const RUN: [&str; 6] =
+    ["tool", "run", "--no-cache", "--compile-bytecode", "--link-mode=copy", "--color=never"];
+const COPY: &str = "import shutil, sys; shutil.copytree(sys.prefix, sys.argv[1], symlinks=True)";
 const TOOLS: &str = "tools";
 
 pub(super) async fn install(
     installer: &Installer<'_>,
     arguments: Vec<String>,
 ) -> Result<Receipt, InstallError> {
-    let mut launch = installer.launch(&installer.package.tool, &INSTALL, arguments);
+    match run(installer, &INSTALL, arguments.clone()).await {
+        // `uv tool install` refuses a package without programs of its own, which `uvx --from` accepts.
+        Err(error @ InstallError::Tool { .. }) if installer.package.names_its_program() => {
+            copy_environment(installer, arguments).await.map_err(|_| error)?;
+        }
+        outcome => outcome?,
+    }
+    Ok(installer.on_disk(|dir| inspect(&dir.join(FILES))).await?)
+}
+
+/// Keeps the environment that `uvx` would use, which is relocatable.
+async fn copy_environment(installer: &Installer<'_>, mut arguments: Vec<String>) -> Result<(), InstallError> {
+    let package = installer.package;
+    let name =
+        package.split(&package.specs[0]).and_then(|(name, _)| name.split('[').next()).unwrap_or("package");
+    let target = installer.files().join(TOOLS).join(name.replace(['_', '.'], "-"));
+    arguments.retain(|word| word != "--no-cache");
+    arguments.iter_mut().filter(|word| *word == "--").for_each(|word| *word = "--from".to_owned());
+    arguments.extend(["python", "-I", "-c", COPY, &target.to_string_lossy()].map(str::to_owned));
+    run(installer, &RUN, arguments).await
+}
+
+async fn run(installer: &Installer<'_>, fixed: &[&str], arguments: Vec<String>) -> Result<(), InstallError> {
+    let mut launch = installer.launch(&installer.package.tool, fixed, arguments);
     let [tools, links] = [TOOLS, "bin"].map(|name| installer.files().join(name).display().to_string());
     // Otherwise uv advises the operator to extend PATH.
     let path =
@@ -29,8 +55,7 @@ pub(super) async fn install(
     ]);
     // Options may have relative paths.
     launch.cwd = installer.package.project_dir.clone().map_or(launch.cwd, WorkingDir::Path);
-    installer.run(launch).await?;
-    Ok(installer.on_disk(|dir| inspect(&dir.join(FILES))).await?)
+    installer.run(launch).await.map(drop)
 }
 
 /// Returns the name of the environment's interpreter, such as `python3.12`. `None` if that is gone.

@@ -218,13 +218,10 @@ impl Entry {
             if command.package.is_some() && children.prepare(route, command).await.is_err() {
                 return Outcome::Failed;
             }
-            process::run(
-                &children,
-                &permits,
-                &launch,
-                is_member && command.package.is_none() && !command.depends_on_caller(),
-            )
-            .await
+            let reads_offer = is_member && command.package.is_none() && !command.depends_on_caller();
+            let run = || process::run(&children, &permits, &launch, reads_offer);
+            let first = run().await;
+            if matches!(first, Outcome::Started { .. }) && runs_npm(command) { run().await } else { first }
         };
         let outcome = self.removed.run_until_cancelled(probing).await;
         self.findings.send_modify(|findings| {
@@ -235,6 +232,14 @@ impl Entry {
             (findings.is_probing, findings.is_checked, findings.latest) = (false, true, outcome);
         });
     }
+}
+
+/// While its registry answers with 5xx, npm starts a cached package once, and caches the error. Only a second probe
+/// shows what a client would get.
+fn runs_npm(command: &ChildCommand) -> bool {
+    let texts = command.arguments.iter().chain([&command.program]);
+    command.package.is_none()
+        && texts.flat_map(|text| text.split([' ', '/'])).any(|word| matches!(word, "npx" | "npm"))
 }
 
 fn runs_only_once(route: &Route) -> bool {
