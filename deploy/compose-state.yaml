@@ -32,7 +32,7 @@ x-node: &node
   ports:
     - "8080"
   read_only: true
-  tmpfs: ["/tmp:exec,mode=1777"]      # npx installs the server here
+  tmpfs: ["/tmp:exec,mode=1777"]      # for npm's cache
   stop_grace_period: ${DRAIN_MINUTES:-1}m10s
 
 services:

@@ -38,7 +38,7 @@ secret:
 # Checks before an upgrade. If one fails, nothing is changed.
 check:
   config: true            # `ringway check` in the new image; also before a rollback
-  programs: true          # that check also fails if the new image lacks a route's program
+  programs: true          # that check also fails if the new image lacks a route's program, or a changed command does not start
   upstreams: true         # new upstreams in this namespace exist and have the port
   state: true             # the upgrade leaves a pod or a volume that keeps the state
   connect: false          # every upstream URL answers an HTTP request

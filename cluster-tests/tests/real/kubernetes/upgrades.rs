@@ -325,3 +325,30 @@ async fn check_pod_is_rejected_like_the_nodes() {
         release.run("kubectl delete jobs --all").await;
     }
 }
+
+#[tokio::test]
+#[ignore = "needs Helm and Kubernetes"]
+async fn check_pod_gets_the_previous_commands() {
+    let server = ApiServer::start().await;
+    let release = server.release("commands").await;
+    let config = |program| format!("[[route]]\npath = '/a'\ncommand = ['{program}']");
+    release.upgrade("", json!({ "config": config("old") })).await;
+    let mut upgrade = release.command("helm upgrade ringway --timeout 1s");
+    assert!(
+        !upgrade
+            .arg(format!("--set-literal=config={}", config("new")))
+            .arg(chart())
+            .output()
+            .await
+            .unwrap()
+            .status
+            .success()
+    );
+
+    let job = &release.get("jobs").await["items"][0]["spec"];
+    let pod = &job["template"];
+    assert!(pod["metadata"]["annotations"]["ringway/previous"].as_str().unwrap().contains(&config("old")));
+    assert_eq!(pod["spec"].to_string().matches("previous.toml").count(), 2, "{pod}");
+    assert_eq!(pod["spec"]["containers"][0]["resources"]["limits"]["memory"], "1Gi");
+    stdout_of(release.try_create_pod(job).await);
+}

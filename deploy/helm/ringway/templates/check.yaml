@@ -78,6 +78,28 @@ spec:
 {{- toJson $raised }}
 {{- end }}
 
+{{/* Takes (root, pod), and makes the pod probe changed commands. A server may need a sidecar, which this pod lacks. */}}
+{{- define "ringway.addProbes" -}}
+{{- $root := first . }}
+{{- $pod := last . }}
+{{- $previous := dig "data" "node.toml" "" (include "ringway.live" $root | fromJson).configMap }}
+{{- $hasCommands := (include "ringway.memoryMi" $root | fromJson).request }}
+{{- if and $previous $hasCommands (ne $previous (include "ringway.configFile" $root)) (not $root.Values.sidecars) }}
+  {{- $_ := set $pod.metadata.annotations "ringway/previous" $previous }}
+  {{- $files := (last $pod.spec.volumes).downwardAPI }}
+  {{- $file := dict "path" "previous.toml" "fieldRef" (dict "fieldPath" "metadata.annotations['ringway/previous']") }}
+  {{- $_ := set $files "items" (append $files.items $file) }}
+  {{- $check := first $pod.spec.containers }}
+  {{- $_ := set $check "env" (append $check.env (dict "name" "RINGWAY_PREVIOUS_CONFIG" "value" "/etc/ringway/previous.toml")) }}
+
+  {{- /* The namespace admits the nodes' limits. One server runs at a time. */}}
+  {{- $resources := include "ringway.resources" $root | fromYaml }}
+  {{- $limits := pick ($resources.limits | default dict) "cpu" "memory" }}
+  {{- if gt (include "ringway.memoryBytes" (list $resources "limits") | float64) 1073741824.0 }}{{ $_ := set $limits "memory" "1Gi" }}{{ end }}
+  {{- $_ := set $check.resources "limits" $limits }}
+{{- end }}
+{{- end }}
+
 {{- $pods := dict }}
 {{- if or (dig "config" true (.Values.check | default dict)) (.Values.check).connect }}
   {{- $pod := include "ringway.checkPod" . }}
@@ -85,6 +107,7 @@ spec:
   {{- $check := first $upgrade.spec.containers }}
   {{- if and (eq $check.name "config") (dig "programs" true (.Values.check | default dict)) }}
     {{- $_ := set $check "env" (append $check.env (dict "name" "RINGWAY_REQUIRE_PROGRAMS" "value" "true")) }}
+    {{- include "ringway.addProbes" (list . $upgrade) }}
   {{- end }}
   {{- if and (dig "config" true (.Values.check | default dict)) (include "ringway.hasCluster" .) }}
     {{- $_ := mergeOverwrite $check.resources.limits (include "ringway.raisedLimits" . | fromJson) }}
