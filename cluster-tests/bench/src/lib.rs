@@ -41,7 +41,9 @@ mod stage;
 mod state;
 pub mod steady;
 mod streams;
+mod supergateway;
 mod users;
+pub mod waking;
 
 use std::path::{Path, PathBuf};
 use std::pin::Pin;

@@ -79,6 +79,14 @@ enum Command {
         #[arg(long, value_name = "DIR")]
         save: Option<PathBuf>,
     },
+    /// Time the waking of real servers by their npx and uvx lines; needs npm, uv and their registries
+    Waking {
+        #[arg(long, value_name = "COUNT", default_value_t = 15, value_parser = at_least_one)]
+        rounds: usize,
+        /// Directory for bench.json and bench.md [default: target/bench-waking]
+        #[arg(long, value_name = "DIR")]
+        save: Option<PathBuf>,
+    },
     /// Count the instructions and allocations of a local and a forwarded call; needs valgrind
     Instructions {
         /// Directory for bench.json, bench.md and the callgrind profiles [default: target/bench-instructions]
@@ -103,6 +111,9 @@ enum Command {
     /// Run the stdio server of `crowd`
     #[command(hide = true)]
     CrowdServer,
+    /// Run the stdio server of `waking`
+    #[command(hide = true)]
+    LightServer,
 }
 
 fn main() -> ExitCode {
@@ -144,6 +155,11 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
             let dir = save.unwrap_or_else(|| places::target().join("bench-recovery"));
             current_thread()?.block_on(Box::pin(bench::recovery::run(states, &dir)))
         }
+        Command::Waking { rounds, save } => {
+            let dir = save.unwrap_or_else(|| places::target().join("bench-waking"));
+            current_thread()?.block_on(Box::pin(bench::waking::run(rounds, &dir)))
+        }
+        Command::LightServer => bench::crowd::server::run_light(),
         Command::CrowdServer => bench::crowd::server::run_stand_in(),
         Command::Instructions { save } => {
             let dir = save.unwrap_or_else(|| places::target().join("bench-instructions"));

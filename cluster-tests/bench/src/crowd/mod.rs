@@ -7,7 +7,7 @@ mod cgroups;
 mod fleet;
 mod journal;
 pub mod server;
-mod users;
+pub(crate) mod users;
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -48,7 +48,7 @@ pub struct Options {
     /// Time for which the killed node stays down, and for which a balance must last
     #[arg(long, value_name = "SECONDS", default_value_t = 15)]
     hold_s: u64,
-    /// Run the official server-memory instead of a stand-in of 50 MiB; needs .ci/prepare
+    /// Run the official server-memory by npx instead of a stand-in of 50 MiB; needs .ci/prepare and a registry
     #[arg(long)]
     server_memory: bool,
     /// Import the first states, which is faster than a visit by each user
@@ -58,12 +58,16 @@ pub struct Options {
 
 /// Runs the benchmark, then prints the report and saves it in `dir`.
 pub async fn run(options: &Options, dir: &Path) -> anyhow::Result<()> {
+    let server = if options.server_memory { Server::official()? } else { Server::stand_in()? };
+    Box::pin(run_with(server, options, dir)).await
+}
+
+async fn run_with(server: Server, options: &Options, dir: &Path) -> anyhow::Result<()> {
     ensure!(options.users >= 2 * options.active, "--users must be at least twice --active");
     let bench = Bench::new(Size::FULL).await?;
     let began = Instant::now();
     let mut run_info = RunInfo::capture(builds::programs(&bench).await?);
 
-    let server = if options.server_memory { Server::official()? } else { Server::stand_in()? };
     let keys = places::scratch_file("api-keys", users::key_file(options.users))?;
     let config = format!("edition = \"2027\"\nauth = {{ api_keys = {keys:?} }}\n{}", server.route());
     let mut fleet = Fleet::start(&config, options.node_mib).await?;
@@ -184,6 +188,8 @@ mod tests {
             import: false,
         };
         let dir = places::scratch(CASE).expect("a directory");
-        Box::pin(run(&options, &dir)).await.expect("the invariants hold");
+        let mut server = Server::official().expect("prepared");
+        server.package = None; // tests reach no registry
+        Box::pin(run_with(server, &options, &dir)).await.expect("the invariants hold");
     }
 }

@@ -14,10 +14,11 @@ use tokio::process::Command;
 use cluster_tests::real::route::Route;
 use cluster_tests::real::{mcp, prepared};
 
+pub(crate) const PACKAGE: &str = "@modelcontextprotocol/server-memory";
 /// Holds one JSON entity per line.
 pub(crate) const FILE: &str = "graph.jsonl";
 pub(crate) const READ_TOOL: &str = "read_graph";
-pub(super) const WRITE_TOOL: &str = "create_entities";
+pub(crate) const WRITE_TOOL: &str = "create_entities";
 
 const FILE_VARIABLE: &str = "MEMORY_FILE_PATH";
 const BALLAST_LEN: usize = 50 << 20;
@@ -27,25 +28,44 @@ const PAGE_LEN: usize = 4_096;
 #[derive(Debug)]
 pub(crate) struct Server {
     command: [String; 2],
+    /// What nodes run by `npx` in place of `command`.
+    pub(super) package: Option<String>,
 }
 
 impl Server {
     pub(super) fn official() -> anyhow::Result<Server> {
-        let script = prepared::npm("typescript")?.module("@modelcontextprotocol/server-memory/dist/index.js");
-        Ok(Server { command: ["node".to_owned(), script.display().to_string()] })
+        let dir = prepared::npm("typescript")?.module(PACKAGE);
+        let manifest: Value = fs::read_to_string(dir.join("package.json"))?.parse()?;
+        let package = format!("{PACKAGE}@{}", manifest["version"].as_str().context("no version")?);
+        Ok(Server {
+            command: ["node".to_owned(), dir.join("dist/index.js").display().to_string()],
+            package: Some(package),
+        })
     }
 
     pub(crate) fn stand_in() -> anyhow::Result<Server> {
-        Ok(Server { command: [std::env::current_exe()?.display().to_string(), "crowd-server".to_owned()] })
+        Ok(Server {
+            command: [std::env::current_exe()?.display().to_string(), "crowd-server".to_owned()],
+            package: None,
+        })
+    }
+
+    /// Returns a stand-in without the memory, which takes a varying time to fill.
+    pub(crate) fn light() -> anyhow::Result<Server> {
+        let mut server = Server::stand_in()?;
+        "light-server".clone_into(&mut server.command[1]);
+        Ok(server)
     }
 
     pub(crate) fn route(&self) -> Route {
-        let file = format!("{{state}}/{FILE}");
-        Route::command(&self.command).text("state", "caller").env(&[(FILE_VARIABLE, &file)])
+        match &self.package {
+            Some(package) => route(&["npx", "-y", package].map(str::to_owned)).toml("install", "true"),
+            None => route(&self.command),
+        }
     }
 
     /// Starts the server in `dir`, and returns the time until it has answered a handshake and a read.
-    pub(super) async fn time_start(&self, dir: &Path) -> anyhow::Result<Duration> {
+    pub(crate) async fn time_start(&self, dir: &Path) -> anyhow::Result<Duration> {
         let began = Instant::now();
         let mut command = Command::new(&self.command[0]);
         command.arg(&self.command[1]).env(FILE_VARIABLE, dir.join(FILE)).kill_on_drop(true);
@@ -62,6 +82,10 @@ impl Server {
     }
 }
 
+pub(crate) fn route(command: &[String]) -> Route {
+    Route::command(command).text("state", "caller").env(&[(FILE_VARIABLE, &format!("{{state}}/{FILE}"))])
+}
+
 /// Returns the entity that a user's write creates.
 pub(crate) fn entity(write: u64) -> Value {
     json!({"type": "entity", "name": write.to_string(), "entityType": "note", "observations": []})
@@ -74,6 +98,11 @@ pub(super) fn parse_file(text: &str) -> serde_json::Result<Vec<Value>> {
 /// Runs the stand-in until its input ends.
 pub fn run_stand_in() -> anyhow::Result<()> {
     let _ballast = allocate_ballast();
+    run_light()
+}
+
+/// Runs the stand-in without occupying memory.
+pub fn run_light() -> anyhow::Result<()> {
     let path = std::env::var(FILE_VARIABLE).context(FILE_VARIABLE)?;
     for line in io::stdin().lines() {
         let request: Value = line?.parse()?;

@@ -40,7 +40,7 @@ const ASLEEP_AFTER_VISITS: usize = 200;
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns the `api_keys` file for `count` users.
-pub(super) fn key_file(count: usize) -> String {
+pub(crate) fn key_file(count: usize) -> String {
     let line = |user: User| {
         format!(
             "{} sha256:{}\n",
@@ -49,6 +49,10 @@ pub(super) fn key_file(count: usize) -> String {
         )
     };
     (0..count).map(User::new).map(line).collect()
+}
+
+pub(crate) fn first_key() -> String {
+    User::new(0).key()
 }
 
 #[derive(Debug, Default)]

@@ -2,32 +2,26 @@
 //! Calls with large arguments through a merged route show the cost of a message that passes the most readers.
 
 use std::net::SocketAddr;
-use std::path::Path;
-use std::process::Stdio;
-use std::time::Duration;
 
 use anyhow::Context as _;
-use tokio::process::{Child, Command};
 
 use super::{Entry, Lineup, instances};
 use crate::context::Bench;
 use crate::load::{self, CONNECTIONS, Expect, Load, Order};
 use crate::report::Report;
 use crate::shape::{SIZES, Shape};
+use crate::supergateway::{self, Supergateway};
 use cluster_tests::real::cluster::Plan;
 use cluster_tests::real::keep_alive::Client;
+use cluster_tests::real::prepared;
 use cluster_tests::real::route::Route;
 use cluster_tests::real::system::cpu_time;
-use cluster_tests::real::{ports, prepared, wait};
 
 pub(crate) const CASE: &str = "stdio";
 
-const SUPERGATEWAY: &str = "supergateway";
-const START_TIMEOUT: Duration = Duration::from_secs(60);
-
 pub(crate) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Result<()> {
-    if prepared::program(SUPERGATEWAY).is_err() {
-        report.note("supergateway is not installed and is left out: `npm install -g supergateway`");
+    if prepared::program(supergateway::NAME).is_err() {
+        report.note(supergateway::MISSING);
     }
     start(bench).await?.measure(CASE, bench.size, report).await
 }
@@ -46,11 +40,11 @@ pub(super) async fn start(bench: &Bench) -> anyhow::Result<Lineup> {
                 lineup.keep(cluster);
             }
         }
-        if let Ok(program) = prepared::program(SUPERGATEWAY) {
-            let (child, at) = start_supergateway(&program, &server).await?;
-            let pid = child.id().context("supergateway has exited")?.try_into()?;
-            lineup.entries.push(open_sessions(SUPERGATEWAY.to_owned(), pid, at, shape, false).await?);
-            lineup.keep(child);
+        if let Some(peer) = Supergateway::start(&server).await? {
+            lineup
+                .entries
+                .push(open_sessions(supergateway::NAME.to_owned(), peer.pid, peer.at, shape, false).await?);
+            lineup.keep(peer);
         }
     }
     Ok(lineup)
@@ -59,17 +53,6 @@ pub(super) async fn start(bench: &Bench) -> anyhow::Result<Lineup> {
 fn server_command(shape: Shape) -> anyhow::Result<Vec<String>> {
     let own_program = std::env::current_exe()?.display().to_string();
     Ok(vec![own_program, "stdio-backend".to_owned(), shape.index().to_string()])
-}
-
-async fn start_supergateway(program: &Path, server: &[String]) -> anyhow::Result<(Child, SocketAddr)> {
-    let at = ports::free_address()?;
-    let mut command = Command::new(program);
-    command.args(["--stdio", &format!("'{}'", server.join("' '")), "--port", &at.port().to_string()]);
-    command.args(["--outputTransport", "streamableHttp", "--stateful", "--logLevel", "none"]);
-    // supergateway exits when its stdin closes.
-    let child = command.stdin(Stdio::piped()).kill_on_drop(true).spawn().context("starting supergateway")?;
-    wait::try_wait_for("supergateway listens", START_TIMEOUT, async || Client::connect(at).await).await?;
-    Ok((child, at))
 }
 
 /// Opens a session for each connection. A merged call's arguments are as large as its result.
@@ -92,7 +75,7 @@ async fn open_sessions(
     }
     // supergateway serializes the result again, without its padding.
     let expect = match peer.as_str() {
-        SUPERGATEWAY => Expect::FramedResult { len: shape.len / 2, hops: None },
+        supergateway::NAME => Expect::FramedResult { len: shape.len / 2, hops: None },
         _ => Expect::FramedResult { len: shape.len * 99 / 100, hops: Some("0") },
     };
     Ok(Entry {
