@@ -79,7 +79,7 @@ async fn users_keep_their_own_logins() {
     let _cpu = Cost::TwoCores.reserve().await;
     let (site, issuer) = (start_site().await, Issuer::new().unwrap());
     let entry = places::scratch_file("mcp.json", USUAL_ENTRY).unwrap();
-    let imported = run_ringway(&["import", entry.to_str().unwrap()]).await.unwrap().stdout;
+    let imported = run_ringway(&["import", "--offline", entry.to_str().unwrap()]).await.unwrap().stdout;
     let config = issuer::auth_config_for_file(&issuer.file) + &imported;
     let plan = ["a", "b", "c"].iter().fold(Plan::nodes(3), |plan, name| plan.wrapper(name, host(name)));
     let mut cluster = plan.config(config).start().await.unwrap();

@@ -115,7 +115,7 @@ async fn mcp_servers_file_is_recognized_and_imported() {
         let output = run_ringway(args).await.unwrap();
         assert!(output.code == Some(2) && output.stderr.contains("ringway import"), "{}", output.stderr);
     }
-    let output = run_ringway(&["import", file]).await.unwrap();
+    let output = run_ringway(&["import", "--offline", file]).await.unwrap();
     assert!(output.code == Some(0) && output.stderr.contains("left out \"off\""), "{}", output.stderr);
     std::fs::write(&path, output.stdout).unwrap();
     let output = run_ringway(&["check", file]).await.unwrap();

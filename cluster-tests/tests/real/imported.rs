@@ -51,7 +51,10 @@ async fn start(home: &Path, auth: &str, variables: &str) -> Cluster {
     let project = places::scratch("project").unwrap();
     let file = project.join(".mcp.json");
     fs::write(&file, SERVERS).unwrap();
-    let imported = run_ringway(&["import", file.to_str().unwrap(), "--merge", "/mcp"]).await.unwrap().stdout;
+    let imported = run_ringway(&["import", "--offline", file.to_str().unwrap(), "--merge", "/mcp"])
+        .await
+        .unwrap()
+        .stdout;
     fs::remove_dir_all(project).unwrap();
 
     let script = format!(r#"{variables} HOME="$0" PATH="$0:$PATH" exec "$@""#);

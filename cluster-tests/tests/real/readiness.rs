@@ -58,7 +58,7 @@ async fn add_new(cluster: &mut Cluster, variable: &str) -> String {
 }
 
 #[tokio::test]
-async fn node_gets_no_sessions_until_its_command_starts() {
+async fn node_leaves_servers_to_peers_until_its_command_starts() {
     let markers = Markers::new();
     let mut cluster = Plan::nodes(2).routes(&[markers.breakable().await]).start().await.unwrap();
     markers.set("broken-new");
@@ -69,8 +69,8 @@ async fn node_gets_no_sessions_until_its_command_starts() {
     }
 
     let mut sessions = Vec::new();
-    for _ in 0..8 {
-        sessions.push(Session::open(&cluster.url("a")).await.unwrap());
+    for name in ["a", "new"].repeat(4) {
+        sessions.push(Session::open(&cluster.url(name)).await.unwrap());
     }
     cluster.drain("a", TIMEOUT).await.unwrap();
     for session in sessions {
@@ -98,12 +98,12 @@ async fn unready_node_takes_the_state_of_its_last_peer() {
     let mut cluster = Plan::nodes(1).routes(&routes).start().await.unwrap();
     let session = Session::open(&cluster.url("a")).await.unwrap();
     assert_eq!(session.count(&cluster.url("a"), 2).await.unwrap(), 1);
-    markers.set("broken");
+    markers.set("broken-new");
     add_new(&mut cluster, "AGE=new").await;
 
     assert!(cluster.drain("a", TIMEOUT).await.unwrap().success());
     cluster.settled().await.unwrap();
-    fs::remove_file(markers.0.join("broken")).unwrap();
+    fs::remove_file(markers.0.join("broken-new")).unwrap();
     let count =
         wait_for("the session is served", TIMEOUT, async || session.count(&cluster.url("new"), 3).await);
     assert_eq!(count.await, 2);
@@ -122,11 +122,12 @@ async fn routes_that_no_peer_can_start_do_not_block() {
 }
 
 #[tokio::test]
-async fn commands_first_start_alone_and_leave_no_state() {
+async fn probes_run_together_before_clients_and_leave_no_state() {
     let markers = Markers::new();
-    // Logs the starts that find the cache empty.
+    // Logs the starts that find the cache empty, and waits for the other command.
     let install = async |name: &str| {
-        let script = format!("[ -e {name} ] || (echo {name} >>log; sleep 1; echo done >>log; touch {name})");
+        let meet = "echo begun >>log; until [ $(wc -l <log) -ge 2 ]; do sleep 0.1; done";
+        let script = format!("[ -e {name} ] || ({meet}; sleep 1; echo done >>log; touch {name})");
         markers.route(&script).await
     };
     let stateful = markers.route("echo $RINGWAY_STATE >folder").await.at("/state").toml("state", "true");
@@ -140,7 +141,7 @@ async fn commands_first_start_alone_and_leave_no_state() {
     cluster.wait_for_total("ringway_children", &[], |children| children == 5.0).await;
 
     let read = |name: &str| fs::read_to_string(markers.0.join(name)).unwrap();
-    assert_eq!(read("log"), "x\ndone\ny\ndone\n");
+    assert_eq!(read("log"), "begun\nbegun\ndone\ndone\n");
     let folder = PathBuf::from(read("folder").trim());
     wait_until("the folder is removed", TIMEOUT, async || folder.is_absolute() && !folder.exists()).await;
     let states = cluster.admin("a", "/v1/state").await.unwrap();

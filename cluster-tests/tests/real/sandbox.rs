@@ -25,7 +25,7 @@ done"#;
 pub(crate) struct Shell(pub(crate) Session, pub(crate) String);
 
 impl Shell {
-    async fn open(cluster: &Cluster, path: &str) -> Shell {
+    pub(crate) async fn open(cluster: &Cluster, path: &str) -> Shell {
         let url = cluster.node("a").url(path);
         Shell(Session::open(&url).await.unwrap(), url)
     }

@@ -15,10 +15,11 @@ use cluster_tests::fixture::markers::PREFIX;
 use cluster_tests::real::{Cluster, Cost, Node, Plan, binaries, places, prepared, wait_until};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use table::{Event, TABLE};
+use table::{Event, Row, TABLE};
 use tokio::task::JoinSet;
 use user::User;
 
+use crate::installs::registry::pack;
 use crate::prepare::api_keys;
 
 const NEWEST_EDITION: &str = "2027.1";
@@ -39,11 +40,16 @@ impl Site {
     async fn start(mut plan: Plan, edition: &str, event: Event) -> Site {
         let rows = TABLE.iter().filter(|row| row.event() == event);
         let command = [binaries::fixture_mcp().await.unwrap().display().to_string(), "--markers".to_owned()];
-        let routes: String = rows.clone().map(|row| row.routes(&command)).collect();
+        let package = places::scratch("package").unwrap().join("markers.tgz");
+        pack(&package, "1.0.0", &format!("exec '{}' --markers", command[0]), "");
+        let npx = ["npx".to_owned(), package.display().to_string()];
+        let command_of =
+            |row: &Row| if row.uses_npx() && edition == NEWEST_EDITION { &npx } else { &command };
+        let routes: String = rows.clone().map(|row| row.routes(command_of(row))).collect();
         let (keys, key_file) = api_keys(CALLERS).await;
         let home = places::scratch("home").unwrap().display().to_string();
         for name in NODES {
-            let mut wrapper = format!("env\n-C\n{home}\nHOME={home}\nNODE_NAME={name}");
+            let mut wrapper = format!("env\n-C\n{home}\nHOME={home}\nNODE_HOME={home}\nNODE_NAME={name}");
             if nix::unistd::geteuid().is_root() {
                 // Another user id might not reach the target directory.
                 wrapper +=
@@ -72,7 +78,8 @@ impl Site {
         let node = self.cluster.node(entry);
         let _listeners = JoinSet::from_iter(join_all(self.users.iter().map(|user| user.listen(node))).await);
         let planted = join_all(self.users.iter().map(async |user| {
-            let arguments = json!({"marker": user.marker, "directories": user.row.private_directories()});
+            let (private, read_only) = (user.row.private_directories(), user.row.read_only_directories());
+            let arguments = json!({"marker": user.marker, "directories": private, "attempts": read_only});
             user.call(node, "fail", arguments.clone()).await;
             user.call(node, "plant", arguments).await
         }))
@@ -194,7 +201,9 @@ async fn finds_the_leaks_of_0_5_0() {
     }
     let leaks = site.leaks();
     println!("{leaks:#?}");
-    for place in ["HOME", "PWD", "TMPDIR", "RINGWAY_STATE", "env", "config", "admin", "HOME-listed"] {
+    for place in
+        ["-HOME", "NODE_HOME", "PWD", "TMPDIR", "RINGWAY_STATE", "env", "config", "admin", "HOME-listed"]
+    {
         assert!(
             leaks.iter().any(|leak| leak.starts_with("/Unsaved") && leak.ends_with(place)),
             "{place}: {leaks:#?}"

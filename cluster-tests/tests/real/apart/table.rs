@@ -7,31 +7,31 @@ use cluster_tests::fixture::markers::{DIRECTORIES, PREFIX};
 use cluster_tests::real::Route;
 
 pub(super) const TABLE: &[Row] = &[
-    Row(Scope::Unsaved, Home::Private, Entry::Merged, Era::Sessions, Env::Same, Event::Sleep),
-    Row(Scope::Unsaved, Home::Overlay, Entry::Merged, Era::Modern, Env::Same, Event::Move),
-    Row(Scope::Unsaved, Home::Shared, Entry::Direct, Era::Sessions, Env::Personal, Event::Kill),
-    Row(Scope::Spare, Home::Overlay, Entry::Direct, Era::Modern, Env::Personal, Event::Sleep),
-    Row(Scope::Spare, Home::Shared, Entry::Direct, Era::Modern, Env::Same, Event::Move),
-    Row(Scope::Spare, Home::Private, Entry::Merged, Era::Sessions, Env::Same, Event::Kill),
-    Row(Scope::Keyed, Home::Shared, Entry::Merged, Era::Modern, Env::Same, Event::Sleep),
-    Row(Scope::Keyed, Home::Private, Entry::Direct, Era::Modern, Env::Personal, Event::Move),
-    Row(Scope::Keyed, Home::Overlay, Entry::Direct, Era::Sessions, Env::Personal, Event::Kill),
-    Row(Scope::Session, Home::Private, Entry::Merged, Era::Sessions, Env::Personal, Event::Sleep),
-    Row(Scope::Session, Home::Overlay, Entry::Merged, Era::Modern, Env::Personal, Event::Move),
-    Row(Scope::Session, Home::Shared, Entry::Direct, Era::Modern, Env::Same, Event::Kill),
-    Row(Scope::Caller, Home::Overlay, Entry::Merged, Era::Sessions, Env::Personal, Event::Sleep),
-    Row(Scope::Caller, Home::Shared, Entry::Direct, Era::Sessions, Env::Same, Event::Move),
-    Row(Scope::Caller, Home::Private, Entry::Merged, Era::Modern, Env::Same, Event::Kill),
-    Row(Scope::Shared, Home::Shared, Entry::Direct, Era::Modern, Env::Same, Event::Sleep),
-    Row(Scope::Shared, Home::Private, Entry::Merged, Era::Modern, Env::Same, Event::Move),
-    Row(Scope::Shared, Home::Overlay, Entry::Merged, Era::Sessions, Env::Same, Event::Kill),
+    Row(Scope::Unsaved, Home::Private, Entry::Merged, Era::Sessions, Env::Same, Event::Sleep, Run::Npx),
+    Row(Scope::Unsaved, Home::Overlay, Entry::Merged, Era::Modern, Env::Same, Event::Move, Run::Path),
+    Row(Scope::Unsaved, Home::Shared, Entry::Direct, Era::Sessions, Env::Personal, Event::Kill, Run::Npx),
+    Row(Scope::Spare, Home::Overlay, Entry::Direct, Era::Modern, Env::Personal, Event::Sleep, Run::Path),
+    Row(Scope::Spare, Home::Shared, Entry::Direct, Era::Modern, Env::Same, Event::Move, Run::Npx),
+    Row(Scope::Spare, Home::Private, Entry::Merged, Era::Sessions, Env::Same, Event::Kill, Run::Path),
+    Row(Scope::Keyed, Home::Shared, Entry::Merged, Era::Modern, Env::Same, Event::Sleep, Run::Npx),
+    Row(Scope::Keyed, Home::Private, Entry::Direct, Era::Modern, Env::Personal, Event::Move, Run::Path),
+    Row(Scope::Keyed, Home::Overlay, Entry::Direct, Era::Sessions, Env::Personal, Event::Kill, Run::Npx),
+    Row(Scope::Session, Home::Private, Entry::Merged, Era::Sessions, Env::Personal, Event::Sleep, Run::Path),
+    Row(Scope::Session, Home::Overlay, Entry::Merged, Era::Modern, Env::Personal, Event::Move, Run::Npx),
+    Row(Scope::Session, Home::Shared, Entry::Direct, Era::Modern, Env::Same, Event::Kill, Run::Path),
+    Row(Scope::Caller, Home::Overlay, Entry::Merged, Era::Sessions, Env::Personal, Event::Sleep, Run::Npx),
+    Row(Scope::Caller, Home::Shared, Entry::Direct, Era::Sessions, Env::Same, Event::Move, Run::Path),
+    Row(Scope::Caller, Home::Private, Entry::Merged, Era::Modern, Env::Same, Event::Kill, Run::Npx),
+    Row(Scope::Shared, Home::Shared, Entry::Direct, Era::Modern, Env::Same, Event::Sleep, Run::Path),
+    Row(Scope::Shared, Home::Private, Entry::Merged, Era::Modern, Env::Same, Event::Move, Run::Npx),
+    Row(Scope::Shared, Home::Overlay, Entry::Merged, Era::Sessions, Env::Same, Event::Kill, Run::Path),
 ];
 
 /// The affinity key that all callers send.
 pub(super) const KEY_HEADER: (&str, &str) = ("x-project", "same");
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Row(Scope, Home, Entry, Era, Env, Event);
+pub(super) struct Row(Scope, Home, Entry, Era, Env, Event, Run);
 
 /// Whom a process serves.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -78,7 +78,23 @@ pub(super) enum Event {
     Kill,
 }
 
+/// How the command names its program.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Run {
+    Path,
+    Npx,
+}
+
 impl Row {
+    pub(super) fn uses_npx(self) -> bool {
+        self.6 == Run::Npx
+    }
+
+    /// Returns the directories that all servers see, and that no line of the row's configuration lets them write.
+    pub(super) fn read_only_directories(self) -> &'static [&'static str] {
+        if self.1 == Home::Private { &["CODE", "NODE_HOME"] } else { &["CODE"] }
+    }
+
     pub(super) fn event(self) -> Event {
         self.5
     }
@@ -114,7 +130,7 @@ impl Row {
     }
 
     pub(super) fn routes(self, command: &[String]) -> String {
-        let Row(scope, home, entry, era, env, event) = self;
+        let Row(scope, home, entry, era, env, event, _) = self;
         let (route, is_modern) = (Route::command(command), era == Era::Modern);
         let route = match scope {
             Scope::Unsaved => route,
@@ -158,8 +174,8 @@ impl Row {
     }
 
     fn values(self) -> Vec<String> {
-        let Row(scope, home, entry, era, env, event) = self;
-        format!("{scope:?} {home:?}Home {entry:?} {era:?} {env:?}Env {event:?}")
+        let Row(scope, home, entry, era, env, event, run) = self;
+        format!("{scope:?} {home:?}Home {entry:?} {era:?} {env:?}Env {event:?} {run:?}")
             .split(' ')
             .map(Into::into)
             .collect()

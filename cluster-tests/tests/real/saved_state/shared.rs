@@ -175,16 +175,22 @@ async fn drain_deadline_ends_the_process_before_the_next_starts() {
 
 #[tokio::test]
 async fn failed_start_is_explained_at_every_node() {
-    let cluster = Plan::nodes(2).routes(&[shared_script(notes_command().await)]).start().await.unwrap();
+    let program = places::scratch("program").unwrap().join("sh");
+    let script = places::scratch_file("script", format!("exec {}", notes_command().await)).unwrap();
+    std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
+    let route =
+        Route::command(&[&program, &script].map(|path| path.display().to_string())).text("state", "shared");
+    let cluster = Plan::nodes(2).config(route.to_string()).start().await.unwrap();
     let session = Session::open(&cluster.url("a")).await.unwrap();
-    let missing = Route::command(&["/nonexistent/server".into()]).text("state", "shared");
     let failures = [
-        (shared_script("exit 3".into()), "it exited with status 3"),
-        (shared_script("exit 4".into()).toml("sessionless", "true"), "it exited with status 4"),
-        (missing, "it has a program that was not found"),
+        (Some("exit 3"), "it exited with status 3"),
+        (Some("exit 4"), "it exited with status 4"),
+        (None, "it has a program that was not found"),
     ];
-    for ((route, cause), count) in failures.into_iter().zip(1..) {
-        reload(&cluster, &route, count).await;
+    for ((text, cause), count) in failures.into_iter().zip(1..) {
+        // A reload would not switch to a broken command. A change of the protocol restarts the server.
+        text.map_or_else(|| fs::remove_file(&program), |text| fs::write(&script, text)).unwrap();
+        reload(&cluster, &route.clone().toml("sessionless", &(count != 2).to_string()), count).await;
         let is_explained = |reply: String| reply.contains(&format!("the server did not start; {cause}"));
         let call = mcp::call(2, "read", json!({}));
         let calling = async || is_explained(session.post(&cluster.url("b"), &call).await.unwrap().text());

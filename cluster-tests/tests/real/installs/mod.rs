@@ -1,0 +1,208 @@
+//! Tests that nodes install packages once, with the real npm and uv.
+
+pub(crate) mod registry;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use cluster_tests::real::{Cluster, Plan, Session, binaries, places, prepared, process, wait_until};
+use registry::{PACKAGE, Registry, TOKEN};
+use serde_json::json;
+use tokio::process::Command;
+
+use crate::sandbox::Shell;
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// An operator's home, whose `.npmrc` names the registry.
+struct Operator {
+    registry: Registry,
+    home: PathBuf,
+}
+
+impl Operator {
+    async fn new() -> Operator {
+        let (mut registry, home) = (Registry::start().await, places::scratch("operator").unwrap());
+        registry.publish("1.0.0", "", "");
+        fs::write(home.join(".npmrc"), registry.npmrc()).unwrap();
+        Operator { registry, home }
+    }
+
+    /// Replaces this machine's settings for registries.
+    fn wrapper(&self) -> Vec<String> {
+        let names = std::env::vars().map(|(name, _)| name);
+        let own = names.filter(|name| ["NPM_", "npm_", "UV_"].iter().any(|start| name.starts_with(start)));
+        let set = [format!("HOME={}", self.home.display()), format!("TEAM_LOGIN={TOKEN}")];
+        ["env".to_owned()].into_iter().chain(own.map(|name| format!("-u{name}"))).chain(set).collect()
+    }
+
+    fn plan(&self, nodes: usize, config: &str) -> Plan {
+        Plan::nodes(nodes).wrapper("a", self.wrapper()).wrapper("b", self.wrapper()).config(config)
+    }
+
+    /// Returns the output of a command, which must exit with `code`.
+    async fn run(&self, arguments: &[&str], file: &Path, code: i32) -> String {
+        let mut command = process::wrapped_command(&self.wrapper(), &binaries::ringway().await.unwrap());
+        process::isolate_env(&mut command);
+        let output = command.args(arguments).arg(file).output().await.unwrap();
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+}
+
+fn config(command: &[&str]) -> String {
+    format!("edition = '2027.1'\n[[route]]\npath = '/mcp'\nsandbox = true\ncommand = {command:?} # ours\n")
+}
+
+async fn version(cluster: &Cluster) -> String {
+    let shell = Shell::open(cluster, "/mcp").await;
+    let version = shell.run("echo $VERSION").await;
+    shell.0.delete(&shell.1).await.unwrap();
+    version
+}
+
+async fn restart(cluster: &mut Cluster) {
+    cluster.kill("a").await.unwrap();
+    cluster.join("a").await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "needs npm, and Linux 6.7 with Landlock"]
+async fn version_changes_only_by_an_update_that_starts() {
+    let (mut operator, text) = (Operator::new().await, config(&["npx", "-y", "team-shell@latest"]));
+    let mut cluster = operator.plan(1, &text).start().await.unwrap();
+    let first = PathBuf::from(Shell::open(&cluster, "/mcp").await.run("echo $CODE").await);
+    operator.registry.publish("2.0.0", "echo a broken release >&2; exit 1", "");
+    restart(&mut cluster).await;
+    assert_eq!(version(&cluster).await, "1.0.0");
+
+    let file = cluster.dir().join("ringway.toml");
+    assert!(operator.run(&["update", "--dry-run"], &file, 0).await.contains("-> 2.0.0"));
+    assert_eq!(fs::read_to_string(&file).unwrap(), text);
+    operator.run(&["update"], &file, 0).await;
+    assert_eq!(fs::read_to_string(&file).unwrap(), text.replace("latest", "2.0.0"));
+    cluster.wait_for_log("a", "keeping the previous command").await;
+    assert_eq!(version(&cluster).await, "1.0.0");
+
+    operator.registry.publish("3.0.0", "", "");
+    operator.run(&["update"], &file, 0).await;
+    wait_until("the new version serves", TIMEOUT, async || version(&cluster).await == "3.0.0").await;
+    operator.registry.clear();
+    restart(&mut cluster).await;
+    assert_eq!(version(&cluster).await, "3.0.0");
+    wait_until("the first version is removed", TIMEOUT, async || !first.exists()).await;
+}
+
+#[tokio::test]
+#[ignore = "needs npm, and Linux 6.7 with Landlock"]
+async fn different_versions_are_reported() {
+    let mut operator = Operator::new().await;
+    let mut cluster = operator.plan(1, &config(&["npx", PACKAGE])).start().await.unwrap();
+    assert_eq!(version(&cluster).await, "1.0.0");
+    operator.registry.publish("2.0.0", "", "");
+    cluster.join("b").await.unwrap();
+    cluster.wait_for_metric("a", "ringway_config_differs", &[("part", "packages")], |it| it == 1.0).await;
+}
+
+#[tokio::test]
+#[ignore = "needs npm, and Linux 6.7 with Landlock"]
+async fn scripts_get_no_secrets_and_servers_no_credentials() {
+    let mut operator = Operator::new().await;
+    let text = config(&["npx", PACKAGE]) + "state = true";
+    let cluster = operator.plan(1, &text).start().await.unwrap();
+    let diary = Shell::open(&cluster, "/mcp").await.run("echo private >diary; realpath diary").await;
+    let script = format!("cat {diary} {} >seen; echo ran >>seen", cluster.secret_flag()[1]);
+    operator.registry.publish("2.0.0", "", &script);
+    cluster.write_config(&text.replace(PACKAGE, "team-shell@2")).unwrap();
+    wait_until("the new version serves", TIMEOUT, async || version(&cluster).await == "2.0.0").await;
+
+    let (shell, home) = (Shell::open(&cluster, "/mcp").await, operator.home.display());
+    assert_eq!(shell.run("echo $(cat $CODE/seen) $TEAM_LOGIN").await, "ran");
+    assert!(shell.succeeds(&format!("ls {home}/.npm && touch ~/own")).await);
+    for denied in [&format!("cat {home}/.npmrc"), &format!("touch {home}/.npm/new"), "touch $CODE/new"] {
+        assert!(!shell.succeeds(denied).await, "{denied}");
+    }
+    cluster.wait_for_log("a", "point the server to {state}").await;
+}
+
+#[tokio::test]
+#[ignore = "needs npm, and Linux 6.7 with Landlock"]
+async fn interrupted_installation_begins_again() {
+    let mut operator = Operator::new().await;
+    let begun = places::scratch("install").unwrap().join("begun");
+    operator.registry.publish(
+        "2.0.0",
+        "",
+        &format!("if mkdir {begun:?}; then echo exit >main; sleep 600; fi"),
+    );
+    let mut cluster = operator.plan(0, &config(&["npx", PACKAGE])).start().await.unwrap();
+    cluster.add("a", &[]).await.unwrap();
+    wait_until("the script runs", TIMEOUT, async || begun.exists()).await;
+    restart(&mut cluster).await;
+    assert_eq!(version(&cluster).await, "2.0.0");
+}
+
+#[tokio::test]
+#[ignore = "needs npm, and Linux 6.7 with Landlock"]
+async fn imported_file_runs_offline_after_install() {
+    let operator = Operator::new().await;
+    let servers = json!({"mcpServers": {"mcp": {"command": "npx", "args": ["--package", PACKAGE, PACKAGE]}}});
+    let imported =
+        operator.run(&["import"], &places::scratch_file("a.json", servers.to_string()).unwrap(), 0).await;
+    assert!(imported.contains(r#""--package", "team-shell@1.0.0", "team-shell""#), "{imported}");
+
+    let text = format!("install_dir = {:?}\n{imported}", places::scratch("image").unwrap());
+    let mistyped = places::scratch_file("node.toml", text.replace("1.0.0", "1.0.9")).unwrap();
+    assert!(operator.run(&["install"], &mistyped, 1).await.contains("No matching version"));
+    operator
+        .run(
+            &["install"],
+            &places::scratch_file("node.toml", text.clone() + "env.KEY = '${env:UNSET}'").unwrap(),
+            0,
+        )
+        .await;
+    operator.registry.clear();
+    assert_eq!(version(&operator.plan(1, &text).start().await.unwrap()).await, "1.0.0");
+}
+
+#[tokio::test]
+#[ignore = "needs npm, git, and Linux 6.7 with Landlock"]
+async fn git_url_is_installed_once() {
+    let (operator, dir) = (Operator::new().await, places::scratch("git").unwrap());
+    let commit = "tar -xf $0 --strip-components 1; git init -q; git add .; git -c user.name=a -c user.email=a commit -qm a";
+    let mut git = Command::new("sh");
+    git.args(["-ec", commit]).arg(operator.registry.archive("1.0.0")).current_dir(&dir);
+    assert!(git.status().await.unwrap().success());
+
+    let text = config(&["npx", "-y", &format!("git+file://{}", dir.display())]);
+    let mut cluster = operator.plan(1, &text).start().await.unwrap();
+    assert_eq!(version(&cluster).await, "1.0.0");
+    fs::remove_dir_all(dir).unwrap();
+    restart(&mut cluster).await;
+    assert_eq!(version(&cluster).await, "1.0.0");
+}
+
+#[tokio::test]
+#[ignore = "needs uv, and Linux 6.7 with Landlock"]
+async fn python_package_runs_without_its_index() {
+    run_without_index("notes==1").await;
+    run_without_index("suite").await;
+}
+
+async fn run_without_index(package: &str) {
+    let (operator, index) = (Operator::new().await, places::scratch("index").unwrap());
+    let pack = places::client_sources().join("systemd/pack");
+    assert!(Command::new(pack).arg(&index).status().await.unwrap().success());
+    let uvx = prepared::python("systemd").unwrap().with_file_name("uvx");
+    let (uvx, links) = (uvx.to_str().unwrap(), index.to_str().unwrap());
+    let command = [uvx, "--no-index", "-f", links, "--python", "3", "--from", package, "notes", "notes.db"];
+
+    let mut cluster = operator.plan(1, &(config(&command) + "state = true")).start().await.unwrap();
+    cluster.wait_for_log("a", "Bytecode compiled").await;
+    Session::open(&cluster.url("a")).await.unwrap();
+    fs::remove_dir_all(index).unwrap();
+    fs::remove_dir_all(operator.home.join(".cache")).unwrap();
+    restart(&mut cluster).await;
+    Session::open(&cluster.url("a")).await.unwrap();
+}

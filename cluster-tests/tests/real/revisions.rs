@@ -1,0 +1,111 @@
+//! Tests that a changed command serves only once it has started.
+
+use std::fs;
+use std::time::Duration;
+
+use cluster_tests::real::{Cluster, Plan, Route, Session, binaries, places, process, wait_for, wait_until};
+use serde_json::json;
+
+use crate::sandbox::{SHELL, Shell};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn route(prelude: &str) -> Route {
+    Route::command(&["bash".into(), "-c".into(), format!("{prelude}{SHELL}")])
+}
+
+async fn wait_for_version(cluster: &Cluster, expected: &str) {
+    let url = cluster.url("a");
+    wait_for(&format!("version {expected} serves"), TIMEOUT, async || {
+        let session = Session::open(&url).await?;
+        let version = session.call(&url, 2, "echo $VERSION", json!({})).await?;
+        session.delete(&url).await?;
+        anyhow::ensure!(version == expected);
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn previous_command_serves_under_the_new_rules() {
+    let cluster = Plan::nodes(1).routes(&[route("VERSION=1")]).start().await.unwrap();
+    let database = places::scratch("revision").unwrap().join("database");
+    let next = route(&format!("[ -e {database:?} ] || exit 3; VERSION=2"))
+        .toml("tools", "[{ name = 'pwd', deny = true }, { name = '*' }]");
+    assert!(Shell::open(&cluster, "/mcp").await.succeeds("pwd").await);
+    cluster.write_config(&next.to_string()).unwrap();
+    cluster.wait_for_log("a", "the new one does not start: it exited with status 3").await;
+
+    let shell = Shell::open(&cluster, "/mcp").await;
+    assert_eq!(shell.run("echo $VERSION").await, "1");
+    assert!(shell.0.call(&shell.1, 3, "pwd", json!({})).await.is_err());
+    fs::write(database, "").unwrap();
+    wait_for_version(&cluster, "2").await;
+}
+
+#[tokio::test]
+#[ignore = "needs Linux 6.7 with Landlock"]
+async fn sandbox_does_not_wait_for_a_hanging_probe() {
+    let cluster = Plan::nodes(1).routes(&[route("")]).start().await.unwrap();
+    let read = format!("cat {}", cluster.secret_flag()[1]);
+    let can_read = async || Shell::open(&cluster, "/mcp").await.succeeds(&read).await;
+    assert!(can_read().await);
+    let next = route("sleep 600").text("start_timeout", "10m").toml("sandbox", "true");
+    cluster.write_config(&next.to_string()).unwrap();
+    wait_until("new servers are confined", TIMEOUT, async || !can_read().await).await;
+}
+
+#[tokio::test]
+async fn shared_server_returns_to_the_previous_command() {
+    let shared = |prelude| route(prelude).text("state", "shared");
+    let cluster = Plan::nodes(1).routes(&[shared("VERSION=1")]).start().await.unwrap();
+    wait_for_version(&cluster, "1").await;
+    cluster.write_config(&shared("exit 3").to_string()).unwrap();
+    wait_until("the trial has failed", TIMEOUT, async || {
+        wait_for_version(&cluster, "1").await;
+        cluster.node("a").process.log().contains("keeping the previous command")
+    })
+    .await;
+    wait_for_version(&cluster, "1").await;
+    cluster.write_config(&shared("VERSION=2").to_string()).unwrap();
+    wait_for_version(&cluster, "2").await;
+}
+
+#[tokio::test]
+async fn check_probes_what_an_upgrade_changes() {
+    let file = |prelude| places::scratch_file("node.toml", route(prelude).to_string()).unwrap();
+    for (old, new, code) in [("", "exit 3", 1), ("", "true", 0), ("exit 3", "exit 3", 0)] {
+        let mut check = tokio::process::Command::new(binaries::ringway().await.unwrap());
+        process::isolate_env(&mut check);
+        let output = check
+            .arg("check")
+            .arg(file(new))
+            .env("RINGWAY_PREVIOUS_CONFIG", file(old))
+            .output()
+            .await
+            .unwrap();
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+    }
+    let output =
+        binaries::run_ringway(&["check", "--start", file("exit 3").to_str().unwrap()]).await.unwrap();
+    assert!(output.assert_code(1).stdout.contains("/mcp: does not start: it exited with status 3"));
+}
+
+#[tokio::test]
+async fn new_node_refreshes_inherited_lists() {
+    let member =
+        Route::command(&[binaries::fixture_mcp().await.unwrap().display().to_string(), "--markers".into()]);
+    let plan = Plan::nodes(1).routes(&[member.at("/member"), Route::merge(&[("/member", "")])]);
+    // The server lists a tool that is named after this variable.
+    let image = |version| vec!["env".to_owned(), format!("MARKER={version}")];
+    let mut cluster = plan.wrapper("a", image("old")).wrapper("b", image("new")).start().await.unwrap();
+    let lists = async |url: String, tool| {
+        let session = Session::open(&url).await.unwrap();
+        let request = json!({"jsonrpc": "2.0", "id": 2, "method": "tools/list"});
+        session.post(&url, &request).await.unwrap().text().contains(tool)
+    };
+    assert!(lists(cluster.url("a"), "old-listed").await);
+    cluster.join("b").await.unwrap();
+    cluster.drain("a", TIMEOUT).await.unwrap();
+    wait_until("the new tool is listed", TIMEOUT, async || lists(cluster.url("b"), "new-listed").await).await;
+}
