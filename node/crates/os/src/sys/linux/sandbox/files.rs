@@ -109,7 +109,10 @@ impl<'a> RulesetBuilder<'a> {
         if !self.hidden.state_dir.starts_with(path) && self.access.contains(AccessFs::ReadDir) {
             self.add(file, AccessFs::ReadDir.into())?;
         }
-        entries.extend(fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path()));
+        // Links get no rule, and `/tmp` may have one for each server.
+        let listed = fs::read_dir(path).into_iter().flatten().flatten();
+        let is_link = |entry: &fs::DirEntry| entry.file_type().is_ok_and(|kind| kind.is_symlink());
+        entries.extend(listed.filter(|entry| !is_link(entry)).map(|entry| entry.path()));
         for entry in &entries {
             self.allow(entry)?;
         }
