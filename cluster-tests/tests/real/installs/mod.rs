@@ -186,11 +186,11 @@ async fn git_url_is_installed_once() {
 #[tokio::test]
 #[ignore = "needs uv, and Linux 6.7 with Landlock"]
 async fn python_package_runs_without_its_index() {
-    run_without_index("notes==1").await;
-    run_without_index("suite").await;
+    run_without_index("notes==1", "Bytecode compiled").await;
+    run_without_index("suite", "the project is complete").await;
 }
 
-async fn run_without_index(package: &str) {
+async fn run_without_index(package: &str, progress: &str) {
     let (operator, index) = (Operator::new().await, places::scratch("index").unwrap());
     let pack = places::client_sources().join("systemd/pack");
     assert!(Command::new(pack).arg(&index).status().await.unwrap().success());
@@ -199,7 +199,7 @@ async fn run_without_index(package: &str) {
     let command = [uvx, "--no-index", "-f", links, "--python", "3", "--from", package, "notes", "notes.db"];
 
     let mut cluster = operator.plan(1, &(config(&command) + "state = true")).start().await.unwrap();
-    cluster.wait_for_log("a", "Bytecode compiled").await;
+    cluster.wait_for_log("a", progress).await;
     Session::open(&cluster.url("a")).await.unwrap();
     fs::remove_dir_all(index).unwrap();
     fs::remove_dir_all(operator.home.join(".cache")).unwrap();

@@ -2,9 +2,10 @@
 
 use super::installer::{InstallError, Installer};
 use super::store::{FILES, Receipt};
+use ringway_config::WorkingDir;
 use ringway_state::remove_tree;
 use serde_json::Value;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 /// Overrides the operator's settings that would change the layout. npm's own pauses would delay an error by 70 s.
@@ -21,6 +22,8 @@ const INSTALL: [&str; 11] = [
     "--fetch-retry-mintimeout=1000",
     "--fetch-retry-maxtimeout=3000",
 ];
+/// These may have a registry's credentials.
+const LOCK_FILES: [&str; 2] = ["package-lock.json", "node_modules/.package-lock.json"];
 
 pub(super) async fn install(
     installer: &Installer<'_>,
@@ -41,6 +44,24 @@ pub(super) async fn install(
     Ok(receipt)
 }
 
+/// Completes a project inside a Python package, which works without Node.js too.
+pub(super) async fn install_dependencies(
+    installer: &Installer<'_>,
+    project: PathBuf,
+) -> Result<(), InstallError> {
+    let mut launch = installer.launch("npm".as_ref(), &INSTALL, vec!["--omit=dev".to_owned()]);
+    launch.cwd = WorkingDir::Path(project.clone());
+    match installer.run(launch).await {
+        Ok(_) | Err(InstallError::NoTool(_)) => {}
+        Err(error) => return Err(error),
+    }
+    let remove_locks = move |_: &Path| {
+        LOCK_FILES.iter().for_each(|name| remove_tree(&project.join(name)));
+        Ok(())
+    };
+    Ok(installer.on_disk(remove_locks).await?)
+}
+
 /// Returns the version of Node.js's interface for native addons.
 pub(super) async fn runtime(installer: &Installer<'_>) -> Result<String, InstallError> {
     let launch = installer.launch("node".as_ref(), &["--print", "process.versions.modules"], Vec::new());
@@ -51,7 +72,7 @@ pub(super) async fn runtime(installer: &Installer<'_>) -> Result<String, Install
 fn inspect(files: &Path) -> io::Result<(Receipt, bool)> {
     let lock: Value = serde_json::from_slice(&fs::read(files.join("package-lock.json"))?)?;
     // Servers can read the installation, and these files may have credentials.
-    for name in [".npmrc", "package.json", "package-lock.json", "node_modules/.package-lock.json"] {
+    for name in [".npmrc", "package.json"].into_iter().chain(LOCK_FILES) {
         remove_tree(&files.join(name));
     }
 

@@ -1,13 +1,14 @@
 //! Installs a package with `uv tool install`, which takes the options of `uvx`.
 
 use super::installer::{InstallError, Installer};
+use super::npm;
 use super::store::{FILES, Receipt};
 use ringway_config::WorkingDir;
 use ringway_state::remove_tree;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
-use walkdir::WalkDir;
+use walkdir::{DirEntry, WalkDir};
 
 /// Servers can't write bytecode. With links, whoever can write uv's cache could change the installation.
 const INSTALL: [&str; 5] = ["tool", "install", "--compile-bytecode", "--link-mode=copy", "--color=never"];
@@ -15,6 +16,8 @@ const RUN: [&str; 6] =
     ["tool", "run", "--no-cache", "--compile-bytecode", "--link-mode=copy", "--color=never"];
 const COPY: &str = "import shutil, sys; shutil.copytree(sys.prefix, sys.argv[1], symlinks=True)";
 const TOOLS: &str = "tools";
+/// Where libraries would run `npm install` at their first use, which a server can't. mcp-server-fetch needs this one.
+const NPM_PROJECTS: [&str; 1] = ["site-packages/readabilipy/javascript"];
 
 pub(super) async fn install(
     installer: &Installer<'_>,
@@ -26,6 +29,9 @@ pub(super) async fn install(
             copy_environment(installer, arguments).await.map_err(|_| error)?;
         }
         outcome => outcome?,
+    }
+    for project in installer.on_disk(|dir| Ok(find_npm_projects(&dir.join(FILES)))).await? {
+        npm::install_dependencies(installer, project).await?;
     }
     Ok(installer.on_disk(|dir| inspect(&dir.join(FILES))).await?)
 }
@@ -61,6 +67,11 @@ async fn run(installer: &Installer<'_>, fixed: &[&str], arguments: Vec<String>) 
 /// Returns the name of the environment's interpreter, such as `python3.12`. `None` if that is gone.
 pub(super) fn runtime(bin: &Path) -> Option<String> {
     Some(bin.join("python").canonicalize().ok()?.file_name()?.to_string_lossy().into_owned())
+}
+
+fn find_npm_projects(files: &Path) -> Vec<PathBuf> {
+    let paths = WalkDir::new(files).into_iter().flatten().map(DirEntry::into_path);
+    paths.filter(|path| NPM_PROJECTS.iter().any(|project| path.ends_with(project))).collect()
 }
 
 fn inspect(files: &Path) -> io::Result<Receipt> {
