@@ -60,13 +60,19 @@ async fn shared_server_returns_to_the_previous_command() {
     let shared = |prelude| route(prelude).text("state", "shared");
     let cluster = Plan::nodes(1).routes(&[shared("VERSION=1")]).start().await.unwrap();
     wait_for_version(&cluster, "1").await;
+    cluster.write_config(&shared("exit 2").to_string()).unwrap();
+    cluster.wait_for_log("a", "unless its first start fails").await;
     cluster.write_config(&shared("exit 3").to_string()).unwrap();
+    let has_second_trial = async || cluster.node("a").process.log().matches("unless its first").count() == 2;
+    wait_until("the second trial has begun", TIMEOUT, has_second_trial).await;
     wait_until("the trial has failed", TIMEOUT, async || {
         wait_for_version(&cluster, "1").await;
-        cluster.node("a").process.log().contains("keeping the previous command")
+        cluster.node("a").process.log().contains("does not start: it exited with status 3")
     })
     .await;
     wait_for_version(&cluster, "1").await;
+    cluster.write_config(&format!("{}{}", shared("exit 3"), route("").at("/other"))).unwrap();
+    cluster.wait_for_log("a", "it has failed earlier").await;
     cluster.write_config(&shared("VERSION=2").to_string()).unwrap();
     wait_for_version(&cluster, "2").await;
 }

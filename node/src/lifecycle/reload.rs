@@ -108,6 +108,7 @@ impl Reloader {
 
     /// Reads the file after a SIGHUP.
     async fn read_now(&mut self) -> Option<Vec<u8>> {
+        self.revisions.forget_rejections();
         let Some(file) = &mut self.source.file else {
             tracing::info!("SIGHUP changes nothing: this node was started without a configuration file");
             return None;

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 enum Stage {
     Proving,
     OnTrial,
-    /// Until the next reload, because each trial fails a client's request.
+    /// Until the revision changes or a SIGHUP, because each trial fails a client's request.
     Rejected,
 }
 
@@ -60,14 +60,19 @@ impl Revisions {
         Self { host, plan: Plan::default(), steps: JoinSet::new() }
     }
 
+    /// Lets the next reload try the rejected revisions again.
+    pub(super) fn forget_rejections(&mut self) {
+        let rejected = self.plan.changes.iter_mut().filter(|change| change.stage == Stage::Rejected);
+        rejected.for_each(|change| change.stage = Stage::Proving);
+    }
+
     /// Finds the routes of a new configuration that need a proof.
     pub(super) fn plan(&self, served: &ServedRoutes, configured: &[Arc<Route>]) -> Plan {
         let changes = configured.iter().filter_map(|new| {
-            let continues = |it: &&Change| {
-                it.new.id == new.id && it.stage == Stage::OnTrial && new.with_revision_of(&it.new).is_none()
-            };
-            let (previous, stage) = match self.plan.changes.iter().find(continues) {
-                Some(trial) => (&trial.previous, Stage::OnTrial),
+            // A revision on trial is no fallback, because it has never started.
+            let (previous, stage) = match self.plan.changes.iter().find(|it| it.new.id == new.id) {
+                Some(open) if new.with_revision_of(&open.new).is_none() => (&open.previous, open.stage),
+                Some(open) => (&open.previous, Stage::Proving),
                 None => (served.configured_by_id(new.id)?, Stage::Proving),
             };
             Some(Change { new: new.clone(), previous: new.with_revision_of(previous)?.into(), stage })
@@ -88,6 +93,9 @@ impl Revisions {
             plan.changes.iter().filter(|it| plan.advanced.as_ref().is_none_or(|route| route.id == it.new.id))
         {
             let (change, host) = (change.clone(), self.host.clone());
+            if is_reload && change.stage == Stage::Rejected {
+                change.report("it has failed earlier; send SIGHUP to try it again");
+            }
             self.steps.spawn(async move { (change.clone(), change.advance(&host).await) });
         }
         let before = std::mem::replace(&mut self.plan, plan);
