@@ -128,6 +128,23 @@ async fn scripts_get_no_secrets_and_servers_no_credentials() {
 
 #[tokio::test]
 #[ignore = "needs npm, and Linux 6.7 with Landlock"]
+async fn named_data_is_writable_but_named_code_is_not() {
+    let operator = Operator::new().await;
+    let path = |name| operator.home.join(name).display().to_string();
+    fs::create_dir(path("data")).unwrap();
+    fs::write(path("plugin.js"), "").unwrap();
+    let route = config(&["npx", PACKAGE, &path("data/a.db"), &path("b.db"), &path("plugin.js")]);
+    let text =
+        format!("state_dir = {:?}\n{route}env.NPM_CONFIG_CACHE = {:?}", path("state"), path("new-cache"));
+    let cluster = operator.plan(1, &text).start().await.unwrap();
+    let shell = Shell::open(&cluster, "/mcp").await;
+    for (name, is_writable) in [("data/a.db-journal", true), ("plugin.js", false), (".cache/a", false)] {
+        assert_eq!(shell.succeeds(&format!("echo >>{}", path(name))).await, is_writable, "{name}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs npm, and Linux 6.7 with Landlock"]
 async fn interrupted_installation_begins_again() {
     let mut operator = Operator::new().await;
     let begun = places::scratch("install").unwrap().join("begun");

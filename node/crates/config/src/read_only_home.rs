@@ -15,7 +15,21 @@ const CACHE_VARIABLES: [&str; 6] = [
     "PUPPETEER_CACHE_DIR",
 ];
 
+/// Variables and extensions that name code, which a server only reads.
+const CODE_VARIABLES: [&str; 4] = ["PATH", "PYTHONPATH", "NODE_PATH", "VIRTUAL_ENV"];
+const CODE: [&str; 7] = ["cjs", "jar", "js", "mjs", "py", "sh", "ts"];
+const DATABASES: [&str; 4] = ["db", "duckdb", "sqlite", "sqlite3"];
+
 impl ChildCommand {
+    /// Returns the caches that variables choose for the route's installer.
+    pub fn chosen_caches(&self) -> Vec<PathBuf> {
+        let mut variables = self.operator_variables();
+        let values = CACHE_VARIABLES
+            .iter()
+            .filter_map(|name| variables.remove(*name).or_else(|| std::env::var(name).ok()));
+        values.map(PathBuf::from).filter(|dir| dir.is_absolute()).collect()
+    }
+
     /// Makes the node's home read-only and hides its registry credentials, except for what the route names.
     pub(super) fn protect_home(&self, sandbox: &mut Sandbox) {
         let named = self.named_paths();
@@ -43,7 +57,7 @@ impl ChildCommand {
     /// Returns the existing paths that the operator has written. A caller's values and state name nothing.
     fn named_paths(&self) -> Vec<PathBuf> {
         let mut variables = self.operator_variables();
-        variables.remove("PATH");
+        variables.retain(|name, _| !CODE_VARIABLES.contains(&name.as_str()));
         let own_arguments =
             self.arguments.iter().skip(self.package.as_ref().map_or(0, |package| package.arguments_start));
         let arguments = own_arguments.flat_map(|text| self.template(text).expand(None));
@@ -55,6 +69,24 @@ impl ChildCommand {
             is_path.then(|| PathBuf::from(path))
         });
         let linked = self.home.files.iter().filter_map(|file| in_node_home(file));
-        written.chain(self.fixed_working_dir()).chain(linked).flat_map(|path| path.canonicalize()).collect()
+        written
+            .chain(self.fixed_working_dir())
+            .chain(linked)
+            .filter_map(|path| writable_part(&path))
+            .collect()
     }
+}
+
+/// Returns what a server writes when it is given `path`. A database has journals beside it.
+fn writable_part(path: &Path) -> Option<PathBuf> {
+    let is_one_of =
+        |kinds: &[&str]| !path.is_dir() && kinds.iter().any(|kind| path.extension() == Some(kind.as_ref()));
+    let real = path.canonicalize().ok();
+    if is_one_of(&DATABASES) {
+        let folder = real.as_deref().unwrap_or(path).parent()?.canonicalize().ok()?;
+        let mut home =
+            HOME_VARIABLES.iter().filter_map(|(_, dir)| in_node_home(dir.as_ref())?.canonicalize().ok());
+        return if home.any(|dir| dir.starts_with(&folder)) { real } else { Some(folder) };
+    }
+    real.filter(|_| !is_one_of(&CODE))
 }

@@ -84,6 +84,10 @@ impl Installer<'_> {
                 continue;
             };
 
+            // A sandbox allows no new entries beside the node's own files.
+            for cache in self.command.chosen_caches() {
+                let _ = self.on_disk(move |_| std::fs::create_dir_all(cache)).await;
+            }
             let _permit = installers.acquire().await;
             (self.progress)(&format!("installing with {}", self.package.manager));
             let arguments =

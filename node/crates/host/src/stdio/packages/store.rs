@@ -113,7 +113,7 @@ impl Vacancy {
         if is_whole {
             if let Some(file) = find_server_data(dir) {
                 return Err(io::Error::other(format!(
-                    "it must be rebuilt, but a server has written {}",
+                    "it must be rebuilt, but a server has written {}; move that file away",
                     file.display()
                 )));
             }
