@@ -4,6 +4,7 @@ use crate::backends::sidecar_work::SidecarWork;
 use crate::timers::SHORT_LIFETIME;
 use bytes::Bytes;
 use proto::wire::Refusal;
+use ringway_config::Upstream;
 use ringway_decisions::link::{LinkState, RepairOutcome};
 use ringway_http::response::Response;
 use ringway_metrics::Gauge;
@@ -88,6 +89,8 @@ pub(super) struct RecoveryState {
     pub(super) sidecar_work: OnceLock<Arc<SidecarWork>>,
     /// Whether the session has no server, and all of the last server's state is saved.
     pub(super) is_settled: AtomicBool,
+    /// What served a sleeping session, which a reload may replace.
+    pub(super) slept_on: OnceLock<Box<Upstream>>,
     /// A notice that the server has restarted, sent on the client's next stream.
     notice: Mutex<Option<Bytes>>,
     /// Whether no call's response has carried the notice yet.
@@ -161,6 +164,7 @@ impl RecoveryState {
             resume_by: AtomicU64::new(0),
             sidecar_work: OnceLock::new(),
             is_settled: AtomicBool::new(false),
+            slept_on: OnceLock::new(),
             notice: Mutex::default(),
             is_notice_pending: AtomicBool::new(false),
             list_changes: Mutex::new(list_changes),

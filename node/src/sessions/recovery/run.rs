@@ -248,8 +248,10 @@ impl RepairRun {
         }
         let notice = self.loss_description().map(loss_notice);
 
-        // Only a shared server can change while a session sleeps.
-        let may_have_changed = evidence != Evidence::Slept || self.route().has_shared_state();
+        // While a session sleeps, only a shared server can change, or the route's command.
+        let is_revised =
+            live.recovery().slept_on.get().is_some_and(|old| **old != upstream.replica().upstream);
+        let may_have_changed = evidence != Evidence::Slept || is_revised || self.route().has_shared_state();
         let mut changes = if may_have_changed { list_changes } else { Vec::new() };
         if may_have_changed || live.recovery().sleep_cause() == Some(SleepCause::Evicted) {
             // No server has watched the subscribed resources for a while.

@@ -61,6 +61,9 @@ impl SessionTable {
         let detached = self.detached(live);
         detached.confirm();
         detached.recovery().put_to_sleep(cause, &self.metrics.asleep);
+        if let Some(stopped) = &live.upstream {
+            detached.recovery().slept_on.get_or_init(|| stopped.replica().upstream.clone().into());
+        }
         let replaced = self.replace(entries, live, detached, |record| record.current_upstream = None);
         live.readers().end();
         replaced
