@@ -3,7 +3,9 @@
 use std::fs;
 use std::time::Duration;
 
-use cluster_tests::real::{Cluster, Plan, Route, Session, binaries, places, process, wait_for, wait_until};
+use cluster_tests::real::{
+    Cluster, Plan, Route, Session, binaries, mcp, places, process, wait_for, wait_until,
+};
 use serde_json::json;
 
 use crate::sandbox::{SHELL, Shell};
@@ -75,6 +77,42 @@ async fn shared_server_returns_to_the_previous_command() {
     cluster.wait_for_log("a", "it has failed earlier").await;
     cluster.write_config(&shared("VERSION=2").to_string()).unwrap();
     wait_for_version(&cluster, "2").await;
+}
+
+#[tokio::test]
+async fn wrong_key_does_not_end_a_trial() {
+    let keyed =
+        |prelude| route(&format!("[ $KEY = right ] || exit 3; {prelude}")).env(&[("KEY", "${header:X-Key}")]);
+    let cluster = Plan::nodes(1).routes(&[keyed("")]).start().await.unwrap();
+    let opens = async |key| {
+        mcp::post(&cluster.url("a"), &[("x-key", key)], mcp::initialize(1))
+            .await
+            .text()
+            .contains("serverInfo")
+    };
+    assert!(opens("right").await);
+    cluster.write_config(&keyed("exit 4").to_string()).unwrap();
+    cluster.wait_for_metric("a", "ringway_events_total", &[("kind", "reloaded")], |count| count > 0.0).await;
+
+    assert!(!opens("wrong").await);
+    wait_until("the previous command serves", TIMEOUT, async || opens("right").await).await;
+    cluster.wait_for_log("a", "the new one does not start: it exited with status 4").await;
+}
+
+#[tokio::test]
+async fn session_that_wakes_with_a_new_command_is_told() {
+    let command = [binaries::fixture_mcp().await.unwrap().display().to_string(), "--markers".into()];
+    let route = |version| Route::command(&command).env(&[("MARKER", version)]).text("sleep_after", "1s");
+    let cluster = Plan::nodes(1).routes(&[route("old")]).start().await.unwrap();
+    let url = cluster.url("a");
+    let session = Session::open(&url).await.unwrap();
+    cluster.write_config(&route("new").to_string()).unwrap();
+    cluster.wait_for_metric("a", "ringway_events_total", &[("kind", "reloaded")], |count| count > 0.0).await;
+    cluster.wait_for_metric("a", "ringway_sessions_asleep", &[], |count| count > 0.0).await;
+
+    let mut stream = session.listen(&url).await.unwrap();
+    session.post(&url, &mcp::call(2, "fail", json!({}))).await.unwrap();
+    while stream.message(TIMEOUT).await.unwrap().unwrap()["method"] != "notifications/tools/list_changed" {}
 }
 
 #[tokio::test]

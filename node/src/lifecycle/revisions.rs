@@ -119,7 +119,7 @@ impl Change {
         match self.stage {
             Stage::Proving => self.prove(host).await,
             Stage::OnTrial => {
-                let cause = host.probes.observe_start(&self.new).await?;
+                let cause = host.probes.observe_start(&self.new, &self.previous).await?;
                 let is_no_better =
                     |route| host.health(route).is_some_and(|it| it.is_failing() && !it.has_started());
                 (!is_no_better(&self.previous)).then(|| {

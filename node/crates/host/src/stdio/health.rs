@@ -14,6 +14,7 @@ use ringway_config::Launch;
 use ringway_mcp::{Kind, Message, Method};
 use ringway_runtime::MutexExt;
 use ringway_upstream::LastError;
+use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
@@ -32,7 +33,7 @@ const ERROR_LINE_LEN_MAX: usize = 120;
 #[derive(Debug, Default)]
 pub struct CommandHealth(watch::Sender<Status>);
 
-#[derive(Debug, Default)]
+#[derive(derive_more::Debug, Default)]
 struct Status {
     /// The last failure, until a child starts successfully. The cause is `None` for a crash after the start.
     failure: Option<(Instant, Option<StartFailure>)>,
@@ -40,6 +41,9 @@ struct Status {
     shared_failure: Option<(Instant, StartFailure)>,
     /// The last failed start without a value of its caller. It explains errors, but the command may work for others.
     keyless_failure: Option<(Instant, StartFailure)>,
+    /// The caller's variables of the last failed start.
+    #[debug(skip)]
+    failed_env: BTreeMap<String, String>,
     last_error: Option<LastError>,
     /// The number of children that have neither responded nor ended.
     starting: usize,
@@ -83,6 +87,12 @@ impl CommandHealth {
         let has_ended = |status: &Status| status.has_started || status.start_failure_since(None).is_some();
         let _ = self.0.subscribe().wait_for(has_ended).await;
         self.start_error().filter(|_| !self.has_started()).map_or(Ok(()), Err)
+    }
+
+    pub(super) fn take_failed_env(&self) -> BTreeMap<String, String> {
+        let mut env = BTreeMap::new();
+        self.0.send_modify(|status| env = std::mem::take(&mut status.failed_env));
+        env
     }
 
     /// Describes the last start, if it has failed.
@@ -164,6 +174,7 @@ pub(super) struct ChildMonitor {
     spawned_at: Instant,
     start_timeout: Duration,
     lacks_caller_value: bool,
+    caller_env: BTreeMap<String, String>,
     pub(super) secrets: Secrets,
     is_starting: AtomicBool,
     /// Set once the child has a request that it should answer at once. A spare has none, and a tool may take minutes.
@@ -198,6 +209,7 @@ impl ChildMonitor {
             spawned_at: Instant::now(),
             start_timeout: command.start_timeout,
             lacks_caller_value: command.lacks_caller_value(env),
+            caller_env: env.clone(),
             secrets: Secrets::new(command, launch),
             is_starting: AtomicBool::new(true),
             got_request: CancellationToken::new(),
@@ -335,7 +347,12 @@ impl ChildMonitor {
         };
         match cause.filter(|_| self.lacks_caller_value) {
             Some(cause) => self.health.record_keyless_failure(cause, &what),
-            None => self.health.record_failure(cause, what),
+            None => {
+                if cause.is_some() {
+                    self.health.0.send_modify(|status| status.failed_env.clone_from(&self.caller_env));
+                }
+                self.health.record_failure(cause, what);
+            }
         }
     }
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 /// Overrides the operator's settings that would change the layout. npm's own pauses would delay an error by 70 s.
-const INSTALL: [&str; 11] = [
+const INSTALL: [&str; 12] = [
     "install",
     "--global=false",
     "--save",
@@ -18,6 +18,7 @@ const INSTALL: [&str; 11] = [
     "--lockfile-version=3",
     "--no-audit",
     "--no-fund",
+    "--logs-max=0",
     "--no-update-notifier",
     "--fetch-retry-mintimeout=1000",
     "--fetch-retry-maxtimeout=3000",

@@ -2,6 +2,7 @@
 
 use super::process::Outcome;
 use super::{Probes, runs_only_once};
+use crate::{LaunchSpec, Priority};
 use ringway_config::Route;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -45,8 +46,22 @@ impl Probes {
         if is_conclusive { Proof::Failed(cause) } else { Proof::Inconclusive(cause) }
     }
 
-    /// Waits for the next start of the route's server, and returns the cause if that fails.
-    pub async fn observe_start(&self, route: &Route) -> Option<String> {
-        self.children.health(&route.path, route.command()?).next_start().await.err()
+    /// Waits until a start for a client decides, and returns the cause of a failure. A caller whose values also fail with
+    /// the `previous` revision decides nothing.
+    pub async fn observe_start(&self, route: &Route, previous: &Route) -> Option<String> {
+        let (new, old) = (route.command()?, previous.command()?);
+        let health = self.children.health(&route.path, new);
+        loop {
+            let cause = health.next_start().await.err()?;
+            let env = health.take_failed_env();
+            if env.is_empty() || new.env != old.env || runs_only_once(route) {
+                return Some(cause);
+            }
+            let launch =
+                LaunchSpec { env, ..LaunchSpec::anonymous(&route.path, old.clone(), Priority::Probe) };
+            if !matches!(self.probe(&launch).await, Outcome::Failed) {
+                return Some(cause);
+            }
+        }
     }
 }
