@@ -104,7 +104,7 @@ pub(super) const SCHEMA: [MetricInfo; 80] = [
     ),
     gauge(
         "ringway_config_differs",
-        "part = routes, rules, keys, backups",
+        "part = routes, rules, keys, packages, backups",
         "1 while nodes have differed in this part of their configuration for 5 s or longer",
     ),
     gauge("ringway_lease_held", "", "1 while this node holds its lease and may serve sessions, else 0"),
