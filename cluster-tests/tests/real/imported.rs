@@ -18,12 +18,13 @@ use super::browsers::start_site;
 const SERVERS: &str = r#"{ "mcpServers": {
     "browser": { "command": "npx", "args": ["@playwright/mcp@latest"] },
     "files": { "command": "npx", "args": ["-y", "@modelcontextprotocol/server-filesystem", "~", "~/Documents"] },
-    "git": { "command": "uvx", "args": ["mcp-server-git"] },
+    "git": { "command": "uvx", "args": ["mcp-server-git", "--repository", "~/Documents"] },
     "memory": { "command": "npx", "args": ["-y", "@modelcontextprotocol/server-memory"] }
 } }"#;
 const DEADLINE: Duration = Duration::from_secs(120);
 
 /// Returns a home with the repository `Documents`, and with an `npx` and a `uvx` that run the installed servers.
+/// The git server gets no arguments, so that only the sandbox limits it.
 async fn node_home() -> PathBuf {
     let home = places::scratch("home").unwrap();
     let script = format!(
