@@ -1,8 +1,8 @@
 //! Tracks the client addresses of the nodes that are ready.
 //!
-//! A hung node stays active in the view for about 5 s, and only its witnesses receive its beats. So the roster watches
-//! gossip's heartbeat counters, which reach every node at no extra cost. A silent node is only left out of DNS answers:
-//! it gets no verdict, and returns with its next heartbeat.
+//! Gossip reports a hung node only after 8 s or more, and only the node's witnesses receive its beats. So the roster
+//! watches gossip's heartbeat counters, which reach every node at no extra cost. A silent node is only left out of DNS
+//! answers: it gets no verdict, and returns with its next heartbeat.
 
 use crate::cluster::Cluster;
 use crate::cluster::heartbeats::Heartbeats;
@@ -16,7 +16,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::time::MissedTickBehavior;
 
-/// 1.8 s: longer than a lease, and short enough to leave a second of the promised 3 s for gossip's delay.
+/// 1.8 s: longer than the shortest lease, and leaves a second of the promised 3 s for gossip's delay.
 const SILENT_POLLS_MAX: u32 = 18;
 
 #[derive(Debug)]
