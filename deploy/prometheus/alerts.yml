@@ -4,6 +4,14 @@
 groups:
   - name: ringway
     rules:
+      - alert: RingwayProblem
+        # Whatever ringway status shows. The metric has the label severity.
+        expr: max by (cluster, job, kind, severity) (ringway_problems) > 0
+        for: 5m
+        annotations:
+          summary: "Ringway has had the problem {{ $labels.kind }} for five minutes"
+          description: "Run ringway status at any node for the cause and the remedy."
+
       - alert: RingwayNodeDown
         expr: up{job=~"ringway|.*ringway-peers"} == 0
         for: 1m

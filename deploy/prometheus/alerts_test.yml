@@ -296,6 +296,22 @@ tests:
               summary: "a could not restore the latest state of a server"
               description: "Acknowledged writes may be missing. Check the node's log; ringway state import restores a backup."
 
+  - name: A problem lasts at two nodes, and another one passes
+    interval: 1m
+    input_series:
+      - { series: 'ringway_problems{job="ringway",instance="a",cluster="c",kind="route_down",severity="critical"}', values: "1x10" }
+      - { series: 'ringway_problems{job="ringway",instance="b",cluster="c",kind="route_down",severity="critical"}', values: "2x10" }
+      - { series: 'ringway_problems{job="ringway",instance="a",cluster="c",kind="node_draining",severity="warning"}', values: "1x3 0x7" }
+    alert_rule_test:
+      - { eval_time: 3m, alertname: RingwayProblem, exp_alerts: [] }
+      - eval_time: 6m
+        alertname: RingwayProblem
+        exp_alerts:
+          - exp_labels: { severity: critical, job: ringway, cluster: c, kind: route_down }
+            exp_annotations:
+              summary: "Ringway has had the problem route_down for five minutes"
+              description: "Run ringway status at any node for the cause and the remedy."
+
   - name: Keys stay different, while a rollout of routes ends
     interval: 1m
     input_series:

@@ -10,6 +10,7 @@ mod peers;
 mod sockets;
 mod tasks;
 
+use crate::admin::RestartCheck;
 use crate::lifecycle::drain::Drain;
 use crate::lifecycle::reload::{ConfigSource, publish_file_faults};
 use crate::membership::command_check::CommandCheck;
@@ -103,12 +104,13 @@ impl Node {
             tasks.spawn(cert_reloader.run());
         }
 
+        let restart = RestartCheck::new(&config, &source);
         let clients = ClientService::start(&config, source, sockets.clients, &components, &mut tasks)?;
         let admin = AdminService::start(
             sockets.operators,
             guard,
             clients.front,
-            commands,
+            (commands, restart),
             &peers.gossip,
             &components,
             &mut tasks,

@@ -2,6 +2,7 @@
 //! the nodes that did not respond.
 
 pub(crate) mod groups;
+pub(crate) mod json;
 mod service;
 pub(crate) mod upstreams;
 pub(crate) mod usage;
@@ -25,7 +26,7 @@ use ringway_peer::Peers;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use tokio::task::JoinSet;
 
 /// The maximum number of sessions per page.
@@ -54,6 +55,8 @@ pub(crate) struct ClusterQueries {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) events: Arc<Events>,
     pub(crate) names: Arc<CallerNames>,
+    /// Set once the admin endpoint runs.
+    pub(crate) responder: OnceLock<Weak<dyn json::Responder>>,
 }
 
 impl ClusterQueries {

@@ -14,6 +14,7 @@ mod config_drift;
 mod dns;
 mod drain_signal;
 mod events;
+mod failures;
 mod front;
 mod hop_encoding;
 mod known_lists;

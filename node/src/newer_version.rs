@@ -29,6 +29,8 @@ pub(crate) enum Feature {
     CommandCheck,
     /// Joins whether or not its commands start.
     JoinsWithoutCommands,
+    /// Answers [`proto::wire::JsonQuery`].
+    JsonQueries,
     /// Answers [`proto::wire::FetchVerdicts`].
     FetchVerdicts,
     /// Answers [`proto::wire::FindUnusedRoutes`].
@@ -46,7 +48,7 @@ impl Feature {
             | Self::SessionlessMerge
             | Self::TakeoverAfter => [0, 4],
             Self::CommandCheck | Self::FetchVerdicts | Self::FindUnusedRoutes | Self::KeptSnapshots => [0, 5],
-            Self::ListsByCaller | Self::JoinsWithoutCommands => [0, 6],
+            Self::ListsByCaller | Self::JsonQueries | Self::JoinsWithoutCommands => [0, 6],
         };
         version_numbers(&node.version).ge(first_version)
     }

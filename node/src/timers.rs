@@ -9,6 +9,18 @@ use std::time::Duration;
 pub(crate) const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for a query of other nodes that delays work which can do without the response.
 pub(crate) const OPTIONAL_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for a node's answer to an operator's query; several rounds fit into the command line's timeout.
+pub(crate) const NODE_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for stopping a user's servers at a node, and for deleting homes, which may have many files.
+pub(crate) const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a failed request counts as a problem. A success can't end the problem, since only some calls may fail.
+pub(crate) const FAILURE_WINDOW: Duration = Duration::from_secs(60);
+/// A save or an upload that is later than its setting allows by this much is a problem, even without an error.
+pub(crate) const SAVE_OVERDUE: Duration = Duration::from_secs(60);
+/// How far a line of stderr may lie outside a failed request: the pipe is read separately, and nodes' clocks differ.
+pub(crate) const STDERR_SLACK_MS: u64 = 250;
+/// Limit on the time between the two lines about a merged route's call. Beyond it, operators see both.
+pub(crate) const MEMBER_FAILURE_GAP_MS: u64 = 5_000;
 /// Backoff before a stream is requested again. The minimum is what servers usually ask clients to wait.
 pub(crate) const REOPEN_PAUSE_MIN: Duration = Duration::from_secs(1);
 pub(crate) const REOPEN_PAUSE_MAX: Duration = Duration::from_secs(30);

@@ -10,11 +10,14 @@ use super::ledger::{DETECTION_TIME, RecoveryGoal, TAKEOVER_LIMIT};
 use super::load::Load;
 use super::options::{Options, Upstreams};
 use super::progress::progress;
+use super::status;
 use super::testbed::Testbed;
 use ringway_chaos::schedule::{Fault, FaultKind};
 
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// Well within the minute for which `ringway status` shows a failed call.
+const FAILURES_SHOWN: Duration = Duration::from_secs(40);
 /// The default of `--hold`.
 const HOLD: Duration = Duration::from_secs(10);
 
@@ -68,6 +71,10 @@ impl Experiment for FixtureExperiment<'_> {
     }
 
     async fn revert(&mut self, fault: &Fault) -> anyhow::Result<()> {
+        self.check(
+            &format!("the status during {fault}"),
+            status::check_fault_shows(&self.testbed.cluster, fault).await,
+        );
         self.testbed.revert(fault).await
     }
 
@@ -77,8 +84,18 @@ impl Experiment for FixtureExperiment<'_> {
         self.load.probe_until_served(RecoveryGoal::Service, &[]);
     }
 
-    async fn end(&mut self, fault: &Fault, _is_settled: bool) {
+    async fn end(&mut self, fault: &Fault, is_settled: bool) {
         self.context.ledger().record_recovery(self.context.now());
+        let mut failed_at =
+            self.context.ledger().take_refusing_nodes(self.context.now().saturating_sub(FAILURES_SHOWN));
+        // A restarted node has forgotten its failures.
+        failed_at.retain(|node| fault.kind != FaultKind::Rollout && !fault.nodes.contains(node));
+        if is_settled {
+            self.check(
+                &format!("the status after {fault}"),
+                status::check_recovery_shows(&self.testbed.cluster, &failed_at).await,
+            );
+        }
         self.check_states(fault).await;
     }
 

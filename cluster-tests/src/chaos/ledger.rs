@@ -37,11 +37,14 @@ pub(super) struct Ledger {
     drains: Vec<Drain>,
     tally: CallTally,
     findings: Vec<Finding>,
+    /// When each entry node has last answered with error -31001.
+    refused_at: BTreeMap<String, RunTime>,
 }
 
 impl Ledger {
     pub(super) fn new(upstreams: Upstreams, nodes: usize) -> Ledger {
         Ledger {
+            refused_at: BTreeMap::new(),
             upstreams,
             nodes,
             books: Vec::new(),
@@ -63,6 +66,9 @@ impl Ledger {
     pub(super) fn record_call(&mut self, call: &Call) -> FollowUp {
         for impact in &mut self.impacts {
             impact.record_call(call);
+        }
+        if matches!(call.outcome, Outcome::NotServed { .. }) {
+            self.refused_at.insert(call.entry.clone(), call.done);
         }
         if !call.outcome.is_success() {
             self.record_failure(call);
@@ -111,6 +117,15 @@ impl Ledger {
         let to_explain = book.is_unexplained();
         self.record_violation(call.session, call.done, wrong);
         if is_unplaced || to_explain { FollowUp::LookUp } else { FollowUp::Nothing }
+    }
+
+    /// Returns the entry nodes that have failed a call since `since`, and since this was last called.
+    pub(super) fn take_refusing_nodes(&mut self, since: RunTime) -> Vec<String> {
+        std::mem::take(&mut self.refused_at)
+            .into_iter()
+            .filter(|(_, at)| *at >= since)
+            .map(|(node, _)| node)
+            .collect()
     }
 
     /// Records a piece of an agent's work that has succeeded or failed.

@@ -25,6 +25,7 @@ mod recent_calls;
 mod report;
 mod settings;
 pub mod state;
+mod status;
 mod streams;
 mod targets;
 mod testbed;

@@ -46,7 +46,7 @@ const NODES_PER_WAIT: usize = 6;
 pub(super) struct Testbed {
     context: Arc<RunContext>,
     names: Vec<String>,
-    cluster: Cluster,
+    pub(super) cluster: Cluster,
     links: Option<Links>,
     /// MCP servers that are not subject to faults.
     _replicas: Vec<Upstream>,
@@ -117,6 +117,7 @@ impl Testbed {
             testbed.start(&name).await?;
         }
         testbed.wait_until_formed().await?;
+        testbed.cluster.wait_until_healthy(&testbed.names[0]).await?;
         Ok(testbed)
     }
 

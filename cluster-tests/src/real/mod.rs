@@ -34,6 +34,7 @@ pub mod recorder;
 pub mod route;
 pub mod seaweedfs;
 pub mod server;
+mod status;
 mod steps;
 pub mod system;
 pub mod tours;

@@ -81,6 +81,7 @@ async fn bad_line_prevents_neither_revocation_nor_restart() {
         cluster
             .wait_for_metric("a", "ringway_events_total", &[("kind", "refused")], |count| count == 1.0)
             .await;
+        cluster.wait_for_problem("a", "file_refused", "line 1").await;
         for (key, status) in [(&ann, 200), (&bob, 401)] {
             assert_eq!(post(&cluster.url("a"), Some(key), None, &initialize(1)).await.status, status);
         }

@@ -24,6 +24,7 @@ mod conformance;
 mod container;
 mod credentials;
 mod dashboard;
+mod day_two;
 mod dns;
 mod drain;
 mod editions;

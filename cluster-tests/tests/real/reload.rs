@@ -78,6 +78,11 @@ async fn reload_config(cluster: &Cluster, toml: &str, outcome: &str) {
         cluster
             .wait_for_metric(&name, "ringway_events_total", &[("kind", outcome)], |now| now > before)
             .await;
+        let problems = cluster.problems(&name).await.unwrap();
+        let is_here =
+            |problem: &&serde_json::Value| problem["nodes"].as_array().unwrap().contains(&json!(name));
+        let is_refused = problems.iter().filter(is_here).any(|problem| problem["kind"] == "file_refused");
+        assert_eq!(is_refused, outcome == "refused", "{problems:?}");
     }
 }
 
@@ -140,6 +145,7 @@ async fn reload_applies_limits_and_flags_restart_only_keys() {
     cluster.node("a").process.signal(libc::SIGHUP).unwrap();
     wait_for("the limit has changed", RELOAD_TIMEOUT, async || Session::open(&url).await).await;
     let log = cluster.node("a").process.log();
+    cluster.wait_for_problem("a", "restart_needed", "still uses ringway").await;
     let warning = log.lines().find(|line| line.contains("restart this node to apply: cluster"));
     let warning: serde_json::Value = serde_json::from_str(warning.expect(&log)).expect("a line of JSON");
     assert_eq!((&warning["in_use"], &warning["in_file"]), (&json!("ringway"), &json!("other")));

@@ -37,6 +37,7 @@ async fn previous_command_serves_under_the_new_rules() {
     assert!(Shell::open(&cluster, "/mcp").await.succeeds("pwd").await);
     cluster.write_config(&next.to_string()).unwrap();
     cluster.wait_for_log("a", "the new one does not start: it exited with status 3").await;
+    cluster.wait_for_problem("a", "file_refused", "it exited with status 3").await;
 
     let shell = Shell::open(&cluster, "/mcp").await;
     assert_eq!(shell.run("echo $VERSION").await, "1");
@@ -97,6 +98,7 @@ async fn wrong_key_does_not_end_a_trial() {
     assert!(!opens("wrong").await);
     wait_until("the previous command serves", TIMEOUT, async || opens("right").await).await;
     cluster.wait_for_log("a", "the new one does not start: it exited with status 4").await;
+    cluster.wait_for_problem("a", "file_refused", "it exited with status 4").await;
 }
 
 #[tokio::test]

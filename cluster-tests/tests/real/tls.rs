@@ -200,6 +200,8 @@ async fn certificate_with_wrong_key_is_ignored_and_logged_once() {
     assert_eq!(client.server_certificate(to).await, before, "the old certificate stays in use");
 
     std::fs::remove_file(authority.dir.join("key.pem")).unwrap();
+    cluster.wait_for_problem("a", "file_refused", "can't be read").await;
+    cluster.wait_for_problem("a", "restart_would_fail", "key.pem").await;
     cluster.wait_for_log("a", "can't be read").await;
     assert_eq!(client.server_certificate(to).await, before, "the old certificate stays in use");
 
@@ -207,6 +209,7 @@ async fn certificate_with_wrong_key_is_ignored_and_logged_once() {
     let after = der(&authority.dir.join("cert.pem"));
     wait_until("the good pair is used", TIMEOUT, async || client.server_certificate(to).await == after).await;
     assert_eq!(cluster.metric("a", "ringway_config_refused_total", &[]).await.unwrap(), 2.0);
+    cluster.wait_until_healthy("a").await.unwrap();
     assert_eq!(complaints(), 1, "{}", cluster.node("a").process.log());
 }
 

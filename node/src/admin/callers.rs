@@ -1,10 +1,11 @@
-//! Names the callers in the lists of sessions and states.
+//! Names the callers in lists.
 
 use super::Admin;
 use data_encoding::HEXLOWER;
 use proto::id::Principal;
 use proto::wire::CallerName;
 use serde_json::{Value, json};
+use std::collections::HashMap;
 
 /// Sets `caller_name` to the name of the row's `caller`, or to null if no node knows it. If that name is an alias,
 /// `caller_subject` has the token's subject.
@@ -13,8 +14,7 @@ pub(super) async fn add_names(admin: &Admin, rows: &mut Value) {
     let has_aliases = admin.queries.has_aliases();
     let needs_lookup = |row: &Value| row["caller_name"].is_null() || has_aliases;
     let callers: Vec<_> = rows.iter().filter(|row| needs_lookup(row)).filter_map(caller_of).collect();
-    admin.front.load().auth().remember_key_names();
-    let names = admin.queries.query_names(&callers).await;
+    let names = find_names(admin, &callers).await;
     for row in rows.iter_mut().filter(|row| needs_lookup(row)) {
         match caller_of(row).and_then(|caller| names.get(&caller)) {
             Some(CallerName { name, alias: Some(alias) }) => {
@@ -29,7 +29,28 @@ pub(super) async fn add_names(admin: &Admin, rows: &mut Value) {
     }
 }
 
+/// Replaces each hash with its caller's name, if some node knows that.
+pub(super) async fn replace_hashes(admin: &Admin, hashes: Vec<&mut String>) {
+    let callers: Vec<_> = hashes.iter().filter_map(|hash| parse_hash(hash)).collect();
+    if !callers.is_empty() {
+        find_names(admin, &callers).await;
+    }
+    for hash in hashes {
+        if let Some(name) = parse_hash(hash).and_then(|caller| admin.queries.names.shown_name(caller)) {
+            *hash = name;
+        }
+    }
+}
+
+pub(super) async fn find_names(admin: &Admin, callers: &[Principal]) -> HashMap<Principal, CallerName> {
+    admin.front.load().auth().remember_key_names();
+    admin.queries.query_names(callers).await
+}
+
+pub(super) fn parse_hash(hash: &str) -> Option<Principal> {
+    HEXLOWER.decode(hash.as_bytes()).ok()?.try_into().ok().map(Principal)
+}
+
 fn caller_of(row: &Value) -> Option<Principal> {
-    let bytes = HEXLOWER.decode(row["caller"].as_str()?.as_bytes()).ok()?;
-    bytes.try_into().ok().map(Principal)
+    parse_hash(row["caller"].as_str()?)
 }

@@ -4,10 +4,14 @@ use super::query::QueryError;
 use super::respond::{denied_response, error_response, ok_response, text_response};
 use super::routes::Resource;
 use super::{Admin, backup, drain, events, forget, health, history, lookup, membership, page};
-use super::{callers, retired, servers, service, sessions, state, stderr, traffic, upstreams};
+use super::{
+    callers, failures, retired, servers, service, sessions, state, status, stderr, traffic, upstreams, users,
+};
 use hyper::{Method, StatusCode};
 use ringway_http::request::Request;
 use ringway_http::response::Response;
+use ringway_runtime::boxed;
+use serde_json::json;
 
 impl Admin {
     pub(crate) async fn handle(&self, request: Request) -> Response {
@@ -43,10 +47,15 @@ impl Admin {
             Resource::Livez => text_response(StatusCode::OK, "text/plain", "ok\n"),
             Resource::Readyz => health::readiness_response(self),
             Resource::Metrics => {
+                status::update_metric(self).await;
                 servers::update_metrics(self);
                 health::render_metrics(self, &request.headers)
             }
-            Resource::Members => ok_response(&membership::membership_json(self).await),
+            Resource::Status => ok_response(&json!(boxed(status::of_cluster(self)).await)),
+            Resource::Failures => ok_response(&boxed(failures::list_failures(self, query)).await?),
+            Resource::Users => ok_response(&boxed(users::list_users(self)).await),
+            Resource::User => boxed(users::handle(self, method, rest)).await,
+            Resource::Members => ok_response(&json!(membership::members(self).await)),
             Resource::Ring => ok_response(&membership::ring_json(self, query)),
             Resource::Lookup => ok_response(&lookup::look_up(self, &lookup::lookup_query(query)?).await),
             Resource::Sessions => {
@@ -59,7 +68,7 @@ impl Admin {
             Resource::Forget => forget::forget(self, request.body).await,
             Resource::Backups | Resource::Backup => backup::handle(self, method, rest, query).await,
             Resource::BackupRole => backup::handle_role(self, method).await,
-            Resource::Routes => ok_response(&service::list_routes(self).await),
+            Resource::Routes => ok_response(&service::list_routes(self, query).await),
             Resource::Servers => {
                 ok_response(&servers::list_servers(self, &servers::list_query(query)?).await)
             }

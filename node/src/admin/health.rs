@@ -11,33 +11,41 @@ use ringway_metrics::{Metrics, MetricsFormat, PhaseLabels, StateLabels};
 use ringway_state::restoration::{self, Restoration};
 
 pub(super) fn readiness_response(admin: &Admin) -> Response {
-    let unready = |why: &str| text_response(StatusCode::SERVICE_UNAVAILABLE, "text/plain", why.to_owned());
-    match admin.cluster.phase() {
+    match explain_unready(admin) {
+        Some(why) => text_response(StatusCode::SERVICE_UNAVAILABLE, "text/plain", why),
+        None => text_response(StatusCode::OK, "text/plain", "ready\n"),
+    }
+}
+
+/// Returns `None` if the node is ready.
+pub(super) fn explain_unready(admin: &Admin) -> Option<String> {
+    Some(match admin.cluster.phase() {
         Phase::Active if admin.cluster.is_leased() => {
             match explain_restoration(admin).or_else(|| admin.commands.explain()) {
-                Some(why) => unready(&why),
-                None if admin.cluster.is_learning_verdicts() => unready(
-                    "joining: this node is learning which nodes have inherited the sessions of earlier ones\n",
-                ),
-                None if admin.front.load().is_preparing_lists() => {
-                    unready("preparing: this node is fetching the lists of merged routes' members\n")
+                Some(why) => why,
+                None if admin.cluster.is_learning_verdicts() => {
+                    "joining: this node is learning which nodes have inherited the sessions of earlier ones\n"
+                        .to_owned()
                 }
-                None => text_response(StatusCode::OK, "text/plain", "ready\n"),
+                None if admin.front.load().is_preparing_lists() => {
+                    "preparing: this node is fetching the lists of merged routes' members\n".to_owned()
+                }
+                None => return None,
             }
         }
         Phase::Active => {
             let message = "parked: this node has no lease, because too few other nodes answer it";
             match &admin.cluster.missing_witnesses()[..] {
-                [] => unready(&format!("{message}\n")),
-                missed => {
-                    let names = missed.join(", ");
-                    unready(&format!("{message}; waiting for {names} (gone for good? ringway forget NAME)\n"))
-                }
+                [] => format!("{message}\n"),
+                missed => format!(
+                    "{message}; waiting for {} (gone for good? ringway forget NAME)\n",
+                    missed.join(", ")
+                ),
             }
         }
-        Phase::Joining => unready(&admin.cluster.join_status().borrow().explain()),
-        Phase::Draining | Phase::Dead => unready("draining\n"),
-    }
+        Phase::Joining => admin.cluster.join_status().borrow().explain(),
+        Phase::Draining | Phase::Dead => "draining\n".to_owned(),
+    })
 }
 
 /// Explains why a node that started with an empty disk is not ready yet. `None` if the node is ready.
@@ -57,7 +65,8 @@ fn explain_restoration(admin: &Admin) -> Option<String> {
     })
 }
 
-/// Renders the metrics, after refreshing the gauges that are computed on demand.
+/// Renders the metrics, after refreshing the gauges that are computed on demand. The list of problems has refreshed those of
+/// the states and the backup.
 pub(super) fn render_metrics(admin: &Admin, headers: &Headers) -> Response {
     let metrics = &admin.metrics;
     let (live, idle) = admin.sessions.directory.session_counts();
@@ -67,10 +76,6 @@ pub(super) fn render_metrics(admin: &Admin, headers: &Headers) -> Response {
     }
     metrics.record_copies.set(i64::try_from(admin.sessions.directory.copy_count()).unwrap_or(i64::MAX));
     metrics.children.set(i64::try_from(admin.backends.host().children.count()).unwrap_or(i64::MAX));
-    ringway_state::maintenance::update_gauges(admin.backends.states());
-    if let Some(offsite) = &admin.offsite {
-        offsite.update_gauges();
-    }
     update_node_gauges(&admin.cluster.topology(), metrics);
 
     let (now, serves_until) = admin.cluster.lease();

@@ -11,7 +11,7 @@ use ringway_state::handover::count_unconfirmed;
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering;
 
-pub(super) async fn membership_json(admin: &Admin) -> Value {
+pub(super) async fn members(admin: &Admin) -> Members {
     let departed = admin.gossip.departed().await;
     let reachability = admin.gossip.reachability().await;
     let comparison = admin.comparison.borrow().clone();
@@ -56,7 +56,7 @@ pub(super) async fn membership_json(admin: &Admin) -> Value {
         }
     });
 
-    json!(Members {
+    Members {
         view: topology.view.fingerprint().to_string(),
         members: nodes.collect(),
         waits_for: cluster.missing_witnesses(),
@@ -65,7 +65,7 @@ pub(super) async fn membership_json(admin: &Admin) -> Value {
         differences: Some(differences(&comparison)),
         seeds: seeds(cluster),
         zone_loss: zones::survival(&topology.view, exposed, |info| !is_parked(info) && !is_silent(info)),
-    })
+    }
 }
 
 fn differences(comparison: &Comparison) -> Vec<Difference> {

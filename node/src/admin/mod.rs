@@ -6,12 +6,14 @@ mod callers;
 mod dispatch;
 mod drain;
 mod events;
+mod failures;
 mod forget;
 mod guard;
 mod health;
 mod history;
 pub(crate) mod lookup;
 mod membership;
+mod node_query;
 mod page;
 mod query;
 mod respond;
@@ -22,14 +24,17 @@ mod service;
 pub(crate) mod sessions;
 mod silence;
 mod state;
+mod status;
 mod stderr;
 mod traffic;
 pub(crate) mod upstreams;
+mod users;
 mod zones;
 
 pub(crate) use events::LISTENERS_MAX;
 pub(crate) use guard::{AdminGuard, BearerToken};
 pub(crate) use silence::SilenceWatch;
+pub(crate) use status::RestartCheck;
 
 use crate::backends::Backends;
 use crate::cluster::Cluster;
@@ -42,7 +47,9 @@ use crate::membership::command_check::CommandCheck;
 use crate::membership::retired_upstreams::RetiredUpstreams;
 use crate::sessions::Sessions;
 use arc_swap::ArcSwap;
+use ringway_config::HiddenResources;
 use ringway_gossip::Gossip;
+use ringway_merge::ListCache;
 use ringway_metrics::Metrics;
 use ringway_offsite::Offsite;
 use ringway_peer::Peers;
@@ -62,6 +69,10 @@ pub(crate) struct Admin {
     pub(crate) gossip: Arc<Gossip>,
     pub(crate) front: Arc<ArcSwap<Front>>,
     pub(crate) commands: Arc<CommandCheck>,
+    pub(crate) restart: Arc<RestartCheck>,
+    /// Knows where callers' homes are.
+    pub(crate) places: HiddenResources,
+    pub(crate) list_cache: Arc<ListCache>,
     pub(crate) comparison: watch::Receiver<Comparison>,
     pub(crate) silence: SilenceWatch,
     pub(crate) queries: Arc<ClusterQueries>,

@@ -10,6 +10,11 @@ use ringway_http::response::Response;
 pub(super) enum Resource {
     Livez,
     Readyz,
+    Status,
+    Failures,
+    Users,
+    /// One user; the name follows the path.
+    User,
     Members,
     Ring,
     Lookup,
@@ -43,7 +48,7 @@ pub(super) enum Resource {
 }
 
 /// Each resource with its path or path prefix, and its methods.
-static RESOURCES: [(Resource, &str, &[Method]); 24] = [
+static RESOURCES: [(Resource, &str, &[Method]); 28] = [
     (Resource::Livez, "/livez", &[Method::GET]),
     (Resource::Readyz, "/readyz", &[Method::GET]),
     (Resource::Members, "/v1/members", &[Method::GET]),
@@ -67,6 +72,10 @@ static RESOURCES: [(Resource, &str, &[Method]); 24] = [
     (Resource::State, "/v1/state/", &[Method::GET, Method::PUT, Method::DELETE]),
     (Resource::StateHistory, "/v1/state-history/", &[Method::GET, Method::POST]),
     (Resource::StateMove, "/v1/state-move", &[Method::GET, Method::POST]),
+    (Resource::Status, "/v1/status", &[Method::GET]),
+    (Resource::Failures, "/v1/failures", &[Method::GET]),
+    (Resource::Users, "/v1/users", &[Method::GET]),
+    (Resource::User, "/v1/users/", &[Method::GET, Method::DELETE]),
     (Resource::Metrics, "/metrics", &[Method::GET]),
 ];
 

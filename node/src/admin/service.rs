@@ -1,13 +1,18 @@
 //! `GET /v1/routes`: this node's routes with their auth and rules, and their recent calls on all nodes.
 
 use super::Admin;
+use super::node_query::NodeQuery;
+use super::query::has_flag;
 use crate::authenticator::Authenticator;
+use proto::id::RouteId;
 use proto::wire::RouteCalls;
 use ringway_config::{Auth, Route, ToolRule, Upstream, redacted};
+use ringway_metrics::{MINUTES_MAX, current_minute};
 use ringway_text::join_list;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
-pub(super) async fn list_routes(admin: &Admin) -> Value {
+pub(super) async fn list_routes(admin: &Admin, query: &str) -> Value {
     let front = admin.front.load_full();
     let routes = front.routes().configured();
     let (calls, unreachable) = admin.queries.query_calls(routes.iter().map(|route| route.id).collect()).await;
@@ -21,7 +26,31 @@ pub(super) async fn list_routes(admin: &Admin) -> Value {
             "last_minute": calls_json(calls),
         })
     });
-    json!({ "routes": rows.collect::<Value>(), "unreachable": unreachable })
+    let mut rows: Vec<_> = rows.collect();
+    if has_flag(query, "history") {
+        add_history(admin, routes.iter().map(|route| route.id).collect(), &mut rows).await;
+    }
+    json!({ "routes": rows, "unreachable": unreachable })
+}
+
+/// Adds the figures of each minute of the last hour, oldest first. The last minute is still running.
+async fn add_history(admin: &Admin, routes: Vec<RouteId>, rows: &mut [Value]) {
+    let (answers, _) =
+        admin.ask_all::<Vec<BTreeMap<u32, RouteCalls>>>(NodeQuery::CallsByMinute(routes)).await;
+    let now = current_minute();
+    for (index, row) in rows.iter_mut().enumerate() {
+        let minutes = (now.saturating_sub(MINUTES_MAX - 1)..=now).map(|minute| {
+            let mut total = RouteCalls::default();
+            answers
+                .iter()
+                .filter_map(|(_, routes)| routes.get(index)?.get(&minute))
+                .for_each(|calls| total.merge(calls));
+            let mut figures = calls_json(&total);
+            figures["at"] = json!(u64::from(minute) * 60_000);
+            figures
+        });
+        row["history"] = minutes.collect();
+    }
 }
 
 fn route_kind(route: &Route) -> &'static str {
@@ -53,7 +82,7 @@ fn describe_rule(rule: &ToolRule) -> String {
     let mut clauses = vec![format!("{action} {}", join_list(&rule.names))];
     clauses.extend(rule.callers.as_ref().map(|callers| format!("for {}", join_list(callers))));
     clauses.extend(rule.scopes.iter().map(|scope| format!("with scope {scope}")));
-    clauses.extend(rule.claims.iter().map(|(cleanup, value)| format!("with {cleanup} = {value}")));
+    clauses.extend(rule.claims.iter().map(|(claim, value)| format!("with {claim} = {value}")));
     clauses.extend(rule.calls_per_minute.map(|limit| format!("up to {limit}/min")));
     clauses.join(" ")
 }

@@ -1,6 +1,6 @@
 //! `/v1/state`: lists, exports, imports and deletes the saved state of stdio servers.
 
-mod deletion;
+pub(super) mod deletion;
 pub(super) mod history;
 pub(super) mod moves;
 pub(super) mod names;

@@ -1,7 +1,7 @@
 //! `GET /v1/stderr?route=PATH`: the recent stderr of a stdio route's servers on all nodes.
 
-use super::Admin;
 use super::respond::{error_response, ok_response};
+use super::{Admin, callers};
 use hyper::StatusCode;
 use ringway_http::response::Response;
 use ringway_text::{escape_unprintable, join_list};
@@ -27,14 +27,17 @@ pub(super) async fn recent_stderr(admin: &Admin, query: &str) -> Response {
 
     let (lines, unreachable) = admin.queries.query_stderr(route.id).await;
     let lines = lines.iter().map(|(node, line)| {
-        json!({ "at": line.at_ms, "node": node, "child": line.child, "text": plain_text(&line.text) })
+        let caller = line.caller.filter(|_| route.auth.is_some() && !route.has_shared_state()).map(|caller| caller.to_string());
+        json!({ "at": line.at_ms, "node": node, "child": line.child, "caller": caller, "text": plain_text(&line.text) })
     });
-    let body = json!({ "route": route.path, "lines": lines.collect::<Value>(), "unreachable": unreachable });
+    let mut body =
+        json!({ "route": route.path, "lines": lines.collect::<Value>(), "unreachable": unreachable });
+    callers::add_names(admin, &mut body["lines"]).await;
     ok_response(&body)
 }
 
 /// Removes colour codes, which many loggers write even to a pipe, and escapes other control characters.
-fn plain_text(line: &str) -> String {
+pub(super) fn plain_text(line: &str) -> String {
     const ESCAPE: &str = "\u{1b}[";
     let mut parts = line.split(ESCAPE);
     let mut text = parts.next().unwrap_or_default().to_owned();

@@ -61,6 +61,7 @@ impl ClientService {
             source,
             revisions: Revisions::new(components.backends.host().clone()),
             fixed: config.fixed_settings(),
+            refusal: None,
             has_settings: config.file_has_settings,
             peers: peers.clone(),
             front: front.clone(),

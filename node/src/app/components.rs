@@ -19,7 +19,7 @@ use anyhow::Context;
 use proto::id::SealKeys;
 use proto::wire::NodeInfo;
 use ringway_backup::Repository;
-use ringway_config::{Config, ServedRoutes};
+use ringway_config::{Config, HiddenResources, ServedRoutes};
 use ringway_merge::ListCache;
 use ringway_metrics::Metrics;
 use ringway_offsite::Offsite;
@@ -90,6 +90,7 @@ pub(super) struct Components {
     pub(super) router: Arc<Router>,
     pub(super) queries: Arc<ClusterQueries>,
     pub(super) list_cache: Arc<ListCache>,
+    pub(super) places: HiddenResources,
     pub(super) offsite: Option<Arc<Offsite>>,
     pub(super) backup_fingerprint: ringway_gossip::Fingerprints,
     pub(super) drain_signal: Arc<DrainSignal>,
@@ -150,7 +151,10 @@ impl Components {
             metrics: metrics.clone(),
             events: events.clone(),
             names: auth.context.names.clone(),
+            responder: Default::default(),
         });
+        let names = queries.names.clone();
+        ringway_log::request_context::set_name_source(move |caller| names.shown_name(caller));
         backends.states().set_name_source(Box::new(ClusterNames(Arc::downgrade(&queries))));
 
         let drain_signal = Arc::new(DrainSignal::default());
@@ -170,6 +174,7 @@ impl Components {
             router: Arc::new(router),
             queries,
             list_cache: Arc::default(),
+            places: config.private.clone(),
             offsite,
             backup_fingerprint: crate::config_drift::of_backup(config.backup.as_ref()),
             drain_signal,

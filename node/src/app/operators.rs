@@ -2,7 +2,7 @@
 
 use super::components::Components;
 use super::tasks::Tasks;
-use crate::admin::{Admin, AdminGuard, BearerToken, LISTENERS_MAX, SilenceWatch};
+use crate::admin::{Admin, AdminGuard, BearerToken, LISTENERS_MAX, RestartCheck, SilenceWatch};
 use crate::config_drift;
 use crate::events::Events;
 use crate::front::{Front, Listener};
@@ -31,7 +31,7 @@ impl AdminService {
         listener: Listener,
         guard: AdminGuard,
         front: Arc<ArcSwap<Front>>,
-        commands: Arc<CommandCheck>,
+        (commands, restart): (Arc<CommandCheck>, Arc<RestartCheck>),
         gossip: &Arc<Gossip>,
         components: &Components,
         tasks: &mut Tasks,
@@ -62,6 +62,9 @@ impl AdminService {
         let (drain_tx, drain_rx) = mpsc::channel(1);
         let admin = Admin {
             commands,
+            restart,
+            places: components.places.clone(),
+            list_cache: components.list_cache.clone(),
             comparison,
             front,
             silence: SilenceWatch::start(gossip.clone()),
@@ -111,6 +114,7 @@ pub(super) fn build_admin_guard(
 
 fn serve_operators(listener: Listener, admin: Admin) -> RunningListener {
     let admin = Arc::new(admin);
+    admin.queries.responder.get_or_init(|| Arc::<Admin>::downgrade(&admin));
     let handler = move |_, _, request| {
         let admin = admin.clone();
         async move { admin.handle(request).await }

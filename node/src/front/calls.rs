@@ -1,10 +1,12 @@
-//! Tracks the calls of a request until their responses: counts them by tool, and writes an audit line for each.
+//! Tracks the calls of a request until their responses: counts them by tool, writes an audit line for each, and
+//! records the failed ones.
 
 mod audit;
 mod outcomes;
 
 pub(super) use audit::RequestAudit;
 
+use crate::failures::{Attempt, Failure};
 use crate::front::state::OpenStreamGuard;
 use bytes::Bytes;
 use hyper::StatusCode;
@@ -12,6 +14,7 @@ use outcomes::Outcomes;
 use ringway_config::Route;
 use ringway_http::body::{BodyError, BodyStream, Stage, StageEffect};
 use ringway_http::response::Response;
+use ringway_log::{RequestContext, request_context};
 use ringway_mcp::{self as mcp, CallKind, MessageSummary, ParsedCalls};
 use ringway_metrics::Metrics;
 use std::sync::Arc;
@@ -23,6 +26,8 @@ pub(super) struct CallTracker {
     metrics: Option<Arc<Metrics>>,
     audit: Option<Box<RequestAudit>>,
     route: Arc<Route>,
+    /// A streamed response outlives the request's task.
+    context: Option<Arc<RequestContext>>,
     outcomes: Outcomes,
     began: Instant,
     /// The time until the result.
@@ -45,6 +50,7 @@ impl CallTracker {
             metrics,
             audit,
             route: route.clone(),
+            context: request_context::current(),
             outcomes,
             began,
             took: None,
@@ -56,6 +62,13 @@ impl CallTracker {
     pub(super) fn tools(&self) -> impl Iterator<Item = &str> {
         let tools = self.outcomes.calls.iter().filter(|call| call.parsed.kind == CallKind::Tool);
         tools.map(|call| &*call.parsed.name)
+    }
+
+    /// Records why this node refuses the calls.
+    pub(super) fn explain(&mut self, refusal: Failure) {
+        for call in &mut self.outcomes.calls {
+            call.failure = Some(Box::new(refusal.clone()));
+        }
     }
 
     /// Records that no call reaches the server, and the JSON-RPC error code if the client gets one.
@@ -79,7 +92,10 @@ impl CallTracker {
     }
 
     /// Reads a response's head, and its body if that is in memory. `took` is the time until the head.
-    pub(super) fn read_response(&mut self, response: &Response, took: Duration) {
+    pub(super) fn read_response(&mut self, response: &Response, refusal: Option<Failure>, took: Duration) {
+        if let Some(refusal) = refusal {
+            self.explain(refusal);
+        }
         self.outcomes.read_head(response.status(), response.headers());
         self.is_event_stream = mcp::is_event_stream(response.headers());
         // On a stream, the result may come long after the head.
@@ -124,8 +140,24 @@ impl Drop for CallTracker {
             if let (Some(metrics), CallKind::Tool) = (&self.metrics, call.parsed.kind) {
                 metrics.tool_calls.count(&self.route.path, &call.parsed.name, outcome, took);
             }
+            let failure = self.outcomes.failure(call, outcome);
+            if let Some((failure, context)) = failure.as_ref().zip(self.context.as_ref()) {
+                // A resource's URI counts as an argument, and a task's id as a credential.
+                let tool = matches!(call.parsed.kind, CallKind::Tool | CallKind::Prompt)
+                    .then_some(&*call.parsed.name);
+                context.enter(|| {
+                    failure.record(Attempt { method: Some(call.parsed.kind.method()), tool, took })
+                });
+            }
             if let Some(audit) = &self.audit {
-                audit.write(&self.route, call, outcome, self.outcomes.status, took);
+                audit.write(
+                    &self.route,
+                    call,
+                    outcome,
+                    failure.map(|it| it.reason),
+                    self.outcomes.status,
+                    took,
+                );
             }
         }
     }

@@ -4,6 +4,7 @@ use super::request::body::read_body;
 use super::response::errors;
 use super::state::Front;
 use crate::cluster::seconds_since_epoch;
+use crate::failures::{Attempt, Failure, FailureReason};
 use crate::front::connection::table::RequestGuard;
 use bytes::Bytes;
 use hyper::{Method, header};
@@ -17,13 +18,14 @@ use ringway_http::budget::BudgetPriority;
 use ringway_http::request::Request;
 use ringway_http::response::Response;
 use ringway_metrics::ErrorLabels;
+use std::sync::Arc;
 
 const BODY_LEN_MAX: usize = 64 * 1024;
 
 /// One step of a login on a route.
 pub(super) struct LoginRequest<'a> {
     pub(super) step: LoginStep,
-    route: &'a Route,
+    route: &'a Arc<Route>,
     verifier: &'a TokenVerifier,
     client: &'a SharedOAuthClient,
 }
@@ -114,8 +116,15 @@ impl Front {
         members.flat_map(|member| member.rule_scopes()).chain(route.rule_scopes()).cloned().collect()
     }
 
-    fn report_login_failure(&self, route: &Route, failure: &IssuerFailure) {
+    fn report_login_failure(&self, route: &Arc<Route>, failure: &IssuerFailure) {
         failure.log(&route.path);
+        let reason = if failure.may_be_users_fault() {
+            FailureReason::LoginRefused
+        } else {
+            FailureReason::LoginFailed
+        };
+        ringway_log::request_context::set_route(route);
+        Failure::new(reason, failure).record(Attempt::default());
         let labels = ErrorLabels { route: route.path.clone(), reason: failure.reason() };
         self.metrics.login_errors.get_or_create(&labels).inc();
     }

@@ -63,6 +63,11 @@ impl Gateway for MemberGateway {
         let index = front.routes.iter().position(|route| route.path == request.member);
         let context = RequestContext::new(request.address, front.audit.is_some());
         let context = context.with_request(index.map(|index| &front.routes[index]), &request.headers);
+        let context = if request.is_prefetch() {
+            context
+        } else {
+            context.with_merged_route(&request.merged, request.principal)
+        };
         Box::pin(context.scope(Box::pin(front.serve_member(index, request))))
     }
 
@@ -137,6 +142,8 @@ impl Front {
             origin: None,
             span: None,
             trace: None,
+            rpc_method: None,
+            is_background: request.is_prefetch(),
             calls: None,
         };
         // The merged session buffers the member's events for any token of its caller, with or without the claims.

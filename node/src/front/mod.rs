@@ -25,6 +25,7 @@ pub(crate) use members::MemberGateway;
 pub(crate) use request::host::AllowedHosts;
 use ringway_http::request::Request;
 
+use crate::failures::{Failure, FailureReason};
 use crate::routed_request::Affinity;
 use crate::router::RouteError;
 pub(crate) use connection::table::{ConnectionTable, RequestGuard};
@@ -98,6 +99,8 @@ impl Front {
             origin,
             span,
             trace,
+            rpc_method: None,
+            is_background: false,
             calls: None,
         };
 
@@ -116,7 +119,16 @@ impl Front {
                 let routes =
                     ringway_text::join_list(self.routes.configured().iter().map(|route| &route.path));
                 tracing::info!(method = %record.method, path, routes, "no route has this path");
-                reject(Rejection::NoRoute)
+                // Scanners and the search for a login's metadata also try unknown paths.
+                record.is_background = !request
+                    .headers
+                    .get(hyper::header::ACCEPT)
+                    .is_some_and(|types| types.to_str().is_ok_and(|it| it.contains("text/event-stream")));
+                let (mut response, outcome) = reject(Rejection::NoRoute);
+                response
+                    .extensions_mut()
+                    .insert(Failure::new(FailureReason::NoRoute, format!("No route has the path {path}")));
+                (response, outcome)
             }
             (Some(route), None, None) => {
                 match self.read_request(route, from, request, &guard, &mut record).await {

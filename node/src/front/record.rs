@@ -18,5 +18,9 @@ pub(super) struct RequestRecord {
     pub(super) span: Option<Span>,
     /// The trace id, if any; `None` unless requests are logged.
     pub(super) trace: Option<Option<String>>,
+    /// The method of a JSON-RPC request that awaits a response.
+    pub(super) rpc_method: Option<ringway_mcp::Method>,
+    /// Whether no user would notice a failure, as of a prefetch or of the request that begins a login.
+    pub(super) is_background: bool,
     pub(super) calls: Option<CallTracker>,
 }

@@ -4,6 +4,7 @@ use super::calls::CallTracker;
 use super::request::read::ParsedRequest;
 use super::response::errors;
 use super::state::Front;
+use crate::failures::{Failure, FailureReason};
 use crate::routed_request::RoutedRequest;
 use bytes::Bytes;
 use hyper::header::HeaderValue;
@@ -29,7 +30,11 @@ enum ToolRejection {
 
 impl Front {
     /// Checks all tools of a request before counting any call, since a batch runs whole or not at all.
-    async fn check_tools(&self, parsed: &ParsedRequest, tracker: &CallTracker) -> Result<(), ToolRejection> {
+    async fn check_tools(
+        &self,
+        parsed: &ParsedRequest,
+        tracker: &CallTracker,
+    ) -> Result<(), (ToolRejection, Failure)> {
         let route = &parsed.request.route;
         let identity = parsed.identity.as_deref();
         let rules = route.tools.as_deref().unwrap_or_default();
@@ -43,13 +48,21 @@ impl Front {
                     let scheme = if forwarded::is_https(headers) { "https" } else { "http" };
                     let origin = RequestOrigin { scheme, host: forwarded::client_host(headers) };
                     let challenge = self.auth.scope_challenge(route, origin, identity, scopes);
-                    return Err(ToolRejection::NeedsScopes(Box::new(challenge)));
+                    let failure = Failure::new(
+                        FailureReason::Forbidden,
+                        "The token lacks a scope that the tool requires",
+                    );
+                    return Err((ToolRejection::NeedsScopes(Box::new(challenge)), failure));
                 }
                 Access::Denied => {
                     tracing::info!("call refused: the caller may not use this tool");
                     let message = format!("Unknown tool: {tool:.SHOWN_LEN_MAX$}");
                     let error = mcp::error_body(&parsed.calls, mcp::INVALID_PARAMS, &message, None);
-                    return Err(ToolRejection::Reply(error, Some(mcp::INVALID_PARAMS)));
+                    let failure = Failure::new(
+                        FailureReason::ToolDenied,
+                        "The route's tool rules deny this tool to the caller",
+                    );
+                    return Err((ToolRejection::Reply(error, Some(mcp::INVALID_PARAMS)), failure));
                 }
             }
         }
@@ -68,7 +81,11 @@ impl Front {
                     wait,
                     mcp::is_modern(&parsed.request.headers),
                 );
-                return Err(ToolRejection::Reply(errors, None));
+                let failure = Failure::new(
+                    FailureReason::RateLimited,
+                    format!("The caller has reached calls_per_minute ({limit})"),
+                );
+                return Err((ToolRejection::Reply(errors, None), failure));
             }
         }
         Ok(())
@@ -80,7 +97,9 @@ impl Front {
         parsed: &ParsedRequest,
         tracker: &mut CallTracker,
     ) -> Option<Response> {
-        Some(match self.check_tools(parsed, tracker).await.err()? {
+        let (rejection, failure) = self.check_tools(parsed, tracker).await.err()?;
+        tracker.explain(failure);
+        Some(match rejection {
             ToolRejection::NeedsScopes(challenge) => errors::insufficient_scope(*challenge, &parsed.calls),
             ToolRejection::Reply(message, code) => {
                 tracker.record_rejection(code);

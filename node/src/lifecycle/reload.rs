@@ -16,7 +16,8 @@ use ringway_auth::NODE_KEY_FILE_CHECKS;
 use ringway_config::{self as config, Config, ConfigErrors, FixedSetting, Flags, Location, ServedRoutes};
 use ringway_http::budget::BUDGET;
 use ringway_metrics::Metrics;
-use ringway_os::file_watch::{self, WatchedFiles, report_fault};
+use ringway_os::Fault;
+use ringway_os::file_watch::WatchedFiles;
 use ringway_peer::Peers;
 use std::fmt;
 use std::path::PathBuf;
@@ -46,6 +47,8 @@ pub(crate) struct Reloader {
     pub(crate) fixed: Vec<FixedSetting>,
     /// Whether the file in use sets anything.
     pub(crate) has_settings: bool,
+    /// Why the file is not in use.
+    pub(crate) refusal: Option<Fault>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) front: Arc<ArcSwap<Front>>,
     pub(crate) cluster: Arc<Cluster>,
@@ -93,7 +96,7 @@ impl Reloader {
 
             match self.apply(&text).await {
                 Ok(config) => {
-                    (latest, refused) = (Some(config), None);
+                    (latest, refused, self.refusal) = (Some(config), None, None);
                     key_refresh = Box::pin(self.front.load().auth().clone().refresh());
                 }
                 Err(errors) => {
@@ -116,7 +119,7 @@ impl Reloader {
         match file.read_now().await {
             Ok(contents) => Some(contents.concat()),
             Err(error) => {
-                report_fault(SUBJECT, error);
+                let _ = Fault::report(SUBJECT, error); // the watch finds out whether the fault lasts
                 None
             }
         }
@@ -201,13 +204,16 @@ impl Reloader {
         }
     }
 
-    fn report_rejected(&self, errors: &ConfigErrors) {
+    fn report_rejected(&mut self, errors: &ConfigErrors) {
         let file = self.path();
         for config_error in &errors.0 {
             let line = config_error.location.and_then(Location::line);
             tracing::error!(file = %file.display(), line, "{}", config_error.message);
         }
-        report_fault(SUBJECT, format!("{}: keeping the previous version: {errors}", file.display()));
+        self.refusal = Some(Fault::report(
+            SUBJECT,
+            format!("{}: keeping the previous version: {errors}", file.display()),
+        ));
     }
 
     fn path(&self) -> PathBuf {
@@ -218,7 +224,7 @@ impl Reloader {
 
 /// Turns the faults of all reloaded files into events, and counts them.
 pub(crate) fn publish_file_faults(events: Arc<Events>, metrics: Arc<Metrics>) {
-    file_watch::set_fault_handler(move |what, why| {
+    Fault::set_handler(move |what, why| {
         let why = why.replace('\n', "; ");
         let mut shown: String = why.chars().take(WHY_LEN_MAX).collect();
         if shown.len() < why.len() {

@@ -7,7 +7,7 @@ use crate::timers::{PROOF_RETRY_MAX, RELOAD_RETRY};
 use ringway_config::{Route, ServedRoutes, with_kept_revisions};
 use ringway_host::Host;
 use ringway_host::stdio::probe::Proof;
-use ringway_os::file_watch::report_fault;
+use ringway_os::Fault;
 use ringway_runtime::Backoff;
 use std::sync::Arc;
 use tokio::task::JoinSet;
@@ -26,6 +26,8 @@ struct Change {
     /// The new route with the previous revision.
     previous: Arc<Route>,
     stage: Stage,
+    /// Why the new revision was rejected.
+    fault: Option<Fault>,
 }
 
 /// The changes of a configuration that are not final.
@@ -63,19 +65,21 @@ impl Revisions {
     /// Lets the next reload try the rejected revisions again.
     pub(super) fn forget_rejections(&mut self) {
         let rejected = self.plan.changes.iter_mut().filter(|change| change.stage == Stage::Rejected);
-        rejected.for_each(|change| change.stage = Stage::Proving);
+        rejected.for_each(|change| (change.stage, change.fault) = (Stage::Proving, None));
     }
 
     /// Finds the routes of a new configuration that need a proof.
     pub(super) fn plan(&self, served: &ServedRoutes, configured: &[Arc<Route>]) -> Plan {
         let changes = configured.iter().filter_map(|new| {
             // A revision on trial is no fallback, because it has never started.
-            let (previous, stage) = match self.plan.changes.iter().find(|it| it.new.id == new.id) {
-                Some(open) if new.with_revision_of(&open.new).is_none() => (&open.previous, open.stage),
-                Some(open) => (&open.previous, Stage::Proving),
-                None => (served.configured_by_id(new.id)?, Stage::Proving),
+            let (previous, stage, fault) = match self.plan.changes.iter().find(|it| it.new.id == new.id) {
+                Some(open) if new.with_revision_of(&open.new).is_none() => {
+                    (&open.previous, open.stage, open.fault.clone())
+                }
+                Some(open) => (&open.previous, Stage::Proving, None),
+                None => (served.configured_by_id(new.id)?, Stage::Proving, None),
             };
-            Some(Change { new: new.clone(), previous: new.with_revision_of(previous)?.into(), stage })
+            Some(Change { new: new.clone(), previous: new.with_revision_of(previous)?.into(), stage, fault })
         });
         Plan { changes: changes.collect(), advanced: None }
     }
@@ -92,11 +96,14 @@ impl Revisions {
         for change in
             plan.changes.iter().filter(|it| plan.advanced.as_ref().is_none_or(|route| route.id == it.new.id))
         {
-            let (change, host) = (change.clone(), self.host.clone());
+            let (mut change, host) = (change.clone(), self.host.clone());
             if is_reload && change.stage == Stage::Rejected {
-                change.report("it has failed earlier; send SIGHUP to try it again");
+                change.fault = Some(change.report("it has failed earlier; send SIGHUP to try it again"));
             }
-            self.steps.spawn(async move { (change.clone(), change.advance(&host).await) });
+            self.steps.spawn(async move {
+                let stage = change.advance(&host).await;
+                (change, stage)
+            });
         }
         let before = std::mem::replace(&mut self.plan, plan);
         self.plan.kept().is_empty() && (is_reload || !before.kept().is_empty())
@@ -115,7 +122,7 @@ impl Revisions {
 }
 
 impl Change {
-    async fn advance(&self, host: &Host) -> Option<Stage> {
+    async fn advance(&mut self, host: &Host) -> Option<Stage> {
         match self.stage {
             Stage::Proving => self.prove(host).await,
             Stage::OnTrial => {
@@ -123,7 +130,7 @@ impl Change {
                 let is_no_better =
                     |route| host.health(route).is_some_and(|it| it.is_failing() && !it.has_started());
                 (!is_no_better(&self.previous)).then(|| {
-                    self.report(&cause);
+                    self.fault = Some(self.report(&cause));
                     Stage::Rejected
                 })
             }
@@ -134,7 +141,7 @@ impl Change {
     async fn prove(&self, host: &Host) -> Option<Stage> {
         let route = &self.new.path;
         tracing::info!(route, "the previous command serves until the new one has started");
-        let (mut backoff, mut is_reported) = (Backoff::new(RELOAD_RETRY, PROOF_RETRY_MAX), false);
+        let (mut backoff, mut fault) = (Backoff::new(RELOAD_RETRY, PROOF_RETRY_MAX), None);
         loop {
             match host.probes.prove(&self.new, Some(&self.previous)).await {
                 Proof::Passed => return None,
@@ -142,21 +149,21 @@ impl Change {
                     tracing::info!(route, reason, "using the new command unless its first start fails");
                     return Some(Stage::OnTrial);
                 }
-                Proof::Failed(_) if std::mem::replace(&mut is_reported, true) => {}
-                Proof::Failed(cause) => self.report(&cause),
+                Proof::Failed(_) if fault.is_some() => {}
+                Proof::Failed(cause) => fault = Some(self.report(&cause)),
             }
             tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 
-    fn report(&self, cause: &str) {
+    fn report(&self, cause: &str) -> Fault {
         let cause = ringway_text::escape_unprintable(cause);
-        report_fault(
+        Fault::report(
             SUBJECT,
             format!(
                 "{}: keeping the previous command, because the new one does not start: {cause}",
                 self.new.path
             ),
-        );
+        )
     }
 }

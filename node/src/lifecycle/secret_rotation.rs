@@ -13,7 +13,7 @@ use crate::timers::{PEER_WARN_EVERY, STATUS_INTERVAL};
 use proto::id::{ClusterSecret, SealKeys};
 use ringway_config as config;
 use ringway_metrics::{Metrics, SecretLabels, SecretUseLabels, StrangerLabels};
-use ringway_os::file_watch::{WatchedFiles, report_fault};
+use ringway_os::file_watch::WatchedFiles;
 use ringway_peer::{PeerChannel, PeerEndpoint};
 use ringway_runtime::periodic;
 use std::fmt;
@@ -45,13 +45,12 @@ impl SecretRotation {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut warnings = WarningState::default();
         loop {
-            let changed = async {
+            let mut changed = Box::pin(async {
                 match &mut watched {
                     Some(watched) => watched.changed(SETTING).await,
                     None => std::future::pending().await,
                 }
-            };
-            tokio::pin!(changed);
+            });
 
             // A tick must not restart the wait for a change.
             let contents = loop {
@@ -63,42 +62,33 @@ impl SecretRotation {
                     }
                 }
             };
+            drop(changed);
 
             self.update_metrics(&mut snapshot);
-            if self.reload(&contents.concat()) {
-                snapshot.uses = Default::default(); // new secrets count from zero
+            match (self.reload(&contents.concat()), &mut watched) {
+                (Ok(true), _) => snapshot.uses = Default::default(), // new secrets count from zero
+                (Err(why), Some(watched)) => watched.reject(SETTING, why),
+                (Ok(false), _) | (Err(_), None) => {}
             }
         }
     }
 
-    /// Applies the file's new secrets, or reports why not. Returns whether they changed.
+    /// Applies the file's new secrets. Returns whether they changed.
     ///
     /// A file with a bad line changes nothing. That line may be a secret in use, without which this node would lose
     /// its peers or its sessions.
-    fn reload(&mut self, text: &[u8]) -> bool {
-        match validate_change(&self.secrets, text) {
-            Ok(None) => false,
-            Ok(Some(secrets)) => match self.endpoint.set_secrets(&secrets) {
-                Ok(()) => {
-                    self.cluster.set_seal_keys(SealKeys::new(&secrets, self.endpoint.cluster().as_str()));
-                    self.secrets = secrets;
-                    self.publish("secrets of this cluster reloaded");
-                    true
-                }
-                Err(error) => {
-                    report_fault(
-                        SETTING,
-                        format!("the new secrets can't be used; keeping the previous ones: {error}"),
-                    );
-                    false
-                }
-            },
-            Err(why) => {
-                let file = self.file.as_deref().unwrap_or_else(|| "".as_ref()).display();
-                report_fault(SETTING, format!("{file} was rejected; keeping the previous secrets: {why}"));
-                false
-            }
-        }
+    fn reload(&mut self, text: &[u8]) -> Result<bool, String> {
+        let file = self.file.as_deref().unwrap_or_else(|| "".as_ref()).display();
+        let changed = validate_change(&self.secrets, text)
+            .map_err(|why| format!("{file} was rejected; keeping the previous secrets: {why}"))?;
+        let Some(secrets) = changed else { return Ok(false) };
+        self.endpoint
+            .set_secrets(&secrets)
+            .map_err(|error| format!("the new secrets can't be used; keeping the previous ones: {error}"))?;
+        self.cluster.set_seal_keys(SealKeys::new(&secrets, self.endpoint.cluster().as_str()));
+        self.secrets = secrets;
+        self.publish("secrets of this cluster reloaded");
+        Ok(true)
     }
 
     /// Publishes the fingerprints of the current secrets in the log and the metrics.

@@ -78,6 +78,9 @@ impl PeerRequests {
             return Ok(Err(RouteError::NotHere(NotHere { hint: None, why: NotHereReason::NoRoute })));
         };
         request_context::set_route(&route);
+        if let wire::Caller::Known(caller) = forward.caller {
+            request_context::set_caller(caller);
+        }
 
         let is_caller_known = route.auth.is_none() || matches!(forward.caller, wire::Caller::Known(_));
         if !is_caller_known && forward.affinity != wire::ForwardAffinity::Session {

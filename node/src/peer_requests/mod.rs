@@ -16,8 +16,8 @@ use calls::CallDedup;
 use proto::id::Tag;
 use proto::wire::{
     CodecError, EndSessionResponse, EventNotice, ExplainSession, FetchFolder, FetchRecord, FolderCopy,
-    FolderFetched, FrameKind, GetHistory, GetLoad, ListsStored, RecordFetched, RecordsStored,
-    SessionAccepted, StateStream, StoreLists, StreamCode, WireMessage,
+    FolderFetched, FrameKind, GetHistory, GetLoad, JsonAnswer, JsonQuery, ListsStored, RecordFetched,
+    RecordsStored, SessionAccepted, StateStream, StoreLists, StreamCode, WireMessage,
 };
 use ringway_http::file_body::file_body;
 use ringway_log::session_history;
@@ -99,6 +99,15 @@ impl PeerRequests {
             }
             FrameKind::GetRouteCalls => writer.write_message(&self.queries.local_calls(frame.read()?)).await,
             FrameKind::GetStderr => writer.write_message(&self.queries.local_stderr(frame.read()?)).await,
+            FrameKind::JsonQuery => {
+                let Some(json) = self.queries.answer_json(&frame.read::<JsonQuery>()?.json).await else {
+                    return Ok(None);
+                };
+                for part in JsonAnswer::split(&json) {
+                    writer.write_message(&part).await?;
+                }
+                Ok(())
+            }
             FrameKind::GetUsage => writer.write_message(&self.queries.local_usage(frame.read()?)).await,
             FrameKind::GetCallerNames => writer.write_message(&self.queries.local_names(frame.read()?)).await,
             FrameKind::FetchVerdicts => {
@@ -131,6 +140,7 @@ impl PeerRequests {
             | FrameKind::StderrListed
             | FrameKind::CallerNamesListed
             | FrameKind::UsageReport
+            | FrameKind::JsonAnswer
             | FrameKind::VerdictsFetched
             | FrameKind::UnusedRoutes
             | FrameKind::FetchFolder

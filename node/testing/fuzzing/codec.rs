@@ -5,10 +5,10 @@ use proto::wire::{
     EndSessionResponse, EventNotice, ExplainSession, FRAME_HEAD_LEN, FetchFolder, FetchRecord, FetchVerdicts,
     FindUnusedRoutes, FolderFetched, ForwardHead, ForwardResponseHead, FrameHead, FrameKind, GetCallerNames,
     GetHistory, GetLoad, GetRouteCalls, GetStderr, GetUsage, HandOverSession, Hello, HelloAck, History,
-    LeaseMessage, ListReplicas, ListSessions, ListUpstreams, ListsStored, LoadReport, NotHere, RecordFetched,
-    RecordsStored, Refusal, ReplicasListed, RouteCallsListed, SessionAccepted, SessionExplained,
-    SessionsListed, StateStream, StderrListed, StoreCallCounts, StoreLists, StoreRecords, UnusedRoutes,
-    UpstreamsListed, UsageReport, VerdictsFetched, WireMessage, WireVersion, codec,
+    JsonAnswer, JsonQuery, LeaseMessage, ListReplicas, ListSessions, ListUpstreams, ListsStored, LoadReport,
+    NotHere, RecordFetched, RecordsStored, Refusal, ReplicasListed, RouteCallsListed, SessionAccepted,
+    SessionExplained, SessionsListed, StateStream, StderrListed, StoreCallCounts, StoreLists, StoreRecords,
+    UnusedRoutes, UpstreamsListed, UsageReport, VerdictsFetched, WireMessage, WireVersion, codec,
 };
 
 pub(super) const TOKENS: &[&str] = &[
@@ -90,6 +90,8 @@ fn assert_round_trip(kind: FrameKind, payload: &[u8]) {
         FrameKind::CallCountsStored => check!(CallCountsStored, payload),
         FrameKind::GetRouteCalls => check!(GetRouteCalls, payload),
         FrameKind::RouteCallsListed => check!(RouteCallsListed, payload),
+        FrameKind::JsonQuery => check!(JsonQuery, payload),
+        FrameKind::JsonAnswer => check!(JsonAnswer, payload),
         FrameKind::GetStderr => check!(GetStderr, payload),
         FrameKind::StderrListed => check!(StderrListed, payload),
         FrameKind::GetCallerNames => check!(GetCallerNames, payload),

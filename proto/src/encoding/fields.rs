@@ -52,6 +52,8 @@ pub enum Field {
     BodyIsReady = 18,
     /// In a beat and in its acknowledgement: the requested and the promised `takeover_after`, in milliseconds.
     TakeoverAfter = 19,
+    /// In `StderrListed`: the caller of each line's server.
+    StderrCallers = 20,
 }
 
 /// A set of encoded extension fields, known or not. An empty set, the usual case, takes one word.

@@ -88,7 +88,7 @@ impl RouteId {
 }
 
 /// A digest of the identity of the caller that may use a session.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Principal(pub [u8; 16]);
 
 impl Principal {
@@ -96,7 +96,7 @@ impl Principal {
     pub const ANYONE: Self = Self([0; 16]);
 }
 
-/// Formats as hexadecimal; logs show nothing else of a caller.
+/// Formats as hexadecimal.
 impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for byte in self.0 {

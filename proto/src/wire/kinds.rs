@@ -59,6 +59,8 @@ pub enum FrameKind {
     VerdictsFetched = 50,
     FindUnusedRoutes = 51,
     UnusedRoutes = 52,
+    JsonQuery = 53,
+    JsonAnswer = 54,
 }
 
 /// The error code of an aborted QUIC stream (RESET_STREAM and STOP_SENDING, RFC 9000, 19.4, 19.5). A clean end is a

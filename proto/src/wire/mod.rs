@@ -29,6 +29,7 @@ mod members;
 mod phase;
 #[cfg(test)]
 mod properties;
+mod query;
 mod record;
 mod refusal;
 #[cfg(test)]
@@ -63,6 +64,7 @@ pub use listing::{
 };
 pub use members::{ListsStored, MemberSession, StoreLists};
 pub use phase::Phase;
+pub use query::{JsonAnswer, JsonQuery};
 pub use record::{
     FetchRecord, HandOverSession, INITIALIZE_LEN_MAX, ON_RECORD_LEN_MAX, RECORDS_LEN_MAX,
     RECORDS_PER_MESSAGE, Record, RecordFetched, RecordUpdate, RecordsStored, SessionAccepted, StoreRecords,

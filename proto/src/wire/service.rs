@@ -84,6 +84,8 @@ pub struct StderrLine {
     /// The child's name in the node's log.
     pub child: String,
     pub text: String,
+    #[serde(skip)]
+    pub caller: Option<Principal>,
 }
 
 impl StderrLine {
@@ -145,7 +147,24 @@ impl CallerNamesListed {
     }
 }
 
-wire_messages!(GetRouteCalls, RouteCallsListed, GetStderr, StderrListed, GetCallerNames);
+wire_messages!(GetRouteCalls, RouteCallsListed, GetStderr, GetCallerNames);
+
+impl WireMessage for StderrListed {
+    const KIND: FrameKind = FrameKind::StderrListed;
+
+    fn fields(&self) -> ExtensionFields {
+        let mut fields = ExtensionFields::default();
+        fields.set(Field::StderrCallers, &Vec::from_iter(self.lines.iter().map(|line| line.caller)));
+        fields
+    }
+
+    fn apply_fields(&mut self, fields: &ExtensionFields) {
+        let callers: Vec<Option<Principal>> = fields.get(Field::StderrCallers).unwrap_or_default();
+        for (line, caller) in self.lines.iter_mut().zip(callers) {
+            line.caller = caller;
+        }
+    }
+}
 
 impl WireMessage for CallerNamesListed {
     const KIND: FrameKind = FrameKind::CallerNamesListed;
@@ -187,7 +206,12 @@ mod tests {
     #[test]
     fn largest_responses_fit_a_frame() {
         let text = |chars| char::MAX.to_string().repeat(chars);
-        let line = StderrLine { at_ms: u64::MAX, child: text(8), text: text(StderrLine::CHARS_MAX) };
+        let line = StderrLine {
+            at_ms: u64::MAX,
+            child: text(8),
+            text: text(StderrLine::CHARS_MAX),
+            caller: Some(Principal([7; 16])),
+        };
         let lines = vec![line; StderrListed::LINES_MAX];
         assert!(encode_frame(&StderrListed { lines }, WireVersion::NEWEST).is_ok());
 

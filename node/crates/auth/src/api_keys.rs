@@ -144,6 +144,10 @@ impl ApiKeys {
         self.digests.load().values().find(|caller| caller.principal == principal).cloned()
     }
 
+    pub fn file(&self) -> &Path {
+        &self.file
+    }
+
     /// Returns the keys in use.
     pub fn snapshot(&self) -> Arc<Digests> {
         self.digests.load_full()

@@ -44,6 +44,22 @@ impl CallerNames {
         }
     }
 
+    /// Returns the name that operators see: the alias, if the caller has one.
+    pub fn shown_name(&self, caller: Principal) -> Option<String> {
+        let (_, known) = self.find(&[caller]).pop()?;
+        Some(known.alias.map_or(known.name, |alias| alias.text))
+    }
+
+    /// Returns the callers with this name or alias.
+    pub fn named(&self, name: &str) -> Vec<Principal> {
+        let names = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let is_named = |known: &CallerName| {
+            known.name == name
+                || known.alias.as_ref().is_some_and(|alias| alias.text.eq_ignore_ascii_case(name))
+        };
+        names.iter().filter(|(_, known)| is_named(known)).map(|(caller, _)| *caller).collect()
+    }
+
     /// Returns the known names among `callers`.
     pub fn find(&self, callers: &[Principal]) -> Vec<(Principal, CallerName)> {
         let names = self.0.read().unwrap_or_else(PoisonError::into_inner);

@@ -286,7 +286,7 @@ fn is_non_access_type(typ: &str) -> bool {
 fn unknown_key_error(keys: &KeySnapshot) -> Denied {
     match keys.set {
         None => Denied::KeysUnavailable,
-        Some(_) if keys.is_stale => {
+        Some(_) if keys.failure.is_some() => {
             Denied::BadCredentials("The token's key is unknown, and the issuer's keys can't be fetched")
         }
         Some(_) => Denied::BadCredentials("The token is signed with a key that the issuer does not publish"),

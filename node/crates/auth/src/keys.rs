@@ -10,7 +10,8 @@ use anyhow::Context;
 use hyper::Uri;
 use proto::id::Fingerprint;
 use ringway_config::Jwks;
-use ringway_os::file_watch::{report_fault, watch_file};
+use ringway_os::Fault;
+use ringway_os::file_watch::watch_file;
 use ringway_runtime::MutexExt;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -28,8 +29,8 @@ pub(crate) struct KeySnapshot {
     pub set: Option<Arc<KeySet>>,
     /// Incremented on every change; tokens verified with an older version must be verified again.
     pub version: u64,
-    /// Whether the latest fetch has failed, so that the issuer may have other keys.
-    pub is_stale: bool,
+    /// Why the latest fetch has failed. The issuer may then have other keys.
+    pub failure: Option<Arc<str>>,
     /// Counts of fetches, successful or not. One runs at a time: `finished <= started <= requested <= finished + 1`.
     requested: u64,
     started: u64,
@@ -96,6 +97,12 @@ impl IssuerKeys {
         set.map(|set| set.fingerprints()).unwrap_or_default()
     }
 
+    /// Returns why the latest fetch has failed, and whether earlier keys are still in use.
+    pub fn fetch_failure(&self) -> Option<(Arc<str>, bool)> {
+        let KeySnapshot { failure, set, .. } = self.snapshot();
+        Some((failure?, set.is_some_and(|set| set.len() > 0)))
+    }
+
     pub(crate) fn snapshot(&self) -> KeySnapshot {
         self.snapshot.borrow().clone()
     }
@@ -129,7 +136,7 @@ impl IssuerKeys {
                     requested: 1,
                     started: 1,
                     finished: 1,
-                    is_stale: false,
+                    failure: None,
                 })
             }
         }
@@ -172,21 +179,20 @@ impl IssuerKeys {
         ca: Option<&Path>,
         saved: Option<SavedKeys>,
     ) {
-        let (mut is_healthy, mut is_ca_usable) = (true, true);
+        let (mut is_healthy, mut ca_fault) = (true, None);
         // Saves run one at a time and in the background, so that a hung disk can't delay new keys.
         let mut saving = JoinSet::new();
         loop {
             // The CA file may have been replaced.
             if let Some(ca) = ca {
                 let read = Authorities::read(ca).map(|read| authorities = read);
-                if std::mem::replace(&mut is_ca_usable, read.is_ok())
-                    && let Err(error) = read
-                {
-                    report_fault(
+                let report = |error| {
+                    Fault::report(
                         "ca",
                         format!("{}: keeping the previous authorities: {error}", ca.display()),
-                    );
-                }
+                    )
+                };
+                ca_fault = read.err().map(|error| ca_fault.take().unwrap_or_else(|| report(error)));
             }
             self.snapshot.send_modify(|snapshot| {
                 snapshot.started = snapshot.finished + 1;
@@ -198,11 +204,16 @@ impl IssuerKeys {
                 set => Ok((set?, bytes)),
             });
             let has_keys = parsed.as_ref().is_ok_and(|(set, _)| set.len() > 0);
+            let failure = match &parsed {
+                Ok(_) => (!has_keys).then(|| KeySetError::NoUsableKey.to_string()),
+                Err(error) => Some(error.to_string()),
+            };
             let was_healthy = std::mem::replace(&mut is_healthy, has_keys);
             let set = match parsed {
                 Ok((set, json)) => {
                     if was_healthy && !has_keys {
-                        report_fault(
+                        // `fetch_failure` reports how long the fault lasts.
+                        let _ = Fault::report(
                             "jwks",
                             format!("{uri}: refusing all tokens: {}", KeySetError::NoUsableKey),
                         );
@@ -228,7 +239,7 @@ impl IssuerKeys {
             };
             self.snapshot.send_modify(|snapshot| {
                 snapshot.finished += 1;
-                snapshot.is_stale = !is_healthy;
+                snapshot.failure = failure.map(Arc::from);
                 if let Some(set) = set {
                     snapshot.set = Some(Arc::new(set));
                     snapshot.version += 1;

@@ -23,6 +23,12 @@ pub fn principal_for_name(auth: &Auth, name: &str) -> Option<Principal> {
     }
 }
 
+/// Returns the principals that `name` can mean, with or without its prefix.
+pub fn principals_for_name(auth: &Auth, name: &str) -> Vec<Principal> {
+    let prefixes: &[&str] = if needs_prefix(auth) { &["", "key:", "token:"] } else { &[""] };
+    prefixes.iter().filter_map(|prefix| principal_for_name(auth, &format!("{prefix}{name}"))).collect()
+}
+
 /// Returns whether any of the route's auth methods maps the caller `name` to `principal`. `name` has no `key:` or
 /// `token:` prefix.
 pub fn is_principal_of(auth: &Auth, name: &str, principal: Principal) -> bool {

@@ -33,6 +33,8 @@ pub struct Uploader {
     complete_until: watch::Sender<Instant>,
     /// Since when the repository may lack a change. `None` only if it is known to lack none.
     behind_since: Mutex<Option<Instant>>,
+    /// The latest failure, until no upload needs a retry.
+    failure: Mutex<Option<BackupError>>,
     wake: Notify,
 }
 
@@ -97,6 +99,7 @@ impl Uploader {
                 bundle_permits,
             },
             interval,
+            failure: Mutex::default(),
             complete_until: watch::Sender::new(Instant::now()),
             behind_since: Mutex::new(Some(Instant::now())),
             wake: Notify::new(),
@@ -112,6 +115,11 @@ impl Uploader {
         let scanned_at = *self.complete_until.borrow();
         let stalled_since = Some(scanned_at).filter(|time| time.elapsed() > 2 * SCAN_INTERVAL);
         self.behind_since.locked().or(stalled_since).map_or(0, |since| since.elapsed().as_secs() + 1)
+    }
+
+    /// Returns why uploads are failing.
+    pub fn failure(&self) -> Option<BackupError> {
+        self.failure.locked().clone()
     }
 
     /// Waits until all stored changes are uploaded, and stops pausing between uploads. Returns false if another cluster
@@ -207,6 +215,7 @@ impl Uploader {
         let mut logged = None;
         while let Err(error) = self.context.repository.prepare_for_writing().await {
             self.context.metrics.backup_failures.inc();
+            *self.failure.locked() = Some(error.clone());
             let kind = std::mem::discriminant(&error);
             if logged.replace(kind) != Some(kind) {
                 tracing::error!(%error, "can't back up states; the states that the cluster holds are not affected");
@@ -253,6 +262,7 @@ impl Uploader {
                 entry.failures += 1;
                 if entry.failures > 1 && entry.failures.is_power_of_two() {
                     tracing::warn!(state = %id, %error, "can't back up a state");
+                    *self.failure.locked() = Some(error.clone());
                 }
                 matches!(error, BackupError::Store(_) | BackupError::Denied(_) | BackupError::NoBucket)
             }
@@ -265,6 +275,9 @@ impl Uploader {
         self.complete_until.send_replace(oldest.unwrap_or(schedule.scanned_at));
         let count =
             |is_counted: fn(&&Entry) -> bool| schedule.entries.values().filter(is_counted).count() as i64;
+        if probing_since.is_none() && count(|entry| entry.failures > 0) == 0 {
+            *self.failure.locked() = None;
+        }
         self.context.metrics.backup_unrestored.set(count(|entry| entry.is_unrestored));
         self.context.metrics.backup_unerased.set(count(|entry| entry.is_unerased));
     }

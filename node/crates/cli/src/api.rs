@@ -3,6 +3,10 @@
 //! The node may be older or newer than the command. So missing fields have defaults, unknown fields are ignored, and
 //! words such as a phase are strings. `--json` prints the response as it was received.
 
+mod service;
+
+pub use service::*;
+
 use anyhow::Context;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -15,6 +15,7 @@ mod connector;
 mod demo;
 mod drain;
 mod events;
+mod failures;
 mod forget;
 mod generate;
 mod import;
@@ -23,11 +24,13 @@ mod local;
 mod moment;
 mod process;
 mod query;
+mod remove_user;
 mod retire;
 mod routes;
 mod runtime;
 mod sessions;
 mod state;
+mod status;
 mod stderr;
 mod survey;
 mod table;
@@ -131,6 +134,14 @@ enum Command {
     },
     /// Exit with 0 if a node is ready; otherwise print the reason and exit with 1
     Ready(AdminArgs),
+    /// Show the cluster's current problems, each with its cause and remedy
+    ///
+    /// Exits with 0 if there is no problem, and otherwise with 1.
+    Status(AdminArgs),
+    /// Show why recent calls have failed, with their servers' stderr
+    Failures(failures::FailuresArgs),
+    /// Delete a user's sessions, servers, homes and saved states on all nodes
+    RemoveUser(remove_user::RemoveUserArgs),
     /// List the nodes of the cluster
     Members(AdminArgs),
     /// Show each node's share of the hash ring, and its sessions
@@ -260,6 +271,9 @@ fn run(cli: Cli, servers: &Servers) -> ExitCode {
         Command::Update(args) => update::run(&args),
         Command::Import { file, merge, offline } => import::run(&file, merge.as_deref(), offline),
         Command::Ready(args) => query::check_ready(&args),
+        Command::Status(args) => status::run(&args),
+        Command::Failures(args) => failures::run(&args),
+        Command::RemoveUser(args) => remove_user::run(&args),
         Command::Members(args) => query::print_nodes(&args),
         Command::Ring(args) => query::print_ring(&args),
         Command::Locate { id, key, admin } => query::locate(&admin, &id, key),

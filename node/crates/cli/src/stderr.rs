@@ -22,6 +22,8 @@ pub(super) fn run(args: &AdminArgs, route: &str) -> Result<(), CliError> {
 
 fn line_row(line: &Value) -> Vec<String> {
     let mut row = vec![format_time(line["at"].as_u64().unwrap_or_default())];
-    row.extend(["node", "child", "text"].map(|key| format_cell(&line[key])));
+    let caller = line["caller_name"].as_str().map(|name| format!(" ({name})")).unwrap_or_default();
+    let child = format!("{}{caller}", line["child"].as_str().unwrap_or_default());
+    row.extend([format_cell(&line["node"]), format_cell(&child), format_cell(&line["text"])]);
     row
 }

@@ -95,9 +95,10 @@ fn display_width(cell: &str) -> usize {
 pub(super) fn colourize(word: &str) -> String {
     let colour = match word {
         "active" | "live" | "leased" | "joined" | "up" | "upstream_back" | "upstream_restored" => "32",
-        "joining" | "draining" | "parked" | "drain_began" | "drain_progress" | "drain_ended" | "takeover"
-        | "verdict" | "refused" | "reborn" | "failing" | "upstream_failing" | "upstream_retired" => "33",
-        "dead" | "died" | "silent" | "lost" | "unreachable" | "upstream_unreachable" => "31",
+        "warning" | "joining" | "draining" | "parked" | "drain_began" | "drain_progress" | "drain_ended"
+        | "takeover" | "verdict" | "refused" | "reborn" | "failing" | "upstream_failing"
+        | "upstream_retired" => "33",
+        "critical" | "dead" | "died" | "silent" | "lost" | "unreachable" | "upstream_unreachable" => "31",
         "idle" | "left" | "retired" => "2",
         _ => return word.to_owned(),
     };

@@ -10,6 +10,8 @@ use std::path::{Component, Path, PathBuf};
 /// The name of a private home inside a state folder.
 pub(super) const SAVED_HOME: &str = ".home";
 
+/// The folder in `state_dir` with callers' unsaved homes, each named `PREFIX-ROUTE-CALLER`.
+const HOMES: &str = "homes";
 /// The `cwd` that stands for the server's own home.
 pub(super) const HOME_PLACEHOLDER: &str = "{home}";
 
@@ -81,7 +83,7 @@ impl ChildCommand {
             (_, Some(caller)) if *is_per_caller && caller != Principal::ANYONE => {
                 let prefix = node.home_prefix.unwrap_or_default();
                 let route = RouteId::from_path(self.state_name_or(route)).0;
-                Some(state_dir.join("homes").join(format!("{prefix}-{route:08x}-{caller}")))
+                Some(state_dir.join(HOMES).join(format!("{prefix}-{route:08x}-{caller}")))
             }
             _ => None,
         };
@@ -112,6 +114,24 @@ impl ChildCommand {
             }
         }
         warnings
+    }
+}
+
+impl crate::private::HiddenResources {
+    /// Lists a caller's unsaved homes at this node, including those of removed routes.
+    pub fn homes_of(&self, caller: Principal) -> std::io::Result<Vec<PathBuf>> {
+        let (prefix, suffix) = (self.snapshot().home_prefix.unwrap_or_default() + "-", format!("-{caller}"));
+        let entries = match std::fs::read_dir(self.state_dir().join(HOMES)) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?,
+        };
+        let mut homes = entries.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>()?;
+        homes.retain(|path| {
+            let route =
+                path.file_name().and_then(|name| name.to_str()?.strip_prefix(&prefix)?.strip_suffix(&suffix));
+            route.is_some_and(|route| !route.contains('-'))
+        });
+        Ok(homes)
     }
 }
 

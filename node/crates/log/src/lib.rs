@@ -12,6 +12,6 @@ mod targets;
 mod timers;
 
 pub use audit::{AuditLine, AuditTrail};
-pub use history::{SESSION, session_history};
+pub use history::{FAILURE, SESSION, failure_history, session_history};
 pub use logging::{change_logging, dropped_lines, flush_log, print_stderr, start_logging};
 pub use request_context::RequestContext;

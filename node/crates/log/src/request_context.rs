@@ -4,7 +4,7 @@
 use crate::AuditLine;
 use arrayvec::ArrayVec;
 use bytes::Bytes;
-use proto::id::short_id;
+use proto::id::{Principal, short_id};
 use ringway_config::Route;
 use ringway_http::budget::UNCOUNTED_LEN_MAX;
 use ringway_http::headers::{Headers, SESSION_ID};
@@ -12,7 +12,7 @@ use ringway_runtime::MutexExt;
 use std::cell::OnceCell;
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 /// Tool names are truncated to this length in the log, since clients choose them.
 const NAME_LEN_MAX: usize = 100;
@@ -22,6 +22,10 @@ const SESSION_SHOWN_MAX: usize = 64;
 
 /// Returns the name of the tool that a message calls. Runs only if a line is logged.
 pub type FindTool = fn(&[u8]) -> Option<String>;
+
+type FindName = Box<dyn Fn(Principal) -> Option<String> + Send + Sync>;
+
+static FIND_NAME: OnceLock<FindName> = OnceLock::new();
 
 tokio::task_local! {
     static CURRENT: Arc<RequestContext>;
@@ -40,6 +44,9 @@ pub struct RequestContext {
 #[derive(Default)]
 struct RequestFields {
     route: Option<Arc<Route>>,
+    caller: Option<Principal>,
+    /// The merged route through which the request came.
+    via: Option<Arc<Route>>,
     /// The beginning of the session id. Only its short form is ever shown.
     session: Option<ArrayVec<u8, SESSION_SHOWN_MAX>>,
     message: Bytes,
@@ -74,6 +81,28 @@ impl RequestContext {
         CURRENT.scope(Arc::new(self), serving)
     }
 
+    /// Marks the request as that of a merged route to a member, on behalf of `caller`.
+    pub fn with_merged_route(self, merged: &Arc<Route>, caller: Principal) -> Self {
+        let mut fields = self.fields.locked();
+        fields.via = Some(merged.clone());
+        fields.caller = Some(caller).filter(|caller| *caller != Principal::ANYONE);
+        drop(fields);
+        self
+    }
+
+    /// Runs `work` with this as the current context, after the request's own task has ended.
+    pub fn enter(self: &Arc<Self>, work: impl FnOnce()) {
+        CURRENT.sync_scope(self.clone(), work);
+    }
+
+    pub fn caller(&self) -> Option<Principal> {
+        self.fields.locked().caller
+    }
+
+    pub fn route(&self) -> Option<Arc<Route>> {
+        self.fields.locked().route.clone()
+    }
+
     /// Returns the short form of the session id.
     pub fn session(&self) -> Option<String> {
         self.fields.locked().session().map(str::to_owned)
@@ -104,6 +133,8 @@ impl RequestContext {
         let all = [
             ("session", fields.session().map(str::to_owned)),
             ("route", fields.route.as_ref().map(|route| route.path.clone())),
+            ("via", fields.via.as_ref().map(|route| route.path.clone())),
+            ("caller", fields.caller.map(caller_name)),
             ("client", self.client.map(|client| client.to_canonical().to_string())),
             ("tool", tool.map(|tool| tool.chars().take(NAME_LEN_MAX).collect())),
             ("upstream", fields.upstream.as_ref().map(ToString::to_string)),
@@ -147,6 +178,21 @@ fn update(change: impl FnOnce(&mut RequestFields)) {
 #[inline]
 pub fn set_route(route: &Arc<Route>) {
     update(|fields| fields.route = Some(route.clone()));
+}
+
+#[inline]
+pub fn set_caller(caller: Principal) {
+    update(|fields| fields.caller = Some(caller));
+}
+
+/// Lets log lines name their caller. Only the first call has an effect.
+pub fn set_name_source(find: impl Fn(Principal) -> Option<String> + Send + Sync + 'static) {
+    FIND_NAME.get_or_init(|| Box::new(find));
+}
+
+/// Returns a caller's name, or its hash if this node has not seen the caller's credentials.
+fn caller_name(caller: Principal) -> String {
+    FIND_NAME.get().and_then(|find| find(caller)).unwrap_or_else(|| caller.to_string())
 }
 
 /// Records the session id from `headers`, unless one is already known.

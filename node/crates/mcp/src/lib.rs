@@ -64,7 +64,7 @@ pub use sse::{
     format_event, is_event_stream, priming_event, split_events,
 };
 pub use summary::{
-    BodyFormat, MessageSummary, ResponseOutcome, Summarizer, is_tool_list_prefix, summarize,
+    BodyFormat, ErrorDetails, MessageSummary, ResponseOutcome, Summarizer, is_tool_list_prefix, summarize,
     summarize_sole_message,
 };
 pub use tool_list::{ListFilter, UnparsableList};

@@ -25,6 +25,11 @@ pub(super) enum JsonField {
     Method,
     Error,
     ErrorCode,
+    ErrorMessage,
+    ErrorData,
+    ErrorReason,
+    ErrorStatus,
+    ErrorLimit,
     Result,
     IsError,
     ResultType,
@@ -52,6 +57,11 @@ impl JsonField {
             (Self::Message, b"error") => Self::Error,
             (Self::Message, b"result") => Self::Result,
             (Self::Error, b"code") => Self::ErrorCode,
+            (Self::Error, b"message") => Self::ErrorMessage,
+            (Self::Error, b"data") => Self::ErrorData,
+            (Self::ErrorData, b"reason") => Self::ErrorReason,
+            (Self::ErrorData, b"status") => Self::ErrorStatus,
+            (Self::ErrorData, b"limit") => Self::ErrorLimit,
             (Self::Result, b"isError") => Self::IsError,
             (Self::Result, b"resultType") => Self::ResultType,
             (Self::Result, b"content" | b"structuredContent" | b"contents" | b"messages") => Self::Content,
@@ -71,7 +81,13 @@ impl JsonField {
     fn is_tracked_object(self) -> bool {
         matches!(
             self,
-            Self::Message | Self::Error | Self::Result | Self::Task | Self::TaskResult | Self::Tool
+            Self::Message
+                | Self::Error
+                | Self::ErrorData
+                | Self::Result
+                | Self::Task
+                | Self::TaskResult
+                | Self::Tool
         )
     }
 

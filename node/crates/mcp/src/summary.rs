@@ -48,6 +48,7 @@ pub struct MessageSummary {
     has_method: bool,
     has_error: bool,
     error_code: Option<i64>,
+    error_details: Option<Box<ErrorDetails>>,
     has_result: bool,
     is_error: bool,
     has_content: bool,
@@ -63,7 +64,24 @@ pub struct MessageSummary {
     task_result: Option<ResponseOutcome>,
 }
 
+/// The explanation in an error that Ringway has generated.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ErrorDetails {
+    pub message: String,
+    /// See [`proto::wire::Reason::word`].
+    pub reason: String,
+    /// The HTTP status of the server's response.
+    pub status: Option<u16>,
+    /// The setting whose limit is reached.
+    pub limit: Option<String>,
+}
+
 impl MessageSummary {
+    /// Returns the details of Ringway's own error. A server's error is left out, because it may quote arguments.
+    pub fn gateway_error(&self) -> Option<&ErrorDetails> {
+        self.error_details.as_deref().filter(|_| self.error_code == Some(crate::NOT_SERVED))
+    }
+
     pub fn is_response(&self) -> bool {
         !self.has_method
     }
@@ -112,7 +130,14 @@ impl MessageSummary {
     pub fn to_minimal_response(&self) -> Option<String> {
         let response = |key, value| format!(r#"{{"id":{},"{key}":{value}}}"#, self.id().unwrap_or_default());
         let result = match self.outcome()? {
-            ResponseOutcome::Error(code) => return Some(response("error", json!({ "code": code }))),
+            ResponseOutcome::Error(code) => {
+                let mut error = json!({ "code": code });
+                if let Some(ErrorDetails { message, reason, status, limit }) = self.gateway_error() {
+                    error["message"] = json!(message);
+                    error["data"] = json!({ "reason": reason, "status": status, "limit": limit });
+                }
+                return Some(response("error", error));
+            }
             ResponseOutcome::ToolError => json!({ "isError": true }),
             ResponseOutcome::Task => json!({ "task": { "taskId": self.task_id } }),
             ResponseOutcome::InputRequired => json!({ "resultType": "input_required" }),
@@ -232,6 +257,12 @@ impl Summarizer {
     }
 }
 
+/// Decodes the beginning of a JSON string.
+fn detail(json: &[u8]) -> String {
+    const CHARS_MAX: usize = 400;
+    format!("{:.CHARS_MAX$}", serde_json::from_slice::<String>(json).unwrap_or_default())
+}
+
 struct SummaryBuilder<'a, F> {
     summary: &'a mut MessageSummary,
     on_message: F,
@@ -267,6 +298,18 @@ impl<F: FnMut(&mut MessageSummary)> Visitor for SummaryBuilder<'_, F> {
             (_, b"null") => {}
             (JsonField::Id, _) => summary.id = Some(SmallVec::from_slice(text)),
             (JsonField::ErrorCode, _) => summary.error_code = serde_json::from_slice(text).ok(),
+            (JsonField::ErrorMessage, _) => {
+                summary.error_details.get_or_insert_default().message = detail(text)
+            }
+            (JsonField::ErrorReason, _) => {
+                summary.error_details.get_or_insert_default().reason = detail(text)
+            }
+            (JsonField::ErrorLimit, _) => {
+                summary.error_details.get_or_insert_default().limit = Some(detail(text))
+            }
+            (JsonField::ErrorStatus, _) => {
+                summary.error_details.get_or_insert_default().status = serde_json::from_slice(text).ok()
+            }
             (JsonField::TaskId, _) => summary.task_id = serde_json::from_slice(text).ok(),
             (JsonField::TaskStatus, _) => {
                 summary.task_failed = matches!(&*string(), b"failed" | b"cancelled")

@@ -89,6 +89,12 @@ pub struct CallerRejected;
 #[derive(Clone, Copy, Debug)]
 pub struct ServedElsewhere;
 
+impl MemberRequest {
+    pub fn is_prefetch(&self) -> bool {
+        self.principal == crate::cache_key::PREFETCHER
+    }
+}
+
 /// An event at a member that operators should see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MemberEvent {

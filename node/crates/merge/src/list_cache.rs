@@ -173,6 +173,13 @@ impl ListCache {
         self.entries.locked().is_warm = true;
     }
 
+    /// Has all lists of resources fetched again. The keys are hashes, so one caller's entries can't be told apart.
+    pub fn doubt_resources(&self) {
+        let entries =
+            Vec::from_iter(self.entries.locked().by_key.iter().filter_map(|(_, (slot, _))| slot.entry()));
+        entries.iter().for_each(|entry| entry.mark_stale(ListKind::Resources));
+    }
+
     pub fn is_warm(&self) -> bool {
         self.entries.locked().is_warm
     }

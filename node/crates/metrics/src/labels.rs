@@ -17,6 +17,7 @@ labels! {
     ForwardLabels { peer: String, outcome: &'static str }
     PeerLabels { peer: String }
     PartLabels { part: &'static str }
+    ProblemLabels { kind: &'static str, severity: &'static str }
     PhaseLabels { phase: &'static str }
     StateLabels { state: &'static str }
     WhyLabels { why: &'static str }

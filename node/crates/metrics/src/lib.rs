@@ -23,7 +23,7 @@ pub use peers::ForwardStatus;
 pub use prometheus_client::metrics::counter::Counter;
 pub use prometheus_client::metrics::gauge::Gauge;
 pub use prometheus_client::metrics::histogram::Histogram;
-pub use recent_calls::RecentCalls;
+pub use recent_calls::{MINUTES_MAX, RecentCalls, current_minute};
 pub use requests::{ANSWERED, RequestCounters, ServedBy};
 pub use servers::{RouteUsage, ServerMetrics, ServerTotals};
 pub use text::MetricsFormat;

@@ -12,7 +12,7 @@ use super::text::MetricsFormat;
 use super::tool_calls::ToolCalls;
 use crate::labels::{
     BuildLabels, EndedLabels, ForwardLabels, ListenerLabels, LossLabels, MemberLabels, PartLabels,
-    PeerLabels, RequestLabels, WayLabels,
+    PeerLabels, ProblemLabels, RequestLabels, WayLabels,
 };
 use crate::{
     ErrorLabels, EventLabels, OutcomeLabels, PhaseLabels, RouteLabels, SecretLabels, SecretUseLabels,
@@ -93,6 +93,7 @@ pub struct Metrics {
     /// When the configuration in use was loaded, in seconds since the Unix epoch.
     pub config_loaded: Gauge,
     pub config_refused: Counter,
+    pub problems: Family<ProblemLabels, Gauge>,
     pub config_differs: Family<PartLabels, Gauge>,
     pub(crate) lease_held: Gauge,
     pub(crate) lease_remaining: Seconds,
@@ -166,6 +167,7 @@ impl Metrics {
             strangers: Family::default(),
             config_loaded: Gauge::default(),
             config_refused: Counter::default(),
+            problems: Family::default(),
             config_differs: Family::default(),
             lease_held: Gauge::default(),
             lease_remaining: Seconds::default(),
@@ -220,6 +222,7 @@ impl Metrics {
         self.add("ringway_strangers_total", self.strangers.clone());
         self.add("ringway_config_loaded_timestamp_seconds", self.config_loaded.clone());
         self.add("ringway_config_refused_total", self.config_refused.clone());
+        self.add("ringway_problems", self.problems.clone());
         self.add("ringway_config_differs", self.config_differs.clone());
         self.add("ringway_lease_held", self.lease_held.clone());
         self.add("ringway_lease_remaining_seconds", self.lease_remaining.clone());
@@ -335,6 +338,7 @@ mod tests {
         metrics.nodes.get_or_create(&PhaseLabels { phase: "active" }).set(1);
         metrics.opened.get_or_create(&RouteLabels { route: route() }).inc();
         metrics.count_session_end("deleted");
+        metrics.problems.get_or_create(&ProblemLabels { kind: "node_dead", severity: "warning" }).set(0);
         metrics.config_differs.get_or_create(&PartLabels { part: "keys" }).set(0);
         metrics.saved_states.get_or_create(&OutcomeLabels { outcome: "saved" }).inc();
         metrics

@@ -1,4 +1,4 @@
-//! Counts each route's calls of the last minute, for operators without Prometheus. A call costs one atomic addition;
+//! Counts each route's calls of the last hour, for operators without Prometheus. A call costs one atomic addition;
 //! the last minute is the difference from an earlier sample of the totals.
 
 use crate::timers::SAMPLE_INTERVAL;
@@ -12,6 +12,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const SAMPLES_MAX: usize = 61;
+/// The length of a route's series.
+pub const MINUTES_MAX: u32 = 60;
 /// Four buckets for each power of two of microseconds, so a bucket's middle is within 12.5 % of its durations.
 const BUCKETS: usize = 4 * 32;
 
@@ -23,6 +25,8 @@ struct RouteHistory {
     totals: Arc<RouteTotals>,
     /// The sampled call counts, oldest first. Never empty.
     samples: VecDeque<RouteCalls>,
+    /// The calls by the minute of Unix time, on which all nodes agree. Lacks the minutes without calls.
+    minutes: BTreeMap<u32, RouteCalls>,
 }
 
 /// A route's calls since the node started.
@@ -39,12 +43,16 @@ impl RecentCalls {
         routes.get(&route).map(|history| history.totals.calls_since(&history.samples[0])).unwrap_or_default()
     }
 
+    pub fn by_minute(&self, route: RouteId) -> BTreeMap<u32, RouteCalls> {
+        self.0.locked().get(&route).map(|history| history.minutes.clone()).unwrap_or_default()
+    }
+
     /// Samples the totals. Never returns.
     pub async fn run(&self) {
         let mut ticks = periodic::interval(SAMPLE_INTERVAL);
         loop {
             ticks.tick().await;
-            self.sample();
+            self.sample(current_minute());
         }
     }
 
@@ -52,7 +60,7 @@ impl RecentCalls {
         let new_history = || {
             let durations = [const { AtomicU64::new(0) }; BUCKETS];
             let totals = Arc::new(RouteTotals { durations, errors: 0.into(), refused: 0.into() });
-            RouteHistory { totals, samples: [RouteCalls::default()].into() }
+            RouteHistory { totals, samples: [RouteCalls::default()].into(), minutes: BTreeMap::new() }
         };
         self.0.locked().entry(RouteId::from_path(path)).or_insert_with(new_history).totals.clone()
     }
@@ -61,14 +69,26 @@ impl RecentCalls {
         self.0.locked().retain(|route, _| keep(*route));
     }
 
-    fn sample(&self) {
-        for RouteHistory { totals, samples } in self.0.locked().values_mut() {
+    fn sample(&self, minute: u32) {
+        for RouteHistory { totals, samples, minutes } in self.0.locked().values_mut() {
             if samples.len() == SAMPLES_MAX {
                 samples.pop_front();
             }
-            samples.push_back(totals.calls_since(&RouteCalls::default()));
+            let mut sample = samples.back().cloned().unwrap_or_default();
+            let added = totals.calls_since(&sample);
+            sample.merge(&added);
+            samples.push_back(sample);
+            if added != RouteCalls::default() {
+                minutes.entry(minute).or_default().merge(&added);
+            }
+            minutes.retain(|earlier, _| earlier.abs_diff(minute) < MINUTES_MAX);
         }
     }
+}
+
+/// Returns the Unix time in minutes.
+pub fn current_minute() -> u32 {
+    (std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() / 60) as u32
 }
 
 impl RouteTotals {
@@ -109,6 +129,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn series_keeps_an_hour() {
+        let recent = RecentCalls::default();
+        let totals = recent.totals("/mcp");
+        for minute in [7, 8, 8, 7 + MINUTES_MAX] {
+            totals.count_call(Duration::from_millis(1), minute == 8);
+            recent.sample(minute);
+        }
+        let series = recent.by_minute(RouteId::from_path("/mcp")).into_iter();
+        let counts: Vec<_> = series.map(|(minute, calls)| (minute, calls.count(), calls.errors)).collect();
+        assert_eq!(counts, [(8, 2, 2), (67, 1, 0)]);
+    }
+
+    #[test]
     fn calls_expire_after_a_minute() {
         let recent = RecentCalls::default();
         let counts = || {
@@ -118,11 +151,11 @@ mod tests {
         recent.totals("/a").count_call(Duration::ZERO, true);
         recent.totals("/a").count_refusal();
         for _ in 0..60 {
-            recent.sample();
+            recent.sample(0);
         }
         recent.totals("/a").count_call(Duration::MAX, false);
         assert_eq!(counts(), [2, 1, 1]);
-        recent.sample();
+        recent.sample(0);
         assert_eq!(counts(), [1, 0, 0]);
     }
 

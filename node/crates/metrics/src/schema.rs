@@ -32,7 +32,7 @@ const fn histogram(name: &'static str, labels: &'static str, help: &'static str)
     MetricInfo { name, kind: MetricType::Histogram, labels, help }
 }
 
-pub(super) const SCHEMA: [MetricInfo; 80] = [
+pub(super) const SCHEMA: [MetricInfo; 81] = [
     counter("ringway_requests_total", "route, outcome, hops", "Requests by route, outcome and peer hops"),
     histogram(
         "ringway_request_seconds",
@@ -101,6 +101,11 @@ pub(super) const SCHEMA: [MetricInfo; 80] = [
         "ringway_config_refused_total",
         "",
         "Reloads of the configuration, or of a file that it names, that found a mistake or an unreadable file",
+    ),
+    gauge(
+        "ringway_problems",
+        "kind; severity = warning, critical",
+        "The current problems that this node reports to `ringway status`",
     ),
     gauge(
         "ringway_config_differs",

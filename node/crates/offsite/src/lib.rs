@@ -132,6 +132,15 @@ impl Offsite {
         Some(Coverage { offsite: self, interval: self.uploader.as_ref()?.interval() })
     }
 
+    /// Returns why the backup can't be read or written at present.
+    pub fn failure(&self) -> Option<BackupError> {
+        self.election.failure().or_else(|| self.uploader.as_ref()?.failure())
+    }
+
+    pub fn interval(&self) -> Option<Duration> {
+        Some(self.uploader.as_ref()?.interval())
+    }
+
     pub fn update_gauges(&self) {
         if let Some(uploader) = &self.uploader {
             self.metrics.backup_lag.set(uploader.lag_s().cast_signed());

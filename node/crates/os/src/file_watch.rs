@@ -2,13 +2,13 @@
 //! renamed, or replaced through a symlink as in Kubernetes. A change needs two equal reads, so that a half-written file
 //! is not used.
 //!
-//! Every file that can't be applied in full is reported through [`report_fault`].
+//! Every file that can't be applied in full is a [`Fault`].
 
+use crate::Fault;
 use std::fmt::Display;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 use std::time::Duration;
 
 /// A change is detected within two intervals.
@@ -16,12 +16,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Failed reads before a file counts as unreadable: a file may be briefly absent while it is replaced.
 const FAILED_READS_MAX: u32 = 5;
 
-type FaultHandler = Box<dyn Fn(&'static str, String) + Send + Sync>;
-
 /// A file's device, inode, length and time of its last change, which can be read without a descriptor.
 type FileStamp = (u64, u64, u64, i64, i64);
-
-static FAULT_HANDLER: OnceLock<FaultHandler> = OnceLock::new();
 
 /// Files that are reloaded together, such as a certificate and its key.
 #[derive(Debug)]
@@ -31,6 +27,8 @@ pub struct WatchedFiles {
     /// Taken before the latest read that has returned `last_contents`.
     last_stamps: Option<Vec<FileStamp>>,
     failed_reads: u32,
+    /// Why the present contents are not in use.
+    fault: Option<Fault>,
 }
 
 impl WatchedFiles {
@@ -43,7 +41,7 @@ impl WatchedFiles {
 
     /// Returns a watcher for which the present contents count as a change.
     pub fn unread(paths: Vec<PathBuf>) -> Self {
-        Self { paths, last_contents: None, last_stamps: None, failed_reads: 0 }
+        Self { paths, last_contents: None, last_stamps: None, failed_reads: 0, fault: None }
     }
 
     pub fn paths(&self) -> impl Iterator<Item = &Path> {
@@ -55,8 +53,13 @@ impl WatchedFiles {
         let stamps = self.stamps().await;
         let read = self.read_all().await;
         let contents = read.map_err(|(path, error)| error_with_path(path, &error))?;
-        (self.last_contents, self.last_stamps) = (Some(contents.clone()), stamps);
+        (self.last_contents, self.last_stamps, self.fault) = (Some(contents.clone()), stamps, None);
         Ok(contents)
+    }
+
+    /// Reports a fault of `setting`, which lasts until the files change.
+    pub fn reject(&mut self, setting: &'static str, why: impl Display) {
+        self.fault = Some(Fault::report(setting, why));
     }
 
     /// Waits for new contents. Reports an unreadable file as a fault of `setting`, whose previous content stays in use.
@@ -65,7 +68,7 @@ impl WatchedFiles {
             match self.next_change().await {
                 Ok(contents) => return contents,
                 Err((path, error)) => {
-                    report_fault(
+                    self.reject(
                         setting,
                         format!("{}: {error}; keeping its previous content", path.display()),
                     );
@@ -97,7 +100,7 @@ impl WatchedFiles {
                     (candidate, self.last_stamps) = (None, stamps)
                 }
                 Ok(contents) if candidate.as_ref() == Some(&contents) => {
-                    (self.last_contents, self.last_stamps) = (candidate, stamps);
+                    (self.last_contents, self.last_stamps, self.fault) = (candidate, stamps, None);
                     return Ok(contents);
                 }
                 Ok(contents) => candidate = Some(contents),
@@ -130,31 +133,19 @@ pub async fn watch_file(
     path: &Path,
     mut apply: impl FnMut(io::Result<Vec<u8>>) -> anyhow::Result<()>,
 ) {
-    let mut handle = |read: io::Result<Vec<Vec<u8>>>| {
+    let mut handle = |watched: &mut WatchedFiles, read: io::Result<Vec<Vec<u8>>>| {
         if let Err(error) = apply(read.map(|contents| contents.concat())) {
-            report_fault(setting, format!("{}: {error:#}", path.display()));
+            watched.reject(setting, format!("{}: {error:#}", path.display()));
         }
     };
     let mut watched = WatchedFiles::unread(vec![path.to_owned()]);
     if let Ok(contents) = watched.read_now().await {
-        handle(Ok(contents));
+        handle(&mut watched, Ok(contents));
     }
     loop {
-        handle(watched.next_change().await.map_err(|(_, error)| error));
+        let read = watched.next_change().await.map_err(|(_, error)| error);
+        handle(&mut watched, read);
     }
-}
-
-/// Reports that the file of `setting` is not in use, or only in part. `why` names the file, the cause and the effect.
-pub fn report_fault(setting: &'static str, why: impl Display) {
-    match FAULT_HANDLER.get() {
-        Some(handler) => handler(setting, why.to_string()),
-        None => tracing::error!(setting, "{why}"),
-    }
-}
-
-/// Sends this process's [faults](report_fault) to `handler` instead of the log. Only the first call has an effect.
-pub fn set_fault_handler(handler: impl Fn(&'static str, String) + Send + Sync + 'static) {
-    FAULT_HANDLER.get_or_init(|| Box::new(handler));
 }
 
 fn error_with_path(path: &Path, error: &io::Error) -> io::Error {

@@ -3,8 +3,10 @@
 //! [`sys`] holds everything that differs between systems.
 
 pub mod clock;
+mod fault;
 pub mod file_watch;
 mod random;
 pub mod sys;
 
+pub use fault::Fault;
 pub use random::random;

@@ -8,15 +8,16 @@ use proto::wire::{
     AcquireCall, AcquireCallResponse, CallCountsStored, CallerNamesListed, EndOutcome, EndSession,
     EndSessionResponse, ExplainSession, FetchFolder, FetchRecord, FetchVerdicts, FindUnusedRoutes,
     FolderCopy, FolderFetched, GetCallerNames, GetHistory, GetLoad, GetRouteCalls, GetStderr, GetUsage,
-    HandOverSession, History, Lane, ListReplicas, ListSessions, ListUpstreams, ListsStored, LoadReport,
-    RecordFetched, RecordsStored, ReplicasListed, RouteCallsListed, SessionAccepted, SessionExplained,
-    SessionsListed, StderrListed, StoreCallCounts, StoreLists, StoreRecords, UnusedRoutes, UpstreamsListed,
-    UsageReport, VerdictsFetched, WireMessage,
+    HandOverSession, History, JsonAnswer, JsonQuery, Lane, ListReplicas, ListSessions, ListUpstreams,
+    ListsStored, LoadReport, RecordFetched, RecordsStored, ReplicasListed, RouteCallsListed, SessionAccepted,
+    SessionExplained, SessionsListed, StderrListed, StoreCallCounts, StoreLists, StoreRecords, UnusedRoutes,
+    UpstreamsListed, UsageReport, VerdictsFetched, WireMessage,
 };
 use ringway_runtime::awake;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 impl Peers {
     /// Requests a node's information about a session.
@@ -218,6 +219,27 @@ impl Peers {
         Some((fetched.copy?, reader))
     }
 
+    /// Sends a query in JSON, and waits up to `time_max` for the whole response.
+    pub async fn query_json(
+        self: &Arc<Self>,
+        to: NodeRef,
+        addr: SocketAddr,
+        json: String,
+        time_max: Duration,
+    ) -> Option<Vec<u8>> {
+        let exchange = async {
+            let (mut answer, mut reader): (JsonAnswer, _) =
+                self.exchange(to, addr, Lane::Streams, &[JsonQuery { json }]).await?;
+            let mut whole = answer.part;
+            while answer.has_more {
+                answer = reader.read_frame().await.ok()?.read().ok()?;
+                whole.append(&mut answer.part);
+            }
+            Some(whole)
+        };
+        awake::timeout(time_max, exchange).await.ok()?
+    }
+
     async fn call<Q, A>(self: &Arc<Self>, to: NodeRef, addr: SocketAddr, request: &Q) -> Option<A>
     where
         Q: WireMessage + Serialize,
@@ -240,18 +262,25 @@ impl Peers {
         Q: WireMessage + Serialize,
         A: WireMessage + for<'a> Deserialize<'a>,
     {
-        let exchange = async {
-            let permit = self.reserve_stream(addr, lane).await.ok().filter(|permit| permit.node() == to)?;
-            let (send, recv) = permit.connection().open_bi().await.ok()?;
-            let mut writer = permit.writer(send);
-            for message in request {
-                writer.write_message(message).await.ok()?;
-            }
-            writer.finish();
-            let mut reader = FrameReader::new(recv);
-            let response = reader.read_frame().await.ok()?.read::<A>().ok()?;
-            Some((response, reader))
-        };
-        awake::timeout(RPC_TIMEOUT, exchange).await.ok()?
+        awake::timeout(RPC_TIMEOUT, self.exchange(to, addr, lane, request)).await.ok()?
+    }
+
+    async fn exchange<A: WireMessage + for<'a> Deserialize<'a>>(
+        self: &Arc<Self>,
+        to: NodeRef,
+        addr: SocketAddr,
+        lane: Lane,
+        request: &[impl WireMessage + Serialize],
+    ) -> Option<(A, FrameReader)> {
+        let permit = self.reserve_stream(addr, lane).await.ok().filter(|permit| permit.node() == to)?;
+        let (send, recv) = permit.connection().open_bi().await.ok()?;
+        let mut writer = permit.writer(send);
+        for message in request {
+            writer.write_message(message).await.ok()?;
+        }
+        writer.finish();
+        let mut reader = FrameReader::new(recv);
+        let response = reader.read_frame().await.ok()?.read::<A>().ok()?;
+        Some((response, reader))
     }
 }

@@ -149,6 +149,11 @@ impl States {
         &self.client.holder
     }
 
+    /// Returns the nodes that have died, and were neither replaced nor forgotten.
+    pub fn missed_nodes(&self) -> Vec<proto::id::NodeName> {
+        self.holder().standing().dead_nodes()
+    }
+
     pub fn store(&self) -> &Arc<Store> {
         &self.holder().store
     }

@@ -10,7 +10,7 @@ use serde::Serialize;
 /// What becomes of a deleted state's snapshots.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum BackupFate {
+pub(in crate::admin) enum BackupFate {
     Erased,
     /// The state may also have a superseded generation, which stays until its week is over.
     ErasedLater,
@@ -20,7 +20,11 @@ pub(super) enum BackupFate {
 }
 
 /// Returns `None` without a backup.
-pub(super) async fn delete(admin: &Admin, id: StateId, keeps_backup: bool) -> Result<Option<BackupFate>> {
+pub(in crate::admin) async fn delete(
+    admin: &Admin,
+    id: StateId,
+    keeps_backup: bool,
+) -> Result<Option<BackupFate>> {
     let states = admin.backends.states();
     let coverage = admin.offsite.as_ref().map(|offsite| offsite.coverage());
     let recovered = recover(states, id).await;

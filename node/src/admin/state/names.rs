@@ -158,8 +158,7 @@ pub(super) async fn complete(admin: &Admin, mut labels: Vec<&mut StateLabel>) {
     if callers.is_empty() {
         return;
     }
-    admin.front.load().auth().remember_key_names();
-    let names = admin.queries.query_names(&callers).await;
+    let names = crate::admin::callers::find_names(admin, &callers).await;
     for label in labels {
         if let Some(known) = label.caller.and_then(|caller| names.get(&caller)) {
             label.update_names(known.clone());

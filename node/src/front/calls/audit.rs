@@ -1,6 +1,7 @@
 //! Writes the audit line of a call (docs/operations.md#audit-trail).
 
 use super::outcomes::TrackedCall;
+use crate::failures::FailureReason;
 use bytes::Bytes;
 use hyper::StatusCode;
 use ring::digest::{SHA256, digest};
@@ -81,10 +82,11 @@ impl RequestAudit {
         route: &Route,
         call: &TrackedCall,
         outcome: CallOutcome,
+        reason: Option<FailureReason>,
         status: Option<StatusCode>,
         took: Duration,
     ) {
-        let TrackedCall { parsed, outcome: ended, task } = call;
+        let TrackedCall { parsed, outcome: ended, task, .. } = call;
         let mut line = AuditLine::new(SystemTime::now());
         line.text("method", parsed.kind.method());
         let mut task = task.as_deref().map(task_label);
@@ -105,6 +107,9 @@ impl RequestAudit {
             line.json("ambiguous", "true");
         }
         line.text("outcome", outcome.as_str());
+        if let Some(reason) = reason {
+            line.text("reason", reason.word());
+        }
         if let Some(task) = &task {
             line.text("task", task);
         }

@@ -1,5 +1,6 @@
 //! Decides how each call of a request ended. A call succeeds only if its final result was seen.
 
+use crate::failures::{Failure, FailureReason};
 use hyper::StatusCode;
 use ringway_http::headers::Headers;
 use ringway_mcp::{
@@ -25,6 +26,8 @@ pub(super) struct TrackedCall {
     pub(super) outcome: Option<ResponseOutcome>,
     /// The id of the task that the call has created.
     pub(super) task: Option<Box<str>>,
+    /// What this node or a JSON-RPC error says of the call's failure.
+    pub(super) failure: Option<Box<Failure>>,
 }
 
 impl TrackedCall {
@@ -36,8 +39,10 @@ impl TrackedCall {
 
 impl Outcomes {
     pub(super) fn new(parsed: ParsedCalls) -> Self {
-        let calls =
-            parsed.into_iter().map(|parsed| TrackedCall { parsed, outcome: None, task: None }).collect();
+        let calls = parsed
+            .into_iter()
+            .map(|parsed| TrackedCall { parsed, outcome: None, task: None, failure: None })
+            .collect();
         Self { calls, status: None, summarizer: None, is_read: false, is_unreadable: false }
     }
 
@@ -88,6 +93,31 @@ impl Outcomes {
         calls.map(|call| (call, self.outcome(call)))
     }
 
+    /// Returns why a call with this outcome has failed, if it has.
+    #[inline]
+    pub(super) fn failure(&self, call: &TrackedCall, outcome: CallOutcome) -> Option<Failure> {
+        Some(match outcome {
+            CallOutcome::Success | CallOutcome::Task | CallOutcome::InputRequired | CallOutcome::Unread => {
+                return None;
+            }
+            CallOutcome::ToolError => {
+                Failure::new(FailureReason::ToolError, "The tool's result reports an error")
+            }
+            CallOutcome::Unanswered => Failure::new(
+                FailureReason::Unanswered,
+                "The client left or cancelled, or the response ended without a result",
+            ),
+            CallOutcome::Error => match (&call.failure, self.status.filter(|status| !status.is_success())) {
+                (Some(failure), _) => (**failure).clone(),
+                (None, Some(status)) => Failure::from_status(status),
+                (None, None) => Failure::new(
+                    FailureReason::ServerError,
+                    "The server reports an error, or a task that did not complete",
+                ),
+            },
+        })
+    }
+
     fn outcome(&self, call: &TrackedCall) -> CallOutcome {
         let is_broken = self.summarizer.as_ref().is_some_and(Summarizer::is_broken_document);
         match call.outcome.filter(|ended| !is_broken || matches!(ended, ResponseOutcome::Error(_))) {
@@ -119,6 +149,9 @@ fn assign(calls: &mut [TrackedCall], summary: &MessageSummary) -> bool {
     for call in calls.iter_mut().filter(|call| is_answered(call) && call.outcome.is_none()) {
         call.outcome = if call.is_poll() { summary.task_outcome() } else { Some(outcome) };
         call.task = summary.task_id().filter(|_| outcome == ResponseOutcome::Task).map(Into::into);
+        if call.failure.is_none() && matches!(outcome, ResponseOutcome::Error(_)) {
+            call.failure = Failure::from_message(summary).map(Box::new);
+        }
         has_ended = true;
     }
     has_ended

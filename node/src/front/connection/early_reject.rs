@@ -2,6 +2,7 @@
 //! Also drains the client's input, because closing with unread data would reset the connection and lose the response.
 
 use super::table::LimitReached;
+use crate::failures::{Attempt, Failure, FailureReason};
 use crate::timers::REJECT_TIMEOUT;
 use hyper::StatusCode;
 use hyper::header::{self, HeaderValue};
@@ -19,6 +20,7 @@ pub(in crate::front) enum EarlyReject {
 impl EarlyReject {
     /// Writes the rejection directly to a connection that no HTTP server is driving.
     pub(in crate::front) async fn send(self, mut stream: impl AsyncRead + AsyncWrite + Unpin) {
+        self.record();
         let sending = async {
             let (status, text) = self.status_and_text();
             let code = status.as_str();
@@ -39,6 +41,7 @@ impl EarlyReject {
 
     /// Returns the rejection as an HTTP response.
     pub(in crate::front) fn to_response(self) -> Response {
+        self.record();
         let (status, text) = self.status_and_text();
         let mut response = Response::new(full(text));
         *response.status_mut() = status;
@@ -49,6 +52,15 @@ impl EarlyReject {
             headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
         }
         response
+    }
+
+    fn record(self) {
+        let reason = match self {
+            Self::Full(_) => FailureReason::Overloaded,
+            Self::NotTls => FailureReason::InvalidRequest,
+            Self::SlowHead => return,
+        };
+        Failure::new(reason, self.status_and_text().1.trim_end()).record(Attempt::default());
     }
 
     /// Returns whether the client should retry soon.

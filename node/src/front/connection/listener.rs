@@ -4,6 +4,7 @@
 use super::accept_queue::{AcceptQueue, BACKLOG};
 use super::server::Server;
 use super::table::{ConnectionTable, RequestGuard};
+use crate::failures::{Attempt, Failure, FailureReason};
 use crate::timers::{ACCEPT_GRACE, ACCEPT_RETRY, TCP_PROBE_AFTER, TCP_PROBE_EVERY};
 use ringway_config::Limits;
 use ringway_http::request::Request;
@@ -155,6 +156,8 @@ impl Listener {
                 Err(error) => {
                     // Probably out of file descriptors, which may be freed shortly.
                     tracing::warn!(%error, "can't accept a connection");
+                    Failure::new(FailureReason::Overloaded, format!("Can't accept a connection: {error}"))
+                        .record(Attempt::default());
                     table.shed_connection();
                     tokio::time::sleep(ACCEPT_RETRY).await;
                     continue;

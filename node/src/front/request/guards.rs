@@ -52,10 +52,12 @@ impl Front {
     ) -> Result<ParsedRequest, Rejection> {
         let Incoming { route, via, endpoint, target, mut headers, body, caller, identity, api_key } =
             incoming;
-        let RequestRecord { client_ip, started, method, calls: tracker, span, .. } = record;
+        let RequestRecord { client_ip, started, method, calls: tracker, span, rpc_method, .. } = record;
         // A merger builds its requests from validated messages.
         let json = if via.is_some() { Json::valid(&body) } else { Json::from(&body) };
         let (message, intent) = parse(&headers, json, *method == Method::POST && endpoint.is_some())?;
+        *rpc_method =
+            message.as_ref().filter(|message| !message.calls.ids().is_empty()).map(|message| message.method);
         if message.is_some() && via.is_none() {
             self.traces.read_message(span, &mut headers, &body, *started);
         }

@@ -165,6 +165,8 @@ impl Front {
             Ok(authenticated) => Ok(authenticated),
             Err(AuthFailure::KeysUnavailable) => Err(Reason::KeysUnknown),
             Err(AuthFailure::Rejected(rejection, identity)) => {
+                record.is_background =
+                    route.jwt().is_some() && !request.headers.contains_key(name::AUTHORIZATION);
                 record.calls =
                     out_of_line(|| self.read_rejected_body(route, identity, request, started)).await;
                 return Err(rejection);
@@ -257,6 +259,9 @@ impl Front {
                 .ok()?;
         let mut calls = mcp::read_calls(&body, true).ok()?.1.calls;
         calls.truncate(REJECTED_CALLS_MAX);
+        if calls.is_empty() {
+            return None;
+        }
         let audit = RequestAudit::new(trail, identity, &headers, &body, route, &calls);
         Some(CallTracker::new(None, Some(audit), route, calls, started))
     }

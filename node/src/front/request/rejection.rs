@@ -1,6 +1,7 @@
 //! Reasons for rejecting a request before it is routed.
 
 use super::ambiguity::Ambiguity;
+use crate::failures::{Failure, FailureReason};
 use crate::front::connection::table::LimitReached;
 use hyper::header::HeaderValue;
 use proto::wire::{GoneReason, Reason};
@@ -58,6 +59,44 @@ pub(in crate::front) enum Rejection {
 }
 
 impl Rejection {
+    /// Explains the rejection to operators. `None` if it is no failure, or if its response has the explanation.
+    pub(in crate::front) fn failure(&self) -> Option<Failure> {
+        let invalid = |cause: &str| Failure::new(FailureReason::InvalidRequest, cause);
+        Some(match self {
+            Self::NoRoute => Failure::new(FailureReason::NoRoute, "The route has been removed"),
+            Self::Loop => {
+                Failure::new(FailureReason::Loop, "An upstream's URL points at a node of this cluster")
+            }
+            Self::ForeignOrigin => {
+                Failure::new(FailureReason::Forbidden, "The Origin is not in allowed_origins")
+            }
+            Self::ForeignHost => Failure::new(FailureReason::Forbidden, "The Host is not in allowed_hosts"),
+            Self::Forbidden(why) => Failure::new(FailureReason::Forbidden, why),
+            Self::InsufficientScope(_) => {
+                Failure::new(FailureReason::Forbidden, "The token lacks a scope that the route requires")
+            }
+            Self::Denied(why, _) => Failure::new(FailureReason::Unauthorized, why),
+            Self::Gone(why, _) => Failure::from(*why),
+            Self::TooLarge { len_max } => {
+                invalid(&format!("The request is larger than max_body_bytes ({len_max})"))
+            }
+            Self::LongTarget | Self::LongHead => invalid("The request's URL or headers are too long"),
+            Self::SlowBody(_) => invalid("The request was not complete within body_timeout"),
+            Self::NotRpc(_) => invalid("The request is not valid JSON-RPC"),
+            Self::Ambiguous(..) => invalid("The request is ambiguous, and the route has tool rules"),
+            Self::NoSession(_) | Self::NoSessionId(_) => invalid("The request has no session id"),
+            Self::BadHostCount | Self::DotSegment | Self::TooManyChunks { .. } | Self::IncompleteBody => {
+                invalid("The HTTP request is malformed")
+            }
+            Self::Method(_)
+            | Self::Preflight(_)
+            | Self::Tool(_)
+            | Self::ConnectionLimit(_)
+            | Self::BuffersFull(_)
+            | Self::Undelivered(..) => return None,
+        })
+    }
+
     pub(super) fn denied(why: &'static str) -> Self {
         Self::Denied(why, Box::new(HeaderValue::from_static("Bearer")))
     }

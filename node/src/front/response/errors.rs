@@ -1,6 +1,7 @@
 //! The status codes and JSON-RPC errors that Ringway itself generates (docs/clients.md#errors). Details for operators
 //! go to the log only.
 
+use crate::failures::Failure;
 use crate::front::connection::early_reject::EarlyReject;
 use crate::front::request::rejection::Rejection;
 use crate::router::RouteError;
@@ -19,6 +20,18 @@ use ringway_metrics::{Metrics, WhyLabels};
 
 /// Builds the response to a request that was rejected before routing.
 pub(in crate::front) fn rejection(rejection: Rejection) -> Response {
+    explained(rejection.failure(), rejection_response(rejection))
+}
+
+/// Attaches the reason that the last stage records.
+fn explained(failure: Option<Failure>, mut response: Response) -> Response {
+    if let Some(failure) = failure {
+        response.extensions_mut().insert(failure);
+    }
+    response
+}
+
+fn rejection_response(rejection: Rejection) -> Response {
     let invalid = |status, message: &str| json_rpc(status, &Calls::None, INVALID_REQUEST, message);
     match rejection {
         Rejection::NoRoute => text_response(
@@ -110,7 +123,7 @@ pub(in crate::front) fn failure(
     match failure {
         RouteError::Refused(Refusal::Gone(why)) => {
             record_gone(*why, metrics);
-            (session_not_found(calls), "gone")
+            (explained(Some((*why).into()), session_not_found(calls)), "gone")
         }
         RouteError::Refused(Refusal::Undelivered { reason, may_have_run }) => {
             tracing::info!(%reason, may_have_run, "request not served");

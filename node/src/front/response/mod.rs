@@ -6,6 +6,7 @@ pub(crate) mod call_ids;
 pub(super) mod deadline;
 pub(super) mod errors;
 pub(crate) mod events;
+mod failure_watch;
 pub(crate) mod keep_alive;
 mod plain;
 pub(super) mod reattach;

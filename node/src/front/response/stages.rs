@@ -2,6 +2,7 @@
 
 use super::rescue::{self, UsableResponse};
 use super::{deadline, errors, resume};
+use crate::failures::Failure;
 use crate::front::calls::CallTracker;
 use crate::front::record::RequestRecord;
 use crate::front::request::origin::add_cors_headers;
@@ -62,6 +63,7 @@ impl Front {
     ) -> (Response, &'static str) {
         let endpoint = parsed.request.endpoint();
         if endpoint == Endpoint::Messages {
+            record.is_background |= record.calls.is_some(); // the tracker records the failure
             return out_of_line(|| self.handle_sse_post(parsed, record.calls.take())).await;
         }
 
@@ -170,8 +172,10 @@ impl Front {
         // 7. Count, log and trace the request.
         let took = self.report(&mut response, outcome, record);
         // 8. Follow the body to its end, for the calls' outcomes and the gauge of open streams.
-        if let Some(calls) = &mut record.calls {
-            calls.read_response(&response, took);
+        let refusal = if outcome == ANSWERED { None } else { response.extensions_mut().remove::<Failure>() };
+        match &mut record.calls {
+            Some(calls) => calls.read_response(&response, refusal, took),
+            None => response = super::failure_watch::watch(response, refusal, outcome == ANSWERED, record),
         }
         if response.body().as_full().is_some() {
             return response;

@@ -65,10 +65,13 @@ impl IssuerFailure {
         }
     }
 
+    pub fn may_be_users_fault(&self) -> bool {
+        matches!(self, Self::GrantRejected { .. } | Self::LoginRefused { .. })
+    }
+
     pub fn log(&self, route: &str) {
         let why = format!("{:.600}", escape_unprintable(&self.to_string()));
-        // Any user can cause these two.
-        if matches!(self, Self::GrantRejected { .. } | Self::LoginRefused { .. }) {
+        if self.may_be_users_fault() {
             tracing::info!(route, why, "login failed");
         } else {
             tracing::warn!(route, why, "login failed");

@@ -161,7 +161,7 @@ impl Permits {
         }
     }
 
-    pub(crate) fn is_disk_full(&self) -> bool {
+    pub fn is_disk_full(&self) -> bool {
         self.is_disk_full.load(Relaxed)
     }
 

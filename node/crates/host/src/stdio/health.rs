@@ -73,6 +73,11 @@ impl CommandHealth {
         self.0.borrow().stderr.lines()
     }
 
+    /// Returns the wanted lines among the last ones of each child, oldest first.
+    pub fn search_stderr(&self, is_wanted: impl Fn(&StderrLine) -> bool) -> Vec<StderrLine> {
+        self.0.borrow().stderr.search(is_wanted)
+    }
+
     pub fn last_error(&self) -> Option<LastError> {
         self.0.borrow().last_error.clone()
     }
@@ -284,8 +289,8 @@ impl ChildMonitor {
 
     /// Adds a line to the route's recent stderr.
     pub(super) fn publish_stderr(&self, child: &str, line: &str) {
-        let line = self.secrets.mask_all(line);
-        self.health.0.send_modify(|status| status.stderr.push(child, &line));
+        let (line, caller) = (self.secrets.mask_all(line), self.watched.server.caller.get().copied());
+        self.health.0.send_modify(|status| status.stderr.push(child, caller, &line));
     }
 
     /// Records that the child has ended on its own. `status` is `None` if its warden was killed.
@@ -300,6 +305,8 @@ impl ChildMonitor {
             if is_start && self.got_request.is_cancelled() && matches!(overrun, Overrun::RouteMemory { .. }) {
                 self.record_failure(Some(cause), format!("was stopped at its start: {overrun}"));
             }
+        } else if self.watched.server.is_dismissed.load(Relaxed) {
+            // An operator's doing says nothing about the command.
         } else if is_start {
             self.record_failure(Some(cause), format!("{cause} at its start"));
         } else if cause != StartFailure::Exited(0) {

@@ -156,6 +156,13 @@ impl Children {
         self.watchdog.servers().iter().map(|server| server.usage()).collect()
     }
 
+    /// Kills the children of a caller, and waits for their exit.
+    pub async fn dismiss(&self, caller: proto::id::Principal) {
+        for server in self.watchdog.servers().iter().filter(|server| server.caller.get() == Some(&caller)) {
+            server.dismiss().await;
+        }
+    }
+
     /// Returns `None` if this system can't measure memory.
     pub fn memory(&self) -> Option<NodeMemory> {
         self.watchdog.memory()

@@ -1,16 +1,18 @@
 //! TLS for client connections: loads a certificate and its key, reloads them on change, and performs handshakes.
 
-use ringway_os::file_watch::{WatchedFiles, report_fault};
+use ringway_os::file_watch::WatchedFiles;
 use ringway_text::strip_bom;
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem};
-use rustls::server::ServerSessionMemoryCache;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem};
+use rustls::server::{ParsedCertificate, ServerSessionMemoryCache};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
-use rustls::{Error, InconsistentKeys, ServerConfig};
+use rustls::{CertificateError, Error, InconsistentKeys, RootCertStore, ServerConfig};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
@@ -65,6 +67,19 @@ impl TlsFiles {
         let cert = std::fs::read(&self.cert).map_err(|error| self.cert_error(error))?;
         let key = std::fs::read(&self.key).map_err(|error| self.key_error(error))?;
         self.server_config(&cert, &key).map(drop)
+    }
+
+    /// Returns when the certificate has expired, or `None` if it has not or can't be read.
+    pub fn expired_at(&self) -> Option<SystemTime> {
+        let cert = CertificateDer::from_pem_slice(strip_bom(&std::fs::read(&self.cert).ok()?)).ok()?;
+        // The dates are checked before the issuer, so no authority is needed.
+        let (cert, roots) = (ParsedCertificate::try_from(&cert).ok()?, RootCertStore::empty());
+        let verified = verify_server_cert_signed_by_trust_anchor(&cert, &roots, &[], UnixTime::now(), &[]);
+        let Err(Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) = verified
+        else {
+            return None;
+        };
+        Some(UNIX_EPOCH + Duration::from_secs(not_after.as_secs()))
     }
 
     pub(super) fn cert_error(&self, cause: impl Into<PemFileError>) -> KeyPairError {
@@ -154,7 +169,7 @@ impl CertReloader {
                     let files = ringway_text::join_list(self.watched.paths().map(|path| path.display()));
                     tracing::info!(files, "the TLS certificate was reloaded");
                 }
-                Err(error) => report_fault(
+                Err(error) => self.watched.reject(
                     "tls",
                     format!("the new certificate can't be used; keeping the previous one: {error}"),
                 ),

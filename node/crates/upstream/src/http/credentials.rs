@@ -6,7 +6,8 @@ use hyper::header::{AUTHORIZATION, HeaderName};
 use ringway_config::{HeaderTemplate, HttpServer, ServerAddress, ServerSettings};
 use ringway_http::headers::{CALLER_VALUES, Headers};
 use ringway_http::tls::client::{Authorities, ClientIdentity, Connector};
-use ringway_os::file_watch::{WatchedFiles, report_fault};
+use ringway_os::Fault;
+use ringway_os::file_watch::WatchedFiles;
 use std::error::Error;
 use std::fmt;
 use std::path::PathBuf;
@@ -32,6 +33,7 @@ struct LoadedCredentials {
     /// The headers that depend on the request.
     templates: Vec<(HeaderName, HeaderTemplate)>,
     tls: Option<Connector>,
+    faults: Vec<Fault>,
 }
 
 /// The setting that could not be loaded, with the cause.
@@ -56,13 +58,14 @@ impl LoadedCredentials {
     /// other. Reports each fault, and returns whether there was none.
     fn update(&mut self, settings: &ServerSettings, is_tls: bool) -> bool {
         let outcomes = [self.read_headers(settings), if is_tls { self.read_tls(settings) } else { Ok(()) }];
-        for error in outcomes.iter().filter_map(|outcome| outcome.as_ref().err()) {
-            report_fault(
+        let report = |error| {
+            Fault::report(
                 SETTING,
                 format!("an upstream's new settings can't be used; keeping the previous ones: {error}"),
-            );
-        }
-        outcomes.iter().all(Result::is_ok)
+            )
+        };
+        self.faults = outcomes.into_iter().filter_map(Result::err).map(report).collect();
+        self.faults.is_empty()
     }
 
     fn read_headers(&mut self, settings: &ServerSettings) -> Result<(), CredentialsError> {

@@ -258,6 +258,7 @@ impl Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         self.watchdog.servers.locked().retain(|server| !Arc::ptr_eq(server, &self.server));
+        self.server.ended.cancel();
     }
 }
 

@@ -11,9 +11,11 @@ use nix::unistd::Pid;
 use proto::id::Principal;
 use ringway_os::sys::{MemoryFile, ProcessSample};
 use ringway_runtime::MutexExt;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
+use tokio_util::sync::CancellationToken;
 
 /// What a server uses, over all its processes. Sizes are in bytes.
 #[derive(Clone, Debug)]
@@ -47,6 +49,10 @@ pub(in crate::stdio) struct WatchedServer {
     pub(super) kernel_memory: u64,
     pub(super) meter: Meter,
     pub(in crate::stdio) overrun: Arc<OnceLock<Overrun>>,
+    /// Whether the server was killed because its caller was removed.
+    pub(in crate::stdio) is_dismissed: AtomicBool,
+    /// Cancelled when the last process has exited.
+    pub(super) ended: CancellationToken,
     /// The number of processes at the first response.
     started_with: OnceLock<usize>,
     estimate: Mutex<Estimate>,
@@ -92,6 +98,8 @@ impl WatchedServer {
             kernel_memory: if launch.command.is_sandboxed { 7 << 20 } else { 1 << 20 },
             meter,
             overrun: Arc::default(),
+            is_dismissed: AtomicBool::new(false),
+            ended: CancellationToken::new(),
             started_with: OnceLock::new(),
             estimate: Mutex::default(),
             memory_files: Mutex::default(),
@@ -100,6 +108,13 @@ impl WatchedServer {
             threads: AtomicU64::new(1),
             cpu: Mutex::default(),
         }
+    }
+
+    /// Kills the server, and waits for its exit.
+    pub(in crate::stdio) async fn dismiss(&self) {
+        self.is_dismissed.store(true, Relaxed);
+        ringway_state::Processes::kill(&self.processes);
+        self.ended.cancelled().await;
     }
 
     pub(in crate::stdio) fn is_unconfined_on(&self, route: &str) -> bool {

@@ -1,0 +1,81 @@
+use anyhow::ensure;
+use cluster_tests::real::mcp::call;
+use cluster_tests::real::{Route, places, wait_for};
+use serde_json::{Value, json};
+
+use super::{Office, TIMEOUT, server};
+
+const RULES: &str =
+    r#"[{ name = "denied", deny = true }, { name = "limited", calls_per_minute = 1 }, { name = "*" }]"#;
+
+#[tokio::test]
+async fn any_node_tells_why_a_users_calls_failed() {
+    let audit = places::scratch("audit").unwrap().join("audit.jsonl");
+    let routes = [
+        Route::merge(&[("/tracker", "t_"), ("/slow", "s_")]),
+        server("/tracker", &[]).toml("tools", RULES),
+        server("/slow", &[]).text("call_timeout", "1s"),
+    ];
+    let office = Office::start(3, &format!("audit = {audit:?}"), &routes).await;
+    let (cluster, urls) = (&office.cluster, office.cluster.urls());
+    let (ann, bob) =
+        (office.open("ann", &urls[0]).await.unwrap(), office.open("bob", &urls[1]).await.unwrap());
+    for (id, tool) in (2..).zip(["t_limited", "t_limited", "t_denied", "s_hangs", "t_crashes"]) {
+        let requests = [tool, "t_fails"].map(|tool| call(id, tool, json!({ "password": "hunter2" })));
+        tokio::try_join!(bob.post(&urls[id % 2], &requests[0]), ann.post(&urls[0], &requests[1])).unwrap();
+    }
+
+    let text = wait_for("c has Bob's failures", TIMEOUT, async || {
+        let text = cluster.run_cli("c", &["failures", "--caller", "bob"]).await.stdout;
+        let heads: Vec<_> = text.lines().filter_map(|line| Some(line.split_once("Z  bob  ")?.1)).collect();
+        let expected = [
+            "/tracker via /mcp  t_limited  rate_limited",
+            "/tracker via /mcp  t_denied  tool_denied",
+            "/slow via /mcp  s_hangs  call_timeout",
+            "/tracker via /mcp  t_crashes  upstream_broke",
+        ];
+        ensure!(heads == expected && text.contains("stderr: KeyError: project with ***"), "{text}");
+        Ok(text)
+    })
+    .await;
+    assert!(!text.contains("quota"), "Ann's stderr: {text}");
+    let of_ann = cluster
+        .run_cli("b", &["failures", "--caller", "ann", "--route", "tracker", "--limit", "1"])
+        .await
+        .stdout;
+    assert!(
+        of_ann.matches("tool_error").count() == 1 && of_ann.contains("stderr: quota exceeded"),
+        "{of_ann}"
+    );
+
+    let problem = cluster.wait_for_problem("a", "requests_failing", "call_timeout").await;
+    assert_eq!((&problem["subject"], &problem["failures"]["callers"]), (&json!("/slow"), &json!(["bob"])));
+    cluster.wait_for_problem("a", "many_errors", "5 requests of ann").await;
+    assert!(cluster.run_cli("a", &["events", "--session", &bob.id]).await.stdout.contains("t_crashes"));
+    assert!(cluster.run_cli("a", &["stderr", "/tracker"]).await.stdout.contains("(bob)"));
+    let trail = wait_for("the audit trail has the reasons", TIMEOUT, async || {
+        let trail = std::fs::read_to_string(&audit)?;
+        let lines: Vec<Value> = trail.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
+        let has =
+            |reason: &&str| lines.iter().any(|line| line["caller"] == "bob" && line["reason"] == *reason);
+        ensure!(["rate_limited", "tool_denied", "call_timeout", "upstream_broke"].iter().all(has), "{trail}");
+        Ok(trail)
+    })
+    .await;
+    let logs: String = cluster.names().iter().map(|name| cluster.node(name).process.log()).collect();
+    assert!(
+        logs.lines().any(|line| line.contains("reason=\"call_timeout\"") && line.contains("caller=\"bob\"")),
+        "{logs}"
+    );
+    assert!([text, of_ann, trail, logs].iter().all(|text| !text.contains("hunter2")));
+
+    // A request with a revoked key is still found under its user.
+    std::fs::write(&office.key_file, &office.keys[0].1).unwrap();
+    wait_for("the refusal is listed", TIMEOUT, async || {
+        bob.post(&urls[0], &call(9, "t_note", json!({}))).await?;
+        let list = cluster.admin_json("c", "/v1/failures?caller=bob").await?;
+        ensure!(list.to_string().contains("The API key is not known"), "{list}");
+        Ok(())
+    })
+    .await;
+}

@@ -1,0 +1,182 @@
+//! Plants faults in a running cluster. `ringway status` must name each one's cause, until the fault is gone.
+
+use std::fs;
+
+use anyhow::ensure;
+use cluster_tests::real::{
+    Authority, Issuer, Plan, Route, Session, Upstream, issuer, places, run_ringway, wait_for, wait_until,
+};
+use serde_json::json;
+
+use super::{Office, TIMEOUT, server};
+
+#[tokio::test]
+async fn healthy_cluster_shows_nothing_until_nodes_fail() {
+    let web = Upstream::fixture().await.unwrap();
+    let routes = [
+        Route::merge(&[("/notes", ""), ("/web", "")]),
+        server("/notes", &["{state}"]).text("state", "caller"),
+        Route::upstream(&web.url).at("/web"),
+    ];
+    let mut office = Office::start(3, "", &routes).await;
+    for (user, url) in ["ann", "bob", "ann"].into_iter().zip(office.cluster.urls()) {
+        let session = office.open(user, &url).await.unwrap();
+        session.call(&url, 2, "note", json!({})).await.unwrap();
+        session.count(&url, 3).await.unwrap();
+        session.delete(&url).await.unwrap();
+    }
+    let cluster = &mut office.cluster;
+    cluster.wait_until_healthy("a").await.unwrap();
+    wait_for("the command finds nothing", TIMEOUT, async || {
+        let output = cluster.run_cli("a", &["status"]).await;
+        ensure!(
+            output.code == Some(0) && output.stdout.starts_with("No problems. 3 nodes are active"),
+            "{}",
+            output.stdout
+        );
+        Ok(())
+    })
+    .await;
+    assert_eq!(cluster.admin_json("b", "/v1/failures").await.unwrap()["failures"], json!([]));
+
+    cluster.freeze("b").unwrap();
+    assert!(cluster.run_cli("a", &["status"]).await.assert_code(1).stdout.contains(" at b\n"));
+    cluster.thaw("b").unwrap();
+    cluster.wait_until_healthy("a").await.unwrap();
+
+    cluster.kill("c").await.unwrap();
+    assert_eq!(cluster.wait_for_problem("a", "node_dead", "forget").await["nodes"], json!(["c"]));
+    cluster.wait_for_metric("b", "ringway_problems", &[("kind", "node_dead")], |count| count == 1.0).await;
+    cluster.run_cli("a", &["status", "--json"]).await.assert_code(1);
+    wait_until("c is forgotten", TIMEOUT, async || {
+        cluster.run_cli("a", &["forget", "c", "--yes"]).await.code == Some(0)
+    })
+    .await;
+    cluster.wait_until_healthy("a").await.unwrap();
+    cluster.drain("b", TIMEOUT).await.unwrap();
+    cluster.wait_until_healthy("a").await.unwrap();
+}
+
+#[tokio::test]
+async fn warns_before_a_restart_that_would_fail() {
+    let folder = places::scratch("files").unwrap();
+    let (token, logs) = (folder.join("token"), folder.join("logs"));
+    let restore = || (fs::write(&token, "a-token").unwrap(), fs::create_dir_all(&logs).unwrap());
+    restore();
+    let route = server("/mcp", &[&format!("${{file:{}}}", token.display())]);
+    let office = Office::start(1, &format!("audit = {:?}", logs.join("audit")), &[route]).await;
+    let cluster = &office.cluster;
+
+    let prepend = |line: &str| cluster.write_config(&format!("{line}\n{}", office.config)).unwrap();
+    let faults: [(&dyn Fn(), &str); 3] = [
+        (&|| fs::remove_file(&token).unwrap(), "token"),
+        (&|| fs::remove_dir_all(&logs).unwrap(), "audit"),
+        (&|| prepend("max_sesions = 5"), "max_sesions"),
+    ];
+    for (plant, cause) in faults {
+        cluster.wait_until_healthy("a").await.unwrap();
+        plant();
+        cluster.wait_for_problem("a", "restart_would_fail", cause).await;
+        assert!(cluster.start_unseeded("restarted", &[]).await.is_err(), "{cause}");
+        restore();
+        prepend("");
+    }
+}
+
+#[tokio::test]
+async fn names_servers_that_fail() {
+    let mut web = Upstream::fixture().await.unwrap();
+    let broken = places::scratch("server").unwrap().join("broken");
+    let script =
+        format!("[ ! -e {broken:?} ] || {{ echo 'Error: no database' >&2; exit 3; }}{}", super::SERVER);
+    let routes = [
+        Route::command(&["sh".into(), "-c".into(), script]).number("max_sessions", 1),
+        Route::upstream(&web.url).at("/web"),
+    ];
+    let office = Office::start(1, "", &routes).await;
+    let (cluster, url) = (&office.cluster, office.cluster.url("a"));
+    cluster.wait_until_healthy("a").await.unwrap();
+
+    fs::write(&broken, "").unwrap();
+    assert!(office.open("bob", &url).await.is_err());
+    cluster.wait_for_problem("a", "route_down", "Error: no database").await;
+    cluster.wait_for_problem("a", "requests_failing", "1 request of bob").await;
+    assert!(
+        cluster
+            .run_cli("a", &["failures", "--caller", "bob"])
+            .await
+            .stdout
+            .contains("stderr: Error: no database")
+    );
+    fs::remove_file(&broken).unwrap();
+    let session = wait_for("the server starts", TIMEOUT, async || office.open("bob", &url).await).await;
+    cluster.wait_until_healthy("a").await.unwrap();
+
+    session.call(&url, 2, "note", json!({})).await.unwrap();
+    assert!(office.open("ann", &url).await.is_err());
+    cluster.wait_for_problem("a", "requests_failing", "max_sessions").await;
+
+    web.process.kill().await.unwrap();
+    assert!(office.open("ann", &cluster.node("a").url("/web")).await.is_err());
+    cluster.wait_for_problem("a", "route_down", &web.url).await;
+}
+
+#[tokio::test]
+async fn names_a_wrong_backup_key() {
+    let (store, key) = (places::scratch("store").unwrap(), places::scratch("key").unwrap().join("key"));
+    let renew_key = async || fs::write(&key, run_ringway(&["secret"]).await.unwrap().stdout).unwrap();
+    renew_key().await;
+    let settings = format!("backup = {{ url = {store:?}, key = \"${{file:{}}}\" }}", key.display());
+    let routes = [server("/mcp", &["{state}"]).text("state", "caller")];
+    let first = Office::start(1, &settings, &routes).await;
+    wait_until("the backup is claimed", TIMEOUT, async || {
+        first.cluster.admin_json("a", "/v1/status").await.unwrap()["backup"]["role"] == "writer"
+    })
+    .await;
+    first.cluster.wait_until_healthy("a").await.unwrap();
+
+    renew_key().await;
+    first.cluster.wait_for_problem("a", "restart_needed", "backup").await;
+    let second = Office::start(1, &settings, &routes).await;
+    second.cluster.wait_for_problem("a", "backup_unreadable", "made with another key").await;
+    assert!(second.open("ann", &second.cluster.url("a")).await.is_err());
+    second.cluster.wait_for_problem("a", "requests_failing", "state_unavailable").await;
+}
+
+#[tokio::test]
+async fn names_an_issuer_that_is_down_and_tokens_that_dont_fit() {
+    let issuer = Issuer::new().unwrap();
+    let auth = issuer::auth_config(&issuer.serve().await.unwrap())
+        .replace(issuer::AUDIENCE, "https://other.example/mcp");
+    issuer.start_outage();
+    let cluster = Plan::nodes(1).config(format!("{auth}{}", server("/mcp", &[]))).start().await.unwrap();
+    cluster.wait_for_problem("a", "issuer_unknown", "all tokens are refused").await;
+    issuer.end_outage().unwrap();
+    cluster.wait_until_healthy("a").await.unwrap();
+
+    // A client's first request has no token.
+    assert!(Session::open(&cluster.url("a")).await.is_err());
+    assert_eq!(cluster.admin_json("a", "/v1/failures").await.unwrap()["failures"], json!([]));
+    for _ in 0..5 {
+        assert!(
+            Session::open_as(super::Client::with_token(&issuer.token("ann")), &cluster.url("a"))
+                .await
+                .is_err()
+        );
+    }
+    cluster.wait_for_problem("a", "many_errors", "another audience").await;
+}
+
+#[tokio::test]
+async fn names_an_expired_certificate() {
+    let authority = Authority::new();
+    let cluster = Plan::nodes(1).config(format!("{}route = []", authority.renew())).start().await.unwrap();
+    cluster.wait_until_healthy("a").await.unwrap();
+    let (mut params, key) = (rcgen::CertificateParams::default(), rcgen::KeyPair::generate().unwrap());
+    params.not_after = rcgen::date_time_ymd(2020, 3, 1);
+    authority.write_pem("cert.pem", &params.self_signed(&key).unwrap().pem());
+    authority.write_pem("key.pem", &key.serialize_pem());
+    cluster.wait_for_problem("a", "certificate_expired", "01 Mar 2020").await;
+    authority.renew();
+    cluster.wait_until_healthy("a").await.unwrap();
+}

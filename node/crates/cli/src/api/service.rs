@@ -1,0 +1,136 @@
+//! Responses about problems, failed requests and users.
+
+use serde::{Deserialize, Serialize};
+
+/// `GET /v1/status`.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Status {
+    /// `ok`, or the severity of the worst problem.
+    pub health: String,
+    pub summary: String,
+    /// The worst first.
+    pub problems: Vec<Problem>,
+    pub backup: Option<BackupStatus>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Problem {
+    pub kind: String,
+    /// `critical` or `warning`.
+    pub severity: String,
+    /// The route or setting concerned.
+    pub subject: Option<String>,
+    pub nodes: Vec<String>,
+    pub cause: String,
+    pub remedy: String,
+    /// Set if the problem consists of failed requests.
+    pub failures: Option<FailureTotal>,
+}
+
+/// The last minute's failures of one route and reason.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FailureTotal {
+    pub reason: String,
+    pub count: u64,
+    pub callers: Vec<String>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupStatus {
+    pub role: String,
+    /// The age of the oldest change that the backup lacks.
+    pub lag_s: u64,
+    pub failing: bool,
+}
+
+/// `GET /v1/failures`.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FailureList {
+    /// The newest first.
+    pub failures: Vec<FailedRequest>,
+    pub more: bool,
+    pub unreachable: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FailedRequest {
+    /// Unix time in milliseconds.
+    pub at: u64,
+    pub ms: u64,
+    pub node: String,
+    pub caller: Option<String>,
+    pub caller_name: Option<String>,
+    pub client: Option<String>,
+    pub session: Option<String>,
+    pub route: Option<String>,
+    pub via: Option<String>,
+    pub method: Option<String>,
+    pub tool: Option<String>,
+    pub reason: String,
+    pub cause: String,
+    pub stderr: Vec<String>,
+}
+
+/// `GET /v1/users/NAME`: all that the cluster has of a user.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct User {
+    pub caller: String,
+    pub caller_name: Option<String>,
+    pub sessions: Vec<Belonging>,
+    pub servers: Vec<Belonging>,
+    pub homes: Vec<Belonging>,
+    pub states: Vec<Belonging>,
+    /// The files that still admit the user.
+    pub keys: Vec<Belonging>,
+    /// The issuer or proxy that decides whether the user has access.
+    pub admitted_by: Option<String>,
+    /// The nodes that may have more.
+    pub absent: Vec<String>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Belonging {
+    /// A session's or state's id, a server's name in the log, or a path.
+    pub id: String,
+    pub node: Option<String>,
+    pub route: Option<String>,
+    /// A server's memory, or a state's size.
+    pub bytes: Option<u64>,
+}
+
+/// `DELETE /v1/users/NAME`.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Removal {
+    /// Whether all nodes have confirmed that nothing is left.
+    pub complete: bool,
+    pub before: User,
+    pub after: User,
+    pub errors: Vec<String>,
+    /// What becomes of the states' snapshots, in the words of a state's deletion.
+    pub backup: Option<String>,
+}
+
+impl User {
+    /// Returns each kind of data, with its noun.
+    pub fn data(&self) -> [(&'static str, &[Belonging]); 4] {
+        [
+            ("session", &self.sessions),
+            ("server", &self.servers),
+            ("home", &self.homes),
+            ("state", &self.states),
+        ]
+    }
+
+    pub fn has_data(&self) -> bool {
+        self.data().iter().any(|(_, items)| !items.is_empty())
+    }
+}

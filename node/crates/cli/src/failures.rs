@@ -1,0 +1,61 @@
+//! `ringway failures`: shows why recent requests have failed.
+
+use crate::api::{FailedRequest, FailureList};
+use crate::args::AdminArgs;
+use crate::events::format_time;
+use crate::query::{check_complete, fetch_for_display};
+use crate::runtime::CliError;
+use crate::table::{self, format_cell};
+
+#[derive(Debug, clap::Args)]
+pub(super) struct FailuresArgs {
+    /// Show only this user: an API key's name, or a token's subject or alias
+    #[arg(long, alias = "user", value_name = "NAME")]
+    caller: Option<String>,
+    /// Show only this route; for a merged route, also its calls to members
+    #[arg(long, value_name = "PATH")]
+    route: Option<String>,
+    /// Maximum number of failures
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1_000))]
+    limit: u16,
+    #[command(flatten)]
+    admin: AdminArgs,
+}
+
+pub(super) fn run(args: &FailuresArgs) -> Result<(), CliError> {
+    let pairs = [("caller", &args.caller), ("route", &args.route), ("limit", &Some(args.limit.to_string()))];
+    let query = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(pairs.iter().filter_map(|(key, value)| Some((key, value.as_ref()?))))
+        .finish();
+    let Some(list) = fetch_for_display::<FailureList>(&args.admin, &format!("/v1/failures?{query}"))? else {
+        return Ok(());
+    };
+
+    if list.more {
+        eprintln!("These are the last {}; --limit shows up to 1000.", table::count(args.limit, "failure"));
+    }
+    for failure in list.failures.iter().rev() {
+        table::print_line(&format_failure(failure));
+    }
+    check_complete(&list.unreachable)?;
+    match &args.caller {
+        _ if !list.failures.is_empty() => {}
+        Some(name) => eprintln!(
+            "The running nodes recall no failure of {}. A request with a wrong key or token has no caller: try without --caller.",
+            format_cell(name)
+        ),
+        None => eprintln!("The running nodes recall no such failure."),
+    }
+    Ok(())
+}
+
+fn format_failure(failure: &FailedRequest) -> String {
+    let FailedRequest { caller, caller_name, client, route, via, method, tool, .. } = failure;
+    let who = if caller.is_some() { table::caller_cell(caller_name, caller) } else { format_cell(client) };
+    let via = via.as_ref().map(|merged| format!(" via {}", format_cell(merged))).unwrap_or_default();
+    let [route, what] = [route.as_ref(), tool.as_ref().or(method.as_ref())].map(|text| format_cell(&text));
+    let head =
+        format!("{}  {who}  {route}{via}  {what}  {}", format_time(failure.at), format_cell(&failure.reason));
+    let stderr = failure.stderr.iter().map(|line| format!("stderr: {}", format_cell(line)));
+    Vec::from_iter([head, format_cell(&failure.cause)].into_iter().chain(stderr)).join("\n  ")
+}

@@ -1,0 +1,61 @@
+//! What one node's admin endpoint asks all nodes. Released variants and fields keep their names.
+
+use super::failures::{self, FailureFilter, StderrSearch};
+use super::{Admin, status, users};
+use crate::cluster_queries::json::Responder;
+use crate::timers::{NODE_QUERY_TIMEOUT, REMOVAL_TIMEOUT};
+use proto::id::{NodeName, Principal, RouteId};
+use ringway_runtime::{BoxFuture, boxed};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::to_vec;
+use std::collections::BTreeSet;
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum NodeQuery {
+    Status,
+    Failures(FailureFilter),
+    Stderr(Vec<StderrSearch>),
+    CallsByMinute(Vec<RouteId>),
+    CallersNamed(String),
+    /// What a caller has at the node.
+    Belongings(Principal),
+    StopServers(Principal),
+    DeleteHomes(Principal),
+}
+
+impl Admin {
+    /// Returns the nodes' answers, and the nodes that gave none.
+    pub(super) async fn ask_all<A: DeserializeOwned>(
+        &self,
+        query: NodeQuery,
+    ) -> (Vec<(NodeName, A)>, BTreeSet<NodeName>) {
+        let is_removal = matches!(query, NodeQuery::StopServers(_) | NodeQuery::DeleteHomes(_));
+        self.queries.query_json(&query, if is_removal { REMOVAL_TIMEOUT } else { NODE_QUERY_TIMEOUT }).await
+    }
+}
+
+impl Responder for Admin {
+    fn respond<'a>(&'a self, query: &'a str) -> BoxFuture<'a, Option<Vec<u8>>> {
+        boxed(async move {
+            let answer = match serde_json::from_str(query).ok()? {
+                NodeQuery::Status => to_vec(&status::of_node(self).await),
+                NodeQuery::Failures(filter) => to_vec(&filter.find()),
+                NodeQuery::Stderr(searches) => to_vec(&Vec::from_iter(
+                    searches.iter().map(|search| failures::search_stderr(self, search)),
+                )),
+                NodeQuery::CallsByMinute(routes) => to_vec(&Vec::from_iter(
+                    routes.into_iter().map(|route| self.metrics.tool_calls.recent.by_minute(route)),
+                )),
+                NodeQuery::CallersNamed(name) => to_vec(&users::local::callers_named(self, &name)),
+                NodeQuery::Belongings(caller) => to_vec(&users::local::belongings(self, caller).await?),
+                NodeQuery::StopServers(caller) => {
+                    to_vec(&self.backends.host().children.dismiss(caller).await)
+                }
+                NodeQuery::DeleteHomes(caller) => to_vec(&users::local::delete_homes(self, caller).await),
+            };
+            answer.ok()
+        })
+    }
+}

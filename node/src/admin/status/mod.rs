@@ -1,0 +1,101 @@
+//! `GET /v1/status`: the cluster's current problems, each with its cause and remedy.
+//!
+//! A node derives its list from its components' state whenever it is asked, so no code has to clear a problem. Whatever
+//! the other checks miss, [`service`] reports by its effect: requests that fail.
+
+mod merge;
+mod nodes;
+mod problem;
+mod restart;
+mod service;
+mod storage;
+
+pub(crate) use restart::RestartCheck;
+
+use super::node_query::NodeQuery;
+use super::{Admin, callers, membership};
+use problem::Kind;
+use ringway_cli::api::{BackupStatus, Members, Problem, Status};
+use ringway_metrics::ProblemLabels;
+use serde::{Deserialize, Serialize};
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct NodeStatus {
+    problems: Vec<Problem>,
+    backup: Option<BackupStatus>,
+}
+
+/// Returns this node's list. A problem without `nodes` is the node's own, and callers are hashes.
+pub(super) async fn of_node(admin: &Admin) -> NodeStatus {
+    let mut problems = admin.restart.run().await;
+    nodes::check(admin, &membership::members(admin).await, &mut problems);
+    service::check(admin, &mut problems);
+    storage::check_states(admin, &mut problems);
+    let backup =
+        admin.offsite.as_ref().map(|offsite| storage::check_backup(offsite, &admin.metrics, &mut problems));
+    NodeStatus { problems: problems.0, backup }
+}
+
+pub(super) async fn of_cluster(admin: &Admin) -> Status {
+    let (answers, unreachable) = admin.ask_all::<NodeStatus>(NodeQuery::Status).await;
+    let members = membership::members(admin).await;
+    let mut all = nodes::of_unreachable(admin, &unreachable).0;
+    let mut backups = Vec::new();
+    for (node, NodeStatus { mut problems, backup }) in answers {
+        problems
+            .iter_mut()
+            .filter(|problem| problem.nodes.is_empty())
+            .for_each(|problem| problem.nodes.push(node.to_string()));
+        all.extend(problems);
+        backups.extend(backup);
+    }
+
+    let routes = admin.backends.served_routes();
+    let is_member = |merged: &str, member: &str| {
+        routes.iter().any(|route| route.path == merged && route.members.iter().any(|it| it.route == member))
+    };
+    let mut problems = merge::merge(all, is_member);
+    callers::replace_hashes(
+        admin,
+        problems.iter_mut().flat_map(|it| &mut it.failures).flat_map(|it| &mut it.callers).collect(),
+    )
+    .await;
+    problems.iter_mut().for_each(merge::describe_failures);
+    Status {
+        health: problems.first().map_or("ok", |worst| &worst.severity).to_owned(),
+        summary: summarize(&members, &problems),
+        problems,
+        backup: backups.into_iter().max_by_key(|backup| (backup.failing, backup.lag_s)),
+    }
+}
+
+pub(super) async fn update_metric(admin: &Admin) {
+    let problems = of_node(admin).await.problems;
+    for kind in Kind::ALL {
+        let count = problems.iter().filter(|problem| problem.kind == kind.word()).count();
+        admin
+            .metrics
+            .problems
+            .get_or_create(&ProblemLabels { kind: kind.word(), severity: kind.severity() })
+            .set(count as i64);
+    }
+}
+
+fn summarize(members: &Members, problems: &[Problem]) -> String {
+    let active =
+        members.members.iter().filter(|node| node.phase == "active" && !node.parked && !node.silent).count();
+    let found = match problems.len() {
+        0 => "No problems".to_owned(),
+        1 => "1 problem".to_owned(),
+        count => format!("{count} problems"),
+    };
+    let nodes = match active {
+        1 => "1 node is active, so a restart interrupts the service".to_owned(),
+        _ if problems.is_empty() => {
+            format!("{active} nodes are active, and any one of them may be drained and restarted")
+        }
+        _ => format!("{active} nodes are active"),
+    };
+    format!("{found}. {nodes}.")
+}

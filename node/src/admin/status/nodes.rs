@@ -1,0 +1,103 @@
+//! The problems of this node's membership, and of the peers that can't report their own.
+
+use super::problem::{Kind, Problems};
+use crate::admin::{Admin, health};
+use crate::newer_version::Feature;
+use proto::id::NodeName;
+use proto::wire::Phase;
+use ringway_cli::api::Members;
+use ringway_text::join_list;
+use std::collections::BTreeSet;
+
+const ONE_AT_A_TIME: &str = "restart no other node meanwhile";
+
+pub(super) fn check(admin: &Admin, members: &Members, problems: &mut Problems) {
+    let cluster = &admin.cluster;
+    match (health::explain_unready(admin), cluster.phase()) {
+        (None, _) => {}
+        (Some(_), Phase::Draining | Phase::Dead) => {
+            problems.add(Kind::NodeDraining, "the node is handing over its sessions", ONE_AT_A_TIME);
+        }
+        (Some(why), Phase::Active) if !cluster.is_leased() => {
+            problems.add(
+                Kind::NodeParked,
+                why,
+                "bring back the other nodes, or repair the network between them",
+            );
+        }
+        (Some(why), Phase::Active | Phase::Joining) => {
+            problems.add(Kind::NodeUnready, why, format!("if this lasts, remove the cause; {ONE_AT_A_TIME}"));
+        }
+    }
+    if admin.metrics.overloaded.get() > 0 {
+        problems.add(
+            Kind::NodeOverloaded,
+            "clients connect faster than the node serves them",
+            "add nodes or cores",
+        );
+    }
+
+    let dead = admin.backends.states().missed_nodes();
+    for name in &dead {
+        let remedy = format!(
+            "start or replace the node, or run `ringway forget NAME` if it is gone for good; {ONE_AT_A_TIME}"
+        );
+        problems.add(Kind::NodeDead, "the node has stopped without a drain, or is cut off", remedy).nodes =
+            vec![name.to_string()];
+    }
+    for node in members
+        .members
+        .iter()
+        .filter(|node| node.silent && !dead.iter().any(|name| name.as_str() == node.name))
+    {
+        add_silent(&node.name, problems);
+    }
+    if cluster.phase() == Phase::Active {
+        // The seed of a known node fails for that node's own reason.
+        let is_known = |address: &Option<String>| {
+            members.members.iter().any(|node| Some(&node.peer) == address.as_ref())
+        };
+        for problem in members
+            .seeds
+            .iter()
+            .filter(|seed| !is_known(&seed.address))
+            .filter_map(|seed| seed.problem.as_ref())
+        {
+            problems.add(
+                Kind::SeedUnusable,
+                problem,
+                "correct this, or the nodes may form separate clusters",
+            );
+        }
+    }
+
+    for difference in members.differences.iter().flatten() {
+        problems.add(Kind::NodesDiffer, &difference.why, &difference.remedy).subject =
+            Some(difference.part.clone());
+    }
+    let versions: BTreeSet<_> =
+        members.members.iter().filter(|node| node.phase != "dead").map(|node| &node.version).collect();
+    if versions.len() > 1 {
+        let cause = format!("nodes run the versions {}", join_list(versions));
+        let remedy = "finish the upgrade; nodes before 0.6.0 don't report their problems";
+        problems.add(Kind::NodesDiffer, cause, remedy).subject = Some("version".to_owned());
+    }
+}
+
+/// Reports the nodes whose lists are unknown, since they may have any problem.
+pub(super) fn of_unreachable(admin: &Admin, unreachable: &BTreeSet<NodeName>) -> Problems {
+    let (mut problems, dead) = (Problems::default(), admin.backends.states().missed_nodes());
+    for info in admin.cluster.topology().view.nodes() {
+        if unreachable.contains(&info.name) && !dead.contains(&info.name) && Feature::JsonQueries.is_on(info)
+        {
+            add_silent(info.name.as_str(), &mut problems);
+        }
+    }
+    problems
+}
+
+fn add_silent(name: &str, problems: &mut Problems) {
+    let remedy = format!("check the node's process, machine and network; {ONE_AT_A_TIME}");
+    problems.add(Kind::NodeSilent, "the node does not answer, so calls to its sessions wait", remedy).nodes =
+        vec![name.to_owned()];
+}

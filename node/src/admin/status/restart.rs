@@ -1,0 +1,127 @@
+//! Finds out what a restart would meet, by loading the configuration and its files as a starting node does.
+
+use super::problem::{Kind, Problems};
+use crate::lifecycle::reload::ConfigSource;
+use crate::timers::{OPTIONAL_QUERY_TIMEOUT, STATUS_INTERVAL};
+use anyhow::Context;
+use ringway_auth::NODE_KEY_FILE_CHECKS;
+use ringway_config::{self as config, AuditTarget, Config, FixedSetting, Flags};
+use ringway_runtime::MutexExt;
+use ringway_state::Store;
+use std::net::{SocketAddr, TcpListener};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use tokio::time::{Instant, timeout};
+
+pub(crate) struct RestartCheck {
+    file: Option<PathBuf>,
+    flags: Flags,
+    fixed: Vec<FixedSetting>,
+    /// The ports that this node would release.
+    own_ports: [u16; 2],
+    /// When the latest check has ended. Locked during a check, so that a hanging disk holds only one thread.
+    checked_at: Arc<tokio::sync::Mutex<Option<Instant>>>,
+    found: Mutex<Problems>,
+}
+
+impl RestartCheck {
+    pub(crate) fn new(config: &Config, source: &ConfigSource) -> Arc<Self> {
+        Arc::new(Self {
+            file: source.file.as_ref().and_then(|file| file.paths().next()).map(Into::into),
+            flags: source.flags.clone(),
+            fixed: config.fixed_settings(),
+            own_ports: [config.listen.port(), config.admin.port()],
+            checked_at: Arc::default(),
+            found: Mutex::default(),
+        })
+    }
+
+    /// Returns the previous result if that is recent, or if the files are slow to read.
+    pub(super) async fn run(self: &Arc<Self>) -> Problems {
+        let checking = async {
+            let (mut checked_at, this) = (self.checked_at.clone().lock_owned().await, self.clone());
+            if checked_at.is_none_or(|time| time.elapsed() >= STATUS_INTERVAL) {
+                let check = move || {
+                    (*this.found.locked(), *checked_at) = (this.find_problems(), Some(Instant::now()))
+                };
+                let _ = tokio::task::spawn_blocking(check).await;
+            }
+        };
+        let _ = timeout(OPTIONAL_QUERY_TIMEOUT, checking).await;
+        self.found.locked().clone()
+    }
+
+    fn find_problems(&self) -> Problems {
+        let mut problems = Problems::default();
+        let checked = self.load().and_then(|config| {
+            if let Some((tls, time)) = config.tls.as_ref().and_then(|tls| Some((tls, tls.expired_at()?))) {
+                let cause = format!("{} expired on {}", tls.cert.display(), httpdate::fmt_http_date(time));
+                problems.add(
+                    Kind::CertificateExpired,
+                    cause,
+                    "renew the certificate; the node reloads the file by itself",
+                );
+            }
+            self.check_resources(&config).map(|()| config.fixed_settings())
+        });
+        match checked {
+            Err(error) => {
+                _ = problems.add(
+                    Kind::RestartWouldFail,
+                    format!("{error:#}"),
+                    "correct this before you restart the node",
+                )
+            }
+            Ok(wanted) => {
+                for ((setting, in_use), (_, in_file)) in
+                    self.fixed.iter().zip(&wanted).filter(|(old, new)| old != new)
+                {
+                    let cause = format!("the configuration has {in_file}, and the node still uses {in_use}");
+                    problems
+                        .add(Kind::RestartNeeded, cause, "drain and restart the nodes one by one")
+                        .subject = Some((*setting).to_owned());
+                }
+            }
+        }
+        problems
+    }
+
+    fn load(&self) -> anyhow::Result<Config> {
+        let path = self.file.as_deref();
+        let source =
+            || path.map_or_else(|| "the configuration".to_owned(), |path| path.display().to_string());
+        let text = path.map(std::fs::read).transpose().with_context(source)?;
+        // A new process has hidden nothing yet, and the check must not change what this one hides.
+        let flags = Flags { private: Default::default(), ..self.flags.clone() };
+        config::load_file(path.zip(text.as_deref()), flags, NODE_KEY_FILE_CHECKS)
+            .map_err(anyhow::Error::msg)
+            .with_context(source)
+    }
+
+    fn check_resources(&self, config: &Config) -> anyhow::Result<()> {
+        if config.check_state_dir()?.is_none() && config.routes.iter().any(|route| route.keeps_state()) {
+            Store::check(&config.state_folders.parent).context("state_dir")?;
+        }
+        if let Some(AuditTarget::File { path, .. }) = &config.audit {
+            let existing =
+                if path.exists() { path.clone() } else { std::path::absolute(path)?.with_file_name("") };
+            nix::unistd::access(&existing, nix::unistd::AccessFlags::W_OK)
+                .with_context(|| format!("audit {}", path.display()))?;
+        }
+        for (setting, address) in [("listen", config.listen), ("admin", config.admin)] {
+            let port = if self.own_ports.contains(&address.port()) { 0 } else { address.port() };
+            TcpListener::bind(SocketAddr::new(address.ip(), port))
+                .with_context(|| format!("{setting} {address}"))?;
+        }
+        for route in &config.routes {
+            if let Some(problem) = route
+                .command()
+                .filter(|command| command.package.is_none())
+                .and_then(|command| command.program_warning())
+            {
+                anyhow::bail!("the command of {} would not start: {problem}", route.path);
+            }
+        }
+        Ok(())
+    }
+}
