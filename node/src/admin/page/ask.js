@@ -24,8 +24,8 @@ export function hasToken() {
 }
 
 /** The JSON that the node answers to `GET path`. */
-export async function ask(path) {
-  const answer = await send(path, AbortSignal.timeout(ANSWER_MS));
+export async function ask(path, timeoutMs = ANSWER_MS) {
+  const answer = await send(path, AbortSignal.timeout(timeoutMs));
   let body;
   try {
     body = await answer.json();

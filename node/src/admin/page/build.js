@@ -41,6 +41,7 @@ export function figure(element, name, value, text) {
 export function keyed(parent, items, keyOf, create, fill) {
   const before = new Map(Array.from(parent.children, (child) => [child.dataset.key, child]));
   const used = new Set();
+  const focused = document.activeElement;
   let place = parent.firstElementChild;
   for (const item of items) {
     const key = keyOf(item);
@@ -61,6 +62,8 @@ export function keyed(parent, items, keyOf, create, fill) {
   for (const child of Array.from(parent.children)) {
     if (!used.has(child)) child.remove();
   }
+  // Moving an element takes its focus.
+  if (focused !== document.activeElement && parent.contains(focused)) focused.focus({ preventScroll: true });
 }
 
 /** Fills a table's head, once. `columns` holds pairs of a title and the column's class. */

@@ -2,12 +2,15 @@
 //
 // `last` always holds exactly the answers that the page shows; tests compare the two by `window.ringway.last`.
 
+import { showActivity } from './activity.js';
 import { hasToken, keepToken } from './ask.js';
+import { showBackup } from './backup.js';
 import { say } from './build.js';
 import { colour } from './colours.js';
 import { showEvent } from './events.js';
+import { failuresPath, listenToFailures, showFailures } from './failures.js';
+import { chosenCaller, listenToFilter, nameFilter, showFilter } from './filter.js';
 import { showForwards } from './forwards.js';
-import { showHealth } from './health.js';
 import { listenToLookups, lookupPath, showFound, showRefusal } from './lookup.js';
 import { showMembers } from './members.js';
 import { drawRing } from './ring.js';
@@ -16,27 +19,38 @@ import { serversPath, showMemory, showServers } from './servers.js';
 import { sessionsPath, showSessions, turnPages } from './sessions.js';
 import { Source } from './source.js';
 import { showStates } from './states.js';
+import { showStatus } from './status.js';
 import { showStderr, showStderrRoutes, stderrPath } from './stderr.js';
 import { Stream } from './stream.js';
+import { showTotals, showZones } from './totals.js';
 import { showUpstreams } from './upstreams.js';
+import { showNoUser, showUser, showUsers, userPath, usersPath } from './users.js';
 import { currentView, listenToViews, openView } from './views.js';
 import { time } from './words.js';
 
 const at = (id) => document.getElementById(id);
-const last = { members: null, ring: null, traffic: null, upstreams: null, sessions: null, lookup: null, routes: null, servers: null, states: null, stderr: null };
+const last = {
+  status: null, members: null, ring: null, traffic: null, lookup: null, routes: null, failures: null, users: null, user: null,
+  upstreams: null, sessions: null, servers: null, states: null, stderr: null,
+};
 window.ringway = { last };
 
 /** The node that is highlighted on the ring, or null. */
 let picked = null;
+/** The caller whose data the service view shows, or null for all. */
+let shownCaller = null;
 /** Since when the node has not answered, or null. */
 let silentSince = null;
 /** The same for each resource. */
 const staleSince = {};
 
-// Listing the states makes every node report all its copies.
-const STATES_PAUSE_MS = 8_000;
+// For resources that make every node report all its sessions, copies or minutes.
+const COSTLY_PAUSE_MS = 10_000;
+// For the service view, the node asks the other nodes up to four times, and each time waits for a silent one.
+const SERVICE_TIMEOUT_MS = 15_000;
 
 const sources = {
+  status: new Source({ path: () => '/v1/status', show: showAll('status'), told: toldOfStatus }),
   members: new Source({ path: () => '/v1/members', show: showAll('members'), told: toldOfNode }),
   // The ring only changes with the view.
   ring: new Source({
@@ -45,28 +59,53 @@ const sources = {
     told: toldOf('ring'),
   }),
   traffic: new Source({ path: () => '/v1/traffic', show: showAll('traffic'), told: toldOf('traffic') }),
-  upstreams: new Source({ path: () => '/v1/upstreams', show: showAll('upstreams'), told: toldOf('upstreams') }),
-  sessions: serviceSource('sessions', sessionsPath),
-  routes: serviceSource('routes', () => '/v1/routes'),
-  servers: serviceSource('servers', () => serversPath(at('servers-sort'))),
-  states: serviceSource('states', () => '/v1/state', STATES_PAUSE_MS),
-  stderr: serviceSource('stderr', stderrPath),
+  routes: serviceSource('routes', () => '/v1/routes?history=1', COSTLY_PAUSE_MS),
+  failures: serviceSource('failures', () => failuresPath(parts('failures'))),
+  users: serviceSource('users', usersPath, COSTLY_PAUSE_MS),
+  user: serviceSource('user', userPath, COSTLY_PAUSE_MS, toldOfUser),
+  upstreams: detailSource('upstreams', () => '/v1/upstreams'),
+  sessions: detailSource('sessions', sessionsPath),
+  servers: detailSource('servers', () => serversPath(at('servers-sort'))),
+  states: detailSource('states', () => '/v1/state', COSTLY_PAUSE_MS),
+  stderr: detailSource('stderr', stderrPath),
   lookup: new Source({ path: lookupPath, show: showAll('lookup'), told: toldOfLookup }),
 };
 
 const events = new Stream({ path: '/v1/events', heard, told: toldOfEvents });
 
 /** A resource that is polled only while the service view is open. */
-function serviceSource(name, path, pauseMs) {
-  return new Source({ path: () => (currentView() === 'service' ? path() : null), show: showAll(name), told: toldOf(name), pauseMs });
+function serviceSource(name, path, pauseMs, told = toldOf(name)) {
+  const pathInView = () => (currentView() === 'service' ? path() : null);
+  return new Source({ path: pathInView, show: showAll(name), told, pauseMs, timeoutMs: SERVICE_TIMEOUT_MS });
+}
+
+/** A resource that is polled only while its table is unfolded. */
+function detailSource(name, path, pauseMs) {
+  const details = at(name).closest('details');
+  details.addEventListener('toggle', () => sources[name].now());
+  return serviceSource(name, () => (details.open ? path() : null), pauseMs);
 }
 
 function showAll(name) {
   return (json) => {
     last[name] = json;
     const members = { head: at('members-head'), body: at('members') };
-    const health = { health: at('health'), differences: at('differences'), zones: at('zones'), totals: at('totals') };
+    if (['status', 'routes', 'failures', 'user'].includes(name)) showActivity(parts('activity'), last);
     switch (name) {
+      case 'status':
+        showStatus({ banner: at('banner'), summary: at('health'), problems: at('problems'), more: at('problems-more') }, json);
+        showBackup(parts('backup'), json);
+        break;
+      case 'failures':
+        showFailures(parts(name), json);
+        break;
+      case 'users':
+        showUsers({ ...parts(name), total: at('users-total'), suggestions: at('callers') }, json);
+        break;
+      case 'user':
+        showUser(parts(name), json);
+        nameFilter(at('filter'), json);
+        break;
       case 'members':
         json.members.forEach((member) => colour(member.name));
         say(at('seen-by'), json.members.find((member) => member.self)?.name ?? 'this node');
@@ -74,7 +113,8 @@ function showAll(name) {
         say(at('wire'), String(json.wire));
         document.title = `Ringway: ${at('seen-by').textContent}`;
         if (json.view !== last.ring?.view) sources.ring.now();
-        showHealth(health, last);
+        showZones(at('zones'), json.zone_loss);
+        showTotals(at('totals'), json.members, last.traffic);
         showMembers(members, last, picked, pick);
         break;
       case 'ring':
@@ -82,28 +122,27 @@ function showAll(name) {
         drawRing(at('ring'), { ring: json });
         break;
       case 'traffic':
-        showHealth(health, last);
+        if (last.members) showTotals(at('totals'), last.members.members, json);
         showMembers(members, last, picked, pick);
         showForwards({ head: at('forwards-head'), body: at('forwards') }, json);
         drawRing(at('ring'), { traffic: json });
         break;
       case 'upstreams':
-        showHealth(health, last);
         showUpstreams({ head: at('upstreams-head'), body: at('upstreams'), none: at('upstreams-none') }, json);
         break;
       case 'sessions':
         showSessions(sessionsParts(), json, lookUp);
         break;
       case 'routes':
-        showRoutes(tableParts(name), json);
+        showRoutes(parts(name), json);
         showStderrRoutes(stderrParts(), json, () => sources.stderr.now());
         break;
       case 'servers':
-        showMemory(tableParts('memory'), json);
-        showServers(tableParts(name), json);
+        showMemory(parts('memory'), json);
+        showServers(parts(name), json);
         break;
       case 'states':
-        showStates(tableParts(name), json);
+        showStates(parts(name), json);
         break;
       case 'stderr':
         showStderr(stderrParts(), json);
@@ -116,8 +155,8 @@ function showAll(name) {
   };
 }
 
-function tableParts(name) {
-  return { head: at(`${name}-head`), body: at(name), note: at(`${name}-note`) };
+function parts(name) {
+  return { title: at(`${name}-title`), head: at(`${name}-head`), body: at(name), note: at(`${name}-note`), more: at(`${name}-more`) };
 }
 
 function stderrParts() {
@@ -179,6 +218,37 @@ function toldOf(name) {
   };
 }
 
+/** An earlier status says nothing about the present, so a failed request clears it. */
+function toldOfStatus(outcome) {
+  if (outcome === 'token') return askForToken();
+  if (outcome !== 'answered') showAll('status')(null);
+  return undefined;
+}
+
+/** A refusal is an ordinary answer: the name is unknown or ambiguous. */
+function toldOfUser(outcome, error) {
+  if (outcome === 'refused') forgetUser(error.message);
+  return toldOf('user')(outcome === 'refused' ? 'answered' : outcome);
+}
+
+function forgetUser(why) {
+  last.user = null;
+  showNoUser(parts('user'), why);
+}
+
+/** Removes the previous caller's data at once, so that it never appears under another name. */
+function applyFilter() {
+  if (shownCaller === chosenCaller()) return;
+  shownCaller = chosenCaller();
+  showFilter(at('filter'));
+  at('users-card').hidden = shownCaller !== null;
+  at('user-card').hidden = shownCaller === null;
+  forgetUser('Asking…');
+  showAll('failures')(null);
+  // The link or button that had the focus may be gone.
+  if (!at('caller').matches(':focus')) at('filter').focus();
+}
+
 function toldOfLookup(outcome, error) {
   if (outcome === 'token') return askForToken();
   if (outcome === 'refused') showRefusal(at('found'), `The node refused the lookup: ${error.message}.`);
@@ -234,7 +304,12 @@ at('token-form').addEventListener('submit', (event) => {
   at('token').value = '';
   begin();
 });
-listenToViews(everythingNow);
+listenToViews(() => {
+  applyFilter();
+  everythingNow();
+});
+listenToFilter(at('filter'));
+listenToFailures(parts('failures'), () => sources.failures.now());
 listenToLookups(at('look-form'), () => sources.lookup.now());
 at('servers-sort').addEventListener('change', () => sources.servers.now());
 turnPages(sessionsParts(), () => sources.sessions.now());
@@ -243,4 +318,5 @@ document.addEventListener('visibilitychange', () => {
   sources.members.now();
   everythingNow();
 });
+applyFilter();
 begin();

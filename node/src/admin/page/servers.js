@@ -1,6 +1,7 @@
 // The tables of the nodes' memory, and of the stdio servers that use the most of a resource.
 
 import { emptyRow, figure, head, keyed, say } from './build.js';
+import { linkCaller } from './filter.js';
 import { callerOf, count, duration, percent, size } from './words.js';
 
 const ROWS_MAX = 20;
@@ -46,7 +47,7 @@ function fillServer(row, server) {
   const [route, caller, node, memory, cpu, disk, age, child, pid] = row.cells;
   for (const [name, cell] of Object.entries({ route, node, child, pid })) figure(cell, name, server[name]);
   figure(caller, 'caller', server.shared ? '(shared)' : callerOf(server));
-  caller.title = callerOf(server) ?? '';
+  if (!server.shared) linkCaller(caller, server);
   sizeFigure(memory, server, 'memory_bytes');
   figure(cpu, 'cpu_cores', server.cpu_cores, percent(server.cpu_cores));
   sizeFigure(disk, server, 'disk_bytes');

@@ -3,6 +3,7 @@
 
 import { figure, head, keyed, make, say } from './build.js';
 import { swatch } from './colours.js';
+import { linkCaller } from './filter.js';
 import { callerOf, count, duration, plural, size } from './words.js';
 
 const LIMIT = 25;
@@ -51,7 +52,7 @@ export function showSessions(into, json, lookUp) {
 
 /** A disabled button would keep the focus and block the keyboard, so the table gets it. */
 function setEnabled(button, enabled) {
-  if (!enabled && document.activeElement === button) button.closest('section').querySelector('[tabindex]').focus();
+  if (!enabled && document.activeElement === button) button.closest('details').querySelector('[tabindex]').focus();
   button.disabled = !enabled;
 }
 
@@ -86,7 +87,7 @@ function fill(made, session) {
   made.dataset.memberOf = session.member_of ?? '';
   made.classList.toggle('member', Boolean(session.member_of));
   figure(caller, 'caller', session.caller, callerOf(session));
-  caller.title = callerOf(session) ?? '';
+  linkCaller(caller, session);
   if (owner.dataset.value !== String(session.owner)) {
     figure(owner, 'owner', session.owner);
     if (session.owner !== null) owner.prepend(swatch(session.owner));

@@ -19,8 +19,8 @@ export class Source {
    * `path()` gives the path, or null while there is nothing to request; `show(json)` draws the answer;
    * `told(outcome, error)` is called after each attempt with 'answered', 'silent', 'refused' or 'token'.
    */
-  constructor({ path, show, told, pauseMs = PAUSE_MS }) {
-    Object.assign(this, { path, show, told, pauseMs });
+  constructor({ path, show, told, pauseMs = PAUSE_MS, timeoutMs }) {
+    Object.assign(this, { path, show, told, pauseMs, timeoutMs });
   }
 
   /** Polls now, or again right after the request in progress. */
@@ -32,8 +32,9 @@ export class Source {
     }
   }
 
-  /** The same, but one request for a burst of calls. */
+  /** The same, but one request for a burst of calls. A resource with a longer pause is costly, and keeps its pace. */
   soon() {
+    if (this.pauseMs > PAUSE_MS) return;
     if (this.#asking) {
       this.#again = true;
     } else {
@@ -59,19 +60,23 @@ export class Source {
     const [outcome, error] = await this.#attempt(path);
     this.#asking = false;
     this.#failures = outcome === 'silent' ? this.#failures + 1 : 0;
+    // If another page or caller has been chosen meanwhile, the outcome is outdated.
+    if (path !== this.path()) {
+      this.#wait(0);
+      return;
+    }
     this.told(outcome, error);
     if (outcome === 'token') return;
     if (this.#again && outcome === 'answered') {
       this.#wait(BURST_MS);
     } else {
-      this.#wait(Math.min(this.pauseMs * 2 ** Math.max(0, this.#failures - 1), PAUSE_MS_MAX));
+      this.#wait(Math.min(this.pauseMs * 2 ** Math.max(0, this.#failures - 1), Math.max(this.pauseMs, PAUSE_MS_MAX)));
     }
   }
 
   async #attempt(path) {
     try {
-      const json = await ask(path);
-      // If another page has been chosen meanwhile, this answer is outdated.
+      const json = await ask(path, this.timeoutMs);
       if (path === this.path()) this.show(json);
       return ['answered', null];
     } catch (error) {

@@ -1,6 +1,7 @@
 // The table of saved states, with the nodes that hold a current copy.
 
 import { emptyRow, figure, head, keyed, say } from './build.js';
+import { linkCaller } from './filter.js';
 import { callerOf, count, duration, size } from './words.js';
 
 const ROWS_MAX = 200;
@@ -25,7 +26,7 @@ function fill(row, state) {
   figure(id, 'id', state.id);
   figure(route, 'route', state.route);
   figure(caller, 'caller', callerOf(state));
-  caller.title = callerOf(state) ?? '';
+  linkCaller(caller, state);
   figure(session, 'session', state.session);
   for (const cell of [route, session]) cell.classList.add('mono');
   figure(bytes, 'bytes', state.bytes, size(state.bytes ?? 0));

@@ -3,10 +3,12 @@
 const VIEWS = ['cluster', 'service'];
 
 let current = VIEWS[0];
+let parameters = new URLSearchParams();
 
 export const currentView = () => current;
+export const viewParameter = (name) => parameters.get(name);
 
-/** Calls `changed()` when another view is chosen. */
+/** Calls `changed()` when the fragment changes. */
 export function listenToViews(changed) {
   showView();
   window.addEventListener('hashchange', () => {
@@ -21,9 +23,9 @@ export function openView(name) {
 }
 
 function showView() {
-  const named = location.hash.slice(1) || VIEWS[0];
+  const [named, query] = (location.hash.slice(1) || VIEWS[0]).split('?');
   // The skip link's fragment names no view.
-  if (VIEWS.includes(named)) current = named;
+  if (VIEWS.includes(named)) [current, parameters] = [named, new URLSearchParams(query)];
   for (const name of VIEWS) {
     document.getElementById(`${name}-view`).hidden = name !== current;
     document.querySelector(`#views [href="#${name}"]`).setAttribute('aria-current', name === current ? 'page' : 'false');

@@ -1,0 +1,43 @@
+// The banner, which shows the answer of /v1/status. The nodes decide what is a problem.
+
+import { keyed, make, say } from './build.js';
+import { callerLink } from './filter.js';
+import { shorten } from './shorten.js';
+import { list } from './words.js';
+
+const PROBLEMS_SHOWN = 3;
+const CALLERS_SHOWN = 4;
+
+/** `status` is null if the node has not answered. */
+export function showStatus(into, status) {
+  into.banner.dataset.health = status?.health ?? 'unknown';
+  say(into.summary, status?.summary ?? 'The status is unknown, because this node does not report it. Trying again.');
+  const key = ({ kind, subject, failures }) => JSON.stringify([kind, subject, failures?.reason]);
+  keyed(into.problems, status?.problems ?? [], key, entry, fill);
+  shorten(into.problems, into.more, PROBLEMS_SHOWN, 'problems');
+}
+
+function entry() {
+  const part = (tag, name) => make(tag, { class: name });
+  const title = make('p', {}, part('span', 'severity'), ' ', part('strong', 'kind'));
+  const place = make('p', {}, part('span', 'subject'), ' ', part('span', 'nodes'), ' ', part('span', 'callers'));
+  const remedy = make('p', { class: 'soft' }, make('strong', {}, 'Remedy: '), part('span', 'remedy'));
+  return make('li', {}, make('div', {}, title, place), make('div', {}, part('p', 'cause'), remedy));
+}
+
+function fill(item, problem) {
+  const part = (name) => item.querySelector(`.${name}`);
+  item.dataset.health = problem.severity;
+  for (const name of ['severity', 'kind', 'subject']) say(part(name), problem[name] ?? '');
+  say(part('nodes'), problem.nodes.length > 0 ? `at ${list(problem.nodes)}` : '');
+  for (const name of ['cause', 'remedy']) sayWithCommands(part(name), problem[name]);
+  const callers = problem.failures?.callers ?? [];
+  keyed(part('callers'), callers.length > CALLERS_SHOWN ? [] : callers, String, (name) => callerLink({ caller_name: name }), () => {});
+}
+
+/** Sets the text between backticks as code. */
+function sayWithCommands(element, text) {
+  if (element.dataset.text === text) return;
+  element.dataset.text = text;
+  element.replaceChildren(...text.split(/`([^`]+)`/).map((piece, index) => make(index % 2 === 0 ? 'span' : 'code', {}, piece)));
+}
