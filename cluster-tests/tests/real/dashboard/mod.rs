@@ -3,6 +3,7 @@
 mod figures;
 mod pictures;
 mod service;
+mod status;
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use serde_json::Value;
 
 use super::prepare::{HttpSetup, counting_cluster};
 
-/// The page polls every 2 s, or every 8 s during an outage, and a request may take 8 s. The rest is margin for a busy
+/// The page polls every 2 to 10 s, and a request may take 8 s. The rest is margin for a busy
 /// machine.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -40,8 +41,15 @@ async fn open_active_sessions(cluster: &Cluster, count: usize) -> (Vec<Session>,
     (sessions, streams)
 }
 
+/// Opens the service view's tables, which the page polls only while they are open.
+async fn unfold_details(browser: &mut Browser) {
+    let unfold = "document.querySelectorAll('#details details').forEach((it) => { it.open = true; })";
+    browser.evaluate(unfold).await.unwrap();
+}
+
 /// Waits until the page matches the current admin API responses of the node `name`. The service view must be open.
 async fn wait_until_current(browser: &mut Browser, cluster: &Cluster, name: &str) -> Value {
+    unfold_details(browser).await;
     wait_for("the page shows what the admin JSON says", PAGE_TIMEOUT, async || {
         let answers = figures::api_data(cluster, name).await?;
         let page = browser.figures().await?;
@@ -123,7 +131,7 @@ async fn shows_node_death_and_rejoin() {
     let page = wait_for_phase(&mut browser, "a", "dead").await;
     assert!(page["members"]["a"]["sessions"]["value"].is_null(), "{page}");
     wait_for_page(&mut browser, "the death is shown", |page| events_of(page, "died").contains(&"a")).await;
-    wait_for_text(&mut browser, "#health", "a is dead").await;
+    wait_for_text(&mut browser, "#problems", "node_dead at a").await;
     for (at, session) in sessions.iter().enumerate() {
         let url = &cluster.urls()[at % 2];
         wait_for("the session goes on", PAGE_TIMEOUT, async || session.count(url, 4).await).await;
@@ -138,7 +146,7 @@ async fn shows_node_death_and_rejoin() {
     wait_for_phase(&mut browser, "a", "active").await;
     let page = wait_until_current(&mut browser, &cluster, "b").await;
     assert!(page["arcs"].as_array().unwrap().contains(&"a".into()));
-    wait_for_text(&mut browser, "#health", "All 3 nodes are active").await;
+    wait_for_text(&mut browser, "#health", "3 nodes are active").await;
     assert_no_page_errors(&mut browser).await;
 }
 
@@ -291,10 +299,13 @@ async fn reports_unreachable_node_and_recovers() {
     cluster.kill("a").await.unwrap();
     let warning = wait_for_text(&mut browser, "#silence", "This node has not answered since ").await;
     assert!(warning.contains("; trying again"), "{warning}");
+    wait_for_text(&mut browser, "#banner[data-health=unknown]", "The status is unknown").await;
+    wait_for_text(&mut browser, "#backup", "Unknown").await;
     cluster.add("a", &["--admin", &admin]).await.unwrap();
     cluster.settled().await.unwrap();
     wait_until_current(&mut browser, &cluster, "a").await;
     assert_eq!(browser.text("#silence").await.unwrap(), None, "the warning disappears");
+    wait_for_text(&mut browser, "#banner[data-health=ok]", "No problems").await;
     browser.click(CLUSTER_LINK).await.unwrap();
     wait_for("the events go on", PAGE_TIMEOUT, async || {
         let text = browser.text("#events-state").await?;
@@ -375,7 +386,7 @@ async fn is_responsive_and_accessible_in_both_themes() {
     let phone_dark = Viewport { dark: true, ..Viewport::PHONE };
     for viewport in [Viewport::DESKTOP, Viewport::DESKTOP_DARK, Viewport::PHONE, phone_dark] {
         browser.open(&cluster.node("a").admin_url("/"), viewport).await.unwrap();
-        wait_for_text(&mut browser, "#health", "c is dead").await;
+        wait_for_text(&mut browser, "#problems", "node_dead at c").await;
         browser.fill("#look", &sessions[0].id).await.unwrap();
         browser.press("Enter").await.unwrap();
         wait_for_text(&mut browser, "#why", ".").await;
