@@ -20,9 +20,9 @@ export function showStatus(into, status) {
 function entry() {
   const part = (tag, name) => make(tag, { class: name });
   const title = make('p', {}, part('span', 'severity'), ' ', part('strong', 'kind'));
-  const place = make('p', {}, part('span', 'subject'), ' ', part('span', 'nodes'), ' ', part('span', 'callers'));
+  const place = make('p', {}, part('span', 'subject'), ' ', part('span', 'nodes'));
   const remedy = make('p', { class: 'soft' }, make('strong', {}, 'Remedy: '), part('span', 'remedy'));
-  return make('li', {}, make('div', {}, title, place), make('div', {}, part('p', 'cause'), remedy));
+  return make('li', {}, make('div', {}, title, place, part('p', 'callers')), make('div', {}, part('p', 'cause'), remedy));
 }
 
 function fill(item, problem) {
