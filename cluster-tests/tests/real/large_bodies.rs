@@ -1,7 +1,7 @@
 //! Tests that memory stays bounded with large bodies, and that a stalled client delays no other.
 
 use cluster_tests::real::mcp::{call, result_text};
-use cluster_tests::real::{Cluster, Cost, Session, http};
+use cluster_tests::real::{Cluster, Cost, Session, http, run_ringway};
 use serde_json::json;
 
 use super::frozen_owner::other_than;
@@ -119,4 +119,13 @@ fn assert_bounded(cluster: &Cluster, before: &[u64], growth_max: u64) {
         println!("{name}: {:.1} MiB before, {:.1} MiB at most", mib(*before), mib(peak));
         assert!(peak < before + growth_max, "{name} grew from {:.1} to {:.1} MiB", mib(*before), mib(peak));
     }
+}
+
+#[tokio::test]
+async fn oversized_stdio_message_names_the_limit() {
+    let _cpu = Cost::Core.reserve().await;
+    let script = format!("read -r request; head -c {} /dev/zero; cat", 65 * MIB);
+    let output = run_ringway(&["tools", "--", "sh", "-c", &script]).await.unwrap().assert_code(1);
+    let text = output.stdout + &output.stderr;
+    assert!(text.contains("above the limit of 64 MiB"), "{text}");
 }

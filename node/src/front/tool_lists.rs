@@ -75,6 +75,19 @@ impl ResponseKind {
     }
 }
 
+/// Why a response can't be filtered.
+#[derive(Debug, PartialEq)]
+enum FilterError {
+    TooLarge,
+    Other(Reason),
+}
+
+impl From<Reason> for FilterError {
+    fn from(reason: Reason) -> Self {
+        Self::Other(reason)
+    }
+}
+
 impl ToolView {
     pub(super) fn new(
         route: Arc<Route>,
@@ -95,11 +108,14 @@ impl ToolView {
         let calls = self.calls.clone();
         match self.filter_response(response, routes).await {
             Ok(response) => (response, ANSWERED),
-            Err(reason) => errors::failure(&RouteError::Refused(Refusal::maybe_run(reason)), &calls, metrics),
+            Err(FilterError::TooLarge) => errors::large_list(&calls),
+            Err(FilterError::Other(reason)) => {
+                errors::failure(&RouteError::Refused(Refusal::maybe_run(reason)), &calls, metrics)
+            }
         }
     }
 
-    async fn filter_response(self, mut response: Response, routes: &Routes) -> Result<Response, Reason> {
+    async fn filter_response(self, mut response: Response, routes: &Routes) -> Result<Response, FilterError> {
         let mut is_list = matches!(self.source, ResponseKind::List | ResponseKind::Batch);
         let is_stream = mcp::is_event_stream(response.headers());
         if self.source == ResponseKind::Call && !is_stream {
@@ -119,7 +135,7 @@ impl ToolView {
             let may_have_list = self.source != ResponseKind::Call
                 && self.route.tools.is_some()
                 && response.status().is_success();
-            return if may_have_list { Err(withhold("it is compressed")) } else { Ok(response) };
+            return if may_have_list { Err(withhold("it is compressed").into()) } else { Ok(response) };
         }
 
         let headers = response.headers_mut();
@@ -142,11 +158,13 @@ impl ToolView {
 
         let (head, body) = response.into_parts();
         let json = mcp::collect_response(body).await.map_err(|error| {
-            if error == BodyError::Response { Reason::UpstreamInvalid } else { error_reason(error) }
+            if error == BodyError::Response { FilterError::TooLarge } else { error_reason(error).into() }
         })?;
         let filtered = match self.filter(&json) {
             Ok(Some(filtered)) => BUDGET.count_copy(filtered.into()),
-            Err(UnparsableList) if head.status.is_success() => return Err(withhold("it is not JSON-RPC")),
+            Err(UnparsableList) if head.status.is_success() => {
+                return Err(withhold("it is not JSON-RPC").into());
+            }
             // An error page is forwarded: it may ask the client to log in.
             Ok(None) | Err(UnparsableList) => json,
         };
@@ -240,7 +258,8 @@ impl EventStage for ListStage {
         let ToolView { calls, source, .. } = &self.view;
         let error = match overflow {
             EventOverflow::TooLarge => {
-                errors::undelivered_body(calls, withhold("it is larger than 16 MiB"), true)
+                withhold("it is larger than 16 MiB");
+                errors::large_list_body(calls)
             }
             EventOverflow::BudgetExceeded => {
                 withhold("max_buffered_bytes is reached");

@@ -104,6 +104,8 @@ pub enum Overrun {
     /// The server has failed by itself, just after the system refused a thread or process.
     #[error("it failed while its node could start no more threads or processes")]
     PidShortage,
+    #[error("it sent a message above the limit of {} MiB", mib(*.max))]
+    LargeMessage { max: u64 },
 }
 
 impl Overrun {
@@ -115,6 +117,7 @@ impl Overrun {
             Self::RouteDisk { .. } | Self::FullHome { .. } | Self::ClosedHome { .. } => "route_disk",
             Self::NodeDisk { .. } | Self::NoDiskForHome => "node_disk",
             Self::NodePids { .. } | Self::PidShortage => "node_pids",
+            Self::LargeMessage { .. } => "message_size",
         }
     }
 
@@ -129,6 +132,7 @@ impl Overrun {
             | Self::NodeDisk { .. }
             | Self::NoDiskForHome => Reason::OutOfDisk,
             Self::NodePids { .. } | Self::PidShortage => Reason::OutOfPids,
+            Self::LargeMessage { .. } => Reason::UpstreamBroke,
         }
     }
 }

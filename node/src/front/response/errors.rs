@@ -197,6 +197,19 @@ pub(in crate::front) fn undelivered_body(calls: &Calls, reason: Reason, may_have
     error_body(calls, NOT_SERVED, &message, Some(&not_served_data(reason, may_have_run)))
 }
 
+/// Builds the JSON-RPC error for a list of tools that is too large to apply tool rules to.
+pub(in crate::front) fn large_list_body(calls: &Calls) -> Bytes {
+    let limit_mib = ringway_mcp::EVENT_LEN_MAX >> 20;
+    let message =
+        format!("The server's list of tools exceeds {limit_mib} MiB, the limit on a route with tool rules");
+    error_body(calls, NOT_SERVED, &message, Some(&not_served_data(Reason::UpstreamInvalid, true)))
+}
+
+/// Like [`failure`], for [`large_list_body`].
+pub(in crate::front) fn large_list(calls: &Calls) -> (Response, &'static str) {
+    (not_served(calls, large_list_body(calls)), "undelivered")
+}
+
 /// Describes how the server has failed, without its address, command or output.
 fn describe_server_failure(reason: Reason) -> Option<String> {
     match reason {

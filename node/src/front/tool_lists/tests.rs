@@ -68,6 +68,15 @@ async fn list_after_large_result_in_batch_is_filtered() {
 }
 
 #[tokio::test]
+async fn oversized_list_names_the_limit() {
+    let list = format!("{{\"result\":{{\"tools\":[\"{}", "x".repeat(EVENT_LEN_MAX));
+    let mut stream = stream(ResponseKind::List, RULES, &[&format!("data: {list}")]);
+    assert!(next(&mut stream).await.contains("exceeds 16 MiB"));
+    let response = stream.view.filter_response(Response::new(full(list)), &stream.routes).await;
+    assert_eq!(response.err(), Some(FilterError::TooLarge));
+}
+
+#[tokio::test]
 async fn unreadable_list_becomes_error() {
     let too_long = format!("data: {{\"result\":{{\"tools\":[\"{}", "x".repeat(EVENT_LEN_MAX));
     for event in [too_long, LIST.replace(']', "")] {

@@ -6,6 +6,7 @@ use super::lines::{LineSplitter, LineTooLong};
 use super::log::{ChildLabel, InvalidOutputLogger, log_stderr};
 use super::roots;
 use super::stdout::Stdout;
+use crate::Overrun;
 use crate::timers::{BLOCKED_WRITE_POLL, PIPE_DRAIN_TIMEOUT, SHORTAGE_STATUS_WAIT, STDERR_DRAIN_TIMEOUT};
 use bytes::{Buf, Bytes};
 use ringway_http::budget::yield_if_large;
@@ -20,8 +21,10 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// Size limit of a message: 64 MiB for a file in base64, plus 64 KiB for the rest.
-const LINE_LEN_MAX: usize = 64 * 1024 * 1024 + 64 * 1024;
+/// Size limit of a message's content, such as a file in base64.
+const CONTENT_LEN_MAX: usize = 64 * 1024 * 1024;
+/// Allows 64 KiB for the rest of the message.
+const LINE_LEN_MAX: usize = CONTENT_LEN_MAX + 64 * 1024;
 
 /// Shutdown signals shared by the tasks of one child.
 #[derive(Debug, Default)]
@@ -149,6 +152,11 @@ async fn read_stdout(
                 Ok(Some(line)) => sink.forward(line, signals).await,
                 Ok(None) => break,
                 Err(LineTooLong) => {
+                    let _ = monitor
+                        .watched
+                        .server
+                        .overrun
+                        .set(Overrun::LargeMessage { max: CONTENT_LEN_MAX as u64 });
                     let ChildLabel { route, session } = label;
                     return tracing::error!(
                         target: "ringway::child", route, session, len_max = LINE_LEN_MAX,
