@@ -237,3 +237,12 @@ async fn invalid_tls_files_are_config_errors_with_line() {
     std::fs::write(&file, "name = \"a\"\n[tls]\ncert = \"cert.pem\"\nkey = \"key.pem\"\n").unwrap();
     run_ringway(&["check", &file.display().to_string()]).await.unwrap().assert_code(0);
 }
+
+#[tokio::test]
+async fn untrusted_certificate_names_a_remedy() {
+    let setup = tls_cluster(1).await;
+    let url = setup.cluster.url("a").replace("http://", "https://");
+    let output = run_ringway(&["tools", &url]).await.unwrap().assert_code(1);
+    let text = output.stdout + &output.stderr;
+    assert!(text.contains("UnknownIssuer") && text.contains("SSL_CERT_FILE"), "{text}");
+}

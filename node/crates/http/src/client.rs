@@ -67,7 +67,8 @@ impl Connection {
 
         let tls = tls.cloned().map_or_else(|| Connector::new(&Authorities::system_roots(), None), Ok);
         let host = host.trim_matches(['[', ']']);
-        let stream = tls.map_err(io::Error::other)?.connect(host, stream, false).await?;
+        let tls = tls.map_err(io::Error::other)?;
+        let stream = tls.connect(host, stream, false).await.map_err(|error| tls.add_trust_remedy(error))?;
         Ok(Self { sender: handshake(stream).await?, forwarder })
     }
 

@@ -5,7 +5,7 @@ use super::server::{KeyPairError, TlsFiles};
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::{CertificateError, ClientConfig, RootCertStore};
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
@@ -74,6 +74,7 @@ pub struct Connector {
     http_1: Arc<ClientConfig>,
     /// The configuration that also offers HTTP/2.
     with_http_2: Arc<ClientConfig>,
+    has_ca_file: bool,
 }
 
 impl Connector {
@@ -91,7 +92,25 @@ impl Connector {
         let mut with_http_2 = config.clone();
         config.alpn_protocols = vec![HTTP_1.to_vec()];
         with_http_2.alpn_protocols = vec![HTTP_2.to_vec(), HTTP_1.to_vec()];
-        Ok(Self { http_1: Arc::new(config), with_http_2: Arc::new(with_http_2) })
+        let has_ca_file = matches!(authorities.0, TrustSource::File(_));
+        Ok(Self { http_1: Arc::new(config), with_http_2: Arc::new(with_http_2), has_ca_file })
+    }
+
+    /// Appends a remedy to an error of [`Self::connect`] about an untrusted certificate.
+    pub(crate) fn add_trust_remedy(&self, error: io::Error) -> io::Error {
+        if !is_untrusted(&error) {
+            return error;
+        }
+        let remedy = if self.has_ca_file {
+            "add the authority's certificate to the CA file that is configured for this server"
+        } else {
+            "add the authority's certificate to the system's CAs or to a PEM file that SSL_CERT_FILE names, and start \
+             ringway again"
+        };
+        io::Error::new(
+            error.kind(),
+            format!("{error}; the server's certificate authority is not trusted: {remedy}"),
+        )
     }
 
     /// Performs the handshake, verifying the server as `host`, a name or an IP address.
@@ -104,6 +123,17 @@ impl Connector {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let config = if offer_http_2 { &self.with_http_2 } else { &self.http_1 };
         tokio_rustls::TlsConnector::from(config.clone()).connect(name, stream).await
+    }
+}
+
+/// Returns whether a handshake has failed because no trusted authority has signed the server's certificate.
+pub fn is_untrusted(error: &io::Error) -> bool {
+    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(TlsError::InvalidCertificate(CertificateError::UnknownIssuer)) => true,
+        Some(TlsError::InvalidCertificate(CertificateError::Other(cause))) => {
+            matches!(cause.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity))
+        }
+        _ => false,
     }
 }
 

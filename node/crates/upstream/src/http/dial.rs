@@ -7,8 +7,8 @@ use crate::timers::{CONNECT_TIMEOUT, KEEPALIVE, RETRANSMISSION_TIMEOUT};
 use hyper::http::uri::Scheme;
 use ringway_config::{HttpServer, HttpVersion, ServerAddress, Upstream};
 use ringway_http::proxy::{self, Proxy};
-use ringway_http::tls::client::{TlsStream, is_http_2};
-use rustls::CertificateError::{NotValidForName, NotValidForNameContext, Other, UnknownIssuer};
+use ringway_http::tls::client::{TlsStream, is_http_2, is_untrusted};
+use rustls::CertificateError::{NotValidForName, NotValidForNameContext};
 use rustls::Error::{InvalidCertificate, InvalidMessage};
 use socket2::SockRef;
 use std::io;
@@ -189,12 +189,7 @@ fn add_tls_remedy(error: io::Error) -> io::Error {
     const UNTRUSTED: &str =
         "its authority is not trusted on this machine: set upstream_tls = { ca = \"...\" }";
     let advice = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-        Some(InvalidCertificate(UnknownIssuer)) => UNTRUSTED,
-        Some(InvalidCertificate(Other(cause)))
-            if matches!(cause.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity)) =>
-        {
-            UNTRUSTED
-        }
+        _ if is_untrusted(&error) => UNTRUSTED,
         Some(InvalidCertificate(NotValidForName | NotValidForNameContext { .. })) => {
             "the certificate is for another name: use that in the URL, or set upstream_tls = { name = \"...\" }"
         }
