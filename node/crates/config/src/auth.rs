@@ -85,7 +85,9 @@ pub(super) fn read(
         None => None,
     };
     let auth = match (keys, jwt) {
-        (Some(file), jwt) => Auth::ApiKeys(check_api_keys(&file, base_dir, checks, errors)?, jwt),
+        (Some(file), jwt) => {
+            Auth::ApiKeys(check_key_file("api_keys", &file, base_dir, checks.api_keys, errors), jwt)
+        }
         (None, jwt) => Auth::Jwt(jwt?),
     };
     Some(AuthSetting { auth: Some(Arc::new(auth)) })
@@ -118,20 +120,19 @@ pub(super) fn read_trusted_proxies(
     proxies
 }
 
-fn check_api_keys(
+/// Returns the path of an invalid file too, so that routes are not also reported for lacking `auth`.
+fn check_key_file(
+    key: &str,
     setting: &Located<String>,
     base_dir: Option<&Path>,
-    checks: KeyFileChecks,
+    check: fn(&[u8]) -> CheckResult,
     errors: &mut ConfigErrors,
-) -> Option<PathBuf> {
+) -> PathBuf {
     let file = resolve_path(base_dir, &setting.value);
-    match parse_file(&file, checks.api_keys) {
-        Ok(()) => Some(file),
-        Err(error) => {
-            errors.add(setting.location, format!("api_keys {}: {error}", file.display()));
-            None
-        }
+    if let Err(error) = parse_file(&file, check) {
+        errors.add(setting.location, format!("{key} {}: {error}", file.display()));
     }
+    file
 }
 
 fn parse_header(setting: Located<String>, errors: &mut ConfigErrors) -> Option<HeaderName> {
@@ -259,14 +260,7 @@ fn parse_jwks(
     errors: &mut ConfigErrors,
 ) -> Option<Jwks> {
     if !setting.value.contains("://") {
-        let path = resolve_path(base_dir, &setting.value);
-        return match parse_file(&path, checks.key_set) {
-            Ok(()) => Some(Jwks::File(path)),
-            Err(error) => {
-                errors.add(setting.location, format!("jwks {}: {error}", path.display()));
-                None
-            }
-        };
+        return Some(Jwks::File(check_key_file("jwks", &setting, base_dir, checks.key_set, errors)));
     }
 
     let describe = |problem: &str| format!("jwks {:?} {problem}", redacted(&setting.value));
@@ -376,6 +370,15 @@ mod tests {
         assert!(trusts("127.0.0.1") && trusts("127.9.9.9") && trusts("::1"));
         assert!(!trusts("10.0.0.1") && !trusts("::2"));
         assert!(read("nobody", "trusted_proxies = []").expect("valid").trusted_proxies.is_empty());
+    }
+
+    #[test]
+    fn bad_key_file_is_the_only_error() {
+        let route = "[[route]]\npath = '/a'\nupstream = 'http://a'\ntools = [{ name = '*', caller = 'ann' }]";
+        for auth in ["api_keys = 'missing'", "jwt = { issuer = 'i', audience = 'a', jwks = 'missing' }"] {
+            let errors = read("bad-key-file", &format!("auth.{auth}\n{route}")).expect_err(auth);
+            assert!(matches!(&errors[..], [(_, error)] if error.contains("missing")), "{errors:?}");
+        }
     }
 
     #[test]
