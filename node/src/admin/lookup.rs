@@ -175,18 +175,17 @@ async fn member_sessions_json(admin: &Admin, merged: &Route, nonce: Nonce, owner
 fn ownership_text(admin: &Admin, id: &SessionId, found: &SessionStatus) -> String {
     let owners = admin.cluster.topology().succession.owners(id.birth.home, Position::for_session(id.nonce));
     let home = id.birth.home;
-    let name = |node| display_name(admin, node);
-    let Some(owner) = found.owner else { return format!("It was opened on {}", name(home)) };
-    let home_name = name(home);
+    let home_name = display_name(admin, home);
+    let Some(owner) = found.owner else { return format!("It was opened on {home_name}") };
     if owner == home {
         return format!("It lives on {home_name}, where it was opened: a session stays while its home lives");
     }
 
     // The previous owner according to the verdicts. A leaving node hands its sessions over before its verdict.
     let previous = owners.iter().position(|node| *node == owner).and_then(|index| index.checked_sub(1));
-    let previous =
-        name(previous.map_or_else(|| owners.last().copied().unwrap_or(home), |index| owners[index]));
-    let owner = name(owner);
+    let previous = previous.map_or_else(|| owners.last().copied().unwrap_or(home), |index| owners[index]);
+    let previous = if previous == home { admin.cluster.name_of(home) } else { display_name(admin, previous) };
+    let owner = display_name(admin, owner);
     match found.origin {
         Some(SessionOrigin::Given) => {
             format!("It was opened on {home_name}, and {previous} handed it to {owner} when it left")
@@ -211,7 +210,7 @@ fn display_name(admin: &Admin, node: NodeRef) -> String {
     match topology.view.by_tag(node.tag) {
         // A leaving node becomes a new incarnation just before it exits; ignore that one.
         Some(info) if info.node.inc > node.inc && info.phase != Phase::Dead => {
-            format!("an earlier {name}")
+            format!("{name} (since restarted)")
         }
         Some(_) | None => name,
     }
