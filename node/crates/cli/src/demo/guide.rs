@@ -29,6 +29,7 @@ pub(super) fn print(cluster: &LocalCluster, routes: &[Arc<Route>], server: &Serv
         let pid = node.process.pid().unwrap_or_default();
         println!("  node {name}   MCP {}{path}   admin {}   pid {pid}", node.origin(), node.admin_url());
     }
+    println!("\nOpen the dashboard in a browser, at any admin address: {}", first.admin_url());
     if server.config.is_some() {
         println!(
             "\nRoutes: {}. Their saved state is deleted when the demo ends.",
