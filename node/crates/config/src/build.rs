@@ -66,7 +66,7 @@ fn build(file: Option<(&Path, &str)>, flags: Flags, checks: KeyFileChecks) -> Re
     let home_prefix =
         if flags.trial.is_some() { config.name.to_string() } else { config.cluster.to_string() };
     config.private.set_places(home_prefix, config.install_dir.clone());
-    config.warnings.extend(warnings::find(&config.routes));
+    config.warnings.extend(Vec::from_iter(warnings::find(&config)));
     config.warnings.extend(Vec::from_iter(sandbox::warnings(&config)));
     config.warnings.extend(warnings::unenforced_memory_limit(&config));
     Ok(config)

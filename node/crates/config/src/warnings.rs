@@ -3,8 +3,8 @@
 use super::home::HOME_PLACEHOLDER;
 use super::raw::MOVE_ABOVE_ROUTES;
 use super::rule_conflicts::find_conflicts;
-use super::template::STATE_PLACEHOLDER;
-use super::{Config, Route, Upstream};
+use super::template::{STATE_PLACEHOLDER, ValueSource};
+use super::{BackupSettings, Config, Route, Upstream};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -13,7 +13,8 @@ const NO_ROUTES: &str =
     "there is no route, so clients get 404: add a [[route]], --upstream URL or -- COMMAND";
 
 /// Returns all warnings. The routes' confidential variables must have been registered.
-pub(super) fn find(routes: &[Arc<Route>]) -> impl Iterator<Item = String> {
+pub(super) fn find(config: &Config) -> impl Iterator<Item = String> {
+    let routes = &config.routes;
     let no_routes = routes.is_empty().then(|| NO_ROUTES.to_owned());
     ineffective_rules(routes)
         .chain(routes.iter().filter_map(|route| only_deny_rules(route)))
@@ -23,7 +24,7 @@ pub(super) fn find(routes: &[Arc<Route>]) -> impl Iterator<Item = String> {
         .chain(routes.iter().filter_map(|route| data_in_package_cache(route)))
         .chain(routes.iter().filter_map(|route| crate::package::as_written_warning(route)))
         .chain(missing_programs(routes))
-        .chain(withheld_variables(routes))
+        .chain(withheld_variables(config))
         .chain(misplaced_auth_warning(routes))
         .chain(crate::access::audience_warnings(routes))
         .chain(no_routes)
@@ -125,21 +126,25 @@ fn missing_programs(routes: &[Arc<Route>]) -> impl Iterator<Item = String> {
     })
 }
 
-/// Returns a warning for each variable of the node that a command does not inherit because another route or the
-/// backup uses the variable.
-fn withheld_variables(routes: &[Arc<Route>]) -> impl Iterator<Item = String> {
+/// Returns a warning for each variable of the node that a command does not inherit because another route uses
+/// the variable. The backup's credentials get no warning, because no server should have them.
+fn withheld_variables(config: &Config) -> impl Iterator<Item = String> {
+    let of_backup: Vec<_> = config.backup.iter().flat_map(BackupSettings::hidden_sources).collect();
     let mut paths_by_name: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for route in routes {
+    for route in &config.routes {
         let Some(command) = route.upstreams.first().and_then(Upstream::program) else { continue };
         for name in command.withheld_variables() {
-            if std::env::var_os(&name).is_some() && !command.env.contains_key(&name) {
+            if std::env::var_os(&name).is_some()
+                && !command.env.contains_key(&name)
+                && !of_backup.contains(&ValueSource::Env(name.clone()))
+            {
                 paths_by_name.entry(name).or_default().push(&route.path);
             }
         }
     }
     paths_by_name.into_iter().map(|(name, paths)| {
         format!(
-            "the variable {name} is withheld from the command of {}, because another route or the backup uses it; \
+            "the variable {name} is withheld from the command of {}, because another route uses it; \
              if a command needs it, add env = {{ {name} = \"${{env:{name}}}\" }}",
             paths.join(", ")
         )
@@ -175,7 +180,7 @@ mod tests {
         ] {
             let text = format!("[[route]]\npath = '/a'\ncommand = ['sh']\n{settings}");
             let config = load(Some((Path::new("/node.toml"), &text)), Flags::default()).expect("valid");
-            let found: String = super::find(&config.routes).collect();
+            let found: String = super::find(&config).collect();
             assert!(warning.map_or(found.is_empty(), |part| found.contains(part)), "{settings}: {found}");
         }
     }

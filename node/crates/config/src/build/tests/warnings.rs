@@ -76,3 +76,12 @@ fn withheld_variable_is_named() {
         assert_eq!(config.warnings, [""; 0]);
     }
 }
+
+#[test]
+fn backup_credentials_are_withheld_without_a_warning() {
+    let key = ClusterSecret::from_entropy([7; 32]).to_text();
+    let backup = format!("url = 's3://b'\nkey = '{key}'\noptions.token = '${{env:CARGO_PKG_NAME}}'");
+    let config = load_route(&format!("command = 'sh'\n[backup]\n{backup}"));
+    assert_eq!(config.warnings, [""; 0]);
+    assert!(config.private.snapshot().variables.contains("CARGO_PKG_NAME"));
+}
