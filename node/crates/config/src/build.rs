@@ -81,7 +81,7 @@ fn parse_toml<'a>(text: &'a str, variables: &'a Variables) -> Result<ConfigTable
         return Err(errors);
     }
 
-    let table = ConfigTable::parse(text, variables, &mut errors);
+    let table = ConfigTable::parse(text, crate::keys::NODE, variables, &mut errors);
     if errors.0.is_empty() { Ok(table) } else { Err(errors) }
 }
 
@@ -516,15 +516,20 @@ fn read_tls(
     config_file: Option<&Path>,
     errors: &mut ConfigErrors,
 ) -> Option<TlsFiles> {
-    let raw = table.take_string_table("tls", errors);
-    let location = raw.as_ref().and_then(|setting| setting.location);
-    let mut entries = raw.map(|setting| setting.value).unwrap_or_default();
-    let cert =
-        flags.tls_cert.as_deref().map(from_flag).or(table.variable("tls_cert")).or(entries.remove("cert"));
-    let key = flags.tls_key.as_deref().map(from_flag).or(table.variable("tls_key")).or(entries.remove("key"));
-    for (unknown, setting) in &entries {
-        errors.add(setting.location, format!("unknown key {unknown:?} in tls; known are cert, key"));
+    let (mut cert, mut key, mut location) = (None, None, None);
+    if let Some(mut tls) = table.take_table("tls", errors) {
+        let errors_before = errors.0.len();
+        cert = tls.value.take_string("cert", errors);
+        key = tls.value.take_string("key", errors);
+        location = tls.location;
+        let has_wrong_type = errors.0.len() > errors_before;
+        tls.value.finish(errors);
+        if has_wrong_type {
+            return None;
+        }
     }
+    let cert = flags.tls_cert.as_deref().map(from_flag).or(table.variable("tls_cert")).or(cert);
+    let key = flags.tls_key.as_deref().map(from_flag).or(table.variable("tls_key")).or(key);
 
     match (cert, key) {
         (Some(cert), Some(key)) => {

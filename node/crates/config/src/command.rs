@@ -192,7 +192,7 @@ mod tests {
     fn read(text: &str) -> Result<Option<StateTools>, ConfigErrors> {
         let mut errors = ConfigErrors::default();
         let variables = Variables::default();
-        let mut table = ConfigTable::parse(text, &variables, &mut errors);
+        let mut table = ConfigTable::parse(text, crate::keys::ROUTE, &variables, &mut errors);
         let settings = CommandSettings::read(&mut table, false, &mut errors);
         table.finish(&mut errors);
         let command = super::super::route_upstreams::child_command(vec!["x".to_owned()]).expect("a program");

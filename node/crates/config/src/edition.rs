@@ -22,7 +22,7 @@ impl Edition {
     /// The edition of a configuration that names none.
     const FIRST: Self = Self::E2026;
     pub const LATEST: Self = Self::E2027_1;
-    const ALL: [Self; 3] = [Self::E2026, Self::E2027, Self::E2027_1];
+    pub(crate) const ALL: [Self; 3] = [Self::E2026, Self::E2027, Self::E2027_1];
 }
 
 /// A default that replaces an unsafe one.

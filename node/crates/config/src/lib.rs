@@ -80,7 +80,7 @@ pub use edition::Edition;
 pub use excluded_files::{ExcludedFiles, OWN_DOWNLOADS};
 pub use home::{HOME_VARIABLES, Home, HomeMode, HomePlan, in_node_home};
 pub use import::{ImportError, Imported, LOCAL_FILES, import};
-pub use keys::FixedSetting;
+pub use keys::{FixedSetting, json_schema};
 pub use launch::{Launch, LaunchError, WorkingDir};
 pub use limits::{Limits, SessionLimits, StateFolders};
 pub use package::registry::without_login;

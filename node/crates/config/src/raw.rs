@@ -1,12 +1,13 @@
 //! Reads raw settings from a TOML file and the environment, with their locations. Collects all errors instead of
 //! stopping at the first.
 
+use super::keys::{self, Key, Shape};
 use super::pasted::paste_hint;
 use super::variables::{Variables, variable_name};
 use ringway_text::{escape_unprintable, join_list};
 use serde_json::{Number, Value as Json};
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::fmt;
 use std::ops::Range;
@@ -108,31 +109,21 @@ impl ValueOrigin {
     }
 }
 
-#[derive(Clone, Copy)]
-enum VariableSyntax {
-    Text,
-    /// Strings separated by commas or spaces.
-    List,
-    Toml,
-}
-
-impl VariableSyntax {
-    fn read(self, text: &str) -> DeValue<'_> {
-        let string = |text| DeValue::String(Cow::Borrowed(text));
-        match self {
-            Self::Text => string(text),
-            Self::List => {
-                let items =
-                    text.split(|c: char| c == ',' || c.is_whitespace()).filter(|item| !item.is_empty());
-                let mut list = DeArray::new();
-                for item in items {
-                    list.push(Spanned::new(0..0, string(item)));
-                }
-                DeValue::Array(list)
-            }
-            Self::Toml => DeValue::parse(text).map_or_else(|_| string(text), Spanned::into_inner),
-        }
+/// Parses an environment variable: as text, as strings separated by commas or spaces, or as TOML.
+fn parse_variable(shape: Shape, text: &str) -> DeValue<'_> {
+    let string = |text| DeValue::String(Cow::Borrowed(text));
+    if matches!(shape, Shape::Text | Shape::Words(_)) {
+        return string(text);
     }
+    if !matches!(shape, Shape::Texts) {
+        return DeValue::parse(text).map_or_else(|_| string(text), Spanned::into_inner);
+    }
+
+    let mut list = DeArray::new();
+    for item in text.split(|c: char| c == ',' || c.is_whitespace()).filter(|item| !item.is_empty()) {
+        list.push(Spanned::new(0..0, string(item)));
+    }
+    DeValue::Array(list)
 }
 
 /// A TOML table whose keys are removed as they are read; those left over are unknown.
@@ -143,17 +134,26 @@ pub(crate) struct ConfigTable<'a> {
     variables: Option<&'a Variables>,
     /// The table's name in messages.
     name: &'static str,
-    /// The keys that have been asked for.
-    known: BTreeSet<&'static str>,
+    /// The only keys that can be read.
+    keys: &'static [Key],
 }
 
 impl<'a> ConfigTable<'a> {
-    fn new(source: ValueOrigin, entries: DeTable<'a>, name: &'static str) -> Self {
-        Self { source, entries, variables: None, name, known: BTreeSet::new() }
+    fn new(source: ValueOrigin, entries: DeTable<'a>, name: &'static str, keys: &'static [Key]) -> Self {
+        Self { source, entries, variables: None, name, keys }
+    }
+
+    fn shape_of(&self, key: &str) -> Shape {
+        keys::find(self.keys, key).unwrap_or_else(|| panic!("{key} needs a row in the module keys")).shape
     }
 
     /// Parses the whole file. Syntax errors are recorded, and the rest is still read.
-    pub(crate) fn parse(text: &'a str, variables: &'a Variables, errors: &mut ConfigErrors) -> Self {
+    pub(crate) fn parse(
+        text: &'a str,
+        keys: &'static [Key],
+        variables: &'a Variables,
+        errors: &mut ConfigErrors,
+    ) -> Self {
         let (table, syntax_errors) = DeTable::parse_recoverable(text);
         let source = ValueOrigin::File(memchr::memchr_iter(b'\n', text.as_bytes()).collect());
         // Each line is taken out when it is first used, so that only its first error gets the paste hint.
@@ -164,7 +164,10 @@ impl<'a> ConfigTable<'a> {
             let hint = paste_hint(line.map(std::mem::take).unwrap_or_default());
             errors.add(location, format!("{}{hint}", error.message()));
         }
-        Self { variables: Some(variables), ..Self::new(source, table.into_inner(), "the configuration") }
+        Self {
+            variables: Some(variables),
+            ..Self::new(source, table.into_inner(), "the configuration", keys)
+        }
     }
 
     /// Reads a setting that exists only as an environment variable.
@@ -178,7 +181,7 @@ impl<'a> ConfigTable<'a> {
         key: &'static str,
         errors: &mut ConfigErrors,
     ) -> Option<Located<String>> {
-        self.take(key, VariableSyntax::Text, "a string", errors, |value| value.as_str().map(str::to_owned))
+        self.take(key, "a string", errors, |value| value.as_str().map(str::to_owned))
     }
 
     pub(crate) fn take_integer(
@@ -186,7 +189,7 @@ impl<'a> ConfigTable<'a> {
         key: &'static str,
         errors: &mut ConfigErrors,
     ) -> Option<Located<usize>> {
-        self.take(key, VariableSyntax::Toml, "a whole number, zero or more", errors, |value| {
+        self.take(key, "a whole number, zero or more", errors, |value| {
             value.as_integer().and_then(|integer| usize::from_str(integer.as_str()).ok())
         })
     }
@@ -196,7 +199,7 @@ impl<'a> ConfigTable<'a> {
         key: &'static str,
         errors: &mut ConfigErrors,
     ) -> Option<Located<bool>> {
-        self.take(key, VariableSyntax::Toml, "true or false", errors, toml::de::DeValue::as_bool)
+        self.take(key, "true or false", errors, toml::de::DeValue::as_bool)
     }
 
     /// Reads a string, or a boolean as `"true"` or `"false"`.
@@ -205,7 +208,7 @@ impl<'a> ConfigTable<'a> {
         key: &'static str,
         errors: &mut ConfigErrors,
     ) -> Option<Located<String>> {
-        self.take(key, VariableSyntax::Toml, "true, false or a string", errors, |value| {
+        self.take(key, "true, false or a string", errors, |value| {
             value.as_bool().map(|flag| flag.to_string()).or_else(|| value.as_str().map(str::to_owned))
         })
     }
@@ -216,7 +219,7 @@ impl<'a> ConfigTable<'a> {
         key: &'static str,
         errors: &mut ConfigErrors,
     ) -> Option<Located<String>> {
-        self.take(key, VariableSyntax::Toml, "a string", errors, |value| {
+        self.take(key, "a string", errors, |value| {
             let integer = value.as_integer().map(|integer| integer.as_str());
             integer.or(value.as_float().map(|float| float.as_str())).or(value.as_str()).map(str::to_owned)
         })
@@ -231,8 +234,7 @@ impl<'a> ConfigTable<'a> {
     ) -> Option<Located<T>> {
         let words = join_list(choices.iter().map(|(word, _)| format!("{word:?}")));
         let read = |value: &DeValue<'_>| value.as_str().map(str::to_owned);
-        let Located { value, location } =
-            self.take(key, VariableSyntax::Text, &format!("one of {words}"), errors, read)?;
+        let Located { value, location } = self.take(key, &format!("one of {words}"), errors, read)?;
         let choice = choices.iter().find(|(word, _)| *word == value);
         if choice.is_none() {
             errors.add(location, format!("{key} {value:?} is not one of {words}"));
@@ -245,7 +247,7 @@ impl<'a> ConfigTable<'a> {
         key: &'static str,
         errors: &mut ConfigErrors,
     ) -> Option<Located<f64>> {
-        self.take(key, VariableSyntax::Toml, "a number", errors, |value| {
+        self.take(key, "a number", errors, |value| {
             let whole = value.as_integer().and_then(|integer| f64::from_str(integer.as_str()).ok());
             whole.or_else(|| value.as_float().and_then(|float| f64::from_str(float.as_str()).ok()))
         })
@@ -257,7 +259,7 @@ impl<'a> ConfigTable<'a> {
         key: &'static str,
         errors: &mut ConfigErrors,
     ) -> Option<Located<Vec<Located<String>>>> {
-        let (value, source) = self.remove(key, VariableSyntax::List)?;
+        let (value, source) = self.remove(key)?;
         let location = source.location(&value.span());
         if let Some(text) = value.get_ref().as_str() {
             return Some(Located { value: vec![Located { value: text.to_owned(), location }], location });
@@ -280,7 +282,7 @@ impl<'a> ConfigTable<'a> {
         key: &'static str,
         errors: &mut ConfigErrors,
     ) -> Option<Located<StringOrPair>> {
-        self.take(key, VariableSyntax::Toml, "a string or { kind = \"name\" }", errors, |value| {
+        self.take(key, "a string or { kind = \"name\" }", errors, |value| {
             if let Some(word) = value.as_str() {
                 return Some(StringOrPair::Word(word.to_owned()));
             }
@@ -312,7 +314,7 @@ impl<'a> ConfigTable<'a> {
         key: &'static str,
         errors: &mut ConfigErrors,
     ) -> Option<Located<BTreeMap<String, Located<String>>>> {
-        let (value, source) = self.remove(key, VariableSyntax::Toml)?;
+        let (value, source) = self.remove(key)?;
         let location = source.location(&value.span());
         let parsed = value.get_ref().as_table().and_then(|table| {
             let strings = table.iter().map(|(key, value)| {
@@ -344,10 +346,23 @@ impl<'a> ConfigTable<'a> {
         key: &'static str,
         errors: &mut ConfigErrors,
     ) -> Option<Located<serde_json::Map<String, Json>>> {
-        self.take(key, VariableSyntax::Toml, "a table", errors, |value| match toml_to_json(value)? {
+        self.take(key, "a table", errors, |value| match toml_to_json(value)? {
             Json::Object(table) => Some(table),
             Json::Null | Json::Bool(_) | Json::Number(_) | Json::String(_) | Json::Array(_) => None,
         })
+    }
+
+    pub(crate) fn take_table(
+        &mut self,
+        key: &'static str,
+        errors: &mut ConfigErrors,
+    ) -> Option<Located<Self>> {
+        let (value, source) = self.remove(key)?;
+        let location = source.location(&value.span());
+        let Some(entries) = value.get_ref().as_table() else {
+            return report_wrong_type(key, "a table", &value, location, errors);
+        };
+        Some(Located { value: Self::new(source, entries.clone(), key, self.shape_of(key).keys()), location })
     }
 
     /// Reads a string or a nested table.
@@ -357,7 +372,7 @@ impl<'a> ConfigTable<'a> {
         name: &'static str,
         errors: &mut ConfigErrors,
     ) -> Option<Located<StringOrTable<'a>>> {
-        let (value, source) = self.remove(key, VariableSyntax::Toml)?;
+        let (value, source) = self.remove(key)?;
         let location = source.location(&value.span());
         if let Some(word) = value.get_ref().as_str() {
             return Some(Located { value: StringOrTable::Word(word.to_owned()), location });
@@ -367,7 +382,10 @@ impl<'a> ConfigTable<'a> {
             errors.add(location, format!("{key}: expected a string or a table, found {found}"));
             return None;
         };
-        Some(Located { value: StringOrTable::Table(Self::new(source, entries, name)), location })
+        Some(Located {
+            value: StringOrTable::Table(Self::new(source, entries, name, self.shape_of(key).keys())),
+            location,
+        })
     }
 
     /// Ignores the file's value of a key.
@@ -379,8 +397,7 @@ impl<'a> ConfigTable<'a> {
         self.entries.is_empty()
     }
 
-    pub(crate) fn has(&mut self, key: &'static str) -> bool {
-        self.known.insert(key);
+    pub(crate) fn has(&self, key: &str) -> bool {
         self.entries.contains_key(key)
     }
 
@@ -391,7 +408,7 @@ impl<'a> ConfigTable<'a> {
         name: &'static str,
         errors: &mut ConfigErrors,
     ) -> Vec<Located<ConfigTable<'a>>> {
-        let Some((value, source)) = self.remove(key, VariableSyntax::Toml) else { return Vec::new() };
+        let Some((value, source)) = self.remove(key) else { return Vec::new() };
         let location = source.location(&value.span());
         let found = value.get_ref().type_str();
         let DeValue::Array(items) = value.into_inner() else {
@@ -403,7 +420,10 @@ impl<'a> ConfigTable<'a> {
             let location = source.location(&item.span());
             let found = item.get_ref().type_str();
             if let DeValue::Table(entries) = item.into_inner() {
-                tables.push(Located { value: Self::new(source.clone(), entries, name), location });
+                tables.push(Located {
+                    value: Self::new(source.clone(), entries, name, self.shape_of(key).keys()),
+                    location,
+                });
             } else {
                 errors.add(location, format!("{key}: expected a table, found {found}"));
             }
@@ -426,21 +446,19 @@ impl<'a> ConfigTable<'a> {
     pub(crate) fn finish(self, errors: &mut ConfigErrors) {
         for key in self.entries.keys() {
             let location = self.source.location(&key.span());
-            let list = Vec::from_iter(self.known.iter().copied()).join(", ");
-            errors
-                .add(location, format!("unknown key {:?} in {}; known are {list}", key.get_ref(), self.name));
+            let hint = keys::hint_for_unknown(key.get_ref(), self.keys);
+            errors.add(location, format!("unknown key {:?} in {}; {hint}", key.get_ref(), self.name));
         }
     }
 
     fn take<T>(
         &mut self,
         key: &'static str,
-        syntax: VariableSyntax,
         expected: &str,
         errors: &mut ConfigErrors,
         read: impl Fn(&DeValue<'a>) -> Option<T>,
     ) -> Option<Located<T>> {
-        let (value, source) = self.remove(key, syntax)?;
+        let (value, source) = self.remove(key)?;
         let location = source.location(&value.span());
         read(value.get_ref())
             .map(|value| Located { value, location })
@@ -448,15 +466,11 @@ impl<'a> ConfigTable<'a> {
     }
 
     /// Removes a key and returns its value. The key's environment variable overrides the file.
-    fn remove(
-        &mut self,
-        key: &'static str,
-        syntax: VariableSyntax,
-    ) -> Option<(Spanned<DeValue<'a>>, ValueOrigin)> {
-        self.known.insert(key);
+    fn remove(&mut self, key: &'static str) -> Option<(Spanned<DeValue<'a>>, ValueOrigin)> {
+        let shape = self.shape_of(key);
         let written = self.entries.remove_entry(key).map(|(_, value)| (value, self.source.clone()));
         match self.variables.and_then(|variables| variables.get(key)) {
-            Some(text) => Some((Spanned::new(0..0, syntax.read(text)), ValueOrigin::Variable(key))),
+            Some(text) => Some((Spanned::new(0..0, parse_variable(shape, text)), ValueOrigin::Variable(key))),
             None => written,
         }
     }

@@ -307,7 +307,7 @@ mod tests {
     fn settings(text: &str) -> Result<ServerSettings, ConfigErrors> {
         let mut errors = ConfigErrors::default();
         let variables = Variables::default();
-        let mut table = ConfigTable::parse(text, &variables, &mut errors);
+        let mut table = ConfigTable::parse(text, crate::keys::ROUTE, &variables, &mut errors);
         let (settings, _) = read(&mut table, None, &mut errors);
         table.finish(&mut errors);
         if errors.0.is_empty() { Ok(settings) } else { Err(errors) }

@@ -280,7 +280,7 @@ fn limits_are_parsed_and_validated() {
     let lines: Vec<_> = errors.iter().map(|(location, _)| *location).collect();
     assert_eq!(lines, (2..=10).map(Some).collect::<Vec<_>>(), "{errors:#?}");
 
-    let limits = crate::keys::KEYS.iter().map(|key| key.name).skip_while(|key| *key != "max_connections");
+    let limits = crate::keys::NODE.iter().map(|key| key.name).skip_while(|key| *key != "max_connections");
     for ((_, message), key) in errors.iter().zip(limits) {
         assert!(message.contains(key), "{message:?} does not name {key}");
     }
@@ -323,8 +323,8 @@ fn tls_needs_existing_cert_and_key_files() {
         ("tls = { cert = \"no/such.pem\", key = \"no/such.key\" }", 2, "tls cert no/such.pem: No such file"),
         ("[tls]\ncert = \"no/such.pem\"", 3, "--tls-key"),
         ("[tls]", 2, "tls needs both"),
-        ("tls = { cert = 7 }", 2, "a table of strings"),
-        ("tls = \"cert.pem\"", 2, "a table of strings"),
+        ("tls = { cert = 7 }", 2, "cert: expected a string"),
+        ("tls = \"cert.pem\"", 2, "tls: expected a table"),
     ] {
         let errors = errors_by_line(&format!("name = \"a\"\n{written}"));
         assert_eq!(errors.len(), 1, "{written}: {errors:?}");

@@ -1,0 +1,45 @@
+//! Converts the declared keys to a JSON Schema.
+
+use super::{Key, NODE, Shape};
+use crate::Edition;
+use serde_json::{Map, Value, json};
+
+/// Returns the schema of the configuration file, in draft 7, which editors support best.
+pub fn json_schema() -> Value {
+    let mut schema = table_schema(NODE);
+    schema["$schema"] = "http://json-schema.org/draft-07/schema#".into();
+    schema["title"] = concat!("Configuration of Ringway ", env!("CARGO_PKG_VERSION")).into();
+    schema
+}
+
+fn table_schema(keys: &[Key]) -> Value {
+    let mut properties = Map::new();
+    for key in keys {
+        let mut schema = value_schema(&key.shape);
+        let restart = if key.fixed.is_some() { " A change needs a restart." } else { "" };
+        schema["description"] = format!("{}{restart}", key.description).into();
+        properties.insert(key.name.to_owned(), schema);
+    }
+    json!({ "type": "object", "properties": properties, "additionalProperties": false })
+}
+
+fn value_schema(shape: &Shape) -> Value {
+    match shape {
+        Shape::Text => json!({ "type": "string" }),
+        Shape::Texts => json!({ "type": ["array", "string"], "items": { "type": "string" } }),
+        Shape::Words(words) => json!({ "type": "string", "enum": words }),
+        Shape::Integer => json!({ "type": "integer", "minimum": 0 }),
+        Shape::Number => json!({ "type": "number", "minimum": 0 }),
+        Shape::Boolean => json!({ "type": "boolean" }),
+        Shape::Edition => {
+            let names = Edition::ALL.iter().rev().map(Edition::to_string);
+            let numbers = names.clone().filter_map(|name| name.parse::<Value>().ok());
+            json!({ "enum": Value::from_iter(names.map(Value::from).chain(numbers)) })
+        }
+        Shape::TextTable => json!({ "type": "object", "additionalProperties": { "type": "string" } }),
+        Shape::AnyTable => json!({ "type": "object" }),
+        Shape::Table(keys) => table_schema(keys),
+        Shape::Tables(keys) => json!({ "type": "array", "items": table_schema(keys) }),
+        Shape::Either(shapes) => json!({ "anyOf": Value::from_iter(shapes.iter().map(value_schema)) }),
+    }
+}
