@@ -6,9 +6,11 @@ mod codex;
 mod command;
 mod entry;
 mod error;
+mod existing;
 mod formats;
 mod home;
 mod known_servers;
+mod node_settings;
 mod project;
 mod restrictions;
 mod secrets;
@@ -21,6 +23,7 @@ mod values;
 use crate::Edition;
 use crate::merge::MEMBERS_MAX;
 pub use error::ImportError;
+pub use node_settings::NodeSettings;
 use proto::id::RouteId;
 use restrictions::{check_enabled, unconverted_keys};
 use ringway_text::{decode_text, escape_unprintable};
@@ -66,6 +69,16 @@ pub struct Imported {
     pub warnings: Vec<String>,
     /// What changes for all commands. `toml` has these as comments too.
     pub notices: BTreeSet<&'static str>,
+    servers: Vec<ServerRoute>,
+    merged_path: Option<String>,
+}
+
+/// The route of one converted server.
+#[derive(Debug)]
+struct ServerRoute {
+    path: String,
+    toml: String,
+    logs_users_in: bool,
 }
 
 /// Converts the content of the file at the absolute `path`. With `merged_path`, adds a route that merges the others.
@@ -80,10 +93,9 @@ pub fn import(path: &Path, bytes: &[u8], merged_path: Option<&str>) -> Result<Im
     let projects = projects.map(|(path, scope)| (Path::new(path), scope));
     let scopes: Vec<_> = [(folder, &file)].into_iter().chain(projects).collect();
 
-    let mut routes = String::new();
     let mut warnings = Vec::new();
     let mut ids = BTreeSet::from_iter(merged_path.map(RouteId::from_path));
-    let mut paths = Vec::new();
+    let mut converted = Vec::new();
     let mut names = BTreeSet::new();
     let mut inputs = Inputs::default();
     let mut notices = BTreeSet::new();
@@ -98,18 +110,20 @@ pub fn import(path: &Path, bytes: &[u8], merged_path: Option<&str>) -> Result<Im
                 Ok(settings) => {
                     names.insert(name.to_ascii_lowercase());
                     let path = allocate_route_path(name, &mut ids);
-                    paths.push((path.clone(), converter.logs_users_in));
+                    let logs_users_in = converter.logs_users_in;
                     notices.append(&mut converter.notices);
                     warnings.extend(converter.warnings.iter().map(|warning| format!("{name:?}: {warning}")));
                     let notes: String = converter.into_notes().iter().map(|note| comment(note)).collect();
-                    routes += &format!("\n{}{notes}[[route]]\npath = \"{path}\"\n{settings}", comment(name));
+                    let toml = format!("\n{}{notes}[[route]]\npath = \"{path}\"\n{settings}", comment(name));
+                    converted.push(ServerRoute { path, toml, logs_users_in });
                 }
                 Err(reason) => warnings.push(format!("left out {name:?}: {reason}")),
             }
         }
     }
-    if let Some(merged_path) = merged_path.filter(|_| !paths.is_empty()) {
-        routes += &merged_route(merged_path, &paths, &mut warnings)?;
+    let mut routes: String = converted.iter().map(|route| route.toml.as_str()).collect();
+    if let Some(merged_path) = merged_path.filter(|_| !converted.is_empty()) {
+        routes += &merged_route(merged_path, &converted, &mut warnings)?;
     }
     if routes.is_empty() {
         return Err(if warnings.is_empty() {
@@ -145,6 +159,8 @@ pub fn import(path: &Path, bytes: &[u8], merged_path: Option<&str>) -> Result<Im
         routes_toml: format!("\n{TITLE}{comments}{routes}"),
         warnings,
         notices,
+        servers: converted,
+        merged_path: merged_path.map(str::to_owned),
     })
 }
 
@@ -168,14 +184,14 @@ fn is_user_file(path: &Path) -> bool {
             && std::env::home_dir().is_some_and(|home| home == workspace))
 }
 
-/// Writes a route at `path` that merges `routes`: their paths, and whether their servers log users in.
+/// Writes a route at `path` that merges `routes`.
 fn merged_route(
     path: &str,
-    routes: &[(String, bool)],
+    routes: &[ServerRoute],
     warnings: &mut Vec<String>,
 ) -> Result<String, ImportError> {
     let mut members = String::new();
-    for (member, logs_users_in) in routes {
+    for ServerRoute { path: member, logs_users_in, .. } in routes {
         if *logs_users_in {
             warnings.push(format!("{member} is not merged, because its server logs users in"));
         } else {
@@ -188,7 +204,7 @@ fn merged_route(
 
     // Validate the paths with placeholder upstreams, since loading the real servers would read their references.
     let header = |path: &str| format!("\n[[route]]\npath = {}\n", toml::Value::from(path));
-    let paths = routes.iter().map(|(path, _)| path.as_str()).chain([path]);
+    let paths = routes.iter().map(|route| route.path.as_str()).chain([path]);
     let outline: String = paths.map(|path| header(path) + "upstream = 'http://localhost'").collect();
     crate::load(Some((Path::new(""), &outline)), Default::default())
         .map_err(|errors| ImportError::MergedPath { errors })?;

@@ -26,6 +26,12 @@ pub enum ImportError {
     MemberCount,
     #[error("--merge: {}", .errors.0[0].message)]
     MergedPath { errors: ConfigErrors },
+    #[error("{}; `ringway check` shows the line", .0.message())]
+    Existing(#[from] toml::de::Error),
+    #[error("the route {0} exists, and is not a merged route: give --merge another path")]
+    NotMerged(String),
+    #[error("{0} has another value already: change it in the file, or leave out its flag")]
+    OtherValue(&'static str),
 }
 
 /// Why one server is left out. The text follows the server's name.

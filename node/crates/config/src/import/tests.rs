@@ -1,6 +1,7 @@
 //! Tests of the conversion of clients' files.
 
 mod codex;
+mod existing;
 mod projects;
 mod teams;
 
