@@ -226,7 +226,10 @@ async fn every_command_has_help() {
         assert!(help.stdout.contains(command), "`ringway --help` does not name {command}:\n{}", help.stdout);
         let usage = run_ringway(&[command, "--help"]).await.unwrap().assert_code(0).stdout;
         assert!(usage.contains("Usage"), "{command}: {usage}");
+        assert_eq!(run_ringway(&["help", command]).await.unwrap().assert_code(0).stdout, usage);
     }
+    assert_eq!(run_ringway(&["help"]).await.unwrap().assert_code(0).stdout, help.stdout);
+    assert!(run_ringway(&["help", "chek"]).await.unwrap().assert_code(2).stderr.contains("'check'"));
 }
 
 #[tokio::test]

@@ -83,6 +83,7 @@ mod sdk_clients;
 mod service;
 mod sessions;
 mod sessions_listing;
+mod setup_commands;
 mod slow_clients;
 mod stdio;
 mod stdio_limits;

@@ -35,7 +35,8 @@ async fn help(args: &[&str]) -> String {
 }
 
 fn commands(overview: &str) -> impl Iterator<Item = &str> {
-    section(overview, "Commands:").filter_map(|line| line.split_whitespace().next())
+    let headings = overview.lines().filter(|line| *line == "Commands:" || line.ends_with(" commands:"));
+    headings.flat_map(|heading| section(overview, heading)).filter_map(|line| line.split_whitespace().next())
 }
 
 /// Returns the lines below `heading`, up to the next unindented line.

@@ -11,13 +11,29 @@ use ringway_state::Store;
 use ringway_state::names::stored_labels;
 use ringway_state::orphans::OrphanCheck;
 use ringway_text::{escape_unprintable, join_list};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Makes a missing program an error. Unlike a flag, a variable can also be passed to versions that don't know it.
 const REQUIRE_PROGRAMS: &str = "RINGWAY_REQUIRE_PROGRAMS";
 /// Names the configuration that is in use before an upgrade. Implies `--start` for the routes that the upgrade changes.
 const PREVIOUS_CONFIG: &str = "RINGWAY_PREVIOUS_CONFIG";
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ConfigFile {
+    /// The TOML configuration file
+    #[arg(required = true, conflicts_with = "config")]
+    file: Option<PathBuf>,
+    /// The file, instead of the argument, as for `ringway node`
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+}
+
+impl ConfigFile {
+    pub(super) fn path(&self) -> &Path {
+        self.file.as_ref().or(self.config.as_ref()).expect("clap requires one of them")
+    }
+}
 
 pub(super) fn run(file: &Path, starts: bool, servers: &Servers) -> Result<(), CliError> {
     let variables = Variables::from_env().without_admin_url();

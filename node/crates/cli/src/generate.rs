@@ -1,4 +1,4 @@
-//! `ringway completions` and `ringway man`: files generated from the definition of the command line.
+//! `ringway completions`, `man` and `schema`: files generated from the definitions of commands and keys.
 
 use super::runtime::CliError;
 use anyhow::Context;
@@ -18,9 +18,17 @@ pub(super) fn completions(cli: Command, shell: Shell) -> Result<(), CliError> {
     // Buffered, because clap_complete panics if a write fails.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut visible, "ringway", &mut script);
-    match io::stdout().write_all(&script) {
+    print(&script)
+}
+
+pub(super) fn schema() -> Result<(), CliError> {
+    print(format!("{:#}\n", ringway_config::json_schema()).as_bytes())
+}
+
+fn print(content: &[u8]) -> Result<(), CliError> {
+    match io::stdout().write_all(content) {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
-        written => Ok(written.context("can't write the completion script")?),
+        written => Ok(written.context("can't write to standard output")?),
     }
 }
 

@@ -1,35 +1,152 @@
-//! `ringway import`: prints a configuration for the servers in an MCP client's file.
+//! `ringway import`: writes or extends a configuration with the servers in an MCP client's file.
 
 use super::runtime::CliError;
 use super::versions::{exact_version, look_up_all};
+use super::{files, table};
 use anyhow::Context;
-use ringway_config::{rewrite_versions, written_packages};
-use ringway_text::escape_unprintable;
-use std::fs::File;
+use ringway_auth::KEY_FILE_CHECKS;
+use ringway_config::{
+    Config, Flags, Imported, NodeSettings, Variables, load_file, rewrite_versions, written_packages,
+};
+use ringway_text::{decode_text, escape_unprintable, strip_bom};
+use std::fmt::Display;
+use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
-pub(super) fn run(file: &Path, merge: Option<&str>, is_offline: bool) -> Result<(), CliError> {
-    let message =
-        |message: &str| escape_unprintable(&format!("ringway: {}: {message}", file.display())).into_owned();
-    let (path, bytes) = read(file).map_err(|error| CliError::Usage(message(&error.to_string())))?;
-    let imported = ringway_config::import(&path, &bytes, merge)
-        .map_err(|error| CliError::Usage(message(&error.to_string())))?;
-    let is_appending = has_content(io::stdout());
-    let toml = if is_appending { &imported.routes_toml } else { &imported.toml };
-    let (toml, unpinned) = if is_offline { (toml.clone(), Vec::new()) } else { pin_versions(toml)? };
-    io::stdout().write_all(toml.as_bytes()).context("can't write the configuration")?;
-    if is_appending {
-        eprintln!(
-            "{}",
-            message("added only routes, which follow the existing file's edition: run `ringway check`")
-        );
+#[derive(Debug, clap::Args)]
+pub(crate) struct ImportArgs {
+    /// The file of Claude, Codex, Cursor, VS Code, Gemini CLI, Windsurf or opencode; - for standard input
+    file: PathBuf,
+    /// Instead of printing, create this configuration or add what it lacks. Writes only a valid result
+    #[arg(long, value_name = "FILE")]
+    into: Option<PathBuf>,
+    /// Serve all servers as one at this path, such as /mcp
+    #[arg(long, value_name = "PATH")]
+    merge: Option<String>,
+    /// Ask no registry for the packages' exact versions
+    #[arg(long)]
+    offline: bool,
+    #[command(flatten)]
+    settings: NodeSettings,
+}
+
+pub(super) fn run(args: &ImportArgs) -> Result<(), CliError> {
+    let (path, bytes) = read(&args.file).map_err(|error| invalid(&args.file, error))?;
+    let imported = ringway_config::import(&path, &bytes, args.merge.as_deref())
+        .map_err(|error| invalid(&args.file, error))?;
+    for warning in imported.warnings.iter().map(String::as_str).chain(imported.notices.iter().copied()) {
+        warn(&args.file, warning);
     }
-    for warning in imported.warnings.iter().chain(&unpinned).map(String::as_str).chain(imported.notices) {
-        eprintln!("{}", message(warning));
+
+    let text = match &args.into {
+        Some(target) => return args.write_into(target, &imported),
+        None if has_content(io::stdout()) => args.appended_routes(&imported)?,
+        None => args.new_config(&imported)?,
+    };
+    Ok(io::stdout().write_all(text.as_bytes()).context("can't write the configuration")?)
+}
+
+impl ImportArgs {
+    fn new_config(&self, imported: &Imported) -> Result<String, CliError> {
+        let mut text = self.settings.without_examples(&self.pinned(&imported.toml)?);
+        self.settings.add_to(&mut text, &mut Vec::new()).map_err(|error| invalid(&self.file, error))?;
+        Ok(text)
     }
-    Ok(())
+
+    fn appended_routes(&self, imported: &Imported) -> Result<String, CliError> {
+        const REMEDY: &str = "use --into FILE instead of >>";
+        if self.settings != NodeSettings::default() {
+            return Err(CliError::usage(format!("the node's settings can't follow routes: {REMEDY}")));
+        }
+        if let Some(path) = imported.duplicate_path(&fs::read_to_string("/dev/stdout").unwrap_or_default()) {
+            return Err(CliError::usage(format!("the configuration has a route {path} already: {REMEDY}")));
+        }
+        warn(&self.file, "added only routes, which follow the existing file's edition: run `ringway check`");
+        self.pinned(&imported.routes_toml)
+    }
+
+    fn write_into(&self, target: &Path, imported: &Imported) -> Result<(), CliError> {
+        let old = match fs::read(target) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            read => Some(read.map_err(|error| invalid(target, error))?),
+        };
+        let mut changes = Vec::new();
+        // An empty file needs the edition too.
+        let new = match old.as_deref().filter(|old| !strip_bom(old).trim_ascii().is_empty()) {
+            Some(old) => self.extended(target, old, imported, &mut changes)?,
+            None => self.new_config(imported)?.into_bytes(),
+        };
+        let config = validate(target, &new)?;
+
+        let written = match &old {
+            Some(old) if *old == new => Ok("unchanged"),
+            Some(old) => files::replace(target, old, &new).map(|()| "updated"),
+            None => files::create_private(target, &new).map(|()| "created"),
+        };
+        let outcome = written.with_context(|| format!("can't write {}", target.display()))?;
+        changes.push(format!(
+            "{}: {outcome}, {}",
+            target.display(),
+            table::count(config.routes.len(), "route")
+        ));
+        for change in changes {
+            table::print_line(&escape_unprintable(&change));
+        }
+        Ok(())
+    }
+
+    fn extended(
+        &self,
+        target: &Path,
+        old: &[u8],
+        imported: &Imported,
+        changes: &mut Vec<String>,
+    ) -> Result<Vec<u8>, CliError> {
+        let old_text = decode_text(old).map_err(|error| invalid(target, error))?;
+        let routes = imported.missing_routes(old_text, changes).map_err(|error| invalid(target, error))?;
+        let mut text = old_text.to_owned() + &self.pinned(&routes)?;
+        imported.merge_in(&mut text, changes).map_err(|error| invalid(target, error))?;
+        self.settings.add_to(&mut text, changes).map_err(|error| invalid(target, error))?;
+
+        let byte_order_mark = &old[..old.len() - old_text.len()];
+        Ok([byte_order_mark, text.as_bytes()].concat())
+    }
+
+    fn pinned(&self, toml: &str) -> Result<String, CliError> {
+        let (toml, warnings) = if self.offline { (toml.to_owned(), Vec::new()) } else { pin_versions(toml)? };
+        for warning in warnings {
+            warn(&self.file, &warning);
+        }
+        Ok(toml)
+    }
+}
+
+/// Loads the future content of `target` as a node would, and prints the warnings.
+fn validate(target: &Path, content: &[u8]) -> Result<Config, CliError> {
+    let flags = Flags { variables: Variables::from_env().without_admin_url(), ..Flags::default() };
+    let config = load_file(Some((target, content)), flags, KEY_FILE_CHECKS).map_err(|errors| {
+        // Line numbers would refer to a text that is never written.
+        for error in errors.0 {
+            warn(target, &error.message);
+        }
+        invalid(target, "nothing was written, because the result would be invalid")
+    })?;
+    for warning in
+        config.warnings.iter().chain(&config.unsafe_defaults).cloned().chain(config.member_warnings())
+    {
+        warn(target, &warning);
+    }
+    Ok(config)
+}
+
+fn invalid(file: &Path, error: impl Display) -> CliError {
+    CliError::usage(format!("{}: {error}", file.display()))
+}
+
+fn warn(file: &Path, message: &str) {
+    eprintln!("{}", escape_unprintable(&format!("ringway: {}: {message}", file.display())));
 }
 
 /// Returns the text with exact versions, and a warning for each package that has none.
@@ -67,7 +184,7 @@ fn read(file: &Path) -> io::Result<(PathBuf, Vec<u8>)> {
     if file == Path::new("-") {
         io::stdin().read_to_end(&mut bytes)?;
     } else {
-        bytes = std::fs::read(file)?;
+        bytes = fs::read(file)?;
     }
     let is_stream = !file.is_file() || file.starts_with("/dev/stdin") || file.starts_with("/dev/fd");
     Ok((std::path::absolute(if is_stream { Path::new(".mcp.json") } else { file })?, bytes))

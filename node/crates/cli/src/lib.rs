@@ -12,11 +12,14 @@ mod check;
 mod client_settings;
 mod confirm;
 mod connector;
+mod credentials;
 mod demo;
 mod drain;
 mod events;
+mod files;
 mod forget;
 mod generate;
+mod help;
 mod import;
 mod inspect;
 mod local;
@@ -42,10 +45,9 @@ pub use args::NodeArgs;
 pub use runtime::{CliError, build_runtime};
 
 use args::{AdminArgs, RetireArgs, SessionsArgs, UpstreamsArgs};
-use clap::{CommandFactory, Parser, Subcommand};
-use ringway_auth::api_keys::new_key;
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use ringway_config::Config;
-use ringway_os::{random, sys};
+use ringway_os::sys;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -96,39 +98,38 @@ enum Command {
         #[arg(long, value_name = "ADDR")]
         http: Option<SocketAddr>,
     },
-    /// Print a new cluster secret
-    Secret,
-    /// Generate an API key: prints its line for the `api_keys` file on stdout, and the key itself on stderr
+    /// Generate a cluster secret, a backup key or an admin token
+    Secret {
+        /// Instead of printing a secret, create these files, each with its own secret and readable only by you
+        #[arg(value_name = "FILE")]
+        files: Vec<PathBuf>,
+    },
+    /// Generate API keys for users
+    ///
+    /// Prints each key's line for the `api_keys` file on stdout, and the key itself on stderr
     ApiKey {
         /// Name of the key's owner
         name: String,
+        /// Further users, who each get a key
+        #[arg(value_name = "NAME")]
+        others: Vec<String>,
     },
     /// Validate a configuration and report every error with its line
     Check {
-        /// The TOML configuration file
-        file: PathBuf,
+        #[command(flatten)]
+        file: check::ConfigFile,
         /// Also install and start each stdio server once, and exit with 1 if one does not start
         #[arg(long)]
         start: bool,
     },
     /// Install the packages of npx and uvx commands in advance, for an image or an offline host
-    Install {
-        /// The TOML configuration file
-        file: PathBuf,
-    },
+    Install(check::ConfigFile),
     /// Write the newest versions of npx and uvx packages into a configuration
     Update(update::UpdateArgs),
-    /// Print a configuration for the servers in an MCP client's file (mcpServers)
-    Import {
-        /// The JSON file of Claude, Cursor, VS Code, Gemini CLI, Windsurf or opencode; - for standard input
-        file: PathBuf,
-        /// Add a route at this path, such as /all, that serves all servers as one
-        #[arg(long, value_name = "PATH")]
-        merge: Option<String>,
-        /// Ask no registry for the packages' exact versions
-        #[arg(long)]
-        offline: bool,
-    },
+    /// Convert the servers in an MCP client's file (mcpServers), or add them to a configuration
+    Import(Box<import::ImportArgs>),
+    /// Print the configuration's JSON Schema, for completion in editors
+    Schema,
     /// Exit with 0 if a node is ready; otherwise print the reason and exit with 1
     Ready(AdminArgs),
     /// List the nodes of the cluster
@@ -216,6 +217,11 @@ enum Command {
         /// The directory for the pages; created if it is missing
         dir: PathBuf,
     },
+    /// Show the list of commands, or one command's help
+    Help {
+        /// The command, such as `import` or `state export`
+        command: Vec<String>,
+    },
 }
 
 /// Runs the command line of this process. Call this before any thread starts.
@@ -237,7 +243,8 @@ pub fn main(servers: &Servers) -> ExitCode {
             "ringway: can't reap orphaned processes of this container: {error}"
         )),
     }
-    run(Cli::parse(), servers)
+    let matches = help::grouped(Cli::command()).get_matches();
+    run(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()), servers)
 }
 
 fn run(cli: Cli, servers: &Servers) -> ExitCode {
@@ -251,14 +258,15 @@ fn run(cli: Cli, servers: &Servers) -> ExitCode {
         Command::Call(args) => inspect::call::run(&args),
         Command::Chaos(args) => chaos::run(&args),
         Command::McpDemo { http } => (servers.mcp_demo)(http).map_err(CliError::from),
-        Command::Secret => print_new_secret(),
-        Command::ApiKey { name } => api_key(&name),
-        Command::Check { file, start } => check::run(&file, start, servers),
-        Command::Install { file } => {
-            check::load_to_install(&file).and_then(|config| (servers.install)(&config))
+        Command::Secret { files } => credentials::write_secrets(&files),
+        Command::ApiKey { name, others } => credentials::print_api_keys(&name, &others),
+        Command::Check { file, start } => check::run(file.path(), start, servers),
+        Command::Install(file) => {
+            check::load_to_install(file.path()).and_then(|config| (servers.install)(&config))
         }
         Command::Update(args) => update::run(&args),
-        Command::Import { file, merge, offline } => import::run(&file, merge.as_deref(), offline),
+        Command::Import(args) => import::run(&args),
+        Command::Schema => generate::schema(),
         Command::Ready(args) => query::check_ready(&args),
         Command::Members(args) => query::print_nodes(&args),
         Command::Ring(args) => query::print_ring(&args),
@@ -279,6 +287,7 @@ fn run(cli: Cli, servers: &Servers) -> ExitCode {
         Command::Drain { deadline, admin } => drain::run(&admin, deadline),
         Command::Completions { shell } => generate::completions(Cli::command(), shell),
         Command::Man { dir } => generate::man_pages(Cli::command(), &dir),
+        Command::Help { command } => help::print(help::grouped(Cli::command()), &command),
     };
     let (message, code) = match done {
         Ok(()) => return ExitCode::SUCCESS,
@@ -290,27 +299,4 @@ fn run(cli: Cli, servers: &Servers) -> ExitCode {
     };
     ringway_log::print_stderr(&message);
     ExitCode::from(code)
-}
-
-fn api_key(name: &str) -> Result<(), CliError> {
-    let (key, line) = new_key(name)?;
-    print_own_line(&line);
-    ringway_log::print_stderr(&format!("the key, which is shown only now: {key}"));
-    ringway_log::flush_log();
-    Ok(())
-}
-
-fn print_new_secret() -> Result<(), CliError> {
-    print_own_line(&proto::id::ClusterSecret::from_entropy(random()?).to_text());
-    Ok(())
-}
-
-/// Prints a line that stays separate even if `>>` appends it to a file without a final newline.
-fn print_own_line(line: &str) {
-    const STDOUT: &str = "/dev/stdout";
-    let has_content = std::fs::metadata(STDOUT).is_ok_and(|file| file.is_file() && file.len() > 0);
-    if has_content && !std::fs::read(STDOUT).is_ok_and(|content| content.ends_with(b"\n")) {
-        println!();
-    }
-    println!("{line}");
 }

@@ -1,16 +1,15 @@
 //! `ringway update`: writes the newest versions of packages into a configuration file.
 
+use crate::files::replace;
 use crate::runtime::CliError;
 use crate::table;
 use crate::versions::{exact_version, is_newer, look_up_all};
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use clap::Args;
 use ringway_config::{WrittenPackage, rewrite_versions, without_login, written_packages};
 use ringway_text::{decode_text, escape_unprintable};
-use std::fs::{self, File};
-use std::io::Write;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::path::PathBuf;
 
 #[derive(Debug, Args)]
 pub(crate) struct UpdateArgs {
@@ -72,23 +71,4 @@ pub(super) fn run(UpdateArgs { file, routes, dry_run }: &UpdateArgs) -> Result<(
 
 fn print(line: &str) {
     table::print_line(&escape_unprintable(line));
-}
-
-/// Replaces the content in one step, since a node may be watching. Keeps the owner, the permissions and any symlink.
-fn replace(file: &Path, old: &[u8], new: &[u8]) -> anyhow::Result<()> {
-    let file = file.canonicalize()?;
-    ensure!(fs::read(&file)? == old, "it has changed meanwhile");
-    let metadata = file.metadata()?;
-    // A sandbox hides this name too.
-    let mut staged = file.clone().into_os_string();
-    staged.push(format!(".{}", std::process::id()));
-    let mut output = File::options().write(true).create_new(true).mode(0o600).open(&staged)?;
-    let mut write = || {
-        output.write_all(new)?;
-        fchown(&output, Some(metadata.uid()), Some(metadata.gid()))?;
-        output.set_permissions(metadata.permissions())?;
-        output.sync_all()?;
-        fs::rename(&staged, &file)
-    };
-    Ok(write().inspect_err(|_| _ = fs::remove_file(&staged))?)
 }

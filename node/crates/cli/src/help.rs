@@ -1,0 +1,58 @@
+//! The grouped list of commands in `ringway --help`, and `ringway help`. Clap can't group subcommands itself.
+
+use crate::runtime::CliError;
+use clap::Command;
+
+const GROUPS: &[(&str, &[&str])] = &[
+    ("Common commands", &["demo", "import", "check", "node", "tools", "call"]),
+    ("Setup commands", &["api-key", "secret", "install", "update", "schema"]),
+    (
+        "Monitoring commands",
+        &["ready", "members", "routes", "upstreams", "sessions", "top", "stderr", "events", "locate", "ring"],
+    ),
+    ("Maintenance commands", &["drain", "retire", "end", "forget", "state", "backup"]),
+    ("Other commands", &["chaos", "mcp-demo", "completions", "man", "help"]),
+];
+
+pub(super) fn grouped(cli: Command) -> Command {
+    let (header, literal) = (*cli.get_styles().get_header(), *cli.get_styles().get_literal());
+    let width = cli.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or_default();
+    let mut list = String::new();
+    for (heading, names) in GROUPS {
+        list += &format!("\n{header}{heading}:{header:#}\n");
+        for name in *names {
+            let about = cli.find_subcommand(name).and_then(Command::get_about).cloned().unwrap_or_default();
+            list += &format!("  {literal}{name:width$}{literal:#}  {about}\n");
+        }
+    }
+    cli.help_template(format!(
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n{list}\n{header}Options:{header:#}\n{{options}}\n\n\
+         Run `ringway help COMMAND` for a command's arguments."
+    ))
+}
+
+/// Does what `ringway WORDS --help` does, which includes the suggestion for a mistyped command.
+pub(super) fn print(cli: Command, words: &[String]) -> Result<(), CliError> {
+    let line = ["ringway"].into_iter().chain(words.iter().map(String::as_str)).chain(["--help"]);
+    match cli.try_get_matches_from(line) {
+        Err(help) => help.exit(),
+        Ok(_) => Err(CliError::usage("help takes only the name of a command")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::CommandFactory;
+
+    #[test]
+    fn every_command_is_in_one_group() {
+        let cli = crate::Cli::command();
+        let visible = cli.get_subcommands().filter(|command| !command.is_hide_set());
+        let mut commands: Vec<_> = visible.map(Command::get_name).collect();
+        let mut listed: Vec<_> = GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
+        commands.sort_unstable();
+        listed.sort_unstable();
+        assert_eq!(listed, commands);
+    }
+}
