@@ -1,5 +1,8 @@
 //! Checks the documentation's example configurations, links, commands and flags.
 
+mod console;
+mod schema;
+mod team;
 mod tutorial;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,0 +1,160 @@
+//! Runs a page's console blocks in a shell with three hosts, and compares the output with the page.
+//!
+//! The shell has its own network, so the commands keep the page's addresses and ports.
+
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::ensure;
+use cluster_tests::real::{binaries, places, prepared, process, wait_for};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
+use tokio::process::{Child, ChildStdout, Command};
+
+/// Only catches hangs. The slowest command, the chaos test, takes half a minute.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(240);
+
+/// Lines that differ between runs. If a line of the page matches a pattern, the real line only has to match the same
+/// pattern. `*` is any word, `|` separates alternatives, and a final `...` is the rest of the line.
+const VARYING_LINES: &[&str] = &[
+    "node a MCP http://127.0.0.1:8080/mcp admin http://127.0.0.1:9400 pid *",
+    "node b MCP http://127.0.0.1:8081/mcp admin http://127.0.0.1:9401 pid *",
+    "node c MCP http://127.0.0.1:8082/mcp admin http://127.0.0.1:9402 pid *",
+    "ringway-node: b|c",
+    "It was opened on a (since restarted),|restarted); ...",
+    "owner b|c",
+    "/mcp: 9 tools, started in * s (MCP 2025-11-25)",
+    "kill|drain a|b|c * * s * * 0 0",
+    "verdict: PASSED (--seed *",
+];
+
+/// A command and the output that the page shows for it.
+pub(super) struct Step {
+    pub(super) command: String,
+    pub(super) output: String,
+}
+
+impl Step {
+    pub(super) fn check(&self, actual: &str) -> anyhow::Result<()> {
+        let Step { command, output } = self;
+        ensure!(output_matches(output, actual), "$ {command}\n{actual}\nbut the page shows:\n{output}");
+        Ok(())
+    }
+}
+
+/// Splits a console block at its prompts, `$` and `HOST$`.
+pub(super) fn parse_steps(block: &str) -> Vec<Step> {
+    let mut steps: Vec<Step> = Vec::new();
+    let mut lines = block.lines();
+    while let Some(line) = lines.next() {
+        let Some((host, command)) = line.split_once("$ ") else {
+            steps.last_mut().unwrap().output.extend([line, "\n"]);
+            continue;
+        };
+
+        let mut command = if host.is_empty() { command.to_owned() } else { format!("on {host} {command}") };
+        while command.ends_with('\\') || (line.ends_with("<<'END'") && !command.ends_with("\nEND")) {
+            command.extend(["\n", lines.next().unwrap()]);
+        }
+        steps.push(Step { command, output: String::new() });
+    }
+    steps
+}
+
+/// Compares two outputs, ignoring the amount of white space. A shown line `...` stands for any number of lines.
+fn output_matches(shown: &str, actual: &str) -> bool {
+    let [shown, actual] =
+        [shown, actual].map(|text| text.lines().filter(|line| !line.trim().is_empty()).collect::<Vec<_>>());
+    lines_match(&shown, &actual)
+}
+
+fn lines_match(shown: &[&str], actual: &[&str]) -> bool {
+    match (shown, actual) {
+        (["...", rest @ ..], _) => (0..=actual.len()).any(|skipped| lines_match(rest, &actual[skipped..])),
+        ([line, shown @ ..], [actual_line, actual @ ..]) => {
+            let pattern = VARYING_LINES.iter().find(|pattern| words_match(pattern, line)).unwrap_or(line);
+            words_match(pattern, actual_line) && lines_match(shown, actual)
+        }
+        _ => shown.is_empty() && actual.is_empty(),
+    }
+}
+
+fn words_match(pattern: &str, line: &str) -> bool {
+    let mut words = line.split_whitespace();
+    for expected in pattern.split_whitespace() {
+        if expected == "..." {
+            return true;
+        }
+        let Some(word) = words.next() else { return false };
+        if expected != "*" && !expected.split('|').any(|alternative| alternative == word) {
+            return false;
+        }
+    }
+    words.next().is_none()
+}
+
+/// A bash process in new namespaces. Dropping it ends every process that it has started.
+pub(super) struct Shell {
+    process: Child,
+    exit_codes: Lines<BufReader<ChildStdout>>,
+    pub(super) dir: PathBuf,
+    services: usize,
+}
+
+impl Shell {
+    pub(super) async fn start() -> Shell {
+        let dir = places::scratch("console").unwrap();
+        let mut command = Command::new("unshare");
+        command.args(["--net", "--pid", "--kill-child", "--mount-proc", "bash"]);
+        command.current_dir(&dir).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command.env("PROGRAM", binaries::ringway().await.unwrap());
+        command.env("SERVERS", prepared::npm("typescript").unwrap().bin(""));
+        process::isolate_env(&mut command);
+        process::die_with_parent(&mut command);
+
+        let mut process = command.spawn().unwrap();
+        let exit_codes = BufReader::new(process.stdout.take().unwrap()).lines();
+        let mut shell = Shell { process, exit_codes, dir, services: 0 };
+        shell.run(&format!("set -e\n{}\nset +e", include_str!("hosts.sh"))).await;
+        shell
+    }
+
+    /// Runs a command that must succeed, and returns its stdout and stderr.
+    pub(super) async fn run(&mut self, command: &str) -> String {
+        let input = format!("{{ {command}\n}} </dev/null >output 2>&1; echo $?\n");
+        self.process.stdin.as_mut().unwrap().write_all(input.as_bytes()).await.unwrap();
+        let exit_code = tokio::time::timeout(TIMEOUT, self.exit_codes.next_line()).await;
+
+        let output = std::fs::read_to_string(self.dir.join("output")).unwrap();
+        assert!(
+            matches!(&exit_code, Ok(Ok(Some(code))) if code == "0"),
+            "$ {command}\n{output}\n{exit_code:?}"
+        );
+        output
+    }
+
+    /// Starts a command that keeps running, and returns its stdout once that matches the page.
+    pub(super) async fn start_service(&mut self, step: &Step) -> String {
+        self.services += 1;
+        let file = format!("service-{}", self.services);
+        self.run(&format!("{} >{file} 2>{file}.log &", step.command)).await;
+
+        wait_for("the command has started", TIMEOUT, async || {
+            let output = std::fs::read_to_string(self.dir.join(&file))?;
+            step.check(&output)?;
+            Ok(output)
+        })
+        .await
+    }
+}
+
+#[test]
+fn output_comparison_allows_only_marked_differences() {
+    assert!(output_matches("...\nowner  c\n...", "first\r\n\nowner b"));
+    assert!(!output_matches("...\nowner c\n...", "first\nowner a"));
+    assert!(!output_matches("ringway-node: a", "ringway-node: b"));
+    assert!(!output_matches("kill c 1 0.5 s 327 0 0 0", "kill c 1 0.5 s 327 0 0 1"));
+    assert!(!output_matches("home a", "home a b"));
+    assert!(!output_matches("home a", ""));
+    assert!(!output_matches("", "error"));
+}
