@@ -116,11 +116,8 @@ async fn absent_node_is_named_and_cleaned_later() {
 async fn ambiguous_name_deletes_nothing() {
     let (issuer, (key, line)) = (Issuer::new().unwrap(), issuer::api_key("bob").await.unwrap());
     let keys = places::scratch_file("api-keys", &line).unwrap();
-    let auth = issuer::auth_config_for_file(&issuer.public_key_file()).replacen(
-        '{',
-        &format!("{{ api_keys = {keys:?},"),
-        1,
-    );
+    let auth =
+        issuer::auth_config_for_file(&issuer.file).replacen('{', &format!("{{ api_keys = {keys:?},"), 1);
     let cluster = Plan::nodes(1).config(format!("{auth}{}", server("/mcp", &[]))).start().await.unwrap();
     let url = cluster.url("a");
     let by_key = Session::open_as(Client::with_token(&key), &url).await.unwrap();
