@@ -153,7 +153,7 @@ async fn add_stderr(admin: &Admin, failures: &mut [FailedRequest]) {
         Some(StderrSearch {
             route: route.id,
             caller: failure.caller.as_deref().and_then(callers::parse_hash).filter(|_| has_own_server),
-            period_ms: failure.at.saturating_sub(failure.ms + STDERR_SLACK_MS)..=failure.at + STDERR_SLACK_MS,
+            period_ms: failure.at.saturating_sub(failure.ms)..=failure.at,
         })
     };
     for chunk in failures.chunks_mut(SEARCHES_MAX) {
@@ -168,20 +168,41 @@ async fn add_stderr(admin: &Admin, failures: &mut [FailedRequest]) {
     }
 }
 
-pub(super) fn search_stderr(
-    admin: &Admin,
-    StderrSearch { route, caller, period_ms }: &StderrSearch,
-) -> Vec<String> {
-    let Some(route) = admin.backends.route(*route) else { return Vec::new() };
-    // A server that is chosen by an affinity key has no caller.
-    let is_callers = |line: &StderrLine| {
-        caller.is_none() || line.caller == *caller || (line.caller.is_none() && route.key.is_some())
-    };
-    let health = admin.backends.host().health(&route);
-    let lines = health
-        .map(|it| it.search_stderr(|line| period_ms.contains(&line.at_ms) && is_callers(line)))
-        .unwrap_or_default();
-    lines[lines.len().saturating_sub(STDERR_LINES_MAX)..].iter().map(|line| plain_text(&line.text)).collect()
+impl StderrSearch {
+    /// Returns this node's lines. A line just outside the period counts, unless it is closer to one of `all` searches.
+    pub(super) fn find(&self, admin: &Admin, all: &[Self]) -> Vec<String> {
+        let Some(route) = admin.backends.route(self.route) else { return Vec::new() };
+        let rivals = Vec::from_iter(
+            all.iter().filter(|other| (other.route, other.caller) == (self.route, self.caller)),
+        );
+        let is_wanted = |line: &StderrLine| {
+            // A server that is chosen by an affinity key has no caller.
+            let is_callers = self.caller.is_none()
+                || line.caller == self.caller
+                || (line.caller.is_none() && route.key.is_some());
+            let distance = self.distance_ms(line);
+            is_callers
+                && distance <= STDERR_SLACK_MS
+                && rivals.iter().all(|other| other.distance_ms(line) >= distance)
+        };
+        let lines = admin
+            .backends
+            .host()
+            .health(&route)
+            .map(|health| health.search_stderr(is_wanted))
+            .unwrap_or_default();
+        lines[lines.len().saturating_sub(STDERR_LINES_MAX)..]
+            .iter()
+            .map(|line| plain_text(&line.text))
+            .collect()
+    }
+
+    fn distance_ms(&self, line: &StderrLine) -> u64 {
+        self.period_ms
+            .start()
+            .saturating_sub(line.at_ms)
+            .max(line.at_ms.saturating_sub(*self.period_ms.end()))
+    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! What one node's admin endpoint asks all nodes. Released variants and fields keep their names.
 
-use super::failures::{self, FailureFilter, StderrSearch};
+use super::failures::{FailureFilter, StderrSearch};
 use super::{Admin, status, users};
 use crate::cluster_queries::json::Responder;
 use crate::timers::{NODE_QUERY_TIMEOUT, REMOVAL_TIMEOUT};
@@ -42,9 +42,9 @@ impl Responder for Admin {
             let answer = match serde_json::from_str(query).ok()? {
                 NodeQuery::Status => to_vec(&status::of_node(self).await),
                 NodeQuery::Failures(filter) => to_vec(&filter.find()),
-                NodeQuery::Stderr(searches) => to_vec(&Vec::from_iter(
-                    searches.iter().map(|search| failures::search_stderr(self, search)),
-                )),
+                NodeQuery::Stderr(searches) => {
+                    to_vec(&Vec::from_iter(searches.iter().map(|search| search.find(self, &searches))))
+                }
                 NodeQuery::CallsByMinute(routes) => to_vec(&Vec::from_iter(
                     routes.into_iter().map(|route| self.metrics.tool_calls.recent.by_minute(route)),
                 )),

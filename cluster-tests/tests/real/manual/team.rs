@@ -37,7 +37,7 @@ async fn guide_builds_a_safe_cluster_as_root() {
         let command = step.command.replace("ANNS_KEY", keys[0]);
         if command.contains("ringway node ") {
             shell.start_service(step).await;
-        } else if command.contains("ringway members") {
+        } else if command.contains("ringway status") {
             wait_for("the nodes have joined", TIMEOUT, async || step.check(&shell.run(&command).await)).await;
         } else {
             step.check(&shell.run(&command).await).unwrap();
