@@ -1,5 +1,5 @@
-//! Regenerates the screenshots in docs/operations.md#dashboard: `cargo test --workspace --test real -- --ignored
-//! regenerate_screenshots`.
+//! Regenerates the screenshots of the cluster view in docs/operations.md#dashboard: `cargo test --workspace --test real
+//! -- --ignored regenerate_screenshots`.
 
 use cluster_tests::real::browser::{Browser, Viewport};
 use cluster_tests::real::{Session, places, wait_for};
