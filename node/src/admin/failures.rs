@@ -185,12 +185,19 @@ impl StderrSearch {
                 && distance <= STDERR_SLACK_MS
                 && rivals.iter().all(|other| other.distance_ms(line) >= distance)
         };
-        let lines = admin
+        let mut lines = admin
             .backends
             .host()
             .health(&route)
             .map(|health| health.search_stderr(is_wanted))
             .unwrap_or_default();
+        let rollbacks = ringway_host::rollbacks::of_route(&route.path).into_iter().map(|it| StderrLine {
+            at_ms: it.at.duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_millis() as u64,
+            child: String::new(),
+            text: format!("[ringway: {}]", it.cause),
+            caller: it.caller,
+        });
+        lines.extend(rollbacks.filter(is_wanted));
         lines[lines.len().saturating_sub(STDERR_LINES_MAX)..]
             .iter()
             .map(|line| plain_text(&line.text))

@@ -79,6 +79,10 @@ impl Failure {
         Self::new(reason, format!("The server answered with HTTP status {status}"))
     }
 
+    pub(crate) fn with_reason(self, reason: FailureReason) -> Self {
+        Self { reason, ..self }
+    }
+
     /// Records this failure for the current request.
     #[cold]
     pub(crate) fn record(&self, Attempt { method, tool, took }: Attempt<'_>) {

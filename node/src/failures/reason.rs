@@ -80,6 +80,7 @@ reasons! {
     ServerRefused = "server_refused", Call, "check the route's upstream, and the credentials that the server gets";
     ServerError = "server_error", Call, "check the server's own settings and credentials";
     ToolError = "tool_error", Call, "check the server's own settings and credentials; `ringway call` shows a tool's error";
+    ListSlow = "list_slow", Call, "check whether the server hangs or starts slowly";
     Unanswered = "unanswered", Call, "check whether the server hangs, and set call_timeout on the route";
     InvalidRequest = "invalid_request", Caller, "compare the clients' requests with `ringway tools` and the route's limits";
     NoRoute = "no_route", Caller, "compare the clients' URL with `ringway routes`";

@@ -6,6 +6,7 @@ use super::request::member::needs_claims;
 use super::response::errors;
 use super::state::Front;
 use crate::cluster_queries::ClusterQueries;
+use crate::failures::{Attempt, Failure, FailureReason};
 use crate::newer_version::Feature;
 use arc_swap::ArcSwap;
 use hyper::{Method, Version};
@@ -15,6 +16,7 @@ use ringway_auth::tool_access::{Access, decide_access};
 use ringway_config::{Route, ServedRoutes};
 use ringway_host::colocated_members;
 use ringway_http::headers::HOPS;
+use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use ringway_log::RequestContext;
 use ringway_merge::{
@@ -115,6 +117,16 @@ impl Gateway for MemberGateway {
         let route = &merged.path;
         let labels = MemberLabels { route: route.clone(), member: member.to_owned(), event: event.word() };
         self.front.load().metrics.member_events.get_or_create(&labels).inc();
+        if event == MemberEvent::ListSlow {
+            // The client gets its list, so no request fails.
+            let context = RequestContext::new(None, false)
+                .with_request(self.route(RouteId::from_path(member)).as_ref(), &Headers::new());
+            let failure = Failure::new(
+                FailureReason::ListSlow,
+                format!("A list of {route} lacks this server: {detail}"),
+            );
+            Arc::new(context).enter(|| failure.record(Attempt::default()));
+        }
         if event == MemberEvent::Opened {
             tracing::debug!(route, member, "member opened");
         } else {

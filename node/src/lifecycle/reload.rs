@@ -24,7 +24,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::signal::unix::Signal;
 
-pub(super) const SUBJECT: &str = "configuration";
+pub(crate) const SUBJECT: &str = "configuration";
 /// Length limit in characters of the errors in an event, since broadcast events may have at most 2 KiB. The log has all
 /// errors of a configuration.
 const WHY_LEN_MAX: usize = 500;

@@ -68,7 +68,13 @@ async fn warns_before_a_restart_that_would_fail() {
     let cluster = &office.cluster;
 
     let prepend = |line: &str| cluster.write_config(&format!("{line}\n{}", office.config)).unwrap();
-    let faults: [(&dyn Fn(), &str); 3] = [
+    let taken = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let dns = format!(
+        "dns_name = 'mcp.example'\ndns_servers = ['ns.example']\ndns_listen = '{}'",
+        taken.local_addr().unwrap()
+    );
+    let faults: [(&dyn Fn(), &str); 4] = [
+        (&|| prepend(&dns), "in use"),
         (&|| fs::remove_file(&token).unwrap(), "token"),
         (&|| fs::remove_dir_all(&logs).unwrap(), "audit"),
         (&|| prepend("max_sesions = 5"), "max_sesions"),
@@ -119,6 +125,16 @@ async fn names_servers_that_fail() {
     web.process.kill().await.unwrap();
     assert!(office.open("ann", &cluster.node("a").url("/web")).await.is_err());
     cluster.wait_for_problem("a", "route_down", &web.url).await;
+}
+
+#[tokio::test]
+async fn names_the_limit_that_undoes_a_call() {
+    let route = server("/mcp", &["{state}"]).text("state", "caller").number("max_state_bytes", 1);
+    let office = Office::start(1, "", &[route]).await;
+    let (cluster, url) = (&office.cluster, office.cluster.url("a"));
+    let _ = office.open("bob", &url).await.unwrap().call(&url, 2, "note", json!({})).await;
+    cluster.wait_for_problem("a", "state_unsaved", "max_state_bytes").await;
+    assert!(cluster.run_cli("a", &["failures", "--caller", "bob"]).await.stdout.contains("max_state_bytes"));
 }
 
 #[tokio::test]

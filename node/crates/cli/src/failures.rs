@@ -32,7 +32,7 @@ pub(super) fn run(args: &FailuresArgs) -> Result<(), CliError> {
     };
 
     if list.more {
-        eprintln!("These are the last {}; --limit shows up to 1000.", table::count(args.limit, "failure"));
+        eprintln!("There are earlier failures; --limit shows up to 1000.");
     }
     for failure in list.failures.iter().rev() {
         table::print_line(&format_failure(failure));

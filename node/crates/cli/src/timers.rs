@@ -8,7 +8,7 @@ pub(crate) const FLAG_TIME_MAX: Duration = Duration::from_secs(86_400);
 // The admin API.
 
 /// Request timeout. An admin endpoint waits up to 3 s for other nodes.
-pub(crate) const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const ADMIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// A node responds to an export or import only after it has fetched or stored the state.
 pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
 /// Read timeout. A node sends at least a comment every 15 s.

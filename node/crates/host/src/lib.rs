@@ -25,6 +25,7 @@ mod process;
 mod profile;
 mod records;
 mod remote;
+pub mod rollbacks;
 mod saver;
 #[cfg(test)]
 mod sim;

@@ -4,11 +4,23 @@ use super::problem::{CRITICAL, Kind};
 use crate::failures::FailureReason;
 use ringway_cli::api::{FailureTotal, Problem};
 use ringway_text::join_list;
+use std::collections::BTreeMap;
 
 const NAMED_CALLERS_MAX: usize = 3;
+/// Ordinary failures are a problem from this number in a minute on, if there is also one
+/// for every [`CALLS_PER_FAILURE_MAX`] calls.
+const ORDINARY_FAILURES_MIN: u64 = 5;
+const CALLS_PER_FAILURE_MAX: u64 = 3;
+
+/// The last minute's tool calls, by route.
+pub(super) type CallCounts = BTreeMap<String, u64>;
 
 /// `is_member` tells whether the second route is a member of the first.
-pub(super) fn merge(all: Vec<Problem>, is_member: impl Fn(&str, &str) -> bool) -> Vec<Problem> {
+pub(super) fn merge(
+    all: Vec<Problem>,
+    calls: &CallCounts,
+    is_member: impl Fn(&str, &str) -> bool,
+) -> Vec<Problem> {
     let mut merged = Vec::<Problem>::new();
     for problem in all {
         let Some(same) = merged.iter_mut().find(|other| identity(other) == identity(&problem)) else {
@@ -22,6 +34,7 @@ pub(super) fn merge(all: Vec<Problem>, is_member: impl Fn(&str, &str) -> bool) -
         }
     }
 
+    let merged = Vec::from_iter(merged.iter().filter(|problem| !is_usual(problem, &merged, calls)).cloned());
     let is_echo = |problem: &&Problem| {
         let Some((route, own)) = route_and_reason(problem) else { return false };
         merged
@@ -53,6 +66,19 @@ pub(super) fn describe_failures(problem: &mut Problem) {
     problem.cause = format!("{count} {noun}{whose} failed in the last minute ({reason}): {}", problem.cause);
 }
 
+/// Returns whether these are ordinary failures that are rare, or not the route's commonest.
+fn is_usual(problem: &Problem, all: &[Problem], calls: &CallCounts) -> bool {
+    let count =
+        |it: &Problem| Some(it.failures.as_ref()?.count).filter(|_| it.kind == Kind::ManyErrors.word());
+    let Some(own) = count(problem) else { return false };
+    let of_route = || all.iter().filter(|other| other.subject == problem.subject).filter_map(count);
+    let (total, calls) =
+        (of_route().sum::<u64>(), problem.subject.as_ref().and_then(|route| calls.get(route)));
+    of_route().any(|other| other > own)
+        || total < ORDINARY_FAILURES_MIN
+        || Some(&(total * CALLS_PER_FAILURE_MAX)) < calls
+}
+
 fn identity(problem: &Problem) -> impl PartialEq {
     (
         &problem.kind,
@@ -77,6 +103,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn ordinary_errors_count_by_their_share_in_the_cluster() {
+        let count_problems = |kind, failures: &[(&str, u64)], calls| {
+            let mut all = Problems::default();
+            for &(reason, count) in failures {
+                let problem = all.add(kind, "", "");
+                problem.subject = Some("/mcp".into());
+                problem.failures = Some(FailureTotal { reason: reason.into(), count, callers: Vec::new() });
+            }
+            merge(all.0, &[("/mcp".into(), calls)].into(), |_, _| false).len()
+        };
+        assert_eq!(count_problems(Kind::RequestsFailing, &[("call_timeout", 1)], 10_000), 1);
+        assert_eq!(count_problems(Kind::ManyErrors, &[("tool_error", 3), ("tool_denied", 2)], 11), 1);
+        assert_eq!(count_problems(Kind::ManyErrors, &[("server_refused", 2); 3], 0), 1, "two at each node");
+        assert_eq!(count_problems(Kind::ManyErrors, &[("tool_error", 4)], 4), 0);
+        assert_eq!(count_problems(Kind::ManyErrors, &[("tool_error", 100)], 1_000), 0);
+    }
+
+    #[test]
     fn each_fault_appears_once_with_the_worst_first() {
         let mut all = Problems::default();
         for node in ["b", "a"] {
@@ -90,7 +134,8 @@ mod tests {
                     Some(FailureTotal { reason: reason.into(), count: 2, callers: vec!["ann".into()] });
             }
         }
-        let mut merged = merge(all.0, |merged, member| (merged, member) == ("/all", "/notes"));
+        let mut merged =
+            merge(all.0, &CallCounts::new(), |merged, member| (merged, member) == ("/all", "/notes"));
         merged.iter_mut().for_each(describe_failures);
         assert!(merged.iter().all(|problem| problem.nodes == ["a", "b"]));
         let expected = [

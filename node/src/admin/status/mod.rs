@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 #[serde(default)]
 pub(super) struct NodeStatus {
     problems: Vec<Problem>,
+    calls: merge::CallCounts,
     backup: Option<BackupStatus>,
 }
 
@@ -34,28 +35,34 @@ pub(super) async fn of_node(admin: &Admin) -> NodeStatus {
     storage::check_states(admin, &mut problems);
     let backup =
         admin.offsite.as_ref().map(|offsite| storage::check_backup(offsite, &admin.metrics, &mut problems));
-    NodeStatus { problems: problems.0, backup }
+    let (routes, recent) = (admin.backends.served_routes(), &admin.metrics.tool_calls.recent);
+    let calls =
+        routes.iter().map(|route| (route.path.clone(), recent.last_minute(route.id).count())).collect();
+    NodeStatus { problems: problems.0, calls, backup }
 }
 
 pub(super) async fn of_cluster(admin: &Admin) -> Status {
     let (answers, unreachable) = admin.ask_all::<NodeStatus>(NodeQuery::Status).await;
     let members = membership::members(admin).await;
     let mut all = nodes::of_unreachable(admin, &unreachable).0;
-    let mut backups = Vec::new();
-    for (node, NodeStatus { mut problems, backup }) in answers {
+    let (mut backups, mut all_calls) = (Vec::new(), merge::CallCounts::new());
+    for (node, NodeStatus { mut problems, calls, backup }) in answers {
         problems
             .iter_mut()
             .filter(|problem| problem.nodes.is_empty())
             .for_each(|problem| problem.nodes.push(node.to_string()));
         all.extend(problems);
         backups.extend(backup);
+        for (route, count) in calls {
+            *all_calls.entry(route).or_default() += count;
+        }
     }
 
     let routes = admin.backends.served_routes();
     let is_member = |merged: &str, member: &str| {
         routes.iter().any(|route| route.path == merged && route.members.iter().any(|it| it.route == member))
     };
-    let mut problems = merge::merge(all, is_member);
+    let mut problems = merge::merge(all, &all_calls, is_member);
     callers::replace_hashes(
         admin,
         problems.iter_mut().flat_map(|it| &mut it.failures).flat_map(|it| &mut it.callers).collect(),
@@ -71,7 +78,8 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
 }
 
 pub(super) async fn update_metric(admin: &Admin) {
-    let problems = of_node(admin).await.problems;
+    let NodeStatus { problems, calls, .. } = of_node(admin).await;
+    let problems = merge::merge(problems, &calls, |_, _| false);
     for kind in Kind::ALL {
         let count = problems.iter().filter(|problem| problem.kind == kind.word()).count();
         admin

@@ -33,6 +33,7 @@ kinds! {
     NodeSilent = "node_silent", CRITICAL;
     NodeOverloaded = "node_overloaded", CRITICAL;
     CertificateExpired = "certificate_expired", CRITICAL;
+    NoKeys = "no_keys", CRITICAL;
     IssuerUnknown = "issuer_unknown", CRITICAL;
     BackupUnreadable = "backup_unreadable", CRITICAL;
     DiskDown = "disk_down", CRITICAL;

@@ -1,14 +1,15 @@
 //! Finds out what a restart would meet, by loading the configuration and its files as a starting node does.
 
 use super::problem::{Kind, Problems};
-use crate::lifecycle::reload::ConfigSource;
+use crate::lifecycle::reload::{self, ConfigSource};
 use crate::timers::{OPTIONAL_QUERY_TIMEOUT, STATUS_INTERVAL};
 use anyhow::Context;
 use ringway_auth::NODE_KEY_FILE_CHECKS;
-use ringway_config::{self as config, AuditTarget, Config, FixedSetting, Flags};
+use ringway_config::{self as config, AuditTarget, Config, FixedSetting, Flags, OwnAddress};
+use ringway_os::Fault;
 use ringway_runtime::MutexExt;
 use ringway_state::Store;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use tokio::time::{Instant, timeout};
@@ -18,7 +19,7 @@ pub(crate) struct RestartCheck {
     flags: Flags,
     fixed: Vec<FixedSetting>,
     /// The ports that this node would release.
-    own_ports: [u16; 2],
+    own_ports: Vec<u16>,
     /// When the latest check has ended. Locked during a check, so that a hanging disk holds only one thread.
     checked_at: Arc<tokio::sync::Mutex<Option<Instant>>>,
     found: Mutex<Problems>,
@@ -30,7 +31,7 @@ impl RestartCheck {
             file: source.file.as_ref().and_then(|file| file.paths().next()).map(Into::into),
             flags: source.flags.clone(),
             fixed: config.fixed_settings(),
-            own_ports: [config.listen.port(), config.admin.port()],
+            own_ports: addresses(config).map(|(_, address)| address.port()).collect(),
             checked_at: Arc::default(),
             found: Mutex::default(),
         })
@@ -72,6 +73,8 @@ impl RestartCheck {
                     "correct this before you restart the node",
                 )
             }
+            // A file that a reload refuses, such as an empty one, is no reason to restart.
+            Ok(_) if Fault::current().iter().any(|fault| fault.setting() == reload::SUBJECT) => {}
             Ok(wanted) => {
                 for ((setting, in_use), (_, in_file)) in
                     self.fixed.iter().zip(&wanted).filter(|(old, new)| old != new)
@@ -108,10 +111,15 @@ impl RestartCheck {
             nix::unistd::access(&existing, nix::unistd::AccessFlags::W_OK)
                 .with_context(|| format!("audit {}", path.display()))?;
         }
-        for (setting, address) in [("listen", config.listen), ("admin", config.admin)] {
+        for (setting, address) in addresses(config) {
             let port = if self.own_ports.contains(&address.port()) { 0 } else { address.port() };
-            TcpListener::bind(SocketAddr::new(address.ip(), port))
-                .with_context(|| format!("{setting} {address}"))?;
+            let (tried, name) = (SocketAddr::new(address.ip(), port), || format!("{setting} {address}"));
+            if setting != "peer" {
+                TcpListener::bind(tried).with_context(name)?;
+            }
+            if matches!(setting, "peer" | "dns_listen") {
+                UdpSocket::bind(tried).with_context(name)?;
+            }
         }
         for route in &config.routes {
             if let Some(problem) = route
@@ -124,4 +132,14 @@ impl RestartCheck {
         }
         Ok(())
     }
+}
+
+/// Returns the addresses that a node binds, with their settings.
+fn addresses(config: &Config) -> impl Iterator<Item = (&'static str, SocketAddr)> {
+    let peer = match config.peer {
+        OwnAddress::Literal(address) => address,
+        OwnAddress::Named(_, port) | OwnAddress::Detected(port) => (Ipv4Addr::UNSPECIFIED, port).into(),
+    };
+    let dns = config.dns.as_ref().map(|dns| ("dns_listen", dns.listen));
+    [("listen", config.listen), ("admin", config.admin), ("peer", peer)].into_iter().chain(dns)
 }

@@ -3,20 +3,15 @@
 use super::problem::{Kind, Problems};
 use crate::admin::Admin;
 use crate::failures::{self, FailureCount};
-use proto::id::RouteId;
+use crate::timers::FAILURE_WINDOW;
 use proto::wire::{ReplicaReport, ReplicaState};
 use ringway_cli::api::FailureTotal;
-use ringway_config::redacted;
+use ringway_config::{Route, redacted};
 use ringway_os::Fault;
-
-/// Ordinary failures are a problem from this number in a minute on, if there is also one
-/// for every [`CALLS_PER_FAILURE_MAX`] calls.
-const ORDINARY_FAILURES_MIN: u64 = 5;
-const CALLS_PER_FAILURE_MAX: u64 = 3;
 
 pub(super) fn check(admin: &Admin, problems: &mut Problems) {
     for fault in Fault::current() {
-        let remedy = "correct the file before you restart the node, which applies the change by itself";
+        let remedy = "correct the file, which the node then reloads; don't restart the node before";
         problems.add(Kind::FileRefused, fault.why(), remedy).subject = Some(fault.setting().to_owned());
     }
 
@@ -34,22 +29,41 @@ pub(super) fn check(admin: &Admin, problems: &mut Problems) {
                 format!("the keys of {} can't be fetched, so {effect}: {cause}", redacted(&jwt.issuer));
             problems.add(kind, cause, failures::FailureReason::KeysUnknown.remedy());
         }
+        if let Some(keys) =
+            front.auth().api_keys(route).filter(|keys| keys.snapshot().is_empty() && route.jwt().is_none())
+        {
+            let cause = format!("{} has no keys, so all callers are refused", keys.file().display());
+            problems.add(Kind::NoKeys, cause, "restore the file, or add a key with `ringway api-key`");
+        }
         if !route.is_merged() {
             check_replicas(
                 &Vec::from_iter(replicas.iter().filter(|it| *it.route == route.path)),
-                route.command().is_some(),
+                route,
                 problems,
             );
         }
     }
 
-    let calls = |path: &str| admin.metrics.tool_calls.recent.last_minute(RouteId::from_path(path)).count();
-    check_failures(&failures::last_minute(), calls, problems);
+    check_failures(&failures::last_minute(), problems);
 }
 
-fn check_replicas(replicas: &[&ReplicaReport], is_stdio: bool, problems: &mut Problems) {
-    let is_served = replicas.iter().any(|replica| replica.state == ReplicaState::Up);
-    for ReplicaReport { route, upstream, address, state, last_error, .. } in replicas {
+fn check_replicas(replicas: &[&ReplicaReport], route: &Route, problems: &mut Problems) {
+    let is_stdio = route.command().is_some();
+    // Without a health check, only a request shows that an HTTP server works again, so its error counts like a request's.
+    let is_unchecked =
+        route.upstreams.iter().filter_map(|it| it.server()).any(|it| it.settings.health_check.is_none());
+    let is_up = |replica: &ReplicaReport| {
+        let is_old = replica
+            .last_error
+            .as_ref()
+            .is_some_and(|error| u64::from(error.age_s) >= FAILURE_WINDOW.as_secs());
+        replica.state == ReplicaState::Up
+            || (replica.state == ReplicaState::Failing && is_unchecked && is_old)
+    };
+    let is_served = replicas.iter().any(|replica| is_up(replica));
+    for ReplicaReport { route, upstream, address, state, last_error, .. } in
+        replicas.iter().filter(|it| !is_up(it))
+    {
         let remedy = match state {
             ReplicaState::Up => continue,
             ReplicaState::Retired if is_served => continue,
@@ -72,53 +86,15 @@ fn check_replicas(replicas: &[&ReplicaReport], is_stdio: bool, problems: &mut Pr
     }
 }
 
-fn check_failures(counts: &[FailureCount], calls: impl Fn(&str) -> u64, problems: &mut Problems) {
+/// Also lists the ordinary failures, since only their share in the whole cluster tells whether they are a problem.
+fn check_failures(counts: &[FailureCount], problems: &mut Problems) {
     for FailureCount { route, reason, count, callers, cause } in counts {
         let kind = if reason.blame().is_ordinary() { Kind::ManyErrors } else { Kind::RequestsFailing };
-        if kind == Kind::ManyErrors {
-            let ordinary =
-                || counts.iter().filter(|other| other.route == *route && other.reason.blame().is_ordinary());
-            let total: u64 = ordinary().map(|other| other.count).sum();
-            let is_commonest = ordinary().all(|other| other.count <= *count);
-            if !is_commonest
-                || total < ORDINARY_FAILURES_MIN
-                || total * CALLS_PER_FAILURE_MAX < route.as_deref().map_or(0, &calls)
-            {
-                continue;
-            }
-        }
         let filter = route.as_ref().map(|route| format!(" --route {route}")).unwrap_or_default();
         let problem =
             problems.add(kind, cause, format!("{}; see `ringway failures{filter}`", reason.remedy()));
         problem.subject.clone_from(route);
         let callers = callers.iter().map(ToString::to_string).collect();
         problem.failures = Some(FailureTotal { reason: reason.word().to_owned(), count: *count, callers });
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::failures::FailureReason::{self, CallTimeout, ToolDenied, ToolError};
-
-    fn kinds(failures: &[(FailureReason, u64)], calls: u64) -> Vec<String> {
-        let count = |&(reason, count)| FailureCount {
-            route: Some("/mcp".into()),
-            reason,
-            count,
-            callers: Vec::new(),
-            cause: String::new(),
-        };
-        let mut problems = Problems::default();
-        check_failures(&Vec::from_iter(failures.iter().map(count)), |_| calls, &mut problems);
-        problems.0.into_iter().map(|problem| problem.kind).collect()
-    }
-
-    #[test]
-    fn ordinary_errors_count_only_by_their_share() {
-        assert_eq!(kinds(&[(CallTimeout, 1)], 10_000), ["requests_failing"]);
-        assert_eq!(kinds(&[(ToolError, 3), (ToolDenied, 2)], 11), ["many_errors"]);
-        assert!(kinds(&[(ToolError, 4)], 4).is_empty());
-        assert!(kinds(&[(ToolError, 100)], 1_000).is_empty());
     }
 }

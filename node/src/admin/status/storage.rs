@@ -3,7 +3,7 @@
 use super::problem::{Kind, Problems};
 use crate::admin::Admin;
 use crate::state_names::orphan_check;
-use crate::timers::SAVE_OVERDUE;
+use crate::timers::{FAILURE_WINDOW, SAVE_OVERDUE};
 use ringway_backup::{BackupError, Role};
 use ringway_cli::api::BackupStatus;
 use ringway_metrics::Metrics;
@@ -34,6 +34,13 @@ pub(super) fn check_states(admin: &Admin, problems: &mut Problems) {
     if is_overdue(admin.metrics.state_unsaved.get(), lag_max.unwrap_or_default()) {
         let remedy = "find the state in `ringway state`; check max_state_bytes, and the space in state_dir at all nodes";
         problems.add(Kind::StateUnsaved, "the changes of a state can't be saved", remedy);
+    }
+    for route in routes.iter() {
+        let latest = ringway_host::rollbacks::of_route(&route.path).into_iter().next();
+        if let Some(rollback) = latest.filter(|it| it.at.elapsed().unwrap_or_default() < FAILURE_WINDOW) {
+            let remedy = "raise the limit, or free space; `ringway state` shows the sizes";
+            problems.add(Kind::StateUnsaved, rollback.cause, remedy).subject = Some(rollback.route);
+        }
     }
     for warning in orphan_check(&routes).warnings(&known_labels(states)) {
         problems.add(

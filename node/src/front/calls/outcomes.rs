@@ -97,6 +97,9 @@ impl Outcomes {
     #[inline]
     pub(super) fn failure(&self, call: &TrackedCall, outcome: CallOutcome) -> Option<Failure> {
         Some(match outcome {
+            CallOutcome::Unread if self.summarizer.as_ref().is_some_and(Summarizer::has_invalid_json) => {
+                Failure::new(FailureReason::UpstreamInvalid, "The server's response is not JSON")
+            }
             CallOutcome::Success | CallOutcome::Task | CallOutcome::InputRequired | CallOutcome::Unread => {
                 return None;
             }

@@ -21,8 +21,10 @@ pub(super) fn watch(
     is_answered: bool,
     record: &RequestRecord,
 ) -> Response {
-    // The response to a notification, to a GET or on a plain HTTP route has no outcome to read.
-    if record.is_background || (is_answered && record.rpc_method.is_none()) {
+    // The response to a notification, to a GET or on a plain HTTP route has no outcome but its status.
+    if record.is_background
+        || (is_answered && record.rpc_method.is_none() && !response.status().is_server_error())
+    {
         return response;
     }
     let Some(context) = request_context::current() else { return response };
@@ -40,9 +42,13 @@ pub(super) fn watch(
         len_left: WATCHED_LEN_MAX,
     };
     let is_refused =
-        matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::TOO_MANY_REQUESTS);
+        matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::TOO_MANY_REQUESTS)
+            || (status == StatusCode::NOT_FOUND && record.rpc_method == Some(mcp::Method::Initialize));
     match refusal.or_else(|| (is_answered && is_refused).then(|| Failure::from_status(status))) {
         Some(failure) => watch.record(&failure),
+        None if is_answered && record.rpc_method.is_none() => {
+            watch.record(&Failure::from_status(status).with_reason(FailureReason::ServerError));
+        }
         None if status.is_client_error() => {} // how clients find out a server's revision
         None => match response.body().as_full() {
             Some(body) => watch.read(body),

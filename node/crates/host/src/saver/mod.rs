@@ -389,6 +389,8 @@ impl Saver<'_> {
             let _ = self.checkout.begin_save().await.commit(None, true).await; // no failed call reports this loss
         }
 
+        let cause = format!("a change was undone, because {error}");
+        crate::rollbacks::record(&self.checkout.route, self.control.caller.get().copied(), cause);
         let failure_text = format!(
             "The call failed, because the server's state can't be saved: {error}. The server is back at its last saved state."
         );

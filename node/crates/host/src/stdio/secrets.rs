@@ -48,9 +48,9 @@ impl Secrets {
 
 /// Returns a value and its parts.
 ///
-/// A server may print a token without its `Bearer`, one line of a key, or the password of a URL.
+/// A server may print a token without its `Bearer`, one line of a key, the password of a URL, or doubled backslashes.
 fn value_and_substrings(value: &str) -> impl Iterator<Item = &str> + Clone {
-    value.split(|c: char| c.is_whitespace() || "\"',:;@&=".contains(c)).chain([value])
+    value.split(|c: char| c.is_whitespace() || "\"',:;@&=\\".contains(c)).chain([value])
 }
 
 fn longest_first<'a>(values: impl Iterator<Item = &'a str>) -> Vec<String> {
