@@ -41,7 +41,7 @@ impl ClientSecret {
     }
 
     /// Reads the file again, so that a new secret applies to the next login.
-    pub(super) async fn current(&self) -> String {
+    pub async fn current(&self) -> String {
         if let Ok(bytes) = tokio::fs::read(&self.file).await {
             let _ = self.update(&bytes); // `watch` reports the error once
         }

@@ -4,8 +4,8 @@ use crate::key_set::KeySetError;
 use crate::timers::FETCH_TIME_MAX;
 use bytes::Bytes;
 use hyper::http::uri::InvalidUri;
-use hyper::{Method, Request, StatusCode, Uri, header};
-use ringway_http::body::full;
+use hyper::{Request, StatusCode, Uri, header};
+use ringway_http::body::{BodyStream, full};
 use ringway_http::client;
 pub(crate) use ringway_http::tls::client::Authorities;
 use ringway_http::tls::client::{CaFileError, Connector, TlsError};
@@ -45,25 +45,18 @@ impl IssuerError {
 }
 
 pub(super) async fn fetch(uri: &Uri, authorities: &Authorities) -> Result<Bytes, IssuerError> {
-    match exchange(uri, authorities, None).await? {
+    let request = Request::get(uri).header(header::ACCEPT, "application/jwk-set+json, application/json");
+    match exchange(request.body(full(Bytes::new()))?, authorities).await? {
         (StatusCode::OK, body) => Ok(body),
         (status, _) => Err(IssuerError::Status(status)),
     }
 }
 
-/// POSTs `form` if given, and sends a GET otherwise. Returns the response, whatever the status.
+/// Returns the response, whatever the status.
 pub(super) async fn exchange(
-    uri: &Uri,
+    request: Request<BodyStream>,
     authorities: &Authorities,
-    form: Option<Bytes>,
 ) -> Result<(StatusCode, Bytes), IssuerError> {
-    let mut request = Request::get(uri).header(header::ACCEPT, "application/jwk-set+json, application/json");
-    if form.is_some() {
-        request =
-            request.method(Method::POST).header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
-    }
-    let request = request.body(full(form.unwrap_or_default()))?;
-
     let tls = Connector::new(authorities, None)?;
     Ok(client::fetch(request, Some(&tls), KEYS_LEN_MAX, FETCH_TIME_MAX).await?)
 }

@@ -1,20 +1,18 @@
 //! The steps of a login that the user's browser takes.
 
-use super::browser::LoginCookie;
+use super::browser::{LoginCookie, is_cross_origin};
 use super::error::{IssuerFailure, LoginError};
 use super::forms::{LoginForm, OAuthError, Pairs};
 use super::pages::ConsentPage;
 use super::seal::Sealable;
 use super::tokens::{BoundCode, CodeBinding};
 use super::{LoginProxy, responses};
-use hyper::header::{HeaderName, ORIGIN};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use serde::{Deserialize, Serialize};
 
 /// The time for the consent page, and again for the issuer's pages: enough for a user to find a second factor.
 pub(super) const STEP_TIME_MAX_S: u64 = 15 * 60;
-const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// When a step began, and the client's redirect URI and `state`. This is the whole `state` of a login without consent,
 /// in the format of 0.4.0.
@@ -78,7 +76,7 @@ impl LoginProxy<'_> {
 
     /// Acts on the form of the consent page.
     pub(super) async fn decide(&self, form: &LoginForm, headers: &Headers) -> Result<Response, LoginError> {
-        if self.is_cross_origin(headers) {
+        if is_cross_origin(self.url, headers) {
             return Err(OAuthError::invalid_request("the consent form was sent by another site").into());
         }
         let ConsentRequest { mut login, issuer_params } =
@@ -125,17 +123,6 @@ impl LoginProxy<'_> {
         query.result_params()
     }
 
-    /// Returns whether the browser says that another origin has sent the request. The cookie alone would not stop a
-    /// page at another port of this host.
-    fn is_cross_origin(&self, headers: &Headers) -> bool {
-        if let Some(site) = headers.get(FETCH_SITE) {
-            return site != "same-origin";
-        }
-        headers.get(ORIGIN).is_some_and(|origin| {
-            origin.to_str().ok().and_then(|origin| crate::metadata::strip_parent(self.url, origin)).is_none()
-        })
-    }
-
     fn check_login(&self, login: &BoundLogin, headers: &Headers) -> Result<(), OAuthError> {
         self.check_path(&login.path)?;
         if login.cookie.is_in(headers) {
@@ -154,7 +141,11 @@ impl LoginProxy<'_> {
         self.check_redirect(redirect)
     }
 
-    async fn redirect_to_issuer(&self, mut params: Pairs<'_>, state: String) -> Result<Response, LoginError> {
+    pub(super) async fn redirect_to_issuer(
+        &self,
+        mut params: Pairs<'_>,
+        state: String,
+    ) -> Result<Response, LoginError> {
         params.push(("state", state));
         Ok(responses::redirect(&self.client.endpoints().await?.authorization, params)?)
     }

@@ -50,6 +50,10 @@ impl LoginForm {
         Self(form_urlencoded::parse(encoded).into_owned().collect())
     }
 
+    pub(super) fn from_pairs(pairs: &[(&str, &str)]) -> Self {
+        Self(pairs.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
     /// Returns a parameter's value. An empty value counts as absent, and a repeated parameter is an error.
     pub fn get(&self, name: &str) -> Result<Option<&str>, OAuthError> {
         let mut values = self.0.iter().filter(|(key, _)| key == name).map(|(_, value)| value.as_str());

@@ -1,12 +1,12 @@
 //! An OAuth client that an operator has registered at an issuer, and that Ringway shares among MCP clients that can't
 //! register themselves. Ringway then proxies their logins.
 
-use super::error::{IssuerFailure, LoginError};
+use super::error::LoginError;
 use super::forms::Pairs;
+use super::token_request::{SecretMethod, TokenRequest};
 use crate::client_secret::ClientSecret;
 use crate::fetch::{Authorities, IssuerError, exchange, fetch};
 use crate::timers::ENDPOINTS_TTL;
-use hyper::Uri;
 use ringway_config::{Jwt, RegisteredClient};
 use ringway_http::tls::client::CaFileError;
 use serde::Deserialize;
@@ -15,9 +15,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
-
-/// A shorter value is no real code or token, and may be part of any word.
-const GRANT_LEN_MIN: usize = 8;
 
 /// An issuer's authorization and token endpoints.
 #[derive(Clone, Debug, Deserialize)]
@@ -86,45 +83,21 @@ impl SharedOAuthClient {
     }
 
     /// Sends a token request to the issuer, and returns the fields of a successful response.
-    pub(super) async fn request_token(&self, mut form: Pairs<'_>) -> Result<Map<String, Value>, LoginError> {
+    pub(super) async fn request_token(&self, form: Pairs<'_>) -> Result<Map<String, Value>, LoginError> {
         let endpoint = self.endpoints().await?.token;
-        if let Some(secret) = &self.secret {
-            form.push(("client_secret", secret.current().await));
-        }
-        let body = form_urlencoded::Serializer::new(String::new()).extend_pairs(&form).finish();
-        let at_endpoint = |error| Arc::new(IssuerError::at_url(endpoint.clone(), error));
-        let exchanging =
-            async { exchange(&endpoint.parse::<Uri>()?, &self.authorities()?, Some(body.into())).await };
-        let (status, body) = exchanging.await.map_err(at_endpoint)?;
-
-        let fields: Map<_, _> = serde_json::from_slice(&body).unwrap_or_default();
-        let text = |name| fields.get(name).and_then(Value::as_str).map(|text| redact(text, &form));
-        match text("error") {
-            Some(code) => {
-                Err(IssuerFailure::from_token_error(status, code, text("error_description")).into())
-            }
-            None if status.is_success() && fields.contains_key("access_token") => Ok(fields),
-            None => Err(at_endpoint(IssuerError::NoToken(status)).into()),
-        }
+        let secret = match &self.secret {
+            Some(secret) => Some((SecretMethod::Post, secret.current().await)),
+            None => None,
+        };
+        let request = TokenRequest { endpoint: &endpoint, form, secret };
+        let exchanging = async { exchange(request.to_http()?, &self.authorities()?).await };
+        let (status, body) = exchanging.await.map_err(|error| request.unreachable(error))?;
+        Ok(request.read_response(status, &body)?)
     }
 
     fn authorities(&self) -> Result<Authorities, CaFileError> {
         self.ca.as_deref().map_or_else(|| Ok(Authorities::system_roots()), Authorities::read)
     }
-}
-
-/// Removes the secrets of a token request from the issuer's text, which may quote them.
-fn redact(text: &str, form: &Pairs<'_>) -> String {
-    let mut text = text.to_owned();
-    // The client secret comes first, since a client could choose its own values to overlap the secret.
-    for name in ["client_secret", "refresh_token", "code", "code_verifier"] {
-        let Some((_, secret)) = form.iter().find(|(other, _)| *other == name) else { continue };
-        if name == "client_secret" || secret.len() >= GRANT_LEN_MIN {
-            let encoded: String = form_urlencoded::byte_serialize(secret.as_bytes()).collect();
-            text = text.replace(secret, "***").replace(&encoded, "***");
-        }
-    }
-    text
 }
 
 async fn fetch_endpoints(url: &str, authorities: &Authorities) -> Result<Endpoints, IssuerError> {

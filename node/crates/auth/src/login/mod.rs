@@ -15,23 +15,26 @@
 //! On a route without consent, `authorize` redirects to the issuer at once, and ids and codes are the issuer's own.
 
 mod authorization;
-mod browser;
+pub mod browser;
 mod error;
 pub mod forms;
 mod issuer;
-mod pages;
+mod own;
+pub mod pages;
 pub mod redirects;
 mod registration;
-mod responses;
+pub mod responses;
 mod seal;
 #[cfg(test)]
 mod tests;
+pub mod token_request;
 mod tokens;
 
 pub use error::{IssuerFailure, LoginError};
 pub use issuer::SharedOAuthClient;
-pub use seal::LoginSeal;
+pub use seal::{LoginSeal, Sealable};
 pub(crate) use tokens::IdToken;
+pub use tokens::sha256;
 
 use crate::jwt::TokenVerifier;
 use forms::{GRANTS, LoginForm, Registration};

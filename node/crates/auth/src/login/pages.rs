@@ -51,7 +51,7 @@ pub(super) fn error(status: StatusCode, description: &str) -> Response {
     page(status, "The login has failed", &format!("<p>Cause: {}</p>", escape(description)))
 }
 
-fn page(status: StatusCode, title: &str, content: &str) -> Response {
+pub fn page(status: StatusCode, title: &str, content: &str) -> Response {
     let html = format!(
         r#"<!doctype html>
 <html lang="en">
@@ -77,7 +77,7 @@ fn page(status: StatusCode, title: &str, content: &str) -> Response {
     response
 }
 
-fn escape(text: &str) -> String {
+pub fn escape(text: &str) -> String {
     escape_unprintable(text)
         .replace('&', "&amp;")
         .replace('<', "&lt;")

@@ -7,7 +7,7 @@ use ringway_http::body::full;
 use ringway_http::response::Response;
 use serde_json::Value;
 
-pub(super) fn with_body(status: StatusCode, media_type: &'static str, body: String) -> Response {
+pub fn with_body(status: StatusCode, media_type: &'static str, body: String) -> Response {
     let mut response = Response::new(full(body));
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
@@ -15,12 +15,12 @@ pub(super) fn with_body(status: StatusCode, media_type: &'static str, body: Stri
     response
 }
 
-pub(super) fn json(status: StatusCode, value: &Value) -> Response {
+pub fn json(status: StatusCode, value: &Value) -> Response {
     with_body(status, "application/json", value.to_string())
 }
 
 /// Redirects to `url`, with `pairs` added to its query.
-pub(super) fn redirect(url: &str, pairs: Pairs<'_>) -> Result<Response, OAuthError> {
+pub fn redirect(url: &str, pairs: Pairs<'_>) -> Result<Response, OAuthError> {
     let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
     let (url, fragment) = url.split_at(url.find('#').unwrap_or(url.len()));
     let separator = if url.contains('?') { '&' } else { '?' };

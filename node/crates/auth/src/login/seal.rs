@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// A value that can be sealed. Its JSON form is exchanged between versions.
-pub(crate) trait Sealable: Serialize + DeserializeOwned {
+pub trait Sealable: Serialize + DeserializeOwned {
     /// Takes the place of a caller in the seal, so that a value opens neither as another type nor as a request state.
     const PURPOSE: &[u8; 16];
 }
@@ -20,7 +20,7 @@ pub struct LoginSeal<'a> {
 }
 
 impl LoginSeal<'_> {
-    pub(crate) fn seal<T: Sealable>(self, value: &T) -> String {
+    pub fn seal<T: Sealable>(self, value: &T) -> String {
         let wrapped = WrappedValue {
             home: NodeRef { tag: Tag(0), inc: Incarnation(0) },
             upstream: UpstreamTag(0),
@@ -30,7 +30,7 @@ impl LoginSeal<'_> {
         self.keys.load().wrap(WrapKind::State, self.route, Principal(*T::PURPOSE), &wrapped)
     }
 
-    pub(crate) fn open<T: Sealable>(self, text: &str) -> Option<T> {
+    pub fn open<T: Sealable>(self, text: &str) -> Option<T> {
         let wrapped =
             self.keys.load().open_wrapped(WrapKind::State, self.route, Principal(*T::PURPOSE), text)?;
         serde_json::from_str(&wrapped.value).ok()

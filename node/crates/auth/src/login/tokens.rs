@@ -137,6 +137,6 @@ impl LoginProxy<'_> {
 }
 
 /// The transformation `S256` (RFC 7636, 4.2).
-pub(super) fn sha256(text: &str) -> String {
+pub fn sha256(text: &str) -> String {
     BASE64URL_NOPAD.encode(digest(&SHA256, text.as_bytes()).as_ref())
 }

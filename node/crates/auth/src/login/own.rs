@@ -1,0 +1,79 @@
+//! A login in which Ringway itself is the client, to learn who is using one of its pages. It shares the route's
+//! callback, so the operator registers nothing more at the issuer.
+
+use super::authorization::STEP_TIME_MAX_S;
+use super::browser::{LoginCookie, random_text};
+use super::error::{IssuerFailure, LoginError};
+use super::forms::{LoginForm, OAuthError};
+use super::seal::Sealable;
+use super::{LoginProxy, sha256};
+use crate::caller::{Denied, VerifiedCaller};
+use ringway_http::headers::Headers;
+use ringway_http::response::Response;
+use serde::{Deserialize, Serialize};
+
+/// The login's `state` at the issuer.
+#[derive(Deserialize, Serialize)]
+pub struct OwnLogin {
+    began_s: u64,
+    verifier: String,
+    cookie: LoginCookie,
+}
+
+impl Sealable for OwnLogin {
+    const PURPOSE: &[u8; 16] = b"login: own page ";
+}
+
+impl LoginProxy<'_> {
+    /// Sends the browser to the issuer.
+    pub async fn begin_own_login(&self) -> Result<Response, LoginError> {
+        let login =
+            OwnLogin { began_s: self.now_s, verifier: random_text()?, cookie: LoginCookie::new(self.url)? };
+        let scope = if self.verifier.scopes.advertised.is_empty() { "openid" } else { "" };
+        let request =
+            LoginForm::from_pairs(&[("code_challenge", &sha256(&login.verifier)), ("scope", scope)]);
+        let params = request.authorization_params(&self.registration())?;
+        let response = self.redirect_to_issuer(params, self.seal.seal(&login)).await?;
+        Ok(login.cookie.set(response, STEP_TIME_MAX_S))
+    }
+
+    /// Returns the login that a callback continues, unless the login is a client's.
+    pub fn find_own_login(&self, query: &LoginForm) -> Option<OwnLogin> {
+        self.seal.open(query.get("state").ok()??)
+    }
+
+    /// Redeems the callback's code, and returns the user. The issuer's tokens are dropped.
+    pub async fn finish_own_login(
+        &self,
+        login: &OwnLogin,
+        query: &LoginForm,
+        headers: &Headers,
+    ) -> Result<VerifiedCaller, LoginError> {
+        if !login.cookie.is_in(headers) || self.now_s.saturating_sub(login.began_s) > STEP_TIME_MAX_S {
+            let why =
+                "this login has expired, or began in another browser, or cookies are blocked: start it again";
+            return Err(OAuthError::invalid_request(why).into());
+        }
+        if let Some(code) = query.get("error")? {
+            let description = query.get("error_description")?.unwrap_or(code).to_owned();
+            return Err(IssuerFailure::LoginRefused { code: code.to_owned(), description }.into());
+        }
+
+        let code = query.require("code")?;
+        let form = LoginForm::from_pairs(&[
+            ("grant_type", "authorization_code"),
+            ("code", code),
+            ("code_verifier", &login.verifier),
+        ]);
+        let tokens = self.client.request_token(form.token_params(&self.registration())?).await?;
+        let field = if self.client.settings.uses_id_token { "id_token" } else { "access_token" };
+        let token = tokens.get(field).and_then(|token| token.as_str()).ok_or(IssuerFailure::NoIdToken)?;
+        let why = match self.verifier.identify(token).await {
+            Ok(caller) => return Ok(caller),
+            Err(Denied::BadCredentials(why)) => why,
+            Err(Denied::InsufficientScope) => "The token lacks a scope that the route requires",
+            Err(Denied::KeysUnavailable) => "The issuer's keys are unavailable",
+        };
+        Err(IssuerFailure::InvalidToken(why).into())
+    }
+}
