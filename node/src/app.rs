@@ -52,7 +52,7 @@ impl Node {
         let store = open_store(&config)?;
         let has_secret = config.secrets.iter().any(|secret| *secret != proto::id::DEVELOPMENT_SECRET);
         let may_lack_state =
-            has_secret && store.is_new() && config.routes.iter().any(|route| route.keeps_state());
+            has_secret && store.is_new() && config.routes.iter().any(|route| route.needs_state_dir());
         if config.secrets.is_empty() {
             // Use the store's own secret. The development secret is public, so anyone could forge session ids with it.
             config.secrets.push(store.fallback_secret()?);
@@ -172,7 +172,7 @@ fn open_store(config: &Config) -> anyhow::Result<Store> {
         tracing::warn!("{warning}");
     }
     let root = &config.state_folders.parent;
-    let is_needed = config.routes.iter().any(|route| route.keeps_state());
+    let is_needed = config.routes.iter().any(|route| route.needs_state_dir());
     let store = match Store::open(root, config.cluster.as_str(), &config.name) {
         Err(error) if !is_needed => {
             tracing::warn!(%error, "can't use state_dir; continuing without it, since no route is configured to save state");

@@ -3,7 +3,7 @@
 use super::query::QueryError;
 use super::respond::{denied_response, error_response, ok_response, text_response};
 use super::routes::Resource;
-use super::{Admin, backup, drain, events, forget, health, history, lookup, membership, page};
+use super::{Admin, accounts, backup, drain, events, forget, health, history, lookup, membership, page};
 use super::{
     callers, failures, retired, servers, service, sessions, state, status, stderr, traffic, upstreams, users,
 };
@@ -53,6 +53,7 @@ impl Admin {
             }
             Resource::Status => ok_response(&json!(boxed(status::of_cluster(self)).await)),
             Resource::Failures => ok_response(&boxed(failures::list_failures(self, query)).await?),
+            Resource::Accounts => ok_response(&boxed(accounts::handle(self, method, query)).await?),
             Resource::Users => ok_response(&boxed(users::list_users(self)).await),
             Resource::User => boxed(users::handle(self, method, rest)).await,
             Resource::Members => ok_response(&json!(membership::members(self).await)),

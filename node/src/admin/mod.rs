@@ -1,6 +1,7 @@
 //! The admin endpoint: JSON over HTTP for operators, on its own address (docs/operations.md). [`routes`] lists the
 //! resources, [`guard`] controls access, and the other modules each serve one resource.
 
+mod accounts;
 mod backup;
 mod callers;
 mod dispatch;

@@ -23,6 +23,7 @@ pub(super) enum NodeQuery {
     Belongings(Principal),
     StopServers(Principal),
     DeleteHomes(Principal),
+    AccountChanged(ringway_accounts::AccountKey),
 }
 
 impl Admin {
@@ -51,8 +52,9 @@ impl Responder for Admin {
                 NodeQuery::CallersNamed(name) => to_vec(&users::local::callers_named(self, &name)),
                 NodeQuery::Belongings(caller) => to_vec(&users::local::belongings(self, caller).await?),
                 NodeQuery::StopServers(caller) => {
-                    to_vec(&self.backends.host().children.dismiss(caller).await)
+                    to_vec(&self.backends.host().children.dismiss(caller, None).await)
                 }
+                NodeQuery::AccountChanged(key) => to_vec(&super::accounts::follow_change(self, &key).await?),
                 NodeQuery::DeleteHomes(caller) => to_vec(&users::local::delete_homes(self, caller).await),
             };
             answer.ok()

@@ -12,6 +12,8 @@ pub(crate) enum QueryError {
     InvalidValue { key: &'static str, expected: &'static str },
     #[error("limit must be a number from 1 to {PAGE_LEN_MAX}")]
     InvalidLimit,
+    #[error("name a caller or a route")]
+    NoFilter,
     #[error("unknown key {key:?}; known are {known}")]
     UnknownKey { key: String, known: &'static str },
 }

@@ -12,6 +12,7 @@ pub(super) enum Resource {
     Readyz,
     Status,
     Failures,
+    Accounts,
     Users,
     /// One user; the name follows the path.
     User,
@@ -74,6 +75,7 @@ static RESOURCES: [(Resource, &str, &[Method]); 28] = [
     (Resource::StateMove, "/v1/state-move", &[Method::GET, Method::POST]),
     (Resource::Status, "/v1/status", &[Method::GET]),
     (Resource::Failures, "/v1/failures", &[Method::GET]),
+    (Resource::Accounts, "/v1/accounts", &[Method::GET, Method::DELETE]),
     (Resource::Users, "/v1/users", &[Method::GET]),
     (Resource::User, "/v1/users/", &[Method::GET, Method::DELETE]),
     (Resource::Metrics, "/metrics", &[Method::GET]),

@@ -42,6 +42,7 @@ impl ClientService {
 
         let background_tasks = TaskTracker::new();
         let parts = FrontParts {
+            accounts: self.backends.accounts().clone(),
             router: components.router.clone(),
             cluster: cluster.clone(),
             routes: components.routes.clone(),

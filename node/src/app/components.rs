@@ -119,7 +119,8 @@ impl Components {
         let network = StateNetwork { cluster: cluster.clone(), peers: peers.clone(), zone: me.zone.clone() };
         let limits = StateLimits::from(&config.state_folders);
         let states = States::new(store, limits, Arc::new(network), metrics).context("state_dir")?;
-        let backends = Backends::new(metrics, traces.clone(), states);
+        let backends = Backends::new(metrics, traces.clone(), states, cluster.seal.clone());
+        ringway_upstream::account::install(backends.accounts().clone());
         backends.configure(&routes);
         let start = |(settings, repository)| {
             offsite::start(settings, repository, cluster.clone(), backends.states(), metrics)
@@ -193,6 +194,8 @@ impl Components {
             "the state maintenance task stopped",
             Maintenance::run(backends.states().clone()),
         );
+        tasks
+            .spawn_essential("the sealing of accounts stopped", backends.accounts().clone().follow_secrets());
         tasks.spawn(warn_of_orphans(backends.clone()));
         tasks.spawn(sweep_sessions(sessions.clone()));
         tasks.spawn(upstream_watch::watch(backends.clone(), events.clone(), metrics.clone()));

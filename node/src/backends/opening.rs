@@ -12,6 +12,7 @@ use super::results::await_first_data;
 use super::routes::Backends;
 use super::translation::{InitializeOutcome, Translation};
 use super::upstream_session::{UpstreamSession, response_cookies};
+use super::upstreams::accounts::mark_session;
 use crate::routed_request::{Directive, RoutedRequest};
 use crate::timers::{HEDGE_DELAY, OPEN_TIMEOUT, OPTIONAL_TRANSLATION_TIMEOUT, SLOW_OPEN_TIME};
 use bytes::Bytes;
@@ -19,9 +20,10 @@ use hyper::{Method, StatusCode, header};
 use proto::id::Principal;
 use proto::protocol::OnLoss;
 use proto::wire::{Reason, Refusal, StateRef};
+use ringway_accounts::Epoch;
 use ringway_config::Route;
 use ringway_http::headers::FieldValue;
-use ringway_http::headers::{CALLER_VALUES, Headers, SESSION_ID, name};
+use ringway_http::headers::{ACCOUNT, CALLER_VALUES, Headers, SESSION_ID, name};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_log::request_context::with_current;
@@ -245,6 +247,7 @@ impl Backends {
             () = overdue => Err(Refusal::not_run(Reason::UpstreamUnreachable)),
         };
         match &opened {
+            Ok(opened) if opened.response.headers().contains_key(ACCOUNT) => {} // not the server's response
             Ok(_) => replica.record_open(),
             // This node is overloaded, which is not the replica's fault.
             Err(Refusal::Undelivered { reason: Reason::Overloaded, .. }) => {}
@@ -268,9 +271,23 @@ impl Backends {
         handshake: Arc<InitializeRequest>,
         opening: OpeningGuard,
     ) -> Result<OpenResponse, Refusal> {
-        let InitializeResponse { response, first_data, cleanup } =
-            self.negotiate(&handshake, &opening.0).await?;
-        if faults::is_endpoint(&handshake.route, &handshake.target) {
+        // Read first, so that a change during the handshake leaves the session outdated.
+        let epoch = match handshake.route.account() {
+            Some(scope) => {
+                Some(self.accounts().epoch(scope, handshake.caller).await.unwrap_or(Epoch::UNCONNECTED))
+            }
+            None => None,
+        };
+        let InitializeResponse { mut response, first_data, mut cleanup } = match epoch {
+            Some(Epoch::UNCONNECTED) => Box::pin(self.send_initialize(&handshake, &opening.0, false)).await?,
+            Some(_) | None => self.negotiate(&handshake, &opening.0).await?,
+        };
+        if let Some(epoch) = epoch {
+            mark_session(&mut response, &first_data, epoch, handshake.start != StartReason::Request);
+        }
+        if response.headers().contains_key(ACCOUNT) {
+            cleanup.session = None;
+        } else if faults::is_endpoint(&handshake.route, &handshake.target) {
             faults::record_initialize(&opening.0, &handshake.body, &response, &first_data);
         }
         Ok(OpenResponse { response, opening, cleanup })

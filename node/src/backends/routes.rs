@@ -8,8 +8,9 @@ use super::upstreams::Upstreams;
 use crate::timers::OPEN_WORK_POLL;
 use arc_swap::ArcSwap;
 use hyper::header::HeaderValue;
-use proto::id::{RouteId, UpstreamPlace};
+use proto::id::{RouteId, SealKeys, UpstreamPlace};
 use proto::wire::Record;
+use ringway_accounts::Accounts;
 use ringway_config::{Route, ServedRoutes};
 use ringway_host::Host;
 use ringway_host::stdio::probe::Probes;
@@ -47,16 +48,25 @@ struct Routes {
 }
 
 impl Backends {
-    pub(crate) fn new(metrics: &Arc<Metrics>, traces: Traces, states: Arc<States>) -> Arc<Self> {
+    pub(crate) fn new(
+        metrics: &Arc<Metrics>,
+        traces: Traces,
+        states: Arc<States>,
+        keys: Arc<ArcSwap<SealKeys>>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             metrics: metrics.clone(),
             traces,
-            upstreams: Upstreams::new(states),
+            upstreams: Upstreams::new(states.clone(), Accounts::new(states, keys)),
             delete_permits: Semaphore::new(CONCURRENT_DELETES_MAX),
             sidecar_work: Arc::default(),
             routes: ArcSwap::default(),
             configured: Notify::new(),
         })
+    }
+
+    pub(crate) fn accounts(&self) -> &Arc<Accounts> {
+        &self.upstreams.accounts
     }
 
     /// Applies a configuration. Must precede the first request to one of its routes.

@@ -6,6 +6,7 @@ use super::upstreams::BridgedSessionGuard;
 use hyper::header::HeaderValue;
 use proto::id::{UpstreamBirth, UpstreamPlace};
 use proto::wire::{Record, StateRef};
+use ringway_accounts::session_id::MarkedId;
 use ringway_bridge::is_translated;
 use ringway_http::cookies::Cookies;
 use ringway_http::headers::{Headers, SESSION_ID, name};
@@ -45,6 +46,11 @@ impl UpstreamSession {
         &self.count_guard.replica
     }
 
+    /// Returns the parts of the id on a route with `account`.
+    pub(crate) fn mark(&self) -> Option<MarkedId<'_>> {
+        MarkedId::parse(self.session.as_bytes())
+    }
+
     /// Returns whether this node's bridge holds the session, rather than an HTTP server.
     pub(crate) fn is_bridged(&self) -> bool {
         self.replica().upstream.is_bridged() || is_translated(self.session.as_bytes())
@@ -54,7 +60,10 @@ impl UpstreamSession {
     /// the replica.
     #[inline]
     pub(crate) fn record_response(&self) {
-        if !self.replica().is_reachable() && !is_translated(self.session.as_bytes()) {
+        if !self.replica().is_reachable()
+            && !is_translated(self.session.as_bytes())
+            && !self.mark().is_some_and(MarkedId::is_stand_in)
+        {
             self.replica().record_response();
         }
     }

@@ -65,6 +65,7 @@ reasons! {
     CallerUnknown = "caller_unknown", Gateway, "have the issuer send the claims that the route's headers or env refer to";
     KeysUnknown = "keys_unknown", Gateway, "check the route's jwks, and that the nodes reach the issuer";
     LoginFailed = "login_failed", Gateway, "compare the route's login settings with the application at the issuer";
+    ConnectFailed = "connect_failed", Gateway, "check the route's account, and that the nodes reach the vendor";
     Loop = "loop", Gateway, "set the route's upstream to the server instead of a node";
     NotServed = "not_served", Server, CHECK_SERVER;
     SessionLost = "session_lost", Server, "set on_loss = \"reinitialize\" on the route, so that sessions outlive their servers";
@@ -87,6 +88,7 @@ reasons! {
     Unauthorized = "unauthorized", Caller, "compare the clients' credentials with the route's auth";
     Forbidden = "forbidden", Caller, "if these callers should have access, change the setting that refuses them";
     LoginRefused = "login_refused", Caller, "check the users' access to the application at the issuer";
+    NotConnected = "not_connected", Caller, "the user connects the account on the page ROUTE/accounts";
     ToolDenied = "tool_denied", Caller, "if these callers should have the tool, change the route's tools";
     RateLimited = "rate_limited", Caller, "raise calls_per_minute in the route's tools, or slow the client down";
     SessionNotFound = "session_not_found", Caller, "clients must open a new session; a longer idle_timeout keeps idle sessions";
@@ -98,8 +100,8 @@ impl FailureReason {
         self == of_member
             || matches!(
                 (self, of_member),
-                (Self::ToolError, Self::RateLimited)
-                    | (Self::InvalidRequest, Self::ToolDenied)
+                (Self::ToolError, Self::RateLimited | Self::NotConnected)
+                    | (Self::InvalidRequest, Self::ToolDenied | Self::NotConnected)
                     | (Self::ServerRefused, Self::Unauthorized | Self::Forbidden | Self::InvalidRequest)
             )
     }

@@ -6,13 +6,14 @@ mod outcomes;
 
 pub(super) use audit::RequestAudit;
 
-use crate::failures::{Attempt, Failure};
+use crate::failures::{Attempt, Failure, FailureReason};
 use crate::front::state::OpenStreamGuard;
 use bytes::Bytes;
 use hyper::StatusCode;
 use outcomes::Outcomes;
 use ringway_config::Route;
 use ringway_http::body::{BodyError, BodyStream, Stage, StageEffect};
+use ringway_http::headers::ACCOUNT;
 use ringway_http::response::Response;
 use ringway_log::{RequestContext, request_context};
 use ringway_mcp::{self as mcp, CallKind, MessageSummary, ParsedCalls};
@@ -95,6 +96,14 @@ impl CallTracker {
     pub(super) fn read_response(&mut self, response: &Response, refusal: Option<Failure>, took: Duration) {
         if let Some(refusal) = refusal {
             self.explain(refusal);
+        }
+        if self.route.account().is_some()
+            && response.headers().get(ACCOUNT).is_some_and(|it| it == "unconnected")
+        {
+            self.explain(Failure::new(
+                FailureReason::NotConnected,
+                "The user's account is not connected, or the server refuses its token",
+            ));
         }
         self.outcomes.read_head(response.status(), response.headers());
         self.is_event_stream = mcp::is_event_stream(response.headers());

@@ -1,6 +1,9 @@
 //! Serves the endpoints of the [login proxy](ringway_auth::login).
 
+use super::accounts::sign_in;
 use super::request::body::read_body;
+use super::request::rejection::Rejection;
+use super::request::request_origin;
 use super::response::errors;
 use super::state::Front;
 use crate::cluster::seconds_since_epoch;
@@ -10,10 +13,11 @@ use bytes::Bytes;
 use hyper::{Method, header};
 use proto::id::RouteId;
 use ringway_auth::jwt::TokenVerifier;
-use ringway_auth::login::forms::OAuthError;
+use ringway_auth::login::forms::{LoginForm, OAuthError};
 use ringway_auth::login::{IssuerFailure, LoginError, LoginProxy, LoginStep, SharedOAuthClient};
-use ringway_auth::metadata;
+use ringway_auth::metadata::{self, RequestOrigin};
 use ringway_config::Route;
+use ringway_http::body::full;
 use ringway_http::budget::BudgetPriority;
 use ringway_http::request::Request;
 use ringway_http::response::Response;
@@ -23,6 +27,7 @@ use std::sync::Arc;
 const BODY_LEN_MAX: usize = 64 * 1024;
 
 /// One step of a login on a route.
+#[derive(Clone, Copy)]
 pub(super) struct LoginRequest<'a> {
     pub(super) step: LoginStep,
     route: &'a Arc<Route>,
@@ -55,15 +60,13 @@ impl Front {
 
     pub(super) async fn handle_login(
         &self,
-        LoginRequest { step, route, verifier, client }: LoginRequest<'_>,
-        request: Request,
+        login: LoginRequest<'_>,
+        mut request: Request,
         guard: &RequestGuard,
     ) -> (Response, &'static str) {
-        let url =
-            &metadata::resource_id(verifier, &route.path, super::request::request_origin(&request, guard));
-        let Request { method, uri, headers, body, .. } = request;
+        let (LoginRequest { step, route, .. }, Request { method, headers, .. }) = (login, &request);
         if method == Method::OPTIONS
-            && let Some(preflight) = super::request::origin::preflight(&headers, "GET, POST")
+            && let Some(preflight) = super::request::origin::preflight(headers, "GET, POST")
         {
             return (preflight, "preflight");
         }
@@ -74,26 +77,22 @@ impl Front {
             return (LoginError::from(error).to_response(is_for_browser), "bad_request");
         }
 
-        let input = if method == Method::GET {
-            Bytes::from(uri.query().unwrap_or_default().to_owned())
-        } else {
-            let time_max = || guard.limits().body_time_max;
-            match read_body(&headers, body, BODY_LEN_MAX, time_max, BudgetPriority::Request).await {
-                Ok(body) => body,
-                Err(rejection) => return (errors::rejection(rejection), "bad_request"),
-            }
+        let input = match read_input(&mut request, guard).await {
+            Ok(input) => input,
+            Err(rejection) => return (errors::rejection(rejection), "bad_request"),
         };
-        let proxy = LoginProxy {
-            verifier,
-            client,
-            seal: self.auth.login_seal(route),
-            url,
-            asks_consent: route.asks_consent,
-            rule_scopes: &self.rule_scopes(route),
-            now_s: seconds_since_epoch().into(),
-            report: &|failure| self.report_login_failure(route, failure),
-        };
-        let error = match proxy.serve(step, &headers, &input).await {
+        let (called, headers) = (request_origin(&request, guard), &request.headers);
+        let (url, scopes) =
+            (metadata::resource_id(login.verifier, &route.path, called), self.rule_scopes(route));
+        let report = |failure: &IssuerFailure| self.report_login_failure(route, failure);
+        let proxy = self.login_proxy(&login, &url, &scopes, &report);
+        let query = LoginForm::parse(if step == LoginStep::Callback { &input } else { &[] });
+        if let Some(own) = proxy.find_own_login(&query) {
+            let signed_in = proxy.finish_own_login(&own, &query, headers).await;
+            let response = signed_in.map(|caller| sign_in(&self.accounts_page(route, called), &caller, None));
+            return (self.show_own_step(route, response), "answered");
+        }
+        let error = match proxy.serve(step, headers, &input).await {
             Ok(response) => return (response, "answered"),
             Err(error) => error,
         };
@@ -107,6 +106,50 @@ impl Front {
             LoginError::Issuer(_) => "answered",
         };
         (response, outcome)
+    }
+
+    /// Begins the login for the route's page of accounts, if the route has a login proxy.
+    pub(super) async fn begin_own_login(
+        &self,
+        route: &Arc<Route>,
+        called: RequestOrigin<'_>,
+    ) -> Option<Response> {
+        let verifier = self.auth.token_verifier(route)?;
+        let login = LoginRequest {
+            step: LoginStep::Authorize,
+            route,
+            verifier,
+            client: verifier.shared_client.as_ref()?,
+        };
+        let url = metadata::resource_id(verifier, &route.path, called);
+        Some(self.show_own_step(route, self.login_proxy(&login, &url, &[], &|_| {}).begin_own_login().await))
+    }
+
+    fn show_own_step(&self, route: &Arc<Route>, result: Result<Response, LoginError>) -> Response {
+        if let Err(LoginError::Issuer(failure)) = &result {
+            self.report_login_failure(route, failure);
+        }
+        result.unwrap_or_else(|error| error.to_response(true))
+    }
+
+    fn login_proxy<'a>(
+        &'a self,
+        login: &LoginRequest<'a>,
+        url: &'a str,
+        rule_scopes: &'a [String],
+        report: &'a (dyn Fn(&IssuerFailure) + Sync),
+    ) -> LoginProxy<'a> {
+        let LoginRequest { route, verifier, client, .. } = *login;
+        LoginProxy {
+            verifier,
+            client,
+            seal: self.auth.login_seal(route),
+            url,
+            asks_consent: route.asks_consent,
+            rule_scopes,
+            now_s: seconds_since_epoch().into(),
+            report,
+        }
     }
 
     /// Returns the scopes for which the route or one of its members can challenge a client.
@@ -128,4 +171,13 @@ impl Front {
         let labels = ErrorLabels { route: route.path.clone(), reason: failure.reason() };
         self.metrics.login_errors.get_or_create(&labels).inc();
     }
+}
+
+/// Returns the body of a POST, and otherwise the query.
+pub(super) async fn read_input(request: &mut Request, guard: &RequestGuard) -> Result<Bytes, Rejection> {
+    if request.method != Method::POST {
+        return Ok(request.uri.query().unwrap_or_default().to_owned().into());
+    }
+    let (body, time_max) = (std::mem::replace(&mut request.body, full("")), || guard.limits().body_time_max);
+    read_body(&request.headers, body, BODY_LEN_MAX, time_max, BudgetPriority::Request).await
 }

@@ -10,10 +10,11 @@ use crate::failures::{Attempt, Failure, FailureReason};
 use crate::newer_version::Feature;
 use arc_swap::ArcSwap;
 use hyper::{Method, Version};
-use proto::id::RouteId;
+use proto::id::{Principal, RouteId};
 use proto::wire::{MemberSession, Phase};
+use ringway_accounts::Epoch;
 use ringway_auth::tool_access::{Access, decide_access};
-use ringway_config::{Route, ServedRoutes};
+use ringway_config::{AccountScope, Route, ServedRoutes};
 use ringway_host::colocated_members;
 use ringway_http::headers::HOPS;
 use ringway_http::headers::Headers;
@@ -103,6 +104,21 @@ impl Gateway for MemberGateway {
         let queries = self.queries.clone();
         // If this fails, the session is left to its idle timeout.
         Some(Box::pin(async move { _ = queries.end_session(id.nonce, &id.birth).await }))
+    }
+
+    fn account_epoch(
+        &self,
+        scope: Arc<AccountScope>,
+        caller: Principal,
+        seen: Option<u64>,
+    ) -> BoxFuture<Option<u64>> {
+        let accounts = self.queries.backends.accounts().clone();
+        Box::pin(async move {
+            match seen {
+                Some(seen) => Some(accounts.changed(scope, caller, Epoch(seen)).await.0),
+                None => Some(accounts.epoch(&scope, caller).await.ok()?.0),
+            }
+        })
     }
 
     fn list_cache(&self) -> &ListCache {

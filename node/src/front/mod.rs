@@ -2,6 +2,7 @@
 //! shields clients from failures behind the node, [`connection`] limits and serves connections, and [`http_sse`] serves
 //! HTTP+SSE (2024-11-05) clients.
 
+mod accounts;
 mod calls;
 mod connection;
 mod http_sse;
@@ -79,7 +80,10 @@ impl Front {
         let trace = tracing::enabled!(tracing::Level::DEBUG).then(|| trace_id(&request.headers));
         let document = self.serve_metadata(&request, &guard);
         let login = self.match_login(&request);
+        let page =
+            route.is_none_or(|route| !route.speaks_mcp()).then(|| self.match_accounts(&request)).flatten();
         let checks_origin = match &login {
+            _ if page.is_some() => false, // as for the consent form
             // The consent form accepts only its own origin, whatever `allowed_origins` says.
             Some(login) => login.step != LoginStep::Consent,
             // A plain HTTP service applies its own origin policy, unless `auth` keeps preflights from reaching it.
@@ -100,20 +104,21 @@ impl Front {
             span,
             trace,
             rpc_method: None,
-            is_background: false,
+            is_background: page.is_some(),
             calls: None,
         };
 
         let reject = |rejection| (response::errors::rejection(rejection), "bad_request");
-        let (response, outcome) = match (route, document, login) {
+        let (response, outcome) = match (route, document, login, page) {
             _ if !self.hosts.allows_request(&request, from, guard.is_tls()) => {
                 tracing::info!("request rejected: Host is not in allowed_hosts");
                 reject(Rejection::ForeignHost)
             }
             _ if is_foreign => reject(Rejection::ForeignOrigin),
-            (_, Some(document), _) => document,
-            (_, _, Some(login)) => out_of_line(|| self.handle_login(login, request, &guard)).await,
-            (None, None, None) => {
+            (_, Some(document), ..) => document,
+            (.., Some(page)) => out_of_line(|| self.handle_accounts(page, request, &guard)).await,
+            (_, _, Some(login), _) => out_of_line(|| self.handle_login(login, request, &guard)).await,
+            (None, None, None, None) => {
                 let path = escape_for_log(request.uri.path());
                 // Only the log lists the paths: a path may be all that protects a route.
                 let routes =
@@ -130,7 +135,7 @@ impl Front {
                     .insert(Failure::new(FailureReason::NoRoute, format!("No route has the path {path}")));
                 (response, outcome)
             }
-            (Some(route), None, None) => {
+            (Some(route), None, None, None) => {
                 match self.read_request(route, from, request, &guard, &mut record).await {
                     Err(refused) => {
                         let outcome = self.record_rejection(&refused);

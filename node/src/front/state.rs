@@ -9,6 +9,7 @@ use crate::front::request::host::AllowedHosts;
 use crate::router::Router;
 use crate::stream_credential::LatestAuth;
 use arc_swap::ArcSwap;
+use ringway_accounts::Accounts;
 use ringway_config::{Config, ServedRoutes};
 use ringway_http::via::Via;
 use ringway_log::AuditTrail;
@@ -25,6 +26,7 @@ use tokio_util::task::TaskTracker;
 pub(crate) struct Front {
     pub(super) queue: Arc<RequestQueue>,
     pub(super) router: Arc<Router>,
+    pub(super) accounts: Arc<Accounts>,
     pub(super) cluster: Arc<Cluster>,
     pub(super) via: Arc<Via>,
     pub(super) routes: Arc<ServedRoutes>,
@@ -50,6 +52,7 @@ pub(crate) struct Front {
 /// The components that a [`Front`] is built from.
 pub(crate) struct FrontParts {
     pub(crate) router: Arc<Router>,
+    pub(crate) accounts: Arc<Accounts>,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) routes: Arc<ServedRoutes>,
     pub(crate) auth: Arc<Authenticator>,
@@ -72,6 +75,7 @@ impl Front {
             hosts: AllowedHosts::new(listen, config.allowed_hosts.clone()),
             allowed_origins: config.allowed_origins.clone(),
             router: parts.router,
+            accounts: parts.accounts,
             cluster: parts.cluster,
             routes: parts.routes,
             auth: parts.auth,
@@ -88,6 +92,10 @@ impl Front {
 
     pub(crate) fn routes(&self) -> &Arc<ServedRoutes> {
         &self.routes
+    }
+
+    pub(crate) fn audit(&self) -> Option<&AuditTrail> {
+        self.audit.as_ref()
     }
 
     pub(crate) fn auth(&self) -> &Arc<Authenticator> {

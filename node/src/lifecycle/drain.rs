@@ -121,6 +121,7 @@ impl Drain {
             tokio::time::sleep_until(began + DRAIN_NOTICE_TIME).await;
         }
 
+        self.backends.accounts().finish_writes().await;
         let states = self.backends.states();
         let _ = tokio::time::timeout(schedule.step, handover::finish(states)).await;
         if !is_alone

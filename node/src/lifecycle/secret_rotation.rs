@@ -28,6 +28,7 @@ pub(crate) struct SecretRotation {
     pub(crate) file: Option<PathBuf>,
     /// The secrets in use.
     pub(crate) secrets: Vec<ClusterSecret>,
+    pub(crate) accounts: Arc<ringway_accounts::Accounts>,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) endpoint: Arc<PeerEndpoint>,
     pub(crate) metrics: Arc<Metrics>,
@@ -86,6 +87,7 @@ impl SecretRotation {
             .set_secrets(&secrets)
             .map_err(|error| format!("the new secrets can't be used; keeping the previous ones: {error}"))?;
         self.cluster.set_seal_keys(SealKeys::new(&secrets, self.endpoint.cluster().as_str()));
+        self.accounts.secrets_changed();
         self.secrets = secrets;
         self.publish("secrets of this cluster reloaded");
         Ok(true)

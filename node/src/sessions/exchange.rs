@@ -57,6 +57,10 @@ impl Exchange {
             return Err(MOVED); // the session is about to move
         }
 
+        if let Some(scope) = request.route.account().filter(|_| request.method != Method::DELETE) {
+            super::accounts::follow(&self.deps, scope, request, id.nonce).await;
+        }
+
         let mut call = CallRetry::new(LinkRules::ALL);
         let mut is_inherited = false;
         let is_stream = request.method == Method::GET && request.kind != RequestKind::Resumes;

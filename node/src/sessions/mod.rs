@@ -16,6 +16,7 @@
 //! | [`listing`] | lists sessions for operators |
 //! | [`route_use`] | finds the routes without sessions |
 
+mod accounts;
 mod admission;
 mod create;
 mod deps;

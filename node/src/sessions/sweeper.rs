@@ -22,6 +22,7 @@ pub(crate) struct Sweeper {
 impl Sweeper {
     pub(crate) async fn sweep(&self) {
         self.detach_from_retired().await;
+        self.follow_accounts().await;
         self.put_to_sleep().await;
         self.expire_idle().await;
     }
@@ -68,12 +69,18 @@ impl Sweeper {
         table.detach(should_detach).await;
     }
 
+    pub(crate) async fn follow_accounts(&self) {
+        super::accounts::follow_all(&self.deps).await;
+    }
+
     /// Stops the servers of idle sessions on routes with `sleep_after`.
     async fn put_to_sleep(&self) {
         if self.deps.backends.served_routes().iter().all(|route| route.sleep_after().is_none()) {
             return;
         }
-        let sleep_after = |live: &LiveSession| live.route().sleep_after().filter(|_| self.is_saved(live));
+        let sleep_after = |live: &LiveSession| {
+            live.route().sleep_after().filter(|_| self.is_saved(live) && !live.has_stand_in())
+        };
 
         let asleep = self.deps.table.put_to_sleep(sleep_after).await;
         if !asleep.is_empty() {

@@ -103,7 +103,7 @@ impl GetCallerNames {
 }
 
 /// How operators know a caller.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallerName {
     /// The name from which the caller's principal derives, such as a token's subject.
     pub name: String,

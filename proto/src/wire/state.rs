@@ -55,6 +55,28 @@ impl StateLabel {
     /// Longer names are truncated.
     pub const NAME_CHARS_MAX: usize = super::CallerNamesListed::NAME_CHARS_MAX;
 
+    /// No route's path or `state_name` begins like this.
+    const ACCOUNT_PREFIX: &str = "account:";
+
+    /// Labels a caller's account at a route. Its content is one that nodes of all versions keep out of lists and backups.
+    pub fn of_account(route: &str, caller: Principal) -> Self {
+        let route = format!("{}{route}", Self::ACCOUNT_PREFIX);
+        Self { route, caller: Some(caller), content: StateContent::RecordOnly, ..Self::default() }
+    }
+
+    pub fn account_route(&self) -> Option<&str> {
+        self.route.strip_prefix(Self::ACCOUNT_PREFIX).filter(|_| self.content == StateContent::RecordOnly)
+    }
+
+    pub fn is_account(&self) -> bool {
+        self.account_route().is_some()
+    }
+
+    /// Returns whether the state only has a session's record, which the session's owner can store anew.
+    pub fn is_session_record(&self) -> bool {
+        self.content == StateContent::RecordOnly && !self.is_account()
+    }
+
     pub fn set_caller_name(&mut self, name: &str) {
         self.caller_name = Some(name.chars().take(Self::NAME_CHARS_MAX).collect());
     }

@@ -40,8 +40,12 @@ impl ClientSecret {
         Ok(Self { file: file.to_owned(), last: Mutex::new(secret) })
     }
 
+    pub fn into_text(self) -> String {
+        std::mem::take(&mut self.last.locked())
+    }
+
     /// Reads the file again, so that a new secret applies to the next login.
-    pub async fn current(&self) -> String {
+    pub(super) async fn current(&self) -> String {
         if let Ok(bytes) = tokio::fs::read(&self.file).await {
             let _ = self.update(&bytes); // `watch` reports the error once
         }

@@ -69,7 +69,7 @@ fn load(file: &Path, flags: Flags, checks: KeyFileChecks) -> Result<Config, CliE
 
 fn report(config: &Config, shown: &str) -> Result<(), CliError> {
     let state_dir = &config.state_folders.parent;
-    let has_state = config.routes.iter().any(|route| route.keeps_state());
+    let has_state = config.routes.iter().any(|route| route.needs_state_dir());
     let state_warning =
         config.check_state_dir().map_err(|problem| CliError::Usage(format!("{shown}: {problem}")))?;
     if has_state && state_warning.is_none() {

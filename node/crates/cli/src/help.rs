@@ -10,7 +10,10 @@ const GROUPS: &[(&str, &[&str])] = &[
         "Monitoring commands",
         &["ready", "members", "routes", "upstreams", "sessions", "top", "stderr", "events", "locate", "ring"],
     ),
-    ("Maintenance commands", &["remove-user", "drain", "retire", "end", "forget", "state", "backup"]),
+    (
+        "Maintenance commands",
+        &["remove-user", "accounts", "drain", "retire", "end", "forget", "state", "backup"],
+    ),
     ("Other commands", &["chaos", "mcp-demo", "completions", "man", "help"]),
 ];
 

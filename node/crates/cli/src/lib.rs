@@ -3,6 +3,7 @@
 //! Exit codes: 0 success, 1 runtime failure, 2 invalid usage or configuration, 3 another
 //! node has this node's name, 130 interrupted. A restart does not help after 2 or 3.
 
+mod accounts;
 mod admin;
 pub mod api;
 mod args;
@@ -141,7 +142,9 @@ enum Command {
     Status(AdminArgs),
     /// Show why recent calls have failed, with their servers' stderr
     Failures(failures::FailuresArgs),
-    /// Delete a user's sessions, servers, homes and saved states on all nodes
+    /// List or revoke the accounts that users have connected
+    Accounts(accounts::AccountsArgs),
+    /// Delete a user's sessions, servers, homes, accounts and states on all nodes
     RemoveUser(remove_user::RemoveUserArgs),
     /// List the nodes of the cluster
     Members(AdminArgs),
@@ -281,6 +284,7 @@ fn run(cli: Cli, servers: &Servers) -> ExitCode {
         Command::Ready(args) => query::check_ready(&args),
         Command::Status(args) => status::run(&args),
         Command::Failures(args) => failures::run(&args),
+        Command::Accounts(args) => accounts::run(&args),
         Command::RemoveUser(args) => remove_user::run(&args),
         Command::Members(args) => query::print_nodes(&args),
         Command::Ring(args) => query::print_ring(&args),

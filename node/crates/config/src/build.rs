@@ -144,6 +144,12 @@ fn read_config(
     let name = node_name(name, errors);
     let exposure = addresses.as_ref().map(|addresses| addresses.exposure(&seeds));
     let (secrets, secret_file) = read_secrets(secret, config_file, exposure, errors).unzip();
+    crate::account::check_node(
+        &routes,
+        secrets.as_deref(),
+        isolated.as_ref().is_some_and(|it| it.value),
+        errors,
+    );
     if let Some(isolated) = &isolated {
         isolated::check(isolated.location, &seeds, secrets.as_deref(), &mut routes, errors);
     }

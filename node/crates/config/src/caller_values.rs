@@ -3,6 +3,7 @@
 //! Only the entry node knows the caller. Inside a node, a request holds the values in [`CALLER_VALUES`] as a JSON
 //! object. Between nodes, the values are a field of the forwarded request's head.
 
+use super::account::AccountHolder;
 use super::template::ValueSource;
 use crate::auth_settings::Auth;
 use hyper::header::HeaderValue;
@@ -45,11 +46,17 @@ impl CallerValues {
     }
 
     /// Adds the values to a client's request.
-    pub fn attach(&self, headers: &mut Headers, identity: Option<&dyn CallerAttributes>) {
+    pub fn attach(
+        &self,
+        headers: &mut Headers,
+        identity: Option<&dyn CallerAttributes>,
+        holder: Option<AccountHolder>,
+    ) {
         let value = |source: &ValueSource| match source {
             ValueSource::Header(name) => Some(header_text(headers, name)),
             ValueSource::CallerName => identity_text(&Value::from(identity?.name())),
             ValueSource::Claim(name) => identity_text(identity?.claim(name)?),
+            ValueSource::Account => Some(Some(holder?.to_string())),
             ValueSource::Env(_) | ValueSource::File(_) => None,
         };
         let values = self.0.iter().filter_map(|source| Some((source.key(), value(source)?))).collect();
@@ -59,12 +66,21 @@ impl CallerValues {
     /// Removes the values that a merged route has attached for its other members.
     pub fn retain_own_values(&self, headers: &mut Headers) {
         let mut values = decode_caller_values(headers);
+        let len = values.len();
         values.retain(|key, _| self.0.iter().any(|source| source.key() == *key));
-        encode_caller_values(&values, headers);
+        if values.len() < len || values.is_empty() {
+            encode_caller_values(&values, headers);
+        }
     }
 
     /// Returns a reference to the caller whose value the request leaves unknown.
     pub fn find_unknown(&self, headers: &Headers) -> Option<String> {
+        if self.0.len() == 1
+            && self.0.contains(&ValueSource::Account)
+            && AccountHolder::find(headers).is_some()
+        {
+            return None; // spares most calls with an account the parsing
+        }
         let values = decode_caller_values(headers);
         self.0
             .iter()
@@ -127,7 +143,7 @@ pub fn decode_caller_values(headers: &Headers) -> CallerValueMap {
 pub fn encode_caller_values(values: &CallerValueMap, headers: &mut Headers) {
     headers.remove(CALLER_VALUES);
     if !values.is_empty()
-        && let Ok(json) = HeaderValue::try_from(serde_json::json!(values).to_string())
+        && let Ok(json) = HeaderValue::try_from(serde_json::to_vec(values).unwrap_or_default())
     {
         headers.insert(CALLER_VALUES, json);
     }
@@ -158,7 +174,7 @@ mod tests {
     fn member_gets_only_the_caller_values_it_references() {
         let mut headers = Headers::from_unchecked(&[(b"a", b"1"), (b"b", b"2"), (b"a", b"3")]);
         let [a, b] = ["a", "b"].map(|name| ValueSource::Header(name.to_owned()));
-        CallerValues([a.clone(), b].into()).attach(&mut headers, None);
+        CallerValues([a.clone(), b].into()).attach(&mut headers, None, None);
         let member = CallerValues([a, ValueSource::CallerName].into());
         member.retain_own_values(&mut headers);
         assert_eq!(headers[CALLER_VALUES], r#"{"a":"1, 3"}"#);

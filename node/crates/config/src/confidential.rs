@@ -34,6 +34,7 @@ pub(super) fn register(
 ) {
     let mut variables = Vec::new();
     files.extend(routes.iter().filter_map(|route| route.auth.as_deref()).flat_map(auth_files));
+    files.extend(routes.iter().filter_map(|route| route.account()?.oauth.as_ref()?.secret_file.clone()));
     for source in routes.iter().flat_map(|route| &route.upstreams).flat_map(value_sources).chain(sources) {
         match source {
             ValueSource::Env(name) if !is_ordinary_variable(&name) => variables.push(name),
@@ -41,6 +42,7 @@ pub(super) fn register(
             ValueSource::Env(_)
             | ValueSource::Header(_)
             | ValueSource::CallerName
+            | ValueSource::Account
             | ValueSource::Claim(_) => {}
         }
     }

@@ -4,6 +4,7 @@
 //! collects errors with their locations; [`Config`] is the validated result.
 
 mod access;
+mod account;
 mod addresses;
 mod affinity;
 mod audit;
@@ -65,6 +66,7 @@ mod url;
 mod variables;
 mod warnings;
 
+pub use account::{ACCOUNT_KEY, AccountHolder, AccountScope, OAuthSettings};
 pub use addresses::OwnAddress;
 pub use affinity::{AffinityKey, Protocol, is_mirrored};
 pub use audit::AuditTarget;
@@ -228,7 +230,7 @@ impl Config {
             .filter_map(|route| route.command())
             .any(|command| command.state.scope.is_some());
         match check_dir(dir) {
-            _ if !self.routes.iter().any(|route| route.keeps_state()) => Ok(None),
+            _ if !self.routes.iter().any(|route| route.needs_state_dir()) => Ok(None),
             Err(problem) if has_folders => Err(problem),
             Err(problem) => Ok(Some(format!("{problem}; saved state is kept in memory only"))),
             Ok(()) if dir.iter().any(|part| part == "~") => {

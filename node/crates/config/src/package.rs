@@ -134,6 +134,24 @@ impl Package {
 }
 
 impl ChildCommand {
+    /// Returns the command line without its packages' versions, so that an update leaves it the same.
+    pub(super) fn words_without_versions(&self) -> Vec<&str> {
+        let mut words = Vec::from_iter(self.arguments.iter().map(String::as_str));
+        if let Ok(package) =
+            forms::parse(&self.program, &Vec::from_iter(self.arguments.iter().cloned().map(Some)))
+        {
+            for spec in &package.specs {
+                let (word, name_len) = (
+                    words[spec.argument],
+                    package.split(spec).map_or(spec.text.len(), |(name, _)| name.len()),
+                );
+                words[spec.argument] = word.strip_suffix(&spec.text[name_len..]).unwrap_or(word);
+            }
+        }
+        words.insert(0, forms::file_name(&self.program));
+        words
+    }
+
     /// Returns the command's package, whether or not the route installs it. `Ok(None)` if there is no launcher.
     pub fn find_package(&self) -> Result<Option<Package>, AsWritten> {
         if !self.has_launcher() {

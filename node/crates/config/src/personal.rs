@@ -120,6 +120,7 @@ fn classify_command(command: &ChildCommand) -> Personal {
         package: _,
         env: _,
         request_keys,
+        account: _,
         env_file: _,
         cwd: _,
         base: _,
@@ -164,6 +165,7 @@ fn lacks_header_value(HttpServer { url: _, settings }: &HttpServer, request: &He
     let ServerSettings {
         headers,
         headers_command: _,
+        account: _,
         passes_authorization: _,
         requires_authorization,
         ca: _,

@@ -18,10 +18,11 @@ impl ChildCommand {
 
 impl Route {
     /// Returns this route with the revision of `previous`. `None` if both have the same revision, or if the previous one
-    /// can't run under this route's `state` or `auth`.
+    /// can't run under this route's `state`, `account` or `auth`.
     pub fn with_revision_of(&self, previous: &Self) -> Option<Self> {
         let (new, old) = (self.command()?, previous.command()?);
         let is_compatible = (new.state.scope, &new.state_name) == (old.state.scope, &old.state_name)
+            && new.account.is_some() == old.account.is_some()
             && previous.caller_values.check_auth(self.auth.as_deref()).is_ok();
         if new.has_revision_of(old) || !is_compatible {
             return None;
@@ -34,6 +35,7 @@ impl Route {
             installs,
             env,
             request_keys,
+            account,
             env_file,
             cwd,
             state_tools,
@@ -51,6 +53,7 @@ impl Route {
             installs,
             env,
             request_keys,
+            account,
             env_file,
             cwd,
             state_tools,

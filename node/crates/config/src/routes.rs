@@ -119,6 +119,7 @@ pub(super) fn read(
     crate::state::check_fallbacks(&routes, errors);
     state_name::check_unique(&routes, errors);
     merge::resolve_members(&mut routes, errors);
+    crate::account::allow_connect_tools(&mut routes);
     (routes, sandbox_required_at)
 }
 
@@ -197,6 +198,7 @@ fn read_route(
             route.speaks_mcp() || context.defaults.provide(edition::PLAIN_ROUTE_INHERITS_AUTH, &route.path)
         }),
     };
+    crate::account::read(&mut table, &mut route, context.base_dir, context.checks, errors);
     apply_state_scope(&mut route, location, errors);
     state_name::read(&mut table, &mut route, errors);
 
@@ -273,8 +275,11 @@ fn read_options(table: &mut ConfigTable<'_>, route: &mut Route, errors: &mut Con
             for command in route.upstreams.iter_mut().filter_map(Upstream::program_mut) {
                 Arc::make_mut(command).is_sessionless = setting.value;
             }
-        } else if !route.is_merged() {
-            errors.add(setting.location, "sessionless is for merged routes and for state = \"shared\"");
+        } else if !route.is_merged() && route.account().is_none() {
+            errors.add(
+                setting.location,
+                "sessionless is for merged routes and for state = \"shared\" or account",
+            );
         }
         route.sessionless = Some(setting.value);
     }

@@ -1,8 +1,9 @@
 //! Connection settings of a route's HTTP upstreams: extra headers, TLS, the HTTP version and a health check.
 
+use super::account::AccountScope;
 use super::caller_values;
 use super::raw::{ConfigErrors, ConfigTable, Located, Location, StringOrTable, resolve_path};
-use super::template::{ExpandError, SyntaxError, Template, ValueSource};
+use super::template::{ExpandError, Segment, SyntaxError, Template, ValueSource};
 use super::time::read_timeout;
 use super::upstream::ChildCommand;
 use hyper::header::{self, HeaderName, HeaderValue};
@@ -26,6 +27,7 @@ pub struct ServerSettings {
     pub headers: Vec<(HeaderName, HeaderTemplate)>,
     /// Prints a JSON object of further headers, which override `headers`.
     pub headers_command: Option<Arc<ChildCommand>>,
+    pub account: Option<Arc<AccountScope>>,
     /// Whether the client's `Authorization` header is forwarded.
     pub passes_authorization: bool,
     /// Whether the route says `authorization = "pass"` itself. Only then does a merged route pass the header on.
@@ -69,6 +71,7 @@ impl Default for ServerSettings {
         Self {
             headers: Vec::new(),
             headers_command: None,
+            account: None,
             passes_authorization: true,
             requires_authorization: false,
             ca: None,
@@ -110,6 +113,7 @@ impl HeaderTemplate {
             ValueSource::Env(_)
             | ValueSource::Header(_)
             | ValueSource::CallerName
+            | ValueSource::Account
             | ValueSource::Claim(_) => None,
         })
     }
@@ -131,8 +135,19 @@ impl HeaderTemplate {
     }
 
     /// Returns `None` if the request lacks a value that has no default.
-    pub fn value_for(&self, request: &Headers) -> Option<HeaderValue> {
-        to_header_value(&self.0.expand_for(None, &self.request_values(request)).ok()??).ok()
+    pub fn value_for(&self, request: &Headers, account_token: Option<&str>) -> Option<HeaderValue> {
+        let mut others = self.0.sources().filter(|source| **source != ValueSource::Account).peekable();
+        if others.peek().is_none() {
+            let parts = self
+                .0
+                .0
+                .iter()
+                .map(|part| if let Segment::Text(text) = part { Some(&**text) } else { account_token });
+            return to_header_value(&parts.collect::<Option<String>>()?).ok();
+        }
+        let mut values = caller_values::read(caller_values::keys(others), request);
+        values.extend(account_token.map(|token| (ValueSource::Account.key(), token.to_owned())));
+        to_header_value(&self.0.expand_for(None, &values).ok()??).ok()
     }
 
     pub(super) fn request_values(&self, request: &Headers) -> BTreeMap<String, String> {

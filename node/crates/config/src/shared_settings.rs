@@ -84,6 +84,12 @@ fn route_json(route: &Route, all: &[Arc<Route>]) -> Value {
     with_settings(
         released,
         [
+            (
+                "account",
+                route.account().map(|scope| {
+                    json!(scope.oauth.as_ref().map(|it| (&it.client_id, &it.scopes, &it.issuer)))
+                }),
+            ),
             ("call_timeout", route.call_timeout.map(|time| json!(time))),
             ("sessionless", route.sessionless.map(Value::from)),
             ("list_timeout", route.list_timeout.map(|time| json!(time))),

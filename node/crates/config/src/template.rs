@@ -1,4 +1,5 @@
-//! Text with references: `${env:NAME}`, `${file:PATH}`, `${header:NAME}`, `${caller:name}` and `${claim:NAME}`.
+//! Text with references: `${env:NAME}`, `${file:PATH}`, `${header:NAME}`, `${caller:name}`, `${claim:NAME}` and
+//! `${account:token}`.
 
 use std::collections::BTreeMap;
 use std::env::VarError;
@@ -28,6 +29,8 @@ pub(super) enum ValueSource {
     Header(String),
     CallerName,
     Claim(String),
+    /// Requests carry an [`AccountHolder`](super::AccountHolder) in place of the token.
+    Account,
 }
 
 /// Error for a `${` that starts no valid reference. The message is shown after the setting's name.
@@ -36,7 +39,7 @@ pub(super) enum SyntaxError {
     #[error("has a ${{ without its }}")]
     Unclosed,
     #[error(
-        "has ${{...}} that is not ${{env:NAME}}, ${{file:PATH}}, ${{header:NAME}}, ${{caller:name}} \
+        "has ${{...}} that is not ${{env:NAME}}, ${{file:PATH}}, ${{header:NAME}}, ${{account:token}}, ${{caller:name}} \
          or ${{claim:NAME}}"
     )]
     UnknownReference,
@@ -199,6 +202,7 @@ impl fmt::Display for ValueSource {
             Self::File(path) => write!(f, "file:{}", path.display()),
             Self::Header(name) => write!(f, "header:{name}"),
             Self::CallerName => f.write_str("caller:name"),
+            Self::Account => f.write_str(super::ACCOUNT_KEY),
             Self::Claim(name) => write!(f, "claim:{name}"),
         }
     }
@@ -211,7 +215,7 @@ impl ValueSource {
     }
 
     pub(super) fn is_identity(&self) -> bool {
-        matches!(self, Self::CallerName | Self::Claim(_))
+        matches!(self, Self::CallerName | Self::Claim(_) | Self::Account)
     }
 
     pub(super) fn is_per_request(&self) -> bool {
@@ -222,7 +226,7 @@ impl ValueSource {
         match self {
             Self::Env(name) => std::env::var_os(name).is_none_or(|value| value.is_empty()),
             Self::File(path) => matches!(path.try_exists(), Ok(false)),
-            Self::Header(_) | Self::CallerName | Self::Claim(_) => false,
+            Self::Header(_) | Self::CallerName | Self::Claim(_) | Self::Account => false,
         }
     }
 
@@ -233,7 +237,7 @@ impl ValueSource {
                 VarError::NotUnicode(_) => ExpandError::VariableNotUtf8(name.clone()),
             }),
             Self::File(path) => read_file(path).map(Some),
-            Self::Header(_) | Self::CallerName | Self::Claim(_) => {
+            Self::Header(_) | Self::CallerName | Self::Claim(_) | Self::Account => {
                 Ok(request_values.get(&self.key()).cloned())
             }
         }
@@ -286,6 +290,7 @@ fn parse_reference(inner: &str, base: &Path) -> Option<Segment> {
         "env" if is_name => ValueSource::Env(name.to_owned()),
         "header" if is_name => ValueSource::Header(name.to_ascii_lowercase()),
         "caller" if name == "name" => ValueSource::CallerName,
+        "account" if name == "token" => ValueSource::Account,
         "claim" => ValueSource::Claim(name.to_owned()),
         "file" => ValueSource::File(base.join(name)),
         _ => return None,

@@ -1,5 +1,6 @@
 //! The kinds of upstreams.
 
+use super::account::AccountScope;
 use super::template::ValueSource;
 use super::{
     ExcludedFiles, HiddenResources, Home, Location, Package, ServerSettings, StatePolicy, UpstreamUrl,
@@ -71,6 +72,7 @@ pub struct ChildCommand {
     pub env: BTreeMap<String, String>,
     /// The keys of the request's values that `env` refers to.
     pub request_keys: Vec<String>,
+    pub account: Option<Arc<AccountScope>>,
     /// A file with further variables, which `env` overrides.
     pub env_file: Option<String>,
     pub cwd: Option<String>,

@@ -3,7 +3,7 @@
 use crate::permits::{Cpu, Permit, Priority};
 use proto::id::Principal;
 use proto::wire::{Limit, Reason, StartFailure, StateContent, StateLabel};
-use ringway_config::ChildCommand;
+use ringway_config::{ACCOUNT_KEY, AccountHolder, ChildCommand};
 use ringway_mcp::channel::Channel;
 use ringway_os::sys::Activity;
 use ringway_runtime::BoxFuture;
@@ -154,6 +154,24 @@ pub struct LaunchSpec {
 }
 
 impl LaunchSpec {
+    /// Returns `env` with the token in place of the account's holder.
+    pub(super) async fn env_with_token(&self) -> io::Result<BTreeMap<String, String>> {
+        let mut env = self.env.clone();
+        if let Some((scope, value)) = self.command.account.as_ref().zip(env.get_mut(ACCOUNT_KEY)) {
+            let token = async {
+                ringway_upstream::account::source()
+                    .ok()?
+                    .token(scope, AccountHolder::parse(value)?.caller)
+                    .await
+            };
+            *value = token
+                .await
+                .ok_or_else(|| io::Error::other("the caller's account is disconnected, or can't be read"))?
+                .to_string();
+        }
+        Ok(env)
+    }
+
     /// Describes a process that has no caller.
     pub(super) fn anonymous(route: &str, command: Arc<ChildCommand>, priority: Priority) -> Self {
         Self { route: route.to_owned(), command, env: BTreeMap::new(), caller: None, priority }

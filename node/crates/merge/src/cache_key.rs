@@ -25,8 +25,11 @@ pub(crate) struct KeyHasher(blake3::Hasher);
 
 impl ListCacheKey {
     /// Returns the key under which this session finds a member's cached lists, or `None` if the member's
-    /// route is unknown.
+    /// route is unknown, or its lists change with the caller's account.
     pub(crate) fn for_session(context: &Context, member: &str, headers: &Arc<Headers>) -> Option<Self> {
+        if context.client.account(member).is_some() {
+            return None;
+        }
         let params = value_at(context.initialize.get()?, &["params"])?;
         Self::for_caller(&context.client, member, params, headers)
     }

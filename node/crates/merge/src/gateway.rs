@@ -1,5 +1,6 @@
 //! The interface to the node, and the HTTP requests that members get.
 
+use crate::accounts::AccountEpoch;
 use crate::list_cache::ListCache;
 use crate::timers::{LIST_TIMEOUT_DEFAULT, MESSAGE_TIMEOUT};
 use bytes::Bytes;
@@ -7,7 +8,7 @@ use hyper::header::{self, HeaderValue};
 use hyper::{Method, StatusCode};
 use proto::id::{Nonce, Principal, RouteId};
 use proto::wire::MemberSession;
-use ringway_config::{Route, ServedRoutes};
+use ringway_config::{AccountScope, Route, ServedRoutes};
 use ringway_http::forwarded::PROXY_HEADERS;
 use ringway_http::headers::{
     EVENT_STREAM, FieldName, Headers, JSON, JSON_OR_EVENTS, PROTOCOL_VERSION, SESSION_ID,
@@ -57,6 +58,16 @@ pub trait Gateway: Debug + Send + Sync {
     /// Returns whether all nodes can resume a call from a ticket. Only then does a merger emit checkpoints.
     fn all_nodes_support_tickets(&self) -> bool {
         false
+    }
+
+    /// Returns the epoch of a caller's account once it differs from `seen`, or `None` if the account can't be read.
+    fn account_epoch(
+        &self,
+        _scope: Arc<AccountScope>,
+        _caller: Principal,
+        _seen: Option<AccountEpoch>,
+    ) -> BoxFuture<Option<AccountEpoch>> {
+        Box::pin(std::future::ready(None))
     }
 
     /// Logs and counts an event.

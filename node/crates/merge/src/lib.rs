@@ -25,6 +25,7 @@
 //! | [`timers`] | lists every duration, with its reason |
 
 mod absent;
+mod accounts;
 mod attendance;
 mod cache_key;
 mod cached_lists;
@@ -76,6 +77,7 @@ mod uris;
 mod watched;
 mod well_formed;
 
+pub use accounts::AccountEpoch;
 pub use attendance::{Attendance, is_unattended};
 pub use cache_key::can_prepare;
 pub use gateway::{BoxFuture, CallerRejected, Client, Gateway, MemberEvent, MemberRequest, ServedElsewhere};

@@ -51,6 +51,7 @@ async fn run(member: Arc<Member>, mut resumed: Option<Arc<MemberSession>>) {
         let is_used = member.startup.borrow().is_used;
         let subscriptions = if is_used { member.subscriptions.locked().clone() } else { BTreeSet::new() };
         let is_new = resumed.is_none();
+        let epoch = context.client.account_epoch(&member.path).await;
         let session = match resumed.take() {
             Some(session) => Some(session),
             None => Box::pin(open_with_retries(&member)).await,
@@ -76,6 +77,10 @@ async fn run(member: Arc<Member>, mut resumed: Option<Arc<MemberSession>>) {
             () = stopped(&member) => {
                 Box::pin(release(&member, &session)).await;
                 break;
+            }
+            () = context.client.account_changed(&member.path, epoch) => {
+                Box::pin(retire(&member, &session)).await;
+                continue;
             }
             () = member.wait_until_opening() => {}
             () = serving => {}
@@ -103,6 +108,22 @@ async fn run(member: Arc<Member>, mut resumed: Option<Arc<MemberSession>>) {
         member.announce_lists(member.capabilities().unwrap_or_default()).await;
         context.ledger.remove_idle(&member.path).await;
     }
+}
+
+/// Makes way for a session with the caller's changed account. The former session ends after its running calls.
+async fn retire(member: &Arc<Member>, session: &Arc<MemberSession>) {
+    member.mark_lost(session);
+    member.context.ledger.remove(session).await;
+    member.announce_lists(session.capabilities).await;
+    let (member, session) = (member.clone(), session.clone());
+    ringway_runtime::spawn(async move {
+        // Waiting for the lock would hold back the new session's calls.
+        let began = Instant::now();
+        while member.running_calls.try_write().is_err() && began.elapsed() < REMOVAL_WAIT {
+            sleep(OPEN_PAUSE_MIN).await;
+        }
+        member.context.client.end(&session, &member.context.latest_headers()).await;
+    });
 }
 
 fn member_stopped_error() -> Failure {

@@ -15,7 +15,7 @@ use super::states::States;
 use super::transfer::{self, StoreRequest};
 use crate::decide::survey::HolderReport;
 use crate::timers::{HANDOVER_POLL, HANDOVER_RETRY};
-use proto::wire::{StateContent, StateHead, StateId};
+use proto::wire::{StateHead, StateId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -53,8 +53,7 @@ pub fn has_heir(states: &States) -> bool {
 /// Counts the states whose latest version no remaining node has confirmed.
 pub fn count_unconfirmed(states: &States) -> usize {
     // A state that holds only a session's record is not counted, since the record moves with the session.
-    let with_content =
-        unconfirmed_copies(states).filter(|(_, head)| head.label.content != StateContent::RecordOnly);
+    let with_content = unconfirmed_copies(states).filter(|(_, head)| !head.label.is_session_record());
     with_content.count() + states.kept_folders.load(Relaxed)
 }
 

@@ -11,7 +11,7 @@
 //! | [`census`], [`comparison`], [`requests`] | count and compare the copies; answer other nodes |
 //! | [`replication`], [`volume`] | save versions as the owner |
 //! | [`states`], [`names`], [`operations`], [`offsite`], [`recovery`] | make this node the owner; name a state's caller; operators' commands; read and restore versions for the backup; ask it for what the cluster lacks |
-//! | [`checkout`] | lends a state to one server |
+//! | [`checkout`], [`accounts`] | lend a state to one server; keep a user's account in a state |
 //! | [`listing`], [`versions`], [`orphans`], [`moving`] | list states; read earlier versions; give a state another route or caller |
 //! | [`relocation`], [`repair`], [`roster`], [`scrub`], [`disk_watch`], [`handover`], [`restoration`], [`maintenance`] | keep the copies in the background, through a drain, and after a return with an empty disk |
 //! | [`timers`] | the durations, with their reasons |
@@ -32,6 +32,7 @@
 //! | informed | said of a node that knows which callers have a state |
 //! | blank | started with an empty disk, and not in contact with its cluster yet |
 
+pub mod accounts;
 mod batch;
 mod census;
 mod checkout;

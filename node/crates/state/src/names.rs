@@ -63,9 +63,11 @@ pub async fn find_label(states: &States, id: StateId) -> Result<StateLabel> {
 
 /// Returns the labels of the states that this node knows.
 pub fn known_labels(states: &States) -> Vec<StateLabel> {
-    let heads =
-        states.holder().copies().filter_map(|copy| copy.read_status(|status| status.known_metadata().head));
-    heads.filter_map(|head| live_label(&head).cloned()).collect()
+    known_heads(states).filter_map(|head| live_label(&head).cloned()).collect()
+}
+
+pub(crate) fn known_heads(states: &States) -> impl Iterator<Item = StateHead> {
+    states.holder().copies().filter_map(|copy| copy.read_status(|status| status.known_metadata().head))
 }
 
 /// Reads the labels of a cluster's states from a `state_dir`, without locking it. Skips unreadable files.

@@ -25,6 +25,7 @@ pub(super) const EXPORT_ATTEMPTS: usize = 10;
 /// Returns the version to export. Unless `is_forced`, fails if a newer one may exist.
 pub(super) fn head_to_export(states: &States, survey: &StateSurvey, is_forced: bool) -> Result<StateHead> {
     let doubt = match states.decide(survey, None) {
+        _ if survey.newest().is_some_and(|head| head.label.is_account()) => return Err(StateError::NotFound),
         _ if survey.is_existence_unknown() => StateError::MissingSeeds.to_string(),
         StartingPoint::From { head, may_have_lost: false } => {
             return head.cloned().ok_or(StateError::NotFound);
@@ -55,11 +56,19 @@ impl Export {
     /// Reads the newest version while the state's server keeps running. `is_forced` accepts a version that may be old.
     /// Only a node without an intact copy of that version needs disk space, to fetch one.
     pub async fn from_cluster(states: &States, id: StateId, is_forced: bool) -> Result<Self> {
+        Self::read_chosen(states, id, |survey| head_to_export(states, survey, is_forced)).await
+    }
+
+    pub(super) async fn read_chosen(
+        states: &States,
+        id: StateId,
+        mut choose: impl FnMut(&StateSurvey) -> Result<StateHead>,
+    ) -> Result<Self> {
         let mut fetched: Option<Arc<LocalCopy>> = None;
         let mut failure = StateError::Damaged;
         for _ in 0..EXPORT_ATTEMPTS {
             let survey = states.client.survey(id).await?;
-            let head = head_to_export(states, &survey, is_forced)?;
+            let head = choose(&survey)?;
             let root = head.root.ok_or(StateError::NotFound)?;
             let (store, local_head) = (states.store().clone(), head.clone());
             let reading = states.store().run(move || {
@@ -90,8 +99,12 @@ impl Export {
     pub fn from_file(path: &Path) -> Result<Self> {
         let pack =
             Pack::read_only(&PackPath { disk: Arc::new(FileSystem::default()), path: path.to_owned() })?;
-        let head =
-            pack.stored().head.clone().filter(|_| pack.stored().has_data).ok_or(StateError::NotFound)?;
+        let head = pack
+            .stored()
+            .head
+            .clone()
+            .filter(|head| pack.stored().has_data && !head.label.is_account())
+            .ok_or(StateError::NotFound)?;
         Self::from_pack(pack, head)
     }
 

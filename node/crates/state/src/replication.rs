@@ -24,7 +24,7 @@ use crate::timers::{
 };
 use bytes::Bytes;
 use proto::id::{NodeName, NodeRef};
-use proto::wire::{ChunkHash, StateContent, StateHead, StateVersion};
+use proto::wire::{ChunkHash, StateHead, StateVersion};
 use ringway_decisions::records::STANDBYS;
 use ringway_decisions::zones;
 use ringway_runtime::awake::{Instant, timeout, timeout_at};
@@ -194,7 +194,7 @@ impl Replication {
     /// Returns the peers whose absence forbids saving `head` with one copy. Empty if one copy is enough.
     fn required_peers(&self, head: &StateHead) -> Vec<NodeName> {
         // One copy of a session's record is enough. Otherwise a lone node could not even open sessions that only read.
-        let is_exempt = head.label.content == StateContent::RecordOnly || !Rule::TwoCopies.is_enabled();
+        let is_exempt = head.label.is_session_record() || !Rule::TwoCopies.is_enabled();
         if is_exempt { Vec::new() } else { self.client.holder.required_peers() }
     }
 

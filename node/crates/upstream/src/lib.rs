@@ -3,6 +3,7 @@
 //! [`http`] is the client. A [`replica`] is one server with its connections, load and health; [`replicas`] lists those
 //! of a route, and [`discovery`] resolves them.
 
+pub mod account;
 mod discovery;
 mod health_check;
 mod http;

@@ -43,6 +43,9 @@ pub(super) fn merge(
             .any(|(member, reason)| is_member(route, member) && own.may_result_from(reason))
     };
     let mut problems: Vec<_> = merged.iter().filter(|problem| !is_echo(problem)).cloned().collect();
+    // Users are told how to connect, and operators have nothing to repair.
+    problems
+        .retain(|it| route_and_reason(it).is_none_or(|(_, reason)| reason != FailureReason::NotConnected));
     problems.sort_by_key(|it| {
         (
             it.severity != CRITICAL,

@@ -47,6 +47,7 @@ kinds! {
     FileRefused = "file_refused", WARNING;
     RestartWouldFail = "restart_would_fail", WARNING;
     RestartNeeded = "restart_needed", WARNING;
+    AccountsResealing = "accounts_resealing", WARNING;
     NodesDiffer = "nodes_differ", WARNING;
     IssuerUnreachable = "issuer_unreachable", WARNING;
     BackupFailing = "backup_failing", WARNING;

@@ -102,7 +102,7 @@ impl RestartCheck {
     }
 
     fn check_resources(&self, config: &Config) -> anyhow::Result<()> {
-        if config.check_state_dir()?.is_none() && config.routes.iter().any(|route| route.keeps_state()) {
+        if config.check_state_dir()?.is_none() && config.routes.iter().any(|route| route.needs_state_dir()) {
             Store::check(&config.state_folders.parent).context("state_dir")?;
         }
         if let Some(AuditTarget::File { path, .. }) = &config.audit {

@@ -42,6 +42,14 @@ pub(super) fn check_states(admin: &Admin, problems: &mut Problems) {
             problems.add(Kind::StateUnsaved, rollback.cause, remedy).subject = Some(rollback.route);
         }
     }
+    if admin.backends.accounts().count_unsettled() > 0 {
+        let remedy = "keep the former secret in secret_file until this has ended";
+        problems.add(
+            Kind::AccountsResealing,
+            "users' accounts may still be sealed under a former cluster secret",
+            remedy,
+        );
+    }
     for warning in orphan_check(&routes).warnings(&known_labels(states)) {
         problems.add(
             Kind::StateOrphaned,

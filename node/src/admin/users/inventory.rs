@@ -81,7 +81,14 @@ impl Inventory {
             for (id, head) in
                 heads.filter(|(_, head)| head.root.is_some() && head.label.caller == Some(self.caller))
             {
-                self.states.push(*id);
+                match head.label.account_route().map(str::to_owned) {
+                    None => self.states.push(*id),
+                    route => self.user.accounts.push(Belonging {
+                        id: id.to_string(),
+                        route,
+                        ..Belonging::default()
+                    }),
+                }
                 if head.label.content != StateContent::RecordOnly {
                     let route = Some(head.label.route.clone());
                     self.user.states.push(Belonging {

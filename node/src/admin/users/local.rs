@@ -14,8 +14,11 @@ pub(in crate::admin) fn callers_named(admin: &Admin, name: &str) -> BTreeSet<Pri
         label.caller_name.as_deref() == Some(name)
             || label.caller_alias.as_ref().is_some_and(|alias| alias.text.eq_ignore_ascii_case(name))
     };
-    let of_states =
-        known_labels(admin.backends.states()).into_iter().filter(is_named).filter_map(|label| label.caller);
+    let of_states = [known_labels, ringway_state::accounts::known_labels]
+        .into_iter()
+        .flat_map(|list| list(admin.backends.states()))
+        .filter(is_named)
+        .filter_map(|label| label.caller);
     of_states.chain(admin.queries.names.named(name)).collect()
 }
 

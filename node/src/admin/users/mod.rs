@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use hyper::{Method, StatusCode};
 use inventory::Inventory;
 use proto::id::{Nonce, Principal};
+use ringway_accounts::AccountKey;
 use ringway_auth::named::principals_for_name;
 use ringway_cli::api::Removal;
 use ringway_http::response::Response;
@@ -99,6 +100,13 @@ async fn remove(admin: &Admin, Inventory { caller, user, sessions, states }: Inv
     let (merged, others): (Vec<_>, Vec<_>) = sessions.iter().partition(|session| !session.members.is_empty());
     for batch in merged.chunks(64).chain(others.chunks(64)) {
         join_all(batch.iter().map(|session| admin.queries.end_session(session.nonce, &session.birth))).await;
+    }
+
+    for route in removal.before.accounts.iter().filter_map(|account| account.route.as_ref()) {
+        if let Err(error) = super::accounts::revoke(admin, AccountKey { route: route.clone(), caller }).await
+        {
+            removal.errors.push(format!("can't delete the account at {route}: {error}"));
+        }
     }
 
     // Only the backup may have a state.

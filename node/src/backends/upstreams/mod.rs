@@ -1,5 +1,6 @@
 //! Chooses the transport for a request to a replica, and connects the bridge to the host's processes.
 
+pub(super) mod accounts;
 mod sessionless;
 mod translated;
 
@@ -9,6 +10,8 @@ use hyper::Method;
 use hyper::header::HeaderValue;
 use proto::id::{Principal, RouteId};
 use proto::wire::{Reason, Refusal, ReplicaState, StateRef};
+use ringway_accounts::Accounts;
+use ringway_accounts::session_id::MarkedId;
 use ringway_bridge::{
     self as bridge, Bridges, CallerServers, Pipe, PipeState, StartOptions, http_sse, is_translated,
     translator,
@@ -36,6 +39,7 @@ use translator::Translator;
 #[derive(Debug)]
 pub(crate) struct Upstreams {
     pub(crate) bridges: Arc<Bridges>,
+    pub(super) accounts: Arc<Accounts>,
     callers: CallerServers,
     pub(super) host: Arc<Host>,
     /// How mergers reach their members; set once the node is built.
@@ -61,9 +65,10 @@ impl Drop for BridgedSessionGuard {
 }
 
 impl Upstreams {
-    pub(crate) fn new(states: Arc<States>) -> Arc<Self> {
+    pub(crate) fn new(states: Arc<States>, accounts: Arc<Accounts>) -> Arc<Self> {
         let upstreams = Arc::new(Self {
             bridges: Arc::default(),
+            accounts,
             callers: CallerServers::default(),
             host: Host::new(states, translator::translate_channel),
             gateway: OnceLock::new(),
@@ -80,7 +85,8 @@ impl Upstreams {
         cookies: Cookies,
     ) -> UpstreamSession {
         let guard = (replica.upstream.is_bridged() || is_translated(session.as_bytes())).then(|| {
-            let session = session.to_str().unwrap_or_default();
+            let mark = MarkedId::parse(session.as_bytes());
+            let session = mark.map_or_else(|| session.to_str().unwrap_or_default(), |mark| mark.own);
             let to_ref = |(id, content)| StateRef::new(id, content, self.host.states().network().me().name);
             let state = self.bridges.state(session).map(to_ref);
             let (ledger, has_stub) = (self.bridges.ledger(session), self.bridges.has_stub(session));
@@ -88,7 +94,7 @@ impl Upstreams {
                 bridges: self.bridges.clone(),
                 session: session.into(),
                 state,
-                has_stub,
+                has_stub: has_stub || mark.is_some_and(MarkedId::is_stand_in),
                 has_only_read: self.bridges.read_only_flag(session),
                 ledger,
             }
@@ -98,6 +104,17 @@ impl Upstreams {
 
     /// Sends one request to a replica, over its transport.
     pub(crate) async fn send(
+        &self,
+        replica: &Arc<Replica>,
+        request: UpstreamRequest<'_>,
+    ) -> Result<Response, Refusal> {
+        match request.route.account() {
+            Some(scope) => pin_in_place(|| self.send_with_account(scope, replica, request)).await,
+            None => self.transmit(replica, request).await,
+        }
+    }
+
+    async fn transmit(
         &self,
         replica: &Arc<Replica>,
         request: UpstreamRequest<'_>,
@@ -151,6 +168,9 @@ impl Upstreams {
     ) -> Result<Response, Refusal> {
         let route = request.route;
         let is_modern = mcp::is_modern(&request.headers);
+        if let Some(scope) = &command.account {
+            self.tag_with_epoch(scope, &mut request);
+        }
         let plan = ServerPlan::new(command, &request);
         if is_modern && route.key.is_none() {
             let time_max = sessionless::probe_timeout(&request, command.start_timeout);

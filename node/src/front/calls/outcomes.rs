@@ -103,9 +103,9 @@ impl Outcomes {
             CallOutcome::Success | CallOutcome::Task | CallOutcome::InputRequired | CallOutcome::Unread => {
                 return None;
             }
-            CallOutcome::ToolError => {
+            CallOutcome::ToolError => call.failure.as_deref().cloned().unwrap_or_else(|| {
                 Failure::new(FailureReason::ToolError, "The tool's result reports an error")
-            }
+            }),
             CallOutcome::Unanswered => Failure::new(
                 FailureReason::Unanswered,
                 "The client left or cancelled, or the response ended without a result",

@@ -19,7 +19,7 @@ use hyper::header::HeaderValue;
 use hyper::{Method, Uri, Version};
 use proto::wire::{Reason, RequestKind};
 use ringway_auth::caller::CallerIdentity;
-use ringway_config::{Endpoint, Route};
+use ringway_config::{AccountHolder, Endpoint, Route};
 use ringway_http::body::{BodyError, BodyStream, IntoBodyStream};
 use ringway_http::budget::BudgetPriority;
 use ringway_http::headers::{Headers, SESSION_ID, name};
@@ -183,7 +183,14 @@ impl Front {
 
         let identity = authentication.as_ref().ok().and_then(|authenticated| authenticated.identity.clone());
         if !route.caller_values.is_empty() {
-            route.caller_values.attach(&mut headers, identity.as_deref().map(|identity| identity as _));
+            let known = authentication.as_ref().ok().filter(|known| known.identity.is_some());
+            let holder =
+                known.map(|known| AccountHolder { caller: known.caller.principal(), tag: route.id.0.into() });
+            route.caller_values.attach(
+                &mut headers,
+                identity.as_deref().map(|identity| identity as _),
+                holder,
+            );
             check_head_len(&headers, target.len())?;
         }
         let caller = authentication.map(|authenticated| authenticated.caller);

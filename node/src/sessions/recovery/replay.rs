@@ -140,12 +140,19 @@ impl<'a> HandshakeReplay<'a> {
 
         let version = result["protocolVersion"].as_str().unwrap_or_default();
         let is_same_version = self.negotiated.as_ref().is_none_or(|negotiated| negotiated == version);
-        let upstream = upstream.filter(|_| is_same_version).ok_or(INCOMPATIBLE)?;
+        // The stand-in for an unconnected server had to choose the revision without knowing the server.
+        let has_account = self.handshake.route.account().is_some();
+        let upstream = upstream.filter(|_| is_same_version || has_account).ok_or(INCOMPATIBLE)?;
         let mut headers = self.handshake.headers.clone();
         if let Ok(version) = HeaderValue::from_str(version) {
             headers.insert(PROTOCOL_VERSION, version);
         }
-        Ok(SpareSession { upstream, cleanup, headers, list_changes: list_changes(&result["capabilities"]) })
+        Ok(SpareSession {
+            upstream,
+            cleanup,
+            headers,
+            list_changes: list_changes(&result["capabilities"], has_account),
+        })
     }
 }
 
@@ -203,9 +210,11 @@ pub(super) fn open_timeout(route: &Route) -> Duration {
         .saturating_add(route.command().map_or(Duration::ZERO, |_| ringway_host::QUEUE_TIME_MAX))
 }
 
-/// Builds a `list_changed` notification for each kind of list that the server says can change.
-fn list_changes(capabilities: &Value) -> Vec<Message> {
-    let announced =
-        mcp::Method::LIST_CHANGES.into_iter().filter(|(kind, _)| capabilities[kind]["listChanged"] == true);
+/// Builds a `list_changed` notification for each kind of list that the server says can change. With an account,
+/// every list can.
+fn list_changes(capabilities: &Value, has_account: bool) -> Vec<Message> {
+    let announced = mcp::Method::LIST_CHANGES.into_iter().filter(|(kind, _)| {
+        capabilities[kind]["listChanged"] == true || (has_account && capabilities[kind].is_object())
+    });
     announced.map(|(_, change)| Message::signal(change)).collect()
 }

@@ -13,6 +13,7 @@ use crate::sessions::table::live::LiveSession;
 use hyper::header;
 use proto::protocol::OnLoss;
 use proto::wire::{GoneReason, Ms, Reason, Record, Refusal, StateContent};
+use ringway_accounts::session_id::MarkedId;
 use ringway_config::Route;
 use ringway_decisions::link::{
     Evidence, LinkRules, Observation, Repair, RepairAction, RepairOutcome, RepairPolicy,
@@ -248,10 +249,13 @@ impl RepairRun {
         }
         let notice = self.loss_description().map(loss_notice);
 
-        // While a session sleeps, only a shared server can change, or the route's command.
+        // While a session sleeps, only a shared server can change, the route's command, or the account.
         let is_revised =
             live.recovery().slept_on.get().is_some_and(|old| **old != upstream.replica().upstream);
-        let may_have_changed = evidence != Evidence::Slept || is_revised || self.route().has_shared_state();
+        let may_have_changed = evidence != Evidence::Slept
+            || is_revised
+            || self.route().has_shared_state()
+            || self.route().account().is_some();
         let mut changes = if may_have_changed { list_changes } else { Vec::new() };
         if may_have_changed || live.recovery().sleep_cause() == Some(SleepCause::Evicted) {
             // No server has watched the subscribed resources for a while.
@@ -297,7 +301,11 @@ impl RepairRun {
         if self.route().is_merged() && !self.record.members().is_empty() {
             return None; // the members keep their sessions, and report their own losses
         }
-        if was_translated(&self.record) && self.route().command().is_none() {
+        let mark =
+            self.record.current_upstream.as_ref().and_then(|it| MarkedId::parse(it.session.as_bytes()));
+        if (was_translated(&self.record) && self.route().command().is_none())
+            || mark.is_some_and(MarkedId::is_stateless)
+        {
             return None; // the server keeps nothing for a session
         }
         if !self.record.has_state() {

@@ -121,6 +121,11 @@ impl LiveSession {
         self.upstream.as_ref().is_some_and(UpstreamSession::is_bridged)
     }
 
+    /// Returns whether Ringway answers in place of the server, for lack of the caller's account.
+    pub(in crate::sessions) fn has_stand_in(&self) -> bool {
+        self.upstream.as_ref().and_then(UpstreamSession::mark).is_some_and(|mark| mark.is_stand_in())
+    }
+
     /// Returns the state for replacing a lost upstream session.
     pub(in crate::sessions) fn recovery(&self) -> &RecoveryState {
         // A session without this state was opened here, so its upstream has responded.

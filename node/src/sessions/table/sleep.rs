@@ -4,7 +4,7 @@ use super::live::LiveSession;
 use super::state::is_settled;
 use super::{SessionTable, TableEntries};
 use crate::sessions::recovery_state::SleepCause;
-use proto::id::RouteId;
+use proto::id::{Nonce, RouteId};
 use proto::protocol::OnLoss;
 use ringway_runtime::MutexExt;
 use std::sync::Arc;
@@ -29,6 +29,43 @@ impl SessionTable {
         })
         .await;
         asleep
+    }
+
+    /// Takes the upstream session from a session without work that matches `filter`. Returns the session as it was.
+    pub(in crate::sessions) fn drop_upstream(
+        &self,
+        nonce: Nonce,
+        filter: impl Fn(&LiveSession) -> bool,
+    ) -> Option<Arc<LiveSession>> {
+        let mut entries = self.entries.locked();
+        let live = entries.live.get(nonce).filter(|live| filter(live))?.clone();
+        self.forget_upstream(&mut entries, live)
+    }
+
+    /// Like [`Self::drop_upstream`], for all sessions.
+    pub(in crate::sessions) async fn drop_upstreams(
+        &self,
+        filter: impl Fn(&LiveSession) -> bool,
+    ) -> Vec<Arc<LiveSession>> {
+        let mut former = Vec::new();
+        self.visit_all(|entries, live| {
+            former.extend(filter(&live).then(|| self.forget_upstream(entries, live)).flatten())
+        })
+        .await;
+        former
+    }
+
+    fn forget_upstream(
+        &self,
+        entries: &mut TableEntries,
+        live: Arc<LiveSession>,
+    ) -> Option<Arc<LiveSession>> {
+        if live.has_work() && !live.has_stand_in() {
+            return None;
+        }
+        self.replace(entries, &live, self.detached(&live), |record| record.current_upstream = None)?;
+        live.readers().end();
+        Some(live)
     }
 
     /// Returns the idle time of the session that [`Self::evict_idlest`] would choose.

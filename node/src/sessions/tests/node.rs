@@ -70,7 +70,12 @@ impl Node {
         );
 
         let metrics = Arc::new(Metrics::new());
-        let backends = Backends::new(&metrics, Default::default(), ringway_state::test_util::dummy_states());
+        let backends = Backends::new(
+            &metrics,
+            Default::default(),
+            ringway_state::test_util::dummy_states(),
+            cluster.seal.clone(),
+        );
         let peers = Peers::new(Arc::new(endpoint));
         let auth = LatestAuth::new(Arc::default(), Authenticator::for_test().into());
         let sessions = Sessions::new(&cluster, &peers, &metrics, backends, &SessionLimits::default(), auth);

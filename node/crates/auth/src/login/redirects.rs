@@ -21,7 +21,7 @@ pub(super) const POPULAR: [&str; 6] = [
     "https://claude.com/api/mcp/auth_callback",
 ];
 
-pub(super) fn is_loopback(uri: &str) -> bool {
+pub fn is_loopback(uri: &str) -> bool {
     is_allowed(&[], uri)
 }
 

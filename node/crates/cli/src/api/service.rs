@@ -87,6 +87,7 @@ pub struct User {
     pub servers: Vec<Belonging>,
     pub homes: Vec<Belonging>,
     pub states: Vec<Belonging>,
+    pub accounts: Vec<Belonging>,
     /// The files that still admit the user.
     pub keys: Vec<Belonging>,
     /// The issuer or proxy that decides whether the user has access.
@@ -121,16 +122,38 @@ pub struct Removal {
 
 impl User {
     /// Returns each kind of data, with its noun.
-    pub fn data(&self) -> [(&'static str, &[Belonging]); 4] {
+    pub fn data(&self) -> [(&'static str, &[Belonging]); 5] {
         [
             ("session", &self.sessions),
             ("server", &self.servers),
             ("home", &self.homes),
             ("state", &self.states),
+            ("account", &self.accounts),
         ]
     }
 
     pub fn has_data(&self) -> bool {
         self.data().iter().any(|(_, items)| !items.is_empty())
     }
+}
+
+/// `GET` and `DELETE /v1/accounts`.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AccountList {
+    pub accounts: Vec<ListedAccount>,
+    pub unreachable: Vec<String>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ListedAccount {
+    pub route: String,
+    pub caller: Option<String>,
+    pub caller_name: Option<String>,
+    pub state: String,
+    /// In milliseconds since the Unix epoch.
+    pub connected_at: Option<u64>,
+    /// Why the state is `unknown`.
+    pub error: Option<String>,
 }

@@ -9,6 +9,11 @@ pub(crate) const ROUTE: &[Key] = &[
     key("upstream", Texts, "The URL of the server, or a list of replicas."),
     key("headers", TextTable, "Headers for the server, such as a token."),
     key("headers_command", Texts, "A program, with arguments, that prints headers for the server."),
+    key(
+        "account",
+        Either(&[Words(&["token", "oauth"]), Table(ACCOUNT)]),
+        "Each user's own account at the server.",
+    ),
     key("authorization", Words(&["pass", "drop"]), "Whether the server gets the client's Authorization."),
     key("upstream_tls", Table(UPSTREAM_TLS), "TLS to the server."),
     key("http_version", Words(&["auto", "1.1", "2"]), "The HTTP version of requests to the server."),
@@ -74,6 +79,13 @@ pub(crate) const ROUTE: &[Key] = &[
         Either(&[Words(&["none"]), Table(AFFINITY)]),
         "The key that selects a node for requests without a session.",
     ),
+];
+
+const ACCOUNT: &[Key] = &[
+    key("client_id", Text, "Your own OAuth application at the vendor."),
+    key("client_secret_file", Text, "The file with that application's secret."),
+    key("scopes", Texts, "The scopes to request, instead of those that the server names."),
+    key("issuer", Text, "The vendor's issuer, instead of the one that the server names."),
 ];
 
 const UPSTREAM_TLS: &[Key] = &[

@@ -157,8 +157,10 @@ impl Children {
     }
 
     /// Kills the children of a caller, and waits for their exit.
-    pub async fn dismiss(&self, caller: proto::id::Principal) {
-        for server in self.watchdog.servers().iter().filter(|server| server.caller.get() == Some(&caller)) {
+    pub async fn dismiss(&self, caller: proto::id::Principal, route: Option<&str>) {
+        for server in self.watchdog.servers().iter().filter(|server| {
+            server.caller.get() == Some(&caller) && route.is_none_or(|route| server.route == route)
+        }) {
             server.dismiss().await;
         }
     }
@@ -251,7 +253,8 @@ impl Children {
         folder: Option<&str>,
         permit: Permit,
     ) -> io::Result<(Channel, ChildControl)> {
-        let LaunchSpec { route, command, env, caller, .. } = launch;
+        let LaunchSpec { route, command, caller, .. } = launch;
+        let env = &launch.env_with_token().await?;
         let health = self.health(route, command);
         let mut request = SpawnRequest::for_command(command, name, folder, env)
             .inspect_err(|error| health.record_spawn_error(error))?;

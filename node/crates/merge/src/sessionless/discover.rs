@@ -37,7 +37,11 @@ impl CallerView {
         let mut answers: FuturesUnordered<_> =
             self.discoveries.iter().map(|discovery| discovery.ask()).collect();
         while answers.next().await.is_some() {
-            if self.discoveries.iter().any(|discovery| discovery.needs_session()) {
+            if self
+                .discoveries
+                .iter()
+                .any(|discovery| discovery.needs_session() || discovery.may_need_session_later())
+            {
                 return false;
             }
         }

@@ -106,6 +106,7 @@ impl Request {
         tokio::select! {
             Err(outcome) = following => Ok(outcome),
             () = self.wait_for_uri_owner(&unplaced) => Ok(ListenOutcome::NeedsRenewal),
+            () = self.view.outdated() => Ok(ListenOutcome::NeedsRenewal),
             never = announcing => never,
         }
     }

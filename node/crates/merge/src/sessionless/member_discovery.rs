@@ -9,6 +9,7 @@ use crate::reply::{Failure, Messages, error_message};
 use crate::timers::{AGE_MAX, DISCOVER_TIMEOUT, IDLE_MAX, OPEN_PAUSE_MIN, RECHECK_WAIT};
 use bytes::Bytes;
 use proto::wire::{MemberSession, Reason};
+use ringway_http::headers::ACCOUNT;
 use ringway_http::response::Response;
 use ringway_mcp::{self as mcp, FIRST_MODERN_REVISION, Method, NOT_SERVED, edit};
 use ringway_runtime::MutexExt;
@@ -19,6 +20,9 @@ pub(super) const TASKS_EXTENSION: &str = "io.modelcontextprotocol/tasks";
 pub(super) const EVENTS_EXTENSION: &str = "io.modelcontextprotocol/events";
 /// The capability bit of the Events extension. Sessions lack the extension, so the bit is never stored.
 pub(super) const EVENTS: u32 = 1 << 31;
+
+/// Takes the place of a stand-in's refusal. The stand-in serves requests without a session, but can't speak for its server.
+const STAND_IN: &[u8] = br#"{"result":{"capabilities":{"tools":{},"prompts":{},"resources":{}}}}"#;
 
 /// One caller's knowledge of a member.
 pub(super) struct Discovery {
@@ -70,6 +74,12 @@ impl Discovery {
     /// result.
     pub(super) fn session_mode(&self) -> Option<SessionMode> {
         self.session_mode.locked().or_else(|| self.cached_mode.get())
+    }
+
+    /// Returns whether the server behind an unconnected account is not known to work without a session.
+    pub(super) fn may_need_session_later(&self) -> bool {
+        self.response.locked().as_deref() == Some(STAND_IN)
+            && self.cached_mode.get() != Some(SessionMode::Sessionless)
     }
 
     pub(super) fn needs_session(&self) -> bool {
@@ -143,7 +153,9 @@ impl Discovery {
         let session_mode =
             if discover_response.is_some() { SessionMode::Sessionless } else { SessionMode::NeedsSession };
         let capabilities = discover_response.as_deref().map_or(0, read_capabilities);
-        self.cached_mode.set(session_mode);
+        if discover_response.as_deref() != Some(STAND_IN) {
+            self.cached_mode.set(session_mode);
+        }
         member.challenge.clear();
         *member.expected_capabilities.locked() = Some(capabilities);
         let new_len = discover_response.as_ref().map_or(0, Bytes::len);
@@ -162,7 +174,9 @@ impl Discovery {
     async fn post_until_started(&self, request: &Outgoing) -> Option<Response> {
         loop {
             let response = self.member.post(None, request).await;
-            if !matches!(response.status().as_u16(), 400 | 404 | 405) {
+            if !matches!(response.status().as_u16(), 400 | 404 | 405)
+                || response.headers().contains_key(ACCOUNT)
+            {
                 return Some(response);
             }
             let refusal = Messages::new(response).next().await?;
@@ -176,6 +190,9 @@ impl Discovery {
         let member = &self.member;
         let request = member.context.request(Method::Discover, "{}", member.context.latest_headers());
         let Some(response) = self.post_until_started(&request).await else { return Ok(None) };
+        if response.status().is_client_error() && response.headers().contains_key(ACCOUNT) {
+            return Ok(Some(Bytes::from_static(STAND_IN)));
+        }
         let discover_response = member.read_response(None, &request, response).await?;
         let code = mcp::error_code(&discover_response);
         if code.is_some_and(|code| code == NOT_SERVED || mcp::is_server_fault(code)) {

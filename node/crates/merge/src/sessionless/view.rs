@@ -3,6 +3,7 @@
 use super::envelope::Envelope;
 use super::member_discovery::Discovery;
 use super::session_mode::{self, SessionMode};
+use crate::accounts::AccountEpoch;
 use crate::cache_key::KeyHasher;
 use crate::context::{Context, Outgoing};
 use crate::gateway::Client;
@@ -30,6 +31,8 @@ pub(crate) struct CallerView {
     pub(super) discoveries: Vec<Arc<Discovery>>,
     /// Announces the lists that arrived too late for their request.
     pub(super) changes: broadcast::Sender<ListKind>,
+    /// The caller's account at each member, or empty if no member has `account`.
+    epochs: Vec<Option<AccountEpoch>>,
     lists_expire: Mutex<Instant>,
     used_at: Mutex<Instant>,
 }
@@ -50,6 +53,12 @@ impl CallerView {
                 hasher.add_caller(client, &member.route, &request.headers);
             }
         }
+        let mut epochs = Vec::new();
+        for member in client.route.members.iter().filter(|_| client.route.has_accounts()) {
+            let epoch = client.account_epoch(&member.route).await;
+            hasher.add(epoch.unwrap_or_default().to_le_bytes());
+            epochs.push(epoch);
+        }
         let key = hasher.finish();
 
         let mut former = client.gateway.list_cache().view(key);
@@ -60,7 +69,7 @@ impl CallerView {
         }
 
         let is_kept = envelope.0.len() <= ENVELOPE_LEN_MAX;
-        let view = Arc::new(Self::new(client.clone(), envelope, &request.headers, &excluded));
+        let view = Arc::new(Self::new(client.clone(), envelope, &request.headers, &excluded, epochs));
         if let Some(former) = former {
             view.context.absent.locked().clone_from(&former.context.absent.locked());
             record_absent(&view.context, &former.mounts, &view.mounts);
@@ -72,7 +81,13 @@ impl CallerView {
         view
     }
 
-    fn new(client: Client, envelope: Envelope, headers: &Headers, excluded: &[usize]) -> Self {
+    fn new(
+        client: Client,
+        envelope: Envelope,
+        headers: &Headers,
+        excluded: &[usize],
+        epochs: Vec<Option<AccountEpoch>>,
+    ) -> Self {
         let (output, mut messages) = mpsc::channel(CHANGES_LEN);
         let context = Arc::new(Context::new(client, Ledger::new(&[]), &output));
         let headers_len: usize = headers.iter().map(|(_, value)| value.as_bytes().len()).sum();
@@ -113,6 +128,7 @@ impl CallerView {
             mounts: mounts.into(),
             discoveries,
             changes,
+            epochs,
             lists_expire,
             used_at: Instant::now().into(),
         }
@@ -131,6 +147,16 @@ impl CallerView {
         let has_mode = |discovery: &Arc<Discovery>| discovery.session_mode() == Some(session_mode);
         self.discoveries.iter().any(has_mode)
             && self.discoveries.iter().all(|discovery| discovery.member.is_excluded || has_mode(discovery))
+    }
+
+    /// Resolves once a change of an account has replaced this view.
+    pub(super) async fn outdated(&self) {
+        let changes = self
+            .mounts
+            .iter()
+            .zip(&self.epochs)
+            .map(|(mount, epoch)| self.context.client.account_changed(&mount.member.path, *epoch));
+        futures_util::future::select_all(changes.chain([Box::pin(std::future::pending()) as _])).await;
     }
 
     pub(super) fn is_subscribed(&self) -> bool {

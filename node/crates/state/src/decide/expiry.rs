@@ -29,7 +29,7 @@ pub(crate) fn is_expired(
 /// setting was removed, since the removal may be accidental.
 fn retention_s(head: &StateHead, policy: Option<StatePolicy>) -> Option<u64> {
     if head.label.content == StateContent::RecordOnly {
-        return Some(MONTH_S);
+        return Some(if head.label.is_account() { 3 * MONTH_S } else { MONTH_S });
     }
     let policy =
         policy.filter(|policy| policy.scope.is_some() || head.label.content == StateContent::Text)?;

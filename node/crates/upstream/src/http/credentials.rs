@@ -20,7 +20,7 @@ const SETTING: &str = "upstream";
 /// An upstream's headers and TLS settings, shared by all its replicas.
 #[derive(Debug)]
 pub(crate) struct Credentials {
-    settings: Arc<ServerSettings>,
+    pub(super) settings: Arc<ServerSettings>,
     pub(super) command: Option<Arc<HeadersCommand>>,
     is_tls: bool,
     current: RwLock<Arc<LoadedCredentials>>,
@@ -138,7 +138,7 @@ impl Credentials {
     }
 
     /// Adds all configured headers to a copy of the request's. If one has no value, the client's is removed too.
-    pub(super) fn expand_headers(&self, request: &Headers) -> Headers {
+    pub(super) fn expand_headers(&self, request: &Headers, account_token: Option<&str>) -> Headers {
         let mut headers = request.clone_to_extend();
         self.apply_headers(&mut headers);
         for (name, _) in self.settings.headers.iter().filter(|(_, template)| template.is_per_request()) {
@@ -147,7 +147,7 @@ impl Credentials {
             });
         }
         for (name, template) in &self.current().templates {
-            if let Some(value) = template.value_for(request) {
+            if let Some(value) = template.value_for(request, account_token) {
                 headers.insert(name, value);
             }
         }

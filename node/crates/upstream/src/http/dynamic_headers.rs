@@ -2,14 +2,17 @@
 
 use super::HttpClient;
 use super::headers_command::HeaderList;
+use crate::account::{self, AccountRequest};
 use hyper::{Method, StatusCode};
 use proto::wire::{CommandFailure, Reason, Refusal};
+use ringway_config::AccountHolder;
 use ringway_http::headers::Headers;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
+use ringway_runtime::boxed;
 
 impl HttpClient {
-    /// Adds the configured headers, and renews those of a command if the server rejects them.
+    /// Adds the configured headers. A health check has no caller, and so gets no account.
     pub(super) async fn send_with_credentials(
         &self,
         target: &str,
@@ -17,7 +20,31 @@ impl HttpClient {
         headers: &Headers,
         payload: &RequestBody,
     ) -> Result<Response, Refusal> {
-        let mut headers = self.credentials.expand_headers(headers);
+        let send = |token: Option<&str>| {
+            self.send_expanded(
+                target,
+                method.clone(),
+                self.credentials.expand_headers(headers, token),
+                payload,
+            )
+        };
+        let scope = self.credentials.settings.account.as_ref();
+        let Some((scope, holder)) = scope.and_then(|scope| Some((scope, AccountHolder::find(headers)?)))
+        else {
+            return send(None).await;
+        };
+        let request = AccountRequest { scope, method: &method, headers, body: payload };
+        account::source()?.send(request, holder.caller, &|token| boxed(send(Some(token)))).await
+    }
+
+    /// Adds the headers of a command, and renews them if the server rejects them.
+    async fn send_expanded(
+        &self,
+        target: &str,
+        method: Method,
+        mut headers: Headers,
+        payload: &RequestBody,
+    ) -> Result<Response, Refusal> {
         let Some(command) = &self.credentials.command else {
             return self.transmit_or_forward(target, method, &mut headers, payload).await;
         };

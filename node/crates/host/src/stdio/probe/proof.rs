@@ -54,7 +54,7 @@ impl Probes {
         loop {
             let cause = health.next_start().await.err()?;
             let env = health.take_failed_env();
-            if env.is_empty() || new.env != old.env || runs_only_once(route) {
+            if env.is_empty() || new.env != old.env || new.account != old.account || runs_only_once(route) {
                 return Some(cause);
             }
             let launch =

@@ -1,0 +1,338 @@
+//! What one node knows of the accounts, and how it connects and disconnects them.
+
+use crate::account::{Account, AccountKey, Condition, Epoch, now_ms};
+use crate::stand_in::Obstacle;
+use crate::store::Store;
+use crate::timers::{CACHE_TIME, RETRY_PAUSE, TOUCH_EVERY_S, VENDOR_TIMEOUT};
+use arc_swap::ArcSwap;
+use proto::id::{Principal, RouteId, SealKeys};
+use proto::wire::{CallerName, StateLabel};
+use ringway_config::AccountScope;
+use ringway_http::headers::Headers;
+use ringway_runtime::{BoxFuture, boxed, out_of_line};
+use ringway_state::{StateError, States};
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::TaskTracker;
+
+/// What accounts need from the rest of their node.
+pub trait Node: Send + Sync {
+    /// Has every node [reread](Accounts::reread) an account. Returns whether all have done so.
+    fn announce<'a>(&'a self, key: &'a AccountKey) -> BoxFuture<'a, bool>;
+
+    /// Writes a change to the audit trail.
+    fn audit(&self, label: &StateLabel, change: Change);
+
+    /// Returns the URL of a route's page, for the client that has sent these headers.
+    fn page_url(&self, route: RouteId, headers: &Headers) -> Option<String>;
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    Connected,
+    Disconnected(Actor),
+    Lapsed,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Actor {
+    User,
+    Operator,
+}
+
+#[derive(derive_more::Debug)]
+#[debug("Accounts")]
+pub struct Accounts {
+    pub(crate) store: Store,
+    slots: RwLock<HashMap<(RouteId, Principal), Arc<Slot>>>,
+    /// Writes run to their end even if their request is cancelled.
+    writes: TaskTracker,
+    node: OnceLock<Weak<dyn Node>>,
+}
+
+/// One account at one node.
+#[derive(Default)]
+pub(crate) struct Slot {
+    known: watch::Sender<Option<Known>>,
+    /// Counts the announcements, so that a read that overlaps one is not trusted.
+    generation: AtomicU64,
+    /// Locked during a read. Has the last failure, which the waiting requests share.
+    reading: Mutex<Option<(Instant, Obstacle)>>,
+    /// The same for a refresh.
+    pub(crate) renewing: Mutex<Option<(Instant, Obstacle)>>,
+}
+
+struct Known {
+    account: Option<Arc<Account>>,
+    read_at: Instant,
+    /// The slot's generation, and the lapses of this node's lease, during which it gets no announcements.
+    stamp: (u64, u64),
+}
+
+impl Accounts {
+    pub fn new(states: Arc<States>, keys: Arc<ArcSwap<SealKeys>>) -> Arc<Self> {
+        Arc::new(Self {
+            store: Store::new(states, keys),
+            slots: RwLock::default(),
+            writes: TaskTracker::new(),
+            node: OnceLock::new(),
+        })
+    }
+
+    pub fn set_node(&self, node: Weak<dyn Node>) {
+        self.node.get_or_init(|| node);
+    }
+
+    pub(crate) fn node(&self) -> Option<Arc<dyn Node>> {
+        self.node.get()?.upgrade()
+    }
+
+    // --- reading ---
+
+    pub async fn epoch(self: &Arc<Self>, scope: &AccountScope, caller: Principal) -> Result<Epoch, Obstacle> {
+        Ok(epoch_of(self.current(scope, caller).await?.as_deref(), scope))
+    }
+
+    /// Returns the epoch that this node has last read.
+    pub fn known_epoch(&self, scope: &AccountScope, caller: Principal) -> Option<Epoch> {
+        self.slot(scope.route, caller)
+            .known
+            .borrow()
+            .as_ref()
+            .map(|known| epoch_of(known.account.as_deref(), scope))
+    }
+
+    /// Resolves once this node reads another epoch than `seen`, and returns that epoch.
+    pub fn changed(
+        &self,
+        scope: Arc<AccountScope>,
+        caller: Principal,
+        seen: Epoch,
+    ) -> BoxFuture<'static, Epoch> {
+        let slot = self.slot(scope.route, caller);
+        boxed(async move {
+            let epoch = |known: &Option<Known>| {
+                known.as_ref().map_or(seen, |known| epoch_of(known.account.as_deref(), &scope))
+            };
+            slot.known
+                .subscribe()
+                .wait_for(|known| epoch(known) != seen)
+                .await
+                .map_or(seen, |known| epoch(&known))
+        })
+    }
+
+    /// Reads an account that may have changed, and returns its epoch.
+    pub async fn reread(
+        self: &Arc<Self>,
+        scope: &AccountScope,
+        caller: Principal,
+    ) -> Result<Epoch, Obstacle> {
+        self.doubt(scope.route, caller);
+        self.epoch(scope, caller).await
+    }
+
+    /// Returns an account's condition, and the Unix time at which it was connected.
+    pub async fn describe(
+        &self,
+        key: &AccountKey,
+        scope: Option<&AccountScope>,
+    ) -> Result<Option<(Condition, u64)>, StateError> {
+        Ok(self.store.read(key).await?.map(|(account, _)| (account.condition(scope), account.connected_s)))
+    }
+
+    /// Makes the next use of an account read it again.
+    pub fn doubt(&self, route: RouteId, caller: Principal) {
+        self.slot(route, caller).generation.fetch_add(1, Ordering::SeqCst);
+    }
+
+    pub(crate) async fn current(
+        self: &Arc<Self>,
+        scope: &AccountScope,
+        caller: Principal,
+    ) -> Result<Option<Arc<Account>>, Obstacle> {
+        let slot = self.slot(scope.route, caller);
+        match self.cached(&slot) {
+            Some(account) => Ok(account),
+            None => out_of_line(|| self.load(&slot, AccountKey::new(scope, caller))).await,
+        }
+    }
+
+    fn cached(&self, slot: &Slot) -> Option<Option<Arc<Account>>> {
+        let is_valid =
+            |known: &&Known| known.stamp == self.stamp(slot) && known.read_at.elapsed() < CACHE_TIME;
+        let account = slot.known.borrow().as_ref().filter(is_valid)?.account.clone();
+        self.store.states.network().is_leased().then_some(account)
+    }
+
+    async fn load(self: &Arc<Self>, slot: &Slot, key: AccountKey) -> Result<Option<Arc<Account>>, Obstacle> {
+        let arrived_at = Instant::now();
+        let mut failure = slot.reading.lock().await;
+        if let Some(account) = self.cached(slot) {
+            return Ok(account);
+        }
+        if let Some((_, obstacle)) = failure.as_ref().filter(|(at, _)| *at > arrived_at) {
+            return Err(obstacle.clone());
+        }
+
+        let (stamp, read_at) = (self.stamp(slot), Instant::now());
+        let found = self
+            .store
+            .read(&key)
+            .await
+            .map_err(|error| failure.insert((Instant::now(), error.into())).1.clone())?;
+        if found.as_ref().is_some_and(|(_, used_s)| used_s + TOUCH_EVERY_S < now_ms() / 1_000) {
+            drop(self.write(move |this| boxed(async move { this.store.update(&key, |_| {}).await })));
+        }
+        let account = found.map(|(account, _)| Arc::new(account));
+        slot.known.send_replace(Some(Known { account: account.clone(), read_at, stamp }));
+        Ok(account)
+    }
+
+    fn stamp(&self, slot: &Slot) -> (u64, u64) {
+        (slot.generation.load(Ordering::SeqCst), self.store.states.network().lease_lapses())
+    }
+
+    pub(crate) fn slot(&self, route: RouteId, caller: Principal) -> Arc<Slot> {
+        let found = self.slots.read().unwrap_or_else(PoisonError::into_inner).get(&(route, caller)).cloned();
+        found.unwrap_or_else(|| {
+            self.slots
+                .write()
+                .unwrap_or_else(PoisonError::into_inner)
+                .entry((route, caller))
+                .or_default()
+                .clone()
+        })
+    }
+
+    // --- writing ---
+
+    pub(crate) async fn connect(
+        self: &Arc<Self>,
+        scope: Arc<AccountScope>,
+        caller: Principal,
+        name: CallerName,
+        account: Account,
+    ) -> Result<(), StateError> {
+        let connect = async move |this: Arc<Self>| {
+            let key = AccountKey::new(&scope, caller);
+            let mut locked = this.store.lock(&key).await?;
+            locked.lock.set_names(name).await;
+            let (label, former, saved) =
+                (locked.lock.label().await, locked.account.take(), locked.save(&account).await);
+            drop(locked);
+            this.publish(&key, saved.is_ok().then_some((&label, Change::Connected))).await;
+            // Vendors may revoke all grants of one client and user together.
+            let client = |account: &Account| account.grant.as_ref().map(|grant| grant.client.id.clone());
+            if let Some(former) = former.filter(|former| saved.is_ok() && client(former) != client(&account))
+            {
+                this.revoke(former, Some(scope));
+            }
+            saved
+        };
+        self.write(|this| boxed(connect(this))).await
+    }
+
+    /// Deletes an account, and asks its vendor to revoke the grant. `scope` is `None` if the route is gone.
+    pub async fn disconnect(
+        self: &Arc<Self>,
+        key: AccountKey,
+        scope: Option<Arc<AccountScope>>,
+        actor: Actor,
+    ) -> Result<(), StateError> {
+        let disconnect = async move |this: Arc<Self>| {
+            let mut locked = this.store.lock(&key).await?;
+            let (label, former, deleted) =
+                (locked.lock.label().await, locked.account.take(), locked.lock.delete().await);
+            drop(locked);
+            let change =
+                (deleted.is_ok() && former.is_some()).then_some((&label, Change::Disconnected(actor)));
+            this.publish(&key, change).await;
+            if let Some(former) = former {
+                this.revoke(former, scope);
+            }
+            deleted
+        };
+        self.write(|this| boxed(disconnect(this))).await
+    }
+
+    /// Starts `work` in a task that a drain waits for.
+    pub(crate) fn write<T, E, W>(self: &Arc<Self>, work: W) -> BoxFuture<'static, Result<T, E>>
+    where
+        T: Send + 'static,
+        E: From<StateError> + Send + 'static,
+        W: FnOnce(Arc<Self>) -> BoxFuture<'static, Result<T, E>>,
+    {
+        let work = self.writes.track_future(work(self.clone()));
+        let task = (!self.writes.is_closed()).then(|| tokio::spawn(work));
+        boxed(async move { task.ok_or(StateError::NoLease)?.await.map_err(|_| StateError::NoLease)? })
+    }
+
+    /// Tells all nodes of a write, which may have taken effect even if it has failed. Waits for one round, and keeps
+    /// telling the silent nodes for as long as they may trust their caches.
+    pub(crate) async fn publish(&self, key: &AccountKey, change: Option<(&StateLabel, Change)>) {
+        self.doubt(RouteId::from_path(&key.route), key.caller);
+        let Some(node) = self.node() else { return };
+        if let Some((label, change)) = change {
+            tracing::info!(
+                route = key.route,
+                holder = label.readable_caller_name(),
+                ?change,
+                "an account has changed"
+            );
+            node.audit(label, change);
+        }
+        if !node.announce(key).await {
+            let key = key.clone();
+            ringway_runtime::spawn(timeout(CACHE_TIME, async move {
+                while !node.announce(&key).await {
+                    sleep(RETRY_PAUSE).await;
+                }
+            }));
+        }
+    }
+
+    pub(crate) fn revoke(&self, account: Account, scope: Option<Arc<AccountScope>>) {
+        self.writes.spawn(boxed(async move {
+            let Some(grant) = &account.grant else { return };
+            let settings =
+                scope.as_deref().filter(|scope| account.is_for(scope)).and_then(|scope| scope.oauth.as_ref());
+            if let Err(error) =
+                grant.client.revoke(settings, grant.refresh_token.as_deref(), account.token.as_deref()).await
+            {
+                tracing::warn!(%error, "can't revoke the grant of a deleted account");
+            }
+        }));
+    }
+
+    /// Starts no more writes, and waits for the running ones, whose new tokens would die with this node.
+    pub async fn finish_writes(&self) {
+        self.writes.close();
+        let _ = timeout(VENDOR_TIMEOUT, self.writes.wait()).await;
+    }
+
+    // --- secrets ---
+
+    /// Keeps the accounts under the newest secret. Never returns.
+    pub async fn follow_secrets(self: Arc<Self>) {
+        self.store.follow_secrets().await;
+    }
+
+    pub fn secrets_changed(&self) {
+        self.store.keys_changed.notify_one();
+    }
+
+    /// Counts the accounts that may still need a former secret.
+    pub fn count_unsettled(&self) -> usize {
+        self.store.unsettled.load(Ordering::Relaxed)
+    }
+}
+
+fn epoch_of(account: Option<&Account>, scope: &AccountScope) -> Epoch {
+    account
+        .filter(|account| account.token_for(scope).is_some())
+        .map_or(Epoch::UNCONNECTED, |account| account.epoch)
+}

@@ -1,0 +1,128 @@
+//! Gives a request its caller's token. A server's challenge never reaches the client, which would take it for the
+//! company's login.
+
+use crate::account::{Account, AccountKey};
+use crate::accounts::Accounts;
+use crate::stand_in::Obstacle;
+use crate::vendor::{Challenge, add_scopes};
+use hyper::StatusCode;
+use hyper::header::WWW_AUTHENTICATE;
+use proto::id::Principal;
+use proto::wire::Refusal;
+use ringway_config::AccountScope;
+use ringway_http::headers::ACCOUNT;
+use ringway_http::response::Response;
+use ringway_runtime::{BoxFuture, boxed, out_of_line};
+use ringway_upstream::account::{AccountRequest, AccountSource, Transmit};
+use std::sync::Arc;
+
+/// A request is sent again after a 401, and further times only if the new token has expired on its way.
+const SENDS_MAX: usize = 5;
+
+impl AccountSource for Accounts {
+    fn send<'a>(
+        self: Arc<Self>,
+        request: AccountRequest<'a>,
+        caller: Principal,
+        transmit: Transmit<'a>,
+    ) -> BoxFuture<'a, Result<Response, Refusal>> {
+        boxed(async move {
+            match self.send_with_token(request.scope, caller, transmit).await {
+                Ok(sent) => sent,
+                Err(obstacle) => self.stand_in(request, &obstacle, false),
+            }
+        })
+    }
+
+    fn token(
+        self: Arc<Self>,
+        scope: &Arc<AccountScope>,
+        caller: Principal,
+    ) -> BoxFuture<'_, Option<Arc<str>>> {
+        boxed(async move {
+            self.doubt(scope.route, caller); // the node that starts a process may not have heard of a change yet
+            self.current(scope, caller).await.ok()??.token_for(scope).cloned()
+        })
+    }
+}
+
+impl Accounts {
+    async fn send_with_token(
+        self: &Arc<Self>,
+        scope: &Arc<AccountScope>,
+        caller: Principal,
+        transmit: Transmit<'_>,
+    ) -> Result<Result<Response, Refusal>, Obstacle> {
+        let mut rejected = None;
+        for _ in 0..SENDS_MAX {
+            let account = self.usable(scope, caller, &rejected).await?;
+            let token = account.token_for(scope).ok_or(Obstacle::NotConnected)?;
+            if rejected.as_ref() == Some(token) {
+                return Err(Obstacle::Refused);
+            }
+            let mut response = match transmit(token).await {
+                Ok(response) => response,
+                Err(refusal) => return Ok(Err(refusal)),
+            };
+            response.headers_mut().remove(ACCOUNT);
+            if !matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+                return Ok(Ok(response));
+            }
+
+            let challenge = Challenge::parse(
+                response.headers().get_all(WWW_AUTHENTICATE).filter_map(|it| it.to_str().ok()),
+            );
+            if challenge.get("error") == Some("insufficient_scope") {
+                out_of_line(|| self.want_scopes(AccountKey::new(scope, caller), &account, &challenge))
+                    .await?;
+                return Err(Obstacle::NeedsScopes);
+            }
+            if response.status() == StatusCode::FORBIDDEN {
+                response.headers_mut().remove(WWW_AUTHENTICATE);
+                return Ok(Ok(response));
+            }
+            if rejected.replace(token.clone()).is_some() && !account.needs_renewal(None) {
+                return Err(Obstacle::Refused);
+            }
+        }
+        Err(Obstacle::slow_refresh())
+    }
+
+    async fn usable(
+        self: &Arc<Self>,
+        scope: &Arc<AccountScope>,
+        caller: Principal,
+        rejected: &Option<Arc<str>>,
+    ) -> Result<Arc<Account>, Obstacle> {
+        let account = self.current(scope, caller).await?.ok_or(Obstacle::NotConnected)?;
+        if !account.needs_renewal(rejected.as_deref()) || !account.is_for(scope) {
+            return Ok(account);
+        }
+        match out_of_line(|| self.renew(scope, caller, rejected.clone())).await {
+            Err(_) if rejected.is_none() && !account.is_expired() => {
+                self.current(scope, caller).await?.ok_or(Obstacle::NotConnected)
+            }
+            renewed => renewed?.ok_or(Obstacle::NotConnected),
+        }
+    }
+
+    /// Remembers the scopes of a challenge for the user's next login.
+    async fn want_scopes(
+        self: &Arc<Self>,
+        key: AccountKey,
+        account: &Account,
+        challenge: &Challenge,
+    ) -> Result<(), Obstacle> {
+        let wanted = challenge.scopes();
+        if account.grant.as_ref().is_none_or(|grant| wanted.iter().all(|scope| grant.scopes.contains(scope)))
+        {
+            return Ok(());
+        }
+        let add = |account: &mut Account| {
+            if let Some(grant) = &mut account.grant {
+                add_scopes(&mut grant.scopes, wanted);
+            }
+        };
+        Ok(self.write(|this| boxed(async move { this.store.update(&key, add).await })).await?)
+    }
+}

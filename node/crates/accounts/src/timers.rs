@@ -1,0 +1,22 @@
+//! The durations of accounts, with their reasons.
+
+use std::time::Duration;
+
+/// How long a node uses an account without reading it again. Changes are announced, so this only limits the effect of
+/// an announcement that dies with its sender.
+pub(crate) const CACHE_TIME: Duration = Duration::from_secs(60);
+/// The pause between attempts to announce a change, to save a refresh's result, or to seal accounts again.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How long a node keeps a refresh's result that it can't save: enough to repair a cluster.
+pub(crate) const SETTLE_TIME_MAX: Duration = Duration::from_secs(3_600);
+/// Limit on a connection to a vendor, and again on the response. Long, since a refresh without a response costs the user
+/// a new login.
+pub(crate) const VENDOR_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a request waits for a refresh, which then continues alone. Below the SDKs' timeout of a minute.
+pub(crate) const RENEWAL_WAIT: Duration = Duration::from_secs(45);
+/// A token is refreshed this long before it expires, or after four fifths of a shorter life.
+pub(crate) const RENEWAL_LEAD_MS: u64 = 60_000;
+/// How often the use of an account is saved, which keeps the account from expiring.
+pub(crate) const TOUCH_EVERY_S: u64 = 24 * 3_600;
+/// How long a browser stays signed in at the page: enough to create tokens at several vendors.
+pub(crate) const VISIT_TIME_S: u64 = 30 * 60;

@@ -1,0 +1,292 @@
+//! The `account` setting: each caller has an own account at the route's server.
+
+use super::auth::KeyFileChecks;
+use super::raw::{ConfigErrors, ConfigTable, Located, StringOrTable, resolve_path};
+use super::template::{Segment, Template, ValueSource};
+use super::{HeaderTemplate, Route, ServerAddress, ToolRule, Upstream};
+use super::{decode_caller_values, encode_caller_values};
+use hyper::header::AUTHORIZATION;
+use proto::id::{ClusterSecret, DEVELOPMENT_SECRET, Principal, RouteId};
+use ringway_http::headers::{CALLER_VALUES, Headers};
+use ringway_text::join_list;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use wildmatch::WildMatch;
+
+/// The key of `${account:token}` among a request's values.
+pub const ACCOUNT_KEY: &str = "account:token";
+
+/// The server to which a route's accounts belong.
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("AccountScope({path})")]
+pub struct AccountScope {
+    pub route: RouteId,
+    pub path: String,
+    /// The server's URLs, or its command line without versions. Stored with each account, which no other server gets.
+    pub server: String,
+    /// The same for users, without anything that may be secret.
+    pub server_name: String,
+    /// `None` if users paste a token.
+    pub oauth: Option<OAuthSettings>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct OAuthSettings {
+    /// The server's URL.
+    pub resource: String,
+    pub ca: Option<PathBuf>,
+    pub client_id: Option<String>,
+    pub secret_file: Option<PathBuf>,
+    pub scopes: Option<Vec<String>>,
+    pub issuer: Option<String>,
+}
+
+/// Stands for `${account:token}` in requests and between nodes, until the token is needed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AccountHolder {
+    pub caller: Principal,
+    /// In a request, the id of the route that the client has called. At a process's start, the account's epoch, so that
+    /// another token means another process.
+    pub tag: u64,
+}
+
+impl AccountScope {
+    /// Returns the name of the tool that tells how to connect. Members without prefixes need distinct names.
+    pub fn tool_name(&self) -> String {
+        let name = self.path.trim_matches('/').replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+        format!("connect_{}_account", &name[name.len().saturating_sub(24)..])
+    }
+}
+
+impl AccountHolder {
+    /// Avoids parsing all values. A string can't contain the pattern, since its quotes are escaped.
+    #[inline]
+    pub fn find(headers: &Headers) -> Option<Self> {
+        const PATTERN: &[u8] = b"\"account:token\":\"";
+        let values = headers.get(CALLER_VALUES)?.as_bytes();
+        let start = values.windows(PATTERN.len()).position(|window| window == PATTERN)? + PATTERN.len();
+        Self::parse(std::str::from_utf8(values[start..].split(|byte| *byte == b'"').next()?).ok()?)
+    }
+
+    pub fn parse(text: &str) -> Option<Self> {
+        let (caller, tag) = text.split_once(':')?;
+        let caller = Principal(u128::from_str_radix(caller, 16).ok()?.to_be_bytes());
+        Some(Self { caller, tag: u64::from_str_radix(tag, 16).ok()? })
+    }
+
+    pub fn entry(self) -> Option<RouteId> {
+        self.tag.try_into().ok().map(RouteId)
+    }
+
+    pub fn write_to(self, headers: &mut Headers) {
+        let mut values = decode_caller_values(headers);
+        values.insert(ACCOUNT_KEY.to_owned(), Some(self.to_string()));
+        encode_caller_values(&values, headers);
+    }
+}
+
+impl fmt::Display for AccountHolder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:x}:{:x}", u128::from_be_bytes(self.caller.0), self.tag)
+    }
+}
+
+impl Upstream {
+    #[inline]
+    pub fn account(&self) -> Option<&Arc<AccountScope>> {
+        match self {
+            Self::Http(server) | Self::HttpSse(server) => server.settings.account.as_ref(),
+            Self::Stdio(command) => command.account.as_ref(),
+            Self::Merged => None,
+        }
+    }
+}
+
+impl Route {
+    #[inline]
+    pub fn account(&self) -> Option<&Arc<AccountScope>> {
+        self.upstreams.first()?.account()
+    }
+
+    /// Returns whether the route or one of its members has `account`.
+    pub fn has_accounts(&self) -> bool {
+        self.caller_values.0.contains(&ValueSource::Account)
+    }
+
+    pub fn needs_state_dir(&self) -> bool {
+        self.keeps_state() || self.has_accounts()
+    }
+}
+
+/// Reads the setting into a route that has its upstreams and its `auth`.
+pub(super) fn read(
+    table: &mut ConfigTable<'_>,
+    route: &mut Route,
+    base_dir: Option<&Path>,
+    checks: KeyFileChecks,
+    errors: &mut ConfigErrors,
+) {
+    let is_referenced = route.has_accounts();
+    let Some(Located { value, location }) = table.take_string_or_table("account", "account", errors) else {
+        if is_referenced {
+            errors.add(
+                None,
+                format!("{}: ${{account:token}} needs account = \"token\" on this route", route.path),
+            );
+        }
+        return;
+    };
+    let oauth = match value {
+        StringOrTable::Word(word) if word == "token" => None,
+        StringOrTable::Word(word) if word == "oauth" => Some(OAuthSettings::default()),
+        StringOrTable::Word(word) => {
+            return errors.add(location, format!("account {word:?} is neither \"token\" nor \"oauth\""));
+        }
+        StringOrTable::Table(table) => Some(read_oauth(table, base_dir, checks, errors)),
+    };
+    if let Some(conflict) = find_conflict(route, oauth.is_some()) {
+        return errors.add(location, format!("account {conflict}"));
+    }
+
+    let scope = Arc::new(scope_of(route, oauth));
+    route.caller_values.0.insert(ValueSource::Account);
+    for upstream in &mut route.upstreams {
+        match upstream {
+            Upstream::Http(server) | Upstream::HttpSse(server) => {
+                let settings = Arc::make_mut(&mut server.settings);
+                settings.account = Some(scope.clone());
+                settings.passes_authorization = settings.requires_authorization; // the company's token is not for a vendor
+                if !is_referenced {
+                    let bearer = vec![
+                        Segment::Text("Bearer ".to_owned()),
+                        Segment::Reference(ValueSource::Account, None),
+                    ];
+                    settings.headers.push((AUTHORIZATION, HeaderTemplate(Template(bearer))));
+                }
+            }
+            Upstream::Stdio(command) => Arc::make_mut(command).account = Some(scope.clone()),
+            Upstream::Merged => {}
+        }
+    }
+}
+
+fn read_oauth(
+    mut table: ConfigTable<'_>,
+    base_dir: Option<&Path>,
+    checks: KeyFileChecks,
+    errors: &mut ConfigErrors,
+) -> OAuthSettings {
+    let [client_id, secret_file, issuer] =
+        ["client_id", "client_secret_file", "issuer"].map(|key| table.take_string(key, errors));
+    let scopes = table.take_strings("scopes", errors);
+    table.finish(errors);
+    if let Some(issuer) =
+        issuer.as_ref().filter(|it| !it.value.starts_with("https://") && !it.value.starts_with("http://"))
+    {
+        errors.add(issuer.location, "account: issuer must be a URL such as https://login.example");
+    }
+    let secret_file = secret_file.map(|Located { value, location }| {
+        let path = resolve_path(base_dir, &value);
+        match (checks.client_secret)(&path) {
+            _ if client_id.is_none() => errors.add(location, "account: client_secret_file needs client_id"),
+            Err(error) => errors.add(location, error),
+            Ok(()) => {}
+        }
+        path
+    });
+    OAuthSettings {
+        client_id: client_id.map(|it| it.value),
+        secret_file,
+        scopes: scopes.map(|list| {
+            list.value.iter().flat_map(|it| it.value.split_whitespace()).map(str::to_owned).collect()
+        }),
+        issuer: issuer.map(|it| it.value),
+        ..OAuthSettings::default()
+    }
+}
+
+fn find_conflict(route: &Route, is_oauth: bool) -> Option<&'static str> {
+    Some(match route.upstreams.first()? {
+        _ if !route.speaks_mcp() => "is for MCP routes",
+        _ if route.auth.is_none() => "needs auth, which tells users apart",
+        Upstream::Merged => "belongs on the members of a merged route",
+        Upstream::Stdio(_) if is_oauth => {
+            "can only be \"token\" for a command, since OAuth is for HTTP servers"
+        }
+        Upstream::Stdio(_) if !route.has_accounts() => {
+            "needs a variable for the token: env = { NAME = \"${account:token}\" }"
+        }
+        Upstream::Stdio(_) => return None,
+        Upstream::Http(server) | Upstream::HttpSse(server) => match &server.settings {
+            _ if is_oauth && matches!(server.url.server(), ServerAddress::Unix(_)) => {
+                "with OAuth needs an upstream with a host name"
+            }
+            settings
+                if !route.has_accounts()
+                    && (settings.requires_authorization
+                        || settings.headers.iter().any(|(name, _)| name == AUTHORIZATION)) =>
+            {
+                "sets Authorization, as this route does too: remove that, or put ${account:token} into another header"
+            }
+            _ => return None,
+        },
+    })
+}
+
+fn scope_of(route: &Route, mut oauth: Option<OAuthSettings>) -> AccountScope {
+    let servers = || route.upstreams.iter().filter_map(Upstream::server);
+    if let Some((oauth, first)) = oauth.as_mut().zip(servers().next()) {
+        (oauth.resource, oauth.ca) = (first.url.text().to_string(), first.settings.ca.clone());
+    }
+    let urls = || {
+        let bare = servers()
+            .map(|server| server.url.text().split('?').next().unwrap_or_default().trim_end_matches('/'));
+        (Vec::from_iter(BTreeSet::from_iter(bare)), join_list(servers().map(|server| &server.url)))
+    };
+    let (words, server_name) = route.command().map_or_else(urls, |command| {
+        (command.words_without_versions(), "A program that runs at the gateway".to_owned())
+    });
+    AccountScope {
+        route: route.id,
+        path: route.path.clone(),
+        server: serde_json::json!(words).to_string(),
+        server_name,
+        oauth,
+    }
+}
+
+/// Lets every caller of a route with tool rules see how to connect. Those rules are about the server's own tools.
+pub(super) fn allow_connect_tools(routes: &mut [Route]) {
+    let scopes = Vec::from_iter(routes.iter().filter_map(|route| route.account().cloned()));
+    for route in routes {
+        let mounts =
+            route.members.iter().map(|member| (&member.route, &*member.prefix)).chain([(&route.path, "")]);
+        let tool = |(path, prefix): (&String, &str)| {
+            Some(prefix.to_owned() + &scopes.iter().find(|it| it.path == *path)?.tool_name())
+        };
+        let names = Vec::from_iter(mounts.filter_map(tool).map(|name| WildMatch::new(&name)));
+        if let Some(rules) = route.tools.as_mut().filter(|_| !names.is_empty()) {
+            let (scopes, claims) = Default::default();
+            rules.insert(
+                0,
+                ToolRule { names, callers: None, scopes, claims, denies: false, calls_per_minute: None },
+            );
+        }
+    }
+}
+
+pub(super) fn check_node(
+    routes: &[Route],
+    secrets: Option<&[ClusterSecret]>,
+    is_isolated: bool,
+    errors: &mut ConfigErrors,
+) {
+    let Some(Route { path, .. }) = routes.iter().find(|route| route.account().is_some()) else { return };
+    if is_isolated {
+        errors.add(None, format!("{path}: isolated nodes can't share accounts"));
+    } else if secrets.is_some_and(|secrets| secrets.iter().all(|secret| *secret == DEVELOPMENT_SECRET)) {
+        errors.add(None, format!("{path}: account needs a cluster secret to seal the tokens: run `ringway secret`, and set secret_file"));
+    }
+}

@@ -1,0 +1,102 @@
+//! Sends the requests of routes with `account`: to the stand-in while the caller is not connected, and otherwise to the
+//! server, under the server's own session id.
+
+use super::Upstreams;
+use hyper::header::HeaderValue;
+use hyper::{Method, StatusCode};
+use proto::wire::{Reason, Refusal};
+use ringway_accounts::session_id::MarkedId;
+use ringway_accounts::{Epoch, Obstacle};
+use ringway_config::{AccountHolder, AccountScope};
+use ringway_http::body::{BodyError, pending_body, until};
+use ringway_http::headers::{PROTOCOL_VERSION, SESSION_ID};
+use ringway_http::response::Response;
+use ringway_mcp as mcp;
+use ringway_upstream::Replica;
+use ringway_upstream::account::AccountRequest;
+use ringway_upstream::request::UpstreamRequest;
+use std::sync::Arc;
+
+impl Upstreams {
+    pub(super) async fn send_with_account(
+        &self,
+        scope: &Arc<AccountScope>,
+        replica: &Arc<Replica>,
+        mut request: UpstreamRequest<'_>,
+    ) -> Result<Response, Refusal> {
+        let id = request.headers.get_owned(SESSION_ID);
+        let marked = id.as_ref().and_then(|id| MarkedId::parse(id.as_bytes()));
+        if let Some(MarkedId { own, revision, .. }) = marked {
+            request.headers.remove(SESSION_ID);
+            for (name, text) in [(SESSION_ID, own), (PROTOCOL_VERSION, revision)] {
+                if let Some(value) = HeaderValue::from_str(text).ok().filter(|value| !value.is_empty()) {
+                    request.headers.insert(name, value);
+                }
+            }
+        }
+        if request.method == Method::DELETE {
+            if marked.is_some_and(MarkedId::is_stateless) {
+                return Ok(mcp::empty_response(StatusCode::OK));
+            }
+            return self.transmit(replica, request).await;
+        }
+
+        let caller =
+            AccountHolder::find(&request.headers).ok_or(Refusal::not_run(Reason::CallerUnknown))?.caller;
+        let is_stream =
+            request.method == Method::GET && id.is_some() && !request.headers.contains_key("last-event-id");
+        let listens = id.is_none()
+            && request.headers.get(mcp::modern::METHOD).is_some_and(|it| it == mcp::Method::Listen.name());
+        let epoch = self.accounts.epoch(scope, caller).await;
+        let stand_in = |obstacle| {
+            let UpstreamRequest { route, method, headers, body, .. } = &request;
+            self.accounts.stand_in(
+                AccountRequest { scope, method, headers, body },
+                obstacle,
+                route.sessionless == Some(true),
+            )
+        };
+        let response = match &epoch {
+            Err(obstacle) => stand_in(obstacle)?,
+            Ok(Epoch::UNCONNECTED) => stand_in(&Obstacle::NotConnected)?,
+            Ok(_) if marked.is_some_and(MarkedId::is_stand_in) => stand_in(&Obstacle::Refused)?,
+            Ok(_) => self.transmit(replica, request).await?,
+        };
+        Ok(match epoch {
+            // The client needs a stream to hear that the account has changed.
+            _ if is_stream && response.status() == StatusCode::METHOD_NOT_ALLOWED => {
+                mcp::event_stream_response(pending_body())
+            }
+            Ok(epoch) if listens && mcp::is_event_stream(response.headers()) => {
+                let changed = self.accounts.changed(scope.clone(), caller, epoch);
+                response.map(|body| until(body, async move { _ = changed.await }, Some(BodyError::Moved)))
+            }
+            Ok(_) | Err(_) => response,
+        })
+    }
+
+    /// Makes the variables of a process that this request may start depend on the account's epoch.
+    pub(super) fn tag_with_epoch(&self, scope: &AccountScope, request: &mut UpstreamRequest<'_>) {
+        if let Some(AccountHolder { caller, .. }) = AccountHolder::find(&request.headers) {
+            let Epoch(tag) = self.accounts.known_epoch(scope, caller).unwrap_or(Epoch::UNCONNECTED);
+            AccountHolder { caller, tag }.write_to(&mut request.headers);
+        }
+    }
+}
+
+/// Marks the session in a response to `initialize`. With `is_needed`, a server without sessions gets an id too.
+pub(in crate::backends) fn mark_session(
+    response: &mut Response,
+    first_data: &[u8],
+    epoch: Epoch,
+    is_needed: bool,
+) {
+    let own = response.headers().get(SESSION_ID).and_then(|id| id.to_str().ok()).or(is_needed.then_some(""));
+    let in_event = || mcp::split_events(first_data).find_map(|event| mcp::negotiated_revision(&event.data));
+    let revision = mcp::negotiated_revision(first_data).or_else(in_event);
+    let revision = revision.as_deref().and_then(mcp::Revision::from_name).map_or("", mcp::Revision::name);
+    if let Some(Ok(id)) = own.map(|own| HeaderValue::try_from(MarkedId { own, epoch, revision }.to_string()))
+    {
+        response.headers_mut().insert(SESSION_ID, id);
+    }
+}

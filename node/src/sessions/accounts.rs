@@ -1,0 +1,44 @@
+//! Gives a session another upstream session when its caller's account has changed. The session is only detached here;
+//! its next request, or its reopened stream, makes the ordinary recovery open the new one and announce the lists.
+
+use super::deps::SessionDeps;
+use super::table::LiveSession;
+use crate::routed_request::RoutedRequest;
+use ringway_accounts::Epoch;
+use ringway_config::{AccountHolder, AccountScope};
+
+/// Runs before a request is served.
+pub(super) async fn follow(
+    deps: &SessionDeps,
+    scope: &AccountScope,
+    request: &RoutedRequest,
+    nonce: proto::id::Nonce,
+) {
+    let Ok(epoch) = deps.backends.accounts().epoch(scope, request.caller.principal()).await else { return };
+    // A server that has refused a token may accept it now.
+    let tries_again = |live: &LiveSession| {
+        epoch != Epoch::UNCONNECTED && live.has_stand_in() && request.method == hyper::Method::POST
+    };
+    let former = deps.table.drop_upstream(nonce, |live| is_outdated(live, epoch) || tries_again(live));
+    deps.backends.spawn_deletes(former.and_then(|live| live.delete_request()));
+}
+
+/// Covers the sessions that only listen.
+pub(super) async fn follow_all(deps: &SessionDeps) {
+    if !deps.backends.served_routes().iter().any(|route| route.has_accounts()) {
+        return;
+    }
+    let epoch = |live: &LiveSession| {
+        deps.backends
+            .accounts()
+            .known_epoch(live.route().account()?, AccountHolder::find(&live.client_headers())?.caller)
+    };
+    let former =
+        deps.table.drop_upstreams(|live| epoch(live).is_some_and(|epoch| is_outdated(live, epoch))).await;
+    deps.backends.spawn_deletes(former.iter().filter_map(|live| live.delete_request()));
+}
+
+/// A session without a mark is older than the route's `account`.
+fn is_outdated(live: &LiveSession, epoch: Epoch) -> bool {
+    live.upstream.as_ref().is_some_and(|upstream| upstream.mark().is_none_or(|mark| mark.epoch != epoch))
+}
