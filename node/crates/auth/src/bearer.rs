@@ -4,8 +4,9 @@ use super::caller::Denied;
 use ringway_http::headers::Headers;
 use ringway_http::headers::name::AUTHORIZATION;
 
-/// Identity providers' tokens are 1 to 4 KB; all headers together may take 64 KiB.
-pub(crate) const TOKEN_LEN_MAX: usize = 16 * 1024;
+/// Identity providers' tokens are 1 to 4 KB. This is 16 KiB and the third that a seal adds; all headers
+/// together may take 64 KiB.
+pub(crate) const TOKEN_LEN_MAX: usize = 22 * 1024;
 
 /// Returns whether the request has a bearer token, valid or not.
 pub fn has_token(headers: &Headers) -> bool {

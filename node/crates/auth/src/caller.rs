@@ -1,6 +1,7 @@
 //! The result of authentication: the caller's identity, or the reason for denial.
 
 use crate::claims::{EMAIL, claim_matches};
+use hyper::header::HeaderValue;
 use proto::id::Principal;
 use proto::wire::CallerAlias;
 use ring::digest;
@@ -24,6 +25,9 @@ pub struct CallerIdentity {
     pub(crate) alias: Alias,
     /// The last second of Unix time in which the caller's token is accepted.
     pub valid_until_s: Option<u64>,
+    /// The `Authorization` value with the issuer's access token, if the caller has sent that token sealed. Marked as
+    /// sensitive.
+    pub unsealed_authorization: Option<HeaderValue>,
     /// Whether the `email` claim may be an address that the caller does not own.
     pub(crate) has_unverified_email: bool,
     pub(crate) scopes: Vec<Box<str>>,

@@ -9,6 +9,7 @@ use ringway_http::body::{BodyStream, full};
 use ringway_http::client;
 pub(crate) use ringway_http::tls::client::Authorities;
 use ringway_http::tls::client::{CaFileError, Connector, TlsError};
+use std::io;
 
 /// Response size limit. 100 RSA keys with their certificates take 250 KiB.
 const KEYS_LEN_MAX: usize = 512 * 1024;
@@ -26,6 +27,12 @@ pub enum IssuerError {
     Tls(#[from] TlsError),
     #[error(transparent)]
     Fetch(#[from] client::FetchError),
+    #[error("{0}; for an issuer with a private CA, set ca in auth.jwt")]
+    Handshake(io::Error),
+    #[error("the metadata names the issuer {0:?}: correct issuer, or set jwks")]
+    OtherIssuer(String),
+    #[error("the metadata has no jwks_uri with HTTPS: set jwks")]
+    NoKeysUrl,
     #[error("answered {0}")]
     Status(StatusCode),
     #[error("answered {0} with neither a token nor an OAuth error")]
@@ -58,5 +65,10 @@ pub(super) async fn exchange(
     authorities: &Authorities,
 ) -> Result<(StatusCode, Bytes), IssuerError> {
     let tls = Connector::new(authorities, None)?;
-    Ok(client::fetch(request, Some(&tls), KEYS_LEN_MAX, FETCH_TIME_MAX).await?)
+    match client::fetch(request, Some(&tls), KEYS_LEN_MAX, FETCH_TIME_MAX).await {
+        Err(client::FetchError::Send(error)) if error.kind() == io::ErrorKind::InvalidData => {
+            Err(IssuerError::Handshake(error))
+        }
+        fetched => Ok(fetched?),
+    }
 }

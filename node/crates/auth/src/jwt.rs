@@ -6,19 +6,20 @@ use super::caller::{Alias, CallerIdentity, Denied, VerifiedCaller as Caller, has
 use super::claims::{Claims, EMAIL};
 use super::key_set::KeySet;
 use super::keys::{IssuerKeys, KeyMiss, KeySnapshot};
-use super::login::{IdToken, LoginSeal, SharedOAuthClient};
+use super::login::{AccessToken, IdToken, LoginSeal, SealStamp, SharedOAuthClient, is_sealed};
 use super::scopes::Scopes;
 use super::signatures::ALGORITHMS;
+use hyper::header::HeaderValue;
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Validation, decode, decode_header};
 use lru::LruCache;
+use proto::id::Principal;
 use proto::wire::CallerAlias;
 use ringway_config::Jwt;
 use ringway_http::headers::Headers;
 use ringway_runtime::{MutexExt, out_of_line};
 use ringway_text::join_list;
 use serde_json::{Number, Value};
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex};
@@ -27,6 +28,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// Allowed clock skew.
 pub(crate) const LEEWAY_S: u64 = 60;
 /// Capacity of the token cache, which evicts the oldest token first. Entries take about 400 bytes: 4 MiB in all.
+/// The entry of a sealed token also holds the issuer's token, of 1 to 4 KB.
 const VERIFIED_MAX: usize = 10_000;
 
 /// Verifies the tokens of one issuer.
@@ -52,6 +54,8 @@ struct CachedToken {
     until_s: u64,
     /// Version of the issuer's keys that verified the token.
     version: u64,
+    /// What has opened a sealed token.
+    stamp: Option<SealStamp>,
 }
 
 /// Reason for rejecting a token.
@@ -107,12 +111,10 @@ impl TokenVerifier {
 
     /// Authenticates a request by its bearer token, which must have the required scopes.
     pub async fn check(&self, headers: &Headers, seal: LoginSeal<'_>) -> Result<Caller, Denied> {
-        let mut token = Cow::Borrowed(extract_token(headers)?);
-        if self.id_token_client.is_some() {
-            let foreign = Denied::BadCredentials("The token is not from a login at this route");
-            token = Cow::Owned(seal.open::<IdToken>(&token).ok_or(foreign)?.0);
-        }
-        let caller = self.identify(&token).await?;
+        let token = extract_token(headers)?;
+        // Sealed tokens open whatever `bind_tokens` says, since the setting reaches the nodes one by one.
+        let seal = (self.id_token_client.is_some() || is_sealed(token)).then_some(seal);
+        let caller = self.identify_with(token, seal).await?;
         if !caller.identity.has_scopes(&self.scopes.required) {
             return Err(Denied::InsufficientScope);
         }
@@ -121,34 +123,65 @@ impl TokenVerifier {
 
     /// Verifies a token of the issuer.
     pub(crate) async fn identify(&self, token: &str) -> Result<Caller, Denied> {
-        let token_digest = blake3::hash(token.as_bytes()).into();
-        match self.cached_caller(&token_digest, self.keys.version()) {
+        self.identify_with(token, None).await
+    }
+
+    /// Verifies a token of the issuer, or with `seal` a sealed one. The cache knows the text as the caller sends it.
+    async fn identify_with(&self, text: &str, seal: Option<LoginSeal<'_>>) -> Result<Caller, Denied> {
+        let token_digest = blake3::hash(text.as_bytes()).into();
+        match self.cached_caller(&token_digest, self.keys.version(), seal) {
             Some(caller) => Ok(caller),
-            None => out_of_line(|| self.verify_and_cache(token, token_digest)).await,
+            None => out_of_line(|| self.verify_and_cache(text, token_digest, seal)).await,
         }
     }
 
-    async fn verify_and_cache(&self, token: &str, token_digest: [u8; 32]) -> Result<Caller, Denied> {
+    /// Returns the issuer's token, and for an access token also its `Authorization` value.
+    fn unseal(&self, text: &str, seal: LoginSeal<'_>) -> Option<(String, Option<HeaderValue>)> {
+        if self.id_token_client.is_some() {
+            return Some((seal.open::<IdToken>(text)?.0, None));
+        }
+        let AccessToken(token) = seal.open(text)?;
+        let mut authorization = HeaderValue::from_str(&format!("Bearer {token}")).ok()?;
+        authorization.set_sensitive(true);
+        Some((token, Some(authorization)))
+    }
+
+    async fn verify_and_cache(
+        &self,
+        text: &str,
+        token_digest: [u8; 32],
+        seal: Option<LoginSeal<'_>>,
+    ) -> Result<Caller, Denied> {
+        let stamp = seal.map(LoginSeal::stamp); // first, so that a rotation from now on outdates the entry
+        let (token, authorization) = match seal {
+            Some(seal) => self
+                .unseal(text, seal)
+                .ok_or(Denied::BadCredentials("The token is not from a login at this route"))?,
+            None => (text.to_owned(), None),
+        };
+
         let mut keys = self.keys.snapshot();
         let keys_at_arrival = keys.clone();
         let tracked_count = self.claims.locked().len();
-        let mut verified = self.verify(token, keys.set.as_ref());
+        let mut verified = self.verify(&token, keys.set.as_ref());
         while let Err(VerifyError::Key(miss)) = verified
             && let Some(newer) = self.keys.wait_for_newer_keys(&keys_at_arrival, &keys, miss).await
         {
             keys = newer;
-            verified = self.verify(token, keys.set.as_ref());
+            verified = self.verify(&token, keys.set.as_ref());
         }
 
         match verified {
-            Ok((caller, until_s)) => {
+            Ok((principal, identity, until_s)) => {
+                let identity = Arc::new(CallerIdentity { unsealed_authorization: authorization, ..identity });
+                let caller = Caller { principal, identity };
                 // Skip the cache if new rules began to track more claims during verification, since this caller lacks
                 // those claims.
                 let tracked = self.claims.locked();
                 if tracked.len() == tracked_count {
                     self.cache_token(
                         token_digest,
-                        CachedToken { caller: caller.clone(), until_s, version: keys.version },
+                        CachedToken { caller: caller.clone(), until_s, version: keys.version, stamp },
                     );
                 }
                 Ok(caller)
@@ -161,10 +194,19 @@ impl TokenVerifier {
         }
     }
 
-    fn cached_caller(&self, token_digest: &[u8; 32], version: u64) -> Option<Caller> {
+    fn cached_caller(
+        &self,
+        token_digest: &[u8; 32],
+        version: u64,
+        seal: Option<LoginSeal<'_>>,
+    ) -> Option<Caller> {
         let mut verified = self.verified.locked();
         let cached = verified.peek(token_digest)?;
-        if cached.version == version && now_s() <= cached.until_s {
+        let has_same_seal = match (&cached.stamp, seal) {
+            (Some(stamp), Some(seal)) => seal.has_stamp(stamp),
+            (stamp, seal) => stamp.is_none() && seal.is_none(),
+        };
+        if has_same_seal && cached.version == version && now_s() <= cached.until_s {
             return Some(cached.caller.clone());
         }
         verified.pop(token_digest);
@@ -176,7 +218,11 @@ impl TokenVerifier {
     }
 
     /// Verifies a token, and returns its caller and expiry time.
-    fn verify(&self, token: &str, keys: Option<&Arc<KeySet>>) -> Result<(Caller, u64), VerifyError> {
+    fn verify(
+        &self,
+        token: &str,
+        keys: Option<&Arc<KeySet>>,
+    ) -> Result<(Principal, CallerIdentity, u64), VerifyError> {
         let header =
             decode_header(token).map_err(|_| VerifyError::Invalid("This is not a JSON Web Token"))?;
         if self.id_token_client.is_none() && header.typ.as_deref().is_some_and(is_non_access_type) {
@@ -207,7 +253,7 @@ impl TokenVerifier {
 
     /// Checks the claims of a token that the issuer has signed. A mismatch is usually the operator's mistake, so the log
     /// gets the token's value.
-    fn check_claims(&self, claims: &Claims) -> Result<(Caller, u64), VerifyError> {
+    fn check_claims(&self, claims: &Claims) -> Result<(Principal, CallerIdentity, u64), VerifyError> {
         let is_id_token = self.id_token_client.is_some();
         if claims.iss != self.issuer {
             tracing::info!(found = claims.iss, expected = self.issuer, "the token's iss differs from issuer");
@@ -261,6 +307,7 @@ impl TokenVerifier {
         let identity = CallerIdentity {
             alias,
             valid_until_s: Some(until_s),
+            unsealed_authorization: None,
             has_unverified_email,
             issuer: Some(claims.iss.as_str().into()),
             name: claims.sub.as_str().into(),
@@ -269,7 +316,7 @@ impl TokenVerifier {
             claims: selected,
         };
         let principal = hash_identity("jwt", [claims.iss.as_bytes(), claims.sub.as_bytes()]);
-        Ok((Caller { principal, identity: Arc::new(identity) }, until_s))
+        Ok((principal, identity, until_s))
     }
 }
 

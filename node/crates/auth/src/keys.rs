@@ -2,6 +2,7 @@
 //! no key verifies a token. Concurrent requests share one fetch. Cached keys stay valid while the issuer is
 //! unreachable.
 
+use super::discovery::discover_keys;
 use super::fetch::{Authorities, fetch};
 use super::key_set::{KeySet, KeySetError};
 use super::saved_keys::SavedKeys;
@@ -56,7 +57,13 @@ pub struct IssuerKeys {
 #[derive(Debug)]
 enum KeySource {
     File(PathBuf),
-    Url { uri: Uri, authorities: Authorities, ca: Option<PathBuf> },
+    /// With `is_issuer`, the metadata below `uri` names the keys' URL.
+    Url {
+        uri: Uri,
+        is_issuer: bool,
+        authorities: Authorities,
+        ca: Option<PathBuf>,
+    },
 }
 
 impl IssuerKeys {
@@ -70,13 +77,14 @@ impl IssuerKeys {
                 snapshot.set = Some(Arc::new(set));
                 KeySource::File(path.clone())
             }
-            Jwks::Url(uri) => {
+            Jwks::Url(uri) | Jwks::Discovered(uri) => {
                 snapshot.requested = 1; // `refresh` starts with a fetch
                 let authorities = match ca {
                     Some(path) => Authorities::read(path)?,
                     None => Authorities::system_roots(),
                 };
-                KeySource::Url { uri: uri.clone(), authorities, ca: ca.cloned() }
+                let is_issuer = matches!(jwks, Jwks::Discovered(_));
+                KeySource::Url { uri: uri.clone(), is_issuer, authorities, ca: ca.cloned() }
             }
         };
         Ok(Self::from_source(source, snapshot))
@@ -165,9 +173,9 @@ impl IssuerKeys {
             KeySource::File(path) => {
                 watch_file("jwks", path, |content| self.reload(content, &path.display())).await
             }
-            KeySource::Url { uri, authorities, ca } => {
+            KeySource::Url { uri, is_issuer, authorities, ca } => {
                 let saved = state_dir.map(|dir| SavedKeys::new(dir, uri));
-                self.refresh_from_url(uri, authorities.clone(), ca.as_deref(), saved).await;
+                self.refresh_from_url(uri, *is_issuer, authorities.clone(), ca.as_deref(), saved).await;
             }
         }
     }
@@ -175,6 +183,7 @@ impl IssuerKeys {
     async fn refresh_from_url(
         &self,
         uri: &Uri,
+        is_issuer: bool,
         mut authorities: Authorities,
         ca: Option<&Path>,
         saved: Option<SavedKeys>,
@@ -198,7 +207,11 @@ impl IssuerKeys {
                 snapshot.started = snapshot.finished + 1;
                 snapshot.requested = snapshot.started;
             });
-            let fetched = fetch(uri, &authorities).await;
+            let fetched = if is_issuer {
+                discover_keys(uri, &authorities).await
+            } else {
+                fetch(uri, &authorities).await
+            };
             let parsed = fetched.and_then(|bytes| match KeySet::parse(&bytes) {
                 Err(KeySetError::NoUsableKey) => Ok((KeySet::default(), bytes)), // the known keys are withdrawn
                 set => Ok((set?, bytes)),

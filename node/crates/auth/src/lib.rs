@@ -13,6 +13,7 @@ pub mod caller;
 pub mod caller_names;
 pub mod claims;
 mod client_secret;
+mod discovery;
 mod fetch;
 pub mod header;
 pub mod jwt;

@@ -14,3 +14,5 @@ pub(crate) const REFILL_EVERY: Duration = Duration::from_secs(10);
 pub(crate) const SAVED_KEYS_AGE_MAX: Duration = Duration::from_secs(24 * 3_600);
 /// How long an issuer's endpoints are cached. Issuers rarely move them.
 pub(crate) const ENDPOINTS_TTL: Duration = Duration::from_secs(10 * 60);
+/// Bounds how long a redirect URI stays valid after a client has removed it from its metadata document.
+pub(crate) const CLIENT_DOCUMENT_TTL: Duration = Duration::from_secs(10 * 60);

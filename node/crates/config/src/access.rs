@@ -49,6 +49,12 @@ impl AccessSettings {
         route.asks_consent = client
             .consent
             .unwrap_or_else(|| client.uses_id_token || defaults.provide(edition::ASKS_CONSENT, path));
+        if route.asks_consent && client.bind_tokens.is_none() {
+            defaults.provide(edition::BINDS_TOKENS, path);
+        }
+        if !route.asks_consent && !client.client_hosts.is_empty() {
+            errors.add(location, format!("{path}: client_hosts needs consent = true"));
+        }
         if !client.uses_id_token {
             return;
         }
@@ -78,10 +84,13 @@ pub(super) fn audience_warnings(routes: &[Arc<Route>]) -> impl Iterator<Item = S
         let mut urls = urls.filter(|url| matches!(url.scheme_str(), Some("http" | "https")));
         let first = urls.clone().next()?;
         let own = route.path.trim_end_matches('/');
+        let is_bound = route.jwt()?.client.as_ref().is_some_and(|client| client.binds_tokens());
         let is_covered = urls.any(|url| {
             let path = url.path().trim_end_matches('/');
-            // A proxy in front may strip a prefix. Clients also accept a parent of their URL.
-            path.ends_with(own) || own.strip_prefix(path).is_some_and(|rest| rest.starts_with('/'))
+            // A proxy in front may strip a prefix. Clients also accept a parent of their URL, but then log in at
+            // the parent's route.
+            path.ends_with(own)
+                || (!is_bound && own.strip_prefix(path).is_some_and(|rest| rest.starts_with('/')))
         });
         let url = format!("{}://{}{own}", first.scheme_str()?, first.authority()?);
         (!is_covered)
@@ -113,6 +122,33 @@ mod tests {
     }
 
     #[test]
+    fn only_new_edition_binds_tokens_and_lists_client_hosts() {
+        for (edition, jwt, expected) in [
+            ("2027", "", (false, false, 1)),
+            ("2027", "bind_tokens = true\nclient_hosts = 'app.test'", (true, true, 0)),
+            ("2027.1", "", (true, true, 0)),
+            ("2027.1", "consent = false", (false, false, 0)),
+            ("2027.1", "bind_tokens = false\nclient_hosts = []", (false, false, 0)),
+        ] {
+            let config =
+                config(&format!("edition = {edition}"), &format!("client_id = 'c'\n{jwt}"), "").expect(jwt);
+            let client = config.routes[0].jwt().and_then(|jwt| jwt.client.as_ref()).expect("a client");
+            let found =
+                (client.binds_tokens(), !client.client_hosts.is_empty(), config.unsafe_defaults.len());
+            assert_eq!(found, expected, "{edition} {jwt}");
+        }
+    }
+
+    #[test]
+    fn client_hosts_are_plain_and_need_consent() {
+        for hosts in ["''", "'*.test'", "'https://a.test'", "'a@b.test'", "'/a'", "'a.test'\nconsent = false"]
+        {
+            let errors = config("edition = 2027", &format!("client_id = 'c'\nclient_hosts = {hosts}"), "");
+            assert!(errors.expect_err(hosts).0[0].message.contains("client_hosts"), "{hosts}");
+        }
+    }
+
+    #[test]
     fn consent_is_the_default_unless_a_released_file_would_change() {
         for (top, jwt, asks, warnings) in [
             ("", "", false, 1),
@@ -121,7 +157,7 @@ mod tests {
             ("edition = 2027", "", true, 0),
             ("edition = 2027", "consent = false", false, 0),
         ] {
-            let config = config(top, &format!("client_id = 'c'\n{jwt}"), "").expect(jwt);
+            let config = config(top, &format!("client_id = 'c'\nbind_tokens = true\n{jwt}"), "").expect(jwt);
             assert_eq!(
                 (config.routes[0].asks_consent, config.unsafe_defaults.len()),
                 (asks, warnings),

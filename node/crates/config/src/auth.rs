@@ -3,6 +3,7 @@
 use super::raw::{ConfigErrors, ConfigTable, Located, Location, StringOrTable, parse_file, resolve_path};
 use super::url::redacted;
 use crate::auth_settings::{Auth, Jwks, Jwt};
+use crate::edition::Defaults;
 use crate::{claims, login};
 use hyper::Uri;
 use hyper::header::HeaderName;
@@ -31,7 +32,7 @@ pub(super) struct AuthSetting {
     pub(super) auth: Option<Arc<Auth>>,
 }
 
-const EXPECTED: &str = "\"none\", { jwt = { issuer = \"...\", audience = \"...\", jwks = \"...\" } }, { api_keys = \"...\" }, or \
+const EXPECTED: &str = "\"none\", { jwt = { issuer = \"...\", audience = \"...\" } }, { api_keys = \"...\" }, or \
                      { header = \"...\" }";
 
 /// Reads `auth`. Relative paths start at `base_dir`, and "inherit" stands for `top_level`.
@@ -40,6 +41,7 @@ pub(super) fn read(
     top_level: Option<&Arc<Auth>>,
     base_dir: Option<&Path>,
     checks: KeyFileChecks,
+    defaults: &Defaults,
     errors: &mut ConfigErrors,
 ) -> Option<AuthSetting> {
     let Located { value, location } = table.take_string_or_table("auth", "auth", errors)?;
@@ -76,10 +78,10 @@ pub(super) fn read(
 
     let jwt = match jwt {
         Some(Located { value: StringOrTable::Table(table), location }) => {
-            Some(read_jwt(table, location, base_dir, checks, errors)?)
+            Some(read_jwt(table, location, base_dir, checks, defaults, errors)?)
         }
         Some(Located { value: StringOrTable::Word(_), location }) => {
-            errors.add(location, "jwt: expected { issuer = \"...\", audience = \"...\", jwks = \"...\" }");
+            errors.add(location, "jwt: expected { issuer = \"...\", audience = \"...\" }");
             return None;
         }
         None => None,
@@ -157,6 +159,7 @@ fn read_jwt(
     location: Option<Location>,
     base_dir: Option<&Path>,
     checks: KeyFileChecks,
+    defaults: &Defaults,
     errors: &mut ConfigErrors,
 ) -> Option<Jwt> {
     let issuer = table.take_string("issuer", errors);
@@ -169,7 +172,7 @@ fn read_jwt(
 
     let jwks = table.take_string("jwks", errors);
     let ca = table.take_string("ca", errors);
-    let client = login::read_client(&mut table, issuer.as_ref(), base_dir, checks, errors);
+    let client = login::read_client(&mut table, issuer.as_ref(), base_dir, checks, defaults, errors);
     if client.as_ref().is_some_and(|client| client.uses_id_token) {
         if !required_scopes.is_empty() {
             errors.add(
@@ -192,7 +195,6 @@ fn read_jwt(
     for (key, is_set) in [
         ("issuer", issuer.as_ref().is_some_and(|setting| !setting.value.is_empty())),
         ("audience", audience.as_ref().is_some_and(|setting| !setting.value.is_empty())),
-        ("jwks", jwks.is_some()),
     ] {
         if !is_set {
             errors.add(location, format!("jwt names no {key}"));
@@ -211,8 +213,11 @@ fn read_jwt(
             .ok()?;
         Some(Located { value: path, location: setting.location })
     });
-    let jwks = parse_jwks(jwks?, base_dir, checks, errors)?;
-    if let (Jwks::File(_), Some(Located { location, .. })) = (&jwks, &ca) {
+    let jwks = match jwks {
+        Some(setting) => parse_jwks(setting, base_dir, checks, errors)?,
+        None => discovered_jwks(issuer.as_ref()?, errors)?,
+    };
+    if let (Jwks::File(_), None, Some(Located { location, .. })) = (&jwks, &client, &ca) {
         errors.add(*location, "ca is for keys from a URL, but jwks names a file");
     }
 
@@ -227,6 +232,22 @@ fn read_jwt(
         jwks,
         ca: ca.map(|setting| setting.value),
     })
+}
+
+fn discovered_jwks(issuer: &Located<String>, errors: &mut ConfigErrors) -> Option<Jwks> {
+    let url = issuer.value.parse().ok().filter(|_| is_protected_url(&issuer.value));
+    if url.is_none() {
+        errors.add(
+            issuer.location,
+            "jwt names no jwks, and issuer is not an https:// URL at which to find the keys",
+        );
+    }
+    url.map(Jwks::Discovered)
+}
+
+/// Returns whether nobody on the network can alter what is fetched from `url`.
+pub fn is_protected_url(url: &str) -> bool {
+    url.starts_with("https://") || (url.starts_with("http://") && is_loopback_url(url))
 }
 
 pub(super) fn is_loopback_url(url: &str) -> bool {

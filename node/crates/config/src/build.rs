@@ -231,7 +231,7 @@ fn read_routes(
 ) -> (Vec<Route>, Vec<String>) {
     let base_dir = config_file.and_then(Path::parent);
     let shorthand = read_shorthand(read_string_list(table, "upstream", errors), flags, errors);
-    let auth = auth::read(table, None, base_dir, checks, errors).and_then(|setting| setting.auth);
+    let auth = auth::read(table, None, base_dir, checks, defaults, errors).and_then(|setting| setting.auth);
     let sandbox = table.take_boolean("sandbox", errors);
     let tables = table.take_tables("route", "a route", errors);
 

@@ -56,6 +56,12 @@ pub(super) const ASKS_CONSENT: SafeDefault = SafeDefault {
     table: "auth's jwt",
     risk: "an application gets a logged-in user's tokens without the user's consent",
 };
+pub(super) const BINDS_TOKENS: SafeDefault = SafeDefault {
+    since: Edition::E2027_1,
+    setting: "bind_tokens = true",
+    table: "auth's jwt",
+    risk: "tokens are not limited to the route and the application that the user has approved",
+};
 pub(super) const RECHECKS_PLAIN_STREAMS: SafeDefault = SafeDefault {
     since: Edition::E2027,
     setting: "recheck_streams = true",
@@ -151,6 +157,11 @@ impl Defaults {
 
     /// Returns whether nodes install the packages of launchers, and keep sandboxed servers from changing their own home.
     pub(super) fn separates_installing(&self) -> bool {
+        self.edition >= Edition::E2027_1
+    }
+
+    /// Returns whether logins with consent admit ChatGPT, and the metadata documents of popular clients.
+    pub(super) fn admits_more_clients(&self) -> bool {
         self.edition >= Edition::E2027_1
     }
 

@@ -2,7 +2,9 @@
 
 use crate::auth::{KeyFileChecks, is_loopback_url};
 use crate::auth_settings::RegisteredClient;
+use crate::edition::{self, Defaults};
 use crate::raw::{ConfigErrors, ConfigTable, Located, resolve_path};
+use hyper::Uri;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -20,11 +22,34 @@ const RESERVED_PARAMS: [&str; 10] = [
     "state",
 ];
 
+/// The redirect URIs of VS Code, Cursor and Claude: the default `redirects` of a route that asks for consent.
+pub const POPULAR_REDIRECTS: [&str; 6] = [
+    "https://vscode.dev/redirect",
+    "https://insiders.vscode.dev/redirect",
+    "cursor://anysphere.cursor-mcp/oauth/callback",
+    "https://www.cursor.com/agents/mcp/oauth/callback",
+    "https://claude.ai/api/mcp/auth_callback",
+    "https://claude.com/api/mcp/auth_callback",
+];
+const CHATGPT_REDIRECTS: [&str; 2] =
+    ["https://chatgpt.com/connector_platform_oauth_redirect", "https://chatgpt.com/connector/oauth/*"];
+/// GitHub's other paths belong to its users.
+const POPULAR_CLIENT_HOSTS: [&str; 7] = [
+    "chatgpt.com",
+    "claude.ai",
+    "github.com/copilot",
+    "insiders.vscode.dev",
+    "opencode.ai",
+    "vscode.dev",
+    "zed.dev",
+];
+
 pub(super) fn read_client(
     table: &mut ConfigTable<'_>,
     issuer: Option<&Located<String>>,
     base_dir: Option<&Path>,
     checks: KeyFileChecks,
+    defaults: &Defaults,
     errors: &mut ConfigErrors,
 ) -> Option<RegisteredClient> {
     let id = table.take_string("client_id", errors);
@@ -33,6 +58,8 @@ pub(super) fn read_client(
     let consent = table.take_boolean("consent", errors);
     let params = table.take_string_table("login_params", errors);
     let uses_id_token = table.take_boolean("use_id_token", errors);
+    let bind_tokens = table.take_boolean("bind_tokens", errors);
+    let client_hosts = table.take_strings("client_hosts", errors);
     let Some(id) = id else {
         for (key, location) in [
             ("client_secret_file", secret_file.map(|setting| setting.location)),
@@ -40,6 +67,8 @@ pub(super) fn read_client(
             ("consent", consent.map(|setting| setting.location)),
             ("login_params", params.map(|setting| setting.location)),
             ("use_id_token", uses_id_token.map(|setting| setting.location)),
+            ("bind_tokens", bind_tokens.map(|setting| setting.location)),
+            ("client_hosts", client_hosts.map(|setting| setting.location)),
         ] {
             if let Some(location) = location {
                 errors.add(location, format!("{key} requires client_id"));
@@ -59,14 +88,44 @@ pub(super) fn read_client(
         }
         path
     });
+
+    let consent = consent.map(|setting| setting.value);
+    let binds_by_default = consent != Some(false) && defaults.has(&edition::BINDS_TOKENS);
+    let admits_more = consent != Some(false) && defaults.admits_more_clients();
+    let redirects = match redirects {
+        Some(list) => Some(list.value.into_iter().map(|setting| setting.value).collect()),
+        None => admits_more
+            .then(|| POPULAR_REDIRECTS.into_iter().chain(CHATGPT_REDIRECTS).map(str::to_owned).collect()),
+    };
+    let client_hosts = match client_hosts {
+        Some(list) => list.value.into_iter().map(|setting| check_host(setting, errors)).collect(),
+        None if admits_more => POPULAR_CLIENT_HOSTS.map(str::to_owned).into(),
+        None => Vec::new(),
+    };
     Some(RegisteredClient {
         id: id.value,
         secret_file,
-        redirects: redirects.map(|list| list.value.into_iter().map(|setting| setting.value).collect()),
-        consent: consent.map(|setting| setting.value),
+        redirects,
+        consent,
+        bind_tokens: bind_tokens.map(|setting| setting.value).or(binds_by_default.then_some(true)),
+        client_hosts,
         login_params: params.map(|table| check_params(table.value, errors)).unwrap_or_default(),
         uses_id_token: uses_id_token.is_some_and(|setting| setting.value),
     })
+}
+
+/// Refuses wildcards, since anybody can make a node fetch from these hosts.
+fn check_host(Located { value, location }: Located<String>, errors: &mut ConfigErrors) -> String {
+    let is_url = format!("https://{value}").parse::<Uri>().is_ok();
+    if !is_url || value.contains("//") || value.contains(['*', '@', '?', '#']) {
+        errors.add(
+            location,
+            format!(
+                "client_hosts: {value:?} is not a host, such as \"app.example\" or \"app.example/oauth\""
+            ),
+        );
+    }
+    value.trim_end_matches('/').to_owned()
 }
 
 fn check_params(

@@ -176,7 +176,14 @@ fn read_route(
 ) -> Option<(Route, SeparationSettings)> {
     let path = read_path(&mut table, location, errors);
     let members = merge::read(&mut table, location, errors);
-    let own_auth = auth::read(&mut table, context.auth.as_ref(), context.base_dir, context.checks, errors);
+    let own_auth = auth::read(
+        &mut table,
+        context.auth.as_ref(),
+        context.base_dir,
+        context.checks,
+        context.defaults,
+        errors,
+    );
     let has_auth = own_auth.as_ref().map_or(&context.auth, |setting| &setting.auth).is_some();
     let upstreams = match members {
         Some(_) => vec![Upstream::Merged],

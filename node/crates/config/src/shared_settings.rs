@@ -128,15 +128,19 @@ fn jwt_json(jwt: &Jwt) -> Value {
         ca: _,
     } = jwt;
     let params = client.as_ref().map(|client| &client.login_params).filter(|params| !params.is_empty());
+    let hosts = client.as_ref().map(|client| sorted(&client.client_hosts)).filter(|hosts| !hosts.is_empty());
+    let binds_tokens = client.as_ref().is_some_and(|client| client.binds_tokens());
     let client = client.as_ref().map(|client| json!([client.id, sorted(client.redirects.iter().flatten())]));
     let url = match jwks {
-        Jwks::Url(url) => Some(url.to_string()),
+        Jwks::Url(url) | Jwks::Discovered(url) => Some(url.to_string()),
         Jwks::File(_) => None,
     };
     with_settings(
         json!([issuer, sorted(audiences), sorted(scopes), sorted(required_scopes), client, url]),
         [
             ("caller_claim", caller_claim.as_ref().map(|claim| json!(claim))),
+            ("bind_tokens", binds_tokens.then_some(json!(true))),
+            ("client_hosts", hosts.map(|hosts| json!(hosts))),
             ("login_params", params.map(|params| json!(params))),
             ("require", (!required_claims.is_empty()).then(|| json!(required_claims))),
             ("use_id_token", jwt.uses_id_token().then_some(json!(true))),

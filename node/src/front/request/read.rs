@@ -182,6 +182,10 @@ impl Front {
         self.via.add(&mut headers, version);
 
         let identity = authentication.as_ref().ok().and_then(|authenticated| authenticated.identity.clone());
+        // The seal only limits where a client may use a token. Servers that get the token need the issuer's.
+        if let Some(value) = identity.as_ref().and_then(|identity| identity.unsealed_authorization.as_ref()) {
+            headers.insert(name::AUTHORIZATION, value);
+        }
         if !route.caller_values.is_empty() {
             route.caller_values.attach(&mut headers, identity.as_deref().map(|identity| identity as _));
             check_head_len(&headers, target.len())?;

@@ -284,13 +284,22 @@ fn cache_entry_ends_on_key_change_or_expiry() {
 
     let mut name = [0; 32];
     let version = tokens.keys.snapshot().version;
-    tokens.cache_token(name, CachedToken { caller: caller.clone(), until_s: now_s() + 9, version });
-    assert_eq!(tokens.cached_caller(&name, version), Some(caller.clone()));
-    tokens.cache_token(name, CachedToken { caller: caller.clone(), until_s: now_s() - 1, version });
-    assert_eq!(tokens.cached_caller(&name, version), None);
+    tokens.cache_token(
+        name,
+        CachedToken { caller: caller.clone(), until_s: now_s() + 9, version, stamp: None },
+    );
+    assert_eq!(tokens.cached_caller(&name, version, None), Some(caller.clone()));
+    tokens.cache_token(
+        name,
+        CachedToken { caller: caller.clone(), until_s: now_s() - 1, version, stamp: None },
+    );
+    assert_eq!(tokens.cached_caller(&name, version, None), None);
     for filled in 0..VERIFIED_MAX + 10 {
         name[..8].copy_from_slice(&filled.to_be_bytes());
-        tokens.cache_token(name, CachedToken { caller: caller.clone(), until_s: now_s() + 9, version });
+        tokens.cache_token(
+            name,
+            CachedToken { caller: caller.clone(), until_s: now_s() + 9, version, stamp: None },
+        );
     }
     assert_eq!(tokens.verified.lock().expect("whole").len(), VERIFIED_MAX);
 }

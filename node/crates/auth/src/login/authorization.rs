@@ -58,14 +58,14 @@ impl LoginProxy<'_> {
         }
 
         let client_id = query.require("client_id")?;
-        let client_name = self.identify_client(client_id, redirect)?;
+        let client = self.identify_client(client_id, redirect).await?;
         let binding = CodeBinding::new(client_id, query.require("code_challenge")?);
         let request = ConsentRequest {
             login: BoundLogin { path, binding, cookie: LoginCookie::new(self.url)? },
             issuer_params: params.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect(),
         };
         let page = ConsentPage {
-            client_name: client_name.as_deref(),
+            client: &client,
             resource: self.url,
             scopes: params.iter().find(|(name, _)| *name == "scope").map(|(_, scopes)| scopes.as_str()),
             redirect,
@@ -99,28 +99,49 @@ impl LoginProxy<'_> {
     }
 
     /// Passes the issuer's result on to the client.
-    pub(super) fn callback(&self, query: &LoginForm, headers: &Headers) -> Result<Response, OAuthError> {
+    pub(super) async fn callback(
+        &self,
+        query: &LoginForm,
+        headers: &Headers,
+    ) -> Result<Response, LoginError> {
         let state = query.get("state")?.unwrap_or_default();
         let Some(login) = self.seal.open::<BoundLogin>(state) else {
             let path = self.seal.open(state).filter(|_| !self.asks_consent).ok_or_else(foreign_login)?;
             self.check_path(&path)?;
-            return self.redirect_to_client(path, self.read_result(query)?);
+            return Ok(self.redirect_to_client(path, self.read_result(query).await?)?);
         };
 
         self.check_login(&login, headers)?;
-        let mut result = self.read_result(query)?;
+        let mut result = self.read_result(query).await?;
         if let Some((_, code)) = result.iter_mut().find(|(name, _)| *name == "code") {
             *code = self.seal.seal(&BoundCode::new(code, login.binding, &login.path.1));
         }
         Ok(login.cookie.clear(self.redirect_to_client(login.path, result)?))
     }
 
-    fn read_result(&self, query: &LoginForm) -> Result<Pairs<'static>, OAuthError> {
-        if let Some(code) = query.get("error")? {
-            let description = query.get("error_description")?.unwrap_or_default().to_owned();
-            (self.report)(&IssuerFailure::LoginRefused { code: code.to_owned(), description });
+    async fn read_result(&self, query: &LoginForm) -> Result<Pairs<'static>, LoginError> {
+        if let Some(refusal) = self.read_refusal(query).await? {
+            (self.report)(&refusal);
         }
-        query.result_params()
+        Ok(query.result_params()?)
+    }
+
+    /// Checks that a callback is from the issuer, and returns the issuer's error if there is one.
+    pub(super) async fn read_refusal(&self, query: &LoginForm) -> Result<Option<IssuerFailure>, LoginError> {
+        self.client.check_iss(query).await?;
+        let Some(code) = query.get("error")? else { return Ok(None) };
+        let mut description = query.get("error_description")?.unwrap_or("no reason given").to_owned();
+
+        let settings = &self.client.settings;
+        let names_api = ["resource", "audience"].iter().any(|name| settings.login_params.contains_key(*name))
+            || self.verifier.scopes.select_api();
+        if !names_api
+            && !settings.uses_id_token
+            && matches!(code, "access_denied" | "invalid_scope" | "invalid_target")
+        {
+            description += "; if every login fails, the issuer may need resource or audience in login_params";
+        }
+        Ok(Some(IssuerFailure::LoginRefused { code: code.to_owned(), description }))
     }
 
     fn check_login(&self, login: &BoundLogin, headers: &Headers) -> Result<(), OAuthError> {

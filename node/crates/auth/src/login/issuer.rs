@@ -1,34 +1,62 @@
 //! An OAuth client that an operator has registered at an issuer, and that Ringway shares among MCP clients that can't
 //! register themselves. Ringway then proxies their logins.
 
-use super::error::LoginError;
-use super::forms::Pairs;
+use super::client_documents::ClientDocuments;
+use super::error::{IssuerFailure, LoginError};
+use super::forms::{LoginForm, OAuthError, Pairs};
 use super::token_request::{SecretMethod, TokenRequest};
 use crate::client_secret::ClientSecret;
-use crate::fetch::{Authorities, IssuerError, exchange, fetch};
+use crate::discovery::discover;
+use crate::fetch::{Authorities, IssuerError, exchange};
 use crate::timers::ENDPOINTS_TTL;
+use bytes::Bytes;
+use hyper::StatusCode;
 use ringway_config::{Jwt, RegisteredClient};
 use ringway_http::tls::client::CaFileError;
 use serde::Deserialize;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-/// An issuer's authorization and token endpoints.
+/// An issuer's authorization and token endpoints. The optional fields take any type, so that none can stop logins.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Endpoints {
     #[serde(rename = "authorization_endpoint")]
     pub(super) authorization: String,
     #[serde(rename = "token_endpoint")]
     token: String,
+    #[serde(default)]
+    issuer: Value,
+    #[serde(default, rename = "token_endpoint_auth_methods_supported")]
+    secret_methods: Value,
+    #[serde(default, rename = "authorization_response_iss_parameter_supported")]
+    sends_iss: Value,
+}
+
+impl Endpoints {
+    /// Returns the methods to try, in order. Metadata is only a hint: an issuer may hold each client to one of the
+    /// listed methods, or accept a form without saying so.
+    fn secret_methods(&self) -> Vec<SecretMethod> {
+        let lists = |method: SecretMethod| {
+            self.secret_methods.as_array().is_none_or(|all| all.contains(&json!(method)))
+        };
+        match (lists(SecretMethod::Post), lists(SecretMethod::Basic)) {
+            (true, true) => vec![SecretMethod::Post, SecretMethod::Basic],
+            (false, true) => vec![SecretMethod::Basic, SecretMethod::Post],
+            (_, false) => vec![SecretMethod::Post],
+        }
+    }
 }
 
 #[derive(Debug)]
 pub struct SharedOAuthClient {
     pub(super) settings: RegisteredClient,
     pub secret: Option<Arc<ClientSecret>>,
+    pub(super) documents: ClientDocuments,
+    /// The method that has worked, and is tried first.
+    secret_method: OnceLock<SecretMethod>,
     issuer: String,
     ca: Option<PathBuf>,
     /// Locked during a discovery, so that concurrent logins share its result.
@@ -48,6 +76,8 @@ impl SharedOAuthClient {
         Ok(Self {
             settings: client.clone(),
             secret: secret.map(Arc::new),
+            documents: ClientDocuments::new(),
+            secret_method: OnceLock::new(),
             issuer: jwt.issuer.clone(),
             ca: jwt.ca.clone(),
             discovery: Mutex::default(),
@@ -64,35 +94,61 @@ impl SharedOAuthClient {
             return endpoints.clone();
         }
 
-        let discovered = self.discover().await;
+        let discovered = async { discover(&self.issuer, &self.authorities()?).await }.await;
         let known = last.take().and_then(|last| last.endpoints.ok());
         let endpoints = discovered.or_else(|error| known.ok_or(Arc::new(error)));
         last.insert(Discovery { finished_at: Instant::now(), endpoints }).endpoints.clone()
     }
 
-    /// Fetches the issuer's metadata (OpenID Connect Discovery; RFC 8414).
-    async fn discover(&self) -> Result<Endpoints, IssuerError> {
-        let authorities = self.authorities()?;
-        let [openid_url, oauth_url] = metadata_urls(&self.issuer);
-        match fetch_endpoints(&openid_url, &authorities).await {
-            Ok(endpoints) => Ok(endpoints),
-            Err(error) => fetch_endpoints(&oauth_url, &authorities)
-                .await
-                .map_err(|_| IssuerError::at_url(openid_url, error)),
+    /// Checks that the query of a callback is from this issuer (RFC 9207, 2.4).
+    pub(super) async fn check_iss(&self, query: &LoginForm) -> Result<(), LoginError> {
+        let named = query.get("iss")?;
+        if named == Some(&self.issuer) {
+            return Ok(());
         }
+        // An issuer's access tokens may spell its name differently from its metadata.
+        let Endpoints { issuer, sends_iss, .. } = self.endpoints().await?;
+        let why = match named {
+            Some(named) if issuer != named => format!("the callback's iss is not the issuer {}", self.issuer),
+            None if sends_iss == true => {
+                "the callback lacks the iss that the issuer's metadata promises".to_owned()
+            }
+            Some(_) | None => return Ok(()),
+        };
+        Err(OAuthError::invalid_request(why).into())
     }
 
     /// Sends a token request to the issuer, and returns the fields of a successful response.
     pub(super) async fn request_token(&self, form: Pairs<'_>) -> Result<Map<String, Value>, LoginError> {
-        let endpoint = self.endpoints().await?.token;
-        let secret = match &self.secret {
-            Some(secret) => Some((SecretMethod::Post, secret.current().await)),
-            None => None,
+        let endpoints = self.endpoints().await?;
+        let mut request = TokenRequest { endpoint: &endpoints.token, form, secret: None };
+        let Some(secret) = &self.secret else {
+            let (status, body) = self.send(&request).await?;
+            return Ok(request.read_response(status, &body)?);
         };
-        let request = TokenRequest { endpoint: &endpoint, form, secret };
+
+        let secret = secret.current().await;
+        let mut methods = endpoints.secret_methods();
+        methods.sort_by_key(|method| self.secret_method.get() != Some(method));
+        let mut refusals = Vec::new();
+        for method in methods {
+            request.secret = Some((method, secret.clone()));
+            let (status, body) = self.send(&request).await?;
+            match request.read_response(status, &body) {
+                Ok(tokens) => {
+                    self.secret_method.get_or_init(|| method);
+                    return Ok(tokens);
+                }
+                Err(failure) if may_want_other_method(status, &failure) => refusals.push(failure),
+                Err(failure) => return Err(failure.into()),
+            }
+        }
+        Err(refusals.remove(0).into()) // of the likelier method
+    }
+
+    async fn send(&self, request: &TokenRequest<'_>) -> Result<(StatusCode, Bytes), IssuerFailure> {
         let exchanging = async { exchange(request.to_http()?, &self.authorities()?).await };
-        let (status, body) = exchanging.await.map_err(|error| request.unreachable(error))?;
-        Ok(request.read_response(status, &body)?)
+        exchanging.await.map_err(|error| request.unreachable(error))
     }
 
     fn authorities(&self) -> Result<Authorities, CaFileError> {
@@ -100,35 +156,10 @@ impl SharedOAuthClient {
     }
 }
 
-async fn fetch_endpoints(url: &str, authorities: &Authorities) -> Result<Endpoints, IssuerError> {
-    let metadata = fetch(&url.parse()?, authorities).await?;
-    Ok(serde_json::from_slice(&metadata)?)
-}
-
-/// Returns the URLs of the issuer's OpenID metadata and of its OAuth metadata.
-fn metadata_urls(issuer: &str) -> [String; 2] {
-    let issuer = issuer.trim_end_matches('/');
-    let after_scheme = issuer.find("://").map_or(0, |index| index + 3);
-    let (origin, path) = match issuer[after_scheme..].find('/') {
-        Some(index) => issuer.split_at(after_scheme + index),
-        None => (issuer, ""),
-    };
-    [
-        format!("{issuer}/.well-known/openid-configuration"),
-        format!("{origin}/.well-known/oauth-authorization-server{path}"),
-    ]
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn metadata_has_two_well_known_urls() {
-        let with_path = metadata_urls("https://login.example/tenant/v2.0");
-        assert_eq!(with_path[0], "https://login.example/tenant/v2.0/.well-known/openid-configuration");
-        assert_eq!(with_path[1], "https://login.example/.well-known/oauth-authorization-server/tenant/v2.0");
-        let expected = "https://id.example/.well-known/oauth-authorization-server";
-        assert_eq!(metadata_urls("https://id.example/")[1], expected);
+/// Returns whether the issuer may have missed the secret. It has then not looked at the grant.
+fn may_want_other_method(status: StatusCode, failure: &IssuerFailure) -> bool {
+    if let IssuerFailure::GrantRejected { code, .. } = failure {
+        return code == "invalid_request" || code == "unauthorized_client";
     }
+    status == StatusCode::UNAUTHORIZED || matches!(failure, IssuerFailure::ClientRejected { .. })
 }

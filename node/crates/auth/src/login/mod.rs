@@ -7,7 +7,7 @@
 //! | `authorize` | the client and its redirect URI | the consent page, and a cookie against forged forms |
 //! | `consent` | that cookie, and the form's origin | the issuer's URL with a `state`, and a new cookie |
 //! | `callback` | the `state` and the new cookie | a code that is bound to the client and its PKCE challenge |
-//! | `token` | that binding | the issuer's tokens |
+//! | `token` | that binding | the issuer's tokens, sealed to the route; the refresh token also to the client |
 //!
 //! Each step [seals](LoginSeal) what the next step needs, so any node can serve any step. Approvals are not
 //! remembered: a hosted client has one name and redirect URI for all of its users, so every login asks.
@@ -16,6 +16,7 @@
 
 mod authorization;
 pub mod browser;
+mod client_documents;
 mod error;
 pub mod forms;
 mod issuer;
@@ -33,8 +34,9 @@ mod tokens;
 pub use error::{IssuerFailure, LoginError};
 pub use issuer::SharedOAuthClient;
 pub use seal::{LoginSeal, Sealable};
-pub(crate) use tokens::IdToken;
+pub(crate) use seal::{SealStamp, is_sealed};
 pub use tokens::sha256;
+pub(crate) use tokens::{AccessToken, IdToken};
 
 use crate::jwt::TokenVerifier;
 use forms::{GRANTS, LoginForm, Registration};
@@ -109,7 +111,7 @@ impl LoginProxy<'_> {
             LoginStep::Register => Ok(self.register(input)?),
             LoginStep::Authorize => self.authorize(&form()).await,
             LoginStep::Consent => self.decide(&form(), headers).await,
-            LoginStep::Callback => Ok(self.callback(&form(), headers)?),
+            LoginStep::Callback => self.callback(&form(), headers).await,
             LoginStep::Token => self.issue_tokens(&form()).await,
         };
         if let Err(LoginError::Issuer(failure)) = &result {
@@ -125,6 +127,7 @@ impl LoginProxy<'_> {
             "authorization_endpoint": self.endpoint("authorize"),
             "token_endpoint": self.endpoint("token"),
             "registration_endpoint": self.endpoint("register"),
+            "client_id_metadata_document_supported": !self.client.settings.client_hosts.is_empty(),
             "scopes_supported": self.verifier.scopes.advertised,
             "response_types_supported": ["code"],
             "grant_types_supported": GRANTS.map(|(grant, _)| grant),

@@ -54,9 +54,8 @@ impl LoginProxy<'_> {
                 "this login has expired, or began in another browser, or cookies are blocked: start it again";
             return Err(OAuthError::invalid_request(why).into());
         }
-        if let Some(code) = query.get("error")? {
-            let description = query.get("error_description")?.unwrap_or(code).to_owned();
-            return Err(IssuerFailure::LoginRefused { code: code.to_owned(), description }.into());
+        if let Some(refusal) = self.read_refusal(query).await? {
+            return Err(refusal.into());
         }
 
         let code = query.require("code")?;

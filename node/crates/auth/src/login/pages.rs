@@ -10,8 +10,16 @@ use ringway_text::escape_unprintable;
 const CONTENT_POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; frame-ancestors 'none'";
 
+/// What is known of the client that asks.
+#[derive(Default)]
+pub(super) struct ShownClient {
+    pub(super) name: Option<String>,
+    /// The host that has served the client's metadata document.
+    pub(super) host: Option<String>,
+}
+
 pub(super) struct ConsentPage<'a> {
-    pub(super) client_name: Option<&'a str>,
+    pub(super) client: &'a ShownClient,
     pub(super) resource: &'a str,
     pub(super) scopes: Option<&'a str>,
     pub(super) redirect: &'a str,
@@ -21,7 +29,10 @@ pub(super) struct ConsentPage<'a> {
 
 impl ConsentPage<'_> {
     pub(super) fn render(&self) -> Response {
-        let name = self.client_name.map_or_else(|| "<em>no name given</em>".to_owned(), escape);
+        let name = self.client.name.as_deref().map_or_else(|| "<em>no name given</em>".to_owned(), escape);
+        let host =
+            self.client.host.as_deref().map(|host| format!("<dt>Described by</dt><dd>{}</dd>", escape(host)));
+        let host = host.unwrap_or_default();
         let scopes = self.scopes.map_or_else(|| "<em>your login's default scopes</em>".to_owned(), escape);
         let [resource, redirect, request] = [self.resource, self.redirect, self.request].map(escape);
         let place = if redirects::is_loopback(self.redirect) { " (a program on this computer)" } else { "" };
@@ -34,7 +45,7 @@ impl ConsentPage<'_> {
         let content = format!(
             "<p>An application wants to use <strong>{resource}</strong> in your name.</p>
 <dl>
-<dt>Application</dt><dd>{name}</dd>
+<dt>Application</dt><dd>{name}</dd>{host}
 <dt>Scopes</dt><dd>{scopes}</dd>
 <dt>Access goes to</dt><dd>{redirect}{place}</dd>
 </dl>

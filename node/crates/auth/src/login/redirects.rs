@@ -11,16 +11,6 @@ const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "[::1]"];
 /// The URI is encrypted into the OAuth `state` parameter, which has to fit into the issuer's URL.
 const URI_LEN_MAX: usize = 2_048;
 
-/// The redirect URIs of VS Code, Cursor and Claude: the default `redirects` of a route that asks for consent.
-pub(super) const POPULAR: [&str; 6] = [
-    "https://vscode.dev/redirect",
-    "https://insiders.vscode.dev/redirect",
-    "cursor://anysphere.cursor-mcp/oauth/callback",
-    "https://www.cursor.com/agents/mcp/oauth/callback",
-    "https://claude.ai/api/mcp/auth_callback",
-    "https://claude.com/api/mcp/auth_callback",
-];
-
 pub(super) fn is_loopback(uri: &str) -> bool {
     is_allowed(&[], uri)
 }
@@ -37,13 +27,14 @@ pub fn is_allowed(patterns: &[String], uri: &str) -> bool {
     if patterns.iter().any(|pattern| pattern == uri && !pattern.contains('*')) {
         return true;
     }
-    let is_plain = uri.bytes().all(|byte| byte.is_ascii_graphic() && !b"\\#".contains(&byte));
-    if !is_plain || uri.len() > URI_LEN_MAX {
-        return false;
-    }
-    let Some(uri) = Components::split(uri).filter(Components::is_unambiguous) else { return false };
+    let Some(uri) = Components::parse(uri) else { return false };
     let is_loopback = uri.scheme == "http" && LOOPBACK.contains(&uri.host.as_str());
     is_loopback || patterns.iter().any(|pattern| uri.matches(pattern))
+}
+
+/// Whether `uri` has a path below `place`, which is a host with an optional port and path. Any scheme matches.
+pub(super) fn is_below(place: &str, uri: &str) -> bool {
+    Components::parse(uri).is_some_and(|uri| uri.path.len() > 1 && uri.matches(&format!("*://{place}/*")))
 }
 
 /// The components of a URI or a pattern. Absent components are empty; scheme and host are in lower case.
@@ -56,6 +47,15 @@ struct Components<'a> {
 }
 
 impl<'a> Components<'a> {
+    /// Splits a URI, unless others might read it differently.
+    fn parse(uri: &'a str) -> Option<Self> {
+        let is_plain = uri.bytes().all(|byte| byte.is_ascii_graphic() && !b"\\#".contains(&byte));
+        if !is_plain || uri.len() > URI_LEN_MAX {
+            return None;
+        }
+        Self::split(uri).filter(Self::is_unambiguous)
+    }
+
     fn split(text: &'a str) -> Option<Self> {
         let (text, query) = text.split_once('?').unwrap_or((text, ""));
         let (scheme, rest, has_authority) = match text.split_once(':') {

@@ -4,10 +4,13 @@
 //! settings again, so a made-up id gains nothing. A sealed id would stop working when the cluster secret is rotated,
 //! and clients don't register again after an error in the browser.
 
+use super::client_documents::DocumentUrl;
 use super::forms::{GRANTS, OAuthError};
+use super::pages::ShownClient;
 use super::{LoginProxy, redirects, responses};
 use data_encoding::BASE64URL_NOPAD;
 use hyper::StatusCode;
+use ringway_config::POPULAR_REDIRECTS;
 use ringway_http::response::Response;
 use ringway_text::{escape_unprintable, join_list};
 use serde::{Deserialize, Serialize};
@@ -18,10 +21,10 @@ const ID_PREFIX: &str = "rwc1.";
 const ID_LEN_MAX: usize = 4_096;
 const NAME_CHARS_MAX: usize = 100;
 
-#[derive(Deserialize, Serialize)]
-struct ClientRecord {
-    name: Option<String>,
-    redirects: Vec<String>,
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct ClientRecord {
+    pub(super) name: Option<String>,
+    pub(super) redirects: Vec<String>,
 }
 
 impl ClientRecord {
@@ -69,13 +72,23 @@ impl LoginProxy<'_> {
         Ok(responses::json(StatusCode::CREATED, &client))
     }
 
-    /// Checks that a client has registered `redirect`, and returns the client's name.
-    pub(super) fn identify_client(&self, id: &str, redirect: &str) -> Result<Option<String>, OAuthError> {
+    /// Checks that a client has registered or published `redirect`.
+    pub(super) async fn identify_client(&self, id: &str, redirect: &str) -> Result<ShownClient, OAuthError> {
         // Clients that registered while the route had no consent all have the operator's id.
         if id == self.client.settings.id {
-            return Ok(None);
+            return Ok(ShownClient::default());
         }
-        let Some(ClientRecord { name, redirects }) = ClientRecord::from_id(id) else {
+        let (ClientRecord { name, redirects }, host) = if let Some(record) = ClientRecord::from_id(id) {
+            (record, None)
+        } else if id.contains("://") {
+            let url = DocumentUrl::parse(id, &self.client.settings.client_hosts)?;
+            // A node may have no way to the internet, and a client that has chosen its document never registers. As a
+            // nameless client, it gets no more than anybody can register.
+            let Some(record) = self.client.documents.get(&url).await? else {
+                return Ok(ShownClient::default());
+            };
+            (record, url.host())
+        } else {
             let why = "this client_id is not registered here: remove the server from your application, and add it again";
             return Err(OAuthError("invalid_client", why.to_owned()));
         };
@@ -84,7 +97,7 @@ impl LoginProxy<'_> {
                 "the client has not registered the redirect URI {redirect}"
             )));
         }
-        Ok(name.as_deref().and_then(shown_name))
+        Ok(ShownClient { name: name.as_deref().and_then(shown_name), host })
     }
 
     pub(super) fn check_redirect(&self, uri: &str) -> Result<(), OAuthError> {
@@ -99,7 +112,7 @@ impl LoginProxy<'_> {
     fn allows_redirect(&self, uri: &str) -> bool {
         match &self.client.settings.redirects {
             Some(patterns) => redirects::is_allowed(patterns, uri),
-            None => redirects::is_loopback(uri) || (self.asks_consent && redirects::POPULAR.contains(&uri)),
+            None => redirects::is_loopback(uri) || (self.asks_consent && POPULAR_REDIRECTS.contains(&uri)),
         }
     }
 }

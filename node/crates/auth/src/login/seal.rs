@@ -6,6 +6,7 @@ use proto::id::{
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::sync::{Arc, Weak};
 
 /// A value that can be sealed. Its JSON form is exchanged between versions.
 pub trait Sealable: Serialize + DeserializeOwned {
@@ -19,7 +20,24 @@ pub struct LoginSeal<'a> {
     pub route: RouteId,
 }
 
+/// Identifies a route and the cluster's secrets at one time. A text that has opened still opens while both are the same.
+#[derive(Clone, Debug)]
+pub(crate) struct SealStamp(RouteId, Weak<SealKeys>);
+
+/// Returns whether `text` has the form of a sealed value.
+pub(crate) fn is_sealed(text: &str) -> bool {
+    text.starts_with(WrapKind::State.prefix())
+}
+
 impl LoginSeal<'_> {
+    pub(crate) fn stamp(self) -> SealStamp {
+        SealStamp(self.route, Arc::downgrade(&self.keys.load()))
+    }
+
+    pub(crate) fn has_stamp(self, SealStamp(route, keys): &SealStamp) -> bool {
+        *route == self.route && keys.as_ptr() == Arc::as_ptr(&self.keys.load())
+    }
+
     pub fn seal<T: Sealable>(self, value: &T) -> String {
         let wrapped = WrappedValue {
             home: NodeRef { tag: Tag(0), inc: Incarnation(0) },

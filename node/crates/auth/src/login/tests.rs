@@ -1,5 +1,8 @@
 //! Tests the login proxy against the requirements of MCP's "Authorization" and "Security Best Practices".
 
+mod binding;
+mod clients;
+mod issuers;
 mod released;
 mod site;
 
@@ -114,7 +117,7 @@ async fn redirect_must_equal_a_registered_and_allowed_one() {
 #[tokio::test]
 async fn popular_clients_register_only_with_consent() {
     let (with, without) = (Site::new("").await, Site::new("consent = false").await);
-    for uri in redirects::POPULAR {
+    for uri in ringway_config::POPULAR_REDIRECTS {
         assert_eq!(with.register("a", &[uri]).await.status, 201);
         without.register("a", &[uri]).await.assert_refused(uri);
     }

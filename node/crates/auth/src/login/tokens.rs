@@ -2,7 +2,7 @@
 
 use super::error::{IssuerFailure, LoginError};
 use super::forms::{LoginForm, OAuthError};
-use super::seal::Sealable;
+use super::seal::{Sealable, is_sealed};
 use super::{LoginProxy, responses};
 use crate::caller::Denied;
 use crate::jwt::LEEWAY_S;
@@ -29,9 +29,28 @@ pub(super) struct BoundCode {
 #[derive(Deserialize, Serialize)]
 pub(crate) struct IdToken(pub(crate) String);
 
-/// The refresh token of such a route.
+/// The refresh token of such a route without `bind_tokens`.
 #[derive(Deserialize, Serialize)]
 struct RefreshToken(String);
+
+/// The access token of any other route with `bind_tokens`. It names no client, since a call does not name one either.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct AccessToken(pub(crate) String);
+
+/// The refresh token of a route with `bind_tokens`. To the issuer, all routes and clients look the same.
+#[derive(Deserialize, Serialize)]
+struct BoundRefreshToken {
+    token: String,
+    client_digest: String,
+}
+
+impl Sealable for AccessToken {
+    const PURPOSE: &[u8; 16] = b"login: access   ";
+}
+
+impl Sealable for BoundRefreshToken {
+    const PURPOSE: &[u8; 16] = b"login: refresh 2";
+}
 
 impl Sealable for BoundCode {
     const PURPOSE: &[u8; 16] = b"login: code     ";
@@ -74,33 +93,76 @@ impl BoundCode {
 
 impl LoginProxy<'_> {
     pub(super) async fn issue_tokens(&self, form: &LoginForm) -> Result<Response, LoginError> {
-        let uses_id_token = self.client.settings.uses_id_token;
+        let settings = &self.client.settings;
+        let client_digest = sha256(form.get("client_id")?.unwrap_or_default());
         let mut params = form.token_params(&self.registration())?;
-        let mut refresh_token = None;
+        let mut used_refresh_token = None;
         for (name, value) in &mut params {
-            let foreign =
-                || OAuthError("invalid_grant", format!("the {name} is not from a login at this route"));
             match *name {
                 "code" => match self.seal.open::<BoundCode>(value) {
                     Some(code) => *value = code.redeem(form)?,
-                    None if self.asks_consent => return Err(foreign().into()),
+                    None if self.asks_consent => return Err(foreign_grant(name).into()),
                     None => {}
                 },
-                "refresh_token" if uses_id_token => {
-                    RefreshToken(*value) = self.seal.open(value).ok_or_else(foreign)?;
-                    refresh_token = Some(value.clone());
+                "refresh_token" => {
+                    *value = self.open_refresh_token(value, &client_digest)?;
+                    used_refresh_token = Some(value.clone());
                 }
                 _ => {}
             }
         }
 
-        let mut tokens = Value::Object(self.client.request_token(params).await?);
-        if uses_id_token {
-            tokens = self.seal_tokens(&tokens, refresh_token.as_deref()).await?;
+        let issued = Value::Object(self.client.request_token(params).await?);
+        let mut tokens = if settings.uses_id_token {
+            self.seal_id_token(&issued).await?
         } else {
-            self.diagnose(tokens["access_token"].as_str().unwrap_or_default()).await;
+            let token = issued["access_token"].as_str().unwrap_or_default();
+            self.diagnose(token).await;
+            if settings.binds_tokens() { self.seal_access_token(token, &issued) } else { issued.clone() }
+        };
+        // An unchanged token is sent too, so that it moves to the current settings and the newest cluster secret.
+        if let Some(token) = issued["refresh_token"].as_str().map(str::to_owned).or(used_refresh_token) {
+            tokens["refresh_token"] = self.seal_refresh_token(token, client_digest).into();
         }
         Ok(responses::json(StatusCode::OK, &tokens))
+    }
+
+    /// Returns the issuer's refresh token. Accepts tokens from both sides of a change to `bind_tokens`.
+    fn open_refresh_token(&self, text: &str, client_digest: &str) -> Result<String, OAuthError> {
+        match self.seal.open::<BoundRefreshToken>(text) {
+            Some(bound) if bound.client_digest == client_digest => Ok(bound.token),
+            Some(_) => {
+                Err(OAuthError("invalid_grant", "the refresh_token is for another client_id".to_owned()))
+            }
+            None if is_sealed(text) || self.client.settings.uses_id_token => self
+                .seal
+                .open(text)
+                .map(|RefreshToken(token)| token)
+                .ok_or_else(|| foreign_grant("refresh_token")),
+            None => Ok(text.to_owned()),
+        }
+    }
+
+    fn seal_refresh_token(&self, token: String, client_digest: String) -> String {
+        if self.client.settings.binds_tokens() {
+            self.seal.seal(&BoundRefreshToken { token, client_digest })
+        } else if self.client.settings.uses_id_token {
+            self.seal.seal(&RefreshToken(token))
+        } else {
+            token
+        }
+    }
+
+    /// Returns the response of a route with `bind_tokens`. The ID token is dropped, since some look like access tokens.
+    fn seal_access_token(&self, token: &str, issued: &Value) -> Value {
+        let access_token = self.seal.seal(&AccessToken(token.to_owned()));
+        let mut tokens = json!({ "access_token": access_token, "token_type": "Bearer" });
+        for name in ["expires_in", "scope"] {
+            if let Some(value) = issued.get(name) {
+                tokens[name] = value.clone();
+            }
+        }
+        tokens
     }
 
     /// Reports an access token that the route will refuse. The client still gets the response, since the issuer may
@@ -114,7 +176,7 @@ impl LoginProxy<'_> {
     }
 
     /// Returns the response of a route with `use_id_token`. The issuer's access token is for other APIs, and is dropped.
-    async fn seal_tokens(&self, issued: &Value, refresh_token: Option<&str>) -> Result<Value, IssuerFailure> {
+    async fn seal_id_token(&self, issued: &Value) -> Result<Value, IssuerFailure> {
         let id_token = issued["id_token"].as_str().ok_or(IssuerFailure::NoIdToken)?;
         let valid_until_s = match self.verifier.identify(id_token).await {
             Ok(caller) => caller.identity.valid_until_s,
@@ -128,12 +190,12 @@ impl LoginProxy<'_> {
         if let Some(until_s) = valid_until_s {
             tokens["expires_in"] = until_s.saturating_sub(self.now_s + LEEWAY_S).max(1).into();
         }
-        // An unchanged token is sealed again, so that it moves to the newest cluster secret.
-        if let Some(token) = issued["refresh_token"].as_str().or(refresh_token) {
-            tokens["refresh_token"] = self.seal.seal(&RefreshToken(token.to_owned())).into();
-        }
         Ok(tokens)
     }
+}
+
+fn foreign_grant(name: &str) -> OAuthError {
+    OAuthError("invalid_grant", format!("the {name} is not from a login at this route"))
 }
 
 /// The transformation `S256` (RFC 7636, 4.2).

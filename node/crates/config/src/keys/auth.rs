@@ -12,7 +12,7 @@ pub(super) const AUTH: &[Key] = &[
 const JWT: &[Key] = &[
     key("issuer", Text, "The issuer that tokens must name."),
     key("audience", Texts, "A token must be for one of these audiences."),
-    key("jwks", Text, "The URL or file with the issuer's keys."),
+    key("jwks", Text, "The URL or file with the issuer's keys, if not the URL in the issuer's metadata."),
     key("ca", Text, "The PEM file with the CA of the issuer's host."),
     key("scopes", Texts, "The scopes that clients are told to request."),
     key("required_scopes", Texts, "The scopes that every token must have."),
@@ -22,6 +22,8 @@ const JWT: &[Key] = &[
     key("client_secret_file", Text, "The file with the secret of `client_id`."),
     key("redirects", Texts, "The allowed redirect URIs, besides loopback ones."),
     key("consent", Boolean, "Whether users must approve each application."),
+    key("bind_tokens", Boolean, "Whether tokens work only for the approved route and application."),
+    key("client_hosts", Texts, "The hosts whose client metadata documents are accepted."),
     key("login_params", TextTable, "Parameters of the issuer's login that override the client's."),
     key("use_id_token", Boolean, "Identify callers by ID tokens instead of access tokens."),
 ];

@@ -34,10 +34,12 @@ async fn continues_each_step_of_a_released_login() {
 
 #[tokio::test]
 async fn opens_released_tokens() {
-    let site = Site::new("use_id_token = true\nrequire.sub = 'id-1'").await;
-    site.refresh(released("refresh_token")).await;
-    assert_eq!(site.last_request()["refresh_token"], "lasting");
+    let settings = "use_id_token = true\nrequire.sub = 'id-1'";
+    for site in [Site::new(settings).await, Site::latest(settings).await] {
+        site.refresh(released("refresh_token")).await;
+        assert_eq!(site.last_request()["refresh_token"], "lasting");
+    }
 
-    let IdToken(token) = seal(site.path).open(released("access_token")).expect("an ID token");
+    let IdToken(token) = seal("/mcp").open(released("access_token")).expect("an ID token");
     assert_eq!(token, released("id_token"));
 }

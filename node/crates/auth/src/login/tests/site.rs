@@ -1,13 +1,16 @@
 //! A route's login proxy, with a scripted issuer on loopback.
 
 use crate::caller::{CallerIdentity, Denied};
-use crate::jwt::tests::{TestKey, bearer, seal};
+use crate::jwt::tests::{TestKey, bearer};
 use crate::jwt::{TokenVerifier, now_s};
 use crate::login::tokens::sha256;
-use crate::login::{LoginProxy, LoginStep};
+use crate::login::{IssuerFailure, LoginProxy, LoginSeal, LoginStep};
+use arc_swap::ArcSwap;
 use hyper::header::{HeaderName, HeaderValue};
+use proto::id::{DEVELOPMENT_SECRET, RouteId, SealKeys};
 use ringway_config::Route;
 use ringway_http::headers::Headers;
+use ringway_http::response::Response;
 use ringway_runtime::MutexExt;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -24,6 +27,12 @@ pub(super) type Params = BTreeMap<String, String>;
 #[derive(Default)]
 pub(super) struct Issuer {
     pub(super) lacks_metadata: bool,
+    /// Fields that are added to the metadata.
+    pub(super) metadata: Value,
+    /// Whether the client must use HTTP Basic, or must not.
+    pub(super) wants_basic: bool,
+    /// The response at `/document`.
+    pub(super) document: (u16, Value),
     pub(super) token_response: (u16, Value),
     pub(super) requests: Vec<Params>,
 }
@@ -34,8 +43,9 @@ pub(super) struct Site {
     pub(super) path: &'static str,
     pub(super) now_s: u64,
     pub(super) reports: Mutex<Vec<String>>,
+    pub(super) seal_keys: ArcSwap<SealKeys>,
     key: TestKey,
-    verifier: TokenVerifier,
+    pub(super) verifier: TokenVerifier,
 }
 
 #[derive(Debug)]
@@ -46,6 +56,12 @@ pub(super) struct Reply {
 }
 
 impl Reply {
+    pub(super) fn new(response: Response) -> Self {
+        let (head, body) = response.into_parts();
+        let text = String::from_utf8_lossy(body.as_full().expect("complete")).into_owned();
+        Self { status: head.status.as_u16(), headers: head.headers, text }
+    }
+
     pub(super) fn header(&self, name: &'static str) -> &str {
         self.headers.get(HeaderName::from_static(name)).map_or("", |value| value.to_str().expect("text"))
     }
@@ -78,6 +94,13 @@ impl Reply {
     }
 }
 
+pub(super) fn to_headers(pairs: &[(&'static str, &str)]) -> Headers {
+    pairs
+        .iter()
+        .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_str(value).expect(value)))
+        .collect()
+}
+
 fn parse(form: &str) -> Params {
     form_urlencoded::parse(form.as_bytes()).into_owned().collect()
 }
@@ -93,20 +116,38 @@ async fn serve_issuer(listener: TcpListener, url: String, issuer: Arc<Mutex<Issu
         let mut form = vec![0; len.parse()?];
         connection.read_exact(&mut form).await?;
         issuer.locked().requests.push(parse(str::from_utf8(&form)?));
+        let basic = data_encoding::BASE64.encode(b"gateway:the%2Fsecret");
         let (status, body) = match &*issuer.locked() {
+            issuer if head.starts_with("GET /document") => issuer.document.clone(),
+            issuer if head.starts_with("POST") && head.contains(&basic) != issuer.wants_basic => {
+                (401, json!({ "error": "invalid_client" }))
+            }
             issuer if head.starts_with("POST") => issuer.token_response.clone(),
             Issuer { lacks_metadata: true, .. } => (503, Value::Null),
-            _ => (200, json!({ "authorization_endpoint": url, "token_endpoint": url })),
+            issuer => {
+                let mut metadata = issuer.metadata.clone();
+                (metadata["authorization_endpoint"], metadata["token_endpoint"]) = (json!(url), json!(url));
+                (200, metadata)
+            }
         };
         connection.write_all(format!("HTTP/1.0 {status} \r\n\r\n{body}").as_bytes()).await?;
     }
 }
 
 impl Site {
-    /// `settings` are added to `auth.jwt`.
     pub(super) async fn new(settings: &str) -> Self {
+        Self::with_edition("2027", settings).await
+    }
+
+    pub(super) async fn latest(settings: &str) -> Self {
+        Self::with_edition("2027.1", settings).await
+    }
+
+    /// `settings` are added to `auth.jwt`, with the issuer's address in place of `HOST`.
+    async fn with_edition(edition: &str, settings: &str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let url = format!("http://{}/", listener.local_addr().expect("bound"));
+        let host = listener.local_addr().expect("bound").to_string();
+        let (url, settings) = (format!("http://{host}/"), &settings.replace("HOST", &host));
         let (dir, key) = (tempfile::tempdir().expect("a folder"), TestKey::ed());
         for (name, text) in
             [("jwks", json!({ "keys": [key.jwk("1")] }).to_string()), ("secret", SECRET.into())]
@@ -114,7 +155,7 @@ impl Site {
             std::fs::write(dir.path().join(name), text).expect("written");
         }
         let text = format!(
-            "edition = 2027\nupstream = 'http://127.0.0.1:1'\n[auth.jwt]\nissuer = '{url}'\naudience = '{URL}'\n\
+            "edition = {edition}\nupstream = 'http://127.0.0.1:1'\n[auth.jwt]\nissuer = '{url}'\naudience = '{URL}'\n\
              jwks = 'jwks'\nclient_id = 'gateway'\nclient_secret_file = 'secret'\n{settings}"
         );
         let config = ringway_config::load(Some((&dir.path().join("node.toml"), &text)), Default::default());
@@ -127,6 +168,7 @@ impl Site {
             path: "/mcp",
             now_s: now_s(),
             reports: Mutex::default(),
+            seal_keys: ArcSwap::from_pointee(SealKeys::new(&[DEVELOPMENT_SECRET], "ringway")),
             key,
             verifier,
         };
@@ -144,27 +186,30 @@ impl Site {
     }
 
     pub(super) async fn authenticate(&self, token: &str) -> Result<Arc<CallerIdentity>, Denied> {
-        Ok(self.verifier.check(&bearer(token), seal(self.path)).await?.identity)
+        Ok(self.verifier.check(&bearer(token), self.seal()).await?.identity)
     }
 
-    pub(super) async fn send(&self, step: LoginStep, input: &str, headers: &[(&'static str, &str)]) -> Reply {
-        let proxy = LoginProxy {
+    fn seal(&self) -> LoginSeal<'_> {
+        LoginSeal { keys: &self.seal_keys, route: RouteId::from_path(self.path) }
+    }
+
+    pub(super) fn proxy<'a>(&'a self, report: &'a (dyn Fn(&IssuerFailure) + Sync)) -> LoginProxy<'a> {
+        LoginProxy {
             verifier: &self.verifier,
             client: self.verifier.shared_client.as_ref().expect("a client"),
-            seal: seal(self.path),
+            seal: self.seal(),
             url: URL,
             asks_consent: self.route.asks_consent,
             rule_scopes: &[],
             now_s: self.now_s,
-            report: &|failure| self.reports.locked().push(failure.to_string()),
-        };
-        let headers = headers
-            .iter()
-            .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_str(value).expect(value)));
-        let response = proxy.serve(step, &headers.collect(), input.as_bytes()).await;
-        let (head, body) = response.unwrap_or_else(|error| error.to_response(false)).into_parts();
-        let text = String::from_utf8_lossy(body.as_full().expect("complete")).into_owned();
-        Reply { status: head.status.as_u16(), headers: head.headers, text }
+            report,
+        }
+    }
+
+    pub(super) async fn send(&self, step: LoginStep, input: &str, headers: &[(&'static str, &str)]) -> Reply {
+        let report = |failure: &IssuerFailure| self.reports.locked().push(failure.to_string());
+        let response = self.proxy(&report).serve(step, &to_headers(headers), input.as_bytes()).await;
+        Reply::new(response.unwrap_or_else(|error| error.to_response(false)))
     }
 
     pub(super) async fn register(&self, name: &str, uris: &[&str]) -> Reply {
@@ -218,7 +263,12 @@ impl Site {
     }
 
     pub(super) async fn refresh(&self, token: &str) -> Reply {
-        self.send(LoginStep::Token, &format!("grant_type=refresh_token&refresh_token={token}"), &[]).await
+        self.refresh_as("gateway", token).await
+    }
+
+    pub(super) async fn refresh_as(&self, client: &str, token: &str) -> Reply {
+        let form = format!("grant_type=refresh_token&refresh_token={token}&client_id={client}");
+        self.send(LoginStep::Token, &form, &[]).await
     }
 
     pub(super) fn last_request(&self) -> Params {
