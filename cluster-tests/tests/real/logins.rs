@@ -70,15 +70,27 @@ struct Company {
 }
 
 const EDITION: &str = "edition = '2027'\n";
+const BINDING_EDITION: &str = "edition = '2027.1'\n";
 
 impl Company {
     async fn start(plan: Plan, edition: &str, kind: &str) -> Company {
         let server = Upstream::fixture().await.unwrap();
-        let port = free_port().unwrap();
+        let route = Route::upstream(&server.url);
+        Self::start_with_route(plan, edition, kind, free_port().unwrap(), server, route).await
+    }
+
+    /// The issuer listens on `port`.
+    async fn start_with_route(
+        plan: Plan,
+        edition: &str,
+        kind: &str,
+        port: u16,
+        server: Upstream,
+        route: Route,
+    ) -> Company {
         // For a browser, this is another site than the gateway.
         let issuer = format!("http://localhost:{port}");
-        let own = Route::upstream(&server.url)
-            .toml("tools", "[{ name = 'greet', scope = 'mcp.write' }, { name = 'count' }]");
+        let own = route.toml("tools", "[{ name = 'greet', scope = 'mcp.write' }, { name = 'count' }]");
         let config = format!(
             "auth = {{ jwt = {{ issuer = {issuer:?}, audience = \"api-client-id\", jwks = \"{issuer}/jwks\", \
              scopes = [\"openid\", \"offline_access\", \"mcp.read\"], required_scopes = [\"mcp.read\"], \
@@ -137,7 +149,35 @@ async fn login_works_without_dynamic_client_registration() {
 #[ignore = "needs other versions of Ringway, Node.js and Python"]
 async fn logins_survive_upgrade_from_0_5_0() {
     let _cpu = Cost::Core.reserve().await;
-    upgrade_with_logins("0.5.0", EDITION).await;
+    let (company, mut users) = upgrade_with_logins("0.5.0", EDITION).await;
+    company.cluster.write_config(&format!("{BINDING_EDITION}{}", company.config)).unwrap();
+    for name in company.cluster.names() {
+        let url = company.cluster.node(&name).url("/.well-known/oauth-authorization-server/mcp");
+        let has_edition = async || {
+            http::get(&url).await.unwrap().json().unwrap()["client_id_metadata_document_supported"] == true
+        };
+        wait_until("the node has the new edition", START_TIMEOUT, has_edition).await;
+    }
+    // The first round trades the issuer's tokens for bound ones, and the second uses those.
+    company.check_round(&mut users, 5).await;
+    company.check_round(&mut users, 6).await;
+}
+
+/// The server is another gateway, which has no `jwks` and finds the issuer's keys itself.
+#[tokio::test]
+#[ignore = "needs Node.js and Python"]
+async fn server_gets_the_issuers_token_of_a_bound_login() {
+    let _cpu = Cost::Core.reserve().await;
+    let (server, port) = (Upstream::fixture().await.unwrap(), free_port().unwrap());
+    let issuer = format!("http://localhost:{port}");
+    let jwt = [("issuer", issuer.as_str()), ("audience", "api-client-id")];
+    let checked = Route::upstream(&server.url).at("/checked").table("auth.jwt", &jwt);
+    let checker = Plan::nodes(1).routes(&[checked]).start().await.unwrap();
+    let route = Route::upstream(&checker.node("a").url("/checked")).text("authorization", "pass");
+    Company::start_with_route(Plan::nodes(3), BINDING_EDITION, "okta", port, server, route)
+        .await
+        .log_in()
+        .await;
 }
 
 async fn upgrade_with_logins(version: &str, edition: &str) -> (Company, [User; 2]) {
