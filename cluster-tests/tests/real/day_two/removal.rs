@@ -136,3 +136,22 @@ async fn ambiguous_name_deletes_nothing() {
     by_token.assert_not_found(&cluster.urls()).await;
     assert_eq!(by_key.post(&url, &call(2, "other", json!({}))).await.unwrap().status, 200);
 }
+
+#[tokio::test]
+async fn removal_ends_only_when_the_backup_has_it() {
+    let secret = cluster_tests::real::run_ringway(&["secret"]).await.unwrap().stdout;
+    let (store, key) = (places::scratch("store").unwrap(), places::scratch_file("key", secret).unwrap());
+    let settings =
+        format!("backup = {{ url = {store:?}, key = \"${{file:{}}}\", interval = '1s' }}", key.display());
+    let routes = [server("/mcp", &["{state}"]).text("state", "caller")];
+    let mut office = Office::start(1, &settings, &routes).await;
+    let note = async |office: &Office| {
+        let url = office.cluster.url("a");
+        office.open("bob", &url).await.unwrap().call(&url, 2, "note", json!({})).await.unwrap()
+    };
+    note(&office).await;
+    office.cluster.run_cli("a", &["backup", "verify"]).await.assert_code(0);
+    office.cluster.run_cli("a", &["remove-user", "bob", "--yes"]).await.assert_code(0);
+    office.cluster.kill("a").await.unwrap();
+    assert_eq!(note(&Office::start(1, &settings, &routes).await).await, "x");
+}

@@ -74,6 +74,17 @@ impl Coverage<'_> {
         wait_until(late, || async { matches!(self.progress(id, &head).await, Ok(Progress::Uploaded)) }).await
     }
 
+    /// Waits until no restore would bring a deleted state back.
+    pub async fn wait_for_deletion(&self, id: StateId) -> Result<()> {
+        let head = offsite::newest_head(&self.offsite.states, id).await?;
+        let Some(head) = head.filter(|head| head.root.is_none()) else { return Ok(()) };
+        wait_until("the backup may still have a deleted state; see `ringway status`", || async {
+            matches!(self.progress(id, &head).await, Ok(Progress::Uploaded | Progress::NoSnapshot))
+                && self.offsite.failure().is_none()
+        })
+        .await
+    }
+
     /// Adds a problem for each state whose present version does not reach the backup in time, and names the states that
     /// only the backup has. Waits for the uploads that are due, because a busy state usually has one.
     async fn compare(&self, listing: &mut Listing) {

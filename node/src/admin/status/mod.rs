@@ -10,6 +10,7 @@ mod restart;
 mod service;
 mod storage;
 
+pub(super) use nodes::has_missing_seeds;
 pub(crate) use restart::RestartCheck;
 
 use super::node_query::NodeQuery;

@@ -57,6 +57,17 @@ pub(super) fn check(admin: &Admin, members: &Members, problems: &mut Problems) {
         let is_known = |address: &Option<String>| {
             members.members.iter().any(|node| Some(&node.peer) == address.as_ref())
         };
+        let awaited = members.seeds.iter().filter(|seed| seed.problem.is_none() && !is_known(&seed.address));
+        for seed in
+            awaited.filter(|seed| seed.found != "joined" && dead.is_empty() && has_missing_seeds(admin))
+        {
+            let remedy = "start that node, or remove the seed, or run `ringway forget NAME`";
+            problems.add(
+                Kind::SeedUnusable,
+                format!("no node of this cluster answers at the seed {}", seed.seed),
+                remedy,
+            );
+        }
         for problem in members
             .seeds
             .iter()
@@ -82,6 +93,11 @@ pub(super) fn check(admin: &Admin, members: &Members, problems: &mut Problems) {
         let remedy = "finish the upgrade; nodes before 0.6.0 don't report their problems";
         problems.add(Kind::NodesDiffer, cause, remedy).subject = Some("version".to_owned());
     }
+}
+
+/// After a restart of the whole cluster, only a seed may tell of a node that has not returned.
+pub(in crate::admin) fn has_missing_seeds(admin: &Admin) -> bool {
+    admin.backends.states().network().seeds() == ringway_state::Seeds::Missing
 }
 
 /// Reports the nodes whose lists are unknown, since they may have any problem.

@@ -55,8 +55,9 @@ impl RestartCheck {
     fn find_problems(&self) -> Problems {
         let mut problems = Problems::default();
         let checked = self.load().and_then(|config| {
-            if let Some((tls, time)) = config.tls.as_ref().and_then(|tls| Some((tls, tls.expired_at()?))) {
-                let cause = format!("{} expired on {}", tls.cert.display(), httpdate::fmt_http_date(time));
+            if let Some((tls, time)) = config.tls.as_ref().and_then(|tls| Some((tls, tls.violated_date()?))) {
+                let fault = if time.elapsed().is_ok() { "expired on" } else { "is not valid before" };
+                let cause = format!("{} {fault} {}", tls.cert.display(), httpdate::fmt_http_date(time));
                 problems.add(
                     Kind::CertificateExpired,
                     cause,
@@ -80,8 +81,17 @@ impl RestartCheck {
                     self.fixed.iter().zip(&wanted).filter(|(old, new)| old != new)
                 {
                     let cause = format!("the configuration has {in_file}, and the node still uses {in_use}");
+                    let caution = if setting.starts_with("backup") {
+                        "a new key needs a new url; if both are right, "
+                    } else {
+                        ""
+                    };
                     problems
-                        .add(Kind::RestartNeeded, cause, "drain and restart the nodes one by one")
+                        .add(
+                            Kind::RestartNeeded,
+                            cause,
+                            format!("{caution}drain and restart the nodes one by one"),
+                        )
                         .subject = Some((*setting).to_owned());
                 }
             }

@@ -58,7 +58,7 @@ fn check_replicas(replicas: &[&ReplicaReport], route: &Route, problems: &mut Pro
             .as_ref()
             .is_some_and(|error| u64::from(error.age_s) >= FAILURE_WINDOW.as_secs());
         replica.state == ReplicaState::Up
-            || (replica.state == ReplicaState::Failing && is_unchecked && is_old)
+            || (replica.state != ReplicaState::Retired && is_unchecked && is_old)
     };
     let is_served = replicas.iter().any(|replica| is_up(replica));
     for ReplicaReport { route, upstream, address, state, last_error, .. } in
@@ -69,7 +69,9 @@ fn check_replicas(replicas: &[&ReplicaReport], route: &Route, problems: &mut Pro
             ReplicaState::Retired if is_served => continue,
             ReplicaState::Retired => "add a server to the route, or run `ringway retire --undo`".to_owned(),
             ReplicaState::Failing | ReplicaState::Unreachable if is_stdio => {
-                format!("repair the route's command or its settings; `ringway stderr {route}` has its output")
+                format!(
+                    "repair the route's command or its settings; `ringway stderr {route}` has its output, and a successful start ends this problem"
+                )
             }
             ReplicaState::Failing | ReplicaState::Unreachable => {
                 "repair the server, or correct the route's upstream".to_owned()

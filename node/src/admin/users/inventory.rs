@@ -64,6 +64,9 @@ impl Inventory {
                 .chain(&page.unreachable)
                 .map(ToString::to_string),
         );
+        if user.absent.is_empty() && crate::admin::status::has_missing_seeds(admin) {
+            user.absent.push("the node of a seed that `ringway members` shows".to_owned());
+        }
         user.absent.sort();
         user.absent.dedup();
 
@@ -98,7 +101,6 @@ impl Inventory {
             }
         }
         self.user.absent.extend(listing.missing_nodes().iter().map(ToString::to_string));
-        self.user.absent.extend(listing.problem().map(|_| "a seed that has not joined".to_owned()));
         subject
     }
 }

@@ -107,7 +107,8 @@ async fn remove(admin: &Admin, Inventory { caller, user, sessions, states }: Inv
         .iter()
         .filter(|route| route.has_caller_state())
         .map(|route| caller_state_id(route.state_name(), caller));
-    for id in BTreeSet::from_iter(possible.chain(states)) {
+    let ids = BTreeSet::from_iter(possible.chain(states));
+    for &id in &ids {
         match Box::pin(deletion::delete(admin, id, false)).await {
             Ok(fate) => removal.backup = removal.backup.max(json!(fate).as_str().map(str::to_owned)),
             Err(StateError::NotFound | StateError::SessionDeleted) => {}
@@ -117,6 +118,14 @@ async fn remove(admin: &Admin, Inventory { caller, user, sessions, states }: Inv
     admin.ask_all::<()>(NodeQuery::StopServers(caller)).await;
     admin.ask_all::<()>(NodeQuery::DeleteHomes(caller)).await;
 
+    if let Some(coverage) = admin.offsite.as_ref().and_then(|offsite| offsite.coverage())
+        && let Some(error) = join_all(ids.iter().map(|id| coverage.wait_for_deletion(*id)))
+            .await
+            .into_iter()
+            .find_map(Result::err)
+    {
+        removal.errors.push(error.to_string());
+    }
     removal.after = Inventory::take(admin, caller).await.user;
     removal.complete =
         removal.errors.is_empty() && !removal.after.has_data() && removal.after.absent.is_empty();

@@ -69,17 +69,20 @@ impl TlsFiles {
         self.server_config(&cert, &key).map(drop)
     }
 
-    /// Returns when the certificate has expired, or `None` if it has not or can't be read.
-    pub fn expired_at(&self) -> Option<SystemTime> {
+    /// Returns the time that has ended the certificate's validity, or that will begin it.
+    pub fn violated_date(&self) -> Option<SystemTime> {
         let cert = CertificateDer::from_pem_slice(strip_bom(&std::fs::read(&self.cert).ok()?)).ok()?;
         // The dates are checked before the issuer, so no authority is needed.
         let (cert, roots) = (ParsedCertificate::try_from(&cert).ok()?, RootCertStore::empty());
         let verified = verify_server_cert_signed_by_trust_anchor(&cert, &roots, &[], UnixTime::now(), &[]);
-        let Err(Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) = verified
+        let Err(Error::InvalidCertificate(
+            CertificateError::ExpiredContext { not_after: date, .. }
+            | CertificateError::NotValidYetContext { not_before: date, .. },
+        )) = verified
         else {
             return None;
         };
-        Some(UNIX_EPOCH + Duration::from_secs(not_after.as_secs()))
+        Some(UNIX_EPOCH + Duration::from_secs(date.as_secs()))
     }
 
     pub(super) fn cert_error(&self, cause: impl Into<PemFileError>) -> KeyPairError {
