@@ -4,6 +4,7 @@
 
 #![allow(clippy::unwrap_used)] // test setup may panic
 
+mod accounts;
 mod admin;
 mod admin_token;
 mod apart;

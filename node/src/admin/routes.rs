@@ -49,7 +49,7 @@ pub(super) enum Resource {
 }
 
 /// Each resource with its path or path prefix, and its methods.
-static RESOURCES: [(Resource, &str, &[Method]); 28] = [
+static RESOURCES: [(Resource, &str, &[Method]); 29] = [
     (Resource::Livez, "/livez", &[Method::GET]),
     (Resource::Readyz, "/readyz", &[Method::GET]),
     (Resource::Members, "/v1/members", &[Method::GET]),

@@ -42,7 +42,7 @@ impl ClientService {
 
         let background_tasks = TaskTracker::new();
         let parts = FrontParts {
-            accounts: self.backends.accounts().clone(),
+            accounts: components.backends.accounts().clone(),
             router: components.router.clone(),
             cluster: cluster.clone(),
             routes: components.routes.clone(),

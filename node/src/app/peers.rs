@@ -94,7 +94,7 @@ impl PeerService {
         tasks.spawn_essential("the peer endpoint is closed", Arc::new(acceptor).run());
 
         let rotation = SecretRotation {
-            accounts: self.backends.accounts().clone(),
+            accounts: components.backends.accounts().clone(),
             file: config.secret_file.clone(),
             secrets: config.secrets.clone(),
             cluster: cluster.clone(),

@@ -17,9 +17,8 @@ use ringway_auth::login::forms::{LoginForm, OAuthError};
 use ringway_auth::login::{IssuerFailure, LoginError, LoginProxy, LoginStep, SharedOAuthClient};
 use ringway_auth::metadata::{self, RequestOrigin};
 use ringway_config::Route;
-use ringway_http::body::full;
 use ringway_http::budget::BudgetPriority;
-use ringway_http::request::Request;
+use ringway_http::request::{IncomingBody, Request};
 use ringway_http::response::Response;
 use ringway_metrics::ErrorLabels;
 use std::sync::Arc;
@@ -178,6 +177,9 @@ pub(super) async fn read_input(request: &mut Request, guard: &RequestGuard) -> R
     if request.method != Method::POST {
         return Ok(request.uri.query().unwrap_or_default().to_owned().into());
     }
-    let (body, time_max) = (std::mem::replace(&mut request.body, full("")), || guard.limits().body_time_max);
+    let (body, time_max) =
+        (std::mem::replace(&mut request.body, IncomingBody::Buffered(Bytes::new())), || {
+            guard.limits().body_time_max
+        });
     read_body(&request.headers, body, BODY_LEN_MAX, time_max, BudgetPriority::Request).await
 }

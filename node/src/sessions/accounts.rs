@@ -2,7 +2,7 @@
 //! its next request, or its reopened stream, makes the ordinary recovery open the new one and announce the lists.
 
 use super::deps::SessionDeps;
-use super::table::LiveSession;
+use super::table::live::LiveSession;
 use crate::routed_request::RoutedRequest;
 use ringway_accounts::Epoch;
 use ringway_config::{AccountHolder, AccountScope};

@@ -28,7 +28,7 @@ impl Accounts {
         rejected: Option<Arc<str>>,
     ) -> Renewed {
         let (scope, arrived_at) = (scope.clone(), Instant::now());
-        let renew = async move |this: Arc<Self>| {
+        let renew = move |this: Arc<Self>| async move {
             let slot = this.slot(scope.route, caller);
             let locking = timeout(RENEWAL_WAIT, slot.renewing.lock());
             let mut failure = locking.await.map_err(|_| Obstacle::slow_refresh())?;

@@ -1,1 +1,123 @@
+//! Interrupts refreshes at chosen points, in a cluster of stores on a paused clock.
 
+use crate::account::Account;
+use crate::vendor::{Tokens, VendorError};
+use crate::{AccountKey, Accounts, Actor, Epoch};
+use arc_swap::ArcSwap;
+use proto::id::{DEVELOPMENT_SECRET, Principal, RouteId, SealKeys};
+use proto::wire::CallerName;
+use ringway_config::{AccountScope, OAuthSettings};
+use ringway_state::test_util::Cluster;
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::time::Duration;
+
+const ANN: Principal = Principal([1; 16]);
+/// An account as 0.6.0 stores it.
+const STORED: &str = r#"{"epoch":7,"server":"s","connected_s":1,"token":"access","grant":{"refresh_token":"first",
+"attempt":null,"is_reusable":false,"lifetime":{"renews_ms":1,"expires_ms":2},"scopes":["read"],"client":{"id":"c",
+"secret":null,"secret_method":"client_secret_basic","token_endpoint":"https://vendor.example/token",
+"revocation_endpoint":null,"resource":"https://vendor.example","reach":{"allows_http":false,"allows_private":false}}}}"#;
+
+struct World {
+    cluster: Cluster,
+    scope: Arc<AccountScope>,
+    /// The refresh tokens that have reached the vendor.
+    sent: RefCell<Vec<String>>,
+}
+
+impl World {
+    async fn new() -> Self {
+        let (path, oauth) = ("/wiki".to_owned(), Some(OAuthSettings::default()));
+        let scope = Arc::new(AccountScope {
+            route: RouteId::from_path(&path),
+            path,
+            server: "s".into(),
+            server_name: "s".into(),
+            oauth,
+        });
+        let world = Self { cluster: Cluster::new("abc"), scope, sent: RefCell::default() };
+        let (name, account) = (
+            CallerName { name: "ann".into(), alias: None },
+            serde_json::from_str::<Account>(STORED).unwrap(),
+        );
+        world.at('a').connect(world.scope.clone(), ANN, name, account).await.unwrap();
+        world
+    }
+
+    fn at(&self, node: char) -> Arc<Accounts> {
+        Accounts::new(
+            self.cluster.node(node).clone(),
+            ArcSwap::from_pointee(SealKeys::new(&[DEVELOPMENT_SECRET], "ringway")).into(),
+        )
+    }
+
+    /// Returns whether the account has a token afterwards, or `None` for an outage.
+    async fn renew(&self, node: char, answer: impl Future<Output = Result<(), VendorError>>) -> Option<bool> {
+        let ask = |_, token| async {
+            self.sent.borrow_mut().push(token);
+            answer.await.map(|()| Tokens {
+                access: "new".into(),
+                refresh: Some("second".into()),
+                lifetime: None,
+            })
+        };
+        let renewed = Box::pin(self.at(node).renew_as_owner(&self.scope, ANN, None, ask)).await;
+        Some(renewed.ok()?.is_some_and(|account| account.token.is_some()))
+    }
+
+    async fn disconnect(&self, node: char) {
+        self.at(node).disconnect(AccountKey::new(&self.scope, ANN), None, Actor::User).await.unwrap();
+    }
+}
+
+async fn grant() -> Result<(), VendorError> {
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn racing_nodes_share_one_refresh() {
+    let world = World::new().await;
+    let renewed =
+        tokio::join!(world.renew('a', grant()), world.renew('b', grant()), world.renew('c', grant()));
+    assert_eq!((renewed, world.sent.take()), ([Some(true); 3].into(), vec!["first".to_owned()]));
+    assert_eq!(world.at('c').epoch(&world.scope, ANN).await, Ok(Epoch(7)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_token_that_dies_with_its_node_is_not_sent_again() {
+    let mut world = World::new().await;
+    assert!(
+        tokio::time::timeout(Duration::from_secs(5), world.renew('a', std::future::pending())).await.is_err()
+    );
+    world.cluster.kill("a").await;
+    assert_eq!(world.renew('b', grant()).await, Some(false));
+    assert_eq!(world.sent.take(), ["first"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_token_that_was_declined_is_sent_again() {
+    let world = World::new().await;
+    assert_eq!(world.renew('a', async { Err(VendorError::NotDone(String::new())) }).await, None);
+    assert_eq!(
+        world.renew('b', async { Err(VendorError::OutcomeUnknown(String::new())) }).await,
+        Some(false)
+    );
+    assert_eq!(world.renew('c', grant()).await, Some(false));
+    assert_eq!(world.sent.take(), ["first"; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_old_copy_revives_no_account() {
+    let mut world = World::new().await;
+    world.cluster.kill("c").await;
+    world.disconnect('a').await;
+    world.cluster.kill("ab").await;
+    world.cluster.start("c");
+    assert!(world.at('c').epoch(&world.scope, ANN).await.is_err());
+    world.cluster.wipe("ab");
+    world.cluster.start("ab");
+    assert_eq!(world.at('c').epoch(&world.scope, ANN).await, Ok(Epoch::UNCONNECTED));
+    assert_eq!((world.renew('c', grant()).await, world.sent.take().len()), (Some(false), 0));
+}

@@ -8,9 +8,10 @@ use crate::operations::Export;
 use crate::{Manifest, OpenMode, Result, StateError, States, Volume, caller_state_id};
 use proto::id::Principal;
 use proto::wire::{CallerName, StateHead, StateLabel};
+use ringway_runtime::awake::Instant;
 use std::sync::Arc;
 use tokio::sync::OwnedMutexGuard;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 pub struct SavedAccount {
     pub text: Arc<str>,

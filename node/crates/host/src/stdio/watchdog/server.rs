@@ -36,7 +36,7 @@ pub struct ServerUsage {
 
 #[derive(Debug)]
 pub(in crate::stdio) struct WatchedServer {
-    route: String,
+    pub(in crate::stdio) route: String,
     pub(in crate::stdio) caller: Arc<OnceLock<Principal>>,
     /// Unique on this node.
     pub(super) name: String,
