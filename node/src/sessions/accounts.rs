@@ -4,22 +4,23 @@
 use super::deps::SessionDeps;
 use super::table::live::LiveSession;
 use crate::routed_request::RoutedRequest;
+use proto::id::SessionId;
 use ringway_accounts::Epoch;
 use ringway_config::{AccountHolder, AccountScope};
 
-/// Runs before a request is served.
+/// Runs before a request counts as work of its session.
 pub(super) async fn follow(
     deps: &SessionDeps,
     scope: &AccountScope,
     request: &RoutedRequest,
-    nonce: proto::id::Nonce,
+    id: &SessionId,
 ) {
-    let Ok(epoch) = deps.backends.accounts().epoch(scope, request.caller.principal()).await else { return };
+    let Ok(epoch) = deps.backends.accounts().epoch(scope, id.birth.principal).await else { return };
     // A server that has refused a token may accept it now.
     let tries_again = |live: &LiveSession| {
         epoch != Epoch::UNCONNECTED && live.has_stand_in() && request.method == hyper::Method::POST
     };
-    let former = deps.table.drop_upstream(nonce, |live| is_outdated(live, epoch) || tries_again(live));
+    let former = deps.table.drop_upstream(id.nonce, |live| is_outdated(live, epoch) || tries_again(live));
     deps.backends.spawn_deletes(former.and_then(|live| live.delete_request()));
 }
 

@@ -58,7 +58,7 @@ impl Exchange {
         }
 
         if let Some(scope) = request.route.account().filter(|_| request.method != Method::DELETE) {
-            super::accounts::follow(&self.deps, scope, request, id.nonce).await;
+            super::accounts::follow(&self.deps, scope, request, id).await;
         }
 
         let mut call = CallRetry::new(LinkRules::ALL);

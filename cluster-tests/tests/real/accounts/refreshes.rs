@@ -4,8 +4,10 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cluster_tests::real::{Cluster, wait_until};
+use cluster_tests::real::http::Client;
+use cluster_tests::real::{Cluster, mcp, wait_until};
 use futures_util::future::join_all;
+use serde_json::json;
 use tokio::time::sleep;
 
 use super::{TIMEOUT, Team, User, Vendor, call, oauth};
@@ -35,12 +37,14 @@ impl Run {
     /// Calls at all nodes at once, so that they race for each refresh.
     async fn work(&self, mut user: User) {
         let urls = self.urls.borrow().clone();
+        let (session, client) = (user.open(&urls[0]).await, Client::with_token(&user.key));
         user.log_in(&urls[0], "/mcp", &self.vendor).await.unwrap();
-        let sessions = join_all(urls.iter().map(|url| user.open(url))).await;
         for round in 0.. {
             let urls = self.urls.borrow().clone();
-            let answers =
-                join_all(sessions.iter().zip(&urls).map(|(session, url)| call(session, url, "whoami"))).await;
+            let at_each_node = join_all(urls.iter().map(|url| call_without_session(&client, url)));
+            let (mut answers, in_session) =
+                tokio::join!(at_each_node, call(&session, &urls[round % urls.len()], "whoami"));
+            answers.push(in_session);
             assert!(
                 answers.iter().all(|it| !it.starts_with("user") || *it == user.name),
                 "{}: {answers:?}",
@@ -71,7 +75,10 @@ impl Run {
 
     /// Returns the users who may have to connect again.
     async fn inject(&self, cluster: &mut Cluster, fault: Fault, name: &str) -> BTreeSet<String> {
-        self.vendor.refreshing.notified().await;
+        // Users' tokens fall due together, so several refreshes are then under way.
+        for _ in 0..5 {
+            self.vendor.refreshing.notified().await;
+        }
         if fault == Fault::Drain {
             assert!(cluster.drain(name, TIMEOUT).await.unwrap().success());
             cluster.join(name).await.unwrap();
@@ -106,12 +113,19 @@ impl Run {
     }
 }
 
+/// The called node serves such a request itself.
+async fn call_without_session(client: &Client, url: &str) -> String {
+    let headers = [("content-type", "application/json"), ("mcp-protocol-version", "2025-06-18")];
+    let response = client.request("POST", url, &headers, mcp::call(1, "whoami", json!({})).to_string()).await;
+    mcp::result_text(&response.and_then(|it| it.reply()).unwrap_or_default()).unwrap_or_default().to_owned()
+}
+
 #[tokio::test]
 #[ignore = "takes two minutes"]
 async fn no_refresh_token_is_spent_twice() {
     let vendor = Vendor::start(LIFETIME).await;
     let (mut team, users) =
-        Team::start::<USERS>(3, "takeover_after = '10s'", &[oauth::route(&vendor, "/mcp")]).await;
+        Team::start::<USERS>(3, "takeover_after = '10s'", &[oauth::route(&vendor, "/stateless")]).await;
     let run = Run {
         vendor,
         urls: team.cluster.urls().into(),
@@ -121,6 +135,7 @@ async fn no_refresh_token_is_spent_twice() {
     };
     let faults = async {
         run.settle().await;
+        let mut has_hit_a_refresh = false;
         let faults = [Fault::Drain, Fault::ShortFreeze, Fault::Kill, Fault::LongFreeze].into_iter().cycle();
         for (round, (fault, name)) in faults.zip(["a", "b", "c"].into_iter().cycle()).enumerate() {
             let exposed = run.inject(&mut team.cluster, fault, name).await;
@@ -138,7 +153,9 @@ async fn no_refresh_token_is_spent_twice() {
                 asked.is_subset(&exposed),
                 "{fault:?}: {asked:?} had to reconnect, but only {exposed:?} were refreshing"
             );
-            if round >= 3 && books.refreshes >= 1_000 {
+            has_hit_a_refresh |= !asked.is_empty();
+            assert!(round < 60, "no node was lost during a refresh");
+            if round >= 3 && has_hit_a_refresh && books.refreshes >= 1_000 {
                 break;
             }
         }

@@ -16,6 +16,7 @@ while read -r line; do
   id=$(printf '%s' "$line" | sed -nE 's/.*"id":("[^"]*"|[0-9]+).*/\1/p')
   case $line in
     *'"initialize"'*) result='{"protocolVersion":"2025-06-18","capabilities":{"tools":{}},"serverInfo":{"name":"s","version":"1"}}' ;;
+    *'"server/discover"'*) result='{"supportedVersions":["2026-07-28"],"capabilities":{"tools":{}}}' ;;
     *'"tools/list"'*) result='{"tools":[{"name":"token","inputSchema":{"type":"object"}}]}' ;;
     *'"tools/call"'*) result="{\"content\":[{\"type\":\"text\",\"text\":\"${TOKEN#*-}${1:+$(printf x >> "$1/n"; cat "$1/n")}\"}]}" ;;
     *) result='{}' ;;
@@ -86,9 +87,12 @@ async fn merged_sessions_follow_their_users_token() {
 
 #[tokio::test]
 async fn clients_without_sessions_follow_their_users_token() {
-    let (team, users) =
-        Team::start::<2>(2, "", &routes(Some("caller")).map(|route| route.toml("sessionless", "true"))).await;
-    for (mut user, path) in users.into_iter().zip(["/git", "/mcp"]) {
+    let [_, git] = routes(Some("caller"));
+    let [merged, git] =
+        [Route::merge(&[("/git", ""), ("/web", "")]), git].map(|route| route.toml("sessionless", "true"));
+    let never_called = Route::upstream("http://127.0.0.1:1/mcp").at("/web").text("account", "token");
+    let (team, users) = Team::start::<2>(2, "", &[merged, git, never_called]).await;
+    for (mut user, (path, servers)) in users.into_iter().zip([("/git", 1), ("/mcp", 2)]) {
         let (client, url) = (Client::with_token(&user.key), team.cluster.node("a").url(path));
         let build = |method: &str, params: Value| {
             let mut request = json!({ "jsonrpc": "2.0", "id": 1, "method": method, "params": params });
@@ -107,7 +111,10 @@ async fn clients_without_sessions_follow_their_users_token() {
             client.request("POST", &url, &headers, request.to_string()).await.unwrap().text()
         };
         assert_has(&ask(build("server/discover", json!({}))).await, "supportedVersions");
-        assert_has(&ask(build("tools/list", json!({}))).await, &format!("{url}/accounts"));
+        assert_eq!(
+            ask(build("tools/list", json!({}))).await.matches(&format!("{url}/accounts")).count(),
+            servers
+        );
         let listen = build("subscriptions/listen", json!({ "notifications": { "toolsListChanged": true } }));
         let headers = [&common[..], &[("mcp-method", "subscriptions/listen")]].concat();
         let mut stream = client.open_stream("POST", &url, &headers, listen.to_string()).await.unwrap();
@@ -118,6 +125,34 @@ async fn clients_without_sessions_follow_their_users_token() {
         assert_has(&ask(build("tools/call", json!({ "name": "token" }))).await, "firstx");
         user.paste(&team.cluster.url("b"), "second").await;
         assert_has(&ask(build("tools/call", json!({ "name": "token" }))).await, "secondxx");
+    }
+}
+
+#[tokio::test]
+async fn http_sse_clients_follow_their_users_token() {
+    let (team, [mut ann]) = Team::start(1, "", &routes(None)).await;
+    let (client, node) = (Client::with_token(&ann.key), team.cluster.node("a"));
+    let mut stream = client
+        .open_stream("GET", &node.url("/git/sse"), &[("accept", "text/event-stream")], "")
+        .await
+        .unwrap();
+    let url = node.url(&stream.event(TIMEOUT).await.unwrap().unwrap().data);
+    let send = async |message: Value| {
+        client
+            .request("POST", &url, &[("content-type", "application/json")], message.to_string())
+            .await
+            .unwrap()
+    };
+    let mut expect =
+        async |text| while !stream.message(TIMEOUT).await.unwrap().unwrap().to_string().contains(text) {};
+    send(mcp::initialize(1)).await;
+    expect("protocolVersion").await;
+    send(json!({ "jsonrpc": "2.0", "method": "notifications/initialized" })).await;
+    for token in ["first", "second"] {
+        ann.paste(&node.url("/mcp"), token).await;
+        expect("tools/list_changed").await;
+        send(mcp::call(2, "token", json!({}))).await;
+        expect(token).await;
     }
 }
 

@@ -39,9 +39,9 @@ impl World {
         let world = Self { cluster: Cluster::new("abc"), scope, sent: RefCell::default() };
         let (name, account) = (
             CallerName { name: "ann".into(), alias: None },
-            serde_json::from_str::<Account>(STORED).unwrap(),
+            serde_json::from_str::<Account>(STORED).expect("valid"),
         );
-        world.at('a').connect(world.scope.clone(), ANN, name, account).await.unwrap();
+        world.at('a').connect(world.scope.clone(), ANN, name, account).await.expect("saved");
         world
     }
 
@@ -67,7 +67,7 @@ impl World {
     }
 
     async fn disconnect(&self, node: char) {
-        self.at(node).disconnect(AccountKey::new(&self.scope, ANN), None, Actor::User).await.unwrap();
+        self.at(node).disconnect(AccountKey::new(&self.scope, ANN), None, Actor::User).await.expect("saved");
     }
 }
 

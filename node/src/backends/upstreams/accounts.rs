@@ -2,16 +2,18 @@
 //! server, under the server's own session id.
 
 use super::Upstreams;
+use bytes::Bytes;
 use hyper::header::HeaderValue;
 use hyper::{Method, StatusCode};
 use proto::wire::{Reason, Refusal};
 use ringway_accounts::session_id::MarkedId;
 use ringway_accounts::{Epoch, Obstacle};
 use ringway_config::{AccountHolder, AccountScope};
-use ringway_http::body::{BodyError, pending_body, until};
-use ringway_http::headers::{PROTOCOL_VERSION, SESSION_ID};
+use ringway_http::body::{BodyError, BodyStream, Stage, StageEffect, pending_body, until};
+use ringway_http::headers::{ACCOUNT, PROTOCOL_VERSION, SESSION_ID};
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
+use ringway_mcp::modern::{AcknowledgedFilter, SubscriptionMessage};
 use ringway_upstream::Replica;
 use ringway_upstream::account::AccountRequest;
 use ringway_upstream::request::UpstreamRequest;
@@ -69,7 +71,12 @@ impl Upstreams {
             }
             Ok(epoch) if listens && mcp::is_event_stream(response.headers()) => {
                 let changed = self.accounts.changed(scope.clone(), caller, epoch);
-                response.map(|body| until(body, async move { _ = changed.await }, Some(BodyError::Moved)))
+                let changed = async move { _ = changed.await };
+                if response.headers().contains_key(ACCOUNT) {
+                    response.map(|body| until(body, changed, None).through(AnnounceAtEnd::default()))
+                } else {
+                    response.map(|body| until(body, changed, Some(BodyError::Moved)))
+                }
             }
             Ok(_) | Err(_) => response,
         })
@@ -81,6 +88,31 @@ impl Upstreams {
             let Epoch(tag) = self.accounts.known_epoch(scope, caller).unwrap_or(Epoch::UNCONNECTED);
             AccountHolder { caller, tag }.write_to(&mut request.headers);
         }
+    }
+}
+
+/// Ends the stand-in's subscription with a change of each list, which the server that follows may never announce.
+#[derive(Default)]
+struct AnnounceAtEnd(AcknowledgedFilter);
+
+impl Stage for AnnounceAtEnd {
+    const EFFECT: StageEffect = StageEffect::Interrupts;
+
+    fn on_chunk(&mut self, chunk: Bytes, _: &mut BodyStream) -> Result<Bytes, BodyError> {
+        if let Some(SubscriptionMessage::Acknowledgement(filter)) =
+            mcp::split_events(&chunk).next().map(|event| SubscriptionMessage::read(&event.data))
+        {
+            self.0 = filter;
+        }
+        Ok(chunk)
+    }
+
+    fn on_end(&mut self) -> Option<Bytes> {
+        let events: Bytes = std::mem::take(&mut self.0)
+            .notifications()
+            .flat_map(|json| mcp::format_event(json.as_bytes()))
+            .collect();
+        Some(events).filter(|events| !events.is_empty())
     }
 }
 

@@ -93,6 +93,11 @@ impl Front {
         let is_stream =
             mcp::is_event_stream(response.headers()) && (expects_reply || request.method == Method::GET);
         Ok(Some(UsableResponse::Response(match without_session {
+            SessionlessPolicy::Discover
+                if response.headers().contains_key(ringway_http::headers::ACCOUNT) =>
+            {
+                response
+            } // has the link
             SessionlessPolicy::Discover if !rejects_caller(status) && !status.is_success() => {
                 out_of_line(|| discover_rejection(response, request, calls)).await
             }
