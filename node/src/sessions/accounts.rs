@@ -16,9 +16,10 @@ pub(super) async fn follow(
     id: &SessionId,
 ) {
     let Ok(epoch) = deps.backends.accounts().epoch(scope, id.birth.principal).await else { return };
-    // A server that has refused a token may accept it now.
+    // A server that has refused a token may accept it now. Only a call tries that: each attempt announces new lists, which
+    // the client then requests.
     let tries_again = |live: &LiveSession| {
-        epoch != Epoch::UNCONNECTED && live.has_stand_in() && request.method == hyper::Method::POST
+        epoch != Epoch::UNCONNECTED && live.has_stand_in() && request.is_unsafe_to_repeat()
     };
     let former = deps.table.drop_upstream(id.nonce, |live| is_outdated(live, epoch) || tries_again(live));
     deps.backends.spawn_deletes(former.and_then(|live| live.delete_request()));

@@ -103,6 +103,7 @@ async fn only_an_ended_grant_or_a_new_scope_needs_the_user() {
     let session = ann.open(&url).await;
     let whoami = || call(&session, &url, "whoami");
 
+    assert_has(&call(&session, &url, "forbidden").await, "Bearer ***");
     vendor.books().lifetime = Duration::ZERO;
     vendor.books().outage = Some(503);
     assert_has(&whoami().await, "can't be refreshed");

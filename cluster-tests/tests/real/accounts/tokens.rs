@@ -12,6 +12,7 @@ use super::{TIMEOUT, Team, User, assert_has, await_tools, call, tools};
 /// Tells the end of its token, and with a folder an `x` for each call so far.
 const SERVER: &str = r#"
 echo "starting with ${TOKEN:?}" >&2
+case $TOKEN in *wrong) exit 1 ;; esac
 while read -r line; do
   id=$(printf '%s' "$line" | sed -nE 's/.*"id":("[^"]*"|[0-9]+).*/\1/p')
   case $line in
@@ -154,6 +155,31 @@ async fn http_sse_clients_follow_their_users_token() {
         send(mcp::call(2, "token", json!({}))).await;
         expect(token).await;
     }
+}
+
+#[tokio::test]
+async fn a_wrong_token_leads_to_the_page() {
+    let vendor = super::Vendor::start(TIMEOUT).await;
+    let old = Route::upstream(&format!("{}/mcp", vendor.url))
+        .at("/old")
+        .text("transport", "sse")
+        .text("account", "token");
+    let [_, git] = routes(None);
+    let (team, [mut ann]) =
+        Team::start(1, "", &[Route::merge(&[("/git", ""), ("/old", "")]), git, old]).await;
+    let url = team.cluster.url("a");
+    ann.paste(&url, "wrong").await;
+    ann.change(&url, "/old", ("token", "wrong")).await;
+    let session = ann.open(&url).await;
+    assert_eq!(tools(&session, &url).await, "connect_git_account connect_old_account");
+    for tool in ["connect_git_account", "connect_old_account"] {
+        assert_has(&call(&session, &url, tool).await, "has refused the token");
+    }
+    assert!(
+        team.cluster.problems("a").await.unwrap().iter().all(|problem| problem["severity"] != "critical")
+    );
+    ann.paste(&url, "right").await;
+    wait_until("the server runs", TIMEOUT, async || call(&session, &url, "token").await == "right").await;
 }
 
 #[tokio::test]

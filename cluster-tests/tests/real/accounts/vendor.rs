@@ -162,6 +162,9 @@ impl Books {
             Some("tools/list") => {
                 json!({ "tools": [{ "name": "whoami", "inputSchema": { "type": "object" } }] })
             }
+            _ if request["params"]["name"] == "forbidden" => {
+                return reply(403, None, &json!(header("authorization")));
+            }
             _ if !grant.scopes.contains(self.needed_scope) => {
                 let challenge =
                     format!("Bearer error=\"insufficient_scope\", scope=\"{}\"", self.needed_scope);

@@ -6,10 +6,11 @@ use crate::accounts::Accounts;
 use crate::stand_in::Obstacle;
 use crate::vendor::{Challenge, add_scopes};
 use hyper::StatusCode;
-use hyper::header::WWW_AUTHENTICATE;
+use hyper::header::{CONTENT_LENGTH, WWW_AUTHENTICATE};
 use proto::id::Principal;
-use proto::wire::Refusal;
+use proto::wire::{Reason, Refusal};
 use ringway_config::AccountScope;
+use ringway_http::body::full;
 use ringway_http::headers::ACCOUNT;
 use ringway_http::response::Response;
 use ringway_runtime::{BoxFuture, boxed, out_of_line};
@@ -65,7 +66,7 @@ impl Accounts {
                 Err(refusal) => return Ok(Err(refusal)),
             };
             response.headers_mut().remove(ACCOUNT);
-            if !matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+            if response.status().is_success() {
                 return Ok(Ok(response));
             }
 
@@ -77,9 +78,8 @@ impl Accounts {
                     .await?;
                 return Err(Obstacle::NeedsScopes);
             }
-            if response.status() == StatusCode::FORBIDDEN {
-                response.headers_mut().remove(WWW_AUTHENTICATE);
-                return Ok(Ok(response));
+            if response.status() != StatusCode::UNAUTHORIZED {
+                return Ok(out_of_line(|| without_secrets(response, token)).await);
             }
             if rejected.replace(token.clone()).is_some() && !account.needs_renewal(None) {
                 return Err(Obstacle::Refused);
@@ -125,4 +125,15 @@ impl Accounts {
         };
         Ok(self.write(|this| boxed(async move { this.store.update(&key, add).await })).await?)
     }
+}
+
+/// Removes the challenge from an error response, and the token, which the error may quote.
+async fn without_secrets(response: Response, token: &str) -> Result<Response, Refusal> {
+    let (mut head, body) = response.into_parts();
+    head.headers.remove(WWW_AUTHENTICATE);
+    head.headers.remove(CONTENT_LENGTH);
+    let body =
+        ringway_mcp::collect_response(body).await.map_err(|_| Refusal::maybe_run(Reason::UpstreamBroke))?;
+    let masked = std::str::from_utf8(&body).ok().map(|text| text.replace(token, "***"));
+    Ok(Response::from_parts(head, masked.map_or_else(|| full(body), full)))
 }

@@ -39,7 +39,7 @@ impl Obstacle {
     pub(crate) fn explain(&self, route: &str, page: &str) -> String {
         let cause = match self {
             Self::NotConnected => "needs the user's own account, which is not connected or has lapsed",
-            Self::Refused => "has refused the token of the user's account",
+            Self::Refused => "has refused the token of the user's account, or does not start with it",
             Self::NeedsScopes => "needs more permissions than the user's account has",
             Self::Unavailable(_, cause) => {
                 return format!("The account at {route} can't be used now: {cause}");

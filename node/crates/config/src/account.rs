@@ -10,7 +10,7 @@ use proto::id::{ClusterSecret, DEVELOPMENT_SECRET, Principal, RouteId};
 use ringway_http::headers::{CALLER_VALUES, Headers};
 use ringway_text::join_list;
 use std::collections::BTreeSet;
-use std::fmt;
+use std::fmt::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use wildmatch::WildMatch;
@@ -78,6 +78,13 @@ impl AccountHolder {
 
     pub fn entry(self) -> Option<RouteId> {
         self.tag.try_into().ok().map(RouteId)
+    }
+
+    /// Returns the values of a request that has no others.
+    pub(super) fn to_json(self) -> String {
+        let mut json = String::with_capacity(80);
+        let _ = write!(json, "{{\"{ACCOUNT_KEY}\":\"{self}\"}}");
+        json
     }
 
     pub fn write_to(self, headers: &mut Headers) {

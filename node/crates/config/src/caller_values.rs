@@ -39,6 +39,11 @@ impl CallerValues {
         self.0.is_empty()
     }
 
+    /// Most routes with an account have no other value, and their calls do without a JSON parser or writer.
+    fn is_only_account(&self) -> bool {
+        self.0.len() == 1 && self.0.contains(&ValueSource::Account)
+    }
+
     pub fn claims(&self) -> impl Iterator<Item = &String> {
         self.0
             .iter()
@@ -52,6 +57,11 @@ impl CallerValues {
         identity: Option<&dyn CallerAttributes>,
         holder: Option<AccountHolder>,
     ) {
+        if let Some(holder) = holder.filter(|_| self.is_only_account())
+            && let Ok(json) = HeaderValue::try_from(holder.to_json())
+        {
+            return headers.insert(CALLER_VALUES, json);
+        }
         let value = |source: &ValueSource| match source {
             ValueSource::Header(name) => Some(header_text(headers, name)),
             ValueSource::CallerName => identity_text(&Value::from(identity?.name())),
@@ -75,11 +85,8 @@ impl CallerValues {
 
     /// Returns a reference to the caller whose value the request leaves unknown.
     pub fn find_unknown(&self, headers: &Headers) -> Option<String> {
-        if self.0.len() == 1
-            && self.0.contains(&ValueSource::Account)
-            && AccountHolder::find(headers).is_some()
-        {
-            return None; // spares most calls with an account the parsing
+        if self.is_only_account() && AccountHolder::find(headers).is_some() {
+            return None;
         }
         let values = decode_caller_values(headers);
         self.0

@@ -35,7 +35,8 @@ pub(super) fn check(admin: &Admin, problems: &mut Problems) {
             let cause = format!("{} has no keys, so all callers are refused", keys.file().display());
             problems.add(Kind::NoKeys, cause, "restore the file, or add a key with `ringway api-key`");
         }
-        if !route.is_merged() {
+        // One user's wrong token can make a process exit, so only the failed requests tell of such a route.
+        if !route.is_merged() && route.command().is_none_or(|command| command.account.is_none()) {
             check_replicas(
                 &Vec::from_iter(replicas.iter().filter(|it| *it.route == route.path)),
                 route,

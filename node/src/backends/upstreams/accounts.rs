@@ -2,10 +2,11 @@
 //! server, under the server's own session id.
 
 use super::Upstreams;
+use crate::failures::{Attempt, Failure, FailureReason};
 use bytes::Bytes;
 use hyper::header::HeaderValue;
 use hyper::{Method, StatusCode};
-use proto::wire::{Reason, Refusal};
+use proto::wire::{Reason, Refusal, StartFailure};
 use ringway_accounts::session_id::MarkedId;
 use ringway_accounts::{Epoch, Obstacle};
 use ringway_config::{AccountHolder, AccountScope};
@@ -18,6 +19,7 @@ use ringway_upstream::Replica;
 use ringway_upstream::account::AccountRequest;
 use ringway_upstream::request::UpstreamRequest;
 use std::sync::Arc;
+use std::time::Instant;
 
 impl Upstreams {
     pub(super) async fn send_with_account(
@@ -50,7 +52,7 @@ impl Upstreams {
         let listens = id.is_none()
             && request.headers.get(mcp::modern::METHOD).is_some_and(|it| it == mcp::Method::Listen.name());
         let epoch = self.accounts.epoch(scope, caller).await;
-        let stand_in = |obstacle| {
+        let stand_in = |obstacle: &Obstacle| {
             let UpstreamRequest { route, method, headers, body, .. } = &request;
             self.accounts.stand_in(
                 AccountRequest { scope, method, headers, body },
@@ -62,6 +64,17 @@ impl Upstreams {
             Err(obstacle) => stand_in(obstacle)?,
             Ok(Epoch::UNCONNECTED) => stand_in(&Obstacle::NotConnected)?,
             Ok(_) if marked.is_some_and(MarkedId::is_stand_in) => stand_in(&Obstacle::Refused)?,
+            Ok(_) if id.is_none() && replica.upstream.is_bridged() => {
+                let copy = UpstreamRequest {
+                    method: request.method.clone(),
+                    headers: request.headers.clone(),
+                    ..request
+                };
+                match Box::pin(self.open_bridged(replica, copy)).await {
+                    Ok(sent) => sent?,
+                    Err(obstacle) => stand_in(&obstacle)?,
+                }
+            }
             Ok(_) => self.transmit(replica, request).await?,
         };
         Ok(match epoch {
@@ -80,6 +93,33 @@ impl Upstreams {
             }
             Ok(_) | Err(_) => response,
         })
+    }
+
+    /// Sends a request that starts a process or opens an HTTP+SSE stream, which is when such servers check their token.
+    async fn open_bridged(
+        &self,
+        replica: &Arc<Replica>,
+        request: UpstreamRequest<'_>,
+    ) -> Result<Result<Response, Refusal>, Obstacle> {
+        let (route, began) = (request.route, Instant::now());
+        match self.transmit(replica, request).await {
+            Ok(response) if response.headers().contains_key(ACCOUNT) => Err(Obstacle::Refused),
+            Ok(response) => Ok(Ok(response)),
+            Err(refusal) => match self.add_start_failure_cause(route, refusal).await {
+                Refusal::Undelivered {
+                    reason: Reason::NotStarted { cause: StartFailure::Exited(_), .. },
+                    ..
+                } => {
+                    let failure = Failure::new(
+                        FailureReason::ServerRefused,
+                        "The server has exited at its start, with the user's token",
+                    );
+                    failure.record(Attempt { took: began.elapsed(), ..Attempt::default() });
+                    Err(Obstacle::Refused)
+                }
+                Refusal::Undelivered { .. } | Refusal::Gone(_) => Ok(Err(refusal)),
+            },
+        }
     }
 
     /// Makes the variables of a process that this request may start depend on the account's epoch.

@@ -8,7 +8,7 @@ use hyper::{Method, header};
 use proto::wire::{Reason, Refusal};
 use ringway_http::budget::BUDGET;
 use ringway_http::cookies::Cookies;
-use ringway_http::headers::{EVENT_STREAM, Headers};
+use ringway_http::headers::{ACCOUNT, EVENT_STREAM, Headers};
 use ringway_http::payload::RequestBody;
 use ringway_mcp::{self as mcp, EventReader, Message, ReadEventError};
 use ringway_upstream::{HttpClient, Replica};
@@ -26,7 +26,7 @@ pub(super) async fn listen(
     headers.insert(header::ACCEPT, EVENT_STREAM);
     let empty_body = RequestBody::Buffered(Bytes::new());
     let response = http.send_mcp(&target, Method::GET, headers.clone_to_extend(), &empty_body).await?;
-    if is_auth_failure(response.status()) {
+    if is_auth_failure(response.status()) || response.headers().contains_key(ACCOUNT) {
         return Err(OpenPipeError::Response(response));
     }
 

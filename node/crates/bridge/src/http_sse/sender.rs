@@ -10,7 +10,7 @@ use http_body_util::{BodyExt, Limited};
 use hyper::{Method, StatusCode};
 use proto::wire::{Reason, Refusal};
 use ringway_http::cookies::Cookies;
-use ringway_http::headers::Headers;
+use ringway_http::headers::{ACCOUNT, Headers};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp::{self as mcp, Kind, Message};
@@ -95,6 +95,12 @@ impl SseSender {
         let ServerBoundMessage { message, origin } = message;
         let post = self.pending_posts.begin(&message);
         let result = self.send(message.into_bytes(), origin.as_ref()).await;
+        // The answer for a refused account comes in the POST's response, since the stream is the server's.
+        let stand_in = result.as_ref().ok().filter(|response| response.headers().contains_key(ACCOUNT));
+        if let Some(answer) = stand_in.and_then(|response| Message::validate(response.body().as_full()?).ok())
+        {
+            let _ = output.send(answer).await;
+        }
         self.record_health(&result);
         let (refusal, response) = match result {
             Ok(response) if response.status().is_success() => {
