@@ -30,7 +30,7 @@ impl Page<'_> {
     pub async fn show(&self, visitor: &Visitor, can_sign_out: bool) -> Response {
         let name = escape(visitor.name.alias.as_ref().map_or(&visitor.name.name, |alias| &alias.text));
         let mut content = format!(
-            "<p>You are signed in as <strong>{name}</strong>. Add this URL to your MCP client:</p>\n<p><code>{}</code></p>\n",
+            "<p>You are signed in as <strong>{name}</strong>. Add this URL to your MCP client:</p>\n<p class=url><code>{}</code></p>\n",
             self.client_url()
         );
         for server in self.servers().filter(|server| visitor.servers.contains(&server.id)) {
