@@ -1,5 +1,6 @@
 // Logs in as a user of an MCP client would, by the TypeScript SDK, at each of the URLs. A round calls the counter at each, loses the
 // access token, and calls again. There is one round at once and one for each line on stdin; each prints a line of JSON.
+// With ACT_AS, that user logs in, and a round calls every listed tool instead.
 // Run by `cluster-tests/tests/real/logins.rs`; `login.py` in the Python set does the same.
 
 import { createInterface } from 'node:readline';
@@ -10,6 +11,7 @@ import { StreamableHTTPClientTransport } from '@modelcontextprotocol/sdk/client/
 // Where a client listens for its user's browser. Nobody connects to it here.
 const CALLBACK = 'http://127.0.0.1:33418/callback';
 const STEPS_MAX = 20;
+const { ACT_AS } = process.env;
 
 /** Keeps what a client keeps on its disk. */
 class Memory {
@@ -60,7 +62,7 @@ async function browse(begun) {
     if (!to) throw new Error(`the login ends at ${url} with ${answer.status}: ${page.slice(0, 500)}`);
     // Reversed, so that the fields of the first form win.
     const fields = [...page.matchAll(/name="([^"]+)" value="([^"]+)"/g)].map((found) => found.slice(1)).reverse();
-    form = fields.length ? new URLSearchParams({ ...Object.fromEntries(fields), login: 'alice', password: 'any' }) : undefined;
+    form = fields.length ? new URLSearchParams({ ...Object.fromEntries(fields), login: ACT_AS ?? 'alice', password: 'any' }) : undefined;
     url = new URL(to, url);
   }
   throw new Error('the login leads in circles');
@@ -80,14 +82,24 @@ async function logIn(url) {
   return { client, authProvider };
 }
 
+const call = async (client, name) => (await client.callTool({ name, arguments: {} })).content[0].text;
+
+async function countTwice({ client, authProvider }) {
+  const count = async () => Number(await call(client, 'count'));
+  const [issued, first] = [authProvider.issued, await count()];
+  authProvider.saved = { ...authProvider.saved, access_token: 'lost' };
+  return { counts: [first, await count()], refreshed: authProvider.issued - issued };
+}
+
+async function callAll({ client }) {
+  const results = {};
+  for (const { name } of (await client.listTools()).tools) results[name] = await call(client, name);
+  return results;
+}
+
 async function round(loggedIn) {
   const seen = [];
-  for (const { client, authProvider } of loggedIn) {
-    const count = async () => Number((await client.callTool({ name: 'count', arguments: {} })).content[0].text);
-    const [issued, first] = [authProvider.issued, await count()];
-    authProvider.saved = { ...authProvider.saved, access_token: 'lost' };
-    seen.push({ counts: [first, await count()], refreshed: authProvider.issued - issued });
-  }
+  for (const login of loggedIn) seen.push(await (ACT_AS ? callAll(login) : countTwice(login)));
   console.log(JSON.stringify(seen));
 }
 

@@ -6,6 +6,7 @@ Run by `cluster-tests/tests/real/logins.rs`; `login.mjs` in the set `login` does
 import asyncio
 import contextlib
 import json
+import os
 import re
 import sys
 from urllib.parse import parse_qs, urljoin, urlparse
@@ -19,6 +20,7 @@ from pydantic import AnyUrl
 
 CALLBACK = "http://127.0.0.1:33418/callback"
 STEPS_MAX = 20
+ACT_AS = os.environ.get("ACT_AS")
 
 
 class Memory(TokenStorage):
@@ -58,7 +60,7 @@ async def browse(url: str) -> tuple[str, str | None]:
                 raise RuntimeError(f"the login ends at {url} with {answer.status_code}: {answer.text[:500]}")
             # Reversed, so that the fields of the first form win.
             fields = dict(reversed(re.findall(r'name="([^"]+)" value="([^"]+)"', answer.text)))
-            form = fields | {"login": "alice", "password": "any"} if fields else None
+            form = fields | {"login": ACT_AS or "alice", "password": "any"} if fields else None
             url = urljoin(url, to)
     raise RuntimeError("the login leads in circles")
 
@@ -91,12 +93,20 @@ async def count(session: ClientSession) -> int:
     return int((await session.call_tool("count", {})).content[0].text)
 
 
+async def call_all(session: ClientSession) -> dict[str, str]:
+    tools = (await session.list_tools()).tools
+    return {tool.name: (await session.call_tool(tool.name, {})).content[0].text for tool in tools}
+
+
 async def main() -> None:
     async with contextlib.AsyncExitStack() as stack:
         logged_in = [await log_in(url, stack) for url in sys.argv[1:]]
         while True:
             seen = []
             for session, provider, storage in logged_in:
+                if ACT_AS:
+                    seen.append(await call_all(session))
+                    continue
                 issued, first = storage.issued, await count(session)
                 provider.context.token_expiry_time = 1  # long ago, so that the token is refreshed
                 seen.append({"counts": [first, await count(session)], "refreshed": storage.issued - issued})

@@ -6,6 +6,7 @@ mod browser;
 use std::process::Stdio;
 use std::time::Duration;
 
+use cluster_tests::real::browser::Browser;
 use cluster_tests::real::ports::free_port;
 use cluster_tests::real::process::{Process, Ready, die_with_parent};
 use cluster_tests::real::{
@@ -19,13 +20,13 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running SDK client process.
-struct User {
+pub(super) struct User {
     child: Child,
     stdout: Lines<BufReader<ChildStdout>>,
 }
 
 impl User {
-    fn start(mut command: Command, urls: &[String]) -> User {
+    pub(super) fn start(mut command: Command, urls: &[String]) -> User {
         command.args(urls).stdin(Stdio::piped()).stdout(Stdio::piped());
         die_with_parent(&mut command);
         let mut child = command.spawn().unwrap();
@@ -33,18 +34,58 @@ impl User {
         User { child, stdout }
     }
 
-    /// Reads one round's two counts per route. The second call of each round must refresh the token.
-    async fn read_round(&mut self) -> Vec<[u64; 2]> {
+    /// Returns one round's report for each route.
+    pub(super) async fn read_line(&mut self) -> Vec<Value> {
         let line =
             tokio::time::timeout(ROUND_TIMEOUT, self.stdout.next_line()).await.expect("in time").unwrap();
-        let seen: Vec<Value> = serde_json::from_str(&line.expect("it has ended")).unwrap();
+        serde_json::from_str(&line.expect("it has ended")).unwrap()
+    }
+
+    /// Reads one round's two counts per route. The second call of each round must refresh the token.
+    async fn read_round(&mut self) -> Vec<[u64; 2]> {
+        let seen = self.read_line().await;
         assert!(seen.iter().all(|route| route["refreshed"] == 1), "{seen:?}");
         seen.iter().map(|route| [0, 1].map(|at| route["counts"][at].as_u64().unwrap())).collect()
     }
 
-    async fn start_round(&mut self) {
+    pub(super) async fn start_round(&mut self) {
         self.child.stdin.as_mut().unwrap().write_all(b"\n").await.unwrap();
     }
+}
+
+pub(super) fn sdk_commands() -> [Command; 2] {
+    let mut typescript = Command::new("node");
+    typescript.arg(prepared::npm("login").unwrap().dir.join("login.mjs"));
+    let mut python = Command::new(prepared::python("python").unwrap());
+    python.arg(places::client_sources().join("python").join("login.py"));
+    [typescript, python]
+}
+
+/// Starts a real OpenID provider, whose registered client serves the routes at `urls`.
+pub(super) async fn start_issuer(port: u16, kind: &str, urls: &[String]) -> Process {
+    let mut command = Command::new("node");
+    command.arg(prepared::npm("login").unwrap().dir.join("issuer.mjs")).arg(port.to_string()).arg(kind);
+    command.args(urls.iter().map(|url| format!("{url}/callback")));
+    let dir = places::scratch("issuer").unwrap();
+    Process::spawn("issuer", command, &dir, Ready::Stdout("ready"), START_TIMEOUT).await.unwrap().0
+}
+
+pub(super) fn auth_config(issuer_port: u16) -> String {
+    // For a browser, this is another site than the gateway.
+    let issuer = format!("http://localhost:{issuer_port}");
+    format!(
+        "auth = {{ jwt = {{ issuer = {issuer:?}, audience = \"api-client-id\", jwks = \"{issuer}/jwks\", \
+         scopes = [\"openid\", \"offline_access\", \"mcp.read\"], required_scopes = [\"mcp.read\"], \
+         client_id = \"registered-by-hand\" }} }}\n"
+    )
+}
+
+/// Fills in the provider's forms.
+pub(super) async fn sign_in(browser: &mut Browser, name: &str) {
+    browser.fill("[name=login]", name).await.unwrap();
+    browser.fill("[name=password]", "any").await.unwrap();
+    browser.click("button").await.unwrap();
+    browser.click("button:has-text('Continue')").await.unwrap();
 }
 
 async fn assert_other_flows_rejected(url: &str) {
@@ -88,34 +129,18 @@ impl Company {
         server: Upstream,
         route: Route,
     ) -> Company {
-        // For a browser, this is another site than the gateway.
-        let issuer = format!("http://localhost:{port}");
         let own = route.toml("tools", "[{ name = 'greet', scope = 'mcp.write' }, { name = 'count' }]");
-        let config = format!(
-            "auth = {{ jwt = {{ issuer = {issuer:?}, audience = \"api-client-id\", jwks = \"{issuer}/jwks\", \
-             scopes = [\"openid\", \"offline_access\", \"mcp.read\"], required_scopes = [\"mcp.read\"], \
-             client_id = \"registered-by-hand\" }} }}\n{own}{}",
-            Route::merge(&[("/mcp", "")]).at("/two")
-        );
+        let config = format!("{}{own}{}", auth_config(port), Route::merge(&[("/mcp", "")]).at("/two"));
         let cluster = plan.config(format!("{edition}{config}")).start().await.unwrap();
         let balancer = Balancer::for_browsers(cluster.listen_addrs()).unwrap();
         let urls = ["/mcp", "/two"].map(|path| balancer.url(path));
-        let mut command = Command::new("node");
-        command.arg(prepared::npm("login").unwrap().dir.join("issuer.mjs")).arg(port.to_string()).arg(kind);
-        command.args(urls.each_ref().map(|url| format!("{url}/callback")));
-        let dir = places::scratch("issuer").unwrap();
-        let issuer =
-            Process::spawn("issuer", command, &dir, Ready::Stdout("ready"), START_TIMEOUT).await.unwrap();
-        Company { cluster, balancer, urls, config, _processes: (server, issuer.0) }
+        let issuer = start_issuer(port, kind, &urls).await;
+        Company { cluster, balancer, urls, config, _processes: (server, issuer) }
     }
 
     /// Logs in with both SDKs, and checks their first round.
     async fn log_in(&self) -> [User; 2] {
-        let mut typescript = Command::new("node");
-        typescript.arg(prepared::npm("login").unwrap().dir.join("login.mjs"));
-        let mut python = Command::new(prepared::python("python").unwrap());
-        python.arg(places::client_sources().join("python").join("login.py"));
-        let mut users = [typescript, python].map(|command| User::start(command, &self.urls));
+        let mut users = sdk_commands().map(|command| User::start(command, &self.urls));
         for user in &mut users {
             assert_eq!(user.read_round().await, [[1, 2]; 2]);
         }

@@ -1,5 +1,6 @@
 //! Tests users' own accounts at servers.
 
+mod browser;
 mod oauth;
 mod refreshes;
 mod tokens;

@@ -7,7 +7,7 @@ use data_encoding::BASE64URL_NOPAD;
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 
-use super::{Company, EDITION, START_TIMEOUT};
+use super::{Company, EDITION, START_TIMEOUT, sign_in};
 
 const NAME: &str = "<script>document.title = 'run'</script> & Co";
 const VERIFIER: &str = "a-verifier-of-at-least-forty-three-characters";
@@ -50,13 +50,6 @@ impl Application {
     }
 }
 
-async fn sign_in(browser: &mut Browser) {
-    browser.fill("[name=login]", "ann").await.unwrap();
-    browser.fill("[name=password]", "any").await.unwrap();
-    browser.click("button").await.unwrap();
-    browser.click("button:has-text('Continue')").await.unwrap();
-}
-
 /// Waits until the browser is at `url`, and returns the query.
 async fn arrive(browser: &mut Browser, url: &str) -> Value {
     wait_for(url, START_TIMEOUT, async || {
@@ -94,7 +87,7 @@ async fn only_the_approving_browser_gets_a_token() {
     browser.fill("[name=login]", "").await.unwrap(); // waits for the issuer's page
     company.cluster.kill("c").await.unwrap();
     enter_at(&company, "d");
-    sign_in(&mut browser).await;
+    sign_in(&mut browser, "ann").await;
     let result = arrive(&mut browser, &application.redirect).await;
     enter_at(&company, "e");
     let tokens = application.redeem(&result).await.json().unwrap();
@@ -121,7 +114,7 @@ async fn only_the_approving_browser_gets_a_token() {
     let approval =
         http::request("POST", &format!("{}/consent", application.url), &cookie, form).await.unwrap();
     browser.open(approval.header("location").unwrap(), Viewport::DESKTOP).await.unwrap();
-    sign_in(&mut browser).await;
+    sign_in(&mut browser, "ann").await;
     let stopped = arrive(&mut browser, &format!("{}/callback", application.url)).await;
     assert!(browser.text("main").await.unwrap().unwrap().contains("another browser"));
     assert_eq!(application.redeem(&stopped).await.json().unwrap()["error"], "invalid_grant");
