@@ -2,14 +2,10 @@
 // RINGWAY set to the program, it starts a node in front of that server, and reaches the server's address through it, as
 // clients do where a public name leads to a gateway. Run by `cluster-tests/src/real/conformance.rs`.
 
-import { spawn } from 'node:child_process';
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { request } from 'node:http';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
-import { createInterface } from 'node:readline';
 import { Readable } from 'node:stream';
 import { Client, StreamableHTTPClientTransport, UnauthorizedError } from '@modelcontextprotocol/client';
+import { startNode } from './node.mjs';
 
 const CALLBACK = 'http://localhost:3000/callback';
 const LOGINS_MAX = 4;
@@ -17,30 +13,11 @@ const LOGINS_MAX = 4;
 const server = new URL(process.argv.at(-1));
 const { client_id, client_secret } = JSON.parse(process.env.MCP_CONFORMANCE_CONTEXT ?? '{}');
 
-/** Starts a node, and gives its address and what ends it. */
-async function gateway(program) {
-  const folder = mkdtempSync(join(tmpdir(), 'ringway-conformance-'));
-  const config = join(folder, 'node.toml');
+function gateway(program) {
   const mcp = `[[route]]\npath = "${server.pathname}"\nupstream = "${server}"\n`;
   // A login may need pages anywhere at the server.
   const others = `[[route]]\npath = "/"\naffinity = "none"\nupstream = "${server.origin}"\n`;
-  writeFileSync(config, server.pathname === '/' ? mcp : mcp + others);
-  const any = '127.0.0.1:0';
-  const flags = ['node', '--config', config, '--listen', any, '--peer', any, '--admin', any];
-  const node = spawn(program, flags, { stdio: ['ignore', 'pipe', 'inherit'] });
-  const ended = new Promise((resolve) => { node.on('exit', resolve); });
-  for await (const line of createInterface({ input: node.stdout })) {
-    const listen = line.match(/listen=(\S+)/)?.[1];
-    if (listen) {
-      const end = async () => {
-        node.kill();
-        await ended;
-        rmSync(folder, { recursive: true });
-      };
-      return { at: new URL(`http://${listen}`), end };
-    }
-  }
-  throw new Error('the node has not started');
+  return startNode(program, { 'node.toml': server.pathname === '/' ? mcp : mcp + others });
 }
 
 const node = process.env.RINGWAY ? await gateway(process.env.RINGWAY) : null;

@@ -36,6 +36,15 @@ impl Suite {
     pub const ALL: [Suite; 3] =
         [Suite::V0_1_16All, Suite::V0_2Requirements20251125, Suite::V0_2Requirements20260728];
 
+    /// Returns the suite's program, without arguments.
+    pub fn command(self, tooling: &Npm) -> Command {
+        let mut command = Command::new(tooling.bin("node"));
+        command.arg(tooling.module(self.package()).join("dist").join("index.js"));
+        // A timeout kills only this child process.
+        command.stdin(Stdio::null()).kill_on_drop(true);
+        command
+    }
+
     /// Returns the suite's package alias in `package.json`.
     fn package(self) -> &'static str {
         match self {
@@ -132,11 +141,8 @@ pub fn tooling() -> anyhow::Result<Npm> {
 /// Runs `suite` against the MCP server at `url`.
 pub async fn run(suite: Suite, url: &str, tooling: &Npm) -> anyhow::Result<SuiteResults> {
     let results = places::scratch("conformance")?;
-    let mut command = Command::new(tooling.bin("node"));
-    command.arg(tooling.module(suite.package()).join("dist").join("index.js"));
+    let mut command = suite.command(tooling);
     command.args(["server", "--url", url]).args(suite.selection()).arg("-o").arg(&results);
-    // A timeout kills only this child process.
-    command.stdin(Stdio::null()).kill_on_drop(true);
     let output = tokio::time::timeout(DEADLINE, command.output())
         .await
         .with_context(|| {
@@ -154,14 +160,12 @@ pub async fn run_client(
     tooling: &Npm,
     client: &Npm,
 ) -> anyhow::Result<(u32, u32)> {
-    let mut command = Command::new(tooling.bin("node"));
-    command.arg(tooling.module(Suite::V0_2Requirements20260728.package()).join("dist").join("index.js"));
+    let mut command = Suite::V0_2Requirements20260728.command(tooling);
     let script = format!("node {}", client.dir.join("conformance.mjs").display());
     command.args(["client", "--scenario", scenario, "--force", "--command", &script]);
     if let Some(ringway) = ringway {
         command.env("RINGWAY", ringway);
     }
-    command.stdin(Stdio::null()).kill_on_drop(true);
     let output = tokio::time::timeout(DEADLINE, command.output()).await??;
     let printed = String::from_utf8_lossy(&output.stderr);
     let passed = printed.lines().rev().find_map(|line| {

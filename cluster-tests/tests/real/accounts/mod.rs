@@ -1,6 +1,7 @@
 //! Tests users' own accounts at servers.
 
 mod browser;
+mod conformance;
 mod oauth;
 mod refreshes;
 mod tokens;
