@@ -39,6 +39,7 @@ impl Site {
     /// Serves the rows of `event`. The nodes share a `state_dir`, so that every file is within reach of every server.
     async fn start(mut plan: Plan, edition: &str, event: Event) -> Site {
         let rows = TABLE.iter().filter(|row| row.event() == event);
+        let rows = rows.filter(|row| edition == NEWEST_EDITION || !row.has_account());
         let command = [binaries::fixture_mcp().await.unwrap().display().to_string(), "--markers".to_owned()];
         let package = places::scratch("package").unwrap().join("markers.tgz");
         pack(&package, "1.0.0", &format!("exec '{}' --markers", command[0]), "");
@@ -67,7 +68,11 @@ impl Site {
         let mut users = Vec::new();
         for row in rows {
             for (name, key) in CALLERS.iter().zip(&keys) {
-                users.push(User::new(*row, name, key).connect(cluster.node("a")).await);
+                let user = User::new(*row, name, key);
+                if row.has_account() {
+                    user.paste_token(cluster.node("b")).await;
+                }
+                users.push(user.connect(cluster.node("a")).await);
             }
         }
         Site { files: vec![json!(cluster.dir().join("ringway.toml"))], cluster, users }

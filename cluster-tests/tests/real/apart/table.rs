@@ -8,19 +8,19 @@ use cluster_tests::real::Route;
 
 pub(super) const TABLE: &[Row] = &[
     Row(Scope::Unsaved, Home::Private, Entry::Merged, Era::Sessions, Env::Same, Event::Sleep, Run::Npx),
-    Row(Scope::Unsaved, Home::Overlay, Entry::Merged, Era::Modern, Env::Same, Event::Move, Run::Path),
+    Row(Scope::Unsaved, Home::Overlay, Entry::Merged, Era::Modern, Env::Account, Event::Move, Run::Path),
     Row(Scope::Unsaved, Home::Shared, Entry::Direct, Era::Sessions, Env::Personal, Event::Kill, Run::Npx),
     Row(Scope::Spare, Home::Overlay, Entry::Direct, Era::Modern, Env::Personal, Event::Sleep, Run::Path),
-    Row(Scope::Spare, Home::Shared, Entry::Direct, Era::Modern, Env::Same, Event::Move, Run::Npx),
+    Row(Scope::Spare, Home::Shared, Entry::Direct, Era::Modern, Env::Account, Event::Move, Run::Npx),
     Row(Scope::Spare, Home::Private, Entry::Merged, Era::Sessions, Env::Same, Event::Kill, Run::Path),
     Row(Scope::Keyed, Home::Shared, Entry::Merged, Era::Modern, Env::Same, Event::Sleep, Run::Npx),
     Row(Scope::Keyed, Home::Private, Entry::Direct, Era::Modern, Env::Personal, Event::Move, Run::Path),
-    Row(Scope::Keyed, Home::Overlay, Entry::Direct, Era::Sessions, Env::Personal, Event::Kill, Run::Npx),
-    Row(Scope::Session, Home::Private, Entry::Merged, Era::Sessions, Env::Personal, Event::Sleep, Run::Path),
+    Row(Scope::Keyed, Home::Overlay, Entry::Direct, Era::Sessions, Env::Account, Event::Kill, Run::Npx),
+    Row(Scope::Session, Home::Private, Entry::Merged, Era::Sessions, Env::Account, Event::Sleep, Run::Path),
     Row(Scope::Session, Home::Overlay, Entry::Merged, Era::Modern, Env::Personal, Event::Move, Run::Npx),
     Row(Scope::Session, Home::Shared, Entry::Direct, Era::Modern, Env::Same, Event::Kill, Run::Path),
     Row(Scope::Caller, Home::Overlay, Entry::Merged, Era::Sessions, Env::Personal, Event::Sleep, Run::Npx),
-    Row(Scope::Caller, Home::Shared, Entry::Direct, Era::Sessions, Env::Same, Event::Move, Run::Path),
+    Row(Scope::Caller, Home::Shared, Entry::Direct, Era::Sessions, Env::Account, Event::Move, Run::Path),
     Row(Scope::Caller, Home::Private, Entry::Merged, Era::Modern, Env::Same, Event::Kill, Run::Npx),
     Row(Scope::Shared, Home::Shared, Entry::Direct, Era::Modern, Env::Same, Event::Sleep, Run::Path),
     Row(Scope::Shared, Home::Private, Entry::Merged, Era::Modern, Env::Same, Event::Move, Run::Npx),
@@ -68,6 +68,8 @@ enum Era {
 enum Env {
     Same,
     Personal,
+    /// The token that each caller has pasted.
+    Account,
 }
 
 /// What happens to every server between two rounds.
@@ -104,7 +106,11 @@ impl Row {
     }
 
     pub(super) fn has_personal_env(self) -> bool {
-        self.4 == Env::Personal
+        self.4 != Env::Same
+    }
+
+    pub(super) fn has_account(self) -> bool {
+        self.4 == Env::Account
     }
 
     pub(super) fn has_private_state(self) -> bool {
@@ -127,6 +133,11 @@ impl Row {
     /// Returns the path that clients use.
     pub(super) fn path(self) -> String {
         format!("/{}", self.values().join("-"))
+    }
+
+    /// Returns the path of the route with the command.
+    pub(super) fn server_path(self) -> String {
+        self.path() + if self.2 == Entry::Merged { "-member" } else { "" }
     }
 
     pub(super) fn routes(self, command: &[String]) -> String {
@@ -152,9 +163,11 @@ impl Row {
         if is_modern && scope != Scope::Keyed {
             route = route.principal_affinity();
         }
-        if env == Env::Personal {
-            route = route.text("env.MARKER", &format!("{PREFIX}${{caller:name}}-env"));
-        }
+        route = match env {
+            Env::Same => route,
+            Env::Personal => route.text("env.MARKER", &format!("{PREFIX}${{caller:name}}-env")),
+            Env::Account => route.text("account", "token").text("env.MARKER", "${account:token}"),
+        };
         if event == Event::Sleep {
             route = route.text("sleep_after", "1s");
         }
@@ -166,7 +179,7 @@ impl Row {
         match entry {
             Entry::Direct => route.at(&path).to_string(),
             Entry::Merged => {
-                let member = format!("{path}-member");
+                let member = self.server_path();
                 let merged = Route::merge(&[(&member, "")]).toml("sessionless", &is_modern.to_string());
                 format!("{}{}", route.at(&member), merged.text("idle_timeout", idle_timeout).at(&path))
             }
@@ -194,5 +207,9 @@ fn covers_all_pairs() {
             }
         }
     }
-    assert_eq!(missing, ["Shared with PersonalEnv"], "only the pairs that a node refuses may be missing");
+    assert_eq!(
+        missing,
+        ["Shared with AccountEnv", "Shared with PersonalEnv"],
+        "only the pairs that a node refuses may be missing"
+    );
 }

@@ -34,6 +34,13 @@ impl User {
         self.seen.lock().unwrap().clone()
     }
 
+    pub(super) async fn paste_token(&self, node: &Node) {
+        let page = node.url(&format!("{}/accounts", self.row.path()));
+        let form = format!("server={}&token={}-env", self.row.server_path(), self.marker);
+        let response = self.client.request("POST", &page, &[], form).await.unwrap();
+        assert_eq!(response.status, 303, "{}", response.text());
+    }
+
     /// Returns a new connection of the same caller.
     pub(super) async fn connect(&self, node: &Node) -> User {
         let mut user = User { session: None, ..self.clone() };
