@@ -53,6 +53,8 @@ pub(super) enum Guards<'a> {
     /// Gets the same requests as `All`, and drops their tokens unread.
     TlsOnly(&'a Company),
     All(&'a Company),
+    /// As `All`, and the backend gets the token of each user's account.
+    WithAccount(&'a Company),
 }
 
 impl<'a> Guards<'a> {
@@ -64,9 +66,13 @@ impl<'a> Guards<'a> {
             Guards::TlsOnly(company) => {
                 format!("{}{}", company.tls_config, route.text("authorization", "drop"))
             }
-            Guards::All(Company { tls_config, issuer, .. }) => {
-                let route =
+            Guards::All(company) | Guards::WithAccount(company) => {
+                let Company { tls_config, issuer, .. } = company;
+                let mut route =
                     route.text("call_timeout", "5m").text("authorization", "drop").toml("tools", TOOL_RULES);
+                if matches!(self, Guards::WithAccount(_)) {
+                    route = route.text("account", "token");
+                }
                 let audit = places::scratch("audit")?.join("audit.jsonl");
                 format!(
                     "audit = {audit:?}\n{tls_config}{route}{}",
@@ -87,13 +93,28 @@ impl<'a> Guards<'a> {
     fn company(self) -> Option<&'a Company> {
         match self {
             Guards::None => None,
-            Guards::TlsOnly(company) | Guards::All(company) => Some(company),
+            Guards::TlsOnly(company) | Guards::All(company) | Guards::WithAccount(company) => Some(company),
         }
+    }
+
+    /// Pastes a token of 100 bytes for each user, if the route has accounts.
+    pub(super) async fn connect_accounts(self, at: SocketAddr) -> anyhow::Result<()> {
+        let Guards::WithAccount(company) = self else { return Ok(()) };
+        let mut client = load::connect(at, self.tls_client().as_ref()).await?;
+        for (user, token) in company.tokens.iter().enumerate() {
+            let form = format!("server=/mcp&token={user:0100}");
+            let head = format!("POST /mcp/accounts HTTP/1.1\r\nhost: {at}\r\nauthorization: Bearer {token}");
+            let request = format!("{head}\r\ncontent-length: {}\r\n\r\n{form}", form.len());
+            let response = client.exchange(request.as_bytes()).await?;
+            ensure!(response.status()? == 303, "no account: {}", String::from_utf8_lossy(response.body));
+        }
+        Ok(())
     }
 
     /// Fails unless the gateway refuses invalid tokens, so that no product gains from a check that it skips.
     pub(super) async fn check_refusals(self, at: SocketAddr, user: &User) -> anyhow::Result<()> {
-        let Guards::All(Company { issuer, tokens, .. }) = self else { return Ok(()) };
+        let (Guards::All(company) | Guards::WithAccount(company)) = self else { return Ok(()) };
+        let Company { issuer, tokens, .. } = company;
         let with =
             |claim: &str, value| issuer.sign(&json!({ "sub": "s", "groups": ["staff"], claim: value }));
         let parts = [0, 1].map(|user| tokens[user].rsplit_once('.').unwrap_or_default());

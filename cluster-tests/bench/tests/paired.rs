@@ -17,6 +17,6 @@ async fn every_goal_of_the_paired_cases_is_measured() -> anyhow::Result<()> {
 
     let report: Value = serde_json::from_slice(&std::fs::read(dir.join("bench.json"))?)?;
     let goals = report["goals"].as_array().expect("a list");
-    assert!(goals.len() == 8 && goals.iter().all(|goal| goal["measured"].is_number()), "{goals:?}");
+    assert!(goals.len() == 14 && goals.iter().all(|goal| goal["measured"].is_number()), "{goals:?}");
     Ok(())
 }

@@ -83,6 +83,7 @@ impl<'a> Gateways<'a> {
         let plan =
             nodes::plan(self.bench, CoreSet::AllCores, size.nodes_or(2), guards.config(&self.backend.url)?);
         let cluster = plan.program(program).start().await?;
+        guards.connect_accounts(cluster.listen("a")).await?;
         for (way, hops, nodes) in [(Way::Local, "0", &["a"][..]), (Way::Forwarded, "1", &["b", "a"])] {
             self.users = User::open_all(&cluster, nodes[0], guards, size.users).await?;
             guards.check_refusals(cluster.listen("a"), &self.users[0]).await?;

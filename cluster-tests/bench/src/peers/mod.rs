@@ -55,7 +55,7 @@ impl Proxies<'_> {
         let Some(program) = program else { return Ok(None) };
         let (authority, login) = match guards {
             Guards::None | Guards::TlsOnly(_) => (&Authority::new(), None),
-            Guards::All(company) => {
+            Guards::All(company) | Guards::WithAccount(company) => {
                 let is_cached = product == Product::HaproxyCaching;
                 (&company.authority, Some(Login { public_key: company.issuer.public_key_file(), is_cached }))
             }
