@@ -5,6 +5,7 @@ use crate::{AffinityKey, OwnAddress, Protocol, Upstream, Variables};
 use proto::protocol::OnLoss;
 use std::time::Duration;
 
+mod accounts;
 mod references;
 mod warnings;
 
