@@ -132,6 +132,10 @@ impl ringway_accounts::Node for Admin {
         trail.write(line);
     }
 
+    fn is_sessionless(&self, route: RouteId) -> bool {
+        self.front.load().routes().by_id(route).is_some_and(|route| route.sessionless == Some(true))
+    }
+
     fn page_url(&self, route: RouteId, headers: &Headers) -> Option<String> {
         let scheme = if forwarded::is_https(headers) { "https" } else { "http" };
         let (front, called) =

@@ -28,6 +28,9 @@ pub trait Node: Send + Sync {
 
     /// Returns the URL of a route's page, for the client that has sent these headers.
     fn page_url(&self, route: RouteId, headers: &Headers) -> Option<String>;
+
+    /// Returns whether a route has `sessionless = true`.
+    fn is_sessionless(&self, route: RouteId) -> bool;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -30,7 +30,11 @@ impl AccountSource for Accounts {
         boxed(async move {
             match self.send_with_token(request.scope, caller, transmit).await {
                 Ok(sent) => sent,
-                Err(obstacle) => self.stand_in(request, &obstacle, false),
+                Err(obstacle) => {
+                    let is_sessionless =
+                        self.node().is_some_and(|node| node.is_sessionless(request.scope.route));
+                    self.stand_in(request, &obstacle, is_sessionless)
+                }
             }
         })
     }

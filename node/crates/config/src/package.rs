@@ -148,7 +148,8 @@ impl ChildCommand {
                 words[spec.argument] = word.strip_suffix(&spec.text[name_len..]).unwrap_or(word);
             }
         }
-        words.insert(0, forms::file_name(&self.program));
+        let name = forms::file_name(&self.program);
+        words.insert(0, if LAUNCHERS.contains(&name) { name } else { &self.program });
         words
     }
 
