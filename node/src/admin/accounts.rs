@@ -118,7 +118,8 @@ impl ringway_accounts::Node for Admin {
             Change::Connected => ("account/connect", "user"),
             Change::Disconnected(Actor::User) => ("account/disconnect", "user"),
             Change::Disconnected(Actor::Operator) => ("account/disconnect", "operator"),
-            Change::Lapsed => ("account/disconnect", "lapse"),
+            Change::Lapsed => ("account/lapse", "node"),
+            Change::Resumed => ("account/resume", "node"),
         };
         let mut line = AuditLine::new(SystemTime::now());
         line.text("method", method);

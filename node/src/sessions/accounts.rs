@@ -21,8 +21,15 @@ pub(super) async fn follow(
     let tries_again = |live: &LiveSession| {
         epoch != Epoch::UNCONNECTED && live.has_stand_in() && request.is_unsafe_to_repeat()
     };
-    let former = deps.table.drop_upstream(id.nonce, |live| is_outdated(live, epoch) || tries_again(live));
-    deps.backends.spawn_deletes(former.and_then(|live| live.delete_request()));
+    // A new call must not act as the former account. Running calls keep their server until they end, but a task or a
+    // question needs the whole session.
+    let may_switch =
+        |live: &LiveSession| is_free(live) || (request.is_unsafe_to_repeat() && !live.has_open_work());
+    let former = deps
+        .table
+        .drop_upstream(id.nonce, |live| (is_outdated(live, epoch) || tries_again(live)) && may_switch(live));
+    deps.backends
+        .spawn_deletes(former.filter(|live| !live.has_work()).and_then(|live| live.delete_request()));
 }
 
 /// Covers the sessions that only listen.
@@ -35,9 +42,15 @@ pub(super) async fn follow_all(deps: &SessionDeps) {
             .accounts()
             .known_epoch(live.route().account()?, AccountHolder::find(&live.client_headers())?.caller)
     };
-    let former =
-        deps.table.drop_upstreams(|live| epoch(live).is_some_and(|epoch| is_outdated(live, epoch))).await;
+    let former = deps
+        .table
+        .drop_upstreams(|live| epoch(live).is_some_and(|epoch| is_outdated(live, epoch) && is_free(live)))
+        .await;
     deps.backends.spawn_deletes(former.iter().filter_map(|live| live.delete_request()));
+}
+
+fn is_free(live: &LiveSession) -> bool {
+    !live.has_work() || live.has_stand_in()
 }
 
 /// A session without a mark is older than the route's `account`.

@@ -19,6 +19,7 @@ while read -r line; do
     *'"initialize"'*) result='{"protocolVersion":"2025-06-18","capabilities":{"tools":{}},"serverInfo":{"name":"s","version":"1"}}' ;;
     *'"server/discover"'*) result='{"supportedVersions":["2026-07-28"],"capabilities":{"tools":{}}}' ;;
     *'"tools/list"'*) result='{"tools":[{"name":"token","inputSchema":{"type":"object"}}]}' ;;
+    *'"hold"'*) echo holding >&2; continue ;;
     *'"tools/call"'*) result="{\"content\":[{\"type\":\"text\",\"text\":\"${TOKEN#*-}${1:+$(printf x >> "$1/n"; cat "$1/n")}\"}]}" ;;
     *) result='{}' ;;
   esac
@@ -180,6 +181,23 @@ async fn a_wrong_token_leads_to_the_page() {
     );
     ann.paste(&url, "right").await;
     wait_until("the server runs", TIMEOUT, async || call(&session, &url, "token").await == "right").await;
+}
+
+#[tokio::test]
+async fn a_running_call_does_not_delay_a_new_token() {
+    let (team, [mut ann]) = Team::start(1, "", &routes(None)).await;
+    let url = team.cluster.url("a");
+    ann.paste(&url, "first").await;
+    let session = ann.open(&url).await;
+    let replacing = async {
+        team.cluster.wait_for_log("a", "holding").await;
+        ann.paste(&url, "second").await;
+        call(&session, &url, "token").await
+    };
+    tokio::select! {
+        ended = session.call(&url, 9, "token", json!({ "hold": true })) => panic!("{ended:?}"),
+        token = replacing => assert_eq!(token, "second"),
+    }
 }
 
 #[tokio::test]

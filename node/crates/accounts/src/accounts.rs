@@ -38,6 +38,8 @@ pub enum Change {
     Connected,
     Disconnected(Actor),
     Lapsed,
+    /// A node that was thought lost has saved the new token after all.
+    Resumed,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -128,11 +128,13 @@ impl Accounts {
                 }
                 return failure.map_or(Ok(current), Err);
             }
-            Settled::AsOwner | Settled::Late if after.token.is_none() => {
+            Settled::Saved if after.token.is_none() => {
                 self.publish(key, Some((&label, Change::Lapsed))).await
             }
-            Settled::Late => self.publish(key, None).await,
-            Settled::AsOwner => {}
+            Settled::AfterLapse if after.token.is_some() => {
+                self.publish(key, Some((&label, Change::Resumed))).await
+            }
+            Settled::Saved | Settled::AfterLapse => {}
         }
         failure.map_or_else(|| Ok(Some(Arc::new(after))), Err)
     }
@@ -140,7 +142,7 @@ impl Accounts {
     /// Saves the result of `attempt`, even if this node has lost the account meanwhile.
     async fn settle(&self, key: &AccountKey, locked: Locked<'_>, attempt: u64, result: &Account) -> Settled {
         if save_until_fenced(locked, result).await {
-            return Settled::AsOwner;
+            return Settled::Saved;
         }
         loop {
             if let Ok(locked) = self.store.lock(key).await {
@@ -149,8 +151,9 @@ impl Accounts {
                 {
                     return Settled::Superseded(locked.account.map(Arc::new));
                 }
+                let has_lapsed = locked.account.as_ref().is_some_and(|account| account.token.is_none());
                 if save_until_fenced(locked, result).await {
-                    return Settled::Late;
+                    return if has_lapsed { Settled::AfterLapse } else { Settled::Saved };
                 }
             }
             sleep(RETRY_PAUSE).await;
@@ -159,9 +162,9 @@ impl Accounts {
 }
 
 enum Settled {
-    AsOwner,
-    /// Another node has owned the account in between, and may have found it lapsed.
-    Late,
+    Saved,
+    /// Another node has owned the account in between, and has found it without a refresh token.
+    AfterLapse,
     Superseded(Option<Arc<Account>>),
 }
 

@@ -112,7 +112,12 @@ async fn run(member: Arc<Member>, mut resumed: Option<Arc<MemberSession>>) {
 
 /// Makes way for a session with the caller's changed account. The former session ends after its running calls.
 async fn retire(member: &Arc<Member>, session: &Arc<MemberSession>) {
+    // The client's next list then waits for the new server.
+    *member.expected_capabilities.locked() = Some(session.capabilities & MemberSession::TOOLS);
     member.mark_lost(session);
+    for kind in ListKind::ALL {
+        member.list(kind).send_modify(|list| list.items = None);
+    }
     member.context.ledger.remove(session).await;
     member.announce_lists(session.capabilities).await;
     let (member, session) = (member.clone(), session.clone());

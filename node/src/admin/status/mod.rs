@@ -101,7 +101,7 @@ fn summarize(members: &Members, problems: &[Problem]) -> String {
     };
     let nodes = match active {
         1 => "1 node is active, so a restart interrupts the service".to_owned(),
-        _ if problems.is_empty() => {
+        2.. if problems.is_empty() => {
             format!("{active} nodes are active, and any one of them may be drained and restarted")
         }
         _ => format!("{active} nodes are active"),

@@ -31,7 +31,7 @@ impl SessionTable {
         asleep
     }
 
-    /// Takes the upstream session from a session without work that matches `filter`. Returns the session as it was.
+    /// Takes the upstream session from a session that matches `filter`. Returns the session as it was.
     pub(in crate::sessions) fn drop_upstream(
         &self,
         nonce: Nonce,
@@ -60,9 +60,6 @@ impl SessionTable {
         entries: &mut TableEntries,
         live: Arc<LiveSession>,
     ) -> Option<Arc<LiveSession>> {
-        if live.has_work() && !live.has_stand_in() {
-            return None;
-        }
         self.replace(entries, &live, self.detached(&live), |record| record.current_upstream = None)?;
         live.readers().end();
         Some(live)
