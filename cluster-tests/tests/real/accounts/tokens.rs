@@ -3,7 +3,7 @@
 use std::fs;
 
 use cluster_tests::real::http::{self, Client};
-use cluster_tests::real::{Route, mcp, run_ringway, wait_until};
+use cluster_tests::real::{Route, mcp, places, run_ringway, wait_until};
 use serde_json::{Value, json};
 
 use super::vendor::MARK;
@@ -275,4 +275,29 @@ async fn accounts_outlive_the_secret_but_not_their_revocation() {
         [3, 2],
         "{audit}"
     );
+}
+
+#[tokio::test]
+async fn a_restore_brings_back_the_state_but_not_the_account() {
+    let key = places::scratch_file("key", run_ringway(&["secret"]).await.unwrap().stdout).unwrap();
+    let store = places::scratch("store").unwrap();
+    let backup =
+        format!("backup = {{ url = {store:?}, key = '${{file:{}}}', interval = '1s' }}", key.display());
+    let (Team { mut cluster, .. }, [mut ann]) = Team::start(1, &backup, &routes(Some("caller"))).await;
+    for expected in ["tx", "txx"] {
+        let url = cluster.url("a");
+        assert_has(&ann.visit(&format!("{url}/accounts")).await.text(), "Not connected");
+        ann.paste(&url, "t").await;
+        assert_eq!(call(&ann.open(&url).await, &url, "token").await, expected);
+        if expected == "tx" {
+            cluster.run_cli("a", &["backup", "verify"]).await.assert_code(0);
+            assert_eq!(
+                cluster.admin_json("a", "/v1/backup").await.unwrap()["states"].as_array().unwrap().len(),
+                1
+            );
+            cluster.kill("a").await.unwrap();
+            fs::rename(cluster.state_home("a"), cluster.dir().join("lost")).unwrap();
+            cluster.join("a").await.unwrap();
+        }
+    }
 }
