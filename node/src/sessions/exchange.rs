@@ -6,7 +6,7 @@ use super::recovery::observe::{SendResult, observe};
 use super::recovery::{Prober, SessionRecovery, should_migrate};
 use super::responses::{buffered_body, is_call, mask_not_found, with_client_session_id, with_notice};
 use super::saving::StateSaver;
-use super::stream_readers::ReadPermit;
+use super::stream_readers::{ReadPermit, SessionStream};
 use super::table::live::{LiveSession, SessionGuard};
 use super::{event_ids, members, sole_reader};
 use crate::backends::sidecar_work::is_sidecar;
@@ -177,12 +177,15 @@ impl Exchange {
             Some(permit)
                 if request.route.rechecks_streams && request.route.jwt().is_some() && !live.is_bridged() =>
             {
-                let send = || self.send(request, replica, headers.clone());
+                let send = || self.request_stream(request, replica, stream, &headers);
                 out_of_line(|| sole_reader::continue_or_request(send, &headers, permit)).await
             }
             Some(permit) => {
                 out_of_line(|| {
-                    sole_reader::request_exclusive(|| self.send(request, replica, headers.clone()), permit)
+                    sole_reader::request_exclusive(
+                        || self.request_stream(request, replica, stream, &headers),
+                        permit,
+                    )
                 })
                 .await
             }
@@ -242,6 +245,16 @@ impl Exchange {
         {
             response.extensions_mut().insert(AcceptsPriming);
         }
+    }
+
+    async fn request_stream(
+        &self,
+        request: &RoutedRequest,
+        replica: &Arc<Replica>,
+        stream: Option<SessionStream>,
+        headers: &Headers,
+    ) -> SendResult {
+        sole_reader::resume_or_reopen(|headers| self.send(request, replica, headers), stream, headers).await
     }
 
     /// Sends a request after rechecking the lease, because this process may have been paused.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use hyper::{StatusCode, header};
 use proto::wire::{Reason, Refusal};
 use ringway_http::body::{BodyError, BodyStream, full, pending_body, poll_body};
-use ringway_http::headers::{EVENT_STREAM, Headers};
+use ringway_http::headers::{EVENT_STREAM, Headers, LAST_EVENT_ID};
 use ringway_http::response::Response;
 use ringway_runtime::Backoff;
 use tokio::time::Instant;
@@ -49,6 +49,25 @@ pub(super) async fn request_exclusive<F: Future<Output = Result<Response, Refusa
             displaced_response(why)
         }
     }
+}
+
+/// Requests a stream, and opens the standalone stream anew if the server can't resume it. Drains and takeovers interrupt
+/// that stream, and SDK clients would repeat the refused event id until they give up listening.
+pub(super) async fn resume_or_reopen<F: Future<Output = Result<Response, Refusal>>>(
+    send: impl Fn(Headers) -> F,
+    stream: Option<SessionStream>,
+    headers: &Headers,
+) -> Result<Response, Refusal> {
+    let response = send(headers.clone()).await?;
+    let resumes_standalone =
+        stream == Some(SessionStream::Standalone) && headers.get(LAST_EVENT_ID).is_some();
+    if !resumes_standalone || response.status() != StatusCode::BAD_REQUEST {
+        return Ok(response);
+    }
+    drop(response);
+    let mut headers = headers.clone();
+    headers.remove(LAST_EVENT_ID);
+    send(headers).await
 }
 
 async fn retry_on_conflict<F: Future<Output = Result<Response, Refusal>>>(
@@ -101,4 +120,28 @@ pub(super) fn silent_stream(live: &LiveSession, guard: SessionGuard) -> Result<R
     let mut response = Response::new(exclusive_body(permit, pending_body(), guard, false));
     response.headers_mut().insert(header::CONTENT_TYPE, EVENT_STREAM);
     Ok(response)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_standalone_stream_reopens_after_refused_event_id() {
+        let server = |headers: Headers| async move {
+            let mut response = Response::new(full(""));
+            if headers.get(LAST_EVENT_ID).is_some() {
+                *response.status_mut() = StatusCode::BAD_REQUEST;
+            }
+            Ok(response)
+        };
+        let mut headers = Headers::default();
+        headers.insert(LAST_EVENT_ID, header::HeaderValue::from_static("7"));
+        for (stream, status) in
+            [(Some(SessionStream::Standalone), 200), (Some(SessionStream::Call(1)), 400), (None, 400)]
+        {
+            let response = resume_or_reopen(server, stream, &headers).await.expect("a response");
+            assert_eq!(response.status(), status, "{stream:?}");
+        }
+    }
 }
