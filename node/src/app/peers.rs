@@ -17,7 +17,10 @@ use crate::timers::{BROADCAST_PAUSE, LEASE_TICK, LIFELINES_INTERVAL};
 use proto::wire::{EventNotice, LeaseMessage, NodeInfo, Phase, codec};
 use ringway_config::Config;
 use ringway_gossip::{Gossip, GossipChannel, SeedResolver};
-use ringway_peer::{ControlInbox, LifelineEvent, Lifelines, PeerAcceptor, Peers, accept_tcp, manage_tunnels};
+use ringway_peer::{
+    ControlInbox, LifelineEvent, Lifelines, PeerAcceptor, Peers, accept_tcp, manage_tunnels,
+    notify_predecessor,
+};
 use ringway_runtime::priority::with_priority;
 use ringway_runtime::{awake, periodic};
 use std::net::SocketAddr;
@@ -135,6 +138,11 @@ impl PeerService {
         let (lifelines, lifeline_events) = Lifelines::new(endpoint.clone());
         tasks.spawn_essential("the peer endpoint is closed", peers.clone().maintain_connections());
         tasks.spawn_essential("the tunnel task stopped", manage_tunnels(endpoint.clone()));
+        let notifier = endpoint.clone();
+        tasks.spawn(async move {
+            notify_predecessor(&notifier).await;
+            std::future::pending().await
+        });
         tasks.spawn(async move { Ok(accept_tcp(endpoint).await?) });
         tasks.spawn(maintain_lifelines(lifelines, runner.clone()));
 

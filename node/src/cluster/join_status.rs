@@ -112,7 +112,10 @@ fn describe_problem(
             "{seed_label} speaks version {version} of the protocol between nodes, and this node speaks version \
              {FRAME_VERSION}: run compatible releases"
         ),
-        SeedProbe::NoUdp => format!("{seed_label} answers over TCP and not over UDP: open UDP port {port}"),
+        SeedProbe::NoUdp => format!(
+            "{seed_label} answers over TCP and not over UDP: open UDP port {port}; behind a proxy, wait until this \
+             node's earlier process has left"
+        ),
         SeedProbe::OneWay => format!(
             "{seed_label} answers, but does not reach this node at {own_addr}: open TCP and UDP port {} here, or set \
              advertise to an address that others reach",

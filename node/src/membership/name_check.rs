@@ -47,7 +47,7 @@ impl NameTaken {
 pub(crate) struct NameCheck {
     pub(crate) gossip: Arc<Gossip>,
     pub(crate) runner: Arc<EffectRunner>,
-    /// This node's address. Earlier processes at this address have exited.
+    /// This node's address. Earlier processes at this address have exited, unless the address is a proxy's.
     pub(crate) own_addr: SocketAddr,
 }
 
@@ -81,6 +81,7 @@ impl NameCheck {
                 continue;
             }
 
+            self.wait_for_predecessor(&namesakes).await;
             let latest = namesakes.iter().map(|(info, _)| info.node.inc).max();
             match self.find_alive(namesakes).await {
                 None => {
@@ -126,6 +127,17 @@ impl NameCheck {
         tracing::warn!(%name, "the clock was set back: the cluster knows a later incarnation of this node; switching to a higher one");
         self.raise_incarnation(latest).await?;
         Ok(true)
+    }
+
+    /// Waits while an earlier process is alive at this node's address on a proxy.
+    async fn wait_for_predecessor(&self, namesakes: &[(NodeInfo, u64)]) {
+        let here = namesakes.iter().filter(|(info, _)| info.peer == self.own_addr);
+        if self.runner.endpoint.is_behind_proxy()
+            && let Some((info, beats)) = here.max_by_key(|(info, _)| info.node)
+            && info.phase != Phase::Dead
+        {
+            self.wait_for_silence(info, *beats).await;
+        }
     }
 
     /// Waits until gossip knows other nodes, and returns their addresses.

@@ -67,8 +67,8 @@ async fn serve_connection(
     let key = peer_key(tls);
     let is_tunnel = tls.alpn_protocol() == Some(TcpPurpose::Tunnel.alpn());
     if is_tunnel {
-        tunnel::run_tunnel(&endpoint, hello.advertise, stream, &key).await;
+        tunnel::run_tunnel(&endpoint, hello.advertise, hello.node.inc, stream, &key).await;
     } else {
-        lifeline::serve_lifeline(&endpoint, stream, hello.node, changes, &key).await;
+        lifeline::serve_lifeline(&endpoint, stream, hello, changes, &key).await;
     }
 }

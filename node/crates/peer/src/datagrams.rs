@@ -358,7 +358,7 @@ mod tests {
     async fn stalled_tunnel_does_not_delay_control_messages() {
         let (a, ..) = bind("a");
         let (_b, to, mut inbox) = bind("b");
-        let (_registration, mut stalled) = a.endpoint.tunnels.add(to);
+        let (_registration, mut stalled) = a.endpoint.tunnels.add(to, proto::id::Incarnation(1));
         a.send_control(to, b"beat").expect("a short payload");
         let received = tokio::time::timeout(crate::test_support::TEST_TIMEOUT, inbox.recv()).await;
         assert_eq!(received.expect("a datagram").expect("an open inbox").1, "beat");

@@ -28,6 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 use tokio::sync::watch;
+use tokio_util::task::TaskTracker;
 
 /// Attempts to find a port that is free for both UDP and TCP.
 const BIND_ATTEMPTS_MAX: usize = 16;
@@ -78,6 +79,8 @@ pub struct PeerEndpoint {
     credentials: watch::Sender<Arc<PeerCredentials>>,
     greeting: watch::Sender<Option<Greeting>>,
     pub(super) behind_proxy: bool,
+    /// The lifelines from later processes with this node's name and address.
+    pub(super) successors: TaskTracker,
     idle_timeout: Duration,
 }
 
@@ -192,6 +195,7 @@ impl PeerEndpoint {
                 credentials,
                 greeting,
                 behind_proxy: false,
+                successors: TaskTracker::new(),
                 idle_timeout: IDLE_TIMEOUT_MIN,
             },
             inbox,
@@ -203,6 +207,10 @@ impl PeerEndpoint {
     #[must_use]
     pub fn behind_proxy(self, behind_proxy: bool) -> Self {
         Self { behind_proxy, ..self }
+    }
+
+    pub fn is_behind_proxy(&self) -> bool {
+        self.behind_proxy
     }
 
     /// Makes connections outlast a `silence` of their peer, provided that the peer does the same.

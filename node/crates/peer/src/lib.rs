@@ -49,7 +49,7 @@ pub use duplex::{OpenStream, copy_frames};
 pub use endpoint::{Greeting, PeerEndpoint};
 pub use forward::{ForwardOutcome, ForwardRequest};
 pub use frames::{Frame, FrameError, FrameReader, FrameWriter, StreamStopReason, encode_headers};
-pub use lifeline::{ConnectResult, LifelineEvent, Lifelines};
+pub use lifeline::{ConnectResult, LifelineEvent, Lifelines, notify_predecessor};
 pub use link::Peers;
 pub use probe::PeerProbeResult;
 pub use tunnel::manage_tunnels;

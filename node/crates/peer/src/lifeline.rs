@@ -13,6 +13,7 @@ use super::tcp_port::{PeerTlsStream, TcpPurpose, open};
 use crate::timers::{GREETING_TIMEOUT, REDIAL_BACKOFF_MAX};
 use death_detector::{DeathDetector, LifelineFinding};
 use proto::id::NodeRef;
+use proto::wire::Hello;
 use ringway_runtime::MutexExt;
 use ringway_runtime::awake;
 use std::collections::HashMap;
@@ -89,15 +90,34 @@ pub(crate) struct Lifeline {
 pub(super) async fn serve_lifeline(
     endpoint: &PeerEndpoint,
     mut stream: impl AsyncRead + Unpin,
-    node: NodeRef,
+    Hello { node, advertise, .. }: Hello,
     mut changes: watch::Receiver<Option<Greeting>>,
     key: &PublicKey,
 ) {
     tracing::debug!(%node, "lifeline accepted");
+    let own = endpoint.greeting();
+    let _successor = (node.tag == own.node.tag && node.inc > own.node.inc && advertise == own.advertise)
+        .then(|| endpoint.successors.token());
     tokio::select! {
         () = wait_for_eof(&mut stream) => {}
         () = wait_for_revocation(endpoint.watch_credentials(), key) => tracing::info!(%node, "closed a peer's liveness connection: its cluster secret has been removed"),
         _ = changes.changed() => {}
+    }
+}
+
+/// Holds a lifeline to an earlier process of this node, if the proxy at this node's address still leads to one. That
+/// process then reports itself unready, so that balancers avoid the address before the proxy switches.
+pub async fn notify_predecessor(endpoint: &PeerEndpoint) {
+    let own = endpoint.greeting();
+    if endpoint.behind_proxy
+        && let ConnectResult::Greeted(node, mut lifeline) = connect_lifeline(endpoint, own.advertise).await
+        && node.tag == own.node.tag
+        && node.inc < own.node.inc
+    {
+        tracing::info!(
+            "an earlier process of this node still runs at its address; joining when that process has left"
+        );
+        wait_for_eof(&mut lifeline.stream).await;
     }
 }
 
@@ -123,6 +143,8 @@ async fn maintain(
                 tracing::debug!(%node, %addr, "lifeline ended");
                 detector.record_close(since.elapsed());
             }
+            // A proxy sends new connections to a node's next process while the earlier one still drains.
+            LifelineFinding::Gone(_) if endpoint.behind_proxy => {}
             LifelineFinding::Gone(successor) => {
                 // Report the successor first, so that it is counted in decisions that exclude the dead incarnation.
                 if let Some(successor) = successor {
@@ -313,6 +335,37 @@ mod tests {
         assert!(matches!(connect_lifeline(&direct, addr).await, ConnectResult::Refused));
         let proxied = Arc::into_inner(direct).expect("the only one").behind_proxy(true);
         assert!(matches!(connect_lifeline(&proxied, addr).await, ConnectResult::Inconclusive));
+    }
+
+    #[tokio::test]
+    async fn successor_behind_a_proxy_does_not_prove_death() {
+        let (watching, _) = bind(1, incarnation(1));
+        let proxied = Arc::into_inner(watching).expect("the only one").behind_proxy(true);
+        let (lifelines, mut events) = Lifelines::new(Arc::new(proxied));
+        let (endpoint, addr) = bind(1, incarnation(6));
+        lifelines.set_targets([(incarnation(5), addr)]);
+
+        let listener = endpoint.tcp.listener.try_clone().and_then(TcpListener::from_std).expect("a socket");
+        let (tcp, _) = listener.accept().await.expect("a connection");
+        let mut stream = endpoint.credentials().tls.acceptor.accept(tcp).await.expect("the same secret");
+        greet(&mut stream, &endpoint.greeting()).await.expect("a greeting");
+
+        greet_as(&endpoint, incarnation(5));
+        let _accepting = tokio::spawn(accept_tcp(endpoint));
+        assert_eq!(next(&mut events).await, Some(LifelineEvent::Alive(incarnation(5))));
+    }
+
+    #[tokio::test]
+    async fn process_knows_of_its_successor_while_that_runs() {
+        let (old, advertise, _accepting) = start(incarnation(5));
+        let new = Arc::into_inner(bind(1, incarnation(6)).0).expect("the only one").behind_proxy(true);
+        for endpoint in [&*old, &new] {
+            endpoint.set_greeting(Greeting { advertise, ..endpoint.greeting() });
+        }
+        let notifying = tokio::spawn(async move { notify_predecessor(&new).await });
+        wait_until("the successor is known", || !old.successors.is_empty()).await;
+        notifying.abort();
+        wait_until("the successor is gone", || old.successors.is_empty()).await;
     }
 
     #[tokio::test]

@@ -45,6 +45,11 @@ impl Peers {
         self.endpoint.greeting().advertise
     }
 
+    /// Returns whether a later process of this node waits to take over its address.
+    pub fn has_successor(&self) -> bool {
+        !self.endpoint.successors.is_empty()
+    }
+
     pub fn cluster_name(&self) -> &ClusterName {
         self.endpoint.cluster()
     }

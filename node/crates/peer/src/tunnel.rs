@@ -13,6 +13,7 @@ use super::identity::PublicKey;
 use super::tcp_port::{PeerTlsStream, TcpPurpose, open};
 use super::tunnels::{DatagramBatch, Tunnels, canonical_address};
 use crate::timers::{GREETING_TIMEOUT, TUNNEL_HANDSHAKE_TIMEOUT, TUNNEL_RETRY, UDP_PROBE_INTERVAL};
+use proto::id::Incarnation;
 use ringway_runtime::MutexExt;
 use ringway_runtime::awake;
 use std::collections::{HashMap, HashSet};
@@ -73,8 +74,8 @@ async fn open_and_run(endpoint: &PeerEndpoint, peer: SocketAddr) {
     };
     let opening = async { io::Result::Ok(open(endpoint, tcp, TcpPurpose::Tunnel).await?) };
     match awake::timeout(TUNNEL_HANDSHAKE_TIMEOUT, opening).await {
-        Ok(Ok(PeerTlsStream { stream, presented_keys, .. })) => {
-            run_tunnel(endpoint, peer, stream, &presented_keys.peer).await
+        Ok(Ok(PeerTlsStream { stream, presented_keys, hello })) => {
+            run_tunnel(endpoint, peer, hello.node.inc, stream, &presented_keys.peer).await
         }
         Ok(Err(error)) => tracing::debug!(%peer, %error, "can't open a tunnel"),
         Err(_) => tracing::debug!(%peer, "opening a tunnel timed out"),
@@ -85,14 +86,15 @@ async fn open_and_run(endpoint: &PeerEndpoint, peer: SocketAddr) {
 pub(super) async fn run_tunnel(
     endpoint: &PeerEndpoint,
     peer: SocketAddr,
+    process: Incarnation,
     stream: impl AsyncRead + AsyncWrite,
     key: &PublicKey,
 ) {
     let peer = canonical_address(peer);
     let (read, write) = tokio::io::split(stream);
-    let (_registration, outgoing) = endpoint.tunnels.add(peer);
+    let (_registration, outgoing) = endpoint.tunnels.add(peer, process);
     let ended = tokio::select! {
-        ended = receive(&endpoint.tunnels, peer, read) => ended,
+        ended = receive(&endpoint.tunnels, peer, process, read) => ended,
         ended = send(outgoing, write) => ended,
         () = wait_for_revocation(endpoint.watch_credentials(), key) => Ok(()),
     };
@@ -102,6 +104,7 @@ pub(super) async fn run_tunnel(
 pub(super) async fn receive(
     tunnels: &Tunnels,
     peer: SocketAddr,
+    process: Incarnation,
     stream: impl AsyncRead + Unpin,
 ) -> io::Result<()> {
     let mut stream = BufReader::with_capacity(WRITE_LEN_MAX, stream);
@@ -116,7 +119,9 @@ pub(super) async fn receive(
         }
         let mut bytes = vec![0; len.into()];
         stream.read_exact(&mut bytes).await?;
-        if tunnels.arrived.send((peer, DatagramBatch { stride, bytes })).await.is_err() {
+        if tunnels.admit(peer, process)
+            && tunnels.arrived.send((peer, DatagramBatch { stride, bytes })).await.is_err()
+        {
             return Ok(()); // the endpoint has been closed
         }
     }
@@ -215,7 +220,7 @@ mod tests {
     #[tokio::test]
     async fn stalled_tunnel_does_not_hold_up_quic() {
         let (a, b) = (node("a", &[1]), node("b", &[1]));
-        let _stalled = a.endpoint.tunnels.add(b.addr);
+        let _stalled = a.endpoint.tunnels.add(b.addr, Incarnation(1));
         let peers = Peers::new(a.endpoint.clone());
         timeout(TEST_TIMEOUT, peers.reserve_stream(b.addr, Lane::Calls))
             .await
@@ -228,7 +233,7 @@ mod tests {
     fn tunnelled_peer_also_uses_udp_only_while_probes_arrive() {
         let ((tunnels, _inbox), peer) =
             (crate::tunnels::Tunnels::new(), SocketAddr::from(([192, 0, 2, 1], 7400)));
-        let _open = tunnels.add(peer);
+        let _open = tunnels.add(peer, Incarnation(1));
         for _ in 0..2 {
             let is_tried =
                 |_: &u32| !tunnels.close_unneeded().is_empty() && tunnels.is_udp_worth_trying(peer);
@@ -301,8 +306,9 @@ mod tests {
         assert_eq!(written, b"\0\x02\0\x05abcde\0\0\0\0\0\x04\0\x04fghi");
 
         let ((tunnels, mut arrived), from) = (Tunnels::new(), loopback());
-        let (_registration, _waiting) = tunnels.add(from);
-        let ended = receive(&tunnels, from, written.as_slice()).await.expect_err("an end in time");
+        let (_registration, _waiting) = tunnels.add(from, Incarnation(1));
+        let ended =
+            receive(&tunnels, from, Incarnation(1), written.as_slice()).await.expect_err("an end in time");
         assert_eq!(ended.kind(), io::ErrorKind::UnexpectedEof);
         assert!(tunnels.has_confirmed(from), "the confirmation");
 

@@ -1,12 +1,16 @@
 //! The table of open [`tunnel`](super::tunnel)s. QUIC's socket sends through a peer's tunnel if there is one, and
 //! receives from tunnels as well as UDP.
+//!
+//! Behind a proxy, a node's next process can start at the same address while the earlier one still serves. The address
+//! belongs to the earliest process until its tunnels close or fall silent, and later processes are not heard until then.
 
+use proto::id::Incarnation;
 use quinn::udp::RecvMeta;
 use ringway_runtime::MutexExt;
 use std::collections::{HashMap, HashSet};
 use std::io::IoSliceMut;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::task::{Context, Poll};
 use tokio::sync::{Notify, mpsc};
@@ -15,6 +19,9 @@ use tokio::sync::{Notify, mpsc};
 const PROBES_MIN: u32 = 5;
 /// Rounds without any UDP probe after which QUIC uses the tunnel alone.
 const QUIET_ROUNDS_MAX: u32 = 30;
+/// Rounds without a datagram after which a process loses its address to a later one. A live process sends in every round,
+/// but a proxy may keep a dead one's connection open.
+const SILENT_ROUNDS_MAX: u32 = 5;
 /// Capacity of the send and receive queues, in batches of at most 64 KiB. A full send queue drops datagrams.
 const QUEUE_CAPACITY: usize = 256;
 
@@ -37,10 +44,13 @@ pub(super) struct Tunnels {
     pub(super) is_wanted: Notify,
 }
 
-/// The tunnels to one peer: two if both ends opened one at the same time. The first is used for sending.
+/// The tunnels to one address. A process has two if both ends opened one at the same time.
 #[derive(Debug, Default)]
 struct PeerTunnels {
-    open: Vec<(u64, mpsc::Sender<DatagramBatch>)>,
+    /// Sorted by process. The first is used for sending.
+    open: Vec<OpenTunnel>,
+    /// Rounds since the earliest process last sent a datagram.
+    silent_rounds: AtomicU32,
     /// The results of UDP probes in each direction.
     outbound: UdpProbeStats,
     inbound: UdpProbeStats,
@@ -48,6 +58,14 @@ struct PeerTunnels {
     quiet_rounds: u32,
     /// Whether the fallback to TCP has been logged.
     is_logged: bool,
+}
+
+#[derive(Debug)]
+struct OpenTunnel {
+    id: u64,
+    /// The incarnation in the other end's greeting.
+    process: Incarnation,
+    queue: mpsc::Sender<DatagramBatch>,
 }
 
 #[derive(Debug, Default)]
@@ -94,12 +112,23 @@ impl Tunnels {
             return false;
         }
         let peers = self.read();
-        let Some((_, queue)) = peers.get(&canonical_address(to)).and_then(|peer| peer.open.first()) else {
+        let Some(tunnel) = peers.get(&canonical_address(to)).and_then(|peer| peer.open.first()) else {
             return false;
         };
         let stride = u16::try_from(stride.unwrap_or(datagrams.len())).unwrap_or(u16::MAX);
-        let _ = queue.try_send(DatagramBatch { stride, bytes: datagrams.to_vec() });
+        let _ = tunnel.queue.try_send(DatagramBatch { stride, bytes: datagrams.to_vec() });
         true
+    }
+
+    /// Records that `process` has sent datagrams. Returns `false` if an earlier process still has the address.
+    pub(super) fn admit(&self, from: SocketAddr, process: Incarnation) -> bool {
+        let peers = self.read();
+        let Some(peer) = peers.get(&from) else { return true };
+        let has_address = peer.open.first().is_none_or(|first| first.process == process);
+        if has_address {
+            peer.silent_rounds.store(0, Ordering::Relaxed);
+        }
+        has_address
     }
 
     /// Returns whether datagrams for `peer` should go over UDP too. A tunnel may have opened during a short outage of the
@@ -122,8 +151,8 @@ impl Tunnels {
     pub(super) fn confirm_probe(&self, from: SocketAddr) {
         if let Some(peer) = self.write().get_mut(&canonical_address(from)) {
             peer.inbound.arrived_this_round = true;
-            if let Some((_, queue)) = peer.open.first() {
-                let _ = queue.try_send(DatagramBatch { stride: 0, bytes: Vec::new() });
+            if let Some(tunnel) = peer.open.first() {
+                let _ = tunnel.queue.try_send(DatagramBatch { stride: 0, bytes: Vec::new() });
             }
         }
     }
@@ -146,6 +175,7 @@ impl Tunnels {
         }
         let mut peers = self.write();
         peers.retain(|addr, peer| {
+            peer.close_silent_predecessor();
             let has_arrived = peer.outbound.arrived_this_round || peer.inbound.arrived_this_round;
             peer.quiet_rounds = if has_arrived { 0 } else { peer.quiet_rounds.saturating_add(1) };
             let is_udp_working = [peer.outbound.finish_round(), peer.inbound.finish_round()] == [true, true];
@@ -161,12 +191,17 @@ impl Tunnels {
         peers.keys().copied().collect()
     }
 
-    pub(super) fn add(&self, addr: SocketAddr) -> (TunnelRegistration<'_>, mpsc::Receiver<DatagramBatch>) {
+    pub(super) fn add(
+        &self,
+        addr: SocketAddr,
+        process: Incarnation,
+    ) -> (TunnelRegistration<'_>, mpsc::Receiver<DatagramBatch>) {
         let (queue, waiting) = mpsc::channel(QUEUE_CAPACITY);
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let mut peers = self.write();
         let peer = peers.entry(addr).or_default();
-        peer.open.push((id, queue));
+        peer.open.push(OpenTunnel { id, process, queue });
+        peer.open.sort_by_key(|tunnel| tunnel.process);
         self.count.store(peers.len(), Ordering::Relaxed);
         (TunnelRegistration { tunnels: self, addr, id }, waiting)
     }
@@ -191,9 +226,12 @@ impl Drop for TunnelRegistration<'_> {
     fn drop(&mut self) {
         let mut peers = self.tunnels.write();
         if let Some(peer) = peers.get_mut(&self.addr) {
-            peer.open.retain(|(id, _)| *id != self.id);
+            peer.open.retain(|tunnel| tunnel.id != self.id);
             if peer.open.is_empty() {
-                peer.log_close(self.addr);
+                // The other end may have noticed first that UDP works.
+                if peer.inbound.in_a_row > 0 {
+                    peer.log_close(self.addr);
+                }
                 peers.remove(&self.addr);
             }
         }
@@ -202,6 +240,20 @@ impl Drop for TunnelRegistration<'_> {
 }
 
 impl PeerTunnels {
+    /// Counts a round, and closes the earliest process's tunnels if that process is silent while a later one waits.
+    fn close_silent_predecessor(&mut self) {
+        let rounds = self.silent_rounds.get_mut();
+        *rounds = rounds.saturating_add(1);
+        if let [first, .., last] = &self.open[..]
+            && first.process != last.process
+            && *rounds > SILENT_ROUNDS_MAX
+        {
+            let silent = first.process;
+            self.open.retain(|tunnel| tunnel.process != silent);
+            *rounds = 0;
+        }
+    }
+
     fn log_close(&self, addr: SocketAddr) {
         if self.is_logged {
             tracing::info!(peer = %addr, "peer reachable over UDP again; no longer using TCP");
@@ -255,5 +307,44 @@ pub(super) fn to_socket_family(addr: SocketAddr, is_ipv6: bool) -> SocketAddr {
     match addr.ip() {
         IpAddr::V4(ip) if is_ipv6 => SocketAddr::new(ip.to_ipv6_mapped().into(), addr.port()),
         IpAddr::V4(_) | IpAddr::V6(_) => addr,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::Ipv4Addr;
+
+    const ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7400);
+    const OLD: Incarnation = Incarnation(1);
+    const NEW: Incarnation = Incarnation(2);
+
+    #[test]
+    fn earlier_process_keeps_its_address_after_reconnecting() {
+        let (tunnels, _inbox) = Tunnels::new();
+        let (_new, to_new) = tunnels.add(ADDRESS, NEW);
+        let (old, to_old) = tunnels.add(ADDRESS, OLD);
+        for _ in 0..2 * SILENT_ROUNDS_MAX {
+            assert!(tunnels.admit(ADDRESS, OLD) && !tunnels.admit(ADDRESS, NEW));
+            tunnels.close_unneeded();
+        }
+        tunnels.send(ADDRESS, None, b"beat");
+        assert_eq!((to_old.len(), to_new.len()), (1, 0));
+
+        drop(old);
+        assert!(tunnels.admit(ADDRESS, NEW));
+    }
+
+    #[test]
+    fn silent_process_loses_its_address() {
+        let (tunnels, _inbox) = Tunnels::new();
+        let (_old, to_old) = tunnels.add(ADDRESS, OLD);
+        let (_new, to_new) = tunnels.add(ADDRESS, NEW);
+        for _ in 0..=SILENT_ROUNDS_MAX {
+            assert!(!tunnels.admit(ADDRESS, NEW));
+            tunnels.close_unneeded();
+        }
+        tunnels.send(ADDRESS, None, b"beat");
+        assert!(to_old.is_closed() && !to_new.is_empty());
     }
 }

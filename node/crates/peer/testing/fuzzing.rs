@@ -29,7 +29,7 @@ pub fn check_tunnel(input: &[u8]) {
     }
 
     let (tunnels, mut arrived) = Tunnels::new();
-    let mut receiving = pin!(receive(&tunnels, ([127, 0, 0, 1], 1).into(), input));
+    let mut receiving = pin!(receive(&tunnels, ([127, 0, 0, 1], 1).into(), proto::id::Incarnation(1), input));
     let mut cx = Context::from_waker(Waker::noop());
     let mut expected = expected.into_iter();
     let mut has_ended = false;
