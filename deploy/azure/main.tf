@@ -1,5 +1,5 @@
 # A new Container Apps environment with an MCP server, and the module `gateway` in front of it.
-# See docs/deployment.md#azure-container-apps for the commands. This example is validated, and has not been run on Azure.
+# See docs/deployment.md#isolated-nodes-on-azure for the commands. This example is validated, and has not been run on Azure.
 #
 # Ringway gets a public HTTPS address and requires an API key. The MCP server is reachable only inside the environment.
 # Terraform's state contains the cluster secret and the admin token, so keep the state private.

@@ -1,5 +1,5 @@
 # A module that puts Ringway in front of an MCP server, in an existing Container Apps environment.
-# docs/deployment.md#azure-container-apps has an example. The module is validated, and has not been run on Azure.
+# docs/deployment.md#isolated-nodes-on-azure has an example. The module is validated, and has not been run on Azure.
 #
 # Terraform's state contains the cluster secret and the admin token, so keep the state private.
 

@@ -1,0 +1,40 @@
+# Run by ../validate, without Azure.
+mock_provider "azurerm" {
+  # With a constant revision, no update polls the balancer.
+  mock_resource "azurerm_container_app" {
+    defaults = { latest_revision_name = "first" }
+  }
+}
+mock_provider "azapi" {}
+
+variables {
+  resource_group_name = "group"
+  environment_id      = "/subscriptions/0/resourceGroups/group/providers/Microsoft.App/managedEnvironments/apps"
+  upstream            = "https://server.example/mcp"
+  image               = "registry.example/ringway"
+  api_keys            = ["alice sha256:0000000000000000000000000000000000000000000000000000000000000000"]
+}
+
+run "backup_is_optional" {
+  command = plan
+  assert {
+    condition     = !can(local.apps.nodes.ringway-a.RINGWAY_BACKUP)
+    error_message = "A node has a backup."
+  }
+}
+
+run "backup_keys_stay_out_of_variables" {
+  variables {
+    backup = { account_name = "acme", container = "states", access_key = "hidden", key = "hidden" }
+  }
+  assert {
+    condition     = strcontains(local.apps.nodes.ringway-c.RINGWAY_BACKUP, "az://states/") && !strcontains(jsonencode(local.apps), "hidden")
+    error_message = "The backup is missing, or its keys are visible."
+  }
+}
+
+run "longest_drain_is_accepted_as_an_update" {
+  variables {
+    drain_seconds = 590
+  }
+}
