@@ -20,8 +20,6 @@ pub struct Haproxy {
 impl Haproxy {
     /// Starts HAProxy. Requests without its cookie go to `replicas` round robin.
     pub async fn sticky(replicas: &[SocketAddr]) -> anyhow::Result<Haproxy> {
-        let program = prepared::program("haproxy")?;
-        let dir = places::scratch("haproxy")?;
         let port = ports::free_port()?;
         let mut config = format!(
             "defaults
@@ -40,6 +38,13 @@ backend servers
         for (n, replica) in replicas.iter().enumerate() {
             writeln!(config, "    server s{n} {replica} cookie s{n}")?;
         }
+        Haproxy::start(&config, port).await
+    }
+
+    /// Starts HAProxy with a configuration that listens on the loopback `port`.
+    pub async fn start(config: &str, port: u16) -> anyhow::Result<Haproxy> {
+        let program = prepared::program("haproxy")?;
+        let dir = places::scratch("haproxy")?;
         let file = dir.join("haproxy.cfg");
         std::fs::write(&file, config)?;
         let mut command = Command::new(program);

@@ -24,25 +24,20 @@ pub struct Traefik {
 impl Traefik {
     /// Returns once Traefik listens. It responds with 404 until it has loaded its routes.
     pub async fn start(servers: &[SocketAddr]) -> anyhow::Result<Traefik> {
-        let servers: Vec<_> =
-            servers.iter().map(|server| json!({"url": format!("http://{server}")})).collect();
-        let cookie = json!({"name": "_mcp_backend", "httpOnly": true, "secure": true, "sameSite": "strict"});
-        let config = json!({
-            "http": {
-                "routers": {
-                    "http": {"rule": "PathPrefix(`/mcp`)", "service": "mcp"},
-                    "https": {"rule": "PathPrefix(`/mcp`)", "service": "mcp", "tls": {}},
-                },
-                "services": {"mcp": {"loadBalancer": {"servers": servers, "sticky": {"cookie": cookie}}}},
-            },
-            // A client that connects to an IP address sends no server name.
-            "tls": {"stores": {"default": {"defaultCertificate": {"certFile": "cert.pem", "keyFile": "key.pem"}}}},
-        });
         let authority = Authority::new();
         authority.renew();
-        authority.write_pem("routes.yml", &config.to_string());
+        write_routes(&authority, servers);
         let address = ports::free_address()?;
         Ok(Traefik { process: spawn(&authority, address).await?, authority, address })
+    }
+
+    /// Replaces the servers. Traefik applies the change within seconds.
+    pub fn set_servers(&self, servers: &[SocketAddr]) {
+        write_routes(&self.authority, servers);
+    }
+
+    pub fn url(&self) -> String {
+        format!("http://{}/mcp", self.address)
     }
 
     /// Returns routes to Traefik at `/http` and `/https`.
@@ -62,13 +57,30 @@ impl Traefik {
     }
 }
 
+fn write_routes(authority: &Authority, servers: &[SocketAddr]) {
+    let servers: Vec<_> = servers.iter().map(|server| json!({"url": format!("http://{server}")})).collect();
+    let cookie = json!({"name": "_mcp_backend", "httpOnly": true, "secure": true, "sameSite": "strict"});
+    let config = json!({
+        "http": {
+            "routers": {
+                "http": {"rule": "PathPrefix(`/mcp`)", "service": "mcp"},
+                "https": {"rule": "PathPrefix(`/mcp`)", "service": "mcp", "tls": {}},
+            },
+            "services": {"mcp": {"loadBalancer": {"servers": servers, "sticky": {"cookie": cookie}}}},
+        },
+        // A client that connects to an IP address sends no server name.
+        "tls": {"stores": {"default": {"defaultCertificate": {"certFile": "cert.pem", "keyFile": "key.pem"}}}},
+    });
+    authority.write_pem("routes.yml", &config.to_string());
+}
+
 async fn spawn(authority: &Authority, address: SocketAddr) -> anyhow::Result<Process> {
     let mut command = Command::new(prepared::program("traefik")?);
     command.current_dir(&authority.dir).args([
         "--global.checkNewVersion=false",
         "--global.sendAnonymousUsage=false",
         "--providers.file.filename=routes.yml",
-        "--providers.file.watch=false",
+        "--providers.file.watch=true",
         &format!("--entryPoints.web.address={address}"),
     ]);
     Ok(Process::spawn("traefik", command, &authority.dir, Ready::Listening(address), START_DEADLINE).await?.0)

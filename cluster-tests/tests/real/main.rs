@@ -10,6 +10,7 @@ mod admin_token;
 mod apart;
 mod api_keys;
 mod audit;
+mod azure;
 mod backup;
 mod bad_input;
 mod balancers;
