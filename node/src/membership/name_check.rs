@@ -62,11 +62,17 @@ impl NameCheck {
     /// [`NameTaken`]
     pub(crate) async fn claim(self: &Arc<Self>) -> anyhow::Result<()> {
         let mut phases = self.cluster().watch_phase();
+        let contact = async {
+            while self.runner.endpoint.is_behind_proxy() && !self.has_own_address().await {
+                tokio::time::sleep(GOSSIP_POLL).await;
+            }
+            self.wait_for_peers().await
+        };
         let others = tokio::select! {
-            others = self.wait_for_peers() => others,
+            others = contact => others,
             _ = phases.wait_for(|phase| *phase != Phase::Joining) => return Ok(()),
         };
-        let known = self.query_known_incarnation(others).await;
+        let known = self.query_known_incarnation(others).await.unwrap_or(Incarnation(0));
         if known == Incarnation(0) {
             return Ok(());
         }
@@ -81,7 +87,6 @@ impl NameCheck {
                 continue;
             }
 
-            self.wait_for_predecessor(&namesakes).await;
             let latest = namesakes.iter().map(|(info, _)| info.node.inc).max();
             match self.find_alive(namesakes).await {
                 None => {
@@ -129,15 +134,26 @@ impl NameCheck {
         Ok(true)
     }
 
-    /// Waits while an earlier process is alive at this node's address on a proxy.
-    async fn wait_for_predecessor(&self, namesakes: &[(NodeInfo, u64)]) {
-        let here = namesakes.iter().filter(|(info, _)| info.peer == self.own_addr);
-        if self.runner.endpoint.is_behind_proxy()
-            && let Some((info, beats)) = here.max_by_key(|(info, _)| info.node)
-            && info.phase != Phase::Dead
-        {
-            self.wait_for_silence(info, *beats).await;
+    /// Returns whether no earlier process uses this node's address on a proxy.
+    ///
+    /// Peers ignore this process while they have a tunnel to an earlier one, which then seems silent too. A silence
+    /// therefore counts only if a peer answers both before and after it.
+    async fn has_own_address(&self) -> bool {
+        let mut others = self.wait_for_peers().await;
+        others.retain(|addr| *addr != self.own_addr);
+        match self.query_known_incarnation(others.clone()).await {
+            None => return false,
+            Some(Incarnation(0)) => return true,
+            Some(_) => {}
         }
+
+        let namesakes = self.gossip.nodes_named(self.cluster().name()).await;
+        match namesakes.iter().max_by_key(|(info, _)| info.node) {
+            Some((info, _)) if info.peer != self.own_addr || info.phase == Phase::Dead => return true,
+            Some((info, beats)) => self.wait_for_silence(info, *beats).await,
+            None => tokio::time::sleep(HEARTBEAT_TIMEOUT).await,
+        }
+        self.query_known_incarnation(others).await.is_some()
     }
 
     /// Waits until gossip knows other nodes, and returns their addresses.
@@ -151,23 +167,23 @@ impl NameCheck {
         }
     }
 
-    /// Queries peers for the latest incarnation that they know under this node's name.
-    async fn query_known_incarnation(&self, others: Vec<SocketAddr>) -> Incarnation {
+    /// Queries peers for the latest incarnation that they know under this node's name. `None` if no peer answers.
+    async fn query_known_incarnation(&self, others: Vec<SocketAddr>) -> Option<Incarnation> {
         let mut queries = JoinSet::new();
         for addr in others {
             let endpoint = self.runner.endpoint.clone();
             queries.spawn(async move { endpoint.known_incarnation(addr).await });
         }
 
-        let mut latest = 0;
+        let mut latest = None;
         let mut until = Instant::now() + OPTIONAL_QUERY_TIMEOUT;
         while let Ok(Some(response)) = tokio::time::timeout_at(until, queries.join_next()).await {
             if let Ok(Some(known)) = response {
-                latest = known.max(latest);
+                latest = latest.max(Some(known));
                 until = until.min(Instant::now() + LATER_RESPONSE_TIMEOUT);
             }
         }
-        Incarnation(latest)
+        latest.map(Incarnation)
     }
 
     /// Makes this node's incarnation higher than the remembered one.

@@ -55,7 +55,7 @@ async fn sessions_survive_on_container_apps() {
     let opened = app.opened_sessions();
     for (index, old) in std::mem::take(&mut nodes).into_iter().enumerate() {
         // Azure does not document whether TCP connections outlast a change of revisions.
-        nodes.push(replace_revision(&azure, &app, old, index == 1).await);
+        nodes.push(replace_revision(&azure, &app, old, index > 0).await);
     }
     app.wait_for_calls().await;
     assert_eq!(app.opened_sessions(), opened, "every session stays at its replica");
