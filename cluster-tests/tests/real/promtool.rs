@@ -30,7 +30,7 @@ async fn promtool_accepts_rules_tests_and_example_config() {
     let _cpu = Cost::HalfCore.reserve().await;
     let dir = places::workspace().join("deploy/prometheus");
     for (arguments, output) in [
-        (["check", "rules", "alerts.yml"], "29 rules found"),
+        (["check", "rules", "alerts.yml"], "30 rules found"),
         (["check", "config", "prometheus.yml"], "is valid prometheus config"),
         (["test", "rules", "alerts_test.yml"], "SUCCESS"),
     ] {
@@ -90,7 +90,7 @@ async fn every_grafana_query_finds_scraped_data() {
     }
     let rules = prometheus.get("rules").await.unwrap();
     let rules = rules["groups"][0]["rules"].as_array().unwrap().clone();
-    assert!(rules.len() == 29 && rules.iter().all(|rule| rule["health"] == "ok"), "{rules:?}");
+    assert!(rules.len() == 30 && rules.iter().all(|rule| rule["health"] == "ok"), "{rules:?}");
 }
 
 #[tokio::test]

@@ -38,6 +38,7 @@ async fn guide_builds_a_safe_cluster_as_root() {
         if command.contains("ringway node ") {
             shell.start_service(step).await;
         } else if command.contains("ringway status") {
+            let command = format!("{command} || echo exit code $?"); // as while nodes are starting
             wait_for("the nodes have joined", TIMEOUT, async || step.check(&shell.run(&command).await)).await;
         } else {
             step.check(&shell.run(&command).await).unwrap();
