@@ -55,7 +55,9 @@ pub(super) fn log_event(event: &Event) {
                 );
             }
         }
-        Event::SessionEnded { session, route } => info!(kind, session, route, "an operator ended a session"),
+        Event::SessionEnded { session, route } => {
+            info!(kind, session, route, "a session was ended, by an operator or by its merged session")
+        }
         Event::UpstreamChanged { route, upstream, address, state, error } => {
             let address = format_address(address);
             let error = error.as_deref();

@@ -1,6 +1,7 @@
 //! Joins the cluster: checks that this node's name is free, announces the node, and activates it once another node is
 //! found or the seed timeout passes.
 
+use super::account_changes::AccountChanges;
 use super::effects::EffectRunner;
 use super::name_check::NameCheck;
 use super::past_verdicts;
@@ -8,6 +9,7 @@ use crate::cluster::Cluster;
 use crate::timers::{CONTACT_TIMEOUT, GOSSIP_SYNC_INTERVAL};
 use proto::protocol::LEASE;
 use proto::wire::{NodeInfo, Phase};
+use ringway_accounts::Accounts;
 use ringway_gossip::Gossip;
 use ringway_os::clock;
 use ringway_runtime::periodic;
@@ -18,11 +20,15 @@ use std::sync::atomic::Ordering;
 ///
 /// # Errors
 /// If another node has this node's name, or gossip has stopped.
-pub(crate) async fn run_membership(name_check: Arc<NameCheck>, me: NodeInfo) -> anyhow::Result<()> {
+pub(crate) async fn run_membership(
+    name_check: Arc<NameCheck>,
+    me: NodeInfo,
+    accounts: Arc<Accounts>,
+) -> anyhow::Result<()> {
     name_check.claim().await?;
     let cluster = &name_check.runner.cluster;
     name_check.gossip.announce(&NodeInfo { node: cluster.me(), phase: cluster.phase(), ..me }).await;
-    tokio::try_join!(follow_gossip(&name_check), exchange_state(&name_check.gossip, cluster))?;
+    tokio::try_join!(follow_gossip(&name_check), exchange_state(&name_check.gossip, cluster, &accounts))?;
     Ok(())
 }
 
@@ -44,7 +50,8 @@ async fn follow_gossip(name_check: &Arc<NameCheck>) -> anyhow::Result<()> {
 }
 
 /// Announces this node's phase, incarnation, load and room, and reads the other nodes' rooms.
-async fn exchange_state(gossip: &Gossip, cluster: &Cluster) -> anyhow::Result<()> {
+async fn exchange_state(gossip: &Gossip, cluster: &Cluster, accounts: &Accounts) -> anyhow::Result<()> {
+    let mut account_changes = AccountChanges::default();
     let mut phases = cluster.watch_phase();
     let mut joined_at = None;
     loop {
@@ -61,6 +68,7 @@ async fn exchange_state(gossip: &Gossip, cluster: &Cluster) -> anyhow::Result<()
             gossip.announce_room(&room).await;
         }
         cluster.set_peer_rooms(gossip.rooms().await);
+        account_changes.sync(gossip, cluster, accounts).await;
         let _ = periodic::timeout(GOSSIP_SYNC_INTERVAL, phases.changed()).await;
     }
 }

@@ -2,6 +2,7 @@
 //! its next request, or its reopened stream, makes the ordinary recovery open the new one and announce the lists.
 
 use super::deps::SessionDeps;
+use super::responses::{buffered_body, is_call};
 use super::table::live::LiveSession;
 use crate::routed_request::RoutedRequest;
 use proto::id::SessionId;
@@ -18,18 +19,20 @@ pub(super) async fn follow(
     let Ok(epoch) = deps.backends.accounts().epoch(scope, id.birth.principal).await else { return };
     // A server that has refused a token may accept it now. Only a call tries that: each attempt announces new lists, which
     // the client then requests.
-    let tries_again = |live: &LiveSession| {
-        epoch != Epoch::UNCONNECTED && live.has_stand_in() && request.is_unsafe_to_repeat()
-    };
+    let tries_again = epoch != Epoch::UNCONNECTED && request.is_unsafe_to_repeat();
     // A new call must not act as the former account. Running calls keep their server until they end, but a task or a
     // question needs the whole session.
-    let may_switch =
-        |live: &LiveSession| is_free(live) || (request.is_unsafe_to_repeat() && !live.has_open_work());
-    let former = deps
-        .table
-        .drop_upstream(id.nonce, |live| (is_outdated(live, epoch) || tries_again(live)) && may_switch(live));
-    deps.backends
-        .spawn_deletes(former.filter(|live| !live.has_work()).and_then(|live| live.delete_request()));
+    let may_switch = |live: &LiveSession| is_free(live) || (uses_account(request) && !live.has_open_work());
+    let Some(former) =
+        deps.table.drop_upstream(id.nonce, |live| is_outdated(live, epoch, tries_again) && may_switch(live))
+    else {
+        return;
+    };
+    deps.backends.spawn_deletes(former.delete_request().filter(|_| !former.has_work()));
+}
+
+fn uses_account(request: &RoutedRequest) -> bool {
+    is_call(request) && ringway_mcp::value_at(buffered_body(request), &["method"]) != Some(r#""ping""#)
 }
 
 /// Covers the sessions that only listen.
@@ -44,7 +47,9 @@ pub(super) async fn follow_all(deps: &SessionDeps) {
     };
     let former = deps
         .table
-        .drop_upstreams(|live| epoch(live).is_some_and(|epoch| is_outdated(live, epoch) && is_free(live)))
+        .drop_upstreams(|live| {
+            epoch(live).is_some_and(|epoch| is_outdated(live, epoch, false) && is_free(live))
+        })
         .await;
     deps.backends.spawn_deletes(former.iter().filter_map(|live| live.delete_request()));
 }
@@ -54,6 +59,8 @@ fn is_free(live: &LiveSession) -> bool {
 }
 
 /// A session without a mark is older than the route's `account`.
-fn is_outdated(live: &LiveSession, epoch: Epoch) -> bool {
-    live.upstream.as_ref().is_some_and(|upstream| upstream.mark().is_none_or(|mark| mark.epoch != epoch))
+fn is_outdated(live: &LiveSession, epoch: Epoch, leaves_stand_in: bool) -> bool {
+    live.upstream.as_ref().is_some_and(|upstream| {
+        upstream.mark().is_none_or(|mark| mark.epoch != epoch || (leaves_stand_in && mark.is_stand_in()))
+    })
 }

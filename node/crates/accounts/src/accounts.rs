@@ -1,17 +1,17 @@
 //! What one node knows of the accounts, and how it connects and disconnects them.
 
-use crate::account::{Account, AccountKey, Condition, Epoch, now_ms};
+use crate::account::{Account, AccountKey, Condition, Epoch, now_ms, random_id};
 use crate::stand_in::Obstacle;
 use crate::store::Store;
-use crate::timers::{CACHE_TIME, RETRY_PAUSE, TOUCH_EVERY_S, VENDOR_TIMEOUT};
+use crate::timers::{ANNOUNCE_TIME, CACHE_TIME, RETRY_PAUSE, TOUCH_EVERY_S, VENDOR_TIMEOUT};
 use arc_swap::ArcSwap;
+use foldhash::HashMap;
 use proto::id::{Principal, RouteId, SealKeys};
 use proto::wire::{CallerName, StateLabel};
 use ringway_config::AccountScope;
 use ringway_http::headers::Headers;
 use ringway_runtime::{BoxFuture, boxed, out_of_line};
 use ringway_state::{StateError, States};
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
 use tokio::sync::{Mutex, watch};
@@ -53,6 +53,9 @@ pub enum Actor {
 pub struct Accounts {
     pub(crate) store: Store,
     slots: RwLock<HashMap<(RouteId, Principal), Arc<Slot>>>,
+    /// Like a slot's generation, for all slots.
+    generation: AtomicU64,
+    last_change: AtomicU64,
     /// Writes run to their end even if their request is cancelled.
     writes: TaskTracker,
     node: OnceLock<Weak<dyn Node>>,
@@ -73,7 +76,7 @@ pub(crate) struct Slot {
 struct Known {
     account: Option<Arc<Account>>,
     read_at: Instant,
-    /// The slot's generation, and the lapses of this node's lease, during which it gets no announcements.
+    /// The sum of both generations, and the lapses of this node's lease, during which it gets no announcements.
     stamp: (u64, u64),
 }
 
@@ -82,6 +85,8 @@ impl Accounts {
         Arc::new(Self {
             store: Store::new(states, keys),
             slots: RwLock::default(),
+            generation: AtomicU64::new(0),
+            last_change: AtomicU64::new(0),
             writes: TaskTracker::new(),
             node: OnceLock::new(),
         })
@@ -98,7 +103,10 @@ impl Accounts {
     // --- reading ---
 
     pub async fn epoch(self: &Arc<Self>, scope: &AccountScope, caller: Principal) -> Result<Epoch, Obstacle> {
-        Ok(epoch_of(self.current(scope, caller).await?.as_deref(), scope))
+        match self.peek(scope, caller, |account| epoch_of(account, scope)) {
+            Some(epoch) => Ok(epoch),
+            None => Ok(epoch_of(out_of_line(|| self.current(scope, caller)).await?.as_deref(), scope)),
+        }
     }
 
     /// Returns the epoch that this node has last read.
@@ -154,29 +162,52 @@ impl Accounts {
         self.slot(route, caller).generation.fetch_add(1, Ordering::SeqCst);
     }
 
+    /// Makes the next use of each account read it again, since an announcement may have been missed.
+    pub fn doubt_all(&self) {
+        self.generation.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Returns a random id of the latest change that this node has made, for gossip.
+    pub fn last_change(&self) -> Option<u64> {
+        Some(self.last_change.load(Ordering::SeqCst)).filter(|id| *id != 0)
+    }
+
+    /// Looks at an account if the cache has it. Every call does this, so it clones nothing that cores share.
+    pub(crate) fn peek<T>(
+        &self,
+        scope: &AccountScope,
+        caller: Principal,
+        look: impl FnOnce(Option<&Account>) -> T,
+    ) -> Option<T> {
+        let slots = self.slots.read().unwrap_or_else(PoisonError::into_inner);
+        self.cached(slots.get(&(scope.route, caller))?, |account| look(account.as_deref()))
+    }
+
     pub(crate) async fn current(
         self: &Arc<Self>,
         scope: &AccountScope,
         caller: Principal,
     ) -> Result<Option<Arc<Account>>, Obstacle> {
         let slot = self.slot(scope.route, caller);
-        match self.cached(&slot) {
+        match self.cached(&slot, Clone::clone) {
             Some(account) => Ok(account),
             None => out_of_line(|| self.load(&slot, AccountKey::new(scope, caller))).await,
         }
     }
 
-    fn cached(&self, slot: &Slot) -> Option<Option<Arc<Account>>> {
-        let is_valid =
-            |known: &&Known| known.stamp == self.stamp(slot) && known.read_at.elapsed() < CACHE_TIME;
-        let account = slot.known.borrow().as_ref().filter(is_valid)?.account.clone();
-        self.store.states.network().is_leased().then_some(account)
+    fn cached<T>(&self, slot: &Slot, look: impl FnOnce(&Option<Arc<Account>>) -> T) -> Option<T> {
+        let is_valid = |known: &&Known| {
+            self.store.states.network().is_leased()
+                && known.stamp == self.stamp(slot)
+                && known.read_at.elapsed() < CACHE_TIME
+        };
+        slot.known.borrow().as_ref().filter(is_valid).map(|known| look(&known.account))
     }
 
     async fn load(self: &Arc<Self>, slot: &Slot, key: AccountKey) -> Result<Option<Arc<Account>>, Obstacle> {
         let arrived_at = Instant::now();
         let mut failure = slot.reading.lock().await;
-        if let Some(account) = self.cached(slot) {
+        if let Some(account) = self.cached(slot, Clone::clone) {
             return Ok(account);
         }
         if let Some((_, obstacle)) = failure.as_ref().filter(|(at, _)| *at > arrived_at) {
@@ -198,7 +229,8 @@ impl Accounts {
     }
 
     fn stamp(&self, slot: &Slot) -> (u64, u64) {
-        (slot.generation.load(Ordering::SeqCst), self.store.states.network().lease_lapses())
+        let generation = slot.generation.load(Ordering::SeqCst) + self.generation.load(Ordering::SeqCst);
+        (generation, self.store.states.network().lease_lapses())
     }
 
     pub(crate) fn slot(&self, route: RouteId, caller: Principal) -> Arc<Slot> {
@@ -277,9 +309,10 @@ impl Accounts {
     }
 
     /// Tells all nodes of a write, which may have taken effect even if it has failed. Waits for one round, and keeps
-    /// telling the silent nodes for as long as they may trust their caches.
+    /// telling the silent nodes.
     pub(crate) async fn publish(&self, key: &AccountKey, change: Option<(&StateLabel, Change)>) {
         self.doubt(RouteId::from_path(&key.route), key.caller);
+        self.last_change.store(random_id(), Ordering::SeqCst);
         let Some(node) = self.node() else { return };
         if let Some((label, change)) = change {
             tracing::info!(
@@ -292,7 +325,7 @@ impl Accounts {
         }
         if !node.announce(key).await {
             let key = key.clone();
-            ringway_runtime::spawn(timeout(CACHE_TIME, async move {
+            ringway_runtime::spawn(timeout(ANNOUNCE_TIME, async move {
                 while !node.announce(&key).await {
                     sleep(RETRY_PAUSE).await;
                 }
@@ -327,6 +360,7 @@ impl Accounts {
     }
 
     pub fn secrets_changed(&self) {
+        self.doubt_all();
         self.store.keys_changed.notify_one();
     }
 

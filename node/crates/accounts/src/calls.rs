@@ -11,31 +11,32 @@ use proto::id::Principal;
 use proto::wire::{Reason, Refusal};
 use ringway_config::AccountScope;
 use ringway_http::body::full;
-use ringway_http::headers::ACCOUNT;
 use ringway_http::response::Response;
 use ringway_runtime::{BoxFuture, boxed, out_of_line};
-use ringway_upstream::account::{AccountRequest, AccountSource, Transmit};
+use ringway_upstream::account::{AccountRequest, AccountSource, FailedAttempt, Transmit};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 /// A request is sent again after a 401, and further times only if the new token has expired on its way.
 const SENDS_MAX: usize = 5;
 
 impl AccountSource for Accounts {
+    fn ready_token(&self, scope: &AccountScope, caller: Principal) -> Option<Arc<str>> {
+        self.peek(scope, caller, |account| {
+            account.filter(|it| !it.needs_renewal(None))?.token_for(scope).cloned()
+        })?
+    }
+
     fn send<'a>(
         self: Arc<Self>,
         request: AccountRequest<'a>,
         caller: Principal,
+        failed: Option<FailedAttempt>,
         transmit: Transmit<'a>,
     ) -> BoxFuture<'a, Result<Response, Refusal>> {
         boxed(async move {
-            match self.send_with_token(request.scope, caller, transmit).await {
-                Ok(sent) => sent,
-                Err(obstacle) => {
-                    let is_sessionless =
-                        self.node().is_some_and(|node| node.is_sessionless(request.scope.route));
-                    self.stand_in(request, &obstacle, is_sessionless)
-                }
-            }
+            let sent = self.send_with_token(request.scope, caller, failed, transmit).await;
+            sent.unwrap_or_else(|obstacle| self.stand_in(request, &obstacle))
         })
     }
 
@@ -56,36 +57,39 @@ impl Accounts {
         self: &Arc<Self>,
         scope: &Arc<AccountScope>,
         caller: Principal,
+        mut failed: Option<FailedAttempt>,
         transmit: Transmit<'_>,
     ) -> Result<Result<Response, Refusal>, Obstacle> {
-        let mut rejected = None;
+        let (mut rejected, mut has_expired) = (None, false);
         for _ in 0..SENDS_MAX {
-            let account = self.usable(scope, caller, &rejected).await?;
-            let token = account.token_for(scope).ok_or(Obstacle::NotConnected)?;
-            if rejected.as_ref() == Some(token) {
-                return Err(Obstacle::Refused);
-            }
-            let mut response = match transmit(token).await {
-                Ok(response) => response,
-                Err(refusal) => return Ok(Err(refusal)),
+            let FailedAttempt { token, response } = match failed.take() {
+                Some(failed) => failed,
+                None => {
+                    let account = self.usable(scope, caller, &rejected).await?;
+                    let token = account.token_for(scope).ok_or(Obstacle::NotConnected)?.clone();
+                    if rejected.as_ref() == Some(&token) {
+                        return Err(Obstacle::Refused);
+                    }
+                    let sent = transmit(&token).await;
+                    has_expired = account.needs_renewal(None);
+                    match FailedAttempt::check(token, sent) {
+                        ControlFlow::Break(sent) => return Ok(sent),
+                        ControlFlow::Continue(failed) => failed,
+                    }
+                }
             };
-            response.headers_mut().remove(ACCOUNT);
-            if response.status().is_success() {
-                return Ok(Ok(response));
-            }
 
             let challenge = Challenge::parse(
                 response.headers().get_all(WWW_AUTHENTICATE).filter_map(|it| it.to_str().ok()),
             );
             if challenge.get("error") == Some("insufficient_scope") {
-                out_of_line(|| self.want_scopes(AccountKey::new(scope, caller), &account, &challenge))
-                    .await?;
+                out_of_line(|| self.want_scopes(scope, caller, &challenge)).await?;
                 return Err(Obstacle::NeedsScopes);
             }
             if response.status() != StatusCode::UNAUTHORIZED {
-                return Ok(out_of_line(|| without_secrets(response, token)).await);
+                return Ok(out_of_line(|| without_secrets(response, &token)).await);
             }
-            if rejected.replace(token.clone()).is_some() && !account.needs_renewal(None) {
+            if rejected.replace(token).is_some() && !has_expired {
                 return Err(Obstacle::Refused);
             }
         }
@@ -113,11 +117,12 @@ impl Accounts {
     /// Remembers the scopes of a challenge for the user's next login.
     async fn want_scopes(
         self: &Arc<Self>,
-        key: AccountKey,
-        account: &Account,
+        scope: &AccountScope,
+        caller: Principal,
         challenge: &Challenge,
     ) -> Result<(), Obstacle> {
-        let wanted = challenge.scopes();
+        let (key, wanted) = (AccountKey::new(scope, caller), challenge.scopes());
+        let account = self.current(scope, caller).await?.ok_or(Obstacle::NotConnected)?;
         if account.grant.as_ref().is_none_or(|grant| wanted.iter().all(|scope| grant.scopes.contains(scope)))
         {
             return Ok(());
@@ -127,7 +132,9 @@ impl Accounts {
                 add_scopes(&mut grant.scopes, wanted);
             }
         };
-        Ok(self.write(|this| boxed(async move { this.store.update(&key, add).await })).await?)
+        self.write(|this| boxed(async move { this.store.update(&key, add).await })).await?;
+        self.doubt(scope.route, caller);
+        Ok(())
     }
 }
 

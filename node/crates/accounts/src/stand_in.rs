@@ -5,7 +5,7 @@ use crate::accounts::Accounts;
 use crate::session_id;
 use crate::vendor::VendorError;
 use hyper::StatusCode;
-use hyper::header::{HeaderName, HeaderValue};
+use hyper::header::HeaderValue;
 use proto::wire::{Reason, Refusal, StateFailure};
 use ringway_config::AccountHolder;
 use ringway_http::body::{pending_body, with_prefix};
@@ -66,14 +66,9 @@ impl From<VendorError> for Obstacle {
 impl Accounts {
     /// Answers a request, with the header [`ACCOUNT`].
     ///
-    /// Only with `offers_sessionless` does `server/discover` succeed. A client that then does without a session could
+    /// Only with `sessionless = true` does `server/discover` succeed. A client that then does without a session could
     /// not use a server that needs one, while a session works with every server.
-    pub fn stand_in(
-        &self,
-        request: AccountRequest<'_>,
-        obstacle: &Obstacle,
-        offers_sessionless: bool,
-    ) -> Result<Response, Refusal> {
+    pub fn stand_in(&self, request: AccountRequest<'_>, obstacle: &Obstacle) -> Result<Response, Refusal> {
         let AccountRequest { scope, method, headers, body } = request;
         let entry = AccountHolder::find(headers).and_then(|holder| holder.entry());
         let page = self.node().and_then(|node| {
@@ -86,7 +81,7 @@ impl Accounts {
             text,
             outage,
             is_modern: mcp::is_modern(headers),
-            offers_sessionless,
+            offers_sessionless: self.node().is_some_and(|node| node.is_sessionless(scope.route)),
         };
 
         let body = if let RequestBody::Buffered(body) = body { body.clone() } else { Default::default() };
@@ -108,7 +103,7 @@ impl Accounts {
             }
         };
         let word = if outage.is_some() { "unavailable" } else { "unconnected" };
-        response.headers_mut().insert(HeaderName::from_static(ACCOUNT), HeaderValue::from_static(word));
+        response.headers_mut().insert(ACCOUNT, HeaderValue::from_static(word));
         Ok(response)
     }
 }

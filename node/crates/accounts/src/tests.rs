@@ -121,3 +121,15 @@ async fn an_old_copy_revives_no_account() {
     assert_eq!(world.at('c').epoch(&world.scope, ANN).await, Ok(Epoch::UNCONNECTED));
     assert_eq!((world.renew('c', grant()).await, world.sent.take().len()), (Some(false), 0));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_change_whose_announcement_is_lost_takes_effect_with_a_doubt() {
+    let world = World::new().await;
+    let (writer, reader) = (world.at('a'), world.at('c'));
+    assert_eq!(reader.epoch(&world.scope, ANN).await, Ok(Epoch(7)));
+    writer.disconnect(AccountKey::new(&world.scope, ANN), None, Actor::User).await.expect("saved");
+    assert_eq!((writer.last_change().is_some(), reader.last_change()), (true, None));
+    assert_eq!(reader.epoch(&world.scope, ANN).await, Ok(Epoch(7)));
+    reader.doubt_all();
+    assert_eq!(reader.epoch(&world.scope, ANN).await, Ok(Epoch::UNCONNECTED));
+}

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-/// How long a node uses an account without reading it again. Changes are announced, so this only limits the effect of
-/// an announcement that dies with its sender.
-pub(crate) const CACHE_TIME: Duration = Duration::from_secs(60);
+/// How long a node uses an account without reading it again. Changes are announced, so this read only records the use.
+pub(crate) const CACHE_TIME: Duration = Duration::from_secs(3_600);
+/// How long a change is announced to a silent node, so that the node stops the account's servers. Gossip alone keeps its
+/// calls from using the former account.
+pub(crate) const ANNOUNCE_TIME: Duration = Duration::from_secs(60);
 /// The pause between attempts to announce a change, to save a refresh's result, or to seal accounts again.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// How long a node keeps a refresh's result that it can't save: enough to repair a cluster.

@@ -7,10 +7,11 @@ use super::{HeaderTemplate, Route, ServerAddress, ToolRule, Upstream};
 use super::{decode_caller_values, encode_caller_values};
 use hyper::header::AUTHORIZATION;
 use proto::id::{ClusterSecret, DEVELOPMENT_SECRET, Principal, RouteId};
-use ringway_http::headers::{CALLER_VALUES, Headers};
+use ringway_http::headers::{CALLER_VALUES, FieldValue, Headers};
 use ringway_text::join_list;
+use std::array::from_fn;
 use std::collections::BTreeSet;
-use std::fmt::{self, Write};
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use wildmatch::WildMatch;
@@ -60,31 +61,50 @@ impl AccountScope {
     }
 }
 
+/// Every call writes and reads the text form, which therefore has a fixed length: one letter for each half of a byte.
 impl AccountHolder {
-    /// Avoids parsing all values. A string can't contain the pattern, since its quotes are escaped.
+    const TEXT_LEN: usize = 48;
+    /// Precedes the text among a request's values. A string can't contain this, since its quotes are escaped.
+    const PREFIX: &[u8; 17] = b"\"account:token\":\"";
+
+    /// Avoids parsing all values.
     #[inline]
     pub fn find(headers: &Headers) -> Option<Self> {
-        const PATTERN: &[u8] = b"\"account:token\":\"";
         let values = headers.get(CALLER_VALUES)?.as_bytes();
-        let start = values.windows(PATTERN.len()).position(|window| window == PATTERN)? + PATTERN.len();
-        Self::parse(std::str::from_utf8(values[start..].split(|byte| *byte == b'"').next()?).ok()?)
+        let rest = (0..values.len()).find_map(|at| values[at..].strip_prefix(Self::PREFIX))?;
+        Self::parse(rest.get(..Self::TEXT_LEN)?)
     }
 
-    pub fn parse(text: &str) -> Option<Self> {
-        let (caller, tag) = text.split_once(':')?;
-        let caller = Principal(u128::from_str_radix(caller, 16).ok()?.to_be_bytes());
-        Some(Self { caller, tag: u64::from_str_radix(tag, 16).ok()? })
+    #[inline]
+    pub fn parse(text: &[u8]) -> Option<Self> {
+        let halves = <[u8; Self::TEXT_LEN]>::try_from(text).ok()?.map(|letter| letter.wrapping_sub(b'a'));
+        let byte = |index: usize| halves[index] << 4 | halves[Self::TEXT_LEN / 2 + index];
+        let (caller, tag) = (from_fn(byte), from_fn(|index| byte(size_of::<Principal>() + index)));
+        let is_valid = halves.iter().fold(0, |bits, half| bits | half) < 16;
+        is_valid.then(|| Self { caller: Principal(caller), tag: u64::from_le_bytes(tag) })
+    }
+
+    #[inline]
+    fn to_text(self) -> [u8; Self::TEXT_LEN] {
+        let mut text = [0; Self::TEXT_LEN];
+        let (high, low) = text.split_at_mut(Self::TEXT_LEN / 2);
+        low[..size_of::<Principal>()].copy_from_slice(&self.caller.0);
+        low[size_of::<Principal>()..].copy_from_slice(&self.tag.to_le_bytes());
+        for (high, low) in high.iter_mut().zip(low) {
+            (*high, *low) = (b'a' + (*low >> 4), b'a' + (*low & 15));
+        }
+        text
     }
 
     pub fn entry(self) -> Option<RouteId> {
         self.tag.try_into().ok().map(RouteId)
     }
 
-    /// Returns the values of a request that has no others.
-    pub(super) fn to_json(self) -> String {
-        let mut json = String::with_capacity(80);
-        let _ = write!(json, "{{\"{ACCOUNT_KEY}\":\"{self}\"}}");
-        json
+    /// Makes the holder a request's only value.
+    #[inline]
+    pub(super) fn write_alone(self, headers: &mut Headers) {
+        let json = [&b"{"[..], Self::PREFIX, &self.to_text(), b"\"}"].concat();
+        headers.insert(CALLER_VALUES, FieldValue::new(&json).expect("letters and punctuation"));
     }
 
     pub fn write_to(self, headers: &mut Headers) {
@@ -96,7 +116,7 @@ impl AccountHolder {
 
 impl fmt::Display for AccountHolder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}:{:x}", u128::from_be_bytes(self.caller.0), self.tag)
+        self.to_text().escape_ascii().fmt(f)
     }
 }
 
@@ -295,5 +315,22 @@ pub(super) fn check_node(
         errors.add(None, format!("{path}: isolated nodes can't share accounts"));
     } else if secrets.is_some_and(|secrets| secrets.iter().all(|secret| *secret == DEVELOPMENT_SECRET)) {
         errors.add(None, format!("{path}: account needs a cluster secret to seal the tokens: run `ringway secret`, and set secret_file"));
+    }
+}
+
+#[cfg(test)]
+proptest::proptest! {
+    #[test]
+    fn holder_is_found_alone_and_beside_other_values(caller: [u8; 16], tag: u64) {
+        let (holder, mut headers) = (AccountHolder { caller: Principal(caller), tag }, Headers::new());
+        holder.write_alone(&mut headers);
+        assert_eq!(AccountHolder::find(&headers), Some(holder));
+        assert_eq!(decode_caller_values(&headers)[ACCOUNT_KEY], Some(holder.to_string()));
+
+        let imitation = format!(r#"{{"{ACCOUNT_KEY}":"{}"}}"#, AccountHolder { tag: !tag, ..holder });
+        encode_caller_values(&[("a".to_owned(), Some(imitation))].into(), &mut headers);
+        assert_eq!(AccountHolder::find(&headers), None);
+        holder.write_to(&mut headers);
+        assert_eq!(AccountHolder::find(&headers), Some(holder));
     }
 }

@@ -41,7 +41,7 @@ impl CallerValues {
 
     /// Most routes with an account have no other value, and their calls do without a JSON parser or writer.
     fn is_only_account(&self) -> bool {
-        self.0.len() == 1 && self.0.contains(&ValueSource::Account)
+        self.0.len() == 1 && matches!(self.0.first(), Some(ValueSource::Account))
     }
 
     pub fn claims(&self) -> impl Iterator<Item = &String> {
@@ -51,16 +51,15 @@ impl CallerValues {
     }
 
     /// Adds the values to a client's request.
+    #[inline]
     pub fn attach(
         &self,
         headers: &mut Headers,
         identity: Option<&dyn CallerAttributes>,
         holder: Option<AccountHolder>,
     ) {
-        if let Some(holder) = holder.filter(|_| self.is_only_account())
-            && let Ok(json) = HeaderValue::try_from(holder.to_json())
-        {
-            return headers.insert(CALLER_VALUES, json);
+        if let Some(holder) = holder.filter(|_| self.is_only_account()) {
+            return holder.write_alone(headers);
         }
         let value = |source: &ValueSource| match source {
             ValueSource::Header(name) => Some(header_text(headers, name)),
@@ -84,6 +83,7 @@ impl CallerValues {
     }
 
     /// Returns a reference to the caller whose value the request leaves unknown.
+    #[inline]
     pub fn find_unknown(&self, headers: &Headers) -> Option<String> {
         if self.is_only_account() && AccountHolder::find(headers).is_some() {
             return None;

@@ -135,15 +135,15 @@ impl HeaderTemplate {
     }
 
     /// Returns `None` if the request lacks a value that has no default.
+    #[inline]
     pub fn value_for(&self, request: &Headers, account_token: Option<&str>) -> Option<HeaderValue> {
         let mut others = self.0.sources().filter(|source| **source != ValueSource::Account).peekable();
         if others.peek().is_none() {
-            let parts = self
-                .0
-                .0
-                .iter()
-                .map(|part| if let Segment::Text(text) = part { Some(&**text) } else { account_token });
-            return to_header_value(&parts.collect::<Option<String>>()?).ok();
+            let mut text = String::with_capacity(account_token?.len() + "Bearer ".len());
+            for part in &self.0.0 {
+                text += if let Segment::Text(text) = part { text } else { account_token? };
+            }
+            return to_header_value(&text).ok();
         }
         let mut values = caller_values::read(caller_values::keys(others), request);
         values.extend(account_token.map(|token| (ValueSource::Account.key(), token.to_owned())));
@@ -155,6 +155,7 @@ impl HeaderTemplate {
     }
 }
 
+#[inline]
 fn to_header_value(text: &str) -> Result<HeaderValue, HeaderError> {
     let mut value = HeaderValue::from_str(text.trim()).map_err(|_| HeaderError::ControlCharacters)?;
     value.set_sensitive(true);

@@ -3,6 +3,7 @@
 //! chitchat carries each node's address and phase over the peer connections. This crate makes no decisions: the
 //! node's `membership` module passes the results to the cluster.
 
+mod accounts;
 mod carrier;
 mod fingerprints;
 pub mod forgotten;
@@ -153,6 +154,15 @@ impl Gossip {
     /// Returns the latest room of all processes that announce one, including dead ones.
     pub async fn rooms(&self) -> Rooms {
         self.handle.with_chitchat(|chitchat| rooms::collect_all(chitchat, &self.cluster)).await
+    }
+
+    pub async fn announce_account_change(&self, change: u64) {
+        self.update(|state| accounts::announce(state, change)).await;
+    }
+
+    /// Returns the latest change of each process that has made one, including dead processes.
+    pub async fn account_changes(&self) -> Vec<u64> {
+        self.handle.with_chitchat(|chitchat| accounts::collect_all(chitchat)).await
     }
 
     /// Announces this node's client addresses. Call this before [`announce`](Self::announce).

@@ -161,7 +161,8 @@ impl LaunchSpec {
             let token = async {
                 ringway_upstream::account::source()
                     .ok()?
-                    .token(scope, AccountHolder::parse(value)?.caller)
+                    .clone()
+                    .token(scope, AccountHolder::parse(value.as_bytes())?.caller)
                     .await
             };
             *value = token

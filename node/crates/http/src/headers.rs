@@ -29,7 +29,7 @@ pub const FORWARDED_PROTO: KnownName = KnownName::new("x-forwarded-proto");
 /// The node that served the request, and the hop count. Set on every response to a client.
 pub const NODE: KnownName = KnownName::new("ringway-node");
 /// Marks a response that Ringway gives for lack of the caller's account: `unconnected` or `unavailable`.
-pub const ACCOUNT: &str = "ringway-account";
+pub const ACCOUNT: KnownName = KnownName::new("ringway-account");
 pub const HOPS: KnownName = KnownName::new("ringway-hops");
 /// Holds the values that a route's `headers` and `env` take from a request, and never leaves the node. The name is
 /// hop-by-hop, so the entry node removes a client's own.

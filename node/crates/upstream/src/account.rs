@@ -4,10 +4,11 @@ use hyper::Method;
 use proto::id::Principal;
 use proto::wire::{Reason, Refusal};
 use ringway_config::AccountScope;
-use ringway_http::headers::Headers;
+use ringway_http::headers::{ACCOUNT, Headers};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_runtime::BoxFuture;
+use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
 
 /// One for the process, like the outgoing proxy.
@@ -24,12 +25,39 @@ pub struct AccountRequest<'a> {
 /// Sends the request with a token.
 pub type Transmit<'a> = &'a (dyn Fn(&str) -> BoxFuture<'a, Result<Response, Refusal>> + Sync);
 
+/// An error response, and the token that the request had.
+pub struct FailedAttempt {
+    pub token: Arc<str>,
+    pub response: Response,
+}
+
+impl FailedAttempt {
+    /// Breaks with a result that the client may get as it is.
+    #[inline]
+    pub fn check(
+        token: Arc<str>,
+        sent: Result<Response, Refusal>,
+    ) -> ControlFlow<Result<Response, Refusal>, Self> {
+        let Ok(mut response) = sent else { return ControlFlow::Break(sent) };
+        response.headers_mut().remove(ACCOUNT);
+        if response.status().is_success() {
+            ControlFlow::Break(Ok(response))
+        } else {
+            ControlFlow::Continue(Self { token, response })
+        }
+    }
+}
+
 pub trait AccountSource: Send + Sync {
-    /// Transmits a request with the caller's token, or else answers it.
+    /// Returns the caller's token if the node need neither read nor refresh it.
+    fn ready_token(&self, scope: &AccountScope, caller: Principal) -> Option<Arc<str>>;
+
+    /// Transmits a request with the caller's token, or else answers it. `failed` is the attempt with a ready token.
     fn send<'a>(
         self: Arc<Self>,
         request: AccountRequest<'a>,
         caller: Principal,
+        failed: Option<FailedAttempt>,
         transmit: Transmit<'a>,
     ) -> BoxFuture<'a, Result<Response, Refusal>>;
 
@@ -45,6 +73,6 @@ pub fn install(source: Arc<dyn AccountSource>) {
     SOURCE.get_or_init(|| source);
 }
 
-pub fn source() -> Result<Arc<dyn AccountSource>, Refusal> {
-    SOURCE.get().cloned().ok_or(Refusal::not_run(Reason::CallerUnknown))
+pub fn source() -> Result<&'static Arc<dyn AccountSource>, Refusal> {
+    SOURCE.get().ok_or(Refusal::not_run(Reason::CallerUnknown))
 }

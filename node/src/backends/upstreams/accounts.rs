@@ -11,35 +11,73 @@ use ringway_accounts::session_id::MarkedId;
 use ringway_accounts::{Epoch, Obstacle};
 use ringway_config::{AccountHolder, AccountScope};
 use ringway_http::body::{BodyError, BodyStream, Stage, StageEffect, pending_body, until};
-use ringway_http::headers::{ACCOUNT, PROTOCOL_VERSION, SESSION_ID};
+use ringway_http::headers::{ACCOUNT, FieldValue, Headers, PROTOCOL_VERSION, SESSION_ID};
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
 use ringway_mcp::modern::{AcknowledgedFilter, SubscriptionMessage};
 use ringway_upstream::Replica;
 use ringway_upstream::account::AccountRequest;
 use ringway_upstream::request::UpstreamRequest;
+use smallvec::SmallVec;
 use std::sync::Arc;
 use std::time::Instant;
+
+/// The session of a request, whose headers now name it as its server does.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Session {
+    None,
+    AtServer,
+    AtStandIn,
+    /// A server without sessions has taken over from the stand-in.
+    Stateless,
+}
+
+impl Session {
+    pub(super) fn unmark(headers: &mut Headers) -> Self {
+        let Some(id) = headers.get(SESSION_ID) else { return Self::None };
+        let id = SmallVec::<[u8; 128]>::from_slice(id.as_bytes());
+        let Some(marked) = MarkedId::parse(&id) else { return Self::AtServer };
+        headers.remove(SESSION_ID);
+        for (name, text) in [(SESSION_ID, marked.own), (PROTOCOL_VERSION, marked.revision)] {
+            if let Some(value) = FieldValue::new(text.as_bytes()).filter(|value| !value.is_empty())
+                && headers.get(name) != Some(value)
+            {
+                headers.insert(name, value);
+            }
+        }
+        match marked {
+            _ if marked.is_stand_in() => Self::AtStandIn,
+            _ if marked.is_stateless() => Self::Stateless,
+            _ => Self::AtServer,
+        }
+    }
+
+    /// Returns whether the HTTP client does all that the account requires: it adds the token, or answers without one.
+    pub(super) fn is_plain_post(self, replica: &Replica, request: &UpstreamRequest<'_>) -> bool {
+        request.method == Method::POST
+            && self != Self::AtStandIn
+            && !replica.upstream.is_bridged()
+            && !super::is_in_translated_session(request)
+            && !self.listens(request)
+            && AccountHolder::find(&request.headers).is_some()
+    }
+
+    fn listens(self, request: &UpstreamRequest<'_>) -> bool {
+        self == Self::None
+            && request.headers.get(mcp::modern::METHOD).is_some_and(|it| it == mcp::Method::Listen.name())
+    }
+}
 
 impl Upstreams {
     pub(super) async fn send_with_account(
         &self,
         scope: &Arc<AccountScope>,
+        session: Session,
         replica: &Arc<Replica>,
-        mut request: UpstreamRequest<'_>,
+        request: UpstreamRequest<'_>,
     ) -> Result<Response, Refusal> {
-        let id = request.headers.get_owned(SESSION_ID);
-        let marked = id.as_ref().and_then(|id| MarkedId::parse(id.as_bytes()));
-        if let Some(MarkedId { own, revision, .. }) = marked {
-            request.headers.remove(SESSION_ID);
-            for (name, text) in [(SESSION_ID, own), (PROTOCOL_VERSION, revision)] {
-                if let Some(value) = HeaderValue::from_str(text).ok().filter(|value| !value.is_empty()) {
-                    request.headers.insert(name, value);
-                }
-            }
-        }
         if request.method == Method::DELETE {
-            if marked.is_some_and(MarkedId::is_stateless) {
+            if matches!(session, Session::AtStandIn | Session::Stateless) {
                 return Ok(mcp::empty_response(StatusCode::OK));
             }
             return self.transmit(replica, request).await;
@@ -47,24 +85,20 @@ impl Upstreams {
 
         let caller =
             AccountHolder::find(&request.headers).ok_or(Refusal::not_run(Reason::CallerUnknown))?.caller;
-        let is_stream =
-            request.method == Method::GET && id.is_some() && !request.headers.contains_key("last-event-id");
-        let listens = id.is_none()
-            && request.headers.get(mcp::modern::METHOD).is_some_and(|it| it == mcp::Method::Listen.name());
+        let is_stream = request.method == Method::GET
+            && session != Session::None
+            && !request.headers.contains_key("last-event-id");
+        let listens = session.listens(&request);
         let epoch = self.accounts.epoch(scope, caller).await;
         let stand_in = |obstacle: &Obstacle| {
-            let UpstreamRequest { route, method, headers, body, .. } = &request;
-            self.accounts.stand_in(
-                AccountRequest { scope, method, headers, body },
-                obstacle,
-                route.sessionless == Some(true),
-            )
+            let UpstreamRequest { method, headers, body, .. } = &request;
+            self.accounts.stand_in(AccountRequest { scope, method, headers, body }, obstacle)
         };
         let response = match &epoch {
             Err(obstacle) => stand_in(obstacle)?,
             Ok(Epoch::UNCONNECTED) => stand_in(&Obstacle::NotConnected)?,
-            Ok(_) if marked.is_some_and(MarkedId::is_stand_in) => stand_in(&Obstacle::Refused)?,
-            Ok(_) if id.is_none() && replica.upstream.is_bridged() => {
+            Ok(_) if session == Session::AtStandIn => stand_in(&Obstacle::Refused)?,
+            Ok(_) if session == Session::None && replica.upstream.is_bridged() => {
                 let copy = UpstreamRequest {
                     method: request.method.clone(),
                     headers: request.headers.clone(),

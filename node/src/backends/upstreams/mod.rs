@@ -106,12 +106,15 @@ impl Upstreams {
     pub(crate) async fn send(
         &self,
         replica: &Arc<Replica>,
-        request: UpstreamRequest<'_>,
+        mut request: UpstreamRequest<'_>,
     ) -> Result<Response, Refusal> {
-        match request.route.account() {
-            Some(scope) => pin_in_place(|| self.send_with_account(scope, replica, request)).await,
-            None => self.transmit(replica, request).await,
+        if let Some(scope) = request.route.account() {
+            let session = accounts::Session::unmark(&mut request.headers);
+            if !session.is_plain_post(replica, &request) {
+                return out_of_line(|| self.send_with_account(scope, session, replica, request)).await;
+            }
         }
+        self.transmit(replica, request).await
     }
 
     async fn transmit(

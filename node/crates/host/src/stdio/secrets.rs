@@ -2,7 +2,7 @@
 
 use ringway_config::{ChildCommand, Launch};
 
-/// Shorter values, such as `true` or `debug`, are not masked.
+/// Shorter values, such as `true` or `debug`, are not masked, except for the token of an account.
 const LEN_MIN: usize = 8;
 
 /// The values of one child that may be secret, longest first.
@@ -25,12 +25,15 @@ impl Secrets {
                 let (before, _) = written.split_once("${")?;
                 let (_, after) = written.rsplit_once('}')?;
                 let value = expanded.strip_prefix(before).and_then(|rest| rest.strip_suffix(after));
-                Some(value.unwrap_or(expanded))
+                Some((value.unwrap_or(expanded), written.contains(ringway_config::ACCOUNT_KEY)))
             });
+        let tokens = inserted.clone().filter_map(|(value, is_token)| is_token.then_some(value));
+        let inserted = inserted.map(|(value, _)| value);
 
         let values = launch.env.iter().filter(|(_, value)| !value.starts_with('/'));
         let from_file = launch.env.iter().filter(|(name, _)| !command.env.contains_key(*name));
-        let referenced = inserted.chain(from_file.map(|(_, value)| &**value)).flat_map(value_and_substrings);
+        let referenced =
+            inserted.chain(from_file.map(|(_, value)| &**value)).flat_map(value_and_substrings).chain(tokens);
         let values = values.flat_map(|(_, value)| value_and_substrings(value));
         Self { referenced: longest_first(referenced.clone()), all: longest_first(referenced.chain(values)) }
     }
@@ -50,11 +53,14 @@ impl Secrets {
 ///
 /// A server may print a token without its `Bearer`, one line of a key, the password of a URL, or doubled backslashes.
 fn value_and_substrings(value: &str) -> impl Iterator<Item = &str> + Clone {
-    value.split(|c: char| c.is_whitespace() || "\"',:;@&=\\".contains(c)).chain([value])
+    value
+        .split(|c: char| c.is_whitespace() || "\"',:;@&=\\".contains(c))
+        .chain([value])
+        .filter(|part| part.len() >= LEN_MIN)
 }
 
 fn longest_first<'a>(values: impl Iterator<Item = &'a str>) -> Vec<String> {
-    let mut values: Vec<_> = values.filter(|value| value.len() >= LEN_MIN).map(str::to_owned).collect();
+    let mut values: Vec<_> = values.filter(|value| !value.is_empty()).map(str::to_owned).collect();
     values.sort_by_key(|value| std::cmp::Reverse(value.len()));
     values
 }

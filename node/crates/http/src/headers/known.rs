@@ -3,7 +3,7 @@
 use hyper::header::HeaderName;
 
 /// Index 0 stands for all other names.
-const NAMES: [&str; 47] = [
+const NAMES: [&str; 48] = [
     "",
     "accept",
     "accept-encoding",
@@ -31,6 +31,7 @@ const NAMES: [&str; 47] = [
     "proxy-authenticate",
     "proxy-authorization",
     "proxy-connection",
+    "ringway-account",
     "ringway-hops",
     "ringway-node",
     "ringway-took-over",

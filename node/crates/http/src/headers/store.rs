@@ -11,8 +11,8 @@ type Record = [u8; RECORD_LEN];
 const RECORD_LEN: usize = 16;
 
 /// Room for the headers that a node adds to a message.
-const SPARE_COUNT: usize = 6;
-const SPARE_TEXT_LEN: usize = 128;
+const SPARE_COUNT: usize = 7;
+const SPARE_TEXT_LEN: usize = 256;
 
 #[derive(Clone, Default)]
 pub(super) struct Store {

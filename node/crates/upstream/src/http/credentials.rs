@@ -2,8 +2,10 @@
 //! reloaded when their files change. Headers may also come from a [command](HeadersCommand).
 
 use super::headers_command::{CommandRunner, HeaderList, HeadersCommand};
-use hyper::header::{AUTHORIZATION, HeaderName};
+use arc_swap::ArcSwap;
+use hyper::header::HeaderName;
 use ringway_config::{HeaderTemplate, HttpServer, ServerAddress, ServerSettings};
+use ringway_http::headers::name::AUTHORIZATION;
 use ringway_http::headers::{CALLER_VALUES, Headers};
 use ringway_http::tls::client::{Authorities, ClientIdentity, Connector};
 use ringway_os::Fault;
@@ -11,7 +13,7 @@ use ringway_os::file_watch::WatchedFiles;
 use std::error::Error;
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
@@ -23,7 +25,7 @@ pub(crate) struct Credentials {
     pub(super) settings: Arc<ServerSettings>,
     pub(super) command: Option<Arc<HeadersCommand>>,
     is_tls: bool,
-    current: RwLock<Arc<LoadedCredentials>>,
+    current: ArcSwap<LoadedCredentials>,
     reload_task: OnceLock<AbortHandle>,
 }
 
@@ -115,7 +117,7 @@ impl Credentials {
             _ => WatchedFiles::unread(settings.files()),
         };
 
-        let current = RwLock::new(Arc::new(current));
+        let current = ArcSwap::from_pointee(current);
         let command =
             settings.headers_command.as_ref().map(|command| HeadersCommand::shared(command, runner));
         let credentials = Arc::new(Self { settings, command, is_tls, current, reload_task: OnceLock::new() });
@@ -124,7 +126,7 @@ impl Credentials {
     }
 
     pub(super) fn tls(&self) -> Option<Connector> {
-        self.current().tls.clone()
+        self.current.load().tls.clone()
     }
 
     /// Returns the configured name to verify in the server's certificate, if any.
@@ -142,11 +144,10 @@ impl Credentials {
         let mut headers = request.clone_to_extend();
         self.apply_headers(&mut headers);
         for (name, _) in self.settings.headers.iter().filter(|(_, template)| template.is_per_request()) {
-            headers.retain(|other| {
-                !normalize_header_name(other.as_str()).eq(normalize_header_name(name.as_str()))
-            });
+            let name = name.as_str().as_bytes();
+            headers.retain(|other| !is_same_name(other.as_bytes(), name));
         }
-        for (name, template) in &self.current().templates {
+        for (name, template) in &self.current.load().templates {
             if let Some(value) = template.value_for(request, account_token) {
                 headers.insert(name, value);
             }
@@ -162,14 +163,10 @@ impl Credentials {
             headers.remove(AUTHORIZATION);
         }
         if !self.settings.headers.is_empty() {
-            for (name, value) in &self.current().headers {
+            for (name, value) in &self.current.load().headers {
                 headers.insert(name, value);
             }
         }
-    }
-
-    fn current(&self) -> Arc<LoadedCredentials> {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn watch_files(self: &Arc<Self>, watched: WatchedFiles) {
@@ -190,18 +187,19 @@ impl Drop for Credentials {
     }
 }
 
-/// Replaces punctuation with `-`, because CGI, WSGI and PHP servers can't tell `X_User` from `X-User`.
-fn normalize_header_name(name: &str) -> impl Iterator<Item = u8> {
-    name.bytes().map(|byte| if byte.is_ascii_alphanumeric() { byte } else { b'-' })
+/// Treats all punctuation alike, because CGI, WSGI and PHP servers can't tell `X_User` from `X-User`.
+fn is_same_name(one: &[u8], other: &[u8]) -> bool {
+    let normalize = |byte: &u8| if byte.is_ascii_alphanumeric() { *byte } else { b'-' };
+    one.len() == other.len() && one.iter().map(normalize).eq(other.iter().map(normalize))
 }
 
 async fn watch_files(credentials: Weak<Credentials>, mut watched: WatchedFiles) {
     loop {
         watched.changed(SETTING).await;
         let Some(credentials) = credentials.upgrade() else { return };
-        let mut current = Arc::unwrap_or_clone(credentials.current());
+        let mut current = Arc::unwrap_or_clone(credentials.current.load_full());
         let is_whole = current.update(&credentials.settings, credentials.is_tls);
-        *credentials.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(current);
+        credentials.current.store(Arc::new(current));
         if is_whole {
             let files = ringway_text::join_list(watched.paths().map(|path| path.display()));
             tracing::info!(files, "the headers and certificates for an upstream were reloaded");
