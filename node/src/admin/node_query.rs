@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::to_vec;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -24,9 +25,21 @@ pub(super) enum NodeQuery {
     StopServers(Principal),
     DeleteHomes(Principal),
     AccountChanged(ringway_accounts::AccountKey),
+    LateList(ringway_merge::LateList),
 }
 
 impl Admin {
+    pub(crate) fn carry_late_lists(self: &Arc<Self>) {
+        let admin = Arc::downgrade(self);
+        self.list_cache.late_lists.set_carrier(move |late| {
+            if let Some(admin) = admin.upgrade() {
+                ringway_runtime::spawn(
+                    async move { drop(admin.ask_all::<()>(NodeQuery::LateList(late)).await) },
+                );
+            }
+        });
+    }
+
     /// Returns the nodes' answers, and the nodes that gave none.
     pub(super) async fn ask_all<A: DeserializeOwned>(
         &self,
@@ -55,6 +68,10 @@ impl Responder for Admin {
                     to_vec(&self.backends.host().children.dismiss(caller, None).await)
                 }
                 NodeQuery::AccountChanged(key) => to_vec(&super::accounts::follow_change(self, &key).await?),
+                NodeQuery::LateList(late) => {
+                    self.list_cache.late_lists.deliver(late);
+                    to_vec(&())
+                }
                 NodeQuery::DeleteHomes(caller) => to_vec(&users::local::delete_homes(self, caller).await),
             };
             answer.ok()

@@ -86,5 +86,6 @@ pub use ledger::Ledger;
 pub use list_cache::{ExportedEntry, ListCache};
 pub use merger::Merger;
 pub use prefetch::ListPrefetches;
+pub use sessionless::late_lists::{LateList, LateLists};
 pub use sessionless::server::serve_sessionless;
 pub use tickets::resume_request;

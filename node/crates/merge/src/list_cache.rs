@@ -11,6 +11,7 @@ mod transfer;
 pub use transfer::ExportedEntry;
 
 use crate::list_items::{ListItems, ListKind, list_len};
+use crate::sessionless::late_lists::LateLists;
 use crate::sessionless::session_mode::SessionMode;
 use crate::sessionless::view::CallerView;
 use crate::stalls::Stalls;
@@ -111,6 +112,7 @@ impl Entry {
 pub struct ListCache {
     entries: Mutex<Entries>,
     pub(crate) stalls: Stalls,
+    pub late_lists: LateLists,
 }
 
 enum Slot {
@@ -165,7 +167,7 @@ impl ListCache {
             changes: watch::Sender::new(0),
             is_warm: false,
         };
-        Self { entries: Mutex::new(entries), stalls: Stalls::default() }
+        Self { entries: Mutex::new(entries), stalls: Stalls::default(), late_lists: LateLists::default() }
     }
 
     /// Records that the node has finished waiting for the members' first lists after its start.

@@ -9,7 +9,7 @@ use std::ops::Deref;
 use std::sync::{Arc, LazyLock};
 use tokio::time::Instant;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) enum ListKind {
     Tools,
     Prompts,

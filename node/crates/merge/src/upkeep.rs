@@ -58,6 +58,8 @@ async fn run(member: Arc<Member>, mut resumed: Option<Arc<MemberSession>>) {
         };
 
         let Some(session) = session else { break };
+        // The account may have become readable while the member was retried.
+        let epoch = if epoch.is_some() { epoch } else { context.client.account_epoch(&member.path).await };
         let since = Instant::now();
         let serving = async {
             let restoring = async {

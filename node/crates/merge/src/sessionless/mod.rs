@@ -16,6 +16,7 @@ mod discover;
 pub(crate) mod envelope;
 mod events;
 pub(crate) mod exchange;
+pub(crate) mod late_lists;
 mod listen;
 mod member_discovery;
 mod request;

@@ -1,6 +1,7 @@
 //! What the members offer to one caller, as the node's [cache](crate::list_cache) holds it.
 
 use super::envelope::Envelope;
+use super::late_lists::{LateList, ViewId};
 use super::member_discovery::Discovery;
 use super::session_mode::{self, SessionMode};
 use crate::accounts::AccountEpoch;
@@ -25,6 +26,7 @@ const CHANGES_LEN: usize = 16;
 
 /// The members and lists of a merged route, as one caller sees them.
 pub(crate) struct CallerView {
+    pub(super) id: ViewId,
     pub(super) context: Arc<Context>,
     pub(super) mounts: Arc<[Mount]>,
     /// The discovery state of each member, in the order of `mounts`.
@@ -70,6 +72,7 @@ impl CallerView {
 
         let is_kept = envelope.0.len() <= ENVELOPE_LEN_MAX;
         let view = Arc::new(Self::new(client.clone(), envelope, &request.headers, &excluded, epochs));
+        client.gateway.list_cache().late_lists.add(&view);
         if let Some(former) = former {
             view.context.absent.locked().clone_from(&former.context.absent.locked());
             record_absent(&view.context, &former.mounts, &view.mounts);
@@ -99,12 +102,14 @@ impl CallerView {
         context.set_latest_headers(headers);
 
         let changes = broadcast::Sender::new(CHANGES_LEN);
-        let listeners = changes.clone();
+        let (id, listeners, gateway) =
+            (ViewId::new(&context.client), changes.clone(), context.client.gateway.clone());
         context.spawn(async move {
             let _output = output;
             while let Some(message) = messages.recv().await {
                 if let Some(kind) = ListKind::changed_by(message.method()).next() {
                     let _ = listeners.send(kind);
+                    gateway.list_cache().late_lists.send(LateList { view: id, kind });
                 }
             }
         });
@@ -124,6 +129,7 @@ impl CallerView {
         }
         let lists_expire = Mutex::new(Instant::now() + AGE_MAX);
         Self {
+            id,
             context,
             mounts: mounts.into(),
             discoveries,
@@ -179,6 +185,7 @@ impl CallerView {
 impl Drop for CallerView {
     fn drop(&mut self) {
         self.context.stop.cancel();
+        self.context.client.gateway.list_cache().late_lists.remove(self.id);
     }
 }
 

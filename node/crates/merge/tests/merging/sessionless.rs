@@ -6,6 +6,7 @@ use bytes::Bytes;
 use hyper::header::{HeaderValue, WWW_AUTHENTICATE};
 use ringway_http::body::{pending_body, with_guard, with_prefix};
 use ringway_http::response::Response;
+use ringway_merge::Gateway;
 use ringway_merge::{ListCache, MemberEvent};
 use ringway_runtime::MutexExt;
 use serde_json::{Value, json};
@@ -199,6 +200,30 @@ async fn subscription_includes_slow_and_newly_added_members() {
         assert_eq!(node.world.received(path, "subscriptions/listen").len(), 1);
         node.world.configure(&["/a", "/b", "/c"], "");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_list_reaches_only_its_callers_subscription_at_another_node() {
+    let [lister, other] =
+        [(); 2].map(|()| Node::new(World::new([modern("", "x"), modern("", "y").delay("tools/list", 15)])));
+    let peer = other.world.clone();
+    lister.world.list_cache().late_lists.set_carrier(move |late| peer.list_cache().late_lists.deliver(late));
+    let listen = async || {
+        let params = json!({ "notifications": { "toolsListChanged": true } });
+        let mut stream = other.post("subscriptions/listen", params, &[]).await.unwrap();
+        next_message(&mut stream).await.unwrap();
+        stream
+    };
+    let mut own = listen().await;
+    other.world.caller.locked().principal += 1;
+    let mut foreign = listen().await;
+
+    assert_eq!(
+        lister.request("tools/list", json!({})).await.0["result"]["tools"].as_array().unwrap().len(),
+        1
+    );
+    assert_eq!(next_message(&mut own).await.unwrap()["method"], "notifications/tools/list_changed");
+    assert_eq!(next_message(&mut foreign).await, None);
 }
 
 #[tokio::test(start_paused = true)]
