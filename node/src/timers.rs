@@ -131,6 +131,9 @@ pub(crate) const SSE_POST_WAIT: Duration = Duration::from_secs(1);
 pub(crate) const SSE_REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Retry interval for ending a session whose owner runs a call or lacks a lease. The owner may change meanwhile.
 pub(crate) const SSE_END_RETRY: Duration = Duration::from_secs(1);
+/// How long an HTTP+SSE client can still get the reply to a call that it has cancelled. Some servers send an error at
+/// once, and others leave the response open forever.
+pub(crate) const CANCELLED_REPLY_WAIT: Duration = Duration::from_secs(5);
 /// How long a session survives without a reader: [`STANDALONE_OUTAGE_MAX`], plus time for the last attempt.
 pub(crate) const UNREAD_TIME_MAX: Duration = Duration::from_secs(75);
 /// How long read messages are retained. A broken connection between nodes is detected after 10 s of silence.
@@ -209,6 +212,8 @@ pub(crate) const STANDBY_WAIT: Duration = Duration::from_millis(200);
 pub(crate) const RECORD_FETCH_TIMEOUT: Duration = Duration::from_millis(400);
 /// How often a sleeping session with a listener looks for room for its server.
 pub(crate) const ROOM_POLL: Duration = Duration::from_secs(1);
+/// The first pause before a stream restarts a server that keeps exiting.
+pub(crate) const RESTART_PAUSE_MIN: Duration = Duration::from_secs(2);
 /// The longest pause after a failed start.
 pub(crate) const WAKE_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Timeout for the rest of a handshake after the server has started.

@@ -1,13 +1,13 @@
 //! Tests that `call_timeout` fails a call and cancels it at its server.
 
 use cluster_tests::real::mcp::{self, Session, call};
-use cluster_tests::real::{Plan, Route, server, wait::wait_until};
+use cluster_tests::real::{Plan, Route, SseClient, server, wait::wait_until};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::{Request, Response};
-use ringway_http::body::{BodyStream, full, pending_body, with_prefix};
+use ringway_http::body::{BodyStream, full, pending_body, with_guard, with_prefix};
 use serde_json::{Value, json};
-use std::sync::Mutex;
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
 use super::upstreams::mcp_response;
@@ -60,6 +60,34 @@ async fn call_timeout_cancels_only_unanswered_calls() {
     session.count(&url, 2).await.unwrap();
     CANCELLED.lock().unwrap().sort();
     assert_eq!(*CANCELLED.lock().unwrap(), ["a silent", "a streams", "b silent", "b streams", "left"]);
+}
+
+#[tokio::test]
+async fn http_sse_call_ends_at_its_server_after_a_timeout_or_cancellation() {
+    static OPEN: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
+    let upstream =
+        server::start(async |request| serve(request).await.map(|body| with_guard(body, OPEN.clone()))).await;
+    for is_cancelled in [false, true] {
+        let route = Route::upstream(&format!("http://{upstream}"))
+            .text("call_timeout", if is_cancelled { "1h" } else { "2s" });
+        let cluster = Plan::nodes(1).routes(&[route]).start().await.unwrap();
+        let base = cluster.node("a").url("");
+        let mut client = SseClient::open(&base).await.unwrap();
+        client.send(&base, &call(7, "streams", json!({}))).await.unwrap();
+        if is_cancelled {
+            let cancel =
+                json!({"jsonrpc": "2.0", "method": "notifications/cancelled", "params": {"requestId": 7}});
+            client.send(&base, &cancel).await.unwrap();
+        } else {
+            client
+                .next_matching(|message| message["error"]["data"]["reason"] == "call_timeout")
+                .await
+                .unwrap();
+        }
+        wait_until("the response is closed", Duration::from_secs(60), async || Arc::strong_count(&OPEN) == 1)
+            .await;
+        assert!(client.round_trip(&base, &call(8, "count", json!({}))).await.unwrap()["result"].is_object());
+    }
 }
 
 /// Stalls within a long result of the tools `json` and `events`.

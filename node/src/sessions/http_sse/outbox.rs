@@ -2,6 +2,7 @@
 //! retained briefly after being read, in case they were lost on the way to the entry node.
 
 use super::authorization::StreamAuthorization;
+use super::awaited::AwaitedCalls;
 use super::listener::UpstreamListener;
 use crate::timers::OUTBOX_RETENTION;
 use bytes::Bytes;
@@ -27,6 +28,7 @@ const RETAINED_LEN_MAX: usize = 64 * 1024;
 pub(in crate::sessions) struct Outbox {
     pub(super) listener: UpstreamListener,
     pub(super) authorization: StreamAuthorization,
+    pub(super) awaited: AwaitedCalls,
     /// The session's epoch. Each owner restarts the message numbers.
     epoch: u32,
     state: Mutex<OutboxState>,
@@ -73,6 +75,7 @@ impl Outbox {
         Self {
             listener: UpstreamListener::default(),
             authorization: StreamAuthorization::default(),
+            awaited: AwaitedCalls::default(),
             epoch,
             state: Mutex::new(state),
             queue_changed: Notify::new(),

@@ -1,5 +1,6 @@
 //! Delivers an upstream's response to an HTTP+SSE client's outbox, message by message.
 
+use super::awaited::Interest;
 use super::outbox::Outbox;
 use super::requests::{get_headers, get_request};
 use crate::routed_request::RoutedRequest;
@@ -48,7 +49,7 @@ impl Delivery {
         mut request: RoutedRequest,
         id: SessionId,
         response: Response,
-        session_guard: SessionGuard,
+        (session_guard, interest): (SessionGuard, Interest),
     ) -> Result<Bytes, BodyError> {
         request.body.release();
         let outbox = self.outbox.clone();
@@ -62,6 +63,7 @@ impl Delivery {
         };
         let result = tokio::select! {
             biased;
+            () = interest.ended() => Ok(()),
             result = delivering => result,
             () = outbox.closed() => Err(BodyError::Moved),
         };
