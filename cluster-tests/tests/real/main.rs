@@ -93,6 +93,7 @@ mod stdio_limits;
 mod stdio_loss;
 mod stdio_overruns;
 mod stdio_permits;
+mod stdio_restarts;
 mod stdio_state;
 mod stdio_stops;
 mod stdio_streams;

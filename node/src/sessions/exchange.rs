@@ -17,7 +17,7 @@ use proto::id::{Nonce, SessionId};
 use proto::wire::{GoneReason, Reason, Refusal, RequestKind, StateContent};
 use ringway_bridge::is_translated;
 use ringway_decisions::link::{AfterAttempt, AfterRepair, CallRetry, LinkRules, Observation};
-use ringway_http::body::{full, with_guard};
+use ringway_http::body::{BodyError, full, until, with_guard};
 use ringway_http::headers::Headers;
 use ringway_http::response::{DelayedByTakeover, Response};
 use ringway_log::SESSION;
@@ -95,6 +95,13 @@ impl Exchange {
                     return Ok(response);
                 }
                 Attempt::NeedsRepair(cause, response) => {
+                    if is_stream
+                        && cause == Observation::Exited
+                        && request.route.command().is_some()
+                        && let Err(due) = live.recovery().try_restart()
+                    {
+                        return self.pause_stream(&live, due);
+                    }
                     let repairing = out_of_line(|| self.repair(request, &live, &mut call, cause, response));
                     if let ControlFlow::Break(sent) = repairing.await {
                         return sent.map(|response| with_client_session_id(request, response));
@@ -102,6 +109,21 @@ impl Exchange {
                 }
             }
         }
+    }
+
+    /// Returns a stream that its entry node reopens at `due`, or when a call has started the server.
+    #[cold]
+    fn pause_stream(&self, live: &Arc<LiveSession>, due: tokio::time::Instant) -> SendResult {
+        let stream =
+            sole_reader::silent_stream(live, self.deps.table.acquire(live.nonce, true).ok_or(MOVED)?)?;
+        if !self.deps.table.is_current(live) {
+            return Err(MOVED);
+        }
+        tracing::warn!(
+            route = live.route().path,
+            "the server keeps exiting; its next start waits for a call or a pause"
+        );
+        Ok(stream.map(|body| until(body, tokio::time::sleep_until(due), Some(BodyError::Moved))))
     }
 
     /// Returns the upstream session to send the request to, or the obstacle that requires a repair.

@@ -1,5 +1,6 @@
 //! Per-session state for replacing a lost upstream session, and for deciding when to give up.
 
+use super::restart_pace::RestartPace;
 use crate::backends::sidecar_work::SidecarWork;
 use crate::timers::SHORT_LIFETIME;
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use ringway_http::response::Response;
 use ringway_metrics::Gauge;
 use ringway_os::clock;
 use ringway_runtime::MutexExt;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
@@ -97,6 +98,9 @@ pub(super) struct RecoveryState {
     pub(super) is_notice_pending: AtomicBool,
     /// `list_changed` notifications for the client's next GET stream.
     list_changes: Mutex<Option<Bytes>>,
+    pub(super) pace: Mutex<RestartPace>,
+    /// How many new servers have exited while they got the session's subscriptions.
+    pub(super) fatal_replays: AtomicU32,
     since: Instant,
     /// Number of consecutive short-lived upstream sessions before this one.
     short_lived: u32,
@@ -116,7 +120,11 @@ impl RecoveryState {
 
     /// Returns the state for the upstream session that replaces this one.
     pub(super) fn successor(&self, list_changes: Option<Bytes>) -> Self {
-        Self { confirmed: AtomicBool::new(true), ..Self::new(self.short_lived_session_count(), list_changes) }
+        Self {
+            confirmed: AtomicBool::new(true),
+            pace: self.pace.locked().for_next_server().into(),
+            ..Self::new(self.short_lived_session_count(), list_changes)
+        }
     }
 
     /// Returns the state for the same upstream session at another address, or at none.
@@ -168,9 +176,16 @@ impl RecoveryState {
             notice: Mutex::default(),
             is_notice_pending: AtomicBool::new(false),
             list_changes: Mutex::new(list_changes),
+            pace: Mutex::default(),
+            fatal_replays: AtomicU32::new(0),
             since: Instant::now(),
             short_lived,
         }
+    }
+
+    /// See [`RestartPace::try_start`].
+    pub(super) fn try_restart(&self) -> Result<(), tokio::time::Instant> {
+        self.pace.locked().try_start(self.since.elapsed())
     }
 
     /// Returns whether another upstream session would probably be lost just as quickly.

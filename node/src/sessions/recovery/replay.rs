@@ -22,16 +22,21 @@ use ringway_upstream::Replica;
 use ringway_upstream::request::{MergerStart, StartReason};
 use serde_json::{Value, json};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
 /// Limit on rounds over the replicas. A balancer without health checks sends some attempts to dead ones.
 const ROUNDS_MAX: usize = 6;
+/// One exit during a subscription may have had another cause.
+const FATAL_REPLAYS_MAX: u32 = 2;
 
 /// Why no session was opened, and the client's response if that is final.
 pub(super) type OpenFailure = (Observation, SendResult);
 
 pub(super) const INCOMPATIBLE: OpenFailure =
     (Observation::Incompatible, Err(Refusal::not_run(Reason::UpstreamInvalid)));
+
+const EXITED: Refusal = Refusal::not_run(Reason::UpstreamBroke);
 
 pub(super) struct HandshakeReplay<'a> {
     backends: &'a Arc<Backends>,
@@ -157,30 +162,69 @@ impl<'a> HandshakeReplay<'a> {
 }
 
 impl SpareSession {
-    /// Completes the handshake, and restores the client's log level and subscriptions.
-    pub(super) async fn complete(&self, prober: &Prober, record: &Record) -> Result<(), Refusal> {
+    /// Completes the handshake, and restores the client's log level and subscriptions. Counts in `fatal_replays` if a stdio
+    /// server exits on a subscription.
+    pub(super) async fn complete(
+        &self,
+        prober: &Prober,
+        record: &Record,
+        fatal_replays: &AtomicU32,
+    ) -> Result<(), Refusal> {
         let level = record.log_level.iter().map(|level| (mcp::Method::SetLevel, json!({"level": level})));
-        let subscriptions =
-            record.subscriptions.iter().map(|uri| (mcp::Method::Subscribe, json!({"uri": uri})));
+        let subscriptions = record
+            .subscriptions
+            .iter()
+            .filter(|_| !skips_subscriptions(fatal_replays))
+            .map(|uri| (mcp::Method::Subscribe, json!({"uri": uri})));
         let mut messages = vec![Message::signal(mcp::Method::Initialized)];
         messages.extend(level.chain(subscriptions).enumerate().map(|(number, (method, params))| {
             Message::request(json!(format!("ringway-{number}")), method, params)
         }));
 
-        let prober = Prober { headers: self.headers.clone(), ..prober.clone() };
+        let mut prober = Prober { headers: self.headers.clone(), ..prober.clone() };
+        if self.upstream.is_bridged() {
+            // A bridge would put the server's own requests on these calls' event streams, which no client reads.
+            prober.headers.insert(hyper::header::ACCEPT, ringway_http::headers::JSON);
+        }
         for message in messages {
-            let (observation, sent) = prober.post(&self.upstream, Bytes::clone(&message)).await;
-            let response = sent?;
-            if observation == Observation::GatewayError {
-                return Err(Refusal::not_run(Reason::UpstreamStatus(response.status().as_u16())));
+            let sent = self.send(&prober, &message).await;
+            if message.method() == mcp::Method::Subscribe && sent == Err(EXITED) {
+                fatal_replays.fetch_add(1, Relaxed);
             }
-            if message.method() != mcp::Method::Initialized {
-                // The server must have processed this before the client's own request arrives.
-                let _ = read_result(response).await;
-            }
+            sent?;
         }
         Ok(())
     }
+
+    /// Returns once the server has processed the message, which must precede the client's own request.
+    async fn send(&self, prober: &Prober, message: &Message) -> Result<(), Refusal> {
+        let is_stdio = prober.route.command().is_some();
+        let response = match prober.post(&self.upstream, Bytes::clone(message)).await {
+            (Observation::Exited, _)
+            | (_, Err(Refusal::Undelivered { reason: Reason::UpstreamBroke, .. }))
+                if is_stdio =>
+            {
+                return Err(EXITED);
+            }
+            (Observation::GatewayError, Ok(response)) => {
+                return Err(Refusal::not_run(Reason::UpstreamStatus(response.status().as_u16())));
+            }
+            (_, sent) => sent?,
+        };
+        if message.method() == mcp::Method::Initialized {
+            return Ok(());
+        }
+        let is_broken = |error: Value| {
+            error["code"] == mcp::NOT_SERVED && error["data"]["reason"] == Reason::UpstreamBroke.word()
+        };
+        let has_broken = read_result(response).await.is_none_or(|result| result.is_err_and(is_broken));
+        if has_broken && is_stdio { Err(EXITED) } else { Ok(()) }
+    }
+}
+
+/// Returns whether the session's subscriptions would keep every server from serving its calls.
+pub(super) fn skips_subscriptions(fatal_replays: &AtomicU32) -> bool {
+    fatal_replays.load(Relaxed) >= FATAL_REPLAYS_MAX
 }
 
 pub(super) fn inconclusive_failure(refusal: Refusal) -> OpenFailure {

@@ -241,13 +241,22 @@ impl RepairRun {
     async fn reinitialize(&mut self, evidence: Evidence) -> Result<(), Refusal> {
         let spare = self.spare.take().ok_or(MOVED)?;
         let Self { recovery, live, record, .. } = &*self;
-        spare.complete(&self.prober, record).await?;
+        let fatal_replays = &live.recovery().fatal_replays;
+        spare.complete(&self.prober, record, fatal_replays).await?;
         let SpareSession { upstream, cleanup, list_changes, .. } = spare;
         upstream.mark_replacement();
         if let Some(state) = upstream.state() {
             recovery.saver.rebind(record, state).await?;
         }
-        let notice = self.loss_description().map(loss_notice);
+        let mut notice = self.loss_description().map(loss_notice);
+        if replay::skips_subscriptions(fatal_replays) {
+            tracing::warn!(
+                route = self.route().path,
+                "the server exits on a session's subscriptions, and now runs without them"
+            );
+            let lacks = loss_notice("without this session's subscriptions, on which it exits");
+            notice = Some([notice.unwrap_or_default(), lacks].concat().into());
+        }
 
         // While a session sleeps, only a shared server can change, the route's command, or the account.
         let is_revised =
@@ -266,6 +275,9 @@ impl RepairRun {
         let changes = (!events.is_empty()).then(|| events.concat().into());
         let renewed = recovery.deps.table.replace_upstream(live, upstream, changes, |_| {}).ok_or(MOVED)?;
         cleanup.disarm();
+        if live.recovery().pace.locked().is_pausing() {
+            live.readers().end();
+        }
         if self.prober.is_for_listener {
             // The session is as idle as before, so a call can take its room at once.
             let called_at = live.recovery().called_at.load(Ordering::Relaxed);

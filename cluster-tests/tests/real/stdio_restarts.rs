@@ -1,0 +1,81 @@
+//! Tests what a session's next stdio server gets, and how often a server that keeps exiting is started.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use cluster_tests::real::mcp::call;
+use cluster_tests::real::{Cluster, Plan, Route, Session, places, wait_until};
+use serde_json::{Value, json};
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Runs the script `$0` before it answers a subscription. Exits on the tool `exit`.
+const SERVER: &str = r#"
+reply() { printf '{"jsonrpc":"2.0","id":%s,"result":%s}\n' "$id" "$1"; }
+while read -r line; do
+    id=$(printf %s "$line" | sed -n 's/.*"id": *\([^,}]*\).*/\1/p')
+    case $line in
+    *'"initialize"'*) reply "{$(printf %s "$line" | grep -o '"protocolVersion":"[^"]*"'),\"capabilities\":{}}" ;;
+    *resources/subscribe*) . "$0"; reply {} ;;
+    *'"exit"'*) exit 1 ;;
+    *'"method"'*) [ -z "$id" ] || reply '{"content":[],"tools":[]}' ;;
+    esac
+done"#;
+
+/// Returns a subscribed session whose server has just exited, and the file of its successors' `script`.
+async fn restart_with(script: &str, route: impl Fn(Route) -> Route) -> (Cluster, Session, PathBuf) {
+    let file = places::scratch("restarts").unwrap().join("script");
+    std::fs::write(&file, "").unwrap();
+    let command = ["sh", "-c", SERVER, file.to_str().unwrap()].map(str::to_owned);
+    let cluster = Plan::nodes(1).routes(&[route(Route::command(&command))]).start().await.unwrap();
+    let url = cluster.url("a");
+    let session = Session::open(&url).await.unwrap();
+    let subscribe =
+        json!({"jsonrpc": "2.0", "id": 1, "method": "resources/subscribe", "params": {"uri": "a:b"}});
+    assert_eq!(session.post(&url, &subscribe).await.unwrap().reply().unwrap()["result"], json!({}));
+    std::fs::write(&file, script).unwrap();
+    session.post(&url, &call(2, "exit", json!({}))).await.unwrap();
+    (cluster, session, file)
+}
+
+/// Returns all that the client receives until a call succeeds.
+async fn call_until_served(cluster: &Cluster, session: &Session) -> String {
+    let mut received = Vec::<Value>::new();
+    wait_until("a call succeeds", TIMEOUT, async || {
+        let request = call(10 + received.len(), "work", json!({}));
+        received.extend(session.post(&cluster.url("a"), &request).await.unwrap().messages().unwrap());
+        received.last().unwrap()["result"].is_object()
+    })
+    .await;
+    json!(received).to_string()
+}
+
+#[tokio::test]
+async fn server_that_exits_on_a_subscription_runs_without_it() {
+    for state in ["false", "'session'", "'shared'"] {
+        let (cluster, session, _) = restart_with("exit 1", |route| route.toml("state", state)).await;
+        let received = call_until_served(&cluster, &session).await;
+        assert!(received.contains("without this session's subscriptions"), "{state}: {received}");
+    }
+}
+
+#[tokio::test]
+async fn stream_pauses_between_restarts_and_a_call_does_not() {
+    let (cluster, session, file) = restart_with("reply {}; exit 1", |route| route).await;
+    let mut stream = None;
+    wait_until("the starts pause", TIMEOUT, async || {
+        stream = session.listen(&cluster.url("a")).await.ok();
+        stream.is_some() && cluster.node("a").process.log().contains("the server keeps exiting")
+    })
+    .await;
+    std::fs::write(file, "").unwrap();
+    call_until_served(&cluster, &session).await;
+}
+
+#[tokio::test]
+async fn request_of_a_server_during_the_replay_reaches_the_client() {
+    let ask = r#"echo '{"jsonrpc":"2.0","id":1,"method":"roots/list"}'"#;
+    let (cluster, session, _) = restart_with(ask, |route| route).await;
+    let mut stream = session.listen(&cluster.url("a")).await.unwrap();
+    while stream.message(TIMEOUT).await.unwrap().unwrap()["method"] != "roots/list" {}
+}
