@@ -4,7 +4,7 @@ use crate::actor::{Actor, Attachment};
 use crate::disk_wait::outlast_hang;
 use crate::launcher::Launcher;
 use crate::link::{self, Cause, Explanation, JoinError, JoinRequest, Opening, RoomSearch};
-use crate::machine::{Ending, Leave, Machine, Policy, Saving, Scope};
+use crate::machine::{Ending, Leave, Machine, Policy, Scope};
 use crate::permits::{IdleServers, Need, Permit, Priority};
 use crate::placement::ATTEMPTS_MAX;
 use crate::process::{LaunchSpec, StartError};
@@ -369,9 +369,9 @@ impl Hubs {
             } else {
                 has_changed
             };
-            let (scope, saving) = actor.read(|machine| (machine.policy.scope, machine.gate.saving));
+            let scope = actor.read(|machine| machine.policy.scope);
             // The states decide whether a process leaves a disk that is down.
-            let lacks_space = saving != Saving::Off && self.launcher.permits.is_disk_full();
+            let lacks_space = permits.is_disk_full() && actor.read(Machine::leaves_full_disk);
             let must_leave = (lacks_space || self.launcher.states.network().is_draining())
                 && self.heir(RouteId::from_path(&launch.route), id).is_some();
             if must_leave || (is_outdated && scope != Scope::Session) {

@@ -17,12 +17,15 @@ impl Machine {
         match message.kind() {
             Kind::Response { id } => self.handle_response(Some(Id::from_raw(id)), message),
             Kind::Notification(NotificationTarget::Cancelled(id)) => self.handle_cancellation(id, &message),
+            // One session may have been abandoned while others use the server. A client's pong would count as a use.
+            Kind::Request { id, .. }
+                if message.method() == Method::Ping
+                    && (self.policy.scope != Scope::Session || self.policy.command.sleep_after.is_some()) =>
+            {
+                self.to_server.push_back(Message::result(id, "{}"));
+            }
             Kind::Request { .. } | Kind::Notification(_) if self.policy.scope == Scope::Session => {
                 self.send_to_session(self.last_session, message);
-            }
-            // One session may have been abandoned while others use the server.
-            Kind::Request { id, .. } if message.method() == Method::Ping => {
-                self.to_server.push_back(Message::result(id, "{}"));
             }
             Kind::Request { .. } => {
                 self.work.on_server_message(&message, self.timers.now);

@@ -145,6 +145,12 @@ impl Machine {
         Durability::of(&self.policy.command, self.facts())
     }
 
+    /// Returns whether a full disk is reason enough for a move. A server that would lose memory stays until a save fails.
+    pub(crate) fn leaves_full_disk(&self) -> bool {
+        self.gate.saving != super::Saving::Off
+            && (self.durability().loss().is_none() || !self.gate.is_saved())
+    }
+
     /// Returns whether a session's own process has state that only ends with a notice from the session's owner.
     pub(super) fn loses_state(&self) -> bool {
         self.policy.scope == Scope::Session && self.durability() == Durability::Unsaved
@@ -201,7 +207,8 @@ impl Machine {
         if has_failed_start && self.calls.iter().any(is_discovering) {
             self.policy.support.lacks_discover.store(true, Relaxed); // some servers exit or hang unless `initialize` comes first
         }
-        let is_repeatable = |call: &Call| is_planned && call.class != Class::Work;
+        let is_repeatable =
+            |call: &Call| is_planned && call.class != Class::Work && call.method != Method::Other;
         let loses_state = self.loses_state();
         for session in std::mem::take(&mut self.sessions).into_keys() {
             // After a crash, a released session starts the next process at once. That must not become a loop.

@@ -74,6 +74,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn masks_a_short_token_of_an_account() {
+        let env = |token: &str, level: &str| {
+            [("TOKEN".into(), token.into()), ("LEVEL".into(), level.into())].into()
+        };
+        let mut command = ChildCommand::default();
+        command.env = env("${account:token}", "${env:LEVEL}");
+        let secrets = Secrets::new(&command, &Launch { env: env("4711", "debug"), ..Launch::default() });
+        assert_eq!(secrets.mask_referenced("debug: 4711"), "debug: ***");
+    }
+
+    #[test]
     fn masks_env_file_values_and_lines_of_a_key() {
         let mut command = ChildCommand::default();
         command.env.insert("PEM".to_owned(), "first-line\nsecond-line".to_owned());

@@ -126,6 +126,15 @@ async fn hub_answers_pings() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn pings_of_a_server_that_may_sleep_reach_no_client() {
+    let (mut server, hub) =
+        spawn_hub(policy(Scope::Session, |command| command.sleep_after = Some(Duration::from_secs(3_600))));
+    let mut session = join(&hub, 1);
+    send(&server, json!({ "id": 7, "method": "ping" })).await;
+    assert_eq!([next(&mut server).await["id"].take(), next(&mut session).await], [json!(7), Value::Null]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn server_request_fails_without_sessions() {
     let (mut server, _hub) = spawn_hub(policy(Scope::Caller, |_| {}));
     send(&server, json!({ "id": 7, "method": "roots/list" })).await;
