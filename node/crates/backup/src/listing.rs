@@ -170,9 +170,8 @@ impl Repository {
         };
         let claims = self.claims();
         let default = catalog.default_generation(&claims);
-        let has_content =
-            default.is_some_and(|default| catalog.generations[default].live_root() == head.root);
-        if has_content && head.lineage.moved.is_none() {
+        let has_content = default.and_then(|default| catalog.generations[default].live_root()) == head.root;
+        if has_content && (head.lineage.moved.is_none() || head.root.is_none()) {
             return Ok(Progress::Uploaded);
         }
         let is_default = |own: &usize| default == Some(*own);

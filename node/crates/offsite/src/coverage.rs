@@ -79,7 +79,7 @@ impl Coverage<'_> {
         let head = offsite::newest_head(&self.offsite.states, id).await?;
         let Some(head) = head.filter(|head| head.root.is_none()) else { return Ok(()) };
         wait_until("the backup may still have a deleted state; see `ringway status`", || async {
-            matches!(self.progress(id, &head).await, Ok(Progress::Uploaded | Progress::NoSnapshot))
+            matches!(self.progress(id, &head).await, Ok(Progress::Uploaded))
                 && self.offsite.failure().is_none()
         })
         .await

@@ -110,6 +110,21 @@ async fn progress_shows_whether_a_version_is_uploaded() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_an_intact_or_absent_catalog_proves_a_deletion() {
+    let world = World::new(0);
+    let (node, mut state) = (world.start_node_with_interval(0, Duration::from_secs(1)), Version::new(1));
+    node.store(ID, state.write(0, 1));
+    pass(10).await;
+    let (repository, deleted) = (world.repository(), state.delete().head.clone());
+    let is_proven = async || matches!(repository.progress(ID, &deleted, 0).await, Ok(Progress::Uploaded));
+    assert!(!is_proven().await);
+    world.bucket.memory.objects.locked().values_mut().for_each(|object| object.0 = "damaged".into());
+    assert!(!is_proven().await);
+    world.bucket.memory.objects.locked().clear();
+    assert!(is_proven().await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn change_is_due_one_interval_after_the_last_snapshot() {
     let (world, interval) = (World::new(0), Duration::from_secs(100));
     let (node, mut state) = (world.start_node_with_interval(0, interval), Version::new(1));
