@@ -228,6 +228,10 @@ impl NameCheck {
         let response = async {
             match self.runner.peers.probe(namesake.peer).await {
                 PeerProbeResult::Node(node) => node.tag == me.tag && node != me,
+                // A proxy refuses while it restarts.
+                PeerProbeResult::Refused if self.runner.endpoint.is_behind_proxy() => {
+                    std::future::pending().await
+                }
                 // The address is unused, or used by another cluster.
                 PeerProbeResult::Refused | PeerProbeResult::OtherCluster => false,
                 PeerProbeResult::Silent | PeerProbeResult::NotRingway | PeerProbeResult::OtherVersion(_) => {

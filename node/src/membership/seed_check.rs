@@ -27,11 +27,12 @@ pub(crate) async fn check_seeds(
 ) -> anyhow::Result<()> {
     let began = Instant::now();
     let mut check = SeedCheck::default();
-    let mut changes = seeds.changes();
+    let (mut changes, mut topologies) = (seeds.changes(), cluster.watch_topology());
     // When any node was last found, even one that can't be joined.
     let mut last_found_at = began;
     loop {
         changes.mark_unchanged();
+        topologies.mark_unchanged();
         let found = check.probe_all(&cluster, &peers, &seeds).await;
         check.log_problems(&found, cluster.phase());
         let probes: Vec<_> = found.iter().map(|seed| seed.probe).collect();
@@ -44,7 +45,10 @@ pub(crate) async fn check_seeds(
         let are_seeds_known = seeds::SeedCounts::from_probes(&probes).is_complete(elapsed_ms);
         cluster.set_join_status(are_seeds_known, JoinStatus { seeds: found, alone_at });
         let pause = if cluster.phase() == Phase::Joining { JOINING_SEED_POLL } else { SEED_POLL };
-        let _ = periodic::timeout(pause, changes.changed()).await;
+        tokio::select! {
+            _ = periodic::timeout(pause, changes.changed()) => {}
+            _ = topologies.changed() => {} // a missing seed may have joined
+        }
     }
 }
 
