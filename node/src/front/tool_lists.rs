@@ -284,16 +284,23 @@ impl EventStage for ListStage {
     }
 }
 
-/// Waits until the route's rules differ from those of `current`, and returns the new route.
+/// Waits until the route's rules or `headers` differ from those of `current`, and returns the new route.
 async fn next_rules(routes: Routes, current: Arc<Route>) -> Arc<Route> {
     let mut receiver = routes.subscribe();
     loop {
         let route = receiver.borrow_and_update().by_id(current.id).cloned();
-        if let Some(route) = route.filter(|route| route.tools != current.tools) {
+        if let Some(route) = route.filter(|route| {
+            route.tools != current.tools || configured_headers(route) != configured_headers(&current)
+        }) {
             return route;
         }
         receiver.changed().await.expect("this function holds a sender");
     }
+}
+
+/// Another key or tenant may have other tools.
+fn configured_headers(route: &Route) -> Option<&impl PartialEq> {
+    Some(&route.upstreams.first()?.server()?.settings.headers)
 }
 
 /// Returns the `params` for notifications, if `message` acknowledges a subscription to tool list changes.

@@ -50,6 +50,13 @@ async fn open_stream_follows_new_rules() {
 }
 
 #[tokio::test]
+async fn new_headers_announce_the_tools() {
+    let mut stream = stream(ResponseKind::Stream, "", &[LIST]);
+    stream.routes.send_replace(routes("headers = { x-tenant = 'b' }"));
+    assert!(next(&mut stream).await.contains(mcp::Method::ToolsChanged.name()));
+}
+
+#[tokio::test]
 async fn rule_change_does_not_interrupt_large_result() {
     let beginning = format!("data: {{\"result\":{{\"content\":\"{}", "x".repeat(EVENT_LEN_MAX));
     let mut stream = stream(ResponseKind::Stream, "tools = []", &[&beginning, &format!("\"}}}}\n\n{LIST}")]);
