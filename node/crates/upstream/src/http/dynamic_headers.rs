@@ -1,17 +1,15 @@
 //! Sends requests whose configured headers depend on the caller or come from a command.
 
 use super::HttpClient;
-use super::headers_command::{HeaderList, HeadersCommand};
-use crate::account::{self, AccountRequest, FailedAttempt};
+use super::headers_command::HeaderList;
+use crate::account::{self, AccountRequest};
 use hyper::{Method, StatusCode};
 use proto::wire::{CommandFailure, Reason, Refusal};
 use ringway_config::AccountHolder;
 use ringway_http::headers::Headers;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
-use ringway_runtime::{boxed, out_of_line};
-use std::ops::ControlFlow;
-use std::sync::Arc;
+use ringway_runtime::boxed;
 
 impl HttpClient {
     /// Adds the configured headers. A health check has no caller, and so gets no account.
@@ -35,19 +33,11 @@ impl HttpClient {
         else {
             return send(None).await;
         };
-        let source = account::source()?;
-        let mut failed = None;
-        if let Some(token) = source.ready_token(scope, holder.caller) {
-            let sent = send(Some(&token)).await;
-            match FailedAttempt::check(token, sent) {
-                ControlFlow::Break(sent) => return sent,
-                ControlFlow::Continue(attempt) => failed = Some(attempt),
-            }
-        }
         let request = AccountRequest { scope, method: &method, headers, body: payload };
-        source.clone().send(request, holder.caller, failed, &|token| boxed(send(Some(token)))).await
+        account::source()?.send(request, holder.caller, &|token| boxed(send(Some(token)))).await
     }
 
+    /// Adds the headers of a command, and renews them if the server rejects them.
     async fn send_expanded(
         &self,
         target: &str,
@@ -55,26 +45,9 @@ impl HttpClient {
         mut headers: Headers,
         payload: &RequestBody,
     ) -> Result<Response, Refusal> {
-        match (&self.credentials.command, &self.forwarder) {
-            (None, None) => self.transmit(target, method, &mut headers, payload).await,
-            (None, Some(_)) => {
-                out_of_line(|| self.transmit_or_forward(target, method, &mut headers, payload)).await
-            }
-            (Some(command), _) => {
-                out_of_line(|| self.send_with_command(command, target, method, headers, payload)).await
-            }
-        }
-    }
-
-    /// Adds the headers of a command, and renews them if the server rejects them.
-    async fn send_with_command(
-        &self,
-        command: &Arc<HeadersCommand>,
-        target: &str,
-        method: Method,
-        headers: Headers,
-        payload: &RequestBody,
-    ) -> Result<Response, Refusal> {
+        let Some(command) = &self.credentials.command else {
+            return self.transmit_or_forward(target, method, &mut headers, payload).await;
+        };
         let refuse = |failure: CommandFailure| {
             self.reachability.record_error(failure.to_string());
             Refusal::not_run(Reason::NoHeaders(failure))
