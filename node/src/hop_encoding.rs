@@ -33,7 +33,8 @@ pub(crate) fn encode_request(request: &RoutedRequest) -> EncodedRequest<'_> {
     let headers = Cow::Borrowed(&request.headers);
     let mut encoded =
         EncodedRequest { method: &request.method, headers, wants_translation: false, caller_values: None };
-    if request.headers.contains_key(CALLER_VALUES) {
+    // All nodes that know accounts take the header as it is, which saves two conversions.
+    if request.headers.contains_key(CALLER_VALUES) && !request.route.caller_values.is_only_account() {
         encoded.caller_values = Some(decode_caller_values(&request.headers));
         encoded.headers.to_mut().remove(CALLER_VALUES);
     }

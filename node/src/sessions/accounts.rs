@@ -8,11 +8,12 @@ use crate::routed_request::RoutedRequest;
 use proto::id::SessionId;
 use ringway_accounts::Epoch;
 use ringway_config::{AccountHolder, AccountScope};
+use std::sync::Arc;
 
 /// Runs before a request counts as work of its session.
 pub(super) async fn follow(
     deps: &SessionDeps,
-    scope: &AccountScope,
+    scope: &Arc<AccountScope>,
     request: &RoutedRequest,
     id: &SessionId,
 ) {

@@ -114,9 +114,13 @@ impl Account {
 
     /// Returns whether the account's owner must act before the token is used.
     pub(crate) fn needs_renewal(&self, rejected: Option<&str>) -> bool {
-        let is_due = self.lifetime().is_some_and(|lifetime| now_ms() >= lifetime.renews_ms);
+        let is_due = self.renews_ms().is_some_and(|due| now_ms() >= due);
         self.token.as_deref().is_some_and(|token| is_due || rejected == Some(token))
             && (self.may_renew() || self.is_expired())
+    }
+
+    pub(crate) fn renews_ms(&self) -> Option<u64> {
+        Some(self.lifetime()?.renews_ms)
     }
 
     pub(crate) fn is_expired(&self) -> bool {

@@ -1,11 +1,11 @@
-//! What one node knows of the accounts, and how it connects and disconnects them.
+//! Reads, connects and disconnects accounts.
 
 use crate::account::{Account, AccountKey, Condition, Epoch, now_ms, random_id};
+use crate::cache::{Access, Cache, Known};
 use crate::stand_in::Obstacle;
 use crate::store::Store;
-use crate::timers::{ANNOUNCE_TIME, CACHE_TIME, RETRY_PAUSE, TOUCH_EVERY_S, VENDOR_TIMEOUT};
+use crate::timers::{ANNOUNCE_TIME, RETRY_PAUSE, TOUCH_EVERY_S, VENDOR_TIMEOUT};
 use arc_swap::ArcSwap;
-use foldhash::HashMap;
 use proto::id::{Principal, RouteId, SealKeys};
 use proto::wire::{CallerName, StateLabel};
 use ringway_config::AccountScope;
@@ -13,8 +13,7 @@ use ringway_http::headers::Headers;
 use ringway_runtime::{BoxFuture, boxed, out_of_line};
 use ringway_state::{StateError, States};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
-use tokio::sync::{Mutex, watch};
+use std::sync::{Arc, OnceLock, Weak};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::TaskTracker;
 
@@ -52,40 +51,18 @@ pub enum Actor {
 #[debug("Accounts")]
 pub struct Accounts {
     pub(crate) store: Store,
-    slots: RwLock<HashMap<(RouteId, Principal), Arc<Slot>>>,
-    /// Like a slot's generation, for all slots.
-    generation: AtomicU64,
+    pub(crate) cache: Cache,
     last_change: AtomicU64,
     /// Writes run to their end even if their request is cancelled.
     writes: TaskTracker,
     node: OnceLock<Weak<dyn Node>>,
 }
 
-/// One account at one node.
-#[derive(Default)]
-pub(crate) struct Slot {
-    known: watch::Sender<Option<Known>>,
-    /// Counts the announcements, so that a read that overlaps one is not trusted.
-    generation: AtomicU64,
-    /// Locked during a read. Has the last failure, which the waiting requests share.
-    reading: Mutex<Option<(Instant, Obstacle)>>,
-    /// The same for a refresh.
-    pub(crate) renewing: Mutex<Option<(Instant, Obstacle)>>,
-}
-
-struct Known {
-    account: Option<Arc<Account>>,
-    read_at: Instant,
-    /// The sum of both generations, and the lapses of this node's lease, during which it gets no announcements.
-    stamp: (u64, u64),
-}
-
 impl Accounts {
     pub fn new(states: Arc<States>, keys: Arc<ArcSwap<SealKeys>>) -> Arc<Self> {
         Arc::new(Self {
             store: Store::new(states, keys),
-            slots: RwLock::default(),
-            generation: AtomicU64::new(0),
+            cache: Cache::default(),
             last_change: AtomicU64::new(0),
             writes: TaskTracker::new(),
             node: OnceLock::new(),
@@ -102,46 +79,45 @@ impl Accounts {
 
     // --- reading ---
 
-    pub async fn epoch(self: &Arc<Self>, scope: &AccountScope, caller: Principal) -> Result<Epoch, Obstacle> {
-        match self.peek(scope, caller, |account| epoch_of(account, scope)) {
+    pub async fn epoch(
+        self: &Arc<Self>,
+        scope: &Arc<AccountScope>,
+        caller: Principal,
+    ) -> Result<Epoch, Obstacle> {
+        match self.cached(scope, caller, |known| known.with_access(scope, |access| access.epoch)) {
             Some(epoch) => Ok(epoch),
-            None => Ok(epoch_of(out_of_line(|| self.current(scope, caller)).await?.as_deref(), scope)),
+            None => Ok(Access::new(out_of_line(|| self.load(scope, caller)).await?.as_deref(), scope).epoch),
         }
     }
 
     /// Returns the epoch that this node has last read.
-    pub fn known_epoch(&self, scope: &AccountScope, caller: Principal) -> Option<Epoch> {
-        self.slot(scope.route, caller)
-            .known
-            .borrow()
-            .as_ref()
-            .map(|known| epoch_of(known.account.as_deref(), scope))
+    pub fn known_epoch(&self, scope: &Arc<AccountScope>, caller: Principal) -> Option<Epoch> {
+        self.cache.last_epoch(scope, caller)
     }
 
     /// Resolves once this node reads another epoch than `seen`, and returns that epoch.
     pub fn changed(
-        &self,
+        self: &Arc<Self>,
         scope: Arc<AccountScope>,
         caller: Principal,
         seen: Epoch,
     ) -> BoxFuture<'static, Epoch> {
-        let slot = self.slot(scope.route, caller);
+        let (this, slot) = (self.clone(), self.cache.slot((scope.route, caller)));
         boxed(async move {
-            let epoch = |known: &Option<Known>| {
-                known.as_ref().map_or(seen, |known| epoch_of(known.account.as_deref(), &scope))
-            };
-            slot.known
-                .subscribe()
-                .wait_for(|known| epoch(known) != seen)
-                .await
-                .map_or(seen, |known| epoch(&known))
+            loop {
+                let next_read = slot.was_read.notified();
+                match this.known_epoch(&scope, caller).filter(|epoch| *epoch != seen) {
+                    Some(epoch) => return epoch,
+                    None => next_read.await,
+                }
+            }
         })
     }
 
     /// Reads an account that may have changed, and returns its epoch.
     pub async fn reread(
         self: &Arc<Self>,
-        scope: &AccountScope,
+        scope: &Arc<AccountScope>,
         caller: Principal,
     ) -> Result<Epoch, Obstacle> {
         self.doubt(scope.route, caller);
@@ -159,12 +135,12 @@ impl Accounts {
 
     /// Makes the next use of an account read it again.
     pub fn doubt(&self, route: RouteId, caller: Principal) {
-        self.slot(route, caller).generation.fetch_add(1, Ordering::SeqCst);
+        self.cache.doubt((route, caller));
     }
 
     /// Makes the next use of each account read it again, since an announcement may have been missed.
     pub fn doubt_all(&self) {
-        self.generation.fetch_add(1, Ordering::SeqCst);
+        self.cache.doubt_all();
     }
 
     /// Returns a random id of the latest change that this node has made, for gossip.
@@ -172,49 +148,43 @@ impl Accounts {
         Some(self.last_change.load(Ordering::SeqCst)).filter(|id| *id != 0)
     }
 
-    /// Looks at an account if the cache has it. Every call does this, so it clones nothing that cores share.
-    pub(crate) fn peek<T>(
+    pub(crate) fn cached<T>(
         &self,
         scope: &AccountScope,
         caller: Principal,
-        look: impl FnOnce(Option<&Account>) -> T,
+        look: impl FnOnce(&Known) -> T,
     ) -> Option<T> {
-        let slots = self.slots.read().unwrap_or_else(PoisonError::into_inner);
-        self.cached(slots.get(&(scope.route, caller))?, |account| look(account.as_deref()))
+        let network = self.store.states.network();
+        network.is_leased().then(|| self.cache.get((scope.route, caller), network.lease_lapses(), look))?
     }
 
     pub(crate) async fn current(
         self: &Arc<Self>,
-        scope: &AccountScope,
+        scope: &Arc<AccountScope>,
         caller: Principal,
     ) -> Result<Option<Arc<Account>>, Obstacle> {
-        let slot = self.slot(scope.route, caller);
-        match self.cached(&slot, Clone::clone) {
+        match self.cached(scope, caller, |known| known.account.clone()) {
             Some(account) => Ok(account),
-            None => out_of_line(|| self.load(&slot, AccountKey::new(scope, caller))).await,
+            None => out_of_line(|| self.load(scope, caller)).await,
         }
     }
 
-    fn cached<T>(&self, slot: &Slot, look: impl FnOnce(&Option<Arc<Account>>) -> T) -> Option<T> {
-        let is_valid = |known: &&Known| {
-            self.store.states.network().is_leased()
-                && known.stamp == self.stamp(slot)
-                && known.read_at.elapsed() < CACHE_TIME
-        };
-        slot.known.borrow().as_ref().filter(is_valid).map(|known| look(&known.account))
-    }
-
-    async fn load(self: &Arc<Self>, slot: &Slot, key: AccountKey) -> Result<Option<Arc<Account>>, Obstacle> {
-        let arrived_at = Instant::now();
+    async fn load(
+        self: &Arc<Self>,
+        scope: &Arc<AccountScope>,
+        caller: Principal,
+    ) -> Result<Option<Arc<Account>>, Obstacle> {
+        let (arrived_at, slot) = (Instant::now(), self.cache.slot((scope.route, caller)));
         let mut failure = slot.reading.lock().await;
-        if let Some(account) = self.cached(slot, Clone::clone) {
+        if let Some(account) = self.cached(scope, caller, |known| known.account.clone()) {
             return Ok(account);
         }
         if let Some((_, obstacle)) = failure.as_ref().filter(|(at, _)| *at > arrived_at) {
             return Err(obstacle.clone());
         }
 
-        let (stamp, read_at) = (self.stamp(slot), Instant::now());
+        let key = AccountKey::new(scope, caller);
+        let stamp = self.cache.stamp((scope.route, caller), self.store.states.network().lease_lapses());
         let found = self
             .store
             .read(&key)
@@ -224,25 +194,8 @@ impl Accounts {
             drop(self.write(move |this| boxed(async move { this.store.update(&key, |_| {}).await })));
         }
         let account = found.map(|(account, _)| Arc::new(account));
-        slot.known.send_replace(Some(Known { account: account.clone(), read_at, stamp }));
+        self.cache.insert(scope, caller, stamp, account.clone());
         Ok(account)
-    }
-
-    fn stamp(&self, slot: &Slot) -> (u64, u64) {
-        let generation = slot.generation.load(Ordering::SeqCst) + self.generation.load(Ordering::SeqCst);
-        (generation, self.store.states.network().lease_lapses())
-    }
-
-    pub(crate) fn slot(&self, route: RouteId, caller: Principal) -> Arc<Slot> {
-        let found = self.slots.read().unwrap_or_else(PoisonError::into_inner).get(&(route, caller)).cloned();
-        found.unwrap_or_else(|| {
-            self.slots
-                .write()
-                .unwrap_or_else(PoisonError::into_inner)
-                .entry((route, caller))
-                .or_default()
-                .clone()
-        })
     }
 
     // --- writing ---
@@ -368,10 +321,4 @@ impl Accounts {
     pub fn count_unsettled(&self) -> usize {
         self.store.unsettled.load(Ordering::Relaxed)
     }
-}
-
-fn epoch_of(account: Option<&Account>, scope: &AccountScope) -> Epoch {
-    account
-        .filter(|account| account.token_for(scope).is_some())
-        .map_or(Epoch::UNCONNECTED, |account| account.epoch)
 }

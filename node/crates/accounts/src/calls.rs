@@ -1,8 +1,9 @@
 //! Gives a request its caller's token. A server's challenge never reaches the client, which would take it for the
 //! company's login.
 
-use crate::account::{Account, AccountKey};
+use crate::account::{Account, AccountKey, now_ms};
 use crate::accounts::Accounts;
+use crate::cache::Access;
 use crate::stand_in::Obstacle;
 use crate::vendor::{Challenge, add_scopes};
 use hyper::StatusCode;
@@ -21,10 +22,11 @@ use std::sync::Arc;
 const SENDS_MAX: usize = 5;
 
 impl AccountSource for Accounts {
-    fn ready_token(&self, scope: &AccountScope, caller: Principal) -> Option<Arc<str>> {
-        self.peek(scope, caller, |account| {
-            account.filter(|it| !it.needs_renewal(None))?.token_for(scope).cloned()
-        })?
+    fn ready_token(&self, scope: &Arc<AccountScope>, caller: Principal) -> Option<Arc<str>> {
+        let ready = |access: &Access| {
+            access.token.clone().filter(|_| access.renews_ms.is_none_or(|due| now_ms() < due))
+        };
+        self.cached(scope, caller, |known| known.with_access(scope, ready))?
     }
 
     fn send<'a>(
@@ -117,7 +119,7 @@ impl Accounts {
     /// Remembers the scopes of a challenge for the user's next login.
     async fn want_scopes(
         self: &Arc<Self>,
-        scope: &AccountScope,
+        scope: &Arc<AccountScope>,
         caller: Principal,
         challenge: &Challenge,
     ) -> Result<(), Obstacle> {

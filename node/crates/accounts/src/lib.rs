@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`account`], [`store`] | what is kept of an account, sealed, in a state of its own |
 //! | [`vendor`] | the OAuth client: discovery, registration, tokens |
-//! | [`accounts`], [`renewal`] | a node's cache, connecting and disconnecting; spends each refresh token once |
+//! | [`cache`], [`accounts`], [`renewal`] | a node's cache; connecting and disconnecting; spends each refresh token once |
 //! | [`calls`], [`stand_in`] | adds the token to a request; answers in place of a server that can't be used |
 //! | [`session_id`] | marks an upstream session with the account that opened it |
 //! | [`page`] | the page on which users connect |
@@ -14,6 +14,7 @@
 
 mod account;
 mod accounts;
+mod cache;
 mod calls;
 pub mod page;
 mod renewal;

@@ -29,7 +29,7 @@ impl Accounts {
     ) -> Renewed {
         let (scope, arrived_at) = (scope.clone(), Instant::now());
         let renew = move |this: Arc<Self>| async move {
-            let slot = this.slot(scope.route, caller);
+            let slot = this.cache.slot((scope.route, caller));
             let locking = timeout(RENEWAL_WAIT, slot.renewing.lock());
             let mut failure = locking.await.map_err(|_| Obstacle::slow_refresh())?;
             if let Some((_, obstacle)) = failure.as_ref().filter(|(at, _)| *at > arrived_at) {

@@ -71,8 +71,8 @@ impl AccountHolder {
     #[inline]
     pub fn find(headers: &Headers) -> Option<Self> {
         let values = headers.get(CALLER_VALUES)?.as_bytes();
-        let rest = (0..values.len()).find_map(|at| values[at..].strip_prefix(Self::PREFIX))?;
-        Self::parse(rest.get(..Self::TEXT_LEN)?)
+        let start = (0..values.len()).find(|at| values[*at..].first_chunk() == Some(Self::PREFIX))?;
+        Self::parse(values[start + Self::PREFIX.len()..].get(..Self::TEXT_LEN)?)
     }
 
     #[inline]

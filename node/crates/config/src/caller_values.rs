@@ -1,7 +1,7 @@
 //! The values that a route's `headers` and `env` take from a request: its headers, its caller's name and claims.
 //!
 //! Only the entry node knows the caller. Inside a node, a request holds the values in [`CALLER_VALUES`] as a JSON
-//! object. Between nodes, the values are a field of the forwarded request's head.
+//! object. Between nodes, the values are a field of the forwarded request's head, unless an account's holder is the only one.
 
 use super::account::AccountHolder;
 use super::template::ValueSource;
@@ -40,7 +40,8 @@ impl CallerValues {
     }
 
     /// Most routes with an account have no other value, and their calls do without a JSON parser or writer.
-    fn is_only_account(&self) -> bool {
+    #[inline]
+    pub fn is_only_account(&self) -> bool {
         self.0.len() == 1 && matches!(self.0.first(), Some(ValueSource::Account))
     }
 

@@ -122,6 +122,11 @@ impl HeaderTemplate {
         self.0.sources().any(ValueSource::is_per_request)
     }
 
+    /// Returns whether the value depends on more of a request than its caller's account.
+    pub fn reads_request(&self) -> bool {
+        self.0.sources().any(|source| source.is_per_request() && *source != ValueSource::Account)
+    }
+
     /// Expands a template that does not refer to the request.
     pub fn read(&self) -> Result<HeaderValue, HeaderError> {
         to_header_value(&self.0.expand(None)?)

@@ -31,7 +31,7 @@ pub const NODE: KnownName = KnownName::new("ringway-node");
 /// Marks a response that Ringway gives for lack of the caller's account: `unconnected` or `unavailable`.
 pub const ACCOUNT: KnownName = KnownName::new("ringway-account");
 pub const HOPS: KnownName = KnownName::new("ringway-hops");
-/// Holds the values that a route's `headers` and `env` take from a request, and never leaves the node. The name is
+/// Holds the values that a route's `headers` and `env` take from a request, and never leaves the cluster. The name is
 /// hop-by-hop, so the entry node removes a client's own.
 pub const CALLER_VALUES: KnownName = KnownName::new("proxy-authorization");
 

@@ -50,7 +50,7 @@ impl FailedAttempt {
 
 pub trait AccountSource: Send + Sync {
     /// Returns the caller's token if the node need neither read nor refresh it.
-    fn ready_token(&self, scope: &AccountScope, caller: Principal) -> Option<Arc<str>>;
+    fn ready_token(&self, scope: &Arc<AccountScope>, caller: Principal) -> Option<Arc<str>>;
 
     /// Transmits a request with the caller's token, or else answers it. `failed` is the attempt with a ready token.
     fn send<'a>(

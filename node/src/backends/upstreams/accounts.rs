@@ -157,7 +157,7 @@ impl Upstreams {
     }
 
     /// Makes the variables of a process that this request may start depend on the account's epoch.
-    pub(super) fn tag_with_epoch(&self, scope: &AccountScope, request: &mut UpstreamRequest<'_>) {
+    pub(super) fn tag_with_epoch(&self, scope: &Arc<AccountScope>, request: &mut UpstreamRequest<'_>) {
         if let Some(AccountHolder { caller, .. }) = AccountHolder::find(&request.headers) {
             let Epoch(tag) = self.accounts.known_epoch(scope, caller).unwrap_or(Epoch::UNCONNECTED);
             AccountHolder { caller, tag }.write_to(&mut request.headers);

@@ -4,7 +4,7 @@
 use super::headers_command::{CommandRunner, HeaderList, HeadersCommand};
 use arc_swap::ArcSwap;
 use hyper::header::HeaderName;
-use ringway_config::{HeaderTemplate, HttpServer, ServerAddress, ServerSettings};
+use ringway_config::{AccountScope, HeaderTemplate, HttpServer, ServerAddress, ServerSettings};
 use ringway_http::headers::name::AUTHORIZATION;
 use ringway_http::headers::{CALLER_VALUES, Headers};
 use ringway_http::tls::client::{Authorities, ClientIdentity, Connector};
@@ -24,6 +24,8 @@ const SETTING: &str = "upstream";
 pub(crate) struct Credentials {
     pub(super) settings: Arc<ServerSettings>,
     pub(super) command: Option<Arc<HeadersCommand>>,
+    /// The route's account, if its token is all that differs between requests.
+    pub(super) sole_account: Option<Arc<AccountScope>>,
     is_tls: bool,
     current: ArcSwap<LoadedCredentials>,
     reload_task: OnceLock<AbortHandle>,
@@ -120,7 +122,10 @@ impl Credentials {
         let current = ArcSwap::from_pointee(current);
         let command =
             settings.headers_command.as_ref().map(|command| HeadersCommand::shared(command, runner));
-        let credentials = Arc::new(Self { settings, command, is_tls, current, reload_task: OnceLock::new() });
+        let reads_request = settings.headers.iter().any(|(_, template)| template.reads_request());
+        let sole_account = settings.account.clone().filter(|_| command.is_none() && !reads_request);
+        let credentials =
+            Arc::new(Self { settings, command, sole_account, is_tls, current, reload_task: OnceLock::new() });
         credentials.watch_files(watched);
         credentials
     }
@@ -142,7 +147,12 @@ impl Credentials {
     /// Adds all configured headers to a copy of the request's. If one has no value, the client's is removed too.
     pub(super) fn expand_headers(&self, request: &Headers, account_token: Option<&str>) -> Headers {
         let mut headers = request.clone_to_extend();
-        self.apply_headers(&mut headers);
+        self.expand_into(&mut headers, request, account_token);
+        headers
+    }
+
+    pub(super) fn expand_into(&self, headers: &mut Headers, request: &Headers, account_token: Option<&str>) {
+        self.apply_headers(headers);
         for (name, _) in self.settings.headers.iter().filter(|(_, template)| template.is_per_request()) {
             let name = name.as_str().as_bytes();
             headers.retain(|other| !is_same_name(other.as_bytes(), name));
@@ -152,7 +162,6 @@ impl Credentials {
                 headers.insert(name, value);
             }
         }
-        headers
     }
 
     /// Sets the fixed headers in a request, overriding the client's.

@@ -2,7 +2,7 @@
 
 use super::HttpClient;
 use super::headers_command::HeaderList;
-use crate::account::{self, AccountRequest};
+use crate::account::{self, AccountRequest, FailedAttempt};
 use hyper::{Method, StatusCode};
 use proto::wire::{CommandFailure, Reason, Refusal};
 use ringway_config::AccountHolder;
@@ -10,8 +10,19 @@ use ringway_http::headers::Headers;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_runtime::boxed;
+use std::sync::Arc;
 
 impl HttpClient {
+    /// Adds the configured headers in place, if they only need a token that this node has at hand.
+    #[inline(never)]
+    pub(super) fn add_ready_token(&self, headers: &mut Headers) -> Option<(AccountHolder, Arc<str>)> {
+        let scope = self.credentials.sole_account.as_ref().filter(|_| self.forwarder.is_none())?;
+        let holder = AccountHolder::find(headers)?;
+        let token = account::source().ok()?.ready_token(scope, holder.caller)?;
+        self.credentials.expand_into(headers, &Headers::new(), Some(&token));
+        Some((holder, token))
+    }
+
     /// Adds the configured headers. A health check has no caller, and so gets no account.
     pub(super) async fn send_with_credentials(
         &self,
@@ -19,6 +30,7 @@ impl HttpClient {
         method: Method,
         headers: &Headers,
         payload: &RequestBody,
+        failed: Option<FailedAttempt>,
     ) -> Result<Response, Refusal> {
         let send = |token: Option<&str>| {
             self.send_expanded(
@@ -34,7 +46,10 @@ impl HttpClient {
             return send(None).await;
         };
         let request = AccountRequest { scope, method: &method, headers, body: payload };
-        account::source()?.send(request, holder.caller, &|token| boxed(send(Some(token)))).await
+        account::source()?
+            .clone()
+            .send(request, holder.caller, failed, &|token| boxed(send(Some(token))))
+            .await
     }
 
     /// Adds the headers of a command, and renews them if the server rejects them.

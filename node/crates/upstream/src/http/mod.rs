@@ -20,6 +20,7 @@ mod upgrade;
 
 use super::reachability::{Reachability, is_local_resource_error};
 use super::request::{UpstreamRequest, strip_hop_by_hop};
+use crate::account::FailedAttempt;
 use bytes::Bytes;
 use credentials::Credentials;
 use dial::{Dialer, ResolvedAddress, UpstreamSocket};
@@ -42,6 +43,7 @@ use ringway_http::proxy;
 use ringway_http::response::Response;
 use ringway_http::upgrade::is_upgrade_request;
 use ringway_runtime::{MutexExt, out_of_line};
+use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Instant;
@@ -187,11 +189,25 @@ impl HttpClient {
         if self.url.is_tls() && headers.get(FORWARDED_PROTO).is_some_and(|scheme| scheme == "http") {
             headers.remove(FORWARDED_PROTO);
         }
-        if !self.is_simple {
-            return out_of_line(|| self.send_with_credentials(target, method, headers, payload)).await;
+        let mut account = None;
+        if self.is_simple {
+            self.credentials.apply_headers(headers);
+        } else {
+            account = self.add_ready_token(headers);
         }
-        self.credentials.apply_headers(headers);
-        self.transmit(target, method, headers, payload).await
+
+        let mut failed = None;
+        if self.is_simple || account.is_some() {
+            let sent = self.transmit(target, method.clone(), headers, payload).await;
+            let Some((holder, token)) = account else { return sent };
+            match FailedAttempt::check(token, sent) {
+                ControlFlow::Break(sent) => return sent,
+                ControlFlow::Continue(attempt) => failed = Some(Box::new(attempt)),
+            }
+            holder.write_to(headers);
+        }
+        out_of_line(|| self.send_with_credentials(target, method, headers, payload, failed.map(|it| *it)))
+            .await
     }
 
     async fn transmit(

@@ -1,0 +1,144 @@
+//! What one node has read of the accounts, and for how long it may use that.
+
+use crate::account::{Account, Epoch};
+use crate::stand_in::Obstacle;
+use crate::timers::CACHE_TIME;
+use foldhash::HashMap;
+use proto::id::{Principal, RouteId};
+use ringway_config::AccountScope;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use tokio::sync::{Mutex, Notify};
+use tokio::time::Instant;
+
+pub(crate) type Key = (RouteId, Principal);
+
+#[derive(Default)]
+pub(crate) struct Cache(RwLock<Entries>);
+
+#[derive(Default)]
+struct Entries {
+    by_key: HashMap<Key, Entry>,
+    /// The doubts about all accounts.
+    doubts: u64,
+}
+
+#[derive(Default)]
+struct Entry {
+    doubts: u64,
+    known: Option<(Stamp, Known)>,
+    slot: Arc<Slot>,
+}
+
+/// Taken before a read, so that a read that overlaps a doubt is not trusted.
+pub(crate) struct Stamp {
+    doubts: u64,
+    /// A node gets no announcements while its lease has lapsed.
+    lease_lapses: u64,
+    expires: Instant,
+}
+
+pub(crate) struct Known {
+    pub(crate) account: Option<Arc<Account>>,
+    scope: Arc<AccountScope>,
+    /// The account as `scope` sees it. Kept in the table, since each further pointer costs a call a cache miss.
+    access: Access,
+}
+
+/// What a call needs of an account.
+pub(crate) struct Access {
+    pub(crate) epoch: Epoch,
+    pub(crate) token: Option<Arc<str>>,
+    pub(crate) renews_ms: Option<u64>,
+}
+
+/// Coordinates the tasks of one account at one node.
+#[derive(Default)]
+pub(crate) struct Slot {
+    pub(crate) was_read: Notify,
+    /// Locked during a read. Has the last failure, which the waiting requests share.
+    pub(crate) reading: Mutex<Option<(Instant, Obstacle)>>,
+    /// The same for a refresh.
+    pub(crate) renewing: Mutex<Option<(Instant, Obstacle)>>,
+}
+
+impl Cache {
+    /// Looks at an account unless it must be read again.
+    pub(crate) fn get<T>(&self, key: Key, lease_lapses: u64, look: impl FnOnce(&Known) -> T) -> Option<T> {
+        let entries = self.read();
+        let entry = entries.by_key.get(&key)?;
+        let (stamp, known) = entry.known.as_ref()?;
+        let is_trusted = stamp.doubts == entries.doubts + entry.doubts && stamp.lease_lapses == lease_lapses;
+        (is_trusted && Instant::now() < stamp.expires).then(|| look(known))
+    }
+
+    /// Returns the epoch of the last read, however old.
+    pub(crate) fn last_epoch(&self, scope: &Arc<AccountScope>, caller: Principal) -> Option<Epoch> {
+        Some(
+            self.read()
+                .by_key
+                .get(&(scope.route, caller))?
+                .known
+                .as_ref()?
+                .1
+                .with_access(scope, |access| access.epoch),
+        )
+    }
+
+    pub(crate) fn stamp(&self, key: Key, lease_lapses: u64) -> Stamp {
+        let entries = self.read();
+        let doubts = entries.doubts + entries.by_key.get(&key).map_or(0, |entry| entry.doubts);
+        Stamp { doubts, lease_lapses, expires: Instant::now() + CACHE_TIME }
+    }
+
+    pub(crate) fn insert(
+        &self,
+        scope: &Arc<AccountScope>,
+        caller: Principal,
+        stamp: Stamp,
+        account: Option<Arc<Account>>,
+    ) {
+        let known = Known { access: Access::new(account.as_deref(), scope), account, scope: scope.clone() };
+        let mut entries = self.write();
+        let entry = entries.by_key.entry((scope.route, caller)).or_default();
+        entry.known = Some((stamp, known));
+        entry.slot.was_read.notify_waiters();
+    }
+
+    pub(crate) fn doubt(&self, key: Key) {
+        self.write().by_key.entry(key).or_default().doubts += 1;
+    }
+
+    pub(crate) fn doubt_all(&self) {
+        self.write().doubts += 1;
+    }
+
+    pub(crate) fn slot(&self, key: Key) -> Arc<Slot> {
+        self.write().by_key.entry(key).or_default().slot.clone()
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, Entries> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, Entries> {
+        self.0.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Known {
+    pub(crate) fn with_access<T>(&self, scope: &Arc<AccountScope>, look: impl FnOnce(&Access) -> T) -> T {
+        if self.scope == *scope {
+            look(&self.access)
+        } else {
+            look(&Access::new(self.account.as_deref(), scope))
+        }
+    }
+}
+
+impl Access {
+    pub(crate) fn new(account: Option<&Account>, scope: &AccountScope) -> Self {
+        let token = account.and_then(|account| account.token_for(scope)).cloned();
+        let epoch = account.filter(|_| token.is_some()).map_or(Epoch::UNCONNECTED, |account| account.epoch);
+        Self { epoch, token, renews_ms: account.and_then(Account::renews_ms) }
+    }
+}
