@@ -90,8 +90,10 @@ pub(super) async fn revoke(admin: &Admin, key: AccountKey) -> Result<(), StateEr
 /// Applies a change of an account to this node's sessions and processes. Returns `None` if the account can't be read.
 pub(super) async fn follow_change(admin: &Admin, key: &AccountKey) -> Option<()> {
     let accounts = admin.backends.accounts();
-    let Some(scope) = scope_of(admin, key) else {
-        accounts.doubt(RouteId::from_path(&key.route), key.caller); // the route may come back
+    let route = RouteId::from_path(&key.route);
+    // Streams and processes with the token may have outlived the setting.
+    let Some(scope) = scope_of(admin, key).or_else(|| accounts.last_scope(route, key.caller)) else {
+        accounts.doubt(route, key.caller); // the route may come back
         return Some(());
     };
     let epoch = accounts.reread(&scope, key.caller).await.ok()?;
@@ -109,6 +111,10 @@ fn scope_of(admin: &Admin, key: &AccountKey) -> Option<Arc<AccountScope>> {
 impl ringway_accounts::Node for Admin {
     fn announce<'a>(&'a self, key: &'a AccountKey) -> BoxFuture<'a, bool> {
         boxed(async { self.ask_all::<()>(NodeQuery::AccountChanged(key.clone())).await.1.is_empty() })
+    }
+
+    fn follow<'a>(&'a self, key: &'a AccountKey) -> BoxFuture<'a, bool> {
+        boxed(async { follow_change(self, key).await.is_some() })
     }
 
     fn audit(&self, label: &StateLabel, change: Change) {

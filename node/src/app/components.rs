@@ -196,6 +196,7 @@ impl Components {
         );
         tasks
             .spawn_essential("the sealing of accounts stopped", backends.accounts().clone().follow_secrets());
+        tasks.spawn_essential("the check of accounts stopped", backends.accounts().clone().run_rechecks());
         tasks.spawn(warn_of_orphans(backends.clone()));
         tasks.spawn(sweep_sessions(sessions.clone()));
         tasks.spawn(upstream_watch::watch(backends.clone(), events.clone(), metrics.clone()));

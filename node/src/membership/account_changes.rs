@@ -7,7 +7,7 @@ use ringway_accounts::Accounts;
 use ringway_gossip::Gossip;
 
 /// What the cached accounts rest on. Gossip tells of a change by any path, unless its node dies first.
-#[derive(Default, PartialEq)]
+#[derive(Default)]
 pub(super) struct AccountChanges {
     changes: Vec<u64>,
     nodes: Vec<(NodeRef, Phase)>,
@@ -20,9 +20,11 @@ impl AccountChanges {
         }
         let nodes = cluster.topology().view.nodes().iter().map(|info| (info.node, info.phase)).collect();
         let current = Self { changes: gossip.account_changes().await, nodes };
-        if *self != current {
-            *self = current;
+        if self.nodes != current.nodes {
+            accounts.recheck_all(); // nobody repeats an announcement from or to a dead node
+        } else if self.changes != current.changes {
             accounts.doubt_all();
         }
+        *self = current;
     }
 }

@@ -14,6 +14,7 @@ use ringway_runtime::{BoxFuture, boxed, out_of_line};
 use ringway_state::{StateError, States};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::TaskTracker;
 
@@ -21,6 +22,9 @@ use tokio_util::task::TaskTracker;
 pub trait Node: Send + Sync {
     /// Has every node [reread](Accounts::reread) an account. Returns whether all have done so.
     fn announce<'a>(&'a self, key: &'a AccountKey) -> BoxFuture<'a, bool>;
+
+    /// Does at this node what an announcement would have done. Returns whether the account could be read.
+    fn follow<'a>(&'a self, key: &'a AccountKey) -> BoxFuture<'a, bool>;
 
     /// Writes a change to the audit trail.
     fn audit(&self, label: &StateLabel, change: Change);
@@ -52,6 +56,7 @@ pub enum Actor {
 pub struct Accounts {
     pub(crate) store: Store,
     pub(crate) cache: Cache,
+    recheck_wanted: Notify,
     last_change: AtomicU64,
     /// Writes run to their end even if their request is cancelled.
     writes: TaskTracker,
@@ -63,6 +68,7 @@ impl Accounts {
         Arc::new(Self {
             store: Store::new(states, keys),
             cache: Cache::default(),
+            recheck_wanted: Notify::new(),
             last_change: AtomicU64::new(0),
             writes: TaskTracker::new(),
             node: OnceLock::new(),
@@ -93,6 +99,11 @@ impl Accounts {
     /// Returns the epoch that this node has last read.
     pub fn known_epoch(&self, scope: &Arc<AccountScope>, caller: Principal) -> Option<Epoch> {
         self.cache.last_epoch(scope, caller)
+    }
+
+    /// Returns the settings under which this node has last read an account.
+    pub fn last_scope(&self, route: RouteId, caller: Principal) -> Option<Arc<AccountScope>> {
+        self.cache.last_scope((route, caller))
     }
 
     /// Resolves once this node reads another epoch than `seen`, and returns that epoch.
@@ -141,6 +152,31 @@ impl Accounts {
     /// Makes the next use of each account read it again, since an announcement may have been missed.
     pub fn doubt_all(&self) {
         self.cache.doubt_all();
+    }
+
+    /// Also reads the accounts that no call uses, since open streams and processes still have their tokens.
+    pub fn recheck_all(&self) {
+        self.doubt_all();
+        self.recheck_wanted.notify_one();
+    }
+
+    /// Serves [`Self::recheck_all`], one account at a time. Never returns.
+    pub async fn run_rechecks(self: Arc<Self>) {
+        loop {
+            self.recheck_wanted.notified().await;
+            for (scope, caller, seen) in self.cache.all() {
+                let is_done = match (self.epoch(&scope, caller).await, self.node()) {
+                    (Ok(epoch), Some(node)) if epoch != seen => {
+                        node.follow(&AccountKey::new(&scope, caller)).await
+                    }
+                    (read, _) => read.is_ok(),
+                };
+                if !is_done {
+                    self.recheck_wanted.notify_one();
+                    sleep(RETRY_PAUSE).await;
+                }
+            }
+        }
     }
 
     /// Returns a random id of the latest change that this node has made, for gossip.

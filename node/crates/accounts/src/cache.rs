@@ -84,6 +84,20 @@ impl Cache {
         )
     }
 
+    pub(crate) fn last_scope(&self, key: Key) -> Option<Arc<AccountScope>> {
+        Some(self.read().by_key.get(&key)?.known.as_ref()?.1.scope.clone())
+    }
+
+    /// Returns each account that was read, with its epoch.
+    pub(crate) fn all(&self) -> Vec<(Arc<AccountScope>, Principal, Epoch)> {
+        let entries = self.read();
+        let known = entries
+            .by_key
+            .iter()
+            .filter_map(|((_, caller), entry)| Some((*caller, &entry.known.as_ref()?.1)));
+        known.map(|(caller, known)| (known.scope.clone(), caller, known.access.epoch)).collect()
+    }
+
     pub(crate) fn stamp(&self, key: Key, lease_lapses: u64) -> Stamp {
         let entries = self.read();
         let doubts = entries.doubts + entries.by_key.get(&key).map_or(0, |entry| entry.doubts);

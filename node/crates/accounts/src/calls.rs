@@ -145,6 +145,13 @@ async fn without_secrets(response: Response, token: &str) -> Result<Response, Re
     let (mut head, body) = response.into_parts();
     head.headers.remove(WWW_AUTHENTICATE);
     head.headers.remove(CONTENT_LENGTH);
+    let quoting = head
+        .headers
+        .to_pairs()
+        .filter(|(_, value)| String::from_utf8_lossy(value.as_bytes()).contains(token));
+    for (name, _) in Vec::from_iter(quoting) {
+        head.headers.remove(name);
+    }
     let body =
         ringway_mcp::collect_response(body).await.map_err(|_| Refusal::maybe_run(Reason::UpstreamBroke))?;
     let masked = std::str::from_utf8(&body).ok().map(|text| text.replace(token, "***"));

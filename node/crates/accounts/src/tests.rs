@@ -133,3 +133,16 @@ async fn a_change_whose_announcement_is_lost_takes_effect_with_a_doubt() {
     reader.doubt_all();
     assert_eq!(reader.epoch(&world.scope, ANN).await, Ok(Epoch::UNCONNECTED));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_recheck_ends_the_streams_of_an_account_that_no_call_uses() {
+    let world = World::new().await;
+    let reader = world.at('c');
+    let seen = reader.epoch(&world.scope, ANN).await.expect("readable");
+    tokio::spawn(reader.clone().run_rechecks());
+    world.disconnect('a').await;
+    reader.recheck_all();
+    let changed =
+        tokio::time::timeout(Duration::from_secs(60), reader.changed(world.scope.clone(), ANN, seen));
+    assert_eq!(changed.await, Ok(Epoch::UNCONNECTED));
+}
