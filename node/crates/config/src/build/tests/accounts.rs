@@ -8,7 +8,8 @@ const UPSTREAM: &str = "upstream = 'https://vendor.test/mcp'";
 const TOKEN_ENV: &str = "env.TOKEN = '${account:token}'";
 
 fn file(top: &str, route: &str) -> String {
-    format!("edition = '2027.1'\nstate_dir = '/state'\n{AUTH}\n{top}\n[[route]]\npath = '/a'\n{route}")
+    let state_dir = std::env::temp_dir().join("ringway-unused-state");
+    format!("edition = '2027.1'\nstate_dir = {state_dir:?}\n{AUTH}\n{top}\n[[route]]\npath = '/a'\n{route}")
 }
 
 fn read_with_secret(top: &str, route: &str) -> Result<Config, ConfigErrors> {
