@@ -170,6 +170,8 @@ pub(crate) struct ListState {
     pub(crate) deadline: Option<Instant>,
     /// Whether the latest fetch was slow, so that requests don't wait for the next.
     pub(crate) was_slow: bool,
+    /// The number of consecutive fetches that have found a change which the member had not announced.
+    pub(crate) surprises: u8,
     /// The number of consecutive failed fetches. After a failure, calls for other members don't wait for the next
     /// fetch.
     pub(crate) failures: u32,

@@ -18,7 +18,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Limit on retries of a failed fetch, which follow after 2 s, 4 s and so on. Each fetch may wake or restart a server.
-const RETRIES_MAX: u32 = 9;
+pub(crate) const RETRIES_MAX: u32 = 9;
+/// Limit on announcements of a list that differs with each fetch. Without a session, each one causes the next fetch.
+const SURPRISES_MAX: u8 = 3;
 
 /// Whether a cached list may be used, or the list must be fetched again.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -185,6 +187,10 @@ async fn fetch(member: Arc<Member>, kind: ListKind, wait: Duration, headers: Arc
             has_changed = cache.items.clone().unwrap_or_default() != items;
             has_changed |= std::mem::take(&mut cache.hides_names);
             if context.envelope.get().is_some() {
+                let is_recent = cache.fetched.is_none_or(|(time, _)| began < time + AGE_MAX);
+                let is_surprise = has_changed && is_recent && !cache.is_stale;
+                cache.surprises = if is_surprise { cache.surprises.saturating_add(1) } else { 0 };
+                has_changed &= cache.surprises <= SURPRISES_MAX;
                 context.count_cached(cache.items.as_ref().map_or(0, list_len), list_len(&items));
             }
             cache.items = Some(items);

@@ -1,9 +1,12 @@
 //! Opens a member with `server/discover` when a request needs it.
 
+use super::late_lists::{LateList, ViewId};
 use super::session_mode::{CachedSessionMode, SessionMode};
 use crate::capabilities;
 use crate::context::{Context, Outgoing};
 use crate::gateway::MemberEvent;
+use crate::list_items::ListKind;
+use crate::lists::RETRIES_MAX;
 use crate::member::{Member, SessionState};
 use crate::reply::{Failure, Messages, error_message};
 use crate::timers::{AGE_MAX, DISCOVER_TIMEOUT, IDLE_MAX, OPEN_PAUSE_MIN, RECHECK_WAIT};
@@ -35,6 +38,8 @@ pub(super) struct Discovery {
     /// What the member has answered to `server/discover`.
     session_mode: Mutex<Option<SessionMode>>,
     pub(super) response: Mutex<Option<Bytes>>,
+    /// The lists that the caller has got without this member.
+    missed: Mutex<Vec<ListKind>>,
 }
 
 impl Discovery {
@@ -64,6 +69,7 @@ impl Discovery {
             last_attempt: Instant::now().into(),
             session_mode: session_mode.into(),
             response: Mutex::default(),
+            missed: Mutex::default(),
         });
 
         context.spawn(discovery.clone().run());
@@ -106,6 +112,42 @@ impl Discovery {
         member.force_retry();
         let wait = member.patience(Method::Discover);
         let _ = timeout_at(last_attempt + wait, member.wait_until_open()).await;
+    }
+
+    /// Announces a list that lacks this member, once the member is open. A subscription at another node sees no outage.
+    pub(super) fn announce_if_missed(self: &Arc<Self>, view: ViewId, kind: ListKind) {
+        let mut missed = self.missed.locked();
+        if !self.is_awaited() || missed.contains(&kind) {
+            return;
+        }
+        missed.push(kind);
+        if missed.len() > 1 {
+            return;
+        }
+        let this = self.clone();
+        self.member.context.spawn(async move {
+            let Self { member, missed, .. } = &*this;
+            for failures in 1..=RETRIES_MAX {
+                if member.wait_until_open().await.is_ok() || !this.is_awaited() {
+                    break;
+                }
+                sleep(OPEN_PAUSE_MIN * (1 << failures)).await;
+                member.force_retry();
+            }
+            for kind in missed.locked().drain(..).filter(|kind| member.offers(kind.capability())) {
+                member.context.client.gateway.list_cache().late_lists.send(LateList { view, kind });
+            }
+        });
+    }
+
+    /// Returns whether the member is not open, and may open without a change by its caller.
+    fn is_awaited(&self) -> bool {
+        let member = &self.member;
+        let is_out = member.is_excluded
+            || self.needs_session()
+            || member.has_personal_failure()
+            || member.awaits_caller_value();
+        member.session().is_none() && !is_out
     }
 
     /// Asks an open member again. The member stays open meanwhile, so that its calls don't wait.

@@ -59,6 +59,7 @@ impl Request {
         let id = self.call.id();
         join_all(self.view.discoveries.iter().map(|discovery| async move {
             discovery.ask().await;
+            discovery.announce_if_missed(self.view.id, kind);
             start_fetch(&discovery.member, kind, Freshness::Cached, &request.headers);
             if discovery.needs_session() && !self.view.all_members_have_mode(SessionMode::NeedsSession) {
                 let cause = failure_from_state(&discovery.member.state.borrow()).detail;

@@ -204,8 +204,13 @@ async fn subscription_includes_slow_and_newly_added_members() {
 
 #[tokio::test(start_paused = true)]
 async fn late_list_reaches_only_its_callers_subscription_at_another_node() {
-    let [lister, other] =
-        [(); 2].map(|()| Node::new(World::new([modern("", "x"), modern("", "y").delay("tools/list", 15)])));
+    announce_across_nodes("tools/list").await;
+    announce_across_nodes("server/discover").await;
+}
+
+async fn announce_across_nodes(slow_method: &'static str) {
+    let [lister, other] = [15, 0]
+        .map(|delay| Node::new(World::new([modern("", "x"), modern("", "y").delay(slow_method, delay)])));
     let peer = other.world.clone();
     lister.world.list_cache().late_lists.set_carrier(move |late| peer.list_cache().late_lists.deliver(late));
     let listen = async || {
