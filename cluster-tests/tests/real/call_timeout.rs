@@ -65,15 +65,18 @@ async fn call_timeout_cancels_only_unanswered_calls() {
 #[tokio::test]
 async fn http_sse_call_ends_at_its_server_after_a_timeout_or_cancellation() {
     static OPEN: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
-    let upstream =
-        server::start(async |request| serve(request).await.map(|body| with_guard(body, OPEN.clone()))).await;
-    for is_cancelled in [false, true] {
+    let upstream = server::start(async |request| {
+        let open = OPEN.clone();
+        serve(request).await.map(|body| with_guard(body, open))
+    })
+    .await;
+    for (tool, is_cancelled) in [("streams", false), ("streams", true), ("silent", true)] {
         let route = Route::upstream(&format!("http://{upstream}"))
             .text("call_timeout", if is_cancelled { "1h" } else { "2s" });
         let cluster = Plan::nodes(1).routes(&[route]).start().await.unwrap();
         let base = cluster.node("a").url("");
         let mut client = SseClient::open(&base).await.unwrap();
-        client.send(&base, &call(7, "streams", json!({}))).await.unwrap();
+        client.send(&base, &call(7, tool, json!({}))).await.unwrap();
         if is_cancelled {
             let cancel =
                 json!({"jsonrpc": "2.0", "method": "notifications/cancelled", "params": {"requestId": 7}});

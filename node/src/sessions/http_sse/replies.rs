@@ -63,7 +63,7 @@ impl Delivery {
         };
         let result = tokio::select! {
             biased;
-            () = interest.ended() => Ok(()),
+            () = interest => Ok(()),
             result = delivering => result,
             () = outbox.closed() => Err(BodyError::Moved),
         };
@@ -139,7 +139,8 @@ impl Delivery {
                 return Err(BodyError::Moved);
             }
             mcp::summarize(&message, |summary| {
-                if summary.response_id().is_some_and(|id| self.unanswered.remove(id)) {
+                if let Some(id) = summary.response_id().filter(|id| self.unanswered.remove(*id)) {
+                    self.outbox.awaited.record_reply(id);
                     self.summaries.extend(summary.to_minimal_response());
                 }
             });
