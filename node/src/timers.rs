@@ -212,8 +212,11 @@ pub(crate) const STANDBY_WAIT: Duration = Duration::from_millis(200);
 pub(crate) const RECORD_FETCH_TIMEOUT: Duration = Duration::from_millis(400);
 /// How often a sleeping session with a listener looks for room for its server.
 pub(crate) const ROOM_POLL: Duration = Duration::from_secs(1);
-/// The first pause before a stream restarts a server that keeps exiting.
-pub(crate) const RESTART_PAUSE_MIN: Duration = Duration::from_secs(2);
+/// How long a stream stays silent after its server has failed to start, before it asks again.
+pub(crate) const FAILED_START_PAUSE: Duration = Duration::from_secs(1);
+/// How long a session waits for its new stdio server to accept the log level and subscriptions. The server may first
+/// want an answer from the client, which it reaches only after this wait.
+pub(crate) const SETTINGS_WAIT: Duration = Duration::from_secs(5);
 /// The longest pause after a failed start.
 pub(crate) const WAKE_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Timeout for the rest of a handshake after the server has started.

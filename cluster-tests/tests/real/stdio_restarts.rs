@@ -74,8 +74,15 @@ async fn stream_pauses_between_restarts_and_a_call_does_not() {
 
 #[tokio::test]
 async fn request_of_a_server_during_the_replay_reaches_the_client() {
-    let ask = r#"echo '{"jsonrpc":"2.0","id":1,"method":"roots/list"}'"#;
+    let ask = r#"echo '{"jsonrpc":"2.0","id":1,"method":"roots/list"}'; read -r roots"#;
     let (cluster, session, _) = restart_with(ask, |route| route).await;
     let mut stream = session.listen(&cluster.url("a")).await.unwrap();
     while stream.message(TIMEOUT).await.unwrap().unwrap()["method"] != "roots/list" {}
+}
+
+#[tokio::test]
+async fn stream_outlasts_failed_restarts() {
+    let (cluster, session, _) = restart_with("exit 1", |route| route).await;
+    let mut stream = session.listen(&cluster.url("a")).await.unwrap();
+    while !stream.message(TIMEOUT).await.unwrap().unwrap().to_string().contains("without this session's") {}
 }

@@ -12,6 +12,7 @@ use super::{event_ids, members, sole_reader};
 use crate::backends::sidecar_work::is_sidecar;
 use crate::backends::upstream_session::UpstreamSession;
 use crate::routed_request::{AcceptsPriming, RoutedRequest};
+use crate::timers::FAILED_START_PAUSE;
 use hyper::{Method, StatusCode};
 use proto::id::{Nonce, SessionId};
 use proto::wire::{GoneReason, Reason, Refusal, RequestKind, StateContent};
@@ -95,15 +96,24 @@ impl Exchange {
                     return Ok(response);
                 }
                 Attempt::NeedsRepair(cause, response) => {
-                    if is_stream
-                        && cause == Observation::Exited
-                        && request.route.command().is_some()
-                        && let Err(due) = live.recovery().try_restart()
-                    {
+                    let restarts =
+                        is_stream && cause == Observation::Exited && request.route.command().is_some();
+                    if restarts && let Err(due) = live.recovery().try_restart() {
+                        tracing::warn!(
+                            route = request.route.path,
+                            "the server keeps exiting; its next start waits for a call or a pause"
+                        );
                         return self.pause_stream(&live, due);
                     }
                     let repairing = out_of_line(|| self.repair(request, &live, &mut call, cause, response));
                     if let ControlFlow::Break(sent) = repairing.await {
+                        // SDKs give their stream up for good after a few refusals.
+                        if restarts
+                            && matches!(sent, Err(Refusal::Undelivered { reason, .. }) if reason != Reason::Moved)
+                        {
+                            return self
+                                .pause_stream(&live, tokio::time::Instant::now() + FAILED_START_PAUSE);
+                        }
                         return sent.map(|response| with_client_session_id(request, response));
                     }
                 }
@@ -119,10 +129,6 @@ impl Exchange {
         if !self.deps.table.is_current(live) {
             return Err(MOVED);
         }
-        tracing::warn!(
-            route = live.route().path,
-            "the server keeps exiting; its next start waits for a call or a pause"
-        );
         Ok(stream.map(|body| until(body, tokio::time::sleep_until(due), Some(BodyError::Moved))))
     }
 

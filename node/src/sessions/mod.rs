@@ -33,7 +33,6 @@ mod recovery;
 mod recovery_state;
 mod replication;
 mod responses;
-mod restart_pace;
 mod route_use;
 mod saving;
 mod sole_reader;

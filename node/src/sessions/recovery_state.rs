@@ -1,12 +1,12 @@
 //! Per-session state for replacing a lost upstream session, and for deciding when to give up.
 
-use super::restart_pace::RestartPace;
 use crate::backends::sidecar_work::SidecarWork;
 use crate::timers::SHORT_LIFETIME;
 use bytes::Bytes;
 use proto::wire::Refusal;
 use ringway_config::Upstream;
 use ringway_decisions::link::{LinkState, RepairOutcome};
+use ringway_host::RestartPace;
 use ringway_http::response::Response;
 use ringway_metrics::Gauge;
 use ringway_os::clock;

@@ -25,6 +25,7 @@ mod process;
 mod profile;
 mod records;
 mod remote;
+mod restart_pace;
 pub mod rollbacks;
 mod saver;
 #[cfg(test)]
@@ -45,4 +46,5 @@ pub use permits::{
 pub use placement::{Neighbors, Placement, colocated_members};
 pub use process::{ChildControl, LaunchSpec, Overrun, Spawner, StartError};
 pub use records::{delete_session, store_record};
+pub use restart_pace::RestartPace;
 pub use stub::{Translate, stub};

@@ -3,6 +3,7 @@
 
 mod peer;
 
+use crate::RestartPace;
 use crate::actor::{Attachment, INPUT_CAPACITY, OUTPUT_CAPACITY};
 use crate::hubs::Hubs;
 use crate::link::{Cause, Explanation, JoinError, JoinRequest};
@@ -27,7 +28,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 
 /// The first id of replayed requests, whose responses are dropped: one above the largest safe JSON integer.
 const REPLAY_ID: u64 = 1 << 53;
@@ -127,6 +128,7 @@ fn spawn(
         pending: Vec::new(),
         successor_work: None,
         unreported_loss: None,
+        pace: RestartPace::default(),
     };
 
     ringway_runtime::spawn(async move {
@@ -177,16 +179,18 @@ struct Stub {
     successor_work: Option<WorkTracker>,
     /// What the session's own process has lost in a restart. A hub reports that itself.
     unreported_loss: Option<&'static str>,
+    pace: RestartPace,
 }
 
 impl Stub {
     /// Runs until the session ends, or until it is unknown whether a request has run.
     async fn run(mut self, mut first: Option<Attachment>) -> Option<()> {
-        let mut previous = None;
+        let (mut previous, mut crashed_after) = (None, None);
         loop {
             if first.is_none() {
                 self.target.set_peer(None);
-                self.wait_for_demand(previous).await?;
+                self.wait_for_demand(previous, crashed_after).await?;
+                self.pace = self.pace.for_next_server();
             }
             let began = Instant::now();
             let connected = match first.take() {
@@ -198,6 +202,11 @@ impl Stub {
                 Err(error) => Err(error),
             };
             previous = ending.as_ref().ok().copied();
+            let has_crashed = matches!(
+                ending,
+                Ok(Ending::Broken | Ending::NotStarted(_)) | Err(ConnectError::NotStarted(_))
+            );
+            crashed_after = has_crashed.then(|| began.elapsed());
             match ending {
                 // A session's owner handles the loss of the session's own process, wherever that has run.
                 Ok(Ending::Broken) if self.has_calls() || matches!(self.target, Target::Session(_)) => {
@@ -237,9 +246,13 @@ impl Stub {
     }
 
     /// Waits until a request, a subscription or a move needs the server. Returns `None` if the session ends first.
-    async fn wait_for_demand(&mut self, previous: Option<Ending>) -> Option<()> {
+    async fn wait_for_demand(
+        &mut self,
+        previous: Option<Ending>,
+        crashed_after: Option<Duration>,
+    ) -> Option<()> {
         let was_planned = matches!(previous, Some(Ending::Released | Ending::Moved));
-        let listener_delay = if was_planned { Duration::ZERO } else { LISTENER_RETRY };
+        let mut listener_due = Instant::now() + if was_planned { Duration::ZERO } else { LISTENER_RETRY };
         self.join.is_passive = false;
         let subscription_count = self.pending.len();
         let is_listener = subscription_count > 0
@@ -254,7 +267,11 @@ impl Stub {
                     }
                     message => self.record_for_replay(&message),
                 },
-                () = sleep(listener_delay), if is_listener => {
+                () = sleep_until(listener_due), if is_listener => {
+                    if let Some(Err(due)) = crashed_after.map(|age| self.pace.try_start(age)) {
+                        listener_due = due;
+                        continue;
+                    }
                     self.join.is_passive = true;
                     break;
                 }

@@ -60,6 +60,11 @@ pub(crate) const CAUSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Reconnect interval for a session that only listens.
 pub(crate) const LISTENER_RETRY: Duration = Duration::from_secs(2);
+/// The pauses before a listener restarts a server that keeps exiting.
+pub(crate) const RESTART_PAUSE_MIN: Duration = Duration::from_secs(2);
+pub(crate) const RESTART_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// A server that has run for this long ends a series of exits.
+pub(crate) const HEALTHY_LIFETIME: Duration = Duration::from_secs(10);
 /// A peer that takes longer to report its load is no place for a server.
 pub(crate) const LOAD_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a node compares its load with that of its peers.

@@ -8,7 +8,7 @@ use crate::backends::opening::{Candidates, InitializeRequest, OpenResponse, Sess
 use crate::backends::results::read_result;
 use crate::backends::translation::Translation;
 use crate::backends::upstream_session::{UpstreamSession, response_cookies, was_translated};
-use crate::timers::{MCP_HANDSHAKE_TIMEOUT, OPEN_TIMEOUT};
+use crate::timers::{MCP_HANDSHAKE_TIMEOUT, OPEN_TIMEOUT, SETTINGS_WAIT};
 use bytes::Bytes;
 use hyper::header::HeaderValue;
 use proto::wire::{Reason, Record, Refusal, StateRef};
@@ -176,50 +176,70 @@ impl SpareSession {
             .iter()
             .filter(|_| !skips_subscriptions(fatal_replays))
             .map(|uri| (mcp::Method::Subscribe, json!({"uri": uri})));
-        let mut messages = vec![Message::signal(mcp::Method::Initialized)];
-        messages.extend(level.chain(subscriptions).enumerate().map(|(number, (method, params))| {
-            Message::request(json!(format!("ringway-{number}")), method, params)
-        }));
+        let settings =
+            Vec::from_iter(level.chain(subscriptions).enumerate().map(|(number, (method, params))| {
+                Message::request(json!(format!("ringway-{number}")), method, params)
+            }));
 
         let mut prober = Prober { headers: self.headers.clone(), ..prober.clone() };
         if self.upstream.is_bridged() {
             // A bridge would put the server's own requests on these calls' event streams, which no client reads.
             prober.headers.insert(hyper::header::ACCEPT, ringway_http::headers::JSON);
         }
-        for message in messages {
-            let sent = self.send(&prober, &message).await;
-            if message.method() == mcp::Method::Subscribe && sent == Err(EXITED) {
-                fatal_replays.fetch_add(1, Relaxed);
-            }
-            sent?;
-        }
-        Ok(())
-    }
+        send(&prober, &self.upstream, &Message::signal(mcp::Method::Initialized)).await?;
 
-    /// Returns once the server has processed the message, which must precede the client's own request.
-    async fn send(&self, prober: &Prober, message: &Message) -> Result<(), Refusal> {
-        let is_stdio = prober.route.command().is_some();
-        let response = match prober.post(&self.upstream, Bytes::clone(message)).await {
-            (Observation::Exited, _)
-            | (_, Err(Refusal::Undelivered { reason: Reason::UpstreamBroke, .. }))
-                if is_stdio =>
-            {
-                return Err(EXITED);
-            }
-            (Observation::GatewayError, Ok(response)) => {
-                return Err(Refusal::not_run(Reason::UpstreamStatus(response.status().as_u16())));
-            }
-            (_, sent) => sent?,
+        let restored = if prober.route.command().is_none() || settings.is_empty() {
+            restore(&prober, &self.upstream, settings).await
+        } else {
+            // The task ends with the process at the latest.
+            let upstream = self.upstream.clone_without_load();
+            let restoring =
+                ringway_runtime::spawn(async move { restore(&prober, &upstream, settings).await });
+            let Ok(Ok(restored)) = tokio::time::timeout(SETTINGS_WAIT, restoring).await else {
+                return Ok(());
+            };
+            restored
         };
-        if message.method() == mcp::Method::Initialized {
-            return Ok(());
+        if restored == Err((mcp::Method::Subscribe, EXITED)) {
+            fatal_replays.fetch_add(1, Relaxed);
         }
-        let is_broken = |error: Value| {
-            error["code"] == mcp::NOT_SERVED && error["data"]["reason"] == Reason::UpstreamBroke.word()
-        };
-        let has_broken = read_result(response).await.is_none_or(|result| result.is_err_and(is_broken));
-        if has_broken && is_stdio { Err(EXITED) } else { Ok(()) }
+        restored.map_err(|(_, refusal)| refusal)
     }
+}
+
+async fn restore(
+    prober: &Prober,
+    upstream: &UpstreamSession,
+    settings: Vec<Message>,
+) -> Result<(), (mcp::Method, Refusal)> {
+    for setting in settings {
+        send(prober, upstream, &setting).await.map_err(|refusal| (setting.method(), refusal))?;
+    }
+    Ok(())
+}
+
+/// Returns once the server has processed the message, which must precede the client's own request.
+async fn send(prober: &Prober, upstream: &UpstreamSession, message: &Message) -> Result<(), Refusal> {
+    let is_stdio = prober.route.command().is_some();
+    let response = match prober.post(upstream, Bytes::clone(message)).await {
+        (Observation::Exited, _) | (_, Err(Refusal::Undelivered { reason: Reason::UpstreamBroke, .. }))
+            if is_stdio =>
+        {
+            return Err(EXITED);
+        }
+        (Observation::GatewayError, Ok(response)) => {
+            return Err(Refusal::not_run(Reason::UpstreamStatus(response.status().as_u16())));
+        }
+        (_, sent) => sent?,
+    };
+    if message.method() == mcp::Method::Initialized {
+        return Ok(());
+    }
+    let is_broken = |error: Value| {
+        error["code"] == mcp::NOT_SERVED && error["data"]["reason"] == Reason::UpstreamBroke.word()
+    };
+    let has_broken = read_result(response).await.is_none_or(|result| result.is_err_and(is_broken));
+    if has_broken && is_stdio { Err(EXITED) } else { Ok(()) }
 }
 
 /// Returns whether the session's subscriptions would keep every server from serving its calls.

@@ -1,6 +1,6 @@
-//! Paces the starts of a stdio server that keeps exiting, while only a stream asks for it. A call never waits for this.
+//! Paces the starts of a stdio server that keeps exiting, while only a listener asks for it. A call never waits for this.
 
-use crate::timers::{RESTART_PAUSE_MIN, SHORT_LIFETIME, WAKE_PAUSE_MAX};
+use crate::timers::{HEALTHY_LIFETIME, RESTART_PAUSE_MAX, RESTART_PAUSE_MIN};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -8,7 +8,7 @@ use tokio::time::Instant;
 const PROMPT_STARTS: u32 = 3;
 
 #[derive(Debug, Default)]
-pub(super) struct RestartPace {
+pub struct RestartPace {
     starts: u32,
     /// Whether the exit of the present server has been seen.
     has_exited: bool,
@@ -17,12 +17,12 @@ pub(super) struct RestartPace {
 
 impl RestartPace {
     /// Counts a start, or else returns when the next one is due. `age` is the time since the server's start.
-    pub(super) fn try_start(&mut self, age: Duration) -> Result<(), Instant> {
-        if !std::mem::replace(&mut self.has_exited, true) && age >= SHORT_LIFETIME {
+    pub fn try_start(&mut self, age: Duration) -> Result<(), Instant> {
+        if !std::mem::replace(&mut self.has_exited, true) && age >= HEALTHY_LIFETIME {
             self.starts = 0;
         }
         if let Some(excess) = self.starts.checked_sub(PROMPT_STARTS) {
-            let pause = RESTART_PAUSE_MIN.saturating_mul(2_u32.saturating_pow(excess)).min(WAKE_PAUSE_MAX);
+            let pause = RESTART_PAUSE_MIN.saturating_mul(2_u32.saturating_pow(excess)).min(RESTART_PAUSE_MAX);
             let due = *self.due.get_or_insert(Instant::now() + pause);
             if Instant::now() < due {
                 return Err(due);
@@ -32,11 +32,11 @@ impl RestartPace {
         Ok(())
     }
 
-    pub(super) fn is_pausing(&self) -> bool {
+    pub fn is_pausing(&self) -> bool {
         self.due.is_some()
     }
 
-    pub(super) fn for_next_server(&self) -> Self {
+    pub fn for_next_server(&self) -> Self {
         Self { starts: self.starts, ..Self::default() }
     }
 }
@@ -48,7 +48,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn pauses_grow_until_a_server_stays() {
         let (mut pace, mut pauses) = (RestartPace::default(), Vec::new());
-        for lifetime in [Duration::ZERO; 10].into_iter().chain([SHORT_LIFETIME]) {
+        for lifetime in [Duration::ZERO; 10].into_iter().chain([HEALTHY_LIFETIME]) {
             let exited = Instant::now();
             while let Err(due) = pace.try_start(lifetime + exited.elapsed()) {
                 tokio::time::sleep_until(due).await;
