@@ -78,8 +78,8 @@ mod tests {
         let env = |token: &str, level: &str| {
             [("TOKEN".into(), token.into()), ("LEVEL".into(), level.into())].into()
         };
-        let mut command = ChildCommand::default();
-        command.env = env("${account:token}", "${env:LEVEL}");
+        let command =
+            ChildCommand { env: env("${account:token}", "${env:LEVEL}"), ..ChildCommand::default() };
         let secrets = Secrets::new(&command, &Launch { env: env("4711", "debug"), ..Launch::default() });
         assert_eq!(secrets.mask_referenced("debug: 4711"), "debug: ***");
     }
