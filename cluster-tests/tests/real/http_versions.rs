@@ -83,6 +83,8 @@ async fn changing_upstream_settings_keeps_sessions() {
             nginx.calls().unwrap().last().is_some_and(|call| call.protocol == protocol)
         })
         .await;
+        let notice = stream.message(TIMEOUT).await.unwrap().unwrap();
+        assert_eq!(notice["method"], "notifications/tools/list_changed");
     }
     session.call(&url, count + 2, "announce", json!({"n": 7})).await.unwrap();
     assert_eq!(stream.message(TIMEOUT).await.unwrap().unwrap()["params"]["data"]["announced"], 7);
