@@ -33,7 +33,9 @@ pub(super) async fn follow(
 }
 
 fn uses_account(request: &RoutedRequest) -> bool {
-    is_call(request) && ringway_mcp::value_at(buffered_body(request), &["method"]) != Some(r#""ping""#)
+    is_call(request)
+        && ringway_mcp::peek(buffered_body(request), true)
+            .is_ok_and(|message| message.method != ringway_mcp::Method::Ping)
 }
 
 /// Covers the sessions that only listen.

@@ -164,14 +164,16 @@ impl Accounts {
     pub async fn run_rechecks(self: Arc<Self>) {
         loop {
             self.recheck_wanted.notified().await;
-            for (scope, caller, seen) in self.cache.all() {
+            for (scope, caller) in self.cache.all() {
+                let key = (scope.route, caller);
                 let is_done = match (self.epoch(&scope, caller).await, self.node()) {
-                    (Ok(epoch), Some(node)) if epoch != seen => {
+                    (Ok(_), Some(node)) if self.cache.replace_changed(key, false) => {
                         node.follow(&AccountKey::new(&scope, caller)).await
                     }
                     (read, _) => read.is_ok(),
                 };
                 if !is_done {
+                    self.cache.replace_changed(key, true);
                     self.recheck_wanted.notify_one();
                     sleep(RETRY_PAUSE).await;
                 }

@@ -26,6 +26,8 @@ struct Entries {
 struct Entry {
     doubts: u64,
     known: Option<(Stamp, Known)>,
+    /// Whether a read has found a change that may not have reached the processes.
+    has_changed: bool,
     slot: Arc<Slot>,
 }
 
@@ -88,14 +90,18 @@ impl Cache {
         Some(self.read().by_key.get(&key)?.known.as_ref()?.1.scope.clone())
     }
 
-    /// Returns each account that was read, with its epoch.
-    pub(crate) fn all(&self) -> Vec<(Arc<AccountScope>, Principal, Epoch)> {
+    /// Returns each account that was read.
+    pub(crate) fn all(&self) -> Vec<(Arc<AccountScope>, Principal)> {
         let entries = self.read();
         let known = entries
             .by_key
             .iter()
-            .filter_map(|((_, caller), entry)| Some((*caller, &entry.known.as_ref()?.1)));
-        known.map(|(caller, known)| (known.scope.clone(), caller, known.access.epoch)).collect()
+            .filter_map(|((_, caller), entry)| Some((entry.known.as_ref()?.1.scope.clone(), *caller)));
+        known.collect()
+    }
+
+    pub(crate) fn replace_changed(&self, key: Key, has_changed: bool) -> bool {
+        std::mem::replace(&mut self.write().by_key.entry(key).or_default().has_changed, has_changed)
     }
 
     pub(crate) fn stamp(&self, key: Key, lease_lapses: u64) -> Stamp {
@@ -114,6 +120,8 @@ impl Cache {
         let known = Known { access: Access::new(account.as_deref(), scope), account, scope: scope.clone() };
         let mut entries = self.write();
         let entry = entries.by_key.entry((scope.route, caller)).or_default();
+        entry.has_changed |=
+            entry.known.as_ref().is_some_and(|(_, old)| old.access.epoch != known.access.epoch);
         entry.known = Some((stamp, known));
         entry.slot.was_read.notify_waiters();
     }

@@ -7,9 +7,11 @@ use arc_swap::ArcSwap;
 use proto::id::{DEVELOPMENT_SECRET, Principal, RouteId, SealKeys};
 use proto::wire::CallerName;
 use ringway_config::{AccountScope, OAuthSettings};
+use ringway_runtime::BoxFuture;
 use ringway_state::test_util::Cluster;
 use std::cell::RefCell;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
 const ANN: Principal = Principal([1; 16]);
@@ -145,4 +147,34 @@ async fn a_recheck_ends_the_streams_of_an_account_that_no_call_uses() {
     let changed =
         tokio::time::timeout(Duration::from_secs(60), reader.changed(world.scope.clone(), ANN, seen));
     assert_eq!(changed.await, Ok(Epoch::UNCONNECTED));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recheck_repeats_following_a_change_that_a_call_has_read() {
+    struct FailsOnce(AtomicU32);
+    impl crate::Node for FailsOnce {
+        fn follow<'a>(&'a self, _: &'a AccountKey) -> BoxFuture<'a, bool> {
+            Box::pin(async { self.0.fetch_add(1, Relaxed) > 0 })
+        }
+        fn announce<'a>(&'a self, _: &'a AccountKey) -> BoxFuture<'a, bool> {
+            unreachable!()
+        }
+        fn audit(&self, _: &proto::wire::StateLabel, _: crate::Change) {}
+        fn page_url(&self, _: RouteId, _: &ringway_http::headers::Headers) -> Option<String> {
+            None
+        }
+        fn is_sessionless(&self, _: RouteId) -> bool {
+            false
+        }
+    }
+
+    let world = World::new().await;
+    let (reader, node) = (world.at('c'), Arc::new(FailsOnce(0.into())));
+    reader.set_node(Arc::<FailsOnce>::downgrade(&node));
+    reader.epoch(&world.scope, ANN).await.expect("readable");
+    world.disconnect('a').await;
+    reader.reread(&world.scope, ANN).await.expect("readable");
+    reader.recheck_all();
+    let _ = tokio::time::timeout(Duration::from_secs(60), reader.run_rechecks()).await;
+    assert_eq!(node.0.load(Relaxed), 2);
 }
