@@ -91,11 +91,14 @@ async fn changing_upstream_settings_keeps_sessions() {
 }
 
 #[tokio::test]
-async fn blank_token_file_is_not_applied() {
+async fn blank_token_file_is_not_applied_and_a_missing_file_delays_no_other() {
     let server = Recorder::start().await.unwrap();
     let file = places::scratch_file("token", "first\n").unwrap();
     let header = format!("Bearer ${{file:{}}}", file.display());
-    let route = Route::plain("/mcp", &server.url()).table("headers", &[("Authorization", &header)]);
+    let other = places::scratch_file("team", "red").unwrap();
+    let team = format!("${{file:{}}}", other.display());
+    let route = Route::plain("/mcp", &server.url())
+        .table("headers", &[("Authorization", &header), ("X-Team", &team)]);
     let cluster = Plan::nodes(1).routes(&[route]).start().await.unwrap();
     let sent = async || {
         http::get(&cluster.url("a")).await.unwrap();
@@ -105,8 +108,10 @@ async fn blank_token_file_is_not_applied() {
     std::fs::write(&file, "\n").unwrap();
     cluster.wait_for_log("a", "the file is empty").await;
     assert_eq!(sent().await, "Bearer first");
+    std::fs::remove_file(other).unwrap();
     std::fs::write(&file, "second").unwrap();
     wait_until("the next token is applied", TIMEOUT, async || sent().await == "Bearer second").await;
+    assert_eq!(server.requests().pop().unwrap().headers["x-team"], "red");
 }
 
 #[tokio::test]

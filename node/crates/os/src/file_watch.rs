@@ -27,6 +27,7 @@ pub struct WatchedFiles {
     /// Taken before the latest read that has returned `last_contents`.
     last_stamps: Option<Vec<FileStamp>>,
     failed_reads: u32,
+    are_independent: bool,
     /// Why the present contents are not in use.
     fault: Option<Fault>,
 }
@@ -41,7 +42,19 @@ impl WatchedFiles {
 
     /// Returns a watcher for which the present contents count as a change.
     pub fn unread(paths: Vec<PathBuf>) -> Self {
-        Self { paths, last_contents: None, last_stamps: None, failed_reads: 0, fault: None }
+        Self {
+            paths,
+            last_contents: None,
+            last_stamps: None,
+            failed_reads: 0,
+            are_independent: false,
+            fault: None,
+        }
+    }
+
+    /// Takes a missing or forbidden file as empty, so that it hides no change of the others.
+    pub fn independent(self) -> Self {
+        Self { are_independent: true, ..self }
     }
 
     pub fn paths(&self) -> impl Iterator<Item = &Path> {
@@ -120,7 +133,18 @@ impl WatchedFiles {
     async fn read_all(&self) -> Result<Vec<Vec<u8>>, (&Path, io::Error)> {
         let mut contents = Vec::with_capacity(self.paths.len());
         for path in &self.paths {
-            contents.push(tokio::fs::read(path).await.map_err(|error| (path.as_path(), error))?);
+            contents.push(match tokio::fs::read(path).await {
+                Err(error)
+                    if self.are_independent
+                        && matches!(
+                            error.kind(),
+                            io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied
+                        ) =>
+                {
+                    Vec::new()
+                }
+                read => read.map_err(|error| (path.as_path(), error))?,
+            });
         }
         Ok(contents)
     }

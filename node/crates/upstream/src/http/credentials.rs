@@ -58,10 +58,12 @@ impl fmt::Display for CredentialsError {
 }
 
 impl LoadedCredentials {
-    /// Reads the headers and the certificates separately, so that a mistake in one part can't delay a change of the
-    /// other. Reports each fault, and returns whether there was none.
+    /// Reads each header and the certificates separately, so that a mistake in one part can't delay a change of the
+    /// others. Reports each fault, and returns whether there was none.
     fn update(&mut self, settings: &ServerSettings, is_tls: bool) -> bool {
-        let outcomes = [self.read_headers(settings), if is_tls { self.read_tls(settings) } else { Ok(()) }];
+        let mut outcomes =
+            Vec::from_iter(settings.headers.iter().map(|(name, template)| self.read_header(name, template)));
+        outcomes.extend(is_tls.then(|| self.read_tls(settings)));
         let report = |error| {
             Fault::report(
                 SETTING,
@@ -72,18 +74,24 @@ impl LoadedCredentials {
         self.faults.is_empty()
     }
 
-    fn read_headers(&mut self, settings: &ServerSettings) -> Result<(), CredentialsError> {
-        let (mut headers, mut templates) = (Vec::new(), Vec::new());
-        for (name, template) in &settings.headers {
-            if template.is_per_request() {
-                let loaded = template.load().map_err(|error| CredentialsError::Header(error.into()))?;
-                templates.push((name.clone(), loaded));
-            } else {
-                let value = template.read().map_err(|error| CredentialsError::Header(error.into()))?;
-                headers.push((name.clone(), value));
-            }
+    fn read_header(&mut self, name: &HeaderName, template: &HeaderTemplate) -> Result<(), CredentialsError> {
+        fn set<T>(list: &mut Vec<(HeaderName, T)>, name: &HeaderName, value: T) {
+            list.retain(|(other, _)| other != name);
+            list.push((name.clone(), value));
         }
-        (self.headers, self.templates) = (headers, templates);
+        if template.is_per_request() {
+            set(
+                &mut self.templates,
+                name,
+                template.load().map_err(|error| CredentialsError::Header(error.into()))?,
+            );
+        } else {
+            set(
+                &mut self.headers,
+                name,
+                template.read().map_err(|error| CredentialsError::Header(error.into()))?,
+            );
+        }
         Ok(())
     }
 
@@ -126,7 +134,7 @@ impl Credentials {
         let sole_account = settings.account.clone().filter(|_| command.is_none() && !reads_request);
         let credentials =
             Arc::new(Self { settings, command, sole_account, is_tls, current, reload_task: OnceLock::new() });
-        credentials.watch_files(watched);
+        credentials.watch_files(watched.independent());
         credentials
     }
 
