@@ -10,6 +10,7 @@ use crate::backends::translation::Translation;
 use crate::backends::upstream_session::{UpstreamSession, response_cookies, was_translated};
 use crate::timers::{MCP_HANDSHAKE_TIMEOUT, OPEN_TIMEOUT, SETTINGS_WAIT};
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use hyper::header::HeaderValue;
 use proto::wire::{Reason, Record, Refusal, StateRef};
 use ringway_bridge::MERGED_START_TIMEOUT;
@@ -29,6 +30,8 @@ use std::time::Duration;
 const ROUNDS_MAX: usize = 6;
 /// One exit during a subscription may have had another cause.
 const FATAL_REPLAYS_MAX: u32 = 2;
+/// The settings that a stdio server gets at once: half of what a shared server queues for a session.
+const PIPELINED_MAX: usize = 128;
 
 /// Why no session was opened, and the client's response if that is final.
 pub(super) type OpenFailure = (Observation, SendResult);
@@ -188,22 +191,32 @@ impl SpareSession {
         }
         send(&prober, &self.upstream, &Message::signal(mcp::Method::Initialized)).await?;
 
-        let restored = if prober.route.command().is_none() || settings.is_empty() {
-            restore(&prober, &self.upstream, settings).await
-        } else {
-            // The task ends with the process at the latest.
-            let upstream = self.upstream.clone_without_load();
-            let restoring =
-                ringway_runtime::spawn(async move { restore(&prober, &upstream, settings).await });
-            let Ok(Ok(restored)) = tokio::time::timeout(SETTINGS_WAIT, restoring).await else {
-                return Ok(());
-            };
-            restored
+        if prober.route.command().is_none() || settings.is_empty() {
+            return restore(&prober, &self.upstream, settings, 1).await;
+        }
+        let subscribes = settings.iter().any(|setting| setting.method() == mcp::Method::Subscribe);
+        // The task ends with the process at the latest.
+        let upstream = self.upstream.clone_without_load();
+        let (outcome, mut restoring) = tokio::sync::oneshot::channel();
+        ringway_runtime::spawn(async move {
+            if let Err(Err(refusal)) =
+                outcome.send(restore(&prober, &upstream, settings, PIPELINED_MAX).await)
+            {
+                tracing::warn!(route = prober.route.path, %refusal, "can't restore a session's settings");
+            }
+        });
+        let restored = loop {
+            match tokio::time::timeout(SETTINGS_WAIT, &mut restoring).await {
+                Ok(restored) => break restored.unwrap_or(Err(EXITED)),
+                // The server has a question for the client, whose messages now follow the settings in the pipe.
+                Err(_) if self.upstream.has_open_work() => return Ok(()),
+                Err(_) => {}
+            }
         };
-        if restored == Err((mcp::Method::Subscribe, EXITED)) {
+        if subscribes && restored == Err(EXITED) {
             fatal_replays.fetch_add(1, Relaxed);
         }
-        restored.map_err(|(_, refusal)| refusal)
+        restored
     }
 }
 
@@ -211,9 +224,10 @@ async fn restore(
     prober: &Prober,
     upstream: &UpstreamSession,
     settings: Vec<Message>,
-) -> Result<(), (mcp::Method, Refusal)> {
-    for setting in settings {
-        send(prober, upstream, &setting).await.map_err(|refusal| (setting.method(), refusal))?;
+    at_once: usize,
+) -> Result<(), Refusal> {
+    for group in settings.chunks(at_once) {
+        try_join_all(group.iter().map(|setting| send(prober, upstream, setting))).await?;
     }
     Ok(())
 }
