@@ -127,8 +127,8 @@ impl Discovery {
         let this = self.clone();
         self.member.context.spawn(async move {
             let Self { member, missed, .. } = &*this;
-            for failures in 1..=RETRIES_MAX {
-                if member.wait_until_open().await.is_ok() || !this.is_awaited() {
+            for failures in 1.. {
+                if member.wait_until_open().await.is_ok() || !this.is_awaited() || failures > RETRIES_MAX {
                     break;
                 }
                 sleep(OPEN_PAUSE_MIN * (1 << failures)).await;
