@@ -18,6 +18,8 @@ pub(super) struct Inquiry {
     fallback: Option<Method>,
     /// For how long the server could have answered. Only examinations add to this, so a pause of the node does not.
     silence: Duration,
+    /// The silence that an earlier call or task may explain.
+    excused: Duration,
     first_cpu_time: Option<Duration>,
 }
 
@@ -28,7 +30,13 @@ impl Inquiry {
             Some("resources") => Method::ListResources,
             _ => Method::ListTools,
         };
-        Self { is_sent: false, fallback: Some(list), silence: Duration::ZERO, first_cpu_time: None }
+        Self {
+            is_sent: false,
+            fallback: Some(list),
+            silence: Duration::ZERO,
+            excused: Duration::ZERO,
+            first_cpu_time: None,
+        }
     }
 }
 
@@ -63,6 +71,14 @@ impl Machine {
         let could_answer = !is_starved && !activity.is_held_up && self.to_sessions.is_empty();
         if is_busy {
             (inquiry.silence, inquiry.first_cpu_time) = (Duration::ZERO, None);
+            inquiry.excused += SILENCE_POLL;
+            if (HUNG_AFTER..HUNG_AFTER + SILENCE_POLL).contains(&inquiry.excused) {
+                tracing::warn!(
+                    route = self.policy.route,
+                    "a server does not answer a ping, and new calls wait; it is not restarted while it starts or has \
+                     work that nobody has cancelled: set call_timeout to limit that time"
+                );
+            }
         } else if could_answer {
             inquiry.silence += SILENCE_POLL;
         }
