@@ -8,8 +8,9 @@ use std::time::Duration;
 use cluster_tests::chaos::state::{Client, Scope, Server, Violation};
 use cluster_tests::real::mcp::{call, result_text};
 use cluster_tests::real::{
-    Cluster, Plan, Route, Session, SseClient, marked, run_ringway, wait_for, wait_until,
+    Cluster, Plan, Route, Session, SseClient, marked, places, run_ringway, upstream, wait_for, wait_until,
 };
+use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use super::prepare::{StdioSetup, api_keys, counting_children_with, open_owned_by};
@@ -81,6 +82,30 @@ async fn session_state_survives_sleep_until_delete() {
     first.close(node).await.unwrap();
     wait_until("one state is left", TIMEOUT, async || list_states(&cluster).await.len() == 1).await;
     assert_eq!(second.read(node).await.unwrap(), [2]);
+}
+
+#[tokio::test]
+async fn state_that_an_upgraded_server_offers_is_saved_at_any_node() {
+    let mode = places::scratch("offers").unwrap().join("mode");
+    fs::write(&mode, "tools").unwrap();
+    let fixture = upstream::fixture_stdio().await.unwrap();
+    let command = ["sh", "-c", r#"exec "$0" --notes $(cat "$1")"#, &fixture[0], mode.to_str().unwrap()];
+    let route = Route::command(&command.map(str::to_owned)).text("sleep_after", "1s");
+    let cluster = Plan::nodes(3).routes(&[route]).start().await.unwrap();
+    let (url, mut sessions) = (cluster.url("a"), Vec::new());
+    for _ in 0..12 {
+        sessions.push(open_owned_by(&cluster, "a", "/mcp").await);
+    }
+    let sleep = || cluster.wait_for_total("ringway_children", &[], |running| running == 0.0);
+    sleep().await;
+    fs::write(&mode, "capability").unwrap();
+    for expected in [1, 2] {
+        for count in join_all(sessions.iter().map(|session| session.count(&url, 1))).await {
+            assert_eq!(count.unwrap(), expected);
+        }
+        sleep().await;
+    }
+    assert!(cluster.node("a").process.log().contains("stdio server on another node"));
 }
 
 #[tokio::test]

@@ -40,7 +40,6 @@ pub enum ServerState {
     Durable(StateId, StateContent),
     /// The state is saved only if the server's `initialize` response advertises it.
     IfOffered(StateOffer),
-    Unsaved,
 }
 
 #[derive(Debug)]
@@ -50,6 +49,11 @@ pub struct StateOffer {
 }
 
 impl StateOffer {
+    /// For a process that accepts by itself, as its stub has asked.
+    pub(super) fn behind_stub(id: StateId) -> Self {
+        Self { actor: Weak::new(), id }
+    }
+
     /// Saves the text that the server exports from now on, under the returned id.
     pub fn accept(self) -> StateId {
         if let Some(actor) = self.actor.upgrade() {

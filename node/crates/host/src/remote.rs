@@ -7,7 +7,7 @@ use crate::Priority;
 use crate::actor::Attachment;
 use crate::disk_wait::outlast_hang;
 use crate::hubs::Hubs;
-use crate::launcher::{Server, ServerState, Started};
+use crate::launcher::{Server, ServerState, Started, StateOffer};
 use crate::link;
 use crate::machine::Ending;
 use crate::placement::ATTEMPTS_MAX;
@@ -51,6 +51,9 @@ pub(super) struct ResumeRequest {
     /// False for nodes before 0.5.0, which know no other ending than a closed link.
     #[serde(default, rename = "has_relay")]
     has_stub: bool,
+    /// The id for a state that the server may offer. Since 0.6.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    offer_id: Option<StateId>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -94,13 +97,19 @@ pub(crate) async fn resume(
     launch: &LaunchSpec,
     state: Option<&StateRef>,
 ) -> Result<Server, StartError> {
-    Ok(match place(hubs, launch, state).await? {
+    let id = state.map_or_else(random_state_id, |state| state.id);
+    let offer_id = state.is_none().then_some(id);
+    Ok(match place(hubs, launch, state, offer_id).await? {
         Placed::Here(started) => started.into(),
         Placed::AtPeer(attachment, content) => {
-            let (channel, gate) = session_stub(hubs.clone(), launch.clone(), state.cloned(), attachment);
+            let (channel, gate) =
+                session_stub(hubs.clone(), launch.clone(), state.cloned(), offer_id, attachment);
             Server {
                 channel,
-                state: state.map_or(ServerState::Unsaved, |state| ServerState::Durable(state.id, content)),
+                state: match state {
+                    Some(_) => ServerState::Durable(id, content),
+                    None => ServerState::IfOffered(StateOffer::behind_stub(id)),
+                },
                 has_stub: true,
                 has_only_read: None,
                 gate: Some(gate),
@@ -113,13 +122,23 @@ pub(crate) async fn place(
     hubs: &Hubs,
     launch: &LaunchSpec,
     state: Option<&StateRef>,
+    offer_id: Option<StateId>,
 ) -> Result<Placed, StartError> {
     let needs_disk = |error: &StartError| state.is_some() && matches!(error, StartError::State(_));
-    outlast_hang(|| hubs.launcher.states.store().is_hanging(), needs_disk, || try_nodes(hubs, launch, state))
-        .await
+    outlast_hang(
+        || hubs.launcher.states.store().is_hanging(),
+        needs_disk,
+        || try_nodes(hubs, launch, state, offer_id),
+    )
+    .await
 }
 
-async fn try_nodes(hubs: &Hubs, launch: &LaunchSpec, state: Option<&StateRef>) -> Result<Placed, StartError> {
+async fn try_nodes(
+    hubs: &Hubs,
+    launch: &LaunchSpec,
+    state: Option<&StateRef>,
+    offer_id: Option<StateId>,
+) -> Result<Placed, StartError> {
     let launcher = &hubs.launcher;
     let (me, route) = (launcher.states.network().me().node, RouteId::from_path(&launch.route));
     let id = state.map_or_else(random_state_id, |state| state.id);
@@ -148,7 +167,7 @@ async fn try_nodes(hubs: &Hubs, launch: &LaunchSpec, state: Option<&StateRef>) -
         let node = chosen.unwrap_or(me);
         tried.push(node);
         if node != me {
-            match start_at(&launcher.states, node, launch, state).await {
+            match start_at(&launcher.states, node, launch, state, offer_id).await {
                 Some(Ok(placed)) => {
                     if is_colocated {
                         tracing::warn!(
@@ -187,6 +206,7 @@ async fn start_at(
     node: NodeRef,
     launch: &LaunchSpec,
     state: Option<&StateRef>,
+    offer_id: Option<StateId>,
 ) -> Option<Result<Placed, Limit>> {
     let network = states.network();
     let peer = network.others().into_iter().find(|peer| peer.node == node)?.name;
@@ -198,6 +218,7 @@ async fn start_at(
         caller: launch.caller,
         is_for_listener: launch.priority == Priority::Listener,
         has_stub: true,
+        offer_id,
     };
     link.send_json(&RemoteRequest::Resume(request)).await.ok()?;
     let time_max = launch.command.start_timeout.saturating_add(QUEUE_TIME_MAX);
@@ -260,8 +281,9 @@ async fn run_server(hubs: &Arc<Hubs>, route: String, request: ResumeRequest, lin
         };
     let content = match state {
         ServerState::Durable(_, content) => content,
-        ServerState::IfOffered(_) | ServerState::Unsaved => StateContent::Text,
+        ServerState::IfOffered(_) => StateContent::Text,
     };
+    actor.update(|machine| machine.gate.offer_id = request.offer_id);
     hubs.adopt(&launch, actor, request.has_stub);
     if !request.has_stub {
         attachment.ending = boxed(async { Ending::Broken });

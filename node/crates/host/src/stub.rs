@@ -16,7 +16,7 @@ use crate::timers::LISTENER_RETRY;
 use bytes::Bytes;
 use peer::ServerNode;
 use proto::id::{NodeRef, Principal};
-use proto::wire::{Reason, StartFailure, StateFailure, StateRef};
+use proto::wire::{Reason, StartFailure, StateContent, StateFailure, StateId, StateRef};
 use ringway_mcp::channel::{CallGate, Channel, ServerBoundMessage};
 use ringway_mcp::open_work::WorkTracker;
 use ringway_mcp::{self as mcp, Id, Kind, Message, Method, NotificationTarget};
@@ -61,6 +61,7 @@ pub(crate) fn session_stub(
     hubs: Arc<Hubs>,
     launch: LaunchSpec,
     state: Option<StateRef>,
+    offer_id: Option<StateId>,
     first: Attachment,
 ) -> (Channel, CallGate) {
     let (peer, watched) = watch::channel(first.peer);
@@ -71,7 +72,7 @@ pub(crate) fn session_stub(
             launch,
             Principal::ANYONE,
             Visit::default(),
-            Target::Session(OwnProcess { state, peer }),
+            Target::Session(OwnProcess { state, offer_id, peer }),
             Some(first),
         ),
         gate,
@@ -85,6 +86,8 @@ enum Target {
 
 struct OwnProcess {
     state: Option<StateRef>,
+    /// The id for a state that the server may offer, until the session's `initialize` is answered.
+    offer_id: Option<StateId>,
     /// The node that the session's [gate](peer::gate) waits for.
     peer: watch::Sender<Option<NodeRef>>,
 }
@@ -311,14 +314,15 @@ impl Stub {
     }
 
     async fn attach(&self) -> Result<Attachment, JoinError> {
-        let Target::Session(OwnProcess { state, .. }) = &self.target else {
+        let Target::Session(OwnProcess { state, offer_id, .. }) = &self.target else {
             return self.hubs.connect(&self.launch, &self.join).await;
         };
         let priority = if self.join.is_passive { Priority::Listener } else { Priority::Call };
         let launch = LaunchSpec { priority, ..self.hubs.launcher.current(&self.launch) };
-        Ok(match remote::place(&self.hubs, &launch, state.as_ref()).await? {
+        Ok(match remote::place(&self.hubs, &launch, state.as_ref(), *offer_id).await? {
             Placed::AtPeer(attachment, _) => attachment,
             Placed::Here(started) => {
+                started.actor.update(|machine| machine.gate.offer_id = *offer_id);
                 self.hubs.adopt(&launch, started.actor, true);
                 started.attachment
             }
@@ -422,6 +426,16 @@ impl Stub {
     }
 
     async fn deliver(&mut self, mut message: Message) -> Option<()> {
+        if let Target::Session(process) = &mut self.target
+            && let Some(id) = process
+                .offer_id
+                .take_if(|_| self.initialize.as_ref().is_some_and(|request| message.responds_to(request)))
+            && mcp::supports_session_state(&message)
+        {
+            process.state =
+                Some(StateRef::new(id, StateContent::Text, self.hubs.launcher.states.network().me().name));
+        }
+
         if let Some(work) = &mut self.successor_work
             && work.on_server_message(&message, Instant::now())
             && let Some(lost) = mcp::work::lost_work_error(&message)

@@ -40,7 +40,7 @@ use translator::Translator;
 pub(crate) struct Upstreams {
     pub(crate) bridges: Arc<Bridges>,
     pub(super) accounts: Arc<Accounts>,
-    callers: CallerServers,
+    pub(crate) callers: CallerServers,
     pub(super) host: Arc<Host>,
     /// How mergers reach their members; set once the node is built.
     pub(crate) gateway: OnceLock<Arc<dyn Gateway>>,
@@ -310,7 +310,6 @@ fn into_pipe(server: Server) -> Pipe {
     let state = match server.state {
         ServerState::Durable(id, content) => PipeState::Durable(id, content),
         ServerState::IfOffered(offer) => PipeState::IfOffered(Box::new(|| offer.accept())),
-        ServerState::Unsaved => PipeState::None,
     };
     Pipe {
         state,

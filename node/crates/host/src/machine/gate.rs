@@ -47,6 +47,8 @@ pub(crate) struct Gate {
     /// Whether the next tool call must fail, to report an import or a restore to the model.
     pub(crate) is_replacement_unreported: bool,
     pub(crate) offers_state: bool,
+    /// The id under which a state that `initialize` offers is saved, if a stub has chosen one.
+    pub(crate) offer_id: Option<proto::wire::StateId>,
     /// Whether the server has received a call that may have changed its state.
     pub(crate) is_used: bool,
     /// The response to [`Machine::request_state`].
@@ -78,6 +80,13 @@ impl Machine {
         let (gate, now) = (&mut self.gate, self.timers.now);
         gate.offers_state |=
             call.class == Class::Handshake && !gate.is_used && ringway_mcp::supports_session_state(&response);
+        if gate.offers_state
+            && gate.offer_id.is_some()
+            && gate.saving == Saving::Off
+            && call.method == Method::Initialize
+        {
+            gate.saving = Saving::Unloaded;
+        }
         if gate.saving == Saving::On && call.class.needs_save() {
             // A failed call may have truncated a file on a full disk, so its result waits for the scan.
             if gate.may_lag_until.is_none_or(|until| until <= now) || is_failure(&response) {

@@ -97,6 +97,7 @@ impl SavedProcess {
             if self.actor.read(is_off) {
                 return;
             }
+            let id = self.actor.read(|machine| machine.gate.offer_id).unwrap_or(id);
             let opening =
                 async { Checkout::new(&states, states.open(id, OpenMode::New(&label)).await?).await };
             match boxed(opening).await {
