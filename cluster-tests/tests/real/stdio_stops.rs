@@ -116,3 +116,30 @@ async fn only_a_reader_without_a_stream_gives_way() {
     };
     tokio::join!(check("/mcp"), check("/all"));
 }
+
+#[tokio::test]
+async fn caller_without_a_session_is_told_of_a_move() {
+    let mut cluster = start(1, &[fixture().await.principal_affinity()]).await;
+    let url = cluster.url("a");
+    let count = async |caller| call_sessionless(&url, &format!("Bearer {caller}"), "count").await;
+    let is_told = |reply: &Value| reply["result"]["_meta"]["ringway/stateLost"] == true;
+    for caller in 0..24 {
+        assert!(!is_told(&count(caller).await));
+    }
+    cluster.join("b").await.unwrap();
+    let mut moves = 0;
+    for caller in 0..24 {
+        let reply = count(caller).await;
+        if result_text(&reply).unwrap() == "1" {
+            moves += 1;
+            wait_until("the caller is told", TIMEOUT, async || {
+                is_told(&reply) || is_told(&count(caller).await)
+            })
+            .await;
+        } else {
+            assert!(!is_told(&reply));
+        }
+        assert!(!is_told(&count(caller).await));
+    }
+    assert!(moves > 0);
+}

@@ -115,7 +115,7 @@ pub(super) fn build_admin_guard(
 fn serve_operators(listener: Listener, admin: Admin) -> RunningListener {
     let admin = Arc::new(admin);
     admin.backends.accounts().set_node(Arc::<Admin>::downgrade(&admin));
-    admin.carry_late_lists();
+    admin.set_carriers();
     admin.queries.responder.get_or_init(|| Arc::<Admin>::downgrade(&admin));
     let handler = move |_, _, request| {
         let admin = admin.clone();

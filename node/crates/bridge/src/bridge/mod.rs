@@ -14,7 +14,7 @@ mod starts;
 pub(super) mod stream;
 mod streams;
 
-pub use callers::CallerServers;
+pub use callers::{CallerServers, Sighting};
 
 use super::pipe::{OpenPipeError, Pipe};
 use hyper::header::{self, HeaderValue};

@@ -2,6 +2,7 @@
 //! [`server`] routes the messages.
 
 mod server;
+mod whereabouts;
 
 use super::post::parse_post;
 use super::reader::{self, COMMENT, StreamKind};
@@ -28,6 +29,8 @@ use std::sync::{Arc, Mutex};
 use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
 use tokio::sync::OnceCell;
+pub use whereabouts::Sighting;
+use whereabouts::Whereabouts;
 
 /// Limit on the entries of that cache, at 48 bytes each.
 const NEEDS_SESSION_MAX: usize = 10_000;
@@ -47,6 +50,7 @@ pub struct CallerServers {
     needs_sessions: Mutex<HashMap<(RouteId, Principal), Instant>>,
     /// The callers whose servers have ended with their memory.
     losses: Mutex<HashSet<(RouteId, Principal)>>,
+    pub whereabouts: Arc<Whereabouts>,
 }
 
 impl CallerServers {
@@ -97,6 +101,10 @@ impl CallerServers {
             server.notify(message).await?;
             return Ok(mcp::empty_response(StatusCode::ACCEPTED));
         };
+        if !server.is_hub && message.method() == mcp::Method::CallTool {
+            let server = server.clone();
+            self.whereabouts.record_call((route.id, caller), move || server.report_loss());
+        }
         let call = server.call(message).await?;
         let names_foreign_work = call.names_foreign_work;
         let is_private = message.method() != mcp::Method::CallTool && route.is_personal();
@@ -203,6 +211,9 @@ impl CallerServers {
             servers.entry((route.id, caller)).or_default().clone()
         };
 
+        if !route.keeps_state() {
+            self.whereabouts.look_up((route.id, caller));
+        }
         let spawn = |pipe| CallerServer::spawn(pipe, route, self.losses.locked().remove(&(route.id, caller)));
         server.get_or_try_init(async || open.await.map(spawn)).await.cloned()
     }

@@ -125,6 +125,10 @@ impl CallerServer {
         !self.is_hub && (self.usage() == Usage::Changed || self.has_unreported_loss())
     }
 
+    pub(super) fn report_loss(&self) {
+        self.state.locked().has_unreported_loss = true;
+    }
+
     pub(super) fn has_unreported_loss(&self) -> bool {
         self.state.locked().has_unreported_loss
     }
