@@ -2,6 +2,7 @@
 
 use super::components::Components;
 use super::tasks::Tasks;
+use crate::backends::Backends;
 use crate::cluster::Cluster;
 use crate::events::OutgoingEvent;
 use crate::lifecycle::secret_rotation::SecretRotation;
@@ -15,7 +16,6 @@ use crate::membership::seed_check::check_seeds;
 use crate::peer_requests::PeerRequests;
 use crate::timers::{BROADCAST_PAUSE, LEASE_TICK, LIFELINES_INTERVAL};
 use proto::wire::{EventNotice, LeaseMessage, NodeInfo, Phase, codec};
-use ringway_accounts::Accounts;
 use ringway_config::Config;
 use ringway_gossip::{Gossip, GossipChannel, SeedResolver};
 use ringway_peer::{
@@ -46,7 +46,7 @@ pub(super) struct PeerService {
     /// Cancelling this token ends the endless streams served to other nodes.
     pub(super) streams: CancellationToken,
     seeds: SeedResolver,
-    accounts: Arc<Accounts>,
+    backends: Arc<Backends>,
 }
 
 impl PeerService {
@@ -123,7 +123,7 @@ impl PeerService {
             requests,
             streams,
             seeds,
-            accounts: components.backends.accounts().clone(),
+            backends: components.backends.clone(),
         })
     }
 
@@ -139,7 +139,7 @@ impl PeerService {
         let Self { gossip, runner, seeds, .. } = self;
         let EffectRunner { cluster, peers, .. } = &**runner;
         let name_check = NameCheck { gossip: gossip.clone(), runner: runner.clone(), own_addr: me.peer };
-        tasks.spawn(run_membership(Arc::new(name_check), me, self.accounts.clone()));
+        tasks.spawn(run_membership(Arc::new(name_check), me, self.backends.clone()));
         tasks.spawn_essential("the command check stopped", commands.clone().run());
         tasks.spawn(join(gossip.clone(), runner.clone(), !seeds.snapshot().is_empty(), may_lack_state));
 

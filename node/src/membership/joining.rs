@@ -1,15 +1,15 @@
 //! Joins the cluster: checks that this node's name is free, announces the node, and activates it once another node is
 //! found or the seed timeout passes.
 
-use super::account_changes::AccountChanges;
 use super::effects::EffectRunner;
+use super::missed_changes::MissedChanges;
 use super::name_check::NameCheck;
 use super::past_verdicts;
+use crate::backends::Backends;
 use crate::cluster::Cluster;
 use crate::timers::{CONTACT_TIMEOUT, GOSSIP_SYNC_INTERVAL};
 use proto::protocol::LEASE;
 use proto::wire::{NodeInfo, Phase};
-use ringway_accounts::Accounts;
 use ringway_gossip::Gossip;
 use ringway_os::clock;
 use ringway_runtime::periodic;
@@ -23,12 +23,12 @@ use std::sync::atomic::Ordering;
 pub(crate) async fn run_membership(
     name_check: Arc<NameCheck>,
     me: NodeInfo,
-    accounts: Arc<Accounts>,
+    backends: Arc<Backends>,
 ) -> anyhow::Result<()> {
     name_check.claim().await?;
     let cluster = &name_check.runner.cluster;
     name_check.gossip.announce(&NodeInfo { node: cluster.me(), phase: cluster.phase(), ..me }).await;
-    tokio::try_join!(follow_gossip(&name_check), exchange_state(&name_check.gossip, cluster, &accounts))?;
+    tokio::try_join!(follow_gossip(&name_check), exchange_state(&name_check.gossip, cluster, &backends))?;
     Ok(())
 }
 
@@ -50,8 +50,8 @@ async fn follow_gossip(name_check: &Arc<NameCheck>) -> anyhow::Result<()> {
 }
 
 /// Announces this node's phase, incarnation, load and room, and reads the other nodes' rooms.
-async fn exchange_state(gossip: &Gossip, cluster: &Cluster, accounts: &Accounts) -> anyhow::Result<()> {
-    let mut account_changes = AccountChanges::default();
+async fn exchange_state(gossip: &Gossip, cluster: &Cluster, backends: &Backends) -> anyhow::Result<()> {
+    let mut missed_changes = MissedChanges::default();
     let mut phases = cluster.watch_phase();
     let mut joined_at = None;
     loop {
@@ -68,7 +68,7 @@ async fn exchange_state(gossip: &Gossip, cluster: &Cluster, accounts: &Accounts)
             gossip.announce_room(&room).await;
         }
         cluster.set_peer_rooms(gossip.rooms().await);
-        account_changes.sync(gossip, cluster, accounts).await;
+        missed_changes.sync(gossip, cluster, backends).await;
         let _ = periodic::timeout(GOSSIP_SYNC_INTERVAL, phases.changed()).await;
     }
 }

@@ -2,12 +2,12 @@
 //! [`command_check`], [`past_verdicts`]) under a unique name ([`name_check`]), sharing operators' decisions
 //! ([`forgotten_machines`], [`retired_upstreams`]), and reacting when nodes join, leave or die ([`effects`]).
 
-mod account_changes;
 pub(crate) mod command_check;
 pub(crate) mod departures;
 pub(crate) mod effects;
 pub(crate) mod forgotten_machines;
 pub(crate) mod joining;
+mod missed_changes;
 pub(crate) mod name_check;
 pub(crate) mod own_address;
 pub(crate) mod past_verdicts;

@@ -1,15 +1,16 @@
 //! Finds out that a caller has moved here, away from a server with unsaved memory.
 //!
 //! A caller without a session and without state has no record. So all nodes remember which node has served the caller's
-//! latest tool call, and a node that has joined since asks the others. No call waits for that.
+//! latest tool call, and exchange that again with the first call after a change of the nodes. No call waits for that.
 
 use proto::id::{Principal, RouteId};
 use ringway_runtime::{BoxFuture, MutexExt};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
 
-/// At 32 bytes each. A forgotten caller is announced again with its next tool call.
+/// At 40 bytes each. A forgotten caller is announced again with its next tool call.
 const CALLERS_MAX: usize = 100_000;
 
 type Key = (RouteId, Principal);
@@ -28,14 +29,21 @@ pub struct Sighting {
 pub struct Whereabouts {
     /// Random, so that a restarted node counts as another one.
     me: u64,
-    last_calls: Mutex<HashMap<Key, u64>>,
+    last_calls: Mutex<HashMap<Key, LastCall>>,
+    node_changes: AtomicU64,
     carrier: OnceLock<Carrier>,
+}
+
+#[derive(Clone, Copy)]
+struct LastCall {
+    node: u64,
+    node_changes: u64,
 }
 
 impl Default for Whereabouts {
     fn default() -> Self {
         let me = ringway_os::random().map_or(0, u64::from_le_bytes);
-        Self { me, last_calls: Mutex::default(), carrier: OnceLock::new() }
+        Self { me, last_calls: Mutex::default(), node_changes: 0.into(), carrier: OnceLock::new() }
     }
 }
 
@@ -45,16 +53,27 @@ impl Whereabouts {
         self.carrier.get_or_init(|| Box::new(carry));
     }
 
+    /// Records a change of the nodes, after which any node may have missed a call.
+    pub fn doubt_all(&self) {
+        self.node_changes.fetch_add(1, Relaxed);
+    }
+
     /// Returns whether the caller's previous tool call went to another node than the one that asks.
     pub fn answer(&self, sighting: Sighting) -> bool {
-        sighting.node != self.me && self.record(sighting).is_some_and(|node| node != sighting.node)
+        sighting.node != self.me && self.record(sighting).is_some_and(|last| last.node != sighting.node)
     }
 
     /// Asks about a caller whose server starts, so that the answer is known at the first tool call.
     pub(super) fn look_up(self: &Arc<Self>, key: Key) {
         let (this, sighting) = (self.clone(), Sighting { key, node: self.me, is_call: false });
         if self.record(sighting).is_none() {
-            self.ask(sighting, move || _ = this.last_calls.locked().entry(key).or_insert(!this.me));
+            self.ask(sighting, move || {
+                _ = this
+                    .last_calls
+                    .locked()
+                    .entry(key)
+                    .or_insert(LastCall { node: !this.me, node_changes: 0 })
+            });
         }
     }
 
@@ -62,22 +81,26 @@ impl Whereabouts {
     pub(super) fn record_call(&self, key: Key, on_move: impl FnOnce() + Send + 'static) {
         let sighting = Sighting { key, node: self.me, is_call: true };
         match self.record(sighting) {
-            Some(node) if node == self.me => {}
-            Some(_) => {
+            Some(last) if last.node != self.me => {
                 on_move();
                 self.ask(sighting, || {});
             }
-            None => self.ask(sighting, on_move),
+            Some(last) if last.node_changes == self.node_changes.load(Relaxed) => {}
+            Some(_) | None => self.ask(sighting, on_move),
         }
     }
 
-    /// Returns the node of the previous tool call.
-    fn record(&self, Sighting { key, node, is_call }: Sighting) -> Option<u64> {
+    /// Returns the previous tool call.
+    fn record(&self, Sighting { key, node, is_call }: Sighting) -> Option<LastCall> {
         let mut last_calls = self.last_calls.locked();
         if last_calls.len() >= CALLERS_MAX {
             last_calls.clear();
         }
-        if is_call { last_calls.insert(key, node) } else { last_calls.get(&key).copied() }
+        if is_call {
+            last_calls.insert(key, LastCall { node, node_changes: self.node_changes.load(Relaxed) })
+        } else {
+            last_calls.get(&key).copied()
+        }
     }
 
     fn ask(&self, sighting: Sighting, on_move: impl FnOnce() + Send + 'static) {
@@ -114,4 +137,12 @@ async fn each_move_is_reported_once() {
     for node in [&join(), &b] {
         assert!(is_told(node).await && !is_told(node).await);
     }
+
+    // All peers are replaced, and then `b` misses a call.
+    nodes.locked().clear();
+    let c = join();
+    b.doubt_all();
+    assert!(!is_told(&b).await && is_told(&c).await);
+    b.doubt_all();
+    assert!(is_told(&b).await);
 }

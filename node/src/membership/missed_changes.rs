@@ -1,20 +1,21 @@
-//! Keeps cached accounts correct when the announcement of a change does not arrive.
+//! Keeps cached accounts and callers' whereabouts correct when the announcement of a change does not arrive.
 
+use crate::backends::Backends;
 use crate::cluster::Cluster;
 use proto::id::NodeRef;
 use proto::wire::Phase;
-use ringway_accounts::Accounts;
 use ringway_gossip::Gossip;
 
 /// What the cached accounts rest on. Gossip tells of a change by any path, unless its node dies first.
 #[derive(Default)]
-pub(super) struct AccountChanges {
+pub(super) struct MissedChanges {
     changes: Vec<u64>,
     nodes: Vec<(NodeRef, Phase)>,
 }
 
-impl AccountChanges {
-    pub(super) async fn sync(&mut self, gossip: &Gossip, cluster: &Cluster, accounts: &Accounts) {
+impl MissedChanges {
+    pub(super) async fn sync(&mut self, gossip: &Gossip, cluster: &Cluster, backends: &Backends) {
+        let accounts = backends.accounts();
         if let Some(change) = accounts.last_change() {
             gossip.announce_account_change(change).await;
         }
@@ -22,6 +23,7 @@ impl AccountChanges {
         let current = Self { changes: gossip.account_changes().await, nodes };
         if self.nodes != current.nodes {
             accounts.recheck_all(); // nobody repeats an announcement from or to a dead node
+            backends.upstreams.callers.whereabouts.doubt_all();
         } else if self.changes != current.changes {
             accounts.doubt_all();
         }
