@@ -214,8 +214,8 @@ pub(crate) const RECORD_FETCH_TIMEOUT: Duration = Duration::from_millis(400);
 pub(crate) const ROOM_POLL: Duration = Duration::from_secs(1);
 /// How long a stream stays silent after its server has failed to start, before it asks again.
 pub(crate) const FAILED_START_PAUSE: Duration = Duration::from_secs(1);
-/// How long a new stdio server with a question for the client has to accept the log level and subscriptions. Nothing
-/// shows whether the server needs the answer first, and the question reaches the client only after this wait.
+/// How long a session waits for its new stdio server to accept the log level and subscriptions. The server may first
+/// want an answer from the client, which it reaches only after this wait.
 pub(crate) const SETTINGS_WAIT: Duration = Duration::from_secs(5);
 /// The longest pause after a failed start.
 pub(crate) const WAKE_PAUSE_MAX: Duration = Duration::from_secs(60);

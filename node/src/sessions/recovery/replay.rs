@@ -196,8 +196,8 @@ impl SpareSession {
         }
         let subscribes = settings.iter().any(|setting| setting.method() == mcp::Method::Subscribe);
         // The task ends with the process at the latest.
-        let upstream = self.upstream.clone_without_load();
-        let (outcome, mut restoring) = tokio::sync::oneshot::channel();
+        let (upstream, route) = (self.upstream.clone_without_load(), prober.route.clone());
+        let (outcome, restoring) = tokio::sync::oneshot::channel();
         ringway_runtime::spawn(async move {
             if let Err(Err(refusal)) =
                 outcome.send(restore(&prober, &upstream, settings, PIPELINED_MAX).await)
@@ -205,14 +205,14 @@ impl SpareSession {
                 tracing::warn!(route = prober.route.path, %refusal, "can't restore a session's settings");
             }
         });
-        let restored = loop {
-            match tokio::time::timeout(SETTINGS_WAIT, &mut restoring).await {
-                Ok(restored) => break restored.unwrap_or(Err(EXITED)),
-                // The server has a question for the client, whose messages now follow the settings in the pipe.
-                Err(_) if self.upstream.has_open_work() => return Ok(()),
-                Err(_) => {}
-            }
+        let Ok(restored) = tokio::time::timeout(SETTINGS_WAIT, restoring).await else {
+            tracing::warn!(
+                route = route.path,
+                "a new server has not confirmed a session's log level or subscriptions; calls follow them"
+            );
+            return Ok(());
         };
+        let restored = restored.unwrap_or(Err(EXITED));
         if subscribes && restored == Err(EXITED) {
             fatal_replays.fetch_add(1, Relaxed);
         }
