@@ -43,7 +43,7 @@ struct LoadedCredentials {
 /// The setting that could not be loaded, with the cause.
 #[derive(Debug)]
 enum CredentialsError {
-    Header(Box<dyn Error>),
+    Header(HeaderName, Box<dyn Error>),
     Authorities(PathBuf, Box<dyn Error>),
     Identity(Box<dyn Error>),
 }
@@ -51,7 +51,8 @@ enum CredentialsError {
 impl fmt::Display for CredentialsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Header(cause) | Self::Identity(cause) => write!(f, "{cause}"),
+            Self::Header(name, cause) => write!(f, "header {name}: {cause}"),
+            Self::Identity(cause) => write!(f, "{cause}"),
             Self::Authorities(file, cause) => write!(f, "{}: {cause}", file.display()),
         }
     }
@@ -67,7 +68,7 @@ impl LoadedCredentials {
         let report = |error| {
             Fault::report(
                 SETTING,
-                format!("an upstream's new settings can't be used; keeping the previous ones: {error}"),
+                format!("an upstream's new setting can't be used; keeping its previous value: {error}"),
             )
         };
         self.faults = outcomes.into_iter().filter_map(Result::err).map(report).collect();
@@ -83,13 +84,13 @@ impl LoadedCredentials {
             set(
                 &mut self.templates,
                 name,
-                template.load().map_err(|error| CredentialsError::Header(error.into()))?,
+                template.load().map_err(|error| CredentialsError::Header(name.clone(), error.into()))?,
             );
         } else {
             set(
                 &mut self.headers,
                 name,
-                template.read().map_err(|error| CredentialsError::Header(error.into()))?,
+                template.read().map_err(|error| CredentialsError::Header(name.clone(), error.into()))?,
             );
         }
         Ok(())
