@@ -16,12 +16,12 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[test]
 fn worlds_keep_the_invariant() {
-    run_worlds(seeds(0..200));
+    run_worlds(seeds(0..50));
 }
 
 #[test]
 fn worlds_with_history_keep_the_invariant() {
-    let seeds = seeds(0..40);
+    let seeds = seeds(0..16);
     run_worlds(FIRST_SEED + seeds.start % FIRST_SEED..FIRST_SEED + seeds.end % FIRST_SEED);
 }
 

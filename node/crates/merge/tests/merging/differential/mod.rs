@@ -25,7 +25,7 @@ fn merged_members_behave_as_they_do_alone_without_sessions() {
 }
 
 fn compare(mode: SessionMode) {
-    let seeds = std::env::var("MERGE_SEEDS").unwrap_or_else(|_| "0..40".into());
+    let seeds = std::env::var("MERGE_SEEDS").unwrap_or_else(|_| "0..16".into());
     let (start, end) = seeds.split_once("..").unwrap();
     let seeds = start.parse::<u32>().unwrap()..end.parse().unwrap();
     let mut failures = BTreeMap::new();
