@@ -54,7 +54,7 @@ async fn list_all(offsite: &Offsite) -> Result<Vec<StateId>, RefreshError> {
     if unread.is_empty() { Ok(ids) } else { Err(StateError::AwaitingNodes(unread).into()) }
 }
 
-async fn refresh(offsite: &Offsite, id: StateId) -> Result<(), RefreshError> {
+pub(crate) async fn refresh(offsite: &Offsite, id: StateId) -> Result<(), RefreshError> {
     retry(|| async { is_refreshed(offsite, id).await?.then_some(()).ok_or(RefreshError::InUse(id)) }).await
 }
 
@@ -84,6 +84,6 @@ async fn is_refreshed(offsite: &Offsite, id: StateId) -> Result<bool, StateError
     if !is_due {
         return Ok(true);
     }
-    recovery::stop_server(&offsite.states, id).await;
+    recovery::stop_server(&offsite.states, id, &head).await?;
     recovery::recover(&offsite.states, id, Occasion::Restore).await
 }

@@ -120,9 +120,18 @@ pub async fn recover(states: &States, id: StateId, occasion: Occasion) -> Result
     }
 }
 
-/// Stops the state's server wherever it runs, so that the state can be recovered.
-pub async fn stop_server(states: &States, id: StateId) {
-    states.client.call_all(states.client.live_nodes(), &StoreRequest::Evict(id)).await;
+/// Stops the state's server wherever it runs, so that the `outdated` version can be replaced.
+///
+/// Spares a server that is taking over a version of which the cluster has no doubt. The backup is then ahead only by what
+/// a cut-off owner has uploaded without acknowledging it, and the new owner's first save supersedes that upload.
+pub async fn stop_server(states: &States, id: StateId, outdated: &StateHead) -> Result<()> {
+    let survey = states.client.survey(id).await?;
+    let Some(owner) = survey.owner() else { return Ok(()) };
+    let is_taking_over = owner.stored.term() > outdated.version.term;
+    if !is_taking_over || is_unchecked(states, &survey, outdated) {
+        states.client.call_all(states.client.live_nodes(), &StoreRequest::Evict(id)).await;
+    }
+    Ok(())
 }
 
 /// Returns whether the cluster is complete, and learns that from a peer if necessary.

@@ -144,6 +144,10 @@ impl Visit {
 
     /// Keeps the state open as an idle server does, until the state is evicted.
     pub(super) async fn idle(self) {
+        self.evicted().await;
+    }
+
+    pub(super) async fn evicted(&self) {
         self.checkout.evicted().await;
     }
 

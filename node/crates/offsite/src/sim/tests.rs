@@ -367,3 +367,24 @@ async fn take_over_names_a_state_that_stays_in_use() {
     let error = new.node(0).take_over().await.expect_err("the state is outdated");
     assert!(matches!(error, TakeOverError::Outdated(RefreshError::InUse(id)) if id == id_of(0)), "{error}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn upload_of_a_cut_off_owner_leaves_the_next_server_running() {
+    let (_, site) = backed_up().await;
+    let mut former = Visit::begin(site.node(0), 0).await.expect("opened");
+    site.cluster.cut_off('a');
+    let mut next = Visit::begin(site.node(1), 0).await.expect("opened");
+    former.write(3).await.expect_err("no standby");
+    pass(10).await;
+    let lookup = site.node(1).repository.look_up(id_of(0)).await.expect("no fault");
+    assert_eq!(Some(lookup.select(None, None).expect("a snapshot").root()), former.root());
+
+    tokio::select! {
+        biased;
+        () = next.evicted() => panic!("the server was stopped"),
+        _ = crate::refresh::refresh(site.node(1), id_of(0)) => {}
+    }
+    assert_eq!(next.read(), Some(2));
+    next.write(4).await.expect("saved");
+    crate::refresh::refresh(site.node(1), id_of(0)).await.expect("up to date");
+}
