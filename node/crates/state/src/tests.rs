@@ -507,3 +507,15 @@ async fn late_pointer_keeps_the_chunks_that_a_new_owner_has_fetched() {
     copy.store_pointer().expect("stored");
     checkout.begin_save().await.commit(None, false).await.expect("saved");
 }
+
+#[tokio::test(start_paused = true)]
+async fn returning_owner_waits_for_a_claim_in_progress() {
+    let cluster = Cluster::new("abc");
+    let checkout = cluster.write('a', "one").await;
+    let claiming = cluster.node('b').holder().take_ownership(id());
+    cluster.network_state().lapsed = "a".into();
+    let mut draft = checkout.volume.draft().await;
+    assert!(matches!(draft.check_ownership().await, Err(StateError::AwaitingNodes(_))));
+    drop(claiming);
+    draft.check_ownership().await.expect("no rival");
+}

@@ -25,15 +25,17 @@ pub(crate) fn decide(
     if survey.term() > version.term {
         return Continuation::Fenced;
     }
+
+    // A slow disk may still be storing a rival's claim, which would fence the next save.
+    let is_rival = |report: &&HolderReport| report.is_open && report.node != *owner;
+    let rivals: Vec<_> = reports().filter(is_rival).map(|report| report.node.clone()).collect();
     if holders.iter().all(|name| reports().any(|report| report.node == *name)) {
-        return Continuation::Confirmed;
+        return if rivals.is_empty() { Continuation::Confirmed } else { Continuation::WaitFor(rivals) };
     }
 
     // The missing holder may be the only one that has accepted a claim. So no live node may be a claimant, and the
     // reports must prove, as for a new owner, that no dead claimant has saved anything.
-    let is_rival = |report: &&HolderReport| report.is_open && report.node != *owner;
-    let rivals = reports().filter(is_rival).map(|report| &report.node);
-    let possible_claimants: Vec<_> = rivals.chain(&survey.silent).cloned().collect();
+    let possible_claimants: Vec<_> = rivals.iter().chain(&survey.silent).cloned().collect();
     match survey.decide(None, is_forgotten) {
         _ if survey.newest().is_some_and(|head| head.version.history > version.history) => {
             Continuation::Fenced
