@@ -270,6 +270,10 @@ fn read_sessions(cx: &mut Context<'_>, Shared { machine, ports, .. }: &mut Share
     let outbox_max = if machine.policy.scope == Scope::Session { 1 } else { OUTBOX_MAX };
     let mut has_read = false;
     for (&session, port) in ports {
+        // Held results can outlast their process. Without a stub, only the session's owner can pass new calls on.
+        if machine.life.has_ended && !machine.has_stubs() {
+            port.input = None;
+        }
         let Some(input) = &mut port.input else { continue };
         let has_room = machine.to_server.len() < outbox_max && machine.to_sessions.len() < OUTBOX_MAX;
         match if has_room { input.poll_recv(cx) } else { port.departure.as_mut().poll(cx).map(|()| None) } {

@@ -6,7 +6,7 @@ use crate::permits::{Clients, Durability, ServerFacts};
 use crate::process::Overrun;
 use crate::timers::{LINGER, RESTART_DELAY, SERVE_TIME_MIN, WORK_POLL};
 use proto::id::Principal;
-use proto::wire::StartFailure;
+use proto::wire::{Reason, StartFailure};
 use ringway_mcp::channel::Usage;
 use ringway_mcp::{Message, Method};
 use std::sync::atomic::Ordering::Relaxed;
@@ -189,14 +189,8 @@ impl Machine {
                 && call.class != Class::Stream
                 && (call.is_running() || (call.is_queued() && !has_started))
         };
-        while let Some(mut call) = self.calls.take(is_interrupted) {
-            self.respond(
-                &call,
-                Message::not_served(&call.client_id, &text, overrun.reason(), call.is_running()),
-            );
-            // The call stays, so that the saver discards its unfinished writes.
-            call.interest = Interest::Cancelled(self.timers.now);
-            self.calls.push(call);
+        while let Some(call) = self.calls.take(is_interrupted) {
+            self.interrupt(call, &text, overrun.reason());
         }
     }
 
@@ -214,7 +208,12 @@ impl Machine {
             // After a crash, a released session starts the next process at once. That must not become a loop.
             let is_waiting =
                 self.gate.is_used && self.calls.iter().any(|call| call.is_queued() && call.is_from(session));
-            let may_have_run = self.calls.awaited().any(|call| call.is_from(session) && !is_repeatable(call));
+            let is_interrupted = |call: &Call| call.is_from(session) && !is_repeatable(call);
+            if is_waiting && self.has_stubs() && !loses_state {
+                // An ending applies to all of a session's calls, and the waiting ones must reach the next process.
+                self.fail_interrupted(is_interrupted);
+            }
+            let may_have_run = self.calls.awaited().any(is_interrupted);
             let ending = match has_failed_start {
                 true if self.is_shared() => Ending::NotStarted(None),
                 _ if loses_state => Ending::Broken,
@@ -224,6 +223,24 @@ impl Machine {
             };
             self.to_sessions.push_back((session, Output::End(ending)));
         }
+    }
+
+    /// Answers started calls that will get no result.
+    fn fail_interrupted(&mut self, is_selected: impl Fn(&Call) -> bool) {
+        let text = "The server ended before it responded; the request may have run";
+        let selected = self.calls.awaited().filter(|call| is_selected(call));
+        for number in Vec::from_iter(selected.map(|call| call.number)) {
+            if let Some(call) = self.calls.take(|call| call.number == number) {
+                self.interrupt(call, text, Reason::UpstreamBroke);
+            }
+        }
+    }
+
+    /// Fails a call of a process that has ended. The call stays, so that the saver discards its unfinished writes.
+    fn interrupt(&mut self, mut call: Call, text: &str, reason: Reason) {
+        self.respond(&call, Message::not_served(&call.client_id, text, reason, !call.is_queued()));
+        call.interest = Interest::Cancelled(self.timers.now);
+        self.calls.push(call);
     }
 
     pub(super) fn advance_lifecycle(&mut self) {

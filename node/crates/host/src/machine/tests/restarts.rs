@@ -43,13 +43,30 @@ async fn restart_announces_changes_of_the_offered_lists() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn crash_releases_only_sessions_whose_calls_have_not_started() {
+async fn crash_fails_only_the_calls_that_have_started() {
     let ([mut server, mut ann, mut bob], _hub) = start(true).await;
     call(&ann, &mut server).await;
     send(&ann, json!({ "id": 2, "method": "tools/call" })).await;
     assert_eq!(call(&bob, &mut server).await, Value::Null);
     drop(server);
-    assert_eq!([ann.from.recv().await, bob.from.recv().await], [None, Some(Bytes::new())]);
+    let response = next(&mut ann).await;
+    assert_eq!((&response["id"], &response["error"]["data"]["mayHaveRun"]), (&json!(1), &json!(true)));
+    assert_eq!([ann.from.recv().await, bob.from.recv().await], [Some(Bytes::new()), Some(Bytes::new())]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn dead_process_takes_no_call_while_a_result_waits_for_its_save() {
+    let (mut server, stdio) = FrameLink::pair();
+    let actor = Actor::new(policy(Scope::Session, |_| {}), Saving::On);
+    let mut session = actor.attach(Principal::ANYONE).expect("running").channel;
+    actor.clone().spawn(link::attach(None, stdio).channel, Box::pin(std::future::pending()));
+    session.to.send(Message::request(1, "tools/call", "{}").into()).await.expect("open");
+    respond_to_next(&mut server).await;
+    drop(server);
+
+    timeout(LINGER, session.to.closed()).await.expect("closed");
+    actor.update(|machine| machine.release(1, None));
+    assert!(session.from.recv().await.is_some_and(|response| !response.is_error()));
 }
 
 #[tokio::test(start_paused = true)]
