@@ -40,12 +40,19 @@ pub(super) struct CopyStatus {
     pub(super) released: StateVersion,
     /// Whether this node wrote the version and no standby has stored it.
     pub(super) is_unconfirmed: bool,
+    /// The term in which this node has created the state, until a save succeeds.
+    unsaved_creation: Option<u64>,
     /// The incarnations that the owner sent the version to. A later incarnation of a holder may have an empty disk.
     pub(super) holder_nodes: Vec<NodeRef>,
     pub(super) confirmation: Confirmation,
 }
 
 impl CopyStatus {
+    /// Returns whether no client was ever told that any of this copy's content is saved.
+    pub(super) fn is_unacknowledged(&self) -> bool {
+        self.stored.head.as_ref().is_some_and(|head| Some(head.version.term) == self.unsaved_creation)
+    }
+
     /// Returns the stored metadata. If this node has no data, the head is the newest one that it has heard of.
     pub(super) fn known_metadata(&self) -> StoredMetadata {
         let StoredMetadata { claim, has_data, .. } = &self.stored;
@@ -149,6 +156,10 @@ impl LocalCopy {
 
     pub(super) fn mark_unconfirmed(&self) {
         self.status.locked().is_unconfirmed = true;
+    }
+
+    pub(super) fn set_unsaved_creation(&self, term: Option<u64>) {
+        self.status.locked().unsaved_creation = term;
     }
 
     pub(super) fn set_confirmation(&self, confirmation: Confirmation) {

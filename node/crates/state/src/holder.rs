@@ -286,7 +286,8 @@ impl Holder {
         if let Some(own) = copy.status().stored.head.filter(|own| head.lacks_changes_of(own.version)) {
             let id = copy.id;
             let next = head.clone();
-            if copy.run(move |copy| copy.set_aside_if_diverged(&next)).await? {
+            let was_acknowledged = !copy.status().is_unacknowledged();
+            if copy.run(move |copy| copy.set_aside_if_diverged(&next)).await? && was_acknowledged {
                 self.count_outcome("lost");
                 if is_unreported_loss(head, &own) {
                     self.notify_owner_of_loss(id, head).await?;

@@ -179,6 +179,9 @@ impl Replication {
             self.store_locally(head, content).await?; // unacknowledged, but survives a restart
             self.copy.mark_unconfirmed();
         }
+        if saved.is_ok() {
+            self.copy.set_unsaved_creation(None);
+        }
         self.replicated = head.root.filter(|_| saved.is_ok());
         saved
     }

@@ -178,6 +178,7 @@ impl Holder {
                 may_miss_states,
                 is_pristine,
                 later: status.later_head().map(Box::new),
+                is_unacknowledged: status.is_unacknowledged(),
                 is_unstored: status.has_unstored_pointer(),
                 drained: if status.is_behind() { Vec::new() } else { drained.clone() },
                 is_sharing_history: history::sharing::is_due(self, id, &status.holder_nodes),

@@ -321,6 +321,9 @@ impl States {
         }
         let copy = self.holder().copy(id);
         self.holder().prepare_for_version(&copy, &head).await?;
+        if survey.newest().is_none() {
+            copy.set_unsaved_creation(Some(term));
+        }
 
         let current: Vec<_> =
             survey.reports.iter().filter(|report| report.is_current).map(|report| &report.node).collect();

@@ -18,7 +18,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
 #[derive(Debug)]
-struct RunningNode {
+pub(crate) struct RunningNode {
     peer: StatePeer,
     states: Weak<States>,
 }
@@ -33,7 +33,7 @@ pub struct ServerLink {
 /// The nodes and faults of a [`Cluster`]. Each string is a set of nodes, with one letter per node.
 #[derive(Debug, Default)]
 pub struct NetworkState {
-    running: BTreeMap<char, RunningNode>,
+    pub(crate) running: BTreeMap<char, RunningNode>,
     starts: u64,
     changes: Arc<Notify>,
     server_links: Option<mpsc::UnboundedSender<ServerLink>>,

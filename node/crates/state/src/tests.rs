@@ -519,3 +519,22 @@ async fn returning_owner_waits_for_a_claim_in_progress() {
     drop(claiming);
     draft.check_ownership().await.expect("no rival");
 }
+
+#[tokio::test(start_paused = true)]
+async fn failed_creation_is_no_loss() {
+    let mut cluster = Cluster::new("abcd");
+    cluster.maintain("abcd").await;
+    cluster.kill("d").await; // a cluster that has never lost a node prefers the older creation
+    let mut former = cluster.check_out('a').await.expect("open");
+    cluster.network_state().silent = "bc".into();
+    write(&mut former, "unacknowledged").await.expect_err("no standby");
+    drop(former);
+    cluster.network_state().silent.clear();
+
+    let absent = cluster.network_state().running.remove(&'a').expect("a node");
+    cluster.write('b', "one").await;
+    cluster.network_state().running.insert('a', absent);
+    for node in ['b', 'a'] {
+        assert_eq!(cluster.read(node).await, "one");
+    }
+}

@@ -115,6 +115,9 @@ pub struct HolderReport {
     /// The head in `stored` is only in the node's memory so far.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unstored: bool,
+    /// The node has created the state, and none of its saves has succeeded. Since 0.7.0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unacknowledged: bool,
     /// Nodes that have drained while this node ran. Empty if any other node is missing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub drained: Vec<NodeName>,
@@ -272,7 +275,8 @@ impl StateSurvey {
 
     /// Returns whether a node still has a copy with changes that are lost if the state continues from `head`.
     pub(crate) fn has_diverged_copy(&self, head: &StateHead) -> bool {
-        self.heads(|stored| stored.has_data).any(|other| is_unreported_loss(head, other))
+        let copies = self.reports.iter().filter(|report| report.stored.has_data && !report.is_unacknowledged);
+        copies.flat_map(|report| &report.stored.head).any(|other| is_unreported_loss(head, other))
     }
 
     fn is_obsolete_tombstone(&self, head: &StateHead) -> bool {

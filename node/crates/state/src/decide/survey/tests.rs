@@ -24,6 +24,7 @@ fn empty(node: &str) -> HolderReport {
         is_pristine: false,
         later: None,
         is_unstored: false,
+        is_unacknowledged: false,
         drained: Vec::new(),
         holder_nodes: Vec::new(),
         now_s: None,
