@@ -56,7 +56,7 @@ pub(super) fn explain_parked(admin: &Admin) -> String {
     message + "\n"
 }
 
-/// Explains why a node that started with an empty disk is not ready yet. `None` if the node is ready.
+/// Explains why a node that has just started is not ready yet. `None` if the node is ready.
 fn explain_restoration(admin: &Admin) -> Option<String> {
     let waits_for = match *admin.restoration.borrow() {
         Restoration::Listing => "the other nodes to list their saved states".to_owned(),
@@ -67,9 +67,7 @@ fn explain_restoration(admin: &Admin) -> Option<String> {
     let can_have_state = admin.backends.served_routes().iter().any(|route| route.command().is_some());
     can_have_state.then(|| {
         let limit_s = restoration::WAIT_MAX.as_secs();
-        format!(
-            "restoring: this node started with an empty disk, and waits up to {limit_s} s for {waits_for}\n"
-        )
+        format!("restoring: this node has just started, and waits up to {limit_s} s for {waits_for}\n")
     })
 }
 

@@ -1,4 +1,4 @@
-//! Keeps a node that starts with an empty disk unready until the cluster's states have their copies again.
+//! Keeps a node that has just started unready until the cluster's states have their copies again.
 //!
 //! A rollout replaces the next node as soon as this one is ready. Without the wait, each step would remove a copy of the
 //! states that had not been restored yet.
@@ -35,19 +35,33 @@ pub enum Restoration {
     Ended,
 }
 
+/// The states that a node waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Goal {
+    /// The disk was empty, so the cluster has lost copies.
+    AllCopies,
+    /// The disk's copies are only outdated. A state whose one current copy is lost would wait for that node's return.
+    NoSoleCopy,
+}
+
 impl Restoration {
-    /// Starts following the restoration, if this node's disk is empty or the previous process ended in the middle.
+    /// Starts following the restoration. That of an empty disk continues if the previous process ended in the middle.
     pub fn watch(states: &Arc<States>) -> watch::Receiver<Self> {
         let store = states.store();
-        if store.is_volatile || !(store.is_restoring() || states.holder().copies().next().is_none()) {
+        if store.is_volatile {
             return watch::channel(Self::Ended).1;
         }
+        let was_empty = store.is_restoring() || states.holder().copies().next().is_none();
         let (progress, receiver) = watch::channel(Self::Listing);
         let states = states.clone();
         ringway_runtime::spawn(async move {
-            persist(&states, true).await;
-            wait(&states, &progress).await;
-            persist(&states, false).await;
+            if was_empty {
+                persist(&states, true).await;
+                wait(&states, Goal::AllCopies, &progress).await;
+                persist(&states, false).await;
+            } else {
+                wait(&states, Goal::NoSoleCopy, &progress).await;
+            }
             progress.send_replace(Self::Ended);
         });
         receiver
@@ -61,10 +75,14 @@ async fn persist(states: &States, is_restoring: bool) {
     }
 }
 
-async fn wait(states: &States, progress: &watch::Sender<Restoration>) {
+async fn wait(states: &States, goal: Goal, progress: &watch::Sender<Restoration>) {
     let network = states.network();
     while !(network.me().is_active && network.is_leased()) {
         sleep(RESTORATION_POLL_MIN).await;
+    }
+    // After a restart of the whole cluster, no other node would take the clients meanwhile.
+    if goal == Goal::NoSoleCopy && !has_established_peer(states).await {
+        return;
     }
 
     let began = Instant::now();
@@ -83,7 +101,7 @@ async fn wait(states: &States, progress: &watch::Sender<Restoration>) {
         let before = waiting.as_ref().map(BTreeSet::len);
         let suspects = poll_census(states, pause).await;
         let polled_at = Instant::now();
-        let (mut lacking, is_complete) = list_under_replicated(states, suspects).await;
+        let (mut lacking, is_complete) = list_under_replicated(states, goal, suspects).await;
         if let Some(waiting) = &waiting {
             lacking.retain(|id| waiting.contains(id));
         }
@@ -118,6 +136,12 @@ async fn wait(states: &States, progress: &watch::Sender<Restoration>) {
     );
 }
 
+async fn has_established_peer(states: &States) -> bool {
+    let any_state = StoreRequest::Look(StateId([0; 16]));
+    let survey = states.client.collect_reports(states.network().others(), &any_state).await;
+    survey.is_ok_and(|survey| survey.reports.iter().any(|report| report.is_informed))
+}
+
 /// Returns the states that have lacked copies in every census, as soon as none is left. In a busy cluster, each single
 /// census finds some states in the middle of a save.
 ///
@@ -145,12 +169,16 @@ async fn poll_census(states: &States, pause: Duration) -> Option<BTreeSet<StateI
 /// Returns the states that should get more copies, and whether all live nodes have responded.
 async fn list_under_replicated(
     states: &States,
+    goal: Goal,
     suspects: Option<BTreeSet<StateId>>,
 ) -> (BTreeSet<StateId>, bool) {
     let nodes = states.client.live_nodes().into_iter();
     let active: Vec<NodeName> = nodes.filter(|peer| peer.is_active).map(|peer| peer.name).collect();
-    let lacks_copies =
-        |survey: &StateSurvey| survey.lacks_copies(&active, |name| states.network().is_forgotten(name));
+    let lacks_copies = |survey: &StateSurvey| {
+        let has_sole_copy = survey.reports.iter().filter(|report| report.is_current).count() == 1;
+        (goal == Goal::AllCopies || has_sole_copy)
+            && survey.lacks_copies(&active, |name| states.network().is_forgotten(name))
+    };
 
     let mut lacking = BTreeSet::new();
     if let Some(suspects) = suspects.filter(|suspects| suspects.len() <= SURVEYS_MAX) {

@@ -143,11 +143,31 @@ async fn another_owners_writes_do_not_prolong_a_drain() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn node_with_its_disk_is_unready_only_while_a_state_has_one_copy() {
+    for (names, restarted, expected) in [
+        ("abc", "c", Restoration::Ended),
+        ("abc", "abc", Restoration::Ended),
+        ("ac", "c", Restoration::Copying(1)),
+    ] {
+        let mut cluster = Cluster::new(names);
+        cluster.write('a', "one").await;
+        cluster.maintain(names).await;
+        cluster.kill(restarted).await;
+        cluster.start(restarted);
+        let mut restoration = Restoration::watch(cluster.node('c'));
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(*restoration.borrow(), expected, "{restarted} of {names}");
+
+        let _maintenance = cluster.spawn_maintenance('a');
+        let ending = restoration.wait_for(|progress| *progress == Restoration::Ended);
+        assert!(tokio::time::timeout(RESTORATION_STALL_TIMEOUT / 2, ending).await.is_ok());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn empty_node_is_unready_until_it_has_its_copies() {
     let mut cluster = Cluster::new("abc");
     cluster.write('a', "one").await;
-    assert_eq!(*Restoration::watch(cluster.node('c')).borrow(), Restoration::Ended, "its disk is intact");
-
     cluster.restart_empty('c');
     let began = Instant::now();
     let mut restoration = Restoration::watch(cluster.node('c'));
