@@ -66,8 +66,12 @@ impl Holder {
                     holder_nodes = self.incarnations_of(&head.holders);
                 }
                 let _fill = (!is_holder).then(|| self.fills.clone());
-                let tenure =
-                    self.tenure_as_holder(&head, &holder_nodes).filter(|_| is_holder && !is_provisional);
+                let tenure = if is_holder && !is_provisional {
+                    // An outdated request can't make a copy current, but it is no release either.
+                    self.tenure_as_holder(&head, &holder_nodes).or_else(|| self.status(id)?.current_in)
+                } else {
+                    None
+                };
                 self.put(link, id, head, tenure, holder_nodes, chunks).await?
             }
             StoreRequest::Confirm { id, version } => self.confirm(&self.copy(id), version),

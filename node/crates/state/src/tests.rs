@@ -538,3 +538,14 @@ async fn failed_creation_is_no_loss() {
         assert_eq!(cluster.read(node).await, "one");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn late_version_of_a_dead_owner_leaves_its_holders_current() {
+    let mut cluster = Cluster::new("abc");
+    let mut checkout = cluster.write('a', "one").await;
+    cluster.network_state().running.remove(&'a');
+    write(&mut checkout, "two").await.expect("saved");
+    drop(checkout);
+    cluster.kill("a").await;
+    assert_eq!(cluster.read('b').await, "two");
+}
