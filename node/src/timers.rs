@@ -162,6 +162,8 @@ pub(crate) const TAKEOVER_MARGIN: Duration = Duration::from_secs(5);
 /// Timeout for a cancellation, or another message whose client has left. Outlasts the search for a session's owner,
 /// which takes up to 15 s.
 pub(crate) const CANCEL_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a call that has timed out waits for the error of its stdio server's host, which answers at once if it can.
+pub(crate) const HOST_ANSWER_WAIT: Duration = Duration::from_secs(2);
 /// How long an undelivered response is retained. The entry node retries within 10 s.
 pub(crate) const RESPONSE_RETENTION: Duration = Duration::from_secs(60);
 /// Timeout for another node to count a rate-limited call. After that this node counts it.

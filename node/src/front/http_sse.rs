@@ -206,12 +206,12 @@ struct PendingPost {
 }
 
 impl PendingPost {
-    async fn run(mut self, deadline: Option<Box<CallDeadline>>) {
+    async fn run(mut self, mut deadline: Option<Box<CallDeadline>>) {
         let drain_signal = self.drain_signal.clone();
         let result = tokio::select! {
             biased;
             result = self.deliver() => result,
-            failure = expired(deadline.as_deref()) => Err(failure),
+            failure = expired(deadline.as_deref_mut()) => Err(failure),
             // Respond before the drain closes the connection.
             () = drain_signal.aborted() => Err(RouteError::Refused(Refusal::maybe_run(Reason::OwnerBroke))),
         };

@@ -352,7 +352,16 @@ impl Exchange {
         }
 
         let prober = Prober::new(&self.deps.backends, live.route(), request);
-        let repaired = self.recovery.repair(live, &prober, cause, call.is_last_session()).await;
+        let repairing = self.recovery.repair(live, &prober, cause, call.is_last_session());
+        // No host has the call yet, so only this node knows that it has not run. The repair outlives the call.
+        let is_unsent = has_no_server && is_call(request) && !matches!(response, Some(Err(_)));
+        let repaired = match request.route.call_timeout {
+            Some(limit) if is_unsent => tokio::time::timeout(limit, repairing).await.ok(),
+            Some(_) | None => Some(repairing.await),
+        };
+        let Some(repaired) = repaired else {
+            return ControlFlow::Break(Err(Refusal::not_run(Reason::CallTimeout)));
+        };
         ControlFlow::Break(match (call.on_repair(repaired.outcome), response) {
             (AfterRepair::Send, _) => return ControlFlow::Continue(()),
             (AfterRepair::PassOn, Some(Ok(response))) => mask_not_found(request, cause, response).await,

@@ -1,6 +1,7 @@
 //! A session's channel to its hub, or to its own process at another node. When the process sleeps, moves or restarts,
 //! the stub attaches to the next one, and replays the handshake, the subscriptions, and the requests that have not run.
 
+mod inbox;
 mod peer;
 
 use crate::RestartPace;
@@ -14,17 +15,19 @@ use crate::profile::{Profile, downgrade_response};
 use crate::remote::{self, Placed};
 use crate::timers::LISTENER_RETRY;
 use bytes::Bytes;
+use inbox::Inbox;
 use peer::ServerNode;
 use proto::id::{NodeRef, Principal};
 use proto::wire::{Reason, StartFailure, StateContent, StateFailure, StateId, StateRef};
-use ringway_mcp::channel::{CallGate, Channel, ServerBoundMessage};
+use ringway_mcp::call_signal::CallSignal;
+use ringway_mcp::channel::{CallGate, Channel};
 use ringway_mcp::open_work::WorkTracker;
 use ringway_mcp::{self as mcp, Id, Kind, Message, Method, NotificationTarget};
 use ringway_runtime::awake::timeout;
 use ringway_runtime::{BoxFuture, boxed};
 use ringway_state::StateError;
 use serde_json::json;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -124,11 +127,12 @@ fn spawn(
         launch: LaunchSpec { priority: Priority::Call, ..launch },
         target,
         join,
-        input,
+        input: Inbox::new(input),
         output: output.clone(),
         initialize: None,
         settings: BTreeMap::new(),
         pending: Vec::new(),
+        signals: HashMap::new(),
         successor_work: None,
         unreported_loss: None,
         pace: RestartPace::default(),
@@ -173,11 +177,13 @@ struct Stub {
     launch: LaunchSpec,
     target: Target,
     join: JoinRequest,
-    input: mpsc::Receiver<ServerBoundMessage>,
+    input: Inbox,
     output: mpsc::Sender<Message>,
     initialize: Option<Message>,
     settings: BTreeMap<ReplayedSetting, Message>,
     pending: Vec<(Id, Message)>,
+    /// The latest signal about each pending request.
+    signals: HashMap<Id, CallSignal>,
     /// The work begun since the latest reconnect, if there was one. Other work may have been lost with its server.
     successor_work: Option<WorkTracker>,
     /// What the session's own process has lost in a restart. A hub reports that itself.
@@ -198,7 +204,7 @@ impl Stub {
             let began = Instant::now();
             let connected = match first.take() {
                 Some(attachment) => Ok(attachment),
-                None => Box::pin(self.connect()).await,
+                None => Box::pin(self.connect_while_reading()).await,
             };
             let ending = match connected {
                 Ok(attachment) => Ok(self.forward(attachment).await?),
@@ -264,7 +270,7 @@ impl Stub {
         while !self.has_calls() && self.pending.len() <= subscription_count {
             tokio::select! {
                 biased;
-                input = self.input.recv() => match input?.message {
+                input = self.input.recv() => match input? {
                     ping if matches!((ping.method(), ping.kind()), (Method::Ping, Kind::Request { .. })) => {
                         self.output.send(Message::result(ping.id(), "{}")).await.ok()?;
                     }
@@ -281,6 +287,18 @@ impl Stub {
             }
         }
         Some(())
+    }
+
+    async fn connect_while_reading(&mut self) -> Result<Attachment, ConnectError> {
+        let mut input = std::mem::take(&mut self.input);
+        let output = self.output.clone();
+        let connected = tokio::select! {
+            biased;
+            connected = self.connect() => connected,
+            never = input.answer_timeouts(&output) => match never {},
+        };
+        self.input = input;
+        connected
     }
 
     /// Attaches to the hub, and makes the session's handshake. A process without a session is reached by a translator.
@@ -379,13 +397,17 @@ impl Stub {
         let mut outbox: VecDeque<_> = self.settings.values().zip(REPLAY_ID..).map(renumber).collect();
         // Read the waiting input first, because a request that it cancels must not run.
         for _ in 0..self.input.len() {
-            let message = self.input.recv().await?.message;
+            let message = self.input.recv().await?;
             self.record_for_replay(&message);
             if !matches!(message.kind(), Kind::Request { .. }) {
                 outbox.push_back(message);
             }
         }
-        outbox.extend(self.pending.iter().map(|(_, request)| request.clone()));
+        for (id, request) in &self.pending {
+            outbox.push_back(request.clone());
+            outbox.extend(self.signals.get(id).map(|signal| signal.to_message(request.id())));
+        }
+        self.expire_unsent(&mut outbox).await?;
         if self.successor_work.is_some() {
             self.announce_possible_updates().await?;
         }
@@ -400,9 +422,10 @@ impl Stub {
                     None => break,
                 },
                 input = self.input.recv(), if outbox.len() < INPUT_CAPACITY => {
-                    let message = input?.message;
+                    let message = input?;
                     self.record_for_replay(&message);
                     peer::enqueue(&mut outbox, message);
+                    self.expire_unsent(&mut outbox).await?;
                 }
                 never = node.keep_probing(), if self.has_calls() => match never {},
             }
@@ -468,6 +491,7 @@ impl Stub {
     }
 
     fn remove_pending(&mut self, id: &Id) -> bool {
+        self.signals.remove(id);
         let removed = self.pending.extract_if(.., |(pending, _)| pending == id).last();
         self.join.visit.is_returning |=
             removed.as_ref().is_some_and(|(_, call)| call.method() == Method::CallTool);
@@ -476,6 +500,13 @@ impl Stub {
 
     /// Records the parts of a client's message that may have to be replayed.
     fn record_for_replay(&mut self, message: &Message) {
+        if let Some((signal, id)) = CallSignal::read(message) {
+            let id = Id::from_raw(&id);
+            if self.pending.iter().any(|(pending, _)| *pending == id) {
+                self.signals.insert(id, signal);
+            }
+            return;
+        }
         match message.kind() {
             Kind::Request { id, .. } => {
                 if let Some(work) = &mut self.successor_work {
@@ -571,6 +602,7 @@ impl Stub {
             tracing::warn!(route = launch.route, caller = %self.join.caller, why, "can't reach the stdio server that holds a caller's state");
         }
         let text = format!("The request was not run, because {why}");
+        self.signals.clear();
         for (_, request) in std::mem::take(&mut self.pending) {
             self.output.send(Message::error(request.id(), mcp::NOT_SERVED, &text, Some(&data))).await.ok()?;
         }

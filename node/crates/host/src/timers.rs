@@ -17,6 +17,9 @@ pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const WORK_POLL: Duration = Duration::from_millis(250);
 /// A session that does not read for this long is detached, so that it can't block the others.
 pub(crate) const SEND_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a disconnected client's call may keep other calls waiting. Clients resume within seconds, or after a takeover
+/// of 10 s. With the check for a hang, the waiting calls start within 30 s.
+pub(crate) const RESUME_WINDOW: Duration = Duration::from_secs(15);
 /// How long a shared server's abandoned work that may write has to finish, before the process is restarted.
 pub(crate) const RESTART_DELAY: Duration = Duration::from_secs(10);
 /// How long any other cancellation is withheld from a shared server. The delay lets the server respond, which is the

@@ -3,6 +3,7 @@
 //! The parts of MCP that a gateway must understand: parsers of bytes and headers, and bodies that apply them.
 
 mod buffer;
+pub mod call_signal;
 mod called;
 pub mod channel;
 pub mod edit;

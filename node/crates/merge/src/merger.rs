@@ -13,6 +13,7 @@ use proto::wire::MemberSession;
 use ringway_config::{MergedMember, Route};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
+use ringway_mcp::call_signal::CallSignal;
 use ringway_mcp::channel::ClientRequestInfo;
 use ringway_mcp::{Id, Kind, Message, Method, NotificationTarget, edit};
 use ringway_runtime::MutexExt;
@@ -103,6 +104,7 @@ impl Merger {
             Kind::Notification(NotificationTarget::Progress(_)) => {
                 self.return_to_member(message, edit::PROGRESS_TOKEN);
             }
+            Kind::Notification(_) if CallSignal::read(json).is_some() => self.pass_signal(&message),
             Kind::Notification(NotificationTarget::Cancelled(id)) => {
                 if let Some(cancellation) = self.cancellations.remove(id) {
                     let _ = cancellation.send(message);
@@ -122,6 +124,16 @@ impl Merger {
             }
             // Includes `notifications/initialized`, which each member got when it was opened.
             Kind::Notification(_) => {}
+        }
+    }
+
+    /// Sends a signal to the hosts that may have its call. Calls keep their ids, so the other hosts ignore the signal.
+    fn pass_signal(&self, signal: &Outgoing) {
+        for Mount { member, .. } in self.mounts.iter() {
+            let has_calls = member.running_calls.try_write().is_err();
+            if has_calls && self.context.client.is_stdio(&member.path) {
+                member.enqueue(signal.clone());
+            }
         }
     }
 

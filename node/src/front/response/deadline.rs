@@ -1,6 +1,7 @@
 //! A route's `call_timeout`: fails a call at its entry node, and cancels it at its server.
 //!
-//! A call in a session is cancelled by a notification. Any other call is cancelled by dropping its response.
+//! A call in a session is cancelled by a notification. Any other call is cancelled by dropping its response. The host
+//! of a stdio server is first given the chance to do both, because only the host knows whether the call has started.
 
 use super::call_ids::{ANSWERED_LINE, Resumption, has_call_id};
 use super::errors::undelivered_body;
@@ -9,7 +10,7 @@ use crate::front::request::read::ParsedRequest;
 use crate::front::state::Front;
 use crate::routed_request::{Affinity, RoutedRequest};
 use crate::router::{RouteError, Router};
-use crate::timers::CANCEL_TIMEOUT;
+use crate::timers::{CANCEL_TIMEOUT, HOST_ANSWER_WAIT};
 use bytes::Bytes;
 use hyper::{Method, header};
 use proto::wire::{Reason, Refusal, RequestKind};
@@ -18,8 +19,9 @@ use ringway_http::body::{BodyError, BodyStream, NextChunk, Stage, StageEffect};
 use ringway_http::headers::{JSON, JSON_OR_EVENTS, LAST_EVENT_ID};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
+use ringway_mcp::call_signal::CallSignal;
 use ringway_mcp::{self as mcp, BodyFormat, Calls, EventBoundary, Summarizer};
-use std::future::pending;
+use std::future::{pending, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -34,6 +36,9 @@ static DETACHED: Semaphore = Semaphore::const_new(1024);
 /// The deadline of one request. Calls that are unanswered when it is dropped are cancelled once it has passed.
 pub(in crate::front) struct CallDeadline {
     expires_at: Instant,
+    timer: Pin<Box<Sleep>>,
+    /// Whether the host of a stdio server has yet to be told of the timeout.
+    must_ask_host: bool,
     unanswered: Calls,
     router: Arc<Router>,
     /// The call without its body, if it has a session.
@@ -48,9 +53,9 @@ impl Front {
 }
 
 /// Waits for the deadline, or forever if there is none.
-pub(in crate::front) async fn expired(deadline: Option<&CallDeadline>) -> RouteError {
+pub(in crate::front) async fn expired(deadline: Option<&mut CallDeadline>) -> RouteError {
     let Some(deadline) = deadline else { return pending().await };
-    sleep_until(deadline.expires_at).await;
+    poll_fn(|cx| deadline.poll_expired(cx)).await;
     RouteError::Refused(Refusal::maybe_run(Reason::CallTimeout))
 }
 
@@ -69,17 +74,30 @@ impl CallDeadline {
             return None;
         }
 
-        let session = if let Affinity::Session(id) = &request.affinity { Some(id) } else { None };
-        let call = session.map(|id| {
-            request.derive(
-                Affinity::Session(id.clone()),
-                request.target.clone(),
-                request.headers.clone(),
-                Bytes::new(),
-            )
-        });
+        let expires_at = Instant::now() + limit;
+        Some(Box::new(Self {
+            expires_at,
+            timer: Box::pin(sleep_until(expires_at)),
+            must_ask_host: request.route.command().is_some(),
+            unanswered,
+            router: router.clone(),
+            call: in_same_session(request),
+        }))
+    }
 
-        Some(Box::new(Self { expires_at: Instant::now() + limit, unanswered, router: router.clone(), call }))
+    /// Resolves when this node must fail the unanswered calls itself.
+    fn poll_expired(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        ready!(self.timer.as_mut().poll(cx));
+        if !std::mem::take(&mut self.must_ask_host) {
+            return Poll::Ready(());
+        }
+        if let Some(call) = self.call.as_ref().and_then(in_same_session) {
+            let signals =
+                self.unanswered.ids().iter().map(|id| CallSignal::TimedOut.to_message(id)).collect();
+            ringway_runtime::spawn(ringway_runtime::boxed(notify(self.router.clone(), call, signals)));
+        }
+        self.timer.as_mut().reset(Instant::now() + HOST_ANSWER_WAIT);
+        self.timer.as_mut().poll(cx)
     }
 
     /// Records that the client gets a response or `failure`. Only a timeout leaves something to cancel: after other
@@ -107,7 +125,6 @@ impl CallDeadline {
         }
 
         let stage = DeadlineStage {
-            timer: Box::pin(sleep_until(self.expires_at)),
             deadline: Some(self),
             summarizer: Summarizer::new(BodyFormat::Events),
             boundary: EventBoundary::default(),
@@ -124,7 +141,6 @@ impl Drop for CallDeadline {
             return;
         }
         let (Some(call), Ok(runtime)) = (self.call.take(), Handle::try_current()) else { return };
-        let mut request = into_notification(call);
         let calls = std::mem::take(&mut self.unanswered);
         let (expires_at, router) = (self.expires_at, self.router.clone());
         runtime.spawn(ringway_runtime::boxed(async move {
@@ -136,17 +152,36 @@ impl Drop for CallDeadline {
                 };
                 sleep_until(expires_at).await;
             }
-            for id in calls.ids() {
+            let cancellation = |id| {
                 let params = format!(r#"{{"requestId":{id},"reason":"call_timeout"}}"#);
-                request.body = RequestBody::Buffered(
-                    mcp::Message::notification(mcp::Method::Cancelled, params).into_bytes(),
-                );
-                let sent = timeout(CANCEL_TIMEOUT, router.run(&request, Hop::Entry)).await;
-                if !matches!(sent, Ok(Ok(response)) if response.status().is_success()) {
-                    return tracing::info!(route = request.route.path, "a call could not be cancelled");
-                }
-            }
+                mcp::Message::notification(mcp::Method::Cancelled, params)
+            };
+            let cancellations = calls.ids().iter().map(cancellation).collect();
+            notify(router, call, cancellations).await;
         }));
+    }
+}
+
+/// Returns the request without its body, if it has a session.
+fn in_same_session(request: &RoutedRequest) -> Option<RoutedRequest> {
+    let Affinity::Session(id) = &request.affinity else { return None };
+    Some(request.derive(
+        Affinity::Session(id.clone()),
+        request.target.clone(),
+        request.headers.clone(),
+        Bytes::new(),
+    ))
+}
+
+/// Sends notifications in the session of `call`.
+async fn notify(router: Arc<Router>, call: RoutedRequest, notifications: Vec<mcp::Message>) {
+    let mut request = into_notification(call);
+    for notification in notifications {
+        request.body = RequestBody::Buffered(notification.into_bytes());
+        let sent = timeout(CANCEL_TIMEOUT, router.run(&request, Hop::Entry)).await;
+        if !matches!(sent, Ok(Ok(response)) if response.status().is_success()) {
+            return tracing::info!(route = request.route.path, "a call could not be cancelled");
+        }
     }
 }
 
@@ -182,7 +217,6 @@ impl Stage for BreakStage {
 struct DeadlineStage {
     /// `None` after the error.
     deadline: Option<CallDeadline>,
-    timer: Pin<Box<Sleep>>,
     summarizer: Summarizer,
     boundary: EventBoundary,
     is_in_event: bool,
@@ -197,11 +231,11 @@ impl Stage for DeadlineStage {
     }
 
     fn poll_stalled(&mut self, cx: &mut Context<'_>) -> Poll<NextChunk> {
-        let Some(deadline) = &self.deadline else { return Poll::Ready(None) };
+        let Some(deadline) = &mut self.deadline else { return Poll::Ready(None) };
         if deadline.unanswered.ids().is_empty() {
             return Poll::Pending;
         }
-        ready!(self.timer.as_mut().poll(cx));
+        ready!(deadline.poll_expired(cx));
         tracing::info!(reason = %Reason::CallTimeout, may_have_run = true, "request not served");
 
         let mut events = Vec::new();

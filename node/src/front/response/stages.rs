@@ -68,7 +68,7 @@ impl Front {
         }
 
         let filter = ResponseKind::for_request(&parsed);
-        let deadline = self.call_deadline(&parsed);
+        let mut deadline = self.call_deadline(&parsed);
         let ParsedRequest {
             request, calls, without_session, upgrade_client: client, api_key, identity, ..
         } = parsed;
@@ -122,7 +122,7 @@ impl Front {
         let result = tokio::select! {
             biased;
             result = &mut routed => result,
-            failure = deadline::expired(deadline.as_deref()) => Err(failure),
+            failure = deadline::expired(deadline.as_deref_mut()) => Err(failure),
             // Respond before the drain closes the connection.
             () = self.drain_signal.aborted() => Err(RouteError::Refused(Refusal::maybe_run(Reason::OwnerBroke))),
         };

@@ -14,6 +14,7 @@ use proto::wire::{StateContent, StateId};
 use ringway_http::body::{full, with_guard};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
+use ringway_mcp::call_signal::CallSignal;
 use ringway_mcp::channel::{CallGate, ReadOnlyFlag};
 use ringway_mcp::open_work::{OpenWork, WorkTracker};
 use ringway_mcp::{self as mcp, INTERNAL_ERROR, Id, Kind, Message, Method, NotificationTarget};
@@ -33,6 +34,8 @@ pub(super) struct BridgedSession {
     /// The MCP revision from the server's `initialize` response.
     version: OnceLock<Box<str>>,
     needs_client_info: bool,
+    /// Whether the pipe may lead to the host of a stdio server.
+    takes_signals: bool,
     pub(super) has_stub: bool,
     gate: Option<CallGate>,
     pub(super) has_only_read: Option<ReadOnlyFlag>,
@@ -40,7 +43,7 @@ pub(super) struct BridgedSession {
     pub(super) durable_state: OnceLock<(StateId, StateContent)>,
     pub(super) ledger: OnceLock<Arc<Ledger>>,
     ended: CancellationToken,
-    /// Notified when reading from the server can resume, or the next deadline has moved earlier.
+    /// Notified when reading from the server can resume, the next deadline has moved earlier, or a signal is due.
     changed: Notify,
 }
 
@@ -100,6 +103,7 @@ impl BridgedSession {
         let session = Arc::new(Self {
             state: Mutex::new(state),
             needs_client_info,
+            takes_signals: has_stub || has_only_read.is_some() || matches!(pipe.state, PipeState::Merged(_)),
             has_stub,
             gate,
             has_only_read,
@@ -230,10 +234,10 @@ impl BridgedSession {
                     return Ok(());
                 }
                 (Kind::Notification(NotificationTarget::Cancelled(id)), _) => {
-                    state.streams.cancel(id.clone(), now);
-                    state.work.on_cancel(id, now);
-                    if state.streams.are_all_calls_cancelled() {
-                        state.work.on_last_call_cancelled(now);
+                    match CallSignal::read(message) {
+                        None => state.cancel(id, now),
+                        Some((CallSignal::TimedOut, id)) => state.cancel(&Id::from_raw(&id), now),
+                        Some((CallSignal::ClientLeft | CallSignal::ClientReturned, _)) => {}
                     }
                 }
                 (Kind::Response { id }, _) => state.work.on_answer(Id::from_raw(id)),
@@ -275,9 +279,9 @@ impl BridgedSession {
     /// Dispatches the server's messages until the server or the session ends.
     async fn read_loop(self: Arc<Self>, mut from: mpsc::Receiver<Message>, mut pipe_state: PipeState) {
         loop {
-            let (is_full, due) = self.update(|state, now| {
+            let (is_full, due, has_signals) = self.update(|state, now| {
                 state.streams.handle_timeouts(now);
-                (state.streams.is_full(), state.streams.deadline())
+                (state.streams.is_full(), state.streams.deadline(), self.has_signals(state))
             });
             let due = async {
                 match due {
@@ -296,12 +300,23 @@ impl BridgedSession {
                     }
                     None => break,
                 },
+                Some(permit) = self.reserve(), if has_signals => {
+                    // Under the lock, so that the signal can't reach a later call with the same id.
+                    let mut state = self.state.locked();
+                    if let Some(signal) = state.streams.take_signal() {
+                        permit.send(signal.into());
+                    }
+                }
                 () = due => {}
                 () = self.changed.notified() => {}
                 () = self.ended.cancelled() => return,
             }
         }
         self.end();
+    }
+
+    fn has_signals(&self, state: &BridgedSessionState) -> bool {
+        self.takes_signals && state.streams.may_have_signals()
     }
 
     /// Sets up durable state once the server has responded to `initialize`.
@@ -331,6 +346,7 @@ impl BridgedSession {
     fn update<T>(&self, change: impl FnOnce(&mut BridgedSessionState, Instant) -> T) -> T {
         let mut state = self.state.locked();
         let was_full = state.streams.is_full();
+        let had_signals = self.has_signals(&state);
         let due_before = state.streams.deadline();
         let changed = change(&mut state, Instant::now());
         let effects = state.streams.take_effects();
@@ -347,8 +363,9 @@ impl BridgedSession {
         let is_due_earlier =
             state.streams.deadline().is_some_and(|due| due_before.is_none_or(|before| due < before));
         let can_read_again = was_full && !state.streams.is_full();
+        let has_new_signals = !had_signals && self.has_signals(&state);
         drop(state);
-        if is_due_earlier || can_read_again {
+        if is_due_earlier || can_read_again || has_new_signals {
             self.changed.notify_one();
         }
 
@@ -360,6 +377,14 @@ impl BridgedSession {
 }
 
 impl BridgedSessionState {
+    fn cancel(&mut self, id: &Id, now: Instant) {
+        self.streams.cancel(id.clone(), now);
+        self.work.on_cancel(id, now);
+        if self.streams.are_all_calls_cancelled() {
+            self.work.on_last_call_cancelled(now);
+        }
+    }
+
     fn respond_to_server(&self, response: Message) {
         let sent = self.to_server.as_ref().map(|to| to.try_send(response.into()));
         if !matches!(sent, Some(Ok(()))) {

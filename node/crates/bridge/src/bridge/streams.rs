@@ -1,6 +1,7 @@
 //! The streams of a bridged session: routes each server message to exactly one stream, and tracks buffers and readers.
 //! Does no IO: time is an argument, and side effects are returned as [`StreamEffects`].
 
+mod attendance;
 mod retention;
 mod server_requests;
 mod tickets;
@@ -11,6 +12,7 @@ use super::stream::{
 use crate::timers::{CANCEL_GRACE, RETENTION_TIME};
 use bytes::Bytes;
 use retention::EvictedStream;
+use ringway_mcp::call_signal::CallSignal;
 use ringway_mcp::{self as mcp, Id, Kind, Message, Method, NotificationTarget};
 use serde_json::value::RawValue;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -62,6 +64,7 @@ struct InFlightRequest {
     stream: StreamNo,
     id: Box<RawValue>,
     token: Option<Id>,
+    unsent_signal: Option<CallSignal>,
 }
 
 #[derive(Debug, Default)]
@@ -86,6 +89,7 @@ pub(super) struct Streams {
     /// When the requests on the standalone stream fail, unless it gets its first reader.
     listener_deadline: Option<Instant>,
     sends_priming: bool,
+    may_have_signals: bool,
     usage: BufferUsage,
     last_stream: u64,
     last_reader: u64,
@@ -147,7 +151,10 @@ impl Streams {
         if let Some(token) = &token {
             self.tokens.insert(token.clone(), stream_no);
         }
-        self.in_flight.insert(key, InFlightRequest { stream: stream_no, id: id.to_owned(), token });
+        self.in_flight.insert(
+            key,
+            InFlightRequest { stream: stream_no, id: id.to_owned(), token, unsent_signal: None },
+        );
         Ok(())
     }
 
@@ -224,6 +231,7 @@ impl Streams {
         let reader = self.next_reader();
         let before = self.update_stream(stream_no, |stream| stream.attach(reader, after, now));
         self.effects.wake.extend(before.flatten());
+        self.update_attendance(stream_no);
         reader
     }
 
@@ -243,6 +251,7 @@ impl Streams {
 
     pub(super) fn detach(&mut self, stream_no: StreamNo, reader: ReaderId) {
         self.update_stream(stream_no, |stream| stream.detach(reader));
+        self.update_attendance(stream_no);
         // A JSON response can't be resumed.
         let is_json =
             self.streams.get(&stream_no).is_some_and(|stream| stream.format == ResponseFormat::Json);

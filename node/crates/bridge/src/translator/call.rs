@@ -3,7 +3,6 @@
 use super::link::{CallContext, CallError, INVALID, result_of};
 use super::results;
 use super::session::Session;
-use crate::pipe::ClientRequestInfo;
 use crate::timers::{ROUND_PAUSE, TASK_CANCEL_TIMEOUT, TASK_OUTAGE_MAX, TASK_RETRY_PAUSE};
 use bytes::Bytes;
 use proto::wire::Refusal;
@@ -31,8 +30,7 @@ pub(super) struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    pub(super) fn new(session: &'a Session, method_name: &'a str, origin: Option<ClientRequestInfo>) -> Self {
-        let context = CallContext { origin, ..CallContext::default() };
+    pub(super) fn new(session: &'a Session, method_name: &'a str, context: CallContext) -> Self {
         Self { session, method_name, method: Method::from_name(method_name), context, task: None }
     }
 
@@ -45,6 +43,7 @@ impl<'a> Call<'a> {
             self.list_tools().await?;
             response = self.session.request(self.method_name, params, &mut self.context).await?;
         }
+        self.context.is_follow_up = true;
         self.complete(params, response).await.map_err(CallError::mark_may_have_run)
     }
 

@@ -1,18 +1,19 @@
 //! Takes the client's messages, and answers the methods that 2026-07-28 has removed.
 
 use super::call::Call;
-use super::link::CallError;
+use super::link::{CallContext, CallError};
 use super::session::Session;
 use super::subscriptions::Subscriptions;
 use crate::pipe::ServerBoundMessage;
 use crate::timers::FLUSH_TIMEOUT;
+use ringway_mcp::call_signal::CallSignal;
 use ringway_mcp::{
     INVALID_PARAMS, Id, Kind, LOG_LEVELS, METHOD_NOT_FOUND, Message, Method, NotificationTarget, RawObject,
 };
 use ringway_runtime::MutexExt;
 use std::collections::HashMap;
 use std::sync::Arc;
-use tokio::sync::{Mutex, mpsc, oneshot};
+use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 struct Dispatcher {
@@ -20,6 +21,12 @@ struct Dispatcher {
     /// The result of `initialize`.
     greeting: String,
     subscriptions: Mutex<Subscriptions>,
+}
+
+struct RunningCall {
+    /// Dropping this cancels the call.
+    cancel: oneshot::Sender<()>,
+    signal: watch::Sender<Option<CallSignal>>,
 }
 
 /// Serves a session until it or its server ends.
@@ -32,14 +39,13 @@ pub(super) async fn run(
     let dispatcher =
         Arc::new(Dispatcher { session: session.clone(), greeting: greeting.to_string(), subscriptions });
     let mut calls = JoinSet::new();
-    // Dropping a call's sender cancels the call.
-    let mut running = HashMap::<Id, oneshot::Sender<()>>::new();
+    let mut running = HashMap::<Id, RunningCall>::new();
     // End the session once its server has downgraded. The node then sends the server the client's own `initialize`.
     while !(session.has_server_downgraded() && calls.is_empty() && messages.is_empty()) {
         let message = tokio::select! {
             message = messages.recv() => message,
             Some(_) = calls.join_next() => {
-                running.retain(|_, call| !call.is_closed());
+                running.retain(|_, call| !call.cancel.is_closed());
                 continue;
             }
             () = session.exited() => break,
@@ -48,11 +54,17 @@ pub(super) async fn run(
         if let Some(origin) = &message.origin {
             session.headers.locked().clone_from(&origin.headers);
         }
+        if let Some((signal, id)) = CallSignal::read(&message.message)
+            && let Some(call) = running.get(&Id::from_raw(&id))
+        {
+            call.signal.send_replace(Some(signal));
+        }
         match message.message.kind() {
             Kind::Request { id, .. } => {
                 let (cancel, cancelled) = oneshot::channel();
-                running.insert(Id::from_raw(id), cancel);
-                calls.spawn(dispatcher.clone().serve(message, cancelled));
+                let context = CallContext { origin: message.origin, ..CallContext::default() };
+                running.insert(Id::from_raw(id), RunningCall { cancel, signal: context.signal.clone() });
+                calls.spawn(dispatcher.clone().serve(message.message, context, cancelled));
             }
             Kind::Response { .. } => session.questions.on_response(message.message),
             Kind::Notification(NotificationTarget::Cancelled(id)) => drop(running.remove(id)),
@@ -66,11 +78,12 @@ pub(super) async fn run(
 impl Dispatcher {
     async fn serve(
         self: Arc<Self>,
-        ServerBoundMessage { message: request, origin }: ServerBoundMessage,
+        request: Message,
+        context: CallContext,
         cancelled: oneshot::Receiver<()>,
     ) {
         let method = request.method_name();
-        let mut call = Call::new(&self.session, &method, origin);
+        let mut call = Call::new(&self.session, &method, context);
         let outcome = tokio::select! {
             biased;
             _ = cancelled => return call.close().await,

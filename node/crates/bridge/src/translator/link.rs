@@ -2,12 +2,13 @@
 
 use crate::pipe::{ClientRequestInfo, undelivered_error};
 use proto::wire::{Reason, Refusal};
+use ringway_mcp::call_signal::CallSignal;
 use ringway_mcp::{self as mcp, Kind, Message, Method, NotificationTarget, RawObject};
 use ringway_upstream::Replica;
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::sync::Arc;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 pub(super) const BROKEN: Refusal = Refusal::Undelivered { reason: Reason::UpstreamBroke, may_have_run: true };
@@ -24,6 +25,10 @@ pub(super) struct CallContext {
     pub(super) replica: Option<Arc<Replica>>,
     /// Fires when the server acknowledges a subscription.
     pub(super) acknowledged: CancellationToken,
+    /// The latest signal about the client's call.
+    pub(super) signal: watch::Sender<Option<CallSignal>>,
+    /// Whether an earlier request of the call has run.
+    pub(super) is_follow_up: bool,
 }
 
 /// Why a request has no result.

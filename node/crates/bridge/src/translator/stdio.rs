@@ -5,10 +5,12 @@ use crate::connection::{Connection, Routed};
 use bytes::Bytes;
 use proto::wire::Refusal;
 use ringway_mcp::Message;
-use ringway_mcp::channel::Channel;
+use ringway_mcp::call_signal::CallSignal;
+use ringway_mcp::channel::{Channel, ServerBoundMessage};
 use ringway_runtime::MutexExt;
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -59,7 +61,22 @@ impl StdioLink {
             biased;
             response = responded => response.map_err(|_| BROKEN),
             () = self.exited.cancelled() => Err(BROKEN),
+            never = pass_signals(id, context, &to) => match never {},
         }
+    }
+}
+
+async fn pass_signals(id: u64, context: &CallContext, to: &mpsc::Sender<ServerBoundMessage>) -> Infallible {
+    let mut signals = context.signal.subscribe();
+    loop {
+        let signal = *signals.borrow_and_update();
+        match signal {
+            // The host might answer that the call has not run.
+            Some(CallSignal::TimedOut) if context.is_follow_up => {}
+            Some(signal) => _ = to.send(signal.to_message(id).into()).await,
+            None => {}
+        }
+        let _ = signals.changed().await; // `context` holds a sender
     }
 }
 

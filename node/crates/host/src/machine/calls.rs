@@ -109,6 +109,8 @@ pub(crate) struct Call {
     pub(super) class: Class,
     pub(super) stage: Stage,
     pub(super) interest: Interest,
+    /// Since when no connection waits for the response.
+    pub(super) unattended_since: Option<Instant>,
     /// When the request was sent, and the same in wall-clock time for comparison with file times.
     pub(crate) since: Instant,
     pub(crate) started: SystemTime,
@@ -138,6 +140,7 @@ impl Call {
             class: if origin == Origin::Host(Purpose::State) { Class::Handshake } else { Class::of(request) },
             stage: Stage::Running,
             interest: Interest::Awaited,
+            unattended_since: None,
             since: timers.now,
             started: timers.wall,
             saw_low_space: false,

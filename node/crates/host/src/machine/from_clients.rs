@@ -4,6 +4,7 @@ use super::calls::{Call, Class, Origin, Purpose, Stage};
 use super::owners::Owner;
 use super::{CLIENT_CAPABILITIES, Machine, Scope, SessionNumber, eras, log_level_at};
 use proto::wire::Reason;
+use ringway_mcp::call_signal::CallSignal;
 use ringway_mcp::open_work::numeric_id;
 use ringway_mcp::{self as mcp, Id, Kind, Message, Method, NotificationTarget};
 
@@ -12,6 +13,9 @@ const QUEUED_MAX: usize = 256;
 
 impl Machine {
     pub(crate) fn handle_client_message(&mut self, session: SessionNumber, message: Message) {
+        if let Some((signal, id)) = CallSignal::read(&message) {
+            return self.handle_signal(session, signal, &Id::from_raw(&id));
+        }
         let is_own_process = self.policy.scope == Scope::Session;
         let passes = match message.kind() {
             Kind::Request { .. } => return self.enqueue(session, message),
@@ -75,6 +79,9 @@ impl Machine {
         if self.is_sessionless(session) {
             self.era.record_revision(&request);
             call.needs_own_era = self.policy.scope == Scope::Caller && eras::needs_own_era(&request);
+        }
+        if call.class != Class::Handshake {
+            self.doubt_unattended_work();
         }
         call.stage = Stage::Queued(request);
         self.calls.push(call);

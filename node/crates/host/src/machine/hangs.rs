@@ -38,6 +38,11 @@ impl Inquiry {
             first_cpu_time: None,
         }
     }
+
+    /// Returns whether the server has let both requests wait.
+    pub(super) fn is_unanswered(&self) -> bool {
+        self.silence + self.excused > SILENCE_POLL
+    }
 }
 
 impl Machine {

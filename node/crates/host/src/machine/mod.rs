@@ -4,6 +4,7 @@
 //! [`from_clients`] and [`from_server`] route the two directions through the table of [`calls`]. [`turns`] decides when
 //! a call starts, [`gate`] when its result leaves, and [`lifecycle`] when the process stops. [`eras`] serves clients
 //! with and without sessions. [`screening`], [`attribution`], [`owners`] and [`tasks`] keep several callers apart.
+//! [`lifetimes`] ends the calls of absent clients.
 //! [`hangs`] finds a server that hangs, [`reads`] one that has only read, and [`visits`] the clients that have lost one.
 
 mod attribution;
@@ -14,6 +15,7 @@ mod from_server;
 mod gate;
 mod hangs;
 mod lifecycle;
+mod lifetimes;
 mod lists;
 mod owners;
 mod questions;
@@ -171,6 +173,7 @@ impl Machine {
         self.timers.restart(now);
         let result = event(self);
         if !self.life.is_ending() {
+            self.cancel_unattended_work();
             self.expire_calls();
             self.send_inquiry();
             self.start_calls();

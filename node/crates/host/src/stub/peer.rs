@@ -4,6 +4,7 @@ use super::{Stub, Target};
 use crate::hubs::Hubs;
 use proto::id::NodeRef;
 use proto::wire::{Reason, RequestKind};
+use ringway_mcp::call_signal::{CallSignal, timeout_error};
 use ringway_mcp::channel::{CallGate, ServerBoundMessage};
 use ringway_mcp::{Id, Kind, Message, Method, NotificationTarget};
 use ringway_runtime::boxed;
@@ -86,6 +87,18 @@ fn is_request(message: &Message, wanted: &Id) -> bool {
 }
 
 impl Stub {
+    /// Answers and withdraws the calls that have timed out before they were sent.
+    pub(super) async fn expire_unsent(&mut self, outbox: &mut VecDeque<Message>) -> Option<()> {
+        let is_expired = |stub: &Self, queued: &Message| {
+            stub.signals.iter().any(|(id, signal)| *signal == CallSignal::TimedOut && is_request(queued, id))
+        };
+        while let Some(position) = outbox.iter().position(|queued| is_expired(self, queued)) {
+            let request = outbox.remove(position)?;
+            self.deliver(timeout_error(request.id(), false)).await?;
+        }
+        Some(())
+    }
+
     /// Handles the calls of a link that has closed without an ending, unless the process has crashed while it had a
     /// call. Returns whether the remaining calls go to the next process, or `None` if the stub must end.
     pub(super) async fn rescue_calls(
@@ -122,7 +135,7 @@ impl Stub {
         for (_, request) in unsent {
             self.deliver(lost_error(&request, false)).await?;
         }
-        while let Some(ServerBoundMessage { message, .. }) = self.input.recv().await {
+        while let Some(message) = self.input.recv().await {
             if matches!(message.kind(), Kind::Request { .. }) {
                 self.output.send(lost_error(&message, false)).await.ok()?;
             }

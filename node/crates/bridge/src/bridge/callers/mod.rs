@@ -92,7 +92,14 @@ impl CallerServers {
             return Ok(reject(RejectReason::UnknownMethod, &post.calls));
         }
 
-        let server = self.get_or_start(route, caller, open).await?;
+        let deadline = call_deadline(route, message.method());
+        let starting = std::pin::pin!(self.get_or_start(route, caller, open));
+        let server = match deadline {
+            Some(deadline) => tokio::time::timeout_at(deadline, starting)
+                .await
+                .unwrap_or(Err(Refusal::not_run(Reason::CallTimeout)))?,
+            None => starting.await?,
+        };
         if let Some(mismatch) = server.header_mismatch(&headers, body) {
             return Ok(reject(RejectReason::HeaderMismatch(mismatch), &post.calls));
         }
@@ -105,7 +112,10 @@ impl CallerServers {
             let server = server.clone();
             self.whereabouts.record_call((route.id, caller), move || server.report_loss());
         }
-        let call = server.call(message).await?;
+        let mut call = server.call(message).await?;
+        if let Some(deadline) = deadline {
+            call.set_deadline(deadline);
+        }
         let names_foreign_work = call.names_foreign_work;
         let is_private = message.method() != mcp::Method::CallTool && route.is_personal();
         let mut response = build_response(call, format, is_private).await?;
@@ -217,6 +227,12 @@ impl CallerServers {
         let spawn = |pipe| CallerServer::spawn(pipe, route, self.losses.locked().remove(&(route.id, caller)));
         server.get_or_try_init(async || open.await.map(spawn)).await.cloned()
     }
+}
+
+fn call_deadline(route: &Route, method: mcp::Method) -> Option<tokio::time::Instant> {
+    let limit = route.call_timeout?;
+    let is_exempt = method == mcp::Method::Discover || method.is_streaming();
+    (!is_exempt).then(|| tokio::time::Instant::now() + limit)
 }
 
 /// Builds the HTTP response to a request, in a format that depends on the server's first message.

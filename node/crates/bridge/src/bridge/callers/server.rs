@@ -6,6 +6,7 @@ use crate::timers::NOTIFY_TIMEOUT;
 use proto::wire::{Reason, Refusal, RequestKind, StateContent};
 use ringway_config::Route;
 use ringway_http::headers::Headers;
+use ringway_mcp::call_signal::CallSignal;
 use ringway_mcp::channel::{ReadOnlyFlag, Usage};
 use ringway_mcp::modern::{self, MirroredParams, OriginalIds};
 use ringway_mcp::open_work::{OpenWork, WorkTracker, numeric_id};
@@ -17,6 +18,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 /// Limit on one caller's in-flight requests: twice that of an HTTP+SSE client.
 const CALLS_MAX: usize = 256;
@@ -82,6 +84,21 @@ pub(super) struct CallHandle {
     pub(super) names_foreign_work: bool,
     /// Closed after the response, or when the request fails.
     pub(super) from: mpsc::Receiver<CallMessage>,
+    timeout: Option<AbortOnDropHandle<()>>,
+}
+
+impl CallHandle {
+    /// Has the host end the call at `deadline`. Without a session, the entry node can't name the call.
+    pub(super) fn set_deadline(&mut self, deadline: Instant) {
+        let (server, number) = (self.server.clone(), self.number);
+        let task = ringway_runtime::spawn(async move {
+            tokio::time::sleep_until(deadline).await;
+            if let Ok(permit) = server.reserve().await {
+                permit.send(CallSignal::TimedOut.to_message(number).into());
+            }
+        });
+        self.timeout = Some(AbortOnDropHandle::new(task));
+    }
 }
 
 impl CallerServer {
@@ -188,7 +205,7 @@ impl CallerServer {
         drop(state);
 
         permit.send(request.into());
-        Ok(CallHandle { server: self.clone(), number, names_foreign_work, from })
+        Ok(CallHandle { server: self.clone(), number, names_foreign_work, from, timeout: None })
     }
 
     /// Sends a client's notification. Cancellations are dropped: their ids were renumbered, and clients cancel by

@@ -3,6 +3,7 @@
 mod caller;
 mod hangs;
 mod late_messages;
+mod lifetimes;
 mod reads;
 mod restarts;
 mod stops;
