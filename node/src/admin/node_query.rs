@@ -26,26 +26,11 @@ pub(super) enum NodeQuery {
     DeleteHomes(Principal),
     AccountChanged(ringway_accounts::AccountKey),
     LateList(ringway_merge::LateList),
-    Sighting(ringway_bridge::Sighting),
 }
 
 impl Admin {
     /// Lets the crates that know no peers reach all nodes.
     pub(crate) fn set_carriers(self: &Arc<Self>) {
-        let admin = Arc::downgrade(self);
-        self.backends.upstreams.callers.whereabouts.set_carrier(move |sighting| {
-            let admin = admin.upgrade();
-            boxed(async move {
-                let Some(admin) = admin else { return false };
-                admin
-                    .ask_all(NodeQuery::Sighting(sighting))
-                    .await
-                    .0
-                    .into_iter()
-                    .any(|(_, has_moved)| has_moved)
-            })
-        });
-
         let admin = Arc::downgrade(self);
         self.list_cache.late_lists.set_carrier(move |late| {
             if let Some(admin) = admin.upgrade() {
@@ -87,9 +72,6 @@ impl Responder for Admin {
                 NodeQuery::LateList(late) => {
                     self.list_cache.late_lists.deliver(late);
                     to_vec(&())
-                }
-                NodeQuery::Sighting(sighting) => {
-                    to_vec(&self.backends.upstreams.callers.whereabouts.answer(sighting))
                 }
                 NodeQuery::DeleteHomes(caller) => to_vec(&users::local::delete_homes(self, caller).await),
             };

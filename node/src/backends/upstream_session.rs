@@ -11,6 +11,7 @@ use ringway_bridge::is_translated;
 use ringway_http::cookies::Cookies;
 use ringway_http::headers::{Headers, SESSION_ID, name};
 use ringway_mcp::channel::ReadOnlyFlag;
+use ringway_mcp::memory::MemoryLink;
 use ringway_merge::Ledger;
 use ringway_runtime::MutexExt;
 use ringway_upstream::{Replica, UNREACHABLE_ADDRESS};
@@ -75,6 +76,10 @@ impl UpstreamSession {
 
     pub(crate) fn read_only_flag(&self) -> Option<&ReadOnlyFlag> {
         self.bridge_guard.as_ref()?.has_only_read.as_ref()
+    }
+
+    pub(crate) fn memory(&self) -> Option<&MemoryLink> {
+        self.bridge_guard.as_ref()?.memory.as_deref()
     }
 
     pub(crate) fn has_stub(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Keeps cached accounts and callers' whereabouts correct when the announcement of a change does not arrive.
+//! Keeps cached accounts correct when the announcement of a change does not arrive.
 
 use crate::backends::Backends;
 use crate::cluster::Cluster;
@@ -23,7 +23,6 @@ impl MissedChanges {
         let current = Self { changes: gossip.account_changes().await, nodes };
         if self.nodes != current.nodes {
             accounts.recheck_all(); // nobody repeats an announcement from or to a dead node
-            backends.upstreams.callers.whereabouts.doubt_all();
         } else if self.changes != current.changes {
             accounts.doubt_all();
         }

@@ -209,6 +209,9 @@ impl SessionCreator {
                 location.write_to(&mut record.fields, current_upstream);
             }
             upstream.write_state_to(&mut record);
+            if upstream.memory().is_some() {
+                record.set_memory_use(Default::default());
+            }
             drop((opening, opening_guard));
             // The route may have been reconfigured since the request arrived.
             let route = backends.route(request.route.id);

@@ -10,7 +10,7 @@ use super::responses::{buffered_body, is_call, mask_not_found, with_client_sessi
 use super::saving::StateSaver;
 use super::stream_readers::{ReadPermit, SessionStream};
 use super::table::live::{LiveSession, SessionGuard};
-use super::{event_ids, members, sole_reader};
+use super::{event_ids, members, memory, sole_reader};
 use crate::backends::sidecar_work::is_sidecar;
 use crate::backends::upstream_session::UpstreamSession;
 use crate::routed_request::{AcceptsPriming, RoutedRequest};
@@ -107,7 +107,8 @@ impl Exchange {
                         response.extensions_mut().insert(DelayedByTakeover);
                     }
                     if live.recovery.get().is_some_and(|recovery| recovery.has_notice()) {
-                        return out_of_line(|| with_notice(request, &live, response)).await;
+                        response = out_of_line(|| with_notice(request, &live, response)).await?;
+                        memory::forget_reported(&self.deps, &live);
                     }
                     return Ok(response);
                 }
@@ -207,6 +208,9 @@ impl Exchange {
         };
         if upstream.ledger().is_some_and(|ledger| !ledger.is_bound()) {
             out_of_line(|| members::bind_ledger(&self.deps, id.nonce, upstream)).await;
+        }
+        if let Some(link) = upstream.memory() {
+            memory::bind(&self.deps, live, link);
         }
 
         let replica = upstream.replica();

@@ -29,6 +29,7 @@ mod exchange;
 mod http_sse;
 mod listing;
 mod members;
+mod memory;
 mod open_queue;
 mod parked_stream;
 mod rate_limiter;

@@ -91,6 +91,8 @@ pub(super) struct RecoveryState {
     notice: Mutex<Option<Bytes>>,
     /// Whether no call's response has carried the notice yet.
     pub(super) is_notice_pending: AtomicBool,
+    /// The generation of memory whose loss the notice reports.
+    pub(super) lost_generation: OnceLock<u64>,
     /// `list_changed` notifications for the client's next GET stream.
     list_changes: Mutex<Option<Bytes>>,
     pub(super) pace: Mutex<RestartPace>,
@@ -168,6 +170,7 @@ impl RecoveryState {
             slept_on: OnceLock::new(),
             notice: Mutex::default(),
             is_notice_pending: AtomicBool::new(false),
+            lost_generation: OnceLock::new(),
             list_changes: Mutex::new(list_changes),
             pace: Mutex::default(),
             fatal_replays: AtomicU32::new(0),

@@ -127,9 +127,7 @@ impl Sweeper {
     }
 
     fn may_evict(&self, live: &LiveSession, need: Need) -> bool {
-        let state = live.upstream.as_ref().and_then(|upstream| upstream.state());
-        let server =
-            live.server_facts(state.is_some_and(|state| self.deps.backends.host().has_helpers(state.id)));
+        let server = live.server_facts();
         live.route()
             .command()
             .is_some_and(|command| need.allows(command, server, live.recovery().time_since_call()))

@@ -58,6 +58,8 @@ pub enum Field {
     ReplicaNode = 21,
     /// In `ForwardHead`: the tag of the receiver's replica that gets the request as it is.
     Replica = 22,
+    /// In a record: the memory that the session has used, with the record's `renewals` at that time.
+    MemoryUse = 23,
 }
 
 /// A set of encoded extension fields, known or not. An empty set, the usual case, takes one word.

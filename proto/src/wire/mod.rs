@@ -26,6 +26,7 @@ mod kinds;
 mod lineage;
 mod listing;
 mod members;
+mod memory;
 mod phase;
 #[cfg(test)]
 mod properties;
@@ -63,6 +64,7 @@ pub use listing::{
     SessionExplained, SessionOrigin, SessionReport, SessionRole, SessionState, SessionsListed,
 };
 pub use members::{ListsStored, MemberSession, StoreLists};
+pub use memory::{MemoryLoss, MemoryUse};
 pub use phase::Phase;
 pub use query::{JsonAnswer, JsonQuery};
 pub use record::{

@@ -13,7 +13,7 @@ mod timers;
 pub mod translator;
 
 pub use bridge::stream::EventId;
-pub use bridge::{Bridges, CallerServers, Sighting, StartOptions, reject_sessionless};
+pub use bridge::{Bridges, CallerServers, StartOptions, reject_sessionless};
 pub use merged::MERGED_START_TIMEOUT;
 pub use pipe::{OpenPipeError, Pipe, PipeState};
 pub use translator::is_translated;

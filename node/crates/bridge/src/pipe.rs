@@ -4,6 +4,7 @@ use proto::wire::{Refusal, StateContent, StateId};
 use ringway_http::response::Response;
 use ringway_mcp::channel::{CallGate, Channel, ReadOnlyFlag};
 pub(super) use ringway_mcp::channel::{ClientRequestInfo, ServerBoundMessage};
+use ringway_mcp::memory::MemoryLink;
 use ringway_mcp::{self as mcp, Message};
 use ringway_merge::Ledger;
 use serde_json::json;
@@ -24,6 +25,8 @@ pub struct Pipe {
     pub has_stub: bool,
     pub gate: Option<CallGate>,
     pub has_only_read: Option<ReadOnlyFlag>,
+    /// Set for a stdio server.
+    pub memory: Option<Arc<MemoryLink>>,
 }
 
 impl Pipe {
@@ -36,6 +39,7 @@ impl Pipe {
             has_stub: false,
             has_only_read: None,
             gate: None,
+            memory: None,
         }
     }
 }

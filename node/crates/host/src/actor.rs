@@ -138,6 +138,15 @@ impl Actor {
         }
     }
 
+    /// Shows the machine each change of the server's helpers, until the process stops.
+    pub(crate) async fn watch_helpers(self: Arc<Self>) {
+        let mut changes = self.read(|machine| machine.policy.has_helpers.subscribe());
+        let ending = self.0.locked().ending.clone();
+        while let Some(Ok(())) = ending.run_until_cancelled(changes.changed()).await {
+            self.update(Machine::report_helpers);
+        }
+    }
+
     /// Serves until the process has ended. Once `saver` has returned, the process stops without a last save.
     pub(crate) fn spawn(self: Arc<Self>, server: Channel, saver: BoxFuture<'static, ()>) {
         ringway_runtime::spawn(async move {

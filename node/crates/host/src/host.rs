@@ -1,21 +1,23 @@
 //! The node's interface to its stdio servers.
 
-use crate::machine::Visit;
+use crate::memory::homes::HomeSearch;
+use crate::memory::{CallerKey, MemoryWatch};
 use crate::remote::RemoteRequest;
 use crate::spares::Spares;
 use crate::stdio::probe::{Probes, SessionSupport};
 use crate::stdio::{Children, CommandHealth};
-use crate::stub::hub_stub;
+use crate::stub::stub;
 use crate::timers::QUEUE_TIME_MAX;
 use crate::{Hubs, LaunchSpec, Launcher, Permits, Priority, Server, ServerState, StartError, Translate};
 use crate::{Placement, remote};
 use proto::id::{NodeRef, Principal, RouteId};
 use proto::wire::{Reason, Refusal, StateContent, StateFailure, StateId, StateRef};
-use ringway_config::{AffinityKey, ChildCommand, Route, ServedRoutes};
+use ringway_config::{AccountHolder, AffinityKey, ChildCommand, Route, ServedRoutes};
 use ringway_mcp as mcp;
+use ringway_mcp::memory::MemoryLink;
 use ringway_state::{States, random_state_id};
 use ringway_upstream::request::{StartReason, UpstreamRequest};
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -54,6 +56,7 @@ pub struct ServerPlan {
     source: Source,
     /// Whether the client is tied to this node, so that a peer runs a new process if this node has no room.
     may_overflow: bool,
+    sessionless_caller: Option<Principal>,
 }
 
 enum Source {
@@ -62,7 +65,7 @@ enum Source {
     New,
     Session(StateRef),
     /// A caller's or a shared process. The id is that of the session's record.
-    Hub(Principal, StateId, Visit),
+    Hub(Principal, StateId),
 }
 
 impl Host {
@@ -128,16 +131,24 @@ impl Host {
     }
 
     /// Starts the planned server. A hub's server starts with the first message instead.
-    pub async fn start(&self, plan: ServerPlan) -> Result<Server, Refusal> {
+    pub async fn start(&self, plan: ServerPlan) -> Result<(Server, Arc<MemoryLink>), Refusal> {
+        let homes = HomeSearch::start(&self.launcher, &plan.launch);
+        let watch = MemoryWatch::new(&self.hubs, plan.caller_key(), homes);
+        let mut server = self.connect(plan).await?;
+        let memory = watch.spawn(&mut server.channel);
+        Ok((server, memory))
+    }
+
+    async fn connect(&self, plan: ServerPlan) -> Result<Server, Refusal> {
         let spare = plan.is_interchangeable().then(|| self.spares.take(&plan.launch));
         if let Some(spare) = spare.flatten() {
             return Ok(spare);
         }
 
-        let ServerPlan { launch, source, may_overflow } = plan;
+        let ServerPlan { launch, source, may_overflow, .. } = plan;
         let started = match source {
-            Source::Hub(caller, id, visit) => {
-                let channel = hub_stub(self.hubs.clone(), launch, caller, visit, self.translate);
+            Source::Hub(caller, id) => {
+                let channel = stub(self.hubs.clone(), launch, caller, self.translate);
                 return Ok(Server {
                     channel,
                     state: ServerState::Durable(id, StateContent::RecordOnly),
@@ -210,11 +221,6 @@ impl Host {
         Some(self.children.health(&route.path, route.command()?))
     }
 
-    /// Returns whether the server of a state [has helpers](crate::Meter::set_has_helpers).
-    pub fn has_helpers(&self, id: StateId) -> bool {
-        self.launcher.has_helpers(id)
-    }
-
     /// Returns a route's current command.
     pub fn command(&self, route: RouteId) -> Option<Arc<ChildCommand>> {
         self.launcher.command(&self.launcher.route_path(route)?)
@@ -264,10 +270,7 @@ impl ServerPlan {
         };
         let hub = |caller: Option<Principal>| {
             let record = request.state.map_or_else(random_state_id, |state| state.id);
-            // With save tools, the session's owner gives the notice itself.
-            let is_returning = request.state.is_some() && command.state_tools.is_none();
-            let visit = Visit { session: (!is_modern).then_some(record), is_returning };
-            Source::Hub(caller.unwrap_or(Principal(record.0)), record, visit)
+            Source::Hub(caller.unwrap_or(Principal(record.0)), record)
         };
         let source = match (request.caller, request.state) {
             // Each anonymous session is a separate caller, identified by the record's id, which stays the same when the
@@ -280,7 +283,24 @@ impl ServerPlan {
         };
         let may_overflow =
             (is_modern || request.start != StartReason::Request) && command.state_content().is_none();
-        Self { launch, source, may_overflow }
+        let sessionless_caller = if is_modern { request.caller } else { None };
+        Self { launch, source, may_overflow, sessionless_caller }
+    }
+
+    /// Identifies a client without a session. Without a hub, each set of variables has its own server, but a new token of
+    /// an account replaces the former token's server.
+    fn caller_key(&self) -> Option<CallerKey> {
+        let mut caller = self.sessionless_caller?;
+        if !matches!(self.source, Source::Hub(..)) {
+            let mut variables = self.launch.env.clone();
+            for value in variables.values_mut() {
+                if let Some(holder) = AccountHolder::parse(value.as_bytes()) {
+                    *value = holder.caller.to_string();
+                }
+            }
+            caller = with_variables(caller, &variables);
+        }
+        Some(CallerKey::new(RouteId::from_path(self.launch.state_name()), caller, None))
     }
 
     /// Returns whether the server has no state or settings of one client, so that another client could use it.
@@ -297,10 +317,14 @@ impl ServerPlan {
 
     /// Derives a principal from the caller and its variables, so that different variables get different servers.
     pub fn scoped_principal(&self, caller: Principal) -> Principal {
-        if self.launch.env.is_empty() {
-            return caller;
-        }
-        let hash = blake3::hash(format!("{caller} {:?}", self.launch.env).as_bytes());
-        Principal(*hash.as_bytes().first_chunk().expect("32 bytes"))
+        with_variables(caller, &self.launch.env)
     }
+}
+
+fn with_variables(caller: Principal, variables: &BTreeMap<String, String>) -> Principal {
+    if variables.is_empty() {
+        return caller;
+    }
+    let hash = blake3::hash(format!("{caller} {variables:?}").as_bytes());
+    Principal(*hash.as_bytes().first_chunk().expect("32 bytes"))
 }

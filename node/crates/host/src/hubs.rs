@@ -5,6 +5,7 @@ use crate::disk_wait::outlast_hang;
 use crate::launcher::Launcher;
 use crate::link::{self, Cause, Explanation, JoinError, JoinRequest, Opening, RoomSearch};
 use crate::machine::{Ending, Leave, Machine, Policy, Scope};
+use crate::memory::{CallerMemory, MemoryWatch};
 use crate::permits::{IdleServers, Need, Permit, Priority};
 use crate::placement::ATTEMPTS_MAX;
 use crate::process::{LaunchSpec, StartError};
@@ -42,6 +43,7 @@ struct SlotState {
 #[derive(Debug)]
 pub struct Hubs {
     pub(crate) launcher: Arc<Launcher>,
+    pub caller_memory: Arc<CallerMemory>,
     /// Answers peers' requests for a check.
     pub(crate) probes: OnceLock<Arc<Probes>>,
     /// Each slot has the route of its latest session, which changes with a rename.
@@ -50,8 +52,12 @@ pub struct Hubs {
 
 impl Hubs {
     pub fn new(launcher: &Arc<Launcher>) -> Arc<Self> {
-        let hubs =
-            Arc::new(Self { launcher: launcher.clone(), probes: OnceLock::new(), slots: Mutex::default() });
+        let hubs = Arc::new(Self {
+            launcher: launcher.clone(),
+            caller_memory: CallerMemory::new(&launcher.states),
+            probes: OnceLock::new(),
+            slots: Mutex::default(),
+        });
         launcher.permits.register(&hubs);
         hubs
     }
@@ -148,7 +154,12 @@ impl Hubs {
                 }
                 Err(_) => return,
             };
-            let joined = Box::pin(self.join(route, join, is_shared, link.to.closed())).await;
+            let watch =
+                (!join.records_memory).then(|| MemoryWatch::for_older_node(&self, route, is_shared, &join));
+            let mut joined = Box::pin(self.join(route, join, is_shared, link.to.closed())).await;
+            if let (Ok(attachment), Some(watch)) = (&mut joined, watch) {
+                watch.spawn(&mut attachment.channel);
+            }
             link::reply(link, joined).await;
         })
     }
@@ -183,7 +194,6 @@ impl Hubs {
         if let Some((actor, began)) = &*latest {
             let is_compatible = actor.update(|machine| machine.admit(&mut policy, &join));
             if is_compatible && let Some(attachment) = actor.attach(join.caller) {
-                actor.update(|machine| machine.record_visit(&join));
                 return Ok(self.with_start_failure(attachment, launch, *began));
             }
             if join.is_passive && actor.read(Machine::has_sessions) {
@@ -237,7 +247,6 @@ impl Hubs {
             permit = making_room => permit?,
         };
 
-        policy.has_predecessor = volume.draft().await.head.changes > 0;
         let began = Instant::now();
         let started = match self.launcher.start(&launch, policy, join.caller, Some(volume), permit).await {
             Err(error @ StartError::State(StateError::Io(_))) if is_shared => {
@@ -246,7 +255,6 @@ impl Hubs {
             }
             started => started?,
         };
-        started.actor.update(|machine| machine.record_visit(&join));
         *latest = Some((started.actor.clone(), began));
         ringway_runtime::spawn(self.clone().watch(id, launch.clone(), started.actor, slot.clone()));
         Ok(self.with_start_failure(started.attachment, launch, began))

@@ -2,6 +2,7 @@
 
 use super::actor::{Actor, Attachment};
 use super::machine::{EraSupport, Policy, Saving};
+use super::memory::new_generation;
 use super::permits::{Permit, Permits};
 use super::placement::Placement;
 use super::process::{ChildControl, LaunchSpec, Spawner, StartError, lacks_pids};
@@ -13,7 +14,6 @@ use ringway_mcp::channel::{CallGate, Channel, ReadOnlyFlag};
 use ringway_runtime::{MutexExt, boxed};
 use ringway_state::{Checkout, DiskSpace, OpenMode, StateError, States, Volume, random_state_id};
 use std::collections::{HashMap, HashSet};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -105,7 +105,6 @@ pub struct Launcher {
     /// One task for each shared server, which ends with the server's last process.
     shared_servers: TaskTracker,
     kills_shared_servers: CancellationToken,
-    has_helpers: Mutex<HashMap<StateId, Weak<AtomicBool>>>,
 }
 
 impl Launcher {
@@ -121,7 +120,6 @@ impl Launcher {
             reconfigured: Notify::new(),
             shared_servers: TaskTracker::new(),
             kills_shared_servers: CancellationToken::new(),
-            has_helpers: Mutex::default(),
         }
     }
 
@@ -257,14 +255,13 @@ impl Launcher {
         let content = if folder.is_some() { StateContent::Folder } else { StateContent::Text };
         let id = checkout.as_ref().map_or_else(random_state_id, |checkout| checkout.volume.id);
         let (mark_stopping, has_helpers) = (permit.stop_marker(), permit.has_helpers.clone());
-        self.has_helpers.locked().retain(|_, flag| flag.strong_count() > 0);
-        self.has_helpers.locked().insert(id, Arc::downgrade(&has_helpers));
         let (channel, control) = self.spawner.spawn(launch, folder, permit).await.map_err(|error| {
             if lacks_pids(&error) { StartError::NoRoom(Limit::Pids) } else { error.into() }
         })?;
         self.placement.record_start(id, control.overrun.clone());
 
-        let policy = Policy { overrun: control.overrun.clone(), has_helpers, ..policy };
+        let generation = Some((new_generation(), self.states.network().me().node.tag));
+        let policy = Policy { overrun: control.overrun.clone(), has_helpers, generation, ..policy };
         let actor = Actor::new(policy, if checkout.is_some() { Saving::Unloaded } else { Saving::Off });
         actor.on_ending(mark_stopping);
         let attachment = actor.attach(caller).expect("the process is new");
@@ -273,6 +270,7 @@ impl Launcher {
         }
         let caller = control.caller.clone();
         let watcher = actor.clone().watch_silence(control.activity.clone());
+        let helpers = actor.clone().watch_helpers();
         let process = SavedProcess {
             actor: actor.clone(),
             control,
@@ -287,12 +285,8 @@ impl Launcher {
                 (ServerState::IfOffered(offer), saver)
             }
         };
-        actor.clone().spawn(channel, boxed(async { _ = tokio::join!(saver, watcher) }));
+        actor.clone().spawn(channel, boxed(async { _ = tokio::join!(saver, watcher, helpers) }));
         Ok(Started { actor, attachment, state, caller })
-    }
-
-    pub(super) fn has_helpers(&self, id: StateId) -> bool {
-        self.has_helpers.locked().get(&id).and_then(Weak::upgrade).is_some_and(|flag| flag.load(Relaxed))
     }
 
     fn track_shared_server(&self, route: &str, control: &ChildControl, actor: Arc<Actor>) {

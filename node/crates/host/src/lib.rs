@@ -18,6 +18,7 @@ mod hubs;
 mod launcher;
 mod link;
 mod machine;
+mod memory;
 mod package_upkeep;
 mod permits;
 mod placement;
@@ -39,6 +40,7 @@ pub use disk_wait::outlast_hang;
 pub use host::{Host, ServerPlan};
 pub use hubs::Hubs;
 pub use launcher::{Launcher, Server, ServerState, StateOffer};
+pub use memory::CallerMemory;
 pub use permits::{
     Clients, Counters, Cpu, Durability, IdleServers, Memory, Meter, Need, Permit, Permits, Priority,
     QUEUE_TIME_MAX, ServerFacts,

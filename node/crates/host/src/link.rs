@@ -1,14 +1,14 @@
 //! The frames between a session's node and the node that runs its server. Their bytes are part of the wire format.
 
 use crate::actor::{Attachment, INPUT_CAPACITY, OUTPUT_CAPACITY};
-use crate::machine::{Ending, Output, Visit};
+use crate::machine::{Ending, Output};
 use crate::process::StartError;
 use crate::profile::Profile;
 use crate::remote::RemoteRequest;
 use crate::timers::CAUSE_TIMEOUT;
 use bytes::Bytes;
 use proto::id::{NodeName, NodeRef, Principal, RouteId};
-use proto::wire::{Limit, StartFailure, StateFailure, StateStream};
+use proto::wire::{Limit, MemoryUse, StartFailure, StateFailure, StateId, StateStream};
 use ringway_mcp::Message;
 use ringway_mcp::channel::{Channel, ServerBoundMessage};
 use ringway_runtime::awake::timeout;
@@ -23,6 +23,8 @@ use tokio::sync::mpsc;
 const NOT_STARTED: &str = "not started: ";
 /// The last frame for [`Ending::Moved`].
 const MOVED: &str = "moved";
+/// Begins a report of used memory, which follows as JSON. Nodes before 0.7.0 skip the frame.
+const MEMORY_USE: &str = "memory: ";
 
 /// The first frame of a link. Nodes before 0.4.0 can parse only `PerCaller`, and would not keep callers apart.
 #[derive(Serialize, Deserialize)]
@@ -48,9 +50,20 @@ pub(crate) struct JoinRequest {
     /// `None` if the session's node follows no (further) [`JoinError::StartAt`], as nodes before 0.5.0 don't.
     #[serde(default)]
     pub(crate) search: Option<RoomSearch>,
-    /// Since 0.6.0.
+    /// Whether the session's node tells its client of lost memory. Before 0.7.0, the hub's node must.
+    #[serde(default)]
+    pub(crate) records_memory: bool,
     #[serde(default)]
     pub(crate) visit: Visit,
+}
+
+/// How a node of 0.6.0 identifies its client.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Visit {
+    /// The id of the session's record. A caller's clients without sessions count as one.
+    pub(crate) session: Option<StateId>,
+    /// Whether the client has used this process or an earlier one.
+    pub(crate) is_returning: bool,
 }
 
 /// The progress of a session's search for a node that starts its server.
@@ -123,6 +136,9 @@ impl Output {
         if frame == MOVED {
             return Some(Self::End(Ending::Moved));
         }
+        if let Some(json) = frame.strip_prefix(MEMORY_USE.as_bytes()) {
+            return Some(Self::Message(serde_json::from_slice::<MemoryUse>(json).ok()?.into()));
+        }
         let Some(cause) = frame.strip_prefix(NOT_STARTED.as_bytes()) else {
             return Message::parse(frame).ok().map(Self::Message);
         };
@@ -132,7 +148,10 @@ impl Output {
     /// A broken attachment has no frame: its link just closes.
     fn encode(self) -> Option<Bytes> {
         match self {
-            Self::Message(message) => Some(message.into_bytes()),
+            Self::Message(message) => match message.memory_use() {
+                Some(used) => Some(format!("{MEMORY_USE}{}", json!(used)).into()),
+                None => Some(message.into_bytes()),
+            },
             Self::End(Ending::Released) => Some(Bytes::new()),
             Self::End(Ending::NotStarted(cause)) => Some(format!("{NOT_STARTED}{}", json!(cause)).into()),
             Self::End(Ending::Moved) => Some(MOVED.into()),

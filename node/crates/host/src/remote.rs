@@ -10,6 +10,7 @@ use crate::hubs::Hubs;
 use crate::launcher::{Server, ServerState, Started, StateOffer};
 use crate::link;
 use crate::machine::Ending;
+use crate::memory::{self, homes};
 use crate::placement::ATTEMPTS_MAX;
 use crate::process::{LaunchSpec, StartError};
 use crate::records::{self, StoreRecord};
@@ -25,6 +26,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum RemoteRequest {
@@ -37,6 +40,10 @@ pub(super) enum RemoteRequest {
     Load,
     /// Answered with the server's support for sessions if it starts, and otherwise with null. Since 0.6.0.
     Check(RouteId),
+    /// Answered with a list of entries. Since 0.7.0.
+    CallerMemory(memory::Request),
+    /// Answered with the identity of the caller's home at this node, or null if that has no files. Since 0.7.0.
+    Home(RouteId, Principal),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -89,6 +96,30 @@ pub(crate) async fn ask<T: DeserializeOwned>(
     link.send_json(request).await.ok()?;
     let reply = timeout(REPLY_TIMEOUT + network.takeover_time_max(), network.reply(node, &mut link)).await;
     serde_json::from_slice(&reply.ok()??).ok()
+}
+
+/// Asks all peers, and returns the answers that arrive within `time_max`. The slower peers still get the request.
+pub(crate) async fn ask_all<T: DeserializeOwned + Send + 'static>(
+    states: &Arc<States>,
+    request: RemoteRequest,
+    time_max: Duration,
+) -> Vec<(StatePeer, T)> {
+    let request = Arc::new(request);
+    let mut asking = JoinSet::new();
+    for peer in states.network().others() {
+        let (states, request) = (states.clone(), request.clone());
+        asking.spawn(async move { ask(&states, peer.node, &request).await.map(|answer| (peer, answer)) });
+    }
+
+    let mut answers = Vec::new();
+    let collecting = async {
+        while let Some(answer) = asking.join_next().await {
+            answers.extend(answer.ok().flatten());
+        }
+    };
+    let _ = timeout(time_max, collecting).await;
+    asking.detach_all();
+    answers
 }
 
 /// Starts the process of a client that this node must keep serving, at a node that has room.
@@ -248,6 +279,15 @@ pub(super) async fn serve(hubs: &Arc<Hubs>, route: String, request: RemoteReques
             let Some(probes) = hubs.probes.get() else { return };
             return link.send_json(&probes.check_for_peer(route).await).await.unwrap_or_default();
         }
+        RemoteRequest::CallerMemory(request) => {
+            return link.send_json(&hubs.caller_memory.answer(request)).await.unwrap_or_default();
+        }
+        RemoteRequest::Home(route, caller) => {
+            return link
+                .send_json(&homes::identify_used(&hubs.launcher, route, caller).await)
+                .await
+                .unwrap_or_default();
+        }
         RemoteRequest::DeleteSession(id) => ringway_state::operations::delete_session(states, id).await,
         RemoteRequest::StoreRecord(request) => records::store_for_peer(states, request).await,
     };
@@ -284,10 +324,11 @@ async fn run_server(hubs: &Arc<Hubs>, route: String, request: ResumeRequest, lin
         ServerState::IfOffered(_) => StateContent::Text,
     };
     actor.update(|machine| machine.gate.offer_id = request.offer_id);
-    hubs.adopt(&launch, actor, request.has_stub);
     if !request.has_stub {
+        actor.update(|machine| machine.policy.generation = None);
         attachment.ending = boxed(async { Ending::Broken });
     }
+    hubs.adopt(&launch, actor, request.has_stub);
 
     // The link to a dead node closes too late for the session's next owner.
     let network = launcher.states.network();

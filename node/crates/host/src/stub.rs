@@ -8,7 +8,8 @@ use crate::RestartPace;
 use crate::actor::{Attachment, INPUT_CAPACITY, OUTPUT_CAPACITY};
 use crate::hubs::Hubs;
 use crate::link::{Cause, Explanation, JoinError, JoinRequest};
-use crate::machine::{Ending, Visit};
+use crate::machine::Ending;
+use crate::memory::new_generation;
 use crate::permits::{Durability, Priority};
 use crate::process::LaunchSpec;
 use crate::profile::{Profile, downgrade_response};
@@ -18,7 +19,7 @@ use bytes::Bytes;
 use inbox::Inbox;
 use peer::ServerNode;
 use proto::id::{NodeRef, Principal};
-use proto::wire::{Reason, StartFailure, StateContent, StateFailure, StateId, StateRef};
+use proto::wire::{MemoryUse, Reason, StartFailure, StateContent, StateFailure, StateId, StateRef};
 use ringway_mcp::call_signal::CallSignal;
 use ringway_mcp::channel::{CallGate, Channel};
 use ringway_mcp::open_work::WorkTracker;
@@ -45,18 +46,7 @@ pub type Translate = fn(Bytes, Channel) -> BoxFuture<'static, Option<Channel>>;
 
 /// Returns a channel to the caller's server. The first request opens the connection.
 pub fn stub(hubs: Arc<Hubs>, launch: LaunchSpec, caller: Principal, translate: Translate) -> Channel {
-    hub_stub(hubs, launch, caller, Visit::default(), translate)
-}
-
-/// Like [`stub`], for a client that may have used the server through another stub.
-pub(crate) fn hub_stub(
-    hubs: Arc<Hubs>,
-    launch: LaunchSpec,
-    caller: Principal,
-    visit: Visit,
-    translate: Translate,
-) -> Channel {
-    spawn(hubs, launch, caller, visit, Target::Hub(translate), None)
+    spawn(hubs, launch, caller, Target::Hub(translate), None)
 }
 
 /// Returns a channel to a session's own server, whose `first` process runs at another node.
@@ -74,7 +64,6 @@ pub(crate) fn session_stub(
             hubs,
             launch,
             Principal::ANYONE,
-            Visit::default(),
             Target::Session(OwnProcess { state, offer_id, peer }),
             Some(first),
         ),
@@ -107,7 +96,6 @@ fn spawn(
     hubs: Arc<Hubs>,
     launch: LaunchSpec,
     caller: Principal,
-    visit: Visit,
     target: Target,
     first: Option<Attachment>,
 ) -> Channel {
@@ -120,7 +108,8 @@ fn spawn(
         is_for_listener: launch.priority == Priority::Listener,
         can_translate: true,
         search: None,
-        visit,
+        records_memory: true,
+        visit: Default::default(),
     };
     let stub = Stub {
         hubs,
@@ -134,7 +123,7 @@ fn spawn(
         pending: Vec::new(),
         signals: HashMap::new(),
         successor_work: None,
-        unreported_loss: None,
+        has_report: false,
         pace: RestartPace::default(),
     };
 
@@ -186,8 +175,8 @@ struct Stub {
     signals: HashMap<Id, CallSignal>,
     /// The work begun since the latest reconnect, if there was one. Other work may have been lost with its server.
     successor_work: Option<WorkTracker>,
-    /// What the session's own process has lost in a restart. A hub reports that itself.
-    unreported_loss: Option<&'static str>,
+    /// Whether the present process has reported its memory.
+    has_report: bool,
     pace: RestartPace,
 }
 
@@ -222,11 +211,6 @@ impl Stub {
                     return None;
                 }
                 Ok(Ending::Released | Ending::Moved | Ending::Broken) => {
-                    if matches!(self.target, Target::Session(OwnProcess { state: Some(_), .. }))
-                        && self.join.visit.is_returning
-                    {
-                        self.unreported_loss = Durability::when_changed(&self.launch.command, true).loss();
-                    }
                     let work = self.successor_work.insert(WorkTracker::default());
                     for (id, request) in &self.pending {
                         work.on_request(|| id.clone(), request, Instant::now());
@@ -349,8 +333,7 @@ impl Stub {
 
     async fn open_translator(&self, initialize: &Bytes) -> Option<Channel> {
         let Target::Hub(translate) = self.target else { return None };
-        let server =
-            hub_stub(self.hubs.clone(), self.launch.clone(), self.join.caller, self.join.visit, translate);
+        let server = stub(self.hubs.clone(), self.launch.clone(), self.join.caller, translate);
         timeout(self.launch.command.start_timeout, translate(initialize.clone(), server)).await.ok()?
     }
 
@@ -389,6 +372,7 @@ impl Stub {
     /// Forwards messages in both directions until the attachment ends. Returns `None` if the session ends first.
     async fn forward(&mut self, Attachment { mut channel, ending, peer }: Attachment) -> Option<Ending> {
         self.target.set_peer(peer);
+        self.has_report = false;
         let hubs = self.hubs.clone();
         let node = ServerNode::new(&hubs, peer);
         let renumber = |(setting, id): (&Message, u64)| {
@@ -466,15 +450,8 @@ impl Stub {
             message = lost;
         }
 
-        if let Some(description) = self.unreported_loss
-            && self
-                .pending
-                .iter()
-                .any(|(_, call)| call.method() == Method::CallTool && message.responds_to(call))
-            && let Some(flagged) = mcp::loss::flagged(&message)
-        {
-            (message, self.unreported_loss) = (flagged, None);
-            self.output.send(mcp::loss::notice(description)).await.ok()?;
+        if let Some(used) = self.missing_report(&message) {
+            self.output.send(used.into()).await.ok()?;
         }
 
         let is_expected = match message.kind() {
@@ -490,12 +467,23 @@ impl Stub {
         Some(())
     }
 
+    /// Reports for a process at a node before 0.7.0, ahead of its first tool result. Each attachment counts as a new process.
+    fn missing_report(&mut self, message: &Message) -> Option<MemoryUse> {
+        self.has_report |= message.memory_use().is_some();
+        let is_answered =
+            |(_, call): &(Id, Message)| call.method() == Method::CallTool && message.responds_to(call);
+        if self.has_report || message.is_error() || !self.pending.iter().any(is_answered) {
+            return None;
+        }
+        self.has_report = true;
+        let is_saved = !matches!(self.target, Target::Session(OwnProcess { state: None, .. }));
+        let loss = Durability::when_changed(&self.launch.command, is_saved).loss();
+        Some(MemoryUse { generation: new_generation(), loss, ..MemoryUse::default() })
+    }
+
     fn remove_pending(&mut self, id: &Id) -> bool {
         self.signals.remove(id);
-        let removed = self.pending.extract_if(.., |(pending, _)| pending == id).last();
-        self.join.visit.is_returning |=
-            removed.as_ref().is_some_and(|(_, call)| call.method() == Method::CallTool);
-        removed.is_some()
+        self.pending.extract_if(.., |(pending, _)| pending == id).count() > 0
     }
 
     /// Records the parts of a client's message that may have to be replayed.

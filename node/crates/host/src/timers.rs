@@ -64,6 +64,12 @@ pub(crate) const DRAIN_POLL: Duration = Duration::from_millis(250);
 pub(crate) const CAUSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a live peer may take to change a session's saved state, which it may have to fetch first.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a caller's first result waits for each exchange of its record, as a session's does for its standbys.
+pub(crate) const CALLER_RECORD_WAIT: Duration = Duration::from_millis(400);
+/// The pause between two writes of all callers' records to disk.
+pub(crate) const CALLER_RECORDS_WRITE_PAUSE: Duration = Duration::from_secs(1);
+/// How long the nodes may take to look for a caller's home. A server's start hides most of this time.
+pub(crate) const HOME_SEARCH_WAIT: Duration = Duration::from_secs(2);
 /// Reconnect interval for a session that only listens.
 pub(crate) const LISTENER_RETRY: Duration = Duration::from_secs(2);
 /// The pauses before a listener restarts a server that keeps exiting.

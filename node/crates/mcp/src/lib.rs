@@ -14,6 +14,7 @@ mod json;
 mod limits;
 pub mod loss;
 mod malformed;
+pub mod memory;
 mod message;
 mod method;
 pub mod modern;

@@ -10,9 +10,13 @@ const FLAG: &str = "ringway/stateLost";
 
 /// Builds the log message. `description` says what the new server lacks.
 pub fn notice(description: &str) -> Message {
-    let data = format!(
+    warning(&format!(
         "The server of this session was restarted, {description}. Check its state before you continue."
-    );
+    ))
+}
+
+/// Like [`notice`], with any text.
+pub fn warning(data: &str) -> Message {
     let params = json!({ "level": "warning", "logger": "ringway", "data": data, "_meta": { FLAG: true } });
     Message::notification(Method::Log, params)
 }

@@ -11,8 +11,8 @@ use crate::channel::Checkpoint;
 use crate::edit::{self, Document};
 use crate::{Calls, Id, Json, Method, NOT_SERVED, NotificationTarget, RawObject, RpcParseError};
 use bytes::Bytes;
-use head::Head;
-use proto::wire::Reason;
+use head::{Head, Internal};
+use proto::wire::{MemoryUse, Reason};
 use ringway_http::budget::BUDGET;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -151,9 +151,14 @@ impl Message {
         }
     }
 
-    /// Returns the checkpoint that this message stands for. No text parses to one, so no server can forge it.
+    /// Returns the checkpoint that this message stands for.
     pub fn checkpoint(&self) -> Option<&Checkpoint> {
-        self.head.checkpoint.as_ref()
+        if let Some(Internal::Checkpoint(checkpoint)) = &self.head.internal { Some(checkpoint) } else { None }
+    }
+
+    /// Returns the host's report that this message stands for.
+    pub fn memory_use(&self) -> Option<MemoryUse> {
+        if let Some(Internal::MemoryUse(used)) = self.head.internal { Some(used) } else { None }
     }
 
     pub fn is_response(&self) -> bool {
@@ -225,8 +230,20 @@ impl Document for Message {
 
 impl From<Checkpoint> for Message {
     fn from(checkpoint: Checkpoint) -> Self {
+        Internal::Checkpoint(checkpoint).into()
+    }
+}
+
+impl From<MemoryUse> for Message {
+    fn from(used: MemoryUse) -> Self {
+        Internal::MemoryUse(used).into()
+    }
+}
+
+impl From<Internal> for Message {
+    fn from(internal: Internal) -> Self {
         let kind = Kind::Notification(NotificationTarget::Nothing);
-        let head = Head { checkpoint: Some(checkpoint), ..Head::new(kind, Method::Other) };
+        let head = Head { internal: Some(internal), ..Head::new(kind, Method::Other) };
         Self { json: Bytes::from_static(b"{}"), head: Arc::new(head) }
     }
 }

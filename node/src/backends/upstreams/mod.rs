@@ -24,6 +24,7 @@ use ringway_http::headers::SESSION_ID;
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
 use ringway_mcp::channel::ReadOnlyFlag;
+use ringway_mcp::memory::MemoryLink;
 use ringway_mcp::open_work::OpenWork;
 use ringway_merge::{Gateway, Ledger};
 use ringway_os::clock;
@@ -54,6 +55,7 @@ pub(crate) struct BridgedSessionGuard {
     pub(crate) state: Option<StateRef>,
     pub(super) has_stub: bool,
     pub(super) has_only_read: Option<ReadOnlyFlag>,
+    pub(super) memory: Option<Arc<MemoryLink>>,
     /// The member sessions, if the session is merged.
     pub(crate) ledger: Option<Arc<Ledger>>,
 }
@@ -96,6 +98,7 @@ impl Upstreams {
                 state,
                 has_stub: has_stub || mark.is_some_and(MarkedId::is_stand_in),
                 has_only_read: self.bridges.read_only_flag(session),
+                memory: self.bridges.memory(session),
                 ledger,
             }
         });
@@ -265,11 +268,10 @@ impl Upstreams {
 
     fn idlest_caller(&self, route: RouteId, need: Need) -> Option<(Duration, Principal)> {
         let command = self.host.command(route).unwrap_or_default();
-        self.callers.idlest(route, |usage, idle_time| {
+        self.callers.idlest(route, |usage, has_helpers, idle_time| {
             let clients = Clients::OnlySessionless;
             // A subscription is a running call, so an idle server has no stream.
-            let server =
-                ServerFacts { is_saved: false, has_helpers: false, usage, clients, has_stream: false };
+            let server = ServerFacts { is_saved: false, has_helpers, usage, clients, has_stream: false };
             need.allows(&command, server, idle_time)
         })
     }
@@ -306,7 +308,7 @@ fn is_in_translated_session(request: &UpstreamRequest<'_>) -> bool {
         && request.route.speaks_mcp()
 }
 
-fn into_pipe(server: Server) -> Pipe {
+fn into_pipe((server, memory): (Server, Arc<MemoryLink>)) -> Pipe {
     let state = match server.state {
         ServerState::Durable(id, content) => PipeState::Durable(id, content),
         ServerState::IfOffered(offer) => PipeState::IfOffered(Box::new(|| offer.accept())),
@@ -316,6 +318,7 @@ fn into_pipe(server: Server) -> Pipe {
         has_stub: server.has_stub,
         has_only_read: server.has_only_read,
         gate: server.gate,
+        memory: Some(memory),
         ..server.channel.into()
     }
 }

@@ -14,7 +14,7 @@ use crate::sessions::table::live::LiveSession;
 use crate::timers::MCP_HANDSHAKE_TIMEOUT;
 use hyper::header;
 use proto::protocol::OnLoss;
-use proto::wire::{GoneReason, Ms, Reason, Record, Refusal, StateContent};
+use proto::wire::{GoneReason, MemoryLoss, MemoryUse, Ms, Reason, Record, Refusal, StateContent};
 use ringway_accounts::session_id::MarkedId;
 use ringway_config::Route;
 use ringway_decisions::link::{
@@ -275,7 +275,14 @@ impl RepairRun {
         if let Some(state) = upstream.state() {
             recovery.saver.rebind(record, state).await?;
         }
-        let mut notice = self.loss_description().map(loss_notice);
+        // The former server may have answered its last call since the repair began.
+        let recorded = recovery.deps.table.record(live.nonce).and_then(|record| record.memory_use());
+        let used =
+            recorded.unwrap_or_else(|| MemoryUse { loss: self.possible_loss(), ..MemoryUse::default() });
+        // A hub may still run, which its next result shows.
+        let has_hub = upstream.state().is_some_and(|state| state.content == StateContent::RecordOnly);
+        let loss = if has_hub { None } else { used.loss };
+        let mut notice = loss.map(|loss| loss_notice(loss.description()));
         if replay::skips_subscriptions(fatal_replays) {
             tracing::warn!(
                 route = self.route().path,
@@ -300,7 +307,15 @@ impl RepairRun {
         }
         let events: Vec<_> = changes.iter().map(|change| format_event(change)).collect();
         let changes = (!events.is_empty()).then(|| events.concat().into());
-        let renewed = recovery.deps.table.replace_upstream(live, upstream, changes, |_| {}).ok_or(MOVED)?;
+        let keep_use = |record: &mut Record| {
+            if self.route().command().is_some() {
+                record.set_memory_use(used);
+            }
+        };
+        let renewed = recovery.deps.table.replace_upstream(live, upstream, changes, keep_use).ok_or(MOVED)?;
+        if loss.is_some() {
+            renewed.recovery().lost_generation.get_or_init(|| used.generation);
+        }
         cleanup.disarm();
         if live.recovery().pace.locked().is_pausing() {
             live.readers().end();
@@ -334,9 +349,9 @@ impl RepairRun {
         Ok(())
     }
 
-    /// Describes what the new server lacks, for the client's notice. A loss of durable state is reported separately, by
-    /// failing the next tool call.
-    fn loss_description(&self) -> Option<&'static str> {
+    /// Returns what the new server may lack, if no host has reported on the former one. A loss of durable state is
+    /// reported separately, by failing the next tool call.
+    fn possible_loss(&self) -> Option<MemoryLoss> {
         if self.route().is_merged() && !self.record.members().is_empty() {
             return None; // the members keep their sessions, and report their own losses
         }
@@ -350,10 +365,7 @@ impl RepairRun {
         if !self.record.has_state() {
             return self.record.current_upstream.as_ref().and(Durability::Unsaved.loss());
         }
-        let durability = Durability::when_changed(self.route().command()?, true);
-        // Only a hub knows whether its process has restarted, and it tells the session itself.
-        let has_hub = self.record.state().is_some_and(|state| state.content == StateContent::RecordOnly);
-        durability.loss().filter(|_| !has_hub || durability == Durability::Exported)
+        Durability::when_changed(self.route().command()?, true).loss()
     }
 
     fn end(&self, evidence: Evidence) -> Refusal {

@@ -180,12 +180,14 @@ impl LiveSession {
     }
 
     /// Describes the session's stdio server.
-    pub(in crate::sessions) fn server_facts(&self, has_helpers: bool) -> ServerFacts {
+    pub(in crate::sessions) fn server_facts(&self) -> ServerFacts {
         let (upstream, recovery) = (self.upstream.as_ref(), self.recovery());
         let has_calls = recovery.is_changed.load(Ordering::Relaxed);
         ServerFacts {
             is_saved: upstream.is_some_and(|upstream| upstream.state().is_some()),
-            has_helpers,
+            has_helpers: upstream
+                .and_then(UpstreamSession::memory)
+                .is_some_and(|memory| memory.has_helpers.load(Ordering::Relaxed)),
             usage: Usage::of(has_calls, upstream.and_then(UpstreamSession::read_only_flag)),
             clients: Clients::Sessions,
             has_stream: self.streams.load(Ordering::Relaxed) > 0

@@ -6,6 +6,7 @@ use super::{SessionTable, TableEntries};
 use crate::sessions::recovery_state::SleepCause;
 use proto::id::{Nonce, RouteId};
 use proto::protocol::OnLoss;
+use proto::wire::MemoryUse;
 use ringway_runtime::MutexExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -98,7 +99,12 @@ impl SessionTable {
         if let Some(stopped) = &live.upstream {
             detached.recovery().slept_on.get_or_init(|| stopped.replica().upstream.clone().into());
         }
-        let replaced = self.replace(entries, live, detached, |record| record.current_upstream = None);
+        let replaced = self.replace(entries, live, detached, |record| {
+            record.current_upstream = None;
+            if record.memory_use().is_some_and(MemoryUse::ends_with_idle_stop) {
+                record.set_memory_use(MemoryUse::default());
+            }
+        });
         live.readers().end();
         replaced
     }

@@ -14,7 +14,7 @@ mod starts;
 pub(super) mod stream;
 mod streams;
 
-pub use callers::{CallerServers, Sighting};
+pub use callers::CallerServers;
 
 use super::pipe::{OpenPipeError, Pipe};
 use hyper::header::{self, HeaderValue};
@@ -29,6 +29,7 @@ use ringway_http::headers::{Headers, LAST_EVENT_ID, PROTOCOL_VERSION, SESSION_ID
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp::channel::ReadOnlyFlag;
+use ringway_mcp::memory::MemoryLink;
 use ringway_mcp::open_work::OpenWork;
 use ringway_mcp::{self as mcp, Calls};
 use ringway_merge::Ledger;
@@ -165,6 +166,10 @@ impl Bridges {
 
     pub fn read_only_flag(&self, session: &str) -> Option<ReadOnlyFlag> {
         self.sessions.get(session)?.has_only_read.clone()
+    }
+
+    pub fn memory(&self, session: &str) -> Option<Arc<MemoryLink>> {
+        self.sessions.get(session)?.memory.clone()
     }
 
     /// Returns whether the session's pipe [leads to a stub](Pipe::has_stub).

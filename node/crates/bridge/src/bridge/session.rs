@@ -16,6 +16,7 @@ use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use ringway_mcp::call_signal::CallSignal;
 use ringway_mcp::channel::{CallGate, ReadOnlyFlag};
+use ringway_mcp::memory::MemoryLink;
 use ringway_mcp::open_work::{OpenWork, WorkTracker};
 use ringway_mcp::{self as mcp, INTERNAL_ERROR, Id, Kind, Message, Method, NotificationTarget};
 use ringway_merge::Ledger;
@@ -39,6 +40,7 @@ pub(super) struct BridgedSession {
     pub(super) has_stub: bool,
     gate: Option<CallGate>,
     pub(super) has_only_read: Option<ReadOnlyFlag>,
+    pub(super) memory: Option<Arc<MemoryLink>>,
     /// The id and kind of the server's durable state.
     pub(super) durable_state: OnceLock<(StateId, StateContent)>,
     pub(super) ledger: OnceLock<Arc<Ledger>>,
@@ -99,14 +101,15 @@ impl BridgedSession {
     pub(super) fn start(tag: u32, pipe: Pipe) -> (Arc<Self>, impl Future<Output = ()> + Send + 'static) {
         let streams = Streams::new(tag, Instant::now());
         let state = BridgedSessionState { to_server: Some(pipe.to), streams, ..Default::default() };
-        let Pipe { needs_client_info, has_stub, gate, has_only_read, .. } = pipe;
+        let Pipe { needs_client_info, has_stub, gate, has_only_read, memory, .. } = pipe;
         let session = Arc::new(Self {
             state: Mutex::new(state),
             needs_client_info,
-            takes_signals: has_stub || has_only_read.is_some() || matches!(pipe.state, PipeState::Merged(_)),
+            takes_signals: memory.is_some() || matches!(pipe.state, PipeState::Merged(_)),
             has_stub,
             gate,
             has_only_read,
+            memory,
             ..Self::default()
         });
         (session.clone(), session.read_loop(pipe.from, pipe.state))

@@ -83,9 +83,9 @@ impl Translator {
     }
 
     pub async fn over_stdio(self, child: Pipe) -> Result<Pipe, OpenPipeError> {
-        let Pipe { to, from, state, has_stub, gate, has_only_read, .. } = child;
+        let Pipe { to, from, state, has_stub, gate, has_only_read, memory, .. } = child;
         let link = |output| Link::Stdio(StdioLink::new(Channel { to, from }, output));
-        Ok(Pipe { has_stub, gate, has_only_read, ..self.open(link, state).await? })
+        Ok(Pipe { has_stub, gate, has_only_read, memory, ..self.open(link, state).await? })
     }
 
     async fn open(self, link: impl FnOnce(Output) -> Link, state: PipeState) -> Result<Pipe, OpenPipeError> {

@@ -95,7 +95,7 @@ impl Machine {
         if self.era.converts() && self.is_sessionless(owner.session) {
             response = eras::to_sessionless_response(call, &response);
         }
-        let response = self.with_loss_notice(owner.session, call, response);
+        self.report_use(owner.session, call, &response);
         self.last_used = self.timers.now;
         self.send_to_session(owner.session, response);
     }

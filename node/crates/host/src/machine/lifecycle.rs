@@ -132,7 +132,7 @@ impl Machine {
         };
         ServerFacts {
             is_saved: self.gate.saving != Saving::Off,
-            has_helpers: self.policy.has_helpers.load(Relaxed),
+            has_helpers: *self.policy.has_helpers.borrow(),
             usage: Usage::of(self.gate.is_used, Some(&self.policy.has_only_read)),
             clients,
             // Only a session's owner sees the session's stream.
@@ -159,7 +159,7 @@ impl Machine {
     /// Stops the process, and leaves the sessions to the next one.
     pub(crate) fn sleep(&mut self) {
         self.stop();
-        self.announce_lost_helpers();
+        self.report_stop();
         for (capability, changed) in Method::LIST_CHANGES {
             // The next process may run another command. An idle one says nothing, or its clients would wake it.
             if self.is_shared() && self.life.leaving.is_some() && self.era.offers(capability) {

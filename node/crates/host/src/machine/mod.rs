@@ -5,7 +5,7 @@
 //! a call starts, [`gate`] when its result leaves, and [`lifecycle`] when the process stops. [`eras`] serves clients
 //! with and without sessions. [`screening`], [`attribution`], [`owners`] and [`tasks`] keep several callers apart.
 //! [`lifetimes`] ends the calls of absent clients.
-//! [`hangs`] finds a server that hangs, [`reads`] one that has only read, and [`visits`] the clients that have lost one.
+//! [`hangs`] finds a server that hangs, [`reads`] one that has only read, and [`reports`] names its memory.
 
 mod attribution;
 mod calls;
@@ -20,34 +20,33 @@ mod lists;
 mod owners;
 mod questions;
 mod reads;
+mod reports;
 mod screening;
 mod tasks;
 #[cfg(test)]
 mod tests;
 mod timers;
 mod turns;
-mod visits;
 
 pub(crate) use eras::EraSupport;
 pub(crate) use gate::Saving;
 pub(crate) use lifecycle::{Ending, Leave};
-pub(crate) use visits::Visit;
 
 use crate::process::Overrun;
 use crate::profile::Profile;
 use calls::{Call, CallTable, Origin, Purpose};
-use proto::id::Principal;
-use proto::wire::StateId;
+use proto::id::{Principal, Tag};
+use proto::wire::MemoryUse;
 use ringway_config::ChildCommand;
 use ringway_mcp::channel::ReadOnlyFlag;
 use ringway_mcp::open_work::WorkTracker;
 use ringway_mcp::{Id, LOG_LEVELS, Message};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Display;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 use timers::Timers;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Begins the JSON of the ids of the machine's own requests.
@@ -80,10 +79,10 @@ pub(crate) struct Policy {
     pub(crate) support: Arc<EraSupport>,
     /// Whether a session reaches its own process through a stub.
     pub(crate) has_stub: bool,
-    pub(crate) has_helpers: Arc<AtomicBool>,
+    pub(crate) has_helpers: watch::Sender<bool>,
     pub(crate) has_only_read: ReadOnlyFlag,
-    /// Whether an earlier process has changed the state of this hub.
-    pub(crate) has_predecessor: bool,
+    /// The process's [generation](MemoryUse::generation) and node. `None` if its sessions take no reports.
+    pub(crate) generation: Option<(u64, Tag)>,
     pub(crate) overrun: Arc<OnceLock<Overrun>>,
 }
 
@@ -93,8 +92,8 @@ pub(crate) type SessionNumber = u64;
 #[derive(Default)]
 struct Session {
     caller: Principal,
-    /// See [`Visit::session`].
-    record: Option<StateId>,
+    /// `None` until the session has used the server's memory.
+    reported: Option<MemoryUse>,
     subscriptions: BTreeSet<String>,
     /// The kinds of server request that the client supports. `None` if the client has not sent `initialize`.
     capabilities: Option<Vec<&'static str>>,
@@ -132,7 +131,6 @@ pub(crate) struct Machine {
     lists: lists::KnownLists,
     inquiry: Option<hangs::Inquiry>,
     reads: Option<reads::Reads>,
-    visitors: visits::Visitors,
 }
 
 impl Machine {
@@ -157,7 +155,6 @@ impl Machine {
             lists: Default::default(),
             inquiry: None,
             reads: reads::Reads::if_useful(&policy, saving),
-            visitors: Default::default(),
             policy,
         };
         if machine.is_shared() {

@@ -5,6 +5,7 @@
 
 use crate::timers::IDLE_TIME_MIN;
 use proto::id::RouteId;
+use proto::wire::MemoryLoss;
 use ringway_config::{ChildCommand, EVICTABLE_AFTER};
 use ringway_mcp::channel::Usage;
 use std::time::Duration;
@@ -63,11 +64,12 @@ pub enum Durability {
 
 impl Durability {
     pub fn of(command: &ChildCommand, server: ServerFacts) -> Self {
-        let if_changed = match Self::when_changed(command, server.is_saved) {
-            Self::Saved if server.has_helpers => Self::PartlySaved,
-            Self::Saved => return Self::Saved,
-            lossy @ (Self::Unchanged | Self::Exported | Self::PartlySaved | Self::Unsaved) => lossy,
-        };
+        let if_changed = Self::when_changed(command, server.is_saved).with_helpers(server.has_helpers);
+        // Work that runs between calls needs no client, and no annotation vouches for it.
+        let has_running_work = server.has_helpers && server.usage != Usage::Unused;
+        if if_changed == Self::Saved || has_running_work {
+            return if_changed;
+        }
         let is_changed = match server.usage {
             Usage::Unused => false,
             Usage::OnlyRead => server.has_stream || !command.trusts_read_only,
@@ -87,13 +89,17 @@ impl Durability {
         }
     }
 
-    /// Describes the next process for a [notice](ringway_mcp::loss::notice). Returns `None` if a stop loses nothing.
-    pub fn loss(self) -> Option<&'static str> {
+    pub(crate) fn with_helpers(self, has_helpers: bool) -> Self {
+        if self == Self::Saved && has_helpers { Self::PartlySaved } else { self }
+    }
+
+    /// Returns `None` if a stop loses nothing.
+    pub fn loss(self) -> Option<MemoryLoss> {
         match self {
             Self::Saved | Self::Unchanged => None,
-            Self::Exported => Some("with only the state that its save tool exported"),
-            Self::PartlySaved => Some("with its saved state, but without what it kept only in memory"),
-            Self::Unsaved => Some("and its state for this session is lost"),
+            Self::Exported => Some(MemoryLoss::Unexported),
+            Self::PartlySaved => Some(MemoryLoss::Unsaved),
+            Self::Unsaved => Some(MemoryLoss::Everything),
         }
     }
 }
@@ -169,6 +175,8 @@ mod tests {
             ("saved pinned unused", &[Place, Memory], false),
             ("saved pinned alone", &[Place, Memory], false),
             ("saved helpers", &[], true),
+            ("saved helpers alone", &[], true),
+            ("read helpers", &[], true),
             ("saved helpers released", &[Place], true),
             ("saved tools released", &[], true),
             ("saved tools sessionless", &[], true),
@@ -183,7 +191,10 @@ mod tests {
                     "{words}: {need:?}"
                 );
             }
-            assert_eq!(Place.allows(&command, server, EVICTABLE_AFTER / 2), server.clients == Clients::None);
+            assert_eq!(
+                Place.allows(&command, server, EVICTABLE_AFTER / 2),
+                server.clients == Clients::None && !is_loss
+            );
         }
     }
 

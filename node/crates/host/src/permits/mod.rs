@@ -26,7 +26,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 /// Concurrent starts of a route for each core, regardless of CPU load.
@@ -106,7 +106,7 @@ pub struct Permit {
     route: RouteId,
     ticket: Ticket,
     /// See [`Meter::set_has_helpers`].
-    pub(crate) has_helpers: Arc<AtomicBool>,
+    pub(crate) has_helpers: watch::Sender<bool>,
 }
 
 impl Permits {
@@ -184,7 +184,7 @@ impl Permits {
         let permit = self.update(|arbiter, now| {
             let ticket = arbiter.request(route, priority, now);
             self.waiters.locked().insert(ticket, waiter);
-            Permit { permits: self.clone(), route, ticket, has_helpers: Arc::default() }
+            Permit { permits: self.clone(), route, ticket, has_helpers: watch::Sender::default() }
         });
         tokio::select! {
             biased;
@@ -350,14 +350,14 @@ pub struct Meter {
     permits: Arc<Permits>,
     route: RouteId,
     ticket: Ticket,
-    has_helpers: Arc<AtomicBool>,
+    has_helpers: watch::Sender<bool>,
 }
 
 impl Meter {
     /// Records whether the server has more processes than at its first response. A browser or a background job has
     /// state that no folder holds.
     pub fn set_has_helpers(&self, has_helpers: bool) {
-        self.has_helpers.store(has_helpers, Relaxed);
+        self.has_helpers.send_if_modified(|known| std::mem::replace(known, has_helpers) != has_helpers);
     }
 
     pub fn set(&self, bytes: u64) {

@@ -28,6 +28,8 @@ pub(super) enum Invariant {
     Recovery,
     /// A server that lacks CPU, or works on an awaited call, keeps running.
     SlowIsNotHung,
+    /// A result reports a loss exactly if its client's previous result came from another process with unsaved memory.
+    TrueNotice,
     /// No start takes a node's servers beyond its budget.
     Budget,
     /// A server with unsaved state runs until its node or its session's owner leaves.

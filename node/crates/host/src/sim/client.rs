@@ -8,6 +8,7 @@ use bytes::Bytes;
 use proto::id::{Nonce, Principal};
 use proto::wire::StateRef;
 use ringway_config::StateScope;
+use ringway_mcp::Message;
 use ringway_mcp::channel::{Channel, ServerBoundMessage};
 use ringway_runtime::BoxFuture;
 use ringway_state::rng::Rng;
@@ -231,7 +232,10 @@ impl Connection<'_> {
         self.outbox.push_back(json!({ "id": self.last_id, "method": method, "params": params }));
     }
 
-    fn receive(&mut self, message: &[u8]) -> Option<()> {
+    fn receive(&mut self, message: &Message) -> Option<()> {
+        if message.memory_use().is_some() {
+            return Some(());
+        }
         self.world.record_message(&self.name, "gets", message);
         let message = &decode(message);
         self.world.checker().check_receiver(self.caller, message);

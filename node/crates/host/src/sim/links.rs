@@ -62,6 +62,9 @@ async fn carry_frames(
         if world.has(PlantedFault::LinkRepeatsCall) && text.contains("tools/call") {
             let _ = to.send(frame).await;
         }
+        if world.has(PlantedFault::LinkDropsReport) && text.starts_with("memory") {
+            continue;
+        }
         if !(world.has(PlantedFault::LinkDropsResult) && text.contains(r#""tasks""#)) {
             let _ = to.send(text.into()).await;
         }

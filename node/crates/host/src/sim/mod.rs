@@ -31,6 +31,7 @@ enum PlantedFault {
     SpawnerDropsPermit,
     SpawnerReportsExitEarly,
     LinkDropsResult,
+    LinkDropsReport,
     LinkRepeatsCall,
     ServerSwapsIds,
     DiskDropsWrite,
@@ -84,7 +85,11 @@ fn scaling_keeps_the_invariants() {
 
 #[test]
 fn service_returns_after_each_fault() {
-    check_worlds(recovery::run, 0..4, &["Hang", "Starvation", "LongCall", "Crash", "BrokenLinks"]);
+    check_worlds(
+        recovery::run,
+        0..6,
+        &["Hang", "Starvation", "LongCall", "Crash", "BrokenLinks", "Rollout", "notice"],
+    );
 }
 
 /// Runs the seeds' worlds, and further ones until everything `expected` has happened.
@@ -122,6 +127,7 @@ fn planted_faults_break_their_invariants() {
     ] {
         assert_detected(faults::run, fault, invariant);
     }
+    assert_detected(recovery::run, PlantedFault::LinkDropsReport, Invariant::TrueNotice);
     assert_detected(scaling::run, PlantedFault::SpawnerUnderstatesMemory, Invariant::Budget);
 }
 

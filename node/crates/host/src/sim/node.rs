@@ -54,6 +54,10 @@ impl Node {
         tokio::spawn(dead.clone().run_until_cancelled_owned(balancer));
 
         let (hubs, leaving) = (Hubs::new(&launcher), dead.child_token());
+        let caller_memory = hubs.caller_memory.clone();
+        tokio::spawn(
+            dead.clone().run_until_cancelled_owned(async move { caller_memory.copy_from_peers().await }),
+        );
         Self { name, id, capacity, launcher, hubs, sessions: TaskTracker::new(), leaving, dead }
     }
 

@@ -1,14 +1,17 @@
 //! A scenario in which service must return after each fault. Clients of every scope give up on a call, keep their
-//! sessions, and call again.
+//! sessions, and call again. Each result is checked for a true notice of lost memory.
 
 use super::checker::{Checker, Invariant, Stall};
 use super::client::{mark_sessionless, start_session, translate};
 use super::node::{Capacity, Node};
 use super::world::{Era, Phase, ROUTES, SETTLE_TIMEOUT, Settings, World};
 use super::{PlantedFault, decode, encode};
+use crate::memory::{CallerKey, MemoryWatch};
 use crate::{LaunchSpec, stub};
-use proto::id::Principal;
+use proto::id::{Principal, RouteId};
 use proto::wire::StateRef;
+use ringway_mcp::Message;
+use ringway_mcp::call_signal::CallSignal;
 use ringway_mcp::channel::Channel;
 use ringway_state::rng::Rng;
 use serde_json::{Value, json};
@@ -17,6 +20,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+const CAPACITY: Capacity = Capacity { permits: 10, cores: 4, budget: 2_000 };
 const PATIENCE: Duration = Duration::from_secs(5);
 /// How long slowness lasts, and how long after a fault a call must succeed.
 const A_WHILE: Duration = Duration::from_secs(30);
@@ -34,16 +38,32 @@ enum Fault {
 pub(super) fn run(seed: u64, planted: Option<PlantedFault>) -> Checker {
     let rng = &Rng::new(seed);
     let server_eras = if seed.is_multiple_of(2) { &[Era::Sessions] } else { &[Era::Sessionless] };
-    let settings = Settings { planted, server_eras, is_serial: seed % 4 < 2, ..Settings::default() };
+    let settings = Settings {
+        planted,
+        server_eras,
+        is_serial: seed % 4 < 2,
+        is_pinned: seed % 3 < 2,
+        ..Settings::default()
+    };
     World::run(seed, settings, async |world| {
-        (0..3).for_each(|_| world.add_node(Capacity { permits: 10, cores: 4, budget: 2_000 }));
+        (0..3).for_each(|_| world.add_node(CAPACITY));
         world.maintain_states().await;
         world.set_phase(Phase::Steady);
         let mut clients = Vec::new();
         for scope in ROUTES.repeat(2) {
             let (launch, node) = (world.launch(scope, 1), world.pick_node(rng));
-            let mut client =
-                Client { world: world.clone(), node, launch, saved: None, channel: None, process: None };
+            let key =
+                CallerKey::new(RouteId::from_path(&launch.route), Principal([clients.len() as u8; 16]), None);
+            let mut client = Client {
+                world: world.clone(),
+                node,
+                launch,
+                saved: None,
+                channel: None,
+                process: None,
+                key,
+                used: None,
+            };
             client.process = client.call().await;
             clients.push(client);
         }
@@ -57,7 +77,25 @@ pub(super) fn run(seed: u64, planted: Option<PlantedFault>) -> Checker {
             ((), clients) = tokio::join!(inject(world, fault), JoinSet::from_iter(tasks).join_all());
             world.checker().delivered.insert(format!("{fault:?}"));
         }
+
+        clients.iter_mut().for_each(|client| client.channel = None);
+        replace_all_nodes(world).await;
+        for client in &mut clients {
+            client.node = world.pick_node(rng);
+            let is_served = client.call().await.is_some() && client.call().await.is_some();
+            world.checker().check(Invariant::Recovery, is_served, "after the rollout");
+        }
     })
+}
+
+async fn replace_all_nodes(world: &Arc<World>) {
+    for node in world.serving_nodes() {
+        world.add_node(CAPACITY);
+        world.maintain_states().await;
+        node.drain(world, A_WHILE).await;
+        world.maintain_states().await;
+    }
+    world.checker().delivered.insert("Rollout".to_owned());
 }
 
 async fn inject(world: &World, fault: Fault) {
@@ -86,6 +124,9 @@ struct Client {
     channel: Option<Channel>,
     /// The process that has served the call before the fault.
     process: Option<Value>,
+    key: CallerKey,
+    /// The process of the latest tool result.
+    used: Option<Value>,
 }
 
 impl Client {
@@ -95,7 +136,11 @@ impl Client {
         if let Some(id) = self.request(method).await
             && timeout(PATIENCE, self.result(id)).await.is_err()
         {
-            self.send(json!({ "method": "notifications/cancelled", "params": { "requestId": id } })).await;
+            // A client that only disconnects relies on its next call to free the server.
+            let disconnects = fault == Fault::Hang && retries_at_once;
+            let farewell =
+                if disconnects { CallSignal::ClientLeft.to_message(id) } else { Message::cancellation(id) };
+            self.send(decode(&farewell)).await;
         }
         if let Some(id) = awaited {
             self.result(id).await;
@@ -131,6 +176,7 @@ impl Client {
         } else {
             Box::pin(start_session(&self.node.hubs, &self.launch, &mut self.saved)).await.ok()?.channel
         });
+        MemoryWatch::new(&self.node.hubs, Some(self.key), None).spawn(self.channel.as_mut()?);
         if self.world.settings.server_eras == [Era::Sessions] {
             let id = self.request("initialize").await?;
             self.result(id).await?;
@@ -154,6 +200,20 @@ impl Client {
         self.channel.as_ref()?.to.send(encode(message).into()).await.ok()
     }
 
+    fn check_notice(&mut self, result: &Value) {
+        let previous = self.used.replace(result["process"].clone());
+        let has_memory = self.world.settings.is_pinned || self.launch.command.state.scope.is_none();
+        let is_lost = has_memory && previous.is_some_and(|process| process != result["process"]);
+        let is_told = result["_meta"]["ringway/stateLost"] == true;
+        let mut checker = self.world.checker();
+        checker.check(
+            Invariant::TrueNotice,
+            is_told == is_lost,
+            format_args!("{}: {result}", self.launch.route),
+        );
+        checker.delivered.extend(is_told.then(|| "notice".to_owned()));
+    }
+
     /// Returns `None` for an error, and for a closed channel, which a bridge turns into an error.
     async fn result(&mut self, id: u64) -> Option<Value> {
         loop {
@@ -162,6 +222,9 @@ impl Client {
             self.world.checker().check(Invariant::OneAnswer, received.is_ok(), context);
             let message = decode(&received.ok()??);
             self.world.record(format_args!("a client of {} gets {message}", self.launch.route));
+            if message["result"]["method"] == "tools/call" {
+                self.check_notice(&message["result"]);
+            }
             if message["id"] == id {
                 return message.get("result").cloned();
             }

@@ -167,7 +167,7 @@ impl Server<'_> {
             std::mem::swap(&mut call["id"], &mut other["id"]);
         }
         let (method, params) = (&call["method"], &call["params"]);
-        let mut result = json!({ "caller": params["caller"], "call": params["call"] });
+        let mut result = json!({ "method": method, "caller": params["caller"], "call": params["call"] });
         (result["process"], result["node"]) = (json!(self.name), json!(self.node));
         memory.past_callers.extend(params.get("caller").cloned());
         if method == "tools/call" && !self.world.has(PlantedFault::DiskDropsWrite) {

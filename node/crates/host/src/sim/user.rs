@@ -218,7 +218,7 @@ pub(super) async fn request(channel: &mut Channel, method: &str, params: Value) 
         .await;
     while let Some(mut message) = channel.from.recv().await.map(|message| decode(&message)) {
         match (message["method"].is_string(), message.get("id")) {
-            (true, None) => {}
+            (_, None) => {}
             (true, Some(id)) => {
                 let answer = json!({ "id": id, "result": { "caller": params["caller"] } });
                 let _ = channel.to.send(encode(answer).into()).await;

@@ -53,6 +53,8 @@ pub(super) struct Settings {
     pub(super) planted: Option<PlantedFault>,
     pub(super) server_eras: &'static [Era],
     pub(super) is_serial: bool,
+    /// Whether saved servers keep more in memory than in their folders.
+    pub(super) is_pinned: bool,
     pub(super) refuses_unattributed: bool,
     pub(super) has_faults: bool,
     pub(super) sleep_after: Option<Duration>,
@@ -195,6 +197,7 @@ impl World {
         let command = Arc::new(ChildCommand {
             state: StatePolicy { scope, is_serial: self.settings.is_serial, ..StatePolicy::default() },
             refuses_unattributed: self.settings.refuses_unattributed,
+            is_pinned: self.settings.is_pinned,
             start_timeout: Duration::from_secs(60),
             sleep_after: self.settings.sleep_after,
             ..ChildCommand::default()

@@ -7,6 +7,7 @@ use crate::object::{may_have_key, parse_object, range_of};
 use crate::peek::{Envelope, parse};
 use crate::{Id, Json, Method, NotificationTarget, RpcParseError};
 use memchr::memmem::Finder;
+use proto::wire::MemoryUse;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::ops::Range;
@@ -20,7 +21,14 @@ pub(super) struct Head {
     /// The positions of the id and of a request's progress token. `None` in a message that was not parsed.
     pub(super) id_at: Option<Range<usize>>,
     pub(super) token_at: Option<Range<usize>>,
-    pub(super) checkpoint: Option<Checkpoint>,
+    pub(super) internal: Option<Internal>,
+}
+
+/// A value that travels among a server's messages. No text parses to one, so no server can forge it.
+#[derive(Debug)]
+pub(super) enum Internal {
+    Checkpoint(Checkpoint),
+    MemoryUse(MemoryUse),
 }
 
 #[derive(Default, Deserialize)]
@@ -36,7 +44,7 @@ struct IdParams<'a> {
 
 impl Head {
     pub(super) fn new(kind: Kind, method: Method) -> Self {
-        Self { kind, method, is_error: false, id_at: None, token_at: None, checkpoint: None }
+        Self { kind, method, is_error: false, id_at: None, token_at: None, internal: None }
     }
 
     pub(super) fn read(json: Json<'_>) -> Result<Self, RpcParseError> {
@@ -59,7 +67,7 @@ impl Head {
             None => Kind::Notification(target(method, params).unwrap_or(NotificationTarget::Nothing)),
         };
         let [id_at, token_at] = [id, token].map(|value| Some(range_of(value?.get(), json.bytes())));
-        Ok(Self { kind, method, is_error: has_error, id_at, token_at, checkpoint: None })
+        Ok(Self { kind, method, is_error: has_error, id_at, token_at, internal: None })
     }
 }
 

@@ -2,7 +2,6 @@
 //! [`server`] routes the messages.
 
 mod server;
-mod whereabouts;
 
 use super::post::parse_post;
 use super::reader::{self, COMMENT, StreamKind};
@@ -24,18 +23,14 @@ use ringway_mcp::{self as mcp, Calls, modern};
 use ringway_runtime::MutexExt;
 use ringway_upstream::request::UpstreamRequest;
 use server::{CallHandle, CallMessage, CallerServer};
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
 use tokio::sync::OnceCell;
-pub use whereabouts::Sighting;
-use whereabouts::Whereabouts;
 
 /// Limit on the entries of that cache, at 48 bytes each.
 const NEEDS_SESSION_MAX: usize = 10_000;
-/// Limit on the callers who are owed a notice, at 24 bytes each.
-const LOSSES_MAX: usize = 10_000;
 /// From this many callers on, idle stubs are closed. They hold no process, so no permit limits them.
 const STUBS_MAX: usize = 1_000;
 
@@ -48,9 +43,6 @@ pub struct CallerServers {
     servers: Mutex<ServersByCaller>,
     /// By caller, since a caller's request and environment can influence the server's response.
     needs_sessions: Mutex<HashMap<(RouteId, Principal), Instant>>,
-    /// The callers whose servers have ended with their memory.
-    losses: Mutex<HashSet<(RouteId, Principal)>>,
-    pub whereabouts: Arc<Whereabouts>,
 }
 
 impl CallerServers {
@@ -108,10 +100,6 @@ impl CallerServers {
             server.notify(message).await?;
             return Ok(mcp::empty_response(StatusCode::ACCEPTED));
         };
-        if !server.is_hub && message.method() == mcp::Method::CallTool {
-            let server = server.clone();
-            self.whereabouts.record_call((route.id, caller), move || server.report_loss());
-        }
         let mut call = server.call(message).await?;
         if let Some(deadline) = deadline {
             call.set_deadline(deadline);
@@ -141,36 +129,31 @@ impl CallerServers {
         }
     }
 
-    /// Returns the idle time and the caller of the route's idlest process among those that `may_stop`.
+    /// Returns the idle time and the caller of the route's idlest process among those that `may_stop`, which gets
+    /// their usage, whether they have helpers, and their idle time.
     pub fn idlest(
         &self,
         route: RouteId,
-        may_stop: impl Fn(Usage, Duration) -> bool,
+        may_stop: impl Fn(Usage, bool, Duration) -> bool,
     ) -> Option<(Duration, Principal)> {
         let servers = self.servers.locked();
         let idle = servers.iter().filter_map(|((id, caller), server)| {
             let server = server.get().filter(|server| *id == route && server.holds_process())?;
-            Some((server.idle_for().filter(|time| may_stop(server.usage(), *time))?, *caller))
+            Some((
+                server.idle_for().filter(|time| may_stop(server.usage(), server.has_helpers(), *time))?,
+                *caller,
+            ))
         });
         idle.max_by_key(|(time, _)| *time)
     }
 
+    /// Stops a caller's idle server.
     pub fn end(&self, route: RouteId, caller: Principal) {
         let ended = self.servers.locked().remove(&(route, caller));
         if let Some(server) = ended.as_ref().and_then(|server| server.get()) {
+            server.mark_idle_stop();
             server.end();
-            if server.has_unreported_loss() {
-                self.record_loss((route, caller));
-            }
         }
-    }
-
-    fn record_loss(&self, key: (RouteId, Principal)) {
-        let mut losses = self.losses.locked();
-        if losses.len() >= LOSSES_MAX {
-            losses.clear();
-        }
-        losses.insert(key);
     }
 
     fn record_needs_sessions(&self, route: RouteId, caller: Principal) {
@@ -208,23 +191,14 @@ impl CallerServers {
                 }
             }
             // Also remove entries whose server failed to start.
-            servers.retain(|key, server| match server.get() {
-                Some(ended) if ended.has_ended() => {
-                    if ended.owes_notice() {
-                        self.record_loss(*key);
-                    }
-                    false
-                }
-                Some(_) => true,
+            servers.retain(|_, server| match server.get() {
+                Some(server) => !server.has_ended(),
                 None => Arc::strong_count(server) > 1,
             });
             servers.entry((route.id, caller)).or_default().clone()
         };
 
-        if !route.keeps_state() {
-            self.whereabouts.look_up((route.id, caller));
-        }
-        let spawn = |pipe| CallerServer::spawn(pipe, route, self.losses.locked().remove(&(route.id, caller)));
+        let spawn = |pipe| CallerServer::spawn(pipe, route);
         server.get_or_try_init(async || open.await.map(spawn)).await.cloned()
     }
 }

@@ -8,9 +8,10 @@ use ringway_config::Route;
 use ringway_http::headers::Headers;
 use ringway_mcp::call_signal::CallSignal;
 use ringway_mcp::channel::{ReadOnlyFlag, Usage};
+use ringway_mcp::memory::MemoryLink;
 use ringway_mcp::modern::{self, MirroredParams, OriginalIds};
 use ringway_mcp::open_work::{OpenWork, WorkTracker, numeric_id};
-use ringway_mcp::{Json, Message, Method, loss};
+use ringway_mcp::{Json, Message, Method};
 use ringway_runtime::MutexExt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -35,6 +36,7 @@ pub(super) struct CallerServer {
     pub(super) is_hub: bool,
     has_stub: bool,
     has_only_read: Option<ReadOnlyFlag>,
+    memory: Arc<MemoryLink>,
 }
 
 #[derive(Debug)]
@@ -45,8 +47,6 @@ struct CallerServerState {
     last_used: Instant,
     /// Whether a call may have changed the server's memory.
     is_changed: bool,
-    /// Whether the next tool result must report the loss of the previous server's memory.
-    has_unreported_loss: bool,
     work: WorkTracker,
 }
 
@@ -103,14 +103,13 @@ impl CallHandle {
 
 impl CallerServer {
     /// Starts the task that reads from the server, until the server exits or is idle for `idle_timeout`.
-    pub(super) fn spawn(pipe: Pipe, route: &Route, has_unreported_loss: bool) -> Arc<Self> {
+    pub(super) fn spawn(pipe: Pipe, route: &Route) -> Arc<Self> {
         let state = CallerServerState {
             connection: Connection::new(Some(pipe.to)),
             last_number: 0,
             mirrored: MirroredParams::default(),
             last_used: Instant::now(),
             is_changed: false,
-            has_unreported_loss,
             work: WorkTracker::default(),
         };
         let server = Arc::new(Self {
@@ -119,6 +118,7 @@ impl CallerServer {
             has_stub: pipe.has_stub,
             is_hub: matches!(pipe.state, PipeState::Durable(_, StateContent::RecordOnly)),
             has_only_read: pipe.has_only_read,
+            memory: pipe.memory.unwrap_or_default(),
         });
         ringway_runtime::spawn(server.clone().read_loop(pipe.from, route.idle_timeout));
         server
@@ -137,17 +137,12 @@ impl CallerServer {
         Usage::of(self.state.locked().is_changed, self.has_only_read.as_ref())
     }
 
-    /// Returns whether the caller must be told of this server's end. A hub tells its clients itself.
-    pub(super) fn owes_notice(&self) -> bool {
-        !self.is_hub && (self.usage() == Usage::Changed || self.has_unreported_loss())
+    pub(super) fn has_helpers(&self) -> bool {
+        self.memory.has_helpers.load(Ordering::Relaxed)
     }
 
-    pub(super) fn report_loss(&self) {
-        self.state.locked().has_unreported_loss = true;
-    }
-
-    pub(super) fn has_unreported_loss(&self) -> bool {
-        self.state.locked().has_unreported_loss
+    pub(super) fn mark_idle_stop(&self) {
+        self.memory.is_idle_stop.store(true, Ordering::Relaxed);
     }
 
     /// Returns the idle time, or `None` while a request is in flight or work is open.
@@ -237,6 +232,9 @@ impl CallerServer {
                 },
                 () = tokio::time::sleep_until(idle_at) => {
                     if self.state.locked().idle_at(idle_timeout) <= Instant::now() {
+                        if self.usage() != Usage::Changed {
+                            self.mark_idle_stop();
+                        }
                         break;
                     }
                 }
@@ -274,10 +272,7 @@ impl CallerServerState {
     fn finish(&mut self, number: u64, call: &InFlightCall, response: &Message) {
         self.last_used = Instant::now();
         self.work.on_response(|| numeric_id(number), response, self.last_used);
-        let reports_loss = self.has_unreported_loss && call.kind == RequestKind::NotRepeatable;
-        let flagged = reports_loss.then(|| loss::flagged(response)).flatten();
-        self.has_unreported_loss &= flagged.is_none();
-        call.deliver(flagged.as_ref().unwrap_or(response));
+        call.deliver(response);
         if call.kind == RequestKind::ListsTools {
             self.mirrored.update(response);
         }

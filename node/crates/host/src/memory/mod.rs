@@ -1,0 +1,136 @@
+//! Tells a client when the memory that it has used is gone.
+//!
+//! Each process is one *generation* of its server's memory, and reports that generation ahead of a client's first tool
+//! result. The client's record names the generation that it has used last. If the two differ, the result carries a notice.
+//! A session has its own record, and [`CallerMemory`] has those of callers without sessions.
+
+mod callers;
+pub(crate) mod homes;
+
+pub use callers::CallerMemory;
+pub(crate) use callers::{CallerKey, Request};
+
+use crate::link::JoinRequest;
+use crate::{Durability, Hubs};
+use homes::HomeSearch;
+use proto::id::RouteId;
+use proto::wire::MemoryUse;
+use ringway_mcp::channel::Channel;
+use ringway_mcp::memory::MemoryLink;
+use ringway_mcp::{Message, loss};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use tokio::sync::mpsc;
+
+pub(crate) fn new_generation() -> u64 {
+    u64::from_le_bytes(ringway_os::random().expect("the system's random source works"))
+}
+
+/// Takes the reports out of a server's messages, and adds the notices.
+#[derive(Default)]
+pub(crate) struct MemoryWatch {
+    link: Arc<MemoryLink>,
+    /// A client without a session gets only the flag, and no log message.
+    is_sessionless: bool,
+    homes: Option<HomeSearch>,
+    current: MemoryUse,
+    /// The notices for the next result. Until then, the record keeps the lost generation.
+    loss_notice: Option<Message>,
+    home_notice: Option<Message>,
+}
+
+impl MemoryWatch {
+    pub(crate) fn new(hubs: &Hubs, sessionless_caller: Option<CallerKey>, homes: Option<HomeSearch>) -> Self {
+        let watch = Self { is_sessionless: sessionless_caller.is_some(), homes, ..Self::default() };
+        if let Some(key) = sessionless_caller {
+            watch.link.record.get_or_init(|| hubs.caller_memory.record(key, MemoryUse::default()));
+        }
+        watch
+    }
+
+    /// Returns the watch that a hub's node keeps for a client at a node before 0.7.0.
+    pub(crate) fn for_older_node(
+        hubs: &Hubs,
+        state_name: RouteId,
+        is_shared: bool,
+        join: &JoinRequest,
+    ) -> Self {
+        let mut assumed = MemoryUse::default();
+        if join.visit.is_returning
+            && let Some((_, command)) = hubs.launcher.hub_route(state_name, is_shared)
+        {
+            assumed.loss = Durability::when_changed(&command, true).loss();
+        }
+        let key = CallerKey::new(state_name, join.caller, join.visit.session);
+        let watch = Self { is_sessionless: !join.profile.has_session(), ..Self::default() };
+        watch.link.record.get_or_init(|| hubs.caller_memory.record(key, assumed));
+        watch
+    }
+
+    /// Passes the channel's messages through this watch.
+    pub(crate) fn spawn(mut self, channel: &mut Channel) -> Arc<MemoryLink> {
+        let (output, watched) = mpsc::channel(1);
+        let input = std::mem::replace(&mut channel.from, watched);
+        let link = self.link.clone();
+        ringway_runtime::spawn(async move {
+            self.forward(input, output).await;
+            if self.link.is_idle_stop.load(Relaxed) && self.current.ends_with_idle_stop() {
+                self.handle_report(MemoryUse { loss: None, ..self.current }).await;
+            }
+        });
+        link
+    }
+
+    async fn forward(
+        &mut self,
+        mut input: mpsc::Receiver<Message>,
+        output: mpsc::Sender<Message>,
+    ) -> Option<()> {
+        loop {
+            let mut message = tokio::select! {
+                biased;
+                message = input.recv() => message?,
+                () = output.closed() => return None,
+            };
+            if let Some(current) = message.memory_use() {
+                self.handle_report(current).await;
+                continue;
+            }
+
+            let has_notice = self.loss_notice.is_some() || self.home_notice.is_some();
+            if has_notice && let Some(flagged) = loss::flagged(&message) {
+                message = flagged;
+                self.send_notices(&output).await?;
+            }
+            output.send(message).await.ok()?;
+        }
+    }
+
+    async fn handle_report(&mut self, current: MemoryUse) {
+        self.current = current;
+        self.link.has_helpers.store(current.has_helpers, Relaxed);
+        if let Some(homes) = self.homes.take() {
+            self.home_notice = homes.notice(current.node).await;
+        }
+
+        let Some(record) = self.link.record.get() else { return };
+        match record.load(current).await.lost_at(current) {
+            Some(lost) => self.loss_notice = Some(loss::notice(lost.description())),
+            None => record.store(current).await,
+        }
+    }
+
+    async fn send_notices(&mut self, output: &mpsc::Sender<Message>) -> Option<()> {
+        for slot in [&mut self.loss_notice, &mut self.home_notice] {
+            if let Some(notice) = slot.take()
+                && !self.is_sessionless
+            {
+                output.send(notice).await.ok()?;
+            }
+        }
+        if let Some(record) = self.link.record.get() {
+            record.store(self.current).await;
+        }
+        Some(())
+    }
+}
