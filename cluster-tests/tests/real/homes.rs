@@ -137,3 +137,23 @@ async fn sandbox_keeps_logins_apart_in_every_edition() {
         assert_eq!(bob.run("ls -A $RINGWAY_STATE").await.is_empty(), top.is_empty());
     }
 }
+
+#[tokio::test]
+async fn user_is_told_of_files_at_another_node() {
+    let site = Site::start(&["a", "b"], "edition = '2027.2'\nsandbox = false", "").await;
+    site.shell("ann").await.run("echo draft >~/note").await;
+    let read = async |user| {
+        let Shell(session, url) = site.shell(user).await;
+        let request = cluster_tests::real::mcp::call(1, "cat ~/note", json!({}));
+        let response = session.post(&url, &request).await.unwrap();
+        (response.text().contains("draft"), response.text().contains("ringway/stateLost"))
+    };
+    let mut outcomes = std::collections::BTreeSet::new();
+    wait_until("Ann has been at both nodes", Duration::from_secs(120), async || {
+        assert_eq!(read("bob").await, (false, false));
+        outcomes.insert(read("ann").await);
+        outcomes.len() == 2
+    })
+    .await;
+    assert_eq!(outcomes, [(false, true), (true, false)].into());
+}

@@ -91,6 +91,7 @@ mod sessions_listing;
 mod setup_commands;
 mod slow_clients;
 mod stdio;
+mod stdio_lifetimes;
 mod stdio_limits;
 mod stdio_loss;
 mod stdio_overruns;

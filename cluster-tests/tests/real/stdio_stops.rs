@@ -130,16 +130,31 @@ async fn caller_without_a_session_is_told_of_a_move() {
     let mut moves = 0;
     for caller in 0..24 {
         let reply = count(caller).await;
-        if result_text(&reply).unwrap() == "1" {
-            moves += 1;
-            wait_until("the caller is told", TIMEOUT, async || {
-                is_told(&reply) || is_told(&count(caller).await)
-            })
-            .await;
-        } else {
-            assert!(!is_told(&reply));
-        }
+        let has_moved = result_text(&reply).unwrap() == "1";
+        moves += usize::from(has_moved);
+        assert_eq!(is_told(&reply), has_moved);
         assert!(!is_told(&count(caller).await));
     }
     assert!(moves > 0);
+}
+
+#[tokio::test]
+async fn only_a_session_that_has_called_a_tool_is_told() {
+    let mut cluster = start(3, &[fixture().await]).await;
+    let url = cluster.url("c");
+    let (used, unused) =
+        (open_owned_by(&cluster, "a", "/mcp").await, open_owned_by(&cluster, "a", "/mcp").await);
+    used.count(&url, 1).await.unwrap();
+    cluster.kill_and_detect("a").await.unwrap();
+    assert_eq!([whoami(Some(&used), &url).await.1, whoami(Some(&unused), &url).await.1], [true, false]);
+}
+
+#[tokio::test]
+async fn caller_without_a_session_is_told_after_a_restart_of_all_nodes() {
+    let mut cluster = start(1, &[fixture().await.principal_affinity()]).await;
+    assert!(!whoami(None, &cluster.url("a")).await.1);
+    cluster.drain("a", TIMEOUT).await.unwrap();
+    cluster.join("a").await.unwrap();
+    let url = cluster.url("a");
+    assert_eq!([whoami(None, &url).await.1, whoami(None, &url).await.1], [true, false]);
 }

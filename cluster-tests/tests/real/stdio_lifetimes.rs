@@ -1,0 +1,73 @@
+//! Tests what ends the calls and the jobs of a stdio server with one thread.
+
+use std::time::Duration;
+
+use cluster_tests::real::mcp::{call, result_text};
+use cluster_tests::real::{Cluster, Plan, Session, places, wait_for, wait_until};
+use serde_json::{Value, json};
+
+use super::sandbox::SHELL;
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+async fn start(nodes: usize, settings: &str) -> Cluster {
+    let route = format!("[[route]]\npath = '/mcp'\ncommand = ['bash', '-c', '''{SHELL}''']\n{settings}");
+    Plan::nodes(nodes).config(format!("edition = '2027.2'\n{route}")).start().await.unwrap()
+}
+
+/// Sends a call that never ends, and returns its stream once the server works on it.
+async fn begin_endless_call(session: &Session, url: &str) -> impl Sized + use<> {
+    let mark = places::scratch("call").unwrap().join("started");
+    let request = call(1, &format!("touch {}; sleep 600", mark.display()), json!({}));
+    let stream = session.post_stream(url, &request).await.unwrap();
+    wait_until("the call runs", TIMEOUT, async || mark.exists()).await;
+    stream
+}
+
+async fn run(session: &Session, url: &str, id: u64, command: &str) -> anyhow::Result<Value> {
+    session.post(url, &call(id, command, json!({}))).await?.reply()
+}
+
+#[tokio::test]
+async fn call_of_a_departed_client_gives_way() {
+    let check = async |settings| {
+        let cluster = start(2, settings).await;
+        let (a, b) = (cluster.url("a"), cluster.url("b"));
+        let (ann, bob) = (Session::open(&a).await.unwrap(), Session::open(&b).await.unwrap());
+        drop(begin_endless_call(&ann, &b).await);
+        let mut ids = 1..;
+        let reply = wait_for("Bob is answered", TIMEOUT, async || {
+            run(&bob, &a, ids.next().unwrap(), "echo served").await
+        })
+        .await;
+        assert_eq!(result_text(&reply), Some("served"), "{settings}: {reply}");
+    };
+    tokio::join!(check("state = 'shared'"), check("state = 'shared'\nserial_calls = false"));
+}
+
+#[tokio::test]
+async fn call_that_times_out_in_the_queue_has_not_run() {
+    let cluster = start(2, "state = 'shared'\ncall_timeout = '3s'").await;
+    let (a, b) = (cluster.url("a"), cluster.url("b"));
+    let (ann, bob) = (Session::open(&a).await.unwrap(), Session::open(&b).await.unwrap());
+    let _stream = begin_endless_call(&ann, &b).await;
+    let reply = run(&bob, &a, 1, "true").await.unwrap();
+    assert_eq!(reply["error"]["data"], json!({"reason": "call_timeout", "mayHaveRun": false}));
+}
+
+#[tokio::test]
+async fn loss_of_a_job_is_reported() {
+    let cluster = start(1, "state = 'session'\nsleep_after = '5s'").await;
+    let url = cluster.url("a");
+    let sessions = [Session::open(&url).await.unwrap(), Session::open(&url).await.unwrap()];
+    run(&sessions[0], &url, 1, "sleep 600 >/dev/null &").await.unwrap();
+    run(&sessions[1], &url, 1, "true").await.unwrap();
+    wait_until("both sessions sleep", TIMEOUT, async || {
+        cluster.metric("a", "ringway_sessions_asleep", &[]).await.unwrap() == 2.0
+    })
+    .await;
+    for (session, is_told) in sessions.iter().zip([true, false]) {
+        let response = session.post(&url, &call(2, "true", json!({}))).await.unwrap();
+        assert_eq!(response.text().contains("ringway/stateLost"), is_told);
+    }
+}
