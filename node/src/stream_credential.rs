@@ -41,6 +41,10 @@ impl LatestAuth {
         self.0.send_replace((routes, auth));
     }
 
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Settings> {
+        self.0.subscribe()
+    }
+
     /// Watches the credential in a request's `headers`. The request may have none, since a reload can add `auth`.
     pub(crate) fn watch(&self, route: &Route, headers: &Headers) -> Box<StreamCredential> {
         let name =

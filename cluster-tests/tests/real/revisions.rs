@@ -55,6 +55,7 @@ async fn sandbox_does_not_wait_for_a_hanging_probe() {
     assert!(can_read().await);
     let next = route("sleep 600").text("start_timeout", "10m").toml("sandbox", "true");
     cluster.write_config(&next.to_string()).unwrap();
+    cluster.wait_for_log("a", "now allows less").await; // the reload would end a call that overlaps it
     wait_until("new servers are confined", TIMEOUT, async || !can_read().await).await;
 }
 

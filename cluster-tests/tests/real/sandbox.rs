@@ -121,15 +121,32 @@ async fn sandbox_hides_folders_secrets_and_admin_port() {
 
 #[tokio::test]
 #[ignore = "needs Linux 6.7 with Landlock"]
-async fn reload_confines_new_servers_and_warns_of_running_ones() {
-    let (cluster, _) = start("").await;
+async fn reload_confines_running_servers() {
+    let (cluster, home) = start("").await;
+    fs::write(home.join("old"), "text").unwrap();
     let running = Shell::open(&cluster, "/mcp").await;
+    assert!(running.succeeds("cat ~/token >saved").await);
     let config = fs::read_to_string(cluster.dir().join("ringway.toml")).unwrap();
-    cluster.write_config(&format!("sandbox = true\n{config}")).unwrap();
-    cluster.wait_for_log("a", "restart this node to confine them").await;
-    cluster.wait_for_log("a", "kind=\"reloaded\"").await;
-    assert!(running.succeeds("cat ~/token").await);
-    assert!(!Shell::open(&cluster, "/mcp").await.succeeds("cat ~/token").await);
+    let reload = async |secret: &str| {
+        let reloads = || cluster.node("a").process.log().matches("kind=\"reloaded\"").count();
+        let before = reloads();
+        let header = format!("headers.key = '${{file:{}}}'", home.join(secret).display());
+        let route = format!("[[route]]\npath = '/web'\nupstream = 'http://127.0.0.1:1'\n{header}");
+        cluster.write_config(&format!("sandbox = true\n{config}\n{route}")).unwrap();
+        wait_until("the node has reloaded", Duration::from_secs(30), async || reloads() > before).await;
+    };
+
+    // The first reload turns the sandbox on, and the second hides another file.
+    for secret in ["token", "old"] {
+        assert!(running.succeeds(&format!("cat ~/{secret}")).await);
+        let holding = format!("echo holding {secret} >&2; sleep 600");
+        let (ended, ()) = tokio::join!(running.0.call(&running.1, 3, &holding, json!({})), async {
+            cluster.wait_for_log("a", &format!("holding {secret}")).await;
+            reload(secret).await;
+        });
+        assert!(format!("{ended:?}").contains("now allows less"), "{ended:?}");
+        assert!(running.succeeds(&format!("cat saved && ! cat ~/{secret}")).await);
+    }
 }
 
 /// Renames a new file with this mode over `path`, as system tools do.

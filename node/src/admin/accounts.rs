@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use hyper::Method;
 use proto::id::RouteId;
 use proto::wire::StateLabel;
-use ringway_accounts::{AccountKey, Actor, Change, Epoch};
+use ringway_accounts::{AccountKey, Actor, Change};
 use ringway_auth::metadata::RequestOrigin;
 use ringway_cli::api::{AccountList, ListedAccount};
 use ringway_config::AccountScope;
@@ -96,11 +96,9 @@ pub(super) async fn follow_change(admin: &Admin, key: &AccountKey) -> Option<()>
         accounts.doubt(route, key.caller); // the route may come back
         return Some(());
     };
-    let epoch = accounts.reread(&scope, key.caller).await.ok()?;
+    accounts.reread(&scope, key.caller).await.ok()?;
     admin.sessions.sweeper.follow_accounts().await;
-    if epoch == Epoch::UNCONNECTED {
-        admin.backends.host().children.dismiss(key.caller, Some(&key.route)).await;
-    }
+    admin.backends.end_withdrawn_processes().await;
     Some(())
 }
 

@@ -66,7 +66,7 @@ impl Responder for Admin {
                 NodeQuery::CallersNamed(name) => to_vec(&users::local::callers_named(self, &name)),
                 NodeQuery::Belongings(caller) => to_vec(&users::local::belongings(self, caller).await?),
                 NodeQuery::StopServers(caller) => {
-                    to_vec(&self.backends.host().children.dismiss(caller, None).await)
+                    to_vec(&self.backends.host().children.dismiss(caller).await)
                 }
                 NodeQuery::AccountChanged(key) => to_vec(&super::accounts::follow_change(self, &key).await?),
                 NodeQuery::LateList(late) => {

@@ -197,6 +197,8 @@ impl Components {
         tasks
             .spawn_essential("the sealing of accounts stopped", backends.accounts().clone().follow_secrets());
         tasks.spawn_essential("the check of accounts stopped", backends.accounts().clone().run_rechecks());
+        let grants = backends.clone().enforce_grants(self.latest_auth.clone());
+        tasks.spawn_essential("the check of grants stopped", grants);
         tasks.spawn_essential("the stand-in task stopped", sessions.stand_in.clone().run());
         tasks.spawn(warn_of_orphans(backends.clone()));
         tasks.spawn(sweep_sessions(sessions.clone()));

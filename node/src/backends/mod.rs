@@ -5,6 +5,7 @@
 
 pub(crate) mod choice;
 pub(crate) mod faults;
+mod grants;
 mod listing;
 mod logins;
 pub(crate) mod opening;

@@ -15,6 +15,7 @@ use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_log::request_context;
 use ringway_metrics::ErrorLabels;
+use ringway_runtime::out_of_line;
 use ringway_traces::{SpanKind, TRACEPARENT};
 use ringway_upstream::Replica;
 use ringway_upstream::request::{StartReason, UpstreamRequest};
@@ -131,7 +132,7 @@ impl Backends {
         replica: &Arc<Replica>,
         headers: Headers,
     ) -> Result<Response, Refusal> {
-        let request = UpstreamRequest {
+        let outgoing = UpstreamRequest {
             route: &request.route,
             method: request.method.clone(),
             target: &request.target,
@@ -143,7 +144,10 @@ impl Backends {
             merger: None,
             start: StartReason::Request,
         };
-        self.send_upstream(replica, request).await
+        if Self::needs_grant(request, replica) {
+            return out_of_line(|| self.send_under_grant(request, replica, outgoing)).await;
+        }
+        self.send_upstream(replica, outgoing).await
     }
 }
 

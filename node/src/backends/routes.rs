@@ -1,6 +1,7 @@
 //! The configured routes and their replicas.
 
 use super::choice::Backend;
+use super::grants::Rights;
 use super::listing::replica_labels;
 use super::sidecar_work::SidecarWork;
 use super::upstream_session::{UpstreamSession, recorded_place};
@@ -23,7 +24,7 @@ use ringway_state::States;
 use ringway_traces::Traces;
 use std::collections::HashMap;
 use std::sync::Arc;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, watch};
 
 /// Limit on concurrent DELETE requests for upstream sessions.
 const CONCURRENT_DELETES_MAX: usize = 16;
@@ -40,6 +41,8 @@ pub(crate) struct Backends {
     pub(super) sidecar_work: Arc<SidecarWork>,
     /// Replaced as a whole when the configuration changes.
     routes: ArcSwap<Routes>,
+    /// Notifies its receivers whenever a grant may have narrowed.
+    pub(super) rights: watch::Sender<Rights>,
     /// Wakes its waiters after a configuration has been applied.
     pub(crate) configured: Notify,
 }
@@ -68,6 +71,7 @@ impl Backends {
             delete_permits: Semaphore::new(CONCURRENT_DELETES_MAX),
             sidecar_work: Arc::default(),
             routes: ArcSwap::default(),
+            rights: watch::Sender::default(),
             configured: Notify::new(),
         })
     }
@@ -78,6 +82,8 @@ impl Backends {
 
     /// Applies a configuration. Must precede the first request to one of its routes.
     pub(crate) fn configure(&self, served: &Arc<ServedRoutes>) {
+        // First, so that no work of the new routes is judged by the former ones.
+        self.rights.send_modify(|rights| rights.routes = served.clone());
         let mut backends = self.routes.load().backends.clone();
         for (index, route) in served.iter().enumerate() {
             match backends.get(&route.id) {

@@ -2,8 +2,8 @@
 //! its next request, or its reopened stream, makes the ordinary recovery open the new one and announce the lists.
 
 use super::deps::SessionDeps;
-use super::responses::{buffered_body, is_call};
 use super::table::live::LiveSession;
+use crate::backends::SessionToDelete;
 use crate::routed_request::RoutedRequest;
 use proto::id::SessionId;
 use ringway_accounts::Epoch;
@@ -21,24 +21,14 @@ pub(super) async fn follow(
     // A server that has refused a token may accept it now. Only a call tries that: each attempt announces new lists, which
     // the client then requests.
     let tries_again = epoch != Epoch::UNCONNECTED && request.is_unsafe_to_repeat();
-    // A new call must not act as the former account. Running calls keep their server until they end, but a task or a
-    // question needs the whole session.
-    let may_switch = |live: &LiveSession| is_free(live) || (uses_account(request) && !live.has_open_work());
-    let Some(former) =
-        deps.table.drop_upstream(id.nonce, |live| is_outdated(live, epoch, tries_again) && may_switch(live))
+    let Some(former) = deps.table.drop_upstream(id.nonce, |live| is_outdated(live, epoch, tries_again))
     else {
         return;
     };
-    deps.backends.spawn_deletes(former.delete_request().filter(|_| !former.has_work()));
+    deps.backends.spawn_deletes(delete_if_unused(&former));
 }
 
-fn uses_account(request: &RoutedRequest) -> bool {
-    is_call(request)
-        && ringway_mcp::peek(buffered_body(request), true)
-            .is_ok_and(|message| message.method != ringway_mcp::Method::Ping)
-}
-
-/// Covers the sessions that only listen.
+/// Covers the sessions that send no request.
 pub(super) async fn follow_all(deps: &SessionDeps) {
     if !deps.backends.served_routes().iter().any(|route| route.has_accounts()) {
         return;
@@ -50,15 +40,14 @@ pub(super) async fn follow_all(deps: &SessionDeps) {
     };
     let former = deps
         .table
-        .drop_upstreams(|live| {
-            epoch(live).is_some_and(|epoch| is_outdated(live, epoch, false) && is_free(live))
-        })
+        .drop_upstreams(|live| epoch(live).is_some_and(|epoch| is_outdated(live, epoch, false)))
         .await;
-    deps.backends.spawn_deletes(former.iter().filter_map(|live| live.delete_request()));
+    deps.backends.spawn_deletes(former.iter().filter_map(delete_if_unused));
 }
 
-fn is_free(live: &LiveSession) -> bool {
-    !live.has_work() || live.has_stand_in()
+/// A session with running calls is not deleted, so that those calls end with their grant, and learn the cause.
+fn delete_if_unused(former: &Arc<LiveSession>) -> Option<SessionToDelete> {
+    if former.has_work() { None } else { former.delete_request() }
 }
 
 /// A session without a mark is older than the route's `account`.

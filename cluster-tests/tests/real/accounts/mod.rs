@@ -7,6 +7,7 @@ mod refreshes;
 mod tokens;
 mod vendor;
 pub(crate) mod versions;
+mod withdrawals;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

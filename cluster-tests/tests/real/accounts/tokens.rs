@@ -184,7 +184,7 @@ async fn a_wrong_token_leads_to_the_page() {
 }
 
 #[tokio::test]
-async fn a_running_call_does_not_delay_a_new_token() {
+async fn a_new_token_ends_a_running_call() {
     let (team, [mut ann]) = Team::start(1, "", &routes(None)).await;
     let url = team.cluster.url("a");
     ann.paste(&url, "first").await;
@@ -194,10 +194,9 @@ async fn a_running_call_does_not_delay_a_new_token() {
         ann.paste(&url, "second").await;
         call(&session, &url, "token").await
     };
-    tokio::select! {
-        ended = session.call(&url, 9, "token", json!({ "hold": true })) => panic!("{ended:?}"),
-        token = replacing => assert_eq!(token, "second"),
-    }
+    let (ended, token) = tokio::join!(session.call(&url, 9, "token", json!({ "hold": true })), replacing);
+    assert_has(&ended.unwrap_err().to_string(), "account was disconnected or replaced");
+    assert_eq!(token, "second");
 }
 
 #[tokio::test]

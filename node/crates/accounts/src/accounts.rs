@@ -12,6 +12,7 @@ use ringway_config::AccountScope;
 use ringway_http::headers::Headers;
 use ringway_runtime::{BoxFuture, boxed, out_of_line};
 use ringway_state::{StateError, States};
+use ringway_upstream::account::AccountGrant;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::Notify;
@@ -57,6 +58,7 @@ pub struct Accounts {
     pub(crate) store: Store,
     pub(crate) cache: Cache,
     recheck_wanted: Notify,
+    has_new_epoch: Notify,
     last_change: AtomicU64,
     /// Writes run to their end even if their request is cancelled.
     writes: TaskTracker,
@@ -69,6 +71,7 @@ impl Accounts {
             store: Store::new(states, keys),
             cache: Cache::default(),
             recheck_wanted: Notify::new(),
+            has_new_epoch: Notify::new(),
             last_change: AtomicU64::new(0),
             writes: TaskTracker::new(),
             node: OnceLock::new(),
@@ -99,6 +102,17 @@ impl Accounts {
     /// Returns the epoch that this node has last read.
     pub fn known_epoch(&self, scope: &Arc<AccountScope>, caller: Principal) -> Option<Epoch> {
         self.cache.last_epoch(scope, caller)
+    }
+
+    /// Returns whether this node has read that an account was disconnected or replaced. A lapse does not count: it may
+    /// be undone, and the vendor decides whether the token still works.
+    pub fn has_ended(&self, held: &AccountGrant) -> bool {
+        self.cache.stored_epoch((held.scope.route, held.caller)).is_some_and(|epoch| epoch.0 != held.epoch)
+    }
+
+    /// Resolves when [`Self::has_ended`] may have changed. For one waiter.
+    pub async fn wait_for_new_epoch(&self) {
+        self.has_new_epoch.notified().await;
     }
 
     /// Returns the settings under which this node has last read an account.
@@ -232,7 +246,11 @@ impl Accounts {
             drop(self.write(move |this| boxed(async move { this.store.update(&key, |_| {}).await })));
         }
         let account = found.map(|(account, _)| Arc::new(account));
+        let former = self.cache.stored_epoch((scope.route, caller));
         self.cache.insert(scope, caller, stamp, account.clone());
+        if former.is_some() && former != self.cache.stored_epoch((scope.route, caller)) {
+            self.has_new_epoch.notify_one();
+        }
         Ok(account)
     }
 

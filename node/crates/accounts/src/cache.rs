@@ -86,6 +86,13 @@ impl Cache {
         )
     }
 
+    /// Returns the epoch of the last read, even if that account has lapsed or belongs to another server.
+    pub(crate) fn stored_epoch(&self, key: Key) -> Option<Epoch> {
+        let entries = self.read();
+        let (_, known) = entries.by_key.get(&key)?.known.as_ref()?;
+        Some(known.account.as_ref().map_or(Epoch::UNCONNECTED, |account| account.epoch))
+    }
+
     pub(crate) fn last_scope(&self, key: Key) -> Option<Arc<AccountScope>> {
         Some(self.read().by_key.get(&key)?.known.as_ref()?.1.scope.clone())
     }

@@ -14,7 +14,7 @@ use ringway_config::AccountScope;
 use ringway_http::body::full;
 use ringway_http::response::Response;
 use ringway_runtime::{BoxFuture, boxed, out_of_line};
-use ringway_upstream::account::{AccountRequest, AccountSource, FailedAttempt, Transmit};
+use ringway_upstream::account::{AccountGrant, AccountRequest, AccountSource, FailedAttempt, Transmit};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -46,10 +46,12 @@ impl AccountSource for Accounts {
         self: Arc<Self>,
         scope: &Arc<AccountScope>,
         caller: Principal,
-    ) -> BoxFuture<'_, Option<Arc<str>>> {
+    ) -> BoxFuture<'_, Option<(Arc<str>, AccountGrant)>> {
         boxed(async move {
             self.doubt(scope.route, caller); // the node that starts a process may not have heard of a change yet
-            self.current(scope, caller).await.ok()??.token_for(scope).cloned()
+            let account = self.current(scope, caller).await.ok()??;
+            let grant = AccountGrant { scope: scope.clone(), caller, epoch: account.epoch.0 };
+            Some((account.token_for(scope)?.clone(), grant))
         })
     }
 }

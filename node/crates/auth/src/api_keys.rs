@@ -31,6 +31,7 @@ pub type Digests = HashMap<[u8; 32], VerifiedCaller>;
 pub struct ApiKeys {
     file: PathBuf,
     digests: ArcSwap<Digests>,
+    holders: ArcSwap<Vec<Principal>>,
     fingerprint: ArcSwap<Fingerprint>,
     reloads: watch::Sender<()>,
 }
@@ -100,8 +101,22 @@ fn parse_line(line: usize, bytes: &[u8]) -> Result<Option<([u8; 32], VerifiedCal
     let digest = digest_text.trim().strip_prefix(DIGEST_PREFIX);
     let digest = digest.and_then(|hex| HEXLOWER_PERMISSIVE.decode(hex.as_bytes()).ok()?.try_into().ok());
     let digest = digest.ok_or(KeyFileError::Malformed { line })?;
-    let principal = hash_identity("api key", [name.as_bytes(), b""]);
+    let principal = principal_of(name.as_bytes());
     Ok(Some((digest, VerifiedCaller { principal, identity: CallerIdentity::named(name) })))
+}
+
+fn principal_of(name: &[u8]) -> Principal {
+    hash_identity("api key", [name, b""])
+}
+
+/// Returns the callers whose names begin a line, even a faulty one. `None` if the file's encoding hides the names.
+fn find_holders(bytes: &[u8]) -> Option<Vec<Principal>> {
+    if matches!(decode_text(bytes), Err(DecodeError::Utf16)) {
+        return None;
+    }
+    let text = String::from_utf8_lossy(strip_bom(bytes));
+    let names = text.lines().filter_map(|line| line.split_whitespace().next());
+    Some(names.filter(|name| is_valid_name(name)).map(|name| principal_of(name.as_bytes())).collect())
 }
 
 fn is_valid_name(name: &str) -> bool {
@@ -122,10 +137,12 @@ fn fingerprint_of(digests: &Digests) -> Fingerprint {
 
 impl ApiKeys {
     pub fn read(file: &Path) -> anyhow::Result<Self> {
-        let digests = parse(&std::fs::read(file)?).digests; // `watch` reports the mistakes
+        let content = std::fs::read(file)?;
+        let digests = parse(&content).digests; // `watch` reports the mistakes
         let fingerprint = ArcSwap::from_pointee(fingerprint_of(&digests));
         Ok(Self {
             file: file.to_owned(),
+            holders: ArcSwap::from_pointee(find_holders(&content).unwrap_or_default()),
             fingerprint,
             digests: ArcSwap::from_pointee(digests),
             reloads: watch::Sender::default(),
@@ -142,6 +159,12 @@ impl ApiKeys {
     /// Finds a caller that another node has authenticated, unless its keys have been revoked since.
     pub fn find(&self, principal: Principal) -> Option<VerifiedCaller> {
         self.digests.load().values().find(|caller| caller.principal == principal).cloned()
+    }
+
+    /// Returns the callers that the file named when it was last readable. A fault refuses keys, but does not show that
+    /// the operator has removed their callers.
+    pub fn holders(&self) -> Arc<Vec<Principal>> {
+        self.holders.load_full()
     }
 
     pub fn file(&self) -> &Path {
@@ -174,6 +197,9 @@ impl ApiKeys {
         tracing::info!(file = %self.file.display(), keys = digests.len(), "the API keys were loaded");
         self.fingerprint.store(fingerprint_of(&digests).into());
         self.digests.store(digests.into());
+        if let Some(holders) = content.as_deref().ok().and_then(find_holders) {
+            self.holders.store(holders.into());
+        }
         self.reloads.send_replace(());
 
         content.context("refusing all API keys")?;
@@ -203,6 +229,7 @@ mod tests {
         let digests = ArcSwap::from_pointee(parse(file.as_bytes()).digests);
         let keys = ApiKeys {
             file: PathBuf::new(),
+            holders: ArcSwap::default(),
             digests,
             fingerprint: ArcSwap::default(),
             reloads: watch::Sender::default(),
@@ -264,6 +291,26 @@ mod tests {
             assert!(error.contains(cause) && !error.contains(&key[10..]), "{error}");
         }
         assert!(new_key("two words").is_err() && new_key("").is_err());
+    }
+
+    #[test]
+    fn faulty_file_removes_no_holder() -> anyhow::Result<()> {
+        let line = new_key("ann")?.1;
+        let file = tempfile::NamedTempFile::new()?;
+        std::fs::write(&file, &line)?;
+        for (content, stays) in [
+            (Ok(new_key("ann")?.1.into_bytes()), true),
+            (Ok(b"ann sha256:0".to_vec()), true),
+            (Ok(b"\xff\xfea\0".to_vec()), true),
+            (Err(io::ErrorKind::PermissionDenied.into()), true),
+            (Ok(format!("# {line}\nbob sha256:0").into_bytes()), false),
+            (Ok(Vec::new()), false),
+        ] {
+            let keys = ApiKeys::read(file.path())?;
+            let _ = keys.reload(content);
+            assert_eq!(keys.holders().contains(&principal_of(b"ann")), stays);
+        }
+        Ok(())
     }
 
     #[test]

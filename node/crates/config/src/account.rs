@@ -54,6 +54,11 @@ pub struct AccountHolder {
 }
 
 impl AccountScope {
+    /// Returns whether the accounts that were connected under `other` apply here too.
+    pub fn has_accounts_of(&self, other: &Self) -> bool {
+        self.server == other.server && self.oauth.is_some() == other.oauth.is_some()
+    }
+
     /// Returns the name of the tool that tells how to connect. Members without prefixes need distinct names.
     pub fn tool_name(&self) -> String {
         let name = self.path.trim_matches('/').replace(|c: char| !c.is_ascii_alphanumeric(), "_");

@@ -142,7 +142,7 @@ impl ChildCommand {
         }
     }
 
-    fn server_sandbox(&self) -> Sandbox {
+    pub(super) fn server_sandbox(&self) -> Sandbox {
         let mut sandbox = self.node_sandbox();
         if self.has_read_only_home {
             self.protect_home(&mut sandbox);

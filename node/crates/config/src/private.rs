@@ -54,6 +54,10 @@ impl HiddenResources {
         items.state_dir.get_or_insert(state_dir);
     }
 
+    pub(super) fn files_except(&self, known: &BTreeSet<PathBuf>) -> Vec<PathBuf> {
+        self.0.locked().files.difference(known).cloned().collect()
+    }
+
     pub(super) fn snapshot(&self) -> HiddenItems {
         self.0.locked().clone()
     }

@@ -123,7 +123,6 @@ impl Host {
         self.routes.send_modify(|in_use| in_use.served = served.clone());
         let in_use = self.routes.borrow().all();
         self.children.retain_routes(&in_use);
-        self.children.warn_of_unconfined(served);
         self.probes.configure(served, &in_use);
         self.placement().configure_colocation(served);
         self.launcher.set_removed_routes(removed);

@@ -1,6 +1,7 @@
 //! The interface between durable state and the processes of servers.
 
 use crate::permits::{Cpu, Permit, Priority};
+use crate::stdio::Withdrawal;
 use proto::id::Principal;
 use proto::wire::{Limit, Reason, StartFailure, StateContent, StateLabel};
 use ringway_config::{ACCOUNT_KEY, AccountHolder, ChildCommand};
@@ -8,6 +9,7 @@ use ringway_mcp::channel::Channel;
 use ringway_os::sys::Activity;
 use ringway_runtime::BoxFuture;
 use ringway_state::{Processes, StateError};
+use ringway_upstream::account::AccountGrant;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
@@ -65,13 +67,13 @@ pub struct ChildControl {
     pub activity: ReadActivity,
     /// Cancelled when no process is left.
     pub ended: CancellationToken,
-    /// Set before the child's output closes, if a limit has ended the child.
+    /// Set before the child's output closes, if a limit or a withdrawn right has ended the child.
     pub overrun: Arc<OnceLock<Overrun>>,
     /// The caller that operators see. A spare gets it from the session that takes the spare.
     pub caller: Arc<OnceLock<Principal>>,
 }
 
-/// The limit that a server has exceeded, with sizes in bytes.
+/// The limit that a server has exceeded, or the right that it has lost. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Overrun {
     #[error("it needed more memory than the route's max_memory of {} MiB", mib(*.max))]
@@ -111,6 +113,8 @@ pub enum Overrun {
     PidShortage,
     #[error("it sent a message above the limit of {} MiB", mib(*.max))]
     LargeMessage { max: u64 },
+    #[error(transparent)]
+    Withdrawn(Withdrawal),
 }
 
 impl Overrun {
@@ -123,6 +127,7 @@ impl Overrun {
             Self::NodeDisk { .. } | Self::NoDiskForHome => "node_disk",
             Self::NodePids { .. } | Self::PidShortage => "node_pids",
             Self::LargeMessage { .. } => "message_size",
+            Self::Withdrawn(_) => "withdrawn",
         }
     }
 
@@ -137,7 +142,7 @@ impl Overrun {
             | Self::NodeDisk { .. }
             | Self::NoDiskForHome => Reason::OutOfDisk,
             Self::NodePids { .. } | Self::PidShortage => Reason::OutOfPids,
-            Self::LargeMessage { .. } => Reason::UpstreamBroke,
+            Self::LargeMessage { .. } | Self::Withdrawn(_) => Reason::UpstreamBroke,
         }
     }
 }
@@ -159,23 +164,23 @@ pub struct LaunchSpec {
 }
 
 impl LaunchSpec {
-    /// Returns `env` with the token in place of the account's holder.
-    pub(super) async fn env_with_token(&self) -> io::Result<BTreeMap<String, String>> {
+    /// Returns `env` with the token in place of the account's holder, and the account that the token belongs to.
+    pub(super) async fn env_with_token(
+        &self,
+    ) -> io::Result<(BTreeMap<String, String>, Option<AccountGrant>)> {
         let mut env = self.env.clone();
-        if let Some((scope, value)) = self.command.account.as_ref().zip(env.get_mut(ACCOUNT_KEY)) {
-            let token = async {
-                ringway_upstream::account::source()
-                    .ok()?
-                    .clone()
-                    .token(scope, AccountHolder::parse(value.as_bytes())?.caller)
-                    .await
-            };
-            *value = token
-                .await
-                .ok_or_else(|| io::Error::other("the caller's account is disconnected, or can't be read"))?
-                .to_string();
-        }
-        Ok(env)
+        let Some((scope, value)) = self.command.account.as_ref().zip(env.get_mut(ACCOUNT_KEY)) else {
+            return Ok((env, None));
+        };
+        let reading = async {
+            let caller = AccountHolder::parse(value.as_bytes())?.caller;
+            ringway_upstream::account::source().ok()?.clone().token(scope, caller).await
+        };
+        let (token, account) = reading
+            .await
+            .ok_or_else(|| io::Error::other("the caller's account is disconnected, or can't be read"))?;
+        *value = token.to_string();
+        Ok((env, Some(account)))
     }
 
     /// Describes a process that has no caller.

@@ -22,6 +22,15 @@ pub struct AccountRequest<'a> {
     pub body: &'a RequestBody,
 }
 
+/// The account whose token a process or a request has got.
+#[derive(Clone, Debug)]
+pub struct AccountGrant {
+    pub scope: Arc<AccountScope>,
+    pub caller: Principal,
+    /// Identifies one act of connecting. A refresh keeps it.
+    pub epoch: u64,
+}
+
 /// Sends the request with a token.
 pub type Transmit<'a> = &'a (dyn Fn(&str) -> BoxFuture<'a, Result<Response, Refusal>> + Sync);
 
@@ -66,7 +75,7 @@ pub trait AccountSource: Send + Sync {
         self: Arc<Self>,
         scope: &Arc<AccountScope>,
         caller: Principal,
-    ) -> BoxFuture<'_, Option<Arc<str>>>;
+    ) -> BoxFuture<'_, Option<(Arc<str>, AccountGrant)>>;
 }
 
 pub fn install(source: Arc<dyn AccountSource>) {

@@ -309,8 +309,6 @@ impl ChildMonitor {
             if is_start && self.got_request.is_cancelled() && matches!(overrun, Overrun::RouteMemory { .. }) {
                 self.record_failure(Some(cause), format!("was stopped at its start: {overrun}"));
             }
-        } else if self.watched.server.is_dismissed.load(Relaxed) {
-            // An operator's doing says nothing about the command.
         } else if is_start {
             self.record_failure(Some(cause), format!("{cause} at its start"));
         } else if cause != StartFailure::Exited(0) {

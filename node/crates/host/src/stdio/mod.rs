@@ -26,6 +26,7 @@ mod by_command;
 mod child;
 mod cpu_share;
 mod denied_writes;
+mod grant;
 mod guarded;
 pub mod guardian;
 mod health;
@@ -43,8 +44,9 @@ mod stdout;
 mod watchdog;
 
 use crate::actor::{INPUT_CAPACITY, OUTPUT_CAPACITY};
-use crate::{ChildControl, Cpu, LaunchSpec, Overrun, Permit, Permits, Spawner};
+use crate::{ChildControl, Cpu, LaunchSpec, Overrun, Permit, Permits, Priority, Spawner};
 use by_command::ByCommand;
+pub use grant::{Grant, GrantedProcess, Withdrawal};
 use guarded::{GuardedChild, GuardianHandle};
 use guardian::SpawnRequest;
 use health::ChildMonitor;
@@ -52,8 +54,9 @@ pub use health::CommandHealth;
 use log::ChildLabel;
 use packages::{Installation, Packages};
 use processes::ProcessTree;
+use proto::id::{Principal, RouteId};
 use proto::wire::StartFailure;
-use ringway_config::{ChildCommand, Route, ServedRoutes};
+use ringway_config::{ChildCommand, Confinement, Route};
 use ringway_mcp::channel::Channel;
 use ringway_os::sys::{self, System};
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
@@ -61,7 +64,8 @@ use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use tokio::sync::mpsc;
+use std::time::SystemTime;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -77,6 +81,7 @@ pub struct Children {
     guardian: Mutex<Option<Arc<GuardianHandle>>>,
     system: &'static dyn System,
     running: TaskTracker,
+    has_started: Notify,
     /// Numbers the children, for the log.
     last_number: AtomicU64,
     health: ByCommand<CommandHealth>,
@@ -133,6 +138,7 @@ impl Children {
             guardian: Mutex::default(),
             system: sys::current(),
             running,
+            has_started: Notify::new(),
             last_number: AtomicU64::new(0),
             health: ByCommand::default(),
             packages: Packages::default(),
@@ -161,12 +167,20 @@ impl Children {
     }
 
     /// Kills the children of a caller, and waits for their exit.
-    pub async fn dismiss(&self, caller: proto::id::Principal, route: Option<&str>) {
-        for server in self.watchdog.servers().iter().filter(|server| {
-            server.caller.get() == Some(&caller) && route.is_none_or(|route| server.route == route)
-        }) {
-            server.dismiss().await;
+    pub async fn dismiss(&self, caller: Principal) {
+        for server in self.watchdog.servers().iter().filter(|server| server.caller.get() == Some(&caller)) {
+            server.end(Withdrawal::Caller).await;
         }
+    }
+
+    /// Returns the children that serve clients, or may do so later.
+    pub fn granted(&self) -> Vec<GrantedProcess> {
+        self.watchdog.servers().into_iter().filter_map(GrantedProcess::new).collect()
+    }
+
+    /// Resolves once a child has started since the previous call. For one waiter.
+    pub async fn wait_for_start(&self) {
+        self.has_started.notified().await;
     }
 
     /// Returns `None` if this system can't measure memory.
@@ -184,21 +198,6 @@ impl Children {
         self.health.retain(routes);
         self.packages.retain(routes);
         self.watchdog.retain_routes(|path| routes.iter().any(|route| route.path == path));
-    }
-
-    /// Warns of the children that a reload leaves outside their route's new sandbox. Stopping them could lose their memory.
-    pub(crate) fn warn_of_unconfined(&self, served: &ServedRoutes) {
-        let running = self.watchdog.servers();
-        for route in served.configured().iter().filter(|route| route.is_sandboxed()) {
-            let servers = running.iter().filter(|server| server.is_unconfined_on(&route.path)).count();
-            if servers > 0 {
-                tracing::warn!(
-                    route = route.path,
-                    servers,
-                    "servers that started before this reload have no sandbox; restart this node to confine them"
-                );
-            }
-        }
     }
 
     /// Returns the health of a route's command, which starts afresh when the command changes.
@@ -244,8 +243,8 @@ impl Children {
         name: &str,
         folder: Option<&str>,
     ) -> io::Result<Channel> {
-        let launch = LaunchSpec::anonymous(route, Arc::new(command.clone()), crate::Priority::Call);
-        let permit = Permits::new(self.cpu()).acquire(proto::id::RouteId(0), launch.priority).await;
+        let launch = LaunchSpec::anonymous(route, Arc::new(command.clone()), Priority::Call);
+        let permit = Permits::new(self.cpu()).acquire(RouteId(0), launch.priority).await;
         Ok(self.spawn_named(&launch, name, folder, permit.expect("no limit")).await?.0)
     }
 
@@ -258,9 +257,9 @@ impl Children {
         permit: Permit,
     ) -> io::Result<(Channel, ChildControl)> {
         let LaunchSpec { route, command, caller, .. } = launch;
-        let env = &launch.env_with_token().await?;
+        let (env, account) = launch.env_with_token().await?;
         let health = self.health(route, command);
-        let mut request = SpawnRequest::for_command(command, name, folder, env)
+        let mut request = SpawnRequest::for_command(command, name, folder, &env)
             .inspect_err(|error| health.record_spawn_error(error))?;
         let installation = self
             .use_installation(launch, &mut request)
@@ -289,8 +288,18 @@ impl Children {
 
             let folders = folders.with_temporary(&request, &child.reports.temporary_ids);
             let processes = child.reports.processes.clone();
-            let server = WatchedServer::new(launch, name, child.pid, processes, folders, permit.meter());
+            let sandbox = request.launch.sandbox.clone();
+            let confinement = Confinement { command: command.clone(), sandbox, since: SystemTime::now() };
+            let grant = (launch.priority != Priority::Probe).then(|| Grant {
+                route: RouteId::from_path(route),
+                caller: account.as_ref().map(|account| account.caller).or(*caller),
+                account,
+                confinement: Some(confinement.into()),
+            });
+            let server =
+                WatchedServer::new(launch, name, child.pid, processes, folders, permit.meter(), grant);
             let watched = self.watchdog.register(server);
+            self.has_started.notify_one();
             io::Result::Ok((
                 child,
                 ChildMonitor::new(health.clone(), launch, &request.launch, watched, permit),

@@ -3,15 +3,14 @@
 use super::Folders;
 use super::estimate::Estimate;
 use crate::permits::Meter;
-use crate::stdio::cpu_share;
 use crate::stdio::processes::ProcessTree;
+use crate::stdio::{Grant, Withdrawal, cpu_share};
 use crate::timers::WATCHDOG_INTERVAL;
 use crate::{LaunchSpec, Overrun};
 use nix::unistd::Pid;
 use proto::id::Principal;
 use ringway_os::sys::{MemoryFile, ProcessSample};
 use ringway_runtime::MutexExt;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
@@ -49,8 +48,8 @@ pub(in crate::stdio) struct WatchedServer {
     pub(super) kernel_memory: u64,
     pub(super) meter: Meter,
     pub(in crate::stdio) overrun: Arc<OnceLock<Overrun>>,
-    /// Whether the server was killed because its caller was removed.
-    pub(in crate::stdio) is_dismissed: AtomicBool,
+    /// `None` for a probe, which serves no client and may run a revision that is not in use yet.
+    pub(in crate::stdio) grant: Option<Grant>,
     /// Cancelled when the last process has exited.
     pub(super) ended: CancellationToken,
     /// The number of processes at the first response.
@@ -85,6 +84,7 @@ impl WatchedServer {
         processes: ProcessTree,
         folders: Folders,
         meter: Meter,
+        grant: Option<Grant>,
     ) -> Self {
         Self {
             route: launch.route.clone(),
@@ -98,7 +98,7 @@ impl WatchedServer {
             kernel_memory: if launch.command.is_sandboxed { 7 << 20 } else { 1 << 20 },
             meter,
             overrun: Arc::default(),
-            is_dismissed: AtomicBool::new(false),
+            grant,
             ended: CancellationToken::new(),
             started_with: OnceLock::new(),
             estimate: Mutex::default(),
@@ -110,15 +110,14 @@ impl WatchedServer {
         }
     }
 
-    /// Kills the server, and waits for its exit.
-    pub(in crate::stdio) async fn dismiss(&self) {
-        self.is_dismissed.store(true, Relaxed);
+    /// Kills the server, whose running calls then fail with the cause. The returned future waits for the exit.
+    pub(in crate::stdio) fn end(&self, withdrawal: Withdrawal) -> impl Future<Output = ()> + use<> {
+        if self.overrun.set(Overrun::Withdrawn(withdrawal)).is_ok() {
+            let Self { route, name, .. } = self;
+            tracing::info!(target: "ringway::child", route, session = name, "stopping a stdio server: {withdrawal}");
+        }
         ringway_state::Processes::kill(&self.processes);
-        self.ended.cancelled().await;
-    }
-
-    pub(in crate::stdio) fn is_unconfined_on(&self, route: &str) -> bool {
-        self.route == route && self.sandboxed_since.is_none()
+        self.ended.clone().cancelled_owned()
     }
 
     pub(in crate::stdio) fn usage(&self) -> ServerUsage {

@@ -1,0 +1,127 @@
+//! Decides whether a running server can reach something that its route's present settings deny.
+
+use super::{ChildCommand, Home, HomeMode};
+use ringway_os::sys::Sandbox;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+/// The sandbox and the home that a process got at its start. Neither can change while the process runs.
+#[derive(Debug)]
+pub struct Confinement {
+    pub command: Arc<ChildCommand>,
+    pub sandbox: Option<Sandbox>,
+    /// A time at which the sandbox was already in force.
+    pub since: SystemTime,
+}
+
+impl Confinement {
+    /// Returns whether a new process of `command` would be denied something that this one has. May block on files.
+    pub fn is_wider_than(&self, command: &ChildCommand) -> bool {
+        if shares_more(&self.command.home, &command.home) {
+            return true;
+        }
+        if !command.is_sandboxed {
+            return false;
+        }
+        let Some(sandbox) = &self.sandbox else { return true };
+
+        let newly_hidden = command.private.files_except(&sandbox.files);
+        self.writes_more(sandbox, command) || newly_hidden.iter().any(|file| self.can_read(sandbox, file))
+    }
+
+    fn writes_more(&self, sandbox: &Sandbox, command: &ChildCommand) -> bool {
+        if !command.has_read_only_home {
+            return false;
+        }
+        if !self.command.has_read_only_home {
+            return true;
+        }
+        if sandbox.writable.is_empty() || self.command.has_revision_of(command) {
+            return false;
+        }
+        let present = command.server_sandbox();
+        sandbox.writable.iter().any(|path| path.exists() && present.is_read_only(path))
+    }
+
+    /// Beside a hidden file, a sandbox allows only the entries that existed at its start. A new route's new secret
+    /// there is therefore out of reach already.
+    fn can_read(&self, sandbox: &Sandbox, file: &Path) -> bool {
+        let Ok(file) = file.canonicalize() else { return false };
+        let mut hidden_dirs = sandbox.files.iter().filter_map(|hidden| hidden.parent()?.canonicalize().ok());
+        let is_beside_hidden = hidden_dirs.any(|dir| file.parent() == Some(&dir));
+        let created = file.metadata().and_then(|metadata| metadata.created());
+        !(is_beside_hidden && created.is_ok_and(|created| created > self.since))
+    }
+}
+
+/// Returns whether the `held` home has a part of the node's home that the `present` one lacks.
+fn shares_more(held: &Home, present: &Home) -> bool {
+    let is_linked = |file: &Path| present.files.iter().any(|linked| file.starts_with(linked));
+    match (held.mode, present.mode) {
+        (HomeMode::FromEnv, _) | (_, HomeMode::FromEnv | HomeMode::Shared) => false,
+        (HomeMode::Shared, _) | (HomeMode::Overlay, HomeMode::Private) => true,
+        (HomeMode::Overlay | HomeMode::Private, _) => held.files.iter().any(|file| !is_linked(file)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    fn command(is_sandboxed: bool, has_read_only_home: bool, mode: HomeMode, files: &[&str]) -> ChildCommand {
+        let home = Home { mode, files: files.iter().map(Into::into).collect(), is_per_caller: true };
+        ChildCommand { is_sandboxed, has_read_only_home, home, ..ChildCommand::default() }
+    }
+
+    fn start(command: &ChildCommand) -> Confinement {
+        let sandbox = command.is_sandboxed.then(|| command.server_sandbox());
+        Confinement { command: command.clone().into(), sandbox, since: SystemTime::now() }
+    }
+
+    #[test]
+    fn only_stricter_settings_narrow() {
+        let widest_first = [
+            command(false, false, HomeMode::Shared, &[]),
+            command(true, false, HomeMode::Shared, &[]),
+            command(true, false, HomeMode::Overlay, &[".config"]),
+            command(true, false, HomeMode::Private, &[".config"]),
+            command(true, true, HomeMode::Private, &[".config"]),
+            command(true, true, HomeMode::Private, &[".config/gh"]),
+            command(true, true, HomeMode::Private, &[]),
+        ];
+        for (before, held) in widest_first.iter().enumerate() {
+            for (after, present) in widest_first.iter().enumerate() {
+                assert_eq!(start(held).is_wider_than(present), before < after, "{before} to {after}");
+            }
+            let unrelated = ChildCommand { spare: 2, arguments: vec!["-v".into()], ..held.clone() };
+            assert!(!start(held).is_wider_than(&unrelated));
+        }
+    }
+
+    #[test]
+    fn hidden_file_narrows_if_it_was_readable() -> std::io::Result<()> {
+        let dir = std::env::temp_dir().join(format!("ringway-confinement-{}", std::process::id()));
+        std::fs::create_dir_all(dir.join("etc"))?;
+        std::fs::write(dir.join("etc/token"), "")?;
+        std::fs::write(dir.join("token"), "")?;
+        let lacks_birth_times = dir.metadata()?.created().is_err();
+
+        let hour = Duration::from_secs(3_600);
+        for (file, since, narrows) in [
+            ("etc/token", SystemTime::now() + hour, true),
+            ("etc/token", SystemTime::now() - hour, lacks_birth_times),
+            ("token", SystemTime::now() - hour, true),
+            ("missing", SystemTime::now(), false),
+        ] {
+            let command = command(true, false, HomeMode::Private, &[]);
+            let hide = |file| command.private.add(Vec::new(), vec![dir.join(file)], "/state".into());
+            hide("etc/node.toml");
+            let held = Confinement { since, ..start(&command) };
+            hide(file);
+            assert_eq!(held.is_wider_than(&command), narrows, "{file}");
+        }
+        std::fs::remove_dir_all(dir)
+    }
+}

@@ -1,0 +1,114 @@
+//! Ends a client's request to an HTTP server, and its response stream, when the request's grant narrows.
+
+use super::Rights;
+use crate::backends::Backends;
+use crate::routed_request::RoutedRequest;
+use hyper::{Method, StatusCode};
+use proto::wire::{Reason, Refusal, RequestKind};
+use ringway_accounts::{Accounts, Epoch};
+use ringway_config::{AccountHolder, Auth, Upstream};
+use ringway_host::stdio::{Grant, Withdrawal};
+use ringway_http::body::{BodyError, until};
+use ringway_http::payload::RequestBody;
+use ringway_http::response::Response;
+use ringway_mcp::{self as mcp, Kind, Message};
+use ringway_upstream::Replica;
+use ringway_upstream::account::AccountGrant;
+use ringway_upstream::request::UpstreamRequest;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// A request's grant, and the changes since the grant was last judged.
+struct GrantWatch {
+    grant: Grant,
+    rights: watch::Receiver<Rights>,
+}
+
+impl Backends {
+    /// Returns whether a request rests on a right that can be withdrawn. A stdio server's process has a grant of its
+    /// own, and so has each request of a merged route to a member.
+    #[inline]
+    pub(in crate::backends) fn needs_grant(request: &RoutedRequest, replica: &Replica) -> bool {
+        let route = &request.route;
+        (matches!(route.auth.as_deref(), Some(Auth::ApiKeys(..))) || route.account().is_some())
+            && matches!(replica.upstream, Upstream::Http(_) | Upstream::HttpSse(_))
+            && route.speaks_mcp()
+            && request.method != Method::DELETE
+    }
+
+    pub(in crate::backends) async fn send_under_grant(
+        &self,
+        request: &RoutedRequest,
+        replica: &Arc<Replica>,
+        outgoing: UpstreamRequest<'_>,
+    ) -> Result<Response, Refusal> {
+        let grant = Grant {
+            route: request.route.id,
+            caller: Some(request.caller.principal()),
+            account: self.account_grant(request).await,
+            confinement: None,
+        };
+        let mut watch = GrantWatch { grant, rights: self.rights.subscribe() };
+        if let Some(withdrawal) = watch.judge(self.accounts()) {
+            return refuse(request, withdrawal, request.sent.may_have_run());
+        }
+
+        let response = tokio::select! {
+            biased;
+            sent = self.send_upstream(replica, outgoing) => sent?,
+            withdrawal = watch.withdrawn(self.accounts()) => return refuse(request, withdrawal, true),
+        };
+        if response.body().as_full().is_some() {
+            return Ok(response);
+        }
+
+        // The entry node reopens a listener's stream, on which the client then hears of its new lists.
+        let is_listener = request.kind == RequestKind::Listens
+            || (request.method == Method::GET && request.kind != RequestKind::Resumes);
+        let error = if is_listener { BodyError::Moved } else { BodyError::Upstream };
+        let accounts = self.accounts().clone();
+        let withdrawn = async move { _ = watch.withdrawn(&accounts).await };
+        Ok(response.map(|body| until(body, withdrawn, Some(error))))
+    }
+
+    async fn account_grant(&self, request: &RoutedRequest) -> Option<AccountGrant> {
+        let scope = request.route.account()?;
+        let caller = AccountHolder::find(&request.headers)?.caller;
+        let epoch = match self.accounts().epoch(scope, caller).await {
+            Ok(epoch) => epoch,
+            // The HTTP client reads the account again, and may succeed.
+            Err(_) => self.accounts().known_epoch(scope, caller)?,
+        };
+        (epoch != Epoch::UNCONNECTED).then(|| AccountGrant { scope: scope.clone(), caller, epoch: epoch.0 })
+    }
+}
+
+impl GrantWatch {
+    fn judge(&mut self, accounts: &Accounts) -> Option<Withdrawal> {
+        self.rights.borrow_and_update().withdrawal(&self.grant, |held| accounts.has_ended(held))
+    }
+
+    async fn withdrawn(&mut self, accounts: &Accounts) -> Withdrawal {
+        while self.rights.changed().await.is_ok() {
+            if let Some(withdrawal) = self.judge(accounts) {
+                return withdrawal;
+            }
+        }
+        std::future::pending().await
+    }
+}
+
+/// Answers a single call itself, so that the client learns the cause and no node repeats the call.
+#[cold]
+fn refuse(request: &RoutedRequest, withdrawal: Withdrawal, may_have_run: bool) -> Result<Response, Refusal> {
+    let reason = Reason::UpstreamBroke;
+    if let RequestBody::Buffered(body) = &request.body
+        && let Ok(call) = Message::validate(body)
+        && matches!(call.kind(), Kind::Request { .. })
+    {
+        let text = format!("The request was ended, because {withdrawal}");
+        let error = Message::not_served(call.id(), &text, reason, may_have_run);
+        return Ok(mcp::json_with_status(StatusCode::OK, error.into_bytes()));
+    }
+    Err(Refusal::Undelivered { reason, may_have_run })
+}
