@@ -29,6 +29,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Site {
     cluster: Cluster,
+    key_file: String,
     /// The callers of a row are adjacent.
     users: Vec<User>,
     /// The paths of all files that have had a marker.
@@ -75,7 +76,7 @@ impl Site {
                 users.push(user.connect(cluster.node("a")).await);
             }
         }
-        Site { files: vec![json!(cluster.dir().join("ringway.toml"))], cluster, users }
+        Site { files: vec![json!(cluster.dir().join("ringway.toml"))], cluster, key_file, users }
     }
 
     /// Lets all callers plant their markers at once, and then look for markers. Returns their servers' pids.
@@ -113,6 +114,29 @@ impl Site {
         let admin = BTreeMap::from(NODES.map(|name| (name, self.cluster.node(name).admin)));
         user.list(node).await;
         user.call(node, "search", json!({"files": self.files, "admin": admin})).await["own"].take()
+    }
+
+    /// Removes all keys until the callers' own servers have ended.
+    async fn revoke_keys(&self, pids: &[Value]) {
+        let keys = fs::read_to_string(&self.key_file).unwrap();
+        self.load_keys("").await;
+        for (user, pid) in self.users.iter().zip(pids).filter(|(user, _)| !user.row.is_shared()) {
+            let has_ended = async || !fs::exists(format!("/proc/{pid}")).unwrap();
+            wait_until(&format!("the server of {:?} ends", user.row), TIMEOUT, has_ended).await;
+        }
+        self.load_keys(&keys).await;
+    }
+
+    async fn load_keys(&self, keys: &str) {
+        fs::write(&self.key_file, keys).unwrap();
+        let count = format!("keys={}", keys.lines().count());
+        let has_loaded = |name| {
+            let log = self.cluster.node(name).process.log();
+            log.lines()
+                .rfind(|line| line.contains("the API keys were loaded"))
+                .is_some_and(|line| line.contains(&count))
+        };
+        wait_until("the keys are loaded", TIMEOUT, async || NODES.into_iter().all(has_loaded)).await;
     }
 
     async fn assert_states_are_kept(&self, entry: &str) {
@@ -163,10 +187,11 @@ async fn users_stay_apart(event: Event) {
                 let are_asleep = async || pids.iter().all(|pid| !fs::exists(format!("/proc/{pid}")).unwrap());
                 wait_until("the servers sleep", TIMEOUT, are_asleep).await;
             }
+            Event::Revoke => site.revoke_keys(&pids).await,
             Event::Move => assert!(site.cluster.drain(name, TIMEOUT).await.unwrap().success()),
             Event::Kill => site.cluster.kill_and_detect(name).await.unwrap(),
         }
-        if event != Event::Sleep {
+        if matches!(event, Event::Move | Event::Kill) {
             site.cluster.join(name).await.unwrap();
         }
         site.assert_states_are_kept(name).await;
@@ -193,6 +218,12 @@ async fn users_stay_apart_across_moves() {
 #[ignore = "needs Linux 6.7 with Landlock"]
 async fn users_stay_apart_across_kills() {
     users_stay_apart(Event::Kill).await;
+}
+
+#[tokio::test]
+#[ignore = "needs Linux 6.7 with Landlock"]
+async fn users_stay_apart_across_revocations() {
+    users_stay_apart(Event::Revoke).await;
 }
 
 #[tokio::test]

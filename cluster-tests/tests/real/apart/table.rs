@@ -25,6 +25,12 @@ pub(super) const TABLE: &[Row] = &[
     Row(Scope::Shared, Home::Shared, Entry::Direct, Era::Modern, Env::Same, Event::Sleep, Run::Path),
     Row(Scope::Shared, Home::Private, Entry::Merged, Era::Modern, Env::Same, Event::Move, Run::Npx),
     Row(Scope::Shared, Home::Overlay, Entry::Merged, Era::Sessions, Env::Same, Event::Kill, Run::Path),
+    Row(Scope::Unsaved, Home::Private, Entry::Direct, Era::Modern, Env::Same, Event::Revoke, Run::Path),
+    Row(Scope::Spare, Home::Overlay, Entry::Direct, Era::Sessions, Env::Same, Event::Revoke, Run::Path),
+    Row(Scope::Keyed, Home::Private, Entry::Direct, Era::Modern, Env::Account, Event::Revoke, Run::Npx),
+    Row(Scope::Session, Home::Shared, Entry::Merged, Era::Sessions, Env::Personal, Event::Revoke, Run::Path),
+    Row(Scope::Caller, Home::Private, Entry::Merged, Era::Modern, Env::Same, Event::Revoke, Run::Npx),
+    Row(Scope::Shared, Home::Private, Entry::Direct, Era::Sessions, Env::Same, Event::Revoke, Run::Path),
 ];
 
 /// The affinity key that all callers send.
@@ -78,6 +84,8 @@ pub(super) enum Event {
     Sleep,
     Move,
     Kill,
+    /// The callers lose their API keys, and get them back.
+    Revoke,
 }
 
 /// How the command names its program.
@@ -99,6 +107,10 @@ impl Row {
 
     pub(super) fn event(self) -> Event {
         self.5
+    }
+
+    pub(super) fn is_shared(self) -> bool {
+        self.0 == Scope::Shared
     }
 
     pub(super) fn is_modern(self) -> bool {
