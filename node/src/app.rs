@@ -92,10 +92,9 @@ impl Node {
         tasks.spawn(broadcast_events(telemetry.outgoing_events, cluster.clone(), components.peers.clone()));
         components.start_maintenance(&mut tasks);
         let host = components.backends.host().clone();
-        let caller_memory = host.hubs.caller_memory.clone();
         tasks.spawn_essential(
             "the record of callers' memory stopped",
-            caller_memory.run(config.cluster.to_string()),
+            host.clone().keep_caller_memory(config.cluster.to_string()),
         );
         tasks.spawn_essential("the package upkeep stopped", host.keep_packages(config.cluster.to_string()));
         if source.flags.trial.is_some() {

@@ -73,6 +73,7 @@ async fn full_heir_keeps_session_asleep_until_there_is_room() {
     let url = cluster.url("b");
     let inherited = open_owned_by(&cluster, "a", "/mcp").await;
     subscribe(&inherited, &url).await;
+    inherited.count(&url, 1).await.unwrap();
     let resident = open_owned_by(&cluster, "b", "/mcp").await;
     assert_eq!(resident.count(&url, 1).await.unwrap(), 1); // unsaved state, so it is never evicted
     let mut stream = inherited.listen(&url).await.unwrap();

@@ -129,6 +129,13 @@ impl Host {
         self.spares.configure(&self.launcher, commands);
     }
 
+    /// Keeps the record of the servers that callers have used, once there is a stdio route. Never returns.
+    pub async fn keep_caller_memory(self: Arc<Self>, cluster: String) {
+        let has_command = |routes: &RoutesInUse| routes.served.iter().any(|route| route.command().is_some());
+        let _ = self.routes.subscribe().wait_for(has_command).await;
+        self.hubs.caller_memory.run(&cluster).await;
+    }
+
     /// Starts the planned server. A hub's server starts with the first message instead.
     pub async fn start(&self, plan: ServerPlan) -> Result<(Server, Arc<MemoryLink>), Refusal> {
         let homes = HomeSearch::start(&self.launcher, &plan.launch);

@@ -43,7 +43,7 @@ struct SlotState {
 #[derive(Debug)]
 pub struct Hubs {
     pub(crate) launcher: Arc<Launcher>,
-    pub caller_memory: Arc<CallerMemory>,
+    pub(crate) caller_memory: Arc<CallerMemory>,
     /// Answers peers' requests for a check.
     pub(crate) probes: OnceLock<Arc<Probes>>,
     /// Each slot has the route of its latest session, which changes with a rename.

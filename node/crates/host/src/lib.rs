@@ -40,7 +40,6 @@ pub use disk_wait::outlast_hang;
 pub use host::{Host, ServerPlan};
 pub use hubs::Hubs;
 pub use launcher::{Launcher, Server, ServerState, StateOffer};
-pub use memory::CallerMemory;
 pub use permits::{
     Clients, Counters, Cpu, Durability, IdleServers, Memory, Meter, Need, Permit, Permits, Priority,
     QUEUE_TIME_MAX, ServerFacts,

@@ -254,9 +254,8 @@ fn evicts_only_idle_server_without_unsaved_state() {
     let _streams = [1, 2, 3].map(|number| table.acquire(nonce(number), true).expect("a session"));
     assert!(table.evict_idlest(Some(RouteId::from_path("/other")), |_| true).is_none());
     let command = stdio.command().expect("a command");
-    let may_stop = |live: &LiveSession| {
-        ringway_host::Need::Place.allows(command, live.server_facts(false), Duration::MAX)
-    };
+    let may_stop =
+        |live: &LiveSession| ringway_host::Need::Place.allows(command, live.server_facts(), Duration::MAX);
     assert_eq!(table.evict_idlest(Some(stdio.id), may_stop).map(|(live, _)| live.nonce), Some(nonce(3)));
     assert!(table.evict_idlest(None, may_stop).is_none());
     assert!(table.acquire(nonce(3), false).is_some_and(|guard| guard.live.is_asleep()));

@@ -221,7 +221,19 @@ impl Machine {
                 false if (is_planned || is_waiting) && !may_have_run => Ending::Released,
                 true | false => Ending::Broken,
             };
+            if is_waiting && (ending == Ending::Broken || !self.has_stubs()) {
+                self.fail_unsent(session);
+            }
             self.to_sessions.push_back((session, Output::End(ending)));
+        }
+    }
+
+    /// Answers the waiting calls that no stub takes to the next process.
+    fn fail_unsent(&mut self, session: SessionNumber) {
+        let text = "The request has not run, because the server ended first. Send it again";
+        let is_unsent = |call: &Call| call.is_queued() && call.is_from(session) && call.class == Class::Work;
+        while let Some(call) = self.calls.take(is_unsent) {
+            self.respond(&call, Message::not_served(&call.client_id, text, Reason::UpstreamBroke, false));
         }
     }
 

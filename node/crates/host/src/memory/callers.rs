@@ -56,7 +56,7 @@ pub(crate) enum Request {
 }
 
 #[derive(Debug)]
-pub struct CallerMemory {
+pub(crate) struct CallerMemory {
     states: Arc<States>,
     entries: Mutex<BTreeMap<CallerKey, Entry>>,
     changed: Notify,
@@ -87,7 +87,7 @@ impl CallerMemory {
     }
 
     /// Keeps the entries across restarts. Never returns.
-    pub async fn run(self: Arc<Self>, cluster: String) {
+    pub(crate) async fn run(&self, cluster: &str) {
         let name = format!("caller-memory-{:.8}.json", blake3::hash(cluster.as_bytes()).to_hex().as_str());
         let path = self.states.store().root().join(name);
         tokio::join!(self.keep_on_disk(path.into()), self.copy_from_peers());
@@ -218,5 +218,32 @@ impl MemoryRecord for CallerRecord {
             self.table.merge([entry]);
             Box::pin(self.table.exchange(Request::Put(entry))).await;
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringway_state::test_util::dummy_states;
+
+    #[tokio::test]
+    async fn later_entry_wins_and_keeps_its_stored_form() {
+        let json = r#"[{"key":7,"version":2,"used":{"generation":5,"node":1,"loss":"Everything","has_helpers":false}}]"#;
+        let stored: Vec<Entry> = serde_json::from_str(json).expect("entries");
+        let table = CallerMemory::new(&dummy_states());
+        table.merge([stored[0], Entry { version: 1, used: MemoryUse::default(), ..stored[0] }]);
+        assert_eq!(serde_json::to_string(&table.answer(Request::List { after: None })).expect("JSON"), json);
+    }
+
+    #[tokio::test]
+    async fn full_table_drops_its_oldest_entries() {
+        let table = CallerMemory::new(&dummy_states());
+        let last = ENTRIES_MAX as u64;
+        table.merge((0..=last).map(|version| Entry {
+            key: CallerKey(version),
+            version,
+            used: MemoryUse::default(),
+        }));
+        assert_eq!([0, last / 2, last].map(|key| table.get(CallerKey(key)).is_some()), [false, true, true]);
     }
 }

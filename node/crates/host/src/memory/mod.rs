@@ -7,8 +7,7 @@
 mod callers;
 pub(crate) mod homes;
 
-pub use callers::CallerMemory;
-pub(crate) use callers::{CallerKey, Request};
+pub(crate) use callers::{CallerKey, CallerMemory, Request};
 
 use crate::link::JoinRequest;
 use crate::{Durability, Hubs};

@@ -57,7 +57,10 @@ async fn unattended_call_continues_at_a_server_that_serves_others() {
         }
         (0..20).for_each(|_| actor.update(|machine| machine.examine(Activity::default())));
         assert_eq!(may_have_run(&mut gone).await == true, is_blocked);
-        assert_eq!(other.from.try_recv().ok(), is_blocked.then(Bytes::new));
+        assert_eq!(
+            timeout(SILENCE_POLL, other.from.recv()).await.ok().flatten(),
+            is_blocked.then(Bytes::new)
+        );
     }
 }
 
@@ -72,4 +75,14 @@ async fn timeout_says_whether_the_call_was_sent() {
     }
     send(&server, json!({ "id": running, "result": {} })).await;
     assert_eq!([next(&mut server).await, next(&mut ann).await], [Value::Null, Value::Null]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_that_waits_at_a_crash_has_not_run() {
+    let (mut server, mut session, _actor) = start_with_stub(Scope::Session).await;
+    call(&session, &mut server).await;
+    send(&session, json!({ "id": 2, "method": "tools/call" })).await;
+    assert_eq!(next(&mut server).await, Value::Null);
+    drop(server);
+    assert_eq!(may_have_run(&mut session).await, false);
 }
