@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 const NOT_STARTED: &str = "not started: ";
 /// The last frame for [`Ending::Moved`].
 const MOVED: &str = "moved";
-/// Begins a report of used memory, which follows as JSON. Nodes before 0.7.0 skip the frame.
+/// Begins a report of used memory, which follows as JSON. Sent only to nodes that set `records_memory`.
 const MEMORY_USE: &str = "memory: ";
 
 /// The first frame of a link. Nodes before 0.4.0 can parse only `PerCaller`, and would not keep callers apart.

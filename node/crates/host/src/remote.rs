@@ -61,6 +61,9 @@ pub(super) struct ResumeRequest {
     /// The id for a state that the server may offer. Since 0.6.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     offer_id: Option<StateId>,
+    /// False for nodes before 0.7.0, which can't read a report of used memory.
+    #[serde(default)]
+    records_memory: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -250,6 +253,7 @@ async fn start_at(
         is_for_listener: launch.priority == Priority::Listener,
         has_stub: true,
         offer_id,
+        records_memory: true,
     };
     link.send_json(&RemoteRequest::Resume(request)).await.ok()?;
     let time_max = launch.command.start_timeout.saturating_add(QUEUE_TIME_MAX);
@@ -324,8 +328,10 @@ async fn run_server(hubs: &Arc<Hubs>, route: String, request: ResumeRequest, lin
         ServerState::IfOffered(_) => StateContent::Text,
     };
     actor.update(|machine| machine.gate.offer_id = request.offer_id);
-    if !request.has_stub {
+    if !request.records_memory {
         actor.update(|machine| machine.policy.generation = None);
+    }
+    if !request.has_stub {
         attachment.ending = boxed(async { Ending::Broken });
     }
     hubs.adopt(&launch, actor, request.has_stub);
