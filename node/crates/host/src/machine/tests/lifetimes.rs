@@ -55,7 +55,10 @@ async fn unattended_call_continues_at_a_server_that_serves_others() {
             answer_ping(&mut server).await;
             assert_eq!(next(&mut server).await["method"], "tools/call");
         }
-        (0..20).for_each(|_| actor.update(|machine| machine.examine(Activity::default())));
+        for _ in 0..20 {
+            sleep(SILENCE_POLL).await;
+            actor.update(|machine| machine.examine(Activity::default()));
+        }
         assert_eq!(may_have_run(&mut gone).await == true, is_blocked);
         assert_eq!(
             timeout(SILENCE_POLL, other.from.recv()).await.ok().flatten(),
