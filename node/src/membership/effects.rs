@@ -80,7 +80,7 @@ impl EffectRunner {
         let current = self.cluster.topology();
         self.departures.record_nodes(&current.view);
         emit_phase_events(&before, &current, self.cluster.me(), &self.events, &self.departures);
-        close_connections_to_dead(&current, &self.peers);
+        close_connections_to_dead(&before, &current, &self.peers);
         self.metrics.retain_peers(current.view.nodes());
     }
 
@@ -322,16 +322,10 @@ fn emit_phase_events(
     }
 }
 
-fn close_connections_to_dead(current: &Topology, peers: &Peers) {
-    let is_gone = |node: NodeRef| match current.view.by_tag(node.tag) {
-        // The final incarnation of a draining node still responds to requests sent to the previous one.
-        Some(info) if info.phase == Phase::Draining => false,
-        Some(info) => info.node.inc > node.inc || (info.node == node && info.phase == Phase::Dead),
-        None => false, // a new node or a seed that gossip has not announced yet
-    };
+fn close_connections_to_dead(before: &Topology, current: &Topology, peers: &Peers) {
     let died_at = |addr| {
         let mut nodes_at_addr = current.view.nodes().iter().filter(|info| info.peer == addr).peekable();
         nodes_at_addr.peek().is_some() && nodes_at_addr.all(|info| info.phase == Phase::Dead)
     };
-    peers.disconnect(is_gone, died_at);
+    peers.disconnect(|node| current.view.disconnects(node, &before.view), died_at);
 }

@@ -78,6 +78,19 @@ impl View {
     pub fn active(&self) -> impl Iterator<Item = &NodeInfo> {
         self.nodes.iter().filter(|info| info.phase == Phase::Active)
     }
+
+    /// Returns whether the change from `before` to this view ends the connections to `node`.
+    ///
+    /// A death counts once. After a partition, gossip still lists peers as dead that have accepted new connections.
+    pub fn disconnects(&self, node: NodeRef, before: &Self) -> bool {
+        let is_dead = |view: &Self| view.get(node).is_some_and(|info| info.phase == Phase::Dead);
+        match self.by_tag(node.tag) {
+            // The final incarnation of a draining node still responds to requests sent to the previous one.
+            Some(info) if info.phase == Phase::Draining => false,
+            Some(info) => info.node.inc > node.inc || (is_dead(self) && !is_dead(before)),
+            None => false, // a new node or a seed that gossip has not announced yet
+        }
+    }
 }
 
 fn fingerprint(nodes: &[NodeInfo]) -> Fingerprint {
@@ -166,5 +179,15 @@ pub(crate) mod tests {
         assert_eq!(fingerprint(Phase::Dead), alone);
         let distinct: std::collections::BTreeSet<_> = Phase::ALL.into_iter().map(fingerprint).collect();
         assert_eq!(distinct.len(), 4);
+    }
+
+    #[test]
+    fn death_closes_only_earlier_connections() {
+        let node = node_info("a", 1, Phase::Active).node;
+        let view = |incarnation, phase| View::new(vec![node_info("a", incarnation, phase)]);
+        let dead = view(1, Phase::Dead);
+        assert!(dead.disconnects(node, &view(1, Phase::Active)));
+        assert!(!dead.disconnects(node, &dead));
+        assert!(view(2, Phase::Active).disconnects(node, &dead));
     }
 }
