@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cluster_tests::real::http::Client;
 use cluster_tests::real::mcp::{call, result_text};
 use cluster_tests::real::{Cluster, Plan, Session, places, wait_for, wait_until};
 use serde_json::{Value, json};
@@ -53,6 +54,25 @@ async fn call_that_times_out_in_the_queue_has_not_run() {
     let _stream = begin_endless_call(&ann, &b).await;
     let reply = run(&bob, &a, 1, "true").await.unwrap();
     assert_eq!(reply["error"]["data"], json!({"reason": "call_timeout", "mayHaveRun": false}));
+}
+
+#[tokio::test]
+async fn timeout_before_the_response_head_counts_as_undelivered() {
+    let cluster = start(1, "call_timeout = '1s'").await;
+    let url = cluster.url("a");
+    let session = Session::open(&url).await.unwrap();
+    let headers = [
+        ("content-type", "application/json"),
+        ("accept", "application/json"),
+        ("mcp-session-id", &session.id),
+    ];
+    let request = call(1, "sleep 600", json!({})).to_string();
+    let response = Client::default().request("POST", &url, &headers, request).await.unwrap();
+    assert_eq!(response.reply().unwrap()["error"]["data"]["reason"], "call_timeout");
+    assert_eq!(
+        cluster.metric("a", "ringway_requests_total", &[("outcome", "undelivered")]).await.unwrap(),
+        1.0
+    );
 }
 
 #[tokio::test]

@@ -4,8 +4,8 @@
 //! A signal has the form of a cancellation of an unknown request, so it follows its call through every hop, and older
 //! nodes and their servers ignore it.
 
-use crate::{Message, Method};
-use proto::wire::Reason;
+use crate::{Message, Method, NOT_SERVED, error_code, value_at};
+use proto::wire::{Reason, Refusal};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -45,6 +45,18 @@ pub fn timeout_error(call_id: &RawValue, was_sent: bool) -> Message {
         "The request has not run: the server did not take it within call_timeout"
     };
     Message::not_served(call_id, text, Reason::CallTimeout, was_sent)
+}
+
+/// Turns a [`timeout_error`] into a refusal, which the entry node counts as it counts its own timeouts.
+pub fn refuse_if_timed_out(response: &[u8]) -> Result<(), Refusal> {
+    let field = |name| value_at(response, &["error", "data", name]);
+    let reason = Reason::CallTimeout;
+    if error_code(response) == Some(NOT_SERVED)
+        && field("reason").is_some_and(|word| word.trim_matches('"') == reason.word())
+    {
+        return Err(Refusal::Undelivered { reason, may_have_run: field("mayHaveRun") != Some("false") });
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -298,6 +298,9 @@ impl Bridges {
             ResponseFormat::Json => {
                 let to_refusal = |_| Refusal::maybe_run(Reason::UpstreamBroke);
                 let responses = reader::all_responses(reader).await.map_err(to_refusal)?;
+                if let [response] = &responses[..] {
+                    mcp::call_signal::refuse_if_timed_out(response)?;
+                }
                 Ok(respond::messages_response(responses, *is_batch))
             }
         }

@@ -17,6 +17,7 @@ use ringway_config::{EVICTABLE_AFTER, Route};
 use ringway_http::body::BodyError;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
+use ringway_mcp::call_signal::refuse_if_timed_out;
 use ringway_mcp::channel::Usage;
 use ringway_mcp::open_work::{ForeignWork, OpenWork};
 use ringway_mcp::{self as mcp, Calls, modern};
@@ -220,10 +221,11 @@ async fn build_response(
         Ok(None) => return Err(Refusal::maybe_run(Reason::UpstreamBroke)),
         Err(_) => None,
     };
-    if let Some(error) = first.as_ref().map(|first| &first.message).filter(|message| message.is_error())
-        && let Some(status) = error_status(error)
-    {
-        return Ok(mcp::json_with_status(status, error.clone().into_bytes()));
+    if let Some(error) = first.as_ref().map(|first| &first.message).filter(|message| message.is_error()) {
+        refuse_if_timed_out(error)?;
+        if let Some(status) = error_status(error) {
+            return Ok(mcp::json_with_status(status, error.clone().into_bytes()));
+        }
     }
     let refusal = first
         .as_ref()
@@ -236,6 +238,9 @@ async fn build_response(
     let mut next = first;
     loop {
         if let Some(last) = next.filter(|next| next.message.is_response()) {
+            if last.message.is_error() {
+                refuse_if_timed_out(&last.message)?;
+            }
             let response = mcp::json_with_status(StatusCode::OK, with_cache_scope(&last.message, is_private));
             return Ok(mcp::with_retry_after(response, refusal));
         }
