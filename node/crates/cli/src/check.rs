@@ -104,6 +104,9 @@ fn report(config: &Config, shown: &str) -> Result<(), CliError> {
     if has_state {
         print_line(&format!("state is kept in {}", state_dir.display()));
     }
+    if let Some(sandbox) = config::describe_sandbox(config) {
+        print_line(&sandbox);
+    }
     if !config.file_has_settings {
         print_line("warning: the file is empty; a running node does not apply such a file");
     }

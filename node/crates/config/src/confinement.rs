@@ -1,8 +1,9 @@
 //! Decides whether a running server can reach something that its route's present settings deny.
 
+use super::named_paths::is_code;
 use super::{ChildCommand, Home, HomeMode};
-use ringway_os::sys::Sandbox;
-use std::path::Path;
+use ringway_os::sys::{Access, Sandbox};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -27,7 +28,25 @@ impl Confinement {
         let Some(sandbox) = &self.sandbox else { return true };
 
         let newly_hidden = command.private.files_except(&sandbox.files);
-        self.writes_more(sandbox, command) || newly_hidden.iter().any(|file| self.can_read(sandbox, file))
+        let has_more_paths = if command.allowed_paths.is_some() {
+            self.lists_more(sandbox, command)
+        } else {
+            self.writes_more(sandbox, command)
+        };
+        has_more_paths || newly_hidden.iter().any(|file| self.can_read(sandbox, file))
+    }
+
+    fn lists_more(&self, sandbox: &Sandbox, command: &ChildCommand) -> bool {
+        if *self.command == *command {
+            return false;
+        }
+        let (Some(held), Some(present)) = (&sandbox.allowed, command.server_sandbox().allowed) else {
+            return true;
+        };
+        let is_lost = |path: &PathBuf, access| path.exists() && !present.permits(path, access);
+        // A process may finish with the script of its own revision.
+        held.writable.iter().any(|path| is_lost(path, Access::Write))
+            || held.readable.iter().any(|path| !is_code(path) && is_lost(path, Access::Read))
     }
 
     fn writes_more(&self, sandbox: &Sandbox, command: &ChildCommand) -> bool {
@@ -71,8 +90,21 @@ mod tests {
     use std::time::Duration;
 
     fn command(is_sandboxed: bool, has_read_only_home: bool, mode: HomeMode, files: &[&str]) -> ChildCommand {
-        let home = Home { mode, files: files.iter().map(Into::into).collect(), is_per_caller: true };
+        let home = Home {
+            mode,
+            files: files.iter().map(Into::into).collect(),
+            is_per_caller: true,
+            ..Home::default()
+        };
         ChildCommand { is_sandboxed, has_read_only_home, home, ..ChildCommand::default() }
+    }
+
+    fn with_list(writable: &[&str]) -> ChildCommand {
+        let paths = crate::AllowedPaths {
+            readable: Vec::new(),
+            writable: writable.iter().map(ToString::to_string).collect(),
+        };
+        ChildCommand { allowed_paths: Some(paths), ..command(true, true, HomeMode::Private, &[]) }
     }
 
     fn start(command: &ChildCommand) -> Confinement {
@@ -90,6 +122,9 @@ mod tests {
             command(true, true, HomeMode::Private, &[".config"]),
             command(true, true, HomeMode::Private, &[".config/gh"]),
             command(true, true, HomeMode::Private, &[]),
+            with_list(&["/usr"]),
+            with_list(&["/usr/lib"]),
+            with_list(&[]),
         ];
         for (before, held) in widest_first.iter().enumerate() {
             for (after, present) in widest_first.iter().enumerate() {

@@ -177,6 +177,11 @@ impl Defaults {
         self.edition >= Edition::E2027_2
     }
 
+    /// Returns whether a sandbox allows only what its route names.
+    pub(super) fn lists_allowed_paths(&self) -> bool {
+        self.edition >= Edition::E2027_2
+    }
+
     /// Returns whether the edition has `default`, and records a warning if not. Call this only for a route that lacks
     /// the setting, and whose behaviour depends on the setting.
     pub(super) fn provide(&mut self, default: SafeDefault, route: &str) -> bool {

@@ -49,6 +49,8 @@ pub struct Home {
     pub mode: HomeMode,
     /// Paths below the node's home that every separate home links to.
     pub files: Vec<PathBuf>,
+    /// Files below the node's home that a separate home gets a copy of, unless it has its own.
+    pub copies: Vec<PathBuf>,
     /// Whether an unsaved home belongs to a caller, instead of to one process.
     pub is_per_caller: bool,
 }
@@ -61,6 +63,7 @@ pub struct HomePlan {
     pub state_dir: PathBuf,
     pub is_overlay: bool,
     pub files: Vec<PathBuf>,
+    pub copies: Vec<PathBuf>,
 }
 
 impl ChildCommand {
@@ -71,7 +74,7 @@ impl ChildCommand {
         caller: Option<Principal>,
         folder: Option<&Path>,
     ) -> Option<HomePlan> {
-        let Home { mode, files, is_per_caller } = &self.home;
+        let Home { mode, files, copies, is_per_caller } = &self.home;
         if !mode.is_separate() {
             return None;
         }
@@ -87,7 +90,13 @@ impl ChildCommand {
             }
             _ => None,
         };
-        Some(HomePlan { path, state_dir, is_overlay: *mode == HomeMode::Overlay, files: files.clone() })
+        Some(HomePlan {
+            path,
+            state_dir,
+            is_overlay: *mode == HomeMode::Overlay,
+            files: files.clone(),
+            copies: copies.clone(),
+        })
     }
 
     /// Returns warnings about `home_files` that are missing, and about directories that `env` gives to all users.
@@ -145,12 +154,13 @@ pub fn in_node_home(path: &Path) -> Option<PathBuf> {
     resolved.is_absolute().then(|| resolved.components().collect())
 }
 
-/// Reads `home_files`, as normalized relative paths.
+/// Reads `home_files` or `home_copies`, as normalized relative paths.
 pub(super) fn read_files(
     table: &mut ConfigTable<'_>,
+    key: &'static str,
     errors: &mut ConfigErrors,
 ) -> Option<Located<Vec<PathBuf>>> {
-    let Located { value: entries, location } = table.take_strings("home_files", errors)?;
+    let Located { value: entries, location } = table.take_strings(key, errors)?;
     let mut files = Vec::new();
     for entry in entries {
         let written = Path::new(&entry.value);
@@ -160,7 +170,7 @@ pub(super) fn read_files(
             files.push(path.components().collect());
         } else {
             let expected = "a relative path inside the home directory, such as \".npmrc\"";
-            errors.add(entry.location, format!("home_files: {:?} is not {expected}", entry.value));
+            errors.add(entry.location, format!("{key}: {:?} is not {expected}", entry.value));
         }
     }
     Some(Located { value: files, location })

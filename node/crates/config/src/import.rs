@@ -11,6 +11,7 @@ mod formats;
 mod home;
 mod known_servers;
 mod node_settings;
+mod own_files;
 mod project;
 mod restrictions;
 mod secrets;

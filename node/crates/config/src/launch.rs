@@ -144,7 +144,9 @@ impl ChildCommand {
 
     pub(super) fn server_sandbox(&self) -> Sandbox {
         let mut sandbox = self.node_sandbox();
-        if self.has_read_only_home {
+        if let Some(paths) = &self.allowed_paths {
+            self.add_allow_list(paths, &mut sandbox);
+        } else if self.has_read_only_home {
             self.protect_home(&mut sandbox);
         }
         sandbox
@@ -211,7 +213,7 @@ impl ChildCommand {
         variables.map_err(|cause| LaunchError::EnvFile { path: text.clone(), cause })
     }
 
-    fn expand_path(&self, text: &str, folder: Option<&str>) -> Result<PathBuf, ExpandError> {
+    pub(super) fn expand_path(&self, text: &str, folder: Option<&str>) -> Result<PathBuf, ExpandError> {
         let path = self.template(text).expand(folder)?;
         Ok(match (Path::new(&path).strip_prefix("~"), std::env::home_dir()) {
             (Ok(below), Some(home)) => home.join(below),

@@ -127,6 +127,7 @@ fn classify_command(command: &ChildCommand) -> Personal {
         base: _,
         is_sandboxed: _,
         has_read_only_home: _,
+        allowed_paths: _,
         home,
         withholds_roots: _,
         refuses_unattributed: _,
@@ -146,7 +147,7 @@ fn classify_command(command: &ChildCommand) -> Personal {
         trusts_read_only: _,
         protects_memory: _,
     } = command;
-    let Home { mode, is_per_caller, files: _ } = home;
+    let Home { mode, is_per_caller, files: _, copies: _ } = home;
     let StatePolicy { scope, is_fallback: _, len_max: _, lag: _, retention: _, history: _, is_serial: _ } =
         state;
 

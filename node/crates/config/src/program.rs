@@ -85,12 +85,12 @@ fn find_problem(files: &[PathBuf]) -> Option<&'static str> {
     Some(problem)
 }
 
-fn is_executable(file: &Path) -> bool {
+pub(super) fn is_executable(file: &Path) -> bool {
     file.is_file() && access(file, AccessFlags::X_OK).is_ok()
 }
 
 /// Returns the absolute path in a script's `#!` line. As for the kernel, a carriage return belongs to the path.
-fn interpreter(file: &Path) -> Option<PathBuf> {
+pub(super) fn interpreter(file: &Path) -> Option<PathBuf> {
     let mut start = Vec::new();
     File::open(file).ok()?.take(SHEBANG_LEN_MAX).read_to_end(&mut start).ok()?;
     let line = start.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;

@@ -1,4 +1,6 @@
 //! Keeps a sandboxed server from changing the node's home, from which other users' servers and installers read.
+//!
+//! Applies only to a sandbox without an [allow list](super::allow_list).
 
 use super::package::registry;
 use super::{ChildCommand, HOME_VARIABLES, in_node_home};
@@ -17,8 +19,8 @@ const CACHE_VARIABLES: [&str; 6] = [
 
 /// Variables and extensions that name code, which a server only reads.
 const CODE_VARIABLES: [&str; 4] = ["PATH", "PYTHONPATH", "NODE_PATH", "VIRTUAL_ENV"];
-const CODE: [&str; 7] = ["cjs", "jar", "js", "mjs", "py", "sh", "ts"];
-const DATABASES: [&str; 4] = ["db", "duckdb", "sqlite", "sqlite3"];
+pub(super) const CODE: [&str; 7] = ["cjs", "jar", "js", "mjs", "py", "sh", "ts"];
+pub(super) const DATABASES: [&str; 4] = ["db", "duckdb", "sqlite", "sqlite3"];
 
 impl ChildCommand {
     /// Returns the caches that variables choose for the route's installer.
@@ -35,12 +37,7 @@ impl ChildCommand {
         let named = self.named_paths();
         let is_named = |path: &Path| named.iter().any(|named| path.starts_with(named));
 
-        let home = HOME_VARIABLES.iter().filter_map(|(_, dir)| in_node_home(dir.as_ref()));
-        let caches = CACHE_VARIABLES.iter().filter_map(std::env::var_os).map(PathBuf::from);
-        // A user without a home of its own has the root directory instead.
-        let dirs = Vec::from_iter(
-            home.chain(caches).flat_map(|dir| dir.canonicalize()).filter(|dir| dir.parent().is_some()),
-        );
+        let dirs = node_home_dirs();
         sandbox.read_only.extend(dirs.iter().filter(|dir| !is_named(dir)).cloned());
         sandbox
             .writable
@@ -75,6 +72,14 @@ impl ChildCommand {
             .filter_map(|path| writable_part(&path))
             .collect()
     }
+}
+
+/// Returns the real paths of the node's home, its XDG directories and its package caches.
+pub(super) fn node_home_dirs() -> Vec<PathBuf> {
+    let home = HOME_VARIABLES.iter().filter_map(|(_, dir)| in_node_home(dir.as_ref()));
+    let caches = CACHE_VARIABLES.iter().filter_map(std::env::var_os).map(PathBuf::from);
+    // A user without a home of its own has the root directory instead.
+    home.chain(caches).flat_map(|dir| dir.canonicalize()).filter(|dir| dir.parent().is_some()).collect()
 }
 
 /// Returns what a server writes when it is given `path`. A database has journals beside it.

@@ -61,6 +61,7 @@ impl Route {
             // Only the new revision was given a looser sandbox.
             is_sandboxed: new.is_sandboxed || old.is_sandboxed,
             has_read_only_home: new.has_read_only_home || old.has_read_only_home,
+            allowed_paths: new.allowed_paths.clone().or_else(|| old.allowed_paths.clone()),
             ..(**new).clone()
         };
         let upstreams = vec![Upstream::Stdio(command.into())];

@@ -1,8 +1,8 @@
 //! Checks that this system's sandbox gives the protection that a configuration relies on.
 
 use super::raw::{ConfigErrors, Location};
-use super::{Auth, Config, Route, WorkingDir, in_node_home};
-use ringway_os::sys::{SandboxSupport, SandboxUnavailable};
+use super::{Auth, Config, Edition, Route, WorkingDir, in_node_home};
+use ringway_os::sys::{self, SandboxSupport, SandboxUnavailable};
 use ringway_text::join_list;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
@@ -39,7 +39,7 @@ pub(super) fn check_system(
         );
         errors.add(required_at, message);
     });
-    let SandboxSupport { denies_ports, allows_moves } = support.ok()?;
+    let SandboxSupport { denies_ports, allows_moves, .. } = support.ok()?;
 
     let remedy = match admin {
         AdminProtection::None => {
@@ -61,6 +61,39 @@ pub(super) fn check_system(
              as installers do; install such a server in advance, or upgrade the kernel"
         )
     })
+}
+
+/// Says what the sandboxed servers of different users still share on this kernel.
+pub fn describe_sandbox(config: &Config) -> Option<String> {
+    let commands =
+        config.routes.iter().filter_map(|route| route.command()).filter(|command| command.is_sandboxed);
+    let has_lists = commands.map(|command| command.allowed_paths.is_some()).min()?;
+    Some(describe_support(sys::current().check_sandbox().ok()?, has_lists))
+}
+
+fn describe_support(support: SandboxSupport, has_lists: bool) -> String {
+    let mut separated = vec!["homes and states"];
+    let mut shared = vec!["loopback ports, command lines, file modes, terminals".to_owned()];
+    for (subject, needs_list, is_supported, kernel) in [
+        ("temporary files", true, true, ""),
+        ("truncation of files", false, support.denies_truncation, "Linux 6.2"),
+        ("signals", false, support.has_scopes, "Linux 6.12"),
+        ("abstract sockets", true, support.has_scopes, "Linux 6.12"),
+        ("named sockets", true, support.denies_named_sockets, "Linux 7.1"),
+    ] {
+        if !is_supported {
+            shared.push(format!("{subject} (before {kernel})"));
+        } else if needs_list && !has_lists {
+            shared.push(format!("{subject} (before edition {})", Edition::E2027_2));
+        } else {
+            separated.push(subject);
+        }
+    }
+    format!(
+        "on this kernel, the sandbox separates {}; it does not separate {}",
+        join_list(separated),
+        join_list(shared)
+    )
 }
 
 /// Returns warnings about what the sandbox allows or denies unexpectedly. The hidden files must have been registered.
@@ -137,7 +170,9 @@ mod tests {
     fn weaker_system_gets_one_message_with_its_remedy() {
         let routes: Vec<_> =
             sandboxed("", "command = 'sh'").routes.into_iter().filter_map(Arc::into_inner).collect();
-        let support = |denies_ports, allows_moves| Ok(SandboxSupport { denies_ports, allows_moves });
+        let support = |denies_ports, allows_moves| {
+            Ok(SandboxSupport { denies_ports, allows_moves, ..Default::default() })
+        };
         for (support, admin, error, has_warning) in [
             (support(true, true), AdminProtection::None, None, false),
             (support(false, true), AdminProtection::None, Some("set admin_token_file"), false),
@@ -156,6 +191,14 @@ mod tests {
             assert_eq!(errors.0.len(), usize::from(error.is_some()), "{errors}");
             assert!(errors.to_string().contains(error.unwrap_or_default()), "{errors}");
         }
+    }
+
+    #[test]
+    fn description_promises_only_what_applies() {
+        let support = SandboxSupport { has_scopes: true, denies_truncation: true, ..Default::default() };
+        assert!(describe_support(support, true).ends_with("terminals, named sockets (before Linux 7.1)"));
+        assert!(describe_support(support, false).contains("abstract sockets (before edition 2027.2)"));
+        assert!(describe_support(SandboxSupport::default(), true).contains("signals (before Linux 6.12)"));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The route settings that keep users apart. Their defaults depend on the [`edition`].
 
+use super::allow_list::{AllowedPaths, PathList};
 use super::edition::{self, Defaults};
 use super::home::{self, HOME_PLACEHOLDER, Home, HomeMode};
 use super::raw::{ConfigErrors, ConfigTable, Located, Location};
@@ -26,6 +27,9 @@ pub(super) struct SeparationSettings {
     affinity_per_caller: Option<Located<bool>>,
     home: Option<Located<HomeMode>>,
     home_files: Option<Located<Vec<PathBuf>>>,
+    home_copies: Option<Located<Vec<PathBuf>>>,
+    readable: Option<PathList>,
+    writable: Option<PathList>,
     withholds_roots: Option<Located<bool>>,
     refuses_unattributed: Option<Located<bool>>,
 }
@@ -41,7 +45,10 @@ impl SeparationSettings {
             read_only_home: table.take_boolean("read_only_home", errors),
             affinity_per_caller: table.take_boolean("affinity_per_caller", errors),
             home: table.take_choice("home", &homes, errors),
-            home_files: home::read_files(table, errors),
+            home_files: home::read_files(table, "home_files", errors),
+            home_copies: home::read_files(table, "home_copies", errors),
+            readable: table.take_strings("readable", errors),
+            writable: table.take_strings("writable", errors),
             withholds_roots: table.take_choice("roots", &[("none", true), ("pass", false)], errors),
             refuses_unattributed: table.take_choice("unattributed_requests", &requests, errors),
         }
@@ -80,6 +87,7 @@ impl SeparationSettings {
                         defaults.evicts_by_loss() && route.trust_annotations && !command.is_pinned;
                     self.apply_to_command(command, &route.path, route.auth.is_some(), node, defaults);
                     self.apply_installing(command, defaults, errors);
+                    self.apply_allow_list(command, defaults, errors);
                 }
                 Upstream::Http(_) | Upstream::HttpSse(_) | Upstream::Merged => {}
             }
@@ -113,7 +121,8 @@ impl SeparationSettings {
         let uses_spares = command.spare > 0 && !command.state.outlives_sessions();
         let files = self.home_files.iter().flat_map(|setting| setting.value.clone()).collect();
         let is_per_caller = mode.is_separate() && has_auth && !uses_spares;
-        command.home = Home { mode, files, is_per_caller };
+        let copies = self.home_copies.iter().flat_map(|setting| setting.value.clone()).collect();
+        command.home = Home { mode, files, copies, is_per_caller };
 
         if command.cwd.is_none() {
             let placeholder = if has_folder {
@@ -153,6 +162,15 @@ impl SeparationSettings {
         }
     }
 
+    fn apply_allow_list(&self, command: &mut ChildCommand, defaults: &Defaults, errors: &mut ConfigErrors) {
+        let readable = command.check_listed_paths("readable", self.readable.as_ref(), errors);
+        let writable = command.check_listed_paths("writable", self.writable.as_ref(), errors);
+        let has_list = defaults.lists_allowed_paths() || self.readable.is_some() || self.writable.is_some();
+        if command.is_sandboxed && has_list {
+            command.allowed_paths = Some(AllowedPaths { readable, writable });
+        }
+    }
+
     fn check(&self, route: &Route, errors: &mut ConfigErrors) {
         if let Some(setting) = self.refuses_unattributed.as_ref().filter(|_| !route.has_shared_state()) {
             errors.add(setting.location, "unattributed_requests is for a command with state = \"shared\"");
@@ -165,11 +183,14 @@ impl SeparationSettings {
         let Some(command) = route.command() else {
             for (key, location) in [
                 ("home", location(&self.home)),
+                ("home_copies", location(&self.home_copies)),
                 ("home_files", location(&self.home_files)),
                 ("install", location(&self.install)),
                 ("read_only_home", location(&self.read_only_home)),
+                ("readable", location(&self.readable)),
                 ("roots", location(&self.withholds_roots)),
                 ("sandbox", location(&self.sandbox)),
+                ("writable", location(&self.writable)),
             ] {
                 if location.is_some() {
                     errors.add(location, format!("{key} is for a command"));

@@ -228,14 +228,17 @@ fn command_json(command: &ChildCommand) -> Value {
     let later = [
         ("affinity_per_caller", command.has_affinity_per_caller.then_some(json!(true))),
         ("home", (command.home.mode == HomeMode::Private).then(|| json!("private"))),
+        ("home_copies", list(sorted(command.home.copies.iter().map(|file| file.display())))),
         ("home_files", list(sorted(command.home.files.iter().map(|file| file.display())))),
         ("install", command.package.as_ref().map(|_| json!(true))),
         ("read_only_home", command.has_read_only_home.then_some(json!(true))),
+        ("readable", command.allowed_paths.as_ref().map(|paths| json!(sorted(&paths.readable)))),
         ("rebalance", command.is_pinned.then_some(json!(false))),
         ("roots", command.withholds_roots.then(|| json!("none"))),
         ("state_exclude", list(sorted(command.excluded_files.patterns()))),
         ("state_name", command.state_name.as_ref().map(|name| json!(name))),
         ("unattributed_requests", command.refuses_unattributed.then(|| json!("refuse"))),
+        ("writable", command.allowed_paths.as_ref().map(|paths| json!(sorted(&paths.writable)))),
     ];
     with_settings(released, later)
 }

@@ -3,7 +3,8 @@
 use super::account::AccountScope;
 use super::template::ValueSource;
 use super::{
-    ExcludedFiles, HiddenResources, Home, Location, Package, ServerSettings, StatePolicy, UpstreamUrl,
+    AllowedPaths, ExcludedFiles, HiddenResources, Home, Location, Package, ServerSettings, StatePolicy,
+    UpstreamUrl,
 };
 use hyper::header::HeaderName;
 use proto::id::UpstreamTag;
@@ -81,6 +82,8 @@ pub struct ChildCommand {
     pub is_sandboxed: bool,
     /// Whether the sandbox keeps the server from changing the node's home.
     pub has_read_only_home: bool,
+    /// Set if the sandbox allows only what the route names.
+    pub allowed_paths: Option<AllowedPaths>,
     pub home: Home,
     /// Whether the server never learns its clients' roots.
     pub withholds_roots: bool,

@@ -475,8 +475,9 @@ fn evictable_for(machine: &Machine, need: Need) -> Option<Duration> {
 /// keep its settings forever. After a change of `state_name`, a caller's sessions would use two states.
 fn needs_restart(running: &ChildCommand, configured: &ChildCommand) -> bool {
     fn start_settings(command: &ChildCommand) -> impl PartialEq {
-        let ChildCommand { is_sandboxed, has_read_only_home, is_sessionless, state, .. } = command;
-        (is_sandboxed, has_read_only_home, is_sessionless, state.is_serial, state.scope)
+        let ChildCommand { is_sandboxed, has_read_only_home, allowed_paths, is_sessionless, state, .. } =
+            command;
+        (is_sandboxed, has_read_only_home, allowed_paths, is_sessionless, state.is_serial, state.scope)
     }
     let is_shared = running.state.is_shared() || configured.state.is_shared();
     running.state_name != configured.state_name

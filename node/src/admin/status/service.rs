@@ -35,6 +35,12 @@ pub(super) fn check(admin: &Admin, problems: &mut Problems) {
             let cause = format!("{} has no keys, so all callers are refused", keys.file().display());
             problems.add(Kind::NoKeys, cause, "restore the file, or add a key with `ringway api-key`");
         }
+        if let Some(command) = route.command() {
+            for denial in admin.backends.host().children.health(&route.path, command).recent_denials() {
+                problems.add(Kind::SandboxDenied, denial.cause, denial.remedy).subject =
+                    Some(route.path.clone());
+            }
+        }
         // One user's wrong token can make a process exit, so only the failed requests tell of such a route.
         if !route.is_merged() && route.command().is_none_or(|command| command.account.is_none()) {
             check_replicas(

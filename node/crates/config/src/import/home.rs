@@ -90,7 +90,7 @@ fn named_files(command: &Command) -> BTreeSet<String> {
 }
 
 /// Returns a value as an entry of `home_files`, unless it is a list of paths or has further references.
-fn path_in_home(value: &str) -> Option<&str> {
+pub(super) fn path_in_home(value: &str) -> Option<&str> {
     let path = value.strip_prefix(NODE_HOME)?.strip_prefix('/')?.trim_end_matches('/');
     let is_plain = path.split('/').all(|part| !["", ".", "..", "~"].contains(&part));
     (is_plain && !path.contains(['$', ':'])).then_some(path)

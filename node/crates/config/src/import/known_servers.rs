@@ -1,8 +1,10 @@
 //! Writes the settings that give each caller its own data in a well-known server.
 
-use super::browsers;
 use super::command::Command;
 use super::home::NODE_HOME;
+use super::toml_text::toml_line;
+use super::{browsers, own_files};
+use ringway_text::{escape_unprintable, join_list};
 use std::collections::BTreeSet;
 
 /// Without `auth`, the data still outlasts a session, as it does in the client.
@@ -11,7 +13,7 @@ const MEMORY_FILE: &str = "MEMORY_FILE_PATH";
 
 /// Points a well-known server at its state folder, and returns the route's state settings.
 ///
-/// A folder, repository or database that the entry names is what the server is meant to serve, and so stays.
+/// A folder or repository that the entry names is what the server is meant to serve, and so stays.
 pub(super) fn give_state(command: &mut Command, warnings: &mut BTreeSet<String>) -> Option<String> {
     if command.runs_elsewhere() {
         return None;
@@ -37,8 +39,18 @@ pub(super) fn give_state(command: &mut Command, warnings: &mut BTreeSet<String>)
         // With `auth` the server gets no roots, and would have no folder at all.
         command.words.push("~".to_owned());
     }
-    warnings.extend(shared_data(command).map(|data| format!("all callers share {data}, also with `auth`")));
-    None
+
+    let files = own_files::give_own_files(command);
+    if files.is_empty() {
+        warnings
+            .extend(shared_data(command).map(|data| format!("all callers share {data}, also with `auth`")));
+        return None;
+    }
+    let names = join_list(files.iter().map(|file| escape_unprintable(file)));
+    warnings.insert(format!(
+        "each caller gets its own saved copy of {names}; the original in the home does not change"
+    ));
+    Some(toml_line("home_copies", Some(Vec::from_iter(files))) + DATA_STATE)
 }
 
 fn give_memory_state(command: &mut Command, warnings: &mut BTreeSet<String>) -> Option<String> {

@@ -70,7 +70,7 @@ pub(super) async fn serve(
     output_tx: mpsc::Sender<Message>,
     withholds_roots: bool,
 ) {
-    let GuardedChild { pid, stdin, stdout, stderr, warden_link, reports } = child;
+    let GuardedChild { pid, stdin, stdout, stderr, warden_link, reports, mut denials } = child;
     let signals = ShutdownSignals::default();
     let input = async {
         tokio::select! {
@@ -92,8 +92,13 @@ pub(super) async fn serve(
         log_stderr(&label, stderr, &monitor, &signals.exited).await;
         signals.stderr_closed.cancel();
     };
+    let denials = async {
+        while let Some(denial) = denials.recv().await {
+            monitor.record_denial(denial);
+        }
+    };
 
-    let mut forwarding = pin!(async { tokio::join!(input, output, errors) });
+    let mut forwarding = pin!(async { tokio::join!(denials, input, output, errors) });
     let mut end = pin!(wait_for_exit(&label, pid, reports, &monitor, &signals));
     tokio::select! {
         _ = &mut forwarding => end.await,

@@ -1,5 +1,6 @@
 //! Explains a server's error about a read-only path. Landlock reports a denial only to the server, so this reads the
-//! server's output. The result is only advice for the operator.
+//! server's output. The result is only advice for the operator. A sandbox with an allow list [reports](super::denials) its
+//! denials instead.
 
 use memchr::memmem;
 use ringway_os::sys::Sandbox;
@@ -18,6 +19,9 @@ pub(super) struct DeniedWrites(Vec<(PathBuf, &'static str)>);
 
 impl DeniedWrites {
     pub(super) fn new(sandbox: &Sandbox) -> Self {
+        if sandbox.allowed.is_some() {
+            return Self::default();
+        }
         let code = sandbox.readable.iter().map(|tree| (tree.clone(), IN_CODE));
         // The states and private homes may be in the node's home, and their errors have other causes.
         let states = (!sandbox.read_only.is_empty()).then(|| (sandbox.state_dir.join(""), ""));

@@ -6,7 +6,7 @@ use super::processes::ProcessTree;
 use super::stdout::Stdout;
 use nix::unistd::Pid;
 use ringway_config::{ChildCommand, is_confidential};
-use ringway_os::sys::{self, System};
+use ringway_os::sys::{self, Denial, System};
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -18,7 +18,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Interes
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf, pipe};
 use tokio::process::{ChildStderr, Command};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, mpsc};
 
 /// The arguments that run this program as a guardian.
 #[cfg(not(test))]
@@ -34,6 +34,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limit on concurrent requests to the guardian. On macOS, sending descriptors to a full socket fails instead of
 /// blocking.
 const STARTING_MAX: usize = 32;
+/// More than a sandbox reports in a minute.
+const DENIALS_CAPACITY: usize = 32;
 
 /// The environment variable with a child's session name, which also helps to find its processes.
 pub(super) const SESSION_ENV_VAR: &str = "RINGWAY_SESSION";
@@ -112,6 +114,7 @@ impl GuardianHandle {
         drop((childs_stdin, childs_stdout, childs_stderr));
         control.set_nonblocking(true)?;
         let (reports, warden_link) = UnixStream::from_std(control)?.into_split();
+        let (denials_tx, denials) = mpsc::channel(DENIALS_CAPACITY);
         let mut guarded = GuardedChild {
             pid: 0,
             stdin: pipe::Sender::from_owned_fd(stdin.into())?,
@@ -122,7 +125,9 @@ impl GuardianHandle {
                 socket: reports,
                 processes: ProcessTree::new(self.system),
                 temporary_ids: Vec::new(),
+                denials: denials_tx,
             },
+            denials,
         };
         guarded.reports.processes.stdout = Arc::downgrade(&guarded.stdout);
 
@@ -160,6 +165,8 @@ pub(super) struct GuardedChild {
     pub(super) stderr: pipe::Receiver,
     pub(super) warden_link: WardenLink,
     pub(super) reports: WardenReports,
+    /// Is filled while `reports` is read.
+    pub(super) denials: mpsc::Receiver<Denial>,
 }
 
 impl GuardedChild {
@@ -179,7 +186,7 @@ impl GuardedChild {
                     return Ok(());
                 }
                 Some(WardenReport::Failed(errno)) => return Err(io::Error::from_raw_os_error(errno)),
-                Some(WardenReport::Ended(_)) | None => return Err(aborted),
+                Some(WardenReport::Ended(_) | WardenReport::Denied(_)) | None => return Err(aborted),
             }
         }
     }
@@ -211,6 +218,7 @@ pub(super) struct WardenReports {
     socket: OwnedReadHalf,
     pub(super) processes: ProcessTree,
     pub(super) temporary_ids: Vec<i32>,
+    denials: mpsc::Sender<Denial>,
 }
 
 impl WardenReports {
@@ -230,10 +238,18 @@ impl WardenReports {
         while self.next().await.is_some() {}
     }
 
+    /// Returns the next report other than a denial.
     async fn next(&mut self) -> Option<WardenReport> {
-        let mut report = [0; WardenReport::LEN];
-        self.socket.read_exact(&mut report).await.ok()?;
-        WardenReport::from_bytes(report)
+        loop {
+            let mut bytes = [0; WardenReport::LEN];
+            self.socket.read_exact(&mut bytes).await.ok()?;
+            let report = WardenReport::from_bytes(bytes)?;
+            let WardenReport::Denied(len) = report else { return Some(report) };
+
+            let mut json = vec![0; len.try_into().ok()?];
+            self.socket.read_exact(&mut json).await.ok()?;
+            let _ = self.denials.try_send(serde_json::from_slice(&json).ok()?);
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Each child has a [`ChildMonitor`], which reports to its route's [`CommandHealth`].
 
+use super::denials::{ExplainedDenial, RecentDenials};
 use super::denied_writes::DeniedWrites;
 use super::recent_stderr::RecentStderr;
 use super::secrets::Secrets;
@@ -12,6 +13,7 @@ use crate::{LaunchSpec, Overrun, Permit};
 use proto::wire::{StartFailure, StderrLine};
 use ringway_config::Launch;
 use ringway_mcp::{Kind, Message, Method};
+use ringway_os::sys::Denial;
 use ringway_runtime::MutexExt;
 use ringway_upstream::LastError;
 use std::collections::BTreeMap;
@@ -50,6 +52,7 @@ struct Status {
     /// Whether any child has responded.
     has_started: bool,
     stderr: RecentStderr,
+    denials: RecentDenials,
 }
 
 impl Status {
@@ -80,6 +83,10 @@ impl CommandHealth {
     /// Returns the wanted lines among the last ones of each child, oldest first.
     pub fn search_stderr(&self, is_wanted: impl Fn(&StderrLine) -> bool) -> Vec<StderrLine> {
         self.0.borrow().stderr.search(is_wanted)
+    }
+
+    pub fn recent_denials(&self) -> Vec<ExplainedDenial> {
+        self.0.borrow().denials.list()
     }
 
     pub fn last_error(&self) -> Option<LastError> {
@@ -190,8 +197,8 @@ pub(super) struct ChildMonitor {
     got_request: CancellationToken,
     has_written: AtomicBool,
     denied_writes: DeniedWrites,
-    /// Set at the first denied write.
-    remedy: OnceLock<&'static str>,
+    /// Explains the first denial.
+    remedy: OnceLock<String>,
     stderr: Mutex<StderrTail>,
 }
 
@@ -268,14 +275,31 @@ impl ChildMonitor {
 
     fn explain_denied_write(&self, output: &[u8]) {
         if let Some(remedy) = self.denied_writes.remedy(output)
-            && self.remedy.set(remedy).is_ok()
+            && self.remedy.set(remedy.to_owned()).is_ok()
         {
-            let server = self.watched.server.usage();
-            tracing::warn!(target: "ringway::child", route = server.route, session = server.name, "{remedy}");
-            self.publish_stderr(&server.name, &format!("ringway: {remedy}"));
+            self.warn(remedy);
             let error = LastError { at: SystemTime::now(), message: remedy.into() };
             self.health.0.send_modify(|status| status.last_error = Some(error));
         }
+    }
+
+    pub(super) fn record_denial(&self, denial: Denial) {
+        let denial = ExplainedDenial::from(Denial { path: self.secrets.mask_path(&denial.path), ..denial });
+        let text = format!("{}; {}", denial.cause, denial.remedy);
+        if !self.health.recent_denials().contains(&denial) {
+            self.warn(&text);
+        }
+        let _ = self.remedy.set(text);
+        self.health.0.send_modify(|status| status.denials.add(denial));
+    }
+
+    /// Writes to the log, and to the route's recent stderr. `text` contains no secrets.
+    fn warn(&self, text: &str) {
+        let server = self.watched.server.usage();
+        tracing::warn!(target: "ringway::child", route = server.route, session = server.name, "{text}");
+        self.health.0.send_modify(|status| {
+            status.stderr.push(&server.name, server.caller, &format!("ringway: {text}"))
+        });
     }
 
     pub(super) fn record_stderr(&self, line: &str) {

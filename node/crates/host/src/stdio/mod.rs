@@ -25,6 +25,7 @@
 mod by_command;
 mod child;
 mod cpu_share;
+mod denials;
 mod denied_writes;
 mod grant;
 mod guarded;
@@ -46,6 +47,7 @@ mod watchdog;
 use crate::actor::{INPUT_CAPACITY, OUTPUT_CAPACITY};
 use crate::{ChildControl, Cpu, LaunchSpec, Overrun, Permit, Permits, Priority, Spawner};
 use by_command::ByCommand;
+pub use denials::ExplainedDenial;
 pub use grant::{Grant, GrantedProcess, Withdrawal};
 use guarded::{GuardedChild, GuardianHandle};
 use guardian::SpawnRequest;

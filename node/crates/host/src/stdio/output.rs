@@ -37,7 +37,7 @@ pub(super) async fn run_to_end(
     time_max: Duration,
     mut on_stderr_line: impl FnMut(String),
 ) -> Result<Vec<u8>, CommandFailure> {
-    let GuardedChild { pid, stdin, stdout, mut stderr, warden_link, mut reports } =
+    let GuardedChild { pid, stdin, stdout, mut stderr, warden_link, mut reports, .. } =
         start(request).await.map_err(not_started)?;
     drop(stdin);
     let mut reading_stderr = Box::pin(

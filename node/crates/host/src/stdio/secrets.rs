@@ -43,6 +43,11 @@ impl Secrets {
         mask(line, &self.referenced)
     }
 
+    /// Masks a path. Directories from references, such as the node's home, stay readable.
+    pub(super) fn mask_path(&self, path: &str) -> String {
+        mask(path, &Vec::from_iter(self.referenced.iter().filter(|value| !value.starts_with('/')).cloned()))
+    }
+
     /// Masks a line for an error, which is sent to all nodes and their dashboards.
     pub(super) fn mask_all(&self, line: &str) -> String {
         mask(line, &self.all)

@@ -9,6 +9,7 @@ pub mod open_files;
 mod portable;
 mod priority;
 mod reap;
+mod sandbox;
 mod system;
 mod usage;
 
@@ -17,10 +18,11 @@ pub use linux::Linux;
 pub use portable::Portable;
 pub use priority::lower_priority;
 pub use reap::reap;
-pub use system::{
-    Activity, Clock, Descendants, FileBroker, FileWatcher, Sandbox, SandboxSupport, SandboxUnavailable,
-    System, WatchId, WatchKind,
+pub use sandbox::{
+    Access, AllowList, BrokerEvent, Denial, DenialCause, FileBroker, Sandbox, SandboxSupport,
+    SandboxUnavailable, real_path,
 };
+pub use system::{Activity, Clock, Descendants, FileWatcher, System, WatchId, WatchKind};
 pub use usage::{
     MemoryFile, MemoryReading, MemorySource, MemorySpace, PidSpace, ProcessSample, ThreadSample,
 };

@@ -1,10 +1,9 @@
 //! The interface to the operating system.
 
+use super::sandbox::{FileBroker, Sandbox, SandboxSupport, SandboxUnavailable};
 use super::usage::{MemoryFile, MemoryReading, PidSpace, ProcessSample, ThreadSample};
 use nix::sys::stat::FileStat;
 use nix::unistd::Pid;
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 use std::ffi::CStr;
 use std::fmt::Debug;
 use std::fs::{File, Metadata};
@@ -97,8 +96,7 @@ pub trait System: Debug + Sync {
     /// Does the slow part of [`confine`](Self::confine) once for all future forks of this process.
     fn prepare_sandbox(&self, _admin_port: u16) {}
 
-    /// Runs the command in a sandbox, with access to the `own` directories in `state_dir`. The process must
-    /// have one thread until it has spawned the command.
+    /// Runs the command in a sandbox, with access to the `own` directories in `state_dir`.
     fn confine(
         &self,
         _command: &mut Command,
@@ -272,52 +270,6 @@ pub enum WatchKind {
     File,
     Symlink,
 }
-
-/// The paths and the port that a sandbox hides from a child process.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Sandbox {
-    pub state_dir: PathBuf,
-    pub files: BTreeSet<PathBuf>,
-    pub admin_port: u16,
-    /// Trees in `state_dir` that the child may read.
-    pub readable: Vec<PathBuf>,
-    /// The real paths of trees that the child can't change, except for those in `writable`.
-    pub read_only: BTreeSet<PathBuf>,
-    pub writable: Vec<PathBuf>,
-}
-
-impl Sandbox {
-    /// Returns whether `path` is in a read-only tree. The path need not exist.
-    pub fn is_read_only(&self, path: &std::path::Path) -> bool {
-        let real = path.ancestors().find_map(|path| path.canonicalize().ok()).unwrap_or_default();
-        let contains = |tree: &PathBuf| real.starts_with(tree);
-        self.read_only.iter().any(contains) && !self.writable.iter().any(contains)
-    }
-}
-
-/// What this system's sandbox can do besides hiding paths.
-#[derive(Clone, Copy, Debug)]
-pub struct SandboxSupport {
-    /// Whether the sandbox blocks the admin port.
-    pub denies_ports: bool,
-    /// Whether a confined process can rename or link a file into another directory.
-    pub allows_moves: bool,
-}
-
-/// Why this system can't provide a sandbox.
-#[derive(Debug, thiserror::Error)]
-pub enum SandboxUnavailable {
-    #[error("it needs Linux with Landlock, but this is the {system} system layer")]
-    Unsupported { system: &'static str },
-    #[error("it needs Linux 5.13 or later with Landlock enabled")]
-    NoLandlock,
-    #[error(transparent)]
-    Seccomp(io::Error),
-}
-
-/// Opens files for the processes in a sandbox, which wait until it runs. The spawning process calls it on a new thread,
-/// with a function that logs a problem.
-pub type FileBroker = Box<dyn FnOnce(&dyn Fn(&str)) + Send>;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Clock {

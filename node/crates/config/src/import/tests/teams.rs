@@ -132,6 +132,24 @@ fn paths_below_the_home_are_linked() {
 }
 
 #[test]
+fn named_file_becomes_each_users_own() {
+    let literal = format!("x {}/no-such.db", std::env::home_dir().expect("a home").display());
+    for (command, expected, file) in [
+        ("uvx mcp-server-sqlite --db-path ~/no-such.db", "{state}/.home/no-such.db", "no-such.db"),
+        ("x --url=sqlite:///${HOME}/no/such.db", "--url=sqlite:///{state}/.home/no/such.db", "no/such.db"),
+        ("x --file ~/.no-such", "{state}/.home/.no-such", ".no-such"),
+        (&literal, "{state}/.home/no-such.db", "no-such.db"),
+    ] {
+        let route = &routes(&convert_server(&json!({ "command": command })))[0];
+        assert_eq!(route["command"].as_array().and_then(|words| words.last()), Some(&json!(expected)));
+        assert_eq!((&route["home_copies"], &route["state"]), (&json!([file]), &json!("caller")));
+    }
+    for command in ["node ~/no-such.js", "x --dir ~/no-such.d", "x ~/no-such-1.2", "x /srv/~/a.db"] {
+        assert!(!convert_server(&json!({ "command": command })).toml.contains("home_copies"), "{command}");
+    }
+}
+
+#[test]
 fn says_what_the_private_home_changes() {
     for (command, expected) in [
         (json!("x"), "a server's own restrictions"),

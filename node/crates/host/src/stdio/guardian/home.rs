@@ -1,14 +1,15 @@
-//! Fills a server's separate home with its XDG directories, and with links into the node's home.
+//! Fills a server's separate home with its XDG directories, and with links to and copies of the node's files.
 //!
 //! The warden runs outside the sandbox, and an earlier server may have left anything in the home. This module therefore
-//! follows no link inside the home, and removes only links.
+//! follows no link inside the home, and removes only links and its own unfinished copies.
 
 use nix::errno::Errno;
-use nix::fcntl::{AT_FDCWD, Flock, FlockArg, OFlag, openat, readlinkat};
-use nix::sys::stat::{Mode, mkdirat};
-use nix::unistd::{UnlinkatFlags, symlinkat, unlinkat};
+use nix::fcntl::{AT_FDCWD, AtFlags, Flock, FlockArg, OFlag, openat, readlinkat};
+use nix::sys::stat::{Mode, fstatat, mkdirat};
+use nix::unistd::{UnlinkatFlags, linkat, symlinkat, unlinkat};
 use ringway_config::{HOME_VARIABLES, HomePlan, in_node_home};
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
@@ -74,6 +75,35 @@ pub(super) fn populate(home: &Path, links: &Links) -> io::Result<()> {
     }
     for (_, dir) in HOME_VARIABLES {
         ignore_occupied(open_below(&home, Path::new(dir)).map(drop))?;
+    }
+    Ok(())
+}
+
+/// Creates the directory of `file` in `home`, and copies `original` there if that exists.
+pub(super) fn copy_if_missing(home: &Path, file: &Path, original: &Path) -> io::Result<()> {
+    let (dir, name) = match enter(AT_FDCWD, home).and_then(|home| open_parent(&home, file)) {
+        Ok(found) => found,
+        Err(error) => return Ok(ignore_occupied(Err(error))?),
+    };
+    if fstatat(&dir, name, AtFlags::AT_SYMLINK_NOFOLLOW).is_ok() || !original.is_file() {
+        return Ok(());
+    }
+
+    // A database's log has its latest transactions. The file itself comes last, and so marks a whole copy.
+    let partial = format!(".ringway-copy-{}", std::process::id());
+    for suffix in ["-wal", ".wal", ""] {
+        let [source, target] =
+            [original, name].map(|path| [path.as_os_str(), suffix.as_ref()].join(OsStr::new("")));
+        let mut source = match File::open(source) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            opened => opened?,
+        };
+        let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
+        let mut copy = File::from(openat(&dir, &*partial, flags, Mode::S_IRUSR | Mode::S_IWUSR)?);
+        let copied = io::copy(&mut source, &mut copy)
+            .and_then(|_| Ok(ignore_occupied(linkat(&dir, &*partial, &dir, &*target, AtFlags::empty()))?));
+        unlinkat(&dir, &*partial, UnlinkatFlags::NoRemoveDir)?;
+        copied?;
     }
     Ok(())
 }
@@ -150,6 +180,24 @@ mod tests {
         assert_eq!(fs::read_link(home.join(".config/a/b"))?, Path::new("/second/.config/a/b"));
         assert_eq!(fs::read_to_string(home.join("own"))?, "text");
         assert!(!home.join("withdrawn").is_symlink());
+        Ok(())
+    }
+
+    #[test]
+    fn copy_is_made_once() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let [home, original] = ["home", "a.db"].map(|name| dir.path().join(name));
+        let file = Path::new("data/a.db");
+        copy_if_missing(&home, file, &original)?;
+        assert_eq!(fs::read_dir(home.join("data"))?.count(), 0);
+
+        fs::write(dir.path().join("a.db-wal"), "log")?;
+        for text in ["first", "second"] {
+            fs::write(&original, text)?;
+            copy_if_missing(&home, file, &original)?;
+            assert_eq!(fs::read_to_string(home.join(file))?, "first");
+        }
+        assert_eq!(fs::read_dir(home.join("data"))?.count(), 2);
         Ok(())
     }
 

@@ -11,6 +11,7 @@
 mod directories;
 mod downloads;
 mod home;
+mod private_places;
 mod sigchld;
 mod spawn;
 mod warden;

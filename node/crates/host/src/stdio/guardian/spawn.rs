@@ -1,16 +1,18 @@
 //! Starts the child of a [`SpawnRequest`].
 
 use super::directories::{self, ChildDirectories};
-use super::wire::SpawnRequest;
-use super::{downloads, home};
+use super::wire::{SpawnRequest, send_denial};
+use super::{downloads, home, private_places};
 use crate::stdio::cpu_share::STEPS_AT_START;
+use crate::stdio::guarded::SESSION_ENV_VAR;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::SigSet;
 use nix::unistd::Pid;
-use ringway_config::{HOME_VARIABLES, HomePlan, Launch, WorkingDir};
-use ringway_os::sys::{self, FileBroker};
+use ringway_config::{HOME_VARIABLES, HomePlan, Launch, WorkingDir, in_node_home};
+use ringway_os::sys::{self, BrokerEvent, FileBroker, Sandbox};
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -25,6 +27,7 @@ pub(super) fn spawn(
     request: &SpawnRequest,
     [stdin, stdout, stderr]: [OwnedFd; 3],
     dirs: &mut ChildDirectories,
+    control: &UnixStream,
 ) -> io::Result<Pid> {
     let SpawnRequest { launch, installed, folder, open_files, .. } = request;
     if let Some(open_files) = *open_files {
@@ -59,7 +62,7 @@ pub(super) fn spawn(
     command.args(
         launch.arguments.iter().skip(installed.as_ref().map_or(0, |installed| installed.arguments_start)),
     );
-    command.envs(&launch.env).process_group(0);
+    command.process_group(0);
     if let Some(installed) = installed {
         let path = launch.env.get("PATH").map(Into::into).or_else(|| std::env::var_os("PATH"));
         let rest = std::env::split_paths(path.as_deref().unwrap_or("/bin:/usr/bin".as_ref()));
@@ -75,11 +78,10 @@ pub(super) fn spawn(
     };
     // SAFETY: the closure only makes system calls, and does not allocate.
     unsafe { command.pre_exec(prepare) };
-    let child = Pid::from_raw(command.spawn()?.id().cast_signed());
     if let Some(broker) = broker {
-        start_broker(broker, child)?; // after an error, the child dies with this process
+        start_broker(broker, launch, control.try_clone()?)?;
     }
-    Ok(child)
+    Ok(Pid::from_raw(command.spawn()?.id().cast_signed()))
 }
 
 fn set_working_dir(command: &mut Command, dir: &Path) -> io::Result<()> {
@@ -96,8 +98,12 @@ fn limit_data(memory_max: u64) -> nix::Result<()> {
 }
 
 /// Runs the broker on its own thread, so that a hung file system can't keep the warden from ending the child.
-fn start_broker(broker: FileBroker, child: Pid) -> io::Result<()> {
-    let report = move |problem: &str| log(&format!("the sandboxed server with pid {child} {problem}"));
+fn start_broker(broker: FileBroker, launch: &Launch, control: UnixStream) -> io::Result<()> {
+    let name = launch.env.get(SESSION_ENV_VAR).cloned().unwrap_or_default();
+    let report = move |event| match event {
+        BrokerEvent::Denied(denial) => send_denial(&control, &denial),
+        BrokerEvent::Problem(problem) => log(&format!("the sandboxed server {name} {problem}")),
+    };
     std::thread::Builder::new().spawn(move || broker(&report)).map(drop)
 }
 
@@ -106,25 +112,30 @@ fn log(line: &str) {
     let _ = io::stderr().write_all(format!("{line}\n").as_bytes());
 }
 
-/// Gives the child its own temporary directory, home and sandbox, as far as the request asks for them.
+/// Gives the child its own temporary directory, home and sandbox, as far as the request asks for them. Sets the
+/// route's variables, which override those of the directories.
 fn separate(
     command: &mut Command,
     request: &SpawnRequest,
     dirs: &mut ChildDirectories,
 ) -> io::Result<Option<FileBroker>> {
     let SpawnRequest { launch, folder, home, .. } = request;
-    let Some(state_dir) = &launch.state_dir else { return Ok(None) };
+    let Some(state_dir) = &launch.state_dir else {
+        command.envs(&launch.env);
+        return Ok(None);
+    };
 
     let temporary = dirs.create_temporary(state_dir)?;
     let short_path = directories::short_path(&temporary).unwrap_or_else(|| {
         log("a child's TMPDIR may be too long for sockets: make /tmp writable, or shorten state_dir");
         temporary.clone()
     });
-    command.env("TMPDIR", short_path);
+    command.env("TMPDIR", &short_path);
     let mut own_dirs: Vec<_> = folder.iter().cloned().chain([temporary.clone()]).collect();
 
     let mut sandbox = launch.sandbox.clone();
     if let Some(sandbox) = &mut sandbox {
+        own_dirs.extend(complete_allow_list(sandbox, request, dirs)?);
         for path in create_shared_paths(request, state_dir, &own_dirs) {
             if sandbox.is_read_only(&path) { sandbox.readable.push(path) } else { own_dirs.push(path) }
         }
@@ -138,9 +149,27 @@ fn separate(
     }
     if launch.cwd == WorkingDir::Home {
         // A caller may have chosen the `HOME` in `env`, so only the confined server may create that directory.
-        set_working_dir(command, &home_dir.filter(|dir| dir.is_dir()).unwrap_or(temporary))?;
+        set_working_dir(command, home_dir.as_ref().filter(|dir| dir.is_dir()).unwrap_or(&temporary))?;
+    }
+
+    command.envs(&launch.env);
+    if sandbox.as_ref().is_some_and(|sandbox| sandbox.allowed.is_some()) {
+        private_places::set_variables(command, launch, &short_path, home_dir.as_deref());
     }
     sandbox.map_or(Ok(None), |sandbox| sys::current().confine(command, &sandbox, &own_dirs))
+}
+
+/// Adds the server's code to its allow list, if it has one. Returns the list's new scratch directory.
+fn complete_allow_list(
+    sandbox: &mut Sandbox,
+    request: &SpawnRequest,
+    dirs: &mut ChildDirectories,
+) -> io::Result<Option<PathBuf>> {
+    let Some(list) = &mut sandbox.allowed else { return Ok(None) };
+    list.readable.extend(sandbox.readable.iter().flat_map(|dir| dir.canonicalize()));
+    request.launch.allow_runtime(request.installed.as_ref().map(|installed| &*installed.bin), list);
+    list.scratch_dir = Some(dirs.create_temporary(&sandbox.state_dir)?.canonicalize()?);
+    Ok(list.scratch_dir.clone())
 }
 
 /// Returns the home that the route or the node provides.
@@ -163,6 +192,12 @@ fn set_home(command: &mut Command, launch: &Launch, plan: &HomePlan, path: &Path
     // The server still starts, since a caller that has damaged its saved home could not reach its state otherwise.
     if let Err(error) = home::populate(path, &home::planned_links(plan)) {
         log(&format!("can't prepare the home directory {}: {error}", path.display()));
+    }
+    // Without its copy, the server would start an empty database, which no later start replaces.
+    for file in &plan.copies {
+        if let Some(original) = in_node_home(file) {
+            home::copy_if_missing(path, file, &original)?;
+        }
     }
 
     for (name, dir) in HOME_VARIABLES {

@@ -30,7 +30,7 @@ pub(super) fn run(control: UnixStream, pipes: [OwnedFd; 3]) -> io::Result<()> {
     WardenReport::Forked(Pid::this().as_raw()).send(&control);
 
     let mut dirs = ChildDirectories::default();
-    match spawn(&request, pipes, &mut dirs) {
+    match spawn(&request, pipes, &mut dirs, &control) {
         Ok(child) => {
             for id in &dirs.temporary_ids {
                 WardenReport::Temporary(*id).send(&control);

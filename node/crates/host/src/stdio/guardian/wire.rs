@@ -11,6 +11,7 @@ use nix::cmsg_space;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
 use ringway_config::{HomePlan, Launch};
+use ringway_os::sys::Denial;
 use serde::{Deserialize, Serialize};
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
@@ -75,6 +76,8 @@ pub enum WardenReport {
     Failed(i32),
     /// The child has exited, and the remaining processes are being killed.
     Ended(ExitStatus),
+    /// The length of the JSON of a [`Denial`], which follows.
+    Denied(i32),
 }
 
 impl WardenReport {
@@ -93,6 +96,7 @@ impl WardenReport {
             Self::Ended(status) => (2, status.into_raw().to_be_bytes()),
             Self::Forked(pid) => (3, pid.to_be_bytes()),
             Self::Temporary(id) => (4, id.to_be_bytes()),
+            Self::Denied(len) => (5, len.to_be_bytes()),
         };
         [tag, a, b, c, d]
     }
@@ -105,9 +109,17 @@ impl WardenReport {
             2 => Some(Self::Ended(ExitStatus::from_raw(number))),
             3 => Some(Self::Forked(number)),
             4 => Some(Self::Temporary(number)),
+            5 => Some(Self::Denied(number)),
             _ => None,
         }
     }
+}
+
+/// Makes a single write, because the warden's other thread uses the socket too.
+pub(super) fn send_denial(mut control: &UnixStream, denial: &Denial) {
+    let Ok(json) = serde_json::to_vec(denial) else { return };
+    let report = WardenReport::Denied(json.len() as i32).to_bytes();
+    let _ = control.write_all(&[&report[..], &json].concat());
 }
 
 /// Sends the guardian the descriptors for one child: the control socket, and the child's stdin, stdout and

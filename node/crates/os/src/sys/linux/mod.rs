@@ -11,9 +11,10 @@ mod sandbox;
 mod usage;
 
 use super::portable::Portable;
-use super::system::{Activity, Clock, Descendants, FileBroker, FileWatcher, ProcessUsage, Sandbox, System};
+use super::system::{Activity, Clock, Descendants, FileWatcher, ProcessUsage, System};
 use crate::sys::{
-    MemoryFile, MemoryReading, PidSpace, ProcessSample, SandboxSupport, SandboxUnavailable, ThreadSample,
+    FileBroker, MemoryFile, MemoryReading, PidSpace, ProcessSample, Sandbox, SandboxSupport,
+    SandboxUnavailable, ThreadSample,
 };
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};

@@ -5,7 +5,7 @@
 //! [broker](super::broker) makes up for that in `/etc`.
 
 use super::hidden::{HiddenPaths, Inode, inode, with_real_parent};
-use crate::sys::Sandbox;
+use crate::sys::{AllowList, Sandbox};
 use landlock::{
     ABI, Access, AccessFs, BitFlags, PathBeneath, Ruleset, RulesetAttr, RulesetCreated, RulesetCreatedAttr,
     Scope,
@@ -37,7 +37,9 @@ pub(super) fn build_ruleset(
     // The library skips what the kernel lacks, such as signal scoping before Linux 6.12.
     let ruleset =
         ruleset.and_then(|ruleset| ruleset.scope(Scope::Signal)?.create()).map_err(io::Error::other)?;
-    let mut rules = RulesetBuilder::new(ruleset, hidden, AccessFs::from_all(VERSION), own)?;
+    let mut rules = RulesetBuilder::new(ruleset, hidden, AccessFs::from_all(VERSION));
+    rules.allow(Path::new("/"))?;
+    rules.allow_each(own)?;
     rules.access = AccessFs::from_read(VERSION);
     rules.allow_each(readable)?;
     Ok((rules.ruleset, rules.allowed))
@@ -49,7 +51,29 @@ pub(super) fn build_write_ruleset(sandbox: &Sandbox, own: &[PathBuf]) -> io::Res
     let read_only = HiddenPaths::resolve(&Sandbox { files: sandbox.read_only.clone(), ..sandbox.clone() })?;
     let ruleset =
         Ruleset::default().handle_access(access).and_then(Ruleset::create).map_err(io::Error::other)?;
-    Ok(RulesetBuilder::new(ruleset, &read_only, access, &[own, &sandbox.writable].concat())?.ruleset)
+    let mut rules = RulesetBuilder::new(ruleset, &read_only, access);
+    rules.allow(Path::new("/"))?;
+    rules.allow_each(own.iter().chain(&sandbox.writable))?;
+    Ok(rules.ruleset)
+}
+
+/// Builds the layer that enforces an allow list.
+pub(super) fn build_list_ruleset(list: &AllowList) -> io::Result<RulesetCreated> {
+    let everything = AccessFs::from_all(VERSION) | AccessFs::ResolveUnix;
+    let ruleset = Ruleset::default().handle_access(everything);
+    let ruleset = ruleset.and_then(|ruleset| ruleset.scope(Scope::AbstractUnixSocket)?.create());
+
+    let closed = HiddenPaths::with_unlisted_names(&list.closed)?;
+    let mut rules =
+        RulesetBuilder::new(ruleset.map_err(io::Error::other)?, &closed, AccessFs::from_read(VERSION));
+    rules.allow(Path::new("/"))?;
+
+    let nothing = HiddenPaths::default();
+    rules.hidden = &nothing;
+    rules.allow_each(&list.readable)?;
+    rules.access = everything;
+    rules.allow_each(&list.writable)?;
+    Ok(rules.ruleset)
 }
 
 struct RulesetBuilder<'a> {
@@ -61,22 +85,13 @@ struct RulesetBuilder<'a> {
 }
 
 impl<'a> RulesetBuilder<'a> {
-    /// Allows `access` to all that is not hidden, and to the `exceptions` within hidden trees.
-    fn new(
-        ruleset: RulesetCreated,
-        hidden: &'a HiddenPaths,
-        access: BitFlags<AccessFs>,
-        exceptions: &[PathBuf],
-    ) -> io::Result<Self> {
-        let mut rules = Self { ruleset, hidden, access, allowed: AllowedFiles::default() };
-        rules.allow(Path::new("/"))?;
-        rules.allow_each(exceptions)?;
-        Ok(rules)
+    fn new(ruleset: RulesetCreated, hidden: &'a HiddenPaths, access: BitFlags<AccessFs>) -> Self {
+        Self { ruleset, hidden, access, allowed: AllowedFiles::default() }
     }
 
     /// Follows no final symlink, which another child could have created.
-    fn allow_each(&mut self, paths: &[PathBuf]) -> io::Result<()> {
-        paths.iter().try_for_each(|path| self.allow(&with_real_parent(path).unwrap_or_default()))
+    fn allow_each<'p>(&mut self, paths: impl IntoIterator<Item = &'p PathBuf>) -> io::Result<()> {
+        paths.into_iter().try_for_each(|path| self.allow(&with_real_parent(path).unwrap_or_default()))
     }
 
     /// Allows everything at and below `path` that is not hidden. Paths that can't be opened stay denied.
@@ -95,7 +110,7 @@ impl<'a> RulesetBuilder<'a> {
             self.allowed.inodes.insert(inode(&metadata));
             self.allowed.paths.insert(path.to_owned());
             let access = if metadata.is_dir() { AccessFs::from_all } else { AccessFs::from_file };
-            return self.add(file, access(VERSION) & self.access);
+            return self.add(file, access(ABI::V9) & self.access);
         }
 
         // Entries that lead to hidden paths are known even if the directory can't be listed.
@@ -105,8 +120,9 @@ impl<'a> RulesetBuilder<'a> {
             return Ok(()); // another name of a denied inode
         }
 
-        // `ReadDir` is inherited, so above `state_dir` it would reveal other callers' file names.
-        if !self.hidden.state_dir.starts_with(path) && self.access.contains(AccessFs::ReadDir) {
+        // `ReadDir` is inherited.
+        let reveals_names = self.hidden.unlisted.iter().any(|tree| tree.starts_with(path));
+        if !reveals_names && self.access.contains(AccessFs::ReadDir) {
             self.add(file, AccessFs::ReadDir.into())?;
         }
         // Links get no rule, and `/tmp` may have one for each server.

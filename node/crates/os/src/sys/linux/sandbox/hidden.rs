@@ -1,7 +1,7 @@
 //! The paths that a sandbox hides, resolved at one moment.
 
-use crate::sys::system::Sandbox;
-use std::collections::HashSet;
+use crate::sys::Sandbox;
+use std::collections::{BTreeSet, HashSet};
 use std::fs::Metadata;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -11,9 +11,11 @@ use std::path::{Path, PathBuf};
 /// A device number and an inode number.
 pub(super) type Inode = (u64, u64);
 
+#[derive(Default)]
 pub(super) struct HiddenPaths {
-    pub(super) state_dir: PathBuf,
-    /// Includes `state_dir`. Only the last component of a path can be a symlink.
+    /// The trees whose file names are hidden too, such as `state_dir`.
+    pub(super) unlisted: Vec<PathBuf>,
+    /// Includes `unlisted`. Only the last component of a path can be a symlink.
     pub(super) paths: Vec<PathBuf>,
     /// The inodes of the paths and their ancestors, which hard links and bind mounts share.
     pub(super) inodes: HashSet<Inode>,
@@ -26,16 +28,34 @@ impl HiddenPaths {
         for file in &sandbox.files {
             paths.extend(paths_to_protect(file)?);
         }
+        Self::new(vec![state_dir], paths)
+    }
+
+    pub(super) fn with_unlisted_names(real_paths: &BTreeSet<PathBuf>) -> io::Result<Self> {
+        let paths = Vec::from_iter(real_paths.iter().cloned());
+        Self::new(paths.clone(), paths)
+    }
+
+    fn new(unlisted: Vec<PathBuf>, paths: Vec<PathBuf>) -> io::Result<Self> {
         let mut inodes = HashSet::new();
         for path in paths.iter().flat_map(|path| path.ancestors()) {
             inodes.extend(if_present(path, Path::metadata)?.as_ref().map(inode));
         }
-        Ok(Self { state_dir, paths, inodes })
+        Ok(Self { unlisted, paths, inodes })
     }
 
     /// Returns whether `path` is a hidden path, or a backup of one.
     pub(super) fn contains(&self, path: &Path) -> bool {
         self.paths.iter().any(|hidden| is_same_or_backup(path, hidden))
+    }
+
+    /// Returns whether `path` is in a hidden tree, or is another name of a hidden path.
+    pub(super) fn covers(&self, path: &Path) -> bool {
+        let is_alias = |step: &Path| {
+            !self.has_path_below(step)
+                && step.symlink_metadata().is_ok_and(|found| self.inodes.contains(&inode(&found)))
+        };
+        path.ancestors().any(|step| self.contains(step) || is_alias(step))
     }
 
     /// Returns whether `dir` is an ancestor of a hidden path.
@@ -49,7 +69,8 @@ pub(super) fn inode(metadata: &Metadata) -> Inode {
 }
 
 pub(super) fn with_real_parent(path: &Path) -> Option<PathBuf> {
-    Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?))
+    let Some(parent) = path.parent() else { return Some(path.to_owned()) };
+    Some(parent.canonicalize().ok()?.join(path.file_name()?))
 }
 
 /// Returns whether `path` is `original`, or a copy that an editor or a rotation left beside it.

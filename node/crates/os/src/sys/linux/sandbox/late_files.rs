@@ -5,7 +5,7 @@
 
 use super::files::AllowedFiles;
 use super::hidden::{HiddenPaths, inode, is_same_or_backup};
-use crate::sys::system::Sandbox;
+use crate::sys::Sandbox;
 use std::fs::{self, File, Metadata};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;

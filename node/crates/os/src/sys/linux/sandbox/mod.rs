@@ -1,18 +1,24 @@
 //! The sandbox for child processes. It uses Landlock and seccomp, which need no privileges and work in containers.
 
 mod broker;
+mod by_name;
+mod denials;
 mod files;
 mod hidden;
 mod late_files;
 mod listener;
 mod network;
+mod operation;
+mod system_paths;
 
 pub(super) use network::prepare;
 
-use crate::sys::system::{FileBroker, Sandbox};
-use crate::sys::{SandboxSupport, SandboxUnavailable};
+use crate::sys::{FileBroker, Sandbox, SandboxSupport, SandboxUnavailable};
+use broker::Services;
+use by_name::NamedFiles;
+use denials::DenialCheck;
 use hidden::HiddenPaths;
-use landlock::{AccessFs, AccessNet, CompatLevel, Compatible, Ruleset, RulesetAttr, RulesetStatus};
+use landlock::{AccessFs, AccessNet, CompatLevel, Compatible, Ruleset, RulesetAttr, RulesetStatus, Scope};
 use late_files::LateFiles;
 use nix::errno::Errno;
 use std::io;
@@ -38,6 +44,9 @@ fn landlock_support() -> Result<SandboxSupport, SandboxUnavailable> {
     Ok(SandboxSupport {
         denies_ports: strict().handle_access(AccessNet::ConnectTcp).is_ok(),
         allows_moves: strict().handle_access(AccessFs::Refer).is_ok(),
+        denies_truncation: strict().handle_access(AccessFs::Truncate).is_ok(),
+        has_scopes: strict().scope(Scope::Signal).is_ok(),
+        denies_named_sockets: strict().handle_access(AccessFs::ResolveUnix).is_ok(),
     })
 }
 
@@ -53,7 +62,20 @@ pub(super) fn confine(
     if !sandbox.read_only.is_empty() {
         layers.push(files::build_write_ruleset(sandbox, own)?);
     }
-    if landlock_support().map_err(io::Error::other)?.denies_ports {
+
+    let support = landlock_support().map_err(io::Error::other)?;
+    let mut services = Services::default();
+    if let Some(list) = &sandbox.allowed {
+        services.named_files = Some(NamedFiles::new(sandbox, list));
+        let mut list = list.clone();
+        list.writable.extend(own.iter().filter_map(|dir| hidden::with_real_parent(dir)));
+        list.writable.extend(system_paths::writable());
+        layers.push(files::build_list_ruleset(&list)?);
+        services.denials = Some(DenialCheck::new(sandbox, list, allowed.paths.clone(), support));
+    }
+    services.late_files = LateFiles::new(sandbox, hidden, allowed);
+
+    if support.denies_ports {
         // The large ruleset comes last, because the kernel copies all earlier rules for each layer.
         layers.push(network::ruleset(sandbox.admin_port)?);
     }
@@ -70,7 +92,7 @@ pub(super) fn confine(
     };
     // SAFETY: the closure only makes system calls and does not allocate.
     unsafe { command.pre_exec(enter) };
-    LateFiles::new(sandbox, hidden, allowed).map(|files| broker::attach(command, files)).transpose()
+    broker::attach(command, services)
 }
 
 /// Drops all but [`KEPT_CAPABILITIES`]. With no_new_privs, exec does not restore them.

@@ -1,0 +1,132 @@
+//! Decides what a sandboxed server may write, and what it may read in the node's home.
+//!
+//! This module adds the route's `readable` and `writable` to its [named paths](super::named_paths). At each start, the
+//! server also gets its own directories and [what it needs to run](super::runtime_paths).
+
+use super::named_paths::is_code;
+use super::package::registry;
+use super::raw::{ConfigErrors, Located};
+use super::read_only_home::node_home_dirs;
+use super::{ChildCommand, HomeMode, in_node_home};
+use ringway_os::sys::{Access, AllowList, Sandbox, real_path};
+use std::path::{Path, PathBuf};
+
+/// A route's `readable` and `writable`, as written.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AllowedPaths {
+    pub readable: Vec<String>,
+    pub writable: Vec<String>,
+}
+
+pub(super) type PathList = Located<Vec<Located<String>>>;
+
+impl ChildCommand {
+    /// Returns the valid entries of `readable` or `writable`.
+    pub(super) fn check_listed_paths(
+        &self,
+        key: &str,
+        list: Option<&PathList>,
+        errors: &mut ConfigErrors,
+    ) -> Vec<String> {
+        let mut valid = Vec::new();
+        for Located { value, location } in list.iter().flat_map(|list| &list.value) {
+            if value.trim().is_empty()
+                || value.starts_with(['{', ' '])
+                || value.starts_with("$HOME")
+                || value.contains('*')
+            {
+                let expected = r#"the path of a file or directory, such as "/srv/data" or "~/data""#;
+                errors.add(*location, format!("{key}: {value:?} is not {expected}"));
+            } else if let Err(error) = self.expand_path(value, None) {
+                errors.add(*location, format!("{key}: {error}"));
+            } else {
+                valid.push(value.clone());
+            }
+        }
+        valid
+    }
+
+    pub(super) fn add_allow_list(&self, paths: &AllowedPaths, sandbox: &mut Sandbox) {
+        let listed = |text: &String| real_path(&self.expand_path(text, None).ok()?);
+        let mut list = AllowList {
+            readable: paths.readable.iter().filter_map(listed).collect(),
+            writable: paths.writable.iter().filter_map(listed).collect(),
+            ..AllowList::default()
+        };
+
+        let linked = self.home.files.iter().filter_map(|file| in_node_home(file)?.canonicalize().ok());
+        for path in self.written_paths().into_iter().chain(linked).chain(self.container_sockets()) {
+            // `readable` also keeps a named path from being changed.
+            if is_code(&path) || list.readable.contains(&path) {
+                list.readable.insert(path);
+            } else {
+                list.writable.insert(path);
+            }
+        }
+
+        if !self.has_read_only_home {
+            list.writable.extend(node_home_dirs());
+        } else if matches!(self.home.mode, HomeMode::Private | HomeMode::FromEnv) {
+            list.closed.extend(node_home_dirs());
+        }
+        if self.has_read_only_home && self.hides_registry_credentials() {
+            let named = AllowList { closed: ["/".into()].into(), ..list.clone() };
+            let is_exposed = |file: PathBuf| !list.is_closed(&file) && !named.permits(&file, Access::Read);
+            sandbox
+                .files
+                .extend(registry::credential_files().filter(|file| real_path(file).is_none_or(is_exposed)));
+        }
+        sandbox.allowed = Some(list);
+    }
+
+    /// Returns the sockets without which the program `docker` can do nothing.
+    fn container_sockets(&self) -> Vec<PathBuf> {
+        if !Path::new(&self.program).ends_with("docker") {
+            return Vec::new();
+        }
+        let host = std::env::var("DOCKER_HOST").unwrap_or_default();
+        let socket = host.strip_prefix("unix://").unwrap_or("/var/run/docker.sock");
+        Vec::from_iter(Path::new(socket).canonicalize())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{ConfigErrors, Flags, load};
+    use std::path::Path;
+
+    fn writable(settings: &str) -> Result<Vec<String>, ConfigErrors> {
+        let text = format!("edition = '2027.2'\n[[route]]\npath = '/a'\n{settings}");
+        let config = load(Some((Path::new("/node.toml"), &text)), Flags::default())?;
+        let mut command = (**config.routes[0].command().expect("a command")).clone();
+        command.allowed_paths.get_or_insert_default();
+        command.has_read_only_home = true;
+        let list = command.server_sandbox().allowed.expect("a list");
+        Ok(list.writable.iter().map(|path| path.display().to_string()).collect())
+    }
+
+    #[test]
+    fn route_grants_the_data_that_it_names() {
+        for (settings, expected) in [
+            ("command = ['sh', '/d/a b', '--db=sqlite:////d/c.db?mode=rw']", &["/d/a b", "/d/c.db"][..]),
+            ("command = ['sh', '/', '/d/a.py', '/bin/sh', 'https://host/d', 'a/b']", &[]),
+            ("command = ['sh', '-c', 'exec x >/d/log \"/d/b\"']", &["/d/b", "/d/log"]),
+            ("command = 'sh'\nenv = { A = '/d/a,/d/b', PYTHONPATH = '/d/c' }", &["/d/a", "/d/b"]),
+            (
+                "command = 'sh'\nenv = { A = '/d/user-${header:x}/a', B = '${header:x}/b', C = '/${header:x}' }",
+                &["/d"],
+            ),
+            ("command = ['sh', '{state}/a']\nstate = true", &[]),
+        ] {
+            assert_eq!(writable(settings).expect(settings), expected, "{settings}");
+        }
+    }
+
+    #[test]
+    fn listed_path_must_be_fixed() {
+        for path in ["", "/d/*", "{state}/a", "$HOME/a", "/d/${header:x}"] {
+            let errors = writable(&format!("command = 'sh'\nwritable = ['{path}']")).expect_err(path);
+            assert!(errors.to_string().contains("writable: "), "{errors}");
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Finds the paths that a route names in its arguments, variables and working directory.
+
+use super::ChildCommand;
+use super::program::is_executable;
+use super::read_only_home::{CODE, node_home_dirs};
+use super::runtime_paths::is_runtime_variable;
+use super::template::Segment;
+use ringway_os::sys::real_path;
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+impl ChildCommand {
+    /// Returns the real paths that the operator has written, which need not exist. A caller's values name nothing.
+    pub(super) fn written_paths(&self) -> Vec<PathBuf> {
+        let mut variables = self.operator_variables();
+        variables.retain(|name, _| !is_runtime_variable(name));
+        let own_arguments =
+            self.arguments.iter().skip(self.package.as_ref().map_or(0, |package| package.arguments_start));
+        let arguments = own_arguments.flat_map(|text| self.template(text).expand(None));
+
+        let mut paths = Vec::from_iter(self.fixed_working_dir());
+        let cwd = if self.cwd.is_none() { std::env::current_dir().ok() } else { self.fixed_working_dir() };
+        for text in arguments.chain(variables.into_values()) {
+            paths.extend(paths_in(&text).into_iter().map(PathBuf::from));
+            paths.extend(cwd.as_ref().and_then(|cwd| relative_path(&text, cwd)));
+        }
+        paths.extend(self.env.values().filter_map(|text| self.dir_of_callers(text)));
+        // The root would lift the whole rule, and is as likely the path of a URL.
+        paths.iter().filter_map(|path| real_path(path)).filter(|path| path.parent().is_some()).collect()
+    }
+
+    /// Returns `/data` for `/data/${caller:name}`.
+    fn dir_of_callers(&self, text: &str) -> Option<PathBuf> {
+        let mut start = String::new();
+        for segment in self.template(text).expand_fixed().ok()?.0 {
+            let Segment::Text(text) = segment else {
+                let dir = real_path(paths_in(start.rsplit_once('/')?.0).last()?.as_ref())?;
+                return node_home_dirs().iter().all(|home| !home.starts_with(&dir)).then_some(dir);
+            };
+            start += &text;
+        }
+        None
+    }
+}
+
+/// Returns the absolute paths in a value, a list, a URL of a file, JSON or a script.
+fn paths_in(text: &str) -> Vec<&str> {
+    let whole = without_option(text);
+    if whole.starts_with('/') && Path::new(whole).exists() {
+        return vec![whole];
+    }
+
+    let mut paths = Vec::new();
+    for part in text.split(|c| "=:,;?\"'<>|&()\n".contains(c)).map(str::trim) {
+        let is_one_path = part.starts_with('/') && !part.contains(" /") && !part.contains(" -");
+        if is_one_path { paths.push(part) } else { paths.extend(part.split_whitespace()) }
+    }
+    // Two slashes begin a host name.
+    paths.retain(|path| path.starts_with('/') && (!path.starts_with("//") || path.starts_with("///")));
+    paths
+}
+
+fn relative_path(text: &str, cwd: &Path) -> Option<PathBuf> {
+    let value = without_option(text);
+    let path = cwd.join(value);
+    let is_path = value.starts_with("./") || value.starts_with("../") || (!value.is_empty() && path.exists());
+    is_path.then_some(path)
+}
+
+fn without_option(text: &str) -> &str {
+    match text.split_once('=') {
+        Some((option, value)) if option.starts_with('-') => value,
+        _ => text,
+    }
+}
+
+/// Returns whether a file is a script or a program, which a server only reads.
+pub(super) fn is_code(path: &Path) -> bool {
+    // Some file systems call every file executable.
+    let mut start = [0; 4];
+    is_script(path)
+        || (is_executable(path)
+            && File::open(path).and_then(|mut file| file.read_exact(&mut start)).is_ok()
+            && matches!(&start, b"\x7fELF" | [b'#', b'!', ..]))
+}
+
+pub(super) fn is_script(path: &Path) -> bool {
+    !path.is_dir()
+        && CODE.iter().chain(&["dll", "php", "pl", "rb"]).any(|kind| path.extension() == Some(kind.as_ref()))
+}

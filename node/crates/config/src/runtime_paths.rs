@@ -1,0 +1,219 @@
+//! Finds what a server needs from the node's home in order to run: its code, its interpreter and its browser.
+//!
+//! Code lies beside logins, as in `~/.cargo`. So a directory is allowed only if it is an installation, a project, or
+//! the place of a named script.
+
+use super::named_paths::{is_code, is_script};
+use super::program::{interpreter, is_executable};
+use super::{Launch, WorkingDir, in_node_home};
+use ringway_os::sys::{Access, AllowList};
+use std::ffi::OsString;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// Where version managers and installers keep programs below the home.
+const TOOLCHAINS: [&str; 24] = [
+    ".asdf",
+    ".bun/install/global",
+    ".cache/node/corepack",
+    ".cache/puppeteer",
+    ".cache/selenium",
+    ".local/lib",
+    ".local/pipx",
+    ".local/share/fnm",
+    ".local/share/mise",
+    ".local/share/pipx",
+    ".local/share/pnpm",
+    ".local/share/uv/python",
+    ".local/share/uv/tools",
+    ".nodenv",
+    ".nvm",
+    ".pyenv",
+    ".python-version",
+    ".rbenv",
+    ".rustup",
+    ".sdkman/candidates",
+    ".tool-versions",
+    ".volta",
+    "node_modules",
+    "package.json",
+];
+
+/// Variables with paths of code or of certificate authorities.
+const VARIABLES: [&str; 26] = [
+    "ASDF_DATA_DIR",
+    "CLASSPATH",
+    "CONDA_PREFIX",
+    "COREPACK_HOME",
+    "CURL_CA_BUNDLE",
+    "DOTNET_ROOT",
+    "GEM_HOME",
+    "GIT_SSL_CAINFO",
+    "GOROOT",
+    "JAVA_HOME",
+    "LD_LIBRARY_PATH",
+    "LD_PRELOAD",
+    "MISE_DATA_DIR",
+    "NODE_EXTRA_CA_CERTS",
+    "NODE_PATH",
+    "PERL5LIB",
+    "PUPPETEER_CACHE_DIR",
+    "PYENV_ROOT",
+    "PYTHONPATH",
+    "REQUESTS_CA_BUNDLE",
+    "RUSTUP_HOME",
+    "SSL_CERT_DIR",
+    "SSL_CERT_FILE",
+    "UV_PYTHON_INSTALL_DIR",
+    "VIRTUAL_ENV",
+    "VOLTA_HOME",
+];
+const PLAYWRIGHT: &str = "PLAYWRIGHT_BROWSERS_PATH";
+
+const PROJECT_FILES: [&str; 5] =
+    ["deno.json", "package.json", "pyproject.toml", "requirements.txt", "setup.py"];
+
+/// Returns whether a server only reads the paths in this variable.
+pub(super) fn is_runtime_variable(name: &str) -> bool {
+    name == "PATH" || name == PLAYWRIGHT || VARIABLES.contains(&name)
+}
+
+impl Launch {
+    /// Adds what the server needs to run. `installed_bin` is the directory of its installed programs.
+    pub fn allow_runtime(&self, installed_bin: Option<&Path>, list: &mut AllowList) {
+        let mut programs = Vec::from_iter(list.readable.iter().filter(|path| is_code(path)).cloned());
+        programs.extend(installed_bin.map(|bin| bin.join("python")));
+        programs.extend(self.find_program());
+
+        let mut runtime = Runtime(list);
+        for path in TOOLCHAINS.iter().filter_map(|path| in_node_home(path.as_ref())) {
+            runtime.allow(&path);
+        }
+        for path in VARIABLES.iter().flat_map(|name| self.paths_in_variable(name)) {
+            runtime.allow_installation(&path);
+        }
+        for dir in self
+            .paths_in_variable(PLAYWRIGHT)
+            .into_iter()
+            .chain(in_node_home(".cache/ms-playwright".as_ref()))
+        {
+            // The operator's own profiles may be among the browsers.
+            for entry in
+                entries(&dir).filter(|entry| !entry.file_name().to_string_lossy().starts_with("mcp-"))
+            {
+                runtime.allow(&entry.path());
+            }
+        }
+        for dir in self.paths_in_variable("PATH") {
+            runtime.allow_programs_in(&dir);
+        }
+        for program in programs {
+            runtime.allow_server(&program);
+        }
+    }
+
+    fn paths_in_variable(&self, name: &str) -> Vec<PathBuf> {
+        let value = self.env.get(name).map(OsString::from).or_else(|| std::env::var_os(name));
+        std::env::split_paths(&value.unwrap_or_default()).filter(|path| path.is_absolute()).collect()
+    }
+
+    fn find_program(&self) -> Option<PathBuf> {
+        let dirs = match &self.cwd {
+            _ if !self.program.contains('/') => self.paths_in_variable("PATH"),
+            WorkingDir::Path(cwd) => vec![cwd.clone()],
+            WorkingDir::Inherited | WorkingDir::Home => vec![PathBuf::new()],
+        };
+        let found = dirs.iter().map(|dir| dir.join(&self.program)).find(|file| is_executable(file))?;
+        // A user could have made a program in its state a link to any file.
+        std::path::absolute(found)
+            .ok()
+            .filter(|file| self.state_dir.as_ref().is_none_or(|dir| !file.starts_with(dir)))
+    }
+}
+
+struct Runtime<'a>(&'a mut AllowList);
+
+impl Runtime<'_> {
+    /// Allows an existing path, unless that would open the home or one of its XDG directories.
+    fn allow(&mut self, path: &Path) {
+        if let Ok(real) = path.canonicalize()
+            && !self.0.permits(&real, Access::Read)
+            && !self.is_too_wide(&real)
+        {
+            self.0.readable.insert(real);
+        }
+    }
+
+    fn is_too_wide(&self, real: &Path) -> bool {
+        self.0.closed.iter().any(|dir| dir.starts_with(real))
+    }
+
+    /// Also allows a cache that a variable has moved, which is a closed tree of its own.
+    fn allow_installation(&mut self, path: &Path) {
+        let home = in_node_home("".as_ref()).and_then(|home| home.canonicalize().ok());
+        if let Ok(real) = path.canonicalize()
+            && self.0.is_closed(&real)
+            && home.is_none_or(|home| !home.starts_with(&real))
+        {
+            self.0.readable.insert(real);
+        }
+    }
+
+    fn allow_programs_in(&mut self, dir: &Path) {
+        self.allow_prefix(dir);
+        let is_denied = dir.canonicalize().is_ok_and(|real| !self.0.permits(&real, Access::Read));
+        if is_denied {
+            self.allow(dir);
+            for entry in entries(dir).filter(|entry| is_executable(&entry.path())) {
+                self.allow_program(&entry.path());
+            }
+        }
+    }
+
+    /// Allows the installation around a directory of programs, such as a virtual environment.
+    fn allow_prefix(&mut self, bin: &Path) {
+        if bin.ends_with("bin") && bin.with_file_name("lib").is_dir() {
+            self.allow(&bin.with_file_name("."));
+            self.allow(&bin.with_file_name("lib"));
+        }
+        if let Some(modules) = bin.ancestors().filter(|dir| dir.ends_with("node_modules")).last() {
+            self.allow(modules);
+        }
+    }
+
+    /// A virtual environment's interpreter is a link, and needs the installations at both ends.
+    fn allow_program(&mut self, file: &Path) {
+        for path in [Some(file.to_owned()), file.canonicalize().ok()].into_iter().flatten() {
+            self.allow_prefix(&path.with_file_name("."));
+        }
+        self.allow(file);
+    }
+
+    /// Allows a program or script that the route names, with its interpreter and its project.
+    fn allow_server(&mut self, file: &Path) {
+        self.allow_program(file);
+        if let Some(interpreter) = interpreter(file) {
+            self.allow_program(&interpreter);
+        }
+
+        let Ok(real) = file.canonicalize() else { return };
+        let dir = real.with_file_name(".");
+        let has_libraries = || entries(&dir).any(|entry| entry.path().extension() == Some("so".as_ref()));
+        if self.0.is_closed(&real) && (is_script(&real) || has_libraries()) {
+            self.allow(&dir);
+        }
+        for path in [file, &real] {
+            let is_project = |dir: &&Path| PROJECT_FILES.iter().any(|name| dir.join(name).exists());
+            if let Some(project) = path.ancestors().find(is_project) {
+                self.allow(project);
+            }
+        }
+        for dir in real.ancestors() {
+            self.allow(&dir.join("node_modules"));
+        }
+    }
+}
+
+fn entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
+    fs::read_dir(dir).into_iter().flatten().flatten()
+}

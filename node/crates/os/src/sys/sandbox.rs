@@ -1,0 +1,161 @@
+//! What a sandbox allows a child process, independently of how a system enforces that.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Component, Path, PathBuf};
+
+/// The paths and the port that a sandbox hides from a child process.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Sandbox {
+    pub state_dir: PathBuf,
+    pub files: BTreeSet<PathBuf>,
+    pub admin_port: u16,
+    /// Trees in `state_dir` that the child may read.
+    pub readable: Vec<PathBuf>,
+    /// The real paths of trees that the child can't change, except for those in `writable`.
+    pub read_only: BTreeSet<PathBuf>,
+    pub writable: Vec<PathBuf>,
+    /// Restricts the child further. The list can't reveal a hidden path.
+    pub allowed: Option<AllowList>,
+}
+
+impl Sandbox {
+    /// Returns whether the child can't change `path`, which need not exist.
+    pub fn is_read_only(&self, path: &Path) -> bool {
+        let real = real_path(path).unwrap_or_default();
+        (is_within(&real, &self.read_only) && !is_within(&real, &self.writable))
+            || self.allowed.as_ref().is_some_and(|list| !list.permits(&real, Access::Write))
+    }
+}
+
+/// The only trees that a child may change, and those that it may read in the node's home. All paths are
+/// [real](real_path), and need not exist.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct AllowList {
+    /// Trees of which the child can read only the listed parts.
+    pub closed: BTreeSet<PathBuf>,
+    pub readable: BTreeSet<PathBuf>,
+    /// The child can also connect to the sockets here.
+    pub writable: BTreeSet<PathBuf>,
+    /// The child's own directory for named shared memory and for files without a name.
+    pub scratch_dir: Option<PathBuf>,
+}
+
+impl AllowList {
+    pub fn permits(&self, real: &Path, access: Access) -> bool {
+        let is_readable = || !self.is_closed(real) || is_within(real, &self.readable);
+        (access == Access::Read && is_readable()) || is_within(real, &self.writable)
+    }
+
+    pub fn is_closed(&self, real: &Path) -> bool {
+        is_within(real, &self.closed)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Access {
+    /// Includes listing and executing.
+    Read,
+    Write,
+    Connect,
+}
+
+/// Something that the node's user may do, and that the sandbox has refused.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Denial {
+    pub path: String,
+    pub access: Access,
+    pub cause: DenialCause,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum DenialCause {
+    /// The [`AllowList`] lacks the path.
+    Unlisted,
+    /// The path is in an installed package.
+    Installed,
+    /// The path is one of the node's files, or in `state_dir`.
+    Hidden,
+    /// The path is a new entry of a directory above a hidden path.
+    BesideHidden,
+}
+
+/// What this system's sandbox can do besides hiding paths.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SandboxSupport {
+    /// Whether the sandbox blocks the admin port.
+    pub denies_ports: bool,
+    /// Whether a confined process can rename or link a file into another directory.
+    pub allows_moves: bool,
+    pub denies_truncation: bool,
+    /// Whether signals and abstract sockets can be kept within the sandbox.
+    pub has_scopes: bool,
+    /// Whether an [`AllowList`] applies to sockets with a path.
+    pub denies_named_sockets: bool,
+}
+
+/// Why this system can't provide a sandbox.
+#[derive(Debug, thiserror::Error)]
+pub enum SandboxUnavailable {
+    #[error("it needs Linux with Landlock, but this is the {system} system layer")]
+    Unsupported { system: &'static str },
+    #[error("it needs Linux 5.13 or later with Landlock enabled")]
+    NoLandlock,
+    #[error(transparent)]
+    Seccomp(io::Error),
+}
+
+/// Serves the file operations of a sandbox's processes, which wait until it runs. The spawning process calls it on a
+/// new thread, before it spawns the command.
+pub type FileBroker = Box<dyn FnOnce(&dyn Fn(BrokerEvent)) + Send>;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum BrokerEvent {
+    Denied(Denial),
+    /// Completes the sentence "The sandboxed server ...".
+    Problem(String),
+}
+
+/// Resolves the symlinks in the existing part of a path.
+pub fn real_path(path: &Path) -> Option<PathBuf> {
+    let path = std::path::absolute(path).ok()?;
+    let (existing, mut real) = path.ancestors().find_map(|step| Some((step, step.canonicalize().ok()?)))?;
+    for component in path.strip_prefix(existing).ok()?.components() {
+        let Component::Normal(name) = component else { return None };
+        real.push(name);
+    }
+    Some(real)
+}
+
+pub(super) fn is_within<'a>(path: &Path, trees: impl IntoIterator<Item = &'a PathBuf>) -> bool {
+    trees.into_iter().any(|tree| path.starts_with(tree))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn list_limits_all_writes_and_reads_of_closed_trees() {
+        let [closed, readable, writable] =
+            ["/home", "/home/code", "/home/data"].map(|path| [path.into()].into());
+        let list = AllowList { closed, readable, writable, scratch_dir: None };
+        for (path, expected) in [
+            ("/tmp/a", [true, false, false]),
+            ("/home/.ssh", [false; 3]),
+            ("/home/code/a", [true, false, false]),
+            ("/home/data/a", [true; 3]),
+            ("/home/database", [false; 3]),
+        ] {
+            let accesses = [Access::Read, Access::Write, Access::Connect];
+            assert_eq!(accesses.map(|access| list.permits(path.as_ref(), access)), expected, "{path}");
+        }
+    }
+
+    #[test]
+    fn real_path_may_end_in_missing_names() {
+        assert_eq!(real_path("/usr/../no-such/dir/".as_ref()), Some("/no-such/dir".into()));
+        assert_eq!(real_path("/no-such/../usr".as_ref()), None);
+    }
+}
