@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::fs;
 
 use bytes::Bytes;
-use cluster_tests::real::{Route, issuer, mcp, server, wait_until};
+use cluster_tests::real::{Route, binaries, issuer, mcp, server, wait_until};
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::{Request, Response};
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{TIMEOUT, Team, User, assert_has, call};
+use super::{TIMEOUT, Team, User, assert_has, call, tools};
 use crate::sandbox::{SHELL, Shell};
 
 /// Closes when the node abandons the call.
@@ -139,4 +139,29 @@ async fn http_calls_end_with_their_account_or_key() {
     assert_next_users_calls_end().await;
     team.cluster.write_config(&team.config.replace(&with_account, &without_account)).unwrap();
     assert_next_users_calls_end().await;
+}
+
+#[tokio::test]
+async fn merged_session_is_told_what_a_disconnection_loses() {
+    let command = [binaries::fixture_mcp().await.unwrap().display().to_string(), "--markers".to_owned()];
+    let member =
+        Route::command(&command).at("/own").text("account", "token").env(&[("MARKER", "${account:token}")]);
+    let (team, users) = Team::start::<2>(1, "", &[member, Route::merge(&[("/own", "")])]).await;
+    let url = team.cluster.url("a");
+    for (mut user, has_called) in users.into_iter().zip([true, false]) {
+        user.change(&url, "/own", ("token", "first")).await;
+        let session = user.open(&url).await;
+        let plant = async || session.post(&url, &mcp::call(1, "plant", json!({}))).await.unwrap().text();
+        if has_called {
+            assert!(!plant().await.contains("ringway/stateLost"));
+        }
+        for (field, has_tools) in [(("action", "disconnect"), false), (("token", "second"), true)] {
+            user.change(&url, "/own", field).await;
+            wait_until("the tools change", TIMEOUT, async || {
+                tools(&session, &url).await.contains("plant") == has_tools
+            })
+            .await;
+        }
+        assert_eq!(plant().await.contains("ringway/stateLost"), has_called);
+    }
 }

@@ -199,6 +199,12 @@ impl Client {
         self.gateway.route(RouteId::from_path(member)).is_some_and(|route| route.command().is_some())
     }
 
+    /// Returns whether a member's server and its state end with their session.
+    pub(crate) fn has_own_process(&self, member: &str) -> bool {
+        let route = self.gateway.route(RouteId::from_path(member));
+        route.is_some_and(|route| route.command().is_some_and(|command| !command.state.outlives_sessions()))
+    }
+
     /// Builds a request without a body, with those of the client's headers that the member may see.
     pub(crate) fn request(
         &self,

@@ -1,11 +1,13 @@
 //! Passes a member's requests and notifications on to the client, and answers the member's pings.
 
+use crate::accounts::AccountEpoch;
 use crate::context::Outgoing;
 use crate::list_items::ListKind;
 use crate::member::Member;
 use crate::timers::BLOCKING_MESSAGE_WAIT;
 use crate::{marks, member_ids, task_ids};
 use proto::wire::MemberSession;
+use proto::wire::MemoryLoss;
 use ringway_mcp::{Kind, Message, Method, NotificationTarget, edit, loss};
 use ringway_runtime::MutexExt;
 use std::sync::atomic::Ordering::Relaxed;
@@ -67,8 +69,17 @@ impl Member {
         self.context.send(json).await;
     }
 
+    /// Reports what the client loses with a disconnected account. The member's route can't, because its session ends.
+    pub(crate) async fn report_account_change(&self, former: Option<AccountEpoch>) {
+        let has_tool_result = self.has_tool_result.swap(false, Relaxed);
+        if has_tool_result && former != Some(0) && self.context.client.has_own_process(&self.path) {
+            self.pass_to_client(loss::notice(MemoryLoss::Everything.description())).await;
+        }
+    }
+
     /// Flags the first tool result after a loss of the member's state.
     pub(crate) fn with_loss_flag(&self, response: Message) -> Message {
+        self.has_tool_result.fetch_or(!response.is_error(), Relaxed);
         let flagged = self.has_unreported_loss.load(Relaxed).then(|| loss::flagged(&response)).flatten();
         flagged.inspect(|_| self.has_unreported_loss.store(false, Relaxed)).unwrap_or(response)
     }

@@ -85,6 +85,8 @@ pub(crate) struct Member {
     pub(crate) lacks_log_level: AtomicBool,
     /// Whether the next tool result must report a loss of state. A client without a stream misses the warning.
     pub(crate) has_unreported_loss: AtomicBool,
+    /// Whether a tool has returned a result since the caller's account last changed.
+    pub(crate) has_tool_result: AtomicBool,
     /// Each running call holds a read lock.
     pub(crate) running_calls: RwLock<()>,
     /// The cancelled requests whose streams are still being read.
@@ -142,6 +144,7 @@ impl Member {
             names: Mutex::new(names),
             lacks_log_level: AtomicBool::new(false),
             has_unreported_loss: AtomicBool::new(false),
+            has_tool_result: AtomicBool::new(false),
             running_calls: RwLock::new(()),
             cancelled: Mutex::default(),
             lists: Default::default(),

@@ -82,6 +82,7 @@ async fn run(member: Arc<Member>, mut resumed: Option<Arc<MemberSession>>) {
             }
             () = context.client.account_changed(&member.path, epoch) => {
                 Box::pin(retire(&member, &session)).await;
+                Box::pin(member.report_account_change(epoch)).await;
                 continue;
             }
             () = member.wait_until_opening() => {}
