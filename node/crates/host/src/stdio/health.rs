@@ -51,6 +51,8 @@ struct Status {
     starting: usize,
     /// Whether any child has responded.
     has_started: bool,
+    /// The number of processes of the latest child that has responded before any tool call.
+    idle_processes: Option<usize>,
     stderr: RecentStderr,
     denials: RecentDenials,
 }
@@ -196,6 +198,7 @@ pub(super) struct ChildMonitor {
     /// Set once the child has a request that it should answer at once. A spare has none, and a tool may take minutes.
     got_request: CancellationToken,
     has_written: AtomicBool,
+    got_tool_call: AtomicBool,
     denied_writes: DeniedWrites,
     /// Explains the first denial.
     remedy: OnceLock<String>,
@@ -230,6 +233,7 @@ impl ChildMonitor {
             is_starting: AtomicBool::new(true),
             got_request: CancellationToken::new(),
             has_written: AtomicBool::new(false),
+            got_tool_call: AtomicBool::new(false),
             denied_writes: launch.sandbox.as_ref().map(DeniedWrites::new).unwrap_or_default(),
             remedy: OnceLock::new(),
             stderr: Mutex::default(),
@@ -237,6 +241,9 @@ impl ChildMonitor {
     }
 
     pub(super) fn record_input(&self, message: &Message) {
+        if message.method() == Method::CallTool {
+            self.got_tool_call.store(true, Relaxed);
+        }
         if self.is_starting.load(Relaxed)
             && (matches!(message.method(), Method::Initialize | Method::Discover)
                 || message.method().name().ends_with("/list"))
@@ -262,8 +269,14 @@ impl ChildMonitor {
         }
         match message.kind() {
             Kind::Response { .. } => {
-                self.watched.server.finish_start();
+                // Without a session, the first response may be that of a tool which has started a job.
+                let got_tool_call = self.got_tool_call.load(Relaxed);
+                let own_max = if got_tool_call { self.health.0.borrow().idle_processes } else { None };
+                let own = self.watched.server.finish_start(own_max);
                 self.health.0.send_modify(|status| {
+                    if !got_tool_call && own > 0 {
+                        status.idle_processes = Some(own);
+                    }
                     status.failure = None;
                     status.has_started = true;
                 });

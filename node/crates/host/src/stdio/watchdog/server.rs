@@ -52,7 +52,7 @@ pub(in crate::stdio) struct WatchedServer {
     pub(in crate::stdio) grant: Option<Grant>,
     /// Cancelled when the last process has exited.
     pub(super) ended: CancellationToken,
-    /// The number of processes at the first response.
+    /// The number of processes that are no helpers. Set at the first response.
     started_with: OnceLock<usize>,
     estimate: Mutex<Estimate>,
     /// Each file once.
@@ -136,10 +136,14 @@ impl WatchedServer {
     }
 
     /// Reports the server's size at its first response, which replaces the size that was reserved for it.
-    pub(in crate::stdio) fn finish_start(&self) {
-        let _ = self.started_with.set(self.sample().live_processes());
+    ///
+    /// Returns the number of processes that are no helpers: the present ones, but at most `own_max`.
+    pub(in crate::stdio) fn finish_start(&self, own_max: Option<usize>) -> usize {
+        let own = self.sample().live_processes().min(own_max.unwrap_or(usize::MAX));
+        let _ = self.started_with.set(own);
         self.meter.set_pids(self.pids());
         self.update_meter();
+        own
     }
 
     pub(super) fn update_meter(&self) {
