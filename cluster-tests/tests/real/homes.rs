@@ -157,3 +157,19 @@ async fn user_is_told_of_files_at_another_node() {
     .await;
     assert_eq!(outcomes, [(false, true), (true, false)].into());
 }
+
+#[tokio::test]
+async fn user_is_told_of_files_at_a_node_that_is_down() {
+    let mut site = Site::start(&["a", "b"], "edition = '2027.2'\nsandbox = false", "").await;
+    let home = PathBuf::from(site.shell("ann").await.run("echo draft >~/note; echo ~").await);
+    let node = ["a", "b"].into_iter().find(|name| home.starts_with(site.cluster.state_home(name))).unwrap();
+    site.shell("bob").await.run("true").await;
+    site.cluster.drain(node, Duration::from_secs(60)).await.unwrap();
+
+    for (user, is_told) in [("ann", true), ("bob", false)] {
+        let Shell(session, url) = site.shell(user).await;
+        let response =
+            session.post(&url, &cluster_tests::real::mcp::call(1, "true", json!({}))).await.unwrap();
+        assert_eq!(response.text().contains("ringway/stateLost"), is_told, "{user}");
+    }
+}

@@ -364,7 +364,11 @@ impl Exchange {
             Some(_) | None => Some(repairing.await),
         };
         let Some(repaired) = repaired else {
-            return ControlFlow::Break(Err(Refusal::not_run(Reason::CallTimeout)));
+            let may_have_run = request.sent.may_have_run(); // at a former owner
+            return ControlFlow::Break(Err(Refusal::Undelivered {
+                reason: Reason::CallTimeout,
+                may_have_run,
+            }));
         };
         ControlFlow::Break(match (call.on_repair(repaired.outcome), response) {
             (AfterRepair::Send, _) => return ControlFlow::Continue(()),

@@ -1,6 +1,6 @@
 //! The node's interface to its stdio servers.
 
-use crate::memory::homes::HomeSearch;
+use crate::memory::homes::HomeWatch;
 use crate::memory::{CallerKey, MemoryWatch};
 use crate::remote::RemoteRequest;
 use crate::spares::Spares;
@@ -136,9 +136,14 @@ impl Host {
         self.hubs.caller_memory.run(&cluster).await;
     }
 
+    /// Ends the calls that removed callers have at shared servers, which keep running for the others.
+    pub fn dismiss_from_shared_servers(&self, is_removed: impl Fn(RouteId, Principal) -> bool) {
+        self.launcher.dismiss_from_shared_servers(is_removed);
+    }
+
     /// Starts the planned server. A hub's server starts with the first message instead.
     pub async fn start(&self, plan: ServerPlan) -> Result<(Server, Arc<MemoryLink>), Refusal> {
-        let homes = HomeSearch::start(&self.launcher, &plan.launch);
+        let homes = HomeWatch::start(&self.hubs, &plan.launch);
         let watch = MemoryWatch::new(&self.hubs, plan.caller_key(), homes);
         let mut server = self.connect(plan).await?;
         let memory = watch.spawn(&mut server.channel);

@@ -105,6 +105,7 @@ pub struct Launcher {
     /// One task for each shared server, which ends with the server's last process.
     shared_servers: TaskTracker,
     kills_shared_servers: CancellationToken,
+    shared_actors: Mutex<Vec<(RouteId, Weak<Actor>)>>,
 }
 
 impl Launcher {
@@ -120,6 +121,7 @@ impl Launcher {
             reconfigured: Notify::new(),
             shared_servers: TaskTracker::new(),
             kills_shared_servers: CancellationToken::new(),
+            shared_actors: Mutex::default(),
         }
     }
 
@@ -290,6 +292,10 @@ impl Launcher {
     }
 
     fn track_shared_server(&self, route: &str, control: &ChildControl, actor: Arc<Actor>) {
+        let mut actors = self.shared_actors.locked();
+        actors.retain(|(_, actor)| actor.strong_count() > 0);
+        actors.push((RouteId::from_path(route), Arc::downgrade(&actor)));
+
         let (route, kill) = (route.to_owned(), self.kills_shared_servers.clone());
         let (processes, ended) = (control.processes.clone(), control.ended.clone());
         ringway_runtime::spawn(self.shared_servers.track_future(async move {
@@ -303,6 +309,15 @@ impl Launcher {
                 ended.cancelled().await;
             }
         }));
+    }
+
+    pub(super) fn dismiss_from_shared_servers(&self, is_removed: impl Fn(RouteId, Principal) -> bool) {
+        let actors = self.shared_actors.locked().clone();
+        for (route, actor) in actors {
+            if let Some(actor) = actor.upgrade() {
+                actor.update(|machine| machine.dismiss(|caller| is_removed(route, caller)));
+            }
+        }
     }
 
     pub(super) async fn kill_shared_servers(&self) -> bool {

@@ -13,6 +13,7 @@ pub(super) use rights::Rights;
 use super::Backends;
 use crate::stream_credential::LatestAuth;
 use futures_util::future::join_all;
+use ringway_host::stdio::GrantedProcess;
 use std::sync::Arc;
 use tokio::task::spawn_blocking;
 
@@ -24,7 +25,7 @@ impl Backends {
 
     /// Kills the processes whose grants have narrowed, and waits for their exit.
     pub(crate) async fn end_withdrawn_processes(self: &Arc<Self>) {
-        join_all(self.kill_withdrawn().await).await;
+        join_all(self.kill_withdrawn(self.host().children.granted()).await).await;
     }
 
     async fn follow_epochs(&self) {
@@ -37,23 +38,27 @@ impl Backends {
     async fn watch_processes(self: &Arc<Self>) {
         let mut changes = self.rights.subscribe();
         loop {
-            tokio::select! {
-                _ = changes.changed() => {}
+            let processes = tokio::select! {
+                _ = changes.changed() => self.host().children.granted(),
                 // A start may have overlapped a change.
-                () = self.host().children.wait_for_start() => {}
-            }
-            self.kill_withdrawn().await;
+                started = self.host().children.next_started() => started,
+            };
+            self.kill_withdrawn(processes).await;
         }
     }
 
     /// Returns the exits of the killed processes.
-    async fn kill_withdrawn(self: &Arc<Self>) -> Vec<impl Future<Output = ()> + use<>> {
-        // In this order, so that no process is judged by settings older than its own.
-        let processes = self.host().children.granted();
+    async fn kill_withdrawn(
+        self: &Arc<Self>,
+        processes: Vec<GrantedProcess>,
+    ) -> Vec<impl Future<Output = ()> + use<>> {
+        // Read after the processes were listed, so that none is judged by settings older than its own.
         let rights = self.rights.borrow().clone();
         if processes.is_empty() {
             return Vec::new();
         }
+
+        self.host().dismiss_from_shared_servers(|route, caller| rights.is_removed(route, caller));
 
         let accounts = self.accounts().clone();
         let killing = spawn_blocking(move || {

@@ -15,13 +15,17 @@ pub(in crate::backends) struct Rights {
 }
 
 impl Rights {
+    pub(super) fn is_removed(&self, route: RouteId, caller: Principal) -> bool {
+        self.removed_callers.contains(&(route, caller))
+    }
+
     /// Returns the part of `grant` that no longer holds. May block on files if the grant has a confinement.
     pub(super) fn withdrawal(
         &self,
         grant: &Grant,
         has_ended: impl FnOnce(&AccountGrant) -> bool,
     ) -> Option<Withdrawal> {
-        if grant.caller.is_some_and(|caller| self.removed_callers.contains(&(grant.route, caller))) {
+        if grant.caller.is_some_and(|caller| self.is_removed(grant.route, caller)) {
             return Some(Withdrawal::Caller);
         }
 

@@ -81,7 +81,7 @@ impl Machine {
             call.needs_own_era = self.policy.scope == Scope::Caller && eras::needs_own_era(&request);
         }
         if call.class != Class::Handshake {
-            self.doubt_unattended_work();
+            self.doubt_running_work(&call);
         }
         call.stage = Stage::Queued(request);
         self.calls.push(call);

@@ -6,7 +6,9 @@
 use super::calls::{Call, Class, Interest};
 use super::hangs::Inquiry;
 use super::{Machine, Scope, SessionNumber};
-use crate::timers::RESUME_WINDOW;
+use crate::stdio::Withdrawal;
+use crate::timers::{RESUME_WINDOW, SILENCE_POLL};
+use proto::id::Principal;
 use proto::wire::Reason;
 use ringway_mcp::call_signal::{CallSignal, timeout_error};
 use ringway_mcp::{Id, Message, Method};
@@ -42,13 +44,34 @@ impl Machine {
         }
     }
 
-    /// Makes a new call wait for a ping while an unattended call runs. A server with one thread would queue the new call
-    /// out of sight, and could then not be restarted without cutting that call short.
-    pub(super) fn doubt_unattended_work(&mut self) {
-        let is_running =
-            |call: &&Call| call.is_unattended_work() && call.is_running() && call.class != Class::Handshake;
-        if let Some(call) = self.calls.iter().find(is_running) {
+    /// Makes a new call wait for a ping while a call runs that may have to be given up. A server with one thread would queue
+    /// the new call out of sight, and could then not be restarted without cutting that call short.
+    pub(super) fn doubt_running_work(&mut self, new: &Call) {
+        // Another client may leave at any time. A ping for each overlap of quick calls would halve a server's throughput.
+        let would_overlap = self.policy.scope != Scope::Session
+            && !self.gate.is_serial
+            && !self.life.is_closing
+            && new.class == Class::Work;
+        let is_slow = |call: &Call| {
+            call.class == Class::Work && call.is_open() && self.timers.now - call.since > SILENCE_POLL
+        };
+        let is_doubtful = |call: &&Call| call.is_unattended_work() || (would_overlap && is_slow(call));
+        let mut running =
+            self.calls.iter().filter(|call| call.is_running() && call.class != Class::Handshake);
+        if let Some(call) = running.find(is_doubtful) {
             self.inquiry.get_or_insert(Inquiry::after(call.method));
+        }
+    }
+
+    /// Ends the calls of callers whose access was revoked.
+    pub(crate) fn dismiss(&mut self, is_removed: impl Fn(Principal) -> bool) {
+        let is_withdrawn =
+            |call: &Call| call.is_open() && call.owner().is_some_and(|owner| is_removed(owner.caller));
+        while let Some(position) = self.calls.iter().position(is_withdrawn) {
+            let call = &self.calls[position];
+            let text = format!("The request was ended, because {}", Withdrawal::Caller);
+            let error = Message::not_served(&call.client_id, &text, Reason::UpstreamBroke, !call.is_queued());
+            self.give_up(position, error, Reason::UpstreamBroke);
         }
     }
 

@@ -5,7 +5,7 @@
 
 use crate::remote::{self, RemoteRequest};
 use crate::timers::{CALLER_RECORD_WAIT, CALLER_RECORDS_WRITE_PAUSE};
-use proto::id::{NodeRef, Principal, RouteId};
+use proto::id::{NodeRef, Principal, RouteId, Tag};
 use proto::wire::{MemoryUse, StateId};
 use ringway_mcp::memory::MemoryRecord;
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
@@ -37,6 +37,11 @@ impl CallerKey {
         let session = session.map_or([0; 16], |id| id.0);
         let hash = blake3::hash(&[&state_name.0.to_le_bytes()[..], &caller.0, &session].concat());
         Self(u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("32 bytes")))
+    }
+
+    /// Returns the key of the entry that names the node with a caller's unsaved home.
+    pub(super) fn of_home(route: RouteId, caller: Principal) -> Self {
+        Self::new(route, caller, Some(StateId([0xff; 16])))
     }
 }
 
@@ -70,6 +75,10 @@ impl CallerMemory {
     /// Returns a caller's record, which holds `assumed` until a use is stored.
     pub(super) fn record(self: &Arc<Self>, key: CallerKey, assumed: MemoryUse) -> Box<dyn MemoryRecord> {
         Box::new(CallerRecord { table: self.clone(), key, assumed })
+    }
+
+    pub(super) fn known_node(&self, key: CallerKey) -> Option<Tag> {
+        self.get(key)?.used.node
     }
 
     pub(crate) fn answer(&self, request: Request) -> Vec<Entry> {

@@ -1,9 +1,11 @@
 //! Tells a user whose server runs at one node that the user's files are in a home at another node.
 
+use super::CallerKey;
 use crate::remote::{self, RemoteRequest};
-use crate::timers::HOME_SEARCH_WAIT;
-use crate::{LaunchSpec, Launcher};
+use crate::timers::{CALLER_RECORDS_WRITE_PAUSE, HOME_SEARCH_WAIT};
+use crate::{Hubs, LaunchSpec, Launcher};
 use proto::id::{Principal, RouteId, Tag};
+use proto::wire::{MemoryLoss, MemoryUse};
 use ringway_config::ChildCommand;
 use ringway_mcp::{Message, loss};
 use ringway_runtime::awake::timeout;
@@ -11,6 +13,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
+use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use walkdir::{DirEntry, WalkDir};
 
@@ -23,33 +26,93 @@ const NOTICE: &str = "Your home directory for this server is not copied between 
 /// The inode and the time of creation, which are equal for nodes that share a directory.
 type HomeId = (u64, Option<SystemTime>);
 
-/// Finds the nodes at which a caller's home has files, while the caller's server starts.
-pub(crate) struct HomeSearch(AbortOnDropHandle<Vec<(Tag, HomeId)>>);
+/// The nodes that have answered, each with the caller's home if that has files.
+type Homes = Vec<(Tag, Option<HomeId>)>;
 
-impl HomeSearch {
+/// Finds the nodes at which a caller's home has files, while the caller's server starts. Also records the node at which
+/// the caller writes files, because that node can't answer the next search if it is down.
+pub(crate) struct HomeWatch {
+    home: CallerHome,
+    search: Option<AbortOnDropHandle<Homes>>,
+    /// The node of the server's latest result.
+    results: watch::Sender<Option<Tag>>,
+}
+
+#[derive(Clone)]
+struct CallerHome {
+    hubs: Arc<Hubs>,
+    route: RouteId,
+    caller: Principal,
+}
+
+impl HomeWatch {
     /// Returns `None` unless the server gets a lasting home that stays at its node.
-    pub(crate) fn start(launcher: &Arc<Launcher>, launch: &LaunchSpec) -> Option<Self> {
+    pub(crate) fn start(hubs: &Arc<Hubs>, launch: &LaunchSpec) -> Option<Self> {
         let caller = launch.caller?;
         unsaved_home(&launch.command, &launch.route, caller)?;
-        let (launcher, route) = (launcher.clone(), RouteId::from_path(&launch.route));
-        let search = async move {
-            let states = &launcher.states;
-            let (mut answers, own) = tokio::join!(
-                remote::ask_all(states, RemoteRequest::Home(route, caller), HOME_SEARCH_WAIT),
-                timeout(HOME_SEARCH_WAIT, identify_used(&launcher, route, caller)),
-            );
-            answers.push((states.network().me(), own.ok().flatten()));
-            answers.into_iter().filter_map(|(peer, home)| Some((peer.node.tag, home?))).collect()
-        };
-        Some(Self(AbortOnDropHandle::new(ringway_runtime::spawn(search))))
+        let home = CallerHome { hubs: hubs.clone(), route: RouteId::from_path(&launch.route), caller };
+        let search = AbortOnDropHandle::new(ringway_runtime::spawn(home.clone().search()));
+        let (results, used) = watch::channel(None);
+        ringway_runtime::spawn(home.clone().record_first_file(used));
+        Some(Self { home, search: Some(search), results })
     }
 
-    /// Returns a notice if the caller has files that a server at `node` can't see.
-    pub(super) async fn notice(self, node: Option<Tag>) -> Option<Message> {
-        let node = node?;
-        let homes = self.0.await.ok()?;
-        let present = homes.iter().find(|(tag, _)| *tag == node).map(|(_, home)| home);
-        homes.iter().any(|(_, home)| Some(home) != present).then(|| loss::warning(NOTICE))
+    /// Returns a notice, once, if the caller has files that a server at `node` can't see.
+    pub(super) async fn notice(&mut self, node: Option<Tag>) -> Option<Message> {
+        let homes = self.search.take()?.await.ok()?;
+        let recorded = self.home.hubs.caller_memory.known_node(self.home.key());
+        has_files_elsewhere(node?, &homes, recorded).then(|| loss::warning(NOTICE))
+    }
+
+    pub(super) fn record_result(&self, node: Option<Tag>) {
+        let _ = self.results.send(node);
+    }
+}
+
+fn has_files_elsewhere(node: Tag, homes: &Homes, recorded: Option<Tag>) -> bool {
+    let answer_of = |node| homes.iter().find(|(tag, _)| *tag == node).map(|(_, home)| *home);
+    let present = answer_of(node).flatten();
+    homes.iter().any(|(_, home)| home.is_some() && *home != present)
+        || recorded.is_some_and(|recorded| recorded != node && answer_of(recorded).is_none())
+}
+
+impl CallerHome {
+    fn key(&self) -> CallerKey {
+        CallerKey::of_home(self.route, self.caller)
+    }
+
+    async fn search(self) -> Homes {
+        let states = &self.hubs.launcher.states;
+        let (mut answers, own) = tokio::join!(
+            remote::ask_all(states, RemoteRequest::Home(self.route, self.caller), HOME_SEARCH_WAIT),
+            timeout(HOME_SEARCH_WAIT, identify_used(&self.hubs.launcher, self.route, self.caller)),
+        );
+        answers.push((states.network().me(), own.ok().flatten()));
+        answers.into_iter().map(|(peer, home)| (peer.node.tag, home)).collect()
+    }
+
+    async fn record_first_file(self, mut results: watch::Receiver<Option<Tag>>) {
+        while results.changed().await.is_ok() {
+            let Some(node) = *results.borrow_and_update() else { continue };
+            if Box::pin(self.identify_at(node)).await.is_some() {
+                let used = MemoryUse {
+                    node: Some(node),
+                    loss: Some(MemoryLoss::Everything),
+                    ..MemoryUse::default()
+                };
+                return self.hubs.caller_memory.record(self.key(), MemoryUse::default()).store(used).await;
+            }
+            tokio::time::sleep(CALLER_RECORDS_WRITE_PAUSE).await;
+        }
+    }
+
+    async fn identify_at(&self, node: Tag) -> Option<HomeId> {
+        let states = &self.hubs.launcher.states;
+        if node == states.network().me().node.tag {
+            return identify_used(&self.hubs.launcher, self.route, self.caller).await;
+        }
+        let peer = states.network().others().into_iter().find(|peer| peer.node.tag == node)?;
+        remote::ask(states, peer.node, &RemoteRequest::Home(self.route, self.caller)).await?
     }
 }
 

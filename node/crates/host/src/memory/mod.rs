@@ -11,7 +11,7 @@ pub(crate) use callers::{CallerKey, CallerMemory, Request};
 
 use crate::link::JoinRequest;
 use crate::{Durability, Hubs};
-use homes::HomeSearch;
+use homes::HomeWatch;
 use proto::id::RouteId;
 use proto::wire::MemoryUse;
 use ringway_mcp::channel::Channel;
@@ -31,7 +31,7 @@ pub(crate) struct MemoryWatch {
     link: Arc<MemoryLink>,
     /// A client without a session gets only the flag, and no log message.
     is_sessionless: bool,
-    homes: Option<HomeSearch>,
+    homes: Option<HomeWatch>,
     current: MemoryUse,
     /// The notices for the next result. Until then, the record keeps the lost generation.
     loss_notice: Option<Message>,
@@ -39,7 +39,7 @@ pub(crate) struct MemoryWatch {
 }
 
 impl MemoryWatch {
-    pub(crate) fn new(hubs: &Hubs, sessionless_caller: Option<CallerKey>, homes: Option<HomeSearch>) -> Self {
+    pub(crate) fn new(hubs: &Hubs, sessionless_caller: Option<CallerKey>, homes: Option<HomeWatch>) -> Self {
         let watch = Self { is_sessionless: sessionless_caller.is_some(), homes, ..Self::default() };
         if let Some(key) = sessionless_caller {
             watch.link.record.get_or_init(|| hubs.caller_memory.record(key, MemoryUse::default()));
@@ -96,6 +96,11 @@ impl MemoryWatch {
                 continue;
             }
 
+            if let Some(homes) = &self.homes
+                && message.is_response()
+            {
+                homes.record_result(self.current.node);
+            }
             let has_notice = self.loss_notice.is_some() || self.home_notice.is_some();
             if has_notice && let Some(flagged) = loss::flagged(&message) {
                 message = flagged;
@@ -108,8 +113,10 @@ impl MemoryWatch {
     async fn handle_report(&mut self, current: MemoryUse) {
         self.current = current;
         self.link.has_helpers.store(current.has_helpers, Relaxed);
-        if let Some(homes) = self.homes.take() {
-            self.home_notice = homes.notice(current.node).await;
+        if let Some(homes) = &mut self.homes
+            && let Some(notice) = homes.notice(current.node).await
+        {
+            self.home_notice = Some(notice);
         }
 
         let Some(record) = self.link.record.get() else { return };

@@ -65,7 +65,7 @@ use ringway_runtime::{BoxFuture, MutexExt, boxed};
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::SystemTime;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
@@ -83,6 +83,8 @@ pub struct Children {
     guardian: Mutex<Option<Arc<GuardianHandle>>>,
     system: &'static dyn System,
     running: TaskTracker,
+    /// The children that [`Self::next_started`] has yet to return.
+    started: Mutex<Vec<Weak<WatchedServer>>>,
     has_started: Notify,
     /// Numbers the children, for the log.
     last_number: AtomicU64,
@@ -140,6 +142,7 @@ impl Children {
             guardian: Mutex::default(),
             system: sys::current(),
             running,
+            started: Mutex::default(),
             has_started: Notify::new(),
             last_number: AtomicU64::new(0),
             health: ByCommand::default(),
@@ -180,9 +183,11 @@ impl Children {
         self.watchdog.servers().into_iter().filter_map(GrantedProcess::new).collect()
     }
 
-    /// Resolves once a child has started since the previous call. For one waiter.
-    pub async fn wait_for_start(&self) {
+    /// Waits for the children that have started since the previous call. For one waiter.
+    pub async fn next_started(&self) -> Vec<GrantedProcess> {
         self.has_started.notified().await;
+        let started = std::mem::take(&mut *self.started.locked());
+        started.iter().filter_map(Weak::upgrade).filter_map(GrantedProcess::new).collect()
     }
 
     /// Returns `None` if this system can't measure memory.
@@ -301,6 +306,7 @@ impl Children {
             let server =
                 WatchedServer::new(launch, name, child.pid, processes, folders, permit.meter(), grant);
             let watched = self.watchdog.register(server);
+            self.started.locked().push(Arc::downgrade(&watched.server));
             self.has_started.notify_one();
             io::Result::Ok((
                 child,

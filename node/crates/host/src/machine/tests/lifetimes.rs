@@ -89,3 +89,36 @@ async fn call_that_waits_at_a_crash_has_not_run() {
     drop(server);
     assert_eq!(may_have_run(&mut session).await, false);
 }
+
+#[tokio::test(start_paused = true)]
+async fn call_that_arrives_before_the_client_leaves_is_not_sent() {
+    let (mut server, mut leaving, actor) = start_with_stub(Scope::Caller).await;
+    actor.update(|machine| machine.gate.is_serial = false);
+    call(&leaving, &mut server).await;
+    sleep(SILENCE_POLL * 2).await;
+    let mut other = join(&actor, 1);
+    send(&other, json!({ "id": 1, "method": "tools/call" })).await;
+    assert_eq!(next(&mut server).await["method"], "ping");
+
+    signal(&leaving, ClientLeft).await;
+    for _ in 0..40 {
+        sleep(SILENCE_POLL).await;
+        actor.update(|machine| machine.examine(Activity::default()));
+    }
+    assert_eq!(may_have_run(&mut leaving).await, true);
+    assert_eq!(other.from.recv().await, Some(Bytes::new()), "the call goes to the next process");
+}
+
+#[tokio::test(start_paused = true)]
+async fn removed_callers_queued_call_never_starts() {
+    let ([mut server, mut ann, _], hub) = start(true).await;
+    let running = call(&ann, &mut server).await;
+    let mut removed = join(&hub, 9);
+    call(&removed, &mut server).await;
+    hub.update(|machine| machine.dismiss(|caller| caller == Principal([9; 16])));
+    assert_eq!(may_have_run(&mut removed).await, false);
+
+    send(&server, json!({ "id": running, "result": {} })).await;
+    assert!(next(&mut ann).await["result"].is_object());
+    assert_eq!(next(&mut server).await, Value::Null);
+}
