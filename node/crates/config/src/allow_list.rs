@@ -55,7 +55,7 @@ impl ChildCommand {
         };
 
         let linked = self.home.files.iter().filter_map(|file| in_node_home(file)?.canonicalize().ok());
-        for path in self.written_paths().into_iter().chain(linked).chain(self.container_sockets()) {
+        for path in self.written_paths().into_iter().chain(linked).chain(self.implied_sockets()) {
             // `readable` also keeps a named path from being changed.
             if is_code(&path) || list.readable.contains(&path) {
                 list.readable.insert(path);
@@ -79,14 +79,19 @@ impl ChildCommand {
         sandbox.allowed = Some(list);
     }
 
-    /// Returns the sockets without which the program `docker` can do nothing.
-    fn container_sockets(&self) -> Vec<PathBuf> {
-        if !Path::new(&self.program).ends_with("docker") {
-            return Vec::new();
+    /// Returns the sockets that the program `docker` and the variable `DISPLAY` stand for.
+    fn implied_sockets(&self) -> Vec<PathBuf> {
+        let mut sockets = Vec::new();
+        if Path::new(&self.program).ends_with("docker") {
+            let host = std::env::var("DOCKER_HOST").unwrap_or_default();
+            sockets.push(host.strip_prefix("unix://").unwrap_or("/var/run/docker.sock").to_owned());
         }
-        let host = std::env::var("DOCKER_HOST").unwrap_or_default();
-        let socket = host.strip_prefix("unix://").unwrap_or("/var/run/docker.sock");
-        Vec::from_iter(Path::new(socket).canonicalize())
+        if let Some(display) = self.operator_variables().get("DISPLAY")
+            && let Some(number) = display.split([':', '.']).nth(1)
+        {
+            sockets.push(format!("/tmp/.X11-unix/X{number}"));
+        }
+        sockets.iter().flat_map(std::fs::canonicalize).collect()
     }
 }
 

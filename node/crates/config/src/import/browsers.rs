@@ -1,10 +1,11 @@
 //! Gives each caller of a browser server its own profile, screenshots and downloads.
 
 use super::command::Command;
-use super::known_servers::{replacement_warning, runs_package};
+use super::known_servers::{arguments_start, replacement_warning, runs_package};
 use std::collections::BTreeSet;
 
-const PACKAGES: [&str; 4] = ["playwright-mcp", "server-playwright", "chrome-devtools-mcp", PUPPETEER];
+const PACKAGES: [&str; 4] = ["playwright-mcp", "server-playwright", DEVTOOLS, PUPPETEER];
+const DEVTOOLS: &str = "chrome-devtools-mcp";
 const PUPPETEER: &str = "server-puppeteer";
 const PUPPETEER_OPTIONS: &str = "PUPPETEER_LAUNCH_OPTIONS";
 
@@ -40,6 +41,11 @@ pub(super) fn give_state(command: &mut Command, warnings: &mut BTreeSet<String>)
     while let Some(option) = find_option(command, &FOLDER_OPTIONS) {
         remove_option(command, &option);
         warnings.insert(replacement_warning(&option));
+    }
+    // Unlike Playwright, this server fails on a host without a display.
+    let is_devtools = arguments_start(command, DEVTOOLS).is_some();
+    if is_devtools && find_option(command, &["headless", "noheadless", "display"]).is_none() {
+        command.words.push("--headless".to_owned());
     }
     let has_config = find_option(command, &["config"]).is_some();
     if has_config {
@@ -78,6 +84,9 @@ fn move_puppeteer_profile(command: &mut Command, warnings: &mut BTreeSet<String>
     };
     if options.insert("userDataDir".to_owned(), "{state}/.home/puppeteer".into()).is_some() {
         warnings.insert(replacement_warning("userDataDir"));
+    }
+    if !command.env.contains_key("DISPLAY") {
+        options.entry("headless").or_insert(true.into());
     }
     command.set_variable(PUPPETEER_OPTIONS, &serde_json::Value::from(options).to_string());
 }

@@ -36,6 +36,7 @@ fn auth_alone_gives_each_caller_a_state() {
             Session,
             r#"mcp", "--headless"]"#,
         ),
+        ("npx chrome-devtools-mcp@latest", json!({}), Session, r#"latest", "--headless"]"#),
         ("mcp-server-puppeteer", puppeteer, Session, "/s/.home/puppeteer"),
     ] {
         let imported = import_project(command, &env);

@@ -6,7 +6,8 @@ use std::process::Command;
 
 const TEMPORARY: [&str; 5] = ["SCREENDIR", "TEMP", "TMP", "TMUX_TMPDIR", "XDG_RUNTIME_DIR"];
 /// The sockets of the terminal and the desktop from which the node was started.
-const OPERATORS_SESSION: [&str; 4] = ["DBUS_SESSION_BUS_ADDRESS", "STY", "TMUX", "TMUX_PANE"];
+const OPERATORS_SESSION: [&str; 6] =
+    ["DBUS_SESSION_BUS_ADDRESS", "DISPLAY", "STY", "TMUX", "TMUX_PANE", "WAYLAND_DISPLAY"];
 const JAVA_OPTIONS: &str = "JAVA_TOOL_OPTIONS";
 
 pub(super) fn set_variables(command: &mut Command, launch: &Launch, temporary: &Path, home: Option<&Path>) {

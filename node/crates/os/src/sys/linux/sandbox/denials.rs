@@ -47,6 +47,7 @@ impl DenialCheck {
             Action::Remove { .. } if exists(path) => change_entry(path),
             // Only a listed directory allows these.
             Action::MakeSpecial | Action::Link { .. } if !exists(path) => self.change_dir_of(path),
+            Action::Rename { has_flags: true, .. } if exists(path) => None, // fails with `EEXIST`
             Action::Rename { from, .. } if exists(from) => {
                 self.change_dir_of(path).or_else(|| self.change_dir_of(from))
             }
