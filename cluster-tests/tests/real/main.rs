@@ -7,6 +7,7 @@
 mod accounts;
 mod admin;
 mod admin_token;
+mod allow_list;
 mod apart;
 mod api_keys;
 mod audit;

@@ -12,10 +12,10 @@ use std::fs;
 use std::time::Duration;
 
 use cluster_tests::fixture::markers::PREFIX;
-use cluster_tests::real::{Cluster, Cost, Node, Plan, binaries, places, prepared, wait_until};
+use cluster_tests::real::{Cluster, Cost, Node, Plan, binaries, places, prepared, run_ringway, wait_until};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use table::{Event, Row, TABLE};
+use table::{Event, MACHINE_PLACES, Row, TABLE};
 use tokio::task::JoinSet;
 use user::User;
 
@@ -34,6 +34,9 @@ struct Site {
     users: Vec<User>,
     /// The paths of all files that have had a marker.
     files: Vec<Value>,
+    /// Only a route that shares the node's home may read this.
+    operators_file: String,
+    machine_places: Vec<&'static str>,
 }
 
 impl Site {
@@ -50,8 +53,12 @@ impl Site {
         let routes: String = rows.clone().map(|row| row.routes(command_of(row))).collect();
         let (keys, key_file) = api_keys(CALLERS).await;
         let home = places::scratch("home").unwrap().display().to_string();
+        let operators_file = format!("{home}/login");
+        fs::write(&operators_file, format!("{PREFIX}operator-home")).unwrap();
+        let machine_places = separated_places(edition).await;
         for name in NODES {
             let mut wrapper = format!("env\n-C\n{home}\nHOME={home}\nNODE_HOME={home}\nNODE_NAME={name}");
+            wrapper += &format!("\nMACHINE_PLACES={}", machine_places.join(" "));
             if nix::unistd::geteuid().is_root() {
                 // Another user id might not reach the target directory.
                 wrapper +=
@@ -76,7 +83,14 @@ impl Site {
                 users.push(user.connect(cluster.node("a")).await);
             }
         }
-        Site { files: vec![json!(cluster.dir().join("ringway.toml"))], cluster, key_file, users }
+        Site {
+            files: vec![json!(cluster.dir().join("ringway.toml"))],
+            cluster,
+            key_file,
+            users,
+            operators_file,
+            machine_places,
+        }
     }
 
     /// Lets all callers plant their markers at once, and then look for markers. Returns their servers' pids.
@@ -113,7 +127,9 @@ impl Site {
     async fn search(&self, user: &User, node: &Node) -> Value {
         let admin = BTreeMap::from(NODES.map(|name| (name, self.cluster.node(name).admin)));
         user.list(node).await;
-        user.call(node, "search", json!({"files": self.files, "admin": admin})).await["own"].take()
+        let mut files = self.files.clone();
+        files.extend(user.row.has_private_home().then(|| json!(self.operators_file)));
+        user.call(node, "search", json!({"files": files, "admin": admin})).await["own"].take()
     }
 
     /// Removes all keys until the callers' own servers have ended.
@@ -164,6 +180,9 @@ impl Site {
             let mut places = user.row.private_directories();
             places.extend(user.row.has_personal_env().then_some("env"));
             let is_listed = !places.is_empty();
+            if !user.row.is_shared() {
+                places.extend(self.machine_places.iter().filter(|place| **place != "tmp"));
+            }
             let seen = user.seen();
             for place in places.into_iter().chain(["error", "progress"]) {
                 assert!(
@@ -175,6 +194,19 @@ impl Site {
             assert_eq!(seen.iter().any(|marker| marker.ends_with("-listed")), is_listed, "{:?}", user.row);
         }
     }
+}
+
+/// Returns the places that `ringway check` says are separate on this kernel.
+async fn separated_places(edition: &str) -> Vec<&'static str> {
+    let config = format!(
+        "edition = '{edition}'\nsandbox = true\nstate_dir = 'state'\n[[route]]\npath = '/a'\ncommand = 'sh'"
+    );
+    let file = places::scratch_file("check.toml", &config).unwrap();
+    let report = run_ringway(&["check", file.to_str().unwrap()]).await.unwrap().stdout;
+    let (separated, _) = report.split_once("it does not separate").expect(&report);
+    let places = Vec::from_iter(MACHINE_PLACES.into_iter().filter(|(_, words)| separated.contains(words)));
+    assert_eq!(places.is_empty(), edition != NEWEST_EDITION, "{report}");
+    places.into_iter().map(|(place, _)| place).collect()
 }
 
 async fn users_stay_apart(event: Event) {

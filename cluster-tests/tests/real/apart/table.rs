@@ -33,6 +33,14 @@ pub(super) const TABLE: &[Row] = &[
     Row(Scope::Shared, Home::Private, Entry::Direct, Era::Sessions, Env::Same, Event::Revoke, Run::Path),
 ];
 
+/// The places of the machine that every row uses, each with the words by which `ringway check` promises to separate it.
+pub(super) const MACHINE_PLACES: [(&str, &str); 4] = [
+    ("tmp", "temporary files"),
+    ("shm", "temporary files"),
+    ("abstract", "abstract sockets"),
+    ("socket", "named sockets"),
+];
+
 /// The affinity key that all callers send.
 pub(super) const KEY_HEADER: (&str, &str) = ("x-project", "same");
 
@@ -102,7 +110,11 @@ impl Row {
 
     /// Returns the directories that all servers see, and that no line of the row's configuration lets them write.
     pub(super) fn read_only_directories(self) -> &'static [&'static str] {
-        if self.1 == Home::Private { &["CODE", "NODE_HOME"] } else { &["CODE"] }
+        if self.has_private_home() { &["CODE", "NODE_HOME"] } else { &["CODE"] }
+    }
+
+    pub(super) fn has_private_home(self) -> bool {
+        self.1 == Home::Private
     }
 
     pub(super) fn event(self) -> Event {

@@ -1,0 +1,236 @@
+//! Tests the sandbox of the newest edition, which allows only what a route names.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use cluster_tests::real::http::Client;
+use cluster_tests::real::{Cluster, Cost, Plan, Session, places, run_ringway, wait_for, wait_until};
+use serde_json::json;
+
+use crate::prepare::api_keys;
+use crate::sandbox::{SHELL, Shell};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const INSERT: &str = "
+import sqlite3, sys
+database = sqlite3.connect(sys.argv[1])
+database.executescript('pragma journal_mode = wal; create table if not exists t (a); insert into t values (1)')
+print(database.execute('select count(*) from t').fetchone()[0])";
+const SHARED_MEMORY: &str = "
+import ctypes, multiprocessing
+from multiprocessing.shared_memory import SharedMemory
+def read(name): return (memory := SharedMemory(name)).buf[0]
+if __name__ == '__main__':
+    assert ctypes.CDLL(None).tmpfile()
+    memory = SharedMemory('same', create=True, size=1)
+    memory.buf[0] = 7
+    with multiprocessing.get_context('spawn').Pool(1) as pool: print(pool.apply(read, ['same']))
+    memory.unlink()";
+const JAVA: &str = r#"class Main { public static void main(String[] arguments) throws Exception {
+    java.io.File.createTempFile("temporary", null);
+    System.out.print(new java.io.File(System.getProperty("user.home"), "settings").createNewFile());
+} }"#;
+
+/// One node with two users. Its servers find the node's home in `$H`.
+struct Site {
+    cluster: Cluster,
+    config: String,
+    keys: [String; 2],
+    home: PathBuf,
+}
+
+impl Site {
+    /// `routes` may run the shell `project/dist/server.sh` in the home.
+    async fn start(home: PathBuf, routes: &str) -> Site {
+        let (keys, key_file) = api_keys(["ann", "bob"]).await;
+        let config = format!("edition = '2027.2'\nauth.api_keys = '{key_file}'\n{routes}\n");
+        let script = r#"HOME="$0" H="$0" PATH="$0/.cargo/bin:$0/tool/bin:/usr/bin:$PATH" exec "$@""#;
+        let wrapper = ["sh", "-c", script, home.to_str().unwrap()].map(str::to_owned);
+        let cluster = Plan::nodes(1).config(&config).wrapper("a", wrapper.into()).start().await.unwrap();
+        Site { cluster, config, keys, home }
+    }
+
+    async fn with_shell(settings: &str) -> Site {
+        let route = "[[route]]\npath = '/mcp'\ncommand = ['bash', '${env:HOME}/project/dist/server.sh']";
+        Site::start(create_home(), &format!("{route}\n{settings}")).await
+    }
+
+    async fn shells(&self) -> [Shell; 2] {
+        let url = self.cluster.url("a");
+        let open =
+            async |key| Shell(Session::open_as(Client::with_token(key), &url).await.unwrap(), url.clone());
+        [open(&self.keys[0]).await, open(&self.keys[1]).await]
+    }
+
+    async fn remedies(&self) -> Vec<String> {
+        let status = self.cluster.admin_json("a", "/v1/status").await.unwrap();
+        let denials = status["problems"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|problem| problem["kind"] == "sandbox_denied");
+        denials.map(|problem| problem["remedy"].as_str().unwrap().to_owned()).collect()
+    }
+}
+
+fn create_home() -> PathBuf {
+    let home = places::scratch("home").unwrap();
+    for (file, text) in [
+        ("project/dist/server.sh", SHELL),
+        ("project/package.json", "{}"),
+        ("project/insert.py", INSERT),
+        ("project/memory.py", SHARED_MEMORY),
+        ("project/Main.java", JAVA),
+        ("tool/bin/tool", "#!/bin/sh\ncat $H/tool/lib/data"),
+        ("tool/lib/data", "data"),
+        (".cargo/bin/other", "#!/bin/sh"),
+        (".cargo/credentials.toml", "secret"),
+        (".cache/ms-playwright/chromium-1/chrome", "#!/bin/sh"),
+        (".cache/ms-playwright/mcp-chrome/Cookies", "secret"),
+        (".ssh/id", "secret"),
+        ("data/note", "text"),
+    ] {
+        write_executable(&home.join(file), text);
+    }
+    home
+}
+
+fn write_executable(file: &Path, text: &str) {
+    fs::create_dir_all(file.parent().unwrap()).unwrap();
+    fs::write(file, text).unwrap();
+    fs::set_permissions(file, fs::Permissions::from_mode(0o755)).unwrap();
+}
+
+#[tokio::test]
+#[ignore = "needs Python, and Linux 6.7 with Landlock"]
+async fn server_gets_its_code_and_named_paths() {
+    let site = Site::with_shell(
+        "env = { A = '${env:HOME}/data', B = '${env:HOME}/new.db', C = '${env:HOME}/new/dir' }",
+    )
+    .await;
+    let [ann, _] = site.shells().await;
+    for allowed in [
+        "tool && other && $H/.cache/ms-playwright/chromium-1/chrome",
+        "mv $(mktemp) $A/ && cat $A/note >~/copy",
+        "python3 $H/project/insert.py $B",
+        "echo a >$B.tmp && mv $B.tmp $B && cat $B && rm $B",
+        "mkdir -p $C/a && echo a >$C/a/b && ls $C && rm -r $C/a",
+        "python3 $H/project/memory.py | grep 7",
+        "cat <(echo a) >/dev/stderr",
+    ] {
+        assert!(ann.succeeds(allowed).await, "{allowed}");
+    }
+    assert_eq!(site.remedies().await, [""; 0]);
+
+    for denied in [
+        "cat $H/.ssh/id",
+        "cat $H/.cargo/credentials.toml",
+        "cat $H/.cache/ms-playwright/mcp-chrome/Cookies",
+        "ls $H",
+        "echo >>$0",
+        "echo >$H/other.db",
+        "echo >$H/new/other",
+        "mktemp -p /tmp",
+        "mktemp -p /var/tmp",
+        "ln -s $H/.ssh $B",
+        "ln -s $H/.ssh link && mv link $B",
+        "ln $H/.ssh/id $B",
+        "ln $H/.ssh/id /dev/shm/id",
+        "cat $C/../../.ssh/id",
+    ] {
+        assert!(!ann.succeeds(denied).await, "{denied}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs Linux 6.7 with Landlock"]
+async fn server_gets_no_hidden_file_by_its_name() {
+    let site = Site::with_shell("writable = ['ringway.toml', '/']").await;
+    let [ann, _] = site.shells().await;
+    let file = site.cluster.dir().join("ringway.toml").display().to_string();
+    for denied in [format!("cat {file}"), format!("rm {file}"), format!("echo >{file}.tmp")] {
+        assert!(!ann.succeeds(&denied).await, "{denied}");
+    }
+    assert!(ann.succeeds("rm $H/.ssh/id").await);
+}
+
+#[tokio::test]
+#[ignore = "needs Linux 6.7 with Landlock"]
+async fn server_gets_what_the_remedy_names() {
+    let site = Site::with_shell("").await;
+    write_executable(&site.home.join("program"), "#!/bin/sh");
+    for command in ["cat $H/.ssh/id", "echo >$H/'a ${env:HOME}'", "$H/program"] {
+        let [ann, _] = site.shells().await;
+        assert!(!ann.succeeds(command).await, "{command}");
+        let remedy = wait_for("status has a remedy", TIMEOUT, async || {
+            site.remedies().await.pop().ok_or(anyhow::anyhow!("none"))
+        })
+        .await;
+        let line = remedy.split_once("add ").unwrap().1.split_once(" to the route").unwrap().0;
+
+        site.cluster.write_config(&format!("{}{line}", site.config)).unwrap();
+        wait_until("the problem has ended", TIMEOUT, async || site.remedies().await.is_empty()).await;
+        let [ann, _] = site.shells().await;
+        assert!(ann.succeeds(command).await, "{line}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs Python, and Linux 6.7 with Landlock"]
+async fn imported_database_is_each_users_own() {
+    let home = create_home();
+    let mut python = tokio::process::Command::new("python3");
+    assert!(python.args(["-c", INSERT]).arg(home.join("old.db")).output().await.unwrap().status.success());
+    let entry =
+        json!({ "command": "bash", "args": ["~/project/dist/server.sh", "~/old.db", "~/new/new.db"] });
+    let file = places::scratch_file(
+        "claude_desktop_config.json",
+        &json!({ "mcpServers": { "mcp": entry } }).to_string(),
+    )
+    .unwrap();
+    let imported = run_ringway(&["import", file.to_str().unwrap()]).await.unwrap().stdout;
+
+    let site = Site::start(home, &imported[imported.find("\n[[route]]").unwrap()..]).await;
+    for shell in site.shells().await {
+        assert_eq!(shell.run("python3 $H/project/insert.py $1").await, "2");
+        assert_eq!(shell.run("python3 $H/project/insert.py $2").await, "1");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs tmux, Java, and Linux 6.7 with Landlock"]
+async fn tmux_and_java_work_in_private_places() {
+    let _cpu = Cost::Core.reserve().await;
+    let site = Site::with_shell("").await;
+    for shell in site.shells().await {
+        assert!(shell.succeeds("tmux new -d -s job 'sleep 600'").await);
+        assert_eq!(shell.run("tmux show-environment -g HOME").await, shell.run("echo HOME=$HOME").await);
+        assert_eq!(shell.run("java $H/project/Main.java").await, "true");
+    }
+    assert_eq!(site.remedies().await, [""; 0]);
+}
+
+#[tokio::test]
+#[ignore = "needs bubblewrap and user namespaces"]
+async fn bubblewrap_recipe_closes_the_gaps() {
+    let (_, recipe) = include_str!("../../../docs/sandbox.md").split_once("## Bubblewrap").unwrap();
+    let recipe = recipe.split_once("```toml").unwrap().1.split_once("```").unwrap().0;
+    let route = recipe.replace(r#""my-server""#, &format!("'bash', '-c', '''{SHELL}'''"));
+    let site = Site::start(create_home(), &route).await;
+    let [ann, bob] = site.shells().await;
+    let diary = ann.run("echo a >~/diary; echo a >/tmp/note; sleep 601 >/dev/null & echo ~/diary").await;
+    for private in ["cat /tmp/note", &format!("chmod 600 {diary}"), "pgrep -f 'sleep 60[1]'"] {
+        wait_until(private, TIMEOUT, async || ann.succeeds(private).await).await;
+        assert!(!bob.succeeds(private).await, "{private}");
+    }
+    let node = site.cluster.node("a");
+    for denied in [
+        format!(": </dev/tcp/127.0.0.1/{}", node.admin.port()),
+        format!("kill -0 {}", node.process.pid()),
+        format!("cat {}", site.cluster.secret_flag()[1]),
+    ] {
+        assert!(!bob.succeeds(&denied).await, "{denied}");
+    }
+}
