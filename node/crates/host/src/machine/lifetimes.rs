@@ -47,13 +47,10 @@ impl Machine {
     /// Makes a new call wait for a ping while a call runs that may have to be given up. A server with one thread would queue
     /// the new call out of sight, and could then not be restarted without cutting that call short.
     pub(super) fn doubt_running_work(&mut self, new: &Call) {
-        // Another client may leave at any time. A ping for each overlap of quick calls would halve a server's throughput.
-        let would_overlap = self.policy.scope != Scope::Session
-            && !self.gate.is_serial
-            && !self.life.is_closing
-            && new.class == Class::Work;
+        // A client may leave at any time. A ping for each overlap of quick calls would halve a server's throughput.
+        let would_overlap = !self.gate.is_serial && !self.life.is_closing && new.class == Class::Work;
         let is_slow = |call: &Call| {
-            call.class == Class::Work && call.is_open() && self.timers.now - call.since > SILENCE_POLL
+            call.owner().is_some() && call.has_turn() && self.timers.now - call.since > SILENCE_POLL
         };
         let is_doubtful = |call: &&Call| call.is_unattended_work() || (would_overlap && is_slow(call));
         let mut running =

@@ -122,3 +122,25 @@ async fn removed_callers_queued_call_never_starts() {
     assert!(next(&mut ann).await["result"].is_object());
     assert_eq!(next(&mut server).await, Value::Null);
 }
+
+#[tokio::test(start_paused = true)]
+async fn call_waits_for_a_ping_behind_its_own_sessions_slow_call() {
+    let (mut server, session, actor) = start_with_stub(Scope::Session).await;
+    actor.update(|machine| machine.gate.is_serial = false);
+    call(&session, &mut server).await;
+    sleep(SILENCE_POLL * 2).await;
+    send(&session, json!({ "id": 2, "method": "tools/call" })).await;
+    answer_ping(&mut server).await;
+    assert_eq!(next(&mut server).await["method"], "tools/call");
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_waits_for_a_ping_behind_the_call_of_an_ended_session() {
+    let ([mut server, ann, bob], _hub) = start(false).await;
+    call(&ann, &mut server).await;
+    sleep(SILENCE_POLL * 2).await;
+    drop(ann);
+    sleep(Duration::from_millis(1)).await;
+    send(&bob, json!({ "id": 1, "method": "tools/call" })).await;
+    assert_eq!(next(&mut server).await["method"], "ping");
+}
