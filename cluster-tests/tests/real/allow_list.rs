@@ -91,6 +91,11 @@ fn create_home() -> PathBuf {
         (".cache/ms-playwright/mcp-chrome/Cookies", "secret"),
         (".ssh/id", "secret"),
         ("data/note", "text"),
+        ("main.py", "import helper"),
+        ("helper.py", ""),
+        (".agent/package.json", "{}"),
+        (".agent/servers/main.py", ""),
+        (".agent/login", "secret"),
     ] {
         write_executable(&home.join(file), text);
     }
@@ -140,6 +145,21 @@ async fn server_gets_its_code_and_named_paths() {
         "ln $H/.ssh/id /dev/shm/id",
         "cat $C/../../.ssh/id",
     ] {
+        assert!(!ann.succeeds(denied).await, "{denied}");
+    }
+
+    fs::rename(site.home.join("data"), site.home.join("old")).unwrap();
+    fs::create_dir(site.home.join("data")).unwrap();
+    assert!(ann.succeeds("echo a >$A/note && ls $A").await, "a replaced directory stays allowed");
+}
+
+#[tokio::test]
+#[ignore = "needs Python, and Linux 6.7 with Landlock"]
+async fn server_gets_only_code_from_a_personal_directory() {
+    let site = Site::with_shell("readable = ['~/main.py', '~/.agent/servers/main.py']").await;
+    let [ann, _] = site.shells().await;
+    assert!(ann.succeeds("python3 $H/main.py && python3 $H/.agent/servers/main.py").await);
+    for denied in ["cat $H/.agent/login", "ls $H/.ssh", "cat $H/data/note"] {
         assert!(!ann.succeeds(denied).await, "{denied}");
     }
 }
@@ -228,6 +248,7 @@ async fn bubblewrap_recipe_closes_the_gaps() {
     let node = site.cluster.node("a");
     for denied in [
         format!(": </dev/tcp/127.0.0.1/{}", node.admin.port()),
+        "touch ~/../unsaved".to_owned(),
         format!("kill -0 {}", node.process.pid()),
         format!("cat {}", site.cluster.secret_flag()[1]),
     ] {

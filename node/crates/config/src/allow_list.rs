@@ -57,7 +57,7 @@ impl ChildCommand {
         let linked = self.home.files.iter().filter_map(|file| in_node_home(file)?.canonicalize().ok());
         for path in self.written_paths().into_iter().chain(linked).chain(self.implied_sockets()) {
             // `readable` also keeps a named path from being changed.
-            if is_code(&path) || list.readable.contains(&path) {
+            if is_code(&path) || list.readable.iter().any(|tree| path.starts_with(tree)) {
                 list.readable.insert(path);
             } else {
                 list.writable.insert(path);
@@ -77,6 +77,23 @@ impl ChildCommand {
                 .extend(registry::credential_files().filter(|file| real_path(file).is_none_or(is_exposed)));
         }
         sandbox.allowed = Some(list);
+    }
+
+    /// Returns a script or a `readable` path that lies in a writable directory, and that directory. Landlock can't
+    /// make an exception within a tree.
+    pub(super) fn unprotected_path(&self, list: &AllowList) -> Option<(PathBuf, PathBuf)> {
+        list.writable.iter().find_map(|dir| {
+            // A launcher may change into the directory, as `uv --directory` does.
+            let words = self.arguments.iter().flat_map(|text| text.split_whitespace());
+            let scripts = words.map(|word| dir.join(word)).filter(|path| path.exists() && is_code(path));
+            let path = list
+                .readable
+                .iter()
+                .cloned()
+                .chain(scripts)
+                .find(|path| path != dir && path.starts_with(dir))?;
+            Some((path, dir.clone()))
+        })
     }
 
     /// Returns the sockets that the program `docker` and the variable `DISPLAY` stand for.

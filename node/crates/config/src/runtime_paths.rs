@@ -70,6 +70,7 @@ const VARIABLES: [&str; 26] = [
 ];
 const PLAYWRIGHT: &str = "PLAYWRIGHT_BROWSERS_PATH";
 
+const DOCUMENT_DIRS: [&str; 3] = ["Desktop", "Documents", "Downloads"];
 const PROJECT_FILES: [&str; 5] =
     ["deno.json", "package.json", "pyproject.toml", "requirements.txt", "setup.py"];
 
@@ -200,18 +201,51 @@ impl Runtime<'_> {
         let dir = real.with_file_name(".");
         let has_libraries = || entries(&dir).any(|entry| entry.path().extension() == Some("so".as_ref()));
         if self.0.is_closed(&real) && (is_script(&real) || has_libraries()) {
-            self.allow(&dir);
+            self.allow_code_dir(&dir, &real);
         }
         for path in [file, &real] {
             let is_project = |dir: &&Path| PROJECT_FILES.iter().any(|name| dir.join(name).exists());
             if let Some(project) = path.ancestors().find(is_project) {
-                self.allow(project);
+                self.allow_code_dir(project, &real);
             }
         }
         for dir in real.ancestors() {
             self.allow(&dir.join("node_modules"));
         }
     }
+
+    /// Allows the directory or the project of `program`. In a personal directory, allows only code of the same kind.
+    fn allow_code_dir(&mut self, dir: &Path, program: &Path) {
+        let Ok(dir) = dir.canonicalize() else { return };
+        if !self.is_personal(&dir) {
+            return self.allow(&dir);
+        }
+        self.allow(&dir.join("package.json"));
+        if program.parent() != Some(&dir) {
+            return;
+        }
+        for path in
+            entries(&dir).map(|entry| entry.path()).filter(|path| !is_hidden(path) && !path.is_symlink())
+        {
+            if (is_script(&path) && path.extension() == program.extension())
+                || path.join("__init__.py").exists()
+            {
+                self.allow(&path);
+            }
+        }
+        // Python finds modules by listing their directory.
+        self.0.listable.insert(dir);
+    }
+
+    fn is_personal(&self, real: &Path) -> bool {
+        let is_top_level = real.parent().is_some_and(|parent| self.0.closed.contains(parent));
+        let has_documents = DOCUMENT_DIRS.iter().any(|name| real.ends_with(name));
+        self.is_too_wide(real) || (is_top_level && (is_hidden(real) || has_documents))
+    }
+}
+
+fn is_hidden(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."))
 }
 
 fn entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {

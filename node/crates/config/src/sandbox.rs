@@ -73,7 +73,7 @@ pub fn describe_sandbox(config: &Config) -> Option<String> {
 
 fn describe_support(support: SandboxSupport, has_lists: bool) -> String {
     let mut separated = vec!["homes and states"];
-    let mut shared = vec!["loopback ports, command lines, file modes, terminals".to_owned()];
+    let mut shared = vec!["loopback ports, command lines, file modes, System V memory, terminals".to_owned()];
     for (subject, needs_list, is_supported, kernel) in [
         ("temporary files", true, true, ""),
         ("truncation of files", false, support.denies_truncation, "Linux 6.2"),
@@ -99,7 +99,20 @@ fn describe_support(support: SandboxSupport, has_lists: bool) -> String {
 /// Returns warnings about what the sandbox allows or denies unexpectedly. The hidden files must have been registered.
 pub(super) fn warnings(config: &Config) -> impl Iterator<Item = String> {
     let sandboxed = config.routes.iter().filter(|route| route.is_sandboxed());
-    sandboxed.filter_map(|route| restricted_directory(route)).chain(servers_are_trusted_proxies(config))
+    let of_routes = sandboxed.flat_map(|route| [restricted_directory(route), unprotected_path(route)]);
+    of_routes.flatten().chain(servers_are_trusted_proxies(config))
+}
+
+fn unprotected_path(route: &Route) -> Option<String> {
+    let command = route.command().filter(|command| command.has_read_only_home)?;
+    let (path, dir) = command.unprotected_path(&command.server_sandbox().allowed?)?;
+    Some(format!(
+        "command of {}: every user's server can change {}, because the route names {}; unless the server must write \
+         there, put that directory in `readable`",
+        route.path,
+        path.display(),
+        dir.display()
+    ))
 }
 
 /// Warns if the command names a directory above a hidden path, in which the sandbox allows only existing entries.
@@ -199,6 +212,22 @@ mod tests {
         assert!(describe_support(support, true).ends_with("terminals, named sockets (before Linux 7.1)"));
         assert!(describe_support(support, false).contains("abstract sockets (before edition 2027.2)"));
         assert!(describe_support(SandboxSupport::default(), true).contains("signals (before Linux 6.12)"));
+    }
+
+    #[test]
+    fn warns_of_read_only_paths_in_a_writable_directory() {
+        for (command, readable, is_unprotected) in [
+            ("command = ['sh', '/d']", "/d/docs", true),
+            ("command = ['sh', '/d', '/d/server.py']", "/other", true),
+            ("command = ['sh', '--directory', '/usr/bin', 'env']", "/other", true),
+            ("command = ['sh', '/d/a', '/d/a/server.py']", "/d", false),
+        ] {
+            let mut route = Arc::unwrap_or_clone(sandboxed("", command).routes.remove(0));
+            let program = Arc::make_mut(route.upstreams[0].program_mut().expect("a command"));
+            program.has_read_only_home = true;
+            program.allowed_paths.get_or_insert_default().readable.push(readable.to_owned());
+            assert_eq!(unprotected_path(&route).is_some(), is_unprotected, "{command}");
+        }
     }
 
     #[test]

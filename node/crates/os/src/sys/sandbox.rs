@@ -36,6 +36,8 @@ pub struct AllowList {
     /// Trees of which the child can read only the listed parts.
     pub closed: BTreeSet<PathBuf>,
     pub readable: BTreeSet<PathBuf>,
+    /// Directories of which the child can read only the names.
+    pub listable: BTreeSet<PathBuf>,
     /// The child can also connect to the sockets here.
     pub writable: BTreeSet<PathBuf>,
     /// The child's own directory for named shared memory and for files without a name.
@@ -140,7 +142,7 @@ mod tests {
     fn list_limits_all_writes_and_reads_of_closed_trees() {
         let [closed, readable, writable] =
             ["/home", "/home/code", "/home/data"].map(|path| [path.into()].into());
-        let list = AllowList { closed, readable, writable, scratch_dir: None };
+        let list = AllowList { closed, readable, writable, ..AllowList::default() };
         for (path, expected) in [
             ("/tmp/a", [true, false, false]),
             ("/home/.ssh", [false; 3]),

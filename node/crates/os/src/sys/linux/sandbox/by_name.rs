@@ -1,13 +1,14 @@
 //! Performs the allowed operations that Landlock can't express, because its rules apply to existing inodes.
 //!
-//! - A listed path may not exist yet, and a listed file may be replaced, or have a journal beside it.
+//! - A listed path may not exist yet, be replaced, or have a journal beside it.
+//! - The right to list a directory would extend to all directories below.
 //! - The C library keeps shared memory in `/dev/shm` and nameless files in `/tmp`, whatever the environment says. Both
 //!   go to the sandbox's own directory.
 //!
 //! This code runs outside the sandbox. It follows no symlink, and can't put one at a listed path, since the next sandbox
 //! would then allow the link's target.
 
-use super::hidden::HiddenPaths;
+use super::hidden::{HiddenPaths, Inode, inode};
 use super::listener::{Call, Reply};
 use super::operation::{Action, Operation, WRITES, path_of};
 use crate::sys::sandbox::is_within;
@@ -15,44 +16,49 @@ use crate::sys::{AllowList, Sandbox};
 use nix::fcntl::{AtFlags, OFlag, open, openat, renameat};
 use nix::sys::stat::{Mode, mkdirat};
 use nix::unistd::{UnlinkatFlags, linkat, unlinkat};
-use std::collections::BTreeSet;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 const SHARED_MEMORY: &str = "/dev/shm";
 const TMP: &str = "/tmp";
 /// What databases and careful writers append to a file's name.
-const SUFFIXES: [&str; 7] = ["", "-journal", "-shm", "-wal", ".lock", ".tmp", ".wal"];
+const SUFFIXES: [&str; 6] = ["-journal", "-shm", "-wal", ".lock", ".tmp", ".wal"];
 
 pub(super) struct NamedFiles {
     sandbox: Sandbox,
-    readable: Vec<PathBuf>,
-    writable: Vec<PathBuf>,
-    /// The listed directories, which Landlock handles alone.
-    trees: Vec<PathBuf>,
-    scratch_dir: Option<PathBuf>,
+    list: AllowList,
+    readable: Vec<ListedPath>,
+    writable: Vec<ListedPath>,
+}
+
+struct ListedPath {
+    path: PathBuf,
+    /// The directory or device that the path named at the start, and that Landlock handles alone.
+    ruled: Option<Inode>,
+}
+
+impl ListedPath {
+    fn new(path: PathBuf) -> Self {
+        Self { ruled: inode_unless_file(&path), path }
+    }
+
+    fn needs_broker_for(&self, path: &Path) -> bool {
+        path.starts_with(&self.path) && (self.ruled.is_none() || self.ruled != inode_unless_file(&self.path))
+    }
 }
 
 impl NamedFiles {
     pub(super) fn new(sandbox: &Sandbox, list: &AllowList) -> Self {
-        let files = |paths: &BTreeSet<PathBuf>| {
-            Vec::from_iter(paths.iter().filter(|path| path.is_file() || !path.exists()).cloned())
-        };
-        let mut writable = Vec::new();
-        for file in files(&list.writable) {
+        let mut writable = Vec::from_iter(list.writable.iter().cloned().map(ListedPath::new));
+        for file in list.writable.iter().filter(|path| inode_unless_file(path).is_none()) {
             for suffix in SUFFIXES {
                 let mut path = file.clone();
                 path.as_mut_os_string().push(suffix);
-                writable.push(path);
+                writable.push(ListedPath { path, ruled: None });
             }
         }
-        Self {
-            sandbox: sandbox.clone(),
-            readable: files(&list.readable),
-            writable,
-            trees: list.writable.iter().filter(|path| path.is_dir()).cloned().collect(),
-            scratch_dir: list.scratch_dir.clone(),
-        }
+        let readable = list.readable.iter().cloned().map(ListedPath::new).collect();
+        Self { sandbox: sandbox.clone(), list: list.clone(), readable, writable }
     }
 
     /// Returns `None` if the kernel must decide.
@@ -98,32 +104,38 @@ impl NamedFiles {
 
     /// Returns the path on which the broker may perform the action.
     fn target(&self, path: &Path, action: &Action) -> Option<PathBuf> {
-        let is_listed = is_within(path, &self.writable)
-            || match action {
-                Action::Open { flags, .. } => !flags.intersects(WRITES) && is_within(path, &self.readable),
-                Action::MakeDir { .. } => self.writable.iter().any(|listed| listed.starts_with(path)),
-                _ => false,
-            };
-        if is_listed {
-            // A rotation may have pointed a hidden symlink at another file.
-            let hidden = HiddenPaths::resolve(&self.sandbox).ok()?;
-            let is_protected = hidden.covers(path)
-                || hidden.has_path_below(path)
-                || is_within(path, &self.sandbox.read_only);
-            return (!is_protected).then(|| path.to_owned());
+        let is_read = matches!(action, Action::Open { flags, .. } if !flags.intersects(WRITES));
+        let is_listing = is_read && self.list.listable.contains(path);
+        let is_in = |paths: &[ListedPath]| paths.iter().any(|listed| listed.needs_broker_for(path));
+        let is_missing_parent = matches!(action, Action::MakeDir { .. })
+            && self.list.writable.iter().any(|listed| listed.starts_with(path));
+        if !(is_listing || is_missing_parent || is_in(&self.writable) || (is_read && is_in(&self.readable))) {
+            return self.private_target(path, action);
         }
 
-        let scratch_dir = self.scratch_dir.as_ref()?;
-        let redirected = match action {
-            Action::Open { flags, .. } if flags.contains(OFlag::O_TMPFILE) => {
-                (path == TMP || path == SHARED_MEMORY).then(|| scratch_dir.clone())?
-            }
-            Action::MakeDir { .. } => return None,
-            _ if path.parent()? == SHARED_MEMORY => scratch_dir.join(path.file_name()?),
-            _ => return None,
-        };
-        (!is_within(path, &self.trees)).then_some(redirected)
+        // A rotation may have pointed a hidden symlink at another file.
+        let hidden = HiddenPaths::resolve(&self.sandbox).ok()?;
+        let is_protected = hidden.covers(path)
+            || (hidden.has_path_below(path) && !is_listing)
+            || is_within(path, &self.sandbox.read_only);
+        (!is_protected).then(|| path.to_owned())
     }
+
+    fn private_target(&self, path: &Path, action: &Action) -> Option<PathBuf> {
+        let scratch_dir = self.list.scratch_dir.as_ref()?;
+        if is_within(path, &self.list.writable) || matches!(action, Action::MakeDir { .. }) {
+            return None;
+        }
+        if matches!(action, Action::Open { flags, .. } if flags.contains(OFlag::O_TMPFILE)) {
+            return (path == TMP || path == SHARED_MEMORY).then(|| scratch_dir.clone());
+        }
+        let name = path.file_name()?;
+        (path.parent()? == SHARED_MEMORY).then(|| scratch_dir.join(name))
+    }
+}
+
+fn inode_unless_file(path: &Path) -> Option<Inode> {
+    path.metadata().ok().filter(|found| !found.is_file()).as_ref().map(inode)
 }
 
 /// Returns `None` if a part of the path has become a symlink.

@@ -51,7 +51,12 @@ impl DenialCheck {
             Action::Rename { from, .. } if exists(from) => {
                 self.change_dir_of(path).or_else(|| self.change_dir_of(from))
             }
-            _ => None,
+            Action::Connect
+            | Action::Link { .. }
+            | Action::MakeDir { .. }
+            | Action::MakeSpecial
+            | Action::Remove { .. }
+            | Action::Rename { .. } => None,
         }
     }
 
