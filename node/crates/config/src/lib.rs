@@ -111,7 +111,7 @@ pub use served::ServedRoutes;
 pub use server_settings::{HeaderError, HeaderTemplate, HttpVersion, ServerSettings, is_reserved_header};
 pub use shared_settings::SharedSettings;
 pub use state::{EVICTABLE_AFTER, StateDirError, StatePolicy, StateScope, check_dir, temporary_dir};
-pub use template::STATE_PLACEHOLDER;
+pub use template::{STATE_PLACEHOLDER, as_plain_text};
 pub use time::{BadDuration, parse_duration};
 pub use token::{AdminToken, AdminTokenError, parse_admin_token};
 pub use trial::TrialOverrides;

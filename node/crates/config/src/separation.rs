@@ -86,11 +86,22 @@ impl SeparationSettings {
                     command.trusts_read_only =
                         defaults.evicts_by_loss() && route.trust_annotations && !command.is_pinned;
                     self.apply_to_command(command, &route.path, route.auth.is_some(), node, defaults);
+                    self.check_copies(&command.home, errors);
                     self.apply_installing(command, defaults, errors);
                     self.apply_allow_list(command, defaults, errors);
                 }
                 Upstream::Http(_) | Upstream::HttpSse(_) | Upstream::Merged => {}
             }
+        }
+    }
+
+    fn check_copies(&self, home: &Home, errors: &mut ConfigErrors) {
+        let Some(Located { value, location }) = &self.home_copies else { return };
+        for copy in value.iter().filter(|copy| home.files.iter().any(|link| copy.starts_with(link))) {
+            errors.add(
+                *location,
+                format!("home_copies: home_files shares {} with all callers", copy.display()),
+            );
         }
     }
 

@@ -244,6 +244,11 @@ impl ValueSource {
     }
 }
 
+/// Returns what a configuration must say to mean exactly `text`.
+pub fn as_plain_text(text: &str) -> String {
+    escape_references(text, Path::new(""), |_| true)
+}
+
 /// Escapes the references in `text` that `select` chooses, so that [`Template::parse`] reads them as plain text.
 pub(super) fn escape_references(text: &str, base: &Path, mut select: impl FnMut(&Segment) -> bool) -> String {
     let mut escaped = String::new();

@@ -59,6 +59,6 @@ impl Command {
     }
 }
 
-fn split_option(text: &str) -> (&str, &str) {
+pub(super) fn split_option(text: &str) -> (&str, &str) {
     text.split_at(text.find('=').filter(|_| text.starts_with('-')).map_or(0, |index| index + 1))
 }

@@ -5,6 +5,7 @@
 
 use super::command::Command;
 use super::known_servers::{folders_start, pinned_major};
+use super::own_files::has_own_file_in;
 use super::toml_text::{format_value, toml_line};
 use ringway_text::{escape_unprintable, join_list};
 use std::collections::BTreeSet;
@@ -41,6 +42,10 @@ pub(super) fn give_home(command: &mut Command, warnings: &mut BTreeSet<String>) 
     }
 
     let mut files = named_files(command);
+    // A link would lead from each user's copy back to the original.
+    for dir in files.extract_if(.., |dir| has_own_file_in(command, dir)) {
+        warnings.insert(format!("all callers share {} of the node's user", escape_unprintable(&dir)));
+    }
     let program_files = PROGRAM_FILES.iter().find(|(name, _)| *name == command.program_name());
     files.extend(program_files.iter().flat_map(|(_, files)| *files).map(|file| (*file).to_owned()));
     if !files.is_empty() {

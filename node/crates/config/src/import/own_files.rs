@@ -3,7 +3,7 @@
 //! Folders stay shared, because they are what a server is meant to serve. So do logins, which must follow a rotation and
 //! stay out of backups.
 
-use super::command::Command;
+use super::command::{Command, split_option};
 use super::home::{NODE_HOME, path_in_home};
 use super::known_servers::folders_start;
 use crate::home::SAVED_HOME;
@@ -14,6 +14,9 @@ use crate::runtime_paths::is_runtime_variable;
 use crate::template::STATE_PLACEHOLDER;
 use std::collections::BTreeSet;
 use std::path::Path;
+
+/// What ends a path in a list, a URL or a connection string.
+const SEPARATORS: [char; 3] = [',', ';', '?'];
 
 /// Words in a path, option or variable that mark a login or its settings.
 const LOGIN_WORDS: [&str; 17] = [
@@ -51,14 +54,37 @@ pub(super) fn give_own_files(command: &mut Command) -> BTreeSet<String> {
     let arguments = options.zip(&mut command.words[1..]);
     let variables = command.env.iter_mut().map(|(name, value)| (name.as_str(), value));
     for (label, text) in arguments.chain(variables).filter(|(label, _)| !is_runtime_variable(label)) {
-        if let Some((start, file)) = split_at_home(text)
-            && is_data_file(&format!("{label} {start}"), &file)
-        {
-            *text = format!("{start}{STATE_PLACEHOLDER}/{SAVED_HOME}/{file}");
-            files.insert(file);
+        let mut rewritten = String::new();
+        for part in text.split_inclusive(SEPARATORS) {
+            let value = part.trim_end_matches(SEPARATORS);
+            let named = split_at_home(value).or_else(|| split_at_database(value, command.cwd.as_deref()?));
+            match named.filter(|(start, file)| is_data_file(&format!("{label} {start}"), file)) {
+                Some((start, file)) => {
+                    rewritten +=
+                        &format!("{start}{STATE_PLACEHOLDER}/{SAVED_HOME}/{file}{}", &part[value.len()..]);
+                    files.insert(file);
+                }
+                None => rewritten += part,
+            }
         }
+        *text = rewritten;
     }
     files
+}
+
+pub(super) fn has_own_file_in(command: &Command, dir: &str) -> bool {
+    let start = format!("{STATE_PLACEHOLDER}/{SAVED_HOME}/{dir}/");
+    command.values().any(|value| value.contains(&start))
+}
+
+/// Like [`split_at_home`], for a database whose path is relative to a working directory in the home.
+fn split_at_database<'a>(text: &'a str, cwd: &str) -> Option<(&'a str, String)> {
+    let (option, path) = split_option(text);
+    if !DATABASES.contains(&path.rsplit_once('.')?.1) || path.contains([' ', '=']) {
+        return None;
+    }
+    let whole = format!("{}/{}", cwd.trim_end_matches('/'), path.trim_start_matches("./"));
+    Some((option, split_at_home(&whole)?.1))
 }
 
 /// Splits a value such as `--db=sqlite:///~/a.db` into its start and its path below the home.
@@ -68,7 +94,8 @@ fn split_at_home(text: &str) -> Option<(&str, String)> {
     [NODE_HOME, "~"].into_iter().chain(literal.as_deref()).find_map(|home| {
         let (start, rest) = text.split_once(home)?;
         let begins_path = start.is_empty() || start.trim_end_matches('/').ends_with(['=', ':']);
-        if !begins_path || start.contains(' ') || rest.ends_with('/') || rest.contains([',', '?']) {
+        let is_script = start.contains(' ') && !start.to_ascii_lowercase().ends_with("data source=");
+        if !begins_path || is_script || rest.ends_with('/') {
             return None;
         }
         Some((start, path_in_home(&format!("{NODE_HOME}{rest}"))?.to_owned()))
@@ -87,7 +114,7 @@ fn is_data_file(label: &str, file: &str) -> bool {
     let is_file = match path.metadata() {
         Ok(metadata) => metadata.is_file(),
         Err(_) => {
-            has_word(label, &["file"])
+            has_word(label, &["database", "db", "file"])
                 || (extension.starts_with(char::is_alphabetic)
                     && !has_word(label, &["dir", "directory", "repo", "repository"])
                     && extension != "sock")

@@ -25,7 +25,7 @@ impl From<Denial> for ExplainedDenial {
             // A user chooses the path, which must stay text in the configuration. A JSON string is valid TOML.
             DenialCause::Unlisted => format!(
                 "if all users of the route may share it, add {key} = [{}] to the route, or name a directory above it",
-                json!(path.replace("${", "$${"))
+                json!(ringway_config::as_plain_text(&path))
             ),
             DenialCause::Installed => {
                 "installed packages are read-only: point the server to {state} or its home, or set install = false".to_owned()
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn path_stays_text_in_the_remedy() {
-        assert!(denied("/a\"]\n${env:B}").remedy.contains(r#"writable = ["/a\"]\n$${env:B}"]"#));
+        assert!(denied("/a\"]\n${env:B}${c}").remedy.contains(r#"writable = ["/a\"]\n$${env:B}${c}"]"#));
     }
 
     #[tokio::test(start_paused = true)]

@@ -139,10 +139,15 @@ fn named_file_becomes_each_users_own() {
         ("uvx mcp-server-sqlite --db-path ~/no-such.db", "{state}/.home/no-such.db", "no-such.db"),
         ("x --url=sqlite:///${HOME}/no/such.db", "--url=sqlite:///{state}/.home/no/such.db", "no/such.db"),
         ("x --file ~/.no-such", "{state}/.home/.no-such", ".no-such"),
+        ("x --db-path ~/no-such", "{state}/.home/no-such", "no-such"),
+        ("x file:~/no-such.db?mode=rwc", "file:{state}/.home/no-such.db?mode=rwc", "no-such.db"),
+        ("x /a.db,~/no-such.db", "/a.db,{state}/.home/no-such.db", "no-such.db"),
+        ("x --db=./such.db", "--db={state}/.home/no/such.db", "no/such.db"),
         (&literal, "{state}/.home/no-such.db", "no-such.db"),
     ] {
-        let route = &routes(&convert_server(&json!({ "command": command })))[0];
+        let route = &routes(&convert_server(&json!({ "command": command, "cwd": "~/no" })))[0];
         assert_eq!(route["command"].as_array().and_then(|words| words.last()), Some(&json!(expected)));
+        assert_eq!(route["home_files"].is_null(), file.starts_with("no/"), "{command}");
         assert_eq!((&route["home_copies"], &route["state"]), (&json!([file]), &json!("caller")));
     }
     for command in ["node ~/no-such.js", "x --dir ~/no-such.d", "x ~/no-such-1.2", "x /srv/~/a.db"] {
