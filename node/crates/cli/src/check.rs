@@ -107,6 +107,9 @@ fn report(config: &Config, shown: &str) -> Result<(), CliError> {
     if let Some(sandbox) = config::describe_sandbox(config) {
         print_line(&sandbox);
     }
+    for shared in config.routes.iter().filter_map(|route| config::describe_shared_paths(route)) {
+        print_line(&shared);
+    }
     if !config.file_has_settings {
         print_line("warning: the file is empty; a running node does not apply such a file");
     }

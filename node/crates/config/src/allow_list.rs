@@ -139,6 +139,10 @@ mod tests {
                 &["/d"],
             ),
             ("command = ['sh', '{state}/a']\nstate = true", &[]),
+            (
+                "command = ['sh', '--exclude', '/d/a', '/d/b', '--deny=/d/c']\nenv.BLOCKED_PATHS = '/d/e'",
+                &["/d/b"],
+            ),
         ] {
             assert_eq!(writable(settings).expect(settings), expected, "{settings}");
         }

@@ -105,7 +105,7 @@ pub use quorum::NeedsQuorum;
 pub use raw::{ConfigErrors, Location};
 pub use revision::with_kept_revisions;
 pub use route::{Endpoint, Route, find_route};
-pub use sandbox::describe_sandbox;
+pub use sandbox::{describe_sandbox, describe_shared_paths};
 pub use secrets::{SecretsError, parse as parse_secrets, permission_warning};
 pub use served::ServedRoutes;
 pub use server_settings::{HeaderError, HeaderTemplate, HttpVersion, ServerSettings, is_reserved_header};

@@ -10,18 +10,31 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+const EXCLUSIONS: [&str; 10] = [
+    "blacklist",
+    "blocked",
+    "blocklist",
+    "denied",
+    "deny",
+    "exclude",
+    "excluded",
+    "forbidden",
+    "ignore",
+    "ignored",
+];
+
 impl ChildCommand {
     /// Returns the real paths that the operator has written, which need not exist. A caller's values name nothing.
     pub(super) fn written_paths(&self) -> Vec<PathBuf> {
         let mut variables = self.operator_variables();
-        variables.retain(|name, _| !is_runtime_variable(name));
+        variables.retain(|name, _| !is_runtime_variable(name) && !is_exclusion(name));
         let own_arguments =
             self.arguments.iter().skip(self.package.as_ref().map_or(0, |package| package.arguments_start));
-        let arguments = own_arguments.flat_map(|text| self.template(text).expand(None));
+        let arguments = without_exclusions(own_arguments.flat_map(|text| self.template(text).expand(None)));
 
         let mut paths = Vec::from_iter(self.fixed_working_dir());
         let cwd = if self.cwd.is_none() { std::env::current_dir().ok() } else { self.fixed_working_dir() };
-        for text in arguments.chain(variables.into_values()) {
+        for text in arguments.into_iter().chain(variables.into_values()) {
             paths.extend(paths_in(&text).into_iter().map(PathBuf::from));
             paths.extend(cwd.as_ref().and_then(|cwd| relative_path(&text, cwd)));
         }
@@ -42,6 +55,27 @@ impl ChildCommand {
         }
         None
     }
+}
+
+/// Removes each option such as `--exclude`, with its value.
+fn without_exclusions(arguments: impl Iterator<Item = String>) -> Vec<String> {
+    let mut kept = Vec::new();
+    let mut is_value_next = false;
+    for text in arguments {
+        let is_option = text.starts_with('-');
+        let is_excluded =
+            if is_option { text.split('=').next().is_some_and(is_exclusion) } else { is_value_next };
+        is_value_next = is_option && is_excluded && !text.contains('=');
+        if !is_excluded {
+            kept.push(text);
+        }
+    }
+    kept
+}
+
+/// Returns whether an option or a variable names paths that the server must leave alone.
+fn is_exclusion(name: &str) -> bool {
+    name.to_ascii_lowercase().split(['-', '_']).any(|word| EXCLUSIONS.contains(&word))
 }
 
 /// Returns the absolute paths in a value, a list, a URL of a file, JSON or a script.

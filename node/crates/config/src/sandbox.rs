@@ -3,7 +3,7 @@
 use super::raw::{ConfigErrors, Location};
 use super::{Auth, Config, Edition, Route, WorkingDir, in_node_home};
 use ringway_os::sys::{self, SandboxSupport, SandboxUnavailable};
-use ringway_text::join_list;
+use ringway_text::{escape_unprintable, join_list};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 
@@ -69,6 +69,15 @@ pub fn describe_sandbox(config: &Config) -> Option<String> {
         config.routes.iter().filter_map(|route| route.command()).filter(|command| command.is_sandboxed);
     let has_lists = commands.map(|command| command.allowed_paths.is_some()).min()?;
     Some(describe_support(sys::current().check_sandbox().ok()?, has_lists))
+}
+
+/// Lists the existing paths that all users' servers of a route may change. A missing one may be a secret
+/// that only looks like a path.
+pub fn describe_shared_paths(route: &Route) -> Option<String> {
+    let list = route.command().filter(|command| command.is_sandboxed)?.server_sandbox().allowed?;
+    let paths = join_list(list.writable.iter().filter(|path| path.exists()).map(|path| path.display()));
+    (!paths.is_empty())
+        .then(|| format!("all users of {} can change {}", route.path, escape_unprintable(&paths)))
 }
 
 fn describe_support(support: SandboxSupport, has_lists: bool) -> String {

@@ -115,7 +115,7 @@ fn warns_of_all_that_callers_still_share() {
 fn paths_below_the_home_are_linked() {
     for (command, expected, files) in [
         ("docker run image ~/a", "docker run image ~/a", json!([".docker"])),
-        ("x ~ --db=~/a ~b ~/../c", "x ~ --db=${env:HOME}/a ~b ${env:HOME}/../c", json!(["a"])),
+        ("x ~ --dir=~/a ~b ~/../c", "x ~ --dir=${env:HOME}/a ~b ${env:HOME}/../c", json!(["a"])),
         (
             "mcp-server-filesystem ~/a/ ${userHome}/b /c",
             "mcp-server-filesystem ~/a ~/b /c",

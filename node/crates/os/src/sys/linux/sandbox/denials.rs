@@ -11,8 +11,16 @@ use nix::unistd::AccessFlags;
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
-/// Names of caches and services that programs try at each start, and do without.
-const OPTIONAL: [&str; 4] = ["__pycache__", "DEPENDENCIES_VALIDATED", "fontconfig", "system_bus_socket"];
+/// Names of caches, settings and services that programs try at each start, and do without.
+const OPTIONAL: [&str; 7] = [
+    ".curlrc",
+    ".npmrc",
+    ".sqliterc",
+    "__pycache__",
+    "DEPENDENCIES_VALIDATED",
+    "fontconfig",
+    "system_bus_socket",
+];
 
 pub(super) struct DenialCheck {
     sandbox: Sandbox,
