@@ -3,7 +3,7 @@
 //! This module adds the route's `readable` and `writable` to its [named paths](super::named_paths). At each start, the
 //! server also gets its own directories and [what it needs to run](super::runtime_paths).
 
-use super::named_paths::is_code;
+use super::named_paths::{contains_node_home, is_code};
 use super::package::registry;
 use super::raw::{ConfigErrors, Located};
 use super::read_only_home::node_home_dirs;
@@ -51,13 +51,16 @@ impl ChildCommand {
         let mut list = AllowList {
             readable: paths.readable.iter().filter_map(listed).collect(),
             writable: paths.writable.iter().filter_map(listed).collect(),
+            listable: self.fixed_working_dir().iter().filter_map(|dir| real_path(dir)).collect(),
             ..AllowList::default()
         };
 
         let linked = self.home.files.iter().filter_map(|file| in_node_home(file)?.canonicalize().ok());
         for path in self.written_paths().into_iter().chain(linked).chain(self.implied_sockets()) {
-            // `readable` also keeps a named path from being changed.
-            if is_code(&path) || list.readable.iter().any(|tree| path.starts_with(tree)) {
+            if path.ends_with("*") {
+                list.readable
+                    .extend(path.parent().filter(|dir| !contains_node_home(dir)).map(Path::to_owned)); // as in Java's class path
+            } else if is_code(&path) || list.readable.iter().any(|tree| path.starts_with(tree)) {
                 list.readable.insert(path);
             } else {
                 list.writable.insert(path);
@@ -139,6 +142,7 @@ mod tests {
                 &["/d"],
             ),
             ("command = ['sh', '{state}/a']\nstate = true", &[]),
+            ("command = ['sh', '.', '/d/lib/*']\ncwd = '${env:HOME}'", &[]),
             (
                 "command = ['sh', '--exclude', '/d/a', '/d/b', '--deny=/d/c']\nenv.BLOCKED_PATHS = '/d/e'",
                 &["/d/b"],

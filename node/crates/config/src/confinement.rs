@@ -67,10 +67,21 @@ impl Confinement {
     /// there is therefore out of reach already.
     fn can_read(&self, sandbox: &Sandbox, file: &Path) -> bool {
         let Ok(file) = file.canonicalize() else { return false };
+        if self.is_unlisted(sandbox, &file) {
+            return false;
+        }
         let mut hidden_dirs = sandbox.files.iter().filter_map(|hidden| hidden.parent()?.canonicalize().ok());
         let is_beside_hidden = hidden_dirs.any(|dir| file.parent() == Some(&dir));
         let created = file.metadata().and_then(|metadata| metadata.created());
         !(is_beside_hidden && created.is_ok_and(|created| created > self.since))
+    }
+
+    /// Returns whether the allow list is known to deny a file, even with what the server needs to run.
+    fn is_unlisted(&self, sandbox: &Sandbox, real: &Path) -> bool {
+        let Some(mut list) = sandbox.allowed.clone() else { return false };
+        let Ok(launch) = self.command.launch(None, &Default::default()) else { return false };
+        launch.allow_runtime(None, &mut list);
+        !list.permits(real, Access::Read)
     }
 }
 
@@ -156,6 +167,11 @@ mod tests {
             let held = Confinement { since, ..start(&command) };
             hide(file);
             assert_eq!(held.is_wider_than(&command), narrows, "{file}");
+
+            let mut confined = held;
+            let list = confined.sandbox.as_mut().expect("a sandbox").allowed.get_or_insert_default();
+            list.closed.insert(dir.canonicalize()?);
+            assert!(!confined.is_wider_than(&command), "{file} was never readable");
         }
         std::fs::remove_dir_all(dir)
     }

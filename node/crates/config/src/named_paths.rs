@@ -1,7 +1,6 @@
 //! Finds the paths that a route names in its arguments, variables and working directory.
 
 use super::ChildCommand;
-use super::program::is_executable;
 use super::read_only_home::{CODE, node_home_dirs};
 use super::runtime_paths::is_runtime_variable;
 use super::template::Segment;
@@ -32,7 +31,8 @@ impl ChildCommand {
             self.arguments.iter().skip(self.package.as_ref().map_or(0, |package| package.arguments_start));
         let arguments = without_exclusions(own_arguments.flat_map(|text| self.template(text).expand(None)));
 
-        let mut paths = Vec::from_iter(self.fixed_working_dir());
+        // A client's file in the home makes the home the working directory, which must not open all of it.
+        let mut paths = Vec::from_iter(self.fixed_working_dir().filter(|dir| !contains_node_home(dir)));
         let cwd = if self.cwd.is_none() { std::env::current_dir().ok() } else { self.fixed_working_dir() };
         for text in arguments.into_iter().chain(variables.into_values()) {
             paths.extend(paths_in(&text).into_iter().map(PathBuf::from));
@@ -49,7 +49,7 @@ impl ChildCommand {
         for segment in self.template(text).expand_fixed().ok()?.0 {
             let Segment::Text(text) = segment else {
                 let dir = real_path(paths_in(start.rsplit_once('/')?.0).last()?.as_ref())?;
-                return node_home_dirs().iter().all(|home| !home.starts_with(&dir)).then_some(dir);
+                return (!contains_node_home(&dir)).then_some(dir);
             };
             start += &text;
         }
@@ -99,7 +99,11 @@ fn relative_path(text: &str, cwd: &Path) -> Option<PathBuf> {
     let value = without_option(text);
     let path = cwd.join(value);
     let is_path = value.starts_with("./") || value.starts_with("../") || (!value.is_empty() && path.exists());
-    is_path.then_some(path)
+    (is_path && !contains_node_home(&path)).then_some(path)
+}
+
+pub(super) fn contains_node_home(dir: &Path) -> bool {
+    real_path(dir).is_some_and(|dir| node_home_dirs().iter().any(|home| home.starts_with(&dir)))
 }
 
 fn without_option(text: &str) -> &str {
@@ -111,10 +115,10 @@ fn without_option(text: &str) -> &str {
 
 /// Returns whether a file is a script or a program, which a server only reads.
 pub(super) fn is_code(path: &Path) -> bool {
-    // Some file systems call every file executable.
+    // The mode proves nothing: some file systems call every file executable.
     let mut start = [0; 4];
     is_script(path)
-        || (is_executable(path)
+        || (path.is_file()
             && File::open(path).and_then(|mut file| file.read_exact(&mut start)).is_ok()
             && matches!(&start, b"\x7fELF" | [b'#', b'!', ..]))
 }
