@@ -1,4 +1,4 @@
-//! Builds, binds and runs a node until it [drains](crate::lifecycle::drain).
+//! Builds, binds and runs a node until it [drains](ringway_lifecycle::drain).
 //!
 //! The only module that constructs and connects components: first the [`sockets`] and the shared [`components`], then
 //! one service each for [`peers`], [`clients`] and [`operators`].
@@ -10,11 +10,6 @@ mod peers;
 mod sockets;
 mod tasks;
 
-use crate::admin::{Admin, RestartCheck};
-use crate::lifecycle::drain::{Drain, DrainCause};
-use crate::lifecycle::reload::{ConfigSource, publish_file_faults};
-use crate::lifecycle::replacement::{wait_for_successor_loss, wait_for_turn};
-use crate::membership::command_check::CommandCheck;
 use anyhow::Context;
 use clients::ClientService;
 use components::{Components, Telemetry};
@@ -22,8 +17,13 @@ use operators::{AdminService, build_admin_guard};
 use peers::{PeerService, broadcast_events};
 use proto::id::{Incarnation, NodeRef, Tag};
 use proto::wire::{NodeInfo, Phase, WireVersion};
+use ringway_admin::{Admin, RestartCheck};
 use ringway_config::Config;
 use ringway_http::budget::BUDGET;
+use ringway_lifecycle::drain::{Drain, DrainCause};
+use ringway_lifecycle::membership::command_check::CommandCheck;
+use ringway_lifecycle::reload::{ConfigSource, publish_file_faults};
+use ringway_lifecycle::replacement::{wait_for_successor_loss, wait_for_turn};
 use ringway_log::AuditTrail;
 use ringway_os::sys::open_files;
 use ringway_peer::Greeting;
@@ -72,7 +72,7 @@ impl Node {
         ringway_http::proxy::install(config.outgoing_proxy.clone());
 
         let repository = match &config.backup {
-            Some(settings) => Some(crate::offsite::open_repository(settings).await?),
+            Some(settings) => Some(ringway_lifecycle::offsite::open_repository(settings).await?),
             None => None,
         };
 
@@ -210,12 +210,12 @@ fn open_store(config: &Config) -> anyhow::Result<Store> {
 }
 
 /// Builds this node's identity. Its incarnation exceeds those of earlier starts unless the clock was set back and the
-/// store is new, which [`name_check`](crate::membership::name_check) detects on contact with other nodes.
+/// store is new, which [`name_check`](ringway_lifecycle::membership::name_check) detects on contact with other nodes.
 fn own_node_info(config: &Config, sockets: &Sockets, store: &Store) -> NodeInfo {
     let tag = Tag::from_name(config.cluster.as_str(), &config.name);
     // The margin covers rebirths that the previous process has not stored.
     let floor = store.last_incarnation(tag).map_or(0, |last| last.0.saturating_add(100));
-    let node = NodeRef { tag, inc: Incarnation(crate::events::now_ms().max(floor)) };
+    let node = NodeRef { tag, inc: Incarnation(ringway_gateway::events::now_ms().max(floor)) };
     let name = config.name.clone();
     let advertise = sockets.advertise;
     sockets.endpoint.set_greeting(Greeting { name: name.clone(), node, advertise });

@@ -2,15 +2,15 @@
 
 use super::components::Components;
 use super::tasks::Tasks;
-use crate::front::{ConnectionTable, Front, FrontParts, Listener, MemberGateway};
-use crate::known_lists;
-use crate::lifecycle::client_port::ClientPort;
-use crate::lifecycle::drain::RunningListener;
-use crate::lifecycle::reload::{ConfigSource, Reloader};
-use crate::lifecycle::revisions::Revisions;
 use anyhow::Context;
 use arc_swap::ArcSwap;
 use ringway_config::Config;
+use ringway_gateway::front::client_port::ClientPort;
+use ringway_gateway::front::{ConnectionTable, Front, FrontParts, Listener, MemberGateway};
+use ringway_gateway::known_lists;
+use ringway_lifecycle::drain::RunningListener;
+use ringway_lifecycle::reload::{ConfigSource, Reloader};
+use ringway_lifecycle::revisions::Revisions;
 use ringway_log::AuditTrail;
 use std::sync::Arc;
 use tokio_util::task::TaskTracker;

@@ -2,29 +2,29 @@
 
 use super::sockets::Sockets;
 use super::tasks::Tasks;
-use crate::authenticator::{AuthContext, Authenticator};
-use crate::backends::Backends;
-use crate::cluster::Cluster;
-use crate::cluster_queries::ClusterQueries;
-use crate::drain_signal::DrainSignal;
-use crate::events::{Events, OutgoingEvent, upstream_watch};
-use crate::offsite;
-use crate::router::Router;
-use crate::sessions::Sessions;
-use crate::state_names::{ClusterNames, warn_of_orphans};
-use crate::state_network::StateNetwork;
-use crate::stream_credential::LatestAuth;
-use crate::timers::SWEEP_EVERY;
 use anyhow::Context;
 use proto::id::SealKeys;
 use proto::wire::NodeInfo;
 use ringway_backup::Repository;
+use ringway_cluster::Cluster;
 use ringway_config::{Config, HiddenResources, ServedRoutes};
+use ringway_gateway::authenticator::{AuthContext, Authenticator};
+use ringway_gateway::backends::Backends;
+use ringway_gateway::cluster_queries::ClusterQueries;
+use ringway_gateway::drain_signal::DrainSignal;
+use ringway_gateway::events::{Events, OutgoingEvent, upstream_watch};
+use ringway_gateway::router::Router;
+use ringway_gateway::sessions::Sessions;
+use ringway_gateway::state_names::{ClusterNames, warn_of_orphans};
+use ringway_gateway::stream_credential::LatestAuth;
+use ringway_gateway::timers::SWEEP_EVERY;
+use ringway_lifecycle::offsite;
 use ringway_merge::ListCache;
 use ringway_metrics::Metrics;
 use ringway_offsite::Offsite;
 use ringway_peer::{PeerEndpoint, Peers};
 use ringway_runtime::periodic;
+use ringway_state::cluster_network::StateNetwork;
 use ringway_state::maintenance::Maintenance;
 use ringway_state::{StateLimits, States, Store};
 use ringway_traces::{SpanExport, Traces};
@@ -177,7 +177,7 @@ impl Components {
             list_cache: Arc::default(),
             places: config.private.clone(),
             offsite,
-            backup_fingerprint: crate::config_drift::of_backup(config.backup.as_ref()),
+            backup_fingerprint: ringway_admin::config_drift::of_backup(config.backup.as_ref()),
             drain_signal,
         })
     }

@@ -2,16 +2,16 @@
 
 use super::components::Components;
 use super::tasks::Tasks;
-use crate::admin::{Admin, AdminGuard, BearerToken, LISTENERS_MAX, RestartCheck, SilenceWatch};
-use crate::config_drift;
-use crate::events::Events;
-use crate::front::{Front, Listener};
-use crate::lifecycle::drain::RunningListener;
-use crate::membership::command_check::CommandCheck;
-use crate::membership::retired_upstreams::RetiredUpstreams;
 use arc_swap::ArcSwap;
+use ringway_admin::config_drift;
+use ringway_admin::{Admin, AdminGuard, BearerToken, LISTENERS_MAX, RestartCheck, SilenceWatch};
 use ringway_config::{AdminToken, Config};
+use ringway_gateway::events::Events;
+use ringway_gateway::front::{Front, Listener};
 use ringway_gossip::Gossip;
+use ringway_lifecycle::drain::RunningListener;
+use ringway_lifecycle::membership::command_check::CommandCheck;
+use ringway_lifecycle::membership::retired_upstreams::RetiredUpstreams;
 use ringway_state::restoration::Restoration;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -2,22 +2,22 @@
 
 use super::components::Components;
 use super::tasks::Tasks;
-use crate::backends::Backends;
-use crate::cluster::Cluster;
-use crate::events::OutgoingEvent;
-use crate::lifecycle::secret_rotation::SecretRotation;
-use crate::membership::command_check::CommandCheck;
-use crate::membership::departures::DepartureTracker;
-use crate::membership::effects::EffectRunner;
-use crate::membership::forgotten_machines;
-use crate::membership::joining::{join, run_membership};
-use crate::membership::name_check::NameCheck;
-use crate::membership::seed_check::check_seeds;
-use crate::peer_requests::PeerRequests;
 use crate::timers::{BROADCAST_PAUSE, LEASE_TICK, LIFELINES_INTERVAL};
 use proto::wire::{EventNotice, LeaseMessage, NodeInfo, Phase, codec};
+use ringway_cluster::Cluster;
 use ringway_config::{Config, LocalOnly};
+use ringway_gateway::backends::Backends;
+use ringway_gateway::events::OutgoingEvent;
+use ringway_gateway::events::departures::DepartureTracker;
+use ringway_gateway::peer_requests::PeerRequests;
 use ringway_gossip::{Gossip, GossipChannel, SeedResolver};
+use ringway_lifecycle::membership::command_check::CommandCheck;
+use ringway_lifecycle::membership::effects::EffectRunner;
+use ringway_lifecycle::membership::forgotten_machines;
+use ringway_lifecycle::membership::joining::{join, run_membership};
+use ringway_lifecycle::membership::name_check::NameCheck;
+use ringway_lifecycle::membership::seed_check::check_seeds;
+use ringway_lifecycle::secret_rotation::SecretRotation;
 use ringway_peer::{
     ControlInbox, LifelineEvent, Lifelines, PeerAcceptor, PeerEndpoint, Peers, accept_tcp, manage_tunnels,
     notify_predecessor, request_turn,

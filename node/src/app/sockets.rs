@@ -1,14 +1,14 @@
 //! Binds a node's addresses.
 
-use crate::dns::NameServer;
-use crate::front;
-use crate::front::Listener;
-use crate::membership::own_address;
 use anyhow::Context;
 use proto::id::NodeName;
 use ringway_config::{Config, Limits, foreign_peer_remedy, is_own_ip, on_all_interfaces};
+use ringway_dns::NameServer;
+use ringway_gateway::front;
+use ringway_gateway::front::Listener;
 use ringway_gossip::client_address;
 use ringway_http::tls::server::{CertReloader, ServerTls};
+use ringway_lifecycle::membership::own_address;
 use ringway_peer::{ControlInbox, PeerEndpoint};
 use std::net::SocketAddr;
 use std::sync::Arc;

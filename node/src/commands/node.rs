@@ -2,12 +2,12 @@
 
 use super::memory;
 use crate::app::Node;
-use crate::lifecycle::reload::ConfigSource;
-use crate::membership::name_check::NameTaken;
 use anyhow::Context;
 use ringway_auth::NODE_KEY_FILE_CHECKS;
 use ringway_cli::{CliError, NodeArgs, build_runtime};
 use ringway_config::{self as config, Config, Flags, Variables};
+use ringway_lifecycle::membership::name_check::NameTaken;
+use ringway_lifecycle::reload::ConfigSource;
 use ringway_os::file_watch::WatchedFiles;
 use ringway_os::sys;
 use ringway_runtime::cores;

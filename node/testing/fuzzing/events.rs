@@ -3,12 +3,12 @@
 
 use super::cuts::split_into_chunks;
 use super::reference;
-use crate::front::response::call_ids::{CallIds, IdMarking, Resumption};
-use crate::front::response::events::{EventTracker, StreamRole};
-use crate::sessions::event_ids::EventIdMark;
-use crate::sessions::stream_readers::SessionStream;
 use bytes::Bytes;
 use ringway_bridge::EventId;
+use ringway_gateway::front::response::call_ids::{CallIds, IdMarking, Resumption};
+use ringway_gateway::front::response::events::{EventTracker, StreamRole};
+use ringway_gateway::sessions::event_ids::EventIdMark;
+use ringway_gateway::sessions::stream_readers::SessionStream;
 use ringway_mcp::{self as mcp, Calls, EventAssembler, IdPrefixer};
 
 pub(super) const TOKENS: &[&str] = &[

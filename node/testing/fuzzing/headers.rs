@@ -1,10 +1,10 @@
 //! Fuzz target for header parsers. Each line of the input is a header value, and every parser gets all of them.
 
-use crate::front::AllowedHosts;
-use crate::front::request::{origin, upgrade};
-use crate::routed_request::key;
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{Method, Uri, Version};
+use ringway_gateway::front::AllowedHosts;
+use ringway_gateway::front::request::{origin, upgrade};
+use ringway_gateway::routed_request::key;
 use ringway_http::cookies::Cookies;
 use ringway_http::forwarded;
 use ringway_http::headers::AsFieldValue;

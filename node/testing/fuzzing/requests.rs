@@ -2,7 +2,6 @@
 //! hyper; together they must see exactly the requests that hyper alone sees.
 
 use super::cuts::split_into_chunks;
-use crate::front::take_request;
 use bytes::{Bytes, BytesMut};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
@@ -10,6 +9,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{HeaderMap, Method, Response, Version};
 use hyper_util::rt::TokioIo;
+use ringway_gateway::front::take_request;
 use ringway_http::request::Request;
 use std::cell::RefCell;
 use std::pin::pin;

@@ -1,12 +1,12 @@
 //! Fuzz target for URLs: upstreams, `Location`, the `endpoint` event of HTTP+SSE, request targets and admin queries.
 
-use crate::admin::{lookup, retired, sessions, upstreams};
-use crate::front::request::read::has_dot_segment;
-use crate::routed_request::key;
 use hyper::Uri;
 use hyper::http::uri::PathAndQuery;
+use ringway_admin::{lookup, retired, sessions, upstreams};
 use ringway_bridge::http_sse::endpoint;
 use ringway_config::{UpstreamUrl, redacted};
+use ringway_gateway::front::request::read::has_dot_segment;
+use ringway_gateway::routed_request::key;
 use std::collections::BTreeMap;
 
 pub(super) const TOKENS: &[&str] = &[

@@ -1,7 +1,6 @@
 //! `ringway accounts`: lists and revokes the accounts that users have connected.
 
 use crate::admin::AdminClient;
-use crate::api::{self, AccountList};
 use crate::args::AdminArgs;
 use crate::confirm::confirm;
 use crate::events::format_time;
@@ -9,6 +8,7 @@ use crate::query::{check_complete, print_result};
 use crate::runtime::{CliError, build_runtime};
 use crate::table::{self, format_cell};
 use hyper::Method;
+use ringway_admin_api::{self as api, AccountList};
 
 #[derive(Debug, clap::Args)]
 #[command(group(clap::ArgGroup::new("filter").args(["caller", "route"]).multiple(true)))]

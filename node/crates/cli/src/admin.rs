@@ -3,7 +3,6 @@
 use super::args::AdminArgs;
 use super::runtime::{CliError, build_runtime};
 use super::table::format_cell;
-use crate::api::{self, Members};
 use crate::timers::{ADMIN_TIMEOUT, TRANSFER_TIMEOUT};
 use anyhow::{Context, bail};
 use bytes::Bytes;
@@ -11,6 +10,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode, Uri};
+use ringway_admin_api::{self as api, Members};
 use ringway_config::{Variables, redacted};
 use ringway_http::body::{BodyStream, full};
 use ringway_http::client;

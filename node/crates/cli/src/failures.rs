@@ -1,11 +1,11 @@
 //! `ringway failures`: shows why recent requests have failed.
 
-use crate::api::{FailedRequest, FailureList};
 use crate::args::AdminArgs;
 use crate::events::format_time;
 use crate::query::{check_complete, fetch_for_display};
 use crate::runtime::CliError;
 use crate::table::{self, format_cell};
+use ringway_admin_api::{FailedRequest, FailureList};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct FailuresArgs {

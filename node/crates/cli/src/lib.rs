@@ -5,7 +5,6 @@
 
 mod accounts;
 mod admin;
-pub mod api;
 mod args;
 mod backup;
 mod chaos;

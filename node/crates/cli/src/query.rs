@@ -4,8 +4,8 @@ use super::admin::AdminClient;
 use super::args::AdminArgs;
 use super::runtime::{CliError, build_runtime};
 use super::table::{self, format_cell};
-use crate::api::{self, Member, Members};
 use hyper::Method;
+use ringway_admin_api::{self as api, Member, Members};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 

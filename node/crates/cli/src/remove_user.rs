@@ -1,13 +1,13 @@
 //! `ringway remove-user`: deletes all that the cluster has of a user, after a confirmation.
 
 use crate::admin::AdminClient;
-use crate::api::{self, Belonging, Removal, User};
 use crate::args::AdminArgs;
 use crate::confirm::confirm;
 use crate::query::print_result;
 use crate::runtime::{CliError, build_runtime};
 use crate::table::{self, format_cell};
 use hyper::Method;
+use ringway_admin_api::{self as api, Belonging, Removal, User};
 use ringway_text::join_list;
 use std::collections::BTreeSet;
 

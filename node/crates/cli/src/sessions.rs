@@ -5,7 +5,7 @@ use super::args::{Scope, SessionsArgs};
 use super::query::{check_complete, print_json};
 use super::runtime::CliError;
 use super::table::{self, duration_cell};
-use crate::api::{self, Session};
+use ringway_admin_api::{self as api, Session};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::io::IsTerminal;

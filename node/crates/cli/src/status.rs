@@ -1,11 +1,11 @@
 //! `ringway status`: shows the cluster's current problems.
 
 use crate::admin::AdminClient;
-use crate::api::{self, Problem, Status};
 use crate::args::AdminArgs;
 use crate::query::print_result;
 use crate::runtime::CliError;
 use crate::table::{self, format_cell};
+use ringway_admin_api::{self as api, Problem, Status};
 
 /// Problems of one kind beyond this number get a single line, so that the other kinds stay on the screen.
 const SHOWN_PER_KIND: usize = 3;

@@ -5,7 +5,7 @@ use super::query::{check_complete, fetch_for_display};
 use super::runtime::CliError;
 use super::sessions::format_size;
 use super::table::{self, caller_cell, duration_cell};
-use crate::api::{NodeResources, Server, ServerList};
+use ringway_admin_api::{NodeResources, Server, ServerList};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct TopArgs {
@@ -71,7 +71,7 @@ mod tests {
                 "node": "a", "child": "child-1", "pid": 7, "route": "/mcp", "shared": true,
             }],
         });
-        let list: ServerList = crate::api::decode(response).expect("valid");
+        let list: ServerList = ringway_admin_api::decode(response).expect("valid");
         assert_eq!(node_row(&list.nodes[0]).join(" "), "a - - - 1 50 MiB 150%");
         assert_eq!(
             server_row(&list.servers[0]).join(" "),

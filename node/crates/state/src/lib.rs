@@ -38,6 +38,7 @@ mod census;
 mod checkout;
 mod client;
 mod clock;
+pub mod cluster_network;
 mod comparison;
 mod copy;
 pub mod decide;

@@ -2,12 +2,12 @@
 //! them.
 
 use super::session::DemoSession;
-use crate::front;
 use http_body_util::{BodyExt, Limited};
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, StatusCode};
 use ring::rand::{SecureRandom, SystemRandom};
 use ringway_config::Limits;
+use ringway_gateway::front;
 use ringway_http::body::full;
 use ringway_http::headers::SESSION_ID;
 use ringway_http::request::Request;

@@ -71,7 +71,9 @@ impl Access {
         match self {
             Self::Node(admin) => {
                 let path = state_path(id) + "?verify=1";
-                crate::api::decode(admin.fetch_without_timeout(Method::GET, &path, String::new()).await?)
+                ringway_admin_api::decode(
+                    admin.fetch_without_timeout(Method::GET, &path, String::new()).await?,
+                )
             }
             Self::Direct(repository) => Ok(repository.verify(id.parse().expect("a listed id")).await?),
         }

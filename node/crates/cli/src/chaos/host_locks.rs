@@ -3,8 +3,8 @@
 //! A program ignores a stale lock of its own host, but not of another host. The test's nodes share one host name, so
 //! no fault would reveal such a lock.
 
-use crate::api::State;
 use crate::local::LocalCluster;
+use ringway_admin_api::State;
 use ringway_config::{ExcludedFiles, Route};
 use std::collections::BTreeSet;
 use std::fs;

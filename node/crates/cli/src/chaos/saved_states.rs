@@ -1,8 +1,8 @@
 //! Lists the saved states of the test's cluster.
 
-use crate::api::{self, State};
 use crate::local::LocalCluster;
 use hyper::Method;
+use ringway_admin_api::{self as api, State};
 use ringway_config::Route;
 use std::sync::Arc;
 

@@ -4,6 +4,7 @@
 //! have the last word. [`shares`] decides, and the [`balancer`] moves running servers.
 
 mod balancer;
+mod cluster;
 mod colocated;
 mod outgrown;
 mod shares;

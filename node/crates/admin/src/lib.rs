@@ -1,0 +1,100 @@
+//! The admin endpoint: JSON over HTTP for operators, on its own address (docs/operations.md). [`routes`] lists the
+//! resources, [`guard`] controls access, and the other modules each serve one resource.
+
+#![recursion_limit = "256"]
+
+mod accounts;
+mod backup;
+mod callers;
+pub mod config_drift;
+mod dispatch;
+mod drain;
+mod events;
+mod failures;
+mod forget;
+mod guard;
+mod health;
+mod history;
+mod liveness;
+pub mod lookup;
+mod membership;
+mod node_query;
+mod page;
+mod query;
+mod respond;
+pub mod retired;
+mod routes;
+mod servers;
+mod service;
+pub mod sessions;
+mod silence;
+mod state;
+mod status;
+mod stderr;
+mod timers;
+mod traffic;
+pub mod upstreams;
+mod users;
+mod zones;
+
+pub use events::LISTENERS_MAX;
+pub use guard::{AdminGuard, BearerToken};
+pub use silence::SilenceWatch;
+pub use status::RestartCheck;
+
+use crate::config_drift::Comparison;
+use arc_swap::ArcSwap;
+use ringway_cluster::Cluster;
+use ringway_config::HiddenResources;
+use ringway_gateway::backends::Backends;
+use ringway_gateway::cluster_queries::ClusterQueries;
+use ringway_gateway::drain_signal::DrainSignal;
+use ringway_gateway::events::Events;
+use ringway_gateway::front::Front;
+use ringway_gateway::sessions::Sessions;
+use ringway_gossip::Gossip;
+use ringway_lifecycle::membership::command_check::CommandCheck;
+use ringway_lifecycle::membership::retired_upstreams::RetiredUpstreams;
+use ringway_merge::ListCache;
+use ringway_metrics::Metrics;
+use ringway_offsite::Offsite;
+use ringway_peer::Peers;
+use ringway_state::restoration::Restoration;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Semaphore, mpsc, watch};
+
+pub struct Admin {
+    pub cluster: Arc<Cluster>,
+    pub sessions: Arc<Sessions>,
+    pub backends: Arc<Backends>,
+    pub offsite: Option<Arc<Offsite>>,
+    pub peers: Arc<Peers>,
+    pub metrics: Arc<Metrics>,
+    pub events: Arc<Events>,
+    pub gossip: Arc<Gossip>,
+    pub front: Arc<ArcSwap<Front>>,
+    pub commands: Arc<CommandCheck>,
+    pub restart: Arc<RestartCheck>,
+    /// Knows where callers' homes are.
+    pub places: HiddenResources,
+    pub list_cache: Arc<ListCache>,
+    pub comparison: watch::Receiver<Comparison>,
+    pub silence: SilenceWatch,
+    pub queries: Arc<ClusterQueries>,
+    /// Requests a drain with the given timeout.
+    pub drain_tx: mpsc::Sender<Duration>,
+    pub drain_signal: Arc<DrainSignal>,
+    pub restoration: watch::Receiver<Restoration>,
+    pub guard: AdminGuard,
+    pub retired: Arc<RetiredUpstreams>,
+    /// One permit per event listener, [`LISTENERS_MAX`] in all.
+    pub listener_permits: Arc<Semaphore>,
+}
+
+impl Admin {
+    /// Returns whether this node is ready, and able to own sessions.
+    pub fn is_ready_with_lease(&self) -> bool {
+        self.cluster.is_leased() && health::explain_unready(self).is_none()
+    }
+}

@@ -1,0 +1,336 @@
+//! `GET /v1/ring/lookup`: which node owns a session or key, and why. All nodes return the same result, because they
+//! query the owner.
+
+use super::Admin;
+use super::query::{QueryError, parameter};
+use proto::id::{NodeName, NodeRef, Nonce, OpenError, SessionId, short_id};
+use proto::protocol::{FORWARDS_MAX, OnLoss};
+use proto::wire::{
+    FetchRecord, GoneReason, Phase, RecordUpdate, SessionExplained, SessionOrigin, SessionState,
+};
+use ringway_config::Route;
+use ringway_decisions::ring::Position;
+use ringway_decisions::succession::SessionOwner;
+use ringway_text::join_list;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::fmt;
+
+/// The owner and the next two nodes on the ring.
+const SUCCESSORS_SHOWN: usize = 3;
+
+pub enum LookupQuery {
+    Session(String),
+    Key(String),
+}
+
+/// Parses `session=ID` or `key=K`.
+pub fn lookup_query(query: &str) -> Result<LookupQuery, QueryError> {
+    match (parameter(query, "session"), parameter(query, "key")) {
+        (Some(id), None) => Ok(LookupQuery::Session(id)),
+        (None, Some(key)) => Ok(LookupQuery::Key(key)),
+        (None, None) | (Some(_), Some(_)) => Err(QueryError::Expected("either session=ID or key=KEY")),
+    }
+}
+
+pub(super) async fn look_up(admin: &Admin, lookup_query: &LookupQuery) -> Value {
+    match lookup_query {
+        LookupQuery::Key(key) => match resolve_id(admin, key).await {
+            Ok(id) => by_session(admin, key, &id).await,
+            Err(why) => look_up_affinity_key(admin, key, &why),
+        },
+        LookupQuery::Session(text) => match resolve_id(admin, text).await {
+            Ok(id) => by_session(admin, text, &id).await,
+            Err(why) => json!({
+                "key": text, "kind": "session", "valid": false, "home": null, "successors": [], "owner": null, "epoch": null,
+                "route": null, "state": "unknown", "position": null,
+                "why": why.to_string(),
+            }),
+        },
+    }
+}
+
+/// Unseals a session id, or resolves one that was shortened for the session list.
+pub(super) async fn resolve_id(admin: &Admin, text: &str) -> Result<SessionId, ResolveError> {
+    let error = match admin.cluster.seal_keys().open(text) {
+        Ok(id) => return Ok(id),
+        Err(error) => error,
+    };
+    if let Some(nonce) = Nonce::from_session_id(text).filter(|_| short_id(text) == text) {
+        let (birth, unreachable) = admin.queries.find_session(nonce).await;
+        return birth.map(|birth| SessionId { nonce, birth }).ok_or(ResolveError::NotListed { unreachable });
+    }
+    Err(ResolveError::Unseal(error))
+}
+
+/// Why a session id could not be resolved.
+pub(super) enum ResolveError {
+    Unseal(OpenError),
+    /// No node that has responded lists a session with this shortened id.
+    NotListed {
+        unreachable: BTreeSet<NodeName>,
+    },
+}
+
+impl fmt::Display for ResolveError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unseal(OpenError::Malformed) => f.write_str("This is not a session id of Ringway."),
+            Self::Unseal(OpenError::Newer) => f.write_str(
+                "This session id was made by a later version of Ringway: ask a node that runs it.",
+            ),
+            Self::Unseal(OpenError::Forged) => f.write_str(
+                "The seal can't be opened: the id was made by another cluster, altered, or sealed under a \
+                 secret that this node has no more.",
+            ),
+            Self::NotListed { unreachable } if unreachable.is_empty() => f.write_str(
+                "No node serves a session whose id begins like this. \
+                 The full id would tell what became of it.",
+            ),
+            Self::NotListed { unreachable } => write!(
+                f,
+                "No node that answers serves a session whose id begins like this; no answer from {}.",
+                join_list(unreachable)
+            ),
+        }
+    }
+}
+
+/// Looks up an affinity key. `why_no_session` is shown if the key has the form of a session id.
+fn look_up_affinity_key(admin: &Admin, key: &str, why_no_session: &ResolveError) -> Value {
+    let position = Position::for_key(key.as_bytes());
+    let successors = successor_names(admin, position);
+    let owner = successors.first().cloned();
+    let mut why = match &owner {
+        Some(owner) => format!("The ring gives this key to {owner}; it moves when the ring changes."),
+        None => "No node is active, so the ring is empty.".to_owned(),
+    };
+    if Nonce::from_session_id(key).is_some() {
+        why = format!("This looks like a session id, but was looked up as a key. {why_no_session} {why}");
+    }
+    json!({
+        "key": key, "kind": "key", "valid": true, "home": owner, "successors": successors, "owner": owner,
+        "epoch": null, "state": if owner.is_some() { "live" } else { "unknown" },
+        "position": position.fraction(), "why": why,
+    })
+}
+
+pub(super) async fn by_session(admin: &Admin, text: &str, id: &SessionId) -> Value {
+    let found = query_status(admin, id).await;
+    let route = admin.backends.route_path(id.birth.route);
+    let ownership = ownership_text(admin, id, &found);
+    let SessionStatus { state, owner, epoch, explanation, .. } = found;
+    let route_note = if route.is_none() { ", and this node does not have its route" } else { "" };
+    let position = Position::for_session(id.nonce);
+    let mut found = json!({
+        "key": text, "kind": "session", "valid": true, "home": admin.cluster.name_of(id.birth.home),
+        "successors": successor_names(admin, position), "position": position.fraction(),
+        "owner": owner.map(|owner| admin.cluster.name_of(owner)), "epoch": epoch, "route": route, "state": state,
+        "why": format!("{ownership}; {explanation}{route_note}."),
+    });
+
+    let merged = admin.backends.route(id.birth.route).filter(|route| route.is_merged());
+    if let Some((merged, owner)) = merged.zip(owner) {
+        found["members"] = member_sessions_json(admin, &merged, id.nonce, owner).await;
+    }
+    found
+}
+
+/// Describes the member sessions of a merged session, from its owner's record. Null if that is unavailable.
+async fn member_sessions_json(admin: &Admin, merged: &Route, nonce: Nonce, owner: NodeRef) -> Value {
+    let peer = admin.cluster.topology().view.get(owner).map(|info| info.peer);
+    let item = match peer.filter(|_| owner != admin.cluster.me()) {
+        Some(peer) => admin
+            .peers
+            .fetch_record(owner, peer, FetchRecord { nonce })
+            .await
+            .and_then(|fetched| fetched.item),
+        None => admin.sessions.takeover.find_record(nonce),
+    };
+    let Some(RecordUpdate::Live(record)) = item else { return Value::Null };
+    let sessions = record.members();
+    let mut rows = Vec::new();
+    for member in &merged.members {
+        let session = sessions.iter().find(|session| session.route == member.route);
+        let sealed = session.and_then(|session| session.id.as_deref());
+        let (state, owner) = match sealed.map(|sealed| admin.cluster.seal_keys().open(sealed)) {
+            Some(Ok(id)) => {
+                let status = query_status(admin, &id).await;
+                (status.state, status.owner)
+            }
+            Some(Err(_)) => ("unknown", None),
+            None if session.is_some() => ("sessionless", None),
+            None => ("unopened", None),
+        };
+        rows.push(json!({
+            "route": member.route, "prefix": member.prefix, "id": sealed.map(short_id), "state": state,
+            "owner": owner.map(|owner| admin.cluster.name_of(owner)),
+            "protocol": session.map(|session| &session.revision),
+        }));
+    }
+    rows.into()
+}
+
+/// Explains how the session reached its owner, and by which rule.
+fn ownership_text(admin: &Admin, id: &SessionId, found: &SessionStatus) -> String {
+    let owners = admin.cluster.topology().succession.owners(id.birth.home, Position::for_session(id.nonce));
+    let home = id.birth.home;
+    let home_name = display_name(admin, home);
+    let Some(owner) = found.owner else { return format!("It was opened on {home_name}") };
+    if owner == home {
+        return format!("It lives on {home_name}, where it was opened: a session stays while its home lives");
+    }
+
+    // The previous owner according to the verdicts. A leaving node hands its sessions over before its verdict.
+    let previous = owners.iter().position(|node| *node == owner).and_then(|index| index.checked_sub(1));
+    let previous = previous.map_or_else(|| owners.last().copied().unwrap_or(home), |index| owners[index]);
+    let previous = if previous == home { admin.cluster.name_of(home) } else { display_name(admin, previous) };
+    let owner = display_name(admin, owner);
+    match found.origin {
+        Some(SessionOrigin::Given) => {
+            format!("It was opened on {home_name}, and {previous} handed it to {owner} when it left")
+        }
+        Some(SessionOrigin::Inherited) => {
+            format!(
+                "It was opened on {home_name}, and {owner} took it over, with its copy, after {previous} was found dead"
+            )
+        }
+        Some(SessionOrigin::Born | SessionOrigin::Revived) | None => {
+            format!(
+                "It was opened on {home_name}; {previous} has died or left, and {owner} is its heir for this session"
+            )
+        }
+    }
+}
+
+/// Returns a node's name, marked if a later incarnation has replaced this one.
+fn display_name(admin: &Admin, node: NodeRef) -> String {
+    let name = admin.cluster.name_of(node);
+    let topology = admin.cluster.topology();
+    match topology.view.by_tag(node.tag) {
+        // A leaving node becomes a new incarnation just before it exits; ignore that one.
+        Some(info) if info.node.inc > node.inc && info.phase != Phase::Dead => {
+            format!("{name} (since restarted)")
+        }
+        Some(_) | None => name,
+    }
+}
+
+/// Result of a session lookup.
+struct SessionStatus {
+    state: &'static str,
+    owner: Option<NodeRef>,
+    epoch: Option<u32>,
+    origin: Option<SessionOrigin>,
+    explanation: &'static str,
+}
+
+impl SessionStatus {
+    fn without_owner(state: &'static str, explanation: &'static str) -> Self {
+        Self { state, owner: None, epoch: None, origin: None, explanation }
+    }
+
+    fn owned_by(owner: NodeRef, epoch: u32, state: &'static str, explanation: &'static str) -> Self {
+        Self { state, owner: Some(owner), epoch: Some(epoch), origin: None, explanation }
+    }
+
+    fn from_report(by: SessionOwner, explained: SessionExplained, id: &SessionId, admin: &Admin) -> Self {
+        let SessionExplained { state, origin } = explained;
+        match state {
+            SessionState::Live { epoch } => {
+                Self { origin, ..Self::owned_by(by.node, epoch, "live", "it is being used") }
+            }
+            SessionState::Idle { epoch, .. } => {
+                Self { origin, ..Self::owned_by(by.node, epoch, "idle", "nobody has used it for a while") }
+            }
+            SessionState::Moved { to } => Self {
+                origin: Some(SessionOrigin::Given),
+                ..Self::owned_by(to, by.epoch + 1, "live", "it was handed over a moment ago")
+            },
+            SessionState::Ended(GoneReason::Unknown) if by.epoch > 1 => match loss_policy(admin, id) {
+                Some(OnLoss::Reinitialize) => {
+                    Self::owned_by(by.node, by.epoch, "idle", "nobody has used it since its last owner ended")
+                }
+                Some(OnLoss::Expire) | None => Self::without_owner(
+                    "lost",
+                    "its owner has ended, and its route (on_loss) lets sessions go with it",
+                ),
+            },
+            SessionState::Ended(why) => {
+                let (state, explanation) = match why {
+                    GoneReason::Deleted => ("closed", "its client ended it"),
+                    GoneReason::Operator => ("closed", "an operator ended it"),
+                    GoneReason::Expired => ("expired", "it idled for longer than its route allows"),
+                    GoneReason::LostUpstream => ("lost", "its upstream no longer knows it"),
+                    GoneReason::LostOwner => ("lost", "its owner has ended"),
+                    GoneReason::Unknown
+                    | GoneReason::Forged
+                    | GoneReason::OtherRoute
+                    | GoneReason::Foreign => ("unknown", "it ended too long ago to say how"),
+                };
+                Self::without_owner(state, explanation)
+            }
+        }
+    }
+}
+
+async fn query_status(admin: &Admin, id: &SessionId) -> SessionStatus {
+    let me = admin.cluster.me();
+    let topology = admin.cluster.topology();
+    let mut owner = topology.succession.owner(id.birth.home, Position::for_session(id.nonce));
+    let explain_at = async |node: NodeRef| match topology.view.get(node) {
+        _ if node == me => Some(admin.sessions.directory.explain(id.nonce)),
+        Some(info) if info.phase != Phase::Dead => {
+            admin.peers.explain_session(node, info.peer, id.nonce).await
+        }
+        Some(_) | None => None,
+    };
+    let mut report = explain_at(owner.node).await;
+    // Follow the handovers of draining nodes, so that all nodes return the same result.
+    for _ in 1..FORWARDS_MAX {
+        let Some(SessionExplained { state: SessionState::Moved { to }, .. }) = report else { break };
+        owner = SessionOwner { node: to, epoch: owner.epoch + 1 };
+        let Some(next) = explain_at(to).await else { break };
+        report = Some(next);
+    }
+
+    match report {
+        Some(explained) => SessionStatus::from_report(owner, explained, id, admin),
+        None => {
+            let explanation = match topology.view.get(owner.node) {
+                Some(info) if info.phase != Phase::Dead => "its owner is in the cluster but does not answer",
+                Some(_) | None => {
+                    "its owner is absent, and the cluster has not yet agreed whether it has ended"
+                }
+            };
+            SessionStatus::without_owner("unknown", explanation)
+        }
+    }
+}
+
+fn loss_policy(admin: &Admin, id: &SessionId) -> Option<OnLoss> {
+    admin.backends.route(id.birth.route).map(|route| route.on_loss)
+}
+
+fn successor_names(admin: &Admin, position: Position) -> Vec<String> {
+    let topology = admin.cluster.topology();
+    topology
+        .ring
+        .successors(position)
+        .take(SUCCESSORS_SHOWN)
+        .map(|node| admin.cluster.name_of(node))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn query_needs_either_session_or_key() {
+        assert!(matches!(lookup_query("session=rw1.x"), Ok(LookupQuery::Session(id)) if id == "rw1.x"));
+        assert!(matches!(lookup_query("key=a%20b+c%zz"), Ok(LookupQuery::Key(key)) if key == "a b c%zz"));
+        assert!(lookup_query("").is_err());
+        assert!(lookup_query("session=a&key=b").is_err());
+    }
+}

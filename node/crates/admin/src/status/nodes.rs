@@ -1,0 +1,126 @@
+//! The problems of this node's membership, and of the peers that can't report their own.
+
+use super::problem::{Kind, Problems};
+use crate::{Admin, health};
+use proto::id::NodeName;
+use proto::wire::Phase;
+use ringway_admin_api::Members;
+use ringway_cluster::version::Feature;
+use ringway_config::closed_seed_remedy;
+use ringway_decisions::seeds::SeedProbe;
+use ringway_text::join_list;
+use std::collections::BTreeSet;
+
+const ONE_AT_A_TIME: &str = "restart no other node meanwhile";
+
+pub(super) fn check(admin: &Admin, members: &Members, problems: &mut Problems) {
+    let cluster = &admin.cluster;
+    match (health::explain_unready(admin), cluster.phase()) {
+        (Some(_), Phase::Draining | Phase::Dead) => {
+            problems.add(Kind::NodeDraining, "the node is handing over its sessions", ONE_AT_A_TIME);
+        }
+        (_, Phase::Active) if !cluster.is_leased() => {
+            problems.add(
+                Kind::NodeParked,
+                health::explain_parked(admin),
+                "bring back the other nodes, or repair the network between them",
+            );
+        }
+        (None, _) => {}
+        (Some(why), Phase::Active | Phase::Joining) => {
+            problems.add(Kind::NodeUnready, why, format!("if this lasts, remove the cause; {ONE_AT_A_TIME}"));
+        }
+    }
+    if admin.metrics.overloaded.get() > 0 {
+        problems.add(
+            Kind::NodeOverloaded,
+            "clients connect faster than the node serves them",
+            "add nodes or cores",
+        );
+    }
+
+    let dead = admin.backends.states().missed_nodes();
+    for name in &dead {
+        let remedy = format!(
+            "start or replace the node, or run `ringway forget NAME` if it is gone for good; {ONE_AT_A_TIME}"
+        );
+        problems.add(Kind::NodeDead, "the node has stopped without a drain, or is cut off", remedy).nodes =
+            vec![name.to_string()];
+    }
+    for node in members
+        .members
+        .iter()
+        .filter(|node| node.silent && !dead.iter().any(|name| name.as_str() == node.name))
+    {
+        add_silent(&node.name, problems);
+    }
+    if cluster.phase() == Phase::Active {
+        // The seed of a known node fails for that node's own reason.
+        let is_known = |address: &Option<String>| {
+            members.members.iter().any(|node| Some(&node.peer) == address.as_ref())
+        };
+        let awaited = members.seeds.iter().filter(|seed| seed.problem.is_none() && !is_known(&seed.address));
+        for seed in awaited.filter(|seed| {
+            seed.found != SeedProbe::Joined.as_str() && dead.is_empty() && has_missing_seeds(admin)
+        }) {
+            let remedy = match seed.address.as_ref().and_then(|address| address.parse().ok()) {
+                Some(address) if seed.found == SeedProbe::Refused.as_str() => closed_seed_remedy(address),
+                _ => "wait until that node has joined".to_owned(),
+            };
+            let remedy =
+                format!("{remedy}; if it is gone for good, remove the seed, or run `ringway forget NAME`");
+            problems.add(
+                Kind::SeedUnusable,
+                format!("no node of this cluster answers at the seed {}", seed.seed),
+                remedy,
+            );
+        }
+        for problem in members
+            .seeds
+            .iter()
+            .filter(|seed| !is_known(&seed.address))
+            .filter_map(|seed| seed.problem.as_ref())
+        {
+            problems.add(
+                Kind::SeedUnusable,
+                problem,
+                "correct this, or the nodes may form separate clusters",
+            );
+        }
+    }
+
+    for difference in members.differences.iter().flatten() {
+        problems.add(Kind::NodesDiffer, &difference.why, &difference.remedy).subject =
+            Some(difference.part.clone());
+    }
+    let versions: BTreeSet<_> =
+        members.members.iter().filter(|node| node.phase != "dead").map(|node| &node.version).collect();
+    if versions.len() > 1 {
+        let cause = format!("nodes run the versions {}", join_list(versions));
+        let remedy = "finish the upgrade; nodes before 0.6.0 don't report their problems";
+        problems.add(Kind::NodesDiffer, cause, remedy).subject = Some("version".to_owned());
+    }
+}
+
+/// After a restart of the whole cluster, only a seed may tell of a node that has not returned.
+pub(crate) fn has_missing_seeds(admin: &Admin) -> bool {
+    admin.backends.states().network().seeds() == ringway_state::Seeds::Missing
+}
+
+/// Reports the nodes whose lists are unknown, since they may have any problem.
+pub(super) fn of_unreachable(admin: &Admin, unreachable: &BTreeSet<NodeName>) -> Problems {
+    let (mut problems, dead) = (Problems::default(), admin.backends.states().missed_nodes());
+    for info in admin.cluster.topology().view.nodes() {
+        if unreachable.contains(&info.name) && !dead.contains(&info.name) && Feature::JSON_QUERIES.is_on(info)
+        {
+            add_silent(info.name.as_str(), &mut problems);
+        }
+    }
+    problems
+}
+
+fn add_silent(name: &str, problems: &mut Problems) {
+    let remedy = format!("check the node's process, machine and network; {ONE_AT_A_TIME}");
+    problems.add(Kind::NodeSilent, "the node does not answer, so calls that need it wait", remedy).nodes =
+        vec![name.to_owned()];
+}

@@ -1,0 +1,19 @@
+//! The durations of this crate, with their reasons.
+
+use std::time::Duration;
+
+/// Timeout for a node's answer to an operator's query; several rounds fit into the command line's timeout.
+pub(crate) const NODE_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for stopping a user's servers at a node, and for deleting homes, which may have many files.
+pub(crate) const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// A save or an upload that is later than its setting allows by this much is a problem, even without an error.
+pub(crate) const SAVE_OVERDUE: Duration = Duration::from_secs(60);
+/// How far a line of stderr may lie outside a failed request: the pipe is read separately, and nodes' clocks differ.
+pub(crate) const STDERR_SLACK_MS: u64 = 250;
+/// Limit on the time between the two lines about a merged route's call. Beyond it, operators see both.
+pub(crate) const MEMBER_FAILURE_GAP_MS: u64 = 5_000;
+/// How long the rest of a rejected upload is read and discarded. Most clients read the response only after they have
+/// sent their request, and would see a reset instead of the error.
+pub(crate) const IMPORT_DISCARD_TIMEOUT: Duration = Duration::from_secs(60);
+/// A difference is reported after this long, so that all nodes can load files that were changed together.
+pub(crate) const CONFIG_DRIFT_GRACE: Duration = Duration::from_secs(5);

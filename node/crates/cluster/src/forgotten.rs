@@ -1,0 +1,70 @@
+//! The nodes that operators have declared permanently gone, with `ringway forget`.
+
+use super::{Lease, seconds_since_epoch};
+use proto::id::{Incarnation, NodeRef, Tag};
+use ringway_runtime::MutexExt;
+use std::sync::{Arc, Mutex};
+use tokio::sync::watch;
+
+/// Limit on the list of nodes that operators have declared permanently gone. Their verdicts outlive the list.
+const FORGOTTEN_MAX: usize = 100;
+
+/// The last incarnation of each forgotten node.
+#[derive(Debug)]
+pub struct ForgottenNodes {
+    /// The declarations made through this node.
+    own: watch::Sender<Vec<NodeRef>>,
+    /// The declarations of all nodes.
+    all: Mutex<Vec<NodeRef>>,
+    /// The lease state, used to look up each node's latest incarnation.
+    lease: Arc<Mutex<Lease>>,
+}
+
+impl ForgottenNodes {
+    pub(super) fn new(lease: Arc<Mutex<Lease>>) -> Self {
+        Self { own: watch::Sender::default(), all: Mutex::default(), lease }
+    }
+
+    /// Subscribes to the declarations made through this node.
+    pub fn watch_local_declarations(&self) -> watch::Receiver<Vec<NodeRef>> {
+        self.own.subscribe()
+    }
+
+    /// Returns whether the list has changed.
+    pub(super) fn set_all(&self, nodes: &[NodeRef]) -> bool {
+        std::mem::replace(&mut *self.all.locked(), nodes.to_vec()) != nodes
+    }
+
+    /// Records that an operator has declared all incarnations of the node so far permanently gone.
+    pub fn declare_gone(&self, tag: Tag) {
+        let last = self.lease.locked().latest_incarnation(tag).unwrap_or_else(|| {
+            let now = Incarnation(u64::from(seconds_since_epoch()) * 1_000);
+            NodeRef { tag, inc: now }
+        });
+        self.own.send_modify(|forgotten| {
+            forgotten.retain(|other| other.tag != tag);
+            forgotten.push(last);
+            let surplus = forgotten.len().saturating_sub(FORGOTTEN_MAX);
+            forgotten.drain(..surplus);
+        });
+    }
+
+    /// Returns whether an operator has declared the node permanently gone, and it has not restarted since.
+    pub fn contains(&self, tag: Tag) -> bool {
+        let latest = self.lease.locked().latest_incarnation(tag);
+        // Forgetting an incarnation implies a successor incarnation, which may get a verdict too.
+        let covers = |last: &NodeRef| {
+            last.tag == tag && latest.is_none_or(|latest| latest.inc <= last.inc.reborn().reborn())
+        };
+        self.all.locked().iter().any(covers)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.all.locked().is_empty()
+    }
+
+    pub fn count(&self) -> usize {
+        let tags: std::collections::BTreeSet<_> = self.all.locked().iter().map(|last| last.tag).collect();
+        tags.into_iter().filter(|tag| self.contains(*tag)).count()
+    }
+}

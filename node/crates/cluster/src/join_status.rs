@@ -1,0 +1,194 @@
+//! Describes the results of contacting the seeds: for the log, for `/readyz` while joining, and for `/v1/members`.
+
+use proto::wire::codec::FRAME_VERSION;
+use ringway_decisions::seeds::SeedProbe;
+use std::fmt::Write;
+use std::net::SocketAddr;
+use tokio::time::Instant;
+
+/// Limit on the problems listed; dozens of seeds usually share one problem.
+const PROBLEMS_SHOWN: usize = 8;
+
+#[derive(Clone, Debug, Default)]
+pub struct JoinStatus {
+    pub seeds: Vec<SeedStatus>,
+    /// When a joining node will start alone if nothing changes.
+    pub alone_at: Option<Instant>,
+}
+
+impl JoinStatus {
+    /// Returns whether a silent seed, rather than a mistake in the settings, keeps the node from joining.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        // A hung node accepts connections, and so looks like another program.
+        let is_silent = |seed: &SeedStatus| matches!(seed.probe, SeedProbe::Silent | SeedProbe::NotRingway);
+        self.alone_at.is_some() && self.seeds.iter().any(is_silent)
+    }
+
+    /// Counts the seed addresses at which no node of this cluster was found. A name's IPv4 and IPv6 addresses are the same hosts.
+    pub fn count_missing(&self) -> usize {
+        let is_ipv4 = |status: &SeedStatus| status.address.map(|address| address.is_ipv4());
+        let (found, missing): (Vec<_>, Vec<_>) =
+            self.seeds.iter().partition(|status| status.probe == SeedProbe::Joined);
+        let is_in_unused_family = |status: &SeedStatus| {
+            let mut siblings = found.iter().filter(|sibling| sibling.seed == status.seed).peekable();
+            siblings.peek().is_some() && siblings.all(|sibling| is_ipv4(sibling) != is_ipv4(status))
+        };
+        missing.into_iter().filter(|status| !is_in_unused_family(status)).count()
+    }
+}
+
+/// The status of one address of a seed, or of its name if that does not resolve.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SeedStatus {
+    /// The seed as configured.
+    pub seed: String,
+    pub address: Option<SocketAddr>,
+    pub probe: SeedProbe,
+    /// Why this node can't join through the seed, and the remedy.
+    pub problem: Option<String>,
+}
+
+impl SeedStatus {
+    /// Creates a status; `own_addr` is the address that this node advertises.
+    pub fn new(seed: &str, address: Option<SocketAddr>, probe: SeedProbe, own_addr: SocketAddr) -> Self {
+        let problem = describe_problem(seed, address, probe, own_addr);
+        Self { seed: seed.to_owned(), address, probe, problem }
+    }
+}
+
+impl JoinStatus {
+    /// Explains why this node has not joined yet.
+    pub fn explain(&self) -> String {
+        let mut problems: Vec<_> = self.seeds.iter().filter_map(|seed| seed.problem.as_deref()).collect();
+        problems.dedup();
+        let more = problems.len().saturating_sub(PROBLEMS_SHOWN);
+        problems.truncate(PROBLEMS_SHOWN);
+        let mut text = match problems.as_slice() {
+            [] => "joining: no other node has answered yet\n".to_owned(),
+            problems => format!("joining: {}\n", problems.join("\n")),
+        };
+        if more > 0 {
+            let _ = writeln!(text, "and {more} more seeds");
+        }
+        if let Some(alone_at) = self.alone_at {
+            let left = alone_at.saturating_duration_since(Instant::now()).as_secs() + 1;
+            let _ = writeln!(text, "if that stays so, this node starts alone in {left} s");
+        }
+        text
+    }
+}
+
+fn describe_problem(
+    seed: &str,
+    address: Option<SocketAddr>,
+    probe: SeedProbe,
+    own_addr: SocketAddr,
+) -> Option<String> {
+    let seed_label = match address {
+        Some(address) if address.to_string() != seed => format!("{seed} ({address})"),
+        _ => seed.to_owned(),
+    };
+    let port = address.map_or(own_addr.port(), |address| address.port());
+    Some(match probe {
+        SeedProbe::Pending | SeedProbe::Joined | SeedProbe::Refused => return None,
+        SeedProbe::NoAddress => format!(
+            "{seed} has no address yet: check the name; a headless Service of Kubernetes needs \
+             publishNotReadyAddresses: true"
+        ),
+        SeedProbe::NoNameServer => {
+            format!("no name server answers for {seed}: check DNS, or name the seed by its address")
+        }
+        SeedProbe::Silent => format!(
+            "{seed_label} does not answer: its host is down, or a firewall drops TCP and UDP port {port}; if it is \
+             gone for good, take it off the seeds"
+        ),
+        SeedProbe::NotRingway => format!(
+            "what answers at {seed_label} is no Ringway node, or hangs: a seed must be another node's peer address, \
+             port 7400 unless it was changed"
+        ),
+        SeedProbe::OtherCluster => format!(
+            "{seed_label} belongs to another cluster or has another secret: compare cluster and secret_file of \
+             both nodes"
+        ),
+        SeedProbe::OtherVersion(version) => format!(
+            "{seed_label} speaks version {version} of the protocol between nodes, and this node speaks version \
+             {FRAME_VERSION}: run compatible releases"
+        ),
+        SeedProbe::NoUdp => format!(
+            "{seed_label} answers over TCP and not over UDP: open UDP port {port}; behind a proxy, wait until this \
+             node's earlier process has left"
+        ),
+        SeedProbe::OneWay => format!(
+            "{seed_label} answers, but does not reach this node at {own_addr}: open TCP and UDP port {} here, or set \
+             advertise to an address that others reach",
+            own_addr.port()
+        ),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unused_address_family_does_not_count_as_missing_seed() {
+        let seeds = [
+            ("nodes:1", "10.0.0.1:1", SeedProbe::Joined),
+            ("nodes:1", "10.0.0.2:1", SeedProbe::Refused),
+            ("nodes:1", "[fd00::1]:1", SeedProbe::Refused),
+            ("other:1", "[fd00::3]:1", SeedProbe::Silent),
+        ];
+        let own_addr = SocketAddr::from(([10, 0, 0, 1], 1));
+        let seeds =
+            seeds.map(|(seed, address, probe)| SeedStatus::new(seed, address.parse().ok(), probe, own_addr));
+        assert_eq!(JoinStatus { seeds: seeds.into(), alone_at: None }.count_missing(), 2);
+    }
+    use std::time::Duration;
+
+    fn addr(address: &str) -> SocketAddr {
+        address.parse().expect("an address")
+    }
+
+    fn seed_status(seed: &str, address: Option<&str>, found: SeedProbe) -> SeedStatus {
+        SeedStatus::new(seed, address.map(addr), found, addr("10.0.0.3:7400"))
+    }
+
+    #[test]
+    fn problems_name_seed_cause_and_remedy() {
+        for (found, cause, remedy) in [
+            (SeedProbe::OtherCluster, "another cluster or has another secret", "secret_file"),
+            (SeedProbe::OtherVersion(2), "speaks version 2", "releases"),
+            (SeedProbe::NoUdp, "over TCP and not over UDP", "open UDP port 7400"),
+            (SeedProbe::OneWay, "does not reach this node at 10.0.0.3:7400", "advertise"),
+            (SeedProbe::Silent, "does not answer", "take it off the seeds"),
+            (SeedProbe::NotRingway, "no Ringway node", "peer address"),
+        ] {
+            for seed in ["10.0.0.2:7400", "b.internal:7400"] {
+                let problem = seed_status(seed, Some("10.0.0.2:7400"), found).problem.expect("a problem");
+                for part in [seed, "10.0.0.2", cause, remedy] {
+                    assert!(problem.contains(part), "{part}: {problem}");
+                }
+            }
+        }
+
+        for (found, remedy) in
+            [(SeedProbe::NoAddress, "publishNotReadyAddresses"), (SeedProbe::NoNameServer, "DNS")]
+        {
+            let problem = seed_status("b.internal:7400", None, found).problem.expect("a problem");
+            assert!(problem.contains("b.internal:7400") && problem.contains(remedy), "{problem}");
+        }
+    }
+
+    #[tokio::test]
+    async fn explains_join_delay_and_remaining_time() {
+        let mut join_status = JoinStatus::default();
+        assert_eq!(join_status.explain(), "joining: no other node has answered yet\n");
+        join_status.seeds =
+            (0..10).map(|n| seed_status(&format!("10.0.1.{n}:7400"), None, SeedProbe::Silent)).collect();
+        join_status.alone_at = Some(Instant::now() + Duration::from_secs(60));
+        let text = join_status.explain();
+        assert!(text.starts_with("joining: 10.0.1.0:7400 does not answer"), "{text}");
+        assert_eq!(text.lines().count(), PROBLEMS_SHOWN + 2, "{text}");
+        assert!(text.contains("and 2 more") && text.contains("starts alone in 60 s"), "{text}");
+    }
+}

@@ -1,0 +1,641 @@
+//! This node's cluster state: wraps the pure logic of `ringway_decisions` with clocks, locks and randomness.
+//!
+//! [`Topology`] is immutable and replaced as a whole when membership changes, so routing never blocks.
+
+mod forgotten;
+pub mod heartbeats;
+pub mod join_status;
+mod peer_wait;
+pub mod placement;
+mod routing;
+mod timers;
+mod topology;
+pub mod verdicts;
+pub mod version;
+
+pub use peer_wait::PeerWait;
+pub use routing::RequestFacts;
+pub use topology::Topology;
+
+use crate::timers::{TAKEOVER_MARGIN, UNKNOWN_IS_GONE_AFTER, VIEW_SETTLED_AFTER};
+use crate::version::Feature;
+use arc_swap::{ArcSwap, Guard};
+use forgotten::ForgottenNodes;
+use join_status::JoinStatus;
+use proto::id::{Incarnation, NodeName, NodeRef, SealKeys, Tag};
+use proto::protocol::{VERDICTS_MAX, VERDICTS_MAX_0_1};
+use proto::wire::{LeaseMessage, LeaseMessageBody, NodeInfo, Phase, WireVersion};
+use ringway_decisions::lease::{Effect, Lease, LeaseRules, idle};
+use ringway_decisions::succession::Succession;
+use ringway_decisions::view::View;
+use ringway_gossip::Rooms;
+use ringway_os::clock;
+use ringway_runtime::MutexExt;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use tokio::sync::futures::Notified;
+use tokio::sync::{Notify, watch};
+
+#[derive(Debug)]
+pub struct Cluster {
+    name: NodeName,
+    tag: Tag,
+    /// The nodes can't reach each other, so each serves every session based on its id alone.
+    isolated: bool,
+    /// The current incarnation; changes when this node is reborn.
+    inc: AtomicU64,
+    /// Keys for session ids; replaced when the cluster's secrets change.
+    pub seal: Arc<ArcSwap<SealKeys>>,
+    /// The state machine that decides whether this node holds its lease, and which other nodes have ended.
+    lease: Arc<Mutex<Lease>>,
+    /// Expiry of this node's lease, by [`clock::now`].
+    serves_until: AtomicU64,
+    /// See [`Lease::in_contact_until`].
+    in_contact_until: AtomicU64,
+    /// How often the lease was acquired after a time without one.
+    lapses: AtomicU64,
+    /// See [`Cluster::is_stranded`].
+    stranded: AtomicBool,
+    /// See [`Cluster::is_unavailable`]. Updated at each tick.
+    unavailable: ArcSwap<Vec<NodeRef>>,
+    parked_peers: Mutex<Vec<NodeRef>>,
+    is_learning_verdicts: AtomicBool,
+    /// How long this node may be silent before a takeover; changes with the configuration.
+    takeover_after: Mutex<Option<Duration>>,
+    /// Signals an input to the lease from another task, which may have effects or end the lease's idle state.
+    lease_changed: Notify,
+    /// Signals that the lease has handled a message or a tick.
+    lease_updated: Notify,
+    /// Signals that a peer has acknowledged a beat.
+    acknowledged: Notify,
+    /// See [`Cluster::changed`].
+    changes: Notify,
+    /// Whether this node had its lease at the latest change, and how many deaths the lease had counted.
+    announced: Mutex<(bool, u64)>,
+    phase: watch::Sender<Phase>,
+    topology: watch::Sender<Arc<Topology>>,
+    /// Whether every seed has been identified.
+    seeds_known: AtomicBool,
+    /// The results of contacting the seeds.
+    join_status: watch::Sender<Arc<JoinStatus>>,
+    /// The number of sessions that this node owns.
+    sessions: Arc<AtomicU32>,
+    own_room: Mutex<Option<Arc<str>>>,
+    /// Kept apart from the topology, because rooms change far more often.
+    peer_rooms: ArcSwap<Rooms>,
+    started: Instant,
+    /// Whether unknown nodes can be treated as permanently gone.
+    unknown_is_gone: AtomicBool,
+    forgotten: ForgottenNodes,
+    /// The next request id. Starts at a random value, so that the ids of two nodes don't collide.
+    uids: AtomicU64,
+}
+
+impl Cluster {
+    pub fn new(me: &NodeInfo, seal: SealKeys) -> Self {
+        let topology = Topology::new(View::new(vec![me.clone()]), Succession::default(), Instant::now());
+        let mut lease = Lease::new(me.node, clock::now(), LeaseRules::ALL);
+        lease.set_takeover_after(me.takeover_after, clock::now());
+        let lease = Arc::new(Mutex::new(lease));
+        Self {
+            name: me.name.clone(),
+            tag: me.node.tag,
+            isolated: false,
+            inc: AtomicU64::new(me.node.inc.0),
+            seal: Arc::new(ArcSwap::from_pointee(seal)),
+            lease: lease.clone(),
+            serves_until: AtomicU64::new(0),
+            in_contact_until: AtomicU64::new(0),
+            lapses: AtomicU64::new(0),
+            stranded: AtomicBool::new(false),
+            unavailable: ArcSwap::default(),
+            parked_peers: Mutex::default(),
+            is_learning_verdicts: AtomicBool::new(false),
+            takeover_after: Mutex::new(me.takeover_after),
+            lease_changed: Notify::new(),
+            lease_updated: Notify::new(),
+            acknowledged: Notify::new(),
+            changes: Notify::new(),
+            announced: Mutex::default(),
+            phase: watch::Sender::new(me.phase),
+            topology: watch::Sender::new(Arc::new(topology)),
+            seeds_known: AtomicBool::new(false),
+            join_status: watch::Sender::default(),
+            sessions: Arc::default(),
+            own_room: Mutex::default(),
+            peer_rooms: ArcSwap::default(),
+            started: Instant::now(),
+            unknown_is_gone: AtomicBool::new(false),
+            forgotten: ForgottenNodes::new(lease),
+            uids: AtomicU64::new(random_u64()),
+        }
+    }
+
+    #[must_use]
+    pub fn isolated(self, isolated: bool) -> Self {
+        Self { isolated, ..self }
+    }
+
+    /// For tests of other crates.
+    #[doc(hidden)]
+    pub fn with_endless_lease(self) -> Self {
+        Self { serves_until: AtomicU64::new(u64::MAX), in_contact_until: AtomicU64::new(u64::MAX), ..self }
+    }
+
+    pub fn is_isolated(&self) -> bool {
+        self.isolated
+    }
+
+    /// Returns a cluster-wide unique id for a client request.
+    pub fn next_uid(&self) -> u64 {
+        self.uids.fetch_add(1, Ordering::Relaxed)
+    }
+
+    pub fn name(&self) -> &NodeName {
+        &self.name
+    }
+
+    pub fn me(&self) -> NodeRef {
+        NodeRef { tag: self.tag, inc: Incarnation(self.inc.load(Ordering::Acquire)) }
+    }
+
+    /// Whether this node may serve sessions now.
+    pub fn is_leased(&self) -> bool {
+        clock::now() < self.serves_until.load(Ordering::Acquire)
+    }
+
+    /// Whether this node may open sessions now; see [`Lease::in_contact_until`].
+    pub fn is_in_contact(&self) -> bool {
+        clock::now() < self.in_contact_until.load(Ordering::Acquire)
+    }
+
+    /// See [`Lease::is_quorum_silent`].
+    pub fn is_quorum_silent(&self) -> bool {
+        !self.is_in_contact() && self.lease.locked().is_quorum_silent(clock::now())
+    }
+
+    /// See [`Lease::rebuilds`].
+    pub fn lease_rebuilds(&self) -> u64 {
+        self.lease.locked().rebuilds()
+    }
+
+    /// Returns how often this node has acquired its lease after a time without one.
+    pub fn lease_lapses(&self) -> u64 {
+        self.lapses.load(Ordering::Acquire)
+    }
+
+    /// See [`Lease::is_parked`].
+    pub fn is_parked(&self) -> bool {
+        self.lease.locked().is_parked(clock::now())
+    }
+
+    /// Returns whether this node has lacked a lease for so long that it sends its clients to other nodes.
+    pub fn is_stranded(&self) -> bool {
+        self.stranded.load(Ordering::Relaxed) && !self.is_leased()
+    }
+
+    pub fn set_stranded(&self, stranded: bool) {
+        self.stranded.store(stranded, Ordering::Relaxed);
+    }
+
+    /// Returns whether this node has just joined, and is still receiving earlier verdicts with its heartbeats.
+    pub fn is_learning_verdicts(&self) -> bool {
+        self.is_learning_verdicts.load(Ordering::Relaxed)
+    }
+
+    pub fn set_learning_verdicts(&self, is_learning: bool) {
+        self.is_learning_verdicts.store(is_learning, Ordering::Relaxed);
+    }
+
+    /// See [`Lease::has_synced_with`].
+    pub fn has_synced_with(&self, node: NodeRef) -> bool {
+        self.lease.locked().has_synced_with(node)
+    }
+
+    /// Returns whether all nodes have loopback peer addresses, and so reach the servers on this host.
+    pub fn is_one_host(&self) -> bool {
+        self.topology.borrow().view.nodes().iter().all(|info| info.peer.ip().is_loopback())
+    }
+
+    pub fn takeover_after(&self) -> Option<Duration> {
+        *self.takeover_after.locked()
+    }
+
+    pub fn set_takeover_after(&self, silence: Option<Duration>) {
+        let mut lease = self.lease.locked();
+        lease.set_takeover_after(silence, clock::now());
+        self.serves_until.fetch_min(lease.serves_until(), Ordering::AcqRel);
+        *self.takeover_after.locked() = silence;
+    }
+
+    /// Returns how long a request must wait to outlast the takeover of any silent node.
+    pub fn takeover_time_max(&self) -> Duration {
+        self.topology.borrow().view.takeover_after_max() + TAKEOVER_MARGIN
+    }
+
+    /// Returns the current keys for sealing session ids.
+    pub fn seal_keys(&self) -> Guard<Arc<SealKeys>> {
+        self.seal.load()
+    }
+
+    pub fn set_seal_keys(&self, seal: SealKeys) {
+        self.seal.store(Arc::new(seal));
+    }
+
+    /// Returns the current time and the lease's expiry (0 if never leased), both by [`clock::now`].
+    pub fn lease(&self) -> (u64, u64) {
+        (clock::now(), self.serves_until.load(Ordering::Acquire))
+    }
+
+    pub fn phase(&self) -> Phase {
+        *self.phase.borrow()
+    }
+
+    pub fn watch_phase(&self) -> watch::Receiver<Phase> {
+        self.phase.subscribe()
+    }
+
+    pub fn set_phase(&self, phase: Phase) {
+        self.phase.send_replace(phase);
+        self.changes.notify_waiters();
+    }
+
+    /// Moves from `Joining` to `Active`; does nothing in any other phase.
+    pub fn enter_active(&self) {
+        self.phase.send_if_modified(|phase| {
+            let is_joining = *phase == Phase::Joining;
+            if is_joining {
+                *phase = Phase::Active;
+            }
+            is_joining
+        });
+        self.changes.notify_waiters();
+    }
+
+    pub fn sessions(&self) -> &Arc<AtomicU32> {
+        &self.sessions
+    }
+
+    /// Sets the description of this node's room for servers, which gossip carries to the other nodes.
+    pub fn set_room(&self, room: String) {
+        *self.own_room.locked() = Some(room.into());
+    }
+
+    /// Returns the latest known room of a node, which may be this one. `None` if the node has announced none.
+    pub fn room(&self, node: NodeRef) -> Option<Arc<str>> {
+        if node.tag == self.tag {
+            return self.own_room.locked().clone();
+        }
+        self.peer_rooms.load().get(&node).cloned()
+    }
+
+    pub fn set_peer_rooms(&self, rooms: Rooms) {
+        self.peer_rooms.store(Arc::new(rooms));
+    }
+
+    pub fn topology(&self) -> Arc<Topology> {
+        self.topology.borrow().clone()
+    }
+
+    /// A node's name, or its tag if the name is unknown.
+    pub fn name_of(&self, node: NodeRef) -> String {
+        let topology = self.topology();
+        topology
+            .view
+            .by_tag(node.tag)
+            .map_or_else(|| format!("{:08x}", node.tag.0), |info| info.name.to_string())
+    }
+
+    /// Resolves at the first change after this call: of the topology, the forgotten or unavailable nodes, the missing
+    /// seeds, or this node's phase or lease.
+    pub fn changed(&self) -> Notified<'_> {
+        self.changes.notified()
+    }
+
+    /// Subscribes to topology changes.
+    pub fn watch_topology(&self) -> watch::Receiver<Arc<Topology>> {
+        self.topology.subscribe()
+    }
+
+    /// Returns whether nodes missing from the view can be treated as absent: the view is stable, all seeds are
+    /// identified, and the view contains this node's current incarnation.
+    pub fn is_settled(&self) -> bool {
+        let is_stable = |topology: &Topology| {
+            topology.since.elapsed() >= VIEW_SETTLED_AFTER && topology.view.get(self.me()).is_some()
+        };
+        self.seeds_known.load(Ordering::Relaxed)
+            && self.phase() != Phase::Joining
+            && is_stable(&self.topology.borrow())
+    }
+
+    /// Returns whether the view is settled and lacks no node known from lease messages. Such a node may hold records.
+    pub fn has_complete_view(&self) -> bool {
+        self.is_settled() && !self.lease.locked().has_unlisted_peer()
+    }
+
+    /// Stores the results of contacting the seeds, and whether all of them are identified.
+    pub fn set_join_status(&self, are_seeds_known: bool, join_status: JoinStatus) {
+        self.seeds_known.store(are_seeds_known, Ordering::Relaxed);
+        let missing = join_status.count_missing();
+        if self.join_status.send_replace(Arc::new(join_status)).count_missing() != missing {
+            self.changes.notify_waiters();
+        }
+    }
+
+    pub fn join_status(&self) -> watch::Receiver<Arc<JoinStatus>> {
+        self.join_status.subscribe()
+    }
+
+    /// Updates the view from gossip's nodes and their session counts.
+    pub fn update_view(&self, nodes: Vec<(NodeInfo, u32)>) {
+        let loads: Vec<_> = nodes.iter().map(|(info, sessions)| (info.node, *sessions)).collect();
+        let nodes = nodes.into_iter().map(|(info, _)| info).collect();
+        let mut lease = self.lease.locked(); // held, so that no node ends in between
+        let view = view_with_deaths(nodes, &lease);
+        lease.set_node_settings(&view);
+        let patient = view.nodes().iter().filter(|info| Feature::TAKEOVER_AFTER.is_on(info));
+        lease.set_patient_witnesses(patient.map(|info| info.node));
+
+        // Updated atomically, since verdicts modify the same value.
+        let has_changed = self.topology.send_if_modified(|topology| {
+            let changed = view.nodes() != topology.view.nodes();
+            if changed {
+                let is_same_view = view.fingerprint() == topology.view.fingerprint();
+                let since = if is_same_view { topology.since } else { Instant::now() };
+                *topology = Arc::new(Topology::new(view, topology.succession.clone(), since));
+            }
+            for (node, sessions) in loads {
+                topology.set_load(node, sessions);
+            }
+            changed
+        });
+        if has_changed {
+            self.changes.notify_waiters();
+        }
+    }
+
+    /// Passes the nodes to the lease state machine. Call this when the nodes or the lease change, and periodically,
+    /// since a view settles with time.
+    pub fn sync_lease_nodes(&self) {
+        let topology = self.topology();
+        let settled = self.is_settled();
+        self.unknown_is_gone
+            .store(settled && self.started.elapsed() >= UNKNOWN_IS_GONE_AFTER, Ordering::Relaxed);
+        // Skip this while joining, because the view may still lack nodes.
+        let others = topology.view.nodes().iter().map(|info| (info.node, info.phase));
+        if self.phase() != Phase::Joining {
+            let mut lease = self.lease.locked();
+            let now = clock::now();
+            let has_large_limit = topology.view.wire() >= WireVersion::FIELDS;
+            lease.set_verdict_limit(if has_large_limit { VERDICTS_MAX } else { VERDICTS_MAX_0_1 });
+            lease.set_nodes(others, settled, now);
+            // A 0.1.0 node sends nothing to a peer that has stopped sending it beats, even if the peer has only changed
+            // its witnesses. So keep sending it every beat.
+            let is_first_release =
+                |info: &&NodeInfo| info.wire == WireVersion::FIRST && info.phase != Phase::Dead;
+            let first_release = topology.view.nodes().iter().filter(is_first_release);
+            for info in first_release {
+                lease.probe(info.node, now);
+            }
+        }
+    }
+
+    pub fn handle_lease_message(&self, message: &LeaseMessage) -> Vec<Effect> {
+        let effects = self.update_lease(|lease, now| lease.handle_message(message, now));
+        if matches!(message.body, LeaseMessageBody::Acked { .. }) {
+            self.acknowledged.notify_waiters();
+        }
+        effects
+    }
+
+    /// Waits for lease effects that must be executed before the next tick.
+    pub async fn urgent_effects(&self) -> Vec<Effect> {
+        self.lease_changed.notified().await;
+        self.update_lease(|_, _| {})
+    }
+
+    /// See [`idle::is_idle`].
+    pub fn is_lease_idle(&self) -> bool {
+        idle::is_idle(&self.lease.locked(), clock::now())
+    }
+
+    /// Makes the task that drives the lease check whether it needs ticks again.
+    pub fn wake_lease(&self) {
+        self.lease_changed.notify_one();
+    }
+
+    pub fn tick(&self, is_beat: bool) -> Vec<Effect> {
+        self.update_lease(|lease, now| {
+            if is_beat {
+                idle::request_beat(lease);
+            }
+            if self.phase() != Phase::Joining {
+                lease.tick(now);
+            }
+            self.update_unavailable(lease);
+        })
+    }
+
+    /// Switches to an incarnation above `remembered`, the one that peers know under this node's name.
+    pub fn raise_incarnation(&self, remembered: Incarnation) -> Vec<Effect> {
+        self.update_lease(|lease, now| lease.raise_incarnation(remembered, now))
+    }
+
+    /// Records proof that the node's process has exited.
+    pub fn record_exit(&self, node: NodeRef) -> Vec<Effect> {
+        self.update_lease(|lease, now| {
+            lease.record_exit(node, now);
+            lease.tick(now);
+        })
+    }
+
+    /// Applies the cluster-wide list of nodes that operators have declared permanently gone.
+    pub fn forget(&self, last: &[NodeRef]) -> Vec<Effect> {
+        if self.forgotten.set_all(last) {
+            self.changes.notify_waiters();
+        }
+        self.update_lease(|lease, now| {
+            let newly_forgotten = last.iter().filter(|last| lease.forget(**last, now)).count();
+            if newly_forgotten > 0 {
+                lease.tick(now);
+            }
+        })
+    }
+
+    /// Forgets an incarnation that ended before a full cluster restart, unless a node of that name has rejoined.
+    pub fn forget_if_absent(&self, node: NodeRef) {
+        let topology = self.topology();
+        if self.is_settled()
+            && topology.view.by_tag(node.tag).is_none()
+            && !topology.succession.has_verdict(node)
+        {
+            self.lease.locked().forget(node, clock::now());
+            self.wake_lease();
+        }
+    }
+
+    pub fn forgotten(&self) -> &ForgottenNodes {
+        &self.forgotten
+    }
+
+    /// The nodes whose acknowledgements this node lacks for its lease.
+    pub fn missing_witnesses(&self) -> Vec<String> {
+        let missed = self.lease.locked().missing_witnesses(clock::now());
+        missed.into_iter().map(|node| self.name_of(node)).collect()
+    }
+
+    /// Speeds up failure detection for `node`, because a request is waiting for one of its sessions.
+    pub fn request_probe(&self, node: NodeRef) {
+        self.lease.locked().probe(node, clock::now());
+        self.wake_lease();
+    }
+
+    /// Returns whether the node has recently shown that it is alive.
+    pub fn is_responsive(&self, node: NodeRef) -> bool {
+        let is_alive = self.lease.locked().probe_is_alive(node, clock::now());
+        if !is_alive {
+            self.wake_lease(); // to send the probe
+        }
+        is_alive
+    }
+
+    /// Records that the node refuses connections and has never accepted one from this node.
+    pub fn record_refusal(&self, node: NodeRef) {
+        self.lease.locked().record_refusal(node, clock::now());
+    }
+
+    /// Records that the node has accepted a connection.
+    pub fn record_connect(&self, node: NodeRef) {
+        self.lease.locked().record_connect(node, clock::now());
+    }
+
+    /// Whether the node's process is known to have ended.
+    pub fn is_gone(&self, node: NodeRef) -> bool {
+        self.lease.locked().is_gone(node)
+    }
+
+    /// Returns the later incarnation that has replaced `node`, if any.
+    pub fn later_incarnation(&self, node: NodeRef) -> Option<NodeRef> {
+        self.lease.locked().later_incarnation(node)
+    }
+
+    pub fn lifeline_targets(&self) -> Vec<NodeRef> {
+        self.lease.locked().lifeline_targets().collect()
+    }
+
+    /// Returns this node's heirs, and whether every node that must know them does.
+    pub fn heirs(&self) -> (Vec<NodeRef>, bool) {
+        let lease = self.lease.locked();
+        (lease.heirs(), lease.is_settled())
+    }
+
+    /// See [`Lease::has_lost_witness_in_drain`].
+    pub fn has_lost_witness_in_drain(&self, node: NodeRef) -> bool {
+        self.lease.locked().has_lost_witness_in_drain(node)
+    }
+
+    /// See [`Lease::heirs_in_zone`].
+    pub fn heirs_in_zone(&self) -> Option<Vec<NodeRef>> {
+        self.lease.locked().heirs_in_zone()
+    }
+
+    /// Freezes this node's list of heirs for its drain, as soon as none of them is draining.
+    pub fn freeze_heirs(&self) {
+        self.lease.locked().start_drain();
+        self.wake_lease();
+    }
+
+    /// Gives up the lease at the end of a drain.
+    pub fn resign(&self) -> Vec<Effect> {
+        let effects = self.update_lease(|lease, now| lease.resign(now));
+        self.wake_lease();
+        effects
+    }
+
+    fn update_lease(&self, update: impl FnOnce(&mut Lease, u64)) -> Vec<Effect> {
+        let mut lease = self.lease.locked();
+        let deaths = lease.death_count();
+        self.announce_changes(&lease);
+        update(&mut lease, clock::now());
+        let effects = lease.effects();
+        if lease.death_count() != deaths || lease.me() != self.me() {
+            self.wake_lease();
+        }
+        if !self.is_leased() && lease.serves_until() > self.serves_until.load(Ordering::Acquire) {
+            self.lapses.fetch_add(1, Ordering::AcqRel);
+        }
+        self.serves_until.store(lease.serves_until(), Ordering::Release);
+        self.in_contact_until.store(lease.in_contact_until(), Ordering::Release);
+
+        let has_new_verdict = effects.iter().any(|effect| matches!(effect, Effect::IncarnationEnded(_)));
+        if has_new_verdict || lease.death_count() != deaths {
+            self.inc.store(lease.me().inc.0, Ordering::Release);
+            let succession = lease.succession().clone();
+            self.topology.send_modify(|topology| {
+                let view = view_with_deaths(topology.view.nodes().to_vec(), &lease);
+                let mut next = Topology::new(view, succession, topology.since);
+                next.sessions =
+                    topology.sessions.iter().map(|count| count.load(Ordering::Relaxed).into()).collect();
+                *topology = Arc::new(next);
+            });
+            self.changes.notify_waiters();
+        }
+        self.announce_changes(&lease);
+        self.lease_updated.notify_waiters();
+        effects
+    }
+
+    /// Signals a [change](Self::changed) if the lease has lapsed or returned, or has learned of a death.
+    fn announce_changes(&self, lease: &Lease) {
+        let current = (self.is_leased(), lease.death_count());
+        if std::mem::replace(&mut *self.announced.locked(), current) != current {
+            self.changes.notify_waiters();
+        }
+    }
+
+    /// Waits until a condition on the lease's state or the verdicts holds.
+    pub async fn wait_until(&self, condition: impl Fn() -> bool) {
+        loop {
+            let updated = self.lease_updated.notified(); // registers before the check
+            if condition() {
+                return;
+            }
+            updated.await;
+        }
+    }
+
+    /// Records the session count reported in a forwarded response.
+    pub fn observe_load(&self, node: NodeRef, sessions: u32) {
+        self.topology.borrow().set_load(node, sessions);
+    }
+}
+
+fn random_bytes<const LEN: usize>() -> [u8; LEN] {
+    ringway_os::random().expect("the system's random source works after start-up")
+}
+
+pub fn random_u64() -> u64 {
+    u64::from_le_bytes(random_bytes())
+}
+
+/// Builds a view from gossip's nodes, marking as dead those that the lease already knows to have ended.
+fn view_with_deaths(mut nodes: Vec<NodeInfo>, lease: &Lease) -> View {
+    for info in &mut nodes {
+        let has_verdict = lease.succession().has_verdict(info.node);
+        let is_gone = lease.is_gone(info.node);
+        // A draining node gets its verdict before its process exits, and announces its own departure.
+        let has_ended =
+            if info.phase == Phase::Draining { is_gone && !has_verdict } else { is_gone || has_verdict };
+        if has_ended {
+            info.phase = Phase::Dead;
+        }
+    }
+    View::new(nodes)
+}
+
+/// Returns the Unix time, for the timestamps in session ids.
+pub fn seconds_since_epoch() -> u32 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u32::try_from(since.as_secs()).unwrap_or(u32::MAX)
+}

@@ -1,0 +1,14 @@
+//! Lists earlier verdicts for a node that joins.
+
+use super::Cluster;
+use proto::wire::{FetchVerdicts, VerdictsFetched};
+
+/// A verdict with seven heirs takes up to 121 bytes, so a page fills half of a frame.
+const PAGE_LEN: usize = 512;
+
+/// Answers another node's request.
+pub fn page(cluster: &Cluster, FetchVerdicts { after }: FetchVerdicts) -> VerdictsFetched {
+    let topology = cluster.topology();
+    let mut later = topology.succession.verdicts_after(after);
+    VerdictsFetched { verdicts: later.by_ref().take(PAGE_LEN).collect(), has_more: later.next().is_some() }
+}

@@ -1,0 +1,29 @@
+//! The upstreams of this node's routes, independent of session ownership.
+//!
+//! [`Backends`] chooses a replica ([`choice`]), opens upstream sessions ([`opening`]) and sends requests
+//! ([`requests`]). [`Proxy`] serves requests without a session. A node without a working replica uses a [`remote`] one.
+
+pub(crate) mod choice;
+pub(crate) mod faults;
+mod grants;
+mod listing;
+mod logins;
+pub(crate) mod opening;
+mod proxy;
+pub mod quorum;
+mod remote;
+mod requests;
+pub(crate) mod results;
+pub mod retirement;
+mod rewrite;
+mod routes;
+pub(crate) mod sidecar_work;
+pub(crate) mod subscriptions;
+pub(crate) mod translation;
+pub(crate) mod upstream_session;
+mod upstreams;
+mod wrapped_ids;
+
+pub(crate) use proxy::Proxy;
+pub(crate) use requests::SessionToDelete;
+pub use routes::Backends;

@@ -1,0 +1,193 @@
+//! The configured routes and their replicas.
+
+use super::choice::Backend;
+use super::grants::Rights;
+use super::listing::replica_labels;
+use super::sidecar_work::SidecarWork;
+use super::upstream_session::{UpstreamSession, recorded_place};
+use super::upstreams::Upstreams;
+use crate::timers::OPEN_WORK_POLL;
+use arc_swap::ArcSwap;
+use hyper::header::HeaderValue;
+use proto::id::{RouteId, UpstreamPlace};
+use proto::wire::Record;
+use ringway_accounts::Accounts;
+use ringway_cluster::Cluster;
+use ringway_config::{Route, ServedRoutes};
+use ringway_host::Host;
+use ringway_host::stdio::probe::Probes;
+use ringway_http::cookies::Cookies;
+use ringway_mcp::open_work::OpenWork;
+use ringway_metrics::Metrics;
+use ringway_peer::Peers;
+use ringway_state::States;
+use ringway_traces::Traces;
+use std::collections::HashMap;
+use std::sync::Arc;
+use tokio::sync::{Notify, Semaphore, watch};
+
+/// Limit on concurrent DELETE requests for upstream sessions.
+const CONCURRENT_DELETES_MAX: usize = 16;
+
+#[derive(Debug)]
+pub struct Backends {
+    pub(super) cluster: Arc<Cluster>,
+    pub(super) peers: Arc<Peers>,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) traces: Traces,
+    pub upstreams: Arc<Upstreams>,
+    pub(super) delete_permits: Semaphore,
+    /// The open tasks and request states that sessionless requests have created at sidecars.
+    pub(super) sidecar_work: Arc<SidecarWork>,
+    /// Replaced as a whole when the configuration changes.
+    routes: ArcSwap<Routes>,
+    /// Notifies its receivers whenever a grant may have narrowed.
+    pub(super) rights: watch::Sender<Rights>,
+    /// Wakes its waiters after a configuration has been applied.
+    pub configured: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Routes {
+    served: Arc<ServedRoutes>,
+    /// Includes removed routes until they are [pruned](Backends::prune).
+    backends: HashMap<RouteId, Arc<Backend>>,
+}
+
+impl Backends {
+    pub fn new(
+        metrics: &Arc<Metrics>,
+        traces: Traces,
+        states: Arc<States>,
+        cluster: &Arc<Cluster>,
+        peers: &Arc<Peers>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            cluster: cluster.clone(),
+            peers: peers.clone(),
+            metrics: metrics.clone(),
+            traces,
+            upstreams: Upstreams::new(states.clone(), Accounts::new(states, cluster.seal.clone())),
+            delete_permits: Semaphore::new(CONCURRENT_DELETES_MAX),
+            sidecar_work: Arc::default(),
+            routes: ArcSwap::default(),
+            rights: watch::Sender::default(),
+            configured: Notify::new(),
+        })
+    }
+
+    pub fn accounts(&self) -> &Arc<Accounts> {
+        &self.upstreams.accounts
+    }
+
+    /// Applies a configuration. Must precede the first request to one of its routes.
+    pub fn configure(&self, served: &Arc<ServedRoutes>) {
+        // First, so that no work of the new routes is judged by the former ones.
+        self.rights.send_modify(|rights| rights.routes = served.clone());
+        let mut backends = self.routes.load().backends.clone();
+        for (index, route) in served.iter().enumerate() {
+            match backends.get(&route.id) {
+                Some(_) if served.is_former(index) => {} // its sessions keep their upstreams
+                Some(known) => known.replicas.configure(&route.upstreams),
+                None => drop(backends.insert(route.id, Arc::new(Backend::for_route(route)))),
+            }
+        }
+        let before = self.routes.swap(Arc::new(Routes { served: served.clone(), backends }));
+        self.host().configure(served);
+        for route in before.served.iter().filter(|route| served.by_id(route.id).is_none()) {
+            self.remove_series(route);
+        }
+        self.configured.notify_waiters();
+    }
+
+    /// Removes the series that a route's requests have created. The periodic check of replicas misses a short-lived route.
+    fn remove_series(&self, route: &Route) {
+        for replica in self.backend(route).replicas.all() {
+            let labels = replica_labels(route, &replica);
+            self.metrics.upstream_seconds.remove(&labels);
+            self.metrics.upstream_failures.remove(&labels);
+        }
+    }
+
+    /// Drops the replicas of the routes that are no longer served.
+    pub(crate) fn prune(&self) {
+        self.routes.rcu(|routes| {
+            let mut backends = routes.backends.clone();
+            backends.retain(|id, _| routes.served.by_id(*id).is_some());
+            Routes { served: routes.served.clone(), backends }
+        });
+    }
+
+    pub fn served_routes(&self) -> Arc<ServedRoutes> {
+        self.routes.load().served.clone()
+    }
+
+    pub(crate) fn backend(&self, route: &Route) -> Arc<Backend> {
+        let backend = self.routes.load().backends.get(&route.id).cloned();
+        // A request may outlive its route.
+        backend.unwrap_or_else(|| Arc::new(Backend::for_route(route)))
+    }
+
+    pub fn all(&self) -> Vec<Arc<Backend>> {
+        self.routes.load().backends.values().cloned().collect()
+    }
+
+    pub fn states(&self) -> &Arc<States> {
+        self.host().states()
+    }
+
+    pub fn probes(&self) -> &Probes {
+        &self.host().probes
+    }
+
+    /// Lets children start without waiting for a probe, and starts the spares.
+    pub fn finish_startup(&self) {
+        self.probes().startup.cancel();
+        self.host().configure(&self.served_routes());
+    }
+
+    pub fn host(&self) -> &Arc<Host> {
+        &self.upstreams.host
+    }
+
+    /// Returns a route even if it was removed from the configuration, since sessions may still use it.
+    pub fn route(&self, id: RouteId) -> Option<Arc<Route>> {
+        self.routes.load().served.by_id(id).cloned()
+    }
+
+    /// Returns a route only if it is in the current configuration.
+    pub fn current_route(&self, id: RouteId) -> Option<Arc<Route>> {
+        self.routes.load().served.configured_by_id(id).cloned()
+    }
+
+    /// Counts the work that would be lost if this node's child processes and sidecars ended now.
+    pub fn open_work(&self) -> OpenWork {
+        [self.upstreams.open_work(), self.sidecar_work.open()].into_iter().sum()
+    }
+
+    /// Waits until [`Self::open_work`] is empty.
+    pub async fn wait_for_open_work(&self) {
+        while !self.open_work().is_empty() {
+            tokio::time::sleep(OPEN_WORK_POLL).await;
+        }
+    }
+
+    /// Returns the upstream session that `record` names, if this node has its replica.
+    ///
+    /// The handle does not own a bridged session, which the record's live session may be using.
+    pub(crate) fn session_from_record(&self, route: &Route, record: &Record) -> Option<UpstreamSession> {
+        let current_upstream = record.current_upstream.as_ref()?;
+        let UpstreamPlace { address, cookies, node } =
+            recorded_place(record, current_upstream).unwrap_or_default();
+        let replica = match node.filter(|node| *node != self.cluster.me().tag) {
+            Some(node) => self.find_remote(route, node, &current_upstream.url, address)?,
+            None => self.backend(route).replicas.find(&current_upstream.url, address)?,
+        };
+        let session = HeaderValue::from_str(&current_upstream.session).ok()?;
+        Some(UpstreamSession::new(replica, session, Cookies::from_lines(cookies), None))
+    }
+
+    pub fn route_path(&self, id: RouteId) -> Option<String> {
+        self.route(id).map(|route| route.path.clone())
+    }
+}

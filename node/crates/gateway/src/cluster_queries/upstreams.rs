@@ -1,0 +1,101 @@
+//! Collects the status of the upstream replicas from all nodes.
+
+use super::ClusterQueries;
+use proto::id::{NodeName, NodeRef};
+use proto::wire::{ListUpstreams, NodeInfo, ReplicaKey, ReplicaReport};
+use ringway_peer::Peers;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// The status of one replica across the cluster.
+#[derive(Debug)]
+pub struct UpstreamStatus {
+    /// The status merged over all nodes.
+    pub all: ReplicaReport,
+    /// The status at each node, sorted by node name.
+    pub nodes: Vec<(NodeName, ReplicaReport)>,
+}
+
+impl ClusterQueries {
+    /// Returns the status of the replicas at this node only.
+    pub fn own_upstreams(&self) -> Vec<UpstreamStatus> {
+        merge_by_replica(vec![(self.cluster.name().clone(), self.backends.replicas())])
+    }
+
+    /// Returns the replicas of another node, or none if it does not respond.
+    pub async fn upstreams_at(&self, info: &NodeInfo) -> Vec<ReplicaReport> {
+        fetch_replicas(self.peers.clone(), info.node, info.peer).await.unwrap_or_default()
+    }
+
+    /// Returns the status of the replicas at all nodes, and the nodes that did not respond.
+    pub async fn query_upstreams(&self) -> (Vec<UpstreamStatus>, BTreeSet<NodeName>) {
+        let (mut nodes, unreachable) = self.query_peers(fetch_replicas).await;
+        nodes.push((self.cluster.name().clone(), self.backends.replicas()));
+        nodes.sort_by(|(one, _), (other, _)| one.cmp(other));
+        (merge_by_replica(nodes), unreachable)
+    }
+}
+
+/// Fetches all replicas of a node, page by page.
+async fn fetch_replicas(peers: Arc<Peers>, node: NodeRef, addr: SocketAddr) -> Option<Vec<ReplicaReport>> {
+    let mut all = Vec::new();
+    loop {
+        let skip = u32::try_from(all.len()).ok()?;
+        let listed = peers.list_upstreams(node, addr, ListUpstreams { skip }).await?;
+        let is_complete = !listed.more || listed.replicas.is_empty();
+        all.extend(listed.replicas);
+        if is_complete {
+            return Some(all);
+        }
+    }
+}
+
+fn merge_by_replica(nodes: Vec<(NodeName, Vec<ReplicaReport>)>) -> Vec<UpstreamStatus> {
+    let mut all = BTreeMap::<ReplicaKey, UpstreamStatus>::new();
+    for (name, replicas) in nodes {
+        for report in replicas {
+            match all.entry(report.key()) {
+                Entry::Occupied(mut known) => {
+                    known.get_mut().all.merge(&report);
+                    known.get_mut().nodes.push((name.clone(), report));
+                }
+                Entry::Vacant(free) => {
+                    free.insert(UpstreamStatus { all: report.clone(), nodes: vec![(name.clone(), report)] });
+                }
+            }
+        }
+    }
+    all.into_values().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::wire::ReplicaState;
+
+    #[test]
+    fn shared_replica_is_listed_once_with_status_per_node() {
+        let report = |route: &str, upstream: &str, state, sessions| ReplicaReport {
+            route: route.into(),
+            upstream: upstream.into(),
+            address: None,
+            state,
+            sessions,
+            last_error: None,
+        };
+
+        let up = ReplicaState::Up;
+        let gone = ReplicaState::Unreachable;
+        let of_a = vec![report("/mcp", "u", up, 2), report("/x", "u", up, 1)];
+        let of_b = vec![report("/mcp", "u", gone, 3), report("/mcp", "v", up, 0)];
+        let name = |name: &str| name.parse::<NodeName>().expect("a plain name");
+        let all = merge_by_replica(vec![(name("a"), of_a), (name("b"), of_b)]);
+        let rows =
+            all.iter().map(|one| (&*one.all.route, &*one.all.upstream, one.all.sessions, one.nodes.len()));
+        assert_eq!(rows.collect::<Vec<_>>(), [("/mcp", "u", 5, 2), ("/mcp", "v", 0, 1), ("/x", "u", 1, 1)]);
+        let states = all[0].nodes.iter().map(|(name, report)| (name.as_str(), report.state));
+        assert_eq!((all[0].all.state, states.collect::<Vec<_>>()), (gone, vec![("a", up), ("b", gone)]));
+    }
+}

@@ -1,0 +1,144 @@
+//! Records the requests that fail at their entry node: a line in the log and its history, and a count for the list of
+//! problems. Neither has a request's arguments, or a server's own words, which may quote them.
+
+mod reason;
+mod recent;
+
+pub use reason::FailureReason;
+pub use recent::FailureCount;
+
+use hyper::StatusCode;
+use proto::wire::GoneReason;
+use recent::RecentFailures;
+use ringway_log::{FAILURE, request_context};
+use ringway_mcp::{self as mcp, MessageSummary, ResponseOutcome};
+use ringway_runtime::MutexExt;
+use std::sync::Mutex;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Length limit of a tool's name and of a cause, which clients and servers influence.
+const TEXT_LEN_MAX: usize = 400;
+
+/// A static like the log's history, since connections fail before they reach any component.
+static RECENT: Mutex<RecentFailures> = Mutex::new(RecentFailures::new());
+
+/// Why a request has failed.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Failure {
+    pub(crate) reason: FailureReason,
+    cause: String,
+}
+
+/// What is known of a failed request besides its [context](request_context).
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Attempt<'a> {
+    pub(crate) method: Option<&'a str>,
+    pub(crate) tool: Option<&'a str>,
+    pub(crate) took: Duration,
+}
+
+impl Failure {
+    pub(crate) fn new(reason: FailureReason, cause: impl ToString) -> Self {
+        Self { reason, cause: format!("{:.TEXT_LEN_MAX$}", cause.to_string()) }
+    }
+
+    /// Returns the failure that a JSON-RPC error reports.
+    pub(crate) fn from_message(message: &MessageSummary) -> Option<Self> {
+        let Some(ResponseOutcome::Error(Some(code))) = message.outcome() else { return None };
+        let Some(details) = message.gateway_error() else {
+            let reason = if mcp::is_server_fault(code) {
+                FailureReason::ServerError
+            } else {
+                FailureReason::InvalidRequest
+            };
+            let meaning = match code {
+                mcp::INVALID_PARAMS => ": an unknown name, or invalid arguments",
+                mcp::METHOD_NOT_FOUND => ": an unknown method",
+                _ => "",
+            };
+            return Some(Self::new(reason, format!("JSON-RPC error {code}{meaning}")));
+        };
+        let limit = details.limit.as_ref().map(|setting| format!(" ({setting})")).unwrap_or_default();
+        // A merged route's message about a status quotes the server.
+        Some(match details.status.and_then(|status| StatusCode::from_u16(status).ok()) {
+            Some(status) => Self::from_status(status),
+            None => Self::new(
+                FailureReason::from_word(&details.reason).unwrap_or(FailureReason::NotServed),
+                format!("{}{limit}", details.message),
+            ),
+        })
+    }
+
+    pub(crate) fn from_status(status: StatusCode) -> Self {
+        let reason = if status.is_client_error() {
+            FailureReason::ServerRefused
+        } else {
+            FailureReason::UpstreamStatus
+        };
+        Self::new(reason, format!("The server answered with HTTP status {status}"))
+    }
+
+    pub(crate) fn with_reason(self, reason: FailureReason) -> Self {
+        Self { reason, ..self }
+    }
+
+    /// Records this failure for the current request.
+    #[cold]
+    pub(crate) fn record(&self, Attempt { method, tool, took }: Attempt<'_>) {
+        let context = request_context::current().unwrap_or_default();
+        let route = context.route().map(|route| route.path.clone());
+        let is_logged = RECENT.locked().add(route, context.caller(), self, Instant::now());
+        if is_logged {
+            let (tool, ms) = (tool.map(|tool| format!("{tool:.TEXT_LEN_MAX$}")), took.as_millis() as u64);
+            tracing::info!(target: FAILURE, method, tool, reason = self.reason.word(), cause = self.cause, ms, "a request has failed");
+        }
+    }
+}
+
+impl From<GoneReason> for Failure {
+    fn from(why: GoneReason) -> Self {
+        let is_lost = matches!(why, GoneReason::LostOwner | GoneReason::LostUpstream);
+        Self::new(
+            if is_lost { FailureReason::SessionLost } else { FailureReason::SessionNotFound },
+            format!("Session not found: {why}"),
+        )
+    }
+}
+
+/// Returns the last minute's failures at this node.
+pub fn last_minute() -> Vec<FailureCount> {
+    RECENT.locked().list(Instant::now())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    /// Reads an error as the entry node of either transport does.
+    fn read(error: &Value) -> Failure {
+        let summarize = |json: String| {
+            mcp::summarize_sole_message(mcp::BodyFormat::Json, json.as_bytes()).expect("one message")
+        };
+        let message = summarize(json!({ "id": 1, "error": error }).to_string());
+        let relayed = summarize(message.to_minimal_response().expect("a response"));
+        assert_eq!(Failure::from_message(&message), Failure::from_message(&relayed));
+        Failure::from_message(&message).expect("an error")
+    }
+
+    #[test]
+    fn only_ringways_own_words_are_kept() {
+        let own = json!({ "message": "too \"slow\"", "data": { "reason": "call_timeout" }, "code": -31001 });
+        assert_eq!(read(&own), Failure::new(FailureReason::CallTimeout, "too \"slow\""));
+        for (code, data, reason) in [
+            (-32603, json!({ "reason": "call_timeout" }), FailureReason::ServerError),
+            (-32602, json!("hunter2"), FailureReason::InvalidRequest),
+            (-31001, json!({ "reason": "upstream_status", "status": 400 }), FailureReason::ServerRefused),
+            (-31001, json!({ "reason": "upstream_status", "status": 502 }), FailureReason::UpstreamStatus),
+        ] {
+            let failure = read(&json!({ "code": code, "message": "bad password hunter2", "data": data }));
+            assert!(failure.reason == reason && !failure.cause.contains("hunter2"), "{failure:?}");
+        }
+    }
+}

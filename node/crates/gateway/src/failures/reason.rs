@@ -1,0 +1,138 @@
+//! The reasons for which a request fails, each with its remedy (docs/commands.md#failed-calls).
+
+/// Where the cause of a failure lies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Blame {
+    /// In the cluster or its settings.
+    Gateway,
+    /// The server gave no usable response.
+    Server,
+    /// The server has refused or failed this request, as a working server sometimes does.
+    Call,
+    /// Ringway has refused the request, as it is configured to.
+    Caller,
+}
+
+impl Blame {
+    /// Returns whether a healthy service has such failures too, so that only their share can show a problem.
+    pub fn is_ordinary(self) -> bool {
+        matches!(self, Self::Call | Self::Caller)
+    }
+
+    /// Returns whether the server's stderr may explain the failure.
+    pub fn concerns_server(self) -> bool {
+        matches!(self, Self::Server | Self::Call)
+    }
+}
+
+macro_rules! reasons {
+    ($($variant:ident = $word:literal, $blame:ident, $remedy:expr;)*) => {
+        /// Includes the words of [`proto::wire::Reason`], which clients get in error -31001.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum FailureReason {
+            $($variant,)*
+        }
+
+        impl FailureReason {
+            const ALL: &[Self] = &[$(Self::$variant,)*];
+
+            pub fn word(self) -> &'static str {
+                match self { $(Self::$variant => $word,)* }
+            }
+
+            pub fn blame(self) -> Blame {
+                match self { $(Self::$variant => Blame::$blame,)* }
+            }
+
+            pub fn remedy(self) -> &'static str {
+                match self { $(Self::$variant => $remedy,)* }
+            }
+        }
+    };
+}
+
+const CHECK_NODES: &str = "bring back any node that `ringway members` does not show as active";
+const CHECK_SERVER: &str = "repair the server, or its settings in the route";
+
+reasons! {
+    OwnerLost = "owner_lost", Gateway, CHECK_NODES;
+    OwnerUnreachable = "owner_unreachable", Gateway, CHECK_NODES;
+    OwnerBroke = "owner_broke", Gateway, CHECK_NODES;
+    ServerLost = "server_lost", Gateway, CHECK_NODES;
+    AnswerLost = "answer_lost", Gateway, "check the network between the nodes";
+    Overloaded = "overloaded", Gateway, "raise the limit, or add a node; `ringway top` shows the nodes' memory";
+    StateUnavailable = "state_unavailable", Gateway, "`ringway state` and `ringway backup` show what the state waits for";
+    CallerUnknown = "caller_unknown", Gateway, "have the issuer send the claims that the route's headers or env refer to";
+    KeysUnknown = "keys_unknown", Gateway, "check the route's jwks, and that the nodes reach the issuer";
+    LoginFailed = "login_failed", Gateway, "compare the route's login settings with the application at the issuer";
+    ConnectFailed = "connect_failed", Gateway, "check the route's account, and that the nodes reach the vendor";
+    Loop = "loop", Gateway, "set the route's upstream to the server instead of a node";
+    NotServed = "not_served", Server, CHECK_SERVER;
+    SessionLost = "session_lost", Server, "set on_loss = \"reinitialize\" on the route, so that sessions outlive their servers";
+    UpstreamUnreachable = "upstream_unreachable", Server, CHECK_SERVER;
+    UpstreamBroke = "upstream_broke", Server, CHECK_SERVER;
+    UpstreamStatus = "upstream_status", Server, CHECK_SERVER;
+    UpstreamInvalid = "upstream_invalid", Server, CHECK_SERVER;
+    CallTimeout = "call_timeout", Server, "find out why the server is slow, or raise the route's call_timeout";
+    OutOfMemory = "out_of_memory", Server, "raise max_memory, or give the nodes more memory";
+    OutOfDisk = "out_of_disk", Server, "raise the route's max_disk, or free space in state_dir";
+    OutOfPids = "out_of_pids", Server, "raise the nodes' limit on threads and processes";
+    NoUpstream = "no_upstream", Call, "find out why the server that ran the task has ended";
+    ServerRefused = "server_refused", Call, "check the route's upstream, and the credentials that the server gets";
+    ServerError = "server_error", Call, "check the server's own settings and credentials";
+    ToolError = "tool_error", Call, "check the server's own settings and credentials; `ringway call` shows a tool's error";
+    ListSlow = "list_slow", Call, "check whether the server hangs or starts slowly";
+    Unanswered = "unanswered", Call, "check whether the server hangs, and set call_timeout on the route";
+    InvalidRequest = "invalid_request", Caller, "compare the clients' requests with `ringway tools` and the route's limits";
+    NoRoute = "no_route", Caller, "compare the clients' URL with `ringway routes`";
+    Unauthorized = "unauthorized", Caller, "compare the clients' credentials with the route's auth";
+    Forbidden = "forbidden", Caller, "if these callers should have access, change the setting that refuses them";
+    LoginRefused = "login_refused", Caller, "check the users' access to the application at the issuer";
+    NotConnected = "not_connected", Caller, "the user connects the account on the page ROUTE/accounts";
+    ToolDenied = "tool_denied", Caller, "if these callers should have the tool, change the route's tools";
+    RateLimited = "rate_limited", Caller, "raise calls_per_minute in the route's tools, or slow the client down";
+    SessionNotFound = "session_not_found", Caller, "clients must open a new session; a longer idle_timeout keeps idle sessions";
+}
+
+impl FailureReason {
+    /// Returns whether a merged route's request fails for this reason when its member's fails for `of_member`.
+    pub fn may_result_from(self, of_member: Self) -> bool {
+        self == of_member
+            || matches!(
+                (self, of_member),
+                (Self::ToolError, Self::RateLimited | Self::NotConnected)
+                    | (Self::InvalidRequest, Self::ToolDenied | Self::NotConnected)
+                    | (Self::ServerRefused, Self::Unauthorized | Self::Forbidden | Self::InvalidRequest)
+            )
+    }
+
+    pub fn from_word(word: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|reason| reason.word() == word)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    /// Returns the words in the first column of the table that begins with `head`.
+    fn documented(page: &'static str, head: &str) -> impl Iterator<Item = &'static str> {
+        let rows = page
+            .split_once(head)
+            .expect("the table")
+            .1
+            .lines()
+            .skip(2)
+            .take_while(|row| row.starts_with('|'));
+        rows.filter_map(|row| row.split('|').nth(1)).flat_map(|cell| cell.split('`').skip(1).step_by(2))
+    }
+
+    #[test]
+    fn manual_has_the_same_reasons() {
+        let of_clients = documented(include_str!("../../../../../docs/clients.md"), "| `data.reason` |");
+        let others = documented(include_str!("../../../../../docs/commands.md"), "| reason |");
+        let words: BTreeSet<_> = FailureReason::ALL.iter().map(|reason| reason.word()).collect();
+        assert_eq!(words, of_clients.chain(others).collect());
+    }
+}

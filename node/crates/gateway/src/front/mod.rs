@@ -1,0 +1,243 @@
+//! Serves clients over HTTP/1.1 and HTTP/2 on one address. [`request`] reads and validates requests, [`response`]
+//! shields clients from failures behind the node, [`connection`] limits and serves connections, and [`http_sse`] serves
+//! HTTP+SSE (2024-11-05) clients.
+
+mod accounts;
+mod calls;
+pub mod client_port;
+mod connection;
+mod http_sse;
+mod login;
+mod members;
+mod record;
+pub mod request;
+mod request_queue;
+pub mod response;
+mod sessionless;
+mod state;
+mod tool_lists;
+mod tools;
+
+pub use crate::front::state::{Front, FrontParts};
+pub use connection::fast_path::take_request;
+pub use connection::listener::{Listener, bind};
+pub use members::MemberGateway;
+pub use request::host::AllowedHosts;
+use ringway_http::request::Request;
+
+use crate::failures::{Failure, FailureReason};
+use crate::routed_request::Affinity;
+use crate::router::RouteError;
+pub use connection::table::ConnectionTable;
+pub(crate) use connection::table::RequestGuard;
+use proto::wire::{Reason, Refusal};
+use record::RequestRecord;
+use request::read::ParsedRequest;
+use request::rejection::Rejection;
+use ringway_auth::login::LoginStep;
+use ringway_config::{Endpoint, find_route};
+use ringway_http::headers::name;
+use ringway_http::response::Response;
+use ringway_log::RequestContext;
+use ringway_mcp::Calls;
+use ringway_runtime::{out_of_line, pin_in_place};
+use ringway_traces::trace_id;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+impl Front {
+    /// Handles one client request. Completes once the response head is ready.
+    pub fn handle(
+        self: Arc<Self>,
+        from: IpAddr,
+        guard: RequestGuard,
+        mut request: Request,
+    ) -> impl Future<Output = Response> {
+        self.drain_signal.record_request();
+        // Must come first, so that nothing reads spoofed proxy headers.
+        self.auth.strip_proxy_headers(&mut request.headers, from);
+        let client_ip = Some(self.auth.client_ip(&request.headers, from));
+        let index = self.route_index(&request);
+        let context = RequestContext::new(client_ip, self.audit.is_some());
+        let context = context.with_request(index.map(|index| &self.routes[index]), &request.headers);
+        context.scope(pin_in_place(|| self.handle_in_context(index, from, client_ip, guard, request)))
+    }
+
+    async fn handle_in_context(
+        self: Arc<Self>,
+        index: Option<usize>,
+        from: IpAddr,
+        client_ip: Option<IpAddr>,
+        guard: RequestGuard,
+        mut request: Request,
+    ) -> Response {
+        let started = Instant::now();
+        let route = index.map(|index| &self.routes[index]);
+        let is_former = index.is_some_and(|index| self.routes.is_former(index));
+        let method = request.method.clone();
+        let span = self.traces.start_request_span(&mut request.headers, &method);
+        let trace = tracing::enabled!(tracing::Level::DEBUG).then(|| trace_id(&request.headers));
+        let document = self.serve_metadata(&request, &guard);
+        let login = self.match_login(&request);
+        let page =
+            route.is_none_or(|route| !route.speaks_mcp()).then(|| self.match_accounts(&request)).flatten();
+        let checks_origin = match &login {
+            _ if page.is_some() => false, // as for the consent form
+            // The consent form accepts only its own origin, whatever `allowed_origins` says.
+            Some(login) => login.step != LoginStep::Consent,
+            // A plain HTTP service applies its own origin policy, unless `auth` keeps preflights from reaching it.
+            None => {
+                document.is_some() || route.is_some_and(|route| route.speaks_mcp() || route.auth.is_some())
+            }
+        };
+        let is_foreign =
+            checks_origin && !request::origin::is_allowed(&request, &self.allowed_origins, guard.is_tls());
+        let origin = request.headers.get_owned(name::ORIGIN).filter(|_| checks_origin && !is_foreign);
+        let mut record = RequestRecord {
+            route_index: index,
+            client_ip,
+            started,
+            method,
+            version: request.version,
+            origin,
+            span,
+            trace,
+            rpc_method: None,
+            is_background: page.is_some(),
+            calls: None,
+        };
+
+        let reject = |rejection| (response::errors::rejection(rejection), "bad_request");
+        let (response, outcome) = match (route, document, login, page) {
+            _ if !self.hosts.allows_request(&request, from, guard.is_tls()) => {
+                tracing::info!("request rejected: Host is not in allowed_hosts");
+                reject(Rejection::ForeignHost)
+            }
+            _ if is_foreign => reject(Rejection::ForeignOrigin),
+            (_, Some(document), ..) => document,
+            (.., Some(page)) => out_of_line(|| self.handle_accounts(page, request, &guard)).await,
+            (_, _, Some(login), _) => out_of_line(|| self.handle_login(login, request, &guard)).await,
+            (None, None, None, None) => {
+                let path = escape_for_log(request.uri.path());
+                // Only the log lists the paths: a path may be all that protects a route.
+                let routes =
+                    ringway_text::join_list(self.routes.configured().iter().map(|route| &route.path));
+                tracing::info!(method = %record.method, path, routes, "no route has this path");
+                // Scanners and the search for a login's metadata also try unknown paths.
+                record.is_background = !request
+                    .headers
+                    .get(hyper::header::ACCEPT)
+                    .is_some_and(|types| types.to_str().is_ok_and(|it| it.contains("text/event-stream")));
+                let (mut response, outcome) = reject(Rejection::NoRoute);
+                response
+                    .extensions_mut()
+                    .insert(Failure::new(FailureReason::NoRoute, format!("No route has the path {path}")));
+                (response, outcome)
+            }
+            (Some(route), None, None, None) => {
+                match self.read_request(route, from, request, &guard, &mut record).await {
+                    Err(refused) => {
+                        let outcome = self.record_rejection(&refused);
+                        (response::errors::rejection(refused), outcome)
+                    }
+                    // A removed route serves only its existing sessions. This also rejects an `initialize` that carries
+                    // a session id.
+                    Ok(parsed) if is_former && !matches!(parsed.request.affinity, Affinity::Session(_)) => {
+                        reject(Rejection::NoRoute)
+                    }
+                    Ok(parsed) => {
+                        if self.wait_for_turn().await {
+                            let credential = self.stream_credential(&parsed);
+                            self.respond(parsed, credential, &mut record).await
+                        } else {
+                            self.reject_queued_request(&parsed)
+                        }
+                    }
+                }
+            }
+        };
+        self.finish(response, outcome, &mut record)
+    }
+
+    /// Waits until this core has time for a request. Returns `false` if a drain aborts the request first.
+    ///
+    /// The request must have been read, so that its body counts against the memory budget and its connection can't be
+    /// evicted.
+    fn wait_for_turn(&self) -> impl Future<Output = bool> {
+        self.queue.wait_for_turn(self.metrics.overloaded.get() > 0, &self.drain_signal)
+    }
+
+    fn reject_queued_request(&self, parsed: &ParsedRequest) -> (Response, &'static str) {
+        // An HTTP+SSE client would ignore an error under status 200.
+        let calls = if parsed.request.endpoint() == Endpoint::Mcp { &parsed.calls } else { &Calls::None };
+        let failure = RouteError::Refused(Refusal::not_run(Reason::OwnerUnreachable));
+        response::errors::failure(&failure, calls, &self.metrics)
+    }
+
+    /// Returns the index of the request's route. A former route serves only its existing sessions.
+    fn route_index(&self, request: &Request) -> Option<usize> {
+        let path = request.uri.path();
+        let may_serve = |index| {
+            !self.routes.is_former(index) || request::read::belongs_to_session(&self.routes[index], request)
+        };
+        find_route(&self.routes, path, may_serve)
+            .or_else(|| self.auth.upstream_login_route(&self.routes, path))
+    }
+
+    fn record_rejection(&self, rejection: &Rejection) -> &'static str {
+        match rejection {
+            Rejection::Gone(why, _) => {
+                response::errors::record_gone(*why, &self.metrics);
+                "gone"
+            }
+            Rejection::Preflight(_) => "preflight",
+            Rejection::Denied(..)
+            | Rejection::Forbidden(_)
+            | Rejection::InsufficientScope(_)
+            | Rejection::Tool(_) => "denied",
+            Rejection::Undelivered(..) | Rejection::ConnectionLimit(_) | Rejection::BuffersFull(_) => {
+                "undelivered"
+            }
+            Rejection::NoRoute
+            | Rejection::BadHostCount
+            | Rejection::Loop
+            | Rejection::DotSegment
+            | Rejection::ForeignOrigin
+            | Rejection::ForeignHost
+            | Rejection::Method(_)
+            | Rejection::TooLarge { .. }
+            | Rejection::TooManyChunks { .. }
+            | Rejection::IncompleteBody
+            | Rejection::SlowBody(_)
+            | Rejection::LongTarget
+            | Rejection::LongHead
+            | Rejection::NotRpc(_)
+            | Rejection::Ambiguous(..)
+            | Rejection::NoSession(_)
+            | Rejection::NoSessionId(_) => "bad_request",
+        }
+    }
+}
+
+/// Longer paths are truncated in the log.
+const LOGGED_LEN_MAX: usize = 200;
+
+/// Truncates and escapes client text for the log, so that it can't control a terminal or break the line.
+fn escape_for_log(text: &str) -> String {
+    text.chars().take(LOGGED_LEN_MAX).flat_map(char::escape_debug).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn logged_path_is_escaped_and_truncated() {
+        assert_eq!(escape_for_log("/team-b/ä"), "/team-b/ä");
+        let hostile = "/\u{1b}[2J\u{9b}\u{7f}\r\u{202e}\u{2028}";
+        let escaped = escape_for_log(hostile);
+        assert!(escaped.bytes().all(|byte| byte.is_ascii_graphic()), "{escaped}");
+        assert_eq!(escape_for_log(&"x".repeat(1_000)).len(), LOGGED_LEN_MAX);
+    }
+}

@@ -1,0 +1,14 @@
+//! Turns a client's HTTP request into a routed request.
+
+mod ambiguity;
+mod authorize;
+pub(super) mod body;
+mod guards;
+pub(crate) mod host;
+pub(super) mod member;
+pub mod origin;
+pub mod read;
+pub(super) mod rejection;
+pub mod upgrade;
+
+pub(super) use authorize::request_origin;

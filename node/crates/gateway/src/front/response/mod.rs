@@ -1,0 +1,16 @@
+//! Turns the cluster's response into the client's: errors, keep-alives, and streams that outlive their owner.
+//! [`stages`] lists the steps in order.
+
+mod bare_json;
+pub mod call_ids;
+pub(super) mod deadline;
+pub(super) mod errors;
+pub mod events;
+mod failure_watch;
+pub(crate) mod keep_alive;
+mod plain;
+pub(super) mod reattach;
+pub(super) mod rescue;
+pub(super) mod resume;
+pub(super) mod stages;
+mod subscription;

@@ -1,0 +1,522 @@
+//! Keeps a client's event stream open when the session's owner dies or hands the session over, by requesting the rest
+//! from the last forwarded event. The client notices nothing, and no unsafe call runs twice.
+
+use super::bare_json::BareJsonDetector;
+use super::events::{EventTracker, ResumePoint};
+use super::keep_alive::{StreamAlarm, StreamKind, StreamTimer};
+use crate::front::state::Front;
+use crate::routed_request::{Affinity, ForwardHistory, RoutedRequest};
+use crate::router::{RouteError, Router};
+use crate::stream_credential::StreamCredential;
+use crate::timers::{
+    CALL_OUTAGE_MAX, CALL_RETRY_WINDOW, DISPLACED_TIME, REATTACH_PAUSE_MAX, REATTACH_PAUSE_MIN,
+    REPLAY_PAUSE_MAX, REPLAY_PAUSE_MIN, STANDALONE_OUTAGE_MAX, STREAM_STABLE_AFTER,
+};
+use bytes::Bytes;
+use hyper::header;
+use hyper::{Method, StatusCode};
+use proto::wire::{Reason, Refusal, RequestKind};
+use ringway_cluster::Cluster;
+use ringway_decisions::routing::Hop;
+use ringway_http::body::{BodyError, BodyStream, NextChunk, full, poll_body};
+use ringway_http::headers::{EVENT_STREAM, LAST_EVENT_ID};
+use ringway_http::payload::RequestBody;
+use ringway_http::response::Response;
+use ringway_mcp as mcp;
+use ringway_metrics::{Metrics, OutcomeLabels};
+use ringway_runtime::Backoff;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::time::{Instant, Sleep};
+
+/// An SSE comment, which clients ignore.
+const COMMENT: Bytes = Bytes::from_static(b": \n\n");
+
+/// Resumes an interrupted event stream.
+pub(in crate::front) trait Resumer: Sized + Send + Unpin + 'static {
+    /// Makes one attempt to get a response that continues the events. Dropping the future cancels it.
+    fn attempt(self, from: ResumePoint) -> impl Future<Output = (Self, Result<Response, RouteError>)> + Send;
+
+    /// Frees the request's body, which is unlikely to be resent once the server has sent an event or been silent for
+    /// long.
+    fn release_request(&mut self) {}
+
+    /// Returns to the original call, which the session's owner repeats only if that is safe. Returns `false` if the
+    /// call is not available.
+    fn restore_call(&mut self) -> bool {
+        false
+    }
+
+    /// Returns how long the takeover of a silent owner can take.
+    fn takeover_time_max(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Returns whether this node can't reach any owner, so that the client should resume at another node.
+    fn is_stranded(&self) -> bool {
+        false
+    }
+}
+
+/// An event stream body that reattaches to the session's new owner.
+pub(in crate::front) struct ReattachingStream<A> {
+    events: EventTracker,
+    bare_json: BareJsonDetector,
+    source: StreamSource<A>,
+    /// `None` for a stream that can't be resumed, and while an attempt is in progress.
+    resumer: Option<A>,
+    outage: Option<StreamOutage>,
+    replay: Option<Box<ReplayTimer>>,
+    timer: StreamTimer,
+    metrics: Arc<Metrics>,
+}
+
+enum StreamSource<A> {
+    Open(BodyStream),
+    Attempt(Pin<Box<dyn Future<Output = AttemptResult<A>> + Send>>),
+    Ended,
+}
+
+/// The resumer and the result of its attempt; `None` on timeout.
+type AttemptResult<A> = Option<(A, Result<Response, RouteError>)>;
+
+/// Retry state from the loss of the owner until events arrive again.
+struct StreamOutage {
+    deadline: Instant,
+    backoff: Backoff,
+    /// When the last attempt got a stream that has not yielded an event yet.
+    attached: Option<Instant>,
+    /// The error reported to the client if the stream can't be resumed.
+    ends_with: BodyError,
+    /// Whether this is a resume by the client or a due [`ReplayTimer`], rather than a lost owner.
+    is_routine: bool,
+}
+
+/// Schedules the next re-request of a resumed call.
+struct ReplayTimer {
+    pause: Duration,
+    due: Pin<Box<Sleep>>,
+}
+
+/// What to do with the result of an attempt.
+enum AttemptAction {
+    Attached(BodyStream),
+    Retry,
+    GiveUp,
+}
+
+impl<A: Resumer> ReattachingStream<A> {
+    fn new(
+        body: BodyStream,
+        events: EventTracker,
+        resumer: Option<A>,
+        timer: StreamTimer,
+        metrics: &Arc<Metrics>,
+    ) -> Self {
+        Self {
+            events,
+            source: StreamSource::Open(body),
+            bare_json: BareJsonDetector::default(),
+            resumer,
+            outage: None,
+            replay: None,
+            timer,
+            metrics: metrics.clone(),
+        }
+    }
+
+    /// Starts from the result of the client's own resume request, which is retried like any other attempt.
+    pub(in crate::front) fn resumed_by_client(mut self, result: Result<Response, RouteError>) -> Self {
+        self.outage = Some(StreamOutage { is_routine: true, ..StreamOutage::new(false) });
+        let attempted = self.resumer.take().map(|resumer| (resumer, result));
+        self.source = StreamSource::Attempt(Box::pin(std::future::ready(attempted)));
+        self
+    }
+
+    /// Handles the end or failure of the event source.
+    fn on_source_end(&mut self, error: Option<BodyError>) -> NextChunk {
+        if error == Some(BodyError::Displaced) {
+            return self.on_displaced();
+        }
+        // For the client it makes no difference whether the owner died or gave the session away.
+        let error = error.map(|error| if error == BodyError::Moved { BodyError::Hop } else { error });
+        self.outage.take_if(|outage| outage.is_stable());
+
+        // A client could resume a call by itself, but would wait forever if the server has lost the session.
+        let is_resumable_call = || {
+            !self.events.is_standalone()
+                && self.resumer.is_some()
+                && matches!(self.events.resume_point(), Some(ResumePoint::After(_)))
+        };
+        if error == Some(BodyError::Upstream) && is_resumable_call() {
+            self.outage.get_or_insert_with(|| StreamOutage {
+                ends_with: BodyError::Response,
+                ..StreamOutage::new(false)
+            });
+        }
+
+        // rmcp responds with an empty stream to a resume that it can't serve.
+        let has_resume_failed = self.outage.is_some() && !self.events.is_standalone();
+        if error == Some(BodyError::Hop) || has_resume_failed {
+            self.start_attempt()
+        } else {
+            self.end(error)
+        }
+    }
+
+    /// Handles displacement by a newer request of the same client. This stream is not resumed.
+    fn on_displaced(&mut self) -> NextChunk {
+        (self.outage, self.resumer) = (None, None);
+        if !self.events.is_standalone() {
+            return self.end(None); // the client resumes from the last event's id
+        }
+        if !self.events.is_between_events() {
+            return self.end(Some(BodyError::Displaced));
+        }
+        self.events.rewind();
+        self.source = StreamSource::Attempt(Box::pin(async {
+            tokio::time::sleep(DISPLACED_TIME).await;
+            None
+        }));
+        None
+    }
+
+    /// Starts the next attempt, or gives up.
+    fn start_attempt(&mut self) -> NextChunk {
+        if !self.events.is_standalone() && self.resumer.as_ref().is_some_and(A::is_stranded) {
+            self.source = StreamSource::Ended;
+            return self.events.finish_for_handoff();
+        }
+
+        let Some((from, resumer)) = self.events.resume_point().zip(self.resumer.take()) else {
+            return self.end(Some(BodyError::Hop));
+        };
+        let outage = self.outage.get_or_insert_with(|| {
+            let outage = StreamOutage::new(self.events.is_standalone());
+            StreamOutage {
+                deadline: outage.deadline.max(Instant::now() + resumer.takeover_time_max()),
+                ..outage
+            }
+        });
+        let Some((start, deadline)) = outage.next_attempt() else { return self.end(Some(BodyError::Hop)) };
+        self.events.rewind();
+        self.source = StreamSource::Attempt(Box::pin(async move {
+            tokio::time::sleep_until(start).await;
+            tokio::time::timeout_at(deadline, resumer.attempt(from)).await.ok()
+        }));
+        None
+    }
+
+    fn on_attempt_result(&mut self, attempted: AttemptResult<A>) -> NextChunk {
+        let Some(((resumer, result), outage)) = attempted.zip(self.outage.as_mut()) else {
+            return self.end(Some(BodyError::Hop));
+        };
+        self.resumer = Some(resumer);
+        let is_standalone = self.events.is_standalone();
+        if !is_standalone {
+            outage.deadline = outage.deadline.min(Instant::now() + CALL_RETRY_WINDOW);
+        }
+        match classify_attempt(result, is_standalone) {
+            AttemptAction::Attached(body) => {
+                let was_attached = outage.attached.replace(Instant::now()).is_some();
+                if is_standalone && !was_attached {
+                    self.record_outcome("resumed"); // the first event may take a long time
+                }
+                if matches!(self.events.resume_point(), Some(ResumePoint::After(_))) && !is_standalone {
+                    let pause = self
+                        .replay
+                        .take()
+                        .map_or(REPLAY_PAUSE_MIN, |last| REPLAY_PAUSE_MAX.min(last.pause * 2));
+                    self.replay =
+                        Some(Box::new(ReplayTimer { pause, due: Box::pin(tokio::time::sleep(pause)) }));
+                }
+                self.source = StreamSource::Open(body);
+                None
+            }
+            AttemptAction::Retry => self.start_attempt(),
+            // Resend only after the loss of a node: a call that has crashed its server would crash the next server too.
+            AttemptAction::GiveUp if outage.ends_with == BodyError::Hop && !outage.is_routine => {
+                self.restart_call()
+            }
+            AttemptAction::GiveUp => self.end(Some(BodyError::Hop)),
+        }
+    }
+
+    /// Resends a call whose client has received only priming events, or gives up.
+    fn restart_call(&mut self) -> NextChunk {
+        if self.events.has_message() || !self.resumer.as_mut().is_some_and(A::restore_call) {
+            return self.end(Some(BodyError::Hop));
+        }
+        self.events.restart();
+        self.outage = None;
+        self.replay = None;
+        self.start_attempt()
+    }
+
+    /// Ends the client's stream, and returns its final chunk.
+    fn end(&mut self, error: Option<BodyError>) -> NextChunk {
+        self.source = StreamSource::Ended;
+        let given_up = self.outage.take().map(|outage| outage.ends_with);
+        if given_up.is_some() {
+            self.record_outcome("given_up");
+        }
+        self.events.finish(given_up.or(error))
+    }
+
+    /// Records that an event was forwarded to the client.
+    fn on_event_forwarded(&mut self) {
+        if self.outage.take().is_some_and(|outage| !outage.is_routine) && !self.events.is_standalone() {
+            self.record_outcome("resumed"); // not earlier: a failed resume starts the same way
+        }
+        if let Some(resumer) = &mut self.resumer {
+            resumer.release_request();
+        }
+        self.timer.record_send();
+    }
+
+    /// Re-requests a resumed call when that is due.
+    fn poll_replay(&mut self, cx: &mut Context<'_>) -> Poll<NextChunk> {
+        let Some(replay) = &mut self.replay else { return Poll::Pending };
+        ready!(replay.due.as_mut().poll(cx));
+        if !self.events.has_no_partial_event()
+            || !matches!(self.events.resume_point(), Some(ResumePoint::After(_)))
+        {
+            return Poll::Pending;
+        }
+        let is_routine = self.outage.take().is_none_or(|outage| outage.is_routine);
+        self.outage = Some(StreamOutage { is_routine, ..StreamOutage::new(false) });
+        Poll::Ready(self.start_attempt())
+    }
+
+    pub(in crate::front) fn into_body(mut self) -> BodyStream {
+        poll_body(move |cx| self.poll_next(cx))
+    }
+
+    /// Returns the client's next chunk.
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<NextChunk> {
+        match self.poll_source(cx) {
+            // A call that doesn't complete at once needs an event id, in case this node is lost.
+            Poll::Pending => self.events.prime().map_or(Poll::Pending, |event| Poll::Ready(Some(Ok(event)))),
+            ready @ Poll::Ready(_) => ready,
+        }
+    }
+
+    fn poll_source(&mut self, cx: &mut Context<'_>) -> Poll<NextChunk> {
+        loop {
+            if matches!(self.source, StreamSource::Ended) {
+                return Poll::Ready(None);
+            }
+            match self.timer.poll(cx) {
+                Poll::Ready(StreamAlarm::Reconnect) => {
+                    self.source = StreamSource::Ended;
+                    return Poll::Ready(self.events.finish_for_handoff());
+                }
+                Poll::Ready(StreamAlarm::Idle) if self.events.is_between_events() => {
+                    if let Some(resumer) = &mut self.resumer {
+                        resumer.release_request();
+                    }
+                    return Poll::Ready(Some(Ok(COMMENT)));
+                }
+                Poll::Ready(StreamAlarm::Idle) => continue, // in the middle of an event
+                Poll::Pending => {}
+            }
+
+            let output = match &mut self.source {
+                StreamSource::Open(body) => match body.poll_chunk(cx) {
+                    Poll::Pending => ready!(self.poll_replay(cx)),
+                    Poll::Ready(Some(Ok(chunk))) => {
+                        let output = self.events.push(self.bare_json.check(chunk, body));
+                        if output.is_some() {
+                            self.on_event_forwarded();
+                        }
+                        output.map(Ok)
+                    }
+                    Poll::Ready(Some(Err(error))) => self.on_source_end(Some(error)),
+                    Poll::Ready(None) => self.on_source_end(None),
+                },
+                StreamSource::Attempt(attempt) => {
+                    let attempted = ready!(attempt.as_mut().poll(cx));
+                    self.on_attempt_result(attempted)
+                }
+                StreamSource::Ended => None,
+            };
+            if let Some(output) = output {
+                return Poll::Ready(Some(output));
+            }
+        }
+    }
+
+    fn record_outcome(&self, outcome: &'static str) {
+        tracing::debug!(outcome, "the node that served a client's stream was lost");
+        self.metrics.reattached.get_or_create(&OutcomeLabels { outcome }).inc();
+    }
+}
+
+impl Front {
+    /// Wraps the event stream that responds to `request`, so that it survives the loss of its owner.
+    pub(in crate::front) fn reattaching(
+        &self,
+        body: BodyStream,
+        request: RoutedRequest,
+        events: EventTracker,
+        kind: StreamKind,
+        credential: Option<Box<StreamCredential>>,
+    ) -> ReattachingStream<RouterResumer> {
+        let timer = StreamTimer::new(&self.drain_signal, kind).ending_with(credential);
+        ReattachingStream::new(body, events, RouterResumer::new(self, request), timer, &self.metrics)
+    }
+}
+
+impl StreamOutage {
+    fn new(is_standalone: bool) -> Self {
+        let time_max = if is_standalone { STANDALONE_OUTAGE_MAX } else { CALL_OUTAGE_MAX };
+        let backoff = Backoff::with_immediate_retry(REATTACH_PAUSE_MIN, REATTACH_PAUSE_MAX);
+        let deadline = Instant::now() + time_max;
+        Self { deadline, backoff, attached: None, ends_with: BodyError::Hop, is_routine: false }
+    }
+
+    /// Returns the start time and deadline of the next attempt, if there is time left.
+    fn next_attempt(&mut self) -> Option<(Instant, Instant)> {
+        let start = Instant::now() + self.backoff.next_delay();
+        (start < self.deadline).then_some((start, self.deadline))
+    }
+
+    fn is_stable(&self) -> bool {
+        self.attached.is_some_and(|attached| attached.elapsed() >= STREAM_STABLE_AFTER)
+    }
+}
+
+fn classify_attempt(result: Result<Response, RouteError>, is_standalone: bool) -> AttemptAction {
+    match result {
+        Ok(response) if response.status().is_success() && mcp::is_event_stream(response.headers()) => {
+            AttemptAction::Attached(response.into_body())
+        }
+        // 409: the upstream has not yet noticed that the old stream has no reader.
+        Ok(response) if response.status().is_server_error() || response.status() == StatusCode::CONFLICT => {
+            AttemptAction::Retry
+        }
+        Ok(response)
+            if matches!(response.status(), StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED) =>
+        {
+            AttemptAction::GiveUp
+        }
+        Ok(_) if is_standalone => AttemptAction::GiveUp,
+        // Retry, because one unexpected rejection should not fail a pending call.
+        Ok(_) => AttemptAction::Retry,
+        Err(RouteError::Refused(
+            Refusal::Gone(_) | Refusal::Undelivered { reason: Reason::OwnerLost, .. },
+        )) => AttemptAction::GiveUp,
+        Err(RouteError::Refused(Refusal::Undelivered { .. }) | RouteError::NotHere(_)) => {
+            AttemptAction::Retry
+        }
+    }
+}
+
+/// Resumes a stream by sending the session's request through the router again.
+pub(in crate::front) struct RouterResumer {
+    router: Arc<Router>,
+    cluster: Arc<Cluster>,
+    request: RoutedRequest,
+    /// The original call, while `request` is the GET that resumes its stream.
+    call: Option<Box<RoutedRequest>>,
+    is_released: bool,
+}
+
+impl RouterResumer {
+    /// Returns `None` unless the request belongs to a session, since only sessions get a new owner.
+    fn new(front: &Front, mut request: RoutedRequest) -> Option<Self> {
+        let Affinity::Session(_) = request.affinity else { return None };
+        if request.method == Method::GET {
+            request.headers.shrink_to_fit(); // copied only for requests that may wait long
+        }
+        let (router, cluster) = (front.router.clone(), front.cluster.clone());
+        Some(Self { router, cluster, request, call: None, is_released: false })
+    }
+}
+
+impl Resumer for RouterResumer {
+    async fn attempt(mut self, from: ResumePoint) -> (Self, Result<Response, RouteError>) {
+        if let (ResumePoint::After(_), Affinity::Session(id)) = (&from, &self.request.affinity)
+            && self.request.method == Method::POST
+            && !self.request.body.is_consumed()
+        {
+            self.call =
+                Some(Box::new(self.request.copy(Affinity::Session(id.clone()), self.cluster.next_uid())));
+        }
+
+        make_resume_request(&mut self.request, from, self.cluster.next_uid());
+        if self.request.body.is_consumed() {
+            return (self, Err(RouteError::Refused(Refusal::maybe_run(Reason::OwnerLost))));
+        }
+
+        let result = match self.router.run(&self.request, Hop::Entry).await {
+            Ok(response) => into_event_stream(response).await,
+            failure => failure,
+        };
+        (self, result)
+    }
+
+    fn release_request(&mut self) {
+        if !std::mem::replace(&mut self.is_released, true) {
+            self.request.body.release();
+        }
+    }
+
+    fn restore_call(&mut self) -> bool {
+        let Some(call) = self.call.take() else { return false };
+        self.request = RoutedRequest { sent: ForwardHistory::for_forwarded(true), ..*call };
+        true
+    }
+
+    fn takeover_time_max(&self) -> Duration {
+        self.cluster.takeover_time_max()
+    }
+
+    fn is_stranded(&self) -> bool {
+        self.router.is_stranded_for(&self.request)
+    }
+}
+
+/// Converts a single JSON response into the event that the client waits for.
+async fn into_event_stream(response: Response) -> Result<Response, RouteError> {
+    let is_message = response.headers().get(header::CONTENT_TYPE).is_some_and(|media_type| {
+        media_type.to_str().is_ok_and(|media_type| media_type.starts_with("application/json"))
+    });
+    if !is_message || !response.status().is_success() {
+        return Ok(response);
+    }
+    let (mut head, body) = response.into_parts();
+    let lost = |_| RouteError::Refused(Refusal::maybe_run(Reason::OwnerBroke));
+    let message = mcp::collect_response(body).await.map_err(lost)?;
+    head.headers.insert(header::CONTENT_TYPE, EVENT_STREAM);
+    Ok(Response::from_parts(head, full(mcp::format_event(&mcp::to_single_line(message)))))
+}
+
+/// Turns a request into the GET that resumes its event stream (2025-11-25, transports, "Resumability"). If nothing was
+/// received yet, the request is resent under its old `uid` instead, so that its owner does not run it twice.
+fn make_resume_request(request: &mut RoutedRequest, from: ResumePoint, uid: u64) {
+    if matches!(from, ResumePoint::Resend) {
+        return;
+    }
+    if request.method != Method::GET {
+        request.method = Method::GET;
+        request.body = RequestBody::Buffered(Bytes::new());
+        request.kind = RequestKind::Resumes;
+        request.headers.remove(header::CONTENT_TYPE);
+        request.headers.remove(header::CONTENT_LENGTH);
+        request.headers.insert(header::ACCEPT, EVENT_STREAM);
+    }
+
+    request.uid = uid;
+    request.sent = ForwardHistory::default();
+    match from {
+        ResumePoint::After(id) => request.headers.insert(LAST_EVENT_ID, id),
+        ResumePoint::Resend | ResumePoint::NewStream => {} // keeps the client's own Last-Event-ID, if any
+    }
+}
+
+#[cfg(test)]
+mod tests;

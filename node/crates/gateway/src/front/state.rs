@@ -1,0 +1,161 @@
+//! State shared by all client requests.
+
+use super::http_sse::replies::ReplyTracker;
+use super::request_queue::RequestQueue;
+use crate::authenticator::Authenticator;
+use crate::drain_signal::DrainSignal;
+use crate::front::request::host::AllowedHosts;
+use crate::router::Router;
+use crate::stream_credential::LatestAuth;
+use arc_swap::ArcSwap;
+use ringway_accounts::Accounts;
+use ringway_cluster::Cluster;
+use ringway_config::{Config, ServedRoutes};
+use ringway_http::via::Via;
+use ringway_log::AuditTrail;
+use ringway_merge::Gateway;
+use ringway_metrics::{Metrics, RequestCounters};
+use ringway_traces::Traces;
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+use tokio::sync::watch;
+use tokio_util::task::TaskTracker;
+
+/// The client-facing state of a node. Immutable: a reload replaces it, and each request uses the one it started with.
+#[derive(Clone, Debug)]
+pub struct Front {
+    pub(super) queue: Arc<RequestQueue>,
+    pub(super) router: Arc<Router>,
+    pub(super) accounts: Arc<Accounts>,
+    pub(super) cluster: Arc<Cluster>,
+    pub(super) via: Arc<Via>,
+    pub(super) routes: Arc<ServedRoutes>,
+    /// Publishes the routes of later configurations to open streams.
+    pub(super) latest_routes: watch::Sender<Arc<ServedRoutes>>,
+    pub(super) auth: Arc<Authenticator>,
+    pub(super) latest_auth: LatestAuth,
+    pub(super) hosts: AllowedHosts,
+    pub(super) allowed_origins: Vec<String>,
+    pub(super) audit: Option<AuditTrail>,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) traces: Traces,
+    pub(super) requests: Arc<RequestCounters>,
+    pub(super) drain_signal: Arc<DrainSignal>,
+    /// Tasks that outlive their request and that a drain waits for: upgraded connections and HTTP+SSE messages.
+    pub(super) background_tasks: TaskTracker,
+    /// Tracks the replies to HTTP+SSE clients' messages.
+    pub(super) replies: Arc<ReplyTracker>,
+    /// Set after the front has been built, since the gateway needs the front.
+    pub(super) member_gateway: Arc<OnceLock<Arc<dyn Gateway>>>,
+}
+
+/// The components that a [`Front`] is built from.
+pub struct FrontParts {
+    pub router: Arc<Router>,
+    pub accounts: Arc<Accounts>,
+    pub cluster: Arc<Cluster>,
+    pub routes: Arc<ServedRoutes>,
+    pub auth: Arc<Authenticator>,
+    pub latest_auth: LatestAuth,
+    pub audit: Option<AuditTrail>,
+    pub metrics: Arc<Metrics>,
+    pub traces: Traces,
+    pub drain_signal: Arc<DrainSignal>,
+    pub background_tasks: TaskTracker,
+}
+
+impl Front {
+    /// Creates the front of a node whose client port is bound to `listen`.
+    pub fn new(config: &Config, listen: SocketAddr, parts: FrontParts) -> Self {
+        Self {
+            queue: Arc::default(),
+            via: Arc::new(via(&parts.cluster)),
+            requests: request_counters(&parts.metrics, &parts.routes),
+            latest_routes: watch::Sender::new(parts.routes.clone()),
+            hosts: AllowedHosts::new(listen, config.allowed_hosts.clone()),
+            allowed_origins: config.allowed_origins.clone(),
+            router: parts.router,
+            accounts: parts.accounts,
+            cluster: parts.cluster,
+            routes: parts.routes,
+            auth: parts.auth,
+            latest_auth: parts.latest_auth,
+            audit: parts.audit,
+            metrics: parts.metrics,
+            traces: parts.traces,
+            drain_signal: parts.drain_signal,
+            background_tasks: parts.background_tasks,
+            replies: Arc::default(),
+            member_gateway: Arc::default(),
+        }
+    }
+
+    pub fn routes(&self) -> &Arc<ServedRoutes> {
+        &self.routes
+    }
+
+    pub fn audit(&self) -> Option<&AuditTrail> {
+        self.audit.as_ref()
+    }
+
+    pub fn auth(&self) -> &Arc<Authenticator> {
+        &self.auth
+    }
+
+    /// Sets the gateway through which sessionless requests to merged routes reach their members.
+    pub fn set_member_gateway(&self, gateway: Arc<dyn Gateway>) {
+        self.member_gateway.get_or_init(|| gateway);
+    }
+
+    /// Replaces the `current` front with one for a new configuration, and notifies open streams.
+    pub fn reload(
+        current: &ArcSwap<Self>,
+        config: &Config,
+        routes: Arc<ServedRoutes>,
+        auth: Arc<Authenticator>,
+    ) {
+        let before = current.load();
+        let front = Arc::new(Self {
+            hosts: before.hosts.with_names(config.allowed_hosts.clone()),
+            allowed_origins: config.allowed_origins.clone(),
+            ..before.with_routes(routes.clone(), auth)
+        });
+        current.store(front.clone());
+        // Notify clients only after the new `Front` is in place, so that they list their tools under the new rules.
+        front.latest_auth.replace(routes.clone(), front.auth.clone());
+        front.latest_routes.send_replace(routes);
+    }
+
+    pub fn with_routes(&self, routes: Arc<ServedRoutes>, auth: Arc<Authenticator>) -> Self {
+        Self { requests: request_counters(&self.metrics, &routes), routes, auth, ..self.clone() }
+    }
+}
+
+/// Counts a response in the gauge of open streams until dropped.
+pub(crate) struct OpenStreamGuard(Arc<Metrics>);
+
+impl OpenStreamGuard {
+    pub(super) fn new(metrics: Arc<Metrics>) -> Self {
+        metrics.streams.inc();
+        Self(metrics)
+    }
+}
+
+impl Drop for OpenStreamGuard {
+    fn drop(&mut self) {
+        self.0.streams.dec();
+    }
+}
+
+/// Returns this cluster's entry for `Via`. Clusters with the development secret can't be told apart, so each of their
+/// nodes gets a unique name.
+fn via(cluster: &Cluster) -> Via {
+    match cluster.seal_keys().pseudonym() {
+        Some(pseudonym) => Via::new(pseudonym),
+        None => Via::new(&format!("{:016x}", cluster.next_uid())),
+    }
+}
+
+fn request_counters(metrics: &Arc<Metrics>, routes: &ServedRoutes) -> Arc<RequestCounters> {
+    RequestCounters::new(metrics, routes.iter().map(|route| (&*route.path, route.speaks_mcp()))).into()
+}

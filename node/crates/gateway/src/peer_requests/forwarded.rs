@@ -1,0 +1,446 @@
+//! Serves a client's request that another node has forwarded to this one as the session's owner.
+
+use super::calls::{CallGuard, CallStart, RETAINED_LEN_MAX, UndeliveredCall};
+use super::{PeerRequests, write_failure};
+use crate::hop_encoding;
+use crate::routed_request;
+use crate::routed_request::{Affinity, AffinityError, ForwardHistory, RoutedRequest};
+use crate::router::RouteError;
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use hyper::{Method, StatusCode};
+use proto::wire::{self, CodecError, NotHere, NotHereReason, Reason, Refusal, RequestKind, StreamCode};
+use ringway_cluster::version;
+use ringway_config::{Protocol, Route};
+use ringway_decisions::routing::Hop;
+use ringway_http::body::BodyStream;
+use ringway_http::budget::yield_if_large;
+use ringway_http::headers::{Headers, name};
+use ringway_http::join::split_small_body;
+use ringway_http::payload::RequestBody;
+use ringway_http::read_more::FIRST_READ_LEN;
+use ringway_http::response::{Response, ResponseHead};
+use ringway_http::upgrade;
+use ringway_log::{RequestContext, request_context};
+use ringway_mcp as mcp;
+use ringway_peer::{Frame, FrameError, FrameReader, FrameWriter, StreamStopReason, encode_headers};
+use ringway_runtime::out_of_line;
+use ringway_traces::{SpanKind, TRACEPARENT};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+impl PeerRequests {
+    pub(super) async fn handle_forward(&self, frame: &Frame, reader: FrameReader, writer: FrameWriter) {
+        let forward = match frame.read::<wire::ForwardHead<'_>>() {
+            Ok(forward) => forward,
+            Err(error) => {
+                self.log_undecodable(&error, "unreadable request from another node");
+                return writer.reset(StreamCode::Malformed);
+            }
+        };
+        if let Some(replica) = forward.replica {
+            return out_of_line(|| self.serve_replica(&forward, replica, reader, writer)).await;
+        }
+        let context = RequestContext::new(forward.client, forward.wants_upstream);
+        context.scope(pin!(self.serve_forward(&forward, reader, writer))).await; // pinned, so that it is not moved
+    }
+
+    async fn serve_forward(&self, forward: &wire::ForwardHead<'_>, reader: FrameReader, writer: FrameWriter) {
+        match self.decode_request(forward, reader).await {
+            Ok(Ok((mut request, hop))) => {
+                let span = self.traces.child(request.headers.get_all(TRACEPARENT), SpanKind::Server, "serve");
+                if let Some(span) = &span {
+                    span.inject(&mut request.headers);
+                }
+                self.serve(&mut request, hop, forward.copies, writer).await;
+                drop(span);
+            }
+            Ok(Err(failure)) => out_of_line(|| write_failure(writer, &failure)).await,
+            Err(error) => {
+                self.log_undecodable(&error, "unreadable request from another node");
+                writer.reset(StreamCode::Malformed);
+            }
+        }
+    }
+
+    /// Decodes a forwarded request. The inner error says why this node does not serve it.
+    async fn decode_request(
+        &self,
+        forward: &wire::ForwardHead<'_>,
+        mut reader: FrameReader,
+    ) -> Result<Result<(RoutedRequest, Hop), RouteError>, FrameError> {
+        let route = match forward.affinity {
+            wire::ForwardAffinity::Session => self.backends.route(forward.route),
+            wire::ForwardAffinity::Open | wire::ForwardAffinity::Key | wire::ForwardAffinity::Pinned => {
+                self.backends.current_route(forward.route)
+            }
+        };
+        let Some(route) = route else {
+            return Ok(Err(RouteError::NotHere(NotHere { hint: None, why: NotHereReason::NoRoute })));
+        };
+        request_context::set_route(&route);
+        if let wire::Caller::Known(caller) = forward.caller {
+            request_context::set_caller(caller);
+        }
+
+        let is_caller_known = route.auth.is_none() || matches!(forward.caller, wire::Caller::Known(_));
+        if !is_caller_known && forward.affinity != wire::ForwardAffinity::Session {
+            // The entry node has no authentication configured for this route. Session ids carry their own caller.
+            return Ok(Err(RouteError::NotHere(NotHere { hint: None, why: NotHereReason::NoRoute })));
+        }
+
+        let cluster = &self.cluster;
+        let mut headers = Headers::from_unchecked(&forward.headers);
+        let is_upgrade = upgrade::is_upgrade_request(&headers);
+        let body = match route.protocol {
+            Protocol::Mcp => {
+                let Some(body) = reader.read_to_end(route.body_len_max).await? else {
+                    tracing::warn!("refused a forwarded request: max_buffered_bytes is reached");
+                    let may_have_run = forward.may_have_run || forward.copies > 0;
+                    return Ok(Err(RouteError::Refused(Refusal::Undelivered {
+                        reason: Reason::Overloaded,
+                        may_have_run,
+                    })));
+                };
+                yield_if_large(body.len()).await;
+                RequestBody::Buffered(body)
+            }
+            // The client's data follows once the upgrade is accepted.
+            Protocol::Http if is_upgrade => RequestBody::streaming(reader.into_body()),
+            Protocol::Http => reader.into_payload().await?,
+        };
+
+        request_context::set_session(&headers);
+        if let RequestBody::Buffered(body) = &body {
+            request_context::set_message(body, ringway_mcp::called_tool);
+        } else if forward.affinity == wire::ForwardAffinity::Pinned {
+            return Err(FrameError::Truncated); // only MCP requests are pinned, and their bodies are buffered
+        }
+
+        let affinity = match self.verify_affinity(forward, &route, &headers, &body) {
+            Ok(affinity) => affinity,
+            Err(failure) => return Ok(Err(failure)),
+        };
+
+        let mut method = Method::from_bytes(forward.method.as_bytes()).map_err(|_| FrameError::Truncated)?;
+        let directive = hop_encoding::take_directive(forward, &mut method, &mut headers);
+        hop_encoding::attach_caller_values(forward, &mut headers);
+        let request = RoutedRequest {
+            route,
+            affinity,
+            kind: forward.kind,
+            uid: forward.uid,
+            sent: ForwardHistory::for_forwarded(forward.may_have_run),
+            caller: forward.caller,
+            client_ip: forward.client,
+            directive,
+            method,
+            target: forward.target.to_owned(),
+            headers,
+            body,
+            is_valid_json: false,
+        };
+        let same_view = cluster.topology().view.fingerprint() == forward.view;
+        Ok(Ok((request, Hop::Forwarded { same_view })))
+    }
+
+    /// Derives the affinity of a forwarded request again, with this node's own keys and configuration.
+    fn verify_affinity(
+        &self,
+        forward: &wire::ForwardHead<'_>,
+        route: &Route,
+        headers: &Headers,
+        body: &RequestBody,
+    ) -> Result<Affinity, RouteError> {
+        let &wire::ForwardHead { target, caller, .. } = forward;
+        match forward.affinity {
+            wire::ForwardAffinity::Open => Ok(Affinity::Open),
+            wire::ForwardAffinity::Session => {
+                match routed_request::verify_session(route, headers, &self.cluster.seal_keys(), caller) {
+                    Ok(id) => Ok(Affinity::Session(id)),
+                    Err(AffinityError::Gone(why)) => Err(RouteError::Refused(Refusal::Gone(why))),
+                    Err(AffinityError::NeedsNewerVersion | AffinityError::NoSession) => {
+                        version::warn_newer_version(&self.cluster.topology(), "a session id");
+                        Err(RouteError::Refused(Refusal::not_run(Reason::OwnerUnreachable)))
+                    }
+                }
+            }
+            wire::ForwardAffinity::Key => Ok(routed_request::keyed_affinity(route, target, headers, caller)),
+            wire::ForwardAffinity::Pinned => {
+                let not_mine = RouteError::NotHere(NotHere { hint: None, why: NotHereReason::NotMine });
+                let RequestBody::Buffered(body) = body else { return Err(not_mine) };
+                routed_request::pinned_affinity(
+                    route,
+                    target,
+                    headers,
+                    body,
+                    &self.cluster.seal_keys(),
+                    caller,
+                )
+                .ok_or(not_mine)
+            }
+        }
+    }
+
+    async fn serve(&self, request: &mut RoutedRequest, hop: Hop, copies: u8, writer: FrameWriter) {
+        let needs_dedup =
+            matches!(request.affinity, Affinity::Session(_)) && request.kind == RequestKind::NotRepeatable;
+        if needs_dedup {
+            return match self.calls.begin(request.uid, copies) {
+                CallStart::New(call) => self.serve_once(request, hop, call, writer).await,
+                CallStart::Duplicate(outcome) => out_of_line(|| replay_response(outcome, writer)).await,
+                CallStart::Late => writer.reset(StreamCode::Malformed),
+            };
+        }
+        out_of_line(|| self.serve_untracked(request, hop, writer)).await;
+    }
+
+    /// Runs a request that needs no deduplication: it is safe to repeat, or the entry node never resends it.
+    async fn serve_untracked(&self, request: &mut RoutedRequest, hop: Hop, writer: FrameWriter) {
+        let outcome = tokio::select! {
+            // Checked first: a request cancelled before it was read must not start.
+            biased;
+            stopped = writer.stopped() => return log_stopped(stopped),
+            outcome = self.run(request, hop) => outcome,
+        };
+        match outcome {
+            Ok(response) => {
+                let is_standalone = request.route.speaks_mcp()
+                    && is_standalone_stream(&request.method, request.kind, &response);
+                self.write_response(response, is_standalone, writer).await;
+            }
+            Err(failure) => out_of_line(|| write_failure(writer, &failure)).await,
+        }
+    }
+
+    /// Runs a request and frees its body, since only the entry node resends requests.
+    async fn run(&self, request: &mut RoutedRequest, hop: Hop) -> Result<Response, RouteError> {
+        let outcome = self.router.run(request, hop).await;
+        request.body.release();
+        request_context::release_message();
+        outcome
+    }
+
+    /// Runs a call that must not run twice. It continues if the connection to the entry node breaks, since that node
+    /// will request the response again. It is cancelled if the client disconnects.
+    async fn serve_once(&self, request: &mut RoutedRequest, hop: Hop, call: CallGuard, writer: FrameWriter) {
+        let mut entry = EntryNode::new(&writer);
+        let outcome = {
+            let mut running = pin!(self.run(request, hop));
+            loop {
+                match entry.wait_for(&mut running).await {
+                    WaitResult::Done(outcome) => break outcome,
+                    WaitResult::HopBroke => {}
+                    WaitResult::ClientGone => return,
+                }
+            }
+        };
+        match outcome {
+            Ok(response) => self.deliver_once(response, call, entry, writer).await,
+            Err(failure) => {
+                if failure.may_have_run() {
+                    call.retain_undelivered(UndeliveredCall::Lost);
+                } else {
+                    // Forgotten before the response is sent, since the entry node may retry at once.
+                    call.mark_not_run();
+                }
+                out_of_line(|| write_failure(writer, &failure)).await;
+            }
+        }
+    }
+
+    /// Sends the response, and retains it if delivery fails.
+    async fn deliver_once(
+        &self,
+        response: Response,
+        call: CallGuard,
+        mut entry: EntryNode,
+        mut writer: FrameWriter,
+    ) {
+        let is_resumable = mcp::is_event_stream(response.headers());
+        let (mut head, mut body) = response.into_parts();
+        if body.as_full().is_some_and(|body| split_small_body(body).1.is_empty()) {
+            head.headers.remove(name::CONTENT_LENGTH); // the entry node needs it only to size a buffer
+        }
+
+        let Ok(frame) = self.head_frame(head, &mut body, &writer) else {
+            call.retain_undelivered(UndeliveredCall::Lost);
+            return writer.reset(StreamCode::Malformed);
+        };
+        entry.is_lost |= writer.write_chunk(frame.clone()).await.is_err();
+
+        let mut retained = Vec::new();
+        let mut retained_len = 0;
+        while body.as_full().is_none_or(|rest| !rest.is_empty()) {
+            if entry.is_lost && is_resumable && retained_len > 0 {
+                // The entry node resumes the stream after the last event id, and some upstreams would make the new
+                // reader wait for this one.
+                return call.retain_undelivered(UndeliveredCall::Lost);
+            }
+            match entry.wait_for(body.frame()).await {
+                WaitResult::HopBroke => {}
+                WaitResult::ClientGone => return,
+                WaitResult::Done(Some(Ok(piece))) => {
+                    let Ok(bytes) = piece.into_data() else { continue };
+                    retained_len += bytes.len();
+                    if retained_len <= RETAINED_LEN_MAX {
+                        retained.push(bytes.clone());
+                    }
+                    entry.is_lost = entry.is_lost || writer.write_chunk(bytes).await.is_err();
+                }
+                // Dropping the writer also reports this to the entry node.
+                WaitResult::Done(Some(Err(_))) => return call.retain_undelivered(UndeliveredCall::Lost),
+                WaitResult::Done(None) => break,
+            }
+        }
+
+        if entry.is_lost || !writer.finish_and_wait(entry.stopped).await {
+            let is_complete = retained_len <= RETAINED_LEN_MAX;
+            call.retain_undelivered(if is_complete {
+                UndeliveredCall::Response { frame, body: retained }
+            } else {
+                UndeliveredCall::Lost
+            });
+        }
+    }
+
+    /// Encodes a response head. A small `body` is moved behind it.
+    fn head_frame(
+        &self,
+        mut head: ResponseHead,
+        body: &mut BodyStream,
+        writer: &FrameWriter,
+    ) -> Result<Bytes, CodecError> {
+        hop_encoding::encode_response(&mut head);
+        let cluster = &self.cluster;
+        let context = request_context::current().filter(|context| context.wants_upstream);
+        let head = wire::ForwardResponseHead {
+            view: cluster.topology().view.fingerprint(),
+            sessions: cluster.sessions().load(Ordering::Relaxed),
+            status: head.status.as_u16(),
+            headers: encode_headers(&head.headers),
+            upstream: context.and_then(|context| context.upstream()),
+            // A small body shares the head's write, and the entry node would not gather a very large one.
+            is_body_ready: body
+                .as_full()
+                .is_some_and(|body| (1..=FIRST_READ_LEN).contains(&split_small_body(body).1.len())),
+        };
+        writer.encode_with_body(&head, body)
+    }
+
+    pub(super) async fn write_response(
+        &self,
+        response: Response,
+        is_standalone: bool,
+        mut writer: FrameWriter,
+    ) {
+        // Standalone streams and upgraded connections never end by themselves.
+        let is_endless = is_standalone || response.status() == StatusCode::SWITCHING_PROTOCOLS;
+        let (head, mut body) = response.into_parts();
+        let Ok(frame) = self.head_frame(head, &mut body, &writer) else {
+            return writer.reset(StreamCode::Malformed);
+        };
+        if writer.write_chunk(frame).await.is_err() {
+            return;
+        }
+        if is_endless {
+            // A small separate task, because this one is sized for any request and the stream may last for hours.
+            self.background_tasks.spawn(write_body(body, writer, Some(self.draining.clone())));
+        } else {
+            write_body(body, writer, None).await;
+        }
+    }
+}
+
+pub(super) fn is_standalone_stream(method: &Method, kind: RequestKind, response: &Response) -> bool {
+    (method == Method::GET || kind == RequestKind::Listens) && mcp::is_event_stream(response.headers())
+}
+
+/// The connection to the entry node of a running call.
+struct EntryNode {
+    stopped: Pin<Box<dyn Future<Output = StreamStopReason> + Send>>,
+    /// Whether the connection has broken. The call continues regardless.
+    is_lost: bool,
+}
+
+enum WaitResult<T> {
+    Done(T),
+    /// The connection to the entry node broke. Reported only once.
+    HopBroke,
+    /// The client has disconnected.
+    ClientGone,
+}
+
+impl EntryNode {
+    fn new(writer: &FrameWriter) -> Self {
+        Self { stopped: Box::pin(writer.stopped()), is_lost: false }
+    }
+
+    /// Waits for `work`, or until the entry node cancels or its connection breaks.
+    async fn wait_for<T>(&mut self, work: impl Future<Output = T>) -> WaitResult<T> {
+        tokio::select! {
+            biased;
+            stopped = &mut self.stopped, if !self.is_lost => match stopped {
+                StreamStopReason::ByCode(_) => {
+                    log_stopped(stopped);
+                    WaitResult::ClientGone
+                }
+                StreamStopReason::ConnectionLost | StreamStopReason::Acknowledged => {
+                    log_stopped(stopped);
+                    self.is_lost = true;
+                    WaitResult::HopBroke
+                }
+            },
+            done = work => WaitResult::Done(done),
+        }
+    }
+}
+
+/// Streams `body` to the entry node. `draining` cuts off an endless body.
+async fn write_body(body: BodyStream, writer: FrameWriter, draining: Option<CancellationToken>) {
+    let stopped = writer.stopped();
+    tokio::select! {
+        () = writer.write_body(body, draining.as_ref()) => {}
+        // Dropping the body cancels the upstream's request.
+        stopped = stopped => log_stopped(stopped),
+    }
+}
+
+fn log_stopped(stopped: StreamStopReason) {
+    match stopped {
+        StreamStopReason::ByCode(code) => tracing::debug!(%code, "client disconnected"),
+        StreamStopReason::ConnectionLost => tracing::debug!("the connection to the entry node broke"),
+        StreamStopReason::Acknowledged => {}
+    }
+}
+
+/// Responds to a duplicate of a call that this node has run or is running.
+async fn replay_response(
+    mut outcome: watch::Receiver<Option<Arc<UndeliveredCall>>>,
+    mut writer: FrameWriter,
+) {
+    let stopped = writer.stopped();
+    let undelivered = tokio::select! {
+        biased;
+        _ = stopped => return,
+        undelivered = outcome.wait_for(Option::is_some) => undelivered.ok().and_then(|undelivered| undelivered.clone()),
+    };
+    match undelivered.as_deref() {
+        Some(UndeliveredCall::Response { frame, body }) => {
+            for bytes in std::iter::once(frame).chain(body) {
+                if writer.write_chunk(bytes.clone()).await.is_err() {
+                    return;
+                }
+            }
+            writer.finish();
+        }
+        // Another copy got the response, or it was not retained. Either way it is lost to the entry node.
+        Some(UndeliveredCall::Lost) | None => {
+            let lost = RouteError::Refused(Refusal::maybe_run(Reason::AnswerLost));
+            write_failure(writer, &lost).await;
+        }
+    }
+}

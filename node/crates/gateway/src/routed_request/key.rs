@@ -1,0 +1,193 @@
+//! The affinity key of a request: requests with the same key go to the same node.
+
+use hyper::header::AUTHORIZATION;
+use proto::id::Principal;
+use proto::wire::Caller;
+use ringway_config::{AffinityKey, Route, is_mirrored};
+use ringway_decisions::ring::Position;
+use ringway_http::client_network;
+use ringway_http::headers::Headers;
+use ringway_mcp::modern;
+use std::net::IpAddr;
+
+/// Returns the ring position for a request without a session, if its route has an affinity key.
+pub(super) fn affinity_position(
+    route: &Route,
+    target: &str,
+    headers: &Headers,
+    caller: Caller,
+) -> Option<Position> {
+    key_text(route, target, headers, caller).map(|key| Position::for_key(&key))
+}
+
+/// Returns the caller that the affinity key identifies. A ring position can't serve as identity, since collisions are
+/// easy to find.
+pub(super) fn key_principal(
+    route: &Route,
+    target: &str,
+    headers: &Headers,
+    caller: Caller,
+) -> Option<Principal> {
+    let key = || key_text(route, target, headers, caller);
+    let is_per_caller = || route.command().is_some_and(|command| command.has_affinity_per_caller);
+    match (route.routing_key(), caller) {
+        (Some(AffinityKey::Principal), Caller::Known(principal)) => Some(principal),
+        (_, Caller::Known(principal)) if is_per_caller() => {
+            Some(hash_principal(&[&principal.0[..], &key()?].concat()))
+        }
+        _ => Some(hash_principal(&key()?)),
+    }
+}
+
+fn key_text(route: &Route, target: &str, headers: &Headers, caller: Caller) -> Option<Vec<u8>> {
+    match route.routing_key()? {
+        AffinityKey::Principal => match caller {
+            Caller::Known(principal) => Some(principal.0.to_vec()), // stable across token renewals
+            Caller::Anyone | Caller::Counted(_) => Some(derive_principal(headers).0.to_vec()),
+        },
+        // Decode the header, so that the key does not depend on the client's encoding.
+        AffinityKey::Header(name) if is_mirrored(name) => {
+            Some(modern::decode_header(headers.get(name)?).into_owned())
+        }
+        AffinityKey::Header(name) => match (headers.get(name), caller) {
+            (Some(value), _) => Some(value.as_bytes().to_vec()),
+            // The entry node has removed the caller's API key.
+            (None, Caller::Known(principal)) if name == AUTHORIZATION && !route.speaks_mcp() => {
+                Some(principal.0.to_vec())
+            }
+            (None, _) => None,
+        },
+        AffinityKey::Cookie(name) => cookie_value(headers, name),
+        AffinityKey::Query(name) => query_value(target, name),
+    }
+}
+
+/// Identifies the caller on a route without authentication by its `Authorization` header.
+fn derive_principal(headers: &Headers) -> Principal {
+    headers.get(AUTHORIZATION).map_or(Principal::ANYONE, |credentials| hash_principal(credentials.as_bytes()))
+}
+
+/// Identifies a client for session limits: by its credentials or, without any, by its network.
+pub(crate) fn client_principal(headers: &Headers, from: IpAddr) -> Principal {
+    match derive_principal(headers) {
+        Principal::ANYONE => hash_principal(client_network(from).to_string().as_bytes()),
+        known => known,
+    }
+}
+
+/// Identifies all clients in the network of `address`, regardless of credentials.
+pub(crate) fn network_principal(address: IpAddr) -> Principal {
+    hash_principal(format!("all at {}", client_network(address)).as_bytes())
+}
+
+fn hash_principal(bytes: &[u8]) -> Principal {
+    let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
+    Principal(*digest.as_ref().first_chunk().expect("a SHA-256 digest has 32 bytes"))
+}
+
+pub fn cookie_value(headers: &Headers, name: &str) -> Option<Vec<u8>> {
+    let lines = headers.get_all(hyper::header::COOKIE);
+    let mut pairs = lines.filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(';'));
+    pairs.find_map(|pair| {
+        pair.trim().strip_prefix(name)?.strip_prefix('=').map(|value| value.as_bytes().to_vec())
+    })
+}
+
+pub fn query_value(target: &str, name: &str) -> Option<Vec<u8>> {
+    let (_, query) = target.split_once('?')?;
+    query
+        .split('&')
+        .find_map(|pair| pair.strip_prefix(name)?.strip_prefix('=').map(|value| value.as_bytes().to_vec()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::routed_request::tests::headers;
+    use hyper::header::{COOKIE, HeaderName, HeaderValue};
+    use ringway_config::Protocol;
+    use ringway_config::test_util::route;
+
+    fn key_of(key_source: Option<AffinityKey>, target: &str, headers: &Headers) -> Option<Position> {
+        affinity_position(&route(Protocol::Http, key_source), target, headers, Caller::Anyone)
+    }
+
+    fn header(name: &'static str) -> Option<AffinityKey> {
+        Some(AffinityKey::Header(HeaderName::from_static(name)))
+    }
+
+    #[test]
+    fn reads_key_from_header_cookie_or_query() {
+        let mut headers = headers([("x-job-id", "7")]);
+        headers.insert(COOKIE, HeaderValue::from_static("other=1; sid=7"));
+        let expected = Some(Position::for_key(b"7"));
+        assert_eq!(key_of(header("x-job-id"), "/jobs", &headers), expected);
+        assert_eq!(key_of(Some(AffinityKey::Cookie("sid".into())), "/jobs", &headers), expected);
+        assert_eq!(key_of(Some(AffinityKey::Query("sid".into())), "/jobs?a=1&sid=7", &headers), expected);
+
+        for absent in [
+            None,
+            header("x-other"),
+            Some(AffinityKey::Cookie("si".into())),
+            Some(AffinityKey::Query("si".into())),
+        ] {
+            assert_eq!(key_of(absent.clone(), "/jobs?sid=7", &headers), None, "{absent:?}");
+        }
+    }
+
+    #[test]
+    fn only_mirrored_headers_are_decoded() {
+        let plain = key_of(header("mcp-param-city"), "/x", &headers([("mcp-param-city", "Bern")]));
+        let encoded = headers([("mcp-param-city", "=?base64?QmVybg==?=")]);
+        assert_eq!(plain, Some(Position::for_key(b"Bern")));
+        assert_eq!(key_of(header("mcp-param-city"), "/x", &encoded), plain);
+        let other = headers([("x-city", "=?base64?QmVybg==?=")]);
+        assert_ne!(key_of(header("x-city"), "/x", &other), plain, "only mirrored headers are encoded");
+    }
+
+    #[test]
+    fn principal_key_depends_only_on_credentials() {
+        let key_for = |headers: Headers| {
+            key_of(Some(AffinityKey::Principal), "/x", &headers).expect("every caller has a key")
+        };
+        let of_token = |token| key_for(headers([("authorization", token)]));
+        assert_eq!(of_token("Bearer a"), of_token("Bearer a"));
+        assert_ne!(of_token("Bearer a"), of_token("Bearer b"));
+        assert_eq!(key_for(Headers::new()), key_for(headers([("x-other", "1")])));
+    }
+
+    #[test]
+    fn authenticated_key_survives_token_renewal() {
+        let route = route(Protocol::Mcp, Some(AffinityKey::Principal));
+        let key_for = |token, caller| {
+            let headers = headers([("authorization", token)]);
+            (affinity_position(&route, "/x", &headers, caller), key_principal(&route, "/x", &headers, caller))
+        };
+        let [one, other] = [1, 2].map(|byte| Caller::Known(Principal([byte; 16])));
+        assert_eq!(key_for("Bearer a", one), key_for("Bearer b", one));
+        assert_ne!(key_for("Bearer a", one), key_for("Bearer a", other));
+        assert_ne!(key_for("Bearer a", one), key_for("Bearer a", Caller::Anyone));
+    }
+
+    #[test]
+    fn ring_collision_does_not_merge_callers() {
+        let [one, other] = ["=?base64?uTlC6ntzgmc9UpYJO7xWrw==?=", "=?base64?uTlC6ntzgmA6UpYJO7xWrw==?="]
+            .map(|name| headers([("mcp-param-user", name)]));
+        let key_source = || header("mcp-param-user");
+        assert_eq!(key_of(key_source(), "/x", &one), key_of(key_source(), "/x", &other), "an XXH3 collision");
+        let caller_of =
+            |headers| key_principal(&route(Protocol::Mcp, key_source()), "/x", headers, Caller::Anyone);
+        assert!(caller_of(&one).is_some());
+        assert_ne!(caller_of(&one), caller_of(&other));
+    }
+
+    #[test]
+    fn sessions_are_counted_by_ipv6_network() {
+        let [one, same, other] = ["2001:db8::1", "2001:db8::2", "2001:db8:0:1::1"].map(|text| {
+            let address = text.parse().expect("an address");
+            (client_principal(&Headers::new(), address), network_principal(address))
+        });
+        assert_eq!(one, same);
+        assert!(one.0 != other.0 && one.1 != other.1);
+    }
+}

@@ -1,0 +1,329 @@
+//! Finds the node that serves one request: decides, forwards, and decides again if that node is unreachable or no owner
+//! is known yet.
+
+use super::opening::TriedNodes;
+use super::{RouteError, Router};
+use crate::backends::opening::Candidates;
+use crate::routed_request::{Affinity, Directive, RoutedRequest};
+use crate::sessions::NEEDS_OWNER;
+use crate::timers::{LONG_FORWARD, ROUTING_PAUSE_MAX, ROUTING_PAUSE_MIN, ROUTING_TIME};
+use hyper::header::HeaderValue;
+use proto::id::NodeRef;
+use proto::protocol::FORWARDS_MAX;
+use proto::wire::{GoneReason, NotHere, NotHereReason, Reason, Refusal, StateFailure};
+use ringway_cluster::placement::choose_home;
+use ringway_decisions::routing::{Hop, RoutingDecision};
+use ringway_host::{Priority, colocated_members};
+use ringway_http::headers::HOPS;
+use ringway_http::response::{DelayedByTakeover, Response};
+use ringway_peer::ForwardOutcome;
+use ringway_runtime::Backoff;
+use ringway_runtime::awake::{self, Instant};
+use ringway_runtime::out_of_line;
+use std::pin::Pin;
+use tokio::sync::futures::Notified;
+
+pub(super) struct OwnerSearch<'a> {
+    router: &'a Router,
+    request: &'a RoutedRequest,
+    hop: Hop,
+    /// Nodes that must not be tried.
+    excluded: &'a [NodeRef],
+    /// Set lazily, since most requests are served locally and need none.
+    deadline: Option<Instant>,
+    is_deadline_renewed: bool,
+    round: Round,
+    /// The first change of the cluster since the latest pause.
+    change: Option<Pin<Box<Notified<'a>>>>,
+    backoff: Backoff,
+    /// The most recent rejection by a node.
+    last_refusal: Option<Refusal>,
+    /// Whether the request had to wait for its session's new owner.
+    waited: bool,
+    /// Whether the request can be served without its owner, as far as is known.
+    is_shared: bool,
+}
+
+impl<'a> OwnerSearch<'a> {
+    pub(super) fn new(
+        router: &'a Router,
+        request: &'a RoutedRequest,
+        hop: Hop,
+        excluded: &'a [NodeRef],
+    ) -> Self {
+        Self {
+            router,
+            request,
+            hop,
+            excluded,
+            deadline: None,
+            is_deadline_renewed: false,
+            round: Round::excluding(excluded),
+            change: None,
+            backoff: Backoff::new(ROUTING_PAUSE_MIN, ROUTING_PAUSE_MAX),
+            last_refusal: None,
+            waited: false,
+            is_shared: router.backends.is_shared_request(request),
+        }
+    }
+
+    /// Runs the search. When opening a session, `tried` records the nodes for concurrent searches.
+    pub(super) async fn run(mut self, tried: Option<&TriedNodes>) -> Result<Response, RouteError> {
+        let Self { router, request, hop, .. } = self;
+        let me = router.cluster.me();
+        loop {
+            if tried.is_some() {
+                out_of_line(|| self.place_process()).await?;
+            }
+            let decision = router.decide(request, hop, &self.round, self.is_shared);
+            match (tried, &decision) {
+                (Some(tried), RoutingDecision::Open) => tried.add(me),
+                (Some(tried), RoutingDecision::There(node)) => tried.add(*node),
+                _ => {}
+            }
+
+            let (node, result) = match decision {
+                RoutingDecision::Here => {
+                    (me, router.stamp_response(router.serve(request).await, hop, self.waited))
+                }
+                RoutingDecision::Open => {
+                    self.deadline(); // opening locally counts against the deadline
+                    let opened =
+                        out_of_line(|| router.sessions.open_session(request, Candidates::Healthy)).await;
+                    (me, router.stamp_response(opened, hop, false))
+                }
+                RoutingDecision::StandIn(owner) => {
+                    router.cluster.request_probe(owner);
+                    let served = out_of_line(|| router.sessions.stand_in.serve(request)).await;
+                    (me, router.stamp_response(served, hop, false))
+                }
+                RoutingDecision::Recover => {
+                    out_of_line(|| router.recover(request)).await.map_err(RouteError::Refused)?;
+                    self.waited = !router.cluster.is_isolated();
+                    continue;
+                }
+                RoutingDecision::There(node) if self.round.forwards < FORWARDS_MAX => {
+                    match out_of_line(|| self.forward(node)).await {
+                        Some(result) => (node, result),
+                        None => continue,
+                    }
+                }
+                RoutingDecision::There(_) => {
+                    out_of_line(|| self.pause()).await?;
+                    continue;
+                }
+                RoutingDecision::Wait(owner) => {
+                    out_of_line(|| self.wait_for(owner)).await?;
+                    continue;
+                }
+                RoutingDecision::NotHere(not_here) => return Err(RouteError::NotHere(not_here)),
+                // An earlier attempt reached an owner that has since been lost, so report that the request may have
+                // run.
+                RoutingDecision::Refuse(_)
+                    if hop == Hop::Entry && request.sent.may_have_run() && request.is_unsafe_to_repeat() =>
+                {
+                    return Err(RouteError::Refused(Refusal::maybe_run(Reason::OwnerLost)));
+                }
+                // The owner may still come back with the session on its disk, so don't report the session as gone.
+                RoutingDecision::Refuse(Refusal::Gone(GoneReason::LostOwner))
+                    if request.has_durable_state() && router.backends.states().awaits_nodes() =>
+                {
+                    let reason = Reason::StateUnavailable(StateFailure::AbsentNodes);
+                    return Err(RouteError::Refused(Refusal::not_run(reason)));
+                }
+                RoutingDecision::Refuse(refusal) => return Err(RouteError::Refused(refusal)),
+            };
+
+            match result {
+                Ok(response) => return Ok(response),
+                Err(refusal) => out_of_line(|| self.handle_refusal(node, refusal)).await?,
+            }
+        }
+    }
+
+    /// Chooses the home of a new session that has a process of its own, by processes rather than by sessions.
+    async fn place_process(&mut self) -> Result<(), RouteError> {
+        let (route, placement) = (&self.request.route, self.router.backends.host().placement());
+        self.round.home = self.colocated_home().await;
+        if self.round.home.is_some()
+            || route.command().is_none_or(|command| command.state.outlives_sessions())
+            || !placement.knows_all_peers()
+        {
+            return Ok(());
+        }
+        let key = ringway_os::random::<8>().unwrap_or_default();
+        self.round.home = placement.choose(route.id, &key, Priority::Call, &self.round.tried).await;
+        // Each further node would wait for room before it refuses.
+        if self.round.home.is_none()
+            && let Some(refusal @ Refusal::Undelivered { reason: Reason::Limited(limit), .. }) =
+                self.last_refusal
+            && limit.is_shortage()
+        {
+            return Err(RouteError::Refused(refusal));
+        }
+        Ok(())
+    }
+
+    /// Returns the home of a merged session whose members share a host, or of such a member.
+    async fn colocated_home(&self) -> Option<NodeRef> {
+        let (Router { cluster, backends, .. }, route) = (self.router, &self.request.route);
+        if let Some(Directive::OpenBeside(_)) = self.request.directive {
+            let has_room = backends.host().placement().has_room_here(route.id);
+            return Some(cluster.me()).filter(|me| has_room && !self.round.tried.contains(me));
+        }
+        let members = route.is_merged().then(|| colocated_members(route, &backends.served_routes()));
+        let members = members.filter(|members| !members.is_empty())?;
+        // Members start at their first call, so the number of sessions predicts a node's load better than its processes.
+        let mut avoided = backends.host().placement().fuller_nodes(&members).await;
+        avoided.extend(&self.round.tried);
+        choose_home(cluster, &avoided)
+    }
+
+    fn deadline(&mut self) -> Instant {
+        let cluster = &self.router.cluster;
+        *self.deadline.get_or_insert_with(|| Instant::now() + ROUTING_TIME.max(cluster.takeover_time_max()))
+    }
+
+    /// Forwards the request to `node`. Returns `None` if another node should be tried.
+    async fn forward(&mut self, node: NodeRef) -> Option<Result<Response, Refusal>> {
+        self.round.forwards += 1;
+        let deadline = self.deadline();
+        let sent_at = Instant::now();
+        match self.router.forward(node, self.request, deadline).await {
+            ForwardOutcome::Response { response, .. } => {
+                return Some(Ok(mark_forwarded(response, self.waited)));
+            }
+            ForwardOutcome::Refused(refusal) if refusal.is_outcome_unknown() && may_resend(self.request) => {
+                // The owner is retried, unless it is declared dead first.
+                self.last_refusal = Some(refusal);
+                self.round.skip(node, None);
+            }
+            ForwardOutcome::Refused(refusal) => return Some(Err(refusal)),
+            ForwardOutcome::NotHere(NotHere { hint, .. }) => self.round.skip(node, hint),
+            ForwardOutcome::Unsent => {
+                self.round.skip(node, None);
+                return None;
+            }
+        }
+
+        // The node may have run or held the call for so long that too little time is left to find its next owner.
+        if sent_at.elapsed() >= LONG_FORWARD && !std::mem::replace(&mut self.is_deadline_renewed, true) {
+            self.deadline = None;
+        }
+        None
+    }
+
+    /// Continues the search after a rejection, if another node or a later attempt may succeed.
+    async fn handle_refusal(&mut self, node: NodeRef, mut refusal: Refusal) -> Result<(), RouteError> {
+        if node == self.router.cluster.me() {
+            if refusal == NEEDS_OWNER && self.is_shared {
+                self.is_shared = false;
+                return Ok(());
+            }
+            refusal =
+                self.router.backends.upstreams.add_start_failure_cause(&self.request.route, refusal).await;
+        }
+        if let Refusal::Undelivered { reason: Reason::Moved, .. } = refusal {
+            return match self.hop {
+                Hop::Forwarded { .. } => {
+                    Err(RouteError::NotHere(NotHere { hint: None, why: NotHereReason::NotMine }))
+                }
+                Hop::Entry => self.pause().await,
+            };
+        }
+
+        // Keep the earlier, more specific error. This attempt may have used a caller's server at the node that was
+        // tried before, and only that node knows why the server did not start.
+        if refusal == Refusal::not_run(Reason::UpstreamUnreachable)
+            && let Some(
+                earlier @ Refusal::Undelivered {
+                    reason: Reason::NotStarted { .. } | Reason::NoHeaders(_) | Reason::StateUnavailable(_),
+                    ..
+                },
+            ) = self.last_refusal
+        {
+            refusal = earlier;
+        }
+
+        // A session that certainly was not opened at one node may be opened at the next.
+        let may_open_elsewhere = matches!(self.request.affinity, Affinity::Open)
+            && refusal.is_retryable()
+            && !self.round.tried.contains(&node);
+        if self.hop != Hop::Entry || Instant::now() >= self.deadline() || !may_open_elsewhere {
+            return Err(RouteError::Refused(refusal));
+        }
+        self.round.skip(node, None);
+        self.last_refusal = Some(refusal);
+        Ok(())
+    }
+
+    async fn wait_for(&mut self, owner: Option<NodeRef>) -> Result<(), RouteError> {
+        if let Some(refusal) = self.last_refusal.filter(|refusal| !refusal.is_outcome_unknown()) {
+            return Err(RouteError::Refused(refusal));
+        }
+        if let Some(owner) = owner {
+            self.router.cluster.request_probe(owner);
+            self.waited |= matches!(self.request.affinity, Affinity::Session(_));
+        }
+        self.pause().await
+    }
+
+    /// Waits for a cluster change or the next backoff, then starts a new round. The first call only subscribes: the
+    /// decision after it sees any earlier change.
+    async fn pause(&mut self) -> Result<(), RouteError> {
+        let deadline = self.deadline();
+        let needs_owner = !self.is_shared || self.request.sent.may_have_run();
+        if Instant::now() >= deadline || (needs_owner && self.router.cluster.is_stranded()) {
+            let unreachable = Refusal::not_run(Reason::OwnerUnreachable);
+            return Err(RouteError::Refused(self.last_refusal.unwrap_or(unreachable)));
+        }
+        if let Some(change) = self.change.take() {
+            let end = deadline.min(Instant::now() + self.backoff.next_delay());
+            let _ = awake::timeout_at(end, change).await;
+        }
+        self.change = Some(Box::pin(self.router.cluster.changed()));
+        self.round = Round::excluding(self.excluded);
+        Ok(())
+    }
+}
+
+/// The nodes tried between two pauses.
+#[derive(Debug, Default)]
+pub(super) struct Round {
+    /// Nodes that did not serve the request.
+    pub(super) tried: Vec<NodeRef>,
+    /// The owner suggested by the last tried node.
+    pub(super) hint: Option<NodeRef>,
+    /// The node that has room for a new session's process.
+    pub(super) home: Option<NodeRef>,
+    forwards: usize,
+}
+
+impl Round {
+    fn excluding(nodes: &[NodeRef]) -> Self {
+        Self { tried: nodes.to_vec(), ..Self::default() }
+    }
+
+    fn skip(&mut self, node: NodeRef, hint: Option<NodeRef>) {
+        self.tried.push(node);
+        self.hint = hint;
+    }
+}
+
+/// Returns whether a request whose response was lost may be resent. A session's owner deduplicates it, and an heir
+/// knows that it may have run. An orphaned new session is harmless. Requests without a session are not deduplicated.
+fn may_resend(request: &RoutedRequest) -> bool {
+    match request.affinity {
+        Affinity::Session(_) | Affinity::Open => true,
+        Affinity::Key(_) | Affinity::Pinned(_) | Affinity::Anyone => !request.is_unsafe_to_repeat(),
+    }
+}
+
+/// Marks a response as forwarded. `waited` is true if the request waited for a new owner.
+fn mark_forwarded(mut response: Response, waited: bool) -> Response {
+    if waited {
+        response.extensions_mut().insert(DelayedByTakeover);
+    }
+    response.headers_mut().insert(HOPS, HeaderValue::from_static("1"));
+    response
+}

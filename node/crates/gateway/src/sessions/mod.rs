@@ -1,0 +1,202 @@
+//! The sessions that this node owns. [`Sessions`] connects the components; each uses only those above it.
+//!
+//! | module | role |
+//! |---|---|
+//! | [`table`] | holds sessions and records |
+//! | [`admission`] | limits new sessions |
+//! | [`replication`] | copies records to other nodes |
+//! | [`saving`] | ties sessions to their durable state |
+//! | [`members`] | ties merged sessions to their member sessions |
+//! | [`absences`] | tells when other nodes may have served this node's sessions |
+//! | [`sweeper`] | expires idle sessions, and puts them to sleep |
+//! | [`create`] | opens sessions |
+//! | [`takeover`] | takes over and hands over sessions |
+//! | [`recovery`] | repairs a session whose upstream fails |
+//! | [`exchange`] | serves one request |
+//! | [`stand_in`] | serves sessions whose owner is unavailable |
+//! | [`http_sse`] | serves HTTP+SSE clients |
+//! | [`listing`] | lists sessions for operators |
+//! | [`route_use`] | finds the routes without sessions |
+
+mod abandoned;
+mod absences;
+mod accounts;
+mod admission;
+mod create;
+mod deps;
+pub mod event_ids;
+mod exchange;
+mod http_sse;
+mod listing;
+mod members;
+mod memory;
+mod open_queue;
+mod parked_stream;
+mod rate_limiter;
+mod record_updates;
+mod recovery;
+mod recovery_state;
+mod replication;
+mod responses;
+mod route_use;
+mod saving;
+mod sole_reader;
+mod stand_in;
+pub mod stream_readers;
+mod sweeper;
+pub mod table;
+mod takeover;
+#[cfg(test)]
+mod tests;
+
+use crate::backends::opening::Candidates;
+use crate::backends::{Backends, Proxy};
+use crate::routed_request::RoutedRequest;
+use crate::stream_credential::LatestAuth;
+use absences::Absences;
+use admission::Admission;
+use create::SessionCreator;
+pub(crate) use deps::NEEDS_OWNER;
+use deps::{Role, SessionDeps};
+use exchange::Exchange;
+use http_sse::LegacySse;
+pub(crate) use http_sse::REVOKED_QUERY;
+pub(crate) use listing::SessionDirectory;
+use proto::id::SessionId;
+use proto::wire::{Reason, Refusal};
+use replication::Replicator;
+use ringway_cluster::Cluster;
+use ringway_config::{Endpoint, ServedRoutes, SessionLimits};
+use ringway_http::response::Response;
+use ringway_merge::Gateway;
+use ringway_metrics::Metrics;
+use ringway_os::clock;
+use ringway_peer::Peers;
+use ringway_runtime::out_of_line;
+use saving::StateSaver;
+use stand_in::StandIn;
+use std::sync::Arc;
+use sweeper::Sweeper;
+use table::SessionTable;
+pub use takeover::LeftoverSessionCounts;
+use takeover::Takeover;
+
+#[derive(Debug)]
+pub struct Sessions {
+    deps: SessionDeps,
+    pub replicator: Arc<Replicator>,
+    pub saver: Arc<StateSaver>,
+    pub takeover: Arc<Takeover>,
+    pub sweeper: Arc<Sweeper>,
+    pub directory: Arc<SessionDirectory>,
+    pub stand_in: Arc<StandIn>,
+    admission: Arc<Admission>,
+    creator: Arc<SessionCreator>,
+    exchange: Arc<Exchange>,
+    legacy_sse: Arc<LegacySse>,
+}
+
+impl Sessions {
+    pub fn new(
+        cluster: &Arc<Cluster>,
+        peers: &Arc<Peers>,
+        metrics: &Arc<Metrics>,
+        backends: Arc<Backends>,
+        limits: &SessionLimits,
+        auth: LatestAuth,
+    ) -> Self {
+        let proxy = Proxy::new(cluster, &backends);
+        let table = Arc::new(SessionTable::new(cluster.me(), cluster.sessions(), metrics));
+        let admission = Admission::new(&backends, limits);
+        let replicator = Replicator::new(cluster, peers, &table);
+        let (cluster, metrics) = (cluster.clone(), metrics.clone());
+        let deps = SessionDeps {
+            cluster,
+            metrics,
+            role: Role::Owner,
+            table,
+            backends,
+            replicator: replicator.clone(),
+        };
+
+        let saver = StateSaver::new(&deps, peers);
+        let exchange = Arc::new(Exchange::new(deps.clone(), &admission, &saver));
+        let absences = Arc::new(Absences::default());
+        let sweeper = Arc::new(Sweeper {
+            deps: deps.clone(),
+            recovery: exchange.recovery.clone(),
+            absences: absences.clone(),
+        });
+        deps.backends.host().permits().register(&sweeper);
+        let creator = Arc::new(SessionCreator {
+            deps: deps.clone(),
+            admission: admission.clone(),
+            sweeper: sweeper.clone(),
+            saver: saver.clone(),
+        });
+        let legacy_sse = Arc::new(LegacySse {
+            auth,
+            deps: deps.clone(),
+            proxy,
+            creator: creator.clone(),
+            exchange: exchange.clone(),
+        });
+        let takeover = Takeover::new(deps.clone(), saver.clone());
+        let directory = Arc::new(SessionDirectory { deps: deps.clone(), takeover: takeover.clone() });
+        let stand_in = StandIn::new(&deps, peers, &admission, &saver, &takeover, absences);
+        Self {
+            stand_in,
+            deps,
+            replicator,
+            saver,
+            takeover,
+            sweeper,
+            directory,
+            admission,
+            creator,
+            exchange,
+            legacy_sse,
+        }
+    }
+
+    /// Applies a new configuration. Must precede the first request to one of its routes.
+    pub fn configure(&self, served: &Arc<ServedRoutes>, limits: &SessionLimits) {
+        self.admission.configure(limits);
+        self.deps.backends.configure(served);
+    }
+
+    /// Lets mergers reach their members through `gateway`. Returns the task that deletes the members of ended sessions.
+    pub fn connect_members(&self, gateway: Arc<dyn Gateway>) -> impl Future<Output = ()> + use<> {
+        self.deps.backends.upstreams.gateway.get_or_init(|| gateway.clone());
+        members::delete_ended(self.deps.table.clone(), gateway)
+    }
+
+    /// Opens a session, over either transport.
+    pub(crate) async fn open_session(
+        &self,
+        request: &RoutedRequest,
+        candidates: Candidates,
+    ) -> Result<Response, Refusal> {
+        if candidates == Candidates::Healthy
+            && !self.deps.backends.backend(&request.route).can_open_session(clock::now())
+        {
+            return Err(Refusal::not_run(Reason::UpstreamUnreachable)); // the entry node tries another node
+        }
+        match request.endpoint() {
+            Endpoint::Mcp => self.creator.open(request, candidates).await,
+            Endpoint::Sse | Endpoint::Messages => self.legacy_sse.open(request).await,
+        }
+    }
+
+    /// Serves one request of a session that this node owns, over either transport.
+    pub(crate) async fn serve_request(
+        &self,
+        request: &RoutedRequest,
+        id: &SessionId,
+    ) -> Result<Response, Refusal> {
+        match request.endpoint() {
+            Endpoint::Mcp => self.exchange.serve(request, id).await,
+            Endpoint::Sse | Endpoint::Messages => out_of_line(|| self.legacy_sse.serve(request, id)).await,
+        }
+    }
+}

@@ -1,0 +1,411 @@
+//! Executes the actions of one [`Repair`].
+
+use super::SessionRecovery;
+use super::observe::SendResult;
+use super::replay::{self, HandshakeReplay, OpenFailure, SpareSession, inconclusive_failure};
+use super::search::Prober;
+use crate::backends::SessionToDelete;
+use crate::backends::upstream_session::{UpstreamSession, was_translated};
+use crate::sessions::deps::NEEDS_OWNER;
+use crate::sessions::recovery_state::{RepairResult, SleepCause};
+use crate::sessions::responses::loss_notice;
+use crate::sessions::table::live::LiveSession;
+use crate::timers::MCP_HANDSHAKE_TIMEOUT;
+use hyper::header;
+use proto::protocol::OnLoss;
+use proto::wire::{GoneReason, MemoryLoss, MemoryUse, Ms, Reason, Record, Refusal, StateContent};
+use ringway_accounts::session_id::MarkedId;
+use ringway_cluster::placement;
+use ringway_config::Route;
+use ringway_decisions::link::{
+    Evidence, LinkRules, Observation, Repair, RepairAction, RepairOutcome, RepairPolicy,
+};
+use ringway_host::Durability;
+use ringway_http::headers::AsFieldValue;
+use ringway_mcp::{Message, Method, format_event};
+use ringway_metrics::LossLabels;
+use ringway_runtime::MutexExt;
+use ringway_upstream::{Replica, UNREACHABLE_ADDRESS};
+use serde_json::json;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+pub(super) const UNREACHABLE: Refusal = Refusal::not_run(Reason::UpstreamUnreachable);
+const MOVED: Refusal = Refusal::not_run(Reason::Moved);
+const DELETED: Refusal = Refusal::Gone(GoneReason::Deleted);
+
+const NO_AFFINITY_REMEDY: &str = "if this address balances between replicas without session affinity, enable sticky \
+    cookies there, or use a name with one address per replica (a headless Service)";
+
+pub(super) struct RepairRun {
+    recovery: Arc<SessionRecovery>,
+    live: Arc<LiveSession>,
+    record: Arc<Record>,
+    prober: Prober,
+    /// The recorded upstream session, if the session was detached from its replica.
+    former: Option<UpstreamSession>,
+    /// The same upstream session, as found at another address.
+    found: Option<UpstreamSession>,
+    spare: Option<SpareSession>,
+    /// Whether this node has had the authority over the session since the repair began.
+    has_authority: bool,
+}
+
+impl RepairRun {
+    pub(super) fn new(
+        recovery: Arc<SessionRecovery>,
+        live: Arc<LiveSession>,
+        record: Arc<Record>,
+        prober: Prober,
+    ) -> Self {
+        let recorded = || recovery.deps.backends.session_from_record(&prober.route, &record);
+        let former = live.upstream.is_none().then(recorded).flatten();
+        let has_authority = recovery.deps.has_authority();
+        Self { recovery, live, record, prober, former, found: None, spare: None, has_authority }
+    }
+
+    /// Runs the repair. `is_last` means that the request gets no further session if the upstream has forgotten this one.
+    pub(super) async fn repair(mut self, cause: Observation, is_last: bool) -> RepairResult {
+        let cause = if cause == Observation::Retired { self.detach_cause() } else { cause };
+        let is_inherited = self.live.recovery().sleep_cause() == Some(SleepCause::Inherited);
+        let cause = if is_inherited { Observation::Exited } else { cause };
+        let is_futile = is_last && !self.live.is_bridged();
+        let keeps_losing_sessions =
+            is_futile && matches!(cause, Observation::SessionUnknown | Observation::NotFound);
+        let policy = RepairPolicy {
+            reinitializes: self.route().on_loss == OnLoss::Reinitialize
+                && !self.record.initialize.is_empty()
+                && !keeps_losing_sessions
+                && self.has_authority,
+            can_stay: matches!(cause, Observation::Retired | Observation::SettingsChanged)
+                && self.current_upstream().is_some(),
+        };
+        let (outcome, failure) = match self.drive(cause, policy).await {
+            Ok(finished) => finished,
+            Err(DELETED) => {
+                self.recovery.deps.table.end(self.live.nonce, GoneReason::Deleted);
+                (RepairOutcome::Ended, Err(DELETED))
+            }
+            Err(refusal) => (RepairOutcome::Unavailable, Err(refusal)),
+        };
+        // Some servers restore a session on a POST, such as the ping, but not on a GET.
+        let is_inconsistent = cause == Observation::SessionUnknown
+            && !self.prober.is_for_stream
+            && outcome == RepairOutcome::Intact
+            && failure.as_ref().is_ok_and(|pong| pong.status().is_success());
+        if (is_inconsistent || (keeps_losing_sessions && outcome == RepairOutcome::Ended))
+            && let Some(replica) = self.replica()
+        {
+            replica.diagnose(
+                "the server does not know sessions that it has just opened or served",
+                NO_AFFINITY_REMEDY,
+            );
+        }
+
+        self.live.recovery().link.locked().on_repair(outcome);
+        let failure = match failure {
+            Ok(response) if outcome == RepairOutcome::Denied => Ok(response),
+            Ok(_) => Err(UNREACHABLE),
+            Err(Refusal::Undelivered { reason, .. }) => Err(Refusal::not_run(reason)), // only Ringway's own requests ran
+            Err(gone) => Err(gone),
+        };
+        RepairResult { outcome, failure }
+    }
+
+    /// Returns the outcome, and the result of the last request to the upstream.
+    async fn drive(
+        &mut self,
+        cause: Observation,
+        policy: RepairPolicy,
+    ) -> Result<(RepairOutcome, SendResult), Refusal> {
+        let began = Instant::now();
+        let now = || Ms::try_from(began.elapsed().as_millis()).unwrap_or(Ms::MAX);
+        let (mut repair, mut action) = Repair::start(cause, policy, LinkRules::ALL, now());
+        let mut last = Err(UNREACHABLE);
+        loop {
+            if !self.recovery.deps.table.is_current(&self.live) || !self.recovery.deps.may_send(&self.live) {
+                return Err(MOVED);
+            }
+            self.has_authority &= self.recovery.deps.has_authority();
+            let observation;
+            match action {
+                RepairAction::Reinitialize(evidence) | RepairAction::End(evidence) if !self.has_authority => {
+                    tracing::warn!(
+                        route = self.route().path,
+                        evidence = evidence.as_str(),
+                        "the server has lost a session, which only an owner with a quorum can reinitialize or end"
+                    );
+                    return Err(NEEDS_OWNER);
+                }
+                RepairAction::Probe { .. } if self.is_id_reused() => {
+                    observation = Observation::SessionUnknown
+                }
+                RepairAction::Probe { is_brief } => {
+                    (observation, last) =
+                        self.prober.ping(self.current_upstream().ok_or(MOVED)?, is_brief).await
+                }
+                RepairAction::TryOthers => {
+                    (observation, self.found) =
+                        self.prober.try_others(&self.record, self.current_upstream()).await
+                }
+                RepairAction::Open { at_own_address } => {
+                    (observation, last) = self.open(at_own_address).await;
+                    if matches!(last, Err(DELETED)) {
+                        return Err(DELETED); // the saved state records a DELETE that this node has missed
+                    }
+                }
+                RepairAction::OpenAndProbe => observation = self.open_and_probe().await,
+                RepairAction::Wait(pause) => {
+                    self.spare = None;
+                    self.recovery.deps.backends.backend(self.route()).replicas.refresh_dns();
+                    sleep(Duration::from_millis(pause)).await;
+                    action = repair.resume();
+                    continue;
+                }
+                RepairAction::Move => return Ok((self.move_to_found()?, last)),
+                // The replica is back in service.
+                RepairAction::Reinitialize(_)
+                    if policy.can_stay && !self.replica().is_some_and(|replica| replica.is_retired()) =>
+                {
+                    return Ok((self.keep_session(RepairOutcome::Restored), last));
+                }
+                RepairAction::Reinitialize(evidence) => {
+                    let limit = replay::replay_timeout(self.route());
+                    timeout(limit, self.reinitialize(evidence)).await.unwrap_or(Err(UNREACHABLE))?;
+                    return Ok((RepairOutcome::Reinitialized, last));
+                }
+                RepairAction::End(evidence) => return Ok((RepairOutcome::Ended, Err(self.end(evidence)))),
+                RepairAction::Keep(outcome) => return Ok((self.keep_session(outcome), last)),
+            }
+            repair.set_running_call(self.live.calls() > 0);
+            action = repair.observe(observation, now());
+        }
+    }
+
+    /// Determines why a session has no usable replica.
+    fn detach_cause(&self) -> Observation {
+        let upstreams = &self.route().upstreams;
+        match self.replica() {
+            _ if self.record.current_upstream.is_none() || was_translated(&self.record) => {
+                Observation::Exited
+            }
+            None if upstreams.iter().all(|upstream| upstream.is_bridged()) => Observation::Exited,
+            Some(replica) if replica.is_abandoned() => Observation::LeftDns,
+            Some(replica) if !replica.is_retired() => Observation::GatewayError, // back in service: a probe decides
+            Some(replica) if upstreams.contains(&replica.upstream) || replica.remote_node().is_some() => {
+                Observation::Retired
+            }
+            Some(_) | None => Observation::SettingsChanged,
+        }
+    }
+
+    async fn open(&mut self, at_own_address: bool) -> (Observation, SendResult) {
+        let recovery = self.recovery.clone();
+        // Processes wait for their permits instead, where calls go first.
+        let _permit =
+            if self.route().command().is_none() { recovery.opening.acquire().await.ok() } else { None };
+        let opened = timeout(replay::open_timeout(self.route()), self.open_spare(at_own_address)).await;
+        match opened.unwrap_or(Err(inconclusive_failure(UNREACHABLE))) {
+            Ok(spare) => {
+                self.spare = Some(spare);
+                (Observation::Answered, Err(UNREACHABLE))
+            }
+            Err(open_failure) => open_failure,
+        }
+    }
+
+    async fn open_and_probe(&mut self) -> Observation {
+        self.spare = None;
+        let (opened, _) = self.open(false).await;
+        let Some(spare) = &mut self.spare else { return opened };
+        timeout(MCP_HANDSHAKE_TIMEOUT, spare.ping(&self.prober)).await.unwrap_or(Observation::Silent)
+    }
+
+    async fn open_spare(&self, at_own_address: bool) -> Result<SpareSession, OpenFailure> {
+        // The old session's cookie would lead a balancer to the server that has failed.
+        let cookies = self.current_upstream().map(UpstreamSession::cookies).unwrap_or_default();
+        let mut headers = self.prober.headers.clone();
+        let client_cookies = headers.take(header::COOKIE);
+        if let Some(others) = client_cookies
+            .and_then(|client_cookies| cookies.without_overridden(client_cookies.as_field_value()))
+        {
+            headers.insert(header::COOKIE, others);
+        }
+
+        let SessionRecovery { saver, deps, .. } = &*self.recovery;
+        let mut state = None;
+        if self.route().command().is_some() {
+            state = saver.state_of(&self.live).await.map_err(inconclusive_failure)?;
+        }
+
+        let replay = HandshakeReplay::new(&self.prober, &self.record, headers, state);
+        match self.replica().filter(|_| at_own_address) {
+            Some(replica) => replay.open_at(replica).await,
+            None => replay.open_anywhere(placement::rank(&deps.cluster)).await,
+        }
+    }
+
+    fn keep_session(&mut self, outcome: RepairOutcome) -> RepairOutcome {
+        if outcome == RepairOutcome::Unavailable {
+            self.recovery.deps.metrics.count_takeover("reinitialize", "failed");
+        } else if let Some(former) = self.former.take() {
+            self.recovery.deps.table.move_to(&self.live, former);
+        }
+        outcome
+    }
+
+    fn move_to_found(&self) -> Result<RepairOutcome, Refusal> {
+        let found = self.found.as_ref().ok_or(MOVED)?;
+        let replica = found.replica();
+        self.recovery.deps.table.move_to(&self.live, found.with_replica(replica)).ok_or(MOVED)?;
+        self.live.readers().end(); // their entry nodes reopen them at the new address
+        tracing::info!(route = self.route().path, upstream = %replica, "session found at another address");
+        Ok(RepairOutcome::Restored)
+    }
+
+    async fn reinitialize(&mut self, evidence: Evidence) -> Result<(), Refusal> {
+        let mut spare = self.spare.take().ok_or(MOVED)?;
+        let Self { recovery, live, record, .. } = &*self;
+        let fatal_replays = &live.recovery().fatal_replays;
+        spare.complete(&self.prober, record, fatal_replays).await?;
+        let SpareSession { upstream, cleanup, list_changes, .. } = spare;
+        upstream.mark_replacement();
+        if let Some(state) = upstream.state() {
+            recovery.saver.rebind(record, state).await?;
+        }
+        // The former server may have answered its last call since the repair began.
+        let recorded = recovery.deps.table.record(live.nonce).and_then(|record| record.memory_use());
+        let used =
+            recorded.unwrap_or_else(|| MemoryUse { loss: self.possible_loss(), ..MemoryUse::default() });
+        // A hub may still run, which its next result shows.
+        let has_hub = upstream.state().is_some_and(|state| state.content == StateContent::RecordOnly);
+        let loss = if has_hub { None } else { used.loss };
+        let mut notice = loss.map(|loss| loss_notice(loss.description()));
+        if replay::skips_subscriptions(fatal_replays) {
+            tracing::warn!(
+                route = self.route().path,
+                "the server exits on a session's subscriptions, and now runs without them"
+            );
+            let lacks = loss_notice("without this session's subscriptions, on which it exits");
+            notice = Some([notice.unwrap_or_default(), lacks].concat().into());
+        }
+
+        // While a session sleeps, only a shared server can change, the route's command, or the account.
+        let is_revised =
+            live.recovery().slept_on.get().is_some_and(|old| **old != upstream.replica().upstream);
+        let may_have_changed = evidence != Evidence::Slept
+            || is_revised
+            || self.route().has_shared_state()
+            || self.route().account().is_some();
+        let mut changes = if may_have_changed { list_changes } else { Vec::new() };
+        if may_have_changed || live.recovery().sleep_cause() == Some(SleepCause::Evicted) {
+            // No server has watched the subscribed resources for a while.
+            let update = |uri| Message::notification(Method::ResourceUpdated, json!({ "uri": uri }));
+            changes.extend(record.subscriptions.iter().map(update));
+        }
+        let events: Vec<_> = changes.iter().map(|change| format_event(change)).collect();
+        let changes = (!events.is_empty()).then(|| events.concat().into());
+        let keep_use = |record: &mut Record| {
+            if self.route().command().is_some() {
+                record.set_memory_use(used);
+            }
+        };
+        let renewed = recovery.deps.table.replace_upstream(live, upstream, changes, keep_use).ok_or(MOVED)?;
+        if loss.is_some() {
+            renewed.recovery().lost_generation.get_or_init(|| used.generation);
+        }
+        cleanup.disarm();
+        if live.recovery().pace.locked().is_pausing() {
+            live.readers().end();
+        }
+        if self.prober.is_for_listener {
+            // The session is as idle as before, so a call can take its room at once.
+            let called_at = live.recovery().called_at.load(Ordering::Relaxed);
+            renewed.recovery().called_at.store(called_at, Ordering::Relaxed);
+        }
+        match notice {
+            Some(_) if !record.has_state() => {
+                self.report_loss(evidence, "session reinitialized at an upstream")
+            }
+            _ => tracing::info!(route = self.route().path, "session reinitialized at an upstream"),
+        }
+
+        let pending_notice = || live.recovery().take_notice().filter(|_| live.recovery().has_notice());
+        renewed.recovery().set_notice(notice.or_else(pending_notice));
+        recovery.deps.metrics.count_takeover("reinitialize", "served");
+        if let Some(old) = self.current_upstream().filter(|old| !old.replica().upstream.is_bridged()) {
+            live.readers().end();
+            if old.replica().is_retired() {
+                let to_delete = SessionToDelete {
+                    route: live.route(),
+                    upstream: old.clone_without_load(),
+                    headers: live.client_headers(),
+                };
+                recovery.deps.backends.spawn_deletes([to_delete]);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns what the new server may lack, if no host has reported on the former one. A loss of durable state is
+    /// reported separately, by failing the next tool call.
+    fn possible_loss(&self) -> Option<MemoryLoss> {
+        if self.route().is_merged() && !self.record.members().is_empty() {
+            return None; // the members keep their sessions, and report their own losses
+        }
+        let mark =
+            self.record.current_upstream.as_ref().and_then(|it| MarkedId::parse(it.session.as_bytes()));
+        if (was_translated(&self.record) && self.route().command().is_none())
+            || mark.is_some_and(MarkedId::is_stateless)
+        {
+            return None; // the server keeps nothing for a session
+        }
+        if !self.record.has_state() {
+            return self.record.current_upstream.as_ref().and(Durability::Unsaved.loss());
+        }
+        Durability::when_changed(self.route().command()?, true).loss()
+    }
+
+    fn end(&self, evidence: Evidence) -> Refusal {
+        self.recovery.deps.table.end(self.live.nonce, GoneReason::LostUpstream);
+        if self.live.is_unconfirmed() || self.live.is_bridged() {
+            self.recovery.deps.metrics.count_takeover("reattach", "lost");
+        }
+        self.report_loss(evidence, "session ended");
+        Refusal::Gone(GoneReason::LostUpstream)
+    }
+
+    fn report_loss(&self, evidence: Evidence, consequence: &str) {
+        let route = &self.route().path;
+        let labels = LossLabels { route: route.clone(), evidence: evidence.as_str() };
+        self.recovery.deps.metrics.state_losses.get_or_create(&labels).inc();
+        let lost_at = self
+            .replica()
+            .filter(|replica| replica.address != Some(UNREACHABLE_ADDRESS))
+            .map(ToString::to_string);
+        tracing::warn!(route, lost_at, evidence = evidence.as_str(), "{consequence}; server state is lost");
+    }
+
+    /// Returns whether the new session has the old one's id, as after the restart of a server that numbers its
+    /// sessions.
+    fn is_id_reused(&self) -> bool {
+        self.spare.as_ref().zip(self.current_upstream()).is_some_and(|(spare, current)| {
+            spare.upstream.session == current.session
+                && Arc::ptr_eq(spare.upstream.replica(), current.replica())
+        })
+    }
+
+    fn route(&self) -> &Arc<Route> {
+        &self.prober.route
+    }
+
+    fn current_upstream(&self) -> Option<&UpstreamSession> {
+        self.live.upstream.as_ref().or(self.former.as_ref())
+    }
+
+    fn replica(&self) -> Option<&Arc<Replica>> {
+        self.current_upstream().map(|current| current.replica())
+    }
+}

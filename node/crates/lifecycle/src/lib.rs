@@ -1,0 +1,13 @@
+//! A node's life in its cluster: [joining](membership), secret rotation, configuration reload, replacement and drain.
+
+#![recursion_limit = "256"]
+
+pub mod drain;
+pub mod membership;
+pub mod offsite;
+pub mod reload;
+mod removed_routes;
+pub mod replacement;
+pub mod revisions;
+pub mod secret_rotation;
+pub mod timers;

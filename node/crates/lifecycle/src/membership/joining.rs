@@ -1,0 +1,122 @@
+//! Joins the cluster: checks that this node's name is free, announces the node, and activates it once another node is
+//! found or the seed timeout passes.
+
+use super::effects::EffectRunner;
+use super::missed_changes::MissedChanges;
+use super::name_check::NameCheck;
+use super::past_verdicts;
+use crate::timers::{CONTACT_TIMEOUT, GOSSIP_SYNC_INTERVAL};
+use proto::protocol::LEASE;
+use proto::wire::{NodeInfo, Phase};
+use ringway_cluster::Cluster;
+use ringway_gateway::backends::Backends;
+use ringway_gossip::Gossip;
+use ringway_os::clock;
+use ringway_runtime::periodic;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// Announces `me` to the cluster, then keeps the cluster state and gossip in sync.
+///
+/// # Errors
+/// If another node has this node's name, or gossip has stopped.
+pub async fn run_membership(
+    name_check: Arc<NameCheck>,
+    me: NodeInfo,
+    backends: Arc<Backends>,
+) -> anyhow::Result<()> {
+    name_check.claim().await?;
+    let cluster = &name_check.runner.cluster;
+    name_check.gossip.announce(&NodeInfo { node: cluster.me(), phase: cluster.phase(), ..me }).await;
+    tokio::try_join!(follow_gossip(&name_check), exchange_state(&name_check.gossip, cluster, &backends))?;
+    Ok(())
+}
+
+/// Applies each census from gossip to the cluster.
+async fn follow_gossip(name_check: &Arc<NameCheck>) -> anyhow::Result<()> {
+    let runner = &name_check.runner;
+    let mut census = name_check.gossip.census();
+    loop {
+        let nodes = census.borrow_and_update().clone();
+        // A census without this node predates its announcement.
+        let has_me = nodes.iter().any(|(info, _)| info.name == *runner.cluster.name());
+        if has_me && !name_check.recheck(&nodes).await? {
+            runner.apply_census(nodes);
+        }
+        if census.changed().await.is_err() {
+            anyhow::bail!("the gossip task has stopped unexpectedly");
+        }
+    }
+}
+
+/// Announces this node's phase, incarnation, load and room, and reads the other nodes' rooms.
+async fn exchange_state(gossip: &Gossip, cluster: &Cluster, backends: &Backends) -> anyhow::Result<()> {
+    let mut missed_changes = MissedChanges::default();
+    let mut phases = cluster.watch_phase();
+    let mut joined_at = None;
+    loop {
+        let phase = *phases.borrow_and_update();
+        // Don't announce a node as parked while it is still waiting for its first lease after joining.
+        let is_lease_due =
+            phase != Phase::Joining && *joined_at.get_or_insert_with(clock::now) + LEASE <= clock::now();
+        gossip.announce_parked(is_lease_due && cluster.is_parked()).await;
+        gossip.announce_takeover_after(cluster.takeover_after()).await;
+        gossip.announce_phase(phase).await;
+        gossip.announce_incarnation(cluster.me().inc).await;
+        gossip.announce_sessions(cluster.sessions().load(Ordering::Relaxed)).await;
+        if let Some(room) = cluster.room(cluster.me()) {
+            gossip.announce_room(&room).await;
+        }
+        cluster.set_parked_nodes(gossip.parked_nodes().await);
+        cluster.set_peer_rooms(gossip.rooms().await);
+        missed_changes.sync(gossip, cluster, backends).await;
+        let _ = periodic::timeout(GOSSIP_SYNC_INTERVAL, phases.changed()).await;
+    }
+}
+
+/// Activates the node once it finds a peer or times out.
+///
+/// A node without seeds is active at once, unless it `may_lack_state`. It may then be the seed of running nodes, and an
+/// empty state that it created before they find it would replace the real one.
+pub async fn join(
+    gossip: Arc<Gossip>,
+    runner: Arc<EffectRunner>,
+    has_seeds: bool,
+    may_lack_state: bool,
+) -> anyhow::Result<()> {
+    runner.endpoint.turns.wait_for_address().await;
+
+    let cluster = &runner.cluster;
+    let mut topology_rx = cluster.watch_topology();
+    let is_alive = |info: &&NodeInfo| info.phase != Phase::Dead;
+    if has_seeds || may_lack_state {
+        tokio::select! {
+            _ = topology_rx.wait_for(|topology| topology.view.nodes().iter().filter(is_alive).count() > 1) => {}
+            () = seed_timeout(cluster), if has_seeds => {
+                tracing::warn!("no other node found; serving alone and retrying the seeds");
+            }
+            () = tokio::time::sleep(CONTACT_TIMEOUT), if !has_seeds => {}
+        }
+    }
+    past_verdicts::learn_and_activate(&runner, &gossip).await;
+    std::future::pending().await
+}
+
+/// Waits until the deadline for finding a node at the seeds has passed.
+async fn seed_timeout(cluster: &Cluster) {
+    let mut join_status = cluster.join_status();
+    loop {
+        let alone_at = join_status.borrow_and_update().alone_at;
+        let timed_out = async {
+            match alone_at {
+                Some(deadline) => tokio::time::sleep_until(deadline).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = join_status.changed() => {}
+            () = timed_out => return,
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! Cluster membership: finding this node's address ([`own_address`]), joining ([`joining`], [`seed_check`],
+//! [`command_check`], [`past_verdicts`]) under a unique name ([`name_check`]), sharing operators' decisions
+//! ([`forgotten_machines`], [`retired_upstreams`]), and reacting when nodes join, leave or die ([`effects`]).
+
+pub mod command_check;
+pub mod effects;
+pub mod forgotten_machines;
+pub mod joining;
+mod missed_changes;
+pub mod name_check;
+pub mod own_address;
+pub(crate) mod past_verdicts;
+pub mod retired_upstreams;
+pub mod seed_check;

@@ -1,0 +1,169 @@
+//! Fetches the verdicts that the cluster reached before this node started. Without them, the node can't find the owners
+//! of sessions that have moved.
+
+use super::effects::EffectRunner;
+use crate::timers::{GOSSIP_POLL, VERDICTS_TIMEOUT};
+use proto::protocol::VERDICTS_MAX;
+use proto::wire::{FetchVerdicts, LeaseMessage, LeaseMessageBody, NodeInfo, Phase, Verdict, VerdictsFetched};
+use ringway_cluster::Cluster;
+use ringway_cluster::version::Feature;
+use ringway_gossip::Gossip;
+use tokio::time::{sleep, timeout};
+
+/// Limit on the nodes that are asked, since each may take a request's timeout.
+const SOURCES_MAX: usize = 3;
+
+/// Activates a joining node, which becomes ready once it knows the verdicts of the nodes that it has found.
+pub(super) async fn learn_and_activate(runner: &EffectRunner, gossip: &Gossip) {
+    let cluster = &runner.cluster;
+    while sources(cluster).is_empty() && is_view_partial(cluster, gossip).await {
+        sleep(GOSSIP_POLL).await;
+    }
+
+    let found = sources(cluster);
+    if found.is_empty() {
+        cluster.enter_active();
+        // A running cluster may still find this node, if it is their seed.
+        let mut topology_rx = cluster.watch_topology();
+        while sources(cluster).is_empty() && topology_rx.changed().await.is_ok() {}
+        fetch_from_any(runner, &sources(cluster)).await;
+    } else if fetch_from_any(runner, &found).await {
+        cluster.enter_active();
+    } else {
+        // Heartbeats carry the verdicts too, a few at a time, but only an active node sends them.
+        cluster.set_learning_verdicts(true);
+        cluster.enter_active();
+        wait_for_sync(cluster, &found).await;
+        cluster.set_learning_verdicts(false);
+    }
+}
+
+/// Returns the other nodes that have joined, the oldest first.
+fn sources(cluster: &Cluster) -> Vec<NodeInfo> {
+    let mut nodes = cluster.topology().view.nodes().to_vec();
+    nodes.retain(|info| {
+        info.node.tag != cluster.me().tag && matches!(info.phase, Phase::Active | Phase::Draining)
+    });
+    nodes.sort_by_key(|info| info.node.inc);
+    nodes
+}
+
+/// Returns whether the view has some other nodes, but lacks those that gossip can't call alive or dead yet.
+async fn is_view_partial(cluster: &Cluster, gossip: &Gossip) -> bool {
+    let announced = gossip.reachability().await;
+    let view = &cluster.topology().view;
+    view.nodes().len() > 1 && announced.iter().any(|other| view.by_tag(other.node.tag).is_none())
+}
+
+/// Returns whether one of the `sources` has sent all its verdicts.
+async fn fetch_from_any(runner: &EffectRunner, sources: &[NodeInfo]) -> bool {
+    let able: Vec<_> = sources.iter().filter(|info| Feature::FETCH_VERDICTS.is_on(info)).collect();
+    for info in able.into_iter().take(SOURCES_MAX) {
+        let request = |request| runner.peers.fetch_verdicts(info.node, info.peer, request);
+        if let Some(verdicts) = fetch_pages(request).await {
+            if !verdicts.is_empty() {
+                tracing::info!(from = %info.name, nodes = verdicts.len(), "fetched the heirs of ended nodes");
+            }
+            let body = LeaseMessageBody::Verdicts(verdicts);
+            runner.handle_lease_message(&LeaseMessage { from: info.node, to: runner.cluster.me(), body });
+            // The lease ignores a sender that has died meanwhile.
+            if !runner.cluster.is_gone(info.node) {
+                return true;
+            }
+        }
+    }
+    false
+}
+
+async fn fetch_pages<F>(request: impl Fn(FetchVerdicts) -> F) -> Option<Vec<Verdict>>
+where
+    F: Future<Output = Option<VerdictsFetched>>,
+{
+    let mut all = Vec::<Verdict>::new();
+    loop {
+        let page = request(FetchVerdicts { after: all.last().map(|verdict| verdict.over) }).await?;
+        let is_last = !page.has_more || page.verdicts.is_empty();
+        all.extend(page.verdicts);
+        if is_last || all.len() >= VERDICTS_MAX {
+            return Some(all);
+        }
+    }
+}
+
+/// Waits until this node has the same verdicts as one of the `sources`, or no more arrive.
+async fn wait_for_sync(cluster: &Cluster, sources: &[NodeInfo]) {
+    let is_synced = || sources.iter().any(|info| cluster.has_synced_with(info.node));
+    while !is_synced() {
+        let known = cluster.topology().succession.len();
+        let progress = cluster.wait_until(|| is_synced() || cluster.topology().succession.len() > known);
+        if timeout(VERDICTS_TIMEOUT, progress).await.is_err() {
+            return tracing::warn!(
+                "no peer has sent the heirs of ended nodes; requests for moved sessions fail until one does"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::id::{ClusterSecret, Incarnation, NodeRef, SealKeys, Tag};
+    use proto::wire::{WireVersion, codec};
+    use ringway_cluster::verdicts::page;
+    use std::time::Duration;
+
+    /// Returns a node with the longest encoding.
+    fn node(number: usize) -> NodeRef {
+        NodeRef { tag: Tag(u32::MAX - number as u32), inc: Incarnation(u64::MAX - 1) }
+    }
+
+    fn info(number: usize) -> NodeInfo {
+        NodeInfo::at("a".parse().expect("a name"), node(number), Phase::Active, ([127, 0, 0, 1], 0).into())
+    }
+
+    fn cluster() -> Cluster {
+        Cluster::new(&info(0), SealKeys::new(&[ClusterSecret::from_entropy([1; 32])], "ringway"))
+    }
+
+    fn receive(cluster: &Cluster, body: LeaseMessageBody) {
+        cluster.handle_lease_message(&LeaseMessage { from: node(1), to: node(0), body });
+    }
+
+    fn verdicts(count: usize) -> LeaseMessageBody {
+        let verdict = |number| Verdict { over: node(10 + number), heirs: (1..8).map(node).collect() };
+        LeaseMessageBody::Verdicts((0..count).map(verdict).collect())
+    }
+
+    #[tokio::test]
+    async fn fetches_all_verdicts_in_pages_that_fit_a_frame() {
+        for count in [0, PAGE_LEN, PAGE_LEN + 1, VERDICTS_MAX] {
+            let source = cluster();
+            receive(&source, verdicts(count));
+            let fetched = fetch_pages(|request| {
+                let page = page(&source, request);
+                std::future::ready(codec::encode_frame(&page, WireVersion::NEWEST).is_ok().then_some(page))
+            });
+            let fetched = fetched.await.expect("every page arrives");
+            assert_eq!(fetched.len(), count);
+            assert!(source.topology().succession.verdicts().eq(fetched));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waits_for_older_peers_while_verdicts_arrive() {
+        let (cluster, sources) = (cluster(), [info(1)]);
+        let mut waiting = std::pin::pin!(wait_for_sync(&cluster, &sources));
+        for count in 1..10 {
+            receive(&cluster, verdicts(count));
+            assert!(timeout(VERDICTS_TIMEOUT / 2, &mut waiting).await.is_err());
+        }
+        let digest = cluster.topology().succession.digest();
+        receive(&cluster, LeaseMessageBody::Beat { sent: 1, digest, takeover_after: None });
+        assert!(timeout(Duration::ZERO, waiting).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silent_peer_does_not_block_readiness() {
+        assert!(timeout(2 * VERDICTS_TIMEOUT, wait_for_sync(&cluster(), &[info(1)])).await.is_ok());
+    }
+}

@@ -1,0 +1,106 @@
+//! The cluster-wide set of upstreams that operators have taken out of service. Every node re-announces the whole set,
+//! so it is lost only if all nodes stop at once.
+
+use crate::timers::GOSSIP_SYNC_INTERVAL;
+use ringway_gateway::backends::Backends;
+use ringway_gateway::backends::retirement::RetiredUpstream;
+use ringway_gateway::events::now_ms;
+use ringway_gossip::{Gossip, RETIRED_LEN_MAX, Retirements};
+use ringway_runtime::periodic;
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+#[derive(Debug, Default)]
+pub struct RetiredUpstreams {
+    known: watch::Sender<Retirements>,
+}
+
+/// Error: another entry would exceed the size limit of the gossip value.
+#[derive(Debug)]
+pub struct TooManyRetired;
+
+impl RetiredUpstreams {
+    pub fn snapshot(&self) -> BTreeSet<RetiredUpstream> {
+        retired_upstreams(&self.known.borrow())
+    }
+
+    /// Takes an upstream, or its replica at one address, out of service. Returns `false` if it was already retired.
+    pub fn retire(&self, upstream: &str, address: Option<SocketAddr>) -> Result<bool, TooManyRetired> {
+        let entry = RetiredUpstream { url: upstream.into(), address };
+        if self.snapshot().contains(&entry) {
+            return Ok(false);
+        }
+        let mut next = self.known.borrow().clone();
+        next.set((entry.url, address), true, now_ms());
+        if next.to_string().len() > RETIRED_LEN_MAX {
+            return Err(TooManyRetired);
+        }
+        self.known.send_if_modified(|known| known.merge(next, now_ms()));
+        Ok(true)
+    }
+
+    /// Puts an upstream with all its addresses, or one address, back into service. Returns `false` if none was retired.
+    pub fn restore(&self, upstream: &str, address: Option<SocketAddr>) -> bool {
+        let all = self.snapshot().into_iter();
+        let restored: Vec<_> = all
+            .filter(|entry| &*entry.url == upstream && (address.is_none() || entry.address == address))
+            .map(|entry| (entry.url, entry.address))
+            .collect();
+        let has_restored = !restored.is_empty();
+        self.known.send_modify(|known| {
+            for key in restored {
+                known.set(key, false, now_ms());
+            }
+        });
+        has_restored
+    }
+
+    /// Synchronizes the set with the other nodes, and applies it to this node's backends.
+    pub async fn sync(self: Arc<Self>, gossip: Arc<Gossip>, backends: Arc<Backends>) -> anyhow::Result<()> {
+        let mut changes = self.known.subscribe();
+        loop {
+            let announced = gossip.retired(now_ms()).await;
+            self.known.send_if_modified(|known| known.merge(announced, now_ms()));
+            let known = changes.borrow_and_update().clone();
+            if known != Retirements::default() {
+                gossip.announce_retired(&known).await;
+            }
+            backends.set_retired(&retired_upstreams(&known));
+            let _ = periodic::timeout(GOSSIP_SYNC_INTERVAL, changes.changed()).await;
+        }
+    }
+}
+
+fn retired_upstreams(known: &Retirements) -> BTreeSet<RetiredUpstream> {
+    known.retired().map(|(url, address)| RetiredUpstream { url: url.clone(), address: *address }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restores_one_address_or_whole_upstream() {
+        let upstreams = RetiredUpstreams::default();
+        let [one, other] = [1, 2].map(|last| Some(SocketAddr::from(([10, 0, 0, last], 80))));
+        for address in [one, other, None] {
+            assert!(upstreams.retire("http://u/", address).expect("there is room"));
+            assert!(!upstreams.retire("http://u/", address).expect("a repeated retirement"));
+        }
+        assert!(upstreams.restore("http://u/", one) && !upstreams.restore("http://u/", one));
+        assert_eq!(upstreams.snapshot().len(), 2);
+        assert!(!upstreams.restore("http://other/", None));
+        assert!(upstreams.restore("http://u/", None) && upstreams.snapshot().is_empty());
+    }
+
+    #[test]
+    fn retirements_are_limited_by_gossip_value_size() {
+        let upstreams = RetiredUpstreams::default();
+        let retire = |number| upstreams.retire(&format!("http://{number}.example/{}", "x".repeat(500)), None);
+        let count = (0..).take_while(|number| retire(*number).is_ok()).count();
+        assert!((10..20).contains(&count), "{count}");
+        assert_eq!(upstreams.snapshot().len(), count);
+    }
+}
