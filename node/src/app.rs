@@ -18,6 +18,8 @@ use peers::{PeerService, broadcast_events};
 use proto::id::{Incarnation, NodeRef, Tag};
 use proto::wire::{NodeInfo, Phase, WireVersion};
 use ringway_admin::{Admin, RestartCheck};
+use ringway_auth::caller_names::CallerNames;
+use ringway_cluster::queries::Responders;
 use ringway_config::Config;
 use ringway_http::budget::BUDGET;
 use ringway_lifecycle::drain::{Drain, DrainCause};
@@ -25,6 +27,7 @@ use ringway_lifecycle::membership::command_check::CommandCheck;
 use ringway_lifecycle::reload::{ConfigSource, publish_file_faults};
 use ringway_lifecycle::replacement::{wait_for_successor_loss, wait_for_turn};
 use ringway_log::AuditTrail;
+use ringway_os::Fault;
 use ringway_os::sys::open_files;
 use ringway_peer::Greeting;
 use ringway_state::Store;
@@ -49,7 +52,11 @@ pub(crate) struct Node {
 
 impl Node {
     /// Binds all addresses, then builds and starts all components. No connection is accepted before all are bound.
-    pub(crate) async fn start(mut config: Config, source: ConfigSource) -> anyhow::Result<Self> {
+    pub(crate) async fn start(
+        mut config: Config,
+        source: ConfigSource,
+        names: Arc<CallerNames>,
+    ) -> anyhow::Result<Self> {
         open_files::raise();
         let store = open_store(&config)?;
         let has_secret = config.secrets.iter().any(|secret| *secret != proto::id::DEVELOPMENT_SECRET);
@@ -82,16 +89,19 @@ impl Node {
 
         let mut tasks = Tasks::default();
         let telemetry = Telemetry::start(&config, &mut sockets);
-        publish_file_faults(telemetry.events.clone(), telemetry.metrics.clone());
+        let faults =
+            publish_file_faults(Fault::subscribe(), telemetry.events.clone(), telemetry.metrics.clone());
+        tasks.spawn_essential("the report of faulty files stopped", faults);
         let guard = build_admin_guard(&config, sockets.operators.addr, &telemetry.events, &mut tasks)?;
-        let components = Components::build(&config, &me, store, repository, sockets.endpoint, &telemetry)?;
+        let components =
+            Components::build(&config, &me, store, repository, sockets.endpoint, names, &telemetry)?;
         let cluster = &components.cluster;
 
         let peers =
             PeerService::start(&config, &me, &sockets.client_addresses, &components, &mut tasks).await?;
         tasks.spawn(broadcast_events(telemetry.outgoing_events, cluster.clone(), components.peers.clone()));
         components.start_maintenance(&mut tasks);
-        let host = components.backends.host().clone();
+        let host = components.host.clone();
         tasks.spawn_essential(
             "the record of callers' memory stopped",
             host.clone().keep_caller_memory(config.cluster.to_string()),
@@ -100,7 +110,13 @@ impl Node {
         if source.flags.trial.is_some() {
             components.backends.finish_startup(); // the command line reports its servers' failures itself
         }
-        let commands = Arc::new(CommandCheck::new(&components.queries, has_secret));
+        let commands = Arc::new(CommandCheck::new(
+            cluster.clone(),
+            components.backends.clone(),
+            components.host.clone(),
+            components.queries.clone(),
+            has_secret,
+        ));
         peers.join_cluster(me, sockets.control, may_lack_state, &commands, &mut tasks);
 
         if let Some(name_server) = sockets.name_server {
@@ -122,11 +138,20 @@ impl Node {
             &mut tasks,
         );
 
+        let responders = Responders::default()
+            .with(admin.handler.clone())
+            .with(clients.account_changes)
+            .with(clients.late_lists);
+        peers.accept_requests(responders, &components, &mut tasks);
+
         let drain = Drain {
             has_secret,
             runner: peers.runner,
             gossip: peers.gossip,
             backends: components.backends,
+            host: components.host,
+            states: components.states,
+            accounts: components.accounts,
             offsite: components.offsite,
             events: components.events,
             drain_signal: components.drain_signal,
@@ -178,7 +203,7 @@ impl Node {
         // The platform would restart a process that exits, and that process would displace the successor.
         if cause == DrainCause::Successor {
             drop(self.tasks); // closes the tunnels, so that peers hear the successor
-            self.admin.backends.host().hubs.kill_shared_servers().await;
+            self.admin.host.hubs.kill_shared_servers().await;
             tokio::select! {
                 () = stop => {}
                 () = wait_for_successor_loss(&runner.endpoint, &runner.peers) => {

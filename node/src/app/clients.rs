@@ -5,9 +5,11 @@ use super::tasks::Tasks;
 use anyhow::Context;
 use arc_swap::ArcSwap;
 use ringway_config::Config;
+use ringway_gateway::account_changes::AccountChanges;
 use ringway_gateway::front::client_port::ClientPort;
 use ringway_gateway::front::{ConnectionTable, Front, FrontParts, Listener, MemberGateway};
 use ringway_gateway::known_lists;
+use ringway_gateway::late_lists::LateListCarrier;
 use ringway_lifecycle::drain::RunningListener;
 use ringway_lifecycle::reload::{ConfigSource, Reloader};
 use ringway_lifecycle::revisions::Revisions;
@@ -23,6 +25,8 @@ pub(super) struct ClientService {
     /// Tasks that outlive their requests.
     pub(super) background_tasks: TaskTracker,
     pub(super) audit: Option<AuditTrail>,
+    pub(super) account_changes: Arc<AccountChanges>,
+    pub(super) late_lists: Arc<LateListCarrier>,
 }
 
 impl ClientService {
@@ -42,7 +46,7 @@ impl ClientService {
 
         let background_tasks = TaskTracker::new();
         let parts = FrontParts {
-            accounts: components.backends.accounts().clone(),
+            accounts: components.accounts.clone(),
             router: components.router.clone(),
             cluster: cluster.clone(),
             routes: components.routes.clone(),
@@ -53,14 +57,16 @@ impl ClientService {
             traces: components.traces.clone(),
             drain_signal: drain_signal.clone(),
             background_tasks: background_tasks.clone(),
+            member_gateway: components.member_gateway.clone(),
         };
         let front = Arc::new(ArcSwap::from_pointee(Front::new(config, listener.addr, parts)));
-        connect_merged_routes(&front, components, tasks);
+        let late_lists = connect_merged_routes(&front, components, tasks);
+        let account_changes = connect_accounts(&front, components);
 
         let connections = listener.table();
         let reloader = Reloader {
             source,
-            revisions: Revisions::new(components.backends.host().clone()),
+            revisions: Revisions::new(components.host.clone()),
             fixed: config.fixed_settings(),
             refusal: None,
             has_settings: config.file_has_settings,
@@ -82,24 +88,50 @@ impl ClientService {
             peers: peers.clone(),
             drain_signal: drain_signal.clone(),
         };
-        let listener = serve_clients(port, front.clone());
-        Ok(Self { front, listener, connections, background_tasks, audit })
+        let listener = RunningListener::spawn(|stop| port.serve(front.clone(), stop));
+        Ok(Self { front, listener, connections, background_tasks, audit, account_changes, late_lists })
     }
 }
 
 /// Connects merged routes to the front, which serves their requests to member routes.
-fn connect_merged_routes(front: &Arc<ArcSwap<Front>>, components: &Components, tasks: &mut Tasks) {
-    let Components { cluster, peers, backends, sessions, queries, list_cache, .. } = components;
-    let gateway = Arc::new(MemberGateway::new(front.clone(), queries.clone(), list_cache.clone()));
-    front.load().set_member_gateway(gateway.clone());
+fn connect_merged_routes(
+    front: &Arc<ArcSwap<Front>>,
+    components: &Components,
+    tasks: &mut Tasks,
+) -> Arc<LateListCarrier> {
+    let Components { cluster, peers, nodes, backends, host, sessions, queries, list_cache, .. } = components;
+    let late_lists = Arc::new(LateListCarrier { nodes: nodes.clone(), list_cache: list_cache.clone() });
+    let gateway = Arc::new(MemberGateway {
+        front: front.clone(),
+        queries: queries.clone(),
+        probes: host.probes.clone(),
+        list_cache: list_cache.clone(),
+        late_lists: late_lists.clone(),
+    });
+    components.member_gateway.get_or_init(|| gateway.clone());
 
-    let lists = known_lists::run(gateway.clone(), cluster.clone(), peers.clone(), backends.clone());
+    let lists = known_lists::run(
+        gateway.clone(),
+        cluster.clone(),
+        peers.clone(),
+        backends.clone(),
+        host.probes.clone(),
+    );
     tasks.spawn_essential("the known lists task stopped", lists);
-    tasks.spawn_essential("the member cleanup task stopped", sessions.connect_members(gateway));
+    tasks.spawn_essential("the member cleanup task stopped", sessions.delete_ended_members(gateway));
+    late_lists
 }
 
-fn serve_clients(port: ClientPort, front: Arc<ArcSwap<Front>>) -> RunningListener {
-    // `load_full` costs no more than cloning the `Arc`.
-    let handler = move |from, guard, request| front.load_full().handle(from, guard, request);
-    RunningListener::spawn(|stop| port.run(handler, stop))
+/// Lets a change of an account reach the sessions of all nodes.
+fn connect_accounts(front: &Arc<ArcSwap<Front>>, components: &Components) -> Arc<AccountChanges> {
+    let changes = Arc::new(AccountChanges {
+        node_name: components.cluster.name().clone(),
+        nodes: components.nodes.clone(),
+        accounts: components.accounts.clone(),
+        backends: components.backends.clone(),
+        sessions: components.sessions.clone(),
+        front: front.clone(),
+    });
+    components.accounts.set_node(Arc::<AccountChanges>::downgrade(&changes));
+    changes
 }

@@ -5,19 +5,26 @@ use super::tasks::Tasks;
 use anyhow::Context;
 use proto::id::SealKeys;
 use proto::wire::NodeInfo;
+use ringway_accounts::Accounts;
+use ringway_admin::warn_of_orphans;
+use ringway_auth::caller_names::CallerNames;
 use ringway_backup::Repository;
+use ringway_bridge::translator::translate_channel;
 use ringway_cluster::Cluster;
+use ringway_cluster::queries::AllNodes;
 use ringway_config::{Config, HiddenResources, ServedRoutes};
+use ringway_gateway::GatewayParts;
 use ringway_gateway::authenticator::{AuthContext, Authenticator};
-use ringway_gateway::backends::Backends;
+use ringway_gateway::backends::{Backends, LateGateway};
+use ringway_gateway::caller_directory::CallerDirectory;
 use ringway_gateway::cluster_queries::ClusterQueries;
 use ringway_gateway::drain_signal::DrainSignal;
 use ringway_gateway::events::{Events, OutgoingEvent, upstream_watch};
 use ringway_gateway::router::Router;
 use ringway_gateway::sessions::Sessions;
-use ringway_gateway::state_names::{ClusterNames, warn_of_orphans};
 use ringway_gateway::stream_credential::LatestAuth;
 use ringway_gateway::timers::SWEEP_EVERY;
+use ringway_host::Host;
 use ringway_lifecycle::offsite;
 use ringway_merge::ListCache;
 use ringway_metrics::Metrics;
@@ -85,6 +92,12 @@ pub(super) struct Components {
     pub(super) cluster: Arc<Cluster>,
     pub(super) endpoint: Arc<PeerEndpoint>,
     pub(super) peers: Arc<Peers>,
+    pub(super) nodes: AllNodes,
+    pub(super) callers: Arc<CallerDirectory>,
+    pub(super) states: Arc<States>,
+    pub(super) accounts: Arc<Accounts>,
+    pub(super) host: Arc<Host>,
+    pub(super) member_gateway: LateGateway,
     pub(super) backends: Arc<Backends>,
     pub(super) sessions: Arc<Sessions>,
     pub(super) router: Arc<Router>,
@@ -103,6 +116,7 @@ impl Components {
         store: Store,
         repository: Option<Arc<Repository>>,
         endpoint: Arc<PeerEndpoint>,
+        names: Arc<CallerNames>,
         telemetry: &Telemetry,
     ) -> anyhow::Result<Self> {
         let Telemetry { metrics, traces, events, .. } = telemetry;
@@ -112,38 +126,41 @@ impl Components {
         let peers = Peers::new(endpoint.clone());
 
         let state_dir = (!store.is_volatile).then(|| config.state_folders.parent.clone());
-        let context = AuthContext { names: Arc::default(), seal_keys: cluster.seal.clone(), state_dir };
+        let context = AuthContext { names: names.clone(), seal_keys: cluster.seal.clone(), state_dir };
         let auth = Arc::new(Authenticator::new(context).updated(&routes, config.trusted_proxies.clone())?);
         let latest_auth = LatestAuth::new(routes.clone(), auth.clone());
 
         let network = StateNetwork { cluster: cluster.clone(), peers: peers.clone(), zone: me.zone.clone() };
         let limits = StateLimits::from(&config.state_folders);
-        let states = States::new(store, limits, Arc::new(network), metrics).context("state_dir")?;
-        let backends = Backends::new(metrics, traces.clone(), states, &cluster, &peers);
-        ringway_upstream::account::install(backends.accounts().clone());
+        let nodes = AllNodes::new(cluster.clone(), peers.clone());
+        let callers = Arc::new(CallerDirectory { names, nodes: nodes.clone(), auth: latest_auth.clone() });
+        let states = States::new(store, limits, Arc::new(network), Some(callers.clone()), metrics)
+            .context("state_dir")?;
+
+        let accounts = Accounts::new(states.clone(), cluster.seal.clone());
+        let host = Host::new(cluster.clone(), states.clone(), accounts.clone(), translate_channel);
+        let member_gateway = LateGateway::default();
+        let backends =
+            Backends::new(metrics, traces.clone(), &host, &accounts, &member_gateway, &cluster, &peers);
         backends.configure(&routes);
-        let start = |(settings, repository)| {
-            offsite::start(settings, repository, cluster.clone(), backends.states(), metrics)
+        let offsite = match config.backup.as_ref().zip(repository) {
+            Some((settings, repository)) => {
+                Some(offsite::start(settings, repository, cluster.clone(), &states, metrics)?)
+            }
+            None => None,
         };
-        let offsite = config.backup.as_ref().zip(repository).map(start).transpose()?;
 
-        let sessions = Arc::new(Sessions::new(
-            &cluster,
-            &peers,
-            metrics,
-            backends.clone(),
-            &config.new_sessions,
-            latest_auth.clone(),
-        ));
-        let router = Router::new(
-            cluster.clone(),
-            sessions.clone(),
-            backends.clone(),
-            peers.clone(),
-            metrics.clone(),
-            traces.clone(),
-        );
-
+        let parts = GatewayParts {
+            cluster: cluster.clone(),
+            peers: peers.clone(),
+            metrics: metrics.clone(),
+            backends: backends.clone(),
+            host: host.clone(),
+            states: states.clone(),
+            accounts: accounts.clone(),
+        };
+        let sessions = Arc::new(Sessions::new(parts.clone(), &config.new_sessions, latest_auth.clone()));
+        let router = Router::new(parts, sessions.clone(), traces.clone());
         let queries = Arc::new(ClusterQueries {
             cluster: cluster.clone(),
             directory: sessions.directory.clone(),
@@ -151,12 +168,9 @@ impl Components {
             peers: peers.clone(),
             metrics: metrics.clone(),
             events: events.clone(),
-            names: auth.context.names.clone(),
-            responder: Default::default(),
+            nodes: nodes.clone(),
+            host: host.clone(),
         });
-        let names = queries.names.clone();
-        ringway_log::request_context::set_name_source(move |caller| names.shown_name(caller));
-        backends.states().set_name_source(Box::new(ClusterNames(Arc::downgrade(&queries))));
 
         let drain_signal = Arc::new(DrainSignal::default());
         drain_signal.set_timeout(config.drain_timeout);
@@ -170,6 +184,12 @@ impl Components {
             cluster,
             endpoint,
             peers,
+            nodes,
+            callers,
+            states,
+            accounts,
+            host,
+            member_gateway,
             backends,
             sessions,
             router: Arc::new(router),
@@ -184,23 +204,19 @@ impl Components {
 
     /// Starts the periodic work on sessions, rate limits, saved states and replicas.
     pub(super) fn start_maintenance(&self, tasks: &mut Tasks) {
-        let Self { sessions, router, backends, events, metrics, .. } = self;
+        let Self { sessions, router, backends, host, states, accounts, events, metrics, .. } = self;
         tasks.spawn(sessions.replicator.clone().send_copies());
         tasks.spawn_essential("the rate-limit task stopped", router.clone().move_call_counts());
-        let placement = backends.host().placement().clone();
-        tasks.spawn_essential("the balancer stopped", placement.run(self.cluster.clone()));
+        let placement = host.placement().clone();
+        tasks.spawn_essential("the balancer stopped", placement.run());
         tasks.spawn_essential("the record saver stopped", sessions.saver.clone().run());
-        tasks.spawn_essential(
-            "the state maintenance task stopped",
-            Maintenance::run(backends.states().clone()),
-        );
-        tasks
-            .spawn_essential("the sealing of accounts stopped", backends.accounts().clone().follow_secrets());
-        tasks.spawn_essential("the check of accounts stopped", backends.accounts().clone().run_rechecks());
+        tasks.spawn_essential("the state maintenance task stopped", Maintenance::run(states.clone()));
+        tasks.spawn_essential("the sealing of accounts stopped", accounts.clone().follow_secrets());
+        tasks.spawn_essential("the check of accounts stopped", accounts.clone().run_rechecks());
         let grants = backends.clone().enforce_grants(self.latest_auth.clone());
         tasks.spawn_essential("the check of grants stopped", grants);
         tasks.spawn_essential("the stand-in task stopped", sessions.stand_in.clone().run());
-        tasks.spawn(warn_of_orphans(backends.clone()));
+        tasks.spawn(warn_of_orphans(backends.clone(), states.clone()));
         tasks.spawn(sweep_sessions(sessions.clone()));
         tasks.spawn(upstream_watch::watch(backends.clone(), events.clone(), metrics.clone()));
     }

@@ -54,7 +54,7 @@ impl AdminService {
             cluster.clone(),
             gossip.clone(),
             metrics.clone(),
-            backends.host().clone(),
+            components.host.clone(),
             backup,
             comparison_tx,
         );
@@ -70,11 +70,16 @@ impl AdminService {
             front,
             silence: SilenceWatch::start(gossip.clone()),
             gossip: gossip.clone(),
-            restoration: Restoration::watch(backends.states()),
+            restoration: Restoration::watch(&components.states),
             drain_signal: components.drain_signal.clone(),
             cluster: cluster.clone(),
             sessions: components.sessions.clone(),
             backends: backends.clone(),
+            host: components.host.clone(),
+            states: components.states.clone(),
+            accounts: components.accounts.clone(),
+            callers: components.callers.clone(),
+            nodes: components.nodes.clone(),
             peers: components.peers.clone(),
             metrics: metrics.clone(),
             events: components.events.clone(),
@@ -115,9 +120,6 @@ pub(super) fn build_admin_guard(
 }
 
 fn serve_operators(listener: Listener, admin: Arc<Admin>) -> RunningListener {
-    admin.backends.accounts().set_node(Arc::<Admin>::downgrade(&admin));
-    admin.set_carriers();
-    admin.queries.responder.get_or_init(|| Arc::<Admin>::downgrade(&admin));
     let handler = move |_, _, request| {
         let admin = admin.clone();
         async move { admin.handle(request).await }

@@ -3,10 +3,12 @@
 use super::components::Components;
 use super::tasks::Tasks;
 use crate::timers::{BROADCAST_PAUSE, LEASE_TICK, LIFELINES_INTERVAL};
+use bytes::Bytes;
 use proto::wire::{EventNotice, LeaseMessage, NodeInfo, Phase, codec};
+use ringway_accounts::Accounts;
 use ringway_cluster::Cluster;
+use ringway_cluster::queries::Responders;
 use ringway_config::{Config, LocalOnly};
-use ringway_gateway::backends::Backends;
 use ringway_gateway::events::OutgoingEvent;
 use ringway_gateway::events::departures::DepartureTracker;
 use ringway_gateway::peer_requests::PeerRequests;
@@ -19,7 +21,7 @@ use ringway_lifecycle::membership::name_check::NameCheck;
 use ringway_lifecycle::membership::seed_check::check_seeds;
 use ringway_lifecycle::secret_rotation::SecretRotation;
 use ringway_peer::{
-    ControlInbox, LifelineEvent, Lifelines, PeerAcceptor, PeerEndpoint, Peers, accept_tcp, manage_tunnels,
+    ControlInbox, LifelineEvent, Lifelines, PeerEndpoint, Peers, accept_tcp, manage_tunnels,
     notify_predecessor, request_turn,
 };
 use ringway_runtime::priority::with_priority;
@@ -47,11 +49,13 @@ pub(super) struct PeerService {
     pub(super) streams: CancellationToken,
     seeds: SeedResolver,
     local_only: Option<LocalOnly>,
-    backends: Arc<Backends>,
+    accounts: Arc<Accounts>,
+    departures: Arc<DepartureTracker>,
+    gossip_tx: mpsc::Sender<(SocketAddr, Bytes)>,
 }
 
 impl PeerService {
-    /// Starts gossip, and accepts requests of other nodes.
+    /// Starts gossip, which hears nothing before [`Self::accept_requests`].
     pub(super) async fn start(
         config: &Config,
         me: &NodeInfo,
@@ -76,31 +80,8 @@ impl PeerService {
         let requests = TaskTracker::new();
         let streams = CancellationToken::new();
         let departures = Arc::new(DepartureTracker::default());
-        let handler = PeerRequests {
-            departures: departures.clone(),
-            router: components.router.clone(),
-            cluster: cluster.clone(),
-            sessions: sessions.clone(),
-            backends: components.backends.clone(),
-            traces: components.traces.clone(),
-            events: events.clone(),
-            queries: components.queries.clone(),
-            background_tasks: requests.clone(),
-            draining: streams.clone(),
-            calls: Arc::default(),
-            list_cache: components.list_cache.clone(),
-        };
-
-        let acceptor = PeerAcceptor {
-            endpoint: endpoint.clone(),
-            handler: Arc::new(handler),
-            gossip: gossip_tx,
-            requests: requests.clone(),
-        };
-        tasks.spawn_essential("the peer endpoint is closed", Arc::new(acceptor).run());
-
         let rotation = SecretRotation {
-            accounts: components.backends.accounts().clone(),
+            accounts: components.accounts.clone(),
             file: config.secret_file.clone(),
             secrets: config.secrets.clone(),
             cluster: cluster.clone(),
@@ -117,7 +98,7 @@ impl PeerService {
             endpoint.clone(),
             metrics.clone(),
             events.clone(),
-            departures,
+            departures.clone(),
         );
         Ok(Self {
             gossip,
@@ -126,8 +107,33 @@ impl PeerService {
             streams,
             seeds,
             local_only: config.local_only,
-            backends: components.backends.clone(),
+            accounts: components.accounts.clone(),
+            departures,
+            gossip_tx,
         })
+    }
+
+    pub(super) fn accept_requests(&self, responders: Responders, components: &Components, tasks: &mut Tasks) {
+        let handler = PeerRequests {
+            router: components.router.clone(),
+            cluster: components.cluster.clone(),
+            sessions: components.sessions.clone(),
+            backends: components.backends.clone(),
+            states: components.states.clone(),
+            callers: components.callers.clone(),
+            traces: components.traces.clone(),
+            events: components.events.clone(),
+            queries: components.queries.clone(),
+            list_cache: components.list_cache.clone(),
+            hubs: components.host.hubs.clone(),
+            responders,
+            departures: self.departures.clone(),
+            background_tasks: self.requests.clone(),
+            draining: self.streams.clone(),
+            calls: Arc::default(),
+        };
+        let accepting = handler.accept(components.endpoint.clone(), self.gossip_tx.clone());
+        tasks.spawn_essential("the peer endpoint is closed", accepting);
     }
 
     /// Starts the tasks that agree on membership and session ownership. For `may_lack_state`, see [`join`].
@@ -142,7 +148,7 @@ impl PeerService {
         let Self { gossip, runner, seeds, .. } = self;
         let EffectRunner { cluster, peers, .. } = &**runner;
         let name_check = NameCheck { gossip: gossip.clone(), runner: runner.clone(), own_addr: me.peer };
-        tasks.spawn(run_membership(Arc::new(name_check), me, self.backends.clone()));
+        tasks.spawn(run_membership(Arc::new(name_check), me, self.accounts.clone()));
         tasks.spawn_essential("the command check stopped", commands.clone().run());
         tasks.spawn(join(gossip.clone(), runner.clone(), !seeds.snapshot().is_empty(), may_lack_state));
 

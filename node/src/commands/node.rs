@@ -4,6 +4,7 @@ use super::memory;
 use crate::app::Node;
 use anyhow::Context;
 use ringway_auth::NODE_KEY_FILE_CHECKS;
+use ringway_auth::caller_names::CallerNames;
 use ringway_cli::{CliError, NodeArgs, build_runtime};
 use ringway_config::{self as config, Config, Flags, Variables};
 use ringway_lifecycle::membership::name_check::NameTaken;
@@ -15,6 +16,7 @@ use ringway_runtime::priority;
 use ringway_text::escape_unprintable;
 use std::io::Write;
 use std::path::PathBuf;
+use std::sync::Arc;
 use tokio::signal::unix::{SignalKind, signal};
 
 pub(super) fn run(args: NodeArgs) -> Result<(), CliError> {
@@ -24,14 +26,20 @@ pub(super) fn run(args: NodeArgs) -> Result<(), CliError> {
         // Before any thread starts. The privilege is meant for port 53, not for stdio servers.
         sys::current().withhold_low_ports();
     }
-    ringway_log::start_logging(&config.log, config.log_format)
-        .map_err(|error| CliError::Usage(format!("ringway: {error}")))?;
+    let names = Arc::<CallerNames>::default();
+    let logged_names = names.clone();
+    ringway_log::start_logging(
+        &config.log,
+        config.log_format,
+        Arc::new(move |caller| logged_names.shown_name(caller)),
+    )
+    .map_err(|error| CliError::Usage(format!("ringway: {error}")))?;
 
     for name in flags.variables.unknown_names() {
         tracing::warn!("the environment variable {name} is not a Ringway setting");
     }
     let runtime = build_runtime()?;
-    let served = runtime.block_on(priority::run(serve(config, file, flags)));
+    let served = runtime.block_on(priority::run(serve(config, file, flags, names)));
     // Don't wait for a name resolution in flight.
     runtime.shutdown_background();
     served.map_err(|error| if error.is::<NameTaken>() { CliError::NameTaken(error) } else { error.into() })
@@ -75,7 +83,12 @@ fn configure(args: NodeArgs) -> Result<(Config, Option<WatchedFiles>, Flags), Cl
     Ok((config, file, flags))
 }
 
-async fn serve(config: Config, file: Option<WatchedFiles>, flags: Flags) -> anyhow::Result<()> {
+async fn serve(
+    config: Config,
+    file: Option<WatchedFiles>,
+    flags: Flags,
+    names: Arc<CallerNames>,
+) -> anyhow::Result<()> {
     // Install the signal handlers first, so that an early signal is not lost.
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -84,7 +97,7 @@ async fn serve(config: Config, file: Option<WatchedFiles>, flags: Flags) -> anyh
     ringway_runtime::spawn(memory::release_unused_pages());
 
     let node = tokio::select! {
-        node = Node::start(config, source) => node?,
+        node = Node::start(config, source, names) => node?,
         // Startup may be waiting for the node's own name to resolve.
         _ = terminate.recv() => return Ok(()),
         _ = interrupt.recv() => return Ok(()),

@@ -62,6 +62,7 @@ pub struct Accounts {
     last_change: AtomicU64,
     /// Writes run to their end even if their request is cancelled.
     writes: TaskTracker,
+    /// Set late, because of a cycle: sessions read accounts, and a changed account replaces their servers.
     node: OnceLock<Weak<dyn Node>>,
 }
 

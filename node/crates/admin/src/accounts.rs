@@ -1,25 +1,18 @@
-//! `/v1/accounts`: lists and revokes users' accounts. Also connects the accounts to the rest of their node.
+//! `/v1/accounts`: lists and revokes users' accounts.
 
-use super::node_query::NodeQuery;
 use super::query::QueryError;
 use super::{Admin, users};
 use futures_util::future::join_all;
 use hyper::Method;
 use proto::id::RouteId;
 use proto::wire::StateLabel;
-use ringway_accounts::{AccountKey, Actor, Change};
+use ringway_accounts::{AccountKey, Actor};
 use ringway_admin_api::{AccountList, ListedAccount};
-use ringway_auth::metadata::RequestOrigin;
 use ringway_config::AccountScope;
-use ringway_http::forwarded;
-use ringway_http::headers::Headers;
-use ringway_log::AuditLine;
-use ringway_runtime::{BoxFuture, boxed};
 use ringway_state::StateError;
 use ringway_state::listing::Listing;
 use serde_json::{Value, json};
 use std::sync::Arc;
-use std::time::SystemTime;
 
 const CONCURRENT_MAX: usize = 64;
 
@@ -42,7 +35,7 @@ pub(super) async fn handle(admin: &Admin, method: &Method, query: &str) -> Resul
             && route.as_ref().is_none_or(|it| it == key.route.trim_matches('/'))
     };
 
-    let (mut listing, mut accounts) = (Listing::new(admin.backends.states()), Vec::new());
+    let (mut listing, mut accounts) = (Listing::new(&admin.states), Vec::new());
     while let Some(page) = listing.next_page().await {
         let heads = page.values().filter_map(|survey| survey.newest()).filter(|head| head.root.is_some());
         let found =
@@ -65,7 +58,7 @@ async fn list(admin: &Admin, key: &AccountKey, label: &StateLabel, revokes: bool
     let found = if revokes {
         revoke(admin, key.clone()).await.map(|()| (json!("revoked"), None))
     } else {
-        let described = admin.backends.accounts().describe(key, scope_of(admin, key).as_deref()).await;
+        let described = admin.accounts.describe(key, scope_of(admin, key).as_deref()).await;
         described.map(|found| {
             found.map_or((json!("lost"), None), |(condition, since_s)| (json!(condition), Some(since_s)))
         })
@@ -84,67 +77,9 @@ async fn list(admin: &Admin, key: &AccountKey, label: &StateLabel, revokes: bool
 
 pub(super) async fn revoke(admin: &Admin, key: AccountKey) -> Result<(), StateError> {
     let scope = scope_of(admin, &key);
-    admin.backends.accounts().disconnect(key, scope, Actor::Operator).await
-}
-
-/// Applies a change of an account to this node's sessions and processes. Returns `None` if the account can't be read.
-pub(super) async fn follow_change(admin: &Admin, key: &AccountKey) -> Option<()> {
-    let accounts = admin.backends.accounts();
-    let route = RouteId::from_path(&key.route);
-    // Streams and processes with the token may have outlived the setting.
-    let Some(scope) = scope_of(admin, key).or_else(|| accounts.last_scope(route, key.caller)) else {
-        accounts.doubt(route, key.caller); // the route may come back
-        return Some(());
-    };
-    accounts.reread(&scope, key.caller).await.ok()?;
-    admin.sessions.sweeper.follow_accounts().await;
-    admin.backends.end_withdrawn_processes().await;
-    Some(())
+    admin.accounts.disconnect(key, scope, Actor::Operator).await
 }
 
 fn scope_of(admin: &Admin, key: &AccountKey) -> Option<Arc<AccountScope>> {
     admin.backends.route(RouteId::from_path(&key.route))?.account().cloned()
-}
-
-impl ringway_accounts::Node for Admin {
-    fn announce<'a>(&'a self, key: &'a AccountKey) -> BoxFuture<'a, bool> {
-        boxed(async { self.ask_all::<()>(NodeQuery::AccountChanged(key.clone())).await.1.is_empty() })
-    }
-
-    fn follow<'a>(&'a self, key: &'a AccountKey) -> BoxFuture<'a, bool> {
-        boxed(async { follow_change(self, key).await.is_some() })
-    }
-
-    fn audit(&self, label: &StateLabel, change: Change) {
-        let front = self.front.load();
-        let Some(trail) = front.audit() else { return };
-        let (method, by) = match change {
-            Change::Connected => ("account/connect", "user"),
-            Change::Disconnected(Actor::User) => ("account/disconnect", "user"),
-            Change::Disconnected(Actor::Operator) => ("account/disconnect", "operator"),
-            Change::Lapsed => ("account/lapse", "node"),
-            Change::Resumed => ("account/resume", "node"),
-        };
-        let mut line = AuditLine::new(SystemTime::now());
-        line.text("method", method);
-        line.text("by", by);
-        line.text("caller", label.readable_caller_name().unwrap_or_default());
-        if let Some(subject) = label.caller_name.as_ref().filter(|_| label.caller_alias.is_some()) {
-            line.text("subject", subject);
-        }
-        line.text("route", label.account_route().unwrap_or_default());
-        line.text("node", self.cluster.name().as_str());
-        trail.write(line);
-    }
-
-    fn is_sessionless(&self, route: RouteId) -> bool {
-        self.front.load().routes().by_id(route).is_some_and(|route| route.sessionless == Some(true))
-    }
-
-    fn page_url(&self, route: RouteId, headers: &Headers) -> Option<String> {
-        let scheme = if forwarded::is_https(headers) { "https" } else { "http" };
-        let (front, called) =
-            (self.front.load(), RequestOrigin { scheme, host: forwarded::client_host(headers) });
-        Some(front.accounts_page(front.routes().by_id(route)?, called).url())
-    }
 }

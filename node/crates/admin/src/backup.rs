@@ -108,7 +108,7 @@ async fn execute(
         Method::DELETE => {
             let generation =
                 query.restore.generation.ok_or_else(|| anyhow::anyhow!("expected ?generation=NUMBER"))?;
-            let present = offsite::newest_head(admin.backends.states(), id).await?;
+            let present = offsite::newest_head(&admin.states, id).await?;
             repository.delete_generation(election, id, generation, present.as_ref()).await?;
             tracing::info!(state = %id, generation, "an operator has deleted a generation of the backup");
             json!({ "id": id.to_string(), "deleted": true })

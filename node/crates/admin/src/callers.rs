@@ -11,7 +11,7 @@ use std::collections::HashMap;
 /// `caller_subject` has the token's subject.
 pub(super) async fn add_names(admin: &Admin, rows: &mut Value) {
     let Some(rows) = rows.as_array_mut() else { return };
-    let has_aliases = admin.queries.has_aliases();
+    let has_aliases = admin.callers.has_aliases();
     let needs_lookup = |row: &Value| row["caller_name"].is_null() || has_aliases;
     let callers: Vec<_> = rows.iter().filter(|row| needs_lookup(row)).filter_map(caller_of).collect();
     let names = find_names(admin, &callers).await;
@@ -36,7 +36,7 @@ pub(super) async fn replace_hashes(admin: &Admin, hashes: Vec<&mut String>) {
         find_names(admin, &callers).await;
     }
     for hash in hashes {
-        if let Some(name) = parse_hash(hash).and_then(|caller| admin.queries.names.shown_name(caller)) {
+        if let Some(name) = parse_hash(hash).and_then(|caller| admin.callers.names.shown_name(caller)) {
             *hash = name;
         }
     }
@@ -44,7 +44,7 @@ pub(super) async fn replace_hashes(admin: &Admin, hashes: Vec<&mut String>) {
 
 pub(super) async fn find_names(admin: &Admin, callers: &[Principal]) -> HashMap<Principal, CallerName> {
     admin.front.load().auth().remember_key_names();
-    admin.queries.query_names(callers).await
+    admin.callers.query_names(callers).await
 }
 
 pub(super) fn parse_hash(hash: &str) -> Option<Principal> {

@@ -84,7 +84,7 @@ impl Admin {
             Resource::Retired => retired::retire(self, request.body).await,
             Resource::States => {
                 let short_id = |nonce| self.cluster.seal_keys().short_id(nonce);
-                let mut list = state::list_states(&self.backends, short_id).await;
+                let mut list = state::list_states(self, short_id).await;
                 callers::add_names(self, &mut list["states"]).await;
                 ok_response(&list)
             }

@@ -21,7 +21,7 @@ const STDERR_LINES_MAX: usize = 15;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct FailureFilter {
+pub struct FailureFilter {
     callers: Option<Vec<Principal>>,
     route: Option<String>,
     limit: usize,
@@ -29,7 +29,7 @@ pub(super) struct FailureFilter {
 
 /// Asks for what a caller's servers have written during a request.
 #[derive(Serialize, Deserialize)]
-pub(super) struct StderrSearch {
+pub struct StderrSearch {
     route: RouteId,
     caller: Option<Principal>,
     period_ms: RangeInclusive<u64>,
@@ -185,12 +185,8 @@ impl StderrSearch {
                 && distance <= STDERR_SLACK_MS
                 && rivals.iter().all(|other| other.distance_ms(line) >= distance)
         };
-        let mut lines = admin
-            .backends
-            .host()
-            .health(&route)
-            .map(|health| health.search_stderr(is_wanted))
-            .unwrap_or_default();
+        let mut lines =
+            admin.host.health(&route).map(|health| health.search_stderr(is_wanted)).unwrap_or_default();
         let rollbacks = ringway_host::rollbacks::of_route(&route.path).into_iter().map(|it| StderrLine {
             at_ms: it.at.duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_millis() as u64,
             child: String::new(),

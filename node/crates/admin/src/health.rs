@@ -81,7 +81,7 @@ pub(super) fn render_metrics(admin: &Admin, headers: &Headers) -> Response {
         gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
     }
     metrics.record_copies.set(i64::try_from(admin.sessions.directory.copy_count()).unwrap_or(i64::MAX));
-    metrics.children.set(i64::try_from(admin.backends.host().children.count()).unwrap_or(i64::MAX));
+    metrics.children.set(i64::try_from(admin.host.children.count()).unwrap_or(i64::MAX));
     update_node_gauges(&admin.cluster.topology(), metrics);
 
     let (now, serves_until) = admin.cluster.lease();

@@ -19,6 +19,7 @@ mod liveness;
 pub mod lookup;
 mod membership;
 mod node_query;
+mod orphans;
 mod page;
 mod query;
 mod respond;
@@ -39,26 +40,32 @@ mod zones;
 
 pub use events::LISTENERS_MAX;
 pub use guard::{AdminGuard, BearerToken};
+pub use orphans::warn_of_orphans;
 pub use silence::SilenceWatch;
 pub use status::RestartCheck;
 
 use crate::config_drift::Comparison;
 use arc_swap::ArcSwap;
+use ringway_accounts::Accounts;
 use ringway_cluster::Cluster;
+use ringway_cluster::queries::AllNodes;
 use ringway_config::HiddenResources;
 use ringway_gateway::backends::Backends;
+use ringway_gateway::caller_directory::CallerDirectory;
 use ringway_gateway::cluster_queries::ClusterQueries;
 use ringway_gateway::drain_signal::DrainSignal;
 use ringway_gateway::events::Events;
 use ringway_gateway::front::Front;
 use ringway_gateway::sessions::Sessions;
 use ringway_gossip::Gossip;
+use ringway_host::Host;
 use ringway_lifecycle::membership::command_check::CommandCheck;
 use ringway_lifecycle::membership::retired_upstreams::RetiredUpstreams;
 use ringway_merge::ListCache;
 use ringway_metrics::Metrics;
 use ringway_offsite::Offsite;
 use ringway_peer::Peers;
+use ringway_state::States;
 use ringway_state::restoration::Restoration;
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,6 +75,11 @@ pub struct Admin {
     pub cluster: Arc<Cluster>,
     pub sessions: Arc<Sessions>,
     pub backends: Arc<Backends>,
+    pub host: Arc<Host>,
+    pub states: Arc<States>,
+    pub accounts: Arc<Accounts>,
+    pub callers: Arc<CallerDirectory>,
+    pub nodes: AllNodes,
     pub offsite: Option<Arc<Offsite>>,
     pub peers: Arc<Peers>,
     pub metrics: Arc<Metrics>,

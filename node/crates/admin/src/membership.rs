@@ -52,7 +52,7 @@ pub(super) async fn members(admin: &Admin) -> Members {
             differs: differs.map(|parts| parts.iter().map(ToString::to_string).collect()),
             transport: (!is_self).then(|| admin.peers.transport(info.peer)).map(str::to_owned),
             is_self,
-            kept: is_leaving.then(|| count_unconfirmed(admin.backends.states()) as u64),
+            kept: is_leaving.then(|| count_unconfirmed(&admin.states) as u64),
         }
     });
 

@@ -63,7 +63,7 @@ pub(super) async fn list_servers(admin: &Admin, query: &ListQuery) -> Value {
 }
 
 pub(super) fn update_metrics(admin: &Admin) {
-    let host = admin.backends.host();
+    let host = &admin.host;
     let mut routes = BTreeMap::new();
     for route in admin.backends.served_routes().iter().filter(|route| route.command().is_some()) {
         routes.insert(route.path.clone(), RouteUsage::default());

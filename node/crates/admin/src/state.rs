@@ -8,6 +8,7 @@ pub(super) mod names;
 use super::Admin;
 use super::query::has_flag;
 use super::respond::{error_response, ok_response, text_response};
+use crate::orphans::orphan_check;
 use crate::timers::IMPORT_DISCARD_TIMEOUT;
 use http_body_util::BodyExt;
 use hyper::{Method, StatusCode};
@@ -15,8 +16,6 @@ use proto::id::Nonce;
 use proto::wire::{StateContent, StateHead, StateId, StateLabel};
 use ringway_admin_api::State;
 use ringway_cluster::seconds_since_epoch;
-use ringway_gateway::backends::Backends;
-use ringway_gateway::state_names::orphan_check;
 use ringway_http::file_body::{ChunkReader, written_body};
 use ringway_http::request::IncomingBody;
 use ringway_http::response::Response;
@@ -29,30 +28,30 @@ use ringway_state::{Result, SHARED_CALLER, StateError, States, operations};
 use serde_json::{Value, json};
 use std::io;
 
-pub(super) async fn list_states(backends: &Backends, short_id: impl Fn(Nonce) -> String) -> Value {
-    let mut listing = Listing::new(backends.states());
+pub(super) async fn list_states(admin: &Admin, short_id: impl Fn(Nonce) -> String) -> Value {
+    let mut listing = Listing::new(&admin.states);
     let mut rows = Vec::new();
     let mut labels = Vec::new();
     while let Some(page) = listing.next_page().await {
-        rows.extend(page.iter().filter_map(|(id, survey)| state_json(backends, *id, survey, &short_id)));
+        rows.extend(page.iter().filter_map(|(id, survey)| state_json(admin, *id, survey, &short_id)));
         labels.extend(page.values().filter_map(|survey| live_label(survey.newest()?).cloned()));
     }
 
     let problem = listing.problem().map(|problem| problem.to_string());
-    let warnings = orphan_check(&backends.served_routes()).warnings(&labels);
+    let warnings = orphan_check(&admin.backends.served_routes()).warnings(&labels);
     let mut list = json!({ "states": [], "warnings": warnings, "unreachable": listing.missing_nodes(), "problem": problem });
     list["states"] = rows.into(); // the macro would copy them
     list
 }
 
 fn state_json(
-    backends: &Backends,
+    admin: &Admin,
     id: StateId,
     survey: &StateSurvey,
     short_id: impl Fn(Nonce) -> String,
 ) -> Option<Value> {
     let owner = survey.owner();
-    let problem = match backends.states().decide(survey, None) {
+    let problem = match admin.states.decide(survey, None) {
         StartingPoint::WaitFor(nodes) if owner.is_none() => {
             Some(StateError::AwaitingNodes(nodes).to_string())
         }
@@ -75,7 +74,7 @@ fn state_json(
     copies.sort();
     let is_shared = head.label.caller == Some(SHARED_CALLER);
     let caller_name = if is_shared { Some("shared") } else { head.label.readable_caller_name() };
-    let orphaned = orphan_check(&backends.served_routes()).cause(&head.label);
+    let orphaned = orphan_check(&admin.backends.served_routes()).cause(&head.label);
     Some(json!(State {
         id: id.to_string(),
         route: Some(head.label.route.clone()),
@@ -157,7 +156,7 @@ async fn execute(
     query: &str,
     body: &mut IncomingBody,
 ) -> Result<Response> {
-    let states = admin.backends.states();
+    let states = &admin.states;
     let (id, label) = names::resolve(admin, &names::decode(name)).await?;
     if *method != Method::DELETE && !has_flag(query, "force") {
         recover(states, id).await?;

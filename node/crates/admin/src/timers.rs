@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-/// Timeout for a node's answer to an operator's query; several rounds fit into the command line's timeout.
-pub(crate) const NODE_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for stopping a user's servers at a node, and for deleting homes, which may have many files.
 pub(crate) const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// A save or an upload that is later than its setting allows by this much is a problem, even without an error.
@@ -17,3 +15,5 @@ pub(crate) const MEMBER_FAILURE_GAP_MS: u64 = 5_000;
 pub(crate) const IMPORT_DISCARD_TIMEOUT: Duration = Duration::from_secs(60);
 /// A difference is reported after this long, so that all nodes can load files that were changed together.
 pub(crate) const CONFIG_DRIFT_GRACE: Duration = Duration::from_secs(5);
+/// A node with an empty disk learns of states only after its start.
+pub(crate) const ORPHAN_CHECK_INTERVAL: Duration = Duration::from_secs(60);

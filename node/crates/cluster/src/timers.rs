@@ -14,3 +14,5 @@ pub(crate) const TAKEOVER_MARGIN: Duration = Duration::from_secs(5);
 pub(crate) const VIEW_SETTLED_AFTER: Duration = Duration::from_secs(5);
 /// Uptime after which a node found neither at a seed nor in gossip counts as permanently gone. Equals the seed timeout.
 pub(crate) const UNKNOWN_IS_GONE_AFTER: Duration = Duration::from_millis(SILENT_SEED_TIMEOUT);
+/// Timeout for a node's answer to a query; several rounds fit into the command line's timeout.
+pub const NODE_QUERY_TIMEOUT: Duration = Duration::from_secs(3);

@@ -2,7 +2,6 @@
 //! the nodes that did not respond.
 
 pub mod groups;
-pub mod json;
 mod service;
 pub mod upstreams;
 pub mod usage;
@@ -17,16 +16,17 @@ use proto::wire::{
     EndOutcome, EndSession, ForwardReport, HistoryLine, ListSessions, LoadReport, Phase, SessionReport,
     SessionRole, SessionsListed,
 };
-use ringway_auth::caller_names::CallerNames;
 use ringway_cluster::Cluster;
+use ringway_cluster::queries::AllNodes;
 use ringway_decisions::ring::Position;
+use ringway_host::Host;
 use ringway_log::session_history;
 use ringway_metrics::{ForwardStatus, Metrics};
 use ringway_peer::Peers;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::Arc;
 use tokio::task::JoinSet;
 
 /// The maximum number of sessions per page.
@@ -54,9 +54,8 @@ pub struct ClusterQueries {
     pub peers: Arc<Peers>,
     pub metrics: Arc<Metrics>,
     pub events: Arc<Events>,
-    pub names: Arc<CallerNames>,
-    /// Set once the admin endpoint runs.
-    pub responder: OnceLock<Weak<dyn json::Responder>>,
+    pub nodes: AllNodes,
+    pub host: Arc<Host>,
 }
 
 impl ClusterQueries {
@@ -201,7 +200,7 @@ impl ClusterQueries {
     /// Returns the load of every node, and the nodes that did not respond.
     pub async fn query_traffic(&self) -> (Vec<(NodeName, LoadReport)>, BTreeSet<NodeName>) {
         let (mut nodes, unreachable) =
-            self.query_peers(|peers, node, addr| async move { peers.fetch_load(node, addr).await }).await;
+            self.nodes.ask_peers(|peers, node, addr| async move { peers.fetch_load(node, addr).await }).await;
         nodes.push((self.cluster.name().clone(), self.local_load()));
         nodes.sort_by(|(one, _), (other, _)| one.cmp(other));
         (nodes, unreachable)
@@ -211,7 +210,7 @@ impl ClusterQueries {
     pub async fn query_history(&self, nonce: Nonce) -> (Vec<(NodeName, HistoryLine)>, BTreeSet<NodeName>) {
         let query =
             move |peers: Arc<Peers>, node, addr| async move { peers.fetch_history(node, addr, nonce).await };
-        let (mut histories, unreachable) = self.query_peers(query).await;
+        let (mut histories, unreachable) = self.nodes.ask_peers(query).await;
         histories.push((self.cluster.name().clone(), session_history(nonce)));
         let mut lines = Vec::new();
         for (name, history) in histories {
@@ -219,45 +218,6 @@ impl ClusterQueries {
         }
         lines.sort_by_key(|(_, line)| line.at_ms);
         (lines, unreachable)
-    }
-
-    /// Queries all other nodes concurrently. Also returns the nodes that did not respond.
-    async fn query_peers<A, F>(
-        &self,
-        query: impl Fn(Arc<Peers>, NodeRef, SocketAddr) -> F,
-    ) -> (Vec<(NodeName, A)>, BTreeSet<NodeName>)
-    where
-        A: Send + 'static,
-        F: Future<Output = Option<A>> + Send + 'static,
-    {
-        let me = self.cluster.me();
-        let topology = self.cluster.topology();
-        let mut nodes = Vec::new();
-        let mut unreachable = BTreeSet::new();
-        let mut queries = JoinSet::new();
-        for info in topology.view.nodes() {
-            let is_dead = info.phase == Phase::Dead;
-            // Once a dead node's heirs are settled, they respond in its place.
-            if info.node == me || (is_dead && topology.owns_nothing(info.node)) {
-                continue;
-            }
-            if is_dead {
-                unreachable.insert(info.name.clone());
-                continue;
-            }
-            let name = info.name.clone();
-            let pending = query(self.peers.clone(), info.node, info.peer);
-            queries.spawn(async move { (name, pending.await) });
-        }
-
-        while let Some(response) = queries.join_next().await {
-            match response {
-                Ok((name, Some(answer))) => nodes.push((name, answer)),
-                Ok((name, None)) => drop(unreachable.insert(name)),
-                Err(_) => {} // the task was cancelled by runtime shutdown
-            }
-        }
-        (nodes, unreachable)
     }
 
     /// Returns this node's load, from the counters of /metrics.
@@ -273,7 +233,7 @@ impl ClusterQueries {
             live: to_u32(live),
             idle: to_u32(idle),
             streams: u32::try_from(metrics.streams.get()).unwrap_or(0),
-            children: to_u32(self.backends.host().children.count()),
+            children: to_u32(self.host.children.count()),
             requests: metrics.all_requests(),
             forwards: others.map(|info| forward_counts(metrics, &info.name)).collect(),
         }

@@ -9,6 +9,7 @@ use crate::timers::{
 use proto::id::NodeRef;
 use proto::wire::{Phase, StoreLists};
 use ringway_cluster::Cluster;
+use ringway_host::stdio::probe::Probes;
 use ringway_merge::{Gateway, ListCache, ListPrefetches};
 use ringway_peer::{FrameReader, Peers};
 use ringway_runtime::Backoff;
@@ -27,8 +28,12 @@ pub async fn run(
     cluster: Arc<Cluster>,
     peers: Arc<Peers>,
     backends: Arc<Backends>,
+    probes: Arc<Probes>,
 ) {
-    tokio::join!(replicate_lists(&gateway, &cluster, &peers), prefetch_lists(&gateway, &cluster, &backends));
+    tokio::join!(
+        replicate_lists(&gateway, &cluster, &peers),
+        prefetch_lists(&gateway, &cluster, &backends, &probes)
+    );
 }
 
 /// Runs a sender for each other node.
@@ -94,7 +99,7 @@ pub async fn receive(list_cache: &ListCache, first: StoreLists, mut reader: Fram
 
 /// Prefetches the members' lists while this node is the one chosen to do so, and marks the cache as warm when the
 /// first round is done or has timed out.
-async fn prefetch_lists(gateway: &Arc<dyn Gateway>, cluster: &Cluster, backends: &Backends) {
+async fn prefetch_lists(gateway: &Arc<dyn Gateway>, cluster: &Cluster, backends: &Backends, probes: &Probes) {
     let mut warm_up_end = Instant::now() + WARM_UP_MAX;
     let (mut probed_count, mut is_new) = (0, true);
     let mut prefetches = ListPrefetches::default();
@@ -106,7 +111,7 @@ async fn prefetch_lists(gateway: &Arc<dyn Gateway>, cluster: &Cluster, backends:
         }
 
         let routes = backends.served_routes();
-        let is_starting = !backends.probes().startup.is_cancelled();
+        let is_starting = !probes.startup.is_cancelled();
         for route in routes.configured() {
             if is_preparing_node(cluster) {
                 prefetches.start(gateway, route);
@@ -126,7 +131,7 @@ async fn prefetch_lists(gateway: &Arc<dyn Gateway>, cluster: &Cluster, backends:
         }
 
         // A prefetch waits for its command's probe, which must not use up the time.
-        let count = routes.iter().filter(|route| backends.probes().has_passed(route)).count();
+        let count = routes.iter().filter(|route| probes.has_passed(route)).count();
         if count > std::mem::replace(&mut probed_count, count) {
             warm_up_end = Instant::now() + WARM_UP_MAX;
         }

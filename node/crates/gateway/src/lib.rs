@@ -1,11 +1,16 @@
 //! Serves requests: [`front`] reads them, [`router`] chooses their node, [`sessions`] owns sessions, and [`backends`]
 //! reaches the servers. [`peer_requests`] receives what other nodes forward.
+//!
+//! An `async fn` is compiled in the crate that polls it. The entry points of the request path therefore return boxed futures,
+//! so that the path is compiled once, and with this crate's optimization level.
 
 // Proving that a request's nested futures are `Send` can exceed the default depth of 128.
 #![recursion_limit = "256"]
 
+pub mod account_changes;
 pub mod authenticator;
 pub mod backends;
+pub mod caller_directory;
 pub mod cluster_queries;
 pub mod drain_signal;
 pub mod events;
@@ -14,10 +19,13 @@ pub mod features;
 pub mod front;
 mod hop_encoding;
 pub mod known_lists;
+pub mod late_lists;
+mod parts;
 pub mod peer_requests;
 pub mod routed_request;
 pub mod router;
 pub mod sessions;
-pub mod state_names;
 pub mod stream_credential;
 pub mod timers;
+
+pub use parts::GatewayParts;

@@ -45,6 +45,10 @@ impl LatestAuth {
         self.0.subscribe()
     }
 
+    pub(crate) fn routes(&self) -> Arc<ServedRoutes> {
+        self.0.borrow().0.clone()
+    }
+
     /// Watches the credential in a request's `headers`. The request may have none, since a reload can add `auth`.
     pub fn watch(&self, route: &Route, headers: &Headers) -> Box<StreamCredential> {
         let name =

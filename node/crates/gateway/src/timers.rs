@@ -227,8 +227,6 @@ pub(crate) const ARCHIVE_READ_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const ARCHIVE_WAIT: Duration = Duration::from_secs(2);
 /// An archive that no node has had for this long is lost: 0.2.0 persists nothing across restarts.
 pub(crate) const ARCHIVE_LOST_AFTER: Duration = Duration::from_secs(15);
-/// A node with an empty disk learns of states only after its start.
-pub(crate) const ORPHAN_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 // Membership.
 

@@ -12,10 +12,12 @@ use crate::{Hubs, LaunchSpec, Launcher, Permits, Priority, Server, ServerState, 
 use crate::{Placement, remote};
 use proto::id::{NodeRef, Principal, RouteId};
 use proto::wire::{Reason, Refusal, StateContent, StateFailure, StateId, StateRef};
+use ringway_cluster::Cluster;
 use ringway_config::{AccountHolder, AffinityKey, ChildCommand, Route, ServedRoutes};
 use ringway_mcp as mcp;
 use ringway_mcp::memory::MemoryLink;
 use ringway_state::{States, random_state_id};
+use ringway_upstream::account::AccountSource;
 use ringway_upstream::request::{StartReason, UpstreamRequest};
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -69,15 +71,19 @@ enum Source {
 }
 
 impl Host {
-    pub fn new(states: Arc<States>, translate: Translate) -> Arc<Self> {
-        let children = Arc::new(Children::new());
-        let launcher = Arc::new(Launcher::new(children.clone(), states));
+    pub fn new(
+        cluster: Arc<Cluster>,
+        states: Arc<States>,
+        accounts: Arc<dyn AccountSource>,
+        translate: Translate,
+    ) -> Arc<Self> {
+        let children = Arc::new(Children::new(Some(accounts)));
+        let launcher = Arc::new(Launcher::new(children.clone(), states, cluster));
         children.watch(&launcher.permits, launcher.states.store().root());
         let spares = Arc::<Spares>::default();
         launcher.permits.register(&spares);
-        let hubs = Hubs::new(&launcher);
         let probes = Arc::new(Probes::new(children.clone(), launcher.permits.clone()));
-        hubs.probes.get_or_init(|| probes.clone());
+        let hubs = Hubs::new(&launcher, Some(probes.clone()));
         Arc::new(Self { children, launcher, hubs, spares, probes, routes: Default::default(), translate })
     }
 

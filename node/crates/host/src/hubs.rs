@@ -21,7 +21,7 @@ use ringway_state::{
     FrameLink, OpenMode, SHARED_CALLER, StateError, StatePeer, Volume, caller_state_id, random_state_id,
 };
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
@@ -45,17 +45,17 @@ pub struct Hubs {
     pub(crate) launcher: Arc<Launcher>,
     pub(crate) caller_memory: Arc<CallerMemory>,
     /// Answers peers' requests for a check.
-    pub(crate) probes: OnceLock<Arc<Probes>>,
+    pub(crate) probes: Option<Arc<Probes>>,
     /// Each slot has the route of its latest session, which changes with a rename.
     slots: Mutex<HashMap<StateId, (RouteId, Weak<Slot>)>>,
 }
 
 impl Hubs {
-    pub fn new(launcher: &Arc<Launcher>) -> Arc<Self> {
+    pub fn new(launcher: &Arc<Launcher>, probes: Option<Arc<Probes>>) -> Arc<Self> {
         let hubs = Arc::new(Self {
             launcher: launcher.clone(),
             caller_memory: CallerMemory::new(&launcher.states),
-            probes: OnceLock::new(),
+            probes,
             slots: Mutex::default(),
         });
         launcher.permits.register(&hubs);

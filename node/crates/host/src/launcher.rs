@@ -7,6 +7,7 @@ use super::permits::{Permit, Permits};
 use super::placement::Placement;
 use super::process::{ChildControl, LaunchSpec, Spawner, StartError, lacks_pids};
 use super::saver::SavedProcess;
+use crate::Neighbors;
 use proto::id::{Principal, RouteId};
 use proto::wire::{Limit, StateContent, StateId, StateRef};
 use ringway_config::ChildCommand;
@@ -109,10 +110,10 @@ pub struct Launcher {
 }
 
 impl Launcher {
-    pub fn new(spawner: Arc<dyn Spawner>, states: Arc<States>) -> Self {
+    pub fn new(spawner: Arc<dyn Spawner>, states: Arc<States>, neighbors: Arc<dyn Neighbors>) -> Self {
         let permits = Permits::new(spawner.cpu());
         Self {
-            placement: Arc::new(Placement::new(permits.clone(), spawner.clone(), states.clone())),
+            placement: Arc::new(Placement::new(permits.clone(), spawner.clone(), states.clone(), neighbors)),
             permits,
             spawner,
             states,

@@ -9,7 +9,7 @@ use ringway_mcp::channel::Channel;
 use ringway_os::sys::Activity;
 use ringway_runtime::BoxFuture;
 use ringway_state::{Processes, StateError};
-use ringway_upstream::account::AccountGrant;
+use ringway_upstream::account::{AccountGrant, AccountSource};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
@@ -167,6 +167,7 @@ impl LaunchSpec {
     /// Returns `env` with the token in place of the account's holder, and the account that the token belongs to.
     pub(super) async fn env_with_token(
         &self,
+        accounts: Option<Arc<dyn AccountSource>>,
     ) -> io::Result<(BTreeMap<String, String>, Option<AccountGrant>)> {
         let mut env = self.env.clone();
         let Some((scope, value)) = self.command.account.as_ref().zip(env.get_mut(ACCOUNT_KEY)) else {
@@ -174,7 +175,7 @@ impl LaunchSpec {
         };
         let reading = async {
             let caller = AccountHolder::parse(value.as_bytes())?.caller;
-            ringway_upstream::account::source().ok()?.clone().token(scope, caller).await
+            accounts?.token(scope, caller).await
         };
         let (token, account) = reading
             .await

@@ -280,7 +280,7 @@ pub(super) async fn serve(hubs: &Arc<Hubs>, route: String, request: RemoteReques
             return link.send_json(&hubs.launcher.placement.answer()).await.unwrap_or_default();
         }
         RemoteRequest::Check(route) => {
-            let Some(probes) = hubs.probes.get() else { return };
+            let Some(probes) = &hubs.probes else { return };
             return link.send_json(&probes.check_for_peer(route).await).await.unwrap_or_default();
         }
         RemoteRequest::CallerMemory(request) => {

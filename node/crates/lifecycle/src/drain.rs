@@ -13,14 +13,17 @@ use crate::timers::{DRAIN_NOTICE_TIME, KILL_TIMEOUT, LAST_RESPONSES_TIMEOUT, NEW
 use handovers::{HandoverStatus, hand_over_sessions};
 use progress::Progress;
 use proto::wire::Phase;
+use ringway_accounts::Accounts;
 use ringway_gateway::backends::Backends;
 use ringway_gateway::drain_signal::{DrainOutcome, DrainSchedule, DrainSignal};
 use ringway_gateway::events::{Event, Events};
 use ringway_gateway::front::ConnectionTable;
 use ringway_gateway::sessions::LeftoverSessionCounts;
 use ringway_gossip::Gossip;
+use ringway_host::Host;
 use ringway_offsite::Offsite;
 use ringway_peer::TurnStage;
+use ringway_state::States;
 use ringway_state::handover;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -47,6 +50,9 @@ pub struct Drain {
     pub runner: Arc<EffectRunner>,
     pub gossip: Arc<Gossip>,
     pub backends: Arc<Backends>,
+    pub host: Arc<Host>,
+    pub states: Arc<States>,
+    pub accounts: Arc<Accounts>,
     pub offsite: Option<Arc<Offsite>>,
     pub events: Arc<Events>,
     pub drain_signal: Arc<DrainSignal>,
@@ -131,12 +137,11 @@ impl Drain {
             tokio::time::sleep_until(began + DRAIN_NOTICE_TIME).await;
         }
 
-        self.backends.accounts().finish_writes().await;
-        let states = self.backends.states();
+        self.accounts.finish_writes().await;
+        let states = &self.states;
         let _ = tokio::time::timeout(schedule.step, handover::finish(states)).await;
         if !is_alone
-            && tokio::time::timeout(KILL_TIMEOUT, self.backends.host().hubs.kill_shared_servers()).await
-                != Ok(false)
+            && tokio::time::timeout(KILL_TIMEOUT, self.host.hubs.kill_shared_servers()).await != Ok(false)
         {
             let _ = tokio::time::timeout(schedule.step, handover::finish(states)).await;
         }
@@ -177,7 +182,7 @@ impl Drain {
         peers.close();
 
         // Children that take longer are stopped by their guardian after this node exits.
-        let closing = async { tokio::join!(peers.closed(), self.backends.upstreams.close_bridged()) };
+        let closing = async { tokio::join!(peers.closed(), self.backends.close_bridged()) };
         let last_responses = async {
             if cause != DrainCause::Successor {
                 self.operators.close().await;

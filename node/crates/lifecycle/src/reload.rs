@@ -17,6 +17,7 @@ use ringway_gateway::sessions::Sessions;
 use ringway_http::budget::BUDGET;
 use ringway_metrics::Metrics;
 use ringway_os::Fault;
+use ringway_os::FaultReports;
 use ringway_os::file_watch::WatchedFiles;
 use ringway_peer::Peers;
 use std::fmt;
@@ -222,9 +223,9 @@ impl Reloader {
     }
 }
 
-/// Turns the faults of all reloaded files into events, and counts them.
-pub fn publish_file_faults(events: Arc<Events>, metrics: Arc<Metrics>) {
-    Fault::set_handler(move |what, why| {
+/// Turns the faults of all reloaded files into events, and counts them. Never returns.
+pub async fn publish_file_faults(mut faults: FaultReports, events: Arc<Events>, metrics: Arc<Metrics>) {
+    while let Some((what, why)) = faults.recv().await {
         let why = why.replace('\n', "; ");
         let mut shown: String = why.chars().take(WHY_LEN_MAX).collect();
         if shown.len() < why.len() {
@@ -232,7 +233,7 @@ pub fn publish_file_faults(events: Arc<Events>, metrics: Arc<Metrics>) {
         }
         metrics.config_refused.inc();
         events.emit(Event::ReloadFailed { what, why: shown });
-    });
+    }
 }
 
 /// Runs work that blocks, because it reads the files that the configuration names.

@@ -83,7 +83,7 @@ pub(super) fn is_history_line(line: &Metadata<'_>) -> bool {
     crate::targets::is_ringway(line.target()) && (*line.level() <= Level::INFO || line.target() == SESSION)
 }
 
-pub(super) struct HistoryLayer;
+pub(super) struct HistoryLayer(pub(super) std::sync::Arc<request_context::FindName>);
 
 impl<S: Subscriber> Layer<S> for HistoryLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
@@ -96,7 +96,7 @@ impl<S: Subscriber> Layer<S> for HistoryLayer {
             return;
         }
         let now = SystemTime::now();
-        let (fields, json) = json_line(event, now);
+        let (fields, json) = json_line(event, now, &*self.0);
         let session = fields.get("session").and_then(|session| session.as_str());
         let session = session.and_then(Nonce::from_session_id);
         if session.is_none() && !is_failure {

@@ -7,6 +7,7 @@
 use super::history::{self, HistoryLayer};
 use super::log_writer::{LogWriter, PIPE_CHUNK_LEN, WriterOptions};
 use super::request_context;
+use super::request_context::FindName;
 use crate::targets;
 use prometheus_client::metrics::counter::Counter;
 use ringway_config::LogFormat;
@@ -19,7 +20,7 @@ use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::panic::PanicHookInfo;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{LazyLock, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::thread;
 use std::time::{Duration, SystemTime};
 use tracing::field::{Field, Visit};
@@ -41,18 +42,20 @@ static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 static IS_JSON: AtomicBool = AtomicBool::new(false);
 
 /// Starts logging. `filter` is the `log` setting.
-pub fn start_logging(filter: &str, format: LogFormat) -> anyhow::Result<()> {
+pub fn start_logging(filter: &str, format: LogFormat, find_name: Arc<FindName>) -> anyhow::Result<()> {
     IS_JSON.store(format == LogFormat::Json, Ordering::Relaxed);
     let (filter, handle) = reload::Layer::new(targets::env_filter(filter)?);
     let _ = FILTER.set(handle);
     let writer = log_writer()?;
     let text = tracing_subscriber::fmt::format().with_target(false);
-    let lines =
-        layer().with_writer(move || writer.clone()).with_ansi(false).event_format(LogFormatter { text });
+    let lines = layer()
+        .with_writer(move || writer.clone())
+        .with_ansi(false)
+        .event_format(LogFormatter { text, json: JsonLines(find_name.clone()) });
     // Libraries' trace events are left out: they contain bytes and headers of connections, with tokens and session ids.
     let without_library_traces =
         filter_fn(move |event| *event.level() < Level::TRACE || targets::is_ringway(event.target()));
-    let histories = HistoryLayer.with_filter(filter_fn(history::is_history_line));
+    let histories = HistoryLayer(find_name).with_filter(filter_fn(history::is_history_line));
     tracing_subscriber::registry()
         .with(lines.with_filter(filter.and(without_library_traces)))
         .with(histories)
@@ -142,6 +145,7 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
 /// Formats events as text or JSON, following the current configuration.
 struct LogFormatter {
     text: Format,
+    json: JsonLines,
 }
 
 impl<S, N> FormatEvent<S, N> for LogFormatter
@@ -156,12 +160,12 @@ where
         event: &Event<'_>,
     ) -> fmt::Result {
         if IS_JSON.load(Ordering::Relaxed) {
-            return JsonLines.format_event(context, writer, event);
+            return self.json.format_event(context, writer, event);
         }
         let mut line = String::new();
         self.text.format_event(context, Writer::new(&mut line), event)?;
         line.truncate(line.trim_end_matches('\n').len());
-        for (name, value) in context_fields(event) {
+        for (name, value) in context_fields(event, &*self.json.0) {
             write!(line, " {name}={value:?}")?;
         }
         writeln!(writer, "{}", escape_unprintable(&line))
@@ -169,13 +173,13 @@ where
 }
 
 /// Returns the fields of the current request's context that the event doesn't set itself.
-fn context_fields(event: &Event<'_>) -> impl Iterator<Item = (&'static str, String)> {
-    let known = request_context::current().map(|context| context.log_fields()).unwrap_or_default();
+fn context_fields(event: &Event<'_>, find_name: &FindName) -> impl Iterator<Item = (&'static str, String)> {
+    let known = request_context::current().map(|context| context.log_fields(find_name)).unwrap_or_default();
     let own = event.metadata().fields();
     known.into_iter().filter(move |(name, _)| own.field(name).is_none())
 }
 
-struct JsonLines;
+struct JsonLines(Arc<FindName>);
 
 impl<S, N> FormatEvent<S, N> for JsonLines
 where
@@ -188,15 +192,19 @@ where
         mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
-        writeln!(writer, "{}", json_line(event, SystemTime::now()).1)
+        writeln!(writer, "{}", json_line(event, SystemTime::now(), &*self.0).1)
     }
 }
 
 /// Formats an event as a JSON line, and also returns its fields.
-pub(super) fn json_line(event: &Event<'_>, time: SystemTime) -> (Map<String, Value>, String) {
+pub(super) fn json_line(
+    event: &Event<'_>,
+    time: SystemTime,
+    find_name: &FindName,
+) -> (Map<String, Value>, String) {
     let mut line = JsonLine::default();
     event.record(&mut line);
-    line.fields.extend(context_fields(event).map(|(name, value)| (name.to_owned(), value.into())));
+    line.fields.extend(context_fields(event, find_name).map(|(name, value)| (name.to_owned(), value.into())));
     let level = event.metadata().level().as_str().to_ascii_lowercase();
     let fields = line.fields.clone();
     (fields, escape_unprintable_json(&line.finish(time, &level)).into_owned())
@@ -306,7 +314,7 @@ mod tests {
     fn json_line_is_one_flat_object() {
         let written = CapturedOutput::default();
         let writer = written.clone();
-        let lines = layer().with_writer(move || writer.clone()).event_format(JsonLines);
+        let lines = layer().with_writer(move || writer.clone()).event_format(JsonLines(Arc::new(|_| None)));
         tracing::subscriber::with_default(tracing_subscriber::registry().with(lines), || {
             tracing::warn!(count = 3, ok = true, name = %"a \"b\"\n", ms = 1.5, level = "x", "said {}", "so");
         });

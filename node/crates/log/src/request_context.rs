@@ -12,7 +12,7 @@ use ringway_runtime::MutexExt;
 use std::cell::OnceCell;
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 
 /// Tool names are truncated to this length in the log, since clients choose them.
 const NAME_LEN_MAX: usize = 100;
@@ -23,9 +23,8 @@ const SESSION_SHOWN_MAX: usize = 64;
 /// Returns the name of the tool that a message calls. Runs only if a line is logged.
 pub type FindTool = fn(&[u8]) -> Option<String>;
 
-type FindName = Box<dyn Fn(Principal) -> Option<String> + Send + Sync>;
-
-static FIND_NAME: OnceLock<FindName> = OnceLock::new();
+/// Returns a caller's name, if this node has seen the caller's credentials.
+pub type FindName = dyn Fn(Principal) -> Option<String> + Send + Sync;
 
 tokio::task_local! {
     static CURRENT: Arc<RequestContext>;
@@ -59,7 +58,7 @@ struct RequestFields {
 
 impl fmt::Debug for RequestContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_map().entries(self.log_fields()).finish()
+        f.debug_map().entries(self.log_fields(&|_| None)).finish()
     }
 }
 
@@ -127,14 +126,14 @@ impl RequestContext {
     }
 
     /// Returns the known fields by their names in log lines.
-    pub(super) fn log_fields(&self) -> Vec<(&'static str, String)> {
+    pub(super) fn log_fields(&self, find_name: &FindName) -> Vec<(&'static str, String)> {
         let fields = self.fields.locked();
         let tool = fields.tool.get_or_init(|| fields.find_tool?(&fields.message)).as_ref();
         let all = [
             ("session", fields.session().map(str::to_owned)),
             ("route", fields.route.as_ref().map(|route| route.path.clone())),
             ("via", fields.via.as_ref().map(|route| route.path.clone())),
-            ("caller", fields.caller.map(caller_name)),
+            ("caller", fields.caller.map(|caller| find_name(caller).unwrap_or_else(|| caller.to_string()))),
             ("client", self.client.map(|client| client.to_canonical().to_string())),
             ("tool", tool.map(|tool| tool.chars().take(NAME_LEN_MAX).collect())),
             ("upstream", fields.upstream.as_ref().map(ToString::to_string)),
@@ -183,16 +182,6 @@ pub fn set_route(route: &Arc<Route>) {
 #[inline]
 pub fn set_caller(caller: Principal) {
     update(|fields| fields.caller = Some(caller));
-}
-
-/// Lets log lines name their caller. Only the first call has an effect.
-pub fn set_name_source(find: impl Fn(Principal) -> Option<String> + Send + Sync + 'static) {
-    FIND_NAME.get_or_init(|| Box::new(find));
-}
-
-/// Returns a caller's name, or its hash if this node has not seen the caller's credentials.
-fn caller_name(caller: Principal) -> String {
-    FIND_NAME.get().and_then(|find| find(caller)).unwrap_or_else(|| caller.to_string())
 }
 
 /// Records the session id from `headers`, unless one is already known.

@@ -50,6 +50,9 @@ pub trait Gateway: Debug + Send + Sync {
     /// Returns this node's cache of the members' lists.
     fn list_cache(&self) -> &ListCache;
 
+    /// Has every node, including this one, [deliver](crate::LateLists::deliver) a late list.
+    fn announce_late_list(&self, late: crate::LateList);
+
     /// Identifies the program that this node runs for a stdio route, if the node has checked it.
     fn fingerprint(&self, _route: &Route) -> Option<u64> {
         None

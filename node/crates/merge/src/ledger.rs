@@ -16,6 +16,7 @@ type Save = Box<dyn Fn(Arc<Ledger>) -> BoxFuture<()> + Send + Sync>;
 
 pub struct Ledger {
     entries: Mutex<Entries>,
+    /// Set late, because of a cycle: the session that stores the ledger exists only once its merger has answered.
     save: OnceLock<Save>,
     pub attendance: Attendance,
 }

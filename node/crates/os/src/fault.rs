@@ -1,11 +1,16 @@
 //! Lists the settings whose files are not in use, or only in part.
 
 use std::fmt::Display;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use tokio::sync::mpsc;
 
-type Handler = Box<dyn Fn(&'static str, &str) + Send + Sync>;
+/// The setting and the reason of each new fault.
+pub type FaultReports = mpsc::Receiver<(&'static str, String)>;
 
-static HANDLER: OnceLock<Handler> = OnceLock::new();
+/// Further reports go to the log.
+const UNREAD_REPORTS_MAX: usize = 256;
+
+static SUBSCRIBER: Mutex<Option<mpsc::Sender<(&'static str, String)>>> = Mutex::new(None);
 static REPORTED: Mutex<Vec<Weak<Description>>> = Mutex::new(Vec::new());
 
 /// Keeps a fault [listed](Self::current). Whoever applies the file holds this value until the file changes.
@@ -23,9 +28,10 @@ impl Fault {
     /// `why` names the file, the cause and the effect.
     pub fn report(setting: &'static str, why: impl Display) -> Self {
         let why = why.to_string();
-        match HANDLER.get() {
-            Some(handler) => handler(setting, &why),
-            None => tracing::error!(setting, "{why}"),
+        let subscriber = SUBSCRIBER.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let sent = subscriber.map(|subscriber| subscriber.try_send((setting, why.clone())));
+        if !matches!(sent, Some(Ok(()))) {
+            tracing::error!(setting, "{why}");
         }
         let fault = Arc::new(Description { setting, why });
         let mut reported = REPORTED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -45,9 +51,11 @@ impl Fault {
             .collect()
     }
 
-    /// Sends each new fault to `handler` instead of the log. Only the first call has an effect.
-    pub fn set_handler(handler: impl Fn(&'static str, &str) + Send + Sync + 'static) {
-        HANDLER.get_or_init(|| Box::new(handler));
+    /// Sends each new fault to the returned receiver instead of the log, or of an earlier receiver.
+    pub fn subscribe() -> FaultReports {
+        let (sender, reports) = mpsc::channel(UNREAD_REPORTS_MAX);
+        *SUBSCRIBER.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
+        reports
     }
 
     pub fn setting(&self) -> &'static str {

@@ -8,5 +8,5 @@ pub mod file_watch;
 mod random;
 pub mod sys;
 
-pub use fault::Fault;
+pub use fault::{Fault, FaultReports};
 pub use random::random;

@@ -30,7 +30,7 @@ pub(crate) struct NameLookup {
 impl NameLookup {
     pub(crate) async fn complete(&mut self, states: &States, label: &mut StateLabel) {
         if let Some(caller) = label.caller.filter(|caller| *caller != SHARED_CALLER)
-            && let Some(source) = states.names.get()
+            && let Some(source) = &states.names
             && (label.caller_name.is_none() || source.has_aliases())
             && self.last_attempt.is_none_or(|time| time.elapsed() > NAME_RETRY_INTERVAL)
         {

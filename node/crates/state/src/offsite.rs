@@ -18,6 +18,7 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 /// What the states know of the backup. Unset without one.
 #[derive(Debug, Default)]
 pub(super) struct BackupLink {
+    /// Set late, because of a cycle: the backup reads the states to elect its uploader.
     pub(super) last_resort: OnceLock<Weak<dyn LastResort>>,
     /// The backup may be ahead of the versions up to this term. Zero if the backup is read-only.
     since_term: AtomicU64,

@@ -25,7 +25,7 @@ use ringway_runtime::{BoxFuture, MutexExt, boxed};
 use std::collections::HashMap;
 use std::io;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -117,7 +117,7 @@ pub struct States {
     /// The number of folders with unsaved changes that a drain left on disk.
     pub(super) kept_folders: AtomicUsize,
     pub(super) backup: BackupLink,
-    pub(super) names: OnceLock<Box<dyn NameSource>>,
+    pub(super) names: Option<Arc<dyn NameSource>>,
     policies: Mutex<HashMap<String, StatePolicy>>,
     slots: Mutex<HashMap<StateId, VolumeSlot>>,
 }
@@ -127,6 +127,7 @@ impl States {
         store: Store,
         limits: StateLimits,
         network: Arc<dyn Network>,
+        names: Option<Arc<dyn NameSource>>,
         metrics: &Arc<Metrics>,
     ) -> io::Result<Arc<Self>> {
         store.histories.set_len_max(if store.is_volatile { 0 } else { limits.history_len_max });
@@ -139,7 +140,7 @@ impl States {
             stopping: CancellationToken::new(),
             kept_folders: AtomicUsize::new(0),
             backup: BackupLink::default(),
-            names: OnceLock::new(),
+            names,
             policies: Mutex::default(),
             slots: Mutex::default(),
         }))
@@ -160,10 +161,6 @@ impl States {
 
     pub fn network(&self) -> &dyn Network {
         self.client.network()
-    }
-
-    pub fn set_name_source(&self, source: Box<dyn NameSource>) {
-        self.names.get_or_init(|| source);
     }
 
     pub fn set_policy(&self, route: &str, policy: StatePolicy) {

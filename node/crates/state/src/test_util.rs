@@ -262,7 +262,7 @@ impl Cluster {
                 state: self.network_state.clone(),
                 changes: state.changes.clone(),
             });
-            let states = States::new(store, state.limits, network, &Arc::new(Metrics::new()))
+            let states = States::new(store, state.limits, network, None, &Arc::new(Metrics::new()))
                 .expect("a readable store");
             state.running.insert(letter, RunningNode { peer: me, states: Arc::downgrade(&states) });
             state.changes.notify_waiters();

@@ -2,17 +2,15 @@
 
 use hyper::Method;
 use proto::id::Principal;
-use proto::wire::{Reason, Refusal};
+use proto::wire::Refusal;
 use ringway_config::AccountScope;
 use ringway_http::headers::{ACCOUNT, Headers};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_runtime::BoxFuture;
+use std::fmt::Debug;
 use std::ops::ControlFlow;
-use std::sync::{Arc, OnceLock};
-
-/// One for the process, like the outgoing proxy.
-static SOURCE: OnceLock<Arc<dyn AccountSource>> = OnceLock::new();
+use std::sync::Arc;
 
 #[derive(Clone, Copy)]
 pub struct AccountRequest<'a> {
@@ -57,7 +55,7 @@ impl FailedAttempt {
     }
 }
 
-pub trait AccountSource: Send + Sync {
+pub trait AccountSource: Debug + Send + Sync {
     /// Returns the caller's token if the node need neither read nor refresh it.
     fn ready_token(&self, scope: &Arc<AccountScope>, caller: Principal) -> Option<Arc<str>>;
 
@@ -76,12 +74,4 @@ pub trait AccountSource: Send + Sync {
         scope: &Arc<AccountScope>,
         caller: Principal,
     ) -> BoxFuture<'_, Option<(Arc<str>, AccountGrant)>>;
-}
-
-pub fn install(source: Arc<dyn AccountSource>) {
-    SOURCE.get_or_init(|| source);
-}
-
-pub fn source() -> Result<&'static Arc<dyn AccountSource>, Refusal> {
-    SOURCE.get().ok_or(Refusal::not_run(Reason::CallerUnknown))
 }

@@ -7,6 +7,7 @@ use super::http::dial::{ResolvedAddress, is_proxied, proxy_hint};
 use super::http::headers_command::CommandRunner;
 use super::unlisted::probe_unlisted;
 use super::{RemoteNode, Replica, discovery};
+use crate::account::AccountSource;
 use crate::timers::{FIRST_RESOLVE_TIMEOUT, RESOLVE_RETRY_DELAY};
 use proto::id::UpstreamTag;
 use ringway_config::{ServerAddress, Upstream, UpstreamUrl};
@@ -29,6 +30,7 @@ pub struct Replicas(Arc<ReplicasInner>);
 #[derive(Debug)]
 struct ReplicasInner {
     runner: CommandRunner,
+    accounts: Option<Arc<dyn AccountSource>>,
     table: RwLock<ReplicaTable>,
     /// Whether some name has not been resolved yet.
     has_unresolved: AtomicBool,
@@ -83,9 +85,14 @@ impl Drop for ConfiguredUpstream {
 }
 
 impl Replicas {
-    pub fn new(upstreams: &[Upstream], runner: CommandRunner) -> Self {
+    pub fn new(
+        upstreams: &[Upstream],
+        runner: CommandRunner,
+        accounts: Option<Arc<dyn AccountSource>>,
+    ) -> Self {
         let replicas = Self(Arc::new(ReplicasInner {
             runner,
+            accounts,
             table: RwLock::default(),
             has_unresolved: AtomicBool::new(false),
             resolved: Notify::new(),
@@ -247,7 +254,8 @@ impl ReplicasInner {
     /// Sets up a newly configured upstream. Until its name is resolved, each connection uses the system's resolver.
     fn add_upstream(self: &Arc<Self>, upstream: &Upstream) -> ConfiguredUpstream {
         let server = upstream.server();
-        let credentials = server.map(|server| Credentials::for_server(server, self.runner));
+        let credentials =
+            server.map(|server| Credentials::for_server(server, self.runner, self.accounts.clone()));
         let name = server.and_then(|server| match server.url.server() {
             ServerAddress::Tcp { address, .. } if discovery::is_host_name(address) => Some(address.clone()),
             ServerAddress::Tcp { .. } | ServerAddress::Unix(_) => None,
@@ -473,7 +481,7 @@ mod tests {
     fn reload_keeps_remaining_and_retires_removed_replicas() {
         let (a, b, c) =
             (upstream("http://10.0.0.1/"), upstream("http://10.0.0.2/"), upstream("http://10.0.0.3/"));
-        let replicas = Replicas::new(&[a.clone(), b.clone()], |_, _| unreachable!());
+        let replicas = Replicas::new(&[a.clone(), b.clone()], |_, _| unreachable!(), None);
         let previous = replicas.current();
         previous[0].add_session();
         replicas.configure(&[c, b]);
@@ -493,7 +501,7 @@ mod tests {
     #[test]
     fn finds_replica_by_address_even_if_not_in_dns() {
         let name = upstream("http://mcp.example/");
-        let replicas = Replicas::new(std::slice::from_ref(&name), |_, _| unreachable!());
+        let replicas = Replicas::new(std::slice::from_ref(&name), |_, _| unreachable!(), None);
         replicas.0.write(|table| table.set_addresses(&name, &addresses(&[1, 2])));
         let [one, two] = &*replicas.current() else { panic!("two addresses") };
         two.add_session();
@@ -518,7 +526,7 @@ mod tests {
     #[test]
     fn only_never_resolved_name_is_unreachable() {
         let name = upstream("http://mcp.example/");
-        let replicas = Replicas::new(std::slice::from_ref(&name), |_, _| unreachable!());
+        let replicas = Replicas::new(std::slice::from_ref(&name), |_, _| unreachable!(), None);
         let after_failure = || {
             replicas.0.write(|table| table.handle_resolve_error(&name, &io::Error::other("no such name")));
             replicas.current()[0].state(clock::now()).as_str()
@@ -532,7 +540,7 @@ mod tests {
     #[test]
     fn dns_timeout_keeps_address_but_not_found_unlists_it() {
         let name = upstream("http://mcp.example/");
-        let replicas = Replicas::new(std::slice::from_ref(&name), |_, _| unreachable!());
+        let replicas = Replicas::new(std::slice::from_ref(&name), |_, _| unreachable!(), None);
         replicas.0.write(|table| {
             table.set_addresses(&name, &addresses(&[1]));
             table.handle_resolve_error(&name, &io::ErrorKind::TimedOut.into());

@@ -21,7 +21,7 @@ pub(crate) enum BackupFate {
 
 /// Returns `None` without a backup.
 pub(crate) async fn delete(admin: &Admin, id: StateId, keeps_backup: bool) -> Result<Option<BackupFate>> {
-    let states = admin.backends.states();
+    let states = &admin.states;
     let coverage = admin.offsite.as_ref().map(|offsite| offsite.coverage());
     let recovered = recover(states, id).await;
     if !keeps_backup {

@@ -12,7 +12,7 @@ use ringway_state::{Result, StateError};
 use serde_json::{Value, json};
 
 pub(crate) async fn handle(admin: &Admin, method: &Method, name: &str, query: &str) -> Result<Response> {
-    let states = admin.backends.states();
+    let states = &admin.states;
     let (id, _) = names::resolve(admin, &names::decode(name)).await?;
     if !has_flag(query, "force") {
         recover(states, id).await?;

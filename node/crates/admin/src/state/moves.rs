@@ -1,13 +1,13 @@
 //! `/v1/state-move`: `GET` lists the states that a move concerns, and `POST` moves one of them.
 
 use super::{Admin, invalid, names};
+use crate::orphans::orphan_check;
 use crate::query::{has_flag, parameter};
 use crate::respond::ok_response;
 use hyper::Method;
 use proto::wire::{StateId, StateLabel};
 use ringway_auth::named::{is_principal_of, needs_prefix};
 use ringway_config::{Route, ServedRoutes};
-use ringway_gateway::state_names::orphan_check;
 use ringway_http::response::Response;
 use ringway_state::moving::{MoveExtent, Moved, move_state};
 use ringway_state::names::{display_name, find_label};
@@ -92,7 +92,7 @@ async fn find_source(admin: &Admin, labels: &[(StateId, StateLabel)], name: &str
 }
 
 async fn move_one(admin: &Admin, from: &str, to: &Destination, may_replace: bool) -> Result<Value> {
-    let states = admin.backends.states().clone();
+    let states = admin.states.clone();
     let from = from.parse().map_err(|()| invalid("from must be a state's id"))?;
     super::recover(&states, from).await?;
     let mut source = find_label(&states, from).await?;

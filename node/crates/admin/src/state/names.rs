@@ -32,7 +32,7 @@ pub(crate) async fn look_up(admin: &Admin, name: &str) -> Result<Result<(StateId
         return Ok(Ok((id, None)));
     }
     if let Some(nonce) = Nonce::from_session_id(name) {
-        let (own, label) = admin.backends.states().find(nonce).await?.ok_or(StateError::NotFound)?;
+        let (own, label) = admin.states.find(nonce).await?.ok_or(StateError::NotFound)?;
         // A session's label has the route's path.
         let route = served.iter().find(|route| route.path == label.route);
         let state_name = route.map_or(label.route.as_str(), |route| route.state_name());
@@ -126,7 +126,7 @@ pub(super) fn find_named<'a>(
 
 /// Returns the labels of all states. Fails if the list may be incomplete.
 pub(super) async fn list_labels(admin: &Admin) -> Result<Vec<(StateId, StateLabel)>> {
-    let mut listing = Listing::new(admin.backends.states());
+    let mut listing = Listing::new(&admin.states);
     let mut labels = Vec::new();
     while let Some(page) = listing.next_page().await {
         labels.extend(
@@ -148,7 +148,7 @@ pub(super) async fn list_labels(admin: &Admin) -> Result<Vec<(StateId, StateLabe
 
 /// Adds the names that running nodes know to labels that were saved without one, and updates aliases.
 pub(super) async fn complete(admin: &Admin, mut labels: Vec<&mut StateLabel>) {
-    let has_aliases = admin.queries.has_aliases();
+    let has_aliases = admin.callers.has_aliases();
     labels
         .retain(|label| (label.caller_name.is_none() || has_aliases) && label.caller != Some(SHARED_CALLER));
     let callers: Vec<_> = labels.iter().filter_map(|label| label.caller).collect();

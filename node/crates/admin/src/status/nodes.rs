@@ -39,7 +39,7 @@ pub(super) fn check(admin: &Admin, members: &Members, problems: &mut Problems) {
         );
     }
 
-    let dead = admin.backends.states().missed_nodes();
+    let dead = admin.states.missed_nodes();
     for name in &dead {
         let remedy = format!(
             "start or replace the node, or run `ringway forget NAME` if it is gone for good; {ONE_AT_A_TIME}"
@@ -104,12 +104,12 @@ pub(super) fn check(admin: &Admin, members: &Members, problems: &mut Problems) {
 
 /// After a restart of the whole cluster, only a seed may tell of a node that has not returned.
 pub(crate) fn has_missing_seeds(admin: &Admin) -> bool {
-    admin.backends.states().network().seeds() == ringway_state::Seeds::Missing
+    admin.states.network().seeds() == ringway_state::Seeds::Missing
 }
 
 /// Reports the nodes whose lists are unknown, since they may have any problem.
 pub(super) fn of_unreachable(admin: &Admin, unreachable: &BTreeSet<NodeName>) -> Problems {
-    let (mut problems, dead) = (Problems::default(), admin.backends.states().missed_nodes());
+    let (mut problems, dead) = (Problems::default(), admin.states.missed_nodes());
     for info in admin.cluster.topology().view.nodes() {
         if unreachable.contains(&info.name) && !dead.contains(&info.name) && Feature::JSON_QUERIES.is_on(info)
         {

@@ -36,7 +36,7 @@ pub(super) fn check(admin: &Admin, problems: &mut Problems) {
             problems.add(Kind::NoKeys, cause, "restore the file, or add a key with `ringway api-key`");
         }
         if let Some(command) = route.command() {
-            for denial in admin.backends.host().children.health(&route.path, command).recent_denials() {
+            for denial in admin.host.children.health(&route.path, command).recent_denials() {
                 problems.add(Kind::SandboxDenied, denial.cause, denial.remedy).subject =
                     Some(route.path.clone());
             }

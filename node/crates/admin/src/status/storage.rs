@@ -2,10 +2,10 @@
 
 use super::problem::{Kind, Problems};
 use crate::Admin;
+use crate::orphans::orphan_check;
 use crate::timers::SAVE_OVERDUE;
 use ringway_admin_api::BackupStatus;
 use ringway_backup::{BackupError, Role};
-use ringway_gateway::state_names::orphan_check;
 use ringway_gateway::timers::FAILURE_WINDOW;
 use ringway_metrics::Metrics;
 use ringway_offsite::Offsite;
@@ -13,7 +13,7 @@ use ringway_state::names::known_labels;
 use std::time::Duration;
 
 pub(super) fn check_states(admin: &Admin, problems: &mut Problems) {
-    let (states, routes) = (admin.backends.states(), admin.backends.served_routes());
+    let (states, routes) = (&admin.states, admin.backends.served_routes());
     let disk = format!("the disk of {}", states.store().root().display());
     let repair = "repair the volume, or drain the node";
     if states.store().is_down() {
@@ -21,7 +21,7 @@ pub(super) fn check_states(admin: &Admin, problems: &mut Problems) {
     } else if states.store().is_slow() {
         problems.add(Kind::DiskStrained, format!("{disk} is slow"), repair);
     }
-    if admin.backends.host().permits().is_disk_full() {
+    if admin.host.permits().is_disk_full() {
         let remedy = "free or add space; `ringway state` and `ringway top --sort disk` show what uses it";
         problems.add(
             Kind::DiskStrained,
@@ -43,7 +43,7 @@ pub(super) fn check_states(admin: &Admin, problems: &mut Problems) {
             problems.add(Kind::StateUnsaved, rollback.cause, remedy).subject = Some(rollback.route);
         }
     }
-    if admin.backends.accounts().count_unsettled() > 0 {
+    if admin.accounts.count_unsettled() > 0 {
         let remedy = "keep the former secret in secret_file until this has ended";
         problems.add(
             Kind::AccountsResealing,

@@ -55,7 +55,7 @@ impl Inventory {
             topology.view.nodes().iter().filter(|info| {
                 info.phase == Phase::Dead && !admin.cluster.forgotten().contains(info.node.tag)
             });
-        let missed = admin.backends.states().missed_nodes();
+        let missed = admin.states.missed_nodes();
         user.absent.extend(
             stopped
                 .map(|info| &info.name)
@@ -70,7 +70,7 @@ impl Inventory {
         user.absent.sort();
         user.absent.dedup();
 
-        user.caller_name = admin.queries.names.shown_name(caller).or(user.caller_name.take());
+        user.caller_name = admin.callers.names.shown_name(caller).or(user.caller_name.take());
         let subject = names.get(&caller).map(|known| known.name.clone()).or(saved_subject);
         user.admitted_by = subject.and_then(|subject| outside_authority(admin, &subject, caller));
         this
@@ -78,7 +78,7 @@ impl Inventory {
 
     /// Also returns the name from which the caller's hash derives, if a state has it.
     async fn add_states(&mut self, admin: &Admin) -> Option<String> {
-        let (mut listing, mut subject) = (Listing::new(admin.backends.states()), None);
+        let (mut listing, mut subject) = (Listing::new(&admin.states), None);
         while let Some(page) = listing.next_page().await {
             let heads = page.iter().filter_map(|(id, survey)| Some((id, survey.newest()?)));
             for (id, head) in

@@ -16,10 +16,10 @@ pub(crate) fn callers_named(admin: &Admin, name: &str) -> BTreeSet<Principal> {
     };
     let of_states = [known_labels, ringway_state::accounts::known_labels]
         .into_iter()
-        .flat_map(|list| list(admin.backends.states()))
+        .flat_map(|list| list(&admin.states))
         .filter(is_named)
         .filter_map(|label| label.caller);
-    of_states.chain(admin.queries.names.named(name)).collect()
+    of_states.chain(admin.callers.names.named(name)).collect()
 }
 
 /// Returns the caller's servers, homes and keys, or `None` if the homes can't be listed.
@@ -33,8 +33,7 @@ pub(crate) async fn belongings(admin: &Admin, caller: Principal) -> Option<User>
         ..Belonging::default()
     };
 
-    let servers =
-        admin.backends.host().children.usage().into_iter().filter(|server| server.caller == Some(caller));
+    let servers = admin.host.children.usage().into_iter().filter(|server| server.caller == Some(caller));
     let servers = servers.map(|it| Belonging {
         id: it.name,
         node: node.clone(),

@@ -6,6 +6,7 @@ use proto::wire::Ms;
 use ringway_config::Route;
 use ringway_decisions::ring::Position;
 use ringway_decisions::view::View;
+use ringway_upstream::account::AccountSource;
 use ringway_upstream::{Replica, Replicas};
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -22,9 +23,14 @@ pub struct Backend {
 }
 
 impl Backend {
+    #[cfg(test)]
     pub(crate) fn for_route(route: &Route) -> Self {
+        Self::new(route, None)
+    }
+
+    pub(super) fn new(route: &Route, accounts: Option<Arc<dyn AccountSource>>) -> Self {
         Self {
-            replicas: Replicas::new(&route.upstreams, ringway_host::stdio::output::run_command),
+            replicas: Replicas::new(&route.upstreams, ringway_host::stdio::output::run_command, accounts),
             offers: Offers::default(),
             turn: AtomicUsize::default(),
         }

@@ -35,7 +35,7 @@ impl Backends {
 
     /// Returns the last stderr lines of a route's children, oldest first.
     pub fn recent_stderr(&self, route: RouteId) -> Vec<StderrLine> {
-        let health = self.route(route).and_then(|route| self.host().health(&route));
+        let health = self.route(route).and_then(|route| self.host.health(&route));
         health.map(|health| health.recent_stderr()).unwrap_or_default()
     }
 

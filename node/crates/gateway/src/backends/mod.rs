@@ -27,3 +27,4 @@ mod wrapped_ids;
 pub(crate) use proxy::Proxy;
 pub(crate) use requests::SessionToDelete;
 pub use routes::Backends;
+pub use upstreams::LateGateway;

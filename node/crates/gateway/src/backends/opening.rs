@@ -302,7 +302,7 @@ impl Backends {
         // Read first, so that a change during the handshake leaves the session outdated.
         let epoch = match handshake.route.account() {
             Some(scope) => {
-                Some(self.accounts().epoch(scope, handshake.caller).await.unwrap_or(Epoch::UNCONNECTED))
+                Some(self.accounts.epoch(scope, handshake.caller).await.unwrap_or(Epoch::UNCONNECTED))
             }
             None => None,
         };

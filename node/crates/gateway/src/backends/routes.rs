@@ -5,7 +5,7 @@ use super::grants::Rights;
 use super::listing::replica_labels;
 use super::sidecar_work::SidecarWork;
 use super::upstream_session::{UpstreamSession, recorded_place};
-use super::upstreams::Upstreams;
+use super::upstreams::{LateGateway, Upstreams};
 use crate::timers::OPEN_WORK_POLL;
 use arc_swap::ArcSwap;
 use hyper::header::HeaderValue;
@@ -15,12 +15,10 @@ use ringway_accounts::Accounts;
 use ringway_cluster::Cluster;
 use ringway_config::{Route, ServedRoutes};
 use ringway_host::Host;
-use ringway_host::stdio::probe::Probes;
 use ringway_http::cookies::Cookies;
 use ringway_mcp::open_work::OpenWork;
 use ringway_metrics::Metrics;
 use ringway_peer::Peers;
-use ringway_state::States;
 use ringway_traces::Traces;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -35,7 +33,9 @@ pub struct Backends {
     pub(super) peers: Arc<Peers>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) traces: Traces,
-    pub upstreams: Arc<Upstreams>,
+    pub(super) upstreams: Arc<Upstreams>,
+    pub(super) host: Arc<Host>,
+    pub(super) accounts: Arc<Accounts>,
     pub(super) delete_permits: Semaphore,
     /// The open tasks and request states that sessionless requests have created at sidecars.
     pub(super) sidecar_work: Arc<SidecarWork>,
@@ -58,7 +58,9 @@ impl Backends {
     pub fn new(
         metrics: &Arc<Metrics>,
         traces: Traces,
-        states: Arc<States>,
+        host: &Arc<Host>,
+        accounts: &Arc<Accounts>,
+        members: &LateGateway,
         cluster: &Arc<Cluster>,
         peers: &Arc<Peers>,
     ) -> Arc<Self> {
@@ -67,17 +69,15 @@ impl Backends {
             peers: peers.clone(),
             metrics: metrics.clone(),
             traces,
-            upstreams: Upstreams::new(states.clone(), Accounts::new(states, cluster.seal.clone())),
+            upstreams: Upstreams::new(host.clone(), accounts.clone(), members.clone()),
+            host: host.clone(),
+            accounts: accounts.clone(),
             delete_permits: Semaphore::new(CONCURRENT_DELETES_MAX),
             sidecar_work: Arc::default(),
             routes: ArcSwap::default(),
             rights: watch::Sender::default(),
             configured: Notify::new(),
         })
-    }
-
-    pub fn accounts(&self) -> &Arc<Accounts> {
-        &self.upstreams.accounts
     }
 
     /// Applies a configuration. Must precede the first request to one of its routes.
@@ -89,15 +89,19 @@ impl Backends {
             match backends.get(&route.id) {
                 Some(_) if served.is_former(index) => {} // its sessions keep their upstreams
                 Some(known) => known.replicas.configure(&route.upstreams),
-                None => drop(backends.insert(route.id, Arc::new(Backend::for_route(route)))),
+                None => _ = backends.insert(route.id, self.new_backend(route)),
             }
         }
         let before = self.routes.swap(Arc::new(Routes { served: served.clone(), backends }));
-        self.host().configure(served);
+        self.host.configure(served);
         for route in before.served.iter().filter(|route| served.by_id(route.id).is_none()) {
             self.remove_series(route);
         }
         self.configured.notify_waiters();
+    }
+
+    fn new_backend(&self, route: &Route) -> Arc<Backend> {
+        Arc::new(Backend::new(route, Some(self.accounts.clone())))
     }
 
     /// Removes the series that a route's requests have created. The periodic check of replicas misses a short-lived route.
@@ -125,29 +129,17 @@ impl Backends {
     pub(crate) fn backend(&self, route: &Route) -> Arc<Backend> {
         let backend = self.routes.load().backends.get(&route.id).cloned();
         // A request may outlive its route.
-        backend.unwrap_or_else(|| Arc::new(Backend::for_route(route)))
+        backend.unwrap_or_else(|| self.new_backend(route))
     }
 
     pub fn all(&self) -> Vec<Arc<Backend>> {
         self.routes.load().backends.values().cloned().collect()
     }
 
-    pub fn states(&self) -> &Arc<States> {
-        self.host().states()
-    }
-
-    pub fn probes(&self) -> &Probes {
-        &self.host().probes
-    }
-
     /// Lets children start without waiting for a probe, and starts the spares.
     pub fn finish_startup(&self) {
-        self.probes().startup.cancel();
-        self.host().configure(&self.served_routes());
-    }
-
-    pub fn host(&self) -> &Arc<Host> {
-        &self.upstreams.host
+        self.host.probes.startup.cancel();
+        self.host.configure(&self.served_routes());
     }
 
     /// Returns a route even if it was removed from the configuration, since sessions may still use it.

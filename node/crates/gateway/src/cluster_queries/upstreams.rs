@@ -31,7 +31,7 @@ impl ClusterQueries {
 
     /// Returns the status of the replicas at all nodes, and the nodes that did not respond.
     pub async fn query_upstreams(&self) -> (Vec<UpstreamStatus>, BTreeSet<NodeName>) {
-        let (mut nodes, unreachable) = self.query_peers(fetch_replicas).await;
+        let (mut nodes, unreachable) = self.nodes.ask_peers(fetch_replicas).await;
         nodes.push((self.cluster.name().clone(), self.backends.replicas()));
         nodes.sort_by(|(one, _), (other, _)| one.cmp(other));
         (merge_by_replica(nodes), unreachable)

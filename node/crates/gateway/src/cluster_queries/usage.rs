@@ -19,12 +19,12 @@ pub struct ClusterUsage {
 
 impl ClusterQueries {
     pub fn local_memory(&self) -> Option<MemoryUsage> {
-        let memory = self.backends.host().children.memory()?;
+        let memory = self.host.children.memory()?;
         Some(MemoryUsage { used_bytes: memory.used, limit_bytes: memory.limit, source: memory.source.into() })
     }
 
     pub(crate) fn local_usage(&self, query: GetUsage) -> UsageReport {
-        let servers = self.backends.host().children.usage().into_iter().map(child_usage).collect();
+        let servers = self.host.children.usage().into_iter().map(child_usage).collect();
         summarize(self.local_memory(), servers, query)
     }
 
@@ -37,7 +37,7 @@ impl ClusterQueries {
     pub async fn query_usage(&self, query: GetUsage) -> (ClusterUsage, BTreeSet<NodeName>) {
         let fetch =
             move |peers: Arc<Peers>, node, addr| async move { peers.fetch_usage(node, addr, query).await };
-        let (mut reports, unreachable) = self.query_peers(fetch).await;
+        let (mut reports, unreachable) = self.nodes.ask_peers(fetch).await;
         reports.push((self.cluster.name().clone(), self.local_usage(query)));
         (merge(reports, query), unreachable)
     }

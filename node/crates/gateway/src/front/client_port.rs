@@ -6,17 +6,14 @@
 use crate::backends::Backends;
 use crate::backends::quorum::SharedRoutes;
 use crate::drain_signal::DrainSignal;
-use crate::front::{Listener, RequestGuard};
+use crate::front::{Front, Listener};
 use crate::timers::{JOINING_PORT_MAX, OUTAGE_POLL, PARKED_PORT_MAX, REBIND_PAUSE_MAX, STREAMS_END_OVER};
+use arc_swap::ArcSwap;
 use proto::protocol::LEASE;
 use proto::wire::Phase;
 use ringway_cluster::Cluster;
-use ringway_http::request::Request;
-use ringway_http::response::Response;
 use ringway_peer::Peers;
-use ringway_runtime::Backoff;
-use ringway_runtime::periodic;
-use std::net::IpAddr;
+use ringway_runtime::{Backoff, BoxFuture, boxed, periodic};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -32,11 +29,13 @@ pub struct ClientPort {
 
 impl ClientPort {
     /// Serves clients until `stop`, then finishes the requests in progress.
-    pub async fn run<F, Fut>(mut self, handler: F, stop: CancellationToken)
-    where
-        F: Fn(IpAddr, RequestGuard, Request) -> Fut + Clone + Send + Sync + 'static,
-        Fut: Future<Output = Response> + Send + 'static,
-    {
+    pub fn serve(self, front: Arc<ArcSwap<Front>>, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        boxed(self.run(front, stop))
+    }
+
+    async fn run(mut self, front: Arc<ArcSwap<Front>>, stop: CancellationToken) {
+        // `load_full` costs no more than cloning the `Arc`.
+        let handler = move |from, guard, request| front.load_full().handle(from, guard, request);
         let closing = TaskTracker::new();
         while !stop.is_cancelled() {
             let outage = wait_until_useless(&self.cluster, &self.backends, &self.peers);
@@ -94,7 +93,7 @@ async fn stay_stranded(cluster: &Cluster, backends: &Backends, condition: impl F
     while !can_serve(cluster) && condition() {
         // After the takeover, clients send their answers to the heirs. Fail the servers' pending requests, which would
         // otherwise wait forever.
-        backends.upstreams.bridges.fail_server_requests();
+        backends.fail_server_requests();
         periodic::sleep(OUTAGE_POLL).await;
     }
 }

@@ -8,6 +8,7 @@ use super::state::Front;
 use crate::cluster_queries::ClusterQueries;
 use crate::failures::{Attempt, Failure, FailureReason};
 use crate::features;
+use crate::late_lists::LateListCarrier;
 use arc_swap::ArcSwap;
 use hyper::{Method, Version};
 use proto::id::{Principal, RouteId};
@@ -16,12 +17,14 @@ use ringway_accounts::Epoch;
 use ringway_auth::tool_access::{Access, decide_access};
 use ringway_config::{AccountScope, Route, ServedRoutes};
 use ringway_host::colocated_members;
+use ringway_host::stdio::probe::Probes;
 use ringway_http::headers::HOPS;
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use ringway_log::RequestContext;
 use ringway_merge::{
-    BoxFuture, CallerRejected, Gateway, ListCache, MemberEvent, MemberRequest, ServedElsewhere, can_prepare,
+    BoxFuture, CallerRejected, Gateway, LateList, ListCache, MemberEvent, MemberRequest, ServedElsewhere,
+    can_prepare,
 };
 use ringway_metrics::MemberLabels;
 use ringway_text::escape_unprintable;
@@ -33,15 +36,11 @@ use tokio::sync::watch;
 // Omits the front, which refers back to this gateway and would recurse.
 #[debug("MemberGateway")]
 pub struct MemberGateway {
-    front: Arc<ArcSwap<Front>>,
-    queries: Arc<ClusterQueries>,
-    list_cache: Arc<ListCache>,
-}
-
-impl MemberGateway {
-    pub fn new(front: Arc<ArcSwap<Front>>, queries: Arc<ClusterQueries>, list_cache: Arc<ListCache>) -> Self {
-        Self { front, queries, list_cache }
-    }
+    pub front: Arc<ArcSwap<Front>>,
+    pub queries: Arc<ClusterQueries>,
+    pub probes: Arc<Probes>,
+    pub list_cache: Arc<ListCache>,
+    pub late_lists: Arc<LateListCarrier>,
 }
 
 impl Gateway for MemberGateway {
@@ -50,7 +49,7 @@ impl Gateway for MemberGateway {
     }
 
     fn fingerprint(&self, route: &Route) -> Option<u64> {
-        self.queries.backends.probes().fingerprint(route)
+        self.probes.fingerprint(route)
     }
 
     fn watch_routes(&self) -> watch::Receiver<Arc<ServedRoutes>> {
@@ -108,7 +107,7 @@ impl Gateway for MemberGateway {
         caller: Principal,
         seen: Option<u64>,
     ) -> BoxFuture<Option<u64>> {
-        let accounts = self.queries.backends.accounts().clone();
+        let accounts = self.front.load().accounts.clone();
         Box::pin(async move {
             match seen {
                 Some(seen) => Some(accounts.changed(scope, caller, Epoch(seen)).await.0),
@@ -119,6 +118,10 @@ impl Gateway for MemberGateway {
 
     fn list_cache(&self) -> &ListCache {
         &self.list_cache
+    }
+
+    fn announce_late_list(&self, late: LateList) {
+        ringway_runtime::spawn(self.late_lists.clone().announce(late));
     }
 
     fn all_nodes_support_tickets(&self) -> bool {

@@ -3,6 +3,7 @@
 use super::http_sse::replies::ReplyTracker;
 use super::request_queue::RequestQueue;
 use crate::authenticator::Authenticator;
+use crate::backends::LateGateway;
 use crate::drain_signal::DrainSignal;
 use crate::front::request::host::AllowedHosts;
 use crate::router::Router;
@@ -13,11 +14,10 @@ use ringway_cluster::Cluster;
 use ringway_config::{Config, ServedRoutes};
 use ringway_http::via::Via;
 use ringway_log::AuditTrail;
-use ringway_merge::Gateway;
 use ringway_metrics::{Metrics, RequestCounters};
 use ringway_traces::Traces;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 
@@ -45,8 +45,7 @@ pub struct Front {
     pub(super) background_tasks: TaskTracker,
     /// Tracks the replies to HTTP+SSE clients' messages.
     pub(super) replies: Arc<ReplyTracker>,
-    /// Set after the front has been built, since the gateway needs the front.
-    pub(super) member_gateway: Arc<OnceLock<Arc<dyn Gateway>>>,
+    pub(super) member_gateway: LateGateway,
 }
 
 /// The components that a [`Front`] is built from.
@@ -62,6 +61,7 @@ pub struct FrontParts {
     pub traces: Traces,
     pub drain_signal: Arc<DrainSignal>,
     pub background_tasks: TaskTracker,
+    pub member_gateway: LateGateway,
 }
 
 impl Front {
@@ -86,7 +86,7 @@ impl Front {
             drain_signal: parts.drain_signal,
             background_tasks: parts.background_tasks,
             replies: Arc::default(),
-            member_gateway: Arc::default(),
+            member_gateway: parts.member_gateway,
         }
     }
 
@@ -100,11 +100,6 @@ impl Front {
 
     pub fn auth(&self) -> &Arc<Authenticator> {
         &self.auth
-    }
-
-    /// Sets the gateway through which sessionless requests to merged routes reach their members.
-    pub fn set_member_gateway(&self, gateway: Arc<dyn Gateway>) {
-        self.member_gateway.get_or_init(|| gateway);
     }
 
     /// Replaces the `current` front with one for a new configuration, and notifies open streams.

@@ -5,12 +5,14 @@ mod forwarded;
 mod remote_replica;
 
 use crate::backends::Backends;
+use crate::caller_directory::CallerDirectory;
 use crate::cluster_queries::ClusterQueries;
 use crate::events::Events;
 use crate::events::departures::DepartureTracker;
 use crate::known_lists;
 use crate::router::{RouteError, Router};
 use crate::sessions::Sessions;
+use bytes::Bytes;
 use calls::CallDedup;
 use proto::id::Tag;
 use proto::wire::{
@@ -19,17 +21,23 @@ use proto::wire::{
     RecordsStored, SessionAccepted, StateStream, StoreLists, StreamCode, WireMessage,
 };
 use ringway_cluster::Cluster;
+use ringway_cluster::queries::Responders;
 use ringway_cluster::verdicts;
 use ringway_cluster::version;
+use ringway_host::Hubs;
 use ringway_http::file_body::file_body;
 use ringway_log::session_history;
 use ringway_merge::ListCache;
-use ringway_peer::{Frame, FrameError, FrameReader, FrameWriter, Handler, copy_frames};
-use ringway_runtime::out_of_line;
-use ringway_state::FrameLink;
+use ringway_peer::{
+    Frame, FrameError, FrameReader, FrameWriter, Handler, PeerAcceptor, PeerEndpoint, copy_frames,
+};
+use ringway_runtime::{BoxFuture, boxed, out_of_line};
+use ringway_state::{FrameLink, States};
 use ringway_traces::Traces;
 use serde::Serialize;
+use std::net::SocketAddr;
 use std::sync::Arc;
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -42,6 +50,10 @@ pub struct PeerRequests {
     pub cluster: Arc<Cluster>,
     pub sessions: Arc<Sessions>,
     pub backends: Arc<Backends>,
+    pub states: Arc<States>,
+    pub hubs: Arc<Hubs>,
+    pub callers: Arc<CallerDirectory>,
+    pub responders: Responders,
     pub traces: Traces,
     pub events: Arc<Events>,
     pub departures: Arc<DepartureTracker>,
@@ -55,6 +67,16 @@ pub struct PeerRequests {
 }
 
 impl PeerRequests {
+    /// Serves other nodes until the endpoint is closed, and passes their gossip on.
+    pub fn accept(
+        self,
+        endpoint: Arc<PeerEndpoint>,
+        gossip: mpsc::Sender<(SocketAddr, Bytes)>,
+    ) -> BoxFuture<'static, ()> {
+        let requests = self.background_tasks.clone();
+        boxed(Arc::new(PeerAcceptor { endpoint, handler: Arc::new(self), gossip, requests }).run())
+    }
+
     /// Answers a query with a single message. Returns `None` if it rejects the query.
     async fn answer_query(
         &self,
@@ -103,7 +125,7 @@ impl PeerRequests {
             FrameKind::GetRouteCalls => writer.write_message(&self.queries.local_calls(frame.read()?)).await,
             FrameKind::GetStderr => writer.write_message(&self.queries.local_stderr(frame.read()?)).await,
             FrameKind::JsonQuery => {
-                let Some(json) = self.queries.answer_json(&frame.read::<JsonQuery>()?.json).await else {
+                let Some(json) = self.responders.respond(&frame.read::<JsonQuery>()?.json).await else {
                     return Ok(None);
                 };
                 for part in JsonAnswer::split(&json) {
@@ -112,7 +134,7 @@ impl PeerRequests {
                 Ok(())
             }
             FrameKind::GetUsage => writer.write_message(&self.queries.local_usage(frame.read()?)).await,
-            FrameKind::GetCallerNames => writer.write_message(&self.queries.local_names(frame.read()?)).await,
+            FrameKind::GetCallerNames => writer.write_message(&self.callers.local_names(frame.read()?)).await,
             FrameKind::FetchVerdicts => {
                 writer.write_message(&verdicts::page(&self.cluster, frame.read()?)).await
             }
@@ -159,13 +181,10 @@ impl PeerRequests {
     /// Serves a durable state stream in tasks that a drain does not wait for: other nodes use this node's store until
     /// it has left.
     fn serve_state_stream(&self, stream: StateStream, reader: FrameReader, writer: FrameWriter) {
-        let backends = &self.backends;
         let (ours, theirs) = FrameLink::pair();
         match stream {
-            StateStream::Store => ringway_runtime::spawn(backends.states().holder().clone().serve(ours)),
-            StateStream::Server(route) => {
-                ringway_runtime::spawn(backends.host().hubs.clone().serve(route, ours))
-            }
+            StateStream::Store => ringway_runtime::spawn(self.states.holder().clone().serve(ours)),
+            StateStream::Server(route) => ringway_runtime::spawn(self.hubs.clone().serve(route, ours)),
         };
         ringway_runtime::spawn(copy_frames(reader, writer, theirs.to, theirs.from));
     }

@@ -9,6 +9,7 @@ mod subscriptions;
 
 pub(crate) use replicas::ReplicaLocation;
 
+use crate::GatewayParts;
 use crate::backends::{Backends, Proxy};
 use crate::hop_encoding;
 use crate::routed_request::{Affinity, RoutedRequest};
@@ -25,6 +26,7 @@ use ringway_config::Route;
 use ringway_decisions::records::SessionHolding;
 use ringway_decisions::ring::Position;
 use ringway_decisions::routing::{Hop, RoutingDecision, RoutingTarget};
+use ringway_host::Placement;
 use ringway_http::headers::{HOPS, NODE};
 use ringway_http::response::{DelayedByTakeover, Response};
 use ringway_log::request_context;
@@ -32,6 +34,7 @@ use ringway_metrics::{ForwardStatus, Metrics};
 use ringway_os::clock;
 use ringway_peer::{ForwardOutcome, ForwardRequest, Peers};
 use ringway_runtime::{awake, out_of_line};
+use ringway_state::States;
 use ringway_traces::{SpanKind, TRACEPARENT, Traces};
 use search::{OwnerSearch, Round};
 use std::pin::pin;
@@ -59,6 +62,8 @@ pub struct Router {
     cluster: Arc<Cluster>,
     sessions: Arc<Sessions>,
     backends: Arc<Backends>,
+    placement: Arc<Placement>,
+    states: Arc<States>,
     proxy: Proxy,
     peers: Arc<Peers>,
     metrics: Arc<Metrics>,
@@ -68,14 +73,8 @@ pub struct Router {
 }
 
 impl Router {
-    pub fn new(
-        cluster: Arc<Cluster>,
-        sessions: Arc<Sessions>,
-        backends: Arc<Backends>,
-        peers: Arc<Peers>,
-        metrics: Arc<Metrics>,
-        traces: Traces,
-    ) -> Self {
+    pub fn new(parts: GatewayParts, sessions: Arc<Sessions>, traces: Traces) -> Self {
+        let GatewayParts { cluster, peers, metrics, backends, host, states, .. } = parts;
         let name =
             HeaderValue::from_str(cluster.name().as_str()).expect("node names are valid header values");
         Self {
@@ -84,6 +83,8 @@ impl Router {
             cluster,
             sessions,
             backends,
+            placement: host.placement().clone(),
+            states,
             peers,
             metrics,
             traces,

@@ -51,7 +51,7 @@ impl Router {
                     RouteError::Refused(Refusal::Undelivered { reason: Reason::StateUnavailable(_), .. })
                 )
             };
-            return outlast_hang(|| self.backends.states().store().is_hanging(), needs_disk, search).await;
+            return outlast_hang(|| self.states.store().is_hanging(), needs_disk, search).await;
         }
 
         let deadline = Instant::now() + CLUSTER_OPEN_TIMEOUT;

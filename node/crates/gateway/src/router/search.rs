@@ -126,7 +126,7 @@ impl<'a> OwnerSearch<'a> {
                 }
                 // The owner may still come back with the session on its disk, so don't report the session as gone.
                 RoutingDecision::Refuse(Refusal::Gone(GoneReason::LostOwner))
-                    if request.has_durable_state() && router.backends.states().awaits_nodes() =>
+                    if request.has_durable_state() && router.states.awaits_nodes() =>
                 {
                     let reason = Reason::StateUnavailable(StateFailure::AbsentNodes);
                     return Err(RouteError::Refused(Refusal::not_run(reason)));
@@ -143,7 +143,8 @@ impl<'a> OwnerSearch<'a> {
 
     /// Chooses the home of a new session that has a process of its own, by processes rather than by sessions.
     async fn place_process(&mut self) -> Result<(), RouteError> {
-        let (route, placement) = (&self.request.route, self.router.backends.host().placement());
+        let route = &self.request.route;
+        let placement = &self.router.placement;
         self.round.home = self.colocated_home().await;
         if self.round.home.is_some()
             || route.command().is_none_or(|command| command.state.outlives_sessions())
@@ -166,15 +167,16 @@ impl<'a> OwnerSearch<'a> {
 
     /// Returns the home of a merged session whose members share a host, or of such a member.
     async fn colocated_home(&self) -> Option<NodeRef> {
-        let (Router { cluster, backends, .. }, route) = (self.router, &self.request.route);
+        let Router { cluster, backends, placement, .. } = self.router;
+        let route = &self.request.route;
         if let Some(Directive::OpenBeside(_)) = self.request.directive {
-            let has_room = backends.host().placement().has_room_here(route.id);
+            let has_room = placement.has_room_here(route.id);
             return Some(cluster.me()).filter(|me| has_room && !self.round.tried.contains(me));
         }
         let members = route.is_merged().then(|| colocated_members(route, &backends.served_routes()));
         let members = members.filter(|members| !members.is_empty())?;
         // Members start at their first call, so the number of sessions predicts a node's load better than its processes.
-        let mut avoided = backends.host().placement().fuller_nodes(&members).await;
+        let mut avoided = placement.fuller_nodes(&members).await;
         avoided.extend(&self.round.tried);
         choose_home(cluster, &avoided)
     }
@@ -220,8 +222,7 @@ impl<'a> OwnerSearch<'a> {
                 self.is_shared = false;
                 return Ok(());
             }
-            refusal =
-                self.router.backends.upstreams.add_start_failure_cause(&self.request.route, refusal).await;
+            refusal = self.router.backends.add_start_failure_cause(&self.request.route, refusal).await;
         }
         if let Refusal::Undelivered { reason: Reason::Moved, .. } = refusal {
             return match self.hop {

@@ -22,9 +22,9 @@ struct State {
 
 impl Absences {
     /// Looks for absent nodes, and returns until when there were any.
-    pub(super) fn update(&self, SessionDeps { cluster, backends, .. }: &SessionDeps) -> Ms {
+    pub(super) fn update(&self, SessionDeps { cluster, states, .. }: &SessionDeps) -> Ms {
         let topology = cluster.topology();
-        let missed = backends.states().missed_nodes();
+        let missed = states.missed_nodes();
         let mut state = self.0.locked();
         let dead = topology.view.nodes().iter().filter(|info| info.phase == Phase::Dead);
         state.silent.extend(dead.map(|info| (info.name.clone(), info.node)));

@@ -17,7 +17,7 @@ pub(super) async fn follow(
     request: &RoutedRequest,
     id: &SessionId,
 ) {
-    let Ok(epoch) = deps.backends.accounts().epoch(scope, id.birth.principal).await else { return };
+    let Ok(epoch) = deps.accounts.epoch(scope, id.birth.principal).await else { return };
     // A server that has refused a token may accept it now. Only a call tries that: each attempt announces new lists, which
     // the client then requests.
     let tries_again = epoch != Epoch::UNCONNECTED && request.is_unsafe_to_repeat();
@@ -34,8 +34,7 @@ pub(super) async fn follow_all(deps: &SessionDeps) {
         return;
     }
     let epoch = |live: &LiveSession| {
-        deps.backends
-            .accounts()
+        deps.accounts
             .known_epoch(live.route().account()?, AccountHolder::find(&live.client_headers())?.caller)
     };
     let former = deps

@@ -8,6 +8,7 @@ use crate::routed_request::{RoutedRequest, network_principal};
 use proto::id::{Principal, RouteId};
 use proto::wire::{Caller, Limit, Reason, Refusal};
 use ringway_config::{Route, SessionLimits};
+use ringway_host::Host;
 use ringway_http::CountMap;
 use ringway_runtime::MutexExt;
 use std::collections::HashMap;
@@ -21,6 +22,7 @@ const OPENING_MEMBER_LEN: usize = 128 << 10;
 #[derive(Debug)]
 pub(super) struct Admission {
     backends: Arc<Backends>,
+    host: Arc<Host>,
     open_queue: Arc<OpenQueue>,
     /// Locked during admission, so that two sessions can't both take the last slot.
     usage: Mutex<NodeUsage>,
@@ -34,17 +36,22 @@ struct NodeUsage {
 }
 
 impl Admission {
-    pub(super) fn new(backends: &Arc<Backends>, limits: &SessionLimits) -> Arc<Self> {
-        backends.host().permits().set_node_limit(limits.sessions_max);
-        backends.host().children.set_memory_max(limits.memory_max);
+    pub(super) fn new(backends: &Arc<Backends>, host: &Arc<Host>, limits: &SessionLimits) -> Arc<Self> {
+        host.permits().set_node_limit(limits.sessions_max);
+        host.children.set_memory_max(limits.memory_max);
         let usage = Mutex::new(NodeUsage { sessions_max: limits.sessions_max, ..NodeUsage::default() });
-        Arc::new(Self { backends: backends.clone(), open_queue: OpenQueue::new(limits.per_second), usage })
+        Arc::new(Self {
+            backends: backends.clone(),
+            host: host.clone(),
+            open_queue: OpenQueue::new(limits.per_second),
+            usage,
+        })
     }
 
     pub(super) fn configure(&self, limits: &SessionLimits) {
         self.usage.locked().sessions_max = limits.sessions_max;
-        self.backends.host().permits().set_node_limit(limits.sessions_max);
-        self.backends.host().children.set_memory_max(limits.memory_max);
+        self.host.permits().set_node_limit(limits.sessions_max);
+        self.host.children.set_memory_max(limits.memory_max);
         self.open_queue.set_rate(limits.per_second);
     }
 
@@ -82,7 +89,7 @@ impl Admission {
     }
 
     fn has_memory(&self, usage: &NodeUsage, route: &Route) -> bool {
-        let host = self.backends.host();
+        let host = &self.host;
         if !route.is_merged() {
             return host.permits().fits_session();
         }

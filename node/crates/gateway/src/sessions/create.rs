@@ -94,7 +94,7 @@ impl SessionCreator {
                     Some(request.route.id)
                 }
                 Err(Refusal::Undelivered { reason: Reason::Limited(Limit::NodeSessions), .. })
-                    if self.deps.backends.host().children.count() > 0 =>
+                    if self.deps.host.children.count() > 0 =>
                 {
                     None
                 }
@@ -159,7 +159,7 @@ impl SessionCreator {
         }
 
         let cookies = response_cookies(&opening.0, response.headers());
-        let upstream = self.deps.backends.upstreams.attach_session(opening.0.clone(), session, cookies);
+        let upstream = self.deps.backends.attach_session(opening.0.clone(), session, cookies);
         drop(opening);
         let initialize: Arc<[u8]> = recorded_initialize(request).into();
         let record = self.deps.table.record(live.nonce).ok_or(Refusal::not_run(Reason::Moved))?;
@@ -199,7 +199,7 @@ impl SessionCreator {
             upstream_session.to_str().map_err(|error| invalid_session_id(&request.route, &error))?;
         let birth = UpstreamBirth { url: replica.upstream.name(), session: session.into() };
 
-        let upstream = backends.upstreams.attach_session(replica, upstream_session, cookies);
+        let upstream = backends.attach_session(replica, upstream_session, cookies);
         let location = upstream.place();
         let fields = self.id_fields(&request.route, &birth, &location, upstream.state().is_some());
 

@@ -6,9 +6,12 @@ use super::table::live::LiveSession;
 use crate::backends::Backends;
 use proto::id::NodeRef;
 use proto::wire::{Reason, Record, Refusal};
+use ringway_accounts::Accounts;
 use ringway_cluster::Cluster;
 use ringway_config::Route;
+use ringway_host::Host;
 use ringway_metrics::Metrics;
+use ringway_state::States;
 use std::sync::Arc;
 
 /// The refusal of a request that only the session's owner can serve, with its lease.
@@ -29,6 +32,9 @@ pub(super) struct SessionDeps {
     pub(super) role: Role,
     pub(super) table: Arc<SessionTable>,
     pub(super) backends: Arc<Backends>,
+    pub(super) host: Arc<Host>,
+    pub(super) states: Arc<States>,
+    pub(super) accounts: Arc<Accounts>,
     pub(super) replicator: Arc<Replicator>,
 }
 

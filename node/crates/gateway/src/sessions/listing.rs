@@ -106,7 +106,7 @@ impl SessionDirectory {
             protocol: protocol.map(|revision| Arc::from(revision.name())),
             server: ServerReport {
                 is_asleep: activity.is_asleep,
-                saved: saved_state_size(self.deps.backends.states(), record),
+                saved: saved_state_size(&self.deps.states, record),
             },
             members: record
                 .members()

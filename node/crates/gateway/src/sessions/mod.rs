@@ -49,8 +49,9 @@ mod takeover;
 #[cfg(test)]
 mod tests;
 
+use crate::GatewayParts;
+use crate::backends::Proxy;
 use crate::backends::opening::Candidates;
-use crate::backends::{Backends, Proxy};
 use crate::routed_request::RoutedRequest;
 use crate::stream_credential::LatestAuth;
 use absences::Absences;
@@ -65,13 +66,10 @@ pub(crate) use listing::SessionDirectory;
 use proto::id::SessionId;
 use proto::wire::{Reason, Refusal};
 use replication::Replicator;
-use ringway_cluster::Cluster;
 use ringway_config::{Endpoint, ServedRoutes, SessionLimits};
 use ringway_http::response::Response;
 use ringway_merge::Gateway;
-use ringway_metrics::Metrics;
 use ringway_os::clock;
-use ringway_peer::Peers;
 use ringway_runtime::out_of_line;
 use saving::StateSaver;
 use stand_in::StandIn;
@@ -97,25 +95,21 @@ pub struct Sessions {
 }
 
 impl Sessions {
-    pub fn new(
-        cluster: &Arc<Cluster>,
-        peers: &Arc<Peers>,
-        metrics: &Arc<Metrics>,
-        backends: Arc<Backends>,
-        limits: &SessionLimits,
-        auth: LatestAuth,
-    ) -> Self {
-        let proxy = Proxy::new(cluster, &backends);
-        let table = Arc::new(SessionTable::new(cluster.me(), cluster.sessions(), metrics));
-        let admission = Admission::new(&backends, limits);
-        let replicator = Replicator::new(cluster, peers, &table);
-        let (cluster, metrics) = (cluster.clone(), metrics.clone());
+    pub fn new(parts: GatewayParts, limits: &SessionLimits, auth: LatestAuth) -> Self {
+        let GatewayParts { cluster, ref peers, metrics, backends, host, states, accounts } = parts;
+        let proxy = Proxy::new(&cluster, &backends);
+        let table = Arc::new(SessionTable::new(cluster.me(), cluster.sessions(), &metrics));
+        let admission = Admission::new(&backends, &host, limits);
+        let replicator = Replicator::new(&cluster, peers, &table);
         let deps = SessionDeps {
             cluster,
             metrics,
             role: Role::Owner,
             table,
             backends,
+            host,
+            states,
+            accounts,
             replicator: replicator.clone(),
         };
 
@@ -127,7 +121,7 @@ impl Sessions {
             recovery: exchange.recovery.clone(),
             absences: absences.clone(),
         });
-        deps.backends.host().permits().register(&sweeper);
+        deps.host.permits().register(&sweeper);
         let creator = Arc::new(SessionCreator {
             deps: deps.clone(),
             admission: admission.clone(),
@@ -165,9 +159,8 @@ impl Sessions {
         self.deps.backends.configure(served);
     }
 
-    /// Lets mergers reach their members through `gateway`. Returns the task that deletes the members of ended sessions.
-    pub fn connect_members(&self, gateway: Arc<dyn Gateway>) -> impl Future<Output = ()> + use<> {
-        self.deps.backends.upstreams.gateway.get_or_init(|| gateway.clone());
+    /// Returns the task that deletes the members of ended sessions.
+    pub fn delete_ended_members(&self, gateway: Arc<dyn Gateway>) -> impl Future<Output = ()> + use<> {
         members::delete_ended(self.deps.table.clone(), gateway)
     }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 impl Sessions {
     /// Returns those of the queried routes that are certainly unused on this node.
     pub fn find_unused_routes(&self, query: &FindUnusedRoutes) -> UnusedRoutes {
-        let SessionDeps { cluster, table, backends, .. } = &self.deps;
+        let SessionDeps { cluster, table, backends, states, .. } = &self.deps;
         let mut routes = query.routes.clone();
         routes.retain(|route| backends.current_route(*route).is_none() && !self.admission.is_opening(*route));
         table.retain_unused_routes(&mut routes, query.digest);
@@ -22,7 +22,7 @@ impl Sessions {
         }
 
         // After all nodes have restarted, a session exists only in its saved state until its client returns.
-        for label in known_labels(backends.states()) {
+        for label in known_labels(states) {
             let Some((nonce, _)) = label.session else { continue };
             let saved = RouteId::from_path(&label.route);
             routes

@@ -115,7 +115,7 @@ impl Sweeper {
             return false;
         };
         if holds_process(&evicted) {
-            self.deps.backends.host().permits().expect_exit(evicted.route().id);
+            self.deps.host.permits().expect_exit(evicted.route().id);
         }
         self.deps.backends.spawn_deletes(evicted.delete_request());
         true
@@ -123,7 +123,7 @@ impl Sweeper {
 
     fn is_saved(&self, live: &LiveSession) -> bool {
         let state = live.upstream.as_ref().and_then(|upstream| upstream.state());
-        state.is_none_or(|state| !self.deps.backends.states().holder().is_unsaved(state.id))
+        state.is_none_or(|state| !self.deps.states.holder().is_unsaved(state.id))
     }
 
     fn may_evict(&self, live: &LiveSession, need: Need) -> bool {

@@ -1,7 +1,7 @@
 //! Gradually moves saved servers away from a node that is well above its share, or whose disk is full.
 
 use super::shares::Shares;
-use super::{Neighbors, Placement, is_movable, may_move};
+use super::{Placement, is_movable, may_move};
 use crate::timers::BALANCE_ROUND;
 use proto::id::{NodeRef, RouteId};
 use ringway_config::ChildCommand;
@@ -45,14 +45,13 @@ impl Pace {
 
 impl Placement {
     /// Gossips this node's load, and keeps the node within its share. Never returns.
-    pub async fn run(self: Arc<Self>, neighbors: Arc<dyn Neighbors>) {
-        self.neighbors.get_or_init(|| neighbors.clone());
-        let (mut members, mut pace) = (Vec::new(), Pace::default());
+    pub async fn run(self: Arc<Self>) {
+        let (mut peers, mut pace) = (Vec::new(), Pace::default());
         loop {
-            self.exchange_loads(&*neighbors);
-            let earlier = std::mem::replace(&mut members, self.states.network().others());
+            self.exchange_loads();
+            let earlier = std::mem::replace(&mut peers, self.states.network().others());
             let is_steady =
-                members == earlier && members.iter().all(|peer| !peer.is_draining) && self.knows_all_peers();
+                peers == earlier && peers.iter().all(|peer| !peer.is_draining) && self.knows_all_peers();
             let surpluses = Vec::from_iter(self.surpluses().into_iter().map(|(surplus, ..)| surplus));
             let count = pace.next_round(if is_steady { &surpluses } else { &[] });
 

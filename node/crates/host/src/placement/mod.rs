@@ -51,7 +51,7 @@ pub struct Placement {
     permits: Arc<Permits>,
     spawner: Arc<dyn Spawner>,
     states: Arc<States>,
-    neighbors: OnceLock<Arc<dyn Neighbors>>,
+    neighbors: Arc<dyn Neighbors>,
     routes: Mutex<BTreeMap<String, Arc<ChildCommand>>>,
     /// This node's latest report.
     reported: Mutex<Load>,
@@ -71,8 +71,13 @@ struct PeerLoad {
 }
 
 impl Placement {
-    pub(crate) fn new(permits: Arc<Permits>, spawner: Arc<dyn Spawner>, states: Arc<States>) -> Self {
-        let (neighbors, routes, reported, peers, outgrown, colocated, unproven) = Default::default();
+    pub(crate) fn new(
+        permits: Arc<Permits>,
+        spawner: Arc<dyn Spawner>,
+        states: Arc<States>,
+        neighbors: Arc<dyn Neighbors>,
+    ) -> Self {
+        let (routes, reported, peers, outgrown, colocated, unproven) = Default::default();
         Self { permits, spawner, states, neighbors, routes, reported, peers, outgrown, colocated, unproven }
     }
 
@@ -254,7 +259,7 @@ impl Placement {
     fn survey(&self, key: &[u8]) -> (Vec<NodeRef>, Vec<Load>) {
         let own_load = self.own_load(|route, command| !self.fails_only_here(route, command));
         let me = (self.states.network().me().node, own_load);
-        let ring = self.neighbors.get().map(|neighbors| neighbors.successors(key)).unwrap_or_default();
+        let ring = self.neighbors.successors(key);
         let peers = self.peers.locked();
         let known = ring.into_iter().filter_map(|node| {
             let PeerLoad { load, sent } = peers.get(&node)?;
@@ -297,15 +302,17 @@ impl Placement {
     }
 
     /// Announces this node's load, and reads those of its peers.
-    fn exchange_loads(&self, neighbors: &dyn Neighbors) {
-        neighbors.announce(serde_json::json!(self.report()).to_string());
+    fn exchange_loads(&self) {
+        self.neighbors.announce(serde_json::json!(self.report()).to_string());
         let others = self.states.network().others();
         self.peers.locked().retain(|node, peer| {
             peer.sent.clear(); // some starts fail, and others replace a server
             others.iter().any(|peer| peer.node == *node)
         });
         for peer in others {
-            if let Some(Ok(load)) = neighbors.announced(peer.node).map(|load| serde_json::from_str(&load)) {
+            if let Some(Ok(load)) =
+                self.neighbors.announced(peer.node).map(|load| serde_json::from_str(&load))
+            {
                 self.observe(peer.node, load);
             }
         }

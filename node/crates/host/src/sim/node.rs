@@ -42,7 +42,7 @@ impl Node {
         let (states, dead) = (world.cluster().node(name).clone(), CancellationToken::new());
         let id = states.network().me().node;
         let spawner = FakeSpawner { world: Arc::downgrade(world), node: name, capacity, dead: dead.clone() };
-        let launcher = Arc::new(Launcher::new(Arc::new(spawner), states));
+        let launcher = Arc::new(Launcher::new(Arc::new(spawner), states, Arc::new(Gossip::new(world, id))));
 
         launcher.permits.set_node_limit(Some(capacity.permits));
         launcher.permits.set_memory(Memory { limit: capacity.budget << 20, budget: capacity.budget << 20 });
@@ -50,10 +50,10 @@ impl Node {
             launcher.states.set_policy(&route, command.state);
             launcher.configure(&route, &command);
         }
-        let balancer = launcher.placement.clone().run(Arc::new(Gossip::new(world, id)));
+        let balancer = launcher.placement.clone().run();
         tokio::spawn(dead.clone().run_until_cancelled_owned(balancer));
 
-        let (hubs, leaving) = (Hubs::new(&launcher), dead.child_token());
+        let (hubs, leaving) = (Hubs::new(&launcher, None), dead.child_token());
         let caller_memory = hubs.caller_memory.clone();
         tokio::spawn(
             dead.clone().run_until_cancelled_owned(async move { caller_memory.copy_from_peers().await }),

@@ -62,6 +62,7 @@ use ringway_config::{ChildCommand, Confinement, Route};
 use ringway_mcp::channel::Channel;
 use ringway_os::sys::{self, System};
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
+use ringway_upstream::account::AccountSource;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -82,6 +83,8 @@ pub struct Children {
     /// Started with the first child.
     guardian: Mutex<Option<Arc<GuardianHandle>>>,
     system: &'static dyn System,
+    /// `None` in a program that runs no node.
+    accounts: Option<Arc<dyn AccountSource>>,
     running: TaskTracker,
     /// The children that [`Self::next_started`] has yet to return.
     started: Mutex<Vec<Weak<WatchedServer>>>,
@@ -135,12 +138,13 @@ impl Spawner for Children {
 }
 
 impl Children {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(accounts: Option<Arc<dyn AccountSource>>) -> Self {
         let running = TaskTracker::new();
         running.close(); // required for `wait` to return; new tasks can still be added
         Self {
             guardian: Mutex::default(),
             system: sys::current(),
+            accounts,
             running,
             started: Mutex::default(),
             has_started: Notify::new(),
@@ -264,7 +268,7 @@ impl Children {
         permit: Permit,
     ) -> io::Result<(Channel, ChildControl)> {
         let LaunchSpec { route, command, caller, .. } = launch;
-        let (env, account) = launch.env_with_token().await?;
+        let (env, account) = launch.env_with_token(self.accounts.clone()).await?;
         let health = self.health(route, command);
         let mut request = SpawnRequest::for_command(command, name, folder, &env)
             .inspect_err(|error| health.record_spawn_error(error))?;

@@ -12,6 +12,7 @@ use ringway_config::Route;
 use ringway_gateway::backends::Backends;
 use ringway_gateway::cluster_queries::ClusterQueries;
 use ringway_gateway::features;
+use ringway_host::Host;
 use ringway_runtime::{Backoff, MutexExt};
 use ringway_text::escape_unprintable;
 use std::collections::BTreeSet;
@@ -21,6 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 pub struct CommandCheck {
     cluster: Arc<Cluster>,
     backends: Arc<Backends>,
+    host: Arc<Host>,
     queries: Arc<ClusterQueries>,
     /// Until when running nodes may still find this one.
     contact_deadline: Instant,
@@ -29,17 +31,25 @@ pub struct CommandCheck {
 }
 
 impl CommandCheck {
-    pub fn new(queries: &Arc<ClusterQueries>, may_have_peers: bool) -> Self {
-        let backends = queries.backends.clone();
+    pub fn new(
+        cluster: Arc<Cluster>,
+        backends: Arc<Backends>,
+        host: Arc<Host>,
+        queries: Arc<ClusterQueries>,
+        may_have_peers: bool,
+    ) -> Self {
         let is_checked =
-            |route: &&Arc<Route>| route.command().is_some() && !backends.probes().startup.is_cancelled();
+            |route: &&Arc<Route>| route.command().is_some() && !host.probes.startup.is_cancelled();
         let unproven =
             Vec::from_iter(backends.served_routes().iter().filter(is_checked).map(|route| route.id));
-        unproven.iter().for_each(|route| backends.host().placement().leave_to_peers(*route, true));
+        for route in &unproven {
+            host.placement().leave_to_peers(*route, true);
+        }
         Self {
-            cluster: queries.cluster.clone(),
+            cluster,
             backends,
-            queries: queries.clone(),
+            host,
+            queries,
             contact_deadline: Instant::now() + CONTACT_TIMEOUT * may_have_peers.into(),
             unproven: unproven.into(),
         }
@@ -68,8 +78,8 @@ impl CommandCheck {
 
     fn describe(&self, route: &Route) -> String {
         let program = route.command().map(|command| command.display_program()).unwrap_or_default();
-        let packages = &self.backends.host().children.packages;
-        let problem = match self.backends.probes().failure(route) {
+        let packages = &self.host.children.packages;
+        let problem = match self.host.probes.failure(route) {
             Some(cause) => format!("does not start: {}", escape_unprintable(&cause)),
             None if route.command().is_some_and(|command| packages.lacks(command)) => {
                 "is being installed".to_owned()
@@ -80,7 +90,7 @@ impl CommandCheck {
     }
 
     async fn finish_startup(&self) {
-        let (probes, routes) = (self.backends.probes(), self.backends.served_routes());
+        let (probes, routes) = (&self.host.probes, self.backends.served_routes());
         let _ = timeout_at(
             probes.startup_deadline,
             join_all(routes.iter().map(|route| probes.wait_checked(route))),
@@ -92,7 +102,7 @@ impl CommandCheck {
 
     /// Checks a route until its command starts here, or at no peer.
     async fn settle(&self, id: RouteId) {
-        let probes = self.backends.probes();
+        let probes = &self.host.probes;
         let mut backoff = Backoff::new(COMMAND_POLL, COMMAND_RETRY_MAX);
         while let Some(route) = self.backends.current_route(id) {
             let hangs_everywhere = async {
@@ -117,7 +127,7 @@ impl CommandCheck {
             }
             sleep(backoff.next_delay()).await;
         }
-        self.backends.host().placement().leave_to_peers(id, false);
+        self.host.placement().leave_to_peers(id, false);
         self.unproven.locked().retain(|other| *other != id);
     }
 
@@ -125,7 +135,7 @@ impl CommandCheck {
     async fn check_in_turn(&self, route: &Route) {
         let download =
             |route: &Route| Some(route.command().filter(|it| !it.installs)?.find_package().ok()??.identity());
-        let (probes, routes, own) = (self.backends.probes(), self.backends.served_routes(), download(route));
+        let (probes, routes, own) = (&self.host.probes, self.backends.served_routes(), download(route));
         let first = routes.iter().find(|other| own.is_some() && download(other) == own);
         if let Some(first) = first.filter(|first| first.id != route.id && !probes.is_checked(first)) {
             probes.check(first).await;
@@ -142,7 +152,7 @@ impl CommandCheck {
                 .await;
 
         for peer in self.peers_in(Phase::Active) {
-            let starts = match self.backends.host().starts_at(peer.node, route).await {
+            let starts = match self.host.starts_at(peer.node, route).await {
                 Some(starts) => starts,
                 None => self.has_started_at(&peer, route).await,
             };
@@ -184,7 +194,7 @@ impl CommandCheck {
                         && report.state == ReplicaState::Failing
                         && rechecked.insert((newcomer.node, route.id))
                     {
-                        self.backends.probes().check(&route).await;
+                        self.host.probes.check(&route).await;
                     }
                 }
             }

@@ -8,8 +8,8 @@ use super::past_verdicts;
 use crate::timers::{CONTACT_TIMEOUT, GOSSIP_SYNC_INTERVAL};
 use proto::protocol::LEASE;
 use proto::wire::{NodeInfo, Phase};
+use ringway_accounts::Accounts;
 use ringway_cluster::Cluster;
-use ringway_gateway::backends::Backends;
 use ringway_gossip::Gossip;
 use ringway_os::clock;
 use ringway_runtime::periodic;
@@ -23,12 +23,12 @@ use std::sync::atomic::Ordering;
 pub async fn run_membership(
     name_check: Arc<NameCheck>,
     me: NodeInfo,
-    backends: Arc<Backends>,
+    accounts: Arc<Accounts>,
 ) -> anyhow::Result<()> {
     name_check.claim().await?;
     let cluster = &name_check.runner.cluster;
     name_check.gossip.announce(&NodeInfo { node: cluster.me(), phase: cluster.phase(), ..me }).await;
-    tokio::try_join!(follow_gossip(&name_check), exchange_state(&name_check.gossip, cluster, &backends))?;
+    tokio::try_join!(follow_gossip(&name_check), exchange_state(&name_check.gossip, cluster, &accounts))?;
     Ok(())
 }
 
@@ -50,7 +50,7 @@ async fn follow_gossip(name_check: &Arc<NameCheck>) -> anyhow::Result<()> {
 }
 
 /// Announces this node's phase, incarnation, load and room, and reads the other nodes' rooms.
-async fn exchange_state(gossip: &Gossip, cluster: &Cluster, backends: &Backends) -> anyhow::Result<()> {
+async fn exchange_state(gossip: &Gossip, cluster: &Cluster, accounts: &Accounts) -> anyhow::Result<()> {
     let mut missed_changes = MissedChanges::default();
     let mut phases = cluster.watch_phase();
     let mut joined_at = None;
@@ -69,7 +69,7 @@ async fn exchange_state(gossip: &Gossip, cluster: &Cluster, backends: &Backends)
         }
         cluster.set_parked_nodes(gossip.parked_nodes().await);
         cluster.set_peer_rooms(gossip.rooms().await);
-        missed_changes.sync(gossip, cluster, backends).await;
+        missed_changes.sync(gossip, cluster, accounts).await;
         let _ = periodic::timeout(GOSSIP_SYNC_INTERVAL, phases.changed()).await;
     }
 }

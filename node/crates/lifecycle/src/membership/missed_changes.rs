@@ -2,8 +2,8 @@
 
 use proto::id::NodeRef;
 use proto::wire::Phase;
+use ringway_accounts::Accounts;
 use ringway_cluster::Cluster;
-use ringway_gateway::backends::Backends;
 use ringway_gossip::Gossip;
 
 /// What the cached accounts rest on. Gossip tells of a change by any path, unless its node dies first.
@@ -14,8 +14,7 @@ pub(super) struct MissedChanges {
 }
 
 impl MissedChanges {
-    pub(super) async fn sync(&mut self, gossip: &Gossip, cluster: &Cluster, backends: &Backends) {
-        let accounts = backends.accounts();
+    pub(super) async fn sync(&mut self, gossip: &Gossip, cluster: &Cluster, accounts: &Accounts) {
         if let Some(change) = accounts.last_change() {
             gossip.announce_account_change(change).await;
         }

@@ -8,7 +8,7 @@ use crate::list_items::ListKind;
 use ringway_runtime::MutexExt;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 /// Nodes exchange this value as JSON, so its fields keep their names.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -28,7 +28,6 @@ pub(super) struct ViewId {
 pub struct LateLists {
     /// Includes the views that only a subscription keeps alive.
     views: Mutex<BTreeMap<ViewId, Weak<CallerView>>>,
-    carrier: OnceLock<Box<dyn Fn(LateList) + Send + Sync>>,
 }
 
 impl ViewId {
@@ -43,11 +42,6 @@ impl ViewId {
 }
 
 impl LateLists {
-    /// Sets the function that has every node, including this one, [deliver](Self::deliver) a late list.
-    pub fn set_carrier(&self, carry: impl Fn(LateList) + Send + Sync + 'static) {
-        self.carrier.get_or_init(|| Box::new(carry));
-    }
-
     pub fn deliver(&self, LateList { view: origin, kind }: LateList) {
         let audience = ViewId { nonce: 0, ..origin }..=ViewId { nonce: u64::MAX, ..origin };
         // Collected first, since dropping a view takes the lock.
@@ -56,12 +50,6 @@ impl LateLists {
         for view in views.iter().filter(|view| view.id != origin) {
             view.mounts.iter().for_each(|mount| mount.member.expire_lists());
             let _ = view.changes.send(kind);
-        }
-    }
-
-    pub(super) fn send(&self, late: LateList) {
-        if let Some(carry) = self.carrier.get() {
-            carry(late);
         }
     }
 

@@ -135,7 +135,7 @@ impl Discovery {
                 member.force_retry();
             }
             for kind in missed.locked().drain(..).filter(|kind| member.offers(kind.capability())) {
-                member.context.client.gateway.list_cache().late_lists.send(LateList { view, kind });
+                member.context.client.gateway.announce_late_list(LateList { view, kind });
             }
         });
     }

@@ -109,7 +109,7 @@ impl CallerView {
             while let Some(message) = messages.recv().await {
                 if let Some(kind) = ListKind::changed_by(message.method()).next() {
                     let _ = listeners.send(kind);
-                    gateway.list_cache().late_lists.send(LateList { view: id, kind });
+                    gateway.announce_late_list(LateList { view: id, kind });
                 }
             }
         });

@@ -211,8 +211,7 @@ async fn late_list_reaches_only_its_callers_subscription_at_another_node() {
 async fn announce_across_nodes(slow_method: &'static str) {
     let [lister, other] = [15, 0]
         .map(|delay| Node::new(World::new([modern("", "x"), modern("", "y").delay(slow_method, delay)])));
-    let peer = other.world.clone();
-    lister.world.list_cache().late_lists.set_carrier(move |late| peer.list_cache().late_lists.deliver(late));
+    *lister.world.peer.locked() = Some(other.world.clone());
     let listen = async || {
         let params = json!({ "notifications": { "toolsListChanged": true } });
         let mut stream = other.post("subscriptions/listen", params, &[]).await.unwrap();

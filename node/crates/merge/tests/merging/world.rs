@@ -188,6 +188,8 @@ pub(crate) struct World {
     /// Counts the mergers. Only the latest may change the record.
     mergers: AtomicUsize,
     pub(crate) list_cache: ListCache,
+    /// The node that hears of this one's late lists.
+    pub(crate) peer: Mutex<Option<Arc<World>>>,
     servers: Arc<Mutex<BTreeMap<String, Server>>>,
     pub(crate) events: Mutex<Vec<(String, MemberEvent)>>,
     /// The member sessions in the merged session's record.
@@ -205,6 +207,12 @@ impl fmt::Debug for World {
 }
 
 impl Gateway for World {
+    fn announce_late_list(&self, late: ringway_merge::LateList) {
+        if let Some(peer) = &*self.peer.locked() {
+            peer.list_cache.late_lists.deliver(late);
+        }
+    }
+
     fn route(&self, id: RouteId) -> Option<Arc<Route>> {
         self.routes.locked().iter().find(|route| route.id == id).cloned()
     }

@@ -127,7 +127,7 @@ impl World {
         let history = self.machines().history;
         let history_len_max = history.map_or(0, |_| u64::MAX);
         let limits = crate::StateLimits { history_len_max, ..Default::default() };
-        let states = States::new(store.expect("a store"), limits, Arc::new(host.clone()), &METRICS);
+        let states = States::new(store.expect("a store"), limits, Arc::new(host.clone()), None, &METRICS);
         let states = states.expect("a readable store");
 
         let policy = StatePolicy {

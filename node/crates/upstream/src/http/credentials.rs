@@ -2,6 +2,7 @@
 //! reloaded when their files change. Headers may also come from a [command](HeadersCommand).
 
 use super::headers_command::{CommandRunner, HeaderList, HeadersCommand};
+use crate::account::AccountSource;
 use arc_swap::ArcSwap;
 use hyper::header::HeaderName;
 use ringway_config::{AccountScope, HeaderTemplate, HttpServer, ServerAddress, ServerSettings};
@@ -26,6 +27,7 @@ pub(crate) struct Credentials {
     pub(super) command: Option<Arc<HeadersCommand>>,
     /// The route's account, if its token is all that differs between requests.
     pub(super) sole_account: Option<Arc<AccountScope>>,
+    pub(super) accounts: Option<Arc<dyn AccountSource>>,
     is_tls: bool,
     current: ArcSwap<LoadedCredentials>,
     reload_task: OnceLock<AbortHandle>,
@@ -114,10 +116,14 @@ impl LoadedCredentials {
 impl Credentials {
     #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn without_command(server: &HttpServer) -> Arc<Self> {
-        Self::for_server(server, |_, _| unreachable!("the test has no headers_command"))
+        Self::for_server(server, |_, _| unreachable!("the test has no headers_command"), None)
     }
 
-    pub(crate) fn for_server(server: &HttpServer, runner: CommandRunner) -> Arc<Self> {
+    pub(crate) fn for_server(
+        server: &HttpServer,
+        runner: CommandRunner,
+        accounts: Option<Arc<dyn AccountSource>>,
+    ) -> Arc<Self> {
         let settings = server.settings.clone();
         let is_tls = matches!(server.url.server(), ServerAddress::Tcp { is_tls: true, .. });
         // The watch begins first, so that it misses no change.
@@ -133,8 +139,15 @@ impl Credentials {
             settings.headers_command.as_ref().map(|command| HeadersCommand::shared(command, runner));
         let reads_request = settings.headers.iter().any(|(_, template)| template.reads_request());
         let sole_account = settings.account.clone().filter(|_| command.is_none() && !reads_request);
-        let credentials =
-            Arc::new(Self { settings, command, sole_account, is_tls, current, reload_task: OnceLock::new() });
+        let credentials = Arc::new(Self {
+            settings,
+            command,
+            sole_account,
+            accounts,
+            is_tls,
+            current,
+            reload_task: OnceLock::new(),
+        });
         credentials.watch_files(watched.independent());
         credentials
     }

@@ -2,7 +2,7 @@
 
 use super::HttpClient;
 use super::headers_command::HeaderList;
-use crate::account::{self, AccountRequest, FailedAttempt};
+use crate::account::{AccountRequest, FailedAttempt};
 use hyper::{Method, StatusCode};
 use proto::wire::{CommandFailure, Reason, Refusal};
 use ringway_config::AccountHolder;
@@ -18,7 +18,7 @@ impl HttpClient {
     pub(super) fn add_ready_token(&self, headers: &mut Headers) -> Option<(AccountHolder, Arc<str>)> {
         let scope = self.credentials.sole_account.as_ref().filter(|_| self.forwarder.is_none())?;
         let holder = AccountHolder::find(headers)?;
-        let token = account::source().ok()?.ready_token(scope, holder.caller)?;
+        let token = self.credentials.accounts.as_ref()?.ready_token(scope, holder.caller)?;
         self.credentials.expand_into(headers, &Headers::new(), Some(&token));
         Some((holder, token))
     }
@@ -46,10 +46,8 @@ impl HttpClient {
             return send(None).await;
         };
         let request = AccountRequest { scope, method: &method, headers, body: payload };
-        account::source()?
-            .clone()
-            .send(request, holder.caller, failed, &|token| boxed(send(Some(token))))
-            .await
+        let accounts = self.credentials.accounts.clone().ok_or(Refusal::not_run(Reason::CallerUnknown))?;
+        accounts.send(request, holder.caller, failed, &|token| boxed(send(Some(token)))).await
     }
 
     /// Adds the headers of a command, and renews them if the server rejects them.

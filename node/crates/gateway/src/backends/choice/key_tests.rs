@@ -13,7 +13,7 @@ fn backend(ports: &[u16]) -> Backend {
     let upstreams: Vec<_> = ports.iter().map(|port| Upstream::Http(url(port).into())).collect();
     Backend {
         offers: Offers::default(),
-        replicas: Replicas::new(&upstreams, ringway_host::stdio::output::run_command),
+        replicas: Replicas::new(&upstreams, ringway_host::stdio::output::run_command, None),
         turn: AtomicUsize::default(),
     }
 }

@@ -25,12 +25,12 @@ impl Backends {
 
     /// Kills the processes whose grants have narrowed, and waits for their exit.
     pub async fn end_withdrawn_processes(self: &Arc<Self>) {
-        join_all(self.kill_withdrawn(self.host().children.granted()).await).await;
+        join_all(self.kill_withdrawn(self.host.children.granted()).await).await;
     }
 
     async fn follow_epochs(&self) {
         loop {
-            self.accounts().wait_for_new_epoch().await;
+            self.accounts.wait_for_new_epoch().await;
             self.rights.send_modify(|_| {});
         }
     }
@@ -39,9 +39,9 @@ impl Backends {
         let mut changes = self.rights.subscribe();
         loop {
             let processes = tokio::select! {
-                _ = changes.changed() => self.host().children.granted(),
+                _ = changes.changed() => self.host.children.granted(),
                 // A start may have overlapped a change.
-                started = self.host().children.next_started() => started,
+                started = self.host.children.next_started() => started,
             };
             self.kill_withdrawn(processes).await;
         }
@@ -58,9 +58,9 @@ impl Backends {
             return Vec::new();
         }
 
-        self.host().dismiss_from_shared_servers(|route, caller| rights.is_removed(route, caller));
+        self.host.dismiss_from_shared_servers(|route, caller| rights.is_removed(route, caller));
 
-        let accounts = self.accounts().clone();
+        let accounts = self.accounts.clone();
         let killing = spawn_blocking(move || {
             let mut exits = Vec::new();
             for process in processes {

@@ -49,14 +49,14 @@ impl Backends {
             confinement: None,
         };
         let mut watch = GrantWatch { grant, rights: self.rights.subscribe() };
-        if let Some(withdrawal) = watch.judge(self.accounts()) {
+        if let Some(withdrawal) = watch.judge(&self.accounts) {
             return refuse(request, withdrawal, request.sent.may_have_run());
         }
 
         let response = tokio::select! {
             biased;
             sent = self.send_upstream(replica, outgoing) => sent?,
-            withdrawal = watch.withdrawn(self.accounts()) => return refuse(request, withdrawal, true),
+            withdrawal = watch.withdrawn(&self.accounts) => return refuse(request, withdrawal, true),
         };
         if response.body().as_full().is_some() {
             return Ok(response);
@@ -66,7 +66,7 @@ impl Backends {
         let is_listener = request.kind == RequestKind::Listens
             || (request.method == Method::GET && request.kind != RequestKind::Resumes);
         let error = if is_listener { BodyError::Moved } else { BodyError::Upstream };
-        let accounts = self.accounts().clone();
+        let accounts = self.accounts.clone();
         let withdrawn = async move { _ = watch.withdrawn(&accounts).await };
         Ok(response.map(|body| until(body, withdrawn, Some(error))))
     }
@@ -74,10 +74,10 @@ impl Backends {
     async fn account_grant(&self, request: &RoutedRequest) -> Option<AccountGrant> {
         let scope = request.route.account()?;
         let caller = AccountHolder::find(&request.headers)?.caller;
-        let epoch = match self.accounts().epoch(scope, caller).await {
+        let epoch = match self.accounts.epoch(scope, caller).await {
             Ok(epoch) => epoch,
             // The HTTP client reads the account again, and may succeed.
-            Err(_) => self.accounts().known_epoch(scope, caller)?,
+            Err(_) => self.accounts.known_epoch(scope, caller)?,
         };
         (epoch != Epoch::UNCONNECTED).then(|| AccountGrant { scope: scope.clone(), caller, epoch: epoch.0 })
     }

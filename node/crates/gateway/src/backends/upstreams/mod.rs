@@ -4,6 +4,7 @@ pub(super) mod accounts;
 mod sessionless;
 mod translated;
 
+use super::Backends;
 use super::upstream_session::UpstreamSession;
 use crate::timers::HTTP_START_TIMEOUT;
 use hyper::Method;
@@ -29,22 +30,23 @@ use ringway_mcp::open_work::OpenWork;
 use ringway_merge::{Gateway, Ledger};
 use ringway_os::clock;
 use ringway_runtime::{BoxFuture, out_of_line, pin_in_place};
-use ringway_state::States;
 use ringway_upstream::request::UpstreamRequest;
 use ringway_upstream::{LastError, Replica};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use translator::Translator;
 
+/// How mergers reach their members. Set late, because of a cycle: a merged route calls the gateway that serves it.
+pub type LateGateway = Arc<OnceLock<Arc<dyn Gateway>>>;
+
 /// State shared by all upstreams: bridged sessions and child processes.
 #[derive(Debug)]
-pub struct Upstreams {
+pub(crate) struct Upstreams {
     pub(crate) bridges: Arc<Bridges>,
     pub(super) accounts: Arc<Accounts>,
-    pub callers: CallerServers,
+    pub(super) callers: CallerServers,
     pub(super) host: Arc<Host>,
-    /// How mergers reach their members; set once the node is built.
-    pub gateway: OnceLock<Arc<dyn Gateway>>,
+    gateway: LateGateway,
 }
 
 /// Keeps a bridged session alive, and ends it on drop.
@@ -67,46 +69,20 @@ impl Drop for BridgedSessionGuard {
 }
 
 impl Upstreams {
-    pub fn new(states: Arc<States>, accounts: Arc<Accounts>) -> Arc<Self> {
+    pub(crate) fn new(host: Arc<Host>, accounts: Arc<Accounts>, gateway: LateGateway) -> Arc<Self> {
         let upstreams = Arc::new(Self {
             bridges: Arc::default(),
             accounts,
             callers: CallerServers::default(),
-            host: Host::new(states, translator::translate_channel),
-            gateway: OnceLock::new(),
+            host,
+            gateway,
         });
         upstreams.host.permits().register(&upstreams);
         upstreams
     }
 
-    /// Returns the handle of a newly opened upstream session. Dropping the handle ends a bridged session.
-    pub(crate) fn attach_session(
-        &self,
-        replica: Arc<Replica>,
-        session: HeaderValue,
-        cookies: Cookies,
-    ) -> UpstreamSession {
-        let guard = (replica.upstream.is_bridged() || is_translated(session.as_bytes())).then(|| {
-            let mark = MarkedId::parse(session.as_bytes());
-            let session = mark.map_or_else(|| session.to_str().unwrap_or_default(), |mark| mark.own);
-            let to_ref = |(id, content)| StateRef::new(id, content, self.host.states().network().me().name);
-            let state = self.bridges.state(session).map(to_ref);
-            let (ledger, has_stub) = (self.bridges.ledger(session), self.bridges.has_stub(session));
-            BridgedSessionGuard {
-                bridges: self.bridges.clone(),
-                session: session.into(),
-                state,
-                has_stub: has_stub || mark.is_some_and(MarkedId::is_stand_in),
-                has_only_read: self.bridges.read_only_flag(session),
-                memory: self.bridges.memory(session),
-                ledger,
-            }
-        });
-        UpstreamSession::new(replica, session, cookies, guard)
-    }
-
     /// Sends one request to a replica, over its transport.
-    pub async fn send(
+    pub(crate) async fn send(
         &self,
         replica: &Arc<Replica>,
         mut request: UpstreamRequest<'_>,
@@ -236,7 +212,7 @@ impl Upstreams {
     }
 
     /// Returns a replica's state and last error. For a stdio server, these include its children's failures.
-    pub fn status(&self, route: &Route, replica: &Replica) -> (ReplicaState, Option<LastError>) {
+    pub(crate) fn status(&self, route: &Route, replica: &Replica) -> (ReplicaState, Option<LastError>) {
         let (state, error) = (replica.state(clock::now()), replica.last_error());
         let Some(health) = self.host.health(route).filter(|_| state != ReplicaState::Retired) else {
             return (state, error);
@@ -247,22 +223,8 @@ impl Upstreams {
         (state, error.into_iter().chain(health.last_error()).max_by_key(|error| error.at))
     }
 
-    /// Adds the cause to a refusal, if the route's stdio server has just failed to start.
-    pub(crate) async fn add_start_failure_cause(&self, route: &Route, refusal: Refusal) -> Refusal {
-        let Some(health) = self.host.health(route) else { return refusal };
-        let Refusal::Undelivered { reason, may_have_run } = refusal else { return refusal };
-        if !matches!(reason, Reason::UpstreamUnreachable | Reason::UpstreamBroke) {
-            return refusal;
-        }
-
-        let cause = health.recent_start_failure().await;
-        let is_broken = reason == Reason::UpstreamBroke;
-        let reason = cause.map_or(reason, |cause| Reason::NotStarted { cause, is_broken });
-        Refusal::Undelivered { reason, may_have_run }
-    }
-
     /// Counts the open work that clients reach through this node's bridged servers.
-    pub fn open_work(&self) -> OpenWork {
+    pub(crate) fn open_work(&self) -> OpenWork {
         [self.bridges.open_work(), self.callers.open_work()].into_iter().sum()
     }
 
@@ -276,11 +238,68 @@ impl Upstreams {
         })
     }
 
+    /// Adds the cause to a refusal, if the route's stdio server has just failed to start.
+    async fn add_start_failure_cause(&self, route: &Route, refusal: Refusal) -> Refusal {
+        let Some(health) = self.host.health(route) else { return refusal };
+        let Refusal::Undelivered { reason, may_have_run } = refusal else { return refusal };
+        if !matches!(reason, Reason::UpstreamUnreachable | Reason::UpstreamBroke) {
+            return refusal;
+        }
+
+        let cause = health.recent_start_failure().await;
+        let is_broken = reason == Reason::UpstreamBroke;
+        let reason = cause.map_or(reason, |cause| Reason::NotStarted { cause, is_broken });
+        Refusal::Undelivered { reason, may_have_run }
+    }
+}
+
+impl Backends {
+    /// Returns the handle of a newly opened upstream session. Dropping the handle ends a bridged session.
+    pub(crate) fn attach_session(
+        &self,
+        replica: Arc<Replica>,
+        session: HeaderValue,
+        cookies: Cookies,
+    ) -> UpstreamSession {
+        let guard = (replica.upstream.is_bridged() || is_translated(session.as_bytes())).then(|| {
+            let mark = MarkedId::parse(session.as_bytes());
+            let session = mark.map_or_else(|| session.to_str().unwrap_or_default(), |mark| mark.own);
+            let to_ref = |(id, content)| StateRef::new(id, content, self.host.states().network().me().name);
+            let state = self.upstreams.bridges.state(session).map(to_ref);
+            let (ledger, has_stub) =
+                (self.upstreams.bridges.ledger(session), self.upstreams.bridges.has_stub(session));
+            BridgedSessionGuard {
+                bridges: self.upstreams.bridges.clone(),
+                session: session.into(),
+                state,
+                has_stub: has_stub || mark.is_some_and(MarkedId::is_stand_in),
+                has_only_read: self.upstreams.bridges.read_only_flag(session),
+                memory: self.upstreams.bridges.memory(session),
+                ledger,
+            }
+        });
+        UpstreamSession::new(replica, session, cookies, guard)
+    }
+
+    pub(crate) async fn add_start_failure_cause(&self, route: &Route, refusal: Refusal) -> Refusal {
+        self.upstreams.add_start_failure_cause(route, refusal).await
+    }
+
     /// Stops all bridged servers, and waits until no child process is left.
     pub async fn close_bridged(&self) {
-        self.callers.end_all();
-        self.bridges.abort_starts();
+        self.upstreams.callers.end_all();
+        self.upstreams.bridges.abort_starts();
         self.host.close().await;
+    }
+
+    /// Fails the requests that bridged servers have sent to their clients.
+    pub(crate) fn fail_server_requests(&self) {
+        self.upstreams.bridges.fail_server_requests();
+    }
+
+    /// Returns whether a route's command fails at this node, but starts at a peer.
+    pub(crate) async fn has_failed_only_here(&self, route: &Route) -> bool {
+        self.host.has_failed_only_here(route).await
     }
 }
 

@@ -62,7 +62,7 @@ impl SessionRecovery {
             // A hub that already runs needs no room, which only an attempt shows.
             let has_hub = prober.route.command().is_some_and(|command| command.state.outlives_sessions());
             let may_start = (has_hub && round.is_power_of_two())
-                || self.deps.backends.host().placement().has_spare_room(prober.route.id);
+                || self.deps.host.placement().has_spare_room(prober.route.id);
             // An evicted session must not take back the place that it has left to a new session.
             let pause =
                 if may_start && (cause != SleepCause::Evicted || self.admission.has_room(&prober.route)) {

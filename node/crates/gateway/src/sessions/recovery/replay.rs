@@ -103,7 +103,7 @@ impl<'a> HandshakeReplay<'a> {
             Err(failure @ (Observation::Inconclusive, _)) => failure,
             opened => return opened,
         };
-        if self.backends.host().has_failed_only_here(route).await {
+        if self.backends.has_failed_only_here(route).await {
             return self.open_at_own(rank).await; // the host now chooses another node
         }
         if is_healthy && let Some(opened) = self.backends.open_remote(&self.handshake).await {
@@ -152,8 +152,8 @@ impl<'a> HandshakeReplay<'a> {
         let cookies = response_cookies(&opening.0, response.headers());
         let session = response.headers().get(SESSION_ID).map(FieldValue::to_value);
         // Held from here on, so that a failed or cancelled handshake leaves no child process behind.
-        let upstream = session
-            .map(|session| self.backends.upstreams.attach_session(opening.0.clone(), session, cookies));
+        let upstream =
+            session.map(|session| self.backends.attach_session(opening.0.clone(), session, cookies));
         drop(opening);
 
         let outcome = read_result(response).await;

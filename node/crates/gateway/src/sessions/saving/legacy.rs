@@ -51,7 +51,7 @@ impl LegacyState {
     }
 
     fn states(&self) -> &States {
-        self.deps.backends.states()
+        &self.deps.states
     }
 
     fn slot(&self, nonce: Nonce) -> Arc<ArchiveSlot> {

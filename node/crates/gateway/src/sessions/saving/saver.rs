@@ -8,6 +8,7 @@ use crate::sessions::table::live::LiveSession;
 use crate::timers::{STATE_CLOSE_WAIT, STATE_END_RETRY_MAX, STATE_END_WAIT, STATE_SYNC_EVERY};
 use proto::id::Nonce;
 use proto::wire::{GoneReason, Reason, Record, Refusal, StateContent, StateLabel, StateRef};
+use ringway_host::Host;
 use ringway_peer::Peers;
 use ringway_runtime::periodic;
 use ringway_state::{Manifest, OpenMode, StateError, States, Volume, handover};
@@ -26,6 +27,7 @@ const END_ATTEMPTS: usize = 120;
 pub struct StateSaver {
     table: Arc<SessionTable>,
     backends: Arc<Backends>,
+    host: Arc<Host>,
     states: Arc<States>,
     pub(crate) legacy: Arc<LegacyState>,
     permits: Semaphore,
@@ -36,7 +38,8 @@ impl StateSaver {
         Arc::new(Self {
             table: deps.table.clone(),
             backends: deps.backends.clone(),
-            states: deps.backends.states().clone(),
+            host: deps.host.clone(),
+            states: deps.states.clone(),
             legacy: LegacyState::new(deps.clone(), peers.clone()),
             permits: Semaphore::new(CONCURRENT_MAX),
         })
@@ -223,7 +226,7 @@ impl StateSaver {
     /// Saves all remaining state, as the last step of a drain.
     pub async fn drain(self: &Arc<Self>) {
         self.sync().await;
-        self.backends.host().hubs.wait_drained().await;
+        self.host.hubs.wait_drained().await;
         handover::finish(&self.states).await;
     }
 }

@@ -71,15 +71,23 @@ impl Node {
 
         let metrics = Arc::new(Metrics::new());
         let peers = Peers::new(Arc::new(endpoint));
-        let backends = Backends::new(
-            &metrics,
-            Default::default(),
-            ringway_state::test_util::dummy_states(),
-            &cluster,
-            &peers,
-        );
+        let states = ringway_state::test_util::dummy_states();
+        let accounts = ringway_accounts::Accounts::new(states.clone(), cluster.seal.clone());
+        let translate = ringway_bridge::translator::translate_channel;
+        let host = ringway_host::Host::new(cluster.clone(), states.clone(), accounts.clone(), translate);
+        let backends =
+            Backends::new(&metrics, Default::default(), &host, &accounts, &Arc::default(), &cluster, &peers);
+        let parts = crate::GatewayParts {
+            cluster,
+            peers,
+            metrics: metrics.clone(),
+            backends,
+            host,
+            states,
+            accounts,
+        };
         let auth = LatestAuth::new(Arc::default(), Authenticator::for_test().into());
-        let sessions = Sessions::new(&cluster, &peers, &metrics, backends, &SessionLimits::default(), auth);
+        let sessions = Sessions::new(parts, &SessionLimits::default(), auth);
         let mut node =
             Self { sessions, metrics, route: Arc::new(Route { on_loss, ..route(Protocol::Mcp, None) }) };
         node.configure(&[gateway]);

@@ -79,7 +79,7 @@ impl Probes {
 
     /// Returns probes for a program that runs no node.
     pub fn standalone() -> Self {
-        let children = Arc::new(Children::new());
+        let children = Arc::new(Children::new(None));
         Self::new(children.clone(), Permits::new(children.cpu()))
     }
 

@@ -51,7 +51,7 @@ async fn warden_locks_the_folder(children: Children) {
 /// The line's second half comes only after the pause has begun. A stopped child could not write it.
 #[tokio::test]
 async fn pause_waits_for_the_end_of_a_message() {
-    let children = Children::new();
+    let children = Children::new(None);
     let mut child = start_guarded(&children, "printf half; read line; echo; exec cat", None).await;
     child.stdout.read_until(|output| !output.is_empty()).await.expect("a beginning");
     assert!(child.stdout.is_in_use());

@@ -22,7 +22,7 @@ fn last_error(health: &CommandHealth) -> String {
 
 #[tokio::test]
 async fn start_failure_reports_cause_and_stderr() {
-    let children = Children::new();
+    let children = Children::new(None);
     for (command, cause, error) in [
         (
             command("no-such-program", &[]),
@@ -54,7 +54,7 @@ async fn successful_start_clears_failing_status() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("installed");
     let command = sh(&format!("test -e {} || exit 1; {RESPOND}", file.display()));
-    let children = Children::new();
+    let children = Children::new(None);
     assert!(run_to_end(&children, &command).await.is_failing());
     fs::write(file, "").expect("written");
     assert!(!run_to_end(&children, &command).await.is_failing());
@@ -63,7 +63,7 @@ async fn successful_start_clears_failing_status() {
 #[tokio::test]
 async fn crash_marks_command_as_failing_temporarily() {
     let health =
-        run_to_end(&Children::new(), &sh(&format!("{RESPOND}; echo out of memory >&2; exit 7"))).await;
+        run_to_end(&Children::new(None), &sh(&format!("{RESPOND}; echo out of memory >&2; exit 7"))).await;
     assert_eq!(last_error(&health), "it exited with status 7; stderr: out of memory");
     assert!(health.is_failing() && health.recent_start_failure().await.is_none());
     tokio::time::pause();
@@ -75,7 +75,7 @@ async fn crash_marks_command_as_failing_temporarily() {
 async fn stop_is_a_failure_only_after_start_timeout() {
     for (start_timeout, is_failing) in [(TIMEOUT, false), (Duration::ZERO, true)] {
         let command = ChildCommand { start_timeout, ..sh("read line; read line; exit 1") };
-        let children = Children::new();
+        let children = Children::new(None);
         let pipe = children.start(ROUTE, &command, SESSION, None).await.expect("a shell");
         send(&pipe, REQUEST).await;
         wait_until("the request is taken", || pipe.to.capacity() == pipe.to.max_capacity()).await;
@@ -89,7 +89,7 @@ async fn stop_is_a_failure_only_after_start_timeout() {
 async fn unresponsive_child_counts_as_failing_unless_running_a_tool() {
     for (method, is_failing) in [("server/discover", true), ("tools/call", false)] {
         let command = sh("read line; read line");
-        let children = Children::new();
+        let children = Children::new(None);
         let pipe = children.start(ROUTE, &command, SESSION, None).await.expect("a shell");
         send(&pipe, REQUEST.replace("initialize", method).leak()).await;
         wait_until("the request is taken", || pipe.to.capacity() == pipe.to.max_capacity()).await;
@@ -107,7 +107,7 @@ async fn quoted_stderr_has_no_secrets() {
     let argument = format!("--token=${{file:{}}}", file.path().display());
     let mut command = command("sh", &["-c", r#"echo "bad $KEY, $0, ${0##* }" >&2; exit 1"#, &argument]);
     command.env.insert("KEY".to_owned(), "a-literal-key".to_owned());
-    let error = last_error(&*run_to_end(&Children::new(), &command).await);
+    let error = last_error(&*run_to_end(&Children::new(None), &command).await);
     assert!(error.ends_with("stderr: bad ***, --token=***, ***"), "{error}");
 }
 
@@ -116,7 +116,7 @@ async fn caller_without_a_key_leaves_the_command_healthy() {
     for (value, is_failing) in [("${header:X-Key}", false), ("${header:X-Key:-default}", true)] {
         let mut command = sh("exit 1");
         command.env.insert("KEY".into(), value.into());
-        let health = run_to_end(&Children::new(), &command).await;
+        let health = run_to_end(&Children::new(None), &command).await;
         assert_eq!(health.is_failing(), is_failing);
         assert_eq!(health.recent_start_failure().await, Some(StartFailure::Exited(1)));
     }

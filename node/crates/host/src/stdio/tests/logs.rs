@@ -48,7 +48,7 @@ async fn referenced_values_are_masked() {
     for (name, value) in [("MODE", "production"), ("TOKEN", "${env:NO_SUCH_VARIABLE:-a-secret-token}")] {
         command.env.insert(name.to_owned(), value.to_owned());
     }
-    let children = Children::new();
+    let children = Children::new(None);
     let _pipe = children.start(ROUTE, &command, SESSION, None).await.expect("a shell");
     wait_all_exited(&children).await;
     let lines = log.lines();

@@ -1,0 +1,109 @@
+//! Tells all nodes that an account has changed, and applies the change to this node's sessions and processes.
+
+use crate::backends::Backends;
+use crate::front::Front;
+use crate::sessions::Sessions;
+use arc_swap::ArcSwap;
+use proto::id::{NodeName, RouteId};
+use proto::wire::StateLabel;
+use ringway_accounts::{AccountKey, Accounts, Actor, Change};
+use ringway_auth::metadata::RequestOrigin;
+use ringway_cluster::queries::{AllNodes, Responder};
+use ringway_cluster::timers::NODE_QUERY_TIMEOUT;
+use ringway_http::forwarded;
+use ringway_http::headers::Headers;
+use ringway_log::AuditLine;
+use ringway_runtime::{BoxFuture, boxed};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AccountQuery {
+    AccountChanged(AccountKey),
+}
+
+pub struct AccountChanges {
+    pub node_name: NodeName,
+    pub nodes: AllNodes,
+    pub accounts: Arc<Accounts>,
+    pub backends: Arc<Backends>,
+    pub sessions: Arc<Sessions>,
+    pub front: Arc<ArcSwap<Front>>,
+}
+
+impl AccountChanges {
+    /// Returns `None` if the account can't be read.
+    async fn apply(&self, key: &AccountKey) -> Option<()> {
+        let route = RouteId::from_path(&key.route);
+        let configured = self.backends.route(route).and_then(|route| route.account().cloned());
+        // Streams and processes with the token may have outlived the setting.
+        let Some(scope) = configured.or_else(|| self.accounts.last_scope(route, key.caller)) else {
+            self.accounts.doubt(route, key.caller); // the route may come back
+            return Some(());
+        };
+        self.accounts.reread(&scope, key.caller).await.ok()?;
+        self.sessions.sweeper.follow_accounts().await;
+        self.backends.end_withdrawn_processes().await;
+        Some(())
+    }
+}
+
+impl Responder for AccountChanges {
+    type Query = AccountQuery;
+
+    fn respond(&self, AccountQuery::AccountChanged(key): AccountQuery) -> BoxFuture<'_, Option<Vec<u8>>> {
+        boxed(async move {
+            self.apply(&key).await?;
+            serde_json::to_vec(&()).ok()
+        })
+    }
+}
+
+impl ringway_accounts::Node for AccountChanges {
+    fn announce<'a>(&'a self, key: &'a AccountKey) -> BoxFuture<'a, bool> {
+        boxed(async {
+            let query = AccountQuery::AccountChanged(key.clone());
+            let (_, silent) = self.nodes.ask::<_, ()>(self, query, NODE_QUERY_TIMEOUT).await;
+            silent.is_empty()
+        })
+    }
+
+    fn follow<'a>(&'a self, key: &'a AccountKey) -> BoxFuture<'a, bool> {
+        boxed(async { self.apply(key).await.is_some() })
+    }
+
+    fn audit(&self, label: &StateLabel, change: Change) {
+        let front = self.front.load();
+        let Some(trail) = front.audit() else { return };
+        let (method, by) = match change {
+            Change::Connected => ("account/connect", "user"),
+            Change::Disconnected(Actor::User) => ("account/disconnect", "user"),
+            Change::Disconnected(Actor::Operator) => ("account/disconnect", "operator"),
+            Change::Lapsed => ("account/lapse", "node"),
+            Change::Resumed => ("account/resume", "node"),
+        };
+        let mut line = AuditLine::new(SystemTime::now());
+        line.text("method", method);
+        line.text("by", by);
+        line.text("caller", label.readable_caller_name().unwrap_or_default());
+        if let Some(subject) = label.caller_name.as_ref().filter(|_| label.caller_alias.is_some()) {
+            line.text("subject", subject);
+        }
+        line.text("route", label.account_route().unwrap_or_default());
+        line.text("node", self.node_name.as_str());
+        trail.write(line);
+    }
+
+    fn is_sessionless(&self, route: RouteId) -> bool {
+        self.front.load().routes().by_id(route).is_some_and(|route| route.sessionless == Some(true))
+    }
+
+    fn page_url(&self, route: RouteId, headers: &Headers) -> Option<String> {
+        let scheme = if forwarded::is_https(headers) { "https" } else { "http" };
+        let called = RequestOrigin { scheme, host: forwarded::client_host(headers) };
+        let front = self.front.load();
+        Some(front.accounts_page(front.routes().by_id(route)?, called).url())
+    }
+}
