@@ -170,7 +170,7 @@ fn genuine_id(keys: &SealKeys, number: u64) -> String {
     let mut rng = SeededRng::new(number);
     let birth = Birth {
         minted_s: 1_790_000_000 + rng.below(1_000_000) as u32,
-        home: NodeRef {
+        opener: NodeRef {
             tag: Tag(rng.next_u64() as u32),
             inc: Incarnation(1_790_000_000_000 + number % 1_000),
         },

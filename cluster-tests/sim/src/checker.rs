@@ -340,7 +340,8 @@ impl World {
     /// copies.
     fn check_gone(&mut self, nonce: Nonce, why: GoneReason) {
         let Some(truth) = self.checker.sessions.get(&nonce).cloned() else { return };
-        let expired = truth.kind == SessionKind::Expiring && self.checker.verdicts.contains_key(&truth.home);
+        let expired =
+            truth.kind == SessionKind::Expiring && self.checker.verdicts.contains_key(&truth.opener);
         if truth.ended || expired {
             return;
         }

@@ -339,7 +339,7 @@ impl World {
         // After a rebirth or a recent membership change, the node may not know all holders.
         let stable_for = now.saturating_sub(process.view_changed.max(process.reborn));
         let settled = has_met_seeds && stable_for >= SETTLED_AFTER && !process.lease.has_unlisted_peer();
-        let epoch = process.lease.succession().owner(birth.home, Position::for_session(nonce)).epoch;
+        let epoch = process.lease.succession().owner(birth.opener, Position::for_session(nonce)).epoch;
         let mut responses = recovery.responses.clone();
 
         // A copy may have arrived after the verdict that made this node the owner.

@@ -17,7 +17,7 @@ pub struct Violation {
 #[derive(Clone, Debug)]
 pub(super) struct SessionTruth {
     pub(super) kind: SessionKind,
-    pub(super) home: NodeRef,
+    pub(super) opener: NodeRef,
     /// Set once the client has the session's id; `true` if a standby had a copy by then.
     pub(super) opened: Option<bool>,
     pub(super) ended: bool,
@@ -91,10 +91,10 @@ impl Checker {
         self.sessions.get(&nonce).is_some_and(|truth| truth.kind.has_child())
     }
 
-    pub(super) fn record_open(&mut self, nonce: Nonce, kind: SessionKind, home: NodeRef) {
+    pub(super) fn record_open(&mut self, nonce: Nonce, kind: SessionKind, opener: NodeRef) {
         let truth = SessionTruth {
             kind,
-            home,
+            opener,
             opened: None,
             ended: false,
             is_end_acked: false,
@@ -235,12 +235,12 @@ mod tests {
 
     #[test]
     fn session_end_is_not_final_while_an_old_copy_exists() {
-        let (nonce, home) = (Nonce([1; 12]), NodeRef { tag: Tag(1), inc: Incarnation(1) });
+        let (nonce, opener) = (Nonce([1; 12]), NodeRef { tag: Tag(1), inc: Incarnation(1) });
         let standby = NodeRef { tag: Tag(2), inc: Incarnation(2) };
         for (has_past, known) in [(true, false), (false, true)] {
             let mut checker = Checker::default();
-            checker.record_open(nonce, SessionKind::Reinitialized, home);
-            checker.record_end_acked(nonce, [(home, false), (standby, has_past)].into_iter());
+            checker.record_open(nonce, SessionKind::Reinitialized, opener);
+            checker.record_end_acked(nonce, [(opener, false), (standby, has_past)].into_iter());
             assert_eq!(checker.sessions[&nonce].has_ended_for_all(0), known);
         }
     }

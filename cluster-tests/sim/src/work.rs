@@ -48,7 +48,7 @@ impl World {
         let at_most = match straggler {
             None => [50, longest / 10, longest][self.rng.index(3)],
             // Unlike a call, a task does not delay the drain of its entry node.
-            Some(host) if kind == WorkKind::Task && self.by_tag[&session.1.home.tag] == host => longest,
+            Some(host) if kind == WorkKind::Task && self.by_tag[&session.1.opener.tag] == host => longest,
             Some(_) => 50,
         };
         let takes = self.rng.between(1, at_most);

@@ -11,8 +11,8 @@ use ringway_gateway::front::{ConnectionTable, Front, FrontParts, Listener, Membe
 use ringway_gateway::known_lists;
 use ringway_gateway::late_lists::LateListCarrier;
 use ringway_lifecycle::drain::RunningListener;
+use ringway_lifecycle::recipes::Recipes;
 use ringway_lifecycle::reload::{ConfigSource, Reloader};
-use ringway_lifecycle::revisions::Revisions;
 use ringway_log::AuditTrail;
 use std::sync::Arc;
 use tokio_util::task::TaskTracker;
@@ -66,7 +66,7 @@ impl ClientService {
         let connections = listener.table();
         let reloader = Reloader {
             source,
-            revisions: Revisions::new(components.host.clone()),
+            recipes: Recipes::new(components.host.clone()),
             fixed: config.fixed_settings(),
             refusal: None,
             has_settings: config.file_has_settings,

@@ -60,7 +60,7 @@ pub(super) fn prove(config: &Config, previous: Option<&Config>) -> Result<(), Cl
                 command.arguments.iter().chain([&command.program]).any(|word| word.starts_with(dir))
             });
             let is_unchanged =
-                old.and_then(|old| old.command()).is_some_and(|old| old.has_revision_of(command));
+                old.and_then(|old| old.command()).is_some_and(|old| old.has_recipe_of(command));
             if is_unchanged || (is_on_disk && previous.is_some()) {
                 continue;
             }

@@ -49,7 +49,7 @@ pub fn names(bytes: &[u8]) {
         let principal = birth.principal;
         let upstream = birth.upstream.as_ref().map_or("", |upstream| &*upstream.url);
         let wrapped = WrappedValue {
-            home: birth.home,
+            opener: birth.opener,
             upstream: UpstreamTag::from_name(upstream),
             value: String::from_utf8_lossy(bytes).into_owned(),
             cookies: upstream.split_terminator('/').map(str::to_owned).collect(),
@@ -85,7 +85,7 @@ fn birth(bytes: &[u8]) -> Option<(Birth, &[u8])> {
     let upstream = std::str::from_utf8(rest).ok().and_then(|text| text.split_once(' '));
     let birth = Birth {
         minted_s: number(0),
-        home: NodeRef { tag: Tag(number(4)), inc: Incarnation(u64::from(number(8)) << 20) },
+        opener: NodeRef { tag: Tag(number(4)), inc: Incarnation(u64::from(number(8)) << 20) },
         route: RouteId(number(12)),
         principal: Principal(*principal),
         upstream: upstream.map(|(url, session)| UpstreamBirth {

@@ -2,7 +2,7 @@
 //! one.
 //!
 //! An id is `rw1.` and base64url of `version and key id (1) | nonce (12) | sealed birth`. The nonce is plaintext: its
-//! hash is the session's position on the ring, drawn to fall to the session's home. The rest is sealed with
+//! hash is the session's position on the ring, drawn to fall to the session's opener. The rest is sealed with
 //! AES-256-GCM. Nonces are random, so one secret should seal fewer than 2^32 ids (NIST SP 800-38D, 8.3), which takes 49
 //! days at 1,000 sessions a second. Rotating the secret resets the count.
 //!
@@ -111,7 +111,8 @@ impl fmt::Display for Principal {
 pub struct Birth {
     /// Seconds since the Unix epoch.
     pub minted_s: u32,
-    pub home: NodeRef,
+    #[serde(rename = "home")]
+    pub opener: NodeRef,
     pub route: RouteId,
     pub principal: Principal,
     pub upstream: Option<UpstreamBirth>,
@@ -123,9 +124,9 @@ pub struct Birth {
 
 impl Birth {
     /// Creates the birth of an anonymous session without an upstream.
-    pub fn new(minted_s: u32, home: NodeRef, route: RouteId) -> Self {
+    pub fn new(minted_s: u32, opener: NodeRef, route: RouteId) -> Self {
         let fields = ExtensionFields::default();
-        Self { minted_s, home, route, principal: Principal::ANYONE, upstream: None, fields }
+        Self { minted_s, opener, route, principal: Principal::ANYONE, upstream: None, fields }
     }
 
     /// Returns whether the session's server offered its state through the capability. Ids before 0.4.0 don't say so.
@@ -320,12 +321,12 @@ mod tests {
     }
 
     fn birth() -> Birth {
-        let home = NodeRef { tag: Tag(0x0102_0304), inc: Incarnation(1_790_000_000_123) };
+        let opener = NodeRef { tag: Tag(0x0102_0304), inc: Incarnation(1_790_000_000_123) };
         let upstream = UpstreamBirth {
             url: "http://127.0.0.1:3001/mcp".into(),
             session: "5f0f0d0e-1d53-4a0e-9f0c-0d6d8f8e7a6b".into(),
         };
-        Birth { upstream: Some(upstream), ..Birth::new(1_790_000_000, home, RouteId::from_path("/mcp")) }
+        Birth { upstream: Some(upstream), ..Birth::new(1_790_000_000, opener, RouteId::from_path("/mcp")) }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! so that later requests can be routed back there.
 //!
 //! The format is `rwt1.` or `rws1.` and base64url of `version and key id (1) | nonce (12) | sealed`, where the sealed
-//! part is `home (4 + 8) | upstream (8) | the upstream's value`. The kind and the route are authenticated too, so a
+//! part is `opener (4 + 8) | upstream (8) | the upstream's value`. The kind and the route are authenticated too, so a
 //! value is valid for no other kind or route. Cookies may follow the value, each after a byte 0xff; versions up to
 //! 0.2.0 can't open those.
 //!
@@ -55,7 +55,7 @@ impl UpstreamTag {
 /// An upstream's value, and its origin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WrappedValue {
-    pub home: NodeRef,
+    pub opener: NodeRef,
     pub upstream: UpstreamTag,
     pub value: String,
     /// The cookies by which a balancer finds the server, as `NAME=VALUE`.
@@ -110,12 +110,12 @@ impl SealKeys {
         wrapped: &WrappedValue,
     ) -> String {
         let key = &self.wraps[0];
-        let WrappedValue { home, upstream, value, cookies } = wrapped;
+        let WrappedValue { opener, upstream, value, cookies } = wrapped;
         let mut bytes = Vec::with_capacity(HEAD_LEN + ORIGIN_LEN + value.len() + aead::MAX_TAG_LEN);
         bytes.push(key.ver_kid);
         bytes.extend_from_slice(&[0; NONCE_LEN]);
-        bytes.extend_from_slice(&home.tag.0.to_be_bytes());
-        bytes.extend_from_slice(&home.inc.0.to_be_bytes());
+        bytes.extend_from_slice(&opener.tag.0.to_be_bytes());
+        bytes.extend_from_slice(&opener.inc.0.to_be_bytes());
         bytes.extend_from_slice(&upstream.0.to_be_bytes());
         bytes.extend_from_slice(value.as_bytes());
         for cookie in cookies {
@@ -171,7 +171,10 @@ impl SealKeys {
         let mut texts =
             rest.split(|byte| *byte == SEPARATOR).map(|text| String::from_utf8(text.to_vec()).ok());
         Some(WrappedValue {
-            home: NodeRef { tag: Tag(u32::from_be_bytes(*tag)), inc: Incarnation(u64::from_be_bytes(*inc)) },
+            opener: NodeRef {
+                tag: Tag(u32::from_be_bytes(*tag)),
+                inc: Incarnation(u64::from_be_bytes(*inc)),
+            },
             upstream: UpstreamTag(u64::from_be_bytes(*upstream)),
             value: texts.next()??,
             cookies: texts.collect::<Option<_>>()?,
@@ -194,9 +197,9 @@ mod tests {
     }
 
     fn wrapped(value: &str) -> WrappedValue {
-        let home = NodeRef { tag: Tag(0x0102_0304), inc: Incarnation(1_790_000_000_123) };
+        let opener = NodeRef { tag: Tag(0x0102_0304), inc: Incarnation(1_790_000_000_123) };
         let upstream = UpstreamTag::from_name("http://127.0.0.1:3001/mcp");
-        WrappedValue { home, upstream, value: value.to_owned(), cookies: Vec::new() }
+        WrappedValue { opener, upstream, value: value.to_owned(), cookies: Vec::new() }
     }
 
     #[test]
@@ -241,8 +244,8 @@ mod tests {
         let body = |text: &str| text[5..].to_owned();
         let as_state = format!("{}{}", WrapKind::State.prefix(), body(&task));
         let as_task = format!("{}{}", WrapKind::Task.prefix(), body(&state));
-        let home = wrapped("").home;
-        let birth = Birth::new(0, home, ROUTE);
+        let opener = wrapped("").opener;
+        let birth = Birth::new(0, opener, ROUTE);
         let session = keys.seal(Nonce([9; 12]), &birth).expect("short enough");
         let session_as_task = format!("{}{}", WrapKind::Task.prefix(), &session[4..]);
         assert_eq!(keys.open_wrapped(WrapKind::State, ROUTE, ANYONE, &as_state), None);

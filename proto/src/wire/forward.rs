@@ -27,7 +27,7 @@ fn headers<S: Serializer>(headers: &Headers<'_>, serializer: S) -> Result<S::Ok,
 /// What ties a forwarded request to the node that it is sent to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ForwardAffinity {
-    /// Opens a session: this node was chosen as its home.
+    /// Opens a session: this node was chosen as its opener.
     Open,
     /// For the session that the request names in its `Mcp-Session-Id` header.
     Session,

@@ -246,8 +246,8 @@ mod tests {
     use crate::wire::codec::{self, PAYLOAD_LEN_MAX};
 
     fn birth(upstream: Option<UpstreamBirth>) -> Birth {
-        let home = NodeRef { tag: Tag(1), inc: Incarnation(2) };
-        Birth { upstream, ..Birth::new(3, home, RouteId(4)) }
+        let opener = NodeRef { tag: Tag(1), inc: Incarnation(2) };
+        Birth { upstream, ..Birth::new(3, opener, RouteId(4)) }
     }
 
     fn report(upstream: Option<UpstreamBirth>, client: &str) -> SessionReport {

@@ -53,10 +53,10 @@ fn fields() -> impl Strategy<Value = ExtensionFields> {
 
 prop_compose! {
     fn birth()(
-        minted_s in any::<u32>(), home in node(), route in any::<u32>(), principal in any::<[u8; 16]>(),
+        minted_s in any::<u32>(), opener in node(), route in any::<u32>(), principal in any::<[u8; 16]>(),
         upstream in option::of(upstream()),
     ) -> Birth {
-        Birth { minted_s, home, route: RouteId(route), principal: Principal(principal), upstream, fields: ExtensionFields::default() }
+        Birth { minted_s, opener, route: RouteId(route), principal: Principal(principal), upstream, fields: ExtensionFields::default() }
     }
 }
 

@@ -22,7 +22,7 @@ pub struct Record {
     pub birth: Birth,
     /// How many nodes have owned the session.
     pub epoch: u32,
-    /// The revision; increases with each change, across owners.
+    /// The sequence number; increases with each change, across owners.
     pub rev: u32,
     /// The current upstream, and its id for the session.
     pub current_upstream: Option<UpstreamBirth>,
@@ -250,11 +250,11 @@ mod tests {
 
     #[test]
     fn records_match_golden_bytes() {
-        let home = NodeRef { tag: Tag(1), inc: Incarnation(2) };
+        let opener = NodeRef { tag: Tag(1), inc: Incarnation(2) };
         let upstream = UpstreamBirth { url: "u".into(), session: "s".into() };
         let record = Arc::new(Record {
             nonce: Nonce([9; 12]),
-            birth: Birth { upstream: Some(upstream.clone()), ..Birth::new(3, home, RouteId(4)) },
+            birth: Birth { upstream: Some(upstream.clone()), ..Birth::new(3, opener, RouteId(4)) },
             epoch: 2,
             rev: 5,
             current_upstream: Some(upstream),
@@ -271,14 +271,14 @@ mod tests {
             RecordUpdate::Ended { nonce: Nonce([8; 12]), why: GoneReason::Deleted },
         ];
         assert_golden(
-            &StoreRecords { from: home, to: home, items },
+            &StoreRecords { from: opener, to: opener, items },
             "010b00000056010201020200090909090909090909090909030102040000000000000000000000000000000001017501730205010175017301027b7d0104696e666f0103613a6201046563686f3c0108080808080808080808080803",
         );
         assert_golden(&RecordsStored {}, "010c00000000");
         assert_golden(
             &HandOverSession {
-                from: home,
-                to: home,
+                from: opener,
+                to: opener,
                 record: record.clone(),
                 expected: Vec::new(),
                 idle_ms: None,

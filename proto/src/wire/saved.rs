@@ -82,10 +82,11 @@ mod tests {
 
     #[test]
     fn largest_record_fits_message() {
-        let home = NodeRef { tag: Tag(1), inc: Incarnation(2) };
+        let opener = NodeRef { tag: Tag(1), inc: Incarnation(2) };
         let route = RouteId(4);
         let principal = Principal::ANYONE;
-        let birth = Birth { minted_s: 3, home, route, principal, upstream: None, fields: Default::default() };
+        let birth =
+            Birth { minted_s: 3, opener, route, principal, upstream: None, fields: Default::default() };
         let mut record =
             Record::new(Nonce([9; 12]), birth, vec![b'x'; INITIALIZE_LEN_MAX].as_slice().into(), 60);
         record.subscriptions = ["s".repeat(ON_RECORD_LEN_MAX / 2).into()].into();
@@ -95,8 +96,8 @@ mod tests {
         record.save_text(&SavedText { at_s: 7, text });
         record.set_folder_copy(&FolderCopy { version: (1, 2), len: 3, at_s: 4 });
         let handover = HandOverSession {
-            from: home,
-            to: home,
+            from: opener,
+            to: opener,
             record: record.into(),
             expected: Vec::new(),
             idle_ms: None,

@@ -46,7 +46,7 @@ pub struct StateLabel {
     /// The value of the route's `caller_claim`. Nodes before 0.5.0 drop this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub caller_alias: Option<super::CallerAlias>,
-    /// The session's nonce and home. `None` for a caller's state.
+    /// The session's nonce and opener. `None` for a caller's state.
     pub session: Option<(Nonce, NodeRef)>,
     pub content: StateContent,
 }
@@ -249,7 +249,7 @@ impl Record {
             caller,
             caller_name: None,
             caller_alias: None,
-            session: Some((self.nonce, self.birth.home)),
+            session: Some((self.nonce, self.birth.opener)),
             content,
         }
     }

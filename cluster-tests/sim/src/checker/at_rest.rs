@@ -37,7 +37,7 @@ impl World {
         let unheld = truth.kind != SessionKind::Reattached && self.holders(nonce).is_empty();
         truth.ended
             || unheld
-            || (truth.kind == SessionKind::Expiring && self.checker.verdicts.contains_key(&truth.home))
+            || (truth.kind == SessionKind::Expiring && self.checker.verdicts.contains_key(&truth.opener))
     }
 
     pub(crate) fn on_probe_result(&mut self, request: &PendingRequest, response: &ClientResponse) {

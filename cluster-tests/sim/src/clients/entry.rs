@@ -280,7 +280,7 @@ impl World {
         let Some(client) = request.client else { return self.on_probe_result(&request, &response) };
         // A client has also moved on if a healthy node fails a session that its cut-off owner could not back up.
         let has_no_standby = matches!(&request.client_op, ClientOp::Session { nonce, birth, .. }
-            if self.by_tag[&birth.home.tag] != request.pid.host
+            if self.by_tag[&birth.opener.tag] != request.pid.host
                 && self.checker.sessions.get(nonce).is_some_and(|truth| truth.opened == Some(false)));
         if has_no_standby || !matches!(response, ClientResponse::Failed { .. }) {
             self.clients[client].served_at = self.now;
@@ -365,7 +365,7 @@ impl World {
                         && (nodes[index] != me || serves)
                         && !process.lease.succession().has_verdict(nodes[index])
                 };
-                let chosen = placement::choose_home(me, &process.ring, load, usable, random);
+                let chosen = placement::choose_opener(me, &process.ring, load, usable, random);
                 routing::RoutingTarget::Open { chosen }
             }
             ClientOp::Session { birth, nonce, .. } => {

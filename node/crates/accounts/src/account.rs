@@ -15,13 +15,14 @@ pub struct AccountKey {
     pub caller: Principal,
 }
 
-/// Identifies one act of connecting. A refresh keeps the epoch, so sessions and processes continue.
+/// Identifies one act of connecting. A refresh keeps the enrollment, so sessions and processes continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Epoch(pub u64);
+pub struct Enrollment(pub u64);
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Account {
-    pub(crate) epoch: Epoch,
+    #[serde(rename = "epoch")]
+    pub(crate) enrollment: Enrollment,
     /// The [server](AccountScope::server) that the user has trusted with the account.
     pub(crate) server: String,
     pub(crate) connected_s: u64,
@@ -68,14 +69,14 @@ impl AccountKey {
     }
 }
 
-impl Epoch {
+impl Enrollment {
     pub const UNCONNECTED: Self = Self(0);
 }
 
 impl Account {
     pub(crate) fn with_token(scope: &AccountScope, token: &str) -> Self {
         Self {
-            epoch: Epoch(random_id()),
+            enrollment: Enrollment(random_id()),
             server: scope.server.clone(),
             connected_s: now_ms() / 1_000,
             token: Some(token.into()),

@@ -1,6 +1,6 @@
 //! Reads, connects and disconnects accounts.
 
-use crate::account::{Account, AccountKey, Condition, Epoch, now_ms, random_id};
+use crate::account::{Account, AccountKey, Condition, Enrollment, now_ms, random_id};
 use crate::cache::{Access, Cache, Known};
 use crate::stand_in::Obstacle;
 use crate::store::Store;
@@ -58,7 +58,7 @@ pub struct Accounts {
     pub(crate) store: Store,
     pub(crate) cache: Cache,
     recheck_wanted: Notify,
-    has_new_epoch: Notify,
+    has_new_enrollment: Notify,
     last_change: AtomicU64,
     /// Writes run to their end even if their request is cancelled.
     writes: TaskTracker,
@@ -72,7 +72,7 @@ impl Accounts {
             store: Store::new(states, keys),
             cache: Cache::default(),
             recheck_wanted: Notify::new(),
-            has_new_epoch: Notify::new(),
+            has_new_enrollment: Notify::new(),
             last_change: AtomicU64::new(0),
             writes: TaskTracker::new(),
             node: OnceLock::new(),
@@ -89,31 +89,35 @@ impl Accounts {
 
     // --- reading ---
 
-    pub async fn epoch(
+    pub async fn enrollment(
         self: &Arc<Self>,
         scope: &Arc<AccountScope>,
         caller: Principal,
-    ) -> Result<Epoch, Obstacle> {
-        match self.cached(scope, caller, |known| known.with_access(scope, |access| access.epoch)) {
-            Some(epoch) => Ok(epoch),
-            None => Ok(Access::new(out_of_line(|| self.load(scope, caller)).await?.as_deref(), scope).epoch),
+    ) -> Result<Enrollment, Obstacle> {
+        match self.cached(scope, caller, |known| known.with_access(scope, |access| access.enrollment)) {
+            Some(enrollment) => Ok(enrollment),
+            None => {
+                Ok(Access::new(out_of_line(|| self.load(scope, caller)).await?.as_deref(), scope).enrollment)
+            }
         }
     }
 
-    /// Returns the epoch that this node has last read.
-    pub fn known_epoch(&self, scope: &Arc<AccountScope>, caller: Principal) -> Option<Epoch> {
-        self.cache.last_epoch(scope, caller)
+    /// Returns the enrollment that this node has last read.
+    pub fn known_enrollment(&self, scope: &Arc<AccountScope>, caller: Principal) -> Option<Enrollment> {
+        self.cache.last_enrollment(scope, caller)
     }
 
     /// Returns whether this node has read that an account was disconnected or replaced. A lapse does not count: it may
     /// be undone, and the vendor decides whether the token still works.
     pub fn has_ended(&self, held: &AccountGrant) -> bool {
-        self.cache.stored_epoch((held.scope.route, held.caller)).is_some_and(|epoch| epoch.0 != held.epoch)
+        self.cache
+            .stored_enrollment((held.scope.route, held.caller))
+            .is_some_and(|enrollment| enrollment.0 != held.enrollment)
     }
 
     /// Resolves when [`Self::has_ended`] may have changed. For one waiter.
-    pub async fn wait_for_new_epoch(&self) {
-        self.has_new_epoch.notified().await;
+    pub async fn wait_for_new_enrollment(&self) {
+        self.has_new_enrollment.notified().await;
     }
 
     /// Returns the settings under which this node has last read an account.
@@ -121,33 +125,33 @@ impl Accounts {
         self.cache.last_scope((route, caller))
     }
 
-    /// Resolves once this node reads another epoch than `seen`, and returns that epoch.
+    /// Resolves once this node reads another enrollment than `seen`, and returns that enrollment.
     pub fn changed(
         self: &Arc<Self>,
         scope: Arc<AccountScope>,
         caller: Principal,
-        seen: Epoch,
-    ) -> BoxFuture<'static, Epoch> {
+        seen: Enrollment,
+    ) -> BoxFuture<'static, Enrollment> {
         let (this, slot) = (self.clone(), self.cache.slot((scope.route, caller)));
         boxed(async move {
             loop {
                 let next_read = slot.was_read.notified();
-                match this.known_epoch(&scope, caller).filter(|epoch| *epoch != seen) {
-                    Some(epoch) => return epoch,
+                match this.known_enrollment(&scope, caller).filter(|enrollment| *enrollment != seen) {
+                    Some(enrollment) => return enrollment,
                     None => next_read.await,
                 }
             }
         })
     }
 
-    /// Reads an account that may have changed, and returns its epoch.
+    /// Reads an account that may have changed, and returns its enrollment.
     pub async fn reread(
         self: &Arc<Self>,
         scope: &Arc<AccountScope>,
         caller: Principal,
-    ) -> Result<Epoch, Obstacle> {
+    ) -> Result<Enrollment, Obstacle> {
         self.doubt(scope.route, caller);
-        self.epoch(scope, caller).await
+        self.enrollment(scope, caller).await
     }
 
     /// Returns an account's condition, and the Unix time at which it was connected.
@@ -181,7 +185,7 @@ impl Accounts {
             self.recheck_wanted.notified().await;
             for (scope, caller) in self.cache.all() {
                 let key = (scope.route, caller);
-                let is_done = match (self.epoch(&scope, caller).await, self.node()) {
+                let is_done = match (self.enrollment(&scope, caller).await, self.node()) {
                     (Ok(_), Some(node)) if self.cache.replace_changed(key, false) => {
                         node.follow(&AccountKey::new(&scope, caller)).await
                     }
@@ -247,10 +251,10 @@ impl Accounts {
             drop(self.write(move |this| boxed(async move { this.store.update(&key, |_| {}).await })));
         }
         let account = found.map(|(account, _)| Arc::new(account));
-        let former = self.cache.stored_epoch((scope.route, caller));
+        let former = self.cache.stored_enrollment((scope.route, caller));
         self.cache.insert(scope, caller, stamp, account.clone());
-        if former.is_some() && former != self.cache.stored_epoch((scope.route, caller)) {
-            self.has_new_epoch.notify_one();
+        if former.is_some() && former != self.cache.stored_enrollment((scope.route, caller)) {
+            self.has_new_enrollment.notify_one();
         }
         Ok(account)
     }

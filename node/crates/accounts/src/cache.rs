@@ -1,6 +1,6 @@
 //! What one node has read of the accounts, and for how long it may use that.
 
-use crate::account::{Account, Epoch};
+use crate::account::{Account, Enrollment};
 use crate::stand_in::Obstacle;
 use crate::timers::CACHE_TIME;
 use foldhash::HashMap;
@@ -48,7 +48,7 @@ pub(crate) struct Known {
 
 /// What a call needs of an account.
 pub(crate) struct Access {
-    pub(crate) epoch: Epoch,
+    pub(crate) enrollment: Enrollment,
     pub(crate) token: Option<Arc<str>>,
     pub(crate) renews_ms: Option<u64>,
 }
@@ -73,8 +73,8 @@ impl Cache {
         (is_trusted && Instant::now() < stamp.expires).then(|| look(known))
     }
 
-    /// Returns the epoch of the last read, however old.
-    pub(crate) fn last_epoch(&self, scope: &Arc<AccountScope>, caller: Principal) -> Option<Epoch> {
+    /// Returns the enrollment of the last read, however old.
+    pub(crate) fn last_enrollment(&self, scope: &Arc<AccountScope>, caller: Principal) -> Option<Enrollment> {
         Some(
             self.read()
                 .by_key
@@ -82,15 +82,15 @@ impl Cache {
                 .known
                 .as_ref()?
                 .1
-                .with_access(scope, |access| access.epoch),
+                .with_access(scope, |access| access.enrollment),
         )
     }
 
-    /// Returns the epoch of the last read, even if that account has lapsed or belongs to another server.
-    pub(crate) fn stored_epoch(&self, key: Key) -> Option<Epoch> {
+    /// Returns the enrollment of the last read, even if that account has lapsed or belongs to another server.
+    pub(crate) fn stored_enrollment(&self, key: Key) -> Option<Enrollment> {
         let entries = self.read();
         let (_, known) = entries.by_key.get(&key)?.known.as_ref()?;
-        Some(known.account.as_ref().map_or(Epoch::UNCONNECTED, |account| account.epoch))
+        Some(known.account.as_ref().map_or(Enrollment::UNCONNECTED, |account| account.enrollment))
     }
 
     pub(crate) fn last_scope(&self, key: Key) -> Option<Arc<AccountScope>> {
@@ -128,7 +128,7 @@ impl Cache {
         let mut entries = self.write();
         let entry = entries.by_key.entry((scope.route, caller)).or_default();
         entry.has_changed |=
-            entry.known.as_ref().is_some_and(|(_, old)| old.access.epoch != known.access.epoch);
+            entry.known.as_ref().is_some_and(|(_, old)| old.access.enrollment != known.access.enrollment);
         entry.known = Some((stamp, known));
         entry.slot.was_read.notify_waiters();
     }
@@ -167,7 +167,8 @@ impl Known {
 impl Access {
     pub(crate) fn new(account: Option<&Account>, scope: &AccountScope) -> Self {
         let token = account.and_then(|account| account.token_for(scope)).cloned();
-        let epoch = account.filter(|_| token.is_some()).map_or(Epoch::UNCONNECTED, |account| account.epoch);
-        Self { epoch, token, renews_ms: account.and_then(Account::renews_ms) }
+        let enrollment =
+            account.filter(|_| token.is_some()).map_or(Enrollment::UNCONNECTED, |account| account.enrollment);
+        Self { enrollment, token, renews_ms: account.and_then(Account::renews_ms) }
     }
 }

@@ -50,7 +50,7 @@ impl AccountSource for Accounts {
         boxed(async move {
             self.doubt(scope.route, caller); // the node that starts a process may not have heard of a change yet
             let account = self.current(scope, caller).await.ok()??;
-            let grant = AccountGrant { scope: scope.clone(), caller, epoch: account.epoch.0 };
+            let grant = AccountGrant { scope: scope.clone(), caller, enrollment: account.enrollment.0 };
             Some((account.token_for(scope)?.clone(), grant))
         })
     }

@@ -26,6 +26,6 @@ mod tests;
 mod timers;
 mod vendor;
 
-pub use account::{AccountKey, Condition, Epoch};
+pub use account::{AccountKey, Condition, Enrollment};
 pub use accounts::{Accounts, Actor, Change, Node};
 pub use stand_in::Obstacle;

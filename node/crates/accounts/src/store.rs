@@ -110,8 +110,8 @@ impl Store {
     }
 
     fn seal(&self, key: &AccountKey, value: String) -> String {
-        let home = NodeRef { tag: Tag(0), inc: Incarnation(0) };
-        let wrapped = WrappedValue { home, upstream: UpstreamTag(0), value, cookies: Vec::new() };
+        let opener = NodeRef { tag: Tag(0), inc: Incarnation(0) };
+        let wrapped = WrappedValue { opener, upstream: UpstreamTag(0), value, cookies: Vec::new() };
         self.keys.load().wrap(WrapKind::State, key.purpose(), key.caller, &wrapped)
     }
 

@@ -4,7 +4,7 @@ mod released;
 
 use crate::account::Account;
 use crate::vendor::{Tokens, VendorError};
-use crate::{AccountKey, Accounts, Actor, Epoch};
+use crate::{AccountKey, Accounts, Actor, Enrollment};
 use arc_swap::ArcSwap;
 use proto::id::{DEVELOPMENT_SECRET, Principal, RouteId, SealKeys};
 use proto::wire::CallerName;
@@ -86,7 +86,7 @@ async fn racing_nodes_share_one_refresh() {
     let renewed =
         tokio::join!(world.renew('a', grant()), world.renew('b', grant()), world.renew('c', grant()));
     assert_eq!((renewed, world.sent.take()), ([Some(true); 3].into(), vec!["first".to_owned()]));
-    assert_eq!(world.at('c').epoch(&world.scope, ANN).await, Ok(Epoch(7)));
+    assert_eq!(world.at('c').enrollment(&world.scope, ANN).await, Ok(Enrollment(7)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -119,10 +119,10 @@ async fn an_old_copy_revives_no_account() {
     world.disconnect('a').await;
     world.cluster.kill("ab").await;
     world.cluster.start("c");
-    assert!(world.at('c').epoch(&world.scope, ANN).await.is_err());
+    assert!(world.at('c').enrollment(&world.scope, ANN).await.is_err());
     world.cluster.wipe("ab");
     world.cluster.start("ab");
-    assert_eq!(world.at('c').epoch(&world.scope, ANN).await, Ok(Epoch::UNCONNECTED));
+    assert_eq!(world.at('c').enrollment(&world.scope, ANN).await, Ok(Enrollment::UNCONNECTED));
     assert_eq!((world.renew('c', grant()).await, world.sent.take().len()), (Some(false), 0));
 }
 
@@ -130,25 +130,25 @@ async fn an_old_copy_revives_no_account() {
 async fn a_change_whose_announcement_is_lost_takes_effect_with_a_doubt() {
     let world = World::new().await;
     let (writer, reader) = (world.at('a'), world.at('c'));
-    assert_eq!(reader.epoch(&world.scope, ANN).await, Ok(Epoch(7)));
+    assert_eq!(reader.enrollment(&world.scope, ANN).await, Ok(Enrollment(7)));
     writer.disconnect(AccountKey::new(&world.scope, ANN), None, Actor::User).await.expect("saved");
     assert_eq!((writer.last_change().is_some(), reader.last_change()), (true, None));
-    assert_eq!(reader.epoch(&world.scope, ANN).await, Ok(Epoch(7)));
+    assert_eq!(reader.enrollment(&world.scope, ANN).await, Ok(Enrollment(7)));
     reader.doubt_all();
-    assert_eq!(reader.epoch(&world.scope, ANN).await, Ok(Epoch::UNCONNECTED));
+    assert_eq!(reader.enrollment(&world.scope, ANN).await, Ok(Enrollment::UNCONNECTED));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_recheck_ends_the_streams_of_an_account_that_no_call_uses() {
     let world = World::new().await;
     let reader = world.at('c');
-    let seen = reader.epoch(&world.scope, ANN).await.expect("readable");
+    let seen = reader.enrollment(&world.scope, ANN).await.expect("readable");
     tokio::spawn(reader.clone().run_rechecks());
     world.disconnect('a').await;
     reader.recheck_all();
     let changed =
         tokio::time::timeout(Duration::from_secs(60), reader.changed(world.scope.clone(), ANN, seen));
-    assert_eq!(changed.await, Ok(Epoch::UNCONNECTED));
+    assert_eq!(changed.await, Ok(Enrollment::UNCONNECTED));
 }
 
 #[tokio::test(start_paused = true)]
@@ -173,7 +173,7 @@ async fn a_recheck_repeats_following_a_change_that_a_call_has_read() {
     let world = World::new().await;
     let (reader, node) = (world.at('c'), Arc::new(FailsOnce(0.into())));
     reader.set_node(Arc::<FailsOnce>::downgrade(&node));
-    reader.epoch(&world.scope, ANN).await.expect("readable");
+    reader.enrollment(&world.scope, ANN).await.expect("readable");
     world.disconnect('a').await;
     reader.reread(&world.scope, ANN).await.expect("readable");
     reader.recheck_all();

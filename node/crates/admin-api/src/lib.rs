@@ -15,9 +15,10 @@ use serde_json::Value;
 /// `GET /v1/members`.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Members {
+pub struct NodeList {
     pub view: String,
-    pub members: Vec<Member>,
+    #[serde(rename = "members")]
+    pub nodes: Vec<ListedNode>,
     /// Empty unless this node is parked: it has no lease until enough of these nodes respond.
     pub waits_for: Vec<String>,
     /// The highest wire version that all nodes support.
@@ -31,7 +32,7 @@ pub struct Members {
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Member {
+pub struct ListedNode {
     pub name: String,
     pub incarnation: u64,
     pub phase: String,
@@ -187,8 +188,8 @@ mod tests {
     #[test]
     fn reads_older_and_newer_nodes() {
         let node = json!({ "name": "a", "phase": "resting", "self": true, "later": [1] });
-        let list: Members = decode(json!({ "members": [node], "later": {} })).expect("tolerated");
-        assert!(list.wire.is_none() && list.differences.is_none() && list.members[0].is_self);
-        assert_eq!(list.members[0].phase, "resting");
+        let list: NodeList = decode(json!({ "members": [node], "later": {} })).expect("tolerated");
+        assert!(list.wire.is_none() && list.differences.is_none() && list.nodes[0].is_self);
+        assert_eq!(list.nodes[0].phase, "resting");
     }
 }

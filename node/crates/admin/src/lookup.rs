@@ -123,7 +123,7 @@ pub(super) async fn by_session(admin: &Admin, text: &str, id: &SessionId) -> Val
     let route_note = if route.is_none() { ", and this node does not have its route" } else { "" };
     let position = Position::for_session(id.nonce);
     let mut found = json!({
-        "key": text, "kind": "session", "valid": true, "home": admin.cluster.name_of(id.birth.home),
+        "key": text, "kind": "session", "valid": true, "home": admin.cluster.name_of(id.birth.opener),
         "successors": successor_names(admin, position), "position": position.fraction(),
         "owner": owner.map(|owner| admin.cluster.name_of(owner)), "epoch": epoch, "route": route, "state": state,
         "why": format!("{ownership}; {explanation}{route_note}."),
@@ -173,31 +173,34 @@ async fn member_sessions_json(admin: &Admin, merged: &Route, nonce: Nonce, owner
 
 /// Explains how the session reached its owner, and by which rule.
 fn ownership_text(admin: &Admin, id: &SessionId, found: &SessionStatus) -> String {
-    let owners = admin.cluster.topology().succession.owners(id.birth.home, Position::for_session(id.nonce));
-    let home = id.birth.home;
-    let home_name = display_name(admin, home);
-    let Some(owner) = found.owner else { return format!("It was opened on {home_name}") };
-    if owner == home {
-        return format!("It lives on {home_name}, where it was opened: a session stays while its home lives");
+    let owners = admin.cluster.topology().succession.owners(id.birth.opener, Position::for_session(id.nonce));
+    let opener = id.birth.opener;
+    let opener_name = display_name(admin, opener);
+    let Some(owner) = found.owner else { return format!("It was opened on {opener_name}") };
+    if owner == opener {
+        return format!(
+            "It lives on {opener_name}, where it was opened: a session stays while its home lives"
+        );
     }
 
     // The previous owner according to the verdicts. A leaving node hands its sessions over before its verdict.
     let previous = owners.iter().position(|node| *node == owner).and_then(|index| index.checked_sub(1));
-    let previous = previous.map_or_else(|| owners.last().copied().unwrap_or(home), |index| owners[index]);
-    let previous = if previous == home { admin.cluster.name_of(home) } else { display_name(admin, previous) };
+    let previous = previous.map_or_else(|| owners.last().copied().unwrap_or(opener), |index| owners[index]);
+    let previous =
+        if previous == opener { admin.cluster.name_of(opener) } else { display_name(admin, previous) };
     let owner = display_name(admin, owner);
     match found.origin {
         Some(SessionOrigin::Given) => {
-            format!("It was opened on {home_name}, and {previous} handed it to {owner} when it left")
+            format!("It was opened on {opener_name}, and {previous} handed it to {owner} when it left")
         }
         Some(SessionOrigin::Inherited) => {
             format!(
-                "It was opened on {home_name}, and {owner} took it over, with its copy, after {previous} was found dead"
+                "It was opened on {opener_name}, and {owner} took it over, with its copy, after {previous} was found dead"
             )
         }
         Some(SessionOrigin::Born | SessionOrigin::Revived) | None => {
             format!(
-                "It was opened on {home_name}; {previous} has died or left, and {owner} is its heir for this session"
+                "It was opened on {opener_name}; {previous} has died or left, and {owner} is its heir for this session"
             )
         }
     }
@@ -277,7 +280,7 @@ impl SessionStatus {
 async fn query_status(admin: &Admin, id: &SessionId) -> SessionStatus {
     let me = admin.cluster.me();
     let topology = admin.cluster.topology();
-    let mut owner = topology.succession.owner(id.birth.home, Position::for_session(id.nonce));
+    let mut owner = topology.succession.owner(id.birth.opener, Position::for_session(id.nonce));
     let explain_at = async |node: NodeRef| match topology.view.get(node) {
         _ if node == me => Some(admin.sessions.directory.explain(id.nonce)),
         Some(info) if info.phase != Phase::Dead => {

@@ -5,13 +5,13 @@ use super::{Admin, zones};
 use crate::config_drift::Comparison;
 use proto::protocol::POINTS_PER_NODE;
 use proto::wire::{NodeInfo, Phase};
-use ringway_admin_api::{Difference, Member, Members, Seed};
+use ringway_admin_api::{Difference, ListedNode, NodeList, Seed};
 use ringway_cluster::{Cluster, Topology};
 use ringway_state::handover::count_unconfirmed;
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering;
 
-pub(super) async fn members(admin: &Admin) -> Members {
+pub(super) async fn node_list(admin: &Admin) -> NodeList {
     let departed = admin.gossip.departed().await;
     let reachability = admin.gossip.reachability().await;
     let comparison = admin.comparison.borrow().clone();
@@ -35,7 +35,7 @@ pub(super) async fn members(admin: &Admin) -> Members {
         let is_self = info.node == cluster.me();
         let is_leaving = is_self && info.phase == Phase::Draining;
         let differs = comparison.differing_parts(&info.name);
-        Member {
+        ListedNode {
             name: info.name.to_string(),
             incarnation: info.node.inc.0,
             phase: info.phase.to_string(),
@@ -56,9 +56,9 @@ pub(super) async fn members(admin: &Admin) -> Members {
         }
     });
 
-    Members {
+    NodeList {
         view: topology.view.fingerprint().to_string(),
-        members: nodes.collect(),
+        nodes: nodes.collect(),
         waits_for: cluster.missing_witnesses(),
         wire: Some(topology.view.wire().0),
         cluster: admin.peers.cluster_name().as_str().to_owned(),

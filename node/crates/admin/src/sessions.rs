@@ -177,7 +177,7 @@ pub(super) async fn end_session(admin: &Admin, text: &str) -> Response {
         ),
         None => {
             let topology = admin.cluster.topology();
-            let owner = topology.succession.owner(id.birth.home, Position::for_session(id.nonce)).node;
+            let owner = topology.succession.owner(id.birth.opener, Position::for_session(id.nonce)).node;
             let is_alive = topology.view.get(owner).is_some_and(|info| info.phase != Phase::Dead);
             let message = if is_alive {
                 "does not answer"

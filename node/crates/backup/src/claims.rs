@@ -52,12 +52,12 @@ impl Claims {
     }
 
     /// Returns a number that changes whenever the writer's generations may have lost their place.
-    pub(crate) fn revision(&self) -> usize {
+    pub(crate) fn change_count(&self) -> usize {
         2 * self.disowned.len() + usize::from(self.last().is_some_and(|last| last.is_imposed))
     }
 
     /// Returns a number that changes with the writing claim.
-    pub(crate) fn epoch(&self) -> u64 {
+    pub(crate) fn term(&self) -> u64 {
         let writing = self.chain.iter().rfind(|claim| claim.is_writing);
         writing.map_or(0, |claim| claim.cluster ^ (claim.since_s << 1 | u64::from(claim.is_imposed)))
     }

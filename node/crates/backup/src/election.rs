@@ -29,7 +29,7 @@ pub enum Role {
     ReadOnly,
 }
 
-/// A role, and the [revision](Claims::revision) of the claims that give it.
+/// A role, and the [change_count](Claims::change_count) of the claims that give it.
 pub(crate) type Status = (Role, usize);
 
 pub struct Election {
@@ -217,7 +217,7 @@ impl Election {
             match self.step(candidate, &register).await {
                 Ok(Some(role)) => {
                     candidate.polled_at = Some(began);
-                    self.publish(role, register.claims.revision());
+                    self.publish(role, register.claims.change_count());
                     return Ok(());
                 }
                 Ok(None) | Err(BackupError::Conflict) => {}
@@ -281,9 +281,9 @@ impl Election {
         self.repository.write_register(register, next).await.map(|()| None)
     }
 
-    fn publish(&self, role: Role, revision: usize) {
+    fn publish(&self, role: Role, change_count: usize) {
         let before = self.role();
-        self.status.send_if_modified(|status| std::mem::replace(status, (role, revision)) != *status);
+        self.status.send_if_modified(|status| std::mem::replace(status, (role, change_count)) != *status);
         match role {
             _ if role == before => {}
             Role::Writer => tracing::info!("this cluster writes the backup"),

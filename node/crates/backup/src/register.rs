@@ -34,9 +34,9 @@ impl Repository {
     }
 
     /// Returns a number that changes whenever another claim begins to write. `None` until the claims have been read.
-    pub fn epoch(&self) -> Option<u64> {
+    pub fn term(&self) -> Option<u64> {
         let register = self.register.locked();
-        register.listed_at.map(|_| register.claims.epoch())
+        register.listed_at.map(|_| register.claims.term())
     }
 
     /// Checks the repository if that has not happened yet. A bucket without a repository is empty.

@@ -40,7 +40,7 @@ pub struct Uploader {
 
 /// The parts of a head whose change may require a commit.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Revision {
+struct HeadSummary {
     term: StateVersion,
     changes: u64,
     root: Option<ChunkHash>,
@@ -50,7 +50,7 @@ struct Revision {
 struct Entry {
     /// `None` during an upload.
     writer: Option<Writer>,
-    uploaded: Option<Revision>,
+    uploaded: Option<HeadSummary>,
     /// A time before the oldest change that is not uploaded.
     pending_since: Option<Instant>,
     not_before: Instant,
@@ -248,7 +248,7 @@ impl Uploader {
             Ok(head) => {
                 // The next scan clears `pending_since`, unless the state has changed meanwhile.
                 entry.pending_since = Some(began);
-                entry.uploaded = Some(Revision::of(&head));
+                entry.uploaded = Some(HeadSummary::of(&head));
                 entry.failures = 0;
                 if head.root.is_none() && !has_garbage {
                     self.context.source.confirm_deletion(id);
@@ -283,7 +283,7 @@ impl Uploader {
     }
 }
 
-impl Revision {
+impl HeadSummary {
     fn of(head: &StateHead) -> Self {
         let term = StateVersion { seq: 0, ..head.version };
         Self { term, changes: head.changes, root: head.root, lineage: head.lineage }
@@ -313,7 +313,7 @@ impl Schedule {
             entry.seen_at = now;
             entry.is_large = head.len > LARGE_LEN;
             entry.is_suspect |= suspects.contains(&id);
-            let is_pending = entry.uploaded != Some(Revision::of(head))
+            let is_pending = entry.uploaded != Some(HeadSummary::of(head))
                 || entry.failures > 0
                 || entry.is_suspect
                 || (is_flushing && entry.is_abridged);

@@ -10,7 +10,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode, Uri};
-use ringway_admin_api::{self as api, Members};
+use ringway_admin_api::{self as api, NodeList};
 use ringway_config::{Variables, redacted};
 use ringway_http::body::{BodyStream, full};
 use ringway_http::client;
@@ -72,7 +72,7 @@ impl AdminClient {
         Ok(value)
     }
 
-    pub(super) async fn members(&self) -> anyhow::Result<Members> {
+    pub(super) async fn node_list(&self) -> anyhow::Result<NodeList> {
         api::decode(self.fetch(Method::GET, "/v1/members", String::new()).await?)
     }
 

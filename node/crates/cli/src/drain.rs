@@ -7,7 +7,7 @@ use super::table;
 use crate::timers::{DRAIN_GRACE, DRAIN_POLL_EVERY};
 use anyhow::{Context, bail};
 use hyper::Method;
-use ringway_admin_api::Member;
+use ringway_admin_api::ListedNode;
 use serde_json::{Value, json};
 use std::io::{self, IsTerminal, Write};
 use std::pin::pin;
@@ -108,7 +108,7 @@ async fn drain(admin: &AdminClient, deadline_s: Option<u64>, style: ProgressStyl
 }
 
 /// Prints the progress until the node has left, and keeps `kept` at the node's last count of unconfirmed states.
-async fn follow(admin: &AdminClient, node: &Member, style: ProgressStyle, kept: &mut u64) {
+async fn follow(admin: &AdminClient, node: &ListedNode, style: ProgressStyle, kept: &mut u64) {
     let began = Instant::now();
     let mut printed = Value::Null;
     // A node that stops responding has left. An active node with another incarnation is its replacement.
@@ -142,7 +142,7 @@ async fn fetch_status(admin: &AdminClient) -> Value {
 
 /// Waits for the node's own entry, which is missing for a few hundred milliseconds while it becomes a new
 /// incarnation.
-async fn wait_own_entry(admin: &AdminClient) -> anyhow::Result<Member> {
+async fn wait_own_entry(admin: &AdminClient) -> anyhow::Result<ListedNode> {
     let began = Instant::now();
     loop {
         match fetch_own_entry(admin).await? {
@@ -154,8 +154,8 @@ async fn wait_own_entry(admin: &AdminClient) -> anyhow::Result<Member> {
 }
 
 /// Fetches the node's own entry, if it currently has one.
-async fn fetch_own_entry(admin: &AdminClient) -> anyhow::Result<Option<Member>> {
-    Ok(admin.members().await?.members.into_iter().find(|node| node.is_self))
+async fn fetch_own_entry(admin: &AdminClient) -> anyhow::Result<Option<ListedNode>> {
+    Ok(admin.node_list().await?.nodes.into_iter().find(|node| node.is_self))
 }
 
 /// Prints one line of progress.

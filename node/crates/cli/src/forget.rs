@@ -12,7 +12,7 @@ use serde_json::json;
 pub(super) fn run(args: &AdminArgs, name: &str, yes: bool) -> Result<(), CliError> {
     let admin = AdminClient::new(args)?;
     if !yes {
-        let nodes = build_runtime()?.block_on(admin.members())?.members;
+        let nodes = build_runtime()?.block_on(admin.node_list())?.nodes;
         let description = match nodes.iter().find(|node| node.name == name) {
             Some(node) => format!("{name} ({}, {})", format_cell(&node.peer), format_cell(&node.phase)),
             None => format!("{name}, which is not in the cluster at present"),

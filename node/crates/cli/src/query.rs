@@ -5,7 +5,7 @@ use super::args::AdminArgs;
 use super::runtime::{CliError, build_runtime};
 use super::table::{self, format_cell};
 use hyper::Method;
-use ringway_admin_api::{self as api, Member, Members};
+use ringway_admin_api::{self as api, ListedNode, NodeList};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -25,7 +25,7 @@ pub(super) fn check_ready(args: &AdminArgs) -> Result<(), CliError> {
 }
 
 pub(super) fn print_nodes(args: &AdminArgs) -> Result<(), CliError> {
-    let Some(response) = fetch_for_display::<Members>(args, "/v1/members")? else { return Ok(()) };
+    let Some(response) = fetch_for_display::<NodeList>(args, "/v1/members")? else { return Ok(()) };
     table::print(&node_rows(&response));
     let (view, wire) = (format_cell(&response.view), format_cell(&response.wire));
     table::print_line(&format!("view {view}, wire version {wire}"));
@@ -47,44 +47,45 @@ pub(super) fn print_nodes(args: &AdminArgs) -> Result<(), CliError> {
 }
 
 /// Returns the table of `ringway members`. The zone is the last column, and only if some node has one.
-fn node_rows(response: &Members) -> Vec<Vec<String>> {
+fn node_rows(response: &NodeList) -> Vec<Vec<String>> {
     let headings = ["NAME", "PHASE", "SESSIONS", "LISTEN", "PEER", "ADMIN", "VERSION", "TRANSPORT", "ZONE"];
     let mut rows = vec![headings.map(str::to_owned).to_vec()];
-    for node in &response.members {
-        let Member { name, sessions, listen, peer, admin, version, transport, zone, .. } = node;
+    for node in &response.nodes {
+        let ListedNode { name, sessions, listen, peer, admin, version, transport, zone, .. } = node;
         let phase = display_phase(node);
         rows.push(table::cells(&(name, phase, sessions, listen, peer, admin, version, transport, zone)));
     }
-    if response.members.iter().all(|node| node.zone.is_none()) {
+    if response.nodes.iter().all(|node| node.zone.is_none()) {
         rows.iter_mut().for_each(|row| row.truncate(headings.len() - 1));
     }
     rows
 }
 
 /// Returns a node's phase, or the condition that matters more than its phase.
-fn display_phase(node: &Member) -> &str {
+fn display_phase(node: &ListedNode) -> &str {
     let conditions = [(node.left, "left"), (node.silent, "silent"), (node.parked, "parked")];
     conditions.into_iter().find_map(|(holds, word)| holds.then_some(word)).unwrap_or(&node.phase)
 }
 
 /// Returns the lines that say whether the loss of a zone is survivable; none in a cluster without zones.
-fn zone_notes(response: &Members) -> Vec<String> {
+fn zone_notes(response: &NodeList) -> Vec<String> {
     let lines = response.zone_loss.iter().flat_map(|loss| [&loss.why].into_iter().chain(&loss.remedy));
     lines.map(|line| format!("zones: {}", format_cell(line))).collect()
 }
 
 /// Returns a line for each part of the configuration in which nodes differ, and one for nodes that can't be compared.
-fn difference_notes(response: &Members) -> Vec<String> {
+fn difference_notes(response: &NodeList) -> Vec<String> {
     let Some(differences) = &response.differences else { return Vec::new() };
     let mut notes = Vec::new();
     for difference in differences {
         let [error, remedy] = [&difference.why, &difference.remedy].map(format_cell);
         notes.push(format!("{error} for {}: {remedy}", table::duration_cell(difference.age_s)));
     }
-    let nodes = || response.members.iter();
+    let nodes = || response.nodes.iter();
     let own_version = nodes().find(|node| node.is_self).map(|node| &node.version);
-    let is_too_old =
-        |node: &&Member| node.differs.is_none() && node.phase != "dead" && Some(&node.version) != own_version;
+    let is_too_old = |node: &&ListedNode| {
+        node.differs.is_none() && node.phase != "dead" && Some(&node.version) != own_version
+    };
     let names: Vec<_> = nodes().filter(is_too_old).map(|node| format_cell(&node.name)).collect();
     if !names.is_empty() {
         notes.push(format!("routes, rules and keys are not compared with {}", names.join(", ")));
@@ -175,12 +176,12 @@ mod tests {
     #[test]
     fn zones_appear_only_where_they_are_set() {
         let response = json!({ "members": [{ "name": "a", "zone": null }, { "name": "b" }] });
-        let mut response: Members = api::decode(response).expect("valid");
+        let mut response: NodeList = api::decode(response).expect("valid");
         let released = "NAME PHASE SESSIONS LISTEN PEER ADMIN VERSION TRANSPORT";
         assert_eq!(node_rows(&response)[0].join(" "), released);
         assert!(zone_notes(&response).is_empty());
 
-        response.members[1].zone = Some("east".to_owned());
+        response.nodes[1].zone = Some("east".to_owned());
         response.zone_loss = api::decode(json!({ "why": "no", "remedy": "add one" })).expect("valid");
         let last: Vec<_> = node_rows(&response).into_iter().map(|row| row[8].clone()).collect();
         assert_eq!(last, ["ZONE", "-", "east"]);
@@ -202,7 +203,7 @@ mod tests {
     #[test]
     fn silent_node_is_shown_as_silent_in_any_phase() {
         let shown = |parked, silent| {
-            display_phase(&Member { phase: "active".to_owned(), parked, silent, ..Member::default() })
+            display_phase(&ListedNode { phase: "active".to_owned(), parked, silent, ..ListedNode::default() })
                 .to_owned()
         };
         assert_eq!(

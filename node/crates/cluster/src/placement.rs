@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 const NONCE_BATCH: usize = 16;
 
 /// Chooses the node for a new session.
-pub fn choose_home(cluster: &Cluster, tried: &[NodeRef]) -> Option<NodeRef> {
+pub fn choose_opener(cluster: &Cluster, tried: &[NodeRef]) -> Option<NodeRef> {
     let me = cluster.me();
     let topology = cluster.topology.borrow();
     let nodes = topology.ring.nodes();
@@ -30,11 +30,11 @@ pub fn choose_home(cluster: &Cluster, tried: &[NodeRef]) -> Option<NodeRef> {
             && (nodes[index] != me || (cluster.phase() == Phase::Active && cluster.is_in_contact()))
             && !topology.succession.has_verdict(nodes[index])
     };
-    placement::choose_home(me, &topology.ring, sessions, is_usable, [random_u64(), random_u64()])
+    placement::choose_opener(me, &topology.ring, sessions, is_usable, [random_u64(), random_u64()])
 }
 
 /// Chooses the node for a new session of the caller at `position`, which probably has the caller's other sessions.
-pub fn choose_home_at(cluster: &Cluster, position: Position, tried: &[NodeRef]) -> Option<NodeRef> {
+pub fn choose_opener_at(cluster: &Cluster, position: Position, tried: &[NodeRef]) -> Option<NodeRef> {
     let topology = cluster.topology();
     let is_usable =
         |node: &NodeRef| !tried.contains(node) && (*node != cluster.me() || cluster.phase() == Phase::Active);

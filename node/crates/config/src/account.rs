@@ -48,7 +48,7 @@ pub struct OAuthSettings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AccountHolder {
     pub caller: Principal,
-    /// In a request, the id of the route that the client has called. At a process's start, the account's epoch, so that
+    /// In a request, the id of the route that the client has called. At a process's start, the account's enrollment, so that
     /// another token means another process.
     pub tag: u64,
 }

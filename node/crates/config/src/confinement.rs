@@ -44,7 +44,7 @@ impl Confinement {
             return true;
         };
         let is_lost = |path: &PathBuf, access| path.exists() && !present.permits(path, access);
-        // A process may finish with the script of its own revision.
+        // A process may finish with the script of its own recipe.
         held.writable.iter().any(|path| is_lost(path, Access::Write))
             || held.readable.iter().any(|path| !is_code(path) && is_lost(path, Access::Read))
     }
@@ -56,7 +56,7 @@ impl Confinement {
         if !self.command.has_read_only_home {
             return true;
         }
-        if sandbox.writable.is_empty() || self.command.has_revision_of(command) {
+        if sandbox.writable.is_empty() || self.command.has_recipe_of(command) {
             return false;
         }
         let present = command.server_sandbox();

@@ -1,4 +1,4 @@
-//! Chooses the home node of a new session, and draws an id that hashes to it.
+//! Chooses the opener of a new session, and draws an id that hashes to it.
 //!
 //! Load is balanced only here, never by moving live sessions.
 
@@ -15,10 +15,10 @@ const DISTANCE_MAX: u64 = 1 << 45;
 /// 32 times the average. Exceeded only if points of the ring enclose the leader closely.
 const HASHES_MAX: u32 = 1 << 23;
 
-/// Chooses a home among the ring's nodes: `me` while within the load bound, else the less loaded of
+/// Chooses an opener among the ring's nodes: `me` while within the load bound, else the less loaded of
 /// two drawn at random (Mitzenmacher's power of two choices). `sessions(i)` is the load of the ring's
 /// i-th node, `usable(i)` whether it may be chosen.
-pub fn choose_home(
+pub fn choose_opener(
     me: NodeRef,
     ring: &Ring,
     sessions: impl Fn(usize) -> u32,
@@ -43,18 +43,18 @@ pub fn choose_home(
     drawn.into_iter().min_by_key(|index| sessions(*index)).map(|index| nodes[index])
 }
 
-/// Draws nonces until one hashes to `home`, which takes as many draws as there are nodes on average.
+/// Draws nonces until one hashes to `opener`, which takes as many draws as there are nodes on average.
 ///
-/// Returns an arbitrary nonce if `home` is not on the ring (it is draining alone), or after 64 times the expected
-/// number of draws (probability e^-64). That is harmless: the home is sealed in the id, and the ring position only
+/// Returns an arbitrary nonce if `opener` is not on the ring (it is draining alone), or after 64 times the expected
+/// number of draws (probability e^-64). That is harmless: the opener is sealed in the id, and the ring position only
 /// determines where copies go.
-pub fn draw_nonce(ring: &Ring, home: NodeRef, mut generate: impl FnMut() -> Nonce) -> Nonce {
-    if !ring.nodes().contains(&home) {
+pub fn draw_nonce(ring: &Ring, opener: NodeRef, mut generate: impl FnMut() -> Nonce) -> Nonce {
+    if !ring.nodes().contains(&opener) {
         return generate();
     }
     let mut nonce = generate();
     for _ in 0..64 * ring.nodes().len() {
-        if ring.owner(Position::for_session(nonce)) == Some(home) {
+        if ring.owner(Position::for_session(nonce)) == Some(opener) {
             break;
         }
         nonce = generate();
@@ -106,10 +106,10 @@ mod tests {
     fn session_stays_at_entry_node_within_load_bound() {
         let ring = ring(3);
         let me = ring.nodes()[0];
-        assert_eq!(choose_home(me, &ring, |_| 0, |_| true, [1, 2]), Some(me), "an empty cluster");
-        let chosen = choose_home(me, &ring, |index| [12, 10, 10][index], |_| true, [1, 2]);
+        assert_eq!(choose_opener(me, &ring, |_| 0, |_| true, [1, 2]), Some(me), "an empty cluster");
+        let chosen = choose_opener(me, &ring, |index| [12, 10, 10][index], |_| true, [1, 2]);
         assert_eq!(chosen, Some(me), "within 1.25 of the mean");
-        let other = choose_home(me, &ring, |index| [20, 10, 9][index], |_| true, [1, 2]);
+        let other = choose_opener(me, &ring, |index| [20, 10, 9][index], |_| true, [1, 2]);
         assert_eq!(other, Some(ring.nodes()[2]), "over it: the less loaded of the two drawn");
     }
 
@@ -117,8 +117,8 @@ mod tests {
     fn only_usable_nodes_are_chosen() {
         let ring = ring(3);
         let me = ring.nodes()[0];
-        assert_eq!(choose_home(me, &ring, |_| 0, |index| index == 2, [7, 8]), Some(ring.nodes()[2]));
-        assert_eq!(choose_home(me, &ring, |_| 0, |_| false, [7, 8]), None);
+        assert_eq!(choose_opener(me, &ring, |_| 0, |index| index == 2, [7, 8]), Some(ring.nodes()[2]));
+        assert_eq!(choose_opener(me, &ring, |_| 0, |_| false, [7, 8]), None);
     }
 
     #[test]
@@ -128,9 +128,9 @@ mod tests {
         let mut load = [0u32; 5];
         let mut generate = random(1);
         for _ in 0..5_000 {
-            let home = choose_home(me, &ring, |index| load[index], |_| true, [generate(), generate()])
+            let opener = choose_opener(me, &ring, |index| load[index], |_| true, [generate(), generate()])
                 .expect("somebody");
-            load[ring.nodes().iter().position(|node| *node == home).expect("on the ring")] += 1;
+            load[ring.nodes().iter().position(|node| *node == opener).expect("on the ring")] += 1;
         }
         assert!(load.iter().all(|sessions| *sessions <= 1_250 + 1), "1.25 x the mean of 1,000: {load:?}");
     }
@@ -146,26 +146,26 @@ mod tests {
             let me = me.index(nodes.len());
             let (load, usable) = (|index: usize| nodes[index].0, |index: usize| nodes[index].1);
             let candidates: Vec<usize> = (0..nodes.len()).filter(|index| usable(*index)).collect();
-            let home = choose_home(ring.nodes()[me], &ring, load, usable, random);
-            let home = home.map(|home| ring.nodes().iter().position(|node| *node == home).expect("on the ring"));
-            prop_assert_eq!(home.is_none(), candidates.is_empty());
-            let Some(home) = home else { return Ok(()) };
-            prop_assert!(usable(home));
+            let opener = choose_opener(ring.nodes()[me], &ring, load, usable, random);
+            let opener = opener.map(|opener| ring.nodes().iter().position(|node| *node == opener).expect("on the ring"));
+            prop_assert_eq!(opener.is_none(), candidates.is_empty());
+            let Some(opener) = opener else { return Ok(()) };
+            prop_assert!(usable(opener));
             let total: u32 = candidates.iter().map(|index| load(*index)).sum();
             // The paper's bound, including the new session, rounded up.
             let bound = (5 * (total + 1)).div_ceil(4 * candidates.len() as u32);
             if usable(me) && load(me) < bound {
-                prop_assert_eq!(home, me);
+                prop_assert_eq!(opener, me);
             } else {
                 let drawn = random.map(|number| candidates[(number % candidates.len() as u64) as usize]);
-                prop_assert!(drawn.contains(&home));
-                prop_assert!(drawn.iter().all(|index| load(home) <= load(*index)));
+                prop_assert!(drawn.contains(&opener));
+                prop_assert!(drawn.iter().all(|index| load(opener) <= load(*index)));
             }
         }
     }
 
     #[test]
-    fn new_session_id_hashes_to_its_home_node() {
+    fn new_session_id_hashes_to_its_opener_node() {
         let mut generate = random(2);
         let mut nonce = || {
             let mut bytes = [0; 12];
@@ -174,9 +174,9 @@ mod tests {
         };
         for count in [1, 2, 3, 50] {
             let ring = ring(count);
-            for home in ring.nodes() {
-                let drawn = draw_nonce(&ring, *home, &mut nonce);
-                assert_eq!(ring.owner(Position::for_session(drawn)), Some(*home));
+            for opener in ring.nodes() {
+                let drawn = draw_nonce(&ring, *opener, &mut nonce);
+                assert_eq!(ring.owner(Position::for_session(drawn)), Some(*opener));
             }
         }
         let stranger = node_info("stranger", 1, Phase::Active).node;

@@ -46,7 +46,7 @@ impl RecordRecovery {
     }
 }
 
-/// Merges two items about a session. The newer wins, but the client's settings come from the higher revision, since a
+/// Merges two items about a session. The newer wins, but the client's settings come from the higher sequence number, since a
 /// later owner may have started without them.
 pub(super) fn merge_items(one: RecordUpdate, other: RecordUpdate) -> RecordUpdate {
     let (earlier, later) = if precedence(&one) < precedence(&other) { (one, other) } else { (other, one) };
@@ -78,8 +78,8 @@ mod tests {
     const ENDED: RecordUpdate = RecordUpdate::Ended { nonce: NONCE, why: GoneReason::Deleted };
 
     fn live(epoch: u32, rev: u32) -> RecordUpdate {
-        let home = NodeRef { tag: Tag(1), inc: Incarnation(1) };
-        RecordUpdate::Live(Record { epoch, rev, ..record(NONCE, home) }.into())
+        let opener = NodeRef { tag: Tag(1), inc: Incarnation(1) };
+        RecordUpdate::Live(Record { epoch, rev, ..record(NONCE, opener) }.into())
     }
 
     fn with_responses(items: &[Option<RecordUpdate>]) -> RecordRecovery {

@@ -17,9 +17,9 @@ pub enum RoutingTarget<'a> {
     Session { birth: &'a Birth, nonce: Nonce },
     /// An affinity key, served by its owner on the ring.
     Key(Position),
-    /// State at an upstream that was reached through `home`; `is_mine` if this node has that upstream too. Once the
-    /// home is gone, any node with the upstream may serve it, in ring order from `position`.
-    Pinned { home: NodeRef, is_mine: bool, position: Position },
+    /// State at an upstream that was reached through `opener`; `is_mine` if this node has that upstream too. Once the
+    /// opener is gone, any node with the upstream may serve it, in ring order from `position`.
+    Pinned { opener: NodeRef, is_mine: bool, position: Position },
     /// No affinity: any node may serve the request.
     Anyone,
 }
@@ -104,7 +104,9 @@ pub fn decide(target: RoutingTarget<'_>, context: &RoutingContext<'_>) -> Routin
         RoutingTarget::Open { chosen } => route_new_session(chosen, context),
         RoutingTarget::Session { birth, nonce } => route_session(birth, nonce, context),
         RoutingTarget::Key(position) => route_key(position, context),
-        RoutingTarget::Pinned { home, is_mine, position } => route_pinned(home, is_mine, position, context),
+        RoutingTarget::Pinned { opener, is_mine, position } => {
+            route_pinned(opener, is_mine, position, context)
+        }
         RoutingTarget::Anyone => RoutingDecision::Here,
     }
 }
@@ -142,10 +144,10 @@ fn route_session(birth: &Birth, nonce: Nonce, context: &RoutingContext<'_>) -> R
         SessionHolding::Given(_) | SessionHolding::Unknown => {}
     }
 
-    let owner = context.succession.owner(birth.home, Position::for_session(nonce));
+    let owner = context.succession.owner(birth.opener, Position::for_session(nonce));
     if owner.node == context.me && context.holding == SessionHolding::Unknown {
         return match context.on_loss {
-            // A home forgets an idle session at a shared server, if a stand-in may have served it.
+            // An opener forgets an idle session at a shared server, if a stand-in may have served it.
             _ if owner.epoch == 1 && !context.is_shared => {
                 RoutingDecision::Refuse(Refusal::Gone(GoneReason::Unknown))
             }
@@ -234,7 +236,7 @@ fn route_key(position: Position, context: &RoutingContext<'_>) -> RoutingDecisio
 }
 
 fn route_pinned(
-    home: NodeRef,
+    opener: NodeRef,
     is_mine: bool,
     position: Position,
     context: &RoutingContext<'_>,
@@ -242,21 +244,21 @@ fn route_pinned(
     if let Hop::Forwarded { .. } = context.hop {
         return if is_mine { RoutingDecision::Here } else { not_here(None, NotHereReason::NoUpstream) };
     }
-    if is_mine && context.bypasses(home) {
+    if is_mine && context.bypasses(opener) {
         return RoutingDecision::Here;
     }
     let is_alive = |node: &NodeRef| is_serving(*node, context.view) && !context.succession.has_verdict(*node);
-    // One URL may mean different servers at different nodes, so only the home is used while it is alive.
-    if home != context.me && is_alive(&home) {
-        let was_tried = context.tried.contains(&home);
-        return if was_tried { RoutingDecision::Wait(Some(home)) } else { RoutingDecision::There(home) };
+    // One URL may mean different servers at different nodes, so only the opener is used while it is alive.
+    if opener != context.me && is_alive(&opener) {
+        let was_tried = context.tried.contains(&opener);
+        return if was_tried { RoutingDecision::Wait(Some(opener)) } else { RoutingDecision::There(opener) };
     }
-    if context.my_phase == Phase::Joining && home != context.me {
-        return RoutingDecision::Wait(Some(home)); // this node has not discovered all peers yet
+    if context.my_phase == Phase::Joining && opener != context.me {
+        return RoutingDecision::Wait(Some(opener)); // this node has not discovered all peers yet
     }
 
-    // The restarted home is the most likely to reach the same server.
-    let restarted = context.view.by_tag(home.tag).map(|info| info.node);
+    // The restarted opener is the most likely to reach the same server.
+    let restarted = context.view.by_tag(opener.tag).map(|info| info.node);
     let may_have_upstream = |node: &NodeRef| {
         if *node == context.me { is_mine } else { is_alive(node) && !context.tried.contains(node) }
     };

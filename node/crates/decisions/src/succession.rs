@@ -1,4 +1,4 @@
-//! Computes a session's owner from its home and the verdicts. There is no per-session pointer that could be lost or
+//! Computes a session's owner from its opener and the verdicts. There is no per-session pointer that could be lost or
 //! inconsistent.
 
 use super::ring::{Position, Ring};
@@ -131,12 +131,12 @@ impl Succession {
         self.digest
     }
 
-    /// Returns the current owner of the session with this home and position.
-    pub fn owner(&self, home: NodeRef, position: Position) -> SessionOwner {
-        if !self.verdicts.contains_key(&home) {
-            return SessionOwner { node: home, epoch: 1 }; // the usual case, without allocating
+    /// Returns the current owner of the session with this opener and position.
+    pub fn owner(&self, opener: NodeRef, position: Position) -> SessionOwner {
+        if !self.verdicts.contains_key(&opener) {
+            return SessionOwner { node: opener, epoch: 1 }; // the usual case, without allocating
         }
-        let mut sequence = OwnerSequence::new(home);
+        let mut sequence = OwnerSequence::new(opener);
         loop {
             let node = sequence.next();
             let Some(heirs) = self.verdicts.get(&node) else {
@@ -148,7 +148,7 @@ impl Succession {
 
     /// Returns the current owner of a record's session.
     pub(crate) fn owner_of(&self, record: &Record) -> SessionOwner {
-        self.owner(record.birth.home, Position::for_session(record.nonce))
+        self.owner(record.birth.opener, Position::for_session(record.nonce))
     }
 
     /// Returns the next owner if `owner` ended with these heirs, skipping heirs that have ended. `None` if `owner` does
@@ -161,10 +161,10 @@ impl Succession {
         owner: NodeRef,
         heirs: &Ring,
         expected: &ExpectedVerdicts,
-        home: NodeRef,
+        opener: NodeRef,
         position: Position,
     ) -> Option<SessionOwner> {
-        let mut sequence = OwnerSequence::new(home);
+        let mut sequence = OwnerSequence::new(opener);
         let mut reborn = None;
         let mut forwards = 2; // to `owner`, and to the next owner
         loop {
@@ -189,9 +189,9 @@ impl Succession {
         }
     }
 
-    /// Returns all owners of the session with this home and position, up to the current one.
-    pub fn owners(&self, home: NodeRef, position: Position) -> Vec<NodeRef> {
-        let mut sequence = OwnerSequence::new(home);
+    /// Returns all owners of the session with this opener and position, up to the current one.
+    pub fn owners(&self, opener: NodeRef, position: Position) -> Vec<NodeRef> {
+        let mut sequence = OwnerSequence::new(opener);
         let mut owners = Vec::new();
         loop {
             let node = sequence.next();
@@ -205,12 +205,12 @@ impl Succession {
     /// no verdict.
     pub fn earlier_standbys(
         &self,
-        home: NodeRef,
+        opener: NodeRef,
         position: Position,
         me: NodeRef,
         count: usize,
     ) -> Option<Vec<NodeRef>> {
-        let mut sequence = OwnerSequence::new(home);
+        let mut sequence = OwnerSequence::new(opener);
         let mut standbys = Vec::new();
         loop {
             let node = sequence.next();
@@ -235,8 +235,8 @@ struct OwnerSequence {
 }
 
 impl OwnerSequence {
-    fn new(home: NodeRef) -> Self {
-        Self { visited: Vec::new(), next: vec![home], reborn: 0 }
+    fn new(opener: NodeRef) -> Self {
+        Self { visited: Vec::new(), next: vec![opener], reborn: 0 }
     }
 
     /// Returns the next owner. There always is one, since the successor of a node's latest incarnation is unvisited.
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn ownership_passes_from_home_to_heirs() {
+    fn ownership_passes_from_opener_to_heirs() {
         let mut succession = Succession::default();
         let position = Position(42);
         assert_eq!(succession.owner(node(1), position), SessionOwner { node: node(1), epoch: 1 });

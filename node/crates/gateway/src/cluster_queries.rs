@@ -165,7 +165,7 @@ impl ClusterQueries {
     pub async fn end_session(&self, nonce: Nonce, birth: &Birth) -> Option<EndOutcome> {
         let me = self.cluster.me();
         let topology = self.cluster.topology();
-        let mut owner = topology.succession.owner(birth.home, Position::for_session(nonce)).node;
+        let mut owner = topology.succession.owner(birth.opener, Position::for_session(nonce)).node;
         let mut outcome = None;
         for _ in 0..END_HOPS_MAX {
             let end = EndSession { nonce, birth: birth.clone() };

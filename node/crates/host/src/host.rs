@@ -42,7 +42,7 @@ pub struct Host {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RoutesInUse {
     pub(crate) served: Arc<ServedRoutes>,
-    /// The revisions between which a reload has yet to decide.
+    /// The recipes between which a reload has yet to decide.
     undecided: Vec<Arc<Route>>,
 }
 

@@ -482,6 +482,5 @@ fn needs_restart(running: &ChildCommand, configured: &ChildCommand) -> bool {
     let is_shared = running.state.is_shared() || configured.state.is_shared();
     running.state_name != configured.state_name
         || (is_shared
-            && (start_settings(running) != start_settings(configured)
-                || !running.has_revision_of(configured)))
+            && (start_settings(running) != start_settings(configured) || !running.has_recipe_of(configured)))
 }

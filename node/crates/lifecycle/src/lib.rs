@@ -5,9 +5,9 @@
 pub mod drain;
 pub mod membership;
 pub mod offsite;
+pub mod recipes;
 pub mod reload;
 mod removed_routes;
 pub mod replacement;
-pub mod revisions;
 pub mod secret_rotation;
 pub mod timers;

@@ -1,9 +1,9 @@
 //! Reloads the configuration on SIGHUP and when its file changes. An invalid file changes nothing. Requests, sessions
 //! and connections continue: removed routes and upstreams still serve their existing sessions. A changed
-//! command waits for its [proof](super::revisions).
+//! command waits for its [proof](super::recipes).
 
+use super::recipes::{Plan, Recipes};
 use super::removed_routes::wait_for_unused;
-use super::revisions::{Plan, Revisions};
 use crate::timers::RELOAD_RETRY;
 use arc_swap::ArcSwap;
 use ringway_auth::NODE_KEY_FILE_CHECKS;
@@ -43,7 +43,7 @@ pub struct ConfigSource {
 /// Applies configuration changes to a running node.
 pub struct Reloader {
     pub source: ConfigSource,
-    pub revisions: Revisions,
+    pub recipes: Recipes,
     /// The startup values of the settings that need a restart.
     pub fixed: Vec<FixedSetting>,
     /// Whether the file in use sets anything.
@@ -79,7 +79,7 @@ impl Reloader {
                 },
                 text = wait_for_change(&mut self.source.file) => (text, None),
                 Some((text, previous_errors)) = next_retry(&mut refused) => (text, Some(previous_errors)),
-                plan = self.revisions.next(), if latest.is_some() => {
+                plan = self.recipes.next(), if latest.is_some() => {
                     if let Some(config) = &latest
                         && let Err(errors) = self.switch(config, plan).await
                     {
@@ -112,7 +112,7 @@ impl Reloader {
 
     /// Reads the file after a SIGHUP.
     async fn read_now(&mut self) -> Option<Vec<u8>> {
-        self.revisions.forget_rejections();
+        self.recipes.forget_rejections();
         let Some(file) = &mut self.source.file else {
             tracing::info!("SIGHUP changes nothing: this node was started without a configuration file");
             return None;
@@ -136,7 +136,7 @@ impl Reloader {
         if self.has_settings && !config.file_has_settings {
             return Err(config_error(&"the file is empty; to serve no routes, write route = []"));
         }
-        let plan = self.revisions.plan(self.front.load().routes(), &config.routes);
+        let plan = self.recipes.plan(self.front.load().routes(), &config.routes);
         let (routes, auth) = self.prepare(&config, &plan).await?;
         ringway_log::change_logging(&config.log, config.log_format).map_err(|error| config_error(&error))?;
         self.connections.set_limits(config.limits);
@@ -178,7 +178,7 @@ impl Reloader {
     }
 
     async fn serve(&mut self, config: &Config, plan: Plan, routes: Arc<ServedRoutes>, auth: Authenticator) {
-        let is_complete = self.revisions.adopt(plan);
+        let is_complete = self.recipes.adopt(plan);
         self.sessions.configure(&routes, &config.new_sessions);
         Front::reload(&self.front, config, routes, auth.into());
         self.sessions.sweeper.reroute().await;

@@ -6,7 +6,7 @@ use ringway_config::AccountScope;
 use std::sync::Arc;
 
 /// Identifies one act of connecting; zero while the account is not connected.
-pub type AccountEpoch = u64;
+pub type Enrollment = u64;
 
 impl Client {
     pub(crate) fn account(&self, member: &str) -> Option<Arc<AccountScope>> {
@@ -14,24 +14,24 @@ impl Client {
     }
 
     /// Returns `None` if the member has no `account`, or if the account can't be read.
-    pub(crate) async fn account_epoch(&self, member: &str) -> Option<AccountEpoch> {
-        self.gateway.account_epoch(self.account(member)?, self.principal, None).await
+    pub(crate) async fn enrollment(&self, member: &str) -> Option<Enrollment> {
+        self.gateway.enrollment(self.account(member)?, self.principal, None).await
     }
 
     /// Resolves once another server than at `seen` answers for the member. A stdio server's session continues with a
     /// replaced token, and so keeps its state.
-    pub(crate) fn account_changed(&self, member: &str, seen: Option<AccountEpoch>) -> BoxFuture<()> {
+    pub(crate) fn account_changed(&self, member: &str, seen: Option<Enrollment>) -> BoxFuture<()> {
         let Some((scope, mut seen)) = self.account(member).zip(seen) else {
             return Box::pin(std::future::pending());
         };
         let (gateway, caller, is_stdio) = (self.gateway.clone(), self.principal, self.is_stdio(member));
         Box::pin(async move {
-            while let Some(epoch) = gateway.account_epoch(scope.clone(), caller, Some(seen)).await
+            while let Some(enrollment) = gateway.enrollment(scope.clone(), caller, Some(seen)).await
                 && is_stdio
-                && epoch != 0
+                && enrollment != 0
                 && seen != 0
             {
-                seen = epoch;
+                seen = enrollment;
             }
         })
     }

@@ -1,6 +1,6 @@
 //! The interface to the node, and the HTTP requests that members get.
 
-use crate::accounts::AccountEpoch;
+use crate::accounts::Enrollment;
 use crate::list_cache::ListCache;
 use crate::timers::{LIST_TIMEOUT_DEFAULT, MESSAGE_TIMEOUT};
 use bytes::Bytes;
@@ -63,13 +63,13 @@ pub trait Gateway: Debug + Send + Sync {
         false
     }
 
-    /// Returns the epoch of a caller's account once it differs from `seen`, or `None` if the account can't be read.
-    fn account_epoch(
+    /// Returns the enrollment of a caller's account once it differs from `seen`, or `None` if the account can't be read.
+    fn enrollment(
         &self,
         _scope: Arc<AccountScope>,
         _caller: Principal,
-        _seen: Option<AccountEpoch>,
-    ) -> BoxFuture<Option<AccountEpoch>> {
+        _seen: Option<Enrollment>,
+    ) -> BoxFuture<Option<Enrollment>> {
         Box::pin(std::future::ready(None))
     }
 

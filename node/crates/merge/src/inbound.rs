@@ -1,6 +1,6 @@
 //! Passes a member's requests and notifications on to the client, and answers the member's pings.
 
-use crate::accounts::AccountEpoch;
+use crate::accounts::Enrollment;
 use crate::context::Outgoing;
 use crate::list_items::ListKind;
 use crate::member::Member;
@@ -70,7 +70,7 @@ impl Member {
     }
 
     /// Reports what the client loses with a disconnected account. The member's route can't, because its session ends.
-    pub(crate) async fn report_account_change(&self, former: Option<AccountEpoch>) {
+    pub(crate) async fn report_account_change(&self, former: Option<Enrollment>) {
         let has_tool_result = self.has_tool_result.swap(false, Relaxed);
         if has_tool_result && former != Some(0) && self.context.client.has_own_process(&self.path) {
             self.pass_to_client(loss::notice(MemoryLoss::Everything.description())).await;

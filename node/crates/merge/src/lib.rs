@@ -77,7 +77,7 @@ mod uris;
 mod watched;
 mod well_formed;
 
-pub use accounts::AccountEpoch;
+pub use accounts::Enrollment;
 pub use attendance::{Attendance, is_unattended};
 pub use cache_key::can_prepare;
 pub use gateway::{BoxFuture, CallerRejected, Client, Gateway, MemberEvent, MemberRequest, ServedElsewhere};

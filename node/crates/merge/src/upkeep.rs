@@ -51,7 +51,7 @@ async fn run(member: Arc<Member>, mut resumed: Option<Arc<MemberSession>>) {
         let is_used = member.startup.borrow().is_used;
         let subscriptions = if is_used { member.subscriptions.locked().clone() } else { BTreeSet::new() };
         let is_new = resumed.is_none();
-        let epoch = context.client.account_epoch(&member.path).await;
+        let enrollment = context.client.enrollment(&member.path).await;
         let session = match resumed.take() {
             Some(session) => Some(session),
             None => Box::pin(open_with_retries(&member)).await,
@@ -59,7 +59,8 @@ async fn run(member: Arc<Member>, mut resumed: Option<Arc<MemberSession>>) {
 
         let Some(session) = session else { break };
         // The account may have become readable while the member was retried.
-        let epoch = if epoch.is_some() { epoch } else { context.client.account_epoch(&member.path).await };
+        let enrollment =
+            if enrollment.is_some() { enrollment } else { context.client.enrollment(&member.path).await };
         let since = Instant::now();
         let serving = async {
             let restoring = async {
@@ -80,9 +81,9 @@ async fn run(member: Arc<Member>, mut resumed: Option<Arc<MemberSession>>) {
                 Box::pin(release(&member, &session)).await;
                 break;
             }
-            () = context.client.account_changed(&member.path, epoch) => {
+            () = context.client.account_changed(&member.path, enrollment) => {
                 Box::pin(retire(&member, &session)).await;
-                Box::pin(member.report_account_change(epoch)).await;
+                Box::pin(member.report_account_change(enrollment)).await;
                 continue;
             }
             () = member.wait_until_opening() => {}

@@ -29,12 +29,12 @@ impl Metrics {
         self.deaths.0.locked().retain(|(other, _)| *other != node);
     }
 
-    /// Records that this node served an inherited session whose home is `home`. Only the first session after a death
-    /// counts. If the home has not just died, the session is attributed to the latest death.
-    pub fn record_takeover_time(&self, home: NodeRef) {
+    /// Records that this node served an inherited session whose opener is `opener`. Only the first session after a death
+    /// counts. If the opener has not just died, the session is attributed to the latest death.
+    pub fn record_takeover_time(&self, opener: NodeRef) {
         let mut deaths = self.deaths.0.locked();
         deaths.retain(|(_, since)| since.elapsed() < MEASURE_WITHIN);
-        let index = deaths.iter().position(|(node, _)| *node == home);
+        let index = deaths.iter().position(|(node, _)| *node == opener);
         let Some(index) = index.or(deaths.len().checked_sub(1)) else { return };
         let (_, since) = deaths.remove(index);
         self.takeover_seconds.observe(since.elapsed().as_secs_f64());

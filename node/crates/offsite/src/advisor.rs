@@ -5,7 +5,7 @@ use futures_util::TryStreamExt;
 use proto::wire::{ChunkHash, RestoreMark, StateHead, StateId, StateLabel, StateVersion};
 use ringway_backup::{BackupError, Comparison, Election, Lookup, Repository, Role, Selection};
 use ringway_runtime::{BoxFuture, boxed};
-use ringway_state::decide::survey::BackupEpoch;
+use ringway_state::decide::survey::BackupTerm;
 use ringway_state::offsite::Download;
 use ringway_state::recovery::{Advice, Doubt, LastResort, Question, Snapshot};
 use ringway_state::{Result, StateError};
@@ -114,9 +114,8 @@ impl LastResort for Advisor {
         boxed(self.answer(question))
     }
 
-    fn is_current(&self, epoch: BackupEpoch) -> bool {
-        epoch.backup == self.repository.id
-            && self.repository.epoch().is_none_or(|writer| writer == epoch.writer)
+    fn is_current(&self, term: BackupTerm) -> bool {
+        term.backup == self.repository.id && self.repository.term().is_none_or(|writer| writer == term.writer)
     }
 }
 

@@ -6,7 +6,7 @@ use crate::timers::{COMPLETION_POLL, COMPLETION_RETRY_MAX};
 use futures_util::{StreamExt, stream};
 use ringway_backup::{Folder, Role};
 use ringway_runtime::{Backoff, periodic};
-use ringway_state::decide::survey::BackupEpoch;
+use ringway_state::decide::survey::BackupTerm;
 use ringway_state::recovery::{self, Occasion};
 use ringway_state::{StateError, offsite};
 
@@ -34,9 +34,9 @@ pub(crate) async fn run(offsite: &Offsite) {
         }
 
         if is_due().await
-            && let Some(writer) = offsite.repository.epoch()
+            && let Some(writer) = offsite.repository.term()
         {
-            let epoch = BackupEpoch { backup: offsite.repository.id, writer };
+            let term = BackupTerm { backup: offsite.repository.id, writer };
             let needless = async {
                 while is_due().await {
                     periodic::sleep(COMPLETION_POLL).await;
@@ -45,7 +45,7 @@ pub(crate) async fn run(offsite: &Offsite) {
             tokio::select! {
                 biased;
                 () = needless => {}
-                () = recovery::complete_by(states, epoch, compare_all(offsite)) => continue,
+                () = recovery::complete_by(states, term, compare_all(offsite)) => continue,
             }
         }
         periodic::sleep(COMPLETION_POLL).await;

@@ -40,12 +40,12 @@ impl StateNetwork {
         // A node that is joining or has drained may serve links without answering probes.
         let is_awaited = || {
             let topology = self.cluster.topology();
-            let is_member = topology.view.get(to).is_some_and(|info| match info.phase {
+            let is_in_cluster = topology.view.get(to).is_some_and(|info| match info.phase {
                 Phase::Active => true,
                 Phase::Draining => !topology.owns_nothing(to),
                 Phase::Joining | Phase::Dead => false,
             });
-            is_member && peer.can_probe()
+            is_in_cluster && peer.can_probe()
         };
         loop {
             if !peer.is_alive() && is_awaited() {

@@ -11,7 +11,7 @@ use super::folder::working;
 use super::network::{Network, Seeds, StatePeer};
 use super::offsite::BackupInbox;
 use super::transfer::StoreRequest;
-use crate::decide::survey::{BackupEpoch, is_unreported_loss};
+use crate::decide::survey::{BackupTerm, is_unreported_loss};
 use crate::timers::RELOCATION_PAUSE_MAX;
 use proto::id::{NodeName, NodeRef, Nonce};
 use proto::wire::{StateHead, StateId, StateStream, StateVersion};
@@ -59,7 +59,7 @@ pub struct Holder {
     pub(super) ended_nodes: Mutex<HashSet<NodeRef>>,
     standing: Mutex<Standing>,
     /// The tenure in which the cluster was found [complete](super::recovery).
-    pub(super) complete_in: Mutex<Option<(Tenure, BackupEpoch)>>,
+    pub(super) complete_in: Mutex<Option<(Tenure, BackupTerm)>>,
     pub(super) backup_inbox: BackupInbox,
     /// Signals a finished [comparison](crate::comparison) with a peer.
     pub(super) lists_compared: Notify,
@@ -215,10 +215,10 @@ impl Holder {
     }
 
     /// Returns the backup for which the cluster is known to be [complete](super::recovery).
-    pub(super) fn complete_for(&self) -> Option<BackupEpoch> {
+    pub(super) fn complete_for(&self) -> Option<BackupTerm> {
         let standing = self.standing();
-        let (tenure, epoch) = (*self.complete_in.locked())?;
-        (standing.knows_all_states() && tenure == standing.tenure()).then_some(epoch)
+        let (tenure, term) = (*self.complete_in.locked())?;
+        (standing.knows_all_states() && tenure == standing.tenure()).then_some(term)
     }
 
     /// Returns the tenure in which copies count as current. `None` without a lease, or while the disk is down.

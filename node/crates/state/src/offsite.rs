@@ -94,8 +94,8 @@ pub async fn peer_identities(states: &States) -> (Vec<ClusterIdentity>, bool) {
     let network = states.network();
     loop {
         let (changed, compared) = (network.changed(), states.holder().lists_compared.notified());
-        let is_member = (network.me().is_active && network.is_leased()) || network.is_draining();
-        if is_member && !states.holder().standing().has_never_joined() {
+        let is_in_cluster = (network.me().is_active && network.is_leased()) || network.is_draining();
+        if is_in_cluster && !states.holder().standing().has_never_joined() {
             break;
         }
         tokio::select! {

@@ -5,7 +5,7 @@
 //! about a state whose holders have lost it.
 
 use super::decide::rules::Rule;
-use super::decide::survey::{BackupEpoch, StartingPoint, StateSurvey};
+use super::decide::survey::{BackupTerm, StartingPoint, StateSurvey};
 use super::error::{Result, StateError};
 use super::offsite::{Download, predates_start};
 use super::operations::{NewContent, replace_content};
@@ -21,8 +21,8 @@ use std::sync::Arc;
 pub trait LastResort: Debug + Send + Sync {
     fn advise<'a>(&'a self, question: Question<'a>) -> BoxFuture<'a, Result<Advice>>;
 
-    /// Returns whether `epoch` is this backup's, as far as this node knows.
-    fn is_current(&self, epoch: BackupEpoch) -> bool;
+    /// Returns whether `term` is this backup's, as far as this node knows.
+    fn is_current(&self, term: BackupTerm) -> bool;
 }
 
 /// A snapshot in the backup.
@@ -142,9 +142,9 @@ pub async fn is_complete(states: &States) -> bool {
         for (peer, reports) in states.client.call_all(peers, &StoreRequest::Look(StateId([0; 16]))).await {
             // After the comparison, this node has a pointer to each state that the peer knows.
             let has_compared = states.holder().standing().has_compared(peer.node);
-            let mut epochs = reports.into_iter().flatten().filter_map(|(_, report)| report.complete_for);
-            if let Some(epoch) = epochs.find(|epoch| has_compared && is_current(states, *epoch)) {
-                *states.holder().complete_in.locked() = Some((tenure, epoch));
+            let mut terms = reports.into_iter().flatten().filter_map(|(_, report)| report.complete_for);
+            if let Some(term) = terms.find(|term| has_compared && is_current(states, *term)) {
+                *states.holder().complete_in.locked() = Some((tenure, term));
             }
         }
     }
@@ -153,11 +153,11 @@ pub async fn is_complete(states: &States) -> bool {
 
 /// Like [`is_complete`], without asking any peer.
 pub(super) fn knows_backup(states: &States) -> bool {
-    states.holder().complete_for().is_some_and(|epoch| is_current(states, epoch))
+    states.holder().complete_for().is_some_and(|term| is_current(states, term))
 }
 
-fn is_current(states: &States, epoch: BackupEpoch) -> bool {
-    last_resort(states).is_ok_and(|backup| backup.is_some_and(|backup| backup.is_current(epoch)))
+fn is_current(states: &States, term: BackupTerm) -> bool {
+    last_resort(states).is_ok_and(|backup| backup.is_some_and(|backup| backup.is_current(term)))
 }
 
 /// Returns whether this node knows which states the cluster has.
@@ -166,10 +166,10 @@ pub fn is_informed(states: &States) -> bool {
 }
 
 /// Runs a comparison with the whole backup, after which the cluster is complete.
-pub async fn complete_by(states: &States, epoch: BackupEpoch, comparison: impl Future<Output = ()>) {
+pub async fn complete_by(states: &States, term: BackupTerm, comparison: impl Future<Output = ()>) {
     let tenure = states.holder().tenure();
     comparison.await;
-    *states.holder().complete_in.locked() = Some((tenure, epoch));
+    *states.holder().complete_in.locked() = Some((tenure, term));
 }
 
 /// Asks the backup about a state that is about to be claimed, if there is a doubt.
@@ -193,7 +193,7 @@ fn is_unchecked(states: &States, survey: &StateSurvey, head: &StateHead) -> bool
 }
 
 fn reports_complete(states: &States, survey: &StateSurvey) -> bool {
-    survey.reports.iter().filter_map(|report| report.complete_for).any(|epoch| is_current(states, epoch))
+    survey.reports.iter().filter_map(|report| report.complete_for).any(|term| is_current(states, term))
 }
 
 fn last_resort(states: &States) -> Result<Option<Arc<dyn LastResort>>> {

@@ -52,13 +52,15 @@ pub(super) async fn persist(states: &States) -> Result<()> {
     roster.peers.sort();
     roster.peers.dedup_by(|(name, _), (other_name, _)| name == other_name);
 
-    let mut homes = BTreeSet::from([me.node]);
+    let mut openers = BTreeSet::from([me.node]);
     states.holder().visit_statuses(|_, status| {
-        homes.extend(status.stored.head.as_ref().and_then(|head| head.label.session).map(|(_, home)| home));
+        openers.extend(
+            status.stored.head.as_ref().and_then(|head| head.label.session).map(|(_, opener)| opener),
+        );
     });
-    let ended = homes
-        .into_iter()
-        .filter(|home| home.tag == me.node.tag || ended_before.contains(home) || network.has_ended(*home));
+    let ended = openers.into_iter().filter(|opener| {
+        opener.tag == me.node.tag || ended_before.contains(opener) || network.has_ended(*opener)
+    });
     roster.ended = ended.collect();
 
     if store.has_roster(&roster) {

@@ -26,7 +26,7 @@ pub struct AccountGrant {
     pub scope: Arc<AccountScope>,
     pub caller: Principal,
     /// Identifies one act of connecting. A refresh keeps it.
-    pub epoch: u64,
+    pub enrollment: u64,
 }
 
 /// Sends the request with a token.

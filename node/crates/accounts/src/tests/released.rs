@@ -1,7 +1,7 @@
 //! Pins how 0.6.0 stores an account. After a change, every user would have to connect again.
 
 use super::{ANN, STORED, World};
-use crate::Epoch;
+use crate::Enrollment;
 use crate::account::Account;
 use crate::session_id::MarkedId;
 use proto::wire::StateLabel;
@@ -24,7 +24,7 @@ async fn sealed_account_opens() {
     let lock = AccountLock::acquire(world.cluster.node('a'), "/wiki", ANN).await.expect("a lock");
     lock.save(SEALED.trim().to_owned()).await.expect("saved");
     drop(lock);
-    assert_eq!(world.at('b').epoch(&world.scope, ANN).await, Ok(Epoch(7)));
+    assert_eq!(world.at('b').enrollment(&world.scope, ANN).await, Ok(Enrollment(7)));
 }
 
 #[test]
@@ -39,5 +39,5 @@ fn account_keeps_its_state_id() {
 #[test]
 fn session_ids_keep_their_mark() {
     let id = MarkedId::parse(b"ringway-unconnected~account~1f~2025-06-18").expect("a mark");
-    assert_eq!((id.is_stand_in(), id.epoch, id.revision), (true, Epoch(31), "2025-06-18"));
+    assert_eq!((id.is_stand_in(), id.enrollment, id.revision), (true, Enrollment(31), "2025-06-18"));
 }

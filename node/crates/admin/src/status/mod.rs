@@ -16,7 +16,7 @@ pub use restart::RestartCheck;
 use super::node_query::NodeQuery;
 use super::{Admin, callers, membership};
 use problem::Kind;
-use ringway_admin_api::{BackupStatus, Members, Problem, Status};
+use ringway_admin_api::{BackupStatus, NodeList, Problem, Status};
 use ringway_config::on_all_interfaces;
 use ringway_metrics::ProblemLabels;
 use ringway_text::join_list;
@@ -34,7 +34,7 @@ pub(super) struct NodeStatus {
 /// Returns this node's list. A problem without `nodes` is the node's own, and callers are hashes.
 pub(super) async fn of_node(admin: &Admin) -> NodeStatus {
     let mut problems = admin.restart.run().await;
-    nodes::check(admin, &membership::members(admin).await, &mut problems);
+    nodes::check(admin, &membership::node_list(admin).await, &mut problems);
     service::check(admin, &mut problems);
     storage::check_states(admin, &mut problems);
     let backup =
@@ -47,7 +47,7 @@ pub(super) async fn of_node(admin: &Admin) -> NodeStatus {
 
 pub(super) async fn of_cluster(admin: &Admin) -> Status {
     let (answers, unreachable) = admin.ask_all::<NodeStatus>(NodeQuery::Status).await;
-    let members = membership::members(admin).await;
+    let list = membership::node_list(admin).await;
     let mut all = nodes::of_unreachable(admin, &unreachable).0;
     let (mut backups, mut all_calls) = (Vec::new(), merge::CallCounts::new());
     for (node, NodeStatus { mut problems, calls, backup }) in answers {
@@ -75,7 +75,7 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
     problems.iter_mut().for_each(merge::describe_failures);
     Status {
         health: problems.first().map_or("ok", |worst| &worst.severity).to_owned(),
-        summary: summarize(&members, &problems),
+        summary: summarize(&list, &problems),
         problems,
         backup: backups.into_iter().max_by_key(|backup| (backup.failing, backup.lag_s)),
     }
@@ -94,9 +94,9 @@ pub(super) async fn update_metric(admin: &Admin) {
     }
 }
 
-fn summarize(members: &Members, problems: &[Problem]) -> String {
+fn summarize(list: &NodeList, problems: &[Problem]) -> String {
     let active =
-        members.members.iter().filter(|node| node.phase == "active" && !node.parked && !node.silent).count();
+        list.nodes.iter().filter(|node| node.phase == "active" && !node.parked && !node.silent).count();
     let found = match problems.len() {
         0 => "No problems".to_owned(),
         1 => "1 problem".to_owned(),
@@ -109,7 +109,7 @@ fn summarize(members: &Members, problems: &[Problem]) -> String {
         }
         _ => format!("{active} nodes are active"),
     };
-    match describe_local_client_ports(members) {
+    match describe_local_client_ports(list) {
         Some(note) => format!("{found}. {nodes}. {note}."),
         None => format!("{found}. {nodes}."),
     }
@@ -117,10 +117,9 @@ fn summarize(members: &Members, problems: &[Problem]) -> String {
 
 /// Names the nodes that peers on other machines reach, but clients don't. A proxy on each host may serve the clients,
 /// so this is no [`Problem`], which would raise an alert.
-fn describe_local_client_ports(members: &Members) -> Option<String> {
+fn describe_local_client_ports(list: &NodeList) -> Option<String> {
     let loopback = |address: &str| address.parse::<SocketAddr>().ok().filter(|addr| addr.ip().is_loopback());
-    let exposed =
-        members.members.iter().filter(|node| node.phase != "dead" && loopback(&node.peer).is_none());
+    let exposed = list.nodes.iter().filter(|node| node.phase != "dead" && loopback(&node.peer).is_none());
     let (names, addresses): (Vec<_>, Vec<_>) =
         exposed.filter_map(|node| Some((&node.name, loopback(&node.listen)?))).unzip();
     let open = on_all_interfaces(*addresses.first()?);

@@ -4,7 +4,7 @@ use super::problem::{Kind, Problems};
 use crate::{Admin, health};
 use proto::id::NodeName;
 use proto::wire::Phase;
-use ringway_admin_api::Members;
+use ringway_admin_api::NodeList;
 use ringway_cluster::version::Feature;
 use ringway_config::closed_seed_remedy;
 use ringway_decisions::seeds::SeedProbe;
@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 const ONE_AT_A_TIME: &str = "restart no other node meanwhile";
 
-pub(super) fn check(admin: &Admin, members: &Members, problems: &mut Problems) {
+pub(super) fn check(admin: &Admin, list: &NodeList, problems: &mut Problems) {
     let cluster = &admin.cluster;
     match (health::explain_unready(admin), cluster.phase()) {
         (Some(_), Phase::Draining | Phase::Dead) => {
@@ -47,19 +47,16 @@ pub(super) fn check(admin: &Admin, members: &Members, problems: &mut Problems) {
         problems.add(Kind::NodeDead, "the node has stopped without a drain, or is cut off", remedy).nodes =
             vec![name.to_string()];
     }
-    for node in members
-        .members
-        .iter()
-        .filter(|node| node.silent && !dead.iter().any(|name| name.as_str() == node.name))
+    for node in
+        list.nodes.iter().filter(|node| node.silent && !dead.iter().any(|name| name.as_str() == node.name))
     {
         add_silent(&node.name, problems);
     }
     if cluster.phase() == Phase::Active {
         // The seed of a known node fails for that node's own reason.
-        let is_known = |address: &Option<String>| {
-            members.members.iter().any(|node| Some(&node.peer) == address.as_ref())
-        };
-        let awaited = members.seeds.iter().filter(|seed| seed.problem.is_none() && !is_known(&seed.address));
+        let is_known =
+            |address: &Option<String>| list.nodes.iter().any(|node| Some(&node.peer) == address.as_ref());
+        let awaited = list.seeds.iter().filter(|seed| seed.problem.is_none() && !is_known(&seed.address));
         for seed in awaited.filter(|seed| {
             seed.found != SeedProbe::Joined.as_str() && dead.is_empty() && has_missing_seeds(admin)
         }) {
@@ -75,11 +72,8 @@ pub(super) fn check(admin: &Admin, members: &Members, problems: &mut Problems) {
                 remedy,
             );
         }
-        for problem in members
-            .seeds
-            .iter()
-            .filter(|seed| !is_known(&seed.address))
-            .filter_map(|seed| seed.problem.as_ref())
+        for problem in
+            list.seeds.iter().filter(|seed| !is_known(&seed.address)).filter_map(|seed| seed.problem.as_ref())
         {
             problems.add(
                 Kind::SeedUnusable,
@@ -89,12 +83,12 @@ pub(super) fn check(admin: &Admin, members: &Members, problems: &mut Problems) {
         }
     }
 
-    for difference in members.differences.iter().flatten() {
+    for difference in list.differences.iter().flatten() {
         problems.add(Kind::NodesDiffer, &difference.why, &difference.remedy).subject =
             Some(difference.part.clone());
     }
     let versions: BTreeSet<_> =
-        members.members.iter().filter(|node| node.phase != "dead").map(|node| &node.version).collect();
+        list.nodes.iter().filter(|node| node.phase != "dead").map(|node| &node.version).collect();
     if versions.len() > 1 {
         let cause = format!("nodes run the versions {}", join_list(versions));
         let remedy = "finish the upgrade; nodes before 0.6.0 don't report their problems";

@@ -40,7 +40,7 @@ impl LoginSeal<'_> {
 
     pub fn seal<T: Sealable>(self, value: &T) -> String {
         let wrapped = WrappedValue {
-            home: NodeRef { tag: Tag(0), inc: Incarnation(0) },
+            opener: NodeRef { tag: Tag(0), inc: Incarnation(0) },
             upstream: UpstreamTag(0),
             value: serde_json::json!(value).to_string(),
             cookies: Vec::new(),

@@ -118,7 +118,7 @@ async fn reads_and_writes_format_1_claims() {
     let released = world_with(include_str!("format-1-claims.txt"));
     let claims = released.repository().read_register().await.expect("no fault").claims;
     assert_eq!(*claims, released_claims());
-    assert_eq!(claims.epoch(), 403, "nodes compare this number");
+    assert_eq!(claims.term(), 403, "nodes compare this number");
 
     let current = World::new(0);
     current.repository().write_register(&Default::default(), released_claims()).await.expect("no fault");

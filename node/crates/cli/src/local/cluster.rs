@@ -119,8 +119,8 @@ impl LocalCluster {
         for (name, node) in &self.nodes {
             let (status, reason) = node.admin().request(Method::GET, "/readyz", String::new()).await?;
             ensure!(status.is_success(), "{name} is not ready: {}", String::from_utf8_lossy(&reason).trim());
-            let list = node.admin().members().await?;
-            let active = list.members.iter().filter(|entry| entry.phase == "active").count();
+            let list = node.admin().node_list().await?;
+            let active = list.nodes.iter().filter(|entry| entry.phase == "active").count();
             ensure!(active == self.nodes.len(), "{name} knows {active} active nodes");
             views.insert(list.view);
         }

@@ -29,7 +29,7 @@ impl Corrections {
         self.0.get(nonce).map(|correction| &correction.copy)
     }
 
-    /// Starts sending `copy`, or the copy already queued if that has a higher revision.
+    /// Starts sending `copy`, or the copy already queued if that has a higher sequence number.
     pub(super) fn queue(&mut self, to: NodeRef, copy: Arc<Record>, now: Ms) {
         let nonce = copy.nonce;
         let copy = self.remove(nonce).filter(|queued| queued.rev > copy.rev).unwrap_or(copy);

@@ -32,8 +32,8 @@ pub(super) struct EndedSessions {
 #[derive(Clone, Debug)]
 struct EndNotice {
     why: GoneReason,
-    /// The session's home, from which the verdicts determine its owners.
-    home: NodeRef,
+    /// The session's opener, from which the verdicts determine its owners.
+    opener: NodeRef,
     /// Nodes that may have a copy and have not acknowledged the end.
     unacked: Vec<NodeRef>,
     acked: Vec<NodeRef>,
@@ -67,11 +67,11 @@ impl EndedSessions {
         &mut self,
         nonce: Nonce,
         why: GoneReason,
-        home: NodeRef,
+        opener: NodeRef,
         unacked: Vec<NodeRef>,
         now: Ms,
     ) {
-        let notice = EndNotice { why, home, unacked, acked: Vec::new(), until: now + END_NOTICE_TTL };
+        let notice = EndNotice { why, opener, unacked, acked: Vec::new(), until: now + END_NOTICE_TTL };
         self.notices.insert(nonce, notice, now);
     }
 
@@ -80,7 +80,7 @@ impl EndedSessions {
         let nonce = copy.nonce;
         let Some(why) = self.reason(nonce) else { return };
         let Some(notice) = self.notices.reschedule(nonce, now) else {
-            return self.start_notices(nonce, why, copy.birth.home, vec![owner], now);
+            return self.start_notices(nonce, why, copy.birth.opener, vec![owner], now);
         };
 
         notice.until = now + END_NOTICE_TTL;
@@ -105,7 +105,7 @@ impl EndedSessions {
             return None;
         }
 
-        let owner = succession.owner(notice.home, Position::for_session(nonce)).node;
+        let owner = succession.owner(notice.opener, Position::for_session(nonce)).node;
         if owner != me && !notice.acked.contains(&owner) && !notice.unacked.contains(&owner) {
             notice.unacked.push(owner);
         }

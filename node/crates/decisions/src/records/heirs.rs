@@ -62,14 +62,19 @@ impl RecordStore {
     pub(super) fn earlier_standbys(&self, record: &Record, owner: NodeRef) -> Option<Vec<NodeRef>> {
         // With zones, any heir may have been a standby.
         let count = if self.heirs_in_zone.is_some() { WITNESSES_MAX } else { STANDBYS };
-        self.succession.earlier_standbys(record.birth.home, Position::for_session(record.nonce), owner, count)
+        self.succession.earlier_standbys(
+            record.birth.opener,
+            Position::for_session(record.nonce),
+            owner,
+            count,
+        )
     }
 
     /// Returns the node that would own the session after this one. `None` if this node has no heirs, or received the
     /// session from a node whose verdict is neither known nor expected.
     pub(super) fn next_owner(&self, record: &Record, succession: &Succession) -> Option<SessionOwner> {
-        let home = record.birth.home;
+        let opener = record.birth.opener;
         let position = Position::for_session(record.nonce);
-        succession.owner_after(self.me, &self.heirs, &self.expected, home, position)
+        succession.owner_after(self.me, &self.heirs, &self.expected, opener, position)
     }
 }

@@ -174,7 +174,7 @@ impl RecordStore {
             owned.due = now + Ms::from(owned.record.ttl_s) * 1_000 / 4;
         }
         if missing.iter().any(|node| owned.standbys.is_dismissed(*node)) {
-            // A dismissed standby is needed again. Bump the revision, so that a delayed dismissal can't drop the new
+            // A dismissed standby is needed again. Bump the sequence number, so that a delayed dismissal can't drop the new
             // copy.
             Arc::make_mut(&mut owned.record).rev += 1;
             owned.standbys.invalidate();

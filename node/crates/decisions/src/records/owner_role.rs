@@ -65,7 +65,7 @@ impl RecordStore {
         unacked.extend(self.standbys(nonce));
         unacked.sort_unstable();
         unacked.dedup();
-        self.ended.start_notices(nonce, why, owned.record.birth.home, unacked, now);
+        self.ended.start_notices(nonce, why, owned.record.birth.opener, unacked, now);
         Some(owned.record)
     }
 
@@ -89,7 +89,7 @@ impl RecordStore {
         let merged = three_way_merge(record, &merge_base.record, copy);
         merge_base.record = Arc::new(Record { epoch: merge_base.record.epoch, ..copy.clone() });
         if merged != **record {
-            // Raise the revision only by 1, since this is not a client's change. Another copy may hold the client's
+            // Raise the sequence number only by 1, since this is not a client's change. Another copy may hold the client's
             // next change.
             let rev = copy.rev.max(record.rev) + 1;
             self.replace(nonce, Record { rev, ..merged }, now);

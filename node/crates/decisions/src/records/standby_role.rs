@@ -104,8 +104,8 @@ impl RecordStore {
     /// Handles another node's notice that a session has ended.
     fn on_end_notice(&mut self, from: NodeRef, nonce: Nonce, why: GoneReason, now: Ms) {
         let copy = self.copies.get(nonce).or(self.past.get(nonce));
-        // Without a copy the home is unknown, so use the sender. Both nearly always have the same next owner.
-        let home = copy.map_or(from, |copy| copy.birth.home);
+        // Without a copy the opener is unknown, so use the sender. Both nearly always have the same next owner.
+        let opener = copy.map_or(from, |copy| copy.birth.opener);
         self.drop_copy(nonce);
         self.past.remove(nonce, self.me);
         self.corrections.remove(nonce);
@@ -115,7 +115,7 @@ impl RecordStore {
         let is_new = !self.ended.contains(nonce);
         self.ended.add_tombstone(nonce, why);
         if is_new {
-            self.ended.start_notices(nonce, why, home, Vec::new(), now);
+            self.ended.start_notices(nonce, why, opener, Vec::new(), now);
             self.ended.on_ack(nonce, from);
         }
     }
@@ -141,14 +141,14 @@ impl RecordStore {
         }
     }
 
-    /// Sends a correction if the owner, which is dismissing this standby, has an older revision.
+    /// Sends a correction if the owner, which is dismissing this standby, has an older sequence number.
     fn correct_before_dropping(&mut self, owner: NodeRef, nonce: Nonce, epoch: u32, rev: u32, now: Ms) {
         if let Some(copy) = self.latest_before_epoch(nonce, epoch).filter(|copy| copy.rev > rev) {
             self.corrections.queue(owner, copy, now);
         }
     }
 
-    /// Returns the highest known revision from an epoch before `epoch`.
+    /// Returns the highest known sequence number from an epoch before `epoch`.
     fn latest_before_epoch(&self, nonce: Nonce, epoch: u32) -> Option<Arc<Record>> {
         let correction = self.corrections.get(nonce);
         let known = [self.copies.get(nonce), self.past.get(nonce), correction].into_iter().flatten().cloned();
@@ -166,7 +166,7 @@ impl RecordStore {
     /// not stored, since the session may have ended; it is recovered from peers on demand.
     fn is_from_non_owner(&self, from: NodeRef, record: &Record, owner: SessionOwner) -> bool {
         let has_owned = || {
-            let owners = self.succession.owners(record.birth.home, Position::for_session(record.nonce));
+            let owners = self.succession.owners(record.birth.opener, Position::for_session(record.nonce));
             owners.contains(&from)
         };
         from != owner.node

@@ -17,7 +17,7 @@ use std::sync::Arc;
 /// The number of copies of a record besides the owner's.
 pub const STANDBYS: usize = 2;
 
-/// The revision step for a client's change. Internal bumps add only 1, so that they never outrank a copy that has a
+/// The sequence number step for a client's change. Internal bumps add only 1, so that they never outrank a copy that has a
 /// client's change.
 pub(super) const CLIENT_REV_STEP: u32 = 16;
 

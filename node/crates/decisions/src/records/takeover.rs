@@ -242,7 +242,7 @@ impl RecordStore {
         if self.handovers.get(nonce).is_some_and(|handover| handover.record.epoch > record.epoch) {
             return None; // a late duplicate; already handed on
         }
-        // An intermediate owner may have written a newer revision than the sender has.
+        // An intermediate owner may have written a newer sequence number than the sender has.
         let is_later = |copy: &Record| copy.epoch + 1 >= record.epoch && copy.rev > record.rev;
         let later = self.copies.get(nonce).filter(|copy| is_later(copy));
         let latest = later.map_or_else(|| (**record).clone(), |copy| copy.for_next_owner(record.epoch));

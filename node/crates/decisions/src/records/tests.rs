@@ -10,10 +10,10 @@ use proto::wire::{RecordUpdate, Verdict};
 
 const NONCE: Nonce = Nonce([7; 12]);
 
-pub(crate) fn record(nonce: Nonce, home: NodeRef) -> Record {
+pub(crate) fn record(nonce: Nonce, opener: NodeRef) -> Record {
     let route = RouteId(1);
     let principal = Principal::ANYONE;
-    let birth = Birth { minted_s: 0, home, route, principal, upstream: None, fields: Default::default() };
+    let birth = Birth { minted_s: 0, opener, route, principal, upstream: None, fields: Default::default() };
     Record::new(nonce, birth, b"{}".as_slice().into(), 60)
 }
 
@@ -447,7 +447,7 @@ fn newer_client_settings_override_correction() {
 }
 
 #[test]
-fn internal_revision_bump_does_not_mask_client_change() {
+fn internal_sequence_bump_does_not_mask_client_change() {
     let mut scenario = StaleHeir::new(|record| record.log_level = Some("debug".into()));
     let late = scenario.standby.best_known_record(NONCE).expect("a copy of the first owner's");
     scenario.replicate(1);

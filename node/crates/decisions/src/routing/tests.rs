@@ -1,4 +1,4 @@
-//! Exhaustive tests of routing invariants with three nodes. Node `a` decides; the session's home is `a`, `b` or an
+//! Exhaustive tests of routing invariants with three nodes. Node `a` decides; the session's opener is `a`, `b` or an
 //! earlier incarnation of either, and some of them have a verdict.
 
 use super::*;
@@ -42,7 +42,7 @@ impl RoutingContext<'_> {
     }
 
     fn owner(&self, birth: &Birth) -> SessionOwner {
-        self.succession.owner(birth.home, Position::for_session(NONCE))
+        self.succession.owner(birth.opener, Position::for_session(NONCE))
     }
 }
 
@@ -56,8 +56,8 @@ fn node(name: &str, inc: u64) -> NodeRef {
     }
 }
 
-fn birth(home: NodeRef) -> Birth {
-    Birth::new(0, home, RouteId(1))
+fn birth(opener: NodeRef) -> Birth {
+    Birth::new(0, opener, RouteId(1))
 }
 
 fn births() -> [Birth; 4] {
@@ -148,13 +148,13 @@ fn targets<'a>(births: &'a [Birth]) -> Vec<RoutingTarget<'a>> {
     let opens = [None, Some(node("a", 2)), Some(node("b", 2))].map(|chosen| RoutingTarget::Open { chosen });
     let keys = (0..2u8).map(|key| RoutingTarget::Key(Position::for_key(&[key])));
     let sessions = births.iter().map(|birth| RoutingTarget::Session { birth, nonce: NONCE });
-    let homes = [node("a", 1), node("b", 2)];
-    let pinned = homes.into_iter().flat_map(|home| [true, false].map(|is_mine| pinned(home, is_mine)));
+    let openers = [node("a", 1), node("b", 2)];
+    let pinned = openers.into_iter().flat_map(|opener| [true, false].map(|is_mine| pinned(opener, is_mine)));
     sessions.chain(opens).chain(keys).chain(pinned).chain([RoutingTarget::Anyone]).collect()
 }
 
-fn pinned(home: NodeRef, is_mine: bool) -> RoutingTarget<'static> {
-    RoutingTarget::Pinned { home, is_mine, position: Position::for_key(b"x") }
+fn pinned(opener: NodeRef, is_mine: bool) -> RoutingTarget<'static> {
+    RoutingTarget::Pinned { opener, is_mine, position: Position::for_key(b"x") }
 }
 
 #[test]
@@ -307,16 +307,16 @@ fn two_nodes_with_one_view_agree_on_every_key() {
 }
 
 #[test]
-fn pinned_request_goes_only_to_live_home() {
+fn pinned_request_goes_only_to_live_opener() {
     for_each_scenario(|scenario| {
-        let home = node("b", 2);
-        if scenario.hop != Hop::Entry || !scenario.is_serving(home) {
+        let opener = node("b", 2);
+        if scenario.hop != Hop::Entry || !scenario.is_serving(opener) {
             return;
         }
-        let decided = decide(pinned(home, true), scenario);
-        let was_asked = scenario.tried.contains(&home);
+        let decided = decide(pinned(opener, true), scenario);
+        let was_asked = scenario.tried.contains(&opener);
         let expected =
-            if was_asked { RoutingDecision::Wait(Some(home)) } else { RoutingDecision::There(home) };
+            if was_asked { RoutingDecision::Wait(Some(opener)) } else { RoutingDecision::There(opener) };
         assert_eq!(decided, expected);
     });
 }
@@ -324,18 +324,18 @@ fn pinned_request_goes_only_to_live_home() {
 #[test]
 fn pinned_request_falls_back_to_node_with_upstream() {
     for_each_scenario(|scenario| {
-        let home = node("b", 1);
+        let opener = node("b", 1);
         if scenario.hop != Hop::Entry || scenario.my_phase == Phase::Joining {
             return;
         }
         let restarted = node("b", 2);
         let is_asked = scenario.is_serving(restarted) && !scenario.tried.contains(&restarted);
-        let [mine, foreign] = [true, false].map(|is_mine| decide(pinned(home, is_mine), scenario));
-        let started_again = scenario.view.by_tag(home.tag).is_some_and(|info| info.node == restarted);
+        let [mine, foreign] = [true, false].map(|is_mine| decide(pinned(opener, is_mine), scenario));
+        let started_again = scenario.view.by_tag(opener.tag).is_some_and(|info| info.node == restarted);
         if started_again && is_asked {
             assert_eq!(mine, RoutingDecision::There(restarted));
             assert_eq!(foreign, RoutingDecision::There(restarted));
-        } else if !scenario.is_serving(home) && !started_again {
+        } else if !scenario.is_serving(opener) && !started_again {
             assert!(matches!(mine, RoutingDecision::Here | RoutingDecision::There(_)), "{mine:?}");
             assert_ne!(foreign, RoutingDecision::Here);
         }
@@ -351,27 +351,27 @@ fn pinned_request_falls_back_to_node_with_upstream() {
 fn forwarded_pinned_request_needs_local_upstream() {
     for_each_scenario(|scenario| {
         if let Hop::Forwarded { .. } = scenario.hop {
-            let home = node("c", 2);
-            assert_eq!(decide(pinned(home, true), scenario), RoutingDecision::Here);
+            let opener = node("c", 2);
+            assert_eq!(decide(pinned(opener, true), scenario), RoutingDecision::Here);
             let not_here = NotHere { hint: None, why: NotHereReason::NoUpstream };
-            assert_eq!(decide(pinned(home, false), scenario), RoutingDecision::NotHere(not_here));
+            assert_eq!(decide(pinned(opener, false), scenario), RoutingDecision::NotHere(not_here));
         }
     });
 }
 
 #[test]
-fn unknown_home_node_counts_as_gone_only_after_timeout() {
+fn unknown_opener_node_counts_as_gone_only_after_timeout() {
     let other = node_info("b", 2, Phase::Active);
     let view = View::new(vec![node_info("a", 2, Phase::Active), other.clone()]);
     let ring = Ring::new(&view);
     let succession = Succession::default();
-    let routed = |home: NodeRef, unknown_is_gone: bool, holding: SessionHolding| {
+    let routed = |opener: NodeRef, unknown_is_gone: bool, holding: SessionHolding| {
         let base = RoutingContext { on_loss: OnLoss::Reinitialize, ..entry(&view, &ring, &succession) };
         let context = RoutingContext { unknown_is_gone, holding, ..base };
-        decide(RoutingTarget::Session { birth: &birth(home), nonce: NONCE }, &context)
+        decide(RoutingTarget::Session { birth: &birth(opener), nonce: NONCE }, &context)
     };
     let lost = node("lost", 1);
-    let unknown = |home, unknown_is_gone| routed(home, unknown_is_gone, SessionHolding::Unknown);
+    let unknown = |opener, unknown_is_gone| routed(opener, unknown_is_gone, SessionHolding::Unknown);
     assert_eq!(unknown(lost, false), RoutingDecision::Wait(Some(lost)), "it may turn up yet");
     assert_eq!(unknown(lost, true), RoutingDecision::Refuse(Refusal::Gone(GoneReason::LostOwner)));
     assert_eq!(routed(lost, true, SessionHolding::Given(other.node)), RoutingDecision::There(other.node));
@@ -385,7 +385,7 @@ fn isolated_node_serves_all_sessions_locally() {
     let view = View::new(vec![me.clone()]);
     let ring = Ring::new(&view);
     let succession = Succession::default();
-    for home in [me.node, node("a", 1), node("a", 3), node("b", 1)] {
+    for opener in [me.node, node("a", 1), node("a", 3), node("b", 1)] {
         for (holding, expected) in [
             (SessionHolding::Unknown, RoutingDecision::Recover),
             (SessionHolding::Live, RoutingDecision::Here),
@@ -396,7 +396,7 @@ fn isolated_node_serves_all_sessions_locally() {
         ] {
             let base = entry(&view, &ring, &succession);
             let context = RoutingContext { isolated: true, unknown_is_gone: true, holding, ..base };
-            let birth = birth(home);
+            let birth = birth(opener);
             assert_eq!(decide(RoutingTarget::Session { birth: &birth, nonce: NONCE }, &context), expected);
         }
     }
@@ -414,12 +414,12 @@ fn only_entry_node_bypasses_owner_of_shared_session() {
         unavailable: &unavailable,
         ..entry(&view, &ring, &succession)
     };
-    for (home, holding, expected) in [
+    for (opener, holding, expected) in [
         (me, SessionHolding::Live, RoutingDecision::Here),
         (me, SessionHolding::Unknown, RoutingDecision::StandIn(me)),
         (other, SessionHolding::Unknown, RoutingDecision::StandIn(other)),
     ] {
-        let birth = Birth::new(0, home, RouteId(1));
+        let birth = Birth::new(0, opener, RouteId(1));
         let context = RoutingContext { holding, ..parked };
         assert_eq!(context.session(&birth), expected);
         for changed in [
@@ -433,7 +433,7 @@ fn only_entry_node_bypasses_owner_of_shared_session() {
 
     let position = Position::for_session(NONCE);
     for target in
-        [RoutingTarget::Key(position), RoutingTarget::Pinned { home: other, is_mine: true, position }]
+        [RoutingTarget::Key(position), RoutingTarget::Pinned { opener: other, is_mine: true, position }]
     {
         assert_eq!(decide(target, &parked), RoutingDecision::Here);
     }

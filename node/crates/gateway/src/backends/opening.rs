@@ -21,7 +21,7 @@ use hyper::{Method, StatusCode, header};
 use proto::id::Principal;
 use proto::protocol::OnLoss;
 use proto::wire::{Reason, Refusal, StateRef};
-use ringway_accounts::Epoch;
+use ringway_accounts::Enrollment;
 use ringway_cluster::random_u64;
 use ringway_config::Route;
 use ringway_http::headers::FieldValue;
@@ -300,18 +300,20 @@ impl Backends {
         opening: OpeningGuard,
     ) -> Result<OpenResponse, Refusal> {
         // Read first, so that a change during the handshake leaves the session outdated.
-        let epoch = match handshake.route.account() {
-            Some(scope) => {
-                Some(self.accounts.epoch(scope, handshake.caller).await.unwrap_or(Epoch::UNCONNECTED))
-            }
+        let enrollment = match handshake.route.account() {
+            Some(scope) => Some(
+                self.accounts.enrollment(scope, handshake.caller).await.unwrap_or(Enrollment::UNCONNECTED),
+            ),
             None => None,
         };
-        let InitializeResponse { mut response, first_data, mut cleanup } = match epoch {
-            Some(Epoch::UNCONNECTED) => Box::pin(self.send_initialize(&handshake, &opening.0, false)).await?,
+        let InitializeResponse { mut response, first_data, mut cleanup } = match enrollment {
+            Some(Enrollment::UNCONNECTED) => {
+                Box::pin(self.send_initialize(&handshake, &opening.0, false)).await?
+            }
             Some(_) | None => self.negotiate(&handshake, &opening.0).await?,
         };
-        if let Some(epoch) = epoch {
-            mark_session(&mut response, &first_data, epoch, handshake.start != StartReason::Request);
+        if let Some(enrollment) = enrollment {
+            mark_session(&mut response, &first_data, enrollment, handshake.start != StartReason::Request);
         }
         if response.headers().contains_key(ACCOUNT) {
             cleanup.session = None;

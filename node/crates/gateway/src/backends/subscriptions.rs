@@ -76,7 +76,7 @@ fn wait_for_reroute(
     // again.
     let first_choice = target();
     async move {
-        let stays = |home| home == current || Some(home) == first_choice;
+        let stays = |other| other == current || Some(other) == first_choice;
         while target().is_none_or(stays) {
             tokio::time::sleep(REPLICA_CHECK_INTERVAL).await;
         }

@@ -105,7 +105,8 @@ impl Proxy {
         let cookies = self.cookies_for_ids(request, replica, response.headers());
         let mut wrapper = IdWrapper::new(&self.cluster, request, replica.tag(), request_ids, cookies);
         if let Some(tag) = replica.remote_node() {
-            wrapper.home = self.cluster.topology().view.by_tag(tag).map_or(wrapper.home, |info| info.node);
+            wrapper.opener =
+                self.cluster.topology().view.by_tag(tag).map_or(wrapper.opener, |info| info.node);
         }
         // A validly sealed id proves that the task or state existed. A new process still gets the request, since it may
         // have persisted that work.
@@ -120,7 +121,7 @@ impl Proxy {
 
         // Wrapped ids are unique, so all sidecars share one tracker.
         let is_replacement =
-            matches!(&request.affinity, Affinity::Pinned(pin) if pin.home != self.cluster.me());
+            matches!(&request.affinity, Affinity::Pinned(pin) if pin.opener != self.cluster.me());
         Box::pin(self.backends.sidecar_work.track(request, response, is_replacement)).await
     }
 
@@ -167,7 +168,7 @@ fn cookies_from_wrapped_id(request: &RoutedRequest) -> Cookies {
 /// Wraps the ids in one response.
 struct IdWrapper {
     cluster: Arc<Cluster>,
-    home: NodeRef,
+    opener: NodeRef,
     upstream: UpstreamTag,
     cookies: Vec<String>,
     route: RouteId,
@@ -197,7 +198,7 @@ impl IdWrapper {
 
         Self {
             cluster: cluster.clone(),
-            home: cluster.me(),
+            opener: cluster.me(),
             upstream: tag,
             cookies,
             route: request.route.id,
@@ -232,7 +233,7 @@ impl IdWrapper {
         }
 
         let wrapped = WrappedValue {
-            home: self.home,
+            opener: self.opener,
             upstream: self.upstream,
             value: upstream_id.to_owned(),
             cookies: self.cookies.clone(),

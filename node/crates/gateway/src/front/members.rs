@@ -13,7 +13,7 @@ use arc_swap::ArcSwap;
 use hyper::{Method, Version};
 use proto::id::{Principal, RouteId};
 use proto::wire::{MemberSession, Phase};
-use ringway_accounts::Epoch;
+use ringway_accounts::Enrollment;
 use ringway_auth::tool_access::{Access, decide_access};
 use ringway_config::{AccountScope, Route, ServedRoutes};
 use ringway_host::colocated_members;
@@ -101,7 +101,7 @@ impl Gateway for MemberGateway {
         Some(Box::pin(async move { _ = queries.end_session(id.nonce, &id.birth).await }))
     }
 
-    fn account_epoch(
+    fn enrollment(
         &self,
         scope: Arc<AccountScope>,
         caller: Principal,
@@ -110,8 +110,8 @@ impl Gateway for MemberGateway {
         let accounts = self.front.load().accounts.clone();
         Box::pin(async move {
             match seen {
-                Some(seen) => Some(accounts.changed(scope, caller, Epoch(seen)).await.0),
-                None => Some(accounts.epoch(&scope, caller).await.ok()?.0),
+                Some(seen) => Some(accounts.changed(scope, caller, Enrollment(seen)).await.0),
+                None => Some(accounts.enrollment(&scope, caller).await.ok()?.0),
             }
         })
     }

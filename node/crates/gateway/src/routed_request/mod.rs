@@ -218,7 +218,7 @@ pub enum Affinity {
 #[derive(Debug)]
 pub struct StatePin {
     /// The node at which the state was created.
-    pub(crate) home: NodeRef,
+    pub(crate) opener: NodeRef,
     pub(crate) upstream: UpstreamTag,
     /// The affinity key's ring position, if the route has a key. The caller's other requests go there.
     pub(crate) key: Option<Position>,
@@ -227,7 +227,7 @@ pub struct StatePin {
 }
 
 impl StatePin {
-    /// Returns the ring position to fall back to when the home is gone.
+    /// Returns the ring position to fall back to when the opener is gone.
     pub fn position(&self) -> Position {
         self.key.unwrap_or_else(|| Position::for_key(&self.upstream.0.to_be_bytes()))
     }
@@ -305,12 +305,12 @@ pub(crate) fn pinned_affinity(
     });
     let mut ids: Vec<_> = opened.collect();
     // The first id decides: the request goes to one upstream, which rejects other upstreams' tasks.
-    let (_, WrappedValue { home, upstream, .. }) = ids.first()?;
-    let home = *home;
+    let (_, WrappedValue { opener, upstream, .. }) = ids.first()?;
+    let opener = *opener;
     let upstream = *upstream;
     ids.retain(|(_, wrapped)| wrapped.upstream == upstream);
     let key = affinity_position(route, target, headers, caller);
-    Some(Affinity::Pinned(Box::new(StatePin { home, upstream, key, ids })))
+    Some(Affinity::Pinned(Box::new(StatePin { opener, upstream, key, ids })))
 }
 
 /// Returns the affinity of an HTTP+SSE client's GET, which opens a session.
@@ -420,10 +420,10 @@ mod tests {
     fn modern_request_is_pinned_to_issuing_upstream() {
         let route = route(Protocol::Mcp, Some(AffinityKey::Principal));
         let seal = SealKeys::new(&[DEVELOPMENT_SECRET], "ringway");
-        let home = NodeRef { tag: Tag(1), inc: Incarnation(1) };
+        let opener = NodeRef { tag: Tag(1), inc: Incarnation(1) };
         let wrap = |kind, index: usize, value: &str| {
             let upstream = route.upstreams[index].tag();
-            let wrapped = WrappedValue { home, upstream, value: value.into(), cookies: Vec::new() };
+            let wrapped = WrappedValue { opener, upstream, value: value.into(), cookies: Vec::new() };
             seal.wrap(kind, route.id, Principal::ANYONE, &wrapped)
         };
         let task = wrap(WrapKind::Task, 1, "t");
@@ -447,10 +447,10 @@ mod tests {
     fn multi_upstream_subscription_is_pinned_to_first() {
         let route = route(Protocol::Mcp, None);
         let seal = SealKeys::new(&[DEVELOPMENT_SECRET], "ringway");
-        let home = NodeRef { tag: Tag(1), inc: Incarnation(1) };
+        let opener = NodeRef { tag: Tag(1), inc: Incarnation(1) };
         let ids = [(1, "a"), (0, "b"), (1, "c")].map(|(index, value)| {
             let upstream = route.upstreams[index].tag();
-            let wrapped = WrappedValue { home, upstream, value: value.into(), cookies: Vec::new() };
+            let wrapped = WrappedValue { opener, upstream, value: value.into(), cookies: Vec::new() };
             seal.wrap(WrapKind::Task, route.id, Principal::ANYONE, &wrapped)
         });
         let body = serde_json::json!({"method": "subscriptions/listen", "params": {"notifications": {"taskIds": ids}}});

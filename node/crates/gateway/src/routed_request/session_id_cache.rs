@@ -71,9 +71,9 @@ mod tests {
     }
 
     fn sealed(keys: &SealKeys, number: usize) -> String {
-        let home = NodeRef { tag: Tag(1), inc: Incarnation(1) };
+        let opener = NodeRef { tag: Tag(1), inc: Incarnation(1) };
         let upstream = Some(UpstreamBirth { url: "http://127.0.0.1:1/mcp".into(), session: "s".into() });
-        let birth = Birth { upstream, ..Birth::new(1, home, RouteId(1)) };
+        let birth = Birth { upstream, ..Birth::new(1, opener, RouteId(1)) };
         let mut nonce = [0; 12];
         nonce[..8].copy_from_slice(&(number as u64).to_be_bytes());
         keys.seal(Nonce(nonce), &birth).expect("a short id")

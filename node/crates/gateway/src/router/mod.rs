@@ -170,11 +170,11 @@ impl Router {
             Affinity::Open if request.route.has_caller_state() => {
                 let position = Position::for_key(&request.caller.principal().0);
                 RoutingTarget::Open {
-                    chosen: placement::choose_home_at(&self.cluster, position, &round.tried),
+                    chosen: placement::choose_opener_at(&self.cluster, position, &round.tried),
                 }
             }
             Affinity::Open => {
-                let chosen = round.home.or_else(|| placement::choose_home(&self.cluster, &round.tried));
+                let chosen = round.opener.or_else(|| placement::choose_opener(&self.cluster, &round.tried));
                 RoutingTarget::Open { chosen }
             }
             Affinity::Session(id) => {
@@ -184,7 +184,7 @@ impl Router {
             Affinity::Key(position) => RoutingTarget::Key(*position),
             Affinity::Pinned(pin) => {
                 let is_mine = self.proxy.has_upstream(&request.route, pin.upstream);
-                RoutingTarget::Pinned { home: pin.home, is_mine, position: pin.position() }
+                RoutingTarget::Pinned { opener: pin.opener, is_mine, position: pin.position() }
             }
             Affinity::Anyone => RoutingTarget::Anyone,
         };

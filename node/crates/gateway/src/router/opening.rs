@@ -90,7 +90,7 @@ impl Router {
                 return result;
             }
             let all = tried.all();
-            if placement::choose_home(&self.cluster, &all).is_none() {
+            if placement::choose_opener(&self.cluster, &all).is_none() {
                 return first.await;
             }
             let mut others = self.open_hedged(request, all);

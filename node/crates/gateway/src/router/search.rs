@@ -11,7 +11,7 @@ use hyper::header::HeaderValue;
 use proto::id::NodeRef;
 use proto::protocol::FORWARDS_MAX;
 use proto::wire::{GoneReason, NotHere, NotHereReason, Reason, Refusal, StateFailure};
-use ringway_cluster::placement::choose_home;
+use ringway_cluster::placement::choose_opener;
 use ringway_decisions::routing::{Hop, RoutingDecision};
 use ringway_host::{Priority, colocated_members};
 use ringway_http::headers::HOPS;
@@ -141,21 +141,21 @@ impl<'a> OwnerSearch<'a> {
         }
     }
 
-    /// Chooses the home of a new session that has a process of its own, by processes rather than by sessions.
+    /// Chooses the opener of a new session that has a process of its own, by processes rather than by sessions.
     async fn place_process(&mut self) -> Result<(), RouteError> {
         let route = &self.request.route;
         let placement = &self.router.placement;
-        self.round.home = self.colocated_home().await;
-        if self.round.home.is_some()
+        self.round.opener = self.colocated_opener().await;
+        if self.round.opener.is_some()
             || route.command().is_none_or(|command| command.state.outlives_sessions())
             || !placement.knows_all_peers()
         {
             return Ok(());
         }
         let key = ringway_os::random::<8>().unwrap_or_default();
-        self.round.home = placement.choose(route.id, &key, Priority::Call, &self.round.tried).await;
+        self.round.opener = placement.choose(route.id, &key, Priority::Call, &self.round.tried).await;
         // Each further node would wait for room before it refuses.
-        if self.round.home.is_none()
+        if self.round.opener.is_none()
             && let Some(refusal @ Refusal::Undelivered { reason: Reason::Limited(limit), .. }) =
                 self.last_refusal
             && limit.is_shortage()
@@ -165,8 +165,8 @@ impl<'a> OwnerSearch<'a> {
         Ok(())
     }
 
-    /// Returns the home of a merged session whose members share a host, or of such a member.
-    async fn colocated_home(&self) -> Option<NodeRef> {
+    /// Returns the opener of a merged session whose members share a host, or of such a member.
+    async fn colocated_opener(&self) -> Option<NodeRef> {
         let Router { cluster, backends, placement, .. } = self.router;
         let route = &self.request.route;
         if let Some(Directive::OpenBeside(_)) = self.request.directive {
@@ -178,7 +178,7 @@ impl<'a> OwnerSearch<'a> {
         // Members start at their first call, so the number of sessions predicts a node's load better than its processes.
         let mut avoided = placement.fuller_nodes(&members).await;
         avoided.extend(&self.round.tried);
-        choose_home(cluster, &avoided)
+        choose_opener(cluster, &avoided)
     }
 
     fn deadline(&mut self) -> Instant {
@@ -296,7 +296,7 @@ pub(super) struct Round {
     /// The owner suggested by the last tried node.
     pub(super) hint: Option<NodeRef>,
     /// The node that has room for a new session's process.
-    pub(super) home: Option<NodeRef>,
+    pub(super) opener: Option<NodeRef>,
     forwards: usize,
 }
 

@@ -6,7 +6,7 @@ use super::table::live::LiveSession;
 use crate::backends::SessionToDelete;
 use crate::routed_request::RoutedRequest;
 use proto::id::SessionId;
-use ringway_accounts::Epoch;
+use ringway_accounts::Enrollment;
 use ringway_config::{AccountHolder, AccountScope};
 use std::sync::Arc;
 
@@ -17,11 +17,11 @@ pub(super) async fn follow(
     request: &RoutedRequest,
     id: &SessionId,
 ) {
-    let Ok(epoch) = deps.accounts.epoch(scope, id.birth.principal).await else { return };
+    let Ok(enrollment) = deps.accounts.enrollment(scope, id.birth.principal).await else { return };
     // A server that has refused a token may accept it now. Only a call tries that: each attempt announces new lists, which
     // the client then requests.
-    let tries_again = epoch != Epoch::UNCONNECTED && request.is_unsafe_to_repeat();
-    let Some(former) = deps.table.drop_upstream(id.nonce, |live| is_outdated(live, epoch, tries_again))
+    let tries_again = enrollment != Enrollment::UNCONNECTED && request.is_unsafe_to_repeat();
+    let Some(former) = deps.table.drop_upstream(id.nonce, |live| is_outdated(live, enrollment, tries_again))
     else {
         return;
     };
@@ -33,13 +33,15 @@ pub(super) async fn follow_all(deps: &SessionDeps) {
     if !deps.backends.served_routes().iter().any(|route| route.has_accounts()) {
         return;
     }
-    let epoch = |live: &LiveSession| {
+    let enrollment = |live: &LiveSession| {
         deps.accounts
-            .known_epoch(live.route().account()?, AccountHolder::find(&live.client_headers())?.caller)
+            .known_enrollment(live.route().account()?, AccountHolder::find(&live.client_headers())?.caller)
     };
     let former = deps
         .table
-        .drop_upstreams(|live| epoch(live).is_some_and(|epoch| is_outdated(live, epoch, false)))
+        .drop_upstreams(|live| {
+            enrollment(live).is_some_and(|enrollment| is_outdated(live, enrollment, false))
+        })
         .await;
     deps.backends.spawn_deletes(former.iter().filter_map(delete_if_unused));
 }
@@ -50,8 +52,10 @@ fn delete_if_unused(former: &Arc<LiveSession>) -> Option<SessionToDelete> {
 }
 
 /// A session without a mark is older than the route's `account`.
-fn is_outdated(live: &LiveSession, epoch: Epoch, leaves_stand_in: bool) -> bool {
+fn is_outdated(live: &LiveSession, enrollment: Enrollment, leaves_stand_in: bool) -> bool {
     live.upstream.as_ref().is_some_and(|upstream| {
-        upstream.mark().is_none_or(|mark| mark.epoch != epoch || (leaves_stand_in && mark.is_stand_in()))
+        upstream
+            .mark()
+            .is_none_or(|mark| mark.enrollment != enrollment || (leaves_stand_in && mark.is_stand_in()))
     })
 }

@@ -273,10 +273,10 @@ impl SessionCreator {
         insert: impl FnOnce(&SessionId) -> Option<SessionGuard>,
     ) -> Result<NewSession, Refusal> {
         let SessionDeps { cluster, table, replicator, .. } = &self.deps;
-        let home = cluster.me();
+        let opener = cluster.me();
         let birth = Birth {
             minted_s: seconds_since_epoch(),
-            home,
+            opener,
             route: request.route.id,
             principal: request.caller.principal(),
             upstream,
@@ -291,8 +291,8 @@ impl SessionCreator {
         }
         replicator.replicate(id.nonce).await;
 
-        let is_home = cluster.me() == home && self.deps.may_send(&guard.live);
-        if !is_home || table.holding(id.nonce) != SessionHolding::Live {
+        let is_opener = cluster.me() == opener && self.deps.may_send(&guard.live);
+        if !is_opener || table.holding(id.nonce) != SessionHolding::Live {
             // This node lost its lease while waiting. The client does not know of the session yet.
             table.discard(id.nonce);
             let is_translated = guard.live.is_bridged() && self.deps.backends.is_shared_request(request);

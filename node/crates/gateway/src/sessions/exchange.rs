@@ -103,7 +103,7 @@ impl Exchange {
             match self.attempt(request, id, &mut call, &live, guard).await? {
                 Attempt::Served(mut response) => {
                     if call.has_new_session() && is_inherited {
-                        self.deps.metrics.record_takeover_time(id.birth.home);
+                        self.deps.metrics.record_takeover_time(id.birth.opener);
                         response.extensions_mut().insert(DelayedByTakeover);
                     }
                     if live.recovery.get().is_some_and(|recovery| recovery.has_notice()) {
@@ -274,7 +274,7 @@ impl Exchange {
             }
             if !permit.as_ref().is_some_and(ReadPermit::has_ended) && live.confirm() {
                 self.deps.metrics.count_takeover("reattach", "served");
-                self.deps.metrics.record_takeover_time(id.birth.home);
+                self.deps.metrics.record_takeover_time(id.birth.opener);
                 tracing::debug!(target: SESSION, "this node continues the session, which another node owned");
                 response.extensions_mut().insert(DelayedByTakeover);
             }

@@ -58,7 +58,7 @@ impl SessionDirectory {
 
     /// Ends a session for an operator, if this node owns it. Its client gets a 404 from then on.
     pub(crate) async fn end_by_operator(&self, nonce: Nonce, birth: Birth) -> EndOutcome {
-        let owner = self.deps.cluster.topology().succession.owner(birth.home, Position::for_session(nonce));
+        let owner = self.deps.cluster.topology().succession.owner(birth.opener, Position::for_session(nonce));
         match self.explain(nonce).state {
             SessionState::Live { .. } | SessionState::Idle { .. } if self.deps.cluster.is_leased() => {}
             SessionState::Live { .. } | SessionState::Idle { .. } => return EndOutcome::Unsettled,

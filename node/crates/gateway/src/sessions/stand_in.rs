@@ -110,7 +110,7 @@ impl StandIn {
                 .retain_used(|record| {
                     let owner = topology
                         .succession
-                        .owner(record.birth.home, Position::for_session(record.nonce))
+                        .owner(record.birth.opener, Position::for_session(record.nonce))
                         .node;
                     awaited.insert(owner);
                     cluster.is_unavailable(owner)

@@ -55,7 +55,7 @@ impl Takeover {
             return self.recover_from_id(&request.route, id);
         }
         let copies = self.fetch_copies(&request.route, id).await?;
-        let owner = cluster.topology().succession.owner(id.birth.home, Position::for_session(id.nonce));
+        let owner = cluster.topology().succession.owner(id.birth.opener, Position::for_session(id.nonce));
         if owner.node != cluster.me() {
             return Ok(()); // the owner has changed meanwhile
         }
@@ -111,7 +111,7 @@ impl Takeover {
     pub(super) async fn recover_for_ending(&self, route: &Arc<Route>, id: SessionId) -> Option<EndOutcome> {
         let cluster = &self.deps.cluster;
         let Ok(copies) = self.fetch_copies(route, &id).await else { return Some(EndOutcome::Unsettled) };
-        let owner = cluster.topology().succession.owner(id.birth.home, Position::for_session(id.nonce));
+        let owner = cluster.topology().succession.owner(id.birth.opener, Position::for_session(id.nonce));
         if owner.node != cluster.me() || !cluster.is_leased() {
             return Some(EndOutcome::Unsettled);
         }

@@ -255,7 +255,7 @@ async fn upstream_that_keeps_losing_sessions_is_diagnosed() {
 
 #[tokio::test]
 async fn displaced_reader_does_not_confirm_takeover() {
-    let (gateway, _home, id) = start(&Server::default(), Reinitialize).await;
+    let (gateway, _opener, id) = start(&Server::default(), Reinitialize).await;
     let node = Node::new(Reinitialize, &gateway);
     let get = RoutedRequest { method: Method::GET, ..node.request("") };
     node.sessions.takeover.recover(&get, &id).await.expect("the id is enough");

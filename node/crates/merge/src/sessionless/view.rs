@@ -4,7 +4,7 @@ use super::envelope::Envelope;
 use super::late_lists::{LateList, ViewId};
 use super::member_discovery::Discovery;
 use super::session_mode::{self, SessionMode};
-use crate::accounts::AccountEpoch;
+use crate::accounts::Enrollment;
 use crate::cache_key::KeyHasher;
 use crate::context::{Context, Outgoing};
 use crate::gateway::Client;
@@ -34,7 +34,7 @@ pub(crate) struct CallerView {
     /// Announces the lists that arrived too late for their request.
     pub(super) changes: broadcast::Sender<ListKind>,
     /// The caller's account at each member, or empty if no member has `account`.
-    epochs: Vec<Option<AccountEpoch>>,
+    enrollments: Vec<Option<Enrollment>>,
     lists_expire: Mutex<Instant>,
     used_at: Mutex<Instant>,
 }
@@ -55,11 +55,11 @@ impl CallerView {
                 hasher.add_caller(client, &member.route, &request.headers);
             }
         }
-        let mut epochs = Vec::new();
+        let mut enrollments = Vec::new();
         for member in client.route.members.iter().filter(|_| client.route.has_accounts()) {
-            let epoch = client.account_epoch(&member.route).await;
-            hasher.add(epoch.unwrap_or_default().to_le_bytes());
-            epochs.push(epoch);
+            let enrollment = client.enrollment(&member.route).await;
+            hasher.add(enrollment.unwrap_or_default().to_le_bytes());
+            enrollments.push(enrollment);
         }
         let key = hasher.finish();
 
@@ -71,7 +71,7 @@ impl CallerView {
         }
 
         let is_kept = envelope.0.len() <= ENVELOPE_LEN_MAX;
-        let view = Arc::new(Self::new(client.clone(), envelope, &request.headers, &excluded, epochs));
+        let view = Arc::new(Self::new(client.clone(), envelope, &request.headers, &excluded, enrollments));
         client.gateway.list_cache().late_lists.add(&view);
         if let Some(former) = former {
             view.context.absent.locked().clone_from(&former.context.absent.locked());
@@ -89,7 +89,7 @@ impl CallerView {
         envelope: Envelope,
         headers: &Headers,
         excluded: &[usize],
-        epochs: Vec<Option<AccountEpoch>>,
+        enrollments: Vec<Option<Enrollment>>,
     ) -> Self {
         let (output, mut messages) = mpsc::channel(CHANGES_LEN);
         let context = Arc::new(Context::new(client, Ledger::new(&[]), &output));
@@ -134,7 +134,7 @@ impl CallerView {
             mounts: mounts.into(),
             discoveries,
             changes,
-            epochs,
+            enrollments,
             lists_expire,
             used_at: Instant::now().into(),
         }
@@ -157,11 +157,10 @@ impl CallerView {
 
     /// Resolves once a change of an account has replaced this view.
     pub(super) async fn outdated(&self) {
-        let changes = self
-            .mounts
-            .iter()
-            .zip(&self.epochs)
-            .map(|(mount, epoch)| self.context.client.account_changed(&mount.member.path, *epoch));
+        let changes =
+            self.mounts.iter().zip(&self.enrollments).map(|(mount, enrollment)| {
+                self.context.client.account_changed(&mount.member.path, *enrollment)
+            });
         futures_util::future::select_all(changes.chain([Box::pin(std::future::pending()) as _])).await;
     }
 

@@ -92,9 +92,9 @@ mod tests {
 
     #[test]
     fn session_tombstone_is_kept_until_old_copies_expire() {
-        let home = NodeRef { tag: Tag(1), inc: Incarnation(1) };
+        let opener = NodeRef { tag: Tag(1), inc: Incarnation(1) };
         let mut head = StateHead { has_strays: true, retention_s: Some(90 * DAY_S), ..StateHead::default() };
-        head.label.session = Some((Nonce([0; 12]), home));
+        head.label.session = Some((Nonce([0; 12]), opener));
         head.label.content = StateContent::Folder;
         assert!(!is_outdated(&head, 119 * DAY_S));
         assert!(is_outdated(&head, 121 * DAY_S));

@@ -25,7 +25,7 @@ pub(crate) struct Tenure(u64);
 pub(crate) struct Roster {
     #[serde(rename = "members")]
     pub(crate) peers: Vec<(NodeName, NodeRef)>,
-    /// The home incarnations of stored sessions, if those incarnations have ended or will end with this process.
+    /// The openers of stored sessions, if those incarnations have ended or will end with this process.
     pub(crate) ended: Vec<NodeRef>,
     /// The other nodes that have neither drained nor been replaced.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

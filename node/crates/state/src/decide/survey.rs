@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 /// Identifies a backup, and the cluster that writes it. Another writer may add states.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupEpoch {
+pub struct BackupTerm {
     pub backup: u64,
     pub writer: u64,
 }
@@ -102,7 +102,7 @@ pub struct HolderReport {
     pub is_informed: bool,
     /// The node knows of every caller's state in the backup, too. See [`recovery`](crate::recovery). Since 0.5.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub complete_for: Option<BackupEpoch>,
+    pub complete_for: Option<BackupTerm>,
     /// Forgotten nodes may have had states that the node has never heard of.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_miss_states: bool,

@@ -7,29 +7,29 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Limit on the changed inodes that an epoch remembers.
+/// Limit on the changed inodes that a round remembers.
 const CHANGES_MAX: usize = 2_048;
 
 /// The stamps of files that are known not to have changed.
 ///
-/// Lookups in a large map are slow, so callers keep the epoch in which they have found a stamp. Within that epoch, only
+/// Lookups in a large map are slow, so callers keep the round in which they have found a stamp. Within that round, only
 /// the few inodes that have been removed need another lookup.
 #[derive(Debug)]
 pub(super) struct CurrentStamps {
     by_inode: foldhash::HashMap<u64, FileStamp>,
     removed: foldhash::HashSet<u64>,
     /// Unique in this process, and never 0.
-    pub(super) epoch: u64,
+    pub(super) round: u64,
 }
 
 impl CurrentStamps {
     pub(super) fn new() -> Self {
-        Self { by_inode: Default::default(), removed: Default::default(), epoch: next_epoch() }
+        Self { by_inode: Default::default(), removed: Default::default(), round: next_round() }
     }
 
-    /// Returns whether `stamp` is current. `found_in` is the epoch in which it was found before, or 0.
+    /// Returns whether `stamp` is current. `found_in` is the round in which it was found before, or 0.
     pub(super) fn contains(&self, stamp: &FileStamp, found_in: u64) -> bool {
-        (found_in == self.epoch && !self.removed.contains(&stamp.inode))
+        (found_in == self.round && !self.removed.contains(&stamp.inode))
             || self.by_inode.get(&stamp.inode) == Some(stamp)
     }
 
@@ -46,12 +46,12 @@ impl CurrentStamps {
         self.removed.insert(inode);
         if self.removed.len() > CHANGES_MAX {
             self.removed.clear();
-            self.epoch = next_epoch();
+            self.round = next_round();
         }
     }
 }
 
-fn next_epoch() -> u64 {
+fn next_round() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     NEXT.fetch_add(1, Relaxed)
 }

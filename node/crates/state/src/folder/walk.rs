@@ -33,7 +33,7 @@ pub(super) struct ScannedEntry {
     pub(super) is_racy: bool,
     /// Whether the file may be memory-mapped, so that its content can change while its stamp stays the same.
     is_mapped: bool,
-    /// The epoch in which [`CurrentStamps`] had the stamp, or 0.
+    /// The round in which [`CurrentStamps`] had the stamp, or 0.
     pub(super) found_in: u64,
     /// Whether this is a regular file with several hard links.
     is_linked: bool,
@@ -225,7 +225,7 @@ impl<'a> FolderWalk<'a> {
         self.add_len(len)?;
         let scanned = before.scanned[range.clone()]
             .iter()
-            .map(|entry| ScannedEntry { found_in: current.epoch, ..*entry });
+            .map(|entry| ScannedEntry { found_in: current.round, ..*entry });
         self.append(&before.files[range], scanned)?;
         Ok(true)
     }
@@ -240,7 +240,7 @@ impl<'a> FolderWalk<'a> {
     ) -> Result<()> {
         let visited = match former.filter(|former| is_same_inode && self.is_current(*former)) {
             Some(same) => {
-                let found_in = self.current.map_or(0, |current| current.epoch);
+                let found_in = self.current.map_or(0, |current| current.round);
                 let scanned = ScannedEntry { found_in, ..*same.scanned };
                 self.add_entry(dir, Cow::Borrowed(same.entry), scanned, former)
             }

@@ -170,7 +170,7 @@ fn apply_to_processes(world: &Arc<World>, fault: Fault, target: usize, present: 
         }
         Fault::Months => {
             let mut machines = world.machines();
-            machines.epoch = (machines.epoch + DAY * 70).min(DAY * 20_300);
+            machines.start_date = (machines.start_date + DAY * 70).min(DAY * 20_300);
         }
         _ => {}
     }

@@ -40,7 +40,7 @@ pub(super) struct Machines {
     /// The directed links that drop everything, as pairs of sender and receiver.
     pub(super) cuts: BTreeSet<(usize, usize)>,
     /// The true wall clock at the start of the run. It advances when months pass.
-    pub(super) epoch: Duration,
+    pub(super) start_date: Duration,
     /// How long a peer may be silent.
     pub(super) silence_timeout: Duration,
     /// Whether a few frames take seconds.

@@ -84,7 +84,7 @@ impl World {
 impl Clock for Host {
     fn now(&self) -> Duration {
         let machines = self.world.machines();
-        let now = machines.epoch + self.world.began.elapsed();
+        let now = machines.start_date + self.world.began.elapsed();
         Duration::from_millis(
             (now.as_millis() as u64).saturating_add_signed(machines.all[self.machine].clock_error_ms),
         )

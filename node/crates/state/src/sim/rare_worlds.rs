@@ -142,7 +142,7 @@ async fn return_long_after_deletion(disabled: Option<Rule>) -> bool {
     crash(&world, &[2]).await;
     let (_, states) = world.node(0).expect("a node");
     operations::delete(&states, state_id(0)).await.expect("deleted");
-    world.machines().epoch += DAY * 280;
+    world.machines().start_date += DAY * 280;
     sleep(SECOND * 60).await;
 
     world.start(2);

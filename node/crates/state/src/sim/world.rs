@@ -42,7 +42,7 @@ impl World {
         let mut machines = Machines {
             all: Vec::new(),
             cuts: BTreeSet::new(),
-            epoch: DAY * 20_000,
+            start_date: DAY * 20_000,
             silence_timeout: Duration::from_millis(if rng.percent(50) { 1_500 } else { 10_000 }),
             has_zones: rng.percent(30),
             delays_frames: true,

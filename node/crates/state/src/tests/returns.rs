@@ -6,8 +6,8 @@ use proto::id::{Incarnation, NodeRef, Nonce, Tag};
 use proto::wire::{GoneReason, Refusal, StateContent, StateHead, StateLabel, StateVersion};
 
 fn session_label(content: StateContent) -> StateLabel {
-    let home = NodeRef { tag: Tag(1), inc: Incarnation(1) };
-    StateLabel { session: Some((Nonce([1; 12]), home)), content, ..StateLabel::default() }
+    let opener = NodeRef { tag: Tag(1), inc: Incarnation(1) };
+    StateLabel { session: Some((Nonce([1; 12]), opener)), content, ..StateLabel::default() }
 }
 
 #[tokio::test(start_paused = true)]

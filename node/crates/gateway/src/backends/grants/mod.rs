@@ -20,7 +20,7 @@ use tokio::task::spawn_blocking;
 impl Backends {
     /// Never returns.
     pub async fn enforce_grants(self: Arc<Self>, auth: LatestAuth) {
-        tokio::join!(keys::follow(auth, &self.rights), self.follow_epochs(), self.watch_processes());
+        tokio::join!(keys::follow(auth, &self.rights), self.follow_enrollments(), self.watch_processes());
     }
 
     /// Kills the processes whose grants have narrowed, and waits for their exit.
@@ -28,9 +28,9 @@ impl Backends {
         join_all(self.kill_withdrawn(self.host.children.granted()).await).await;
     }
 
-    async fn follow_epochs(&self) {
+    async fn follow_enrollments(&self) {
         loop {
-            self.accounts.wait_for_new_epoch().await;
+            self.accounts.wait_for_new_enrollment().await;
             self.rights.send_modify(|_| {});
         }
     }

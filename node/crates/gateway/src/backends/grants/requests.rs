@@ -5,7 +5,7 @@ use crate::backends::Backends;
 use crate::routed_request::RoutedRequest;
 use hyper::{Method, StatusCode};
 use proto::wire::{Reason, Refusal, RequestKind};
-use ringway_accounts::{Accounts, Epoch};
+use ringway_accounts::{Accounts, Enrollment};
 use ringway_config::{AccountHolder, Auth, Upstream};
 use ringway_host::stdio::{Grant, Withdrawal};
 use ringway_http::body::{BodyError, until};
@@ -74,12 +74,16 @@ impl Backends {
     async fn account_grant(&self, request: &RoutedRequest) -> Option<AccountGrant> {
         let scope = request.route.account()?;
         let caller = AccountHolder::find(&request.headers)?.caller;
-        let epoch = match self.accounts.epoch(scope, caller).await {
-            Ok(epoch) => epoch,
+        let enrollment = match self.accounts.enrollment(scope, caller).await {
+            Ok(enrollment) => enrollment,
             // The HTTP client reads the account again, and may succeed.
-            Err(_) => self.accounts.known_epoch(scope, caller)?,
+            Err(_) => self.accounts.known_enrollment(scope, caller)?,
         };
-        (epoch != Epoch::UNCONNECTED).then(|| AccountGrant { scope: scope.clone(), caller, epoch: epoch.0 })
+        (enrollment != Enrollment::UNCONNECTED).then(|| AccountGrant {
+            scope: scope.clone(),
+            caller,
+            enrollment: enrollment.0,
+        })
     }
 }
 

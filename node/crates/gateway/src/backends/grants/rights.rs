@@ -80,7 +80,7 @@ mod tests {
             account: route.account().map(|scope| AccountGrant {
                 scope: scope.clone(),
                 caller: ANN,
-                epoch: 1,
+                enrollment: 1,
             }),
             confinement: Some(Confinement { command, sandbox: None, since: SystemTime::now() }.into()),
         }

@@ -8,7 +8,7 @@ use hyper::header::HeaderValue;
 use hyper::{Method, StatusCode};
 use proto::wire::{Reason, Refusal, StartFailure};
 use ringway_accounts::session_id::MarkedId;
-use ringway_accounts::{Epoch, Obstacle};
+use ringway_accounts::{Enrollment, Obstacle};
 use ringway_config::{AccountHolder, AccountScope};
 use ringway_http::body::{BodyError, BodyStream, Stage, StageEffect, pending_body, until};
 use ringway_http::headers::{ACCOUNT, FieldValue, Headers, PROTOCOL_VERSION, SESSION_ID};
@@ -89,14 +89,14 @@ impl Upstreams {
             && session != Session::None
             && !request.headers.contains_key("last-event-id");
         let listens = session.listens(&request);
-        let epoch = self.accounts.epoch(scope, caller).await;
+        let enrollment = self.accounts.enrollment(scope, caller).await;
         let stand_in = |obstacle: &Obstacle| {
             let UpstreamRequest { method, headers, body, .. } = &request;
             self.accounts.stand_in(AccountRequest { scope, method, headers, body }, obstacle)
         };
-        let response = match &epoch {
+        let response = match &enrollment {
             Err(obstacle) => stand_in(obstacle)?,
-            Ok(Epoch::UNCONNECTED) => stand_in(&Obstacle::NotConnected)?,
+            Ok(Enrollment::UNCONNECTED) => stand_in(&Obstacle::NotConnected)?,
             Ok(_) if session == Session::AtStandIn => stand_in(&Obstacle::Refused)?,
             Ok(_) if session == Session::None && replica.upstream.is_bridged() => {
                 let copy = UpstreamRequest {
@@ -111,13 +111,13 @@ impl Upstreams {
             }
             Ok(_) => self.transmit(replica, request).await?,
         };
-        Ok(match epoch {
+        Ok(match enrollment {
             // The client needs a stream to hear that the account has changed.
             _ if is_stream && response.status() == StatusCode::METHOD_NOT_ALLOWED => {
                 mcp::event_stream_response(pending_body())
             }
-            Ok(epoch) if listens && mcp::is_event_stream(response.headers()) => {
-                let changed = self.accounts.changed(scope.clone(), caller, epoch);
+            Ok(enrollment) if listens && mcp::is_event_stream(response.headers()) => {
+                let changed = self.accounts.changed(scope.clone(), caller, enrollment);
                 let changed = async move { _ = changed.await };
                 if response.headers().contains_key(ACCOUNT) {
                     response.map(|body| until(body, changed, None).through(AnnounceAtEnd::default()))
@@ -156,10 +156,11 @@ impl Upstreams {
         }
     }
 
-    /// Makes the variables of a process that this request may start depend on the account's epoch.
-    pub(super) fn tag_with_epoch(&self, scope: &Arc<AccountScope>, request: &mut UpstreamRequest<'_>) {
+    /// Makes the variables of a process that this request may start depend on the account's enrollment.
+    pub(super) fn tag_with_enrollment(&self, scope: &Arc<AccountScope>, request: &mut UpstreamRequest<'_>) {
         if let Some(AccountHolder { caller, .. }) = AccountHolder::find(&request.headers) {
-            let Epoch(tag) = self.accounts.known_epoch(scope, caller).unwrap_or(Epoch::UNCONNECTED);
+            let Enrollment(tag) =
+                self.accounts.known_enrollment(scope, caller).unwrap_or(Enrollment::UNCONNECTED);
             AccountHolder { caller, tag }.write_to(&mut request.headers);
         }
     }
@@ -194,14 +195,15 @@ impl Stage for AnnounceAtEnd {
 pub(in crate::backends) fn mark_session(
     response: &mut Response,
     first_data: &[u8],
-    epoch: Epoch,
+    enrollment: Enrollment,
     is_needed: bool,
 ) {
     let own = response.headers().get(SESSION_ID).and_then(|id| id.to_str().ok()).or(is_needed.then_some(""));
     let in_event = || mcp::split_events(first_data).find_map(|event| mcp::negotiated_revision(&event.data));
     let revision = mcp::negotiated_revision(first_data).or_else(in_event);
     let revision = revision.as_deref().and_then(mcp::Revision::from_name).map_or("", mcp::Revision::name);
-    if let Some(Ok(id)) = own.map(|own| HeaderValue::try_from(MarkedId { own, epoch, revision }.to_string()))
+    if let Some(Ok(id)) =
+        own.map(|own| HeaderValue::try_from(MarkedId { own, enrollment, revision }.to_string()))
     {
         response.headers_mut().insert(SESSION_ID, id);
     }

@@ -151,7 +151,7 @@ impl Upstreams {
         let route = request.route;
         let is_modern = mcp::is_modern(&request.headers);
         if let Some(scope) = &command.account {
-            self.tag_with_epoch(scope, &mut request);
+            self.tag_with_enrollment(scope, &mut request);
         }
         let plan = ServerPlan::new(command, &request);
         if is_modern && route.key.is_none() {

@@ -106,7 +106,7 @@ impl LegacySse {
         let (reservation, client_permit) = self.creator.reserve(request).await?;
         let insert = |id: &SessionId| {
             let record = first_record(&request.route, id, 1, &[]);
-            self.deps.table.insert_if_unknown(id.birth.home, record, request.route.clone(), None);
+            self.deps.table.insert_if_unknown(id.birth.opener, record, request.route.clone(), None);
             let guard = self.deps.table.acquire(id.nonce, true)?;
             // From here on, the session ends by itself if its client disconnects during the opening.
             self.outbox(&guard.live, id, &request.headers).listener.set_reservation(reservation);

@@ -25,8 +25,8 @@ fn nonce(number: u8) -> Nonce {
     Nonce([number; 12])
 }
 
-fn record(number: u8, home: NodeRef) -> Record {
-    let birth = Birth::new(0, home, RouteId::from_path("/mcp"));
+fn record(number: u8, opener: NodeRef) -> Record {
+    let birth = Birth::new(0, opener, RouteId::from_path("/mcp"));
     Record::new(nonce(number), birth, b"{}".as_slice().into(), 60)
 }
 

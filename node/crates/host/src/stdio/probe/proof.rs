@@ -1,4 +1,4 @@
-//! Decides whether a route's new revision works, for reloads and for `ringway check --start`.
+//! Decides whether a route's new recipe works, for reloads and for `ringway check --start`.
 
 use super::process::Outcome;
 use super::{Probes, runs_only_once};
@@ -15,7 +15,7 @@ pub enum Proof {
 }
 
 impl Probes {
-    /// Installs and starts a route's server. A failed start counts only if the `previous` revision passes the same probe,
+    /// Installs and starts a route's server. A failed start counts only if the `previous` recipe passes the same probe,
     /// because some servers need their caller's key or their saved files.
     pub async fn prove(&self, route: &Route, previous: Option<&Route>) -> Proof {
         let Some(command) = route.command() else { return Proof::Passed };
@@ -47,7 +47,7 @@ impl Probes {
     }
 
     /// Waits until a start for a client decides, and returns the cause of a failure. A caller whose values also fail with
-    /// the `previous` revision decides nothing.
+    /// the `previous` recipe decides nothing.
     pub async fn observe_start(&self, route: &Route, previous: &Route) -> Option<String> {
         let (new, old) = (route.command()?, previous.command()?);
         let health = self.children.health(&route.path, new);

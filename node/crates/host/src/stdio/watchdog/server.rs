@@ -48,7 +48,7 @@ pub(in crate::stdio) struct WatchedServer {
     pub(super) kernel_memory: u64,
     pub(super) meter: Meter,
     pub(in crate::stdio) overrun: Arc<OnceLock<Overrun>>,
-    /// `None` for a probe, which serves no client and may run a revision that is not in use yet.
+    /// `None` for a probe, which serves no client and may run a recipe that is not in use yet.
     pub(in crate::stdio) grant: Option<Grant>,
     /// Cancelled when the last process has exited.
     pub(super) ended: CancellationToken,

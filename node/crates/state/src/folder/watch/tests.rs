@@ -258,7 +258,7 @@ proptest! {
         for (lost, steps) in rounds {
             folder.watch_all();
             if lost != 1 {
-                folder.snapshot = folder.rescan().expect("readable"); // records the epoch
+                folder.snapshot = folder.rescan().expect("readable"); // records the round
             }
             if let Some(watches) = &mut folder.watch.watches {
                 let ids: Vec<_> = watches.inodes.keys().copied().take(lost).collect();

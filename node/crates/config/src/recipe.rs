@@ -1,30 +1,30 @@
 //! Decides which part of a changed route waits for proof that its server starts.
 //!
-//! A *revision* is what a route runs: its command line, variables, working directory and save tools. All other settings
+//! A *recipe* is what a route runs: its command line, variables, working directory and save tools. All other settings
 //! apply at once, because they may take access away.
 
 use super::{ChildCommand, Home, HomeMode, Route, Upstream};
 use std::sync::Arc;
 
 impl ChildCommand {
-    pub fn has_revision_of(&self, other: &Self) -> bool {
-        fn revision(command: &ChildCommand) -> impl PartialEq {
+    pub fn has_recipe_of(&self, other: &Self) -> bool {
+        fn recipe(command: &ChildCommand) -> impl PartialEq {
             let ChildCommand { program, arguments, package, env, env_file, cwd, state_tools, .. } = command;
             (program, arguments, package, env, env_file, cwd, state_tools)
         }
-        revision(self) == revision(other)
+        recipe(self) == recipe(other)
     }
 }
 
 impl Route {
-    /// Returns this route with the revision of `previous`. `None` if both have the same revision, or if the previous one
+    /// Returns this route with the recipe of `previous`. `None` if both have the same recipe, or if the previous one
     /// can't run under this route's `state`, `account` or `auth`.
-    pub fn with_revision_of(&self, previous: &Self) -> Option<Self> {
+    pub fn with_recipe_of(&self, previous: &Self) -> Option<Self> {
         let (new, old) = (self.command()?, previous.command()?);
         let is_compatible = (new.state.scope, &new.state_name) == (old.state.scope, &old.state_name)
             && new.account.is_some() == old.account.is_some()
             && previous.caller_values.check_auth(self.auth.as_deref()).is_ok();
-        if new.has_revision_of(old) || !is_compatible {
+        if new.has_recipe_of(old) || !is_compatible {
             return None;
         }
 
@@ -58,7 +58,7 @@ impl Route {
             cwd,
             state_tools,
             home: Home { mode, ..new.home.clone() },
-            // Only the new revision was given a looser sandbox.
+            // Only the new recipe was given a looser sandbox.
             is_sandboxed: new.is_sandboxed || old.is_sandboxed,
             has_read_only_home: new.has_read_only_home || old.has_read_only_home,
             allowed_paths: new.allowed_paths.clone().or_else(|| old.allowed_paths.clone()),
@@ -70,7 +70,7 @@ impl Route {
 }
 
 /// Returns `routes`, with each of `kept` in place of the route at its path.
-pub fn with_kept_revisions(routes: &[Arc<Route>], kept: &[Arc<Route>]) -> Vec<Arc<Route>> {
+pub fn with_kept_recipes(routes: &[Arc<Route>], kept: &[Arc<Route>]) -> Vec<Arc<Route>> {
     let replace = |route: &Arc<Route>| {
         let mut route = kept.iter().find(|kept| kept.id == route.id).unwrap_or(route).clone();
         for kept in kept {
@@ -98,12 +98,12 @@ mod tests {
     }
 
     #[test]
-    fn only_the_revision_waits() {
+    fn only_the_recipe_waits() {
         let old = routes("command = ['sh', 'old']\nenv.KEY = '${header:x-key}'\nhome_files = ['.ssh']");
         let new = routes("command = ['sh', 'new']\ntools = [{ name = 'read' }]\nhome = 'private'");
-        let kept = with_kept_revisions(&new, &[new[0].with_revision_of(&old[0]).expect("a change").into()]);
+        let kept = with_kept_recipes(&new, &[new[0].with_recipe_of(&old[0]).expect("a change").into()]);
         let command = kept[0].command().expect("a command");
-        assert!(command.has_revision_of(old[0].command().expect("a command")));
+        assert!(command.has_recipe_of(old[0].command().expect("a command")));
         assert!(
             kept[0].tools.is_some()
                 && command.home.mode == HomeMode::Private
@@ -113,11 +113,11 @@ mod tests {
     }
 
     #[test]
-    fn nothing_waits_without_a_usable_previous_revision() {
+    fn nothing_waits_without_a_usable_previous_recipe() {
         for new in
             ["command = ['sh']\nspare = 1", "command = ['sh', 'new']\nstate = true", "upstream = 'http://a'"]
         {
-            assert!(routes(new)[0].with_revision_of(&routes("command = ['sh']")[0]).is_none(), "{new}");
+            assert!(routes(new)[0].with_recipe_of(&routes("command = ['sh']")[0]).is_none(), "{new}");
         }
     }
 }

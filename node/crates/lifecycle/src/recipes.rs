@@ -1,10 +1,10 @@
-//! Lets a route's previous revision serve until the new one has started once.
+//! Lets a route's previous recipe serve until the new one has started once.
 //!
-//! Where no probe can tell, the new revision serves on trial, and the previous one returns if the first start fails.
+//! Where no probe can tell, the new recipe serves on trial, and the previous one returns if the first start fails.
 
 use super::reload::SUBJECT;
 use crate::timers::{PROOF_RETRY_MAX, RELOAD_RETRY};
-use ringway_config::{Route, ServedRoutes, with_kept_revisions};
+use ringway_config::{Route, ServedRoutes, with_kept_recipes};
 use ringway_host::Host;
 use ringway_host::stdio::probe::Proof;
 use ringway_os::Fault;
@@ -16,17 +16,17 @@ use tokio::task::JoinSet;
 enum Stage {
     Proving,
     OnTrial,
-    /// Until the revision changes or a SIGHUP, because each trial fails a client's request.
+    /// Until the recipe changes or a SIGHUP, because each trial fails a client's request.
     Rejected,
 }
 
 #[derive(Clone)]
 struct Change {
     new: Arc<Route>,
-    /// The new route with the previous revision.
+    /// The new route with the previous recipe.
     previous: Arc<Route>,
     stage: Stage,
-    /// Why the new revision was rejected.
+    /// Why the new recipe was rejected.
     fault: Option<Fault>,
 }
 
@@ -41,7 +41,7 @@ pub(super) struct Plan {
 impl Plan {
     /// Returns the routes to serve.
     pub(super) fn apply_to(&self, configured: &[Arc<Route>]) -> Vec<Arc<Route>> {
-        with_kept_revisions(configured, &self.kept())
+        with_kept_recipes(configured, &self.kept())
     }
 
     fn kept(&self) -> Vec<Arc<Route>> {
@@ -50,19 +50,19 @@ impl Plan {
     }
 }
 
-pub struct Revisions {
+pub struct Recipes {
     host: Arc<Host>,
     plan: Plan,
     /// Each yields a change and its next stage, or `None` if the change is final.
     steps: JoinSet<(Change, Option<Stage>)>,
 }
 
-impl Revisions {
+impl Recipes {
     pub fn new(host: Arc<Host>) -> Self {
         Self { host, plan: Plan::default(), steps: JoinSet::new() }
     }
 
-    /// Lets the next reload try the rejected revisions again.
+    /// Lets the next reload try the rejected recipes again.
     pub(super) fn forget_rejections(&mut self) {
         let rejected = self.plan.changes.iter_mut().filter(|change| change.stage == Stage::Rejected);
         rejected.for_each(|change| (change.stage, change.fault) = (Stage::Proving, None));
@@ -71,15 +71,15 @@ impl Revisions {
     /// Finds the routes of a new configuration that need a proof.
     pub(super) fn plan(&self, served: &ServedRoutes, configured: &[Arc<Route>]) -> Plan {
         let changes = configured.iter().filter_map(|new| {
-            // A revision on trial is no fallback, because it has never started.
+            // A recipe on trial is no fallback, because it has never started.
             let (previous, stage, fault) = match self.plan.changes.iter().find(|it| it.new.id == new.id) {
-                Some(open) if new.with_revision_of(&open.new).is_none() => {
+                Some(open) if new.with_recipe_of(&open.new).is_none() => {
                     (&open.previous, open.stage, open.fault.clone())
                 }
                 Some(open) => (&open.previous, Stage::Proving, None),
                 None => (served.configured_by_id(new.id)?, Stage::Proving, None),
             };
-            Some(Change { new: new.clone(), previous: new.with_revision_of(previous)?.into(), stage, fault })
+            Some(Change { new: new.clone(), previous: new.with_recipe_of(previous)?.into(), stage, fault })
         });
         Plan { changes: changes.collect(), advanced: None }
     }
