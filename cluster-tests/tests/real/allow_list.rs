@@ -207,7 +207,7 @@ async fn imported_database_is_each_users_own() {
         json!({ "command": "bash", "args": ["~/project/dist/server.sh", "~/old.db", "~/new/new.db"] });
     let file = places::scratch_file(
         "claude_desktop_config.json",
-        &json!({ "mcpServers": { "mcp": entry } }).to_string(),
+        json!({ "mcpServers": { "mcp": entry } }).to_string(),
     )
     .unwrap();
     let imported = run_ringway(&["import", file.to_str().unwrap()]).await.unwrap().stdout;

@@ -41,9 +41,10 @@ pub(super) fn give_home(command: &mut Command, warnings: &mut BTreeSet<String>) 
         return String::new();
     }
 
-    let mut files = named_files(command);
     // A link would lead from each user's copy back to the original.
-    for dir in files.extract_if(.., |dir| has_own_file_in(command, dir)) {
+    let (unlinked, mut files): (BTreeSet<_>, BTreeSet<_>) =
+        named_files(command).into_iter().partition(|dir| has_own_file_in(command, dir));
+    for dir in unlinked {
         warnings.insert(format!("all callers share {} of the node's user", escape_unprintable(&dir)));
     }
     let program_files = PROGRAM_FILES.iter().find(|(name, _)| *name == command.program_name());
