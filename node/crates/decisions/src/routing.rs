@@ -144,19 +144,10 @@ fn route_session(birth: &Birth, nonce: Nonce, context: &RoutingContext<'_>) -> R
         SessionHolding::Given(_) | SessionHolding::Unknown => {}
     }
 
+    // The opener owns a session until a verdict passes it on. The ring only chooses among that verdict's heirs.
     let owner = context.succession.owner(birth.opener, Position::for_session(nonce));
     if owner.node == context.me && context.holding == SessionHolding::Unknown {
-        return match context.on_loss {
-            // An opener forgets an idle session at a shared server, if a stand-in may have served it.
-            _ if owner.epoch == 1 && !context.is_shared => {
-                RoutingDecision::Refuse(Refusal::Gone(GoneReason::Unknown))
-            }
-            OnLoss::Expire if owner.epoch > 1 => {
-                RoutingDecision::Refuse(Refusal::Gone(GoneReason::LostOwner))
-            }
-            _ if context.bypasses(context.me) => RoutingDecision::StandIn(context.me),
-            OnLoss::Expire | OnLoss::Reinitialize => require_lease(RoutingDecision::Recover, context),
-        };
+        return route_without_record(owner.epoch, context);
     }
 
     let recipient = match context.holding {
@@ -178,7 +169,10 @@ fn route_session(birth: &Birth, nonce: Nonce, context: &RoutingContext<'_>) -> R
         let may_conclude = context.unknown_is_gone && context.leased && !context.is_shared;
         may_conclude && recipient.is_none() && is_unknown_node(owner.node, context)
     };
-    match [recipient, context.hint, Some(owner.node)].into_iter().flatten().find(may_serve) {
+
+    // A handover or a peer's hint is newer than the verdicts that this node knows.
+    let candidates = [recipient, context.hint, Some(owner.node)];
+    match candidates.into_iter().flatten().find(may_serve) {
         Some(node) if context.bypasses(node) => RoutingDecision::StandIn(node),
         None if context.bypasses(awaited) => RoutingDecision::StandIn(awaited),
         Some(node) => RoutingDecision::There(node),
@@ -188,10 +182,27 @@ fn route_session(birth: &Birth, nonce: Nonce, context: &RoutingContext<'_>) -> R
     }
 }
 
+/// Decides for a session that this node owns, but has no record of.
+fn route_without_record(epoch: u32, context: &RoutingContext<'_>) -> RoutingDecision {
+    // An opener knows all its sessions, except an idle one at a shared server, which a stand-in may have served.
+    if epoch == 1 && !context.is_shared {
+        return RoutingDecision::Refuse(Refusal::Gone(GoneReason::Unknown));
+    }
+    if epoch > 1 && context.on_loss == OnLoss::Expire {
+        return RoutingDecision::Refuse(Refusal::Gone(GoneReason::LostOwner));
+    }
+    if context.bypasses(context.me) {
+        return RoutingDecision::StandIn(context.me);
+    }
+    require_lease(RoutingDecision::Recover, context)
+}
+
 /// Returns `decision` only if this node holds its lease; otherwise another node may have taken its sessions over.
 fn require_lease(decision: RoutingDecision, context: &RoutingContext<'_>) -> RoutingDecision {
+    if context.leased {
+        return decision;
+    }
     match context.hop {
-        _ if context.leased => decision,
         Hop::Entry => RoutingDecision::Wait(None),
         Hop::Forwarded { .. } => not_here(None, NotHereReason::Parked),
     }

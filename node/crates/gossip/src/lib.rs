@@ -1,7 +1,7 @@
 //! Spreads the cluster's membership.
 //!
 //! chitchat carries each node's address and phase over the peer connections. This crate makes no decisions: the
-//! node's `membership` module passes the results to the cluster.
+//! lifecycle crate's `membership` module passes the results to the cluster.
 
 mod accounts;
 mod carrier;
@@ -80,7 +80,10 @@ impl Gossip {
             catchup_callback: None,
             extra_liveness_predicate: None,
         };
-        let handle = Arc::new(spawn_chitchat(config, Vec::new(), &GossipTransport::new(channel)).await?);
+        let transport = GossipTransport::new(channel);
+        let handle = spawn_chitchat(config, Vec::new(), &transport).await?;
+        let handle = Arc::new(handle);
+
         let (publish, census) = watch::channel(vec![(me.clone(), 0)]);
         let announced = Arc::<Notify>::default();
         let chitchat = handle.chitchat();
@@ -96,6 +99,7 @@ impl Gossip {
                 }
             }
         });
+
         let seeding = ringway_runtime::spawn(seeds::contact_missing_seeds(
             handle.clone(),
             seeds,
@@ -109,6 +113,8 @@ impl Gossip {
     pub async fn announce(&self, me: &NodeInfo) {
         self.update(|state| nodes::announce(state, me)).await;
         self.announced.notify_one();
+
+        // Peers need not wait for the next round to learn of this node.
         for other in self.peer_addresses().await {
             let _ = self.handle.gossip(other); // fails only when gossip has ended
         }
@@ -134,7 +140,8 @@ impl Gossip {
     }
 
     pub async fn announce_incarnation(&self, inc: Incarnation) {
-        if self.update(|state| nodes::announce_incarnation(state, inc)).await {
+        let has_changed = self.update(|state| nodes::announce_incarnation(state, inc)).await;
+        if has_changed {
             self.announced.notify_one();
         }
     }

@@ -101,9 +101,11 @@ impl Observations {
         self.0.retain(|id, _| chitchat.node_state(id).is_some());
         let now = Instant::now();
         let mut census = Census::new();
-        for (id, is_suspected) in
-            chitchat.live_nodes().map(|id| (id, false)).chain(chitchat.dead_nodes().map(|id| (id, true)))
-        {
+
+        // chitchat's "dead" is only a suspicion, which `Observation` weighs against the node's `takeover_after`.
+        let trusted = chitchat.live_nodes().map(|id| (id, false));
+        let suspected = chitchat.dead_nodes().map(|id| (id, true));
+        for (id, is_suspected) in trusted.chain(suspected) {
             let Some(state) = chitchat.node_state(id) else { continue };
             let observation = self.0.entry(id.clone()).or_insert_with(|| Observation::new(now));
             let liveness =
@@ -112,6 +114,8 @@ impl Observations {
                 census.extend(parse_node(cluster, id, state, liveness == Liveness::Dead));
             }
         }
+
+        // A stable order lets `watch` detect changes by comparison.
         census.sort_by(|(a, _), (b, _)| (&a.name, a.node.inc).cmp(&(&b.name, b.node.inc)));
         census
     }

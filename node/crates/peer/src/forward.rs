@@ -45,6 +45,29 @@ pub struct ForwardRequest<'a> {
     pub replica: Option<UpstreamTag>,
 }
 
+impl ForwardRequest<'_> {
+    fn head(&self) -> wire::ForwardHead<'_> {
+        wire::ForwardHead {
+            view: self.view,
+            route: self.route,
+            affinity: self.affinity,
+            kind: self.kind,
+            uid: self.uid,
+            copies: self.copies,
+            may_have_run: self.may_have_run,
+            caller: self.caller,
+            method: self.method.as_str(),
+            target: self.target,
+            headers: encode_headers(self.headers),
+            client: self.client,
+            wants_upstream: self.wants_upstream,
+            wants_translation: self.wants_translation,
+            caller_values: self.caller_values.map(Cow::Borrowed),
+            replica: self.replica,
+        }
+    }
+}
+
 /// The result of forwarding a request.
 pub enum ForwardOutcome {
     Response {
@@ -76,24 +99,8 @@ impl Peers {
         let Ok(Some((permit, (stream, recv)))) = opening.await else { return ForwardOutcome::Unsent };
         let permit = Arc::new(permit);
         let writer = permit.writer(stream);
-        let forward = wire::ForwardHead {
-            view: outgoing.view,
-            route: outgoing.route,
-            affinity: outgoing.affinity,
-            kind: outgoing.kind,
-            uid: outgoing.uid,
-            copies: outgoing.copies,
-            may_have_run: outgoing.may_have_run,
-            caller: outgoing.caller,
-            method: outgoing.method.as_str(),
-            target: outgoing.target,
-            headers: encode_headers(outgoing.headers),
-            client: outgoing.client,
-            wants_upstream: outgoing.wants_upstream,
-            wants_translation: outgoing.wants_translation,
-            caller_values: outgoing.caller_values.map(Cow::Borrowed),
-            replica: outgoing.replica,
-        };
+
+        let forward = outgoing.head();
         let upgrade_writer = match send(writer, &forward, outgoing.body, is_upgrade, &permit).await {
             Ok(writer) => writer,
             // The peer has already responded and stopped reading.
@@ -109,6 +116,7 @@ impl Peers {
             }
         };
 
+        // From here on, the request may have run whatever fails.
         let mut reader = FrameReader::new(recv);
         let outcome = match reader.read_frame().await {
             Ok(frame) => read_response(&frame, reader, permit.clone()).await.unwrap_or_else(|error| {
@@ -120,6 +128,8 @@ impl Peers {
                 connection_lost()
             }
         };
+
+        // The client's data was held back until the upgrade is accepted.
         if let (ForwardOutcome::Response { response, .. }, Some(writer)) = (&outcome, upgrade_writer)
             && response.status() == StatusCode::SWITCHING_PROTOCOLS
         {

@@ -270,8 +270,10 @@ impl PeerRequests {
             call.retain_undelivered(UndeliveredCall::Lost);
             return writer.reset(StreamCode::Malformed);
         };
-        entry.is_lost |= writer.write_chunk(frame.clone()).await.is_err();
+        let written = writer.write_chunk(frame.clone()).await;
+        entry.is_lost |= written.is_err();
 
+        // The body is read to its end even without the entry node, which will ask for the response again.
         let mut retained = Vec::new();
         let mut retained_len = 0;
         while body.as_full().is_none_or(|rest| !rest.is_empty()) {
@@ -289,7 +291,10 @@ impl PeerRequests {
                     if retained_len <= RETAINED_LEN_MAX {
                         retained.push(bytes.clone());
                     }
-                    entry.is_lost = entry.is_lost || writer.write_chunk(bytes).await.is_err();
+                    if !entry.is_lost {
+                        let written = writer.write_chunk(bytes).await;
+                        entry.is_lost = written.is_err();
+                    }
                 }
                 // Dropping the writer also reports this to the entry node.
                 WaitResult::Done(Some(Err(_))) => return call.retain_undelivered(UndeliveredCall::Lost),
@@ -297,13 +302,16 @@ impl PeerRequests {
             }
         }
 
-        if entry.is_lost || !writer.finish_and_wait(entry.stopped).await {
-            let is_complete = retained_len <= RETAINED_LEN_MAX;
-            call.retain_undelivered(if is_complete {
-                UndeliveredCall::Response { frame, body: retained }
-            } else {
-                UndeliveredCall::Lost
-            });
+        if !entry.is_lost {
+            let is_delivered = writer.finish_and_wait(entry.stopped).await;
+            if is_delivered {
+                return;
+            }
+        }
+        if retained_len <= RETAINED_LEN_MAX {
+            call.retain_undelivered(UndeliveredCall::Response { frame, body: retained });
+        } else {
+            call.retain_undelivered(UndeliveredCall::Lost);
         }
     }
 

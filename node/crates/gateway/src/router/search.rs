@@ -84,7 +84,8 @@ impl<'a> OwnerSearch<'a> {
 
             let (node, result) = match decision {
                 RoutingDecision::Here => {
-                    (me, router.stamp_response(router.serve(request).await, hop, self.waited))
+                    let served = router.serve(request).await;
+                    (me, router.stamp_response(served, hop, self.waited))
                 }
                 RoutingDecision::Open => {
                     self.deadline(); // opening locally counts against the deadline
@@ -108,6 +109,7 @@ impl<'a> OwnerSearch<'a> {
                         None => continue,
                     }
                 }
+                // The nodes keep naming each other, so their views need time to converge.
                 RoutingDecision::There(_) => {
                     out_of_line(|| self.pause()).await?;
                     continue;
@@ -117,21 +119,7 @@ impl<'a> OwnerSearch<'a> {
                     continue;
                 }
                 RoutingDecision::NotHere(not_here) => return Err(RouteError::NotHere(not_here)),
-                // An earlier attempt reached an owner that has since been lost, so report that the request may have
-                // run.
-                RoutingDecision::Refuse(_)
-                    if hop == Hop::Entry && request.sent.may_have_run() && request.is_unsafe_to_repeat() =>
-                {
-                    return Err(RouteError::Refused(Refusal::maybe_run(Reason::OwnerLost)));
-                }
-                // The owner may still come back with the session on its disk, so don't report the session as gone.
-                RoutingDecision::Refuse(Refusal::Gone(GoneReason::LostOwner))
-                    if request.has_durable_state() && router.states.awaits_nodes() =>
-                {
-                    let reason = Reason::StateUnavailable(StateFailure::AbsentNodes);
-                    return Err(RouteError::Refused(Refusal::not_run(reason)));
-                }
-                RoutingDecision::Refuse(refusal) => return Err(RouteError::Refused(refusal)),
+                RoutingDecision::Refuse(refusal) => return Err(RouteError::Refused(self.qualify(refusal))),
             };
 
             match result {
@@ -139,6 +127,23 @@ impl<'a> OwnerSearch<'a> {
                 Err(refusal) => out_of_line(|| self.handle_refusal(node, refusal)).await?,
             }
         }
+    }
+
+    /// Corrects a refusal by what the routing function does not know.
+    fn qualify(&self, refusal: Refusal) -> Refusal {
+        let Self { router, request, hop, .. } = *self;
+
+        // An earlier attempt reached an owner that has since been lost.
+        if hop == Hop::Entry && request.sent.may_have_run() && request.is_unsafe_to_repeat() {
+            return Refusal::maybe_run(Reason::OwnerLost);
+        }
+
+        // The owner may still come back with the session on its disk.
+        let has_lost_owner = refusal == Refusal::Gone(GoneReason::LostOwner);
+        if has_lost_owner && request.has_durable_state() && router.states.awaits_nodes() {
+            return Refusal::not_run(Reason::StateUnavailable(StateFailure::AbsentNodes));
+        }
+        refusal
     }
 
     /// Chooses the opener of a new session that has a process of its own, by processes rather than by sessions.
@@ -171,10 +176,18 @@ impl<'a> OwnerSearch<'a> {
         let route = &self.request.route;
         if let Some(Directive::OpenBeside(_)) = self.request.directive {
             let has_room = placement.has_room_here(route.id);
-            return Some(cluster.me()).filter(|me| has_room && !self.round.tried.contains(me));
+            let me = cluster.me();
+            let is_possible = has_room && !self.round.tried.contains(&me);
+            return is_possible.then_some(me);
         }
-        let members = route.is_merged().then(|| colocated_members(route, &backends.served_routes()));
-        let members = members.filter(|members| !members.is_empty())?;
+        if !route.is_merged() {
+            return None;
+        }
+        let members = colocated_members(route, &backends.served_routes());
+        if members.is_empty() {
+            return None;
+        }
+
         // Members start at their first call, so the number of sessions predicts a node's load better than its processes.
         let mut avoided = placement.fuller_nodes(&members).await;
         avoided.extend(&self.round.tried);
@@ -209,7 +222,8 @@ impl<'a> OwnerSearch<'a> {
         }
 
         // The node may have run or held the call for so long that too little time is left to find its next owner.
-        if sent_at.elapsed() >= LONG_FORWARD && !std::mem::replace(&mut self.is_deadline_renewed, true) {
+        if sent_at.elapsed() >= LONG_FORWARD && !self.is_deadline_renewed {
+            self.is_deadline_renewed = true;
             self.deadline = None;
         }
         None
@@ -259,7 +273,10 @@ impl<'a> OwnerSearch<'a> {
     }
 
     async fn wait_for(&mut self, owner: Option<NodeRef>) -> Result<(), RouteError> {
-        if let Some(refusal) = self.last_refusal.filter(|refusal| !refusal.is_outcome_unknown()) {
+        // A definite refusal says more than a timeout would.
+        if let Some(refusal) = self.last_refusal
+            && !refusal.is_outcome_unknown()
+        {
             return Err(RouteError::Refused(refusal));
         }
         if let Some(owner) = owner {
