@@ -102,6 +102,7 @@ fn connect_merged_routes(
     let Components { cluster, peers, nodes, backends, host, sessions, queries, list_cache, .. } = components;
     let late_lists = Arc::new(LateListCarrier { nodes: nodes.clone(), list_cache: list_cache.clone() });
     let gateway = Arc::new(MemberGateway {
+        sessions: components.sessions.clone(),
         front: front.clone(),
         queries: queries.clone(),
         probes: host.probes.clone(),

@@ -17,7 +17,7 @@ pub trait MemoryRecord: Send + Sync {
 /// What the holder of a channel shares with the host.
 #[derive(Default, derive_more::Debug)]
 pub struct MemoryLink {
-    /// A session's record is set late, since the session exists only after its server has answered `initialize`.
+    /// Set late, because of a cycle: a session exists only after its server has answered `initialize`.
     #[debug(skip)]
     pub record: OnceLock<Box<dyn MemoryRecord>>,
     /// From the process's latest report.

@@ -58,10 +58,14 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub(crate) fn new(client: Client, ledger: Ledger, output: &mpsc::Sender<Message>) -> Self {
+    pub(crate) fn new(
+        client: Client,
+        recorded: &[proto::wire::MemberSession],
+        output: &mpsc::Sender<Message>,
+    ) -> Self {
         Self {
+            ledger: Arc::new(Ledger::new(client.gateway.clone(), recorded)),
             client,
-            ledger: Arc::new(ledger),
             stop: CancellationToken::new(),
             initialize: OnceLock::new(),
             announced: OnceLock::new(),

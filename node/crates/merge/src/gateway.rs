@@ -1,6 +1,7 @@
 //! The interface to the node, and the HTTP requests that members get.
 
 use crate::accounts::Enrollment;
+use crate::ledger::{Ledger, LedgerOwner};
 use crate::list_cache::ListCache;
 use crate::timers::{LIST_TIMEOUT_DEFAULT, MESSAGE_TIMEOUT};
 use bytes::Bytes;
@@ -35,6 +36,9 @@ pub trait Gateway: Debug + Send + Sync {
 
     /// Serves a request at a member route, under that route's rules. Failures are HTTP responses, as for any client.
     fn send(&self, request: MemberRequest) -> BoxFuture<Response>;
+
+    /// [Commits](Ledger::commit) a ledger to its session's record. The future waits for a standby.
+    fn save_ledger(&self, owner: &LedgerOwner, ledger: &Ledger) -> BoxFuture<()>;
 
     /// Returns whether the rules of the request's member refuse `tool` only because the caller's token lacks scopes.
     fn needs_scopes(&self, request: MemberRequest, tool: String) -> BoxFuture<bool>;

@@ -6,18 +6,26 @@
 use crate::attendance::Attendance;
 use crate::capabilities::CALLED;
 use crate::encodings::{decode_member, encode_member};
-use crate::gateway::BoxFuture;
+use crate::gateway::Gateway;
+use hyper::header::HeaderValue;
+use proto::id::Nonce;
 use proto::wire::MemberSession;
 use ringway_runtime::MutexExt;
 use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock};
 
-type Save = Box<dyn Fn(Arc<Ledger>) -> BoxFuture<()> + Send + Sync>;
+/// The session in whose record a ledger is saved.
+pub struct LedgerOwner {
+    pub nonce: Nonce,
+    /// The merger's own session id, since another merger may replace this one.
+    pub merger: HeaderValue,
+}
 
 pub struct Ledger {
     entries: Mutex<Entries>,
-    /// Set late, because of a cycle: the session that stores the ledger exists only once its merger has answered.
-    save: OnceLock<Save>,
+    gateway: Arc<dyn Gateway>,
+    /// The session exists only once its merger has answered `initialize`.
+    owner: OnceLock<LedgerOwner>,
     pub attendance: Attendance,
 }
 
@@ -56,10 +64,15 @@ impl Entries {
 }
 
 impl Ledger {
-    pub(crate) fn new(recorded: &[MemberSession]) -> Self {
+    pub(crate) fn new(gateway: Arc<dyn Gateway>, recorded: &[MemberSession]) -> Self {
         let recorded: Vec<_> = recorded.iter().map(decode_member).map(Arc::new).collect();
         let entries = Entries { current: recorded.clone(), recorded };
-        Self { entries: Mutex::new(entries), save: OnceLock::new(), attendance: Attendance::default() }
+        Self {
+            entries: Mutex::new(entries),
+            gateway,
+            owner: OnceLock::new(),
+            attendance: Attendance::default(),
+        }
     }
 
     /// Returns the member sessions, which the caller must store in the record.
@@ -70,16 +83,16 @@ impl Ledger {
     }
 
     pub fn is_bound(&self) -> bool {
-        self.save.get().is_some()
+        self.owner.get().is_some()
     }
 
-    /// Sets the function that [commits](Self::commit) changes, and saves those made so far.
-    pub async fn bind(self: &Arc<Self>, save: impl Fn(Arc<Self>) -> BoxFuture<()> + Send + Sync + 'static) {
-        self.save.get_or_init(|| Box::new(save));
+    /// Names the ledger's session, and saves the changes made so far.
+    pub async fn bind(&self, owner: LedgerOwner) {
+        self.owner.get_or_init(|| owner);
         self.save().await;
     }
 
-    pub(crate) async fn add(self: &Arc<Self>, session: &MemberSession) {
+    pub(crate) async fn add(&self, session: &MemberSession) {
         let mut entry = session.clone();
         entry.capabilities |= self.idle(&session.route).map_or(0, |idle| idle.capabilities & CALLED);
         self.entries.locked().current.push(LedgerEntry { session: entry, is_idle: false }.into());
@@ -101,12 +114,12 @@ impl Ledger {
         }
     }
 
-    pub(crate) async fn remove_idle(self: &Arc<Self>, member: &str) {
+    pub(crate) async fn remove_idle(&self, member: &str) {
         self.entries.locked().current.retain(|entry| !entry.is_idle_member(member));
         self.save().await;
     }
 
-    pub(crate) async fn remove(self: &Arc<Self>, session: &MemberSession) {
+    pub(crate) async fn remove(&self, session: &MemberSession) {
         self.entries.locked().current.retain(|entry| !entry.is_session(session));
         self.save().await;
     }
@@ -140,13 +153,13 @@ impl Ledger {
         self.entries.locked().sessions_of(member).any(|entry| entry.offers(CALLED))
     }
 
-    pub(crate) async fn save(self: &Arc<Self>) {
+    pub(crate) async fn save(&self) {
         let has_changed = {
             let entries = self.entries.locked();
             entries.current != entries.recorded
         };
-        if let Some(save) = self.save.get().filter(|_| has_changed) {
-            save(self.clone()).await;
+        if has_changed && let Some(owner) = self.owner.get() {
+            self.gateway.save_ledger(owner, self).await;
         }
     }
 }

@@ -82,7 +82,7 @@ pub use attendance::{Attendance, is_unattended};
 pub use cache_key::can_prepare;
 pub use gateway::{BoxFuture, CallerRejected, Client, Gateway, MemberEvent, MemberRequest, ServedElsewhere};
 pub use interner::share_list;
-pub use ledger::Ledger;
+pub use ledger::{Ledger, LedgerOwner};
 pub use list_cache::{ExportedEntry, ListCache};
 pub use merger::Merger;
 pub use prefetch::ListPrefetches;

@@ -53,7 +53,7 @@ impl Merger {
     pub fn new(client: Client, resumed: &[MemberSession]) -> (Self, mpsc::Receiver<Message>) {
         let (output, messages) = mpsc::channel(OUTPUT_LEN);
         let merger = Self {
-            context: Arc::new(Context::new(client, Ledger::new(resumed), &output)),
+            context: Arc::new(Context::new(client, resumed, &output)),
             resumed: resumed.to_vec(),
             is_resumed: !resumed.is_empty(),
             route: None,

@@ -5,7 +5,6 @@
 use crate::cache_key::PREFETCHER;
 use crate::context::Context;
 use crate::gateway::{Client, Gateway};
-use crate::ledger::Ledger;
 use crate::list_cache::ListCacheKey;
 use crate::member::{Member, SessionState};
 use crate::probes::Probe;
@@ -92,7 +91,7 @@ async fn prepare(client: Client, path: String, probes: Vec<Probe>) {
 /// A probe answers only pings. A list that waits for roots or other input depends on the client, and must time out
 /// instead of being cached.
 async fn run_probe(client: Client, path: &str, probe: Probe) -> Result<(), Failure> {
-    let context = Arc::new(Context::new(client, Ledger::new(&[]), &mpsc::channel(1).0));
+    let context = Arc::new(Context::new(client, &[], &mpsc::channel(1).0));
     context.initialize.get_or_init(|| probe.initialize());
     let member = Member::new(&context, path, SessionState::Opening);
     let headers = context.latest_headers();

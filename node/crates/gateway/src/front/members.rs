@@ -9,6 +9,7 @@ use crate::cluster_queries::ClusterQueries;
 use crate::failures::{Attempt, Failure, FailureReason};
 use crate::features;
 use crate::late_lists::LateListCarrier;
+use crate::sessions::Sessions;
 use arc_swap::ArcSwap;
 use hyper::{Method, Version};
 use proto::id::{Principal, RouteId};
@@ -23,8 +24,8 @@ use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use ringway_log::RequestContext;
 use ringway_merge::{
-    BoxFuture, CallerRejected, Gateway, LateList, ListCache, MemberEvent, MemberRequest, ServedElsewhere,
-    can_prepare,
+    BoxFuture, CallerRejected, Gateway, LateList, Ledger, LedgerOwner, ListCache, MemberEvent, MemberRequest,
+    ServedElsewhere, can_prepare,
 };
 use ringway_metrics::MemberLabels;
 use ringway_text::escape_unprintable;
@@ -38,6 +39,7 @@ use tokio::sync::watch;
 pub struct MemberGateway {
     pub front: Arc<ArcSwap<Front>>,
     pub queries: Arc<ClusterQueries>,
+    pub sessions: Arc<Sessions>,
     pub probes: Arc<Probes>,
     pub list_cache: Arc<ListCache>,
     pub late_lists: Arc<LateListCarrier>,
@@ -67,6 +69,10 @@ impl Gateway for MemberGateway {
             context.with_merged_route(&request.merged, request.principal)
         };
         Box::pin(context.scope(Box::pin(front.serve_member(index, request))))
+    }
+
+    fn save_ledger(&self, owner: &LedgerOwner, ledger: &Ledger) -> BoxFuture<()> {
+        self.sessions.save_ledger(owner, ledger)
     }
 
     fn needs_scopes(&self, request: MemberRequest, tool: String) -> BoxFuture<bool> {

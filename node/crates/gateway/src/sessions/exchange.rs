@@ -207,7 +207,7 @@ impl Exchange {
             Err(cause) => return Ok(Attempt::NeedsRepair(cause, None)),
         };
         if upstream.ledger().is_some_and(|ledger| !ledger.is_bound()) {
-            out_of_line(|| members::bind_ledger(&self.deps, id.nonce, upstream)).await;
+            out_of_line(|| members::bind_ledger(id.nonce, upstream)).await;
         }
         if let Some(link) = upstream.memory() {
             memory::bind(&self.deps, live, link);

@@ -1,35 +1,36 @@
 //! Ties the member sessions of a merged session to its record: stores their ids there, and deletes them when the merged
 //! session ends. A handover or a takeover leaves them open.
 
-use super::deps::SessionDeps;
+use super::Sessions;
 use super::table::SessionTable;
 use super::table::members::EndedMembers;
 use crate::backends::upstream_session::UpstreamSession;
 use proto::id::Nonce;
 use proto::wire::GoneReason;
-use ringway_merge::{BoxFuture, Client, Gateway, Ledger};
+use ringway_merge::{BoxFuture, Client, Gateway, Ledger, LedgerOwner};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 /// Limit on concurrent DELETE requests for member sessions.
 const CONCURRENT_DELETES_MAX: usize = 64;
 
-/// Makes a merger's ledger save its changes to the session's record, and wait for a standby.
-pub(super) async fn bind_ledger(deps: &SessionDeps, nonce: Nonce, upstream_session: &UpstreamSession) {
+/// Makes a merger's ledger save its changes to the session's record.
+pub(super) async fn bind_ledger(nonce: Nonce, upstream_session: &UpstreamSession) {
     let Some(ledger) = upstream_session.ledger() else { return };
-    let SessionDeps { table, replicator, .. } = deps.clone();
-    let merger = upstream_session.session.clone();
-    let save = move |ledger: Arc<Ledger>| -> BoxFuture<()> {
-        table.change(nonce, |record| {
-            // Another merger may have replaced this one.
-            if record.current_upstream.as_ref().is_some_and(|upstream| merger == *upstream.session) {
+    ledger.bind(LedgerOwner { nonce, merger: upstream_session.session.clone() }).await;
+}
+
+impl Sessions {
+    pub(crate) fn save_ledger(&self, owner: &LedgerOwner, ledger: &Ledger) -> BoxFuture<()> {
+        let nonce = owner.nonce;
+        self.deps.table.change(nonce, |record| {
+            if record.current_upstream.as_ref().is_some_and(|upstream| owner.merger == *upstream.session) {
                 record.set_members(&ledger.commit());
             }
         });
-        let replicator = replicator.clone();
+        let replicator = self.replicator.clone();
         Box::pin(async move { replicator.replicate(nonce).await })
-    };
-    ledger.bind(save).await;
+    }
 }
 
 /// Deletes the member sessions of merged sessions as these end. Never returns.

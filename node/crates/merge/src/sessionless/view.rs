@@ -8,7 +8,6 @@ use crate::accounts::Enrollment;
 use crate::cache_key::KeyHasher;
 use crate::context::{Context, Outgoing};
 use crate::gateway::Client;
-use crate::ledger::Ledger;
 use crate::list_items::ListKind;
 use crate::member::{Mount, record_absent};
 use crate::timers::{AGE_MAX, IDLE_MAX};
@@ -92,7 +91,7 @@ impl CallerView {
         enrollments: Vec<Option<Enrollment>>,
     ) -> Self {
         let (output, mut messages) = mpsc::channel(CHANGES_LEN);
-        let context = Arc::new(Context::new(client, Ledger::new(&[]), &output));
+        let context = Arc::new(Context::new(client, &[], &output));
         let headers_len: usize = headers.iter().map(|(_, value)| value.as_bytes().len()).sum();
         context.count_cached(
             0,

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use hyper::header::{HeaderValue, WWW_AUTHENTICATE};
 use ringway_http::body::{pending_body, with_guard, with_prefix};
 use ringway_http::response::Response;
-use ringway_merge::Gateway;
 use ringway_merge::{ListCache, MemberEvent};
 use ringway_runtime::MutexExt;
 use serde_json::{Value, json};

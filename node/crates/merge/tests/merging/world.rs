@@ -207,6 +207,17 @@ impl fmt::Debug for World {
 }
 
 impl Gateway for World {
+    fn save_ledger(
+        &self,
+        owner: &ringway_merge::LedgerOwner,
+        ledger: &ringway_merge::Ledger,
+    ) -> BoxFuture<()> {
+        if owner.merger == self.mergers.load(Ordering::SeqCst).to_string() {
+            *self.record.locked() = ledger.commit();
+        }
+        Box::pin(async {})
+    }
+
     fn announce_late_list(&self, late: ringway_merge::LateList) {
         if let Some(peer) = &*self.peer.locked() {
             peer.list_cache.late_lists.deliver(late);
@@ -371,14 +382,8 @@ impl World {
     pub(crate) async fn connect(self: &Arc<Self>) -> Session {
         let number = self.mergers.fetch_add(1, Ordering::SeqCst) + 1;
         let mut session = self.initialize().await;
-        let world = self.clone();
-        let save = move |ledger: Arc<ringway_merge::Ledger>| -> BoxFuture<()> {
-            if world.mergers.load(Ordering::SeqCst) == number {
-                *world.record.locked() = ledger.commit();
-            }
-            Box::pin(async {})
-        };
-        session.merger.ledger().bind(save).await;
+        let owner = ringway_merge::LedgerOwner { nonce: proto::id::Nonce([0; 12]), merger: number.into() };
+        session.merger.ledger().bind(owner).await;
         session.send(json!({ "method": "notifications/initialized" }));
         sleep(Duration::from_millis(1)).await;
         session
