@@ -231,7 +231,7 @@ async fn documented_commands_and_flags_exist() {
 
 /// Returns the arguments of each `ringway` command in `code`, up to `--`.
 fn commands(code: &str) -> Vec<Vec<String>> {
-    let code = code.replace("\\\n", " ").replace("cargo run -- ", "ringway ");
+    let code = code.replace("\\\n", " ").replace("cargo demo", "ringway demo");
     let lines = code.lines().filter_map(|line| line.split(" #").next());
     let commands = lines.flat_map(|line| line.split("&&")).filter_map(|command| {
         let words = command.trim().strip_prefix("ringway ")?.split_whitespace();

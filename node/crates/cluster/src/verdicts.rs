@@ -4,7 +4,7 @@ use super::Cluster;
 use proto::wire::{FetchVerdicts, VerdictsFetched};
 
 /// A verdict with seven heirs takes up to 121 bytes, so a page fills half of a frame.
-const PAGE_LEN: usize = 512;
+pub const PAGE_LEN: usize = 512;
 
 /// Answers another node's request.
 pub fn page(cluster: &Cluster, FetchVerdicts { after }: FetchVerdicts) -> VerdictsFetched {

@@ -76,7 +76,7 @@ impl Authenticator {
         }
     }
 
-    #[cfg(test)]
+    #[cfg(any(test, feature = "test-util"))]
     pub fn for_test() -> Self {
         let keys = SealKeys::new(&[proto::id::DEVELOPMENT_SECRET], "ringway");
         Self::new(AuthContext {

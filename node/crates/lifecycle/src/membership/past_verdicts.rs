@@ -109,7 +109,7 @@ mod tests {
     use super::*;
     use proto::id::{ClusterSecret, Incarnation, NodeRef, SealKeys, Tag};
     use proto::wire::{WireVersion, codec};
-    use ringway_cluster::verdicts::page;
+    use ringway_cluster::verdicts::{PAGE_LEN, page};
     use std::time::Duration;
 
     /// Returns a node with the longest encoding.
