@@ -35,12 +35,20 @@ pub(crate) struct Attachment {
 
 pub(crate) struct Actor(Mutex<Shared>);
 
+/// An actor's links to its permit and to the node's lease.
+#[derive(Default)]
+pub(crate) struct Hooks {
+    /// Called once the process begins to stop, which may be long before its last save is done.
+    pub(crate) on_ending: Option<Box<dyn FnOnce() + Send>>,
+    /// Counts the lease's changes. Read before each message, even the first one after a pause.
+    pub(crate) lease_changes: Option<Box<dyn Fn() -> u64 + Send>>,
+}
+
 struct Shared {
     machine: Machine,
     ports: BTreeMap<SessionNumber, SessionPort>,
     task: Waker,
-    on_ending: Option<Box<dyn FnOnce() + Send>>,
-    lease_changes: Option<Box<dyn Fn() -> u64 + Send>>,
+    hooks: Hooks,
     ending: CancellationToken,
 }
 
@@ -54,14 +62,17 @@ struct SessionPort {
 }
 
 impl Actor {
-    pub(crate) fn new(policy: Policy, saving: Saving) -> Arc<Self> {
-        let machine = Machine::new(policy, saving, Instant::now());
+    pub(crate) fn new(policy: Policy, saving: Saving, hooks: Hooks) -> Arc<Self> {
+        let mut machine = Machine::new(policy, saving, Instant::now());
+        if let Some(changes) = &hooks.lease_changes {
+            machine.gate.lease_changes = changes();
+            machine.gate.checked_lease_changes = machine.gate.lease_changes;
+        }
         let shared = Shared {
             machine,
             ports: BTreeMap::new(),
             task: Waker::noop().clone(),
-            on_ending: None,
-            lease_changes: None,
+            hooks,
             ending: CancellationToken::new(),
         };
         Arc::new(Self(Mutex::new(shared)))
@@ -85,19 +96,6 @@ impl Actor {
         shared.task.wake_by_ref();
         let ending = boxed(async { ended.await.unwrap_or(Ending::Broken) });
         Some(Attachment { channel: Channel { to, from }, ending, peer: None })
-    }
-
-    /// Calls `notify` once the process begins to stop, which may be long before its last save is done.
-    pub(crate) fn on_ending(&self, notify: impl FnOnce() + Send + 'static) {
-        self.0.locked().on_ending = Some(Box::new(notify));
-    }
-
-    /// Shows the machine a counter of the lease's changes before each message, even the first one after a pause.
-    pub(crate) fn follow_lease(&self, changes: impl Fn() -> u64 + Send + 'static) {
-        let shared = &mut *self.0.locked();
-        shared.machine.gate.lease_changes = changes();
-        shared.machine.gate.checked_lease_changes = shared.machine.gate.lease_changes;
-        shared.lease_changes = Some(Box::new(changes));
     }
 
     /// Waits until the process begins to stop.
@@ -187,7 +185,7 @@ impl Driver {
     /// Moves messages until all channels are pending. The runtime's budget bounds the loop.
     fn poll(&mut self, cx: &mut Context<'_>, shared: &mut Shared) {
         shared.task.clone_from(cx.waker());
-        if let Some(changes) = &shared.lease_changes {
+        if let Some(changes) = &shared.hooks.lease_changes {
             shared.machine.gate.lease_changes = changes();
         }
         loop {
@@ -198,7 +196,7 @@ impl Driver {
                 break;
             }
         }
-        if let Some(notify) = shared.on_ending.take_if(|_| shared.machine.life.is_ending()) {
+        if let Some(notify) = shared.hooks.on_ending.take_if(|_| shared.machine.life.is_ending()) {
             notify();
         }
         if shared.machine.life.is_ending() {

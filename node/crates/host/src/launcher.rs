@@ -1,6 +1,6 @@
 //! Starts a process with its permit, its state and its actor.
 
-use super::actor::{Actor, Attachment};
+use super::actor::{Actor, Attachment, Hooks};
 use super::machine::{EraSupport, Policy, Saving};
 use super::memory::new_generation;
 use super::permits::{Permit, Permits};
@@ -265,8 +265,12 @@ impl Launcher {
 
         let generation = Some((new_generation(), self.states.network().me().node.tag));
         let policy = Policy { overrun: control.overrun.clone(), has_helpers, generation, ..policy };
-        let actor = Actor::new(policy, if checkout.is_some() { Saving::Unloaded } else { Saving::Off });
-        actor.on_ending(mark_stopping);
+        let hooks = Hooks {
+            on_ending: Some(Box::new(mark_stopping)),
+            lease_changes: checkout.as_ref().map(|checkout| Box::new(checkout.lease_changes()) as _),
+        };
+        let actor =
+            Actor::new(policy, if checkout.is_some() { Saving::Unloaded } else { Saving::Off }, hooks);
         let attachment = actor.attach(caller).expect("the process is new");
         if launch.command.state.is_shared() {
             self.track_shared_server(&launch.route, &control, actor.clone());

@@ -90,6 +90,7 @@ pub struct Permits {
     cpu: Cpu,
     arbiter: Mutex<Arbiter>,
     waiters: Mutex<HashMap<Ticket, oneshot::Sender<Result<(), Limit>>>>,
+    /// Subscribers, because of a cycle: servers need permits, and a new permit may need their room.
     holders: Mutex<Vec<Weak<dyn IdleServers>>>,
     /// Held by the one waiter that runs the arbiter for all.
     driver: tokio::sync::Mutex<()>,

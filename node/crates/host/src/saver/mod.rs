@@ -39,7 +39,6 @@ impl SavedProcess {
     pub(crate) fn save(self, checkout: Checkout) -> BoxFuture<'static, ()> {
         boxed(async move {
             let Self { ref actor, control, configured, measure } = self;
-            actor.follow_lease(checkout.lease_changes());
             actor.update(|machine| {
                 machine.gate.is_serial = checkout.policy().is_serial;
                 machine.gate.is_loss_unreported = checkout.is_incomplete;

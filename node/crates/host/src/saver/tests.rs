@@ -48,7 +48,9 @@ impl GateHarness {
         control.ended.cancel();
         let file = file(&checkout);
         let (settings, configured) = watch::channel(command.clone());
-        let actor = Actor::new(Policy { command, ..Policy::default() }, Saving::Unloaded);
+        let hooks =
+            crate::actor::Hooks { lease_changes: Some(Box::new(checkout.lease_changes())), on_ending: None };
+        let actor = Actor::new(Policy { command, ..Policy::default() }, Saving::Unloaded, hooks);
         let client = actor.attach(Principal::ANYONE).expect("new").channel;
         actor.update(|machine| machine.gate.offers_state = offers_state);
         let process = SavedProcess { actor: actor.clone(), control, configured, measure: measure_space };

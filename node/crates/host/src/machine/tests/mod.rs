@@ -29,7 +29,7 @@ fn policy(scope: Scope, adjust: impl FnOnce(&mut ChildCommand)) -> Policy {
 
 /// Runs a hub without a state, and returns its server's link.
 fn spawn_hub(policy: Policy) -> (FrameLink, Arc<Actor>) {
-    let ((server, stdio), hub) = (FrameLink::pair(), Actor::new(policy, Saving::Off));
+    let ((server, stdio), hub) = (FrameLink::pair(), Actor::new(policy, Saving::Off, Default::default()));
     hub.clone().spawn(link::attach(None, stdio).channel, Box::pin(async {}));
     (server, hub)
 }

@@ -57,7 +57,7 @@ async fn crash_fails_only_the_calls_that_have_started() {
 #[tokio::test(start_paused = true)]
 async fn dead_process_takes_no_call_while_a_result_waits_for_its_save() {
     let (mut server, stdio) = FrameLink::pair();
-    let actor = Actor::new(policy(Scope::Session, |_| {}), Saving::On);
+    let actor = Actor::new(policy(Scope::Session, |_| {}), Saving::On, Default::default());
     let mut session = actor.attach(Principal::ANYONE).expect("running").channel;
     actor.clone().spawn(link::attach(None, stdio).channel, Box::pin(std::future::pending()));
     session.to.send(Message::request(1, "tools/call", "{}").into()).await.expect("open");
