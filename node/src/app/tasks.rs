@@ -3,7 +3,7 @@
 use ringway_runtime::boxed;
 use tokio::task::JoinSet;
 
-/// Background tasks that run as long as the node. The first error stops the node.
+/// Background tasks that run as long as the node. The first one that ends stops the node, even without an error.
 #[derive(Debug, Default)]
 pub(super) struct Tasks(JoinSet<anyhow::Result<()>>);
 
