@@ -17,6 +17,7 @@ use ringway_mcp::call_signal::CallSignal;
 use ringway_mcp::channel::ClientRequestInfo;
 use ringway_mcp::{Id, Kind, Message, Method, NotificationTarget, edit};
 use ringway_runtime::MutexExt;
+use ringway_runtime::{BoxFuture, boxed};
 use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
@@ -79,52 +80,58 @@ impl Merger {
 
     /// Handles a client's message without waiting for a member. The first message must be `initialize`. `origin` is
     /// the HTTP request that carried the message, if any.
-    pub async fn handle(&mut self, json: &Message, origin: Option<ClientRequestInfo>) {
-        let (headers, refusal) = origin.map(|origin| (origin.headers, origin.auth_failure)).unzip();
-        if let Some(headers) = &headers {
-            self.share_new_token(headers);
-            self.context.set_latest_headers(headers);
-        }
+    pub fn handle<'f>(
+        &'f mut self,
+        json: &'f Message,
+        origin: Option<ClientRequestInfo>,
+    ) -> BoxFuture<'f, ()> {
+        boxed(async move {
+            let (headers, refusal) = origin.map(|origin| (origin.headers, origin.auth_failure)).unzip();
+            if let Some(headers) = &headers {
+                self.share_new_token(headers);
+                self.context.set_latest_headers(headers);
+            }
 
-        let headers = headers.unwrap_or_else(|| self.context.latest_headers());
-        let message = Outgoing { json: json.clone(), headers };
-        // Copied, so that the connection's read buffer is not kept.
-        self.context.initialize.get_or_init(|| json.detached());
-        let route = self.context.client.current_route();
-        let was_admitted = |path: &str| match self.mounts.iter().find(|mount| mount.member.path == path) {
-            Some(mount) => !mount.member.is_excluded,
-            None => self.resumed.iter().any(|session| session.route == path),
-        };
-        let excluded = self.context.client.excluded_members(&route, &message.headers, was_admitted).await;
-        self.apply_configuration(route, excluded);
-        let method = json.method();
-        match json.kind() {
-            Kind::Request { token, .. } => self.start_request(token.clone(), message, refusal.flatten()),
-            Kind::Response { .. } => self.return_to_member(message, edit::ID),
-            Kind::Notification(NotificationTarget::Progress(_)) => {
-                self.return_to_member(message, edit::PROGRESS_TOKEN);
-            }
-            Kind::Notification(_) if CallSignal::read(json).is_some() => self.pass_signal(&message),
-            Kind::Notification(NotificationTarget::Cancelled(id)) => {
-                if let Some(cancellation) = self.cancellations.remove(id) {
-                    let _ = cancellation.send(message);
+            let headers = headers.unwrap_or_else(|| self.context.latest_headers());
+            let message = Outgoing { json: json.clone(), headers };
+            // Copied, so that the connection's read buffer is not kept.
+            self.context.initialize.get_or_init(|| json.detached());
+            let route = self.context.client.current_route();
+            let was_admitted = |path: &str| match self.mounts.iter().find(|mount| mount.member.path == path) {
+                Some(mount) => !mount.member.is_excluded,
+                None => self.resumed.iter().any(|session| session.route == path),
+            };
+            let excluded = self.context.client.excluded_members(&route, &message.headers, was_admitted).await;
+            self.apply_configuration(route, excluded);
+            let method = json.method();
+            match json.kind() {
+                Kind::Request { token, .. } => self.start_request(token.clone(), message, refusal.flatten()),
+                Kind::Response { .. } => self.return_to_member(message, edit::ID),
+                Kind::Notification(NotificationTarget::Progress(_)) => {
+                    self.return_to_member(message, edit::PROGRESS_TOKEN);
                 }
-            }
-            Kind::Notification(_) if method == Method::RootsChanged => {
-                for mount in self.mounts.iter().filter(|mount| mount.member.session().is_some()) {
-                    mount.member.enqueue(message.clone());
+                Kind::Notification(_) if CallSignal::read(json).is_some() => self.pass_signal(&message),
+                Kind::Notification(NotificationTarget::Cancelled(id)) => {
+                    if let Some(cancellation) = self.cancellations.remove(id) {
+                        let _ = cancellation.send(message);
+                    }
                 }
-            }
-            Kind::Notification(_) if method == Method::TaskStatus => {
-                let is_waiting =
-                    |mount: &&Mount| mount.member.client_tasks.has_id_at(json, task_ids::IN_PARAMS);
-                if let Some(mount) = self.mounts.iter().find(is_waiting) {
-                    mount.member.enqueue(message);
+                Kind::Notification(_) if method == Method::RootsChanged => {
+                    for mount in self.mounts.iter().filter(|mount| mount.member.session().is_some()) {
+                        mount.member.enqueue(message.clone());
+                    }
                 }
+                Kind::Notification(_) if method == Method::TaskStatus => {
+                    let is_waiting =
+                        |mount: &&Mount| mount.member.client_tasks.has_id_at(json, task_ids::IN_PARAMS);
+                    if let Some(mount) = self.mounts.iter().find(is_waiting) {
+                        mount.member.enqueue(message);
+                    }
+                }
+                // Includes `notifications/initialized`, which each member got when it was opened.
+                Kind::Notification(_) => {}
             }
-            // Includes `notifications/initialized`, which each member got when it was opened.
-            Kind::Notification(_) => {}
-        }
+        })
     }
 
     /// Sends a signal to the hosts that may have its call. Calls keep their ids, so the other hosts ignore the signal.

@@ -6,6 +6,7 @@ use hyper::StatusCode;
 use ringway_auth::login::pages::{escape, page};
 use ringway_config::{Auth, Route};
 use ringway_http::response::Response;
+use ringway_runtime::{BoxFuture, boxed};
 
 const TITLE: &str = "Your accounts";
 
@@ -27,23 +28,25 @@ impl Page<'_> {
         page(status, TITLE, &format!("{intro}{}{other}", login.unwrap_or_default()))
     }
 
-    pub async fn show(&self, visitor: &Visitor, can_sign_out: bool) -> Response {
-        let name = escape(visitor.name.alias.as_ref().map_or(&visitor.name.name, |alias| &alias.text));
-        let mut content = format!(
-            "<p>You are signed in as <strong>{name}</strong>. Add this URL to your MCP client:</p>\n<p class=url><code>{}</code></p>\n",
-            self.client_url()
-        );
-        for server in self.servers().filter(|server| visitor.servers.contains(&server.id)) {
-            let path = escape(&server.path);
-            content += &format!(
-                "<section aria-label=\"{path}\"><h2>{path}</h2>{}</section>\n",
-                self.describe(visitor, server).await
+    pub fn show<'f>(&'f self, visitor: &'f Visitor, can_sign_out: bool) -> BoxFuture<'f, Response> {
+        boxed(async move {
+            let name = escape(visitor.name.alias.as_ref().map_or(&visitor.name.name, |alias| &alias.text));
+            let mut content = format!(
+                "<p>You are signed in as <strong>{name}</strong>. Add this URL to your MCP client:</p>\n<p class=url><code>{}</code></p>\n",
+                self.client_url()
             );
-        }
-        if can_sign_out {
-            content += &form("", &button("sign-out", "Sign out"));
-        }
-        page(StatusCode::OK, TITLE, &content)
+            for server in self.servers().filter(|server| visitor.servers.contains(&server.id)) {
+                let path = escape(&server.path);
+                content += &format!(
+                    "<section aria-label=\"{path}\"><h2>{path}</h2>{}</section>\n",
+                    self.describe(visitor, server).await
+                );
+            }
+            if can_sign_out {
+                content += &form("", &button("sign-out", "Sign out"));
+            }
+            page(StatusCode::OK, TITLE, &content)
+        })
     }
 
     async fn describe(&self, visitor: &Visitor, server: &Route) -> String {

@@ -16,6 +16,7 @@ use ringway_auth::login::{Sealable, responses};
 use ringway_config::{AccountScope, OAuthSettings, Route, ServedRoutes};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
+use ringway_runtime::{BoxFuture, boxed};
 use ringway_state::StateError;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -108,25 +109,35 @@ impl Page<'_> {
     }
 
     /// Acts on a form that connects or disconnects a server.
-    pub async fn submit(&self, visitor: &Visitor, form: &LoginForm) -> Result<Response, PageError> {
-        if form.get("user")?.is_some_and(|shown| shown != visitor.caller.to_string()) {
-            return Err(PageError::Forbidden("another user has signed in since this page was loaded"));
-        }
-        let scope = self.scope(visitor, form.require("server")?)?;
-        match (form.get("action")?.unwrap_or("connect"), &scope.oauth) {
-            ("connect", Some(settings)) => return Box::pin(self.begin_login(visitor, scope, settings)).await,
-            ("connect", None) => {
-                let account = Account::with_token(scope, read_token(form.require("token")?)?);
-                self.accounts.connect(scope.clone(), visitor.caller, visitor.name.clone(), account).await?;
+    pub fn submit<'f>(
+        &'f self,
+        visitor: &'f Visitor,
+        form: &'f LoginForm,
+    ) -> BoxFuture<'f, Result<Response, PageError>> {
+        boxed(async move {
+            if form.get("user")?.is_some_and(|shown| shown != visitor.caller.to_string()) {
+                return Err(PageError::Forbidden("another user has signed in since this page was loaded"));
             }
-            ("disconnect", _) => {
-                self.accounts
-                    .disconnect(AccountKey::new(scope, visitor.caller), Some(scope.clone()), Actor::User)
-                    .await?
+            let scope = self.scope(visitor, form.require("server")?)?;
+            match (form.get("action")?.unwrap_or("connect"), &scope.oauth) {
+                ("connect", Some(settings)) => {
+                    return Box::pin(self.begin_login(visitor, scope, settings)).await;
+                }
+                ("connect", None) => {
+                    let account = Account::with_token(scope, read_token(form.require("token")?)?);
+                    self.accounts
+                        .connect(scope.clone(), visitor.caller, visitor.name.clone(), account)
+                        .await?;
+                }
+                ("disconnect", _) => {
+                    self.accounts
+                        .disconnect(AccountKey::new(scope, visitor.caller), Some(scope.clone()), Actor::User)
+                        .await?
+                }
+                _ => return Err(PageError::Request("action must be connect or disconnect".to_owned())),
             }
-            _ => return Err(PageError::Request("action must be connect or disconnect".to_owned())),
-        }
-        Ok(self.redirect_to_self())
+            Ok(self.redirect_to_self())
+        })
     }
 
     async fn begin_login(
@@ -158,26 +169,27 @@ impl Page<'_> {
     }
 
     /// Finishes a login that began on this page, for the route `server`.
-    pub async fn finish_login(
-        &self,
-        visitor: Option<&Visitor>,
-        server: &str,
+    pub fn finish_login<'f>(
+        &'f self,
+        visitor: Option<&'f Visitor>,
+        server: &'f str,
         pending: PendingLogin,
-        callback: &LoginForm,
-    ) -> Result<Response, PageError> {
-        let visitor = visitor.filter(|visitor| visitor.caller == pending.caller);
-        let visitor =
-            visitor.ok_or(PageError::Forbidden("the user who began this login is no longer signed in"))?;
-        let scope = self.scope(visitor, server)?;
-        let account =
-            Box::pin(pending.login.finish(scope, callback)).await.map_err(|error| {
+        callback: &'f LoginForm,
+    ) -> BoxFuture<'f, Result<Response, PageError>> {
+        boxed(async move {
+            let visitor = visitor.filter(|visitor| visitor.caller == pending.caller);
+            let visitor = visitor
+                .ok_or(PageError::Forbidden("the user who began this login is no longer signed in"))?;
+            let scope = self.scope(visitor, server)?;
+            let account = Box::pin(pending.login.finish(scope, callback)).await.map_err(|error| {
                 match callback.get("error") {
                     Ok(Some("access_denied")) => PageError::Request(error.to_string()),
                     Ok(_) | Err(_) => error.into(),
                 }
             })?;
-        self.accounts.connect(scope.clone(), visitor.caller, visitor.name.clone(), account).await?;
-        Ok(self.set_cookie::<PendingLogin>(self.redirect_to_self(), "vendor", scope.route, None))
+            self.accounts.connect(scope.clone(), visitor.caller, visitor.name.clone(), account).await?;
+            Ok(self.set_cookie::<PendingLogin>(self.redirect_to_self(), "vendor", scope.route, None))
+        })
     }
 
     pub fn client_metadata(&self) -> Response {

@@ -43,6 +43,7 @@ use forms::{GRANTS, LoginForm, Registration};
 use hyper::{Method, StatusCode};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
+use ringway_runtime::{BoxFuture, boxed};
 use serde_json::{Value, json};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,25 +100,27 @@ pub struct LoginProxy<'a> {
 
 impl LoginProxy<'_> {
     /// Serves one step. `input` is the body of a POST, or the query of a GET.
-    pub async fn serve(
-        &self,
+    pub fn serve<'f>(
+        &'f self,
         step: LoginStep,
-        headers: &Headers,
-        input: &[u8],
-    ) -> Result<Response, LoginError> {
-        let form = || LoginForm::parse(input);
-        let result = match step {
-            LoginStep::Metadata => Ok(responses::json(StatusCode::OK, &self.metadata())),
-            LoginStep::Register => Ok(self.register(input)?),
-            LoginStep::Authorize => self.authorize(&form()).await,
-            LoginStep::Consent => self.decide(&form(), headers).await,
-            LoginStep::Callback => self.callback(&form(), headers).await,
-            LoginStep::Token => self.issue_tokens(&form()).await,
-        };
-        if let Err(LoginError::Issuer(failure)) = &result {
-            (self.report)(failure);
-        }
-        result
+        headers: &'f Headers,
+        input: &'f [u8],
+    ) -> BoxFuture<'f, Result<Response, LoginError>> {
+        boxed(async move {
+            let form = || LoginForm::parse(input);
+            let result = match step {
+                LoginStep::Metadata => Ok(responses::json(StatusCode::OK, &self.metadata())),
+                LoginStep::Register => Ok(self.register(input)?),
+                LoginStep::Authorize => self.authorize(&form()).await,
+                LoginStep::Consent => self.decide(&form(), headers).await,
+                LoginStep::Callback => self.callback(&form(), headers).await,
+                LoginStep::Token => self.issue_tokens(&form()).await,
+            };
+            if let Err(LoginError::Issuer(failure)) = &result {
+                (self.report)(failure);
+            }
+            result
+        })
     }
 
     /// Returns the authorization server metadata (RFC 8414).

@@ -10,6 +10,7 @@ use super::{LoginProxy, sha256};
 use crate::caller::{Denied, VerifiedCaller};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
+use ringway_runtime::{BoxFuture, boxed};
 use serde::{Deserialize, Serialize};
 
 /// The login's `state` at the issuer.
@@ -26,15 +27,20 @@ impl Sealable for OwnLogin {
 
 impl LoginProxy<'_> {
     /// Sends the browser to the issuer.
-    pub async fn begin_own_login(&self) -> Result<Response, LoginError> {
-        let login =
-            OwnLogin { began_s: self.now_s, verifier: random_text()?, cookie: LoginCookie::new(self.url)? };
-        let scope = if self.verifier.scopes.advertised.is_empty() { "openid" } else { "" };
-        let request =
-            LoginForm::from_pairs(&[("code_challenge", &sha256(&login.verifier)), ("scope", scope)]);
-        let params = request.authorization_params(&self.registration())?;
-        let response = self.redirect_to_issuer(params, self.seal.seal(&login)).await?;
-        Ok(login.cookie.set(response, STEP_TIME_MAX_S))
+    pub fn begin_own_login(&self) -> BoxFuture<'_, Result<Response, LoginError>> {
+        boxed(async move {
+            let login = OwnLogin {
+                began_s: self.now_s,
+                verifier: random_text()?,
+                cookie: LoginCookie::new(self.url)?,
+            };
+            let scope = if self.verifier.scopes.advertised.is_empty() { "openid" } else { "" };
+            let request =
+                LoginForm::from_pairs(&[("code_challenge", &sha256(&login.verifier)), ("scope", scope)]);
+            let params = request.authorization_params(&self.registration())?;
+            let response = self.redirect_to_issuer(params, self.seal.seal(&login)).await?;
+            Ok(login.cookie.set(response, STEP_TIME_MAX_S))
+        })
     }
 
     /// Returns the login that a callback continues, unless the login is a client's.
@@ -43,36 +49,37 @@ impl LoginProxy<'_> {
     }
 
     /// Redeems the callback's code, and returns the user. The issuer's tokens are dropped.
-    pub async fn finish_own_login(
-        &self,
-        login: &OwnLogin,
-        query: &LoginForm,
-        headers: &Headers,
-    ) -> Result<VerifiedCaller, LoginError> {
-        if !login.cookie.is_in(headers) || self.now_s.saturating_sub(login.began_s) > STEP_TIME_MAX_S {
-            let why =
-                "this login has expired, or began in another browser, or cookies are blocked: start it again";
-            return Err(OAuthError::invalid_request(why).into());
-        }
-        if let Some(refusal) = self.read_refusal(query).await? {
-            return Err(refusal.into());
-        }
+    pub fn finish_own_login<'f>(
+        &'f self,
+        login: &'f OwnLogin,
+        query: &'f LoginForm,
+        headers: &'f Headers,
+    ) -> BoxFuture<'f, Result<VerifiedCaller, LoginError>> {
+        boxed(async move {
+            if !login.cookie.is_in(headers) || self.now_s.saturating_sub(login.began_s) > STEP_TIME_MAX_S {
+                let why = "this login has expired, or began in another browser, or cookies are blocked: start it again";
+                return Err(OAuthError::invalid_request(why).into());
+            }
+            if let Some(refusal) = self.read_refusal(query).await? {
+                return Err(refusal.into());
+            }
 
-        let code = query.require("code")?;
-        let form = LoginForm::from_pairs(&[
-            ("grant_type", "authorization_code"),
-            ("code", code),
-            ("code_verifier", &login.verifier),
-        ]);
-        let tokens = self.client.request_token(form.token_params(&self.registration())?).await?;
-        let field = if self.client.settings.uses_id_token { "id_token" } else { "access_token" };
-        let token = tokens.get(field).and_then(|token| token.as_str()).ok_or(IssuerFailure::NoIdToken)?;
-        let why = match self.verifier.identify(token).await {
-            Ok(caller) => return Ok(caller),
-            Err(Denied::BadCredentials(why)) => why,
-            Err(Denied::InsufficientScope) => "The token lacks a scope that the route requires",
-            Err(Denied::KeysUnavailable) => "The issuer's keys are unavailable",
-        };
-        Err(IssuerFailure::InvalidToken(why).into())
+            let code = query.require("code")?;
+            let form = LoginForm::from_pairs(&[
+                ("grant_type", "authorization_code"),
+                ("code", code),
+                ("code_verifier", &login.verifier),
+            ]);
+            let tokens = self.client.request_token(form.token_params(&self.registration())?).await?;
+            let field = if self.client.settings.uses_id_token { "id_token" } else { "access_token" };
+            let token = tokens.get(field).and_then(|token| token.as_str()).ok_or(IssuerFailure::NoIdToken)?;
+            let why = match self.verifier.identify(token).await {
+                Ok(caller) => return Ok(caller),
+                Err(Denied::BadCredentials(why)) => why,
+                Err(Denied::InsufficientScope) => "The token lacks a scope that the route requires",
+                Err(Denied::KeysUnavailable) => "The issuer's keys are unavailable",
+            };
+            Err(IssuerFailure::InvalidToken(why).into())
+        })
     }
 }

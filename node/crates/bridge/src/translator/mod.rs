@@ -71,21 +71,25 @@ impl Translator {
         Self { initialize, target: request.target.to_owned(), headers: request.headers.clone() }
     }
 
-    pub async fn over_http(
+    pub fn over_http(
         self,
         route: Arc<Route>,
         replica: Arc<Replica>,
         others: Box<dyn ReplicaSource>,
-    ) -> Result<Pipe, OpenPipeError> {
-        let target = self.target.clone();
-        let link = |output| Link::Http(HttpLink::new(route, target, replica, others, output));
-        Ok(Pipe { needs_client_info: true, ..self.open(link, PipeState::None).await? })
+    ) -> BoxFuture<'static, Result<Pipe, OpenPipeError>> {
+        boxed(async move {
+            let target = self.target.clone();
+            let link = |output| Link::Http(HttpLink::new(route, target, replica, others, output));
+            Ok(Pipe { needs_client_info: true, ..self.open(link, PipeState::None).await? })
+        })
     }
 
-    pub async fn over_stdio(self, child: Pipe) -> Result<Pipe, OpenPipeError> {
-        let Pipe { to, from, state, has_stub, gate, has_only_read, memory, .. } = child;
-        let link = |output| Link::Stdio(StdioLink::new(Channel { to, from }, output));
-        Ok(Pipe { has_stub, gate, has_only_read, memory, ..self.open(link, state).await? })
+    pub fn over_stdio(self, child: Pipe) -> BoxFuture<'static, Result<Pipe, OpenPipeError>> {
+        boxed(async move {
+            let Pipe { to, from, state, has_stub, gate, has_only_read, memory, .. } = child;
+            let link = |output| Link::Stdio(StdioLink::new(Channel { to, from }, output));
+            Ok(Pipe { has_stub, gate, has_only_read, memory, ..self.open(link, state).await? })
+        })
     }
 
     async fn open(self, link: impl FnOnce(Output) -> Link, state: PipeState) -> Result<Pipe, OpenPipeError> {

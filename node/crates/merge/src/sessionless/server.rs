@@ -19,6 +19,7 @@ use ringway_http::response::Response;
 use ringway_mcp::modern::{MirroredParams, has_required_meta, header_mismatch};
 use ringway_mcp::{self as mcp, FIRST_MODERN_REVISION, Kind, Message, Method, edit};
 use ringway_runtime::MutexExt;
+use ringway_runtime::{BoxFuture, boxed};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -28,38 +29,44 @@ const OUTPUT_LEN: usize = 16;
 
 /// Serves a POST of 2026-07-28. Returns `None` if the client has to open a session. Dropping the future or the
 /// response cancels the request.
-pub async fn serve_sessionless(client: Client, headers: Arc<Headers>, json: &Bytes) -> Option<Response> {
-    if client.route.sessionless == Some(false) {
-        return None;
-    }
-    let json = &Message::parse(json.clone()).ok()?;
-    let Kind::Request { id, .. } = json.kind() else {
-        // Accept and drop notifications: 2026-07-28 has none that a member needs.
-        return Some(mcp::empty_response(StatusCode::ACCEPTED));
-    };
-
-    if let Err(error) = validate(&headers, json) {
-        return Some(response::json(error, StatusCode::BAD_REQUEST));
-    }
-    let message = Outgoing { json: json.clone(), headers };
-    let view = CallerView::get(&client, &message).await;
-    if json.method() == Method::Discover {
-        let is_offered = view.offers_sessionless().await;
-        return is_offered.then(|| response::json(view.describe(id), StatusCode::OK));
-    }
-
-    let (notifications, queued) = mpsc::channel(OUTPUT_LEN);
-    let exchange = Arc::new(Exchange::new(notifications));
-    let request = Arc::new(Request::new(view.clone(), message, exchange.clone()));
-    let serving = Box::pin(dispatch(request.clone()));
-    match Output::new(serving, queued).start().await {
-        Start::Stream(response) => Some(response),
-        Start::Response(_) if view.all_members_have_mode(SessionMode::NeedsSession) => None,
-        Start::Response(json) => {
-            let refusal = request.call.refusal(&json);
-            Some(refusal.unwrap_or_else(|| response::json(json, *exchange.status.locked())))
+pub fn serve_sessionless(
+    client: Client,
+    headers: Arc<Headers>,
+    json: &Bytes,
+) -> BoxFuture<'_, Option<Response>> {
+    boxed(async move {
+        if client.route.sessionless == Some(false) {
+            return None;
         }
-    }
+        let json = &Message::parse(json.clone()).ok()?;
+        let Kind::Request { id, .. } = json.kind() else {
+            // Accept and drop notifications: 2026-07-28 has none that a member needs.
+            return Some(mcp::empty_response(StatusCode::ACCEPTED));
+        };
+
+        if let Err(error) = validate(&headers, json) {
+            return Some(response::json(error, StatusCode::BAD_REQUEST));
+        }
+        let message = Outgoing { json: json.clone(), headers };
+        let view = CallerView::get(&client, &message).await;
+        if json.method() == Method::Discover {
+            let is_offered = view.offers_sessionless().await;
+            return is_offered.then(|| response::json(view.describe(id), StatusCode::OK));
+        }
+
+        let (notifications, queued) = mpsc::channel(OUTPUT_LEN);
+        let exchange = Arc::new(Exchange::new(notifications));
+        let request = Arc::new(Request::new(view.clone(), message, exchange.clone()));
+        let serving = Box::pin(dispatch(request.clone()));
+        match Output::new(serving, queued).start().await {
+            Start::Stream(response) => Some(response),
+            Start::Response(_) if view.all_members_have_mode(SessionMode::NeedsSession) => None,
+            Start::Response(json) => {
+                let refusal = request.call.refusal(&json);
+                Some(refusal.unwrap_or_else(|| response::json(json, *exchange.status.locked())))
+            }
+        }
+    })
 }
 
 /// Checks the `_meta` and headers of a request. Members get rewritten headers, so they can't find a mismatch themselves.

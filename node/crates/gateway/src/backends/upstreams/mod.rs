@@ -192,7 +192,7 @@ impl Upstreams {
             let child = open.await?;
             drop(spawning);
             match translator {
-                Some(translator) => Box::pin(translator.over_stdio(child)).await,
+                Some(translator) => translator.over_stdio(child).await,
                 None => Ok(child),
             }
         };
