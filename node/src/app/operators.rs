@@ -64,6 +64,7 @@ impl AdminService {
         let admin = Admin {
             commands,
             restart,
+            probes: Default::default(),
             places: components.places.clone(),
             list_cache: components.list_cache.clone(),
             comparison,

@@ -175,7 +175,7 @@ pub enum StartFailure {
 impl fmt::Display for StartFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotFound => f.write_str("has a program that was not found"),
+            Self::NotFound => f.write_str("has a program that was not found or could not be installed"),
             Self::NotPermitted => f.write_str("has a program that the node may not execute"),
             Self::NotSpawned => f.write_str("could not be launched"),
             Self::Exited(status) => write!(f, "exited with status {status}"),

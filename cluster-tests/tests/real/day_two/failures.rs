@@ -50,7 +50,11 @@ async fn any_node_tells_why_a_users_calls_failed() {
 
     let problem = cluster.wait_for_problem("a", "requests_failing", "call_timeout").await;
     assert_eq!((&problem["subject"], &problem["failures"]["callers"]), (&json!("/slow"), &json!(["bob"])));
-    cluster.wait_for_problem("a", "many_errors", "5 requests of ann").await;
+    let problems = cluster.problems("a").await.unwrap();
+    assert!(
+        problems.iter().all(|problem| problem["failures"]["callers"] != json!(["ann"])),
+        "one user's tool errors: {problems:?}"
+    );
     assert!(cluster.run_cli("a", &["events", "--session", &bob.id]).await.stdout.contains("t_crashes"));
     assert!(cluster.run_cli("a", &["stderr", "/tracker"]).await.stdout.contains("(bob)"));
     let trail = wait_for("the audit trail has the reasons", TIMEOUT, async || {

@@ -106,7 +106,7 @@ async fn names_servers_that_fail() {
     fs::write(&broken, "").unwrap();
     assert!(office.open("bob", &url).await.is_err());
     cluster.wait_for_problem("a", "route_down", "Error: no database").await;
-    cluster.wait_for_problem("a", "requests_failing", "1 request of bob").await;
+    assert_eq!(cluster.problems("a").await.unwrap().len(), 1, "one cause is one problem");
     assert!(
         cluster
             .run_cli("a", &["failures", "--caller", "bob"])
@@ -117,6 +117,7 @@ async fn names_servers_that_fail() {
     fs::remove_file(&broken).unwrap();
     let session = wait_for("the server starts", TIMEOUT, async || office.open("bob", &url).await).await;
     cluster.wait_until_healthy("a").await.unwrap();
+    cluster.wait_for_problem("a", "requests_failing", "of bob failed in the last minute").await;
 
     session.call(&url, 2, "note", json!({})).await.unwrap();
     assert!(office.open("ann", &url).await.is_err());
@@ -180,7 +181,7 @@ async fn names_an_issuer_that_is_down_and_tokens_that_dont_fit() {
                 .is_err()
         );
     }
-    cluster.wait_for_problem("a", "many_errors", "another audience").await;
+    cluster.wait_for_problem("a", "requests_failing", "another audience").await;
 }
 
 #[tokio::test]
@@ -194,5 +195,48 @@ async fn names_an_expired_certificate() {
     authority.write_pem("key.pem", &key.serialize_pem());
     cluster.wait_for_problem("a", "certificate_expired", "01 Mar 2020").await;
     authority.renew();
+    cluster.wait_until_healthy("a").await.unwrap();
+}
+
+#[tokio::test]
+async fn replaced_keys_are_a_problem_until_users_succeed() {
+    let office = Office::start(2, "", &[server("/mcp", &[])]).await;
+    let cluster = &office.cluster;
+    cluster.wait_until_healthy("a").await.unwrap();
+    for number in 0..10 {
+        let stranger = super::Client::with_token(&format!("{}{number}", office.keys[0].0));
+        assert!(Session::open_as(stranger, &cluster.url("a")).await.is_err());
+        assert!(Session::open(&cluster.node("b").url("/sse")).await.is_err());
+    }
+    let has_failures =
+        async || cluster.problems("a").await.unwrap().iter().any(|problem| problem["failures"].is_object());
+    assert!(!has_failures().await, "strangers are no problem");
+
+    let keys = fs::read(&office.key_file).unwrap();
+    let count_served = async || {
+        let opened =
+            [office.open("ann", &cluster.url("a")).await, office.open("bob", &cluster.url("b")).await];
+        opened.iter().flatten().count()
+    };
+    fs::write(&office.key_file, issuer::api_key("dave").await.unwrap().1).unwrap();
+    wait_until("both users are refused", TIMEOUT, async || count_served().await == 0).await;
+    let problem = cluster.wait_for_problem("a", "requests_failing", "The API key is not known").await;
+    assert_eq!(problem["nodes"], json!(["a", "b"]));
+
+    fs::write(&office.key_file, keys).unwrap();
+    wait_until("both users are served", TIMEOUT, async || count_served().await == 2).await;
+    assert!(!has_failures().await);
+}
+
+#[tokio::test]
+async fn old_edition_is_a_problem_until_the_remedy_is_applied() {
+    let office = Office::start(1, "", &[server("/mcp", &[])]).await;
+    let cluster = &office.cluster;
+    let old = &office.config[office.config.find("auth =").unwrap()..];
+    cluster.write_config(old).unwrap();
+    let problem = cluster.wait_for_problem("a", "secrets_exposed", "/mcp").await;
+    let line =
+        problem["remedy"].as_str().unwrap().split_once(", or ").unwrap().1.split_once(" to ").unwrap().0;
+    cluster.write_config(&format!("{line}\n{old}")).unwrap();
     cluster.wait_until_healthy("a").await.unwrap();
 }

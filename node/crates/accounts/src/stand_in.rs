@@ -23,6 +23,8 @@ pub enum Obstacle {
     NotConnected,
     /// The server does not accept the token.
     Refused,
+    /// The server has exited at its start for several users.
+    Broken,
     NeedsScopes,
     /// The account may be intact, so the user is not asked to connect.
     Unavailable(Reason, String),
@@ -41,6 +43,11 @@ impl Obstacle {
             Self::NotConnected => "needs the user's own account, which is not connected or has lapsed",
             Self::Refused => "has refused the token of the user's account, or does not start with it",
             Self::NeedsScopes => "needs more permissions than the user's account has",
+            Self::Broken => {
+                return format!(
+                    "The server {route} does not start, for other users either. Tell the gateway's operator. The user's account is at {page}"
+                );
+            }
             Self::Unavailable(_, cause) => {
                 return format!("The account at {route} can't be used now: {cause}");
             }

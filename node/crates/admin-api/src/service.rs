@@ -1,6 +1,7 @@
 //! Responses about problems, failed requests and users.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// `GET /v1/status`.
 #[derive(Default, Serialize, Deserialize)]
@@ -12,6 +13,39 @@ pub struct Status {
     /// The worst first.
     pub problems: Vec<Problem>,
     pub backup: Option<BackupStatus>,
+    /// `None` from nodes before 0.7.0.
+    pub survival: Option<Survival>,
+}
+
+/// What the cluster can do without, one node or zone at a time.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Survival {
+    pub may_drain: Vec<String>,
+    /// Why a drain and restart of each other node may make users fail.
+    pub drain_risks: BTreeMap<String, String>,
+    /// The nodes and zones whose sudden loss would stop service. `None` if that is unknown.
+    pub fatal_losses: Option<Vec<String>>,
+}
+
+impl Survival {
+    /// Returns sentences about the drains and losses that would do harm.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut by_risk = BTreeMap::<&str, Vec<&str>>::new();
+        for (node, risk) in &self.drain_risks {
+            by_risk.entry(risk).or_default().push(node);
+        }
+        let mut sentences = Vec::from_iter(
+            by_risk.iter().map(|(risk, nodes)| format!("Don't drain {}: {risk}.", nodes.join(" or "))),
+        );
+        if let Some(losses) = self.fatal_losses.as_ref().filter(|losses| !losses.is_empty()) {
+            sentences.push(format!(
+                "The sudden loss of {} would stop the routes that need a quorum.",
+                losses.join(" or ")
+            ));
+        }
+        sentences
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -29,13 +63,15 @@ pub struct Problem {
     pub failures: Option<FailureTotal>,
 }
 
-/// The last minute's failures of one route and reason.
+/// The failures of one route and reason: those of the last minute, or those that no success has followed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FailureTotal {
     pub reason: String,
     pub count: u64,
     pub callers: Vec<String>,
+    /// Whether no success has followed.
+    pub ongoing: bool,
 }
 
 #[derive(Default, Serialize, Deserialize)]

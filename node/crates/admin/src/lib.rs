@@ -42,7 +42,7 @@ pub use events::LISTENERS_MAX;
 pub use guard::{AdminGuard, BearerToken};
 pub use orphans::warn_of_orphans;
 pub use silence::SilenceWatch;
-pub use status::RestartCheck;
+pub use status::{RestartCheck, StatusProbes};
 
 use crate::config_drift::Comparison;
 use arc_swap::ArcSwap;
@@ -88,6 +88,7 @@ pub struct Admin {
     pub front: Arc<ArcSwap<Front>>,
     pub commands: Arc<CommandCheck>,
     pub restart: Arc<RestartCheck>,
+    pub probes: StatusProbes,
     /// Knows where callers' homes are.
     pub places: HiddenResources,
     pub list_cache: Arc<ListCache>,

@@ -17,3 +17,8 @@ pub(crate) const IMPORT_DISCARD_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const CONFIG_DRIFT_GRACE: Duration = Duration::from_secs(5);
 /// A node with an empty disk learns of states only after its start.
 pub(crate) const ORPHAN_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Timeout of a check for the status. Allows one lost SYN, and leaves half of `NODE_QUERY_TIMEOUT` for the answer.
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How long before its end a certificate is reported. Automatic renewals come earlier, and a week spans any weekend.
+pub(crate) const CERTIFICATE_NOTICE: Duration = Duration::from_secs(7 * 24 * 3_600);

@@ -21,6 +21,7 @@ use tokio::sync::watch;
 /// Distinguishes API keys from other tokens, also for secret scanners.
 const PREFIX: &str = "rwkey1.";
 const DIGEST_PREFIX: &str = "sha256:";
+const REMOVED_MAX: usize = 1_000;
 const NAME_LEN_MAX: usize = 64;
 
 /// Maps key digests to callers. A name may have several keys, to allow rotation.
@@ -31,6 +32,8 @@ pub type Digests = HashMap<[u8; 32], VerifiedCaller>;
 pub struct ApiKeys {
     file: PathBuf,
     digests: ArcSwap<Digests>,
+    /// The keys that reloads have removed, newest first.
+    removed: ArcSwap<Vec<([u8; 32], Principal)>>,
     holders: ArcSwap<Vec<Principal>>,
     fingerprint: ArcSwap<Fingerprint>,
     reloads: watch::Sender<()>,
@@ -143,6 +146,7 @@ impl ApiKeys {
         Ok(Self {
             file: file.to_owned(),
             holders: ArcSwap::from_pointee(find_holders(&content).unwrap_or_default()),
+            removed: ArcSwap::default(),
             fingerprint,
             digests: ArcSwap::from_pointee(digests),
             reloads: watch::Sender::default(),
@@ -154,6 +158,14 @@ impl ApiKeys {
         let key = bearer::extract_token(headers).ok().filter(|token| token.starts_with(PREFIX))?;
         let digests = self.digests.load();
         Some(digests.get(&digest_of(key)).cloned().ok_or(Denied::BadCredentials("The API key is not known")))
+    }
+
+    /// Returns whose key a request has, even if the key was removed. Only for reports.
+    pub fn holder_of(&self, headers: &Headers) -> Option<Principal> {
+        let digest =
+            digest_of(bearer::extract_token(headers).ok().filter(|token| token.starts_with(PREFIX))?);
+        let present = self.digests.load().get(&digest).map(|caller| caller.principal);
+        present.or_else(|| Some(self.removed.load().iter().find(|(removed, _)| *removed == digest)?.1))
     }
 
     /// Finds a caller that another node has authenticated, unless its keys have been revoked since.
@@ -191,11 +203,21 @@ impl ApiKeys {
         watch_file("api_keys", &self.file, |content| self.reload(content)).await;
     }
 
+    fn remember_removed(&self, remaining: &Digests) {
+        let mut removed =
+            Vec::from_iter(self.digests.load().iter().map(|(digest, caller)| (*digest, caller.principal)));
+        removed.extend(self.removed.load().iter());
+        removed.retain(|(digest, _)| !remaining.contains_key(digest));
+        removed.truncate(REMOVED_MAX);
+        self.removed.store(removed.into());
+    }
+
     /// Admits only the keys that the file is known to list.
     fn reload(&self, content: io::Result<Vec<u8>>) -> anyhow::Result<()> {
         let KeyFile { digests, errors } = content.as_deref().map(parse).unwrap_or_default();
         tracing::info!(file = %self.file.display(), keys = digests.len(), "the API keys were loaded");
         self.fingerprint.store(fingerprint_of(&digests).into());
+        self.remember_removed(&digests);
         self.digests.store(digests.into());
         if let Some(holders) = content.as_deref().ok().and_then(find_holders) {
             self.holders.store(holders.into());
@@ -228,6 +250,7 @@ mod tests {
         let file = format!("\u{feff}# scripts\r\n{one}\r\n\r\n  {other}  \r\n{line}");
         let digests = ArcSwap::from_pointee(parse(file.as_bytes()).digests);
         let keys = ApiKeys {
+            removed: ArcSwap::default(),
             file: PathBuf::new(),
             holders: ArcSwap::default(),
             digests,

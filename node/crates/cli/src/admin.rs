@@ -10,7 +10,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode, Uri};
-use ringway_admin_api::{self as api, NodeList};
+use ringway_admin_api::{self as api, NodeList, Status, Survival};
 use ringway_config::{Variables, redacted};
 use ringway_http::body::{BodyStream, full};
 use ringway_http::client;
@@ -74,6 +74,17 @@ impl AdminClient {
 
     pub(super) async fn node_list(&self) -> anyhow::Result<NodeList> {
         api::decode(self.fetch(Method::GET, "/v1/members", String::new()).await?)
+    }
+
+    /// Returns `None` from a node before 0.7.0.
+    pub(super) async fn survival(&self) -> anyhow::Result<Option<Survival>> {
+        let (status, body) = self.request(Method::GET, "/v1/status", String::new()).await?;
+        if status == StatusCode::NOT_FOUND {
+            return Ok(None);
+        }
+        let value = serde_json::from_slice(&body)?;
+        self.check_status(status, &value)?;
+        Ok(api::decode::<Status>(value)?.survival)
     }
 
     /// Like [`Self::fetch`], for a request that the node answers only when its work is done.

@@ -4,7 +4,7 @@ use super::admin::AdminClient;
 use super::args::{AdminArgs, TimeError, parse_time};
 use super::runtime::{CliError, build_runtime};
 use super::table;
-use crate::timers::{DRAIN_GRACE, DRAIN_POLL_EVERY};
+use crate::timers::{DRAIN_GRACE, DRAIN_POLL_EVERY, DRAIN_WARNING_TIME};
 use anyhow::{Context, bail};
 use hyper::Method;
 use ringway_admin_api::ListedNode;
@@ -54,6 +54,7 @@ enum ProgressStyle {
 async fn drain(admin: &AdminClient, deadline_s: Option<u64>, style: ProgressStyle) -> anyhow::Result<()> {
     let node = wait_own_entry(admin).await?;
     let name = &node.name;
+    warn_of_harm(admin, name).await;
     let deadline_s = match deadline_s {
         Some(deadline_s) => deadline_s,
         None => fetch_status(admin).await["default_deadline_s"].as_u64().unwrap_or(DEADLINE_S_DEFAULT),
@@ -105,6 +106,20 @@ async fn drain(admin: &AdminClient, deadline_s: Option<u64>, style: ProgressStyl
         bail!("keep its state_dir: no remaining node has confirmed {kept} of its states");
     }
     Ok(())
+}
+
+async fn warn_of_harm(admin: &AdminClient, name: &str) {
+    let risk = match admin.survival().await {
+        Ok(survival) => survival.and_then(|mut survival| survival.drain_risks.remove(name)),
+        Err(error) => Some(format!("the cluster's status is unknown: {error:#}")),
+    };
+    if let Some(risk) = risk {
+        eprintln!("ringway: warning: draining {name} may make users fail: {}", table::format_cell(&risk));
+        if io::stdin().is_terminal() && io::stderr().is_terminal() {
+            eprintln!("ringway: the drain begins in {DRAIN_WARNING_TIME:?}, unless you press Ctrl-C");
+            tokio::time::sleep(DRAIN_WARNING_TIME).await;
+        }
+    }
 }
 
 /// Prints the progress until the node has left, and keeps `kept` at the node's last count of unconfirmed states.

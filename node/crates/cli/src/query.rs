@@ -33,6 +33,19 @@ pub(super) fn print_nodes(args: &AdminArgs) -> Result<(), CliError> {
         table::print_line(&note);
     }
 
+    // The list is most needed when the cluster is in trouble, so a missing status does not fail the command.
+    if let Ok(Some(survival)) = build_runtime()?.block_on(AdminClient::new(args)?.survival()) {
+        if !survival.may_drain.is_empty() {
+            table::print_line(&format!(
+                "may be drained, one at a time: {}",
+                table::cells(&survival.may_drain).join(", ")
+            ));
+        }
+        for warning in survival.warnings() {
+            table::print_line(&format_cell(&warning));
+        }
+    }
+
     for problem in response.seeds.iter().flat_map(|seed| &seed.problem) {
         table::print_line(&format!("seed: {}", format_cell(problem)));
     }

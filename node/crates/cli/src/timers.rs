@@ -62,3 +62,6 @@ pub(crate) const SLOW_START: Duration = Duration::from_secs(3);
 
 /// How long `npm` or `uv` may take to name a package's version.
 pub(crate) const LOOKUP_TIME: Duration = Duration::from_secs(30);
+
+/// How long an operator at a terminal has to cancel a harmful drain. A question would block scripts that have a terminal.
+pub(crate) const DRAIN_WARNING_TIME: Duration = Duration::from_secs(10);

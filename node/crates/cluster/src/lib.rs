@@ -541,6 +541,10 @@ impl Cluster {
         self.lease.locked().heirs_in_zone()
     }
 
+    pub fn witnesses(&self) -> proto::wire::WitnessSet {
+        self.lease.locked().witnesses().clone()
+    }
+
     /// Freezes this node's list of heirs for its drain, as soon as none of them is draining.
     pub fn freeze_heirs(&self) {
         self.lease.locked().start_drain();

@@ -183,6 +183,7 @@ fn read_config(
         buffered_len_max,
         file_has_settings,
         warnings: [route_warnings, warnings].concat(),
+        exposing_routes: defaults.routes_without_sandbox(),
         unsafe_defaults: defaults.into_warnings(),
         new_sessions,
         drain_timeout,

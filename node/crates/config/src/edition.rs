@@ -200,6 +200,10 @@ impl Defaults {
         });
     }
 
+    pub(super) fn routes_without_sandbox(&self) -> Vec<String> {
+        self.missed_by.get(&SANDBOXED).cloned().unwrap_or_default()
+    }
+
     pub(super) fn into_warnings(self) -> Vec<String> {
         let warning = |(SafeDefault { setting, table, risk, .. }, routes)| {
             format!(

@@ -204,6 +204,8 @@ pub struct Config {
     pub warnings: Vec<String>,
     /// A warning for each unsafe default of an earlier edition that a route relies on.
     pub unsafe_defaults: Vec<String>,
+    /// The routes whose users' servers can read the node's secrets, only because the edition has no sandbox.
+    pub exposing_routes: Vec<String>,
 }
 
 impl Config {

@@ -16,6 +16,7 @@ pub mod ring;
 pub mod routing;
 pub mod seeds;
 pub mod succession;
+pub mod survival;
 pub mod view;
 pub mod witness;
 pub mod zones;

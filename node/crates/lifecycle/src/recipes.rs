@@ -141,7 +141,8 @@ impl Change {
     async fn prove(&self, host: &Host) -> Option<Stage> {
         let route = &self.new.path;
         tracing::info!(route, "the previous command serves until the new one has started");
-        let (mut backoff, mut fault) = (Backoff::new(RELOAD_RETRY, PROOF_RETRY_MAX), None);
+        let mut backoff = Backoff::new(RELOAD_RETRY, PROOF_RETRY_MAX);
+        let mut reported: Option<(Fault, String)> = None;
         loop {
             match host.probes.prove(&self.new, Some(&self.previous)).await {
                 Proof::Passed => return None,
@@ -149,8 +150,8 @@ impl Change {
                     tracing::info!(route, reason, "using the new command unless its first start fails");
                     return Some(Stage::OnTrial);
                 }
-                Proof::Failed(_) if fault.is_some() => {}
-                Proof::Failed(cause) => fault = Some(self.report(&cause)),
+                Proof::Failed(cause) if reported.as_ref().is_some_and(|(_, known)| *known == cause) => {}
+                Proof::Failed(cause) => reported = Some((self.report(&cause), cause)),
             }
             tokio::time::sleep(backoff.next_delay()).await;
         }

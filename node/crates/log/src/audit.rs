@@ -48,6 +48,11 @@ impl AuditTrail {
         writer.map(Self)
     }
 
+    /// Returns whether lines were lost, and no write has succeeded since.
+    pub fn is_dropping(&self) -> bool {
+        self.0.is_dropping()
+    }
+
     pub fn write(&self, line: AuditLine) {
         let mut text = line.0;
         text.push(b'}');

@@ -55,6 +55,8 @@ struct WriterState {
     /// Lines dropped after the pending ones.
     dropped: u64,
     is_writing: bool,
+    /// Whether the latest write has left lines missing.
+    is_failing: bool,
     /// The number of completed writes, to detect progress.
     written: u64,
 }
@@ -88,6 +90,11 @@ impl LogWriter {
                 break;
             }
         }
+    }
+
+    pub(super) fn is_dropping(&self) -> bool {
+        let state = self.0.state.locked();
+        state.is_failing || state.dropped > 0
     }
 
     /// Queues complete lines.
@@ -134,6 +141,7 @@ impl WriterShared {
                 self.progressed.notify_all();
             }
             output.report_dropped(dropped);
+            self.state.locked().is_failing = output.missing > 0;
         }
     }
 

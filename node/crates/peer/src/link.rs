@@ -121,9 +121,13 @@ impl Peers {
         self.endpoint.control.relays.set_nodes(self.endpoint.greeting().advertise, addresses);
     }
 
+    pub fn is_relayed(&self, addr: SocketAddr) -> bool {
+        self.endpoint.control.relays.relay_to(addr).is_some()
+    }
+
     /// Returns the transport in use for `addr`: "udp", "tcp" through a tunnel, or "relay" through another node.
     pub fn transport(&self, addr: SocketAddr) -> &'static str {
-        if self.endpoint.control.relays.relay_to(addr).is_some() {
+        if self.is_relayed(addr) {
             return "relay";
         }
         if self.endpoint.tunnels.is_open(addr) { "tcp" } else { "udp" }

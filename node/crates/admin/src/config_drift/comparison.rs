@@ -39,6 +39,11 @@ impl Comparison {
         Self { compared: nodes.keys().cloned().collect(), differences }
     }
 
+    /// Returns whether all these nodes are known to have the same configuration.
+    pub(crate) fn is_same_at<'a>(&self, mut nodes: impl Iterator<Item = &'a NodeName>) -> bool {
+        self.differences.is_empty() && nodes.all(|node| self.compared.contains(node))
+    }
+
     pub(crate) fn lasting_differences(&self) -> impl Iterator<Item = &Difference> {
         self.differences.iter().filter(|difference| difference.age >= CONFIG_DRIFT_GRACE)
     }

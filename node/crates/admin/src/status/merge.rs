@@ -4,23 +4,17 @@ use super::problem::{CRITICAL, Kind};
 use ringway_admin_api::{FailureTotal, Problem};
 use ringway_gateway::failures::FailureReason;
 use ringway_text::join_list;
-use std::collections::BTreeMap;
 
 const NAMED_CALLERS_MAX: usize = 3;
-/// Ordinary failures are a problem from this number in a minute on, if there is also one
-/// for every [`CALLS_PER_FAILURE_MAX`] calls.
-const ORDINARY_FAILURES_MIN: u64 = 5;
-const CALLS_PER_FAILURE_MAX: u64 = 3;
-
-/// The last minute's tool calls, by route.
-pub(super) type CallCounts = BTreeMap<String, u64>;
+/// Problems that explain all failures of a reason at their nodes.
+const CAUSES: [(Kind, FailureReason); 3] = [
+    (Kind::NoKeys, FailureReason::Unauthorized),
+    (Kind::IssuerUnknown, FailureReason::KeysUnknown),
+    (Kind::CertificateExpired, FailureReason::TlsRefused),
+];
 
 /// `is_member` tells whether the second route is a member of the first.
-pub(super) fn merge(
-    all: Vec<Problem>,
-    calls: &CallCounts,
-    is_member: impl Fn(&str, &str) -> bool,
-) -> Vec<Problem> {
+pub(super) fn merge(all: Vec<Problem>, is_member: impl Fn(&str, &str) -> bool) -> Vec<Problem> {
     let mut merged = Vec::<Problem>::new();
     for problem in all {
         let Some(same) = merged.iter_mut().find(|other| identity(other) == identity(&problem)) else {
@@ -29,12 +23,14 @@ pub(super) fn merge(
         };
         unite(&mut same.nodes, problem.nodes);
         if let Some((total, more)) = same.failures.as_mut().zip(problem.failures) {
-            total.count += more.count;
+            // A failure that no success has followed may also be among those of the last minute.
+            if total.ongoing == more.ongoing {
+                total.count += more.count;
+            }
             unite(&mut total.callers, more.callers);
         }
     }
 
-    let merged = Vec::from_iter(merged.iter().filter(|problem| !is_usual(problem, &merged, calls)).cloned());
     let is_echo = |problem: &&Problem| {
         let Some((route, own)) = route_and_reason(problem) else { return false };
         merged
@@ -43,9 +39,7 @@ pub(super) fn merge(
             .any(|(member, reason)| is_member(route, member) && own.may_result_from(reason))
     };
     let mut problems: Vec<_> = merged.iter().filter(|problem| !is_echo(problem)).cloned().collect();
-    // Users are told how to connect, and operators have nothing to repair.
-    problems
-        .retain(|it| route_and_reason(it).is_none_or(|(_, reason)| reason != FailureReason::NotConnected));
+    problems.retain(|effect| !merged.iter().any(|cause| explains(cause, effect)));
     problems.sort_by_key(|it| {
         (
             it.severity != CRITICAL,
@@ -58,7 +52,7 @@ pub(super) fn merge(
 
 /// Adds the number of failures and their callers to the cause.
 pub(super) fn describe_failures(problem: &mut Problem) {
-    let Some(FailureTotal { reason, count, callers }) = &mut problem.failures else { return };
+    let Some(FailureTotal { reason, count, callers, ongoing }) = &mut problem.failures else { return };
     callers.sort();
     let whose = match callers.len() {
         0 => String::new(),
@@ -66,20 +60,22 @@ pub(super) fn describe_failures(problem: &mut Problem) {
         users => format!(" of {users} users"),
     };
     let noun = if *count == 1 { "request" } else { "requests" };
-    problem.cause = format!("{count} {noun}{whose} failed in the last minute ({reason}): {}", problem.cause);
+    let when = if *ongoing { ", and none has succeeded since" } else { " in the last minute" };
+    if *ongoing {
+        problem.remedy += ". A successful request at each of these nodes ends the problem";
+    }
+    problem.cause = format!("{count} {noun}{whose} failed{when} ({reason}): {}", problem.cause);
 }
 
-/// Returns whether these are ordinary failures that are rare, or not the route's commonest.
-fn is_usual(problem: &Problem, all: &[Problem], calls: &CallCounts) -> bool {
-    let count =
-        |it: &Problem| Some(it.failures.as_ref()?.count).filter(|_| it.kind == Kind::ManyErrors.word());
-    let Some(own) = count(problem) else { return false };
-    let of_route = || all.iter().filter(|other| other.subject == problem.subject).filter_map(count);
-    let (total, calls) =
-        (of_route().sum::<u64>(), problem.subject.as_ref().and_then(|route| calls.get(route)));
-    of_route().any(|other| other > own)
-        || total < ORDINARY_FAILURES_MIN
-        || Some(&(total * CALLS_PER_FAILURE_MAX)) < calls
+fn explains(cause: &Problem, effect: &Problem) -> bool {
+    let Some(reason) = effect.failures.as_ref().and_then(|total| FailureReason::from_word(&total.reason))
+    else {
+        return false;
+    };
+    let is_of_server =
+        Kind::RouteDown.is(cause) && cause.subject == effect.subject && reason.blame().concerns_server();
+    let is_listed = CAUSES.iter().any(|(kind, explained)| kind.is(cause) && *explained == reason);
+    (is_of_server || is_listed) && effect.nodes.iter().all(|node| cause.nodes.contains(node))
 }
 
 fn identity(problem: &Problem) -> impl PartialEq {
@@ -106,21 +102,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ordinary_errors_count_by_their_share_in_the_cluster() {
-        let count_problems = |kind, failures: &[(&str, u64)], calls| {
+    fn cause_hides_only_the_failures_that_it_explains() {
+        for (route, reason, count) in
+            [("/a", "upstream_broke", 1), ("/b", "upstream_broke", 2), ("/a", "unauthorized", 2)]
+        {
             let mut all = Problems::default();
-            for &(reason, count) in failures {
-                let problem = all.add(kind, "", "");
-                problem.subject = Some("/mcp".into());
-                problem.failures = Some(FailureTotal { reason: reason.into(), count, callers: Vec::new() });
-            }
-            merge(all.0, &[("/mcp".into(), calls)].into(), |_, _| false).len()
-        };
-        assert_eq!(count_problems(Kind::RequestsFailing, &[("call_timeout", 1)], 10_000), 1);
-        assert_eq!(count_problems(Kind::ManyErrors, &[("tool_error", 3), ("tool_denied", 2)], 11), 1);
-        assert_eq!(count_problems(Kind::ManyErrors, &[("server_refused", 2); 3], 0), 1, "two at each node");
-        assert_eq!(count_problems(Kind::ManyErrors, &[("tool_error", 4)], 4), 0);
-        assert_eq!(count_problems(Kind::ManyErrors, &[("tool_error", 100)], 1_000), 0);
+            all.add(Kind::RouteDown, "", "").subject = Some("/a".into());
+            let effect = all.add(Kind::RequestsFailing, "", "");
+            effect.subject = Some(route.into());
+            effect.failures = Some(FailureTotal { reason: reason.into(), ..FailureTotal::default() });
+            assert_eq!(merge(all.0, |_, _| false).len(), count, "{reason} at {route}");
+        }
     }
 
     #[test]
@@ -133,12 +125,15 @@ mod tests {
             {
                 let problem = all.add(Kind::RequestsFailing, node, "");
                 (problem.subject, problem.nodes) = (Some(route.into()), vec![node.into()]);
-                problem.failures =
-                    Some(FailureTotal { reason: reason.into(), count: 2, callers: vec!["ann".into()] });
+                problem.failures = Some(FailureTotal {
+                    reason: reason.into(),
+                    count: 2,
+                    callers: vec!["ann".into()],
+                    ongoing: false,
+                });
             }
         }
-        let mut merged =
-            merge(all.0, &CallCounts::new(), |merged, member| (merged, member) == ("/all", "/notes"));
+        let mut merged = merge(all.0, |merged, member| (merged, member) == ("/all", "/notes"));
         merged.iter_mut().for_each(describe_failures);
         assert!(merged.iter().all(|problem| problem.nodes == ["a", "b"]));
         let expected = [

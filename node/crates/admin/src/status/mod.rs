@@ -1,89 +1,124 @@
 //! `GET /v1/status`: the cluster's current problems, each with its cause and remedy.
 //!
 //! A node derives its list from its components' state whenever it is asked, so no code has to clear a problem. Whatever
-//! the other checks miss, [`service`] reports by its effect: requests that fail.
+//! the other checks miss, [`outcomes`] reports by its effect: requests that fail.
 
 mod merge;
 mod nodes;
+mod outcomes;
+mod probes;
 mod problem;
 mod restart;
 mod service;
 mod storage;
+mod survival;
 
 pub(super) use nodes::has_missing_seeds;
+pub use probes::StatusProbes;
 pub use restart::RestartCheck;
 
 use super::node_query::NodeQuery;
 use super::{Admin, callers, membership};
-use problem::Kind;
-use ringway_admin_api::{BackupStatus, NodeList, Problem, Status};
+use problem::{Kind, Problems};
+use ringway_admin_api::{BackupStatus, NodeList, Problem, Status, Survival};
 use ringway_config::on_all_interfaces;
+use ringway_gateway::failures::{self, Streak};
 use ringway_metrics::ProblemLabels;
 use ringway_text::join_list;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use survival::Links;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct NodeStatus {
     problems: Vec<Problem>,
-    calls: merge::CallCounts,
+    streaks: Vec<Streak>,
+    links: Option<Links>,
     backup: Option<BackupStatus>,
 }
 
 /// Returns this node's list. A problem without `nodes` is the node's own, and callers are hashes.
 pub(super) async fn of_node(admin: &Admin) -> NodeStatus {
-    let mut problems = admin.restart.run().await;
+    let (problems, ()) = tokio::join!(run_slow_checks(admin), admin.probes.recheck_servers(admin));
+    complete(admin, problems).await
+}
+
+async fn run_slow_checks(admin: &Admin) -> Problems {
+    let (mut problems, of_ports) = tokio::join!(admin.restart.run(), admin.probes.check_client_ports(admin));
+    problems.0.extend(of_ports.0);
+    problems
+}
+
+/// Adds what the node's components know.
+async fn complete(admin: &Admin, mut problems: Problems) -> NodeStatus {
     nodes::check(admin, &membership::node_list(admin).await, &mut problems);
     service::check(admin, &mut problems);
     storage::check_states(admin, &mut problems);
     let backup =
         admin.offsite.as_ref().map(|offsite| storage::check_backup(offsite, &admin.metrics, &mut problems));
-    let (routes, recent) = (admin.backends.served_routes(), &admin.metrics.tool_calls.recent);
-    let calls =
-        routes.iter().map(|route| (route.path.clone(), recent.last_minute(route.id).count())).collect();
-    NodeStatus { problems: problems.0, calls, backup }
+    NodeStatus {
+        problems: problems.0,
+        streaks: failures::streaks(),
+        links: Some(Links::of_node(admin)),
+        backup,
+    }
 }
 
 pub(super) async fn of_cluster(admin: &Admin) -> Status {
     let (answers, unreachable) = admin.ask_all::<NodeStatus>(NodeQuery::Status).await;
     let list = membership::node_list(admin).await;
-    let mut all = nodes::of_unreachable(admin, &unreachable).0;
-    let (mut backups, mut all_calls) = (Vec::new(), merge::CallCounts::new());
-    for (node, NodeStatus { mut problems, calls, backup }) in answers {
-        problems
-            .iter_mut()
-            .filter(|problem| problem.nodes.is_empty())
-            .for_each(|problem| problem.nodes.push(node.to_string()));
-        all.extend(problems);
-        backups.extend(backup);
-        for (route, count) in calls {
-            *all_calls.entry(route).or_default() += count;
+    let mut reported = nodes::of_unreachable(admin, &unreachable).0;
+    let mut backups = Vec::new();
+    let mut all_streaks = Vec::new();
+    let mut all_links = BTreeMap::new();
+    for (node, NodeStatus { problems, streaks, links, backup }) in answers {
+        // 0.6.0 lists every ordinary failure as `many_errors`.
+        for mut problem in problems.into_iter().filter(|problem| !Kind::ManyErrors.is(problem)) {
+            if problem.nodes.is_empty() {
+                problem.nodes.push(node.to_string());
+            }
+            reported.push(problem);
         }
+        backups.extend(backup);
+        all_streaks.extend(streaks.into_iter().map(|streak| (node.to_string(), streak)));
+        all_links.extend(links.map(|links| (node, links)));
     }
 
+    // The outcomes come first, because a merged problem keeps its first description.
     let routes = admin.backends.served_routes();
+    let mut all = Problems::default();
+    outcomes::check(&all_streaks, &routes, &mut all);
+    all.0.extend(reported);
+
     let is_member = |merged: &str, member: &str| {
         routes.iter().any(|route| route.path == merged && route.members.iter().any(|it| it.route == member))
     };
-    let mut problems = merge::merge(all, &all_calls, is_member);
+    let mut problems = merge::merge(all.0, is_member);
     callers::replace_hashes(
         admin,
         problems.iter_mut().flat_map(|it| &mut it.failures).flat_map(|it| &mut it.callers).collect(),
     )
     .await;
     problems.iter_mut().for_each(merge::describe_failures);
+    let survival = survival::compute(admin.cluster.topology().view.nodes(), all_links, &problems);
     Status {
         health: problems.first().map_or("ok", |worst| &worst.severity).to_owned(),
-        summary: summarize(&list, &problems),
+        summary: summarize(&list, &problems, &survival),
+        survival: Some(survival),
         problems,
         backup: backups.into_iter().max_by_key(|backup| (backup.failing, backup.lag_s)),
     }
 }
 
 pub(super) async fn update_metric(admin: &Admin) {
-    let NodeStatus { problems, calls, .. } = of_node(admin).await;
-    let problems = merge::merge(problems, &calls, |_, _| false);
+    let NodeStatus { mut problems, streaks, .. } = complete(admin, run_slow_checks(admin).await).await;
+    let streaks = Vec::from_iter(streaks.into_iter().map(|streak| (String::new(), streak)));
+    let mut of_users = Problems::default();
+    outcomes::check(&streaks, &admin.backends.served_routes(), &mut of_users);
+    problems.extend(of_users.0.into_iter().map(|problem| Problem { nodes: Vec::new(), ..problem }));
+    let problems = merge::merge(problems, |_, _| false);
     for kind in Kind::ALL {
         let count = problems.iter().filter(|problem| problem.kind == kind.word()).count();
         admin
@@ -94,7 +129,7 @@ pub(super) async fn update_metric(admin: &Admin) {
     }
 }
 
-fn summarize(list: &NodeList, problems: &[Problem]) -> String {
+fn summarize(list: &NodeList, problems: &[Problem], survival: &Survival) -> String {
     let active =
         list.nodes.iter().filter(|node| node.phase == "active" && !node.parked && !node.silent).count();
     let found = match problems.len() {
@@ -104,15 +139,20 @@ fn summarize(list: &NodeList, problems: &[Problem]) -> String {
     };
     let nodes = match active {
         1 => "1 node is active, so a restart interrupts the service".to_owned(),
-        2.. if problems.is_empty() => {
+        2.. if survival.drain_risks.is_empty() => {
             format!("{active} nodes are active, and any one of them may be drained and restarted")
         }
-        _ => format!("{active} nodes are active"),
+        _ if survival.may_drain.is_empty() => format!("{active} nodes are active"),
+        _ => {
+            format!("{active} nodes are active, and only {} may be drained", survival.may_drain.join(" or "))
+        }
     };
-    match describe_local_client_ports(list) {
-        Some(note) => format!("{found}. {nodes}. {note}."),
-        None => format!("{found}. {nodes}."),
+    let mut sentences = vec![format!("{found}. {nodes}.")];
+    if active > 1 {
+        sentences.extend(survival.warnings());
     }
+    sentences.extend(describe_local_client_ports(list).map(|note| note + "."));
+    sentences.join(" ")
 }
 
 /// Names the nodes that peers on other machines reach, but clients don't. A proxy on each host may serve the clients,

@@ -1,6 +1,7 @@
 //! The problems of this node's membership, and of the peers that can't report their own.
 
 use super::problem::{Kind, Problems};
+use super::survival::relayed_peers;
 use crate::{Admin, health};
 use proto::id::NodeName;
 use proto::wire::Phase;
@@ -36,6 +37,17 @@ pub(super) fn check(admin: &Admin, list: &NodeList, problems: &mut Problems) {
             Kind::NodeOverloaded,
             "clients connect faster than the node serves them",
             "add nodes or cores",
+        );
+    }
+
+    for peer in relayed_peers(admin) {
+        let mut pair = [cluster.name().as_str(), peer.name.as_str()];
+        pair.sort_unstable();
+        let cause = format!("{} reach each other only through another node", pair.join(" and "));
+        problems.add(
+            Kind::LinkRelayed,
+            cause,
+            "let UDP and TCP pass between their peer ports, in both directions",
         );
     }
 

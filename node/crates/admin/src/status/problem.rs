@@ -32,6 +32,7 @@ kinds! {
     NodeParked = "node_parked", CRITICAL;
     NodeSilent = "node_silent", CRITICAL;
     NodeOverloaded = "node_overloaded", CRITICAL;
+    PortUnreachable = "port_unreachable", CRITICAL;
     CertificateExpired = "certificate_expired", CRITICAL;
     NoKeys = "no_keys", CRITICAL;
     IssuerUnknown = "issuer_unknown", CRITICAL;
@@ -43,9 +44,14 @@ kinds! {
     NodeDead = "node_dead", WARNING;
     NodeUnready = "node_unready", WARNING;
     NodeDraining = "node_draining", WARNING;
+    LinkRelayed = "link_relayed", WARNING;
     SeedUnusable = "seed_unusable", WARNING;
     FileRefused = "file_refused", WARNING;
     RestartWouldFail = "restart_would_fail", WARNING;
+    CheckUnfinished = "check_unfinished", WARNING;
+    CertificateExpiring = "certificate_expiring", WARNING;
+    SecretsExposed = "secrets_exposed", WARNING;
+    AuditFailing = "audit_failing", WARNING;
     RestartNeeded = "restart_needed", WARNING;
     AccountsResealing = "accounts_resealing", WARNING;
     NodesDiffer = "nodes_differ", WARNING;
@@ -57,6 +63,12 @@ kinds! {
     SandboxDenied = "sandbox_denied", WARNING;
     ServerFailing = "server_failing", WARNING;
     ManyErrors = "many_errors", WARNING;
+}
+
+impl Kind {
+    pub(super) fn is(self, problem: &Problem) -> bool {
+        problem.kind == self.word()
+    }
 }
 
 /// A configuration can have hundreds of errors.

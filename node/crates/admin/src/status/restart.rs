@@ -1,17 +1,20 @@
 //! Finds out what a restart would meet, by loading the configuration and its files as a starting node does.
 
 use super::problem::{Kind, Problems};
+use crate::timers::{CERTIFICATE_NOTICE, PROBE_TIMEOUT};
 use anyhow::Context;
 use ringway_auth::NODE_KEY_FILE_CHECKS;
 use ringway_config::{self as config, AuditTarget, Config, FixedSetting, Flags, OwnAddress};
-use ringway_gateway::timers::{OPTIONAL_QUERY_TIMEOUT, STATUS_INTERVAL};
+use ringway_gateway::timers::STATUS_INTERVAL;
 use ringway_lifecycle::reload::{self, ConfigSource};
 use ringway_os::Fault;
 use ringway_runtime::MutexExt;
 use ringway_state::Store;
+use ringway_text::join_list;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 pub struct RestartCheck {
@@ -37,33 +40,37 @@ impl RestartCheck {
         })
     }
 
-    /// Returns the previous result if that is recent, or if the files are slow to read.
+    /// Returns the previous result if that is recent.
     pub(super) async fn run(self: &Arc<Self>) -> Problems {
         let checking = async {
             let (mut checked_at, this) = (self.checked_at.clone().lock_owned().await, self.clone());
             if checked_at.is_none_or(|time| time.elapsed() >= STATUS_INTERVAL) {
                 let check = move || {
-                    (*this.found.locked(), *checked_at) = (this.find_problems(), Some(Instant::now()))
+                    let found = this.find_problems();
+                    *this.found.locked() = found;
+                    *checked_at = Some(Instant::now());
                 };
                 let _ = tokio::task::spawn_blocking(check).await;
             }
         };
-        let _ = timeout(OPTIONAL_QUERY_TIMEOUT, checking).await;
-        self.found.locked().clone()
+        let finished = timeout(PROBE_TIMEOUT, checking).await;
+        let mut problems = self.found.locked().clone();
+        if finished.is_err() {
+            let cause = "the configuration and its files were not read in time, so a restart may fail";
+            problems.add(
+                Kind::CheckUnfinished,
+                cause,
+                "check the disks and mounts of these files, and the machine's load",
+            );
+        }
+        problems
     }
 
     fn find_problems(&self) -> Problems {
         let mut problems = Problems::default();
         let checked = self.load().and_then(|config| {
-            if let Some((tls, time)) = config.tls.as_ref().and_then(|tls| Some((tls, tls.violated_date()?))) {
-                let fault = if time.elapsed().is_ok() { "expired on" } else { "is not valid before" };
-                let cause = format!("{} {fault} {}", tls.cert.display(), httpdate::fmt_http_date(time));
-                problems.add(
-                    Kind::CertificateExpired,
-                    cause,
-                    "renew the certificate; the node reloads the file by itself",
-                );
-            }
+            check_certificate(&config, &mut problems);
+            check_edition(&config, &mut problems);
             self.check_resources(&config).map(|()| config.fixed_settings())
         });
         match checked {
@@ -141,6 +148,33 @@ impl RestartCheck {
             }
         }
         Ok(())
+    }
+}
+
+fn check_certificate(config: &Config, problems: &mut Problems) {
+    let Some(tls) = &config.tls else { return };
+    let (kind, fault, time) = match (tls.violated_date(Duration::ZERO), tls.violated_date(CERTIFICATE_NOTICE))
+    {
+        (Some(time), _) if time.elapsed().is_ok() => (Kind::CertificateExpired, "expired on", time),
+        (Some(time), _) => (Kind::CertificateExpired, "is not valid before", time),
+        (None, Some(time)) => (Kind::CertificateExpiring, "expires on", time),
+        (None, None) => return,
+    };
+    let cause = format!("{} {fault} {}", tls.cert.display(), httpdate::fmt_http_date(time));
+    problems.add(kind, cause, "renew the certificate; the node reloads the file by itself");
+}
+
+fn check_edition(config: &Config, problems: &mut Problems) {
+    if !config.exposing_routes.is_empty() {
+        let routes = join_list(&config.exposing_routes);
+        let cause = format!(
+            "users' servers at {routes} can read the node's secrets, because the file's edition has no sandbox"
+        );
+        let remedy = format!(
+            "write edition = \"{}\" at the top of the file, or sandbox = false to accept the risk",
+            config::Edition::LATEST
+        );
+        problems.add(Kind::SecretsExposed, cause, remedy);
     }
 }
 

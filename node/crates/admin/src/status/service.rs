@@ -1,12 +1,12 @@
 //! The problems of a node's files, issuers and servers, and of the requests that fail at the node.
 
+use super::outcomes;
 use super::problem::{Kind, Problems};
 use crate::Admin;
 use proto::wire::{ReplicaReport, ReplicaState};
 use ringway_admin_api::FailureTotal;
-use ringway_config::{Route, redacted};
+use ringway_config::{Route, ServedRoutes, redacted};
 use ringway_gateway::failures::{self, FailureCount};
-use ringway_gateway::timers::FAILURE_WINDOW;
 use ringway_os::Fault;
 
 pub(super) fn check(admin: &Admin, problems: &mut Problems) {
@@ -16,6 +16,15 @@ pub(super) fn check(admin: &Admin, problems: &mut Problems) {
     }
 
     let front = admin.front.load();
+    if front.audit().is_some_and(|trail| trail.is_dropping()) {
+        let remedy = "free space for the audit trail, or repair its disk or reader; the next recorded call ends this problem";
+        problems.add(
+            Kind::AuditFailing,
+            "calls are not recorded, because the audit trail can't be written",
+            remedy,
+        );
+    }
+
     let replicas = admin.backends.replicas();
     for route in front.routes().configured() {
         let failure = front.auth().token_verifier(route).and_then(|tokens| tokens.keys.fetch_failure());
@@ -41,8 +50,9 @@ pub(super) fn check(admin: &Admin, problems: &mut Problems) {
                     Some(route.path.clone());
             }
         }
-        // One user's wrong token can make a process exit, so only the failed requests tell of such a route.
-        if !route.is_merged() && route.command().is_none_or(|command| command.account.is_none()) {
+        // One user's wrong token can make a process exit.
+        let depends_on_token = route.command().is_some_and(|command| command.account.is_some());
+        if !route.is_merged() && (!depends_on_token || failures::refuses_several_users(route.id)) {
             check_replicas(
                 &Vec::from_iter(replicas.iter().filter(|it| *it.route == route.path)),
                 route,
@@ -51,22 +61,12 @@ pub(super) fn check(admin: &Admin, problems: &mut Problems) {
         }
     }
 
-    check_failures(&failures::last_minute(), problems);
+    check_failures(&failures::last_minute(), front.routes(), problems);
 }
 
 fn check_replicas(replicas: &[&ReplicaReport], route: &Route, problems: &mut Problems) {
     let is_stdio = route.command().is_some();
-    // Without a health check, only a request shows that an HTTP server works again, so its error counts like a request's.
-    let is_unchecked =
-        route.upstreams.iter().filter_map(|it| it.server()).any(|it| it.settings.health_check.is_none());
-    let is_up = |replica: &ReplicaReport| {
-        let is_old = replica
-            .last_error
-            .as_ref()
-            .is_some_and(|error| u64::from(error.age_s) >= FAILURE_WINDOW.as_secs());
-        replica.state == ReplicaState::Up
-            || (replica.state != ReplicaState::Retired && is_unchecked && is_old)
-    };
+    let is_up = |replica: &ReplicaReport| replica.state == ReplicaState::Up;
     let is_served = replicas.iter().any(|replica| is_up(replica));
     for ReplicaReport { route, upstream, address, state, last_error, .. } in
         replicas.iter().filter(|it| !is_up(it))
@@ -76,9 +76,7 @@ fn check_replicas(replicas: &[&ReplicaReport], route: &Route, problems: &mut Pro
             ReplicaState::Retired if is_served => continue,
             ReplicaState::Retired => "add a server to the route, or run `ringway retire --undo`".to_owned(),
             ReplicaState::Failing | ReplicaState::Unreachable if is_stdio => {
-                format!(
-                    "repair the route's command or its settings; `ringway stderr {route}` has its output, and a successful start ends this problem"
-                )
+                "repair the route's command or its settings; a successful start ends this problem".to_owned()
             }
             ReplicaState::Failing | ReplicaState::Unreachable => {
                 "repair the server, or correct the route's upstream".to_owned()
@@ -95,15 +93,22 @@ fn check_replicas(replicas: &[&ReplicaReport], route: &Route, problems: &mut Pro
     }
 }
 
-/// Also lists the ordinary failures, since only their share in the whole cluster tells whether they are a problem.
-fn check_failures(counts: &[FailureCount], problems: &mut Problems) {
+/// Lists the last minute's failures that a working service never has, since successes between them hide them from the
+/// [rule of outcomes](outcomes).
+fn check_failures(counts: &[FailureCount], routes: &ServedRoutes, problems: &mut Problems) {
     for FailureCount { route, reason, count, callers, cause } in counts {
-        let kind = if reason.blame().is_ordinary() { Kind::ManyErrors } else { Kind::RequestsFailing };
-        let filter = route.as_ref().map(|route| format!(" --route {route}")).unwrap_or_default();
-        let problem =
-            problems.add(kind, cause, format!("{}; see `ringway failures{filter}`", reason.remedy()));
+        if reason.blame().is_ordinary() {
+            continue;
+        }
+        let settings = routes.iter().find(|served| Some(&served.path) == route.as_ref());
+        let problem = problems.add(
+            Kind::RequestsFailing,
+            cause,
+            outcomes::remedy(*reason, settings.map(AsRef::as_ref)),
+        );
         problem.subject.clone_from(route);
         let callers = callers.iter().map(ToString::to_string).collect();
-        problem.failures = Some(FailureTotal { reason: reason.word().to_owned(), count: *count, callers });
+        problem.failures =
+            Some(FailureTotal { reason: reason.word().to_owned(), count: *count, callers, ongoing: false });
     }
 }

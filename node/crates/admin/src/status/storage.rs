@@ -51,6 +51,13 @@ pub(super) fn check_states(admin: &Admin, problems: &mut Problems) {
             remedy,
         );
     }
+
+    // Another node may have the route.
+    let topology = admin.cluster.topology();
+    let peers = topology.view.active().map(|info| &info.name).filter(|name| *name != admin.cluster.name());
+    if !admin.comparison.borrow().is_same_at(peers) || !states.missed_nodes().is_empty() {
+        return;
+    }
     for warning in orphan_check(&routes).warnings(&known_labels(states)) {
         problems.add(
             Kind::StateOrphaned,

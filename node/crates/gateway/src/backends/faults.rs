@@ -18,6 +18,7 @@ use serde_json::Value;
 enum Fault {
     NoEndpoint(StatusCode),
     Redirect,
+    HostRejected,
     NotMcp,
     CredentialsRejected,
     ServerError(StatusCode),
@@ -89,6 +90,7 @@ fn fault_in_head(replica: &Replica, response: &Response) -> Option<Fault> {
     match response.status() {
         StatusCode::OK if is_html() => Some(Fault::NotMcp),
         StatusCode::UNAUTHORIZED if sends_credentials() => Some(Fault::CredentialsRejected),
+        StatusCode::MISDIRECTED_REQUEST => Some(Fault::HostRejected),
         status if status.is_redirection() => Some(Fault::Redirect),
         status if status.is_server_error() => Some(Fault::ServerError(status)),
         _ => None,
@@ -100,6 +102,15 @@ fn no_endpoint_remedy(replica: &Replica) -> &'static str {
         "for an HTTP+SSE server, write a [[route]] with transport = \"sse\" in the --config file"
     } else {
         "if this lasts, check the path in the route's upstream"
+    }
+}
+
+fn host_remedy(replica: &Replica) -> &'static str {
+    let mut headers = replica.upstream.server().into_iter().flat_map(|server| server.settings.headers.iter());
+    if headers.any(|(name, _)| name == header::HOST) {
+        "correct Host in the route's `headers`, or add that name to the server's allowed hosts"
+    } else {
+        "add the upstream's name to the server's allowed hosts, or set headers = { Host = \"localhost:PORT\" } on the route"
     }
 }
 
@@ -117,6 +128,7 @@ fn record(replica: &Replica, response: &Response, fault: Option<Fault>) {
             no_endpoint_remedy(replica),
         ),
         Fault::Redirect => {} // every redirect is diagnosed when it arrives
+        Fault::HostRejected => replica.diagnose("it rejects the Host header with 421", host_remedy(replica)),
         Fault::NotMcp => replica.diagnose("its response is not an MCP message", "check the route's upstream"),
         Fault::CredentialsRejected => {
             replica.diagnose("it answered with 401", "check the Authorization in the route's `headers`");
@@ -131,7 +143,7 @@ fn record(replica: &Replica, response: &Response, fault: Option<Fault>) {
     replica.set_faulty(true);
 }
 
-fn outcome(response: &Response, first_data: &[u8]) -> Option<ResponseOutcome> {
+pub(super) fn outcome(response: &Response, first_data: &[u8]) -> Option<ResponseOutcome> {
     let mut found = None;
     let mut summarizer = mcp::Summarizer::new(BodyFormat::from_headers(response.headers()));
     summarizer.feed(first_data, |message| found = found.or(message.outcome()));

@@ -11,6 +11,7 @@ mod logins;
 pub(crate) mod opening;
 mod proxy;
 pub mod quorum;
+mod recheck;
 mod remote;
 mod requests;
 pub(crate) mod results;

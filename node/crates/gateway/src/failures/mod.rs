@@ -3,18 +3,24 @@
 
 mod reason;
 mod recent;
+mod streaks;
 
-pub use reason::FailureReason;
+pub use reason::{Blame, FailureReason};
 pub use recent::FailureCount;
+pub use streaks::{Step, Streak, UserFailure};
 
 use hyper::StatusCode;
+use proto::id::RouteId;
 use proto::wire::GoneReason;
 use recent::RecentFailures;
 use ringway_log::{FAILURE, request_context};
 use ringway_mcp::{self as mcp, MessageSummary, ResponseOutcome};
+use ringway_os::clock;
 use ringway_runtime::MutexExt;
-use std::sync::Mutex;
+use std::collections::BTreeSet;
+use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
+use streaks::Streaks;
 use tokio::time::Instant;
 
 /// Length limit of a tool's name and of a cause, which clients and servers influence.
@@ -22,12 +28,15 @@ const TEXT_LEN_MAX: usize = 400;
 
 /// A static like the log's history, since connections fail before they reach any component.
 static RECENT: Mutex<RecentFailures> = Mutex::new(RecentFailures::new());
+static STREAKS: LazyLock<Streaks> = LazyLock::new(Streaks::default);
 
 /// Why a request has failed.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Failure {
     pub(crate) reason: FailureReason,
     cause: String,
+    /// Whether the client counts as a user even if its caller is unknown. Strangers get no further than a refusal.
+    is_from_user: bool,
 }
 
 /// What is known of a failed request besides its [context](request_context).
@@ -40,7 +49,11 @@ pub(crate) struct Attempt<'a> {
 
 impl Failure {
     pub(crate) fn new(reason: FailureReason, cause: impl ToString) -> Self {
-        Self { reason, cause: format!("{:.TEXT_LEN_MAX$}", cause.to_string()) }
+        Self {
+            reason,
+            cause: format!("{:.TEXT_LEN_MAX$}", cause.to_string()),
+            is_from_user: reason.blame() != Blame::Caller,
+        }
     }
 
     /// Returns the failure that a JSON-RPC error reports.
@@ -83,10 +96,30 @@ impl Failure {
         Self { reason, ..self }
     }
 
+    /// Marks a refused client as more than a stranger.
+    pub(crate) fn attribute_to_user(&mut self) {
+        self.is_from_user = true;
+    }
+
+    pub(crate) fn without_user(self) -> Self {
+        Self { is_from_user: false, ..self }
+    }
+
     /// Records this failure for the current request.
     #[cold]
     pub(crate) fn record(&self, Attempt { method, tool, took }: Attempt<'_>) {
         let context = request_context::current().unwrap_or_default();
+        if self.is_from_user || context.caller().is_some() {
+            let is_refusal = matches!(self.reason, FailureReason::Unauthorized | FailureReason::Forbidden);
+            let step = if is_refusal { Step::Enter } else { Step::of(method) };
+            let failure = UserFailure {
+                caller: context.caller(),
+                reason: self.reason.word().to_owned(),
+                cause: self.cause.clone(),
+            };
+            STREAKS.add_failure(context.route().map(|route| route.id), step, failure, clock::now());
+        }
+
         let route = context.route().map(|route| route.path.clone());
         let is_logged = RECENT.locked().add(route, context.caller(), self, Instant::now());
         if is_logged {
@@ -104,6 +137,22 @@ impl From<GoneReason> for Failure {
             format!("Session not found: {why}"),
         )
     }
+}
+
+pub(crate) fn record_success(route: RouteId, step: Step) {
+    STREAKS.add_success(route, step, clock::now());
+}
+
+pub fn streaks() -> Vec<Streak> {
+    STREAKS.list(clock::now())
+}
+
+/// Returns whether a route's server has refused several users, and served none since. One user's token can't cause that.
+pub fn refuses_several_users(route: RouteId) -> bool {
+    let failures =
+        streaks().into_iter().filter(|streak| streak.route == Some(route)).flat_map(|streak| streak.failures);
+    let refused = failures.filter(|(_, failure)| failure.reason == FailureReason::ServerRefused.word());
+    BTreeSet::from_iter(refused.filter_map(|(_, failure)| failure.caller)).len() > 1
 }
 
 /// Returns the last minute's failures at this node.

@@ -1,5 +1,8 @@
 //! The reasons for which a request fails, each with its remedy (docs/commands.md#failed-calls).
 
+use proto::protocol::OnLoss;
+use ringway_config::Route;
+
 /// Where the cause of a failure lies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Blame {
@@ -14,7 +17,7 @@ pub enum Blame {
 }
 
 impl Blame {
-    /// Returns whether a healthy service has such failures too, so that only their share can show a problem.
+    /// Returns whether a healthy service has such failures too, so that one of them shows no problem.
     pub fn is_ordinary(self) -> bool {
         matches!(self, Self::Call | Self::Caller)
     }
@@ -84,6 +87,7 @@ reasons! {
     ListSlow = "list_slow", Call, "check whether the server hangs or starts slowly";
     Unanswered = "unanswered", Call, "check whether the server hangs, and set call_timeout on the route";
     InvalidRequest = "invalid_request", Caller, "compare the clients' requests with `ringway tools` and the route's limits";
+    TlsRefused = "tls_refused", Caller, "check that the certificate in tls has the name that clients use, and its whole chain";
     NoRoute = "no_route", Caller, "compare the clients' URL with `ringway routes`";
     Unauthorized = "unauthorized", Caller, "compare the clients' credentials with the route's auth";
     Forbidden = "forbidden", Caller, "if these callers should have access, change the setting that refuses them";
@@ -95,6 +99,19 @@ reasons! {
 }
 
 impl FailureReason {
+    /// Like [`Self::remedy`], but never advises a setting that the route has.
+    pub fn remedy_for(self, route: Option<&Route>) -> &'static str {
+        match (self, route) {
+            (Self::SessionLost, Some(route)) if route.on_loss == OnLoss::Reinitialize => {
+                "`ringway events` and `ringway upstreams` show what has ended the sessions; clients must open new ones"
+            }
+            (Self::Unanswered, Some(route)) if route.call_timeout.is_some() => {
+                "check whether the server hangs; clients give up before the route's call_timeout"
+            }
+            _ => self.remedy(),
+        }
+    }
+
     /// Returns whether a merged route's request fails for this reason when its member's fails for `of_member`.
     pub fn may_result_from(self, of_member: Self) -> bool {
         self == of_member

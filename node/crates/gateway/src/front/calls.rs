@@ -6,7 +6,7 @@ mod outcomes;
 
 pub(super) use audit::RequestAudit;
 
-use crate::failures::{Attempt, Failure, FailureReason};
+use crate::failures::{self, Attempt, Failure, FailureReason, Step};
 use crate::front::state::OpenStreamGuard;
 use bytes::Bytes;
 use hyper::StatusCode;
@@ -150,6 +150,10 @@ impl Drop for CallTracker {
                 metrics.tool_calls.count(&self.route.path, &call.parsed.name, outcome, took);
             }
             let failure = self.outcomes.failure(call, outcome);
+            if failure.is_none() {
+                let step = if call.parsed.kind == CallKind::Tool { Step::Call } else { Step::Enter };
+                failures::record_success(self.route.id, step);
+            }
             if let Some((failure, context)) = failure.as_ref().zip(self.context.as_ref()) {
                 // A resource's URI counts as an argument, and a task's id as a credential.
                 let tool = matches!(call.parsed.kind, CallKind::Tool | CallKind::Prompt)

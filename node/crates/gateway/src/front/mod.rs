@@ -104,6 +104,8 @@ impl Front {
             span,
             trace,
             rpc_method: None,
+            is_refused_user: false,
+            is_awaited: true,
             is_background: page.is_some(),
             calls: None,
         };
@@ -112,9 +114,13 @@ impl Front {
         let (response, outcome) = match (route, document, login, page) {
             _ if !self.hosts.allows_request(&request, from, guard.is_tls()) => {
                 tracing::info!("request rejected: Host is not in allowed_hosts");
+                record.is_refused_user = self.recognize_user(route.map(AsRef::as_ref), &request);
                 reject(Rejection::ForeignHost)
             }
-            _ if is_foreign => reject(Rejection::ForeignOrigin),
+            _ if is_foreign => {
+                record.is_refused_user = self.recognize_user(route.map(AsRef::as_ref), &request);
+                reject(Rejection::ForeignOrigin)
+            }
             (_, Some(document), ..) => document,
             (.., Some(page)) => out_of_line(|| self.handle_accounts(page, request, &guard)).await,
             (_, _, Some(login), _) => out_of_line(|| self.handle_login(login, request, &guard)).await,
@@ -125,10 +131,8 @@ impl Front {
                     ringway_text::join_list(self.routes.configured().iter().map(|route| &route.path));
                 tracing::info!(method = %record.method, path, routes, "no route has this path");
                 // Scanners and the search for a login's metadata also try unknown paths.
-                record.is_background = !request
-                    .headers
-                    .get(hyper::header::ACCEPT)
-                    .is_some_and(|types| types.to_str().is_ok_and(|it| it.contains("text/event-stream")));
+                record.is_background = !request::users::is_mcp_client(&request);
+                record.is_refused_user = self.recognize_user(None, &request);
                 let (mut response, outcome) = reject(Rejection::NoRoute);
                 response
                     .extensions_mut()

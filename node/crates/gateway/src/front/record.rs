@@ -1,8 +1,10 @@
 //! Information about a request that the last response stages need.
 
 use super::calls::CallTracker;
+use crate::failures::{Attempt, Failure, FailureReason};
 use hyper::header::HeaderValue;
 use hyper::{Method, Version};
+use ringway_mcp as mcp;
 use ringway_traces::Span;
 use std::net::IpAddr;
 use std::time::Instant;
@@ -19,8 +21,26 @@ pub(super) struct RequestRecord {
     /// The trace id, if any; `None` unless requests are logged.
     pub(super) trace: Option<Option<String>>,
     /// The method of a JSON-RPC request that awaits a response.
-    pub(super) rpc_method: Option<ringway_mcp::Method>,
+    pub(super) rpc_method: Option<mcp::Method>,
     /// Whether no user would notice a failure, as of a prefetch or of the request that begins a login.
     pub(super) is_background: bool,
+    /// Whether a refused client without a known caller looks like a user.
+    pub(super) is_refused_user: bool,
+    /// Whether a client has yet to get the response's head.
+    pub(super) is_awaited: bool,
     pub(super) calls: Option<CallTracker>,
+}
+
+/// Records a client that gives up before it has a session and its tools. A call's tracker does so by itself.
+impl Drop for RequestRecord {
+    fn drop(&mut self) {
+        if self.is_awaited
+            && matches!(self.rpc_method, Some(mcp::Method::Initialize | mcp::Method::ListTools))
+        {
+            let method = self.rpc_method.map(mcp::Method::name);
+            let failure =
+                Failure::new(FailureReason::Unanswered, "The client left before the server had answered");
+            failure.record(Attempt { method, tool: None, took: self.started.elapsed() });
+        }
+    }
 }

@@ -69,12 +69,13 @@ impl TlsFiles {
         self.server_config(&cert, &key).map(drop)
     }
 
-    /// Returns the time that has ended the certificate's validity, or that will begin it.
-    pub fn violated_date(&self) -> Option<SystemTime> {
+    /// Returns the time that has ended the certificate's validity, or that will begin it, as seen `ahead` of now.
+    pub fn violated_date(&self, ahead: Duration) -> Option<SystemTime> {
         let cert = CertificateDer::from_pem_slice(strip_bom(&std::fs::read(&self.cert).ok()?)).ok()?;
         // The dates are checked before the issuer, so no authority is needed.
         let (cert, roots) = (ParsedCertificate::try_from(&cert).ok()?, RootCertStore::empty());
-        let verified = verify_server_cert_signed_by_trust_anchor(&cert, &roots, &[], UnixTime::now(), &[]);
+        let time = UnixTime::since_unix_epoch(UNIX_EPOCH.elapsed().ok()? + ahead);
+        let verified = verify_server_cert_signed_by_trust_anchor(&cert, &roots, &[], time, &[]);
         let Err(Error::InvalidCertificate(
             CertificateError::ExpiredContext { not_after: date, .. }
             | CertificateError::NotValidYetContext { not_before: date, .. },
@@ -179,4 +180,9 @@ impl CertReloader {
             }
         }
     }
+}
+
+/// Returns whether a handshake has failed because the client has rejected this server.
+pub fn is_rejection(error: &std::io::Error) -> bool {
+    matches!(error.get_ref().and_then(|cause| cause.downcast_ref()), Some(Error::AlertReceived(_)))
 }

@@ -2,7 +2,7 @@
 //! server, under the server's own session id.
 
 use super::Upstreams;
-use crate::failures::{Attempt, Failure, FailureReason};
+use crate::failures::{self, Attempt, Failure, FailureReason};
 use bytes::Bytes;
 use hyper::header::HeaderValue;
 use hyper::{Method, StatusCode};
@@ -97,7 +97,7 @@ impl Upstreams {
         let response = match &enrollment {
             Err(obstacle) => stand_in(obstacle)?,
             Ok(Enrollment::UNCONNECTED) => stand_in(&Obstacle::NotConnected)?,
-            Ok(_) if session == Session::AtStandIn => stand_in(&Obstacle::Refused)?,
+            Ok(_) if session == Session::AtStandIn => stand_in(&refusal_at(request.route))?,
             Ok(_) if session == Session::None && replica.upstream.is_bridged() => {
                 let copy = UpstreamRequest {
                     method: request.method.clone(),
@@ -149,7 +149,7 @@ impl Upstreams {
                         "The server has exited at its start, with the user's token",
                     );
                     failure.record(Attempt { took: began.elapsed(), ..Attempt::default() });
-                    Err(Obstacle::Refused)
+                    Err(refusal_at(route))
                 }
                 Refusal::Undelivered { .. } | Refusal::Gone(_) => Ok(Err(refusal)),
             },
@@ -206,5 +206,13 @@ pub(in crate::backends) fn mark_session(
         own.map(|own| HeaderValue::try_from(MarkedId { own, enrollment, revision }.to_string()))
     {
         response.headers_mut().insert(SESSION_ID, id);
+    }
+}
+
+fn refusal_at(route: &ringway_config::Route) -> Obstacle {
+    if route.command().is_some() && failures::refuses_several_users(route.id) {
+        Obstacle::Broken
+    } else {
+        Obstacle::Refused
     }
 }

@@ -8,6 +8,7 @@ use super::partial_head::HeadTracker;
 use super::socket::{SendTimeoutStream, Socket};
 use super::table::{ConnectionHandle, ConnectionPermit, ConnectionTable, RequestGuard};
 use super::{fast_path, long_lived};
+use crate::failures::{Attempt, Failure, FailureReason};
 use crate::timers::{HTTP2_PING_TIME, PARTIAL_REQUEST_TIMEOUT, PORT_CLOSE_GRACE};
 use hyper::body::{Body, Incoming};
 use hyper::service::service_fn;
@@ -398,7 +399,16 @@ async fn tls_handshake(
         return Err(io::Error::other("it does not speak TLS"));
     }
     queue.wait_for_turn().await;
-    tls.accept(timed_stream).await
+    let accepted = tls.accept(timed_stream).await;
+    if let Err(error) = &accepted
+        && server::is_rejection(error)
+    {
+        let mut failure =
+            Failure::new(FailureReason::TlsRefused, format!("The client ended the TLS handshake: {error}"));
+        failure.attribute_to_user();
+        failure.record(Attempt::default());
+    }
+    accepted
 }
 
 #[cfg(test)]

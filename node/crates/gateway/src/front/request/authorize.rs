@@ -10,13 +10,11 @@ use crate::front::state::Front;
 use crate::stream_credential::StreamCredential;
 use hyper::Method;
 use hyper::header::{self, HeaderValue};
-use proto::id::Principal;
 use proto::wire::{Caller, RequestKind};
 use ringway_auth::caller::{CallerIdentity, Denied, UnmetClaim};
 use ringway_auth::metadata::RequestOrigin;
 use ringway_config::Route;
 use ringway_http::forwarded;
-use ringway_http::headers::SESSION_ID;
 use ringway_http::request::Request;
 use ringway_http::response::Response;
 use ringway_log::request_context;
@@ -38,12 +36,11 @@ impl Front {
         request: &Request,
     ) -> Result<AuthenticatedCaller, AuthFailure> {
         let checked = self.auth.check(route, &request.headers).await;
-        let caller = match &checked {
-            Ok(AuthenticatedCaller { caller: Caller::Known(caller), .. }) => Some(*caller),
-            Ok(_) => None,
-            Err(_) => self.caller_of_session(request),
-        };
-        caller.into_iter().for_each(request_context::set_caller);
+        if let Ok(AuthenticatedCaller { caller: Caller::Known(caller), .. }) = &checked {
+            request_context::set_caller(*caller);
+        } else if checked.is_err() {
+            self.recognize_user(Some(route), request);
+        }
         match checked {
             Ok(caller) => match caller.identity.as_ref().and_then(|identity| identity.find_unmet(route)) {
                 None => Ok(caller),
@@ -71,12 +68,6 @@ impl Front {
                 Err(AuthFailure::Rejected(Rejection::Denied(why, Box::new(challenge)), None))
             }
         }
-    }
-
-    /// Returns whose session a request names, so that operators find the user of an expired token or a removed key.
-    fn caller_of_session(&self, request: &Request) -> Option<Principal> {
-        let id = self.cluster.seal_keys().open(request.headers.get(SESSION_ID)?.to_str().ok()?).ok()?;
-        Some(id.birth.principal).filter(|caller| *caller != Principal::ANYONE)
     }
 
     /// Returns the credential of a client's request whose response may never end by itself.

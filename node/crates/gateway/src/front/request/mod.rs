@@ -12,3 +12,4 @@ pub(super) mod rejection;
 pub mod upgrade;
 
 pub(super) use authorize::request_origin;
+pub(super) mod users;

@@ -165,6 +165,7 @@ impl Front {
             Ok(authenticated) => Ok(authenticated),
             Err(AuthFailure::KeysUnavailable) => Err(Reason::KeysUnknown),
             Err(AuthFailure::Rejected(rejection, identity)) => {
+                record.is_refused_user = self.recognize_user(Some(route), &request);
                 record.is_background =
                     route.jwt().is_some() && !request.headers.contains_key(name::AUTHORIZATION);
                 record.calls =

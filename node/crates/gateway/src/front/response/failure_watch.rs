@@ -1,13 +1,16 @@
-//! Records the failure of a request that has no [tracked calls](crate::front::calls), such as `initialize` or a list.
+//! Records the outcome of a request that has no [tracked calls](crate::front::calls), such as `initialize` or a list.
 
-use crate::failures::{Attempt, Failure, FailureReason};
+use crate::failures::{self, Attempt, Failure, FailureReason, Step};
 use crate::front::record::RequestRecord;
 use bytes::Bytes;
-use hyper::{Method, StatusCode};
+use hyper::{Method, StatusCode, header};
+use proto::id::RouteId;
+use ringway_config::Route;
 use ringway_http::body::{BodyError, BodyStream, Stage, StageEffect};
+use ringway_http::headers::ACCOUNT;
 use ringway_http::response::Response;
 use ringway_log::{RequestContext, request_context};
-use ringway_mcp::{self as mcp, BodyFormat, Summarizer};
+use ringway_mcp::{self as mcp, BodyFormat, ResponseOutcome, Summarizer};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -19,8 +22,16 @@ pub(super) fn watch(
     response: Response,
     refusal: Option<Failure>,
     is_answered: bool,
+    route: Option<&Route>,
     record: &RequestRecord,
 ) -> Response {
+    if let Some(route) = route
+        && !route.speaks_mcp()
+        && is_answered
+        && response.status().as_u16() < 400
+    {
+        failures::record_success(route.id, Step::Enter);
+    }
     // The response to a notification, to a GET or on a plain HTTP route has no outcome but its status.
     if record.is_background
         || (is_answered && record.rpc_method.is_none() && !response.status().is_server_error())
@@ -36,20 +47,29 @@ pub(super) fn watch(
     let status = response.status();
     let mut watch = FailureWatch {
         context,
+        // The stand-in of an account answers in the server's place.
+        proves: if response.headers().contains_key(ACCOUNT) { None } else { route.map(|route| route.id) },
         method: record.rpc_method,
         began: record.started,
         summarizer: Summarizer::new(BodyFormat::from_headers(response.headers())),
         len_left: WATCHED_LEN_MAX,
     };
-    let is_refused =
-        matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::TOO_MANY_REQUESTS)
-            || (status == StatusCode::NOT_FOUND && record.rpc_method == Some(mcp::Method::Initialize));
+    // Clients find out a server's revision by these statuses, and strangers cause them with malformed requests.
+    let may_be_routine = matches!(status.as_u16(), 400 | 404..=406 | 415);
+    let opens_session = record.rpc_method == Some(mcp::Method::Initialize)
+        && (watch.context.caller().is_some() || matches!(status.as_u16(), 404 | 405));
+    // Without `auth`, a server's challenge begins its own login.
+    let is_challenge = status == StatusCode::UNAUTHORIZED
+        && route.is_some_and(|route| route.auth.is_none())
+        && response.headers().contains_key(header::WWW_AUTHENTICATE);
+    let is_refused = status.is_client_error() && (opens_session || !may_be_routine);
     match refusal.or_else(|| (is_answered && is_refused).then(|| Failure::from_status(status))) {
+        Some(failure) if is_challenge => watch.record(&failure.without_user()),
         Some(failure) => watch.record(&failure),
         None if is_answered && record.rpc_method.is_none() => {
             watch.record(&Failure::from_status(status).with_reason(FailureReason::ServerError));
         }
-        None if status.is_client_error() => {} // how clients find out a server's revision
+        None if status.is_client_error() => {}
         None => match response.body().as_full() {
             Some(body) => watch.read(body),
             None => return response.map(|body| body.through(watch)),
@@ -60,6 +80,8 @@ pub(super) fn watch(
 
 struct FailureWatch {
     context: Arc<RequestContext>,
+    /// The route that a result would show to work.
+    proves: Option<RouteId>,
     method: Option<mcp::Method>,
     began: Instant,
     summarizer: Summarizer,
@@ -71,8 +93,17 @@ impl FailureWatch {
         let chunk = &chunk[..chunk.len().min(self.len_left)];
         self.len_left -= chunk.len();
         let mut found = None;
-        self.summarizer
-            .feed(chunk, |message| found = found.take().or_else(|| Failure::from_message(message)));
+        let mut has_result = self.len_left == 0;
+        self.summarizer.feed(chunk, |message| {
+            has_result |= message.outcome() == Some(ResponseOutcome::Success);
+            found = found.take().or_else(|| Failure::from_message(message));
+        });
+        if has_result
+            && found.is_none()
+            && let Some(route) = self.proves.take()
+        {
+            failures::record_success(route, Step::of(self.method.map(mcp::Method::name)));
+        }
         // Clients try methods that a server may lack.
         if let Some(failure) = found.filter(|failure| failure.reason != FailureReason::InvalidRequest) {
             self.record(&failure);

@@ -172,10 +172,20 @@ impl Front {
         // 7. Count, log and trace the request.
         let took = self.report(&mut response, outcome, record);
         // 8. Follow the body to its end, for the calls' outcomes and the gauge of open streams.
-        let refusal = if outcome == ANSWERED { None } else { response.extensions_mut().remove::<Failure>() };
+        record.is_awaited = false;
+        let route = record.route_index.map(|index| &*self.routes[index]);
+        let mut refusal =
+            if outcome == ANSWERED { None } else { response.extensions_mut().remove::<Failure>() };
+        if record.is_refused_user
+            && let Some(refusal) = &mut refusal
+        {
+            refusal.attribute_to_user();
+        }
         match &mut record.calls {
             Some(calls) => calls.read_response(&response, refusal, took),
-            None => response = super::failure_watch::watch(response, refusal, outcome == ANSWERED, record),
+            None => {
+                response = super::failure_watch::watch(response, refusal, outcome == ANSWERED, route, record)
+            }
         }
         if response.body().as_full().is_some() {
             return response;

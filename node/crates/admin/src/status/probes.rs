@@ -1,0 +1,67 @@
+//! The checks that send something: to peers' client ports, and to servers that have failed.
+
+use super::problem::{Kind, Problems};
+use crate::Admin;
+use crate::timers::PROBE_TIMEOUT;
+use futures_util::future::join_all;
+use proto::wire::NodeInfo;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use tokio::net::TcpStream;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+const PROBED_PEERS: usize = 2;
+
+#[derive(Default)]
+pub struct StatusProbes {
+    /// A network policy may keep all nodes from each other's client ports, so a failure alone proves nothing.
+    has_reached_a_port: AtomicBool,
+    rechecking: Arc<Mutex<()>>,
+}
+
+impl StatusProbes {
+    /// A slow recheck continues after this returns, so that it can end its sessions.
+    pub(super) async fn recheck_servers(&self, admin: &Admin) {
+        let Ok(guard) = self.rechecking.clone().try_lock_owned() else { return };
+        let backends = admin.backends.clone();
+        let recheck = tokio::spawn(async move {
+            backends.recheck_replicas().await;
+            drop(guard);
+        });
+        let _ = timeout(PROBE_TIMEOUT, recheck).await;
+    }
+
+    /// Connects to the next nodes of the view. No node sees the clients that a firewall drops.
+    pub(super) async fn check_client_ports(&self, admin: &Admin) -> Problems {
+        let topology = admin.cluster.topology();
+        let mut peers = Vec::from_iter(topology.view.active());
+        let own_index = peers.iter().position(|info| info.node == admin.cluster.me()).unwrap_or(0);
+        peers.rotate_left(own_index);
+        peers.retain(|info| {
+            let has_link = !admin.silence.is_silent(info.node) && !admin.peers.is_relayed(info.peer);
+            has_link && info.node != admin.cluster.me() && !info.listen.ip().is_loopback()
+        });
+        peers.truncate(PROBED_PEERS);
+
+        let results = join_all(peers.iter().map(|info| connect(info))).await;
+        if results.iter().any(Result::is_ok) {
+            self.has_reached_a_port.store(true, Relaxed);
+        }
+        let mut problems = Problems::default();
+        for (info, result) in peers.iter().zip(results) {
+            if self.has_reached_a_port.load(Relaxed)
+                && let Err(error) = result
+            {
+                let cause = format!("a peer can't connect to the client port {}: {error}", info.listen);
+                problems.add(Kind::PortUnreachable, cause, "open that port in the firewalls").nodes =
+                    vec![info.name.to_string()];
+            }
+        }
+        problems
+    }
+}
+
+async fn connect(peer: &NodeInfo) -> std::io::Result<()> {
+    timeout(PROBE_TIMEOUT, TcpStream::connect(peer.listen)).await?.map(drop)
+}
