@@ -1,5 +1,6 @@
 //! Tests `ringway tools`, `call`, `chaos` and `demo --config` with a user's own servers.
 
+mod running_cluster;
 mod user;
 
 use cluster_tests::real::process::{Process, Ready};
@@ -137,6 +138,18 @@ async fn chaos_fails_only_the_server_that_loses_state() {
     let kept = user.json("chaos", &format!("{flags} ringway mcp-demo"), 0).await;
     assert_eq!(kept["faults"][0]["lost_state"], 0);
     assert_eq!(kept["faults"][0]["nodes"], lost["faults"][0]["nodes"]);
+}
+
+#[tokio::test]
+async fn chaos_counts_a_sidecar_as_lost_with_its_host() {
+    let user = User::new().await;
+    let [one, other] = [Upstream::fixture().await.unwrap(), Upstream::fixture().await.unwrap()];
+    let servers = format!("--upstream {} --upstream {}", one.url, other.url);
+    let report = user
+        .json("chaos", &format!("--nodes 2 --faults kill --pause 0 --call count --read count {servers}"), 1)
+        .await;
+    let [problem] = &report["problems"].as_array().unwrap()[..] else { panic!("{report}") };
+    assert!(problem["message"].as_str().unwrap().contains("lost with its host"), "{report}");
 }
 
 #[tokio::test]

@@ -28,7 +28,7 @@ const TOKEN_VARIABLE: &str = "RINGWAY_ADMIN_TOKEN";
 pub(super) struct BadRequest(String);
 
 /// A client of a node's admin endpoint.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct AdminClient {
     url: String,
     bearer: Option<HeaderValue>,
@@ -52,6 +52,13 @@ impl AdminClient {
         let variables = Variables::from_env();
         let admin = args.admin.as_deref().or_else(|| variables.get("admin"));
         Ok(Self { url: admin.map_or_else(|| DEFAULT_URL.to_owned(), parse_admin_url), bearer })
+    }
+
+    /// Returns a client of another node. `None` if this one uses TLS, since the token must not then travel without it.
+    pub(super) fn at_peer(&self, address: SocketAddr) -> Option<Self> {
+        self.url
+            .starts_with("http://")
+            .then(|| Self { url: format!("http://{address}"), bearer: self.bearer.clone() })
     }
 
     pub(super) fn without_token(url: String) -> Self {

@@ -91,7 +91,7 @@ enum Command {
         override_usage = "ringway call [OPTIONS] [ROUTE] <TOOL> [KEY=VALUE | JSON]... [-- <COMMAND>...]"
     )]
     Call(Box<inspect::call::CallArgs>),
-    /// Test your servers in a temporary local cluster whose nodes are killed, frozen, drained and restarted
+    /// Test the loss of nodes: in a temporary local cluster, or with --admin in your own
     ///
     /// Exits with 0 if the test passes, 1 if it fails, 2 for invalid usage, and 130 if it is interrupted.
     Chaos(Box<chaos::ChaosArgs>),

@@ -65,3 +65,7 @@ pub(crate) const LOOKUP_TIME: Duration = Duration::from_secs(30);
 
 /// How long an operator at a terminal has to cancel a harmful drain. A question would block scripts that have a terminal.
 pub(crate) const DRAIN_WARNING_TIME: Duration = Duration::from_secs(10);
+/// How often `chaos --admin` looks at the nodes. Even a quick drain lasts longer.
+pub(crate) const WATCH_EVERY: Duration = Duration::from_millis(200);
+/// How long a watched node may take to answer. Allows one lost SYN.
+pub(crate) const WATCH_TIMEOUT: Duration = Duration::from_secs(2);

@@ -6,6 +6,7 @@ use crate::local::ServerArgs;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, ValueEnum, value_parser};
 use ringway_chaos::schedule::FaultKind;
+use std::path::PathBuf;
 use std::time::Duration;
 
 #[derive(Debug, Args)]
@@ -17,7 +18,7 @@ pub(crate) struct ChaosArgs {
     /// A tool that returns what --call has written, to check that state survives
     #[arg(long, num_args = 1.., value_names = ["TOOL", "ARGUMENT"], action = clap::ArgAction::Set, requires = "call")]
     pub(super) read: Vec<String>,
-    /// The stdio server keeps its data in a database or service that all hosts reach
+    /// The server keeps its data in a database or service that all hosts reach
     #[arg(long, requires = "read")]
     pub(super) shared_storage: bool,
     /// Test only this route; may be repeated [default: all MCP routes]
@@ -32,8 +33,8 @@ pub(crate) struct ChaosArgs {
     /// Repeat the faults of an earlier run [default: random]
     #[arg(long, value_name = "NUMBER")]
     pub(super) seed: Option<u64>,
-    /// Number of nodes; a takeover needs a majority
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u8).range(3..=9))]
+    /// Number of nodes
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u8).range(2..=9))]
     pub(super) nodes: u8,
     /// Sessions per route at the start
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u8).range(1..))]
@@ -45,9 +46,36 @@ pub(crate) struct ChaosArgs {
     #[arg(long, value_name = "TIME", default_value = "3s", value_parser = parse_time)]
     pub(super) pause: Duration,
     #[command(flatten)]
+    pub(super) live: LiveArgs,
+    #[command(flatten)]
     pub(super) client: ClientArgs,
     #[command(flatten)]
     pub(super) server: ServerArgs,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct LiveArgs {
+    /// Watch the running cluster that has this admin address. Causes no fault without --stop
+    #[arg(long, value_name = "URL", conflicts_with_all = ["config", "upstream", "faults", "nodes", "shared_storage"])]
+    pub(super) admin: Option<String>,
+    /// File with the admin token [default: the token in RINGWAY_ADMIN_TOKEN]
+    #[arg(long, value_name = "FILE", requires = "admin")]
+    pub(super) token_file: Option<PathBuf>,
+    /// How clients reach each node, with {name}, {host} or {listen}
+    #[arg(long, value_name = "URL", default_value = "http://{listen}", requires = "admin")]
+    pub(super) node_url: String,
+    /// How long to watch [default: until Ctrl-C]
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_time, requires = "admin", conflicts_with = "stop")]
+    pub(super) duration: Option<Duration>,
+    /// Stop each node in turn with the COMMAND after --, which names the node by {name} or {host}
+    #[arg(long, requires_all = ["admin", "command"])]
+    pub(super) stop: bool,
+    /// How long a stopped node may take to come back
+    #[arg(long, value_name = "TIME", default_value = "5min", value_parser = parse_time, requires = "stop")]
+    pub(super) recovery_timeout: Duration,
+    /// Don't ask before stopping nodes
+    #[arg(long, requires = "stop")]
+    pub(super) yes: bool,
 }
 
 /// Accepts the faults that need no privileges.

@@ -2,6 +2,7 @@
 
 use super::session::{Session, SnapshotStep};
 use super::tally::Outcome;
+use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
@@ -35,12 +36,10 @@ impl Load {
         }
     }
 
-    /// Stops the calls and ends the sessions, which HTTP servers would otherwise keep.
-    pub(super) async fn stop(mut self) {
+    /// Stops the calls and ends the sessions, which HTTP servers would otherwise keep. Returns how many may be left.
+    pub(super) async fn stop(mut self) -> usize {
         self.tasks.shutdown().await;
-        for session in self.sessions {
-            self.tasks.spawn(async move { session.lock().await.close().await });
-        }
-        self.tasks.join_all().await;
+        let closings = self.sessions.iter().map(async |session| session.lock().await.close().await);
+        join_all(closings).await.into_iter().filter(|has_ended| !has_ended).count()
     }
 }

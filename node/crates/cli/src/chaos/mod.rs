@@ -2,12 +2,15 @@
 //!
 //! `preflight` tries the `workload`. `experiment` then applies faults to the `testbed`, while each `session` of the
 //! `load` checks its `expectation` and writes to the `tally`. `verdict` judges the tally, and `report` prints it.
+//! For the user's own cluster, `live` takes the place of `experiment` and `testbed`.
 
 mod args;
 mod expectation;
 mod experiment;
 mod host_locks;
+mod live;
 mod load;
+mod plan;
 mod preflight;
 mod report;
 mod saved_states;
@@ -24,13 +27,11 @@ use crate::local::{LocalCluster, ServerArgs, Setup, shutdown_signal};
 use crate::process::stop_all;
 use crate::query::print_json;
 use crate::runtime::{CliError, build_runtime};
-use crate::survey::{Gateway, Listing, route_with_tool};
-use crate::tool_call::UnresolvedCall;
+use crate::survey::Gateway;
 use anyhow::Context;
-use expectation::Expectation;
 use experiment::ServerExperiment;
 use load::Load;
-use preflight::Preflight;
+use plan::Plan;
 use report::{Report, print_progress};
 use ringway_chaos::dice::{SeededRng, clock_seed};
 use ringway_runtime::MutexExt;
@@ -39,14 +40,16 @@ use session::Traffic;
 use std::sync::Arc;
 use testbed::Testbed;
 use tokio::time::Instant;
-use verdict::{Baseline, Evidence};
-use workload::Workload;
+use verdict::Evidence;
 
 /// The number of test users. Further sessions share them.
 const CALLERS: usize = 256;
 
 pub(crate) fn run(args: &ChaosArgs) -> Result<(), CliError> {
     let report = build_runtime()?.block_on(async {
+        if args.live.admin.is_some() {
+            return Box::pin(live::run(args)).await;
+        }
         let interrupted = shutdown_signal()?;
         let mut run = Run::new(args)?;
         let result = tokio::select! {
@@ -67,10 +70,8 @@ pub(crate) fn run(args: &ChaosArgs) -> Result<(), CliError> {
 struct Run<'a> {
     args: &'a ChaosArgs,
     seed: u64,
-    write: Option<UnresolvedCall>,
-    read: Option<UnresolvedCall>,
+    plan: Plan,
     connector: Connector,
-    baseline: Baseline,
     load: Load,
     testbed: Testbed,
     control: LocalCluster,
@@ -89,10 +90,8 @@ impl<'a> Run<'a> {
         Ok(Self {
             args,
             seed: args.seed.unwrap_or_else(clock_seed),
-            write: UnresolvedCall::parse(&args.call)?,
-            read: UnresolvedCall::parse(&args.read)?,
+            plan: Plan::new(args)?,
             connector,
-            baseline: Baseline::default(),
             load: Load::default(),
             testbed,
             control: LocalCluster::new(&setup, args.client.logs())?,
@@ -111,15 +110,11 @@ impl<'a> Run<'a> {
             admin: Some(node.admin()),
             routes: self.setup.config.routes.clone(),
         };
-        self.baseline.listings = gateway.survey(&paths, |listing| print_progress(&listing.to_string())).await;
-        if self.baseline.listings.iter().flat_map(Listing::failures).next().is_some() {
-            return Err(CliError::failure(
-                "no fault was injected: repair these routes, or choose others with --route",
-            ));
-        }
+        let control = (!self.args.shared_storage).then_some(&mut self.control);
+        let workloads = self.plan.prepare(&gateway, &paths, control).await?;
 
         let mut experiment = ServerExperiment {
-            workloads: self.plan_workloads(&gateway).await?.into_iter().map(Arc::new).collect(),
+            workloads,
             args: self.args,
             gateway: &gateway,
             testbed: &mut self.testbed,
@@ -128,36 +123,6 @@ impl<'a> Run<'a> {
             since: Instant::now(),
         };
         Ok(experiment.run().await?)
-    }
-
-    async fn plan_workloads(&mut self, gateway: &Gateway) -> Result<Vec<Workload>, CliError> {
-        let mut workloads = Vec::new();
-        if let Some(write) = &self.write {
-            let listing = route_with_tool(&self.baseline.listings, write)?;
-            print_progress(&format!("{}: trying {}", listing.path, write.name));
-            let control = (!self.args.shared_storage).then_some(&mut self.control);
-            let trial = Preflight { gateway, listing, control }.run(write, self.read.as_ref()).await?;
-            if trial.is_host_bound {
-                print_progress(&format!(
-                    "{}: Ringway does not save this data; no more is written",
-                    trial.server_path
-                ));
-            }
-            self.baseline.checked_path = self.read.is_some().then_some(trial.server_path);
-            self.baseline.is_host_bound = trial.is_host_bound;
-            self.baseline.uses_snapshots =
-                matches!(trial.workload.read, Some((_, Expectation::Unchanged(_))));
-            workloads.push(trial.workload);
-        }
-
-        // A merged route still lists and pings while a member is down, so members get sessions of their own.
-        let members = self.baseline.listings.iter().flat_map(|listing| &listing.members);
-        for listing in self.baseline.listings.iter().chain(members.map(|member| &member.listing)) {
-            if workloads.iter().all(|workload| workload.listing.path != listing.path) {
-                workloads.push(Workload { listing: listing.clone(), write: None, read: None });
-            }
-        }
-        Ok(workloads)
     }
 
     async fn finish(&mut self, result: Result<(), CliError>) -> Result<Report, CliError> {
@@ -174,7 +139,7 @@ impl<'a> Run<'a> {
         }
         Ok(Report::new(
             self.seed,
-            &Evidence { config: &self.setup.config, baseline: &self.baseline, tally: &tally },
+            &Evidence { config: Some(&self.setup.config), baseline: &self.plan.baseline, tally: &tally },
         ))
     }
 }

@@ -8,6 +8,7 @@ use crate::runtime::CliError;
 use crate::survey::{Gateway, Listing};
 use crate::tool_call::{ToolCall, UnresolvedCall};
 use ringway_client::Error;
+use ringway_config::Route;
 
 /// Opens a session at the node at `origin`, and waits for the members of a merged route.
 pub(super) async fn open(
@@ -20,6 +21,15 @@ pub(super) async fn open(
     let mut client = gateway.connector.connect(url, gateway.route(&listing.path), caller).await?;
     listing.await_members(&mut client, gateway.connector.timeout).await?;
     Ok(client)
+}
+
+/// Returns whether each host would run an HTTP server of its own, where the test's nodes share one.
+pub(super) fn has_sidecar(route: &Route) -> bool {
+    route
+        .upstreams
+        .iter()
+        .filter_map(|upstream| upstream.server())
+        .any(|server| server.url.server().is_local())
 }
 
 pub(super) struct Preflight<'a> {
@@ -72,8 +82,13 @@ impl Preflight<'_> {
         let expected = Expectation::infer(sample).map_err(|problem| {
             CliError::usage(format!("--read {} can't show a loss, because it {problem}", read.tool.name()))
         })?;
-        let is_stdio = self.gateway.route(&server_path).is_some_and(|route| route.command().is_some());
-        let is_host_bound = is_stdio && self.is_readable_outside_cluster(&read, expected.clone()).await?;
+        let is_host_bound = match self.gateway.route(&server_path) {
+            Some(route) if route.command().is_some() => {
+                self.is_readable_outside_cluster(&read, expected.clone()).await?
+            }
+            Some(route) => has_sidecar(route) && self.control.is_some(),
+            None => false,
+        };
 
         // Several processes that write to the user's own files at once could damage them.
         if !is_host_bound {

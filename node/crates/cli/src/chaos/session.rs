@@ -1,15 +1,16 @@
 //! A client that repeats its workload through random nodes.
 
 use super::expectation::{Expectation, ToolWatch};
-use super::tally::{Outcome, Tally};
+use super::tally::{Observation, Outcome, Seen, Tally};
 use super::workload::{Workload, invoke, is_from_server, new_id};
-use crate::connector::{McpClient, close, with_timeout};
+use crate::connector::{McpClient, with_timeout};
+use crate::timers::SESSION_CLOSE_TIMEOUT;
 use crate::tool_call::ToolCall;
 use anyhow::anyhow;
 use ringway_chaos::dice::SeededRng;
 use ringway_client::Error;
 use ringway_runtime::MutexExt;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -21,7 +22,7 @@ pub(super) struct Traffic {
     pub(super) tally: Mutex<Tally>,
     /// The origins of the nodes that get new requests, by name, as behind a balancer with health checks.
     pub(super) rotation: Mutex<BTreeMap<String, String>>,
-    pub(super) frozen: watch::Sender<Option<String>>,
+    pub(super) frozen: watch::Sender<BTreeSet<String>>,
     /// Signals each change of a session's `last_round`.
     pub(super) round_ended: watch::Sender<()>,
     pub(super) timeout: Duration,
@@ -42,6 +43,11 @@ enum Request<'a> {
     Ping,
     List,
     Call(&'a ToolCall, &'a str),
+}
+
+struct Failed {
+    outcome: Outcome,
+    is_from_server: bool,
 }
 
 /// The step of a session whose state is compared with a snapshot. All sessions take each step before any takes the next.
@@ -90,14 +96,16 @@ impl Session {
         matches!(self.expected, Some(Expectation::Unchanged(_)))
     }
 
-    pub(super) async fn close(&mut self) {
+    /// Returns whether the session has ended.
+    pub(super) async fn close(&mut self) -> bool {
         self.pick_entry();
-        close(&mut self.client).await;
+        let closed = with_timeout(SESSION_CLOSE_TIMEOUT, self.client.close()).await;
+        matches!(closed, Ok(()) | Err(Error::Status { status: 404, .. }))
     }
 
     async fn send_requests(&mut self) -> Result<(), Outcome> {
         for request in [Request::Ping, Request::List] {
-            self.send(request).await.map_err(|(outcome, _)| outcome)?;
+            self.send(request).await.map_err(|failed| failed.outcome)?;
         }
         // Read first, since a write could hide a loss.
         if self.expected.as_ref().is_some_and(|expected| !expected.has_no_writes()) {
@@ -109,7 +117,7 @@ impl Session {
     async fn write(&mut self) -> Result<(), Outcome> {
         let Some(write) = &self.workload.clone().write else { return Ok(()) };
         let id = new_id();
-        self.send(Request::Call(write, &id)).await.map_err(|(outcome, _)| outcome)?;
+        self.send(Request::Call(write, &id)).await.map_err(|failed| failed.outcome)?;
         if let Some(expected) = &mut self.expected {
             expected.record_write(id);
         }
@@ -124,23 +132,21 @@ impl Session {
             match self.send(Request::Call(read, id)).await {
                 Ok(result) => text += &result,
                 // Many servers report missing data as an error.
-                Err((_, error)) if is_from_server(&error) => {}
-                Err((outcome, _)) => return Err(outcome),
+                Err(Failed { is_from_server: true, .. }) => {}
+                Err(Failed { outcome, .. }) => return Err(outcome),
             }
         }
 
         let Some(expected) = &mut self.expected else { return Ok(()) };
         let before = expected.clone();
         if !expected.check(&text) {
-            let mut tally = self.traffic.tally.locked();
-            tally.current.lost_state.insert(self.index);
-            tally.first_loss.get_or_insert_with(|| before.describe_mismatch(&text));
+            self.observe(Instant::now(), Seen::Loss { mismatch: before.describe_mismatch(&text) });
         }
         Ok(())
     }
 
     /// Sends a request to a random node, and records the outcome.
-    async fn send(&mut self, request: Request<'_>) -> Result<String, (Outcome, Error)> {
+    async fn send(&mut self, request: Request<'_>) -> Result<String, Failed> {
         let entry = self.pick_entry();
         let began = Instant::now();
         let mut frozen = self.traffic.frozen.subscribe();
@@ -157,13 +163,24 @@ impl Session {
         // Abort a request whose entry node is frozen: waiting would measure only the client's own timeout.
         let result = tokio::select! {
             result = with_timeout(self.traffic.timeout, response) => result,
-            _ = frozen.wait_for(|node| node.as_ref() == Some(&entry)) => Err(Error::Transport(anyhow!("frozen"))),
+            _ = frozen.wait_for(|nodes| nodes.contains(&entry)) => Err(Error::Transport(anyhow!("frozen"))),
         };
-        let mut tally = self.traffic.tally.locked();
-        if result.is_ok() {
-            tally.record_result(self.index, began, self.client.node());
+        match result {
+            Ok(text) => {
+                self.observe(began, Seen::Result { owner: self.client.node().map(str::to_owned) });
+                Ok(text)
+            }
+            Err(error) => {
+                let is_from_server = is_from_server(&error);
+                let outcome = self.observe(began, Seen::Error { entry, error });
+                Err(Failed { outcome, is_from_server })
+            }
         }
-        result.map_err(|error| (tally.record_error(self.index, began, &entry, &error), error))
+    }
+
+    fn observe(&self, began: Instant, seen: Seen) -> Outcome {
+        let observation = Observation { session: self.index, began, ended: Instant::now(), seen };
+        self.traffic.tally.locked().observe(observation)
     }
 
     /// Points the client at the nodes in random order, and returns the first node's name.

@@ -73,6 +73,23 @@ pub(super) struct Tally {
     pub(super) first_loss: Option<String>,
     /// Failures other than those of a session's calls.
     pub(super) errors: Vec<String>,
+    /// Set for a cluster whose faults are noticed only after their effects. Observations wait here, oldest first.
+    pub(super) held: Option<Vec<Observation>>,
+    /// The nodes that earlier faults still keep away.
+    pub(super) absent: BTreeSet<String>,
+}
+
+pub(super) struct Observation {
+    pub(super) session: usize,
+    pub(super) began: Instant,
+    pub(super) ended: Instant,
+    pub(super) seen: Seen,
+}
+
+pub(super) enum Seen {
+    Result { owner: Option<String> },
+    Error { entry: String, error: Error },
+    Loss { mismatch: String },
 }
 
 impl Tally {
@@ -118,12 +135,50 @@ impl Tally {
         (0..self.sessions.len()).filter(|session| self.outcome_since(*session, since) == outcome).count()
     }
 
-    pub(super) fn record_result(&mut self, session: usize, began: Instant, owner: Option<&str>) {
-        let session = &mut self.sessions[session];
-        if let Some(owner) = owner {
-            session.owner = Some(owner.to_owned());
+    pub(super) fn observe(&mut self, observation: Observation) -> Outcome {
+        let Some(held) = &mut self.held else { return self.attribute(observation) };
+        let outcome = match &observation.seen {
+            Seen::Error { error: Error::Status { status: 404, .. }, .. } => Outcome::SessionLost,
+            Seen::Error { .. } => Outcome::Failed,
+            Seen::Result { .. } | Seen::Loss { .. } => Outcome::Served,
+        };
+        held.push(observation);
+        outcome
+    }
+
+    /// Attributes the observations before `time` to the current period. All faults until then must have begun.
+    pub(super) fn release_until(&mut self, time: Instant) {
+        let Some(held) = &mut self.held else { return };
+        for observation in Vec::from_iter(held.extract_if(.., |observation| observation.ended <= time)) {
+            self.attribute(observation);
         }
-        let wait = session.failing_since.take().unwrap_or(began).elapsed();
+    }
+
+    /// Records that all sessions are served again, even if several faults have overlapped.
+    pub(super) fn mark_recovered(&mut self) {
+        for period in self.earlier.iter_mut().chain([&mut self.current]) {
+            period.has_recovered = period.lost_sessions.is_empty();
+        }
+    }
+
+    fn attribute(&mut self, Observation { session, began, ended, seen }: Observation) -> Outcome {
+        match seen {
+            Seen::Result { owner } => self.record_result(session, began, ended, owner),
+            Seen::Error { entry, error } => return self.record_error(session, began, &entry, &error),
+            Seen::Loss { mismatch } => {
+                self.current.lost_state.insert(session);
+                self.first_loss.get_or_insert(mismatch);
+            }
+        }
+        Outcome::Served
+    }
+
+    fn record_result(&mut self, session: usize, began: Instant, ended: Instant, owner: Option<String>) {
+        let session = &mut self.sessions[session];
+        if owner.is_some() {
+            session.owner = owner;
+        }
+        let wait = ended - session.failing_since.take().unwrap_or(began);
         self.current.calls += 1;
         self.current.longest_wait = self.current.longest_wait.max(wait);
     }
@@ -140,7 +195,7 @@ impl Tally {
         session.failing_since.get_or_insert(began);
         period.calls += 1;
 
-        let victims = || period.fault.iter().flat_map(|fault| &fault.nodes);
+        let victims = || period.fault.iter().flat_map(|fault| &fault.nodes).chain(&self.absent);
         let is_entry_lost = matches!(error, Error::Transport(_)) && victims().any(|node| node == entry);
         let is_node_lost = matches!(
             error.gateway_reason(),
@@ -170,6 +225,21 @@ impl Tally {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn held_loss_belongs_to_the_fault_that_is_noticed_next() {
+        let mut tally = Tally { held: Some(Vec::new()), ..Tally::default() };
+        let session = tally.add_session("/mcp", Some("a"));
+        let now = Instant::now();
+        for seen in [Seen::Result { owner: Some("b".into()) }, Seen::Loss { mismatch: String::new() }] {
+            tally.observe(Observation { session, began: now, ended: now + NOTICE_TIME, seen });
+        }
+        tally.release_until(now);
+        tally.begin(&Fault { kind: FaultKind::Kill, nodes: vec!["a".to_owned()] });
+        tally.release_until(now + NOTICE_TIME);
+        let periods = tally.periods().map(|period| (period.hit.len(), period.lost_state.len()));
+        assert_eq!(Vec::from_iter(periods), [(0, 0), (1, 1)]);
+    }
 
     #[test]
     fn failed_call_is_tolerated_only_if_a_kill_or_freeze_hit_it() {

@@ -22,7 +22,7 @@ pub(super) struct Testbed {
 impl Testbed {
     /// Resumes the node that an interrupted run has left frozen.
     pub(super) fn thaw_frozen_node(&mut self) {
-        if let Some(name) = self.traffic.frozen.send_replace(None) {
+        for name in self.traffic.frozen.send_replace([].into()) {
             let _ = self.thaw(&name);
         }
     }
@@ -69,12 +69,12 @@ impl Nodes for Testbed {
 
     fn freeze(&mut self, name: &str) -> anyhow::Result<()> {
         self.strike(name, Signal::SIGSTOP)?;
-        self.traffic.frozen.send_replace(Some(name.to_owned()));
+        self.traffic.frozen.send_replace([name.to_owned()].into());
         Ok(())
     }
 
     fn thaw(&mut self, name: &str) -> anyhow::Result<()> {
-        self.traffic.frozen.send_replace(None);
+        self.traffic.frozen.send_replace([].into());
         self.cluster.node(name)?.process.signal(Signal::SIGCONT)
     }
 

@@ -1,5 +1,6 @@
 //! Turns observations into problems, which fail the run, and notes. Each names the setting that would help.
 
+use super::preflight::has_sidecar;
 use super::tally::{Period, Tally};
 use crate::survey::Listing;
 use crate::timers::SLOW_START;
@@ -62,7 +63,8 @@ pub(super) struct Baseline {
 }
 
 pub(super) struct Evidence<'a> {
-    pub(super) config: &'a Config,
+    /// `None` for the user's own cluster.
+    pub(super) config: Option<&'a Config>,
     pub(super) baseline: &'a Baseline,
     pub(super) tally: &'a Tally,
 }
@@ -112,9 +114,14 @@ impl Evidence<'_> {
                 ));
             }
             let is_checked = self.baseline.checked_path.as_ref() == Some(path);
-            if is_checked && !route.is_bridged() {
+            if route.upstreams.iter().any(|upstream| upstream.server().is_some()) {
+                let risk = if has_sidecar(route) {
+                    "; on a node's own host, its sessions' state is lost with that host"
+                } else {
+                    ""
+                };
                 notes.push(Finding::new(
-                    format!("{path} is an HTTP server, which the faults did not stop"),
+                    format!("{path} is an HTTP server, which the faults did not stop{risk}"),
                     None,
                 ));
             }
@@ -138,6 +145,13 @@ impl Evidence<'_> {
             notes.push(Finding::new(message.to_owned(), None));
         }
 
+        for period in self.tally.periods().filter(|period| period.hit.is_empty()) {
+            let untested = period
+                .fault
+                .as_ref()
+                .map(|fault| format!("{fault} hit no session, so it tested no takeover"));
+            notes.extend(untested.map(|message| Finding::new(message, None)));
+        }
         notes.extend(self.tally.first_loss.clone().map(|mismatch| Finding::new(mismatch, None)));
         if !unsaved.is_empty() {
             let message = format!(
@@ -146,11 +160,15 @@ impl Evidence<'_> {
             );
             notes.push(Finding { message, setting: Some("state"), remedy: None });
         }
+        if self.config.is_some() {
+            let message = "not tested: your hosts, disks, network, TLS and balancer; `ringway chaos --admin URL` tests a running cluster";
+            notes.push(Finding::new(message.to_owned(), None));
+        }
         notes
     }
 
     fn route(&self, path: &str) -> Option<&Route> {
-        self.config.routes.iter().find(|route| route.path == path).map(AsRef::as_ref)
+        self.config?.routes.iter().find(|route| route.path == path).map(AsRef::as_ref)
     }
 
     fn find_state_loss(&self) -> Option<Finding> {
@@ -189,7 +207,7 @@ impl Evidence<'_> {
     /// Reports a call that is longer than `drain_timeout`, even if no drain happened to cut it off.
     fn find_overlong_call(&self) -> Option<Finding> {
         let longest = self.tally.periods().next().filter(|healthy| healthy.failed == 0)?.longest_wait;
-        let limit = self.config.drain_timeout;
+        let limit = self.config?.drain_timeout;
         let has_drained = self.tally.periods().any(|period| !period.longest_drain.is_zero());
         let message = format!("a call took {longest:.1?}, but a drain cuts off calls after {limit:?}");
         (has_drained && longest > limit).then(|| Finding::new(message, Some(DRAIN_TIMEOUT)))
@@ -202,7 +220,7 @@ impl Evidence<'_> {
         let route = self.route(path).filter(|_| period.fault.is_some())?;
         if !period.lost_sessions.is_empty() && route.on_loss == OnLoss::Expire {
             Some(ON_LOSS)
-        } else if period.longest_drain > self.config.drain_timeout / 2 {
+        } else if period.longest_drain > self.config?.drain_timeout / 2 {
             // A node cuts off calls some time before its deadline.
             Some(DRAIN_TIMEOUT)
         } else if period.has_timeouts && period.has_fault_kind(FaultKind::freezes) {
@@ -238,7 +256,8 @@ mod tests {
         tally.current.longest_wait = config.drain_timeout * 2;
         tally.begin(&Fault { kind: FaultKind::Drain, nodes: vec!["a".to_owned()] });
         (tally.current.longest_drain, tally.current.has_recovered) = (Duration::from_secs(1), true);
-        let problems = Evidence { config: &config, baseline: &Baseline::default(), tally: &tally }.problems();
+        let problems =
+            Evidence { config: Some(&config), baseline: &Baseline::default(), tally: &tally }.problems();
         assert_eq!(problems[0].setting, Some("drain_timeout"));
     }
 
@@ -261,7 +280,7 @@ mod tests {
             tally.current.longest_drain = Duration::from_secs(drain_s);
             tally.record_error(session, Instant::now(), "b", &error);
             let problems =
-                Evidence { config: &config, baseline: &Baseline::default(), tally: &tally }.problems();
+                Evidence { config: Some(&config), baseline: &Baseline::default(), tally: &tally }.problems();
             assert_eq!(Vec::from_iter(problems.iter().map(|problem| problem.setting)), [setting]);
         }
     }

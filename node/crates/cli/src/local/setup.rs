@@ -18,9 +18,9 @@ pub(crate) struct ServerArgs {
     /// Start the routes of this configuration file. Its addresses, seeds, TLS, audit trail and state_dir are not used
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<String>,
-    /// URL of your own MCP server
+    /// URL of your own MCP server; repeat it for replicas
     #[arg(long, value_name = "URL")]
-    pub(crate) upstream: Option<String>,
+    pub(crate) upstream: Vec<String>,
     /// Command that starts your own stdio MCP server
     #[arg(last = true, value_name = "COMMAND")]
     pub(crate) command: Vec<String>,
@@ -36,21 +36,16 @@ impl ServerArgs {
         let read =
             |path: &String| fs::read(path).map_err(|error| CliError::usage(format!("{path}: {error}")));
         let bytes = self.config.as_ref().map(read).transpose()?;
-        let flags = Flags {
-            upstreams: Vec::from_iter(self.upstream.clone()),
-            command: self.command.clone(),
-            ..flags
-        };
+        let flags = Flags { upstreams: self.upstream.clone(), command: self.command.clone(), ..flags };
         load_file(self.config.as_ref().map(Path::new).zip(bytes.as_deref()), flags, KEY_FILE_CHECKS)
             .map_err(|errors| CliError::Usage(format!("ringway: invalid configuration\n{errors}")))
     }
 
     fn node_flags(&self) -> Vec<String> {
-        match (&self.config, &self.upstream) {
+        match (&self.config, &self.command[..]) {
             (Some(file), _) => vec![format!("--config={file}")],
-            (None, Some(url)) => vec![format!("--upstream={url}")],
-            (None, None) if self.command.is_empty() => Vec::new(),
-            (None, None) => [vec!["--".to_owned()], self.command.clone()].concat(),
+            (None, []) => self.upstream.iter().map(|url| format!("--upstream={url}")).collect(),
+            (None, _) => [vec!["--".to_owned()], self.command.clone()].concat(),
         }
     }
 }
@@ -102,22 +97,28 @@ impl Setup {
 
     /// Returns the MCP routes with these paths, or all MCP routes if `paths` is empty.
     pub(crate) fn select_routes(&self, paths: &[String]) -> Result<Vec<Arc<Route>>, CliError> {
-        let all: Vec<_> = self.config.routes.iter().filter(|route| route.speaks_mcp()).cloned().collect();
-        if all.is_empty() {
-            return Err(CliError::usage("the configuration has no MCP route"));
-        }
-        if paths.is_empty() {
-            return Ok(all);
-        }
-        let known = join_list(all.iter().map(|route| &route.path));
-        let find = |path: &String| {
-            let route = all.iter().find(|route| route.path.trim_matches('/') == path.trim_matches('/'));
-            route
-                .cloned()
-                .ok_or_else(|| CliError::usage(format!("{path} is not an MCP route; the routes are {known}")))
-        };
-        paths.iter().map(find).collect()
+        let all = || self.config.routes.iter().filter(|route| route.speaks_mcp());
+        let selected = select_paths(all().map(|route| route.path.clone()).collect(), paths)?;
+        Ok(selected.iter().filter_map(|path| all().find(|route| route.path == *path)).cloned().collect())
     }
+}
+
+/// Returns the `wanted` paths as the routes spell them, or `all` if none is named.
+pub(crate) fn select_paths(all: Vec<String>, wanted: &[String]) -> Result<Vec<String>, CliError> {
+    if all.is_empty() {
+        return Err(CliError::usage("the configuration has no MCP route"));
+    }
+    if wanted.is_empty() {
+        return Ok(all);
+    }
+    let known = join_list(&all);
+    let find = |path: &String| {
+        let found = all.iter().find(|route| route.trim_matches('/') == path.trim_matches('/'));
+        found
+            .cloned()
+            .ok_or_else(|| CliError::usage(format!("{path} is not an MCP route; the routes are {known}")))
+    };
+    wanted.iter().map(find).collect()
 }
 
 impl Drop for Setup {
