@@ -106,7 +106,8 @@ async fn names_servers_that_fail() {
     fs::write(&broken, "").unwrap();
     assert!(office.open("bob", &url).await.is_err());
     cluster.wait_for_problem("a", "route_down", "Error: no database").await;
-    assert_eq!(cluster.problems("a").await.unwrap().len(), 1, "one cause is one problem");
+    let problems = cluster.problems("a").await.unwrap();
+    assert!(problems.iter().filter(|problem| problem["subject"] == "/mcp").count() == 1, "{problems:?}");
     assert!(
         cluster
             .run_cli("a", &["failures", "--caller", "bob"])

@@ -91,7 +91,8 @@ fn weigh(reason: FailureReason, step: Step) -> Evidence {
         (Blame::Gateway | Blame::Server, _) => Evidence::Proof,
         (_, Reason::NotConnected) => Evidence::None,
         (_, Reason::ServerError) if matches!(step, Step::Open | Step::List) => Evidence::Hint,
-        (_, Reason::ServerRefused | Reason::Unanswered | Reason::ListSlow) => Evidence::Hint,
+        (_, Reason::ServerRefused) => Evidence::Refusal,
+        (_, Reason::Unanswered | Reason::ListSlow) => Evidence::Hint,
         (_, Reason::Unauthorized | Reason::Forbidden | Reason::NoRoute | Reason::TlsRefused) => {
             Evidence::Refusal
         }
@@ -181,6 +182,7 @@ mod tests {
             ("unanswered", ["a", ".+b"], ""),
             ("unauthorized", ["aaaaaa", "aaaaaa"], ""),
             ("unauthorized", ["ab", "..+"], "1"),
+            ("server_refused", ["aaa", ""], ""),
             ("tls_refused", ["??", "?"], "12"),
             ("tool_error", ["aaaaaa", ""], ""),
             ("tool_error", ["abc", "abc"], "12"),

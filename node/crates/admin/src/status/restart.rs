@@ -8,14 +8,14 @@ use ringway_config::{self as config, AuditTarget, Config, FixedSetting, Flags, O
 use ringway_gateway::timers::STATUS_INTERVAL;
 use ringway_lifecycle::reload::{self, ConfigSource};
 use ringway_os::Fault;
-use ringway_runtime::MutexExt;
+use ringway_runtime::{MutexExt, awake};
 use ringway_state::Store;
 use ringway_text::join_list;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 pub struct RestartCheck {
     file: Option<PathBuf>,
@@ -53,7 +53,7 @@ impl RestartCheck {
                 let _ = tokio::task::spawn_blocking(check).await;
             }
         };
-        let finished = timeout(PROBE_TIMEOUT, checking).await;
+        let finished = awake::timeout_at(awake::Instant::now() + PROBE_TIMEOUT, checking).await;
         let mut problems = self.found.locked().clone();
         if finished.is_err() {
             let cause = "the configuration and its files were not read in time, so a restart may fail";
