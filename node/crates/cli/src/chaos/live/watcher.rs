@@ -9,6 +9,7 @@ use crate::chaos::report::print_progress;
 use crate::chaos::session::{Session, Traffic};
 use crate::chaos::tally::{Outcome, Tally};
 use crate::chaos::workload::Workload;
+use crate::connector::{McpClient, close};
 use crate::runtime::CliError;
 use crate::survey::Gateway;
 use crate::timers::WATCH_EVERY;
@@ -23,6 +24,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
+
+/// A caller's state ties all its sessions to one node, so no number of attempts is certain to succeed.
+const PLACEMENT_ATTEMPTS: usize = 20;
 
 pub(super) struct Watcher<'a> {
     args: &'a ChaosArgs,
@@ -271,9 +275,9 @@ impl<'a> Watcher<'a> {
                 let (gateway, origin, traffic) = (self.gateway, node.origin.clone(), self.traffic.clone());
                 let rng = SeededRng::new(self.rng.next_u64());
                 let failure = format!("{}: can't open a session at {name}", workload.listing.path);
+                let name = name.clone();
                 let opening = async move {
-                    let client =
-                        preflight::open(gateway, &workload.listing, &origin, 0).await.context(failure)?;
+                    let client = open_at(gateway, &workload, &name, &origin).await.context(failure)?;
                     Ok(Session::new(client, workload, traffic, rng))
                 };
                 self.openings.push(opening.boxed_local());
@@ -290,5 +294,23 @@ impl<'a> Watcher<'a> {
 
     fn tally(&self) -> MutexGuard<'_, Tally> {
         self.traffic.tally.locked()
+    }
+}
+
+/// The cluster chooses a session's node, so this tries again until that node is the named one.
+async fn open_at(
+    gateway: &Gateway,
+    workload: &Workload,
+    name: &str,
+    origin: &str,
+) -> anyhow::Result<McpClient> {
+    let mut attempts = 0;
+    loop {
+        let mut client = preflight::open(gateway, &workload.listing, origin, 0).await?;
+        attempts += 1;
+        if client.node().is_none_or(|owner| owner == name) || attempts == PLACEMENT_ATTEMPTS {
+            return Ok(client);
+        }
+        close(&mut client).await;
     }
 }
