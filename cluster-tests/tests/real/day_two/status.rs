@@ -167,7 +167,11 @@ async fn names_an_issuer_that_is_down_and_tokens_that_dont_fit() {
     let auth = issuer::auth_config(&issuer.serve().await.unwrap())
         .replace(issuer::AUDIENCE, "https://other.example/mcp");
     issuer.start_outage();
-    let cluster = Plan::nodes(1).config(format!("{auth}{}", server("/mcp", &[]))).start().await.unwrap();
+    let cluster = Plan::nodes(1)
+        .config(format!("sandbox = false\n{auth}{}", server("/mcp", &[])))
+        .start()
+        .await
+        .unwrap();
     cluster.wait_for_problem("a", "issuer_unknown", "all tokens are refused").await;
     issuer.end_outage().unwrap();
     cluster.wait_until_healthy("a").await.unwrap();

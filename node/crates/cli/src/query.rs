@@ -33,8 +33,11 @@ pub(super) fn print_nodes(args: &AdminArgs) -> Result<(), CliError> {
         table::print_line(&note);
     }
 
-    // The list is most needed when the cluster is in trouble, so a missing status does not fail the command.
-    if let Ok(Some(survival)) = build_runtime()?.block_on(AdminClient::new(args)?.survival()) {
+    // The list is most needed when the cluster is in trouble, so it neither waits for a silent node nor needs the status.
+    let is_absent = |node: &ListedNode| node.silent || node.parked || (node.phase == "dead" && !node.left);
+    if response.nodes.iter().any(is_absent) {
+        table::print_line("see `ringway status` before you drain a node");
+    } else if let Ok(Some(survival)) = build_runtime()?.block_on(AdminClient::new(args)?.survival()) {
         if !survival.may_drain.is_empty() {
             table::print_line(&format!(
                 "may be drained, one at a time: {}",
