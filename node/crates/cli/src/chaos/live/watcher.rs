@@ -41,7 +41,7 @@ pub(super) struct Watcher<'a> {
     openings: FuturesUnordered<LocalBoxFuture<'a, anyhow::Result<Session>>>,
     /// The incarnations at which sessions were opened.
     populated: BTreeSet<(String, u64)>,
-    /// When the serving nodes have last changed.
+    /// Only rounds after this time count. Set when the serving nodes change.
     changed_at: Instant,
 }
 
@@ -147,8 +147,15 @@ impl<'a> Watcher<'a> {
         .await
     }
 
-    /// Waits until `count` nodes serve, and every session has been served since.
+    /// A new session writes in its first round, and reads in the second. Before that, it can't notice a loss.
     async fn settle(&mut self, count: usize) -> Result<(), CliError> {
+        self.wait_for_round(count).await?;
+        self.changed_at = Instant::now();
+        self.wait_for_round(count).await
+    }
+
+    /// Waits until `count` nodes serve, and every session has been served since.
+    async fn wait_for_round(&mut self, count: usize) -> Result<(), CliError> {
         self.wait_until(async |this| {
             let serving = this.watch.serving().count();
             ensure!(
