@@ -111,6 +111,8 @@ pub enum Reason {
     ServerLost,
     /// A stdio server was stopped for its threads and processes. Nodes before 0.6.0 receive `UpstreamInvalid`.
     OutOfPids,
+    /// A right that the request needed was taken away. Only in JSON-RPC errors; never sent between nodes.
+    AccessWithdrawn,
 }
 
 /// Why a saved state is unavailable.
@@ -288,6 +290,7 @@ words!(Reason {
     Self::OutOfDisk => "out_of_disk",
     Self::ServerLost => "server_lost",
     Self::OutOfPids => "out_of_pids",
+    Self::AccessWithdrawn => "access_withdrawn",
 });
 
 impl WireMessage for Refusal {
@@ -296,7 +299,9 @@ impl WireMessage for Refusal {
     fn fallback(&self) -> Option<Self> {
         let Self::Undelivered { reason, may_have_run } = *self else { return None };
         let reason = match reason {
-            Reason::NotStarted { is_broken: true, .. } | Reason::ServerLost => Reason::UpstreamBroke,
+            Reason::NotStarted { is_broken: true, .. } | Reason::ServerLost | Reason::AccessWithdrawn => {
+                Reason::UpstreamBroke
+            }
             Reason::NotStarted { .. }
             | Reason::NoHeaders(_)
             | Reason::CallerUnknown

@@ -1,6 +1,7 @@
 //! Tests the commands of an operator on call: `status`, `failures` and `remove-user`.
 
 mod failures;
+mod remedies;
 mod removal;
 mod status;
 

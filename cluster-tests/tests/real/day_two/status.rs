@@ -224,13 +224,23 @@ async fn replaced_keys_are_a_problem_until_users_succeed() {
         opened.iter().flatten().count()
     };
     fs::write(&office.key_file, issuer::api_key("dave").await.unwrap().1).unwrap();
-    wait_until("both users are refused", TIMEOUT, async || count_served().await == 0).await;
-    let problem = cluster.wait_for_problem("a", "requests_failing", "The API key is not known").await;
-    assert_eq!(problem["nodes"], json!(["a", "b"]));
+    // Each node reads the file at its own time, so the users keep trying.
+    wait_for("both users are refused", TIMEOUT, async || {
+        let served = count_served().await;
+        let problems = cluster.problems("a").await?;
+        let is_named = |problem: &serde_json::Value| {
+            problem["kind"] == "requests_failing"
+                && problem["nodes"] == json!(["a", "b"])
+                && problem["cause"].to_string().contains("The API key is not known")
+        };
+        ensure!(served == 0 && problems.iter().any(is_named), "{problems:?}");
+        Ok(())
+    })
+    .await;
 
     fs::write(&office.key_file, keys).unwrap();
     wait_until("both users are served", TIMEOUT, async || count_served().await == 2).await;
-    assert!(!has_failures().await);
+    assert!(!has_failures().await, "{:?}", cluster.problems("a").await);
 }
 
 #[tokio::test]

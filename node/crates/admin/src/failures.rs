@@ -140,7 +140,7 @@ fn reason_of(failure: &FailedRequest) -> Option<FailureReason> {
     FailureReason::from_word(&failure.reason)
 }
 
-async fn add_stderr(admin: &Admin, failures: &mut [FailedRequest]) {
+pub(super) async fn add_stderr(admin: &Admin, failures: &mut [FailedRequest]) {
     /// Keeps a query within one frame.
     const SEARCHES_MAX: usize = 500;
     let search = |failure: &FailedRequest| {

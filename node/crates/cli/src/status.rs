@@ -7,7 +7,8 @@ use crate::runtime::CliError;
 use crate::table::{self, format_cell};
 use ringway_admin_api::{self as api, Problem, Status};
 
-/// Problems of one kind beyond this number get a single line, so that the other kinds stay on the screen.
+const SHORT_LIST_MAX: usize = 20;
+/// In a longer list, problems of one kind beyond this number get a single line, so that the other kinds stay on the screen.
 const SHOWN_PER_KIND: usize = 3;
 
 pub(super) fn run(args: &AdminArgs) -> Result<(), CliError> {
@@ -19,8 +20,9 @@ pub(super) fn run(args: &AdminArgs) -> Result<(), CliError> {
 
 fn format_status(status: &Status, colours: bool) -> String {
     let mut blocks = vec![format_cell(&status.summary)];
+    let shown_max = if status.problems.len() > SHORT_LIST_MAX { SHOWN_PER_KIND } else { SHORT_LIST_MAX };
     for same in status.problems.chunk_by(|one, other| one.kind == other.kind) {
-        let (shown, rest) = same.split_at(same.len().min(SHOWN_PER_KIND));
+        let (shown, rest) = same.split_at(same.len().min(shown_max));
         blocks.extend(shown.iter().map(|problem| format_problem(problem, colours)));
         if let Some(first) = rest.first() {
             let places = rest

@@ -10,6 +10,9 @@ pub const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 pub const OPTIONAL_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a failed request counts as a problem. A success can't end the problem, since only some calls may fail.
 pub const FAILURE_WINDOW: Duration = Duration::from_secs(60);
+
+/// A removed tool never succeeds again, so any success this long after its last failure closes its failures.
+pub(crate) const FEATURE_ABANDONED_MS: u64 = 15 * 60_000;
 /// Backoff before a stream is requested again. The minimum is what servers usually ask clients to wait.
 pub(crate) const REOPEN_PAUSE_MIN: Duration = Duration::from_secs(1);
 pub(crate) const REOPEN_PAUSE_MAX: Duration = Duration::from_secs(30);

@@ -142,7 +142,8 @@ impl Overrun {
             | Self::NodeDisk { .. }
             | Self::NoDiskForHome => Reason::OutOfDisk,
             Self::NodePids { .. } | Self::PidShortage => Reason::OutOfPids,
-            Self::LargeMessage { .. } | Self::Withdrawn(_) => Reason::UpstreamBroke,
+            Self::LargeMessage { .. } => Reason::UpstreamBroke,
+            Self::Withdrawn(_) => Reason::AccessWithdrawn,
         }
     }
 }

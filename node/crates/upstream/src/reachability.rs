@@ -21,6 +21,7 @@ pub(super) const UNKNOWN_NAME_REMEDY: &str =
 pub(super) struct Reachability {
     address: watch::Sender<Address>,
     last_error: Mutex<Option<LastError>>,
+    remedy: Mutex<Option<&'static str>>,
     /// When each remedy may be logged again.
     next_log: Mutex<BTreeMap<&'static str, Ms>>,
 }
@@ -80,12 +81,18 @@ impl Reachability {
 
     pub(super) fn record_error(&self, what: impl Into<Arc<str>>) {
         *self.last_error.locked() = Some(LastError { at: SystemTime::now(), message: what.into() });
+        *self.remedy.locked() = None;
+    }
+
+    pub(super) fn remedy(&self) -> Option<&'static str> {
+        *self.remedy.locked()
     }
 
     /// Records an error, truncating `what` so that the remedy fits. Returns whether to log it.
     pub(super) fn diagnose(&self, what: &str, remedy: &'static str, now: Ms) -> bool {
         let room = LastError::LEN_MAX.saturating_sub(remedy.len() + 2);
         self.record_error(format!("{what:.room$}; {remedy}"));
+        *self.remedy.locked() = Some(remedy);
         self.try_acquire_log_slot(remedy, now)
     }
 

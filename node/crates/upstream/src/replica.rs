@@ -237,6 +237,11 @@ impl Replica {
         }
     }
 
+    /// Returns the remedy for the last error, if that was [diagnosed](Self::diagnose).
+    pub fn remedy(&self) -> Option<&'static str> {
+        self.reachability.remedy()
+    }
+
     /// Logs a hint about a possibly missing setting, without recording an error.
     pub fn log_hint(&self, what: &str, remedy: &'static str) {
         if self.reachability.try_acquire_log_slot(remedy, clock::now()) {

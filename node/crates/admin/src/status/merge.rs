@@ -72,10 +72,12 @@ fn explains(cause: &Problem, effect: &Problem) -> bool {
     else {
         return false;
     };
-    let is_of_server =
-        Kind::RouteDown.is(cause) && cause.subject == effect.subject && reason.blame().concerns_server();
+    // A server's fault shows at whichever nodes its users have called.
+    let is_of_server = (Kind::RouteDown.is(cause) && reason.blame().concerns_server())
+        || (Kind::StateUnsaved.is(cause) && reason == FailureReason::ToolError);
     let is_listed = CAUSES.iter().any(|(kind, explained)| kind.is(cause) && *explained == reason);
-    (is_of_server || is_listed) && effect.nodes.iter().all(|node| cause.nodes.contains(node))
+    (is_of_server && cause.subject == effect.subject)
+        || (is_listed && effect.nodes.iter().all(|node| cause.nodes.contains(node)))
 }
 
 fn identity(problem: &Problem) -> impl PartialEq {

@@ -20,7 +20,7 @@ pub use restart::RestartCheck;
 use super::node_query::NodeQuery;
 use super::{Admin, callers, membership};
 use problem::{Kind, Problems};
-use ringway_admin_api::{BackupStatus, NodeList, Problem, Status, Survival};
+use ringway_admin_api::{BackupStatus, FailedRequest, NodeList, Problem, Status, Survival};
 use ringway_config::on_all_interfaces;
 use ringway_gateway::failures::{self, Streak};
 use ringway_metrics::ProblemLabels;
@@ -88,8 +88,11 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
 
     // The outcomes come first, because a merged problem keeps its first description.
     let routes = admin.backends.served_routes();
-    let mut all = Problems::default();
-    outcomes::check(&all_streaks, &routes, &mut all);
+    let (mut all, examples) = outcomes::check(&all_streaks, &routes);
+    // A second query would wait for a silent node again.
+    if unreachable.is_empty() {
+        quote_stderr(admin, &mut all, examples).await;
+    }
     all.0.extend(reported);
 
     let is_member = |merged: &str, member: &str| {
@@ -112,11 +115,22 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
     }
 }
 
+/// Adds the last lines that a stdio server wrote during each problem's example.
+async fn quote_stderr(admin: &Admin, problems: &mut Problems, mut examples: Vec<FailedRequest>) {
+    const LINES_MAX: usize = 3;
+    crate::failures::add_stderr(admin, &mut examples).await;
+    for (problem, FailedRequest { mut stderr, .. }) in problems.0.iter_mut().zip(examples) {
+        stderr.dedup();
+        for line in &stderr[stderr.len().saturating_sub(LINES_MAX)..] {
+            problem.cause += &format!("; stderr: {line:.200}");
+        }
+    }
+}
+
 pub(super) async fn update_metric(admin: &Admin) {
     let NodeStatus { mut problems, streaks, .. } = complete(admin, run_slow_checks(admin).await).await;
     let streaks = Vec::from_iter(streaks.into_iter().map(|streak| (String::new(), streak)));
-    let mut of_users = Problems::default();
-    outcomes::check(&streaks, &admin.backends.served_routes(), &mut of_users);
+    let (of_users, _) = outcomes::check(&streaks, &admin.backends.served_routes());
     problems.extend(of_users.0.into_iter().map(|problem| Problem { nodes: Vec::new(), ..problem }));
     let problems = merge::merge(problems, |_, _| false);
     for kind in Kind::ALL {

@@ -4,9 +4,11 @@
 
 use super::problem::{Kind, Problems};
 use proto::wire::Ms;
-use ringway_admin_api::FailureTotal;
+use ringway_admin_api::{FailedRequest, FailureTotal};
 use ringway_config::{Route, ServedRoutes};
-use ringway_gateway::failures::{Blame, FailureReason, Step, Streak, UserFailure};
+use ringway_gateway::failures::{
+    Blame, FailureReason, Feature, Place, Step, Streak, UserFailure, remedy_for_status,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// From this number on, failures in a row are no accident.
@@ -38,24 +40,51 @@ struct Seen<'a> {
     evidence: Evidence,
 }
 
-/// `streaks` has each node's name and report.
-pub(super) fn check(streaks: &[(String, Streak)], routes: &ServedRoutes, problems: &mut Problems) {
+type Reports<'a> = [(&'a str, &'a Streak)];
+
+/// `streaks` has each node's name and report. Returns the problems, and the latest failure of each.
+pub(super) fn check(streaks: &[(String, Streak)], routes: &ServedRoutes) -> (Problems, Vec<FailedRequest>) {
     let mut places = BTreeMap::<_, Vec<_>>::new();
     for (node, streak) in streaks {
-        places.entry((streak.route, streak.step)).or_default().push((node.as_str(), streak));
+        places.entry((streak.route, &streak.place)).or_default().push((node.as_str(), streak));
     }
-    for ((id, _), reports) in places {
-        let route = routes.configured().iter().find(|route| Some(route.id) == id);
+
+    let mut problems = Problems::default();
+    let mut examples = Vec::new();
+    // A route's steps come before its features, which have the same failures.
+    let mut reported = BTreeSet::new();
+    for ((id, place), reports) in places {
+        let route = routes.configured().iter().find(|route| Some(route.id) == id).map(AsRef::as_ref);
         // No success can follow at a removed route.
-        if id.is_none() || route.is_some() {
-            report(&convincing_failures(&reports), route.map(AsRef::as_ref), problems);
+        if id.is_some() && route.is_none() {
+            continue;
         }
+        let mut failures = convincing_failures(&reports);
+        if let Place::Feature(feature) = place {
+            failures.retain(|seen| !reported.contains(&(id, seen.reason)));
+            let is_raised = matches!(feature, Feature::BodyAbove(len) if route.is_some_and(|route| route.body_len_max > *len));
+            if is_raised || !span_a_success(&failures) {
+                continue;
+            }
+        }
+        reported.extend(failures.iter().map(|seen| (id, seen.reason)));
+        examples.extend(report(&failures, place, route, &mut problems));
     }
+    (problems, examples)
+}
+
+/// Returns whether the route has worked between a feature's failures. If not, they may stem from an outage that is over.
+fn span_a_success(failures: &[Seen<'_>]) -> bool {
+    let first_age_ms = failures.iter().map(|seen| seen.age_ms).max().unwrap_or(0);
+    failures
+        .iter()
+        .any(|seen| seen.failure.since_success_ms.is_some_and(|gap| seen.age_ms + gap < first_age_ms))
 }
 
 /// Returns the failures that show a problem, at single nodes or in the whole cluster.
-fn convincing_failures<'a>(reports: &[(&'a str, &'a Streak)]) -> Vec<Seen<'a>> {
-    let by_node = Vec::from_iter(reports.iter().map(|(node, streak)| read(node, streak)));
+fn convincing_failures<'a>(reports: &Reports<'a>) -> Vec<Seen<'a>> {
+    let has_worked = reports.iter().any(|(_, streak)| streak.success_age_ms.is_some());
+    let by_node = Vec::from_iter(reports.iter().map(|(node, streak)| read(node, streak, has_worked)));
 
     // A small team's few attempts are spread over the nodes.
     let success_age_ms =
@@ -76,11 +105,16 @@ fn convincing_failures<'a>(reports: &[(&'a str, &'a Streak)]) -> Vec<Seen<'a>> {
     convincing
 }
 
-fn read<'a>(node: &'a str, streak: &'a Streak) -> Vec<Seen<'a>> {
+fn read<'a>(node: &'a str, streak: &'a Streak, has_worked: bool) -> Vec<Seen<'a>> {
     let mut all = Vec::new();
     for (age_ms, failure) in &streak.failures {
         let reason = FailureReason::from_word(&failure.reason).unwrap_or(FailureReason::NotServed);
-        all.push(Seen { node, age_ms: *age_ms, failure, reason, evidence: weigh(reason, streak.step) });
+        let evidence = match streak.place {
+            Place::Step(step) => weigh(reason, step),
+            Place::Feature(Feature::BodyAbove(_)) => Evidence::Refusal,
+            Place::Feature(Feature::Named(_)) => weigh_for_tool(reason, has_worked),
+        };
+        all.push(Seen { node, age_ms: *age_ms, failure, reason, evidence });
     }
     all
 }
@@ -89,7 +123,7 @@ fn weigh(reason: FailureReason, step: Step) -> Evidence {
     use FailureReason as Reason;
     match (reason.blame(), reason) {
         (Blame::Gateway | Blame::Server, _) => Evidence::Proof,
-        (_, Reason::NotConnected) => Evidence::None,
+        (_, Reason::NotConnected | Reason::AccessWithdrawn) => Evidence::None,
         (_, Reason::ServerError) if matches!(step, Step::Open | Step::List) => Evidence::Hint,
         (_, Reason::ServerRefused) => Evidence::Refusal,
         (_, Reason::Unanswered | Reason::ListSlow) => Evidence::Hint,
@@ -97,6 +131,19 @@ fn weigh(reason: FailureReason, step: Step) -> Evidence {
             Evidence::Refusal
         }
         (Blame::Call | Blame::Caller, _) => Evidence::Mistake,
+    }
+}
+
+fn weigh_for_tool(reason: FailureReason, has_worked: bool) -> Evidence {
+    use FailureReason as Reason;
+    match (reason.blame(), reason) {
+        // These have nothing to do with the tool.
+        (Blame::Gateway, _) | (_, Reason::Unauthorized | Reason::SessionNotFound | Reason::SessionLost) => {
+            Evidence::None
+        }
+        // The tool may not exist, or may report errors by design.
+        (_, Reason::ToolError | Reason::InvalidRequest) if !has_worked => Evidence::None,
+        _ => weigh(reason, Step::Call).min(Evidence::Hint),
     }
 }
 
@@ -118,16 +165,32 @@ fn judge(failures: &[Seen<'_>]) -> Option<Evidence> {
     })
 }
 
-fn report(failures: &[Seen<'_>], route: Option<&Route>, problems: &mut Problems) {
-    let Some(evidence) = judge(failures) else { return };
+fn report(
+    failures: &[Seen<'_>],
+    place: &Place,
+    route: Option<&Route>,
+    problems: &mut Problems,
+) -> Option<FailedRequest> {
+    let evidence = judge(failures)?;
     let least = evidence.min(Evidence::Refusal);
     let failures = Vec::from_iter(failures.iter().filter(|seen| seen.evidence >= least));
-    let Some(latest) = failures.iter().min_by_key(|seen| seen.age_ms) else { return };
+    let latest = failures.iter().min_by_key(|seen| seen.age_ms)?;
 
     let kind = if evidence == Evidence::Mistake { Kind::ManyErrors } else { Kind::RequestsFailing };
     let callers =
         BTreeSet::from_iter(failures.iter().filter_map(|seen| Some(seen.failure.caller?.to_string())));
-    let problem = problems.add(kind, &latest.failure.cause, remedy(latest.reason, route));
+    let UserFailure { cause, status, feature, .. } = latest.failure;
+    let cause = match place {
+        Place::Feature(Feature::Named(name)) => format!("{name}: {cause}"),
+        Place::Feature(Feature::BodyAbove(_)) | Place::Step(_) => cause.clone(),
+    };
+    let advice = match feature {
+        Some(Feature::BodyAbove(_)) => Some("raise the route's max_body_bytes"),
+        Some(Feature::Named(_)) | None => {
+            status.zip(route).and_then(|(status, route)| remedy_for_status(status, route))
+        }
+    };
+    let problem = problems.add(kind, cause, remedy(advice.unwrap_or(latest.reason.remedy_for(route)), route));
     problem.subject = route.map(|route| route.path.clone());
     problem.nodes = Vec::from_iter(BTreeSet::from_iter(failures.iter().map(|seen| seen.node.to_owned())));
     problem.failures = Some(FailureTotal {
@@ -136,11 +199,20 @@ fn report(failures: &[Seen<'_>], route: Option<&Route>, problems: &mut Problems)
         callers: Vec::from_iter(callers),
         ongoing: true,
     });
+
+    Some(FailedRequest {
+        at: latest.failure.unix_ms,
+        ms: latest.failure.took_ms,
+        caller: latest.failure.caller.map(|caller| caller.to_string()),
+        route: problem.subject.clone(),
+        reason: latest.failure.reason.clone(),
+        ..FailedRequest::default()
+    })
 }
 
-pub(super) fn remedy(reason: FailureReason, route: Option<&Route>) -> String {
+pub(super) fn remedy(advice: &str, route: Option<&Route>) -> String {
     let filter = route.map(|route| format!(" --route {}", route.path)).unwrap_or_default();
-    format!("{}; see `ringway failures{filter}`", reason.remedy_for(route))
+    format!("{advice}; see `ringway failures{filter}`")
 }
 
 #[cfg(test)]
@@ -152,23 +224,45 @@ mod tests {
     /// pause. Returns the nodes that have a problem.
     fn failing_nodes(reason: &str, histories: [&str; 2]) -> String {
         let streaks = histories.map(|history| {
-            let mut streak =
-                Streak { route: None, step: Step::Call, success_age_ms: None, failures: Vec::new() };
+            let mut streak = Streak {
+                route: None,
+                place: Place::Step(Step::Call),
+                success_age_ms: None,
+                failures: Vec::new(),
+            };
             for (event, age_ms) in history.bytes().zip((0..100).rev()) {
                 let caller = (event != b'?').then_some(Principal([event; 16]));
                 match event {
                     b'.' => {}
                     b'+' => streak.success_age_ms = Some(age_ms),
-                    _ => streak
-                        .failures
-                        .push((age_ms, UserFailure { caller, reason: reason.into(), cause: String::new() })),
+                    _ => streak.failures.push((
+                        age_ms,
+                        UserFailure { caller, reason: reason.into(), ..UserFailure::default() },
+                    )),
                 }
             }
             streak
         });
         let mut problems = Problems::default();
-        report(&convincing_failures(&[("1", &streaks[0]), ("2", &streaks[1])]), None, &mut problems);
+        report(
+            &convincing_failures(&[("1", &streaks[0]), ("2", &streaks[1])]),
+            &streaks[0].place,
+            None,
+            &mut problems,
+        );
         problems.0.into_iter().flat_map(|problem| problem.nodes).collect()
+    }
+
+    #[test]
+    fn past_outage_blames_no_tool() {
+        for (gaps, expected) in [([5, 15], false), ([5, 5], true)] {
+            let failures = [20, 10].into_iter().zip(gaps).map(|(age, gap)| {
+                (age, UserFailure { since_success_ms: Some(gap), ..UserFailure::default() })
+            });
+            let place = Place::Feature(Feature::Named("search".into()));
+            let streak = Streak { route: None, place, success_age_ms: None, failures: failures.collect() };
+            assert_eq!(span_a_success(&read("1", &streak, true)), expected);
+        }
     }
 
     #[test]

@@ -54,6 +54,7 @@ pub(super) fn check(admin: &Admin, problems: &mut Problems) {
         let depends_on_token = route.command().is_some_and(|command| command.account.is_some());
         if !route.is_merged() && (!depends_on_token || failures::refuses_several_users(route.id)) {
             check_replicas(
+                admin,
                 &Vec::from_iter(replicas.iter().filter(|it| *it.route == route.path)),
                 route,
                 problems,
@@ -64,13 +65,12 @@ pub(super) fn check(admin: &Admin, problems: &mut Problems) {
     check_failures(&failures::last_minute(), front.routes(), problems);
 }
 
-fn check_replicas(replicas: &[&ReplicaReport], route: &Route, problems: &mut Problems) {
+fn check_replicas(admin: &Admin, replicas: &[&ReplicaReport], route: &Route, problems: &mut Problems) {
     let is_stdio = route.command().is_some();
     let is_up = |replica: &ReplicaReport| replica.state == ReplicaState::Up;
     let is_served = replicas.iter().any(|replica| is_up(replica));
-    for ReplicaReport { route, upstream, address, state, last_error, .. } in
-        replicas.iter().filter(|it| !is_up(it))
-    {
+    for report in replicas {
+        let ReplicaReport { upstream, address, state, last_error, .. } = report;
         let remedy = match state {
             ReplicaState::Up => continue,
             ReplicaState::Retired if is_served => continue,
@@ -78,18 +78,21 @@ fn check_replicas(replicas: &[&ReplicaReport], route: &Route, problems: &mut Pro
             ReplicaState::Failing | ReplicaState::Unreachable if is_stdio => {
                 "repair the route's command or its settings; a successful start ends this problem".to_owned()
             }
-            ReplicaState::Failing | ReplicaState::Unreachable => {
-                "repair the server, or correct the route's upstream".to_owned()
-            }
+            ReplicaState::Failing | ReplicaState::Unreachable => admin
+                .backends
+                .diagnosed_remedy(route, report)
+                .unwrap_or("repair the server, or correct the route's upstream")
+                .to_owned(),
         };
         let address = address
             .filter(|it| !upstream.contains(&it.to_string()))
             .map(|it| format!(" at {it}"))
             .unwrap_or_default();
         let error = last_error.as_ref().map(|error| format!(": {}", error.what)).unwrap_or_default();
+        let error = error.trim_end_matches(&format!("; {remedy}"));
         let kind = if is_served { Kind::ServerFailing } else { Kind::RouteDown };
         problems.add(kind, format!("{upstream}{address} is {}{error}", state.as_str()), remedy).subject =
-            Some(route.to_string());
+            Some(route.path.clone());
     }
 }
 
@@ -100,11 +103,11 @@ fn check_failures(counts: &[FailureCount], routes: &ServedRoutes, problems: &mut
         if reason.blame().is_ordinary() {
             continue;
         }
-        let settings = routes.iter().find(|served| Some(&served.path) == route.as_ref());
+        let settings = routes.iter().find(|served| Some(&served.path) == route.as_ref()).map(AsRef::as_ref);
         let problem = problems.add(
             Kind::RequestsFailing,
             cause,
-            outcomes::remedy(*reason, settings.map(AsRef::as_ref)),
+            outcomes::remedy(reason.remedy_for(settings), settings),
         );
         problem.subject.clone_from(route);
         let callers = callers.iter().map(ToString::to_string).collect();

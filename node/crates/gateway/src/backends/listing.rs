@@ -33,6 +33,15 @@ impl Backends {
         all.into_values().collect()
     }
 
+    /// Returns the remedy for the last error of a listed replica, if one is known.
+    pub fn diagnosed_remedy(&self, route: &Route, report: &ReplicaReport) -> Option<&'static str> {
+        let replicas = self.backend(route).replicas.all();
+        let listed = replicas.into_iter().find(|replica| {
+            replica.address == report.address && replica.upstream.display_name() == report.upstream
+        });
+        listed?.remedy()
+    }
+
     /// Returns the last stderr lines of a route's children, oldest first.
     pub fn recent_stderr(&self, route: RouteId) -> Vec<StderrLine> {
         let health = self.route(route).and_then(|route| self.host.health(&route));

@@ -5,9 +5,9 @@ mod reason;
 mod recent;
 mod streaks;
 
-pub use reason::{Blame, FailureReason};
+pub use reason::{Blame, FailureReason, remedy_for_status};
 pub use recent::FailureCount;
-pub use streaks::{Step, Streak, UserFailure};
+pub use streaks::{Feature, Place, Step, Streak, UserFailure};
 
 use hyper::StatusCode;
 use proto::id::RouteId;
@@ -19,7 +19,7 @@ use ringway_os::clock;
 use ringway_runtime::MutexExt;
 use std::collections::BTreeSet;
 use std::sync::{LazyLock, Mutex};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 use streaks::Streaks;
 use tokio::time::Instant;
 
@@ -35,6 +35,8 @@ static STREAKS: LazyLock<Streaks> = LazyLock::new(Streaks::default);
 pub(crate) struct Failure {
     pub(crate) reason: FailureReason,
     cause: String,
+    status: Option<StatusCode>,
+    feature: Option<Feature>,
     /// Whether the client counts as a user even if its caller is unknown. Strangers get no further than a refusal.
     is_from_user: bool,
 }
@@ -52,6 +54,8 @@ impl Failure {
         Self {
             reason,
             cause: format!("{:.TEXT_LEN_MAX$}", cause.to_string()),
+            status: None,
+            feature: None,
             is_from_user: reason.blame() != Blame::Caller,
         }
     }
@@ -68,6 +72,8 @@ impl Failure {
             let meaning = match code {
                 mcp::INVALID_PARAMS => ": an unknown name, or invalid arguments",
                 mcp::METHOD_NOT_FOUND => ": an unknown method",
+                mcp::INTERNAL_ERROR => ": an internal error of the server",
+                mcp::UNSUPPORTED_VERSION => ": an unsupported protocol version",
                 _ => "",
             };
             return Some(Self::new(reason, format!("JSON-RPC error {code}{meaning}")));
@@ -89,7 +95,31 @@ impl Failure {
         } else {
             FailureReason::UpstreamStatus
         };
-        Self::new(reason, format!("The server answered with HTTP status {status}"))
+        Self {
+            status: Some(status),
+            ..Self::new(reason, format!("The server answered with HTTP status {status}"))
+        }
+    }
+
+    pub(crate) fn invalid_response() -> Self {
+        Self::new(
+            FailureReason::UpstreamInvalid,
+            "The server's response is cut short, is not JSON-RPC, or has another request's id",
+        )
+    }
+
+    pub(crate) fn client_left() -> Self {
+        Self::new(FailureReason::Unanswered, "The client left before the server had answered")
+    }
+
+    pub(crate) fn too_large(len_max: usize) -> Self {
+        let cause = format!("The request is larger than max_body_bytes ({len_max})");
+        Self { feature: Some(Feature::BodyAbove(len_max)), ..Self::new(FailureReason::InvalidRequest, cause) }
+    }
+
+    /// Names the tool or method that has failed.
+    pub(crate) fn with_feature(self, name: &str) -> Self {
+        Self { feature: Some(Feature::Named(format!("{name:.TEXT_LEN_MAX$}"))), ..self }
     }
 
     pub(crate) fn with_reason(self, reason: FailureReason) -> Self {
@@ -116,6 +146,11 @@ impl Failure {
                 caller: context.caller(),
                 reason: self.reason.word().to_owned(),
                 cause: self.cause.clone(),
+                status: self.status.map(u16::from),
+                feature: self.feature.clone(),
+                unix_ms: UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64,
+                took_ms: took.as_millis() as u64,
+                since_success_ms: None,
             };
             STREAKS.add_failure(context.route().map(|route| route.id), step, failure, clock::now());
         }
@@ -139,8 +174,8 @@ impl From<GoneReason> for Failure {
     }
 }
 
-pub(crate) fn record_success(route: RouteId, step: Step) {
-    STREAKS.add_success(route, step, clock::now());
+pub(crate) fn record_success(route: RouteId, step: Step, feature: Option<&str>) {
+    STREAKS.add_success(route, step, feature, clock::now());
 }
 
 pub fn streaks() -> Vec<Streak> {
@@ -149,8 +184,8 @@ pub fn streaks() -> Vec<Streak> {
 
 /// Returns whether a route's server has refused several users, and served none since. One user's token can't cause that.
 pub fn refuses_several_users(route: RouteId) -> bool {
-    let failures =
-        streaks().into_iter().filter(|streak| streak.route == Some(route)).flat_map(|streak| streak.failures);
+    let is_step = |streak: &Streak| streak.route == Some(route) && matches!(streak.place, Place::Step(_));
+    let failures = streaks().into_iter().filter(is_step).flat_map(|streak| streak.failures);
     let refused = failures.filter(|(_, failure)| failure.reason == FailureReason::ServerRefused.word());
     BTreeSet::from_iter(refused.filter_map(|(_, failure)| failure.caller)).len() > 1
 }

@@ -93,6 +93,7 @@ reasons! {
     Forbidden = "forbidden", Caller, "if these callers should have access, change the setting that refuses them";
     LoginRefused = "login_refused", Caller, "check the users' access to the application at the issuer";
     NotConnected = "not_connected", Caller, "the user connects the account on the page ROUTE/accounts";
+    AccessWithdrawn = "access_withdrawn", Caller, "if the user should have access, give it back";
     ToolDenied = "tool_denied", Caller, "if these callers should have the tool, change the route's tools";
     RateLimited = "rate_limited", Caller, "raise calls_per_minute in the route's tools, or slow the client down";
     SessionNotFound = "session_not_found", Caller, "clients must open a new session; a longer idle_timeout keeps idle sessions";
@@ -126,6 +127,29 @@ impl FailureReason {
     pub fn from_word(word: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|reason| reason.word() == word)
     }
+}
+
+/// Returns the remedy for a status that tells why the server refuses requests.
+pub fn remedy_for_status(status: u16, route: &Route) -> Option<&'static str> {
+    Some(match status {
+        300..=399 => "the server has moved, or wants a login: correct the route's upstream or headers",
+        401 | 403 if route.account().is_some() => {
+            "the vendor rejects the users' tokens: check the scopes of the route's account"
+        }
+        401 | 403 => {
+            "the server or its firewall rejects the credentials: set valid ones in the route's headers or headers_command"
+        }
+        402 | 429 => "a quota or rate limit of the server is reached: raise it there, or make fewer calls",
+        404 | 405 | 410 => {
+            "the server does not know the path or its own sessions: check the route's upstream, and list each replica there"
+        }
+        407 => "a proxy wants credentials: check outgoing_proxy",
+        408 | 504 => "the server or a proxy in front of it gives up too early: raise its timeout",
+        413 | 414 | 431 => {
+            "the server or a proxy in front of it limits the size of requests: raise that limit"
+        }
+        _ => return None,
+    })
 }
 
 #[cfg(test)]

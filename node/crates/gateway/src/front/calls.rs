@@ -17,7 +17,7 @@ use ringway_http::headers::ACCOUNT;
 use ringway_http::response::Response;
 use ringway_log::{RequestContext, request_context};
 use ringway_mcp::{self as mcp, CallKind, MessageSummary, ParsedCalls};
-use ringway_metrics::Metrics;
+use ringway_metrics::{CallOutcome, Metrics};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -114,6 +114,8 @@ impl CallTracker {
         }
         if let Some(body) = response.body().as_full() {
             self.read_chunk(body);
+            self.outcomes.has_ended = true;
+            self.outcomes.is_document = !self.is_event_stream && response.status() == StatusCode::OK;
         }
     }
 
@@ -140,6 +142,11 @@ impl Stage for CallTracker {
         self.read_chunk(&chunk);
         Ok(chunk)
     }
+
+    fn on_end(&mut self) -> Option<Bytes> {
+        self.outcomes.has_ended = true;
+        None
+    }
 }
 
 impl Drop for CallTracker {
@@ -149,10 +156,14 @@ impl Drop for CallTracker {
             if let (Some(metrics), CallKind::Tool) = (&self.metrics, call.parsed.kind) {
                 metrics.tool_calls.count(&self.route.path, &call.parsed.name, outcome, took);
             }
-            let failure = self.outcomes.failure(call, outcome);
-            if failure.is_none() {
-                let step = if call.parsed.kind == CallKind::Tool { Step::Call } else { Step::Enter };
-                failures::record_success(self.route.id, step);
+            let (step, feature) = if call.parsed.kind == CallKind::Tool {
+                (Step::Call, &*call.parsed.name)
+            } else {
+                (Step::Enter, call.parsed.kind.method())
+            };
+            let failure = self.outcomes.failure(call, outcome).map(|failure| failure.with_feature(feature));
+            if failure.is_none() && outcome != CallOutcome::Unread {
+                failures::record_success(self.route.id, step, Some(feature));
             }
             if let Some((failure, context)) = failure.as_ref().zip(self.context.as_ref()) {
                 // A resource's URI counts as an argument, and a task's id as a credential.

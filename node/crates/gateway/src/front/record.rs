@@ -1,7 +1,7 @@
 //! Information about a request that the last response stages need.
 
 use super::calls::CallTracker;
-use crate::failures::{Attempt, Failure, FailureReason};
+use crate::failures::{Attempt, Failure};
 use hyper::header::HeaderValue;
 use hyper::{Method, Version};
 use ringway_mcp as mcp;
@@ -31,16 +31,19 @@ pub(super) struct RequestRecord {
     pub(super) calls: Option<CallTracker>,
 }
 
-/// Records a client that gives up before it has a session and its tools. A call's tracker does so by itself.
+impl RequestRecord {
+    /// Returns whether a client still waits for its session or its tools.
+    pub(super) fn blocks_client(&self) -> bool {
+        self.is_awaited && matches!(self.rpc_method, Some(mcp::Method::Initialize | mcp::Method::ListTools))
+    }
+}
+
+/// Records a client that gives up. A call's tracker does so by itself.
 impl Drop for RequestRecord {
     fn drop(&mut self) {
-        if self.is_awaited
-            && matches!(self.rpc_method, Some(mcp::Method::Initialize | mcp::Method::ListTools))
-        {
+        if self.blocks_client() {
             let method = self.rpc_method.map(mcp::Method::name);
-            let failure =
-                Failure::new(FailureReason::Unanswered, "The client left before the server had answered");
-            failure.record(Attempt { method, tool: None, took: self.started.elapsed() });
+            Failure::client_left().record(Attempt { method, tool: None, took: self.started.elapsed() });
         }
     }
 }

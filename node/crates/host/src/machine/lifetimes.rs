@@ -67,8 +67,9 @@ impl Machine {
         while let Some(position) = self.calls.iter().position(is_withdrawn) {
             let call = &self.calls[position];
             let text = format!("The request was ended, because {}", Withdrawal::Caller);
-            let error = Message::not_served(&call.client_id, &text, Reason::UpstreamBroke, !call.is_queued());
-            self.give_up(position, error, Reason::UpstreamBroke);
+            let error =
+                Message::not_served(&call.client_id, &text, Reason::AccessWithdrawn, !call.is_queued());
+            self.give_up(position, error, Reason::AccessWithdrawn);
         }
     }
 

@@ -224,7 +224,9 @@ impl MessageSink<'_> {
             } else {
                 "a response is not valid JSON-RPC: its call gets an error"
             };
-            self.invalid_output.log(&line, problem).await;
+            if self.invalid_output.log(&line, problem).await {
+                self.monitor.add_note(problem);
+            }
         }
 
         for message in messages {

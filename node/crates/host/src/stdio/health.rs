@@ -310,6 +310,12 @@ impl ChildMonitor {
     fn warn(&self, text: &str) {
         let server = self.watched.server.usage();
         tracing::warn!(target: "ringway::child", route = server.route, session = server.name, "{text}");
+        self.add_note(text);
+    }
+
+    /// Adds a line of the node's own to the route's recent stderr.
+    pub(super) fn add_note(&self, text: &str) {
+        let server = self.watched.server.usage();
         self.health.0.send_modify(|status| {
             status.stderr.push(&server.name, server.caller, &format!("ringway: {text}"))
         });

@@ -104,10 +104,11 @@ impl<'a> InvalidOutputLogger<'a> {
         Self { label, secrets, limiter, byte_limiter: RateLimiter::new(LOG_BYTES_PER_SECOND, now) }
     }
 
-    /// Logs what is wrong with a line, and sleeps if the byte rate is exceeded.
-    pub(super) async fn log(&mut self, line: &[u8], problem: &str) {
+    /// Logs what is wrong with a line, and sleeps if the byte rate is exceeded. Returns `false` above the rate of lines.
+    pub(super) async fn log(&mut self, line: &[u8], problem: &str) -> bool {
         let (now, ChildLabel { route, session }) = (Instant::now(), self.label);
-        if self.limiter.try_acquire(now) {
+        let is_logged = self.limiter.try_acquire(now);
+        if is_logged {
             let earlier = self.limiter.take_dropped().unwrap_or_default();
             // Mask secrets before truncating, which could split a secret.
             let text = String::from_utf8_lossy(&line[..line.len().min(LOG_LINE_LEN_MAX)]);
@@ -115,6 +116,7 @@ impl<'a> InvalidOutputLogger<'a> {
             tracing::warn!(target: "ringway::child", route, session, %begins, earlier, "{problem}");
         }
         sleep_until_if_set(self.byte_limiter.spend(line.len() + 1, now)).await;
+        is_logged
     }
 }
 

@@ -62,7 +62,8 @@ impl HttpClient {
             return self.transmit_or_forward(target, method, &mut headers, payload).await;
         };
         let refuse = |failure: CommandFailure| {
-            self.reachability.record_error(failure.to_string());
+            let remedy = "run headers_command by hand as the node's user, and repair it";
+            self.reachability.diagnose(&failure.to_string(), remedy, ringway_os::clock::now());
             Refusal::not_run(Reason::NoHeaders(failure))
         };
         let with = |added: &HeaderList| {

@@ -105,14 +105,13 @@ impl GrantWatch {
 /// Answers a single call itself, so that the client learns the cause and no node repeats the call.
 #[cold]
 fn refuse(request: &RoutedRequest, withdrawal: Withdrawal, may_have_run: bool) -> Result<Response, Refusal> {
-    let reason = Reason::UpstreamBroke;
     if let RequestBody::Buffered(body) = &request.body
         && let Ok(call) = Message::validate(body)
         && matches!(call.kind(), Kind::Request { .. })
     {
         let text = format!("The request was ended, because {withdrawal}");
-        let error = Message::not_served(call.id(), &text, reason, may_have_run);
+        let error = Message::not_served(call.id(), &text, Reason::AccessWithdrawn, may_have_run);
         return Ok(mcp::json_with_status(StatusCode::OK, error.into_bytes()));
     }
-    Err(Refusal::Undelivered { reason, may_have_run })
+    Err(Refusal::Undelivered { reason: Reason::UpstreamBroke, may_have_run })
 }

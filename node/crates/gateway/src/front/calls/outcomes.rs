@@ -19,6 +19,9 @@ pub(super) struct Outcomes {
     is_read: bool,
     /// Whether the response had content that can't be attributed to a call.
     is_unreadable: bool,
+    pub(super) has_ended: bool,
+    /// Whether the response is a whole document, which must have all results.
+    pub(super) is_document: bool,
 }
 
 pub(super) struct TrackedCall {
@@ -43,7 +46,15 @@ impl Outcomes {
             .into_iter()
             .map(|parsed| TrackedCall { parsed, outcome: None, task: None, failure: None })
             .collect();
-        Self { calls, status: None, summarizer: None, is_read: false, is_unreadable: false }
+        Self {
+            calls,
+            status: None,
+            summarizer: None,
+            is_read: false,
+            is_unreadable: false,
+            has_ended: false,
+            is_document: false,
+        }
     }
 
     pub(super) fn read_head(&mut self, status: StatusCode, headers: &Headers) {
@@ -100,16 +111,24 @@ impl Outcomes {
             CallOutcome::Unread if self.summarizer.as_ref().is_some_and(Summarizer::has_invalid_json) => {
                 Failure::new(FailureReason::UpstreamInvalid, "The server's response is not JSON")
             }
+            CallOutcome::Unread | CallOutcome::Unanswered
+                if self.is_document
+                    && (self.is_read || self.summarizer.is_some())
+                    && call.parsed.id.is_some() =>
+            {
+                Failure::invalid_response()
+            }
             CallOutcome::Success | CallOutcome::Task | CallOutcome::InputRequired | CallOutcome::Unread => {
                 return None;
             }
             CallOutcome::ToolError => call.failure.as_deref().cloned().unwrap_or_else(|| {
                 Failure::new(FailureReason::ToolError, "The tool's result reports an error")
             }),
-            CallOutcome::Unanswered => Failure::new(
+            CallOutcome::Unanswered if self.has_ended => Failure::new(
                 FailureReason::Unanswered,
-                "The client left or cancelled, or the response ended without a result",
+                "The response ended without a result, or the client cancelled",
             ),
+            CallOutcome::Unanswered => Failure::client_left(),
             CallOutcome::Error => match (&call.failure, self.status.filter(|status| !status.is_success())) {
                 (Some(failure), _) => (**failure).clone(),
                 (None, Some(status)) => Failure::from_status(status),

@@ -77,9 +77,7 @@ impl Rejection {
             }
             Self::Denied(why, _) => Failure::new(FailureReason::Unauthorized, why),
             Self::Gone(why, _) => Failure::from(*why),
-            Self::TooLarge { len_max } => {
-                invalid(&format!("The request is larger than max_body_bytes ({len_max})"))
-            }
+            Self::TooLarge { len_max } => Failure::too_large(*len_max),
             Self::LongTarget | Self::LongHead => invalid("The request's URL or headers are too long"),
             Self::SlowBody(_) => invalid("The request was not complete within body_timeout"),
             Self::NotRpc(_) => invalid("The request is not valid JSON-RPC"),

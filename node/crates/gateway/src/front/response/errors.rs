@@ -246,6 +246,7 @@ fn describe_server_failure(reason: Reason) -> Option<String> {
         | Reason::OwnerBroke
         | Reason::Overloaded
         | Reason::Moved
+| Reason::AccessWithdrawn
         | Reason::AnswerLost
         | Reason::NoUpstream
         | Reason::Limited(_)

@@ -30,7 +30,7 @@ pub(super) fn watch(
         && is_answered
         && response.status().as_u16() < 400
     {
-        failures::record_success(route.id, Step::Enter);
+        failures::record_success(route.id, Step::Enter, None);
     }
     // The response to a notification, to a GET or on a plain HTTP route has no outcome but its status.
     if record.is_background
@@ -53,6 +53,7 @@ pub(super) fn watch(
         began: record.started,
         summarizer: Summarizer::new(BodyFormat::from_headers(response.headers())),
         len_left: WATCHED_LEN_MAX,
+        is_awaited: false,
     };
     // Clients find out a server's revision by these statuses, and strangers cause them with malformed requests.
     let may_be_routine = matches!(status.as_u16(), 400 | 404..=406 | 415);
@@ -62,7 +63,9 @@ pub(super) fn watch(
     let is_challenge = status == StatusCode::UNAUTHORIZED
         && route.is_some_and(|route| route.auth.is_none())
         && response.headers().contains_key(header::WWW_AUTHENTICATE);
-    let is_refused = status.is_client_error() && (opens_session || !may_be_routine);
+    let is_in_session =
+        record.rpc_method == Some(mcp::Method::ListTools) && watch.context.session().is_some();
+    let is_refused = status.is_client_error() && (opens_session || is_in_session || !may_be_routine);
     match refusal.or_else(|| (is_answered && is_refused).then(|| Failure::from_status(status))) {
         Some(failure) if is_challenge => watch.record(&failure.without_user()),
         Some(failure) => watch.record(&failure),
@@ -70,10 +73,19 @@ pub(super) fn watch(
             watch.record(&Failure::from_status(status).with_reason(FailureReason::ServerError));
         }
         None if status.is_client_error() => {}
-        None => match response.body().as_full() {
-            Some(body) => watch.read(body),
-            None => return response.map(|body| body.through(watch)),
-        },
+        None if mcp::is_compressed(response.headers()) => {}
+        None => {
+            watch.is_awaited = status == StatusCode::OK && record.blocks_client();
+            let Some(body) = response.body().as_full() else {
+                return response.map(|body| body.through(watch));
+            };
+            watch.read(body);
+            let lacks_reply = std::mem::take(&mut watch.is_awaited);
+            // A stream may be resumed.
+            if lacks_reply && !mcp::is_event_stream(response.headers()) {
+                watch.record(&Failure::invalid_response());
+            }
+        }
     }
     response
 }
@@ -86,6 +98,8 @@ struct FailureWatch {
     began: Instant,
     summarizer: Summarizer,
     len_left: usize,
+    /// Whether the client can do nothing without the reply, which has not come yet.
+    is_awaited: bool,
 }
 
 impl FailureWatch {
@@ -93,20 +107,28 @@ impl FailureWatch {
         let chunk = &chunk[..chunk.len().min(self.len_left)];
         self.len_left -= chunk.len();
         let mut found = None;
-        let mut has_result = self.len_left == 0;
+        let mut has_result = false;
         self.summarizer.feed(chunk, |message| {
             has_result |= message.outcome() == Some(ResponseOutcome::Success);
             found = found.take().or_else(|| Failure::from_message(message));
         });
+        has_result |= self.len_left == 0 && !self.summarizer.has_invalid_json();
+        if has_result || found.is_some() {
+            self.is_awaited = false;
+        }
         if has_result
             && found.is_none()
             && let Some(route) = self.proves.take()
         {
-            failures::record_success(route, Step::of(self.method.map(mcp::Method::name)));
+            failures::record_success(route, Step::of(self.method.map(mcp::Method::name)), None);
         }
-        // Clients try methods that a server may lack.
-        if let Some(failure) = found.filter(|failure| failure.reason != FailureReason::InvalidRequest) {
+        let Some(failure) = found else { return };
+        // Clients try methods that a server may lack, but a user can't do without `initialize`.
+        if failure.reason != FailureReason::InvalidRequest {
             self.record(&failure);
+        } else if self.method == Some(mcp::Method::Initialize) && self.context.caller().is_some() {
+            let cause = "The server rejects initialize, or its protocol version";
+            self.record(&Failure::new(FailureReason::ServerRefused, cause));
         }
     }
 
@@ -122,5 +144,18 @@ impl Stage for FailureWatch {
     fn on_chunk(&mut self, chunk: Bytes, _: &mut BodyStream) -> Result<Bytes, BodyError> {
         self.read(&chunk);
         Ok(chunk)
+    }
+
+    fn on_end(&mut self) -> Option<Bytes> {
+        self.is_awaited = false;
+        None
+    }
+}
+
+impl Drop for FailureWatch {
+    fn drop(&mut self) {
+        if self.is_awaited {
+            self.record(&Failure::client_left());
+        }
     }
 }

@@ -172,7 +172,6 @@ impl Front {
         // 7. Count, log and trace the request.
         let took = self.report(&mut response, outcome, record);
         // 8. Follow the body to its end, for the calls' outcomes and the gauge of open streams.
-        record.is_awaited = false;
         let route = record.route_index.map(|index| &*self.routes[index]);
         let mut refusal =
             if outcome == ANSWERED { None } else { response.extensions_mut().remove::<Failure>() };
@@ -187,6 +186,7 @@ impl Front {
                 response = super::failure_watch::watch(response, refusal, outcome == ANSWERED, route, record)
             }
         }
+        record.is_awaited = false;
         if response.body().as_full().is_some() {
             return response;
         }

@@ -1,0 +1,115 @@
+//! Breaks each route of one cluster in another way. `status` must give one problem for each, whose remedy ends it.
+
+use anyhow::ensure;
+use bytes::Bytes;
+use cluster_tests::real::{Route, mcp, server as http_server, wait_for};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper::{Request, Response};
+use serde_json::{Value, json};
+
+use super::{Office, TIMEOUT, server};
+
+/// A server that has the fault which its path names.
+async fn respond(request: Request<Incoming>) -> Response<Full<Bytes>> {
+    let (head, body) = request.into_parts();
+    let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
+    let message: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let is_note = message["params"]["name"] == "note";
+    let result = json!({ "protocolVersion": "2025-11-25", "capabilities": {}, "content": [{ "type": "text", "text": "" }] });
+    let reply = mcp::result(&message["id"], result).to_string();
+    let (status, body) = match head.uri.path() {
+        "/host" if !head.headers["host"].as_bytes().starts_with(b"localhost:") => (421, ""),
+        "/key" if head.headers["x-key"] != "valid" => (403, ""),
+        "/missing" => (404, ""),
+        "/moved" => (308, ""),
+        "/quota" if is_note => (429, ""),
+        "/cut" if is_note => (200, &reply[..20]),
+        _ if message["id"].is_null() => (202, ""),
+        _ => (200, &*reply),
+    };
+    let response = Response::builder()
+        .status(status)
+        .header("content-type", "application/json")
+        .header("location", "/mcp");
+    response.body(body.to_owned().into()).unwrap()
+}
+
+/// Each user calls a tool that works, and one that may fail.
+async fn work(office: &Office, path: &str) {
+    let urls = office.cluster.urls_at(path);
+    for (user, url) in ["ann", "bob"].into_iter().zip(&urls) {
+        let Ok(session) = office.open(user, url).await else { continue };
+        for id in [2, 4, 6] {
+            let _ = session.call(url, id, "limited", json!({})).await;
+            let _ = session.call(url, id + 1, "note", json!({ "text": "x".repeat(3_000) })).await;
+        }
+        let _ = session.delete(url).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "waits for a minute"]
+async fn each_fault_gives_one_problem_that_its_remedy_ends() {
+    let address = http_server::start(respond).await;
+    let web = |path: &str| Route::upstream(&format!("http://{address}{path}"));
+    let key = |value| web("/key").table("headers", &[("X-Key", value)]);
+    let helper = |script: &str| web("/mcp").toml("headers_command", &format!("['sh', '-c', '{script}']"));
+    let rule =
+        |tool: &str| web("/mcp").toml("tools", &format!("[{{ name = 'limited' }}, {{ name = '{tool}' }}]"));
+    let body = |len| web("/mcp").number("max_body_bytes", len);
+    let state = |len| server("/mcp", &["{state}"]).text("state", "caller").number("max_state_bytes", len);
+    let host = format!("localhost:{}", address.port());
+    // The broken route, words of its remedy, and the route after that remedy.
+    let cases = [
+        (
+            web("/host"),
+            r#"headers = { Host = "localhost:PORT" }"#,
+            web("/host").table("headers", &[("Host", &host)]),
+        ),
+        (key("expired"), "set valid ones in the route's headers", key("valid")),
+        (web("/missing"), "the path in the route's upstream", web("/mcp")),
+        (web("/moved"), "use the final URL", web("/mcp")),
+        (web("/quota"), "a quota or rate limit of the server", web("/mcp")),
+        (web("/cut"), "repair the server", web("/mcp")),
+        (helper("exit 1"), "run headers_command by hand", helper("echo {}")),
+        (rule("ntoe"), "change the route's tools", rule("note")),
+        (body(2_000), "raise the route's max_body_bytes", body(9_000)),
+        (state(1), "raise the limit", state(1 << 20)),
+    ];
+    let paths = Vec::from_iter((0..cases.len()).map(|index| format!("/{index}")));
+    let (broken, remedies, repaired): (Vec<_>, Vec<_>, Vec<_>) = cases
+        .into_iter()
+        .zip(&paths)
+        .map(|((broken, remedy, repaired), path)| (broken.at(path), remedy, repaired.at(path).to_string()))
+        .collect();
+    let office = Office::start(2, "", &broken).await;
+
+    for (path, remedy) in paths.iter().zip(remedies) {
+        wait_for(&format!("{path} has one problem, with {remedy:?}"), TIMEOUT, async || {
+            work(&office, path).await;
+            let mut problems = office.cluster.problems("a").await?;
+            problems.retain(|problem| problem["subject"] == **path);
+            ensure!(
+                problems.len() == 1 && problems[0]["remedy"].as_str().unwrap().contains(remedy),
+                "{}",
+                Value::from(problems)
+            );
+            Ok(())
+        })
+        .await;
+    }
+
+    let settings = office.config.split_once("[[route]]").unwrap().0;
+    office.cluster.write_config(&format!("{settings}{}", repaired.concat())).unwrap();
+    // Some failures are listed for another minute.
+    wait_for("all problems have ended", 3 * TIMEOUT, async || {
+        let problems = office.cluster.problems("a").await?;
+        for problem in problems.iter().filter(|problem| problem["failures"]["ongoing"] == true) {
+            work(&office, problem["subject"].as_str().unwrap_or_default()).await;
+        }
+        ensure!(problems.is_empty(), "{}", Value::from(problems));
+        Ok(())
+    })
+    .await;
+}
