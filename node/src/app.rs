@@ -141,7 +141,9 @@ impl Node {
         let responders = Responders::default()
             .with(admin.handler.clone())
             .with(clients.account_changes)
-            .with(clients.late_lists);
+            .with(clients.late_lists)
+            .with(clients.late_refusals)
+            .with(components.bindings.clone());
         peers.accept_requests(responders, &components, &mut tasks);
 
         let drain = Drain {
@@ -149,6 +151,7 @@ impl Node {
             runner: peers.runner,
             gossip: peers.gossip,
             backends: components.backends,
+            bindings: components.bindings,
             host: components.host,
             states: components.states,
             accounts: components.accounts,

@@ -33,6 +33,26 @@ pub struct AccessLogEntry {
 
 impl Nginx {
     pub async fn start(server: SocketAddr) -> anyhow::Result<Nginx> {
+        Nginx::start_with(
+            "ssl http2",
+            &format!("/ {{ proxy_pass http://{server}; proxy_buffering off; proxy_read_timeout 1h; }}"),
+        )
+        .await
+    }
+
+    /// Serves only the paths below `/tools`, without TLS, and strips that prefix. Also returns the prefix's URL.
+    pub async fn below_prefix(server: SocketAddr) -> anyhow::Result<(Nginx, String)> {
+        let headers = "proxy_set_header Host $http_host; proxy_set_header X-Forwarded-Prefix /tools;";
+        let nginx = Nginx::start_with(
+            "",
+            &format!("/tools/ {{ proxy_pass http://{server}/; proxy_buffering off; {headers} }}"),
+        )
+        .await?;
+        let url = format!("http://{}/tools", nginx.address);
+        Ok((nginx, url))
+    }
+
+    async fn start_with(protocols: &str, location: &str) -> anyhow::Result<Nginx> {
         let authority = Authority::new();
         let address = ports::free_address()?;
         authority.renew();
@@ -49,10 +69,10 @@ http {{
         '{{"worker":$pid,"protocol":"$server_protocol","session":"$http_mcp_session_id","body":"$request_body"}}';
     access_log access.log requests;
     server {{
-        listen {address} ssl http2;
+        listen {address} {protocols};
         ssl_certificate cert.pem;
         ssl_certificate_key key.pem;
-        location / {{ proxy_pass http://{server}; proxy_buffering off; proxy_read_timeout 1h; }}
+        location {location}
     }}
 }}
 "#

@@ -259,3 +259,19 @@ async fn each_login_has_its_metadata_at_its_public_path() {
         );
     }
 }
+
+#[tokio::test]
+#[ignore = "needs nginx, Node.js and Python"]
+async fn login_works_below_a_stripped_prefix() {
+    let _cpu = Cost::Core.reserve().await;
+    let server = Upstream::fixture().await.unwrap();
+    let port = free_port().unwrap();
+    let config = format!("{BINDING_EDITION}{}{}", auth_config(port), Route::upstream(&server.url));
+    let cluster = Plan::nodes(1).config(config).start().await.unwrap();
+    let (_nginx, base) = cluster_tests::real::nginx::Nginx::below_prefix(cluster.listen("a")).await.unwrap();
+    let urls = [format!("{base}/mcp")];
+    let _issuer = start_issuer(port, "okta", &urls).await;
+    for command in sdk_commands() {
+        assert_eq!(User::start(command, &urls).read_round().await, [[1, 2]]);
+    }
+}

@@ -10,6 +10,7 @@ use ringway_gateway::front::client_port::ClientPort;
 use ringway_gateway::front::{ConnectionTable, Front, FrontParts, Listener, MemberGateway};
 use ringway_gateway::known_lists;
 use ringway_gateway::late_lists::LateListCarrier;
+use ringway_gateway::late_refusals::LateRefusals;
 use ringway_lifecycle::drain::RunningListener;
 use ringway_lifecycle::recipes::Recipes;
 use ringway_lifecycle::reload::{ConfigSource, Reloader};
@@ -26,6 +27,7 @@ pub(super) struct ClientService {
     pub(super) background_tasks: TaskTracker,
     pub(super) audit: Option<AuditTrail>,
     pub(super) account_changes: Arc<AccountChanges>,
+    pub(super) late_refusals: Arc<LateRefusals>,
     pub(super) late_lists: Arc<LateListCarrier>,
 }
 
@@ -45,7 +47,9 @@ impl ClientService {
         let audit = audit.transpose()?;
 
         let background_tasks = TaskTracker::new();
+        let late_refusals = Arc::new(LateRefusals::new(components.nodes.clone()));
         let parts = FrontParts {
+            late_refusals: late_refusals.clone(),
             accounts: components.accounts.clone(),
             router: components.router.clone(),
             cluster: cluster.clone(),
@@ -89,7 +93,16 @@ impl ClientService {
             drain_signal: drain_signal.clone(),
         };
         let listener = RunningListener::spawn(|stop| port.serve(front.clone(), stop));
-        Ok(Self { front, listener, connections, background_tasks, audit, account_changes, late_lists })
+        Ok(Self {
+            front,
+            listener,
+            connections,
+            background_tasks,
+            audit,
+            account_changes,
+            late_lists,
+            late_refusals,
+        })
     }
 }
 

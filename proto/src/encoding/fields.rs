@@ -60,6 +60,8 @@ pub enum Field {
     Replica = 22,
     /// In a record: the memory that the session has used, with the record's `renewals` at that time.
     MemoryUse = 23,
+    /// In a session id: the path at which the session was opened, if that is below its route's.
+    PathBelow = 24,
 }
 
 /// A set of encoded extension fields, known or not. An empty set, the usual case, takes one word.

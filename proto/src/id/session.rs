@@ -32,6 +32,8 @@ pub const SEALED_TEXT_LEN_MAX: usize = 2_304;
 const SEALED_LEN_MAX: usize = (SEALED_TEXT_LEN_MAX - PREFIX.len()) / 4 * 3 - 16;
 const UPSTREAM_URL_LEN_MAX: usize = 512;
 const UPSTREAM_SESSION_LEN_MAX: usize = 1_024;
+/// Node.js accepts this much for all headers together, and nginx half as much for one.
+const RECORDED_SESSION_LEN_MAX: usize = 16 * 1_024;
 
 /// The 12 bytes that make a session id unique; its position on the ring is their hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -133,12 +135,41 @@ impl Birth {
     pub fn exports_state(&self) -> bool {
         self.fields.get(Field::ExportsState) == Some(true)
     }
+
+    /// Returns the path at which the session was opened, if that is below its route's.
+    #[inline]
+    pub fn path_below(&self) -> Option<String> {
+        self.fields.get(Field::PathBelow)
+    }
+
+    /// Returns whether a node can reach the server's session without the record.
+    pub fn has_upstream_session(&self) -> bool {
+        self.upstream.as_ref().is_some_and(|upstream| !upstream.session.is_empty())
+    }
+
+    /// Leaves the server's session id to the record, unless it fits a sealed id together with all fields.
+    pub fn shrink_to_fit(&mut self) {
+        let mut bytes = Vec::new();
+        encode_into(&mut bytes, self);
+        let is_full = HEAD_LEN + bytes.len() + self.fields.bytes().len() > SEALED_LEN_MAX;
+        if let Some(upstream) = &mut self.upstream
+            && (is_full || upstream.session.len() > UPSTREAM_SESSION_LEN_MAX)
+        {
+            upstream.session = "".into();
+        }
+    }
+
+    /// Returns the length limit of a server's session id at nodes that do or don't share records.
+    pub fn upstream_session_len_max(has_record: bool) -> usize {
+        if has_record { RECORDED_SESSION_LEN_MAX } else { UPSTREAM_SESSION_LEN_MAX }
+    }
 }
 
 /// The MCP server at which a session was opened, and the server's own id for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpstreamBirth {
     pub url: Arc<str>,
+    /// Empty in a [`Birth`] if only the record has it.
     pub session: Arc<str>,
 }
 

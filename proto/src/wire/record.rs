@@ -10,7 +10,7 @@ use std::sync::Arc;
 pub const INITIALIZE_LEN_MAX: usize = 16 * 1024;
 /// The size limit for a session's recorded subscriptions and repeatable tools.
 pub const ON_RECORD_LEN_MAX: usize = 16 * 1024;
-/// Limits on the number and total size of the records in one message. One record has at most 3 x 16 KiB plus its
+/// Limits on the number and total size of the records in one message. One record has at most 4 x 16 KiB plus its
 /// upstream's address, so every message fits a 128 KiB frame.
 pub const RECORDS_PER_MESSAGE: usize = 64;
 pub const RECORDS_LEN_MAX: usize = 64 * 1024;

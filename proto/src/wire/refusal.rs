@@ -113,6 +113,8 @@ pub enum Reason {
     OutOfPids,
     /// A right that the request needed was taken away. Only in JSON-RPC errors; never sent between nodes.
     AccessWithdrawn,
+    /// The server's session id has more bytes than this. Nodes before 0.7.0 receive `UpstreamInvalid`.
+    LongSessionId(u32),
 }
 
 /// Why a saved state is unavailable.
@@ -276,7 +278,7 @@ words!(Reason {
     Self::UpstreamUnreachable | Self::NotStarted { is_broken: false, .. } | Self::NoHeaders(_) => "upstream_unreachable",
     Self::UpstreamBroke | Self::NotStarted { is_broken: true, .. } => "upstream_broke",
     Self::UpstreamStatus(_) => "upstream_status",
-    Self::UpstreamInvalid => "upstream_invalid",
+    Self::UpstreamInvalid | Self::LongSessionId(_) => "upstream_invalid",
     Self::Overloaded => "overloaded",
     Self::Moved => "moved",
     Self::AnswerLost => "answer_lost",
@@ -307,7 +309,9 @@ impl WireMessage for Refusal {
             | Reason::CallerUnknown
             | Reason::StateUnavailable(_) => Reason::UpstreamUnreachable,
             Reason::Limited(Limit::Memory | Limit::Pids) => Reason::Limited(Limit::NodeSessions),
-            Reason::OutOfMemory | Reason::OutOfDisk | Reason::OutOfPids => Reason::UpstreamInvalid,
+            Reason::OutOfMemory | Reason::OutOfDisk | Reason::OutOfPids | Reason::LongSessionId(_) => {
+                Reason::UpstreamInvalid
+            }
             Reason::OwnerLost
             | Reason::OwnerUnreachable
             | Reason::OwnerBroke

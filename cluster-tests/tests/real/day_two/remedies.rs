@@ -22,7 +22,7 @@ async fn respond(request: Request<Incoming>) -> Response<Full<Bytes>> {
         "/host" if !head.headers["host"].as_bytes().starts_with(b"localhost:") => (421, ""),
         "/key" if head.headers["x-key"] != "valid" => (403, ""),
         "/missing" => (404, ""),
-        "/moved" => (308, ""),
+        "/moved" => (301, ""),
         "/quota" if is_note => (429, ""),
         "/cut" if is_note => (200, &reply[..20]),
         _ if message["id"].is_null() => (202, ""),

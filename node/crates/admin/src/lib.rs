@@ -51,6 +51,7 @@ use ringway_cluster::Cluster;
 use ringway_cluster::queries::AllNodes;
 use ringway_config::HiddenResources;
 use ringway_gateway::backends::Backends;
+use ringway_gateway::bindings::Bindings;
 use ringway_gateway::caller_directory::CallerDirectory;
 use ringway_gateway::cluster_queries::ClusterQueries;
 use ringway_gateway::drain_signal::DrainSignal;
@@ -75,6 +76,7 @@ pub struct Admin {
     pub cluster: Arc<Cluster>,
     pub sessions: Arc<Sessions>,
     pub backends: Arc<Backends>,
+    pub bindings: Arc<Bindings>,
     pub host: Arc<Host>,
     pub states: Arc<States>,
     pub accounts: Arc<Accounts>,

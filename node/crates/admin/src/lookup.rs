@@ -11,6 +11,7 @@ use proto::wire::{
 use ringway_config::Route;
 use ringway_decisions::ring::Position;
 use ringway_decisions::succession::SessionOwner;
+use ringway_gateway::bindings::Bindings;
 use ringway_text::join_list;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -34,6 +35,12 @@ pub fn lookup_query(query: &str) -> Result<LookupQuery, QueryError> {
 }
 
 pub(super) async fn look_up(admin: &Admin, lookup_query: &LookupQuery) -> Value {
+    let (LookupQuery::Key(text) | LookupQuery::Session(text)) = lookup_query;
+    if Nonce::from_session_id(text).is_none()
+        && let Some(found) = look_up_binding(admin, text).await
+    {
+        return found;
+    }
     match lookup_query {
         LookupQuery::Key(key) => match resolve_id(admin, key).await {
             Ok(id) => by_session(admin, key, &id).await,
@@ -94,6 +101,35 @@ impl fmt::Display for ResolveError {
             ),
         }
     }
+}
+
+/// Looks up an id that a web server has issued, or a client's address.
+async fn look_up_binding(admin: &Admin, key: &str) -> Option<Value> {
+    let position = Position::for_key(key.as_bytes());
+    for route in admin.backends.served_routes().configured() {
+        if !Bindings::applies_to(route) {
+            continue;
+        }
+        let Some(bound) = admin.bindings.find(route, position).await else { continue };
+        let upstream = admin.backends.replica_name(route, bound.tag);
+        let node = bound.node.map(|node| admin.cluster.name_of(node));
+        let why = match (&upstream, &node) {
+            (Some(upstream), None) => {
+                format!("This key is bound to the replica {upstream}, which every node reaches.")
+            }
+            (Some(upstream), Some(node)) => {
+                format!("This key is bound to the replica {upstream} on the host of {node}.")
+            }
+            (None, _) => "This key is bound to a replica that this node does not have.".to_owned(),
+        };
+        let successors = successor_names(admin, position);
+        return Some(json!({
+            "key": key, "kind": "key", "valid": true, "home": successors.first(), "successors": successors,
+            "owner": node.as_ref().or(successors.first()), "epoch": null, "route": route.path, "upstream": upstream,
+            "state": if upstream.is_some() { "live" } else { "unknown" }, "position": position.fraction(), "why": why,
+        }));
+    }
+    None
 }
 
 /// Looks up an affinity key. `why_no_session` is shown if the key has the form of a session id.

@@ -4,15 +4,43 @@
 use super::jwt::TokenVerifier;
 use hyper::Uri;
 use hyper::header::HeaderValue;
+use ringway_config::LOGIN_PATHS;
+use ringway_http::forwarded;
+use ringway_http::headers::Headers;
 use serde_json::{Value, json};
 
 const WELL_KNOWN: &str = "/.well-known/oauth-protected-resource";
 
-/// The scheme and host of the URL that a client called.
+/// The start of the URL that a client called, up to the path that the node sees.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestOrigin<'a> {
     pub scheme: &'a str,
     pub host: Option<&'a str>,
+    /// The path that a proxy says it has stripped.
+    pub prefix: &'a str,
+}
+
+impl<'a> RequestOrigin<'a> {
+    /// Reads the `X-Forwarded-*` headers, which the entry node sets if no proxy has.
+    pub fn from_headers(headers: &'a Headers) -> Self {
+        Self {
+            scheme: if forwarded::is_https(headers) { "https" } else { "http" },
+            host: forwarded::client_host(headers),
+            prefix: forwarded::stripped_prefix(headers),
+        }
+    }
+
+    pub fn to_origin(self) -> String {
+        format!("{}://{}", self.scheme, self.host.unwrap_or("localhost"))
+    }
+}
+
+/// Returns the URL at which clients reach the node's path `/`, without that slash. Every URL that a node hands out for the
+/// route at `path` begins with it. An audience that names the route counts before the request's headers.
+pub fn public_base(verifier: Option<&TokenVerifier>, path: &str, called: RequestOrigin<'_>) -> String {
+    let audience = verifier.and_then(|verifier| closest_audience(verifier, path, called));
+    let base = audience.and_then(|url| url.trim_end_matches('/').strip_suffix(path.trim_end_matches('/')));
+    base.map_or_else(|| called.to_origin() + called.prefix, str::to_owned)
 }
 
 /// Returns the path of the route whose metadata is at `path`: the part after the well-known prefix, or "/".
@@ -29,11 +57,10 @@ pub fn resource_path(path: &str) -> Option<&str> {
 /// route's path), or the metadata and default endpoints of its own authorization server (MCP 2025-03-26,
 /// "Authorization").
 pub fn match_login_path(path: &str) -> Option<Option<&str>> {
-    const ENDPOINTS: [&str; 4] = ["/authorize", "/token", "/register", "/revoke"];
     if let Some(route_path) = resource_path(path) {
         return Some(Some(route_path));
     }
-    (issuer_path(path).is_some() || ENDPOINTS.contains(&path)).then_some(None)
+    (issuer_path(path).is_some() || LOGIN_PATHS.contains(&path)).then_some(None)
 }
 
 /// Returns the path of the issuer whose metadata is at `path` (RFC 8414, 3.1), without a trailing slash.
@@ -93,10 +120,12 @@ pub fn build_challenge(
     }
 
     let resource = resource_id(verifier, path, called);
-    let origin = url_origin(&resource).unwrap_or_default();
+    // A proxy that strips a prefix may forward nothing outside of it.
+    let origin = url_origin(&resource).unwrap_or_default() + called.prefix;
     // A bare origin may cover several routes, each with its own document.
     let below = match url_path(&resource).as_deref() {
         None | Some("/") => path.to_owned(),
+        Some(_) if !called.prefix.is_empty() => path.to_owned(),
         Some(below) => below.to_owned(),
     };
     let below = if below == "/" { String::new() } else { below.replace('"', "%22").replace('\\', "%5C") };
@@ -113,7 +142,18 @@ pub fn has_audience_path(verifier: &TokenVerifier, path: &str) -> bool {
 /// Returns the route's resource identifier, which must be the URL that the client called (RFC 9728, 3.3): the closest
 /// audience by host, then by path. If no audience is a URL, returns the called URL.
 pub fn resource_id(verifier: &TokenVerifier, path: &str, called: RequestOrigin<'_>) -> String {
-    let RequestOrigin { scheme, host } = called;
+    closest_audience(verifier, path, called)
+        .cloned()
+        .unwrap_or_else(|| public_base(None, path, called) + path)
+}
+
+fn closest_audience<'a>(
+    verifier: &'a TokenVerifier,
+    path: &str,
+    called: RequestOrigin<'_>,
+) -> Option<&'a String> {
+    let RequestOrigin { host, prefix, .. } = called;
+    let path = &format!("{prefix}{path}");
     let urls = verifier.audiences.iter().filter(|audience| url_origin(audience).is_some());
     let bare = |path: &str| path.trim_end_matches('/').to_owned();
     let distance = |url: &&String| {
@@ -123,10 +163,7 @@ pub fn resource_id(verifier: &TokenVerifier, path: &str, called: RequestOrigin<'
         // Prefer the called host, then the route's path, then an origin without a path, which covers all routes.
         (!is_called, below.as_ref() != Some(&bare(path)), below.is_none_or(|below| !below.is_empty()))
     };
-    match urls.min_by_key(distance) {
-        Some(url) => url.clone(),
-        None => format!("{scheme}://{}{path}", host.unwrap_or("localhost")),
-    }
+    urls.min_by_key(distance)
 }
 
 fn url_path(url: &str) -> Option<String> {
@@ -179,7 +216,7 @@ mod tests {
         let urls = tokens_for(&["name", "https://gw.example/mcp", "http://b:8080/mcp"]);
         let names = tokens_for(&["name"]);
         let resource = |verifier, host| {
-            metadata_document(verifier, "/mcp", RequestOrigin { scheme: "http", host })["resource"].clone()
+            metadata_document(verifier, "/mcp", RequestOrigin { scheme: "http", prefix: "", host })["resource"].clone()
         };
         assert_eq!(resource(&urls, Some("b:8080")), "http://b:8080/mcp");
         assert_eq!(resource(&urls, Some("c:8080")), "https://gw.example/mcp");
@@ -202,7 +239,7 @@ mod tests {
             let document = metadata_document(
                 &tokens_for(audiences),
                 path,
-                RequestOrigin { scheme: "https", host: Some(host) },
+                RequestOrigin { scheme: "https", prefix: "", host: Some(host) },
             );
             assert_eq!(document["resource"], expected, "{path} at {host}");
         }
@@ -210,7 +247,7 @@ mod tests {
 
     #[test]
     fn challenge_names_metadata_url_and_error() {
-        let called = RequestOrigin { scheme: "http", host: None };
+        let called = RequestOrigin { scheme: "http", prefix: "", host: None };
         let challenge_for = |audience, path, reason: Option<_>| {
             let error = reason.map(TokenError::Invalid);
             build_challenge(&tokens_for(&[audience]), path, called, error).to_str().expect("text").to_owned()
@@ -239,20 +276,29 @@ mod tests {
     fn scopes_appear_in_challenge_and_metadata() {
         let mut verifier = tokens_for(&["https://gw.example/mcp"]);
         assert!(
-            metadata_document(&verifier, "/mcp", RequestOrigin { scheme: "http", host: None })
+            metadata_document(&verifier, "/mcp", RequestOrigin { scheme: "http", prefix: "", host: None })
                 .get("scopes_supported")
                 .is_none()
         );
         verifier.scopes.advertised = ["openid", "mcp"].map(str::to_owned).into();
-        let document = metadata_document(&verifier, "/mcp", RequestOrigin { scheme: "http", host: None });
+        let document =
+            metadata_document(&verifier, "/mcp", RequestOrigin { scheme: "http", prefix: "", host: None });
         assert_eq!(document["scopes_supported"], json!(["openid", "mcp"]));
-        let challenge =
-            build_challenge(&verifier, "/mcp", RequestOrigin { scheme: "http", host: None }, None);
+        let challenge = build_challenge(
+            &verifier,
+            "/mcp",
+            RequestOrigin { scheme: "http", prefix: "", host: None },
+            None,
+        );
         assert!(challenge.to_str().expect("text").contains("scope=\"openid mcp\", "), "{challenge:?}");
         let needed = ["mcp.write".to_owned()];
         let error = Some(TokenError::InsufficientScope(&needed));
-        let challenge =
-            super::build_challenge(&verifier, "/mcp", RequestOrigin { scheme: "http", host: None }, error);
+        let challenge = super::build_challenge(
+            &verifier,
+            "/mcp",
+            RequestOrigin { scheme: "http", prefix: "", host: None },
+            error,
+        );
         let text = challenge.to_str().expect("text");
         assert!(text.starts_with("Bearer error=\"insufficient_scope\", scope=\"mcp.write\", "), "{text}");
     }

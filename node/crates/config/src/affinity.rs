@@ -16,6 +16,8 @@ pub enum Protocol {
 pub enum AffinityKey {
     /// The authenticated caller.
     Principal,
+    /// The client's IP address.
+    Address,
     Header(HeaderName),
     Cookie(String),
     Query(String),
@@ -24,8 +26,7 @@ pub enum AffinityKey {
 /// Headers that mirror values of the body (2026-07-28, Streamable HTTP, "Request Metadata").
 const MIRRORED: [&str; 2] = ["mcp-name", "mcp-method"];
 const MIRRORED_PARAM: &str = "mcp-param-";
-const EXPECTED: &str =
-    "\"none\", { principal = true }, { header = \"...\" }, { cookie = \"...\" } or { query = \"...\" }";
+const EXPECTED: &str = "\"none\", { principal = true }, { address = true }, { header = \"...\" }, { cookie = \"...\" } or { query = \"...\" }";
 
 enum AffinitySetting {
     None,
@@ -56,6 +57,9 @@ pub(super) fn read(
             "affinity \"none\" is for routes that are not MCP; leave it out for MCP routes: their sessions \
              always stay together",
         ),
+        (Protocol::Mcp, Some(AffinitySetting::By(AffinityKey::Address))) => {
+            Some("{ address = true } is for routes that are not MCP; use { principal = true }")
+        }
         (Protocol::Http, Some(AffinitySetting::By(AffinityKey::Principal))) => {
             Some("{ principal = true } is for MCP routes; use { header = \"Authorization\" }")
         }
@@ -82,7 +86,12 @@ fn implied_protocol(affinity: Option<&AffinitySetting>) -> Protocol {
         Some(AffinitySetting::By(AffinityKey::Header(name))) if is_mirrored(name) => Protocol::Mcp,
         Some(
             AffinitySetting::None
-            | AffinitySetting::By(AffinityKey::Header(_) | AffinityKey::Cookie(_) | AffinityKey::Query(_)),
+            | AffinitySetting::By(
+                AffinityKey::Address
+                | AffinityKey::Header(_)
+                | AffinityKey::Cookie(_)
+                | AffinityKey::Query(_),
+            ),
         ) => Protocol::Http,
     }
 }
@@ -96,6 +105,7 @@ fn parse_affinity(setting: Located<StringOrPair>, errors: &mut ConfigErrors) -> 
     let key = match setting.value {
         StringOrPair::Word(word) if word == "none" => return Some(AffinitySetting::None),
         StringOrPair::Flag(kind, true) if kind == "principal" => AffinityKey::Principal,
+        StringOrPair::Flag(kind, true) if kind == "address" => AffinityKey::Address,
         StringOrPair::Pair(kind, name) if name.is_empty() && (kind == "cookie" || kind == "query") => {
             errors.add(setting.location, format!("affinity: the {kind} has no name"));
             return None;

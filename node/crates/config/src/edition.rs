@@ -177,6 +177,16 @@ impl Defaults {
         self.edition >= Edition::E2027_2
     }
 
+    /// Returns whether the most specific route serves a path, instead of the first one.
+    pub(super) fn prefers_specific_routes(&self) -> bool {
+        self.edition >= Edition::E2027_2
+    }
+
+    /// Returns whether a slow response becomes an event stream.
+    pub(super) fn streams_slow_responses(&self) -> bool {
+        self.edition >= Edition::E2027_2
+    }
+
     /// Returns whether a sandbox allows only what its route names.
     pub(super) fn lists_allowed_paths(&self) -> bool {
         self.edition >= Edition::E2027_2

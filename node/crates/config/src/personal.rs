@@ -34,6 +34,9 @@ impl Personal {
 impl Route {
     pub fn personal(&self) -> Personal {
         let Self {
+            covers_below: _,
+            yields_to_specific: _,
+            streams_slow_responses: _,
             id: _,
             path: _,
             protocol: _,
@@ -67,7 +70,8 @@ impl Route {
                 AffinityKey::Principal
                 | AffinityKey::Header(_)
                 | AffinityKey::Cookie(_)
-                | AffinityKey::Query(_),
+                | AffinityKey::Query(_)
+                | AffinityKey::Address,
             ) => Personal::ByRequest,
         };
         let by_identity = Personal::ByCaller.when(!required_claims.is_empty() || !caller_values.is_empty());

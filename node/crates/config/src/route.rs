@@ -1,4 +1,4 @@
-//! A configured route, and path matching.
+//! A configured route, and the paths that it serves.
 
 use super::{
     AffinityKey, Auth, CallerValues, ChildCommand, Jwt, MergedMember, NeedsQuorum, Protocol, RequiredClaims,
@@ -9,11 +9,20 @@ use proto::protocol::OnLoss;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The default endpoints of a server's own authorization server (MCP 2025-03-26, "Authorization").
+pub const LOGIN_PATHS: [&str; 4] = ["/authorize", "/token", "/register", "/revoke"];
+
 /// A path and the upstreams that serve it.
 #[derive(Clone, Debug)]
 pub struct Route {
     pub id: RouteId,
     pub path: String,
+    /// Whether this MCP route was written as `PATH/*`, and so has endpoints at all paths below `path` too.
+    pub covers_below: bool,
+    /// Whether a later route with a longer path takes precedence.
+    pub yields_to_specific: bool,
+    /// Whether a slow response becomes an event stream.
+    pub streams_slow_responses: bool,
     pub protocol: Protocol,
     /// The affinity key of requests without a session; without one, any node serves them.
     pub key: Option<AffinityKey>,
@@ -81,16 +90,46 @@ impl Route {
                 "" => Some(Endpoint::Mcp),
                 "/sse" => Some(Endpoint::Sse),
                 "/messages" => Some(Endpoint::Messages),
+                below if self.covers_below => self.endpoint_below(below),
                 _ => None,
             },
         }
+    }
+
+    fn endpoint_below(&self, below: &str) -> Option<Endpoint> {
+        // These belong to the server's own login.
+        let is_login =
+            self.path == "/" && (below.starts_with("/.well-known/") || LOGIN_PATHS.contains(&below));
+        if is_login {
+            return None;
+        }
+        Some(match below.strip_prefix('/')?.rsplit('/').next() {
+            Some("sse") => Endpoint::Sse,
+            Some("messages") => Endpoint::Messages,
+            _ => Endpoint::Mcp,
+        })
+    }
+
+    /// Returns the path of the Streamable HTTP endpoint that a request's target belongs to.
+    pub fn mcp_path<'a>(&'a self, target: &'a str) -> &'a str {
+        if !self.covers_below {
+            return &self.path;
+        }
+        let path = target.split_once('?').map_or(target, |(path, _)| path);
+        let path = match self.endpoint(path) {
+            Some(Endpoint::Sse | Endpoint::Messages) => {
+                without_slash(path).rsplit_once('/').unwrap_or_default().0
+            }
+            Some(Endpoint::Mcp) | None => path,
+        };
+        if without_slash(path) == self.path_without_slash() { &self.path } else { path }
     }
 
     /// Normalizes the trailing slash of an MCP endpoint's path to the configured form, the only one that nodes and
     /// upstreams know. Paths of plain HTTP routes stay unchanged, since the slash may matter there.
     pub fn canonical_path<'a>(&'a self, path: &'a str) -> &'a str {
         match self.endpoint(path) {
-            Some(Endpoint::Mcp) => &self.path,
+            Some(Endpoint::Mcp) => self.mcp_path(path),
             Some(Endpoint::Sse | Endpoint::Messages) => without_slash(path),
             None => path,
         }
@@ -102,9 +141,7 @@ impl Route {
     pub fn serves(&self, path: &str) -> bool {
         match self.protocol {
             Protocol::Mcp => self.endpoint(path).is_some(),
-            Protocol::Http => path
-                .strip_prefix(self.path_without_slash())
-                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
+            Protocol::Http => is_within(path, self.path_without_slash()),
         }
     }
 
@@ -183,27 +220,19 @@ impl Route {
         self.command()?.sleep_after
     }
 
-    /// Returns the path to which HTTP+SSE clients post their messages.
-    pub fn messages_path(&self) -> String {
-        format!("{}/messages", self.path_without_slash())
+    /// Returns the path to which HTTP+SSE clients of `target` post their messages.
+    pub fn messages_path(&self, target: &str) -> String {
+        format!("{}/messages", without_slash(self.mcp_path(target)))
     }
 
-    fn path_without_slash(&self) -> &str {
+    pub(super) fn path_without_slash(&self) -> &str {
         without_slash(&self.path)
     }
 }
 
-/// Returns the index of the first route that serves `path` and passes `may_serve`. A trailing slash is ignored unless a
-/// route has exactly this path.
-pub fn find_route(routes: &[Arc<Route>], path: &str, may_serve: impl Fn(usize) -> bool) -> Option<usize> {
-    let mut candidates = routes.iter().enumerate().filter(|(index, _)| may_serve(*index));
-    let (first_match, route) = candidates.clone().find(|(_, route)| route.serves(path))?;
-    if route.differs_in_slash(path)
-        && let Some((exact_match, _)) = candidates.find(|(_, route)| route.path == path)
-    {
-        return Some(exact_match);
-    }
-    Some(first_match)
+#[inline]
+pub(super) fn is_within(path: &str, parent: &str) -> bool {
+    path.strip_prefix(parent).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 fn without_slash(path: &str) -> &str {
@@ -217,50 +246,20 @@ mod tests {
     use super::*;
     use crate::test_util::route;
 
-    fn matched_route(routes: &[(&str, Protocol)], path: &str) -> Option<String> {
-        let to_route = |(path, protocol): &(&str, Protocol)| {
-            Arc::new(Route { path: (*path).to_owned(), ..route(*protocol, None) })
-        };
-        let routes: Vec<_> = routes.iter().map(to_route).collect();
-        find_route(&routes, path, |_| true).map(|index| routes[index].path.clone())
-    }
-
     #[test]
-    fn route_matching_ignores_trailing_slash() {
-        use Protocol::{Http, Mcp};
-        for (configured, protocol, path, is_found) in [
-            ("/mcp", Mcp, "/mcp/", true),
-            ("/mcp/", Mcp, "/mcp", true),
-            ("/mcp", Mcp, "/mcp/sse/", true),
-            ("/mcp", Mcp, "/mcp//", false),
-            ("/mcp", Mcp, "/mcp/x", false),
-            ("/", Mcp, "/", true),
-            ("/", Mcp, "/messages", true),
-            ("/jobs/", Http, "/jobs", true),
-            ("/jobs", Http, "/jobs/17/", true),
-            ("/jobs/", Http, "/jobs/17", true),
-            ("/jobs/", Http, "/jobs2", false),
-            ("/", Http, "/x", true),
-            ("/", Http, "*", false),
+    fn paths_below_have_their_own_endpoints() {
+        let route = Route { covers_below: true, ..route(Protocol::Mcp, None) };
+        for (target, expected) in [
+            ("/x/", "/x"),
+            ("/x/sse", "/x"),
+            ("/x/a/?q=/sse", "/x/a/"),
+            ("/x/a/sse/", "/x/a"),
+            ("/x/a/b/messages?id=1", "/x/a/b"),
         ] {
-            let expected = is_found.then(|| configured.to_owned());
-            assert_eq!(matched_route(&[(configured, protocol)], path), expected, "{configured} {path}");
+            assert_eq!(route.mcp_path(target), expected);
         }
-    }
-
-    #[test]
-    fn exact_path_wins_over_slash_variant() {
-        use Protocol::{Http, Mcp};
-        for (one, other) in [(Http, Http), (Mcp, Http), (Http, Mcp)] {
-            for routes in [[("/x", one), ("/x/", other)], [("/x/", other), ("/x", one)]] {
-                for path in ["/x", "/x/"] {
-                    assert_eq!(matched_route(&routes, path).as_deref(), Some(path), "{routes:?}");
-                }
-            }
-        }
-        let below = [("/mcp", Mcp), ("/mcp/sse/", Http)];
-        assert_eq!(matched_route(&below, "/mcp/sse/").as_deref(), Some("/mcp/sse/"));
-        assert_eq!(matched_route(&below, "/mcp/sse").as_deref(), Some("/mcp"));
+        assert_eq!(route.endpoint("/xy"), None);
+        assert_eq!(Route { path: "/".into(), ..route }.endpoint("/token"), None);
     }
 
     #[test]

@@ -113,6 +113,9 @@ pub(super) fn read(
     };
     for route in &mut routes {
         separations.remove(&route.id).unwrap_or_default().apply(route, node, defaults, errors);
+        route.yields_to_specific =
+            route.covers_below || (!route.speaks_mcp() && defaults.prefers_specific_routes());
+        route.streams_slow_responses = defaults.streams_slow_responses();
         route.needs_quorum = NeedsQuorum::of(route, defaults);
         if let Err(error) = route.caller_values.check_auth(route.auth.as_deref()) {
             errors.add(None, format!("{}: {error}", route.path));
@@ -151,7 +154,8 @@ fn check_collisions(routes: &[Route], route: &Route, location: Option<Location>,
         let is_sse_endpoint = matches!(route.endpoint(&other.path), Some(Endpoint::Sse | Endpoint::Messages))
             && !route.differs_in_slash(&other.path);
         // "/mcp" and "/mcp/" are distinct paths with the same HTTP+SSE endpoints.
-        let shares_endpoints = route.path != other.path && route.messages_path() == other.messages_path();
+        let shares_endpoints =
+            route.path != other.path && route.path_without_slash() == other.path_without_slash();
         is_sse_endpoint || (shares_endpoints && route.speaks_mcp() && other.speaks_mcp())
     };
     for earlier in routes {
@@ -161,7 +165,7 @@ fn check_collisions(routes: &[Route], route: &Route, location: Option<Location>,
             (false, false) => continue,
         };
         let path = &mcp.path;
-        let messages_path = mcp.messages_path();
+        let messages_path = mcp.messages_path(&other.path);
         let prefix = messages_path.trim_end_matches("messages");
         let message = format!(
             "the MCP route {path:?} has {prefix}sse and {messages_path} too, for clients of HTTP+SSE"
@@ -200,6 +204,7 @@ fn read_route(
     if !route.speaks_mcp() && route.upstreams.iter().any(Upstream::is_bridged) {
         errors.add(location, "the route's upstream is an MCP server, and its protocol is plain HTTP");
     }
+    apply_wildcard(&mut route);
 
     route.auth = match own_auth {
         Some(setting) => setting.auth,
@@ -225,6 +230,17 @@ fn read_route(
     table.reject_node_keys(crate::keys::is_node_key, errors);
     table.finish(errors);
     path.map(|_| (route, separation))
+}
+
+/// Lets `PATH/*` cover the paths below `PATH`. Only Streamable HTTP servers have such paths.
+fn apply_wildcard(route: &mut Route) {
+    let Some(parent) = route.path.strip_suffix("/*") else { return };
+    if !route.speaks_mcp() || route.upstreams.iter().any(Upstream::is_bridged) {
+        return;
+    }
+    route.path = if parent.is_empty() { "/" } else { parent }.to_owned();
+    route.id = RouteId::from_path(&route.path);
+    route.covers_below = true;
 }
 
 /// Routes by caller if sessions share a server, and reports the settings that conflict with that.
@@ -355,6 +371,9 @@ fn mcp_route(path: String, upstreams: Vec<Upstream>) -> Route {
     Route {
         id: RouteId::from_path(&path),
         path,
+        covers_below: false,
+        yields_to_specific: false,
+        streams_slow_responses: false,
         protocol: Protocol::Mcp,
         key: None,
         caller_values: CallerValues(upstreams.iter().flat_map(Upstream::attached_sources).collect()),

@@ -90,6 +90,7 @@ fn route_json(route: &Route, all: &[Arc<Route>]) -> Value {
                     json!(scope.oauth.as_ref().map(|it| (&it.client_id, &it.scopes, &it.issuer)))
                 }),
             ),
+            ("covers_below", route.covers_below.then_some(json!(true))),
             ("call_timeout", route.call_timeout.map(|time| json!(time))),
             ("sessionless", route.sessionless.map(Value::from)),
             ("list_timeout", route.list_timeout.map(|time| json!(time))),
@@ -107,6 +108,7 @@ fn route_json(route: &Route, all: &[Arc<Route>]) -> Value {
 fn key_json(key: &AffinityKey) -> Value {
     match key {
         AffinityKey::Principal => json!(["principal"]),
+        AffinityKey::Address => json!(["address"]),
         AffinityKey::Header(name) => json!(["header", name.as_str()]),
         AffinityKey::Cookie(name) => json!(["cookie", name]),
         AffinityKey::Query(name) => json!(["query", name]),

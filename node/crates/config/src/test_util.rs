@@ -13,6 +13,9 @@ pub fn route(protocol: Protocol, key: Option<AffinityKey>) -> Route {
     Route {
         id: RouteId::from_path("/x"),
         path: "/x".into(),
+        covers_below: false,
+        yields_to_specific: false,
+        streams_slow_responses: false,
         protocol,
         key,
         upstreams: upstreams.into(),

@@ -4,7 +4,7 @@ use super::home::HOME_PLACEHOLDER;
 use super::raw::MOVE_ABOVE_ROUTES;
 use super::rule_conflicts::find_conflicts;
 use super::template::{STATE_PLACEHOLDER, ValueSource};
-use super::{BackupSettings, Config, Route, Upstream};
+use super::{BackupSettings, Config, Route, ShadowedRoute, Upstream};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -23,6 +23,8 @@ pub(super) fn find(config: &Config) -> impl Iterator<Item = String> {
         .chain(routes.iter().flat_map(|route| home_warnings(route)))
         .chain(routes.iter().filter_map(|route| data_in_package_cache(route)))
         .chain(routes.iter().filter_map(|route| crate::package::as_written_warning(route)))
+        .chain(ShadowedRoute::find_all(routes).map(|route| format!("{}; {}", route.cause(), route.remedy())))
+        .chain(routes.iter().filter_map(|route| literal_wildcard(route)))
         .chain(missing_programs(routes))
         .chain(withheld_variables(config))
         .chain(misplaced_auth_warning(routes))
@@ -58,6 +60,15 @@ fn ineffective_rules(routes: &[Arc<Route>]) -> impl Iterator<Item = String> {
         let conflicts = find_conflicts(route.tools.as_deref().unwrap_or_default());
         conflicts.into_iter().map(|conflict| format!("tools of {}: {conflict}", route.path))
     })
+}
+
+fn literal_wildcard(route: &Route) -> Option<String> {
+    let rule = if route.speaks_mcp() {
+        "only a final /* covers other paths, and only for a Streamable HTTP server"
+    } else {
+        "a plain HTTP route covers the paths below its own without it"
+    };
+    route.path.contains('*').then(|| format!("the * in the path {} matches only itself: {rule}", route.path))
 }
 
 fn only_deny_rules(route: &Route) -> Option<String> {

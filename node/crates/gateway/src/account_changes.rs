@@ -10,7 +10,6 @@ use ringway_accounts::{AccountKey, Accounts, Actor, Change};
 use ringway_auth::metadata::RequestOrigin;
 use ringway_cluster::queries::{AllNodes, Responder};
 use ringway_cluster::timers::NODE_QUERY_TIMEOUT;
-use ringway_http::forwarded;
 use ringway_http::headers::Headers;
 use ringway_log::AuditLine;
 use ringway_runtime::{BoxFuture, boxed};
@@ -101,8 +100,7 @@ impl ringway_accounts::Node for AccountChanges {
     }
 
     fn page_url(&self, route: RouteId, headers: &Headers) -> Option<String> {
-        let scheme = if forwarded::is_https(headers) { "https" } else { "http" };
-        let called = RequestOrigin { scheme, host: forwarded::client_host(headers) };
+        let called = RequestOrigin::from_headers(headers);
         let front = self.front.load();
         Some(front.accounts_page(front.routes().by_id(route)?, called).url())
     }

@@ -14,8 +14,8 @@ use ringway_auth::login::LoginSeal;
 use ringway_auth::metadata::TokenError;
 use ringway_auth::{api_keys, bearer, metadata, signatures};
 use ringway_config as config;
-use ringway_config::{Route, Upstream};
-use ringway_http::forwarded::{self, PROXY_HEADERS};
+use ringway_config::{Route, Upstream, find_route};
+use ringway_http::forwarded::{self, FORWARDED_PREFIX, PROXY_HEADERS};
 use ringway_http::headers::{FieldName, Headers};
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -61,6 +61,10 @@ enum AuthMethod {
     Header(CallerHeader),
     /// API keys, and also tokens if an issuer is configured.
     ApiKey(Arc<ApiKeys>, Option<Arc<TokenVerifier>>),
+}
+
+fn find_mcp_route(routes: &[Arc<Route>], path: &str) -> Option<usize> {
+    find_route(routes, path, |index| routes[index].speaks_mcp())
 }
 
 impl Authenticator {
@@ -143,6 +147,16 @@ impl Authenticator {
         if has_any && !self.is_trusted_proxy(from) {
             let names_caller = |name: &FieldName| self.caller_headers.iter().any(|own| name == own);
             headers.retain(|name| !PROXY_HEADERS.contains(name) && !names_caller(name));
+        }
+    }
+
+    /// Removes an `X-Forwarded-Prefix` that does not come from a trusted proxy.
+    #[inline]
+    pub(crate) fn strip_untrusted_prefix(&self, headers: &mut Headers, from: IpAddr) {
+        static WARNING: std::sync::Once = std::sync::Once::new();
+        if headers.contains_key(FORWARDED_PREFIX) && !self.is_trusted_proxy(from) {
+            headers.remove(FORWARDED_PREFIX);
+            WARNING.call_once(|| tracing::warn!(%from, "ignoring X-Forwarded-Prefix; if this address is your proxy, add it to trusted_proxies"));
         }
     }
 
@@ -277,11 +291,11 @@ impl Authenticator {
     ) -> Option<serde_json::Value> {
         let resource_path = metadata::resource_path(path)?;
         let tokens = |route: &Arc<Route>| self.routes.get(&route.id)?.token_verifier();
-        let mcp_route = routes.iter().find(|route| route.endpoint(resource_path).is_some());
+        let mcp_route = find_mcp_route(routes, resource_path);
         let plain_route =
-            || routes.iter().find(|route| route.serves(resource_path)).filter(|route| route.auth.is_some());
+            || find_route(routes, resource_path, |_| true).filter(|index| routes[*index].auth.is_some());
         let route = match mcp_route.or_else(plain_route) {
-            Some(route) => route,
+            Some(index) => &routes[index],
             // A proxy in front may rewrite paths, so also look for a route whose audience has this path.
             None => routes.iter().find(|route| {
                 tokens(route).is_some_and(|verifier| metadata::has_audience_path(verifier, resource_path))
@@ -309,9 +323,7 @@ impl Authenticator {
             }
         }
 
-        match routes.iter().position(|route| {
-            resource_path.is_some_and(|resource_path| route.endpoint(resource_path).is_some())
-        }) {
+        match resource_path.and_then(|path| find_mcp_route(routes, path)) {
             Some(index) => has_upstream_login(&routes[index]).then_some(index),
             None if resource_path.is_none_or(|resource_path| resource_path == "/") => {
                 routes.iter().position(has_upstream_login)

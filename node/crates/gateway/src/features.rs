@@ -22,3 +22,5 @@ pub const FIND_UNUSED_ROUTES: Feature = Feature::since(0, 5);
 pub const KEPT_SNAPSHOTS: Feature = Feature::since(0, 5);
 /// Lets other nodes use its replicas.
 pub(crate) const REMOTE_REPLICAS: Feature = Feature::since(0, 7);
+/// Stores the bindings of affinity keys.
+pub(crate) const BINDINGS: Feature = Feature::since(0, 7);

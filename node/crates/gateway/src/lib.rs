@@ -10,6 +10,7 @@
 pub mod account_changes;
 pub mod authenticator;
 pub mod backends;
+pub mod bindings;
 pub mod caller_directory;
 pub mod cluster_queries;
 pub mod drain_signal;
@@ -20,6 +21,7 @@ pub mod front;
 mod hop_encoding;
 pub mod known_lists;
 pub mod late_lists;
+pub mod late_refusals;
 mod parts;
 pub mod peer_requests;
 pub mod routed_request;

@@ -63,6 +63,18 @@ pub(crate) const OVERTAKEN_TIME_MAX: Duration = Duration::from_secs(2);
 /// Interval between keep-alive comments, as in rmcp's server. Proxies close idle connections after 60 s, and Node's
 /// fetch after 300 s.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
+
+/// How long a client that can resume waits for a response's head before it gets a stream. Servers refuse faster than this.
+pub(crate) const STREAM_DELAY: Duration = Duration::from_secs(1);
+/// The longest such wait, for a server that refuses slowly. Below the 60 s of proxies.
+pub(crate) const STREAM_DELAY_MAX: Duration = Duration::from_secs(45);
+/// How long one late refusal delays a route's streams. Longer than a token lives.
+pub(crate) const LATE_REFUSAL_MEMORY: Duration = Duration::from_secs(24 * 3_600);
+
+/// How long an issued id keeps its replica without a request: as long as a typical "remember me".
+pub(crate) const ISSUED_ID_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3_600);
+/// How long a node uses its result for a key. Each new search also renews the key's binding.
+pub(crate) const BINDING_CACHE_TIME: Duration = Duration::from_secs(20);
 /// How long a standalone stream stays open while it can't be resumed. Its client would reconnect to the same cluster,
 /// and some clients retry only once or twice.
 pub(crate) const STANDALONE_OUTAGE_MAX: Duration = Duration::from_secs(60);

@@ -9,6 +9,8 @@ use std::fmt::Write;
 use std::net::{IpAddr, SocketAddr};
 
 const FORWARDED_FOR: KnownName = KnownName::new("x-forwarded-for");
+/// Not among [`PROXY_HEADERS`], because a plain HTTP service decides for itself whether to trust it.
+pub const FORWARDED_PREFIX: KnownName = KnownName::new("x-forwarded-prefix");
 /// The headers that only a trusted proxy may set.
 pub const PROXY_HEADERS: NameSet =
     NameSet::new(&["x-forwarded-for", "forwarded", "x-real-ip", "x-forwarded-host", "x-forwarded-proto"]);
@@ -19,6 +21,13 @@ const ADDRESS_LEN_MAX: usize = 45;
 /// Returns the host that the client called, if a proxy reported it.
 pub fn client_host(headers: &Headers) -> Option<&str> {
     first_value(headers, FORWARDED_HOST)
+}
+
+/// Returns the path that a proxy has stripped, without a trailing slash. Empty unless it is safe in a URL.
+pub fn stripped_prefix(headers: &Headers) -> &str {
+    let prefix = first_value(headers, FORWARDED_PREFIX).unwrap_or_default().trim_end_matches('/');
+    let is_plain = prefix.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/-._~%@:+=".contains(&byte));
+    if is_plain && prefix.starts_with('/') && !prefix.starts_with("//") { prefix } else { "" }
 }
 
 /// Returns whether the client called a proxy over TLS. Some proxies report `wss` for a WebSocket.

@@ -15,6 +15,7 @@ use progress::Progress;
 use proto::wire::Phase;
 use ringway_accounts::Accounts;
 use ringway_gateway::backends::Backends;
+use ringway_gateway::bindings::Bindings;
 use ringway_gateway::drain_signal::{DrainOutcome, DrainSchedule, DrainSignal};
 use ringway_gateway::events::{Event, Events};
 use ringway_gateway::front::ConnectionTable;
@@ -50,6 +51,7 @@ pub struct Drain {
     pub runner: Arc<EffectRunner>,
     pub gossip: Arc<Gossip>,
     pub backends: Arc<Backends>,
+    pub bindings: Arc<Bindings>,
     pub host: Arc<Host>,
     pub states: Arc<States>,
     pub accounts: Arc<Accounts>,
@@ -137,6 +139,7 @@ impl Drain {
             tokio::time::sleep_until(began + DRAIN_NOTICE_TIME).await;
         }
 
+        let _ = tokio::time::timeout(schedule.step, self.bindings.hand_over()).await;
         self.accounts.finish_writes().await;
         let states = &self.states;
         let _ = tokio::time::timeout(schedule.step, handover::finish(states)).await;

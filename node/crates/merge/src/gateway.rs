@@ -10,7 +10,7 @@ use hyper::{Method, StatusCode};
 use proto::id::{Nonce, Principal, RouteId};
 use proto::wire::MemberSession;
 use ringway_config::{AccountScope, Route, ServedRoutes};
-use ringway_http::forwarded::PROXY_HEADERS;
+use ringway_http::forwarded::{FORWARDED_PREFIX, PROXY_HEADERS};
 use ringway_http::headers::{
     EVENT_STREAM, FieldName, Headers, JSON, JSON_OR_EVENTS, PROTOCOL_VERSION, SESSION_ID,
 };
@@ -225,6 +225,7 @@ impl Client {
         let is_passed = |name: &FieldName| {
             COMMON_HEADERS.contains(&name.as_str())
                 || PROXY_HEADERS.contains(name)
+                || name.as_str() == FORWARDED_PREFIX.as_str()
                 || settings
                     .is_some_and(|settings| settings.passed_headers.iter().any(|passed| name == passed))
         };

@@ -60,6 +60,7 @@ kinds! {
     BackupDiffers = "backup_differs", WARNING;
     DiskStrained = "disk_strained", WARNING;
     StateOrphaned = "state_orphaned", WARNING;
+    RouteShadowed = "route_shadowed", WARNING;
     SandboxDenied = "sandbox_denied", WARNING;
     ServerFailing = "server_failing", WARNING;
     ManyErrors = "many_errors", WARNING;

@@ -5,7 +5,7 @@ use super::problem::{Kind, Problems};
 use crate::Admin;
 use proto::wire::{ReplicaReport, ReplicaState};
 use ringway_admin_api::FailureTotal;
-use ringway_config::{Route, ServedRoutes, redacted};
+use ringway_config::{Route, ServedRoutes, ShadowedRoute, redacted};
 use ringway_gateway::failures::{self, FailureCount};
 use ringway_os::Fault;
 
@@ -23,6 +23,11 @@ pub(super) fn check(admin: &Admin, problems: &mut Problems) {
             "calls are not recorded, because the audit trail can't be written",
             remedy,
         );
+    }
+
+    for route in ShadowedRoute::find_all(front.routes().configured()) {
+        problems.add(Kind::RouteShadowed, route.cause(), route.remedy()).subject =
+            Some(route.path.to_owned());
     }
 
     let replicas = admin.backends.replicas();

@@ -49,6 +49,8 @@ use serde_json::{Value, json};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoginStep {
     Metadata,
+    /// The only metadata that clients look for below the route's own path.
+    OpenIdMetadata,
     Register,
     Authorize,
     Consent,
@@ -61,6 +63,9 @@ impl LoginStep {
     pub fn from_path(path: &str) -> Option<(Self, &str)> {
         if let Some(route) = path.strip_prefix("/.well-known/oauth-authorization-server") {
             return Some((Self::Metadata, route));
+        }
+        if let Some(route) = path.strip_suffix("/.well-known/openid-configuration") {
+            return Some((Self::OpenIdMetadata, route));
         }
         let (route, name) = path.rsplit_once('/')?;
         let step = match name {
@@ -76,7 +81,7 @@ impl LoginStep {
 
     pub fn method(self) -> Method {
         match self {
-            Self::Metadata | Self::Authorize | Self::Callback => Method::GET,
+            Self::Metadata | Self::OpenIdMetadata | Self::Authorize | Self::Callback => Method::GET,
             Self::Register | Self::Consent | Self::Token => Method::POST,
         }
     }
@@ -110,6 +115,7 @@ impl LoginProxy<'_> {
             let form = || LoginForm::parse(input);
             let result = match step {
                 LoginStep::Metadata => Ok(responses::json(StatusCode::OK, &self.metadata())),
+                LoginStep::OpenIdMetadata => Ok(responses::json(StatusCode::OK, &self.open_id_metadata())),
                 LoginStep::Register => Ok(self.register(input)?),
                 LoginStep::Authorize => self.authorize(&form()).await,
                 LoginStep::Consent => self.decide(&form(), headers).await,
@@ -138,6 +144,16 @@ impl LoginProxy<'_> {
             "code_challenge_methods_supported": ["S256"],
             "authorization_response_iss_parameter_supported": true,
         })
+    }
+
+    /// Adds the fields that OpenID Connect Discovery requires. The proxy signs nothing, so the document is its own empty key set.
+    fn open_id_metadata(&self) -> Value {
+        let mut metadata = self.metadata();
+        metadata["jwks_uri"] = self.endpoint(".well-known/openid-configuration").into();
+        metadata["keys"] = json!([]);
+        metadata["subject_types_supported"] = json!(["public"]);
+        metadata["id_token_signing_alg_values_supported"] = json!(["RS256"]);
+        metadata
     }
 
     fn endpoint(&self, name: &str) -> String {

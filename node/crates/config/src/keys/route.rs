@@ -117,6 +117,7 @@ const TOOL_RULE: &[Key] = &[
 
 const AFFINITY: &[Key] = &[
     key("principal", Boolean, "One node for each caller's credentials."),
+    key("address", Boolean, "One replica for each client's IP address."),
     key("header", Text, "One node for each value of this header."),
     key("cookie", Text, "One node for each value of this cookie."),
     key("query", Text, "One node for each value of this query parameter."),

@@ -33,7 +33,20 @@ pub(super) fn is_endpoint(route: &Route, target: &str) -> bool {
 }
 
 /// Records the response to the `initialize` in `request`. `first_data` is the start of the response's body.
-pub(super) fn record_initialize(replica: &Replica, request: &[u8], response: &Response, first_data: &[u8]) {
+pub(super) fn record_initialize(
+    route: &Route,
+    replica: &Replica,
+    request: &[u8],
+    response: &Response,
+    first_data: &[u8],
+) {
+    // The client has chosen the path, at which there may be a web page or nothing.
+    if route.covers_below
+        && outcome(response, first_data) != Some(ResponseOutcome::Success)
+        && response.status() != StatusCode::MISDIRECTED_REQUEST
+    {
+        return;
+    }
     let is_readable = response.body().as_full().is_some() && !mcp::is_compressed(response.headers());
     let may_be_resumed = mcp::is_event_stream(response.headers()) && !first_data.is_empty();
     let fault = match (response.status(), outcome(response, first_data)) {

@@ -1,7 +1,7 @@
 //! Lists this node's replicas for operators.
 
 use super::routes::Backends;
-use proto::id::RouteId;
+use proto::id::{RouteId, UpstreamTag};
 use proto::wire::{
     LISTED_LEN_MAX, ListUpstreams, ReplicaError, ReplicaKey, ReplicaReport, StderrLine, UpstreamsListed,
 };
@@ -40,6 +40,10 @@ impl Backends {
             replica.address == report.address && replica.upstream.display_name() == report.upstream
         });
         listed?.remedy()
+    }
+
+    pub fn replica_name(&self, route: &Route, tag: UpstreamTag) -> Option<String> {
+        Some(self.backend(route).replicas.by_tag(tag)?.to_string())
     }
 
     /// Returns the last stderr lines of a route's children, oldest first.

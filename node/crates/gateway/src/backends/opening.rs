@@ -18,7 +18,7 @@ use crate::routed_request::{Directive, RoutedRequest};
 use crate::timers::{HEDGE_DELAY, OPEN_TIMEOUT, OPTIONAL_TRANSLATION_TIMEOUT, SLOW_OPEN_TIME};
 use bytes::Bytes;
 use hyper::{Method, StatusCode, header};
-use proto::id::Principal;
+use proto::id::{Birth, Principal};
 use proto::protocol::OnLoss;
 use proto::wire::{Reason, Refusal, StateRef};
 use ringway_accounts::Enrollment;
@@ -318,7 +318,7 @@ impl Backends {
         if response.headers().contains_key(ACCOUNT) {
             cleanup.session = None;
         } else if faults::is_endpoint(&handshake.route, &handshake.target) {
-            faults::record_initialize(&opening.0, &handshake.body, &response, &first_data);
+            faults::record_initialize(&handshake.route, &opening.0, &handshake.body, &response, &first_data);
         }
         Ok(OpenResponse { response, opening, cleanup })
     }
@@ -414,14 +414,37 @@ impl Backends {
             let credentials = [name::AUTHORIZATION, CALLER_VALUES]
                 .into_iter()
                 .filter_map(|name| Some((name, headers.get_owned(name)?)));
-            SessionToDelete { route: route.clone(), upstream, headers: credentials.collect() }
+            SessionToDelete {
+                route: route.clone(),
+                path: route.mcp_path(target).to_owned(),
+                upstream,
+                headers: credentials.collect(),
+            }
         });
         let cleanup = SessionCleanup { backends: self.clone(), session };
+        self.check_session_len(replica, &response)?;
         let (response, first_data) = await_first_data(response)
             .await
             .inspect_err(|_| replica.record_error("its response to initialize broke off"))
             .map_err(as_retryable)?;
         Ok(InitializeResponse { response, first_data, cleanup })
+    }
+
+    pub(super) fn session_len_max(&self) -> usize {
+        Birth::upstream_session_len_max(!self.cluster.is_isolated())
+    }
+
+    fn check_session_len(&self, replica: &Replica, response: &Response) -> Result<(), Refusal> {
+        let len = response.headers().get(SESSION_ID).map_or(0, |id| id.as_bytes().len());
+        let len_max = self.session_len_max();
+        if len <= len_max {
+            return Ok(());
+        }
+        replica.diagnose(
+            &format!("its session ids are longer than the limit of {len_max} bytes"),
+            "have the server issue shorter ids; a gateway's ids grow with its targets",
+        );
+        Err(Refusal::not_run(Reason::LongSessionId(len_max as u32)))
     }
 }
 

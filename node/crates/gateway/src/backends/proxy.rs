@@ -5,6 +5,7 @@ use super::faults;
 use super::logins::is_login_path;
 use super::routes::Backends;
 use super::subscriptions::abort_when_rerouted;
+use crate::bindings::{Bindings, BoundReplica};
 use crate::routed_request::{Affinity, Directive, RoutedRequest};
 use hyper::{Method, StatusCode};
 use proto::id::UpstreamTag;
@@ -69,6 +70,29 @@ impl Proxy {
             );
         }
         self.wrap_response(request, &replica, response).await
+    }
+
+    /// Forwards a request of a route with [`Bindings`]. If the bound replica is gone, the key's hash decides.
+    pub(crate) async fn forward_bound(
+        &self,
+        request: &RoutedRequest,
+        bindings: &Bindings,
+        bound: Option<BoundReplica>,
+    ) -> Result<Response, Refusal> {
+        let backend = self.backends.backend(&request.route);
+        backend.replicas.wait_resolved().await;
+        let mut order = if let Affinity::Key(position) = request.affinity {
+            backend.order_for_key(position, &self.cluster.topology().view)
+        } else {
+            backend.rotated_from(backend.next_round_robin_index())
+        };
+        if let Some(bound) = bound {
+            order.sort_by_key(|replica| replica.tag() != bound.tag);
+        }
+        let (replica, response) = self.send_with_failover(request, order).await?;
+        let (head, body) = response.into_parts();
+        bindings.observe(request, bound, &replica, &head.headers).await;
+        Ok(Response::from_parts(head, body))
     }
 
     /// Subscribes at the replica that the entry node has chosen.

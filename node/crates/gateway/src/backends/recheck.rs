@@ -25,6 +25,7 @@ impl Backends {
     /// Opens and ends a session at each failing replica that needs nothing of a caller.
     pub async fn recheck_replicas(&self) {
         let routes = self.served_routes();
+        let len_max = self.session_len_max();
         let mut checks = Vec::new();
         for route in routes.configured() {
             if !route.speaks_mcp() || route.account().is_some() || !route.caller_values.is_empty() {
@@ -32,9 +33,9 @@ impl Backends {
             }
             for replica in self.backend(route).replicas.all() {
                 if matches!(replica.state(clock::now()), ReplicaState::Failing | ReplicaState::Unreachable) {
-                    checks.push(
-                        async move { timeout(DETACHED_REQUEST_TIMEOUT, recheck(route, &replica)).await },
-                    );
+                    checks.push(async move {
+                        timeout(DETACHED_REQUEST_TIMEOUT, recheck(route, &replica, len_max)).await
+                    });
                 }
             }
         }
@@ -42,7 +43,7 @@ impl Backends {
     }
 }
 
-async fn recheck(route: &Route, replica: &Replica) -> Option<()> {
+async fn recheck(route: &Route, replica: &Replica, len_max: usize) -> Option<()> {
     let Upstream::Http(server) = &replica.upstream else { return None };
     let http = replica.http()?;
     let target = server.url.target(&route.path, &route.path);
@@ -58,9 +59,12 @@ async fn recheck(route: &Route, replica: &Replica) -> Option<()> {
     let body = Limited::new(body, RESPONSE_LEN_MAX).collect().await.ok()?.to_bytes();
     let response = Response::from_parts(head, full(body.clone()));
     replica.record_response();
-    faults::record_initialize(replica, &request, &response, &body);
-    if faults::outcome(&response, &body) == Some(ResponseOutcome::Success) {
-        replica.record_open();
+    // A session that no client could get shows nothing.
+    if response.headers().get(SESSION_ID).is_none_or(|id| id.as_bytes().len() <= len_max) {
+        faults::record_initialize(route, replica, &request, &response, &body);
+        if faults::outcome(&response, &body) == Some(ResponseOutcome::Success) {
+            replica.record_open();
+        }
     }
 
     headers.insert(SESSION_ID, response.headers().get(SESSION_ID)?.to_value());

@@ -25,6 +25,7 @@ use std::time::Instant;
 #[derive(Debug)]
 pub(crate) struct SessionToDelete {
     pub(crate) route: Arc<Route>,
+    pub(crate) path: String,
     pub(crate) upstream: UpstreamSession,
     /// The client's credentials and protocol version.
     pub(crate) headers: Headers,
@@ -90,10 +91,9 @@ impl Backends {
 
     /// Deletes an upstream session. If the upstream does not respond, its own idle timeout ends the session.
     pub(crate) async fn delete_session(&self, session: SessionToDelete) {
-        let SessionToDelete { route, upstream, headers } = session;
+        let SessionToDelete { route, path, upstream, headers } = session;
         let Ok(_permit) = self.delete_permits.acquire().await else { return };
-        let deleting =
-            self.send_in_session(Method::DELETE, &route, &route.path, &upstream, &headers, Bytes::new());
+        let deleting = self.send_in_session(Method::DELETE, &route, &path, &upstream, &headers, Bytes::new());
         let _ = tokio::time::timeout(DETACHED_REQUEST_TIMEOUT, deleting).await;
     }
 

@@ -13,7 +13,7 @@ use ringway_accounts::page::{Page, PageError, PagePart, Visitor, read_token};
 use ringway_auth::caller::{Denied, VerifiedCaller};
 use ringway_auth::login::browser::is_cross_origin;
 use ringway_auth::login::forms::LoginForm;
-use ringway_auth::metadata::{RequestOrigin, resource_id};
+use ringway_auth::metadata::{RequestOrigin, public_base};
 use ringway_config::Route;
 use ringway_http::headers::Headers;
 use ringway_http::request::Request;
@@ -30,17 +30,11 @@ impl Front {
     }
 
     pub fn accounts_page<'a>(&'a self, route: &'a Arc<Route>, called: RequestOrigin<'_>) -> Page<'a> {
-        // An audience tells of a prefix that a proxy strips.
-        let public =
-            self.auth.token_verifier(route).map(|verifier| resource_id(verifier, &route.path, called));
-        let base = public
-            .as_ref()
-            .and_then(|url| url.trim_end_matches('/').strip_suffix(route.path.trim_end_matches('/')));
         Page {
             accounts: &self.accounts,
             routes: &self.routes,
             route,
-            base: base.map_or_else(|| origin_url(called), str::to_owned),
+            base: public_base(self.auth.token_verifier(route), &route.path, called),
         }
     }
 
@@ -87,7 +81,7 @@ impl Front {
         form: &LoginForm,
         headers: &Headers,
     ) -> Result<Response, PageError> {
-        if is_cross_origin(&origin_url(called), headers) && is_cross_origin(&page.url(), headers) {
+        if is_cross_origin(&called.to_origin(), headers) && is_cross_origin(&page.url(), headers) {
             return Err(PageError::Forbidden("the form was sent by another site"));
         }
         match form.get("action")? {
@@ -159,8 +153,4 @@ fn report(page: &Page<'_>, error: &PageError) -> Response {
     };
     Failure::new(reason, format!("On the page of accounts: {error}")).record(Attempt::default());
     page.show_error(error)
-}
-
-fn origin_url(RequestOrigin { scheme, host }: RequestOrigin<'_>) -> String {
-    format!("{scheme}://{}", host.unwrap_or("localhost"))
 }

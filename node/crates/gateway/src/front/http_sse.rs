@@ -28,6 +28,7 @@ use hyper::{Method, StatusCode};
 use proto::id::NodeRef;
 use proto::wire::{GoneReason, NodeInfo, Reason, Refusal, RequestKind};
 use replies::ExpectedReplies;
+use ringway_auth::metadata::{RequestOrigin, public_base, strip_parent};
 use ringway_cluster::Cluster;
 use ringway_decisions::routing::Hop;
 use ringway_http::body::{BodyError, BodyStream, until, with_guard, with_prefix};
@@ -69,7 +70,7 @@ impl Front {
 
         let sealed = sealed.to_str().unwrap_or_default();
         let endpoint =
-            format!("event: endpoint\ndata: {}?sessionId={sealed}\n\n", request.route.messages_path());
+            format!("event: endpoint\ndata: {}?sessionId={sealed}\n\n", self.public_messages_path(&request));
         let session = id.nonce;
         request.affinity = Affinity::Session(id.clone());
 
@@ -88,6 +89,17 @@ impl Front {
             let body = until(body, cut.cancelled_owned(), None);
             with_guard(with_prefix(endpoint.into(), self.replies.observe(session, body)), (end, revocation))
         })
+    }
+
+    /// Returns a path instead of a URL, because clients post only to the origin of their stream.
+    fn public_messages_path(&self, request: &RoutedRequest) -> String {
+        let RoutedRequest { route, target, headers, .. } = request;
+        let called = RequestOrigin::from_headers(headers);
+        let base = public_base(self.auth.token_verifier(route), &route.path, called);
+        let prefix = strip_parent(&base, &called.to_origin())
+            .filter(|prefix| !prefix.is_empty())
+            .unwrap_or(called.prefix);
+        format!("{prefix}{}", route.messages_path(target))
     }
 
     /// Accepts a client's message, and tracks it to completion even after the POST's response.
@@ -143,7 +155,7 @@ fn session_request(
     let session = request.headers.get_owned(SESSION_ID);
     let mut headers: Headers = session.into_iter().map(|id| (SESSION_ID, id)).collect();
     headers.insert(header::CONTENT_TYPE, JSON);
-    let derived = request.derive(affinity, request.route.messages_path(), headers, body);
+    let derived = request.derive(affinity, request.route.messages_path(&request.target), headers, body);
     RoutedRequest { method, kind: RequestKind::Repeatable, uid: 0, ..derived } // may run twice
 }
 

@@ -44,8 +44,10 @@ impl Front {
         let mut logins = self.routes.iter().filter_map(|route| {
             let verifier = self.auth.token_verifier(route)?;
             let client = verifier.shared_client.as_ref()?;
-            // Below a plain HTTP route without consent, that path belongs to the upstream.
-            let has_step = step != LoginStep::Consent || route.asks_consent || route.speaks_mcp();
+            // Below a plain HTTP route, these paths belong to the upstream.
+            let is_optional =
+                step == LoginStep::OpenIdMetadata || (step == LoginStep::Consent && !route.asks_consent);
+            let has_step = route.speaks_mcp() || !is_optional;
             has_step.then_some(LoginRequest { step, route, verifier, client })
         });
         let path = path.trim_end_matches('/');

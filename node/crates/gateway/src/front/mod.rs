@@ -59,6 +59,9 @@ impl Front {
         self.auth.strip_proxy_headers(&mut request.headers, from);
         let client_ip = Some(self.auth.client_ip(&request.headers, from));
         let index = self.route_index(&request);
+        if index.is_none_or(|index| self.routes[index].speaks_mcp()) {
+            self.auth.strip_untrusted_prefix(&mut request.headers, from);
+        }
         let context = RequestContext::new(client_ip, self.audit.is_some());
         let context = context.with_request(index.map(|index| &self.routes[index]), &request.headers);
         context.scope(pin_in_place(|| self.handle_in_context(index, from, client_ip, guard, request)))
@@ -80,8 +83,10 @@ impl Front {
         let trace = tracing::enabled!(tracing::Level::DEBUG).then(|| trace_id(&request.headers));
         let document = self.serve_metadata(&request, &guard);
         let login = self.match_login(&request);
-        let page =
-            route.is_none_or(|route| !route.speaks_mcp()).then(|| self.match_accounts(&request)).flatten();
+        let page = route
+            .is_none_or(|route| !route.speaks_mcp() || route.covers_below)
+            .then(|| self.match_accounts(&request))
+            .flatten();
         let checks_origin = match &login {
             _ if page.is_some() => false, // as for the consent form
             // The consent form accepts only its own origin, whatever `allowed_origins` says.
@@ -151,11 +156,13 @@ impl Front {
                         reject(Rejection::NoRoute)
                     }
                     Ok(parsed) => {
-                        if self.wait_for_turn().await {
+                        if !self.wait_for_turn().await {
+                            self.reject_queued_request(&parsed)
+                        } else if response::slow::may_become_stream(&parsed) {
+                            return self.respond_or_begin_stream(parsed, record).await;
+                        } else {
                             let credential = self.stream_credential(&parsed);
                             self.respond(parsed, credential, &mut record).await
-                        } else {
-                            self.reject_queued_request(&parsed)
                         }
                     }
                 }
@@ -183,9 +190,10 @@ impl Front {
     fn route_index(&self, request: &Request) -> Option<usize> {
         let path = request.uri.path();
         let may_serve = |index| {
-            !self.routes.is_former(index) || request::read::belongs_to_session(&self.routes[index], request)
+            self.routes.is_former(index) && request::read::belongs_to_session(&self.routes[index], request)
         };
-        find_route(&self.routes, path, may_serve)
+        find_route(self.routes.configured(), path, |_| true)
+            .or_else(|| find_route(&self.routes, path, may_serve))
             .or_else(|| self.auth.upstream_login_route(&self.routes, path))
     }
 
@@ -215,6 +223,7 @@ impl Front {
             | Rejection::IncompleteBody
             | Rejection::SlowBody(_)
             | Rejection::LongTarget
+            | Rejection::LongPath
             | Rejection::LongHead
             | Rejection::NotRpc(_)
             | Rejection::Ambiguous(..)

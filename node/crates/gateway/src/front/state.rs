@@ -6,6 +6,7 @@ use crate::authenticator::Authenticator;
 use crate::backends::LateGateway;
 use crate::drain_signal::DrainSignal;
 use crate::front::request::host::AllowedHosts;
+use crate::late_refusals::LateRefusals;
 use crate::router::Router;
 use crate::stream_credential::LatestAuth;
 use arc_swap::ArcSwap;
@@ -45,6 +46,7 @@ pub struct Front {
     pub(super) background_tasks: TaskTracker,
     /// Tracks the replies to HTTP+SSE clients' messages.
     pub(super) replies: Arc<ReplyTracker>,
+    pub(super) late_refusals: Arc<LateRefusals>,
     pub(super) member_gateway: LateGateway,
 }
 
@@ -61,6 +63,7 @@ pub struct FrontParts {
     pub traces: Traces,
     pub drain_signal: Arc<DrainSignal>,
     pub background_tasks: TaskTracker,
+    pub late_refusals: Arc<LateRefusals>,
     pub member_gateway: LateGateway,
 }
 
@@ -86,6 +89,7 @@ impl Front {
             drain_signal: parts.drain_signal,
             background_tasks: parts.background_tasks,
             replies: Arc::default(),
+            late_refusals: parts.late_refusals,
             member_gateway: parts.member_gateway,
         }
     }

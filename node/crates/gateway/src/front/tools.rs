@@ -12,8 +12,8 @@ use proto::wire::Caller;
 use ringway_auth::metadata::RequestOrigin;
 use ringway_auth::tool_access::{Access, decide_access};
 use ringway_config::Endpoint;
+use ringway_http::client_network;
 use ringway_http::response::Response;
-use ringway_http::{client_network, forwarded};
 use ringway_mcp as mcp;
 use ringway_runtime::out_of_line;
 
@@ -44,9 +44,7 @@ impl Front {
                 Access::Granted(rule) => limited.extend(rule.calls_per_minute.map(|limit| (tool, limit))),
                 Access::NeedsScopes(scopes) => {
                     tracing::info!("call refused: the caller's token lacks a scope that the tool requires");
-                    let headers = &parsed.request.headers;
-                    let scheme = if forwarded::is_https(headers) { "https" } else { "http" };
-                    let origin = RequestOrigin { scheme, host: forwarded::client_host(headers) };
+                    let origin = RequestOrigin::from_headers(&parsed.request.headers);
                     let challenge = self.auth.scope_challenge(route, origin, identity, scopes);
                     let failure = Failure::new(
                         FailureReason::Forbidden,

@@ -168,7 +168,9 @@ impl PeerRequests {
                     }
                 }
             }
-            wire::ForwardAffinity::Key => Ok(routed_request::keyed_affinity(route, target, headers, caller)),
+            wire::ForwardAffinity::Key => {
+                Ok(routed_request::client_affinity(route, target, headers, caller, forward.client))
+            }
             wire::ForwardAffinity::Pinned => {
                 let not_mine = RouteError::NotHere(NotHere { hint: None, why: NotHereReason::NotMine });
                 let RequestBody::Buffered(body) = body else { return Err(not_mine) };

@@ -1,6 +1,6 @@
 //! The affinity key of a request: requests with the same key go to the same node.
 
-use hyper::header::AUTHORIZATION;
+use hyper::header::{AUTHORIZATION, SET_COOKIE};
 use proto::id::Principal;
 use proto::wire::Caller;
 use ringway_config::{AffinityKey, Route, is_mirrored};
@@ -57,6 +57,7 @@ fn key_text(route: &Route, target: &str, headers: &Headers, caller: Caller) -> O
             }
             (None, _) => None,
         },
+        AffinityKey::Address => None,
         AffinityKey::Cookie(name) => cookie_value(headers, name),
         AffinityKey::Query(name) => query_value(target, name),
     }
@@ -87,10 +88,28 @@ fn hash_principal(bytes: &[u8]) -> Principal {
 
 pub fn cookie_value(headers: &Headers, name: &str) -> Option<Vec<u8>> {
     let lines = headers.get_all(hyper::header::COOKIE);
-    let mut pairs = lines.filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(';'));
-    pairs.find_map(|pair| {
-        pair.trim().strip_prefix(name)?.strip_prefix('=').map(|value| value.as_bytes().to_vec())
-    })
+    let mut pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    pairs.find_map(|pair| pair_value(pair, name)).map(Vec::from)
+}
+
+fn pair_value<'a>(pair: &'a [u8], name: &str) -> Option<&'a [u8]> {
+    pair.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"=")
+}
+
+/// Returns the position of the key that a response gives its client.
+pub(crate) fn issued_position(route: &Route, response: &Headers) -> Option<Position> {
+    let key = match route.key.as_ref()? {
+        AffinityKey::Header(name) => response.get(name)?.as_bytes(),
+        AffinityKey::Cookie(name) => {
+            let pairs = response
+                .get_all(SET_COOKIE)
+                .filter_map(|line| line.as_bytes().split(|byte| *byte == b';').next());
+            // A login may delete the cookie, and set it again.
+            pairs.filter_map(|pair| pair_value(pair, name)).filter(|value| !value.is_empty()).last()?
+        }
+        AffinityKey::Principal | AffinityKey::Address | AffinityKey::Query(_) => return None,
+    };
+    Some(Position::for_key(key))
 }
 
 pub fn query_value(target: &str, name: &str) -> Option<Vec<u8>> {

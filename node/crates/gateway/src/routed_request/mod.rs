@@ -10,7 +10,7 @@ use key::{affinity_position, query_value};
 pub(crate) use key::{client_principal, network_principal};
 use proto::id::{NodeRef, Nonce, OpenError, Principal, SealKeys, SessionId, UpstreamTag, WrappedValue};
 use proto::wire::{self, Caller, GoneReason, Reason, Refusal, RequestKind};
-use ringway_config::{Endpoint, Route};
+use ringway_config::{AffinityKey, Endpoint, Route};
 use ringway_decisions::ring::Position;
 use ringway_http::budget::LARGE_LEN;
 use ringway_http::headers::{Headers, LAST_EVENT_ID, SESSION_ID};
@@ -280,6 +280,7 @@ pub(crate) fn mcp_affinity(
     match headers.get(SESSION_ID) {
         Some(_) => {
             let id = verify_session(route, headers, seal, caller)?;
+            verify_path(route, target, &id)?;
             Ok(Affinity::Session(id))
         }
         None => Err(AffinityError::NoSession),
@@ -334,6 +335,7 @@ pub(crate) fn messages_affinity(
     let session_id = HeaderValue::from_maybe_shared(Bytes::from(session_id));
     headers.insert(SESSION_ID, session_id.map_err(|_| AffinityError::Gone(GoneReason::Forged))?);
     let id = verify_session(route, headers, seal, caller)?;
+    verify_path(route, target, &id)?;
     // An HTTP+SSE session's id is minted before its upstream is chosen, so only such ids lack an upstream.
     let is_http_sse = id.birth.upstream.is_none();
     if is_http_sse { Ok(Affinity::Session(id)) } else { Err(AffinityError::Gone(GoneReason::OtherRoute)) }
@@ -363,6 +365,32 @@ pub(crate) fn verify_session(
     }
     tracing::info!(route = route.path, caller = %caller.principal(), %owner, "refused: the session belongs to another caller");
     Err(AffinityError::Gone(GoneReason::Foreign))
+}
+
+/// Binds a session to the path at which it was opened, since the server may grant each path other rights.
+#[inline]
+fn verify_path(route: &Route, target: &str, id: &SessionId) -> Result<(), AffinityError> {
+    if !route.covers_below && id.birth.fields.is_empty() {
+        return Ok(());
+    }
+    let below = id.birth.path_below();
+    let [opened_at, used_at] = [below.as_deref().unwrap_or(&route.path), route.mcp_path(target)]
+        .map(|path| path.trim_end_matches('/'));
+    if opened_at == used_at { Ok(()) } else { Err(AffinityError::Gone(GoneReason::OtherRoute)) }
+}
+
+/// Like [`keyed_affinity`], on a route whose key may be the client's address.
+pub(crate) fn client_affinity(
+    route: &Route,
+    target: &str,
+    headers: &Headers,
+    caller: Caller,
+    client_ip: Option<IpAddr>,
+) -> Affinity {
+    if let (Some(AffinityKey::Address), Some(address)) = (&route.key, client_ip) {
+        return Affinity::Key(Position::for_key(address.to_canonical().to_string().as_bytes()));
+    }
+    keyed_affinity(route, target, headers, caller)
 }
 
 /// The affinity of a request without a session or other state.

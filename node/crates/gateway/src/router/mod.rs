@@ -13,6 +13,7 @@ pub(crate) use replicas::ReplicaLocation;
 
 use crate::GatewayParts;
 use crate::backends::{Backends, Proxy};
+use crate::bindings::{Bindings, BoundReplica};
 use crate::routed_request::{Affinity, RoutedRequest};
 use crate::sessions::Sessions;
 use call_limits::CallLimits;
@@ -57,6 +58,7 @@ pub struct Router {
     placement: Arc<Placement>,
     states: Arc<States>,
     proxy: Proxy,
+    bindings: Arc<Bindings>,
     peers: Arc<Peers>,
     metrics: Arc<Metrics>,
     traces: Traces,
@@ -65,13 +67,19 @@ pub struct Router {
 }
 
 impl Router {
-    pub fn new(parts: GatewayParts, sessions: Arc<Sessions>, traces: Traces) -> Self {
+    pub fn new(
+        parts: GatewayParts,
+        sessions: Arc<Sessions>,
+        bindings: Arc<Bindings>,
+        traces: Traces,
+    ) -> Self {
         let GatewayParts { cluster, peers, metrics, backends, host, states, .. } = parts;
         let name =
             HeaderValue::from_str(cluster.name().as_str()).expect("node names are valid header values");
         Self {
             name,
             proxy: Proxy::new(&cluster, &backends),
+            bindings,
             cluster,
             sessions,
             backends,
@@ -115,7 +123,14 @@ impl Router {
     }
 
     /// Gathers what the pure routing function needs to know of a request, and asks that function.
-    fn decide(&self, request: &RoutedRequest, hop: Hop, round: &Round, is_shared: bool) -> RoutingDecision {
+    fn decide(
+        &self,
+        request: &RoutedRequest,
+        hop: Hop,
+        round: &Round,
+        is_shared: bool,
+        bound: Option<&BoundReplica>,
+    ) -> RoutingDecision {
         let mut holding = SessionHolding::Unknown;
         let affinity = match &request.affinity {
             Affinity::Open if request.route.has_caller_state() => {
@@ -133,7 +148,11 @@ impl Router {
                 holding = self.sessions.takeover.holding(id.nonce);
                 RoutingTarget::Session { birth: &id.birth, nonce: id.nonce }
             }
-            Affinity::Key(position) => RoutingTarget::Key(*position),
+            Affinity::Key(position) => match bound.map(|bound| bound.node) {
+                None => RoutingTarget::Key(*position),
+                Some(None) => RoutingTarget::Anyone,
+                Some(Some(opener)) => RoutingTarget::Pinned { opener, is_mine: true, position: *position },
+            },
             Affinity::Pinned(pin) => {
                 let is_mine = self.proxy.has_upstream(&request.route, pin.upstream);
                 RoutingTarget::Pinned { opener: pin.opener, is_mine, position: pin.position() }
@@ -172,9 +191,16 @@ impl Router {
         Ok(response)
     }
 
-    async fn serve(&self, request: &RoutedRequest) -> Result<Response, Refusal> {
+    async fn serve(
+        &self,
+        request: &RoutedRequest,
+        bound: Option<&BoundReplica>,
+    ) -> Result<Response, Refusal> {
         match &request.affinity {
             Affinity::Session(id) => self.sessions.serve_request(request, id).await,
+            Affinity::Key(_) | Affinity::Anyone if Bindings::applies_to(&request.route) => {
+                out_of_line(|| self.proxy.forward_bound(request, &self.bindings, bound.copied())).await
+            }
             Affinity::Open | Affinity::Key(_) | Affinity::Pinned(_) | Affinity::Anyone => {
                 out_of_line(|| self.proxy.forward(request)).await
             }

@@ -4,6 +4,7 @@
 use super::opening::TriedNodes;
 use super::{RouteError, Router};
 use crate::backends::opening::Candidates;
+use crate::bindings::Bindings;
 use crate::routed_request::{Affinity, Directive, RoutedRequest};
 use crate::sessions::NEEDS_OWNER;
 use crate::timers::{LONG_FORWARD, ROUTING_PAUSE_MAX, ROUTING_PAUSE_MIN, ROUTING_TIME};
@@ -71,11 +72,17 @@ impl<'a> OwnerSearch<'a> {
     pub(super) async fn run(mut self, tried: Option<&TriedNodes>) -> Result<Response, RouteError> {
         let Self { router, request, hop, .. } = self;
         let me = router.cluster.me();
+        let mut bound = None;
+        if let Affinity::Key(position) = request.affinity
+            && Bindings::applies_to(&request.route)
+        {
+            bound = out_of_line(|| router.bindings.find(&request.route, position)).await;
+        }
         loop {
             if tried.is_some() {
                 out_of_line(|| self.place_process()).await?;
             }
-            let decision = router.decide(request, hop, &self.round, self.is_shared);
+            let decision = router.decide(request, hop, &self.round, self.is_shared, bound.as_ref());
             match (tried, &decision) {
                 (Some(tried), RoutingDecision::Open) => tried.add(me),
                 (Some(tried), RoutingDecision::There(node)) => tried.add(*node),
@@ -84,7 +91,7 @@ impl<'a> OwnerSearch<'a> {
 
             let (node, result) = match decision {
                 RoutingDecision::Here => {
-                    let served = router.serve(request).await;
+                    let served = router.serve(request, bound.as_ref()).await;
                     (me, router.stamp_response(served, hop, self.waited))
                 }
                 RoutingDecision::Open => {

@@ -38,9 +38,6 @@ const RECORD_TTL_S_MAX: u32 = 24 * 3_600;
 /// Cookie size limit for isolated nodes, which get only the id. Fits the cookies of common balancers.
 const COOKIES_IF_ISOLATED_LEN_MAX: usize = 1_000;
 
-/// Longer upstream session ids would not fit into a sealed id either.
-const UPSTREAM_SESSION_LEN_MAX: usize = 1_024;
-
 /// A session whose id is ready to be sent to the client.
 pub(super) struct NewSession {
     pub(super) id: SessionId,
@@ -152,11 +149,7 @@ impl SessionCreator {
         let session_header =
             response.headers_mut().take(SESSION_ID).filter(|_| response.status().is_success());
         let Some(session) = session_header else { return Ok((response, false)) };
-        if session.to_str().map_err(|error| invalid_session_id(&request.route, &error))?.len()
-            > UPSTREAM_SESSION_LEN_MAX
-        {
-            return Err(invalid_session_id(&request.route, &"too long"));
-        }
+        session.to_str().map_err(|error| invalid_session_id(&request.route, &error))?;
 
         let cookies = response_cookies(&opening.0, response.headers());
         let upstream = self.deps.backends.attach_session(opening.0.clone(), session, cookies);
@@ -205,9 +198,8 @@ impl SessionCreator {
 
         let insert = |id: &SessionId| {
             let mut record = first_record(&request.route, id, 1, recorded_initialize(request));
-            if let Some(current_upstream) = &record.current_upstream {
-                location.write_to(&mut record.fields, current_upstream);
-            }
+            location.write_to(&mut record.fields, &birth);
+            record.current_upstream = Some(birth.clone()); // the id lacks a long session
             upstream.write_state_to(&mut record);
             if upstream.memory().is_some() {
                 record.set_memory_use(Default::default());
@@ -218,7 +210,7 @@ impl SessionCreator {
             Some(table.insert(record, route.unwrap_or_else(|| request.route.clone()), upstream))
         };
         let NewSession { sealed, guard, .. } =
-            self.create_session(request, nonce, Some(birth), fields, client_permit, insert).await?;
+            self.create_session(request, nonce, Some(birth.clone()), fields, client_permit, insert).await?;
 
         if let Some(state) = guard.live.upstream.as_ref().and_then(|upstream| upstream.state()) {
             let record = table.record(guard.live.nonce).ok_or(Refusal::not_run(Reason::Moved))?;
@@ -274,7 +266,7 @@ impl SessionCreator {
     ) -> Result<NewSession, Refusal> {
         let SessionDeps { cluster, table, replicator, .. } = &self.deps;
         let opener = cluster.me();
-        let birth = Birth {
+        let mut birth = Birth {
             minted_s: seconds_since_epoch(),
             opener,
             route: request.route.id,
@@ -282,6 +274,13 @@ impl SessionCreator {
             upstream,
             fields,
         };
+        let path = request.route.mcp_path(&request.target);
+        if path != request.route.path {
+            birth.fields.set(Field::PathBelow, &path);
+        }
+        if !cluster.is_isolated() {
+            birth.shrink_to_fit();
+        }
         let id = SessionId { nonce, birth };
         let sealed = cluster.seal_keys().seal(id.nonce, &id.birth);
         let sealed = sealed.map_err(|error| invalid_session_id(&request.route, &error))?;
@@ -320,7 +319,7 @@ fn recorded_initialize(request: &RoutedRequest) -> &[u8] {
 }
 
 fn invalid_session_id(route: &Route, error: &dyn std::fmt::Display) -> Refusal {
-    tracing::warn!(route = route.path, %error, "the upstream's session id is not usable (not ASCII, or too long)");
+    tracing::warn!(route = route.path, %error, "the upstream's session id is not usable");
     Refusal::maybe_run(Reason::UpstreamInvalid)
 }
 

@@ -87,6 +87,9 @@ impl StandIn {
             let record = match self.replicator.fetch_copies(id.nonce).await.conclude(1, false) {
                 RecoveryResult::Record(record) => *record,
                 RecoveryResult::Ended(why) => return Err(Refusal::Gone(why)),
+                RecoveryResult::Nothing | RecoveryResult::Unsure if !id.birth.has_upstream_session() => {
+                    return Err(NEEDS_OWNER);
+                }
                 RecoveryResult::Nothing | RecoveryResult::Unsure => first_record(&request.route, id, 1, &[]),
             };
             deps.insert_recovered(self.table_owner, &request.route, record);

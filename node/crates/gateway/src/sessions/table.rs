@@ -140,8 +140,16 @@ impl SessionTable {
         let mut entries = self.entries.locked();
         let recovery = upstream.is_bridged().then(Box::default);
         let Record { nonce, renewals, .. } = record;
-        let live =
-            Arc::new(LiveSession::new(nonce, renewals, SessionOrigin::Born, route, Some(upstream), recovery));
+        let path_below = record.birth.path_below().map(Arc::new);
+        let live = Arc::new(LiveSession::new(
+            nonce,
+            renewals,
+            SessionOrigin::Born,
+            route,
+            path_below,
+            Some(upstream),
+            recovery,
+        ));
         live.confirm();
         // The caller sends the first copies to the standbys. Unconfirmed copies are resent after this delay.
         entries.records.insert_owned(record, clock::now() + RESEND_AFTER_MS);
@@ -269,7 +277,15 @@ impl SessionTable {
 
         let LiveSession { nonce, origin, .. } = *live;
         let recovery = Some(Box::new(recovery));
-        let mut renewed = LiveSession::new(nonce, renewals, origin, live.route(), upstream, recovery);
+        let mut renewed = LiveSession::new(
+            nonce,
+            renewals,
+            origin,
+            live.route(),
+            live.path_below.clone(),
+            upstream,
+            recovery,
+        );
         renewed.protocol = live.protocol.clone();
         renewed.outbox = live.outbox.clone();
         renewed.client_permit = live.client_permit.clone();

@@ -66,7 +66,7 @@ impl Takeover {
                 self.store_items(owner.node, owner.node, &[RecordUpdate::Ended { nonce: id.nonce, why }]);
                 return Err(Refusal::Gone(why));
             }
-            RecoveryResult::Nothing | RecoveryResult::Unsure if id.birth.upstream.is_some() => {
+            RecoveryResult::Nothing | RecoveryResult::Unsure if id.birth.has_upstream_session() => {
                 first_record(&request.route, id, owner.epoch, &[])
             }
             RecoveryResult::Nothing => return Err(self.unrecoverable_session_refusal()),
@@ -88,7 +88,7 @@ impl Takeover {
 
     /// Adds a session from its id alone. For isolated nodes, where others may serve it too.
     fn recover_from_id(&self, route: &Arc<Route>, id: &SessionId) -> Result<(), Refusal> {
-        if id.birth.upstream.is_none() {
+        if !id.birth.has_upstream_session() {
             return Err(self.unrecoverable_session_refusal());
         }
         self.deps.insert_recovered(self.deps.cluster.me(), route, first_record(route, id, 1, &[]));
@@ -122,7 +122,7 @@ impl Takeover {
                 self.store_items(owner.node, owner.node, &[RecordUpdate::Ended { nonce: id.nonce, why }]);
                 return Some(EndOutcome::Gone(why));
             }
-            RecoveryResult::Nothing if id.birth.upstream.is_none() => {
+            RecoveryResult::Nothing if !id.birth.has_upstream_session() => {
                 return Some(EndOutcome::Gone(GoneReason::LostOwner));
             }
             RecoveryResult::Nothing => first_record(route, &id, owner.epoch, &[]),
@@ -237,7 +237,7 @@ impl Takeover {
         let has_heir = self.deps.cluster.topology().view.active().next().is_some();
         // Without an heir, a restarted cluster can still continue a session from its id or its saved state.
         let is_lost = |record: &&Arc<Record>| {
-            record.ttl_s == 0 || !(has_heir || record.birth.upstream.is_some() || record.has_state())
+            record.ttl_s == 0 || !(has_heir || record.birth.has_upstream_session() || record.has_state())
         };
         self.deps.table.records(|records, _| {
             let lost = records.owned().filter(is_lost).count();

@@ -3,7 +3,7 @@
 use hyper::header::HeaderName;
 
 /// Index 0 stands for all other names.
-const NAMES: [&str; 48] = [
+const NAMES: [&str; 49] = [
     "",
     "accept",
     "accept-encoding",
@@ -50,6 +50,7 @@ const NAMES: [&str; 48] = [
     "x-accel-buffering",
     "x-forwarded-for",
     "x-forwarded-host",
+    "x-forwarded-prefix",
     "x-forwarded-proto",
     "x-real-ip",
 ];

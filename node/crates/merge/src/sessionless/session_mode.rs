@@ -93,7 +93,7 @@ pub(super) fn session_requirement(
                 || name.as_str().starts_with(PARAM_HEADER)
                 || matches!(name.as_str(), "mcp-name" | "mcp-method")
         }
-        Some(AffinityKey::Cookie(_) | AffinityKey::Query(_)) => false,
+        Some(AffinityKey::Cookie(_) | AffinityKey::Query(_) | AffinityKey::Address) => false,
     };
     (!gets_key).then_some("a merged route does not pass the key of its `affinity`")
 }

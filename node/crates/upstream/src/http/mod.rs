@@ -109,8 +109,9 @@ impl HttpClient {
         if route.speaks_mcp() {
             return self.send_mcp(&target, method, headers, body).await;
         }
+        let prefix = ringway_http::forwarded::stripped_prefix(&headers).to_owned();
         let mut response = self.exchange(&target, method, &mut headers, body).await?;
-        self.rewrite_location(&route.path, &mut response);
+        self.rewrite_location(&prefix, &route.path, &mut response);
         Ok(response)
     }
 
@@ -192,14 +193,17 @@ impl HttpClient {
     }
 
     /// Rewrites a `Location` that points at the upstream itself to the route's public path.
-    fn rewrite_location(&self, route: &str, response: &mut Response) {
+    fn rewrite_location(&self, prefix: &str, route: &str, response: &mut Response) {
         let Some(location) = response.headers().get(header::LOCATION) else { return };
         let absolute_url = location.to_str().ok().filter(|location| location.contains("://"));
         let client_path = absolute_url
             .and_then(|absolute_url| self.url.to_client_path(route, self.url.location_target(absolute_url)?));
-        if let Some(client_path) =
-            client_path.and_then(|client_path| HeaderValue::from_str(&client_path).ok())
-        {
+        let Some(mut client_path) = client_path else { return };
+        // The server may have read the prefix itself.
+        if !client_path.starts_with(&format!("{prefix}/")) {
+            client_path.insert_str(0, prefix);
+        }
+        if let Ok(client_path) = HeaderValue::from_str(&client_path) {
             response.headers_mut().insert(header::LOCATION, client_path);
         }
     }

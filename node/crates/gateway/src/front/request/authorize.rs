@@ -14,7 +14,6 @@ use proto::wire::{Caller, RequestKind};
 use ringway_auth::caller::{CallerIdentity, Denied, UnmetClaim};
 use ringway_auth::metadata::RequestOrigin;
 use ringway_config::Route;
-use ringway_http::forwarded;
 use ringway_http::request::Request;
 use ringway_http::response::Response;
 use ringway_log::request_context;
@@ -124,9 +123,10 @@ impl Front {
 pub(in crate::front) fn request_origin<'a>(request: &'a Request, guard: &RequestGuard) -> RequestOrigin<'a> {
     let authority = request.uri.authority().map(|authority| authority.as_str()); // HTTP/2
     let host_header = request.headers.get(header::HOST).and_then(|host| host.to_str().ok());
-    let is_https = guard.is_tls() || forwarded::is_https(&request.headers);
+    let forwarded = RequestOrigin::from_headers(&request.headers);
     RequestOrigin {
-        scheme: if is_https { "https" } else { "http" },
-        host: forwarded::client_host(&request.headers).or(host_header).or(authority),
+        scheme: if guard.is_tls() { "https" } else { forwarded.scheme },
+        host: forwarded.host.or(host_header).or(authority),
+        ..forwarded
     }
 }

@@ -39,6 +39,8 @@ const REJECTED_CALLS_MAX: usize = 10;
 
 /// Limit on path and query. MCP targets are short; this leaves enough for the URLs of plain HTTP routes.
 const TARGET_LEN_MAX: usize = 16 * 1024;
+/// A session id has room for this, the longest upstream URL and its cookies.
+const PATH_BELOW_LEN_MAX: usize = 512;
 
 pub(in crate::front) struct ParsedRequest {
     pub(in crate::front) request: RoutedRequest,
@@ -150,10 +152,14 @@ impl Front {
         if self.via.is_loop(&request.headers) {
             return Err(Rejection::Loop);
         }
+        if (!is_mcp || route.covers_below) && has_dot_segment(request.uri.path()) {
+            return Err(Rejection::DotSegment);
+        }
+        if route.covers_below && route.mcp_path(request.uri.path()).len() > PATH_BELOW_LEN_MAX {
+            return Err(Rejection::LongPath);
+        }
         if is_mcp {
             check_method(&request, endpoint.map_or(LOGIN_METHODS, allowed_methods))?;
-        } else if has_dot_segment(request.uri.path()) {
-            return Err(Rejection::DotSegment);
         } else if route.auth.is_some()
             && request.method == Method::OPTIONS
             && let Some(response) = origin::preflight(&request.headers, "*")
@@ -203,7 +209,7 @@ impl Front {
             let caller = caller.map_err(|reason| Rejection::Undelivered(reason, Calls::None))?;
             headers.remove(name::EXPECT);
             guard.mark_complete().map_err(Rejection::ConnectionLimit)?; // the body is streamed
-            let affinity = routed_request::keyed_affinity(route, &target, &headers, caller);
+            let affinity = routed_request::client_affinity(route, &target, &headers, caller, client_ip);
             let (body, client) = plain_payload(upgrade_request, &mut headers, body);
             return Ok(ParsedRequest {
                 request: RoutedRequest {

@@ -35,6 +35,8 @@ pub(in crate::front) enum Rejection {
     /// The body did not arrive within this timeout.
     SlowBody(Duration),
     LongTarget,
+    /// The path would not fit into a session id.
+    LongPath,
     LongHead,
     NotRpc(RpcParseError),
     Ambiguous(Ambiguity, Calls),
@@ -78,7 +80,9 @@ impl Rejection {
             Self::Denied(why, _) => Failure::new(FailureReason::Unauthorized, why),
             Self::Gone(why, _) => Failure::from(*why),
             Self::TooLarge { len_max } => Failure::too_large(*len_max),
-            Self::LongTarget | Self::LongHead => invalid("The request's URL or headers are too long"),
+            Self::LongTarget | Self::LongPath | Self::LongHead => {
+                invalid("The request's URL or headers are too long")
+            }
             Self::SlowBody(_) => invalid("The request was not complete within body_timeout"),
             Self::NotRpc(_) => invalid("The request is not valid JSON-RPC"),
             Self::Ambiguous(..) => invalid("The request is ambiguous, and the route has tool rules"),

@@ -26,12 +26,16 @@ impl BareJsonDetector {
             return chunk;
         }
         let json = with_prefix(chunk.slice(start..), std::mem::replace(rest, full("")));
-        *rest = json.through(EventData { end: Some(Bytes::from_static(b"\n\n")) });
+        *rest = into_event_data(json);
         Bytes::from_static(b"\ndata: ") // leading white space may have started a line
     }
 }
 
 /// Puts a body on one line, and ends the event after it.
+pub(super) fn into_event_data(json: BodyStream) -> BodyStream {
+    json.through(EventData { end: Some(Bytes::from_static(b"\n\n")) })
+}
+
 struct EventData {
     end: Option<Bytes>,
 }

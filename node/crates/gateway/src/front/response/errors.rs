@@ -78,6 +78,7 @@ fn rejection_response(rejection: Rejection) -> Response {
             let message = "The request target (path and query) is longer than 16 KiB";
             invalid(StatusCode::URI_TOO_LONG, message)
         }
+        Rejection::LongPath => invalid(StatusCode::URI_TOO_LONG, "The path is longer than 512 bytes"),
         Rejection::LongHead => {
             let message = "The request headers are larger than 64 KiB in total";
             invalid(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, message)
@@ -235,6 +236,7 @@ fn describe_server_failure(reason: Reason) -> Option<String> {
         Reason::OutOfMemory => Some("the server needs more memory than it can get".to_owned()),
         Reason::OutOfDisk => Some("the server needs more disk space than it can get; ask the operator to delete its files or give it more".to_owned()),
         Reason::OutOfPids => Some("the server needs more threads or processes than it can get".to_owned()),
+Reason::LongSessionId(len_max) => Some(format!("the server's session id is longer than {len_max} bytes")),
         Reason::NoHeaders(cause) => Some(cause.to_string()),
         Reason::UpstreamUnreachable => Some("the server is unavailable".to_owned()),
         Reason::ServerLost => Some("the node that ran the server was lost".to_owned()),

@@ -12,5 +12,6 @@ mod plain;
 pub(super) mod reattach;
 pub(super) mod rescue;
 pub(super) mod resume;
+pub(super) mod slow;
 pub(super) mod stages;
 mod subscription;

@@ -33,7 +33,7 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep};
 
 /// An SSE comment, which clients ignore.
-const COMMENT: Bytes = Bytes::from_static(b": \n\n");
+pub(super) const COMMENT: Bytes = Bytes::from_static(b": \n\n");
 
 /// Resumes an interrupted event stream.
 pub(in crate::front) trait Resumer: Sized + Send + Unpin + 'static {

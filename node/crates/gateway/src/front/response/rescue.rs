@@ -193,7 +193,7 @@ async fn salvage_response(response: Response, calls: &Calls) -> Option<Response>
 }
 
 /// Returns whether `body` is the JSON-RPC response to `calls`.
-fn is_response_to(body: &[u8], calls: &Calls) -> bool {
+pub(super) fn is_response_to(body: &[u8], calls: &Calls) -> bool {
     !matches!(calls, Calls::None) && matches!(calls.clone().without_answered(body), Calls::None)
 }
 

@@ -227,7 +227,12 @@ impl LegacySse {
 
         let affinity = Affinity::Session(Arc::new(id.clone()));
         let headers = post_headers(&request.headers, outbox.listener.version());
-        let upstream_request = request.derive(affinity, request.route.path.clone(), headers, body.clone());
+        let upstream_request = request.derive(
+            affinity,
+            request.route.mcp_path(&request.target).to_owned(),
+            headers,
+            body.clone(),
+        );
         let sending = async {
             if is_initialize {
                 let (response, is_attached) = self.creator.attach(&upstream_request, &guard.live).await?;

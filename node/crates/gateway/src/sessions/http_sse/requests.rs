@@ -55,7 +55,7 @@ pub(super) fn get_request(
         caller: Caller::Known(id.birth.principal),
         client_ip: None,
         method: Method::GET,
-        target: route.path.clone(),
+        target: id.birth.path_below().unwrap_or_else(|| route.path.clone()),
         headers,
         body: RequestBody::Buffered(Bytes::new()),
         is_valid_json: false,

@@ -4,7 +4,6 @@ use super::SessionRecovery;
 use super::observe::SendResult;
 use super::replay::{self, HandshakeReplay, OpenFailure, SpareSession, inconclusive_failure};
 use super::search::Prober;
-use crate::backends::SessionToDelete;
 use crate::backends::upstream_session::{UpstreamSession, was_translated};
 use crate::sessions::deps::NEEDS_OWNER;
 use crate::sessions::recovery_state::{RepairResult, SleepCause};
@@ -338,11 +337,7 @@ impl RepairRun {
         if let Some(old) = self.current_upstream().filter(|old| !old.replica().upstream.is_bridged()) {
             live.readers().end();
             if old.replica().is_retired() {
-                let to_delete = SessionToDelete {
-                    route: live.route(),
-                    upstream: old.clone_without_load(),
-                    headers: live.client_headers(),
-                };
+                let to_delete = live.delete_request_for(old);
                 recovery.deps.backends.spawn_deletes([to_delete]);
             }
         }

@@ -41,6 +41,8 @@ pub(in crate::sessions) struct LiveSession {
     pub(in crate::sessions) nonce: Nonce,
     /// The session's route, as currently configured.
     pub(super) route: ArcSwap<Route>,
+    /// See [`Birth::path_below`](proto::id::Birth::path_below).
+    pub(super) path_below: Option<Arc<String>>,
     /// The session at the upstream. `None` if the session is asleep, detached, or its upstream is unknown to this node.
     pub(in crate::sessions) upstream: Option<UpstreamSession>,
     /// Number of times the session was reinitialized.
@@ -82,12 +84,14 @@ impl LiveSession {
         renewals: u32,
         origin: SessionOrigin,
         route: Arc<Route>,
+        path_below: Option<Arc<String>>,
         upstream: Option<UpstreamSession>,
         recovery: Option<Box<RecoveryState>>,
     ) -> Self {
         Self {
             nonce,
             route: ArcSwap::new(route),
+            path_below,
             upstream,
             renewals,
             origin,
@@ -158,11 +162,17 @@ impl LiveSession {
 
     /// Returns the request that ends the upstream session.
     pub(in crate::sessions) fn delete_request(&self) -> Option<SessionToDelete> {
-        Some(SessionToDelete {
-            route: self.route(),
-            upstream: self.upstream.as_ref()?.clone_without_load(),
+        Some(self.delete_request_for(self.upstream.as_ref()?))
+    }
+
+    pub(in crate::sessions) fn delete_request_for(&self, upstream: &UpstreamSession) -> SessionToDelete {
+        let route = self.route();
+        SessionToDelete {
+            path: self.path_below.as_deref().unwrap_or(&route.path).clone(),
+            route,
+            upstream: upstream.clone_without_load(),
             headers: self.client_headers(),
-        })
+        }
     }
 
     /// Records a call that may change a stdio server's in-memory state.

@@ -127,7 +127,16 @@ impl SessionTable {
             recovery.put_to_sleep(SleepCause::Inherited, &self.metrics.asleep);
             upstream = None;
         }
-        Arc::new(LiveSession::new(record.nonce, record.renewals, origin, route, upstream, Some(recovery)))
+        let path_below = record.birth.path_below().map(Arc::new);
+        Arc::new(LiveSession::new(
+            record.nonce,
+            record.renewals,
+            origin,
+            route,
+            path_below,
+            upstream,
+            Some(recovery),
+        ))
     }
 
     /// Continues as a new incarnation, keeping the sessions that it inherits. Returns the lost sessions, on which

@@ -1,0 +1,172 @@
+//! Chooses the route that serves a path.
+
+use super::Edition;
+use super::route::{Route, is_within};
+use percent_encoding::percent_decode_str;
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+/// Returns the index of the route that serves `path`, among those that pass `may_serve`. A trailing slash is ignored
+/// unless a route has exactly this path.
+pub fn find_route(routes: &[Arc<Route>], path: &str, may_serve: impl Fn(usize) -> bool) -> Option<usize> {
+    let mut candidates = routes.iter().enumerate().filter(|(index, _)| may_serve(*index));
+    let matches = candidates.clone().filter(|(_, route)| route.serves(path));
+    let (mut index, mut route) = matches.clone().next()?;
+    if route.yields_to_specific && route.path != path {
+        (index, route) = matches
+            .min_by_key(|(_, route)| (Reverse(route.path_without_slash().len()), !route.speaks_mcp()))?;
+        if candidates.clone().any(|(_, other)| evades(path, route, other)) {
+            return None;
+        }
+    }
+    if route.differs_in_slash(path)
+        && let Some((exact_match, _)) = candidates.find(|(_, route)| route.path == path)
+    {
+        return Some(exact_match);
+    }
+    Some(index)
+}
+
+/// Returns whether the server of `outer` could take `path` for one of `inner`, whose access rules would then not apply.
+fn evades(path: &str, outer: &Route, inner: &Route) -> bool {
+    let is_guarded = inner.auth.is_some() || inner.tools.is_some();
+    if !is_guarded || inner.path_without_slash().len() <= outer.path_without_slash().len() {
+        return false;
+    }
+    let path = normalize(path);
+    let guarded = normalize(&inner.path);
+    // Gateways match by prefix, whereas a web application has pages below its MCP endpoint.
+    if outer.covers_below || inner.covers_below || !inner.speaks_mcp() {
+        is_within(&path, &guarded)
+    } else {
+        path == guarded
+    }
+}
+
+/// Removes what some servers ignore: case, percent-encoding, empty segments and parameters.
+fn normalize(path: &str) -> String {
+    let decoded = percent_decode_str(path).decode_utf8_lossy().to_lowercase();
+    let names = decoded.split(['/', '\\']).filter_map(|segment| segment.split(';').next());
+    names.filter(|name| !name.is_empty()).flat_map(|name| ["/", name]).collect()
+}
+
+/// A route that gets no request, because an earlier one serves its paths.
+pub struct ShadowedRoute<'a> {
+    pub path: &'a str,
+    by: &'a str,
+}
+
+impl<'a> ShadowedRoute<'a> {
+    pub fn find_all(routes: &'a [Arc<Route>]) -> impl Iterator<Item = Self> {
+        routes.iter().filter_map(|route| {
+            let winner = &routes[find_route(routes, &route.path, |_| true)?];
+            (winner.id != route.id).then_some(Self { path: &route.path, by: &winner.path })
+        })
+    }
+
+    pub fn cause(&self) -> String {
+        format!(
+            "the route {} never matches, because the earlier route {} serves its path",
+            self.path, self.by
+        )
+    }
+
+    pub fn remedy(&self) -> String {
+        format!(
+            "move {} above {} in the file, or write edition = \"{}\"",
+            self.path,
+            self.by,
+            Edition::LATEST
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Protocol;
+    use crate::test_util::route;
+
+    fn matched_route(routes: &[(&str, Protocol)], path: &str) -> Option<String> {
+        let to_route = |(path, protocol): &(&str, Protocol)| {
+            Arc::new(Route { path: (*path).to_owned(), ..route(*protocol, None) })
+        };
+        let routes: Vec<_> = routes.iter().map(to_route).collect();
+        find_route(&routes, path, |_| true).map(|index| routes[index].path.clone())
+    }
+
+    #[test]
+    fn route_matching_ignores_trailing_slash() {
+        use Protocol::{Http, Mcp};
+        for (configured, protocol, path, is_found) in [
+            ("/mcp", Mcp, "/mcp/", true),
+            ("/mcp/", Mcp, "/mcp", true),
+            ("/mcp", Mcp, "/mcp/sse/", true),
+            ("/mcp", Mcp, "/mcp//", false),
+            ("/mcp", Mcp, "/mcp/x", false),
+            ("/", Mcp, "/", true),
+            ("/", Mcp, "/messages", true),
+            ("/jobs/", Http, "/jobs", true),
+            ("/jobs", Http, "/jobs/17/", true),
+            ("/jobs/", Http, "/jobs/17", true),
+            ("/jobs/", Http, "/jobs2", false),
+            ("/", Http, "/x", true),
+            ("/", Http, "*", false),
+        ] {
+            let expected = is_found.then(|| configured.to_owned());
+            assert_eq!(matched_route(&[(configured, protocol)], path), expected, "{configured} {path}");
+        }
+    }
+
+    #[test]
+    fn exact_path_wins_over_slash_variant() {
+        use Protocol::{Http, Mcp};
+        for (one, other) in [(Http, Http), (Mcp, Http), (Http, Mcp)] {
+            for routes in [[("/x", one), ("/x/", other)], [("/x/", other), ("/x", one)]] {
+                for path in ["/x", "/x/"] {
+                    assert_eq!(matched_route(&routes, path).as_deref(), Some(path), "{routes:?}");
+                }
+            }
+        }
+        let below = [("/mcp", Mcp), ("/mcp/sse/", Http)];
+        assert_eq!(matched_route(&below, "/mcp/sse/").as_deref(), Some("/mcp/sse/"));
+        assert_eq!(matched_route(&below, "/mcp/sse").as_deref(), Some("/mcp"));
+    }
+
+    fn nested_routes(yields_to_specific: bool) -> [Arc<Route>; 4] {
+        let at =
+            |path: &str, protocol| Route { path: path.into(), yields_to_specific, ..route(protocol, None) };
+        let guarded = |path| Route { tools: Some(Vec::new()), ..at(path, Protocol::Mcp) };
+        [
+            at("/", Protocol::Http),
+            guarded("/mcp"),
+            Route { covers_below: true, ..at("/all", Protocol::Mcp) },
+            guarded("/all/admin"),
+        ]
+        .map(Arc::new)
+    }
+
+    #[test]
+    fn most_specific_route_wins_and_no_spelling_evades_it() {
+        for (paths, expected) in [
+            (&["/", "/page", "/mcp/docs", "/mcp2"][..], Some(0)),
+            (&["/mcp", "/mcp/", "/mcp/sse"], Some(1)),
+            (&["/all", "/all/files", "/all/admin2/sse"], Some(2)),
+            (&["/all/admin", "/all/admin/messages"], Some(3)),
+            (
+                &["/MCP", "//mcp", "/mcp//", "/m%63p", "/mcp;x", "/all//admin", "/ALL/admin", "/all/admin/x"],
+                None,
+            ),
+        ] {
+            for path in paths {
+                assert_eq!(find_route(&nested_routes(true), path, |_| true), expected, "{path}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_earlier_editions_have_shadowed_routes() {
+        let count = |yields| ShadowedRoute::find_all(&nested_routes(yields)).count();
+        assert_eq!((count(false), count(true)), (3, 0));
+    }
+}

@@ -1,0 +1,258 @@
+//! Keeps an id that a web server has issued, or a client's address, at its replica.
+//!
+//! Hashing would send such an id to another replica than its issuer. The node that passes the id on therefore first stores a
+//! [`Binding`] with the id's *holders*: the first nodes at its place on the ring. Any node asks them, and then reaches the
+//! replica itself. A key without a binding is hashed.
+
+mod copies;
+mod table;
+
+pub use table::Binding;
+
+use crate::backends::Backends;
+use crate::events::now_ms;
+use crate::features;
+use crate::routed_request::key::issued_position;
+use crate::routed_request::{Affinity, RoutedRequest};
+use crate::timers::{BINDING_CACHE_TIME, ISSUED_ID_LIFETIME, OPTIONAL_QUERY_TIMEOUT};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use hyper::header::AUTHORIZATION;
+use lru::LruCache;
+use proto::id::{NodeRef, UpstreamTag};
+use proto::wire::Phase;
+use ringway_cluster::queries::Responder;
+use ringway_cluster::{Cluster, Topology};
+use ringway_config::{AffinityKey, Route};
+use ringway_decisions::ring::Position;
+use ringway_http::headers::Headers;
+use ringway_peer::Peers;
+use ringway_runtime::{BoxFuture, MutexExt, awake, boxed};
+use ringway_upstream::Replica;
+use serde::{Deserialize, Serialize};
+use std::sync::{Arc, Mutex};
+use table::{BindingTable, KEYS_MAX};
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+const HOLDERS: usize = 3;
+/// A search also asks the next nodes, which were the holders if others have just joined.
+const SEARCHED: usize = 2 * HOLDERS;
+
+#[derive(Debug)]
+pub struct Bindings {
+    cluster: Arc<Cluster>,
+    peers: Arc<Peers>,
+    backends: Arc<Backends>,
+    table: Mutex<BindingTable>,
+    /// The results of recent searches, by position.
+    cache: Mutex<LruCache<u64, (Instant, Vec<Binding>)>>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BindingQuery {
+    StoreBindings(Vec<Binding>),
+    FindBindings(u64),
+}
+
+/// Where a bound key is served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BoundReplica {
+    pub tag: UpstreamTag,
+    /// The only node that reaches the replica, if there is such a node.
+    pub node: Option<NodeRef>,
+}
+
+/// Peers' answers, `None` for each that gave none. The queries continue when this is dropped.
+type PendingAnswers = FuturesUnordered<JoinHandle<Option<Vec<Binding>>>>;
+
+impl Bindings {
+    pub fn new(cluster: Arc<Cluster>, peers: Arc<Peers>, backends: Arc<Backends>) -> Self {
+        Self {
+            cluster,
+            peers,
+            backends,
+            table: Mutex::new(BindingTable::new()),
+            cache: Mutex::new(LruCache::unbounded()),
+        }
+    }
+
+    /// Returns whether a route's keys can have bindings.
+    #[inline]
+    pub fn applies_to(route: &Route) -> bool {
+        !route.speaks_mcp()
+            && match &route.key {
+                Some(AffinityKey::Cookie(_) | AffinityKey::Address) => true,
+                Some(AffinityKey::Header(name)) => name != AUTHORIZATION || route.auth.is_none(),
+                Some(AffinityKey::Principal | AffinityKey::Query(_)) | None => false,
+            }
+    }
+
+    /// Returns the replica of a key. Another route's binding counts too, since one application may have several routes.
+    pub async fn find(&self, route: &Route, position: Position) -> Option<BoundReplica> {
+        let bindings = match self.cached(position) {
+            Some(bindings) => bindings,
+            None => self.search(position).await,
+        };
+        let replicas = &self.backends.backend(route).replicas;
+        let usable = bindings.iter().filter(|binding| {
+            binding.route == route.id || replicas.by_tag(UpstreamTag(binding.replica)).is_some()
+        });
+        let binding = usable.max_by_key(|binding| binding.route == route.id)?;
+        let node = match binding.node {
+            Some(tag) => {
+                Some(self.cluster.topology().view.by_tag(tag).filter(|info| info.phase != Phase::Dead)?.node)
+            }
+            None => None,
+        };
+        Some(BoundReplica { tag: UpstreamTag(binding.replica), node })
+    }
+
+    /// Binds the key that a response establishes, and waits until a second node has the binding.
+    pub(crate) async fn observe(
+        &self,
+        request: &RoutedRequest,
+        bound: Option<BoundReplica>,
+        replica: &Replica,
+        response: &Headers,
+    ) {
+        let route = &request.route;
+        let sent = if let Affinity::Key(position) = request.affinity { Some(position) } else { None };
+        let (position, lifetime) = if route.key == Some(AffinityKey::Address) {
+            if bound.is_some_and(|bound| bound.tag == replica.tag()) {
+                return;
+            }
+            (sent, route.idle_timeout.saturating_add(BINDING_CACHE_TIME))
+        } else {
+            // A server that echoes a key has not issued it.
+            (issued_position(route, response).filter(|issued| Some(*issued) != sent), ISSUED_ID_LIFETIME)
+        };
+        let Some(position) = position else { return };
+
+        let binding = Binding {
+            position: position.0,
+            route: route.id,
+            replica: replica.tag().0,
+            node: (!self.backends.has_common_address(replica)).then(|| self.cluster.me().tag),
+            created_ms: now_ms(),
+            used_ms: None,
+            lifetime_ms: lifetime.as_millis().try_into().unwrap_or(u64::MAX),
+        };
+        self.store(&[binding]);
+        let mut answers = self
+            .ask(holders(&self.cluster.topology(), position), &BindingQuery::StoreBindings(vec![binding]));
+        while let Some(answer) = answers.next().await {
+            if matches!(answer, Ok(Some(_))) {
+                return;
+            }
+        }
+    }
+
+    fn cached(&self, position: Position) -> Option<Vec<Binding>> {
+        let cache = self.cache.locked();
+        let (found_at, bindings) = cache.peek(&position.0)?;
+        (found_at.elapsed() < BINDING_CACHE_TIME).then(|| bindings.clone())
+    }
+
+    /// Returns the first bindings that any node has. All asked nodes renew theirs.
+    async fn search(&self, position: Position) -> Vec<Binding> {
+        let topology = self.cluster.topology();
+        let draining =
+            topology.view.nodes().iter().filter(|info| info.phase == Phase::Draining).map(|info| info.node);
+        let nodes = topology.ring.successors(position).take(SEARCHED).chain(draining);
+        let mut answers = self.ask(nodes, &BindingQuery::FindBindings(position.0));
+
+        // Only a holder hears of a binding's replacement, so any other node's own copy is the last resort.
+        let own = self.table.locked().renew(position.0, now_ms());
+        let is_holder = holders(&topology, position).any(|node| node == self.cluster.me());
+        let mut found = if is_holder { own.clone() } else { Vec::new() };
+        let mut missing = answers.len();
+        while found.is_empty() {
+            // Two nodes have each binding, so a client's own key need not wait long for one silent node.
+            let answer = if missing == 1 {
+                awake::timeout(OPTIONAL_QUERY_TIMEOUT, answers.next()).await.ok().flatten()
+            } else {
+                answers.next().await
+            };
+            let Some(answer) = answer else { break };
+            if let Ok(Some(bindings)) = answer {
+                missing -= 1;
+                found = bindings;
+            }
+        }
+        if found.is_empty() {
+            found = own;
+        }
+
+        if !found.is_empty() || (missing == 0 && self.cluster.phase() != Phase::Joining) {
+            let mut cache = self.cache.locked();
+            cache.put(position.0, (Instant::now(), found.clone()));
+            while cache.len() > KEYS_MAX
+                || cache.peek_lru().is_some_and(|(_, (at, _))| at.elapsed() >= BINDING_CACHE_TIME)
+            {
+                cache.pop_lru();
+            }
+        }
+        found
+    }
+
+    fn store(&self, bindings: &[Binding]) {
+        for binding in bindings {
+            self.table.locked().insert(*binding, now_ms());
+            self.cache.locked().pop(&binding.position);
+        }
+    }
+
+    /// Skips this node, and nodes that know no bindings.
+    fn ask(&self, nodes: impl Iterator<Item = NodeRef>, query: &BindingQuery) -> PendingAnswers {
+        let json = serde_json::to_string(query).expect("a query is plain data");
+        let topology = self.cluster.topology();
+        let answers = PendingAnswers::new();
+        for info in nodes.filter_map(|node| topology.view.get(node)) {
+            if info.node.tag == self.cluster.me().tag || !features::BINDINGS.is_on(info) {
+                continue;
+            }
+            let (cluster, peers, json) = (self.cluster.clone(), self.peers.clone(), json.clone());
+            let (node, address) = (info.node, info.peer);
+            answers.push(ringway_runtime::spawn(async move {
+                if cluster.is_unavailable(node) {
+                    return None;
+                }
+                let answer = tokio::select! {
+                    answer = peers.query_json(node, address, json, cluster.takeover_time_max()) => answer?,
+                    () = wait_until_unavailable(&cluster, node) => return None,
+                };
+                serde_json::from_slice(&answer).ok()
+            }));
+        }
+        answers
+    }
+}
+
+/// The cluster judges a silent node only on demand.
+async fn wait_until_unavailable(cluster: &Cluster, node: NodeRef) {
+    while !cluster.is_unavailable(node) {
+        tokio::time::sleep(OPTIONAL_QUERY_TIMEOUT).await;
+        cluster.request_probe(node);
+    }
+}
+
+fn holders(topology: &Topology, position: Position) -> impl Iterator<Item = NodeRef> {
+    topology.ring.successors(position).take(HOLDERS)
+}
+
+impl Responder for Bindings {
+    type Query = BindingQuery;
+
+    fn respond(&self, query: BindingQuery) -> BoxFuture<'_, Option<Vec<u8>>> {
+        let found = match query {
+            BindingQuery::StoreBindings(bindings) => {
+                self.store(&bindings);
+                Vec::new()
+            }
+            BindingQuery::FindBindings(position) => self.table.locked().renew(position, now_ms()),
+        };
+        boxed(async move { serde_json::to_vec(&found).ok() })
+    }
+}

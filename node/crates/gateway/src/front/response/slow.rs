@@ -1,0 +1,201 @@
+//! Begins an event stream for a response whose head is slow, so that proxies see traffic, and the client gets an event id
+//! with which it outlives this node.
+//!
+//! The response passes through all other stages first, so metrics, failures and the audit trail have its real status.
+
+use super::bare_json::into_event_data;
+use super::call_ids::{ANSWERED_LINE, CallIds, IdMarking};
+use super::errors::undelivered_body;
+use super::reattach::COMMENT;
+use super::rescue::is_response_to;
+use crate::front::record::RequestRecord;
+use crate::front::request::origin::add_cors_headers;
+use crate::front::request::read::ParsedRequest;
+use crate::front::state::Front;
+use crate::timers::{KEEP_ALIVE_INTERVAL, STREAM_DELAY};
+use bytes::Bytes;
+use hyper::StatusCode;
+use hyper::header::{self, HeaderName, HeaderValue};
+use proto::wire::{Reason, RequestKind, WireVersion};
+use ringway_config::Endpoint;
+use ringway_http::body::{BodyError, BodyStream, Stage, StageEffect, full, poll_body, with_prefix};
+use ringway_http::headers::{EVENT_STREAM, KnownName};
+use ringway_http::response::Response;
+use ringway_log::request_context::with_current;
+use ringway_mcp::{self as mcp, Calls};
+use ringway_runtime::{BoxFuture, boxed, pin_in_place};
+use ringway_text::strip_bom;
+use std::sync::Arc;
+use std::task::Poll;
+use tokio::time::{Instant, interval_at, timeout_at};
+
+/// A handshake is left out, because its client needs the response's head.
+#[inline]
+pub(in crate::front) fn may_become_stream(parsed: &ParsedRequest) -> bool {
+    const ACCEPT: KnownName = KnownName::new("accept");
+    let ParsedRequest { request, calls, is_handshake, .. } = parsed;
+    request.route.streams_slow_responses
+        && !is_handshake
+        && !matches!(calls, Calls::None)
+        && request.kind != RequestKind::Listens
+        && request.endpoint() == Endpoint::Mcp
+        && request.headers.get_all(ACCEPT).any(|types| names_event_stream(types.as_bytes()))
+}
+
+fn names_event_stream(types: &[u8]) -> bool {
+    const NAME: &[u8] = b"text/event-stream";
+    types.ends_with(NAME) || memchr::memmem::find(types, NAME).is_some()
+}
+
+impl Front {
+    pub(in crate::front) async fn respond_or_begin_stream(
+        self: &Arc<Self>,
+        parsed: ParsedRequest,
+        mut record: RequestRecord,
+    ) -> Response {
+        let request = &parsed.request;
+        let can_resume = mcp::has_priming_events(&request.headers) && !mcp::is_modern(&request.headers);
+        let route = request.route.id;
+        let calls = parsed.calls.clone();
+        let origin = record.origin.clone();
+        let started = Instant::from_std(record.started);
+        let front = self.clone();
+        let mut pending = pin_in_place(|| async move {
+            let (response, outcome) = front.respond(parsed, None, &mut record).await;
+            front.finish(response, outcome, &mut record)
+        });
+
+        // Without an event id, a stream only keeps the connection alive.
+        let mut delay = if can_resume { STREAM_DELAY } else { KEEP_ALIVE_INTERVAL };
+        loop {
+            if let Ok(response) = timeout_at(started + delay, &mut pending).await {
+                return response;
+            }
+            let Some(longer) = self.late_refusals.stream_delay(route).filter(|longer| *longer > delay) else {
+                break;
+            };
+            delay = longer;
+        }
+
+        let primes = can_resume && self.cluster.topology().view.wire() >= WireVersion::CALL_EVENT_IDS;
+        let priming = CallIds::new(&calls, IdMarking { primes, wraps: false })
+            .and_then(|mut ids| ids.take_priming_event(b""));
+        let id_line = if priming.is_some() { ANSWERED_LINE } else { b"" };
+        let late_refusals = self.late_refusals.clone();
+        let events = boxed(with_current(async move {
+            let response = pending.await;
+            if is_challenge(response.status()) {
+                late_refusals.announce(route, started.elapsed()).await;
+            }
+            into_events(response, &calls, id_line)
+        }));
+
+        let mut response = Response::new(with_prefix(priming.unwrap_or(COMMENT), keep_alive_until(events)));
+        let headers = response.headers_mut();
+        headers.insert(header::CONTENT_TYPE, EVENT_STREAM);
+        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache, no-transform"));
+        headers.insert(HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
+        if let Some(origin) = origin {
+            add_cors_headers(&mut response, origin);
+        }
+        response
+    }
+}
+
+fn is_challenge(status: StatusCode) -> bool {
+    matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
+}
+
+/// Returns a body of comments that continues with `events`.
+fn keep_alive_until(mut events: BoxFuture<'static, BodyStream>) -> BodyStream {
+    let mut ticks = interval_at(Instant::now() + KEEP_ALIVE_INTERVAL, KEEP_ALIVE_INTERVAL);
+    let mut body: Option<BodyStream> = None;
+    poll_body(move |cx| {
+        if let Some(body) = &mut body {
+            return body.poll_chunk(cx);
+        }
+        match events.as_mut().poll(cx) {
+            Poll::Ready(ready) => body.insert(ready).poll_chunk(cx),
+            Poll::Pending => ticks.poll_tick(cx).map(|_| Some(Ok(COMMENT))),
+        }
+    })
+}
+
+/// Converts a response of any format. `id_line` precedes the reply.
+fn into_events(response: Response, calls: &Calls, id_line: &[u8]) -> BodyStream {
+    let (head, body) = response.into_parts();
+    let is_readable = head.status == StatusCode::OK && !mcp::is_compressed(&head.headers);
+    let is_stream = is_readable && mcp::is_event_stream(&head.headers);
+    let reply = match body.as_full().map(|bytes| bytes.slice_ref(strip_bom(bytes))) {
+        Some(events) if is_stream => return full([id_line, &events].concat()),
+        None if is_stream => return body.through(WithoutBom { is_start: true }),
+        None if is_readable => body.through(WithoutBom { is_start: true }),
+        Some(json) if !is_challenge(head.status) && is_response_to(&json, calls) => full(json),
+        other => full(error_for(head.status, &other.unwrap_or_default(), calls)),
+    };
+    with_prefix([id_line, b"event: message\ndata: "].concat().into(), into_event_data(reply))
+}
+
+/// Says in a JSON-RPC error what the status would have said.
+fn error_for(status: StatusCode, body: &[u8], calls: &Calls) -> Bytes {
+    let reason =
+        if status.is_success() { Reason::UpstreamInvalid } else { Reason::UpstreamStatus(status.as_u16()) };
+    if is_challenge(status) {
+        let message =
+            format!("The server refused the credentials with HTTP status {status}; try again to renew them");
+        return mcp::error_body(calls, mcp::NOT_SERVED, &message, Some(&mcp::not_served_data(reason, false)));
+    }
+    mcp::copy_error_for_calls(body, calls).unwrap_or_else(|| undelivered_body(calls, reason, true))
+}
+
+/// Clients accept a byte-order mark only at the start of a stream.
+struct WithoutBom {
+    is_start: bool,
+}
+
+impl Stage for WithoutBom {
+    const EFFECT: StageEffect = StageEffect::Rewrites;
+
+    fn on_chunk(&mut self, chunk: Bytes, _: &mut BodyStream) -> Result<Bytes, BodyError> {
+        Ok(if std::mem::take(&mut self.is_start) { chunk.slice_ref(strip_bom(&chunk)) } else { chunk })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http_body_util::BodyExt;
+    use serde_json::{Value, json};
+
+    #[tokio::test(start_paused = true)]
+    async fn comments_fill_the_silence() {
+        let body = keep_alive_until(boxed(async {
+            tokio::time::sleep(KEEP_ALIVE_INTERVAL * 5 / 2).await;
+            full("x")
+        }));
+        assert_eq!(body.collect().await.expect("a body").to_bytes(), ": \n\n: \n\nx");
+    }
+
+    #[tokio::test]
+    async fn every_response_becomes_one_reply() {
+        let calls = mcp::peek(br#"{"jsonrpc":"2.0","id":7,"method":"m"}"#, false).expect("a request").calls;
+        let result = "\u{feff}{\r\n\"id\": 7,\n\"result\": 1\n}\n";
+        let anonymous_error = r#"{"jsonrpc":"2.0","id":null,"error":{"code":-32001,"message":"gone"}}"#;
+        for (status, body, pointer, expected) in [
+            (200, full(result), "/result", json!(1)),
+            (200, with_prefix(result.into(), full("")), "/result", json!(1)),
+            (200, full("<html>"), "/error/data/reason", json!("upstream_invalid")),
+            (401, full(anonymous_error), "/error/data/status", json!(401)),
+            (404, full(anonymous_error), "/error/code", json!(-32001)),
+            (429, full(""), "/error/data/status", json!(429)),
+        ] {
+            let mut response = Response::new(body);
+            *response.status_mut() = status.try_into().expect("a status");
+            let text =
+                into_events(response, &calls, ANSWERED_LINE).collect().await.expect("a body").to_bytes();
+            let [event] = &*Vec::from_iter(mcp::split_events(&text)) else { panic!("{text:?}") };
+            let reply: Value = serde_json::from_slice(&event.data).expect("JSON");
+            assert_eq!((&reply["id"], reply.pointer(pointer)), (&json!(7), Some(&expected)), "{reply}");
+        }
+    }
+}
