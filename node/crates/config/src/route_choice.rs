@@ -60,7 +60,7 @@ impl<'a> ShadowedRoute<'a> {
     pub fn find_all(routes: &'a [Arc<Route>]) -> impl Iterator<Item = Self> {
         routes.iter().filter_map(|route| {
             let winner = &routes[find_route(routes, &route.path, |_| true)?];
-            (winner.id != route.id).then_some(Self { path: &route.path, by: &winner.path })
+            (winner.path != route.path).then_some(Self { path: &route.path, by: &winner.path })
         })
     }
 
