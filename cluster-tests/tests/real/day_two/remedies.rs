@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use bytes::Bytes;
-use cluster_tests::real::{Route, mcp, server as http_server, wait_for};
+use cluster_tests::real::{Plan, Route, http, mcp, server as http_server, wait_for};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::{Request, Response};
@@ -109,6 +109,36 @@ async fn each_fault_gives_one_problem_that_its_remedy_ends() {
             work(&office, problem["subject"].as_str().unwrap_or_default()).await;
         }
         ensure!(problems.is_empty(), "{}", Value::from(problems));
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn plain_route_reports_a_failing_method_and_a_redirect_loop() {
+    let address = http_server::start(async |request: Request<Incoming>| {
+        let status = match (request.method().as_str(), request.uri().path()) {
+            ("POST", _) => 500,
+            (_, path) if path.ends_with("/loop") => 302,
+            _ => 200,
+        };
+        Response::builder()
+            .status(status)
+            .header("location", "/b/loop")
+            .body(Full::<Bytes>::default())
+            .unwrap()
+    })
+    .await;
+    let routes = ["/a", "/b"]
+        .map(|path| Route::plain(path, &format!("http://{address}")).text("affinity", "none").to_string());
+    let cluster = Plan::nodes(1).config(routes.concat()).start().await.unwrap();
+    wait_for("both faults are named", TIMEOUT, async || {
+        for (method, path) in [("POST", "/a/jobs/1"), ("GET", "/a/jobs/1"), ("GET", "/b/loop"), ("GET", "/b")]
+        {
+            http::request(method, &cluster.node("a").url(path), &[], "").await?;
+        }
+        let problems = Value::from(cluster.problems("a").await?).to_string();
+        ensure!(problems.contains("POST /a/jobs: ") && problems.contains("GET /b/loop: "), "{problems}");
         Ok(())
     })
     .await;

@@ -82,6 +82,11 @@ impl MessageSummary {
         self.error_details.as_deref().filter(|_| self.error_code == Some(crate::NOT_SERVED))
     }
 
+    /// Returns the `reason` in an error's data, whoever has sent the error.
+    pub fn error_reason(&self) -> Option<&str> {
+        Some(&self.error_details.as_ref()?.reason)
+    }
+
     pub fn is_response(&self) -> bool {
         !self.has_method
     }

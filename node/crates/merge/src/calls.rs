@@ -140,7 +140,8 @@ impl Call {
             Err(Unresolved::Ambiguous(owners)) => {
                 let members: Vec<_> = owners.iter().map(|mount| mount.member.path.as_str()).collect();
                 let message = format!("Ambiguous {noun}: {name:.128} exists at {}", members.join(" and "));
-                Err(self.error(INVALID_PARAMS, &message))
+                let data = json!({ "reason": crate::MemberEvent::NameConflict.word() });
+                Err(Message::error(self.id(), INVALID_PARAMS, &message, Some(&data)))
             }
         }
     }

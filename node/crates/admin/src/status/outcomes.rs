@@ -3,6 +3,7 @@
 //! The rule knows no cause, so it also finds the faults that no other check knows.
 
 use super::problem::{Kind, Problems};
+use proto::id::RouteId;
 use proto::wire::Ms;
 use ringway_admin_api::{FailedRequest, FailureTotal};
 use ringway_config::{Route, ServedRoutes};
@@ -68,7 +69,7 @@ pub(super) fn check(streaks: &[(String, Streak)], routes: &ServedRoutes) -> (Pro
             }
         }
         reported.extend(failures.iter().map(|seen| (id, seen.reason)));
-        examples.extend(report(&failures, place, route, &mut problems));
+        examples.extend(report(&failures, place, route, routes, &mut problems));
     }
     (problems, examples)
 }
@@ -169,6 +170,7 @@ fn report(
     failures: &[Seen<'_>],
     place: &Place,
     route: Option<&Route>,
+    routes: &ServedRoutes,
     problems: &mut Problems,
 ) -> Option<FailedRequest> {
     let evidence = judge(failures)?;
@@ -190,7 +192,13 @@ fn report(
             status.zip(route).and_then(|(status, route)| remedy_for_status(status, route))
         }
     };
-    let problem = problems.add(kind, cause, remedy(advice.unwrap_or(latest.reason.remedy_for(route)), route));
+    let mut advice = advice.unwrap_or(latest.reason.remedy_for(route)).to_owned();
+    if matches!(latest.reason, FailureReason::InvalidRequest | FailureReason::ToolError)
+        && let Some(member) = route.and_then(|route| restricted_member(route, routes))
+    {
+        advice += &format!("; the require of {member} hides its tools from users without those claims");
+    }
+    let problem = problems.add(kind, cause, remedy(&advice, route));
     problem.subject = route.map(|route| route.path.clone());
     problem.nodes = Vec::from_iter(BTreeSet::from_iter(failures.iter().map(|seen| seen.node.to_owned())));
     problem.failures = Some(FailureTotal {
@@ -208,6 +216,19 @@ fn report(
         reason: latest.failure.reason.clone(),
         ..FailedRequest::default()
     })
+}
+
+/// Returns a member with `require`, for whose hidden tools `route` gets the calls: as the merged route, or as a member
+/// without a prefix.
+fn restricted_member<'a>(route: &Route, routes: &'a ServedRoutes) -> Option<&'a str> {
+    let merged = routes.configured().iter().filter(|merged| {
+        merged.id == route.id
+            || merged.members.iter().any(|it| it.route == route.path && it.prefix.is_empty())
+    });
+    let mut members = merged
+        .flat_map(|merged| &merged.members)
+        .filter_map(|it| routes.by_id(RouteId::from_path(&it.route)));
+    Some(&members.find(|member| member.id != route.id && !member.required_claims.is_empty())?.path)
 }
 
 pub(super) fn remedy(advice: &str, route: Option<&Route>) -> String {
@@ -248,6 +269,7 @@ mod tests {
             &convincing_failures(&[("1", &streaks[0]), ("2", &streaks[1])]),
             &streaks[0].place,
             None,
+            &ServedRoutes::default(),
             &mut problems,
         );
         problems.0.into_iter().flat_map(|problem| problem.nodes).collect()

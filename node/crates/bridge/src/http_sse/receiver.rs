@@ -14,6 +14,9 @@ use ringway_mcp::{self as mcp, EventReader, Message, ReadEventError};
 use ringway_upstream::{HttpClient, Replica};
 use tokio::sync::mpsc;
 
+const NOT_SSE_REMEDY: &str =
+    "remove transport = \"sse\" if the server speaks Streamable HTTP, or correct the upstream's path";
+
 /// Opens the event stream. Also returns the target for POSTs, and the cookies that the server set.
 pub(super) async fn listen(
     replica: &Replica,
@@ -31,8 +34,12 @@ pub(super) async fn listen(
     }
 
     if !response.status().is_success() {
-        replica
-            .record_error(format!("it answered the request for its event stream with {}", response.status()));
+        let fault = format!("it answered the request for its event stream with {}", response.status());
+        if response.status().is_client_error() {
+            replica.diagnose(&fault, NOT_SSE_REMEDY);
+        } else {
+            replica.record_error(fault);
+        }
         return Err(Refusal::not_run(Reason::UpstreamStatus(response.status().as_u16())).into());
     }
 

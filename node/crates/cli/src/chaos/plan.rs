@@ -37,7 +37,7 @@ impl Plan {
         self.baseline.listings = gateway.survey(paths, |listing| print_progress(&listing.to_string())).await;
         if self.baseline.listings.iter().flat_map(Listing::failures).next().is_some() {
             return Err(CliError::failure(
-                "no fault was injected: repair these routes, or choose others with --route",
+                "no fault was injected: repair these routes, or choose others with --route; with --admin, --node-url names the URLs that clients use",
             ));
         }
 

@@ -70,6 +70,9 @@ impl Failure {
                 FailureReason::InvalidRequest
             };
             let meaning = match code {
+                _ if message.error_reason() == Some(ringway_merge::MemberEvent::NameConflict.word()) => {
+                    ": several members have this name, and need distinct prefixes"
+                }
                 mcp::INVALID_PARAMS => ": an unknown name, or invalid arguments",
                 mcp::METHOD_NOT_FOUND => ": an unknown method",
                 mcp::INTERNAL_ERROR => ": an internal error of the server",

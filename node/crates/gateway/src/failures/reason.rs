@@ -64,7 +64,7 @@ reasons! {
     ServerLost = "server_lost", Gateway, CHECK_NODES;
     AnswerLost = "answer_lost", Gateway, "check the network between the nodes";
     Overloaded = "overloaded", Gateway, "raise the limit, or add a node; `ringway top` shows the nodes' memory";
-    StateUnavailable = "state_unavailable", Gateway, "`ringway state` and `ringway backup` show what the state waits for";
+    StateUnavailable = "state_unavailable", Gateway, "check the space in state_dir; `ringway state` and `ringway backup` show what the state waits for";
     CallerUnknown = "caller_unknown", Gateway, "have the issuer send the claims that the route's headers or env refer to";
     KeysUnknown = "keys_unknown", Gateway, "check the route's jwks, and that the nodes reach the issuer";
     LoginFailed = "login_failed", Gateway, "compare the route's login settings with the application at the issuer";
@@ -132,6 +132,9 @@ impl FailureReason {
 /// Returns the remedy for a status that tells why the server refuses requests.
 pub fn remedy_for_status(status: u16, route: &Route) -> Option<&'static str> {
     Some(match status {
+        300..=399 if !route.speaks_mcp() => {
+            "give the application its public URL, or let it trust X-Forwarded-Proto and X-Forwarded-Host"
+        }
         300..=399 => "the server has moved, or wants a login: correct the route's upstream or headers",
         401 | 403 if route.account().is_some() => {
             "the vendor rejects the users' tokens: check the scopes of the route's account"

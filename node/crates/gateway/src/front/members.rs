@@ -176,6 +176,7 @@ impl Front {
             span: None,
             trace: None,
             rpc_method: None,
+            plain_target: None,
             is_refused_user: false,
             is_awaited: false,
             is_background: request.is_prefetch(),

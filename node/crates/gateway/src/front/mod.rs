@@ -109,6 +109,9 @@ impl Front {
             span,
             trace,
             rpc_method: None,
+            plain_target: route
+                .filter(|route| !route.speaks_mcp())
+                .and_then(|_| request.uri.path_and_query().cloned()),
             is_refused_user: false,
             is_awaited: true,
             is_background: page.is_some(),
@@ -205,7 +208,7 @@ impl Front {
             }
             Rejection::Preflight(_) => "preflight",
             Rejection::Denied(..)
-            | Rejection::Forbidden(_)
+            | Rejection::Forbidden { .. }
             | Rejection::InsufficientScope(_)
             | Rejection::Tool(_) => "denied",
             Rejection::Undelivered(..) | Rejection::ConnectionLimit(_) | Rejection::BuffersFull(_) => {

@@ -3,6 +3,7 @@
 use super::calls::CallTracker;
 use crate::failures::{Attempt, Failure};
 use hyper::header::HeaderValue;
+use hyper::http::uri::PathAndQuery;
 use hyper::{Method, Version};
 use ringway_mcp as mcp;
 use ringway_traces::Span;
@@ -22,6 +23,8 @@ pub(super) struct RequestRecord {
     pub(super) trace: Option<Option<String>>,
     /// The method of a JSON-RPC request that awaits a response.
     pub(super) rpc_method: Option<mcp::Method>,
+    /// Set on a plain HTTP route.
+    pub(super) plain_target: Option<PathAndQuery>,
     /// Whether no user would notice a failure, as of a prefetch or of the request that begins a login.
     pub(super) is_background: bool,
     /// Whether a refused client without a known caller looks like a user.

@@ -45,7 +45,10 @@ impl Front {
                 None => Ok(caller),
                 Some(UnmetClaim { claim, why }) => {
                     tracing::info!(claim, why, "caller rejected by require");
-                    Err(AuthFailure::Rejected(Rejection::Forbidden(why), caller.identity))
+                    Err(AuthFailure::Rejected(
+                        Rejection::Forbidden { why, claim: claim.into() },
+                        caller.identity,
+                    ))
                 }
             },
             Err(Denied::KeysUnavailable) => Err(AuthFailure::KeysUnavailable),

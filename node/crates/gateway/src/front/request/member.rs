@@ -49,7 +49,7 @@ impl Front {
         }
         if needs_claims && let Some(unmet) = identity.as_ref().and_then(|identity| identity.find_unmet(route))
         {
-            return Err(Rejection::Forbidden(unmet.why));
+            return Err(Rejection::Forbidden { why: unmet.why, claim: unmet.claim.into() });
         }
         let incoming = Incoming {
             route,

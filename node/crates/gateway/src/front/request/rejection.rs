@@ -49,7 +49,10 @@ pub(in crate::front) enum Rejection {
     /// Authentication failed, with the reason and the challenge.
     Denied(&'static str, Box<HeaderValue>),
     /// The caller lacks a claim that the route requires.
-    Forbidden(&'static str),
+    Forbidden {
+        why: &'static str,
+        claim: Box<str>,
+    },
     /// The caller's token lacks a scope that this challenge names.
     InsufficientScope(Box<HeaderValue>),
     /// A tool rule denies or rate-limits the call, with the response to send.
@@ -73,7 +76,9 @@ impl Rejection {
                 Failure::new(FailureReason::Forbidden, "The Origin is not in allowed_origins")
             }
             Self::ForeignHost => Failure::new(FailureReason::Forbidden, "The Host is not in allowed_hosts"),
-            Self::Forbidden(why) => Failure::new(FailureReason::Forbidden, why),
+            Self::Forbidden { why, claim } => {
+                Failure::new(FailureReason::Forbidden, format!("{why} (require.{claim})"))
+            }
             Self::InsufficientScope(_) => {
                 Failure::new(FailureReason::Forbidden, "The token lacks a scope that the route requires")
             }

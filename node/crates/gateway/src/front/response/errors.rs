@@ -108,7 +108,7 @@ fn rejection_response(rejection: Rejection) -> Response {
             response.headers_mut().insert(header::WWW_AUTHENTICATE, *challenge);
             response
         }
-        Rejection::Forbidden(why) => invalid(StatusCode::FORBIDDEN, &format!("Forbidden: {why}")),
+        Rejection::Forbidden { why, .. } => invalid(StatusCode::FORBIDDEN, &format!("Forbidden: {why}")),
         Rejection::InsufficientScope(challenge) => insufficient_scope(*challenge, &Calls::None),
         Rejection::ConnectionLimit(limit) => EarlyReject::Full(limit).to_response(),
         Rejection::Undelivered(reason, calls) => undelivered_response(&calls, reason, false),

@@ -25,14 +25,14 @@ pub(super) fn watch(
     route: Option<&Route>,
     record: &RequestRecord,
 ) -> Response {
-    if let Some(route) = route
-        && !route.speaks_mcp()
+    if let Some((route, target)) = route.zip(record.plain_target.as_ref())
         && is_answered
-        && response.status().as_u16() < 400
+        && !record.is_background
     {
-        failures::record_success(route.id, Step::Enter, None);
+        super::plain_outcome::record(&response, route, target, record);
+        return response;
     }
-    // The response to a notification, to a GET or on a plain HTTP route has no outcome but its status.
+    // The response to a notification or to a GET has no outcome but its status.
     if record.is_background
         || (is_answered && record.rpc_method.is_none() && !response.status().is_server_error())
     {

@@ -9,6 +9,7 @@ pub mod events;
 mod failure_watch;
 pub(crate) mod keep_alive;
 mod plain;
+mod plain_outcome;
 pub(super) mod reattach;
 pub(super) mod rescue;
 pub(super) mod resume;
