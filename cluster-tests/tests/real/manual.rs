@@ -105,9 +105,8 @@ fn resolves(page: &Path, link: &str) -> bool {
     file.exists() && (anchor.is_empty() || Page::read(file).anchors().contains(anchor))
 }
 
-#[tokio::test]
-async fn documented_configs_are_valid() {
-    // Create the files that the examples refer to.
+/// Creates the files that the examples refer to.
+async fn example_files() -> Authority {
     let authority = Authority::new();
     authority.renew();
     let secret = run_ringway(&["secret"]).await.unwrap().stdout;
@@ -117,7 +116,44 @@ async fn documented_configs_are_valid() {
     authority.write_pem("server.token", "0123456789abcdef\n");
     authority.write_pem("client.secret", "0123456789abcdef\n");
     authority.write_pem("api-keys", &run_ringway(&["api-key", "x"]).await.unwrap().stdout);
+    authority
+}
 
+/// The demo server stands in for the examples' servers.
+#[tokio::test]
+#[ignore = "starts a node for each example, and needs Linux 6.7 with Landlock"]
+async fn tools_lists_each_configuration_of_the_guides() {
+    let (authority, ringway) =
+        (example_files().await, cluster_tests::real::binaries::ringway().await.unwrap());
+    let demo = format!("command = [{ringway:?}, 'mcp-demo']");
+    let plan = cluster_tests::real::Plan::nodes(1).config(format!("[[route]]\npath = '/mcp'\n{demo}"));
+    let server = plan.start().await.unwrap();
+    let replace_server = |line: &str| match line.split_whitespace().next() {
+        Some("command") => format!("{demo}\n"),
+        Some("upstream") => format!("upstream = {:?}\n", server.url("a")),
+        Some("upstream_tls" | "health_check") => String::new(),
+        Some("headers_command") => "headers_command = ['echo', '{}']\n".to_owned(),
+        _ => format!("{line}\n"),
+    };
+
+    let (file, mut listed, mut wrong) = (authority.dir.join("node.toml"), 0, String::new());
+    for page in doc_pages().iter().filter(|page| page.file.iter().any(|name| name == "guides")) {
+        for block in page.blocks("toml").filter(|block| block.code.contains("[[route]]")) {
+            std::fs::write(&file, String::from_iter(block.code.lines().map(replace_server))).unwrap();
+            let said = run_ringway(&["tools", "--config", file.to_str().unwrap()]).await.unwrap();
+            if said.code == Some(0) {
+                listed += 1;
+            } else if !said.stderr.contains("has no MCP route") {
+                wrong += &format!("{}:{}: {}{}\n", page.file.display(), block.line, said.stdout, said.stderr);
+            }
+        }
+    }
+    assert!(wrong.is_empty() && listed > 0, "{wrong}");
+}
+
+#[tokio::test]
+async fn documented_configs_are_valid() {
+    let authority = example_files().await;
     let mut count = 0;
     let mut wrong = String::new();
     for page in doc_pages() {

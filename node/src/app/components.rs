@@ -218,6 +218,7 @@ impl Components {
         tasks.spawn_essential("the state maintenance task stopped", Maintenance::run(states.clone()));
         tasks.spawn_essential("the sealing of accounts stopped", accounts.clone().follow_secrets());
         tasks.spawn_essential("the check of accounts stopped", accounts.clone().run_rechecks());
+        tasks.spawn_essential("the revocation of grants stopped", accounts.clone().run_revocations());
         let grants = backends.clone().enforce_grants(self.latest_auth.clone());
         tasks.spawn_essential("the check of grants stopped", grants);
         tasks.spawn_essential("the stand-in task stopped", sessions.stand_in.clone().run());

@@ -11,8 +11,8 @@ use super::{TIMEOUT, assert_has};
 use crate::logins::{self, User as SdkClient};
 
 const DARK_PHONE: Viewport = Viewport { width: 390, height: 960, dark: true, scale: 1 };
-const WIKI: &str = "[aria-label='/wiki']";
-const GIT: &str = "[aria-label='/git']";
+const WIKI: &str = "[id='/wiki']";
+const GIT: &str = "[id='/git']";
 /// Stands for a result with the page's URL.
 const LINK: &str = "the link";
 

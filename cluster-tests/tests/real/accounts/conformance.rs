@@ -22,7 +22,7 @@ const LEFT_OUT: [(&str, &str); 7] = [
     ("dpop-nonce", "an extension that Ringway lacks: servers get bearer tokens"),
 ];
 
-/// What the user must read in the scenarios where the suite accepts any failure. All others must end with a call's result.
+/// What the user or the operator must read in the scenarios where the suite accepts any failure. All others must end with a call's result.
 const REFUSALS: [(&str, &str); 7] = [
     ("scope-retry-limit", "needs more permissions"),
     ("resource-mismatch", "which is not the route's upstream"),

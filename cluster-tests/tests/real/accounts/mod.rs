@@ -2,8 +2,10 @@
 
 mod browser;
 mod conformance;
+mod habits;
 mod oauth;
 mod refreshes;
+mod revocations;
 mod tokens;
 mod vendor;
 pub(crate) mod versions;

@@ -6,7 +6,7 @@ use cluster_tests::real::{Route, wait_until};
 
 use super::{TIMEOUT, Team, Vendor, assert_has, await_tools, call, tools};
 
-const HOUR: Duration = Duration::from_secs(3_600);
+pub(super) const HOUR: Duration = Duration::from_secs(3_600);
 
 pub(super) fn route(vendor: &Vendor, path: &str) -> Route {
     Route::upstream(&format!("{}{path}", vendor.url)).text("account", "oauth")
@@ -72,7 +72,9 @@ async fn neither_a_forwarded_link_nor_another_upstream_gets_an_account() {
     ann.begin_login(&url, "/mcp").await.unwrap();
     let callback = vendor.approve(&bob.begin_login(&url, "/mcp").await.unwrap(), "ann");
     assert_eq!(ann.visit(&callback).await.status, 403);
-    assert_has(&bob.visit(&format!("{callback}&iss=https://other.example")).await.text(), "is not from");
+    let refusal = bob.visit(&format!("{callback}&iss=https://other.example")).await;
+    assert!(refusal.status == 502 && !refusal.text().contains(&vendor.url), "{}", refusal.text());
+    assert_has(&team.cluster.run_cli("a", &["failures"]).await.stdout, "is not from");
     bob.submit(&url, &[("action", "sign-in"), ("key", &ann.key)]).await.unwrap();
     assert_has(&bob.visit(&callback).await.text(), "no longer signed in");
     assert!(vendor.books().grants[0].issued.is_empty());
@@ -105,11 +107,11 @@ async fn only_an_ended_grant_or_a_new_scope_needs_the_user() {
 
     assert_has(&call(&session, &url, "forbidden").await, "Bearer ***");
     vendor.books().lifetime = Duration::ZERO;
-    vendor.books().outage = Some(503);
+    vendor.books().outage = Some(502);
     assert_has(&whoami().await, "can't be refreshed");
-    team.cluster.wait_for_problem("a", "requests_failing", "503").await;
+    team.cluster.wait_for_problem("a", "requests_failing", "502").await;
     vendor.books().outage = None;
-    assert_has(&whoami().await, "has refused the token");
+    wait_until("the backoff ends", TIMEOUT, async || whoami().await.contains("has refused the token")).await;
     vendor.books().lifetime = HOUR;
     assert_eq!(whoami().await, "user0");
 
@@ -120,7 +122,10 @@ async fn only_an_ended_grant_or_a_new_scope_needs_the_user() {
 
     vendor.books().grants[1].is_revoked = true;
     assert_has(&whoami().await, "has lapsed");
-    assert_has(&team.cluster.run_cli("a", &["accounts"]).await.stdout, "lapsed");
+    for command in ["accounts", "failures"] {
+        let output = team.cluster.run_cli("a", &[command]).await.stdout;
+        assert!(output.contains("lapsed") && output.contains("invalid_grant"), "{output}");
+    }
     assert_eq!(vendor.books().reuses, 0);
     team.assert_no_token_shows().await;
 }

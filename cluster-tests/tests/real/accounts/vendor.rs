@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use cluster_tests::real::{mcp, server};
 use http_body_util::{BodyExt, Full};
+use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
 use hyper::{Request, Response, body::Incoming};
 use serde_json::{Value, json};
@@ -28,9 +29,13 @@ pub(super) struct Books {
     pub(super) grants: Vec<Grant>,
     pub(super) refreshes: usize,
     pub(super) reuses: usize,
-    /// The status with which the token endpoint fails.
+    /// The status with which the token and revocation endpoints fail.
     pub(super) outage: Option<u16>,
     pub(super) needed_scope: &'static str,
+    /// Whether the issuer is a tenant with moved metadata, offers `offline_access`, and lets client secrets expire.
+    pub(super) has_habits: bool,
+    /// The form and the `Authorization` of the last request to the token or revocation endpoint.
+    pub(super) last_request: (HashMap<String, String>, Option<HeaderValue>),
 }
 
 pub(super) struct Grant {
@@ -86,26 +91,44 @@ impl Vendor {
 impl Books {
     fn respond(&mut self, head: &Parts, body: &[u8]) -> Response<Full<Bytes>> {
         let (url, form) = (format!("http://{}", head.headers["host"].to_str().unwrap()), parse(body));
+        let issuer = if self.has_habits { format!("{url}/tenant") } else { url.clone() };
+        if ["/token", "/revocation"].contains(&head.uri.path()) {
+            self.last_request = (form.clone(), head.headers.get("authorization").cloned());
+            if let Some(status) = self.outage {
+                return reply(status, None, &Value::Null);
+            }
+        }
         let (status, json) = match head.uri.path() {
             "/.well-known/oauth-protected-resource" => (
                 200,
-                json!({ "resource": url, "authorization_servers": [url], "scopes_supported": ["read"] }),
+                json!({ "resource": url, "authorization_servers": [issuer], "scopes_supported": ["read"] }),
             ),
+            "/.well-known/oauth-authorization-server/tenant" => {
+                return reply(
+                    301,
+                    Some(("location", "/.well-known/oauth-authorization-server")),
+                    &Value::Null,
+                );
+            }
             "/.well-known/oauth-authorization-server" => {
                 let mut metadata = json!({ "issuer": url, "code_challenge_methods_supported": ["S256"] });
                 for name in ["authorization", "token", "registration", "revocation"] {
                     metadata[format!("{name}_endpoint")] = json!(format!("{url}/{name}"));
                 }
+                if self.has_habits {
+                    metadata["scopes_supported"] = json!(["offline_access"]);
+                    metadata["token_endpoint_auth_methods_supported"] = json!(["client_secret_post", "none"]);
+                }
                 (200, metadata)
             }
-            "/registration" => (201, json!({ "client_id": format!("client-{}", self.grants.len()) })),
-            "/token" => {
-                match (self.outage, form.get("code").or(form.get("refresh_token")).and_then(|it| numbers(it)))
-                {
-                    (None, Some(token)) => self.issue(token),
-                    (outage, _) => (outage.unwrap_or(400), Value::Null),
-                }
+            "/registration" if String::from_utf8_lossy(body).contains("client_secret_post") => {
+                (201, json!({ "client_id": "expiring", "client_secret": "s", "client_secret_expires_at": 1 }))
             }
+            "/registration" => (201, json!({ "client_id": format!("client-{}", self.grants.len()) })),
+            "/token" => match form.get("code").or(form.get("refresh_token")).and_then(|it| numbers(it)) {
+                Some(token) => self.issue(token),
+                None => (400, Value::Null),
+            },
             "/revocation" => {
                 self.grants[numbers(&form["token"]).unwrap().0].is_revoked = true;
                 (200, Value::Null)
@@ -182,7 +205,7 @@ fn numbers(token: &str) -> Option<(usize, usize)> {
     parts.next().zip(parts.next())
 }
 
-fn parse(form: &[u8]) -> HashMap<String, String> {
+pub(super) fn parse(form: &[u8]) -> HashMap<String, String> {
     form_urlencoded::parse(form).into_owned().collect()
 }
 

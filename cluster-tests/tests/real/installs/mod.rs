@@ -1,5 +1,6 @@
 //! Tests that nodes install packages once, with the real npm and uv.
 
+mod launchers;
 pub(crate) mod registry;
 
 use std::fs;
@@ -45,6 +46,7 @@ impl Operator {
     async fn run(&self, arguments: &[&str], file: &Path, code: i32) -> String {
         let mut command = process::wrapped_command(&self.wrapper(), &binaries::ringway().await.unwrap());
         process::isolate_env(&mut command);
+        command.env_remove("XDG_STATE_HOME");
         let output = command.args(arguments).arg(file).output().await.unwrap();
         assert_eq!(output.status.code(), Some(code), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
@@ -81,7 +83,9 @@ async fn version_changes_only_by_an_update_that_starts() {
     assert!(operator.run(&["update", "--dry-run"], &file, 0).await.contains("-> 2.0.0"));
     assert_eq!(fs::read_to_string(&file).unwrap(), text);
     operator.run(&["update"], &file, 0).await;
-    assert_eq!(fs::read_to_string(&file).unwrap(), text.replace("latest", "2.0.0"));
+    let updated = fs::read_to_string(&file).unwrap();
+    let date = updated.split('"').find(|word| word.starts_with("--before=")).unwrap();
+    assert_eq!(updated.replace(&format!("{date:?}, "), ""), text.replace("latest", "2.0.0"));
     cluster.wait_for_log("a", "keeping the previous command").await;
     assert_eq!(version(&cluster).await, "1.0.0");
 

@@ -1,5 +1,7 @@
 //! What is kept of an account. The JSON form is stored, so fields keep their names. No type here prints a secret.
 
+use crate::revocation::Revocation;
+use crate::setback::Setback;
 use crate::timers::RENEWAL_LEAD_MS;
 use crate::vendor::{OAuthClient, Tokens};
 use proto::id::Principal;
@@ -8,7 +10,10 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+const NO_REFRESH_TOKEN: &str =
+    "the vendor has issued no refresh token; it may need other scopes or login_params in the route's account";
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct AccountKey {
     /// The route's path.
     pub route: String,
@@ -21,6 +26,7 @@ pub struct Enrollment(pub u64);
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Account {
+    /// [`Enrollment::UNCONNECTED`] if only `revocations` are left.
     #[serde(rename = "epoch")]
     pub(crate) enrollment: Enrollment,
     /// The [server](AccountScope::server) that the user has trusted with the account.
@@ -30,6 +36,9 @@ pub(crate) struct Account {
     pub(crate) token: Option<Arc<str>>,
     /// `None` for a pasted token.
     pub(crate) grant: Option<Grant>,
+    /// The user's former grants that their vendors have yet to revoke.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) revocations: Vec<Revocation>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -44,6 +53,9 @@ pub(crate) struct Grant {
     pub(crate) lifetime: Option<Lifetime>,
     /// The scopes of the login, and those that the server has asked for since.
     pub(crate) scopes: Vec<String>,
+    /// Set if the last refresh has failed. Without a refresh token, this is why the grant has ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) setback: Option<Setback>,
 }
 
 /// In Unix time.
@@ -57,10 +69,19 @@ pub(crate) struct Lifetime {
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
     Connected,
-    /// The vendor has ended the grant, or a new token was lost.
+    /// The vendor has ended or refuses the grant, or a new token was lost.
     Lapsed,
     /// The route is gone, or has another server or kind of account.
     OtherServer,
+    /// The account is disconnected, but the vendor has not revoked its grant yet.
+    Revoking,
+}
+
+/// What the operator is told of an account.
+pub struct Description {
+    pub condition: Condition,
+    pub connected_s: u64,
+    pub detail: Option<String>,
 }
 
 impl AccountKey {
@@ -81,6 +102,7 @@ impl Account {
             connected_s: now_ms() / 1_000,
             token: Some(token.into()),
             grant: None,
+            revocations: Vec::new(),
         }
     }
 
@@ -91,8 +113,15 @@ impl Account {
         tokens: Tokens,
     ) -> Self {
         let Tokens { access, refresh, lifetime } = tokens;
-        let grant =
-            Grant { client, refresh_token: refresh, attempt: None, is_reusable: false, lifetime, scopes };
+        let grant = Grant {
+            client,
+            refresh_token: refresh,
+            attempt: None,
+            is_reusable: false,
+            lifetime,
+            scopes,
+            setback: None,
+        };
         Self { grant: Some(grant), ..Self::with_token(scope, &access) }
     }
 
@@ -102,15 +131,50 @@ impl Account {
     }
 
     pub(crate) fn is_for(&self, scope: &AccountScope) -> bool {
-        self.server == scope.server && self.grant.is_some() == scope.oauth.is_some()
+        scope.has_server(&self.server) && self.grant.is_some() == scope.oauth.is_some()
     }
 
     pub(crate) fn condition(&self, scope: Option<&AccountScope>) -> Condition {
+        let is_refused = self.setback().is_some_and(|setback| setback.is_refusal);
         match &self.token {
+            _ if !self.is_enrolled() => Condition::Revoking,
             _ if !scope.is_some_and(|scope| self.is_for(scope)) => Condition::OtherServer,
-            Some(_) if !self.is_expired() || self.may_renew() => Condition::Connected,
+            Some(_) if !is_refused && (!self.is_expired() || self.may_renew()) => Condition::Connected,
             Some(_) | None => Condition::Lapsed,
         }
+    }
+
+    pub(crate) fn describe(&self, scope: Option<&AccountScope>) -> Description {
+        let detail = self.trouble().or_else(|| self.revocations.first().map(Revocation::to_string));
+        Description { condition: self.condition(scope), connected_s: self.connected_s, detail }
+    }
+
+    /// Returns why the account has lapsed, or may lapse.
+    pub(crate) fn trouble(&self) -> Option<String> {
+        let grant = self.grant.as_ref()?;
+        match &grant.setback {
+            Some(setback) if grant.refresh_token.is_some() => {
+                Some(format!("the last refresh has failed: {}", setback.cause))
+            }
+            Some(setback) => Some(setback.cause.clone()),
+            None if self.token.is_some() && self.lifetime().is_some() && !self.may_renew() => {
+                Some(NO_REFRESH_TOKEN.to_owned())
+            }
+            None => None,
+        }
+    }
+
+    pub(crate) fn is_enrolled(&self) -> bool {
+        self.enrollment != Enrollment::UNCONNECTED
+    }
+
+    /// Returns the failure after which the vendor must not be asked for a refresh yet.
+    pub(crate) fn backoff(&self) -> Option<&Setback> {
+        self.setback().filter(|setback| setback.lasts() && self.may_renew())
+    }
+
+    fn setback(&self) -> Option<&Setback> {
+        self.grant.as_ref()?.setback.as_ref()
     }
 
     /// Returns whether the account's owner must act before the token is used.
@@ -124,7 +188,12 @@ impl Account {
         Some(self.lifetime()?.renews_ms)
     }
 
-    pub(crate) fn is_expired(&self) -> bool {
+    /// Returns whether the access token may still work.
+    pub(crate) fn is_valid(&self, rejected: Option<&str>) -> bool {
+        !self.is_expired() && self.token.as_deref().is_some_and(|token| rejected != Some(token))
+    }
+
+    fn is_expired(&self) -> bool {
         self.lifetime().is_some_and(|lifetime| now_ms() >= lifetime.expires_ms)
     }
 

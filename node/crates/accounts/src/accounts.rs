@@ -1,10 +1,10 @@
-//! Reads, connects and disconnects accounts.
+//! Reads and connects accounts.
 
-use crate::account::{Account, AccountKey, Condition, Enrollment, now_ms, random_id};
-use crate::cache::{Access, Cache, Known};
+use crate::account::{Account, AccountKey, Description, Enrollment, now_ms, random_id};
+use crate::cache::{Access, Cache, Key, Known, Purpose};
 use crate::stand_in::Obstacle;
 use crate::store::Store;
-use crate::timers::{ANNOUNCE_TIME, RETRY_PAUSE, TOUCH_EVERY_S, VENDOR_TIMEOUT};
+use crate::timers::{ANNOUNCE_TIME, CACHE_TIME, DRAIN_SAVE_TIME, RETRY_PAUSE, TOUCH_EVERY_S};
 use arc_swap::ArcSwap;
 use proto::id::{Principal, RouteId, SealKeys};
 use proto::wire::{CallerName, StateLabel};
@@ -30,6 +30,12 @@ pub trait Node: Send + Sync {
     /// Writes a change to the audit trail.
     fn audit(&self, label: &StateLabel, change: Change);
 
+    /// Lists a lapse among the node's failures.
+    fn report_lapse(&self, label: &StateLabel, cause: &str);
+
+    /// Returns a route's present settings.
+    fn scope(&self, route: RouteId) -> Option<Arc<AccountScope>>;
+
     /// Returns the URL of a route's page, for the client that has sent these headers.
     fn page_url(&self, route: RouteId, headers: &Headers) -> Option<String>;
 
@@ -44,6 +50,8 @@ pub enum Change {
     Lapsed,
     /// A node that was thought lost has saved the new token after all.
     Resumed,
+    /// The attempts to revoke a grant have ended without success.
+    LeftUnrevoked,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +70,8 @@ pub struct Accounts {
     last_change: AtomicU64,
     /// Writes run to their end even if their request is cancelled.
     writes: TaskTracker,
+    /// The refreshes whose token is on its way to a vendor or back.
+    pub(crate) exchanges: TaskTracker,
     /// Set late, because of a cycle: sessions read accounts, and a changed account replaces their servers.
     node: OnceLock<Weak<dyn Node>>,
 }
@@ -75,6 +85,7 @@ impl Accounts {
             has_new_enrollment: Notify::new(),
             last_change: AtomicU64::new(0),
             writes: TaskTracker::new(),
+            exchanges: TaskTracker::new(),
             node: OnceLock::new(),
         })
     }
@@ -87,6 +98,10 @@ impl Accounts {
         self.node.get()?.upgrade()
     }
 
+    pub(crate) fn scope_of(&self, key: &AccountKey) -> Option<Arc<AccountScope>> {
+        self.node()?.scope(RouteId::from_path(&key.route))
+    }
+
     // --- reading ---
 
     pub async fn enrollment(
@@ -96,15 +111,28 @@ impl Accounts {
     ) -> Result<Enrollment, Obstacle> {
         match self.cached(scope, caller, |known| known.with_access(scope, |access| access.enrollment)) {
             Some(enrollment) => Ok(enrollment),
-            None => {
-                Ok(Access::new(out_of_line(|| self.load(scope, caller)).await?.as_deref(), scope).enrollment)
-            }
+            None => Ok(Access::new(
+                out_of_line(|| self.load(scope, caller, Purpose::Use)).await?.as_deref(),
+                scope,
+            )
+            .enrollment),
         }
     }
 
     /// Returns the enrollment that this node has last read.
     pub fn known_enrollment(&self, scope: &Arc<AccountScope>, caller: Principal) -> Option<Enrollment> {
         self.cache.last_enrollment(scope, caller)
+    }
+
+    /// Returns what a request or a process holds while it has an account's token.
+    pub fn grant(
+        &self,
+        scope: &Arc<AccountScope>,
+        caller: Principal,
+        enrollment: Enrollment,
+    ) -> AccountGrant {
+        let cache_pin = self.cache.slot((scope.route, caller));
+        AccountGrant { scope: scope.clone(), caller, enrollment: enrollment.0, cache_pin }
     }
 
     /// Returns whether this node has read that an account was disconnected or replaced. A lapse does not count: it may
@@ -144,23 +172,18 @@ impl Accounts {
         })
     }
 
-    /// Reads an account that may have changed, and returns its enrollment.
+    /// Reads an account that may have changed.
     pub async fn reread(
         self: &Arc<Self>,
         scope: &Arc<AccountScope>,
         caller: Principal,
-    ) -> Result<Enrollment, Obstacle> {
+    ) -> Result<(), Obstacle> {
         self.doubt(scope.route, caller);
-        self.enrollment(scope, caller).await
+        out_of_line(|| self.load(scope, caller, Purpose::Check)).await.map(drop)
     }
 
-    /// Returns an account's condition, and the Unix time at which it was connected.
-    pub async fn describe(
-        &self,
-        key: &AccountKey,
-        scope: Option<&AccountScope>,
-    ) -> Result<Option<(Condition, u64)>, StateError> {
-        Ok(self.store.read(key).await?.map(|(account, _)| (account.condition(scope), account.connected_s)))
+    pub async fn describe(&self, key: &AccountKey) -> Result<Option<Description>, StateError> {
+        Ok(self.store.read(key).await?.map(|(account, _)| account.describe(self.scope_of(key).as_deref())))
     }
 
     /// Makes the next use of an account read it again.
@@ -179,13 +202,17 @@ impl Accounts {
         self.recheck_wanted.notify_one();
     }
 
-    /// Serves [`Self::recheck_all`], one account at a time. Never returns.
+    /// Serves [`Self::recheck_all`], one account at a time, and trims the cache. Never returns.
     pub async fn run_rechecks(self: Arc<Self>) {
         loop {
-            self.recheck_wanted.notified().await;
+            let is_wanted = timeout(CACHE_TIME, self.recheck_wanted.notified()).await.is_ok();
+            self.cache.evict();
+            if !is_wanted {
+                continue;
+            }
             for (scope, caller) in self.cache.all() {
                 let key = (scope.route, caller);
-                let is_done = match (self.enrollment(&scope, caller).await, self.node()) {
+                let is_done = match (self.load(&scope, caller, Purpose::Check).await, self.node()) {
                     (Ok(_), Some(node)) if self.cache.replace_changed(key, false) => {
                         node.follow(&AccountKey::new(&scope, caller)).await
                     }
@@ -211,8 +238,12 @@ impl Accounts {
         caller: Principal,
         look: impl FnOnce(&Known) -> T,
     ) -> Option<T> {
+        self.cached_for(Purpose::Use, (scope.route, caller), look)
+    }
+
+    fn cached_for<T>(&self, purpose: Purpose, key: Key, look: impl FnOnce(&Known) -> T) -> Option<T> {
         let network = self.store.states.network();
-        network.is_leased().then(|| self.cache.get((scope.route, caller), network.lease_lapses(), look))?
+        network.is_leased().then(|| self.cache.get(key, purpose, network.lease_lapses(), look))?
     }
 
     pub(crate) async fn current(
@@ -222,7 +253,7 @@ impl Accounts {
     ) -> Result<Option<Arc<Account>>, Obstacle> {
         match self.cached(scope, caller, |known| known.account.clone()) {
             Some(account) => Ok(account),
-            None => out_of_line(|| self.load(scope, caller)).await,
+            None => out_of_line(|| self.load(scope, caller, Purpose::Use)).await,
         }
     }
 
@@ -230,10 +261,12 @@ impl Accounts {
         self: &Arc<Self>,
         scope: &Arc<AccountScope>,
         caller: Principal,
+        purpose: Purpose,
     ) -> Result<Option<Arc<Account>>, Obstacle> {
         let (arrived_at, slot) = (Instant::now(), self.cache.slot((scope.route, caller)));
         let mut failure = slot.reading.lock().await;
-        if let Some(account) = self.cached(scope, caller, |known| known.account.clone()) {
+        if let Some(account) = self.cached_for(purpose, (scope.route, caller), |known| known.account.clone())
+        {
             return Ok(account);
         }
         if let Some((_, obstacle)) = failure.as_ref().filter(|(at, _)| *at > arrived_at) {
@@ -241,13 +274,17 @@ impl Accounts {
         }
 
         let key = AccountKey::new(scope, caller);
-        let stamp = self.cache.stamp((scope.route, caller), self.store.states.network().lease_lapses());
+        let stamp =
+            self.cache.stamp((scope.route, caller), purpose, self.store.states.network().lease_lapses());
         let found = self
             .store
             .read(&key)
             .await
-            .map_err(|error| failure.insert((Instant::now(), error.into())).1.clone())?;
-        if found.as_ref().is_some_and(|(_, used_s)| used_s + TOUCH_EVERY_S < now_ms() / 1_000) {
+            .map_err(|error| failure.insert((Instant::now(), error.into())).1.clone())?
+            .filter(|(account, _)| account.is_enrolled());
+        if purpose == Purpose::Use
+            && found.as_ref().is_some_and(|(_, used_s)| used_s + TOUCH_EVERY_S < now_ms() / 1_000)
+        {
             drop(self.write(move |this| boxed(async move { this.store.update(&key, |_| {}).await })));
         }
         let account = found.map(|(account, _)| Arc::new(account));
@@ -266,48 +303,25 @@ impl Accounts {
         scope: Arc<AccountScope>,
         caller: Principal,
         name: CallerName,
-        account: Account,
+        mut account: Account,
     ) -> Result<(), StateError> {
         let connect = async move |this: Arc<Self>| {
             let key = AccountKey::new(&scope, caller);
             let mut locked = this.store.lock(&key).await?;
             locked.lock.set_names(name).await;
-            let (label, former, saved) =
-                (locked.lock.label().await, locked.account.take(), locked.save(&account).await);
+            if let Some(former) = locked.account.take() {
+                account.revocations = former.into_disconnected().revocations;
+            }
+            // Vendors may revoke all grants of one client and user together.
+            let grant = account.grant.as_ref();
+            account.revocations.retain(|former| !grant.is_some_and(|grant| former.has_client_of(grant)));
+            let label = locked.lock.label().await;
+            let saved = locked.save(&account).await;
             drop(locked);
             this.publish(&key, saved.is_ok().then_some((&label, Change::Connected))).await;
-            // Vendors may revoke all grants of one client and user together.
-            let client = |account: &Account| account.grant.as_ref().map(|grant| grant.client.id.clone());
-            if let Some(former) = former.filter(|former| saved.is_ok() && client(former) != client(&account))
-            {
-                this.revoke(former, Some(scope));
-            }
             saved
         };
         self.write(|this| boxed(connect(this))).await
-    }
-
-    /// Deletes an account, and asks its vendor to revoke the grant. `scope` is `None` if the route is gone.
-    pub async fn disconnect(
-        self: &Arc<Self>,
-        key: AccountKey,
-        scope: Option<Arc<AccountScope>>,
-        actor: Actor,
-    ) -> Result<(), StateError> {
-        let disconnect = async move |this: Arc<Self>| {
-            let mut locked = this.store.lock(&key).await?;
-            let (label, former, deleted) =
-                (locked.lock.label().await, locked.account.take(), locked.lock.delete().await);
-            drop(locked);
-            let change =
-                (deleted.is_ok() && former.is_some()).then_some((&label, Change::Disconnected(actor)));
-            this.publish(&key, change).await;
-            if let Some(former) = former {
-                this.revoke(former, scope);
-            }
-            deleted
-        };
-        self.write(|this| boxed(disconnect(this))).await
     }
 
     /// Starts `work` in a task that a drain waits for.
@@ -347,23 +361,12 @@ impl Accounts {
         }
     }
 
-    pub(crate) fn revoke(&self, account: Account, scope: Option<Arc<AccountScope>>) {
-        self.writes.spawn(boxed(async move {
-            let Some(grant) = &account.grant else { return };
-            let settings =
-                scope.as_deref().filter(|scope| account.is_for(scope)).and_then(|scope| scope.oauth.as_ref());
-            if let Err(error) =
-                grant.client.revoke(settings, grant.refresh_token.as_deref(), account.token.as_deref()).await
-            {
-                tracing::warn!(%error, "can't revoke the grant of a deleted account");
-            }
-        }));
-    }
-
     /// Starts no more writes, and waits for the running ones, whose new tokens would die with this node.
     pub async fn finish_writes(&self) {
         self.writes.close();
-        let _ = timeout(VENDOR_TIMEOUT, self.writes.wait()).await;
+        self.exchanges.close();
+        self.exchanges.wait().await;
+        let _ = timeout(DRAIN_SAVE_TIME, self.writes.wait()).await;
     }
 
     // --- secrets ---

@@ -12,6 +12,15 @@ use tokio::time::Instant;
 
 pub(crate) type Key = (RouteId, Principal);
 
+/// Why an account is read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// For its user, which keeps the account in the cache and in the cluster.
+    Use,
+    /// To notice a change.
+    Check,
+}
+
 #[derive(Default)]
 pub(crate) struct Cache(RwLock<Entries>);
 
@@ -36,6 +45,7 @@ pub(crate) struct Stamp {
     doubts: u64,
     /// A node gets no announcements while its lease has lapsed.
     lease_lapses: u64,
+    /// When a use must read the account again, and so record the use.
     expires: Instant,
 }
 
@@ -53,7 +63,7 @@ pub(crate) struct Access {
     pub(crate) renews_ms: Option<u64>,
 }
 
-/// Coordinates the tasks of one account at one node.
+/// Coordinates the tasks of one account at one node. The account stays cached while anybody has its slot.
 #[derive(Default)]
 pub(crate) struct Slot {
     pub(crate) was_read: Notify,
@@ -65,12 +75,18 @@ pub(crate) struct Slot {
 
 impl Cache {
     /// Looks at an account unless it must be read again.
-    pub(crate) fn get<T>(&self, key: Key, lease_lapses: u64, look: impl FnOnce(&Known) -> T) -> Option<T> {
+    pub(crate) fn get<T>(
+        &self,
+        key: Key,
+        purpose: Purpose,
+        lease_lapses: u64,
+        look: impl FnOnce(&Known) -> T,
+    ) -> Option<T> {
         let entries = self.read();
         let entry = entries.by_key.get(&key)?;
         let (stamp, known) = entry.known.as_ref()?;
         let is_trusted = stamp.doubts == entries.doubts + entry.doubts && stamp.lease_lapses == lease_lapses;
-        (is_trusted && Instant::now() < stamp.expires).then(|| look(known))
+        (is_trusted && (purpose == Purpose::Check || Instant::now() < stamp.expires)).then(|| look(known))
     }
 
     /// Returns the enrollment of the last read, however old.
@@ -111,10 +127,15 @@ impl Cache {
         std::mem::replace(&mut self.write().by_key.entry(key).or_default().has_changed, has_changed)
     }
 
-    pub(crate) fn stamp(&self, key: Key, lease_lapses: u64) -> Stamp {
+    pub(crate) fn stamp(&self, key: Key, purpose: Purpose, lease_lapses: u64) -> Stamp {
         let entries = self.read();
-        let doubts = entries.doubts + entries.by_key.get(&key).map_or(0, |entry| entry.doubts);
-        Stamp { doubts, lease_lapses, expires: Instant::now() + CACHE_TIME }
+        let entry = entries.by_key.get(&key);
+        let expires = match (purpose, entry.and_then(|entry| entry.known.as_ref())) {
+            (Purpose::Use, _) => Instant::now() + CACHE_TIME,
+            (Purpose::Check, Some((former, _))) => former.expires,
+            (Purpose::Check, None) => Instant::now(),
+        };
+        Stamp { doubts: entries.doubts + entry.map_or(0, |entry| entry.doubts), lease_lapses, expires }
     }
 
     pub(crate) fn insert(
@@ -142,7 +163,17 @@ impl Cache {
     }
 
     pub(crate) fn slot(&self, key: Key) -> Arc<Slot> {
-        self.write().by_key.entry(key).or_default().slot.clone()
+        let existing = self.read().by_key.get(&key).map(|entry| entry.slot.clone());
+        existing.unwrap_or_else(|| self.write().by_key.entry(key).or_default().slot.clone())
+    }
+
+    /// Forgets the accounts that nothing holds, and that nobody has used for [`CACHE_TIME`].
+    pub(crate) fn evict(&self) {
+        let now = Instant::now();
+        self.write().by_key.retain(|_, entry| {
+            Arc::strong_count(&entry.slot) > 1
+                || entry.known.as_ref().is_some_and(|(stamp, _)| now < stamp.expires + CACHE_TIME)
+        });
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Entries> {

@@ -50,7 +50,7 @@ impl AccountSource for Accounts {
         boxed(async move {
             self.doubt(scope.route, caller); // the node that starts a process may not have heard of a change yet
             let account = self.current(scope, caller).await.ok()??;
-            let grant = AccountGrant { scope: scope.clone(), caller, enrollment: account.enrollment.0 };
+            let grant = self.grant(scope, caller, account.enrollment);
             Some((account.token_for(scope)?.clone(), grant))
         })
     }
@@ -100,7 +100,7 @@ impl Accounts {
         Err(Obstacle::slow_refresh())
     }
 
-    async fn usable(
+    pub(crate) async fn usable(
         self: &Arc<Self>,
         scope: &Arc<AccountScope>,
         caller: Principal,
@@ -110,11 +110,17 @@ impl Accounts {
         if !account.needs_renewal(rejected.as_deref()) || !account.is_for(scope) {
             return Ok(account);
         }
-        match out_of_line(|| self.renew(scope, caller, rejected.clone())).await {
-            Err(_) if rejected.is_none() && !account.is_expired() => {
-                self.current(scope, caller).await?.ok_or(Obstacle::NotConnected)
+        let is_valid = account.is_valid(rejected.as_deref());
+        match account.backoff() {
+            Some(_) if is_valid => Ok(account),
+            Some(setback) => Err(setback.to_obstacle()),
+            None if is_valid => {
+                self.renew_early(scope, caller);
+                Ok(account)
             }
-            renewed => renewed?.ok_or(Obstacle::NotConnected),
+            None => out_of_line(|| self.renew(scope, caller, rejected.clone()))
+                .await?
+                .ok_or(Obstacle::NotConnected),
         }
     }
 

@@ -6,11 +6,13 @@
 
 use crate::account::{Account, AccountKey, Grant, random_id};
 use crate::accounts::{Accounts, Change};
+use crate::setback::Setback;
 use crate::stand_in::Obstacle;
 use crate::store::Locked;
 use crate::timers::{RENEWAL_WAIT, RETRY_PAUSE, SETTLE_TIME_MAX};
-use crate::vendor::{Tokens, VendorError};
+use crate::vendor::{Outcome, Tokens, VendorError};
 use proto::id::Principal;
+use proto::wire::StateLabel;
 use ringway_config::AccountScope;
 use ringway_runtime::boxed;
 use ringway_state::StateError;
@@ -44,6 +46,14 @@ impl Accounts {
             .map_err(|_| Obstacle::slow_refresh())?
     }
 
+    /// Starts the refresh of a token that still works, unless one is under way.
+    pub(crate) fn renew_early(self: &Arc<Self>, scope: &Arc<AccountScope>, caller: Principal) {
+        if self.cache.slot((scope.route, caller)).renewing.try_lock().is_ok() {
+            let (this, scope) = (self.clone(), scope.clone());
+            ringway_runtime::spawn(async move { _ = this.renew(&scope, caller, None).await });
+        }
+    }
+
     async fn renew_alone(
         self: &Arc<Self>,
         scope: &Arc<AccountScope>,
@@ -55,6 +65,9 @@ impl Accounts {
             let account = self.current(scope, caller).await?;
             if !account.as_ref().is_some_and(|account| account.needs_renewal(rejected)) {
                 return Ok(account);
+            }
+            if let Some(setback) = account.as_deref().and_then(Account::backoff) {
+                return Err(setback.to_obstacle());
             }
             self.doubt(scope.route, caller);
         }
@@ -80,63 +93,85 @@ impl Accounts {
         let Some((grant, before)) = due.and_then(|account| Some((account.grant.clone()?, account))) else {
             return Ok(locked.account.map(Arc::new));
         };
+        if let Some(setback) = before.backoff() {
+            return Err(setback.to_obstacle());
+        }
         let label = locked.lock.label().await;
+        let with = |token, grant| Account { token, grant: Some(grant), ..before.clone() };
         let Some(refresh_token) = grant.refresh_token.clone() else {
             // The grant keeps its `attempt`, since a node that was only frozen may yet save the new token.
-            locked.save(&Account { token: None, ..before }).await?;
+            let cause = before.trouble().unwrap_or_else(|| "a node was lost during a refresh".to_owned());
+            let setback = Some(Setback::after(None, &Outcome::Unknown.because(cause)));
+            let lapsed = with(None, Grant { setback, ..grant });
+            locked.save(&lapsed).await?;
             drop(locked);
-            self.publish(key, Some((&label, Change::Lapsed))).await;
+            self.publish_lapse(key, &label, &lapsed).await;
             return Ok(None);
         };
 
+        let exchange = self.exchanges.token();
+        if self.exchanges.is_closed() {
+            return Err(StateError::NoLease.into());
+        }
         let attempt = random_id();
         let spent = Grant {
             refresh_token: grant.is_reusable.then(|| refresh_token.clone()),
             attempt: None,
+            setback: None,
             ..grant.clone()
         };
-        let with = |token, grant| Account { token, grant: Some(grant), ..before.clone() };
         let marked = with(before.token.clone(), Grant { attempt: Some(attempt), ..spent.clone() });
         let (after, failure) = match locked.save(&marked).await {
             Err(error) => (before.clone(), Some(Obstacle::from(error))), // the save may still have reached a disk
-            Ok(()) => match ask_vendor(grant, refresh_token.clone()).await {
+            Ok(()) => match ask_vendor(grant.clone(), refresh_token.clone()).await {
                 Ok(Tokens { access, refresh, lifetime }) => {
                     let is_reusable = refresh.as_ref().is_none_or(|new| *new == refresh_token);
                     let refresh_token = refresh.or(Some(refresh_token));
                     (with(Some(access.into()), Grant { refresh_token, is_reusable, lifetime, ..spent }), None)
                 }
-                Err(error) => {
+                Err(mut error) => {
                     tracing::warn!(route = key.route, holder = label.readable_caller_name(), %error, "can't refresh an account");
-                    match error {
-                        VendorError::GrantEnded(_) => {
-                            (with(None, Grant { refresh_token: None, ..spent }), None)
-                        }
-                        VendorError::OutcomeUnknown(_) if !spent.is_reusable => (with(None, spent), None),
-                        VendorError::OutcomeUnknown(_) | VendorError::NotDone(_) => {
-                            (before.clone(), Some(error.into()))
-                        }
+                    let is_lost = error.outcome == Outcome::Unknown && !spent.is_reusable;
+                    if is_lost {
+                        error.cause.insert_str(0, "the refresh token may have been spent: ");
+                    }
+                    let setback = Setback::after(grant.setback.as_ref(), &error);
+                    let obstacle = setback.to_obstacle();
+                    let failed = Grant { setback: Some(setback), attempt: None, ..grant };
+                    if is_lost || error.outcome == Outcome::GrantEnded {
+                        let token = before.token.clone().filter(|_| is_lost && before.is_valid(rejected));
+                        (with(token, Grant { refresh_token: None, ..failed }), None)
+                    } else {
+                        (with(before.token.clone(), failed), Some(obstacle))
                     }
                 }
             },
         };
 
+        drop(exchange);
+
         let settling = timeout(SETTLE_TIME_MAX, self.settle(key, locked, attempt, &after));
         match settling.await.map_err(|_| Obstacle::slow_refresh())? {
             Settled::Superseded(current) => {
                 if current.is_none() {
-                    self.revoke(after, Some(scope.clone()));
+                    boxed(self.revoke_late(key, after)).await?;
                 }
                 return failure.map_or(Ok(current), Err);
             }
-            Settled::Saved if after.token.is_none() => {
-                self.publish(key, Some((&label, Change::Lapsed))).await
-            }
+            Settled::Saved if after.token.is_none() => self.publish_lapse(key, &label, &after).await,
             Settled::AfterLapse if after.token.is_some() => {
                 self.publish(key, Some((&label, Change::Resumed))).await
             }
             Settled::Saved | Settled::AfterLapse => {}
         }
         failure.map_or_else(|| Ok(Some(Arc::new(after))), Err)
+    }
+
+    async fn publish_lapse(&self, key: &AccountKey, label: &StateLabel, account: &Account) {
+        if let Some((node, cause)) = self.node().zip(account.trouble()) {
+            node.report_lapse(label, &cause);
+        }
+        self.publish(key, Some((label, Change::Lapsed))).await;
     }
 
     /// Saves the result of `attempt`, even if this node has lost the account meanwhile.
@@ -149,7 +184,7 @@ impl Accounts {
                 if locked.account.as_ref().and_then(|account| account.grant.as_ref()?.attempt)
                     != Some(attempt)
                 {
-                    return Settled::Superseded(locked.account.map(Arc::new));
+                    return Settled::Superseded(locked.account.filter(Account::is_enrolled).map(Arc::new));
                 }
                 let has_lapsed = locked.account.as_ref().is_some_and(|account| account.token.is_none());
                 if save_until_fenced(locked, result).await {

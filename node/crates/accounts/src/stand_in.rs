@@ -3,7 +3,6 @@
 
 use crate::accounts::Accounts;
 use crate::session_id;
-use crate::vendor::VendorError;
 use hyper::StatusCode;
 use hyper::header::HeaderValue;
 use proto::wire::{Reason, Refusal, StateFailure};
@@ -38,7 +37,7 @@ impl Obstacle {
         )
     }
 
-    pub(crate) fn explain(&self, route: &str, page: &str) -> String {
+    fn explain(&self, route: &str, page: &str) -> String {
         let cause = match self {
             Self::NotConnected => "needs the user's own account, which is not connected or has lapsed",
             Self::Refused => "has refused the token of the user's account, or does not start with it",
@@ -61,12 +60,6 @@ impl Obstacle {
 impl From<StateError> for Obstacle {
     fn from(error: StateError) -> Self {
         Self::Unavailable(Reason::StateUnavailable(error.to_failure()), error.to_string())
-    }
-}
-
-impl From<VendorError> for Obstacle {
-    fn from(error: VendorError) -> Self {
-        Self::Unavailable(Reason::UpstreamUnreachable, format!("its token can't be refreshed: {error}"))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Seals accounts to their caller and route, and keeps them under the cluster's newest secret.
 
 use crate::account::{Account, AccountKey};
+use crate::revocation::Agenda;
 use crate::timers::RETRY_PAUSE;
 use arc_swap::ArcSwap;
 use proto::id::{Incarnation, NodeRef, RouteId, SealKeys, Tag, UpstreamTag, WrapKind, WrappedValue};
@@ -19,6 +20,8 @@ pub(crate) struct Store {
     pub(crate) keys_changed: Notify,
     /// The number of accounts that may still need a former secret.
     pub(crate) unsettled: AtomicUsize,
+    /// Follows each read.
+    pub(crate) agenda: Agenda,
 }
 
 /// An account that no other task or node can change until this value is dropped.
@@ -38,13 +41,16 @@ impl Store {
             keys,
             keys_changed: Notify::new(),
             unsettled: AtomicUsize::new(0),
+            agenda: Agenda::default(),
         }
     }
 
     /// Returns an account, and when its use was last saved.
     pub(crate) async fn read(&self, key: &AccountKey) -> Result<Option<(Account, u64)>> {
         let found = saved::read(&self.states, &key.route, key.caller).await?;
-        Ok(found.and_then(|found| Some((self.open(key, &found.text)?, found.used_s))))
+        let found = found.and_then(|found| Some((self.open(key, &found.text)?, found.used_s)));
+        self.agenda.update(key, found.as_ref().map_or(&[], |(account, _)| &account.revocations));
+        Ok(found)
     }
 
     pub(crate) async fn lock<'a>(&'a self, key: &'a AccountKey) -> Result<Locked<'a>> {
@@ -69,8 +75,7 @@ impl Store {
         }
         loop {
             let keys = self.keys.load_full();
-            let mut left =
-                Vec::from_iter(saved::known_labels(&self.states).iter().filter_map(AccountKey::from_label));
+            let mut left = self.known_keys();
             while let Some(key) = left.last() {
                 self.unsettled.store(left.len(), Relaxed);
                 if self.reseal(key).await.is_ok() {
@@ -84,6 +89,11 @@ impl Store {
             self.settled_keys.store(keys);
             self.keys_changed.notified().await;
         }
+    }
+
+    /// Returns the accounts that this node has heard of.
+    pub(crate) fn known_keys(&self) -> Vec<AccountKey> {
+        saved::known_labels(&self.states).iter().filter_map(AccountKey::from_label).collect()
     }
 
     async fn reseal(&self, key: &AccountKey) -> Result<()> {
@@ -124,7 +134,11 @@ impl Store {
 }
 
 impl Locked<'_> {
+    /// Deletes an account of which nothing is left.
     pub(crate) async fn save(&self, account: &Account) -> Result<()> {
+        if !account.is_enrolled() && account.revocations.is_empty() {
+            return self.lock.delete().await;
+        }
         self.lock.touch().await;
         self.lock.save(self.store.seal(self.key, serde_json::json!(account).to_string())).await
     }

@@ -1,9 +1,10 @@
 //! Interrupts refreshes at chosen points, in a cluster of stores on a paused clock.
 
+mod patience;
 mod released;
 
-use crate::account::Account;
-use crate::vendor::{Tokens, VendorError};
+use crate::account::{Account, Condition, Grant};
+use crate::vendor::{Outcome, Tokens, VendorError};
 use crate::{AccountKey, Accounts, Actor, Enrollment};
 use arc_swap::ArcSwap;
 use proto::id::{DEVELOPMENT_SECRET, Principal, RouteId, SealKeys};
@@ -33,13 +34,8 @@ struct World {
 impl World {
     async fn new() -> Self {
         let (path, oauth) = ("/wiki".to_owned(), Some(OAuthSettings::default()));
-        let scope = Arc::new(AccountScope {
-            route: RouteId::from_path(&path),
-            path,
-            server: "s".into(),
-            server_name: "s".into(),
-            oauth,
-        });
+        let scope =
+            Arc::new(AccountScope { route: RouteId::from_path(&path), path, server: "s".into(), oauth });
         let world = Self { cluster: Cluster::new("abc"), scope, sent: RefCell::default() };
         let (name, account) = (
             CallerName { name: "ann".into(), alias: None },
@@ -70,8 +66,23 @@ impl World {
         Some(renewed.ok()?.is_some_and(|account| account.token.is_some()))
     }
 
+    async fn edit(&self, change: impl FnOnce(&mut Grant)) {
+        let change = |account: &mut Account| change(account.grant.as_mut().expect("a grant"));
+        self.at('a').store.update(&AccountKey::new(&self.scope, ANN), change).await.expect("saved");
+    }
+
+    /// Stored times are Unix times, which the paused clock does not move.
+    async fn end_backoff(&self) {
+        self.edit(|grant| grant.setback.as_mut().expect("a setback").retry_ms = 0).await;
+    }
+
+    async fn describe(&self) -> (Condition, Option<String>) {
+        let account = self.at('c').current(&self.scope, ANN).await.expect("readable").expect("an account");
+        (account.condition(Some(&self.scope)), account.trouble())
+    }
+
     async fn disconnect(&self, node: char) {
-        self.at(node).disconnect(AccountKey::new(&self.scope, ANN), None, Actor::User).await.expect("saved");
+        self.at(node).disconnect(AccountKey::new(&self.scope, ANN), Actor::User).await.expect("saved");
     }
 }
 
@@ -98,16 +109,15 @@ async fn a_token_that_dies_with_its_node_is_not_sent_again() {
     world.cluster.kill("a").await;
     assert_eq!(world.renew('b', grant()).await, Some(false));
     assert_eq!(world.sent.take(), ["first"]);
+    assert_eq!(world.describe().await, (Condition::Lapsed, Some("a node was lost during a refresh".into())));
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_a_token_that_was_declined_is_sent_again() {
     let world = World::new().await;
-    assert_eq!(world.renew('a', async { Err(VendorError::NotDone(String::new())) }).await, None);
-    assert_eq!(
-        world.renew('b', async { Err(VendorError::OutcomeUnknown(String::new())) }).await,
-        Some(false)
-    );
+    assert_eq!(world.renew('a', async { Err(Outcome::NotDone.because("down")) }).await, None);
+    world.end_backoff().await;
+    assert_eq!(world.renew('b', async { Err(Outcome::Unknown.because("silent")) }).await, Some(false));
     assert_eq!(world.renew('c', grant()).await, Some(false));
     assert_eq!(world.sent.take(), ["first"; 2]);
 }
@@ -131,7 +141,7 @@ async fn a_change_whose_announcement_is_lost_takes_effect_with_a_doubt() {
     let world = World::new().await;
     let (writer, reader) = (world.at('a'), world.at('c'));
     assert_eq!(reader.enrollment(&world.scope, ANN).await, Ok(Enrollment(7)));
-    writer.disconnect(AccountKey::new(&world.scope, ANN), None, Actor::User).await.expect("saved");
+    writer.disconnect(AccountKey::new(&world.scope, ANN), Actor::User).await.expect("saved");
     assert_eq!((writer.last_change().is_some(), reader.last_change()), (true, None));
     assert_eq!(reader.enrollment(&world.scope, ANN).await, Ok(Enrollment(7)));
     reader.doubt_all();
@@ -162,6 +172,10 @@ async fn a_recheck_repeats_following_a_change_that_a_call_has_read() {
             unreachable!()
         }
         fn audit(&self, _: &proto::wire::StateLabel, _: crate::Change) {}
+        fn report_lapse(&self, _: &proto::wire::StateLabel, _: &str) {}
+        fn scope(&self, _: RouteId) -> Option<Arc<AccountScope>> {
+            None
+        }
         fn page_url(&self, _: RouteId, _: &ringway_http::headers::Headers) -> Option<String> {
             None
         }

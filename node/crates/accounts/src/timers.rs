@@ -11,9 +11,19 @@ pub(crate) const ANNOUNCE_TIME: Duration = Duration::from_secs(60);
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// How long a node keeps a refresh's result that it can't save: enough to repair a cluster.
 pub(crate) const SETTLE_TIME_MAX: Duration = Duration::from_secs(3_600);
-/// Limit on a connection to a vendor, and again on the response. Long, since a refresh without a response costs the user
-/// a new login.
+/// Limit on each of a vendor's name lookup, connection and response. Long, since a refresh without a response costs the
+/// user a new login.
 pub(crate) const VENDOR_TIMEOUT: Duration = Duration::from_secs(20);
+/// The pause after a vendor's first failure, which doubles with each further one.
+pub(crate) const BACKOFF_MIN_MS: u64 = 1_000;
+/// How long users may have to wait after a vendor has recovered.
+pub(crate) const BACKOFF_MAX_MS: u64 = 60_000;
+/// Limit on a vendor's `Retry-After`, so that a wrong value does not disable an account for good.
+pub(crate) const RETRY_AFTER_MAX_MS: u64 = 3_600_000;
+/// How long a disconnected account's token is kept for its revocation: enough for a fault on a weekend.
+pub(crate) const REVOKE_TIME_MAX_MS: u64 = 3 * 24 * 3_600_000;
+/// How long a drain waits for the saves of accounts, after the vendors have answered.
+pub(crate) const DRAIN_SAVE_TIME: Duration = Duration::from_secs(20);
 /// How long a request waits for a refresh, which then continues alone. Below the SDKs' timeout of a minute.
 pub(crate) const RENEWAL_WAIT: Duration = Duration::from_secs(45);
 /// A token is refreshed this long before it expires, or after four fifths of a shorter life.

@@ -190,6 +190,8 @@ pub struct ListedAccount {
     pub state: String,
     /// In milliseconds since the Unix epoch.
     pub connected_at: Option<u64>,
-    /// Why the state is `unknown`.
+    /// Why the account has lapsed or will lapse, or what its vendor has not revoked.
+    pub detail: Option<String>,
+    /// Why the state is `unknown`, or why a revocation has failed.
     pub error: Option<String>,
 }

@@ -4,15 +4,11 @@ use super::query::QueryError;
 use super::{Admin, users};
 use futures_util::future::join_all;
 use hyper::Method;
-use proto::id::RouteId;
 use proto::wire::StateLabel;
-use ringway_accounts::{AccountKey, Actor};
+use ringway_accounts::{AccountKey, Actor, AtVendor, Description};
 use ringway_admin_api::{AccountList, ListedAccount};
-use ringway_config::AccountScope;
-use ringway_state::StateError;
 use ringway_state::listing::Listing;
 use serde_json::{Value, json};
-use std::sync::Arc;
 
 const CONCURRENT_MAX: usize = 64;
 
@@ -55,31 +51,30 @@ pub(super) async fn handle(admin: &Admin, method: &Method, query: &str) -> Resul
 }
 
 async fn list(admin: &Admin, key: &AccountKey, label: &StateLabel, revokes: bool) -> ListedAccount {
-    let found = if revokes {
-        revoke(admin, key.clone()).await.map(|()| (json!("revoked"), None))
-    } else {
-        let described = admin.accounts.describe(key, scope_of(admin, key).as_deref()).await;
-        described.map(|found| {
-            found.map_or((json!("lost"), None), |(condition, since_s)| (json!(condition), Some(since_s)))
-        })
-    };
-    let error = found.as_ref().err().map(ToString::to_string);
-    let (state, connected_s) = found.unwrap_or_default();
-    ListedAccount {
+    let listed = |state: &str| ListedAccount {
         route: key.route.clone(),
         caller: Some(key.caller.to_string()),
         caller_name: label.readable_caller_name().map(str::to_owned),
-        state: state.as_str().unwrap_or("unknown").to_owned(),
-        connected_at: connected_s.map(|seconds| seconds * 1_000),
-        error,
-    }
-}
-
-pub(super) async fn revoke(admin: &Admin, key: AccountKey) -> Result<(), StateError> {
-    let scope = scope_of(admin, &key);
-    admin.accounts.disconnect(key, scope, Actor::Operator).await
-}
-
-fn scope_of(admin: &Admin, key: &AccountKey) -> Option<Arc<AccountScope>> {
-    admin.backends.route(RouteId::from_path(&key.route))?.account().cloned()
+        state: state.to_owned(),
+        ..ListedAccount::default()
+    };
+    let found = if revokes {
+        admin.accounts.disconnect(key.clone(), Actor::Operator).await.map(|at_vendor| match at_vendor {
+            AtVendor::Revoked => listed("revoked"),
+            AtVendor::Irrevocable(why) => {
+                ListedAccount { detail: Some(format!("only in Ringway, because {why}")), ..listed("revoked") }
+            }
+            AtVendor::Pending(cause) => ListedAccount { error: Some(cause), ..listed("revoking") },
+        })
+    } else {
+        admin.accounts.describe(key).await.map(|found| match found {
+            Some(Description { condition, connected_s, detail }) => ListedAccount {
+                connected_at: Some(connected_s * 1_000),
+                detail,
+                ..listed(json!(condition).as_str().unwrap_or_default())
+            },
+            None => listed("lost"),
+        })
+    };
+    found.unwrap_or_else(|error| ListedAccount { error: Some(error.to_string()), ..listed("unknown") })
 }

@@ -62,12 +62,9 @@ pub(super) fn run(args: &AccountsArgs) -> Result<(), CliError> {
         let rows = list.accounts.iter().map(|it| {
             let (user, since) =
                 (table::caller_cell(&it.caller_name, &it.caller), it.connected_at.map(format_time));
-            vec![
-                format_cell(&it.route),
-                user,
-                format_cell(&since),
-                format_cell(it.error.as_ref().unwrap_or(&it.state)),
-            ]
+            let detail = it.error.as_ref().or(it.detail.as_ref());
+            let state = detail.map_or_else(|| it.state.clone(), |detail| format!("{}: {detail}", it.state));
+            vec![format_cell(&it.route), user, format_cell(&since), format_cell(&state)]
         });
         table::print_headed(&["ROUTE", "CALLER", "SINCE", "STATE"], rows);
     }

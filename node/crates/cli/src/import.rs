@@ -1,12 +1,13 @@
 //! `ringway import`: writes or extends a configuration with the servers in an MCP client's file.
 
 use super::runtime::CliError;
-use super::versions::{exact_version, look_up_all};
+use super::versions::{Exact, Found, UNDATED, exact_version, look_up_all};
 use super::{files, table};
 use anyhow::Context;
 use ringway_auth::KEY_FILE_CHECKS;
 use ringway_config::{
-    Config, Flags, Imported, NodeSettings, Variables, load_file, rewrite_versions, written_packages,
+    Config, Flags, Imported, NodeSettings, Variables, WrittenPackage, load_file, rewrite_versions,
+    written_packages,
 };
 use ringway_text::{decode_text, escape_unprintable, strip_bom};
 use std::fmt::Display;
@@ -149,27 +150,38 @@ fn warn(file: &Path, message: &str) {
     eprintln!("{}", escape_unprintable(&format!("ringway: {}: {message}", file.display())));
 }
 
-/// Returns the text with exact versions, and a warning for each package that has none.
+/// Returns the text with exact versions and dates, and a warning for each package that lacks one.
 fn pin_versions(toml: &str) -> Result<(String, Vec<String>), CliError> {
     let mut packages = written_packages(toml, Path::new("")).context("can't read the configuration")?;
-    packages
-        .retain(|it| it.package.split(&it.spec).is_some() && exact_version(&it.package, &it.spec).is_none());
+    let lacks_version = |it: &WrittenPackage| exact_version(&it.package, &it.spec).is_none();
+    packages.retain(|it| it.package.split(&it.spec).is_some() && (lacks_version(it) || it.lacks_date()));
     // A client's file may come from anyone, and must not choose what this command runs or whom it asks.
     let (ordinary, others): (Vec<_>, Vec<_>) =
         packages.iter().partition(|it| it.is_ordinary && it.place.is_some());
-    let mut failures =
-        Vec::from_iter(others.into_iter().map(|it| (it, "it has its own registry or launcher".to_owned())));
-    let mut versions = Vec::new();
-    for (written, found) in look_up_all(ordinary)? {
+    let failure = |it: &WrittenPackage, why: &str| {
+        let lack = if lacks_version(it) { "exact version" } else { "pinned dependencies" };
+        format!("{} has no {lack} until you run `ringway update`: {why}", it.route)
+    };
+    let mut warnings =
+        Vec::from_iter(others.iter().map(|it| failure(it, "it has its own registry or launcher")));
+    let mut pins = Vec::new();
+    for (written, found) in look_up_all(ordinary, Exact::Keep)? {
+        let route = &written.route;
         match found {
-            Ok(version) => versions.push((written, version)),
-            Err(error) => failures.push((written, format!("{error:#}"))),
+            Ok(Found::InRegistry(pin)) => {
+                warnings.extend(
+                    (pin.date.is_none() && written.lacks_date()).then(|| format!("{route}: {UNDATED}")),
+                );
+                pins.push((written, pin));
+            }
+            Ok(Found::OwnCopy(program)) => warnings.push(format!(
+                "{route} runs {}; a node without that copy would take the registry's package",
+                program.display()
+            )),
+            Err(error) => warnings.push(failure(written, &format!("{error:#}"))),
         }
     }
-    let warnings = failures
-        .iter()
-        .map(|(it, why)| format!("{} has no exact version until you run `ringway update`: {why}", it.route));
-    Ok((rewrite_versions(toml, &versions), warnings.collect()))
+    Ok((rewrite_versions(toml, &pins), warnings))
 }
 
 /// Returns whether `output` is a file with content, as after `>>`. TOML would add a setting to its last route.

@@ -16,7 +16,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// The environment variables that child processes inherit, since they describe this machine and not one node.
-const INHERITED: [&str; 3] = [sys::SYSTEM_ENV_VAR, "RINGWAY_OUTGOING_PROXY", "RINGWAY_NO_PROXY"];
+const INHERITED: [&str; 4] =
+    [sys::SYSTEM_ENV_VAR, "RINGWAY_INSTALL_DIR", "RINGWAY_OUTGOING_PROXY", "RINGWAY_NO_PROXY"];
 
 pub(super) struct ChildProcess {
     pub(super) started: Instant,

@@ -3,10 +3,10 @@
 use crate::files::replace;
 use crate::runtime::CliError;
 use crate::table;
-use crate::versions::{exact_version, is_newer, look_up_all};
+use crate::versions::{Exact, Found, UNDATED, exact_version, is_newer, look_up_all};
 use anyhow::Context;
 use clap::Args;
-use ringway_config::{WrittenPackage, rewrite_versions, without_login, written_packages};
+use ringway_config::{Pin, WrittenPackage, rewrite_versions, without_login, written_packages};
 use ringway_text::{decode_text, escape_unprintable};
 use std::fs;
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ use std::path::PathBuf;
 pub(crate) struct UpdateArgs {
     /// The TOML configuration file
     file: PathBuf,
-    /// Update only these routes, such as /memory
+    /// Update only these routes, such as /memory, and their dependencies even if their versions stay
     routes: Vec<String>,
     /// Show the newer versions, and leave the file as it is
     #[arg(long)]
@@ -39,19 +39,33 @@ pub(super) fn run(UpdateArgs { file, routes, dry_run }: &UpdateArgs) -> Result<(
         chosen.partition(|it| it.place.is_none() || it.package.split(&it.spec).is_none());
 
     let (mut changes, mut has_failed) = (Vec::new(), false);
-    for (written, found) in look_up_all(chosen)? {
+    for (written, found) in look_up_all(chosen, Exact::Update)? {
         let spec = without_login(&written.spec.text);
         has_failed |= found.is_err();
+        let report = |text: &str| print(&format!("{}: {spec}{text}", written.route));
         match found {
-            Ok(newest)
-                if exact_version(&written.package, &written.spec)
-                    .is_none_or(|old| is_newer(&newest, old)) =>
-            {
-                print(&format!("{}: {spec} -> {newest}", written.route));
-                changes.push((written, newest));
+            Ok(Found::InRegistry(pin)) => {
+                if pin.date.is_none() && written.lacks_date() {
+                    report(&format!(": {UNDATED}"));
+                }
+                match exact_version(&written.package, &written.spec)
+                    .filter(|old| !is_newer(&pin.version, old))
+                {
+                    None => {
+                        report(&format!(" -> {}", pin.version));
+                        changes.push((written, pin));
+                    }
+                    Some(old) if pin.date.is_some() && (written.lacks_date() || !routes.is_empty()) => {
+                        report(" is up to date, and gets today's dependencies");
+                        changes.push((written, Pin { version: old.to_owned(), ..pin }));
+                    }
+                    Some(_) => report(" is up to date"),
+                }
             }
-            Ok(_) => print(&format!("{}: {spec} is up to date", written.route)),
-            Err(error) => print(&format!("{}: {spec}: {error:#}", written.route)),
+            Ok(Found::OwnCopy(program)) => {
+                report(&format!(": skipped, because it runs {}", program.display()))
+            }
+            Err(error) => report(&format!(": {error:#}")),
         }
     }
     for written in fixed {

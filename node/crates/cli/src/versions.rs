@@ -4,14 +4,33 @@ use crate::runtime::{CliError, build_runtime};
 use crate::timers::LOOKUP_TIME;
 use anyhow::{Context, ensure};
 use futures_util::{StreamExt, stream};
-use ringway_config::{Manager, Package, Spec, WrittenPackage, without_login};
+use ringway_config::{Manager, Package, Pin, Spec, WrittenPackage, without_login};
 use serde_json::Value;
 use std::io::Write;
+use std::path::PathBuf;
+use std::process::{Output, Stdio};
+use std::time::SystemTime;
 use tokio::process::Command;
 
 const CONCURRENT_MAX: usize = 8;
 
-type Lookup<'a> = (&'a WrittenPackage, anyhow::Result<String>);
+type Lookup<'a> = (&'a WrittenPackage, anyhow::Result<Found>);
+
+pub(super) const UNDATED: &str =
+    "its dependencies are not pinned, because its registry or the installer's settings allow no date";
+
+pub(super) enum Found {
+    InRegistry(Pin),
+    /// A version would make the command run the registry's package of that name instead of this program.
+    OwnCopy(PathBuf),
+}
+
+/// What a lookup does with an exact version.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Exact {
+    Keep,
+    Update,
+}
 
 /// Returns the version that a spec names, unless it has none, a tag or a range.
 pub(super) fn exact_version<'a>(package: &Package, spec: &'a Spec) -> Option<&'a str> {
@@ -36,14 +55,49 @@ fn numbers(version: &str) -> Vec<u64> {
 }
 
 /// Finds the newest version of each package, within its tag or range if it has one.
-pub(super) fn look_up_all(packages: Vec<&WrittenPackage>) -> Result<Vec<Lookup<'_>>, CliError> {
-    let lookups = stream::iter(packages).map(|it| async move { (it, look_up(&it.package, &it.spec).await) });
+pub(super) fn look_up_all(packages: Vec<&WrittenPackage>, exact: Exact) -> Result<Vec<Lookup<'_>>, CliError> {
+    let now = SystemTime::now();
+    let lookups = stream::iter(packages).map(|it| async move { (it, find(it, exact, now).await) });
     Ok(build_runtime()?.block_on(lookups.buffered(CONCURRENT_MAX).collect()))
 }
 
-async fn look_up(package: &Package, spec: &Spec) -> anyhow::Result<String> {
+async fn find(written: &WrittenPackage, exact: Exact, now: SystemTime) -> anyhow::Result<Found> {
+    let WrittenPackage { package, spec, .. } = written;
+    let undated = written.as_of(None);
+    let (own_copy, version) = tokio::join!(find_own_copy(package), look_up(&undated, spec, exact));
+    if let Some(program) = own_copy? {
+        return Ok(Found::OwnCopy(program));
+    }
+    let version = version?;
+    if !written.takes_date() {
+        return Ok(Found::InRegistry(Pin { version, date: None }));
+    }
+    // uv takes nothing from an index without upload times, and the user's settings may have an earlier limit.
+    let allows_date = look_up(&written.as_of(Some(now)), spec, exact).await.is_ok_and(|it| it == version);
+    ensure!(
+        allows_date || written.lacks_date(),
+        "the registry has {version} only without the command's date"
+    );
+    Ok(Found::InRegistry(Pin { version, date: allows_date.then_some(now) }))
+}
+
+async fn find_own_copy(package: &Package) -> anyhow::Result<Option<PathBuf>> {
+    let Some((program, arguments)) = package.own_copy_question(true) else { return Ok(None) };
+    let mut command = Command::new(program);
+    command.args(arguments).envs(&package.variables).stdin(Stdio::null()).kill_on_drop(true);
+    command.current_dir(package.project_dir.as_deref().unwrap_or("/".as_ref()));
+    let answer = output_of(&mut command, package.manager).await?.stdout;
+    Ok(package.own_copy(&String::from_utf8_lossy(&answer)).map(|copy| copy.program))
+}
+
+async fn look_up(package: &Package, spec: &Spec, exact: Exact) -> anyhow::Result<String> {
     let (name, range) = package.split(spec).context("it comes from no registry")?;
-    let range = if exact_version(package, spec).is_some() || range == "@latest" { "" } else { range };
+    let range = match (exact_version(package, spec), exact) {
+        (Some(version), Exact::Keep) if package.manager == Manager::Uv => &format!("=={version}"),
+        (Some(_), Exact::Update) => "",
+        _ if range == "@latest" => "",
+        _ => range,
+    };
     let mut command = Command::new(&package.tool);
     // As for an installation, only an `.npmrc` of the working directory counts.
     let project = package.project_settings().and(package.project_dir.as_deref());
@@ -89,12 +143,13 @@ async fn look_up(package: &Package, spec: &Spec) -> anyhow::Result<String> {
     version.filter(|version| is_version(version)).context("the registry has no such version")
 }
 
+async fn output_of(command: &mut Command, manager: Manager) -> anyhow::Result<Output> {
+    let output = tokio::time::timeout(LOOKUP_TIME, command.output()).await;
+    output.ok().context("the registry does not answer")?.with_context(|| format!("can't run {manager}"))
+}
+
 async fn run(command: &mut Command, Package { manager, .. }: &Package) -> anyhow::Result<String> {
-    let output = tokio::time::timeout(LOOKUP_TIME, command.output())
-        .await
-        .ok()
-        .context("the registry does not answer")?;
-    let output = output.with_context(|| format!("can't run {manager}"))?;
+    let output = output_of(command, *manager).await?;
     let stderr = without_login(&String::from_utf8_lossy(&output.stderr)).replace("npm error ", "");
     let cause =
         Vec::from_iter(stderr.lines().map(str::trim).filter(|line| !line.contains("warn")).take(3)).join(" ");

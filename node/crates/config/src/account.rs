@@ -1,6 +1,8 @@
 //! The `account` setting: each caller has an own account at the route's server.
 
 use super::auth::KeyFileChecks;
+use super::login::check_params;
+use super::package::without_dates;
 use super::raw::{ConfigErrors, ConfigTable, Located, StringOrTable, resolve_path};
 use super::template::{Segment, Template, ValueSource};
 use super::{HeaderTemplate, Route, ServerAddress, ToolRule, Upstream};
@@ -8,9 +10,8 @@ use super::{decode_caller_values, encode_caller_values};
 use hyper::header::AUTHORIZATION;
 use proto::id::{ClusterSecret, DEVELOPMENT_SECRET, Principal, RouteId};
 use ringway_http::headers::{CALLER_VALUES, FieldValue, Headers};
-use ringway_text::join_list;
 use std::array::from_fn;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,8 +28,6 @@ pub struct AccountScope {
     pub path: String,
     /// The server's URLs, or its command line without versions. Stored with each account, which no other server gets.
     pub server: String,
-    /// The same for users, without anything that may be secret.
-    pub server_name: String,
     /// `None` if users paste a token.
     pub oauth: Option<OAuthSettings>,
 }
@@ -42,6 +41,16 @@ pub struct OAuthSettings {
     pub secret_file: Option<PathBuf>,
     pub scopes: Option<Vec<String>>,
     pub issuer: Option<String>,
+    /// Parameters of the vendor's login that override Ringway's. An empty value removes the parameter.
+    pub login_params: BTreeMap<String, String>,
+}
+
+/// What the page of accounts tells users about a route's server.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AccountTexts {
+    pub title: Option<String>,
+    pub help: Option<String>,
+    pub help_url: Option<String>,
 }
 
 /// Stands for `${account:token}` in requests and between nodes, until the token is needed.
@@ -56,7 +65,12 @@ pub struct AccountHolder {
 impl AccountScope {
     /// Returns whether the accounts that were connected under `other` apply here too.
     pub fn has_accounts_of(&self, other: &Self) -> bool {
-        self.server == other.server && self.oauth.is_some() == other.oauth.is_some()
+        self.has_server(&other.server) && self.oauth.is_some() == other.oauth.is_some()
+    }
+
+    pub fn has_server(&self, stored: &str) -> bool {
+        self.server == stored
+            || without_dates(stored).is_some_and(|words| Some(words) == without_dates(&self.server))
     }
 
     /// Returns the name of the tool that tells how to connect. Members without prefixes need distinct names.
@@ -147,6 +161,12 @@ impl Route {
         self.caller_values.0.contains(&ValueSource::Account)
     }
 
+    /// Returns the environment variable in which a stdio server gets the token.
+    pub fn token_variable(&self) -> Option<&str> {
+        let (name, _) = self.command()?.env.iter().find(|(_, value)| value.contains(ACCOUNT_KEY))?;
+        Some(name)
+    }
+
     pub fn needs_state_dir(&self) -> bool {
         self.keeps_state() || self.has_accounts()
     }
@@ -170,13 +190,23 @@ pub(super) fn read(
         }
         return;
     };
-    let oauth = match value {
-        StringOrTable::Word(word) if word == "token" => None,
-        StringOrTable::Word(word) if word == "oauth" => Some(OAuthSettings::default()),
-        StringOrTable::Word(word) => {
+    let (kind, settings) = match value {
+        StringOrTable::Word(word) => (Some(word), OAuthSettings::default()),
+        StringOrTable::Table(mut table) => {
+            route.account_texts = read_texts(&mut table, errors);
+            let kind = table.take_string("type", errors).map(|it| it.value);
+            (kind, read_oauth(table, base_dir, checks, errors))
+        }
+    };
+    let oauth = match kind.as_deref() {
+        Some("oauth") | None => Some(settings),
+        Some("token") if settings == OAuthSettings::default() => None,
+        Some("token") => {
+            return errors.add(location, "account: type = \"token\" takes only title, help and help_url");
+        }
+        Some(word) => {
             return errors.add(location, format!("account {word:?} is neither \"token\" nor \"oauth\""));
         }
-        StringOrTable::Table(table) => Some(read_oauth(table, base_dir, checks, errors)),
     };
     if let Some(conflict) = find_conflict(route, oauth.is_some()) {
         return errors.add(location, format!("account {conflict}"));
@@ -204,21 +234,31 @@ pub(super) fn read(
     }
 }
 
+fn read_texts(table: &mut ConfigTable<'_>, errors: &mut ConfigErrors) -> AccountTexts {
+    let [title, help] = ["title", "help"].map(|key| table.take_string(key, errors).map(|it| it.value));
+    AccountTexts { title, help, help_url: take_url(table, "help_url", errors) }
+}
+
+fn take_url(table: &mut ConfigTable<'_>, key: &'static str, errors: &mut ConfigErrors) -> Option<String> {
+    let Located { value, location } = table.take_string(key, errors)?;
+    if !value.starts_with("https://") && !value.starts_with("http://") {
+        errors.add(location, format!("account: {key} must be a URL such as https://login.example"));
+    }
+    Some(value)
+}
+
 fn read_oauth(
     mut table: ConfigTable<'_>,
     base_dir: Option<&Path>,
     checks: KeyFileChecks,
     errors: &mut ConfigErrors,
 ) -> OAuthSettings {
-    let [client_id, secret_file, issuer] =
-        ["client_id", "client_secret_file", "issuer"].map(|key| table.take_string(key, errors));
+    let [client_id, secret_file] =
+        ["client_id", "client_secret_file"].map(|key| table.take_string(key, errors));
+    let issuer = take_url(&mut table, "issuer", errors);
     let scopes = table.take_strings("scopes", errors);
+    let params = table.take_string_table("login_params", errors);
     table.finish(errors);
-    if let Some(issuer) =
-        issuer.as_ref().filter(|it| !it.value.starts_with("https://") && !it.value.starts_with("http://"))
-    {
-        errors.add(issuer.location, "account: issuer must be a URL such as https://login.example");
-    }
     let secret_file = secret_file.map(|Located { value, location }| {
         let path = resolve_path(base_dir, &value);
         match (checks.client_secret)(&path) {
@@ -234,7 +274,8 @@ fn read_oauth(
         scopes: scopes.map(|list| {
             list.value.iter().flat_map(|it| it.value.split_whitespace()).map(str::to_owned).collect()
         }),
-        issuer: issuer.map(|it| it.value),
+        issuer,
+        login_params: params.map(|table| check_params(table.value, errors)).unwrap_or_default(),
         ..OAuthSettings::default()
     }
 }
@@ -245,7 +286,7 @@ fn find_conflict(route: &Route, is_oauth: bool) -> Option<&'static str> {
         _ if route.auth.is_none() => "needs auth, which tells users apart",
         Upstream::Merged => "belongs on the members of a merged route",
         Upstream::Stdio(_) if is_oauth => {
-            "can only be \"token\" for a command, since OAuth is for HTTP servers"
+            "can only be \"token\" for a command, since OAuth is for HTTP servers; in a table, write type = \"token\""
         }
         Upstream::Stdio(_) if !route.has_accounts() => {
             "needs a variable for the token: env = { NAME = \"${account:token}\" }"
@@ -275,16 +316,13 @@ fn scope_of(route: &Route, mut oauth: Option<OAuthSettings>) -> AccountScope {
     let urls = || {
         let bare = servers()
             .map(|server| server.url.text().split('?').next().unwrap_or_default().trim_end_matches('/'));
-        (Vec::from_iter(BTreeSet::from_iter(bare)), join_list(servers().map(|server| &server.url)))
+        Vec::from_iter(BTreeSet::from_iter(bare))
     };
-    let (words, server_name) = route.command().map_or_else(urls, |command| {
-        (command.words_without_versions(), "A program that runs at the gateway".to_owned())
-    });
+    let words = route.command().map_or_else(urls, |command| command.words_without_versions());
     AccountScope {
         route: route.id,
         path: route.path.clone(),
         server: serde_json::json!(words).to_string(),
-        server_name,
         oauth,
     }
 }

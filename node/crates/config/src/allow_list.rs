@@ -4,7 +4,6 @@
 //! server also gets its own directories and [what it needs to run](super::runtime_paths).
 
 use super::named_paths::{contains_node_home, is_code};
-use super::package::registry;
 use super::raw::{ConfigErrors, Located};
 use super::read_only_home::node_home_dirs;
 use super::{ChildCommand, HomeMode, in_node_home};
@@ -75,9 +74,9 @@ impl ChildCommand {
         if self.has_read_only_home && self.hides_registry_credentials() {
             let named = AllowList { closed: ["/".into()].into(), ..list.clone() };
             let is_exposed = |file: PathBuf| !list.is_closed(&file) && !named.permits(&file, Access::Read);
-            sandbox
-                .files
-                .extend(registry::credential_files().filter(|file| real_path(file).is_none_or(is_exposed)));
+            sandbox.files.extend(
+                self.registry_credential_files().filter(|file| real_path(file).is_none_or(is_exposed)),
+            );
         }
         sandbox.allowed = Some(list);
     }

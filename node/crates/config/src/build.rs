@@ -96,6 +96,7 @@ fn read_config(
     let table = &mut root;
     let file_has_settings = !table.is_empty();
     if flags.trial.is_some() {
+        flags.private.set_trial_stores(crate::TrialStores::read(table, config_file));
         crate::TrialOverrides::discard_host_settings(table);
     }
 

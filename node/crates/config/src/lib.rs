@@ -72,7 +72,7 @@ mod url;
 mod variables;
 mod warnings;
 
-pub use account::{ACCOUNT_KEY, AccountHolder, AccountScope, OAuthSettings};
+pub use account::{ACCOUNT_KEY, AccountHolder, AccountScope, AccountTexts, OAuthSettings};
 pub use addresses::{
     Arrival, LocalOnly, OwnAddress, PeerAddresses, closed_seed_remedy, foreign_peer_remedy, is_own_ip,
     on_all_interfaces,
@@ -99,7 +99,9 @@ pub use launch::{Launch, LaunchError, WorkingDir};
 pub use limits::{Limits, SessionLimits, StateFolders};
 pub use login::POPULAR_REDIRECTS;
 pub use package::registry::without_login;
-pub use package::{AsWritten, Manager, Package, Spec, WrittenPackage, rewrite_versions, written_packages};
+pub use package::{
+    AsWritten, Manager, OwnCopy, Package, Pin, Spec, WrittenPackage, rewrite_versions, written_packages,
+};
 pub use personal::Personal;
 pub use private::HiddenResources;
 pub use quorum::NeedsQuorum;
@@ -116,7 +118,7 @@ pub use state::{EVICTABLE_AFTER, StateDirError, StatePolicy, StateScope, check_d
 pub use template::{STATE_PLACEHOLDER, as_plain_text};
 pub use time::{BadDuration, parse_duration};
 pub use token::{AdminToken, AdminTokenError, parse_admin_token};
-pub use trial::TrialOverrides;
+pub use trial::{TrialOverrides, TrialStores};
 pub use upstream::{ChildCommand, HttpServer, MergedMember, StateTools, ToolCall, Upstream};
 pub use url::{ServerAddress, UpstreamUrl, UrlError, redacted};
 pub use variables::{Variables, is_confidential, is_setting};

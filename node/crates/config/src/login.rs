@@ -128,7 +128,7 @@ fn check_host(Located { value, location }: Located<String>, errors: &mut ConfigE
     value.trim_end_matches('/').to_owned()
 }
 
-fn check_params(
+pub(crate) fn check_params(
     params: BTreeMap<String, Located<String>>,
     errors: &mut ConfigErrors,
 ) -> BTreeMap<String, String> {

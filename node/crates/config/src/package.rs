@@ -1,12 +1,15 @@
 //! Finds the package that an `npx` or `uvx` command runs, so that a node can install it once and start it directly.
 
 mod forms;
+mod own_copy;
 mod pins;
 pub(super) mod registry;
 #[cfg(test)]
 mod tests;
 
-pub use pins::{WrittenPackage, rewrite_versions, written_packages};
+pub use own_copy::OwnCopy;
+pub(super) use pins::without_dates;
+pub use pins::{Pin, WrittenPackage, rewrite_versions, written_packages};
 
 use super::confidential::is_ordinary_variable;
 use super::template::{STATE_PLACEHOLDER, Template, ValueSource};
@@ -41,8 +44,12 @@ pub struct Package {
     pub executable: Option<String>,
     /// The index of the server's own first argument.
     pub arguments_start: usize,
-    /// The route's variables that choose a registry or an interpreter.
+    /// Whether an option makes the launcher ignore the operator's own copy.
+    is_isolated: bool,
+    /// The route's variables that may change what gets installed.
     pub variables: BTreeMap<String, String>,
+    /// The node's variables that restrict versions, and the texts of files that do.
+    restrictions: Vec<String>,
     /// The working directory, unless each server has its own.
     pub project_dir: Option<PathBuf>,
 }
@@ -64,7 +71,7 @@ pub enum AsWritten {
     Option(String),
     #[error("it names no package for its program")]
     NoPackage,
-    #[error("it runs local code, or a package that is installed in its project or globally")]
+    #[error("it runs local code")]
     Local,
     #[error("its package depends on the state folder, or on a reference without a value")]
     Variable,
@@ -79,7 +86,7 @@ impl Package {
     }
 
     /// Returns whether an option names the package, and a later word the program.
-    pub fn names_its_program(&self) -> bool {
+    fn names_its_program(&self) -> bool {
         self.specs[0].argument + 1 != self.arguments_start
     }
 
@@ -94,8 +101,17 @@ impl Package {
 
     /// Returns all that decides what gets installed. A route keeps its installation until this changes.
     pub fn identity(&self) -> String {
+        let further = self.variables.iter().filter(|(name, _)| !registry::chooses_source(name));
+        let further = further.map(|(name, value)| format!("{name}={value}")).chain(self.restrictions.clone());
+        further.fold(self.identity_in_0_6(), |all, text| all + "\n" + &registry::without_login(&text))
+    }
+
+    /// Returns the part of the identity by which 0.6.0 has named its installations.
+    pub fn identity_in_0_6(&self) -> String {
+        let sources = self.variables.iter().filter(|(name, _)| registry::chooses_source(name));
         let options = self.options.iter().filter(|option| !forms::only_affects_caching(option));
-        let texts = options.chain(self.specs.iter().map(|spec| &spec.text)).chain(self.variables.values());
+        let texts =
+            options.chain(self.specs.iter().map(|spec| &spec.text)).chain(sources.map(|(_, value)| value));
         let texts = Vec::from_iter(texts.map(|text| registry::without_login(text)));
         serde_json::json!([self.manager.to_string(), texts, self.project_settings()]).to_string()
     }
@@ -107,29 +123,20 @@ impl Package {
         is_own.then(|| file.display().to_string())
     }
 
-    /// Returns whether the launcher would prefer a copy that the operator has installed. The registry may have another
-    /// package of that name.
-    fn is_installed_already(&self) -> bool {
-        let Some((name, "")) = self.split(&self.specs[0]) else { return false };
-        match self.manager {
-            Manager::Npm => {
-                let prefix = self.tool.ancestors().nth(2).map(|prefix| prefix.join("lib"));
-                let mut roots =
-                    self.project_dir.iter().flat_map(|dir| dir.ancestors()).chain(prefix.as_deref());
-                self.tool.is_absolute() && self.tool.with_file_name(name).exists()
-                    || roots.any(|root| {
-                        ["node_modules", "node_modules/.bin"]
-                            .iter()
-                            .any(|dir| root.join(dir).join(name).exists())
-                    })
-            }
-            Manager::Uv => {
-                let tools = std::env::var_os("UV_TOOL_DIR").map(PathBuf::from);
-                tools
-                    .or_else(|| in_node_home(".local/share/uv/tools".as_ref()))
-                    .is_some_and(|dir| dir.join(name).exists())
-            }
-        }
+    fn read_restrictions(&self) -> Vec<String> {
+        let inherited = std::env::vars_os()
+            .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+            .filter(|(name, _)| registry::restricts_versions(self.manager, name));
+        let inherited = BTreeMap::from_iter(inherited);
+
+        let variables = inherited.iter().chain(&self.variables).map(|(name, value)| (&**name, &**value));
+        let settings = variables.chain(self.options.iter().filter_map(|option| option.split_once('=')));
+        let lists = settings.filter(|(name, _)| registry::NAMING_FILES.contains(name));
+        let base = self.project_dir.clone().unwrap_or_default();
+        let files = lists.flat_map(|(_, list)| list.split_whitespace()).map(|path| base.join(path));
+        let texts = files.filter(|file| file.is_file()).flat_map(std::fs::read);
+        let texts = texts.map(|text| String::from_utf8_lossy(&text).into_owned());
+        inherited.iter().map(|(name, value)| format!("{name}={value}")).chain(texts).collect()
     }
 }
 
@@ -167,12 +174,14 @@ impl ChildCommand {
 
         package.variables = self.operator_variables();
         let path = package.variables.get("PATH").map(OsString::from).or_else(|| std::env::var_os("PATH"));
-        package.variables.retain(|name, _| registry::chooses_source(name));
-        if package.variables.values().any(|value| value.contains("${env:") || value.contains("${file:")) {
+        package.variables.retain(|name, _| registry::affects_result(package.manager, name));
+        let mut sources = package.variables.iter().filter(|(name, _)| registry::chooses_source(name));
+        if sources.any(|(_, value)| value.contains("${env:") || value.contains("${file:")) {
             return Err(AsWritten::Variable);
         }
         package.project_dir =
             if self.cwd.is_some() { self.fixed_working_dir() } else { std::env::current_dir().ok() };
+        package.restrictions = package.read_restrictions();
 
         // Without the launcher, an existing installation still runs.
         let mut launchers =
@@ -183,12 +192,18 @@ impl ChildCommand {
             let tool = beside(&launcher).or_else(|| beside(&launcher.canonicalize().ok()?));
             package.tool = tool.ok_or(AsWritten::NoTool(package.manager))?;
         }
-        if package.is_installed_already() { Err(AsWritten::Local) } else { Ok(Some(package)) }
+        Ok(Some(package))
     }
 
     /// A launcher that runs as written needs the credentials, or might take a public package of the same name.
     pub(super) fn hides_registry_credentials(&self) -> bool {
         self.package.is_some() || (self.installs && !self.has_launcher())
+    }
+
+    /// Returns the existing files in which this route's installer, or any other, finds credentials.
+    pub(super) fn registry_credential_files(&self) -> impl Iterator<Item = PathBuf> {
+        let projects = [self.fixed_working_dir(), std::env::current_dir().ok()].into_iter().flatten();
+        registry::credential_files(projects, &self.operator_variables()).into_iter()
     }
 
     /// Returns the node's variables that only installers get.

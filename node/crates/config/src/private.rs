@@ -1,5 +1,6 @@
 //! Variables, files and ports that a node hides from its child processes.
 
+use crate::TrialStores;
 use ringway_runtime::MutexExt;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -18,6 +19,8 @@ pub(super) struct HiddenItems {
     /// Starts the names of callers' homes in `state_dir`, which other clusters may use too.
     pub(super) home_prefix: Option<String>,
     pub(super) install_dir: Option<PathBuf>,
+    /// Set in a temporary cluster.
+    trial_stores: Option<TrialStores>,
     pub(super) admin_port: u16,
     /// Whether the node listens there without a token, which only a restart can change.
     pub(super) is_admin_open: bool,
@@ -37,6 +40,14 @@ impl HiddenResources {
         if items.home_prefix.is_none() {
             (items.home_prefix, items.install_dir) = (Some(home_prefix), install_dir);
         }
+    }
+
+    pub(super) fn set_trial_stores(&self, stores: TrialStores) {
+        self.0.locked().trial_stores = Some(stores);
+    }
+
+    pub fn trial_stores(&self) -> Option<TrialStores> {
+        self.0.locked().trial_stores.clone()
     }
 
     pub fn state_dir(&self) -> PathBuf {

@@ -388,9 +388,9 @@ impl<'a> ConfigTable<'a> {
         })
     }
 
-    /// Ignores the file's value of a key.
-    pub(crate) fn discard(&mut self, key: &str) {
-        self.entries.remove(key);
+    /// Ignores the file's value of a key. Returns that value if it is a string.
+    pub(crate) fn discard(&mut self, key: &str) -> Option<String> {
+        Some(self.entries.remove(key)?.get_ref().as_str()?.to_owned())
     }
 
     pub(crate) fn is_empty(&self) -> bool {

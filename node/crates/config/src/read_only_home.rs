@@ -2,7 +2,6 @@
 //!
 //! Applies only to a sandbox without an [allow list](super::allow_list).
 
-use super::package::registry;
 use super::{ChildCommand, HOME_VARIABLES, in_node_home};
 use ringway_os::sys::Sandbox;
 use std::path::{Path, PathBuf};
@@ -45,7 +44,7 @@ impl ChildCommand {
 
         if self.hides_registry_credentials() {
             sandbox.files.extend(
-                registry::credential_files()
+                self.registry_credential_files()
                     .filter(|file| !file.canonicalize().is_ok_and(|file| is_named(&file))),
             );
         }

@@ -19,6 +19,7 @@ pub struct Route {
     pub path: String,
     /// Whether this MCP route was written as `PATH/*`, and so has endpoints at all paths below `path` too.
     pub covers_below: bool,
+    pub account_texts: crate::AccountTexts,
     /// Whether a later route with a longer path takes precedence.
     pub yields_to_specific: bool,
     /// Whether a slow response becomes an event stream.

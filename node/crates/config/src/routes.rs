@@ -372,6 +372,7 @@ fn mcp_route(path: String, upstreams: Vec<Upstream>) -> Route {
         id: RouteId::from_path(&path),
         path,
         covers_below: false,
+        account_texts: crate::AccountTexts::default(),
         yields_to_specific: false,
         streams_slow_responses: false,
         protocol: Protocol::Mcp,

@@ -90,6 +90,14 @@ fn route_json(route: &Route, all: &[Arc<Route>]) -> Value {
                     json!(scope.oauth.as_ref().map(|it| (&it.client_id, &it.scopes, &it.issuer)))
                 }),
             ),
+            (
+                "account_login_params",
+                route
+                    .account()
+                    .and_then(|scope| scope.oauth.as_ref())
+                    .filter(|oauth| !oauth.login_params.is_empty())
+                    .map(|oauth| json!(oauth.login_params)),
+            ),
             ("covers_below", route.covers_below.then_some(json!(true))),
             ("call_timeout", route.call_timeout.map(|time| json!(time))),
             ("sessionless", route.sessionless.map(Value::from)),

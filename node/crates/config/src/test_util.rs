@@ -14,6 +14,7 @@ pub fn route(protocol: Protocol, key: Option<AffinityKey>) -> Route {
         id: RouteId::from_path("/x"),
         path: "/x".into(),
         covers_below: false,
+        account_texts: crate::AccountTexts::default(),
         yields_to_specific: false,
         streams_slow_responses: false,
         protocol,

@@ -1,8 +1,9 @@
 //! Runs a deployment's configuration in the temporary local cluster of `demo`, `chaos`, `tools` or `call`.
 
-use super::raw::ConfigTable;
-use super::{Auth, Route};
-use std::path::PathBuf;
+use super::raw::{ConfigTable, resolve_path};
+use super::{Auth, Route, StateFolders};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The settings that tie a node to its host, its cluster or its operators.
@@ -34,6 +35,26 @@ const IGNORED_KEYS: [&str; 20] = [
 pub struct TrialOverrides {
     /// Replaces the API keys of every route that accepts keys or tokens.
     pub api_keys: Option<PathBuf>,
+}
+
+/// The lasting state directories in which a temporary cluster finds installed packages.
+#[derive(Clone, Debug)]
+pub struct TrialStores {
+    /// The file's `state_dir`, which is only read. `None` if another user could have put code there.
+    pub configured: Option<PathBuf>,
+    /// The user's default `state_dir`, which gets new installations.
+    pub own: PathBuf,
+}
+
+impl TrialStores {
+    pub(super) fn read(table: &mut ConfigTable<'_>, config_file: Option<&Path>) -> Self {
+        let written = table.discard("state_dir");
+        let is_own =
+            |dir: &PathBuf| dir.metadata().is_ok_and(|it| it.uid() == nix::unistd::geteuid().as_raw());
+        let configured = written.map(|dir| resolve_path(config_file.and_then(Path::parent), &dir));
+        let configured = configured.and_then(|dir| dir.canonicalize().ok()).filter(is_own);
+        Self { configured, own: StateFolders::default().parent }
+    }
 }
 
 impl TrialOverrides {

@@ -1,15 +1,17 @@
 //! Tells all nodes that an account has changed, and applies the change to this node's sessions and processes.
 
 use crate::backends::Backends;
+use crate::failures::{Attempt, Failure, FailureReason};
 use crate::front::Front;
 use crate::sessions::Sessions;
 use arc_swap::ArcSwap;
 use proto::id::{NodeName, RouteId};
 use proto::wire::StateLabel;
-use ringway_accounts::{AccountKey, Accounts, Actor, Change};
+use ringway_accounts::{AccountKey, Accounts, Actor, Change, Node};
 use ringway_auth::metadata::RequestOrigin;
 use ringway_cluster::queries::{AllNodes, Responder};
 use ringway_cluster::timers::NODE_QUERY_TIMEOUT;
+use ringway_config::AccountScope;
 use ringway_http::headers::Headers;
 use ringway_log::AuditLine;
 use ringway_runtime::{BoxFuture, boxed};
@@ -36,9 +38,8 @@ impl AccountChanges {
     /// Returns `None` if the account can't be read.
     async fn apply(&self, key: &AccountKey) -> Option<()> {
         let route = RouteId::from_path(&key.route);
-        let configured = self.backends.route(route).and_then(|route| route.account().cloned());
         // Streams and processes with the token may have outlived the setting.
-        let Some(scope) = configured.or_else(|| self.accounts.last_scope(route, key.caller)) else {
+        let Some(scope) = self.scope(route).or_else(|| self.accounts.last_scope(route, key.caller)) else {
             self.accounts.doubt(route, key.caller); // the route may come back
             return Some(());
         };
@@ -60,7 +61,7 @@ impl Responder for AccountChanges {
     }
 }
 
-impl ringway_accounts::Node for AccountChanges {
+impl Node for AccountChanges {
     fn announce<'a>(&'a self, key: &'a AccountKey) -> BoxFuture<'a, bool> {
         boxed(async {
             let query = AccountQuery::AccountChanged(key.clone());
@@ -81,6 +82,7 @@ impl ringway_accounts::Node for AccountChanges {
             Change::Disconnected(Actor::User) => ("account/disconnect", "user"),
             Change::Disconnected(Actor::Operator) => ("account/disconnect", "operator"),
             Change::Lapsed => ("account/lapse", "node"),
+            Change::LeftUnrevoked => ("account/unrevoked", "node"),
             Change::Resumed => ("account/resume", "node"),
         };
         let mut line = AuditLine::new(SystemTime::now());
@@ -93,6 +95,17 @@ impl ringway_accounts::Node for AccountChanges {
         line.text("route", label.account_route().unwrap_or_default());
         line.text("node", self.node_name.as_str());
         trail.write(line);
+    }
+
+    fn report_lapse(&self, label: &StateLabel, cause: &str) {
+        let route = label.account_route().unwrap_or_default();
+        let user = label.readable_caller_name().unwrap_or("a user");
+        let cause = format!("The account of {user} at {route} has lapsed: {cause}");
+        Failure::new(FailureReason::NotConnected, cause).record(Attempt::default());
+    }
+
+    fn scope(&self, route: RouteId) -> Option<Arc<AccountScope>> {
+        self.backends.route(route)?.account().cloned()
     }
 
     fn is_sessionless(&self, route: RouteId) -> bool {

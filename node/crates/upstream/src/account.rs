@@ -27,6 +27,8 @@ pub struct AccountGrant {
     pub caller: Principal,
     /// Identifies one act of connecting. A refresh keeps it.
     pub enrollment: u64,
+    /// Keeps the account in the node's cache, so that the node notices when the account ends.
+    pub cache_pin: Arc<dyn std::any::Any + Send + Sync>,
 }
 
 /// Sends the request with a token.

@@ -7,6 +7,7 @@ pub use visitor::Visitor;
 
 use crate::account::{Account, AccountKey};
 use crate::accounts::{Accounts, Actor};
+use crate::revocation::AtVendor;
 use crate::vendor::{self, VendorError, VendorLogin};
 use hyper::StatusCode;
 use hyper::header::{HeaderValue, LOCATION};
@@ -62,6 +63,8 @@ pub enum PageError {
     Request(String),
     #[error("{0}")]
     Forbidden(&'static str),
+    #[error("{0}")]
+    Declined(String),
     #[error("the login at the vendor has failed: {0}")]
     Vendor(String),
     #[error("the cluster can't confirm the change: {0}")]
@@ -130,9 +133,10 @@ impl Page<'_> {
                         .await?;
                 }
                 ("disconnect", _) => {
-                    self.accounts
-                        .disconnect(AccountKey::new(scope, visitor.caller), Some(scope.clone()), Actor::User)
-                        .await?
+                    let key = AccountKey::new(scope, visitor.caller);
+                    if let AtVendor::Pending(_) = self.accounts.disconnect(key, Actor::User).await? {
+                        return Ok(self.show_pending_revocation());
+                    }
                 }
                 _ => return Err(PageError::Request("action must be connect or disconnect".to_owned())),
             }
@@ -173,7 +177,7 @@ impl Page<'_> {
         &'f self,
         visitor: Option<&'f Visitor>,
         server: &'f str,
-        pending: PendingLogin,
+        mut pending: PendingLogin,
         callback: &'f LoginForm,
     ) -> BoxFuture<'f, Result<Response, PageError>> {
         boxed(async move {
@@ -181,9 +185,12 @@ impl Page<'_> {
             let visitor = visitor
                 .ok_or(PageError::Forbidden("the user who began this login is no longer signed in"))?;
             let scope = self.scope(visitor, server)?;
+            if let Some(redirect) = pending.login.retry(scope, callback) {
+                return Ok(self.set_cookie(redirect, "vendor", scope.route, Some(&pending)));
+            }
             let account = Box::pin(pending.login.finish(scope, callback)).await.map_err(|error| {
                 match callback.get("error") {
-                    Ok(Some("access_denied")) => PageError::Request(error.to_string()),
+                    Ok(Some("access_denied")) => PageError::Declined(error.to_string()),
                     Ok(_) | Err(_) => error.into(),
                 }
             })?;

@@ -54,6 +54,7 @@ kinds! {
     AuditFailing = "audit_failing", WARNING;
     RestartNeeded = "restart_needed", WARNING;
     AccountsResealing = "accounts_resealing", WARNING;
+    RevocationPending = "revocation_pending", WARNING;
     NodesDiffer = "nodes_differ", WARNING;
     IssuerUnreachable = "issuer_unreachable", WARNING;
     BackupFailing = "backup_failing", WARNING;

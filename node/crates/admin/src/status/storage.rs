@@ -43,6 +43,11 @@ pub(super) fn check_states(admin: &Admin, problems: &mut Problems) {
             problems.add(Kind::StateUnsaved, rollback.cause, remedy).subject = Some(rollback.route);
         }
     }
+    for (route, cause) in admin.accounts.failing_revocations() {
+        let remedy =
+            "`ringway accounts` names the users; if the vendor keeps refusing, revoke their grants there";
+        problems.add(Kind::RevocationPending, cause, remedy).subject = Some(route);
+    }
     if admin.accounts.count_unsettled() > 0 {
         let remedy = "keep the former secret in secret_file until this has ended";
         problems.add(

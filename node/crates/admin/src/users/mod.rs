@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use hyper::{Method, StatusCode};
 use inventory::Inventory;
 use proto::id::{Nonce, Principal};
-use ringway_accounts::AccountKey;
+use ringway_accounts::{AccountKey, Actor, AtVendor};
 use ringway_admin_api::Removal;
 use ringway_auth::named::principals_for_name;
 use ringway_gateway::cluster_queries::groups::group_sessions;
@@ -103,9 +103,10 @@ async fn remove(admin: &Admin, Inventory { caller, user, sessions, states }: Inv
     }
 
     for route in removal.before.accounts.iter().filter_map(|account| account.route.as_ref()) {
-        if let Err(error) = super::accounts::revoke(admin, AccountKey { route: route.clone(), caller }).await
-        {
-            removal.errors.push(format!("can't delete the account at {route}: {error}"));
+        match admin.accounts.disconnect(AccountKey { route: route.clone(), caller }, Actor::Operator).await {
+            Ok(AtVendor::Revoked | AtVendor::Irrevocable(_)) => {}
+            Ok(AtVendor::Pending(cause)) => removal.errors.push(format!("the account at {route}: {cause}")),
+            Err(error) => removal.errors.push(format!("can't delete the account at {route}: {error}")),
         }
     }
 

@@ -32,11 +32,15 @@ pub struct Registration<'a> {
     pub login_params: &'a BTreeMap<String, String>,
 }
 
-impl<'a> Registration<'a> {
-    fn own_params(&self) -> impl Iterator<Item = (&'a str, String)> {
-        let set = self.login_params.iter().filter(|(_, value)| !value.is_empty());
-        set.map(|(name, value)| (name.as_str(), value.clone()))
-    }
+/// Applies the `login_params` setting to the parameters of a login.
+pub fn override_params<'a>(pairs: &mut Pairs<'a>, login_params: &'a BTreeMap<String, String>) {
+    pairs.retain(|(name, _)| !login_params.contains_key(*name));
+    pairs.extend(set_params(login_params));
+}
+
+fn set_params(login_params: &BTreeMap<String, String>) -> impl Iterator<Item = (&str, String)> {
+    let set = login_params.iter().filter(|(_, value)| !value.is_empty());
+    set.map(|(name, value)| (name.as_str(), value.clone()))
 }
 
 impl OAuthError {
@@ -107,8 +111,7 @@ impl LoginForm {
         if !scopes.is_empty() {
             pairs.push(("scope", scopes.join(" ")));
         }
-        pairs.retain(|(name, _)| !route.login_params.contains_key(*name));
-        pairs.extend(route.own_params());
+        override_params(&mut pairs, route.login_params);
         Ok(pairs)
     }
 
@@ -138,7 +141,7 @@ impl LoginForm {
             // Entra needs to be told the API, and then grants all of the API's scopes that the user has approved.
             pairs.push(("scope", route.scopes.advertised.join(" ")));
         }
-        pairs.extend(route.own_params().filter(|(name, _)| *name == "resource")); // RFC 8707, 2.2
+        pairs.extend(set_params(route.login_params).filter(|(name, _)| *name == "resource")); // RFC 8707, 2.2
         Ok(pairs)
     }
 

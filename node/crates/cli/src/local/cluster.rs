@@ -62,7 +62,7 @@ impl LocalNode {
 impl LocalCluster {
     pub(crate) fn new(setup: &Setup, logs: Logs) -> anyhow::Result<Self> {
         let name = format!("demo-{}", random_hex()?);
-        let dir = setup.dir.join(&name);
+        let dir = setup.dir.path().join(&name);
         fs::create_dir(&dir).with_context(|| format!("can't create {}", dir.display()))?;
         Ok(Self { name, nodes: BTreeMap::new(), dir, flags: setup.flags.clone(), logs })
     }

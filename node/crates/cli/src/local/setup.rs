@@ -1,16 +1,19 @@
 //! The configuration and the temporary directory of a local cluster.
 
-use crate::runtime::{CliError, random_hex};
+use crate::files::create_private;
+use crate::runtime::CliError;
 use anyhow::Context;
 use clap::Args;
+use proto::id::ClusterSecret;
 use ringway_auth::KEY_FILE_CHECKS;
 use ringway_auth::api_keys::new_key;
 use ringway_config::{Config, Flags, Route, TrialOverrides, load_file};
 use ringway_text::join_list;
 use std::fs;
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::sync::Arc;
+use tempfile::TempDir;
 
 #[derive(Clone, Debug, Default, Args)]
 #[group(id = "server", multiple = false)]
@@ -53,7 +56,7 @@ impl ServerArgs {
 pub(crate) struct Setup {
     pub(crate) config: Config,
     /// Readable only by this user, and removed on drop.
-    pub(super) dir: PathBuf,
+    pub(super) dir: TempDir,
     /// The last arguments of every node.
     pub(super) flags: Vec<String>,
 }
@@ -63,12 +66,23 @@ impl Setup {
         if server.config.iter().any(|path| fs::metadata(path).is_ok_and(|file| !file.is_file())) {
             return Err(CliError::usage("--config must name a regular file, because every node reads it"));
         }
+        let dir = tempfile::Builder::new()
+            .prefix("ringway-demo-")
+            .permissions(fs::Permissions::from_mode(0o700))
+            .tempdir();
+        let dir = dir.context("can't create a temporary directory; set TMPDIR to a writable directory")?;
+        let secret_file = dir.path().join("cluster.key");
+        let secret = ClusterSecret::from_entropy(ringway_os::random().context("can't make a secret")?);
+        create_private(&secret_file, secret.to_text().as_bytes())
+            .context("can't write the cluster's secret")?;
+
         let any_port = || Some("127.0.0.1:0".to_owned());
         let config = server.load(Flags {
             name: Some("a".to_owned()),
             listen: any_port(),
             peer: any_port(),
             admin: any_port(),
+            secret_file: Some(secret_file.clone()),
             trial: Some(TrialOverrides::default()),
             ..Flags::default()
         })?;
@@ -78,18 +92,19 @@ impl Setup {
             ));
         }
 
-        let dir = std::env::temp_dir().join(format!("ringway-demo-{}", random_hex()?));
-        let created = fs::DirBuilder::new().mode(0o700).create(&dir);
-        created
-            .with_context(|| format!("can't create {}; set TMPDIR to a writable directory", dir.display()))?;
-        Ok(Self { config, dir, flags: server.node_flags() })
+        let mut flags = server.node_flags();
+        // Without accounts, the public development secret lets users add nodes of their own.
+        if config.routes.iter().any(|route| route.has_accounts()) {
+            flags.insert(0, format!("--secret-file={}", secret_file.display()));
+        }
+        Ok(Self { config, dir, flags })
     }
 
     /// Makes the nodes accept a new API key for each caller, instead of the configured credentials. Returns the keys.
     pub(crate) fn issue_keys(&mut self, callers: &[String]) -> anyhow::Result<Vec<String>> {
         let (keys, lines): (Vec<_>, Vec<_>) =
             callers.iter().map(|name| new_key(name)).collect::<anyhow::Result<_>>()?;
-        let file = self.dir.join("api-keys");
+        let file = self.dir.path().join("api-keys");
         fs::write(&file, lines.join("\n")).with_context(|| format!("can't write {}", file.display()))?;
         self.flags.insert(0, format!("--trial-keys={}", file.display()));
         Ok(keys)
@@ -119,12 +134,4 @@ pub(crate) fn select_paths(all: Vec<String>, wanted: &[String]) -> Result<Vec<St
             .ok_or_else(|| CliError::usage(format!("{path} is not an MCP route; the routes are {known}")))
     };
     wanted.iter().map(find).collect()
-}
-
-impl Drop for Setup {
-    fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir_all(&self.dir) {
-            eprintln!("ringway: can't remove {}: {error}", self.dir.display());
-        }
-    }
 }

@@ -85,6 +85,11 @@ pub(crate) const ROUTE: &[Key] = &[
 ];
 
 const ACCOUNT: &[Key] = &[
+    key("type", Words(&["oauth", "token"]), "Whether users log in at the vendor, or paste a token."),
+    key("title", Text, "The server's name on the page of accounts."),
+    key("help", Text, "Tells users which account or token is wanted."),
+    key("help_url", Text, "Where users get that token or account."),
+    key("login_params", TextTable, "Parameters of the vendor's login that override Ringway's."),
     key("client_id", Text, "Your own OAuth application at the vendor."),
     key("client_secret_file", Text, "The file with that application's secret."),
     key("scopes", Texts, "The scopes to request, instead of those that the server names."),

@@ -7,6 +7,8 @@ const ARCHIVES: [&str; 4] = [".tgz", ".tar.gz", ".whl", ".zip"];
 enum OptionKind {
     /// Has no effect on an installation.
     Ignored,
+    /// Only rules out the operator's own copy.
+    Isolating,
     Switch,
     Value,
     /// Its value is a package.
@@ -29,6 +31,7 @@ pub(super) fn parse(program: &str, arguments: &[Option<String>]) -> Result<Packa
     };
 
     let (mut options, mut specs) = (Vec::new(), Vec::new());
+    let mut is_isolated = false;
     let command = loop {
         let word = next()?;
         if word.text == "--" {
@@ -42,6 +45,7 @@ pub(super) fn parse(program: &str, arguments: &[Option<String>]) -> Result<Packa
         let inline = value.map(|text| Spec { text: text.to_owned(), argument: word.argument });
         match (classify(manager, name), value) {
             (Some(OptionKind::Ignored), None | Some("true")) => {}
+            (Some(OptionKind::Isolating), None | Some("true")) => is_isolated = true,
             (Some(OptionKind::Switch), None) => options.push(name.to_owned()),
             (Some(OptionKind::Value), _) => {
                 options.push(format!("{name}={}", inline.map_or_else(&mut next, Ok)?.text))
@@ -73,7 +77,18 @@ pub(super) fn parse(program: &str, arguments: &[Option<String>]) -> Result<Packa
         return Err(AsWritten::Local);
     }
     let (tool, variables) = (manager.to_string().into(), Default::default());
-    Ok(Package { manager, tool, options, specs, executable, arguments_start, variables, project_dir: None })
+    Ok(Package {
+        manager,
+        tool,
+        options,
+        specs,
+        executable,
+        arguments_start,
+        is_isolated,
+        variables,
+        restrictions: Vec::new(),
+        project_dir: None,
+    })
 }
 
 pub(super) fn file_name(path: &str) -> &str {
@@ -103,10 +118,12 @@ fn classify(manager: Manager, name: &str) -> Option<OptionKind> {
         }
         (Manager::Npm, "ignore-scripts" | "legacy-peer-deps") => OptionKind::Switch,
         (Manager::Npm, "registry" | "userconfig" | "cache" | "before" | "loglevel") => OptionKind::Value,
+        (Manager::Npm, "allow-scripts") => OptionKind::Value,
         (Manager::Npm, scoped) if scoped.ends_with(":registry") => OptionKind::Value,
         (Manager::Npm, "package") => OptionKind::Package,
 
-        (Manager::Uv, "-qq" | "-U" | "upgrade" | "reinstall" | "isolated") => OptionKind::Ignored,
+        (Manager::Uv, "-qq" | "-U" | "upgrade" | "reinstall") => OptionKind::Ignored,
+        (Manager::Uv, "isolated") => OptionKind::Isolating,
         (Manager::Uv, "no-progress" | "compile-bytecode") => OptionKind::Ignored,
         (Manager::Uv, "no-index" | "no-config" | "no-build" | "native-tls" | "system-certs") => {
             OptionKind::Switch

@@ -1,9 +1,10 @@
-//! Reads and changes the versions in a configuration's text. The rest of the file needs neither its secrets nor validity.
+//! Reads and changes the versions and dates in a configuration's text. The rest of the file needs neither its secrets nor validity.
 
-use super::{Package, Spec};
+use super::{Manager, Package, Spec};
 use crate::ChildCommand;
 use std::ops::Range;
 use std::path::Path;
+use std::time::SystemTime;
 use toml::de::{DeTable, DeValue};
 
 /// One package of a route's command.
@@ -17,6 +18,69 @@ pub struct WrittenPackage {
     pub is_ordinary: bool,
     /// Where the text has the spec. `None` if a reference supplies it.
     pub place: Option<Range<usize>>,
+    /// `None` if the operator has limited the dates in another form than Ringway's.
+    date_place: Option<DatePlace>,
+}
+
+#[derive(Clone)]
+enum DatePlace {
+    /// The option that Ringway has written.
+    Written(Range<usize>),
+    /// Where the launcher's first option begins.
+    Vacant(usize),
+}
+
+pub struct Pin {
+    pub version: String,
+    /// Dependencies that were published later are not installed.
+    pub date: Option<SystemTime>,
+}
+
+impl Manager {
+    fn date_flag(self) -> &'static str {
+        match self {
+            Self::Npm => "--before",
+            Self::Uv => "--exclude-newer",
+        }
+    }
+
+    fn date_option(self, date: SystemTime) -> String {
+        format!("{}={}", self.date_flag(), humantime::format_rfc3339_seconds(date))
+    }
+}
+
+impl WrittenPackage {
+    pub fn takes_date(&self) -> bool {
+        self.date_place.is_some()
+    }
+
+    pub fn lacks_date(&self) -> bool {
+        matches!(self.date_place, Some(DatePlace::Vacant(_)))
+    }
+
+    /// Returns the package with `date` in place of the one that Ringway has written.
+    pub fn as_of(&self, date: Option<SystemTime>) -> Package {
+        let mut package = self.package.clone();
+        if self.takes_date() {
+            package.options.retain(|option| !is_own_date(option));
+            package.options.extend(date.map(|date| package.manager.date_option(date)));
+        }
+        package
+    }
+}
+
+fn is_own_date(word: &str) -> bool {
+    word.split_once('=').is_some_and(|(flag, date)| {
+        [Manager::Npm, Manager::Uv].map(Manager::date_flag).contains(&flag)
+            && humantime::parse_rfc3339(date).is_ok()
+    })
+}
+
+/// Returns the words of an [account's server](crate::AccountScope::server) that an update leaves the same.
+pub(crate) fn without_dates(server: &str) -> Option<Vec<String>> {
+    let mut words: Vec<String> = serde_json::from_str(server).ok()?;
+    words.retain(|word| !is_own_date(word));
+    Some(words)
 }
 
 /// Returns the packages in the order of the text. Relative paths start at `base`.
@@ -47,6 +111,19 @@ fn packages_of(route: &DeValue<'_>, text: &str, base: &Path) -> Option<Vec<Writt
         && package.project_settings().is_none()
         && package.options.iter().all(|option| !option.contains('/'));
 
+    let has_limit = package.options.iter().any(|option| option.starts_with(package.manager.date_flag()))
+        || package
+            .variables
+            .keys()
+            .any(|name| name == "UV_EXCLUDE_NEWER" || name.eq_ignore_ascii_case("npm_config_before"));
+    let first_option = if command.program.ends_with("uv") { 2 } else { 0 };
+    let date_place =
+        match command.arguments[..package.arguments_start].iter().position(|word| is_own_date(word)) {
+            Some(index) => Some(DatePlace::Written(arguments[index].span())),
+            None if has_limit || command.program.ends_with('}') => None,
+            None => Some(DatePlace::Vacant(arguments[first_option].span().start)),
+        };
+
     let written = package.specs.iter().map(|spec| {
         let span = arguments[spec.argument].span();
         let start = text[span.clone()].rfind(&spec.text).map(|offset| span.start + offset);
@@ -55,20 +132,30 @@ fn packages_of(route: &DeValue<'_>, text: &str, base: &Path) -> Option<Vec<Writt
             package: package.clone(),
             spec: spec.clone(),
             is_ordinary,
+            date_place: date_place.clone(),
             place: start.map(|start| start..start + spec.text.len()),
         }
     });
     Some(written.collect())
 }
 
-/// Gives packages of `text` exact versions, and keeps every other byte. The packages must be in the order of the text.
-pub fn rewrite_versions(text: &str, versions: &[(&WrittenPackage, String)]) -> String {
+/// Gives packages of `text` exact versions and dates, and keeps every other byte.
+pub fn rewrite_versions(text: &str, pins: &[(&WrittenPackage, Pin)]) -> String {
+    let mut edits = Vec::new();
+    for (written, Pin { version, date }) in pins {
+        edits.extend(written.place.clone().zip(written.package.pinned(&written.spec, version)));
+        let option = date.map(|date| written.package.manager.date_option(date));
+        edits.extend(written.date_place.clone().zip(option).map(|(place, option)| match place {
+            DatePlace::Written(range) => (range, format!("{option:?}")),
+            DatePlace::Vacant(start) => (start..start, format!("{option:?}, ")),
+        }));
+    }
+    edits.sort_by_key(|(range, _)| range.start);
+    edits.dedup_by_key(|(range, _)| range.start); // the packages of one command share a date
+
     let mut text = text.to_owned();
-    for (written, version) in versions.iter().rev() {
-        if let Some((place, spec)) = written.place.clone().zip(written.package.pinned(&written.spec, version))
-        {
-            text.replace_range(place, &spec);
-        }
+    for (range, replacement) in edits.into_iter().rev() {
+        text.replace_range(range, &replacement);
     }
     text
 }

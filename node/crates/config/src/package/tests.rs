@@ -112,8 +112,47 @@ fn rewrites_only_versions() {
     };
     let text = file(["a", "@s/b@^1", "c[x]", "d>=1"]);
     let written = written_packages(&text, Path::new("")).expect("TOML");
-    let versions = Vec::from_iter(written.iter().map(|written| (written, "2.0.0".to_owned())));
+    let versions = Vec::from_iter(
+        written.iter().map(|written| (written, Pin { version: "2.0.0".to_owned(), date: None })),
+    );
     assert_eq!(rewrite_versions(&text, &versions), file(["a@2.0.0", "@s/b@2.0.0", "c[x]@2.0.0", "d==2.0.0"]));
+}
+
+#[test]
+fn date_is_added_once_and_moves_unless_the_operator_has_chosen_it() {
+    let file = |words: &str| format!("[[route]]\ncommand = [{words}]");
+    for (old, new) in [
+        (
+            "'/x/npx', '-p', 'a', '-p', 'b', 'a'",
+            r#"'/x/npx', "--before=DATE", '-p', 'a@2', '-p', 'b@2', 'a'"#,
+        ),
+        ("'/x/uv', 'tool', 'run', 'a'", r#"'/x/uv', 'tool', 'run', "--exclude-newer=DATE", 'a@2'"#),
+        (
+            "'/x/uvx', '--exclude-newer=2020-01-01T00:00:00Z', 'a@1'",
+            r#"'/x/uvx', "--exclude-newer=DATE", 'a@2'"#,
+        ),
+        ("'/x/uvx', '--exclude-newer=7 days', 'a'", "'/x/uvx', '--exclude-newer=7 days', 'a@2'"),
+    ] {
+        let written = written_packages(&file(old), Path::new("")).expect("TOML");
+        let pin = |written| (written, Pin { version: "2".to_owned(), date: Some(std::time::UNIX_EPOCH) });
+        let text = rewrite_versions(&file(old), &Vec::from_iter(written.iter().map(pin)));
+        assert_eq!(text, file(new).replace("DATE", "1970-01-01T00:00:00Z"));
+    }
+}
+
+#[test]
+fn identity_follows_variables_and_constraints() {
+    let limits = tempfile::NamedTempFile::new().expect("a file");
+    let identity = |env: &str| {
+        let text = format!("[[route]]\ncommand = ['/x/uvx', 'a']\nenv = {{ {env} }}");
+        written_packages(&text, Path::new("")).expect("TOML")[0].package.identity()
+    };
+    assert_eq!(identity(""), identity("UV_HTTP_TIMEOUT = '9', UV_INDEX_A_PASSWORD = 'b', KEY = 'c'"));
+    assert_ne!(identity(""), identity("UV_FUTURE_SETTING = '1'"));
+    let constraint = format!("UV_CONSTRAINT = {:?}", limits.path());
+    let before = identity(&constraint);
+    std::fs::write(&limits, "b<2").expect("writable");
+    assert_ne!(identity(&constraint), before);
 }
 
 proptest! {

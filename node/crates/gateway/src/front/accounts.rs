@@ -146,7 +146,7 @@ pub(super) fn sign_in(page: &Page<'_>, caller: &VerifiedCaller, key: Option<Stri
 
 fn report(page: &Page<'_>, error: &PageError) -> Response {
     let reason = match error {
-        PageError::Request(_) => FailureReason::InvalidRequest,
+        PageError::Request(_) | PageError::Declined(_) => FailureReason::InvalidRequest,
         PageError::Forbidden(_) => FailureReason::Forbidden,
         PageError::Vendor(_) => FailureReason::ConnectFailed,
         PageError::State(_) => FailureReason::StateUnavailable,

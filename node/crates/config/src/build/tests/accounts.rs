@@ -86,8 +86,7 @@ fn node_needs_a_secret_and_its_cluster() {
 
 #[test]
 fn oauth_settings_are_read() {
-    let table =
-        "client_id = 'c', client_secret_file = '/app', scopes = ['a b', 'c'], issuer = 'https://i.test'";
+    let table = "client_id = 'c', client_secret_file = '/app', scopes = ['a b', 'c'], issuer = 'https://i.test', login_params.prompt = ''";
     let expected = OAuthSettings {
         resource: "https://vendor.test/mcp".into(),
         ca: None,
@@ -95,6 +94,7 @@ fn oauth_settings_are_read() {
         secret_file: Some("/app".into()),
         scopes: Some(["a", "b", "c"].map(Into::into).into()),
         issuer: Some("https://i.test".into()),
+        login_params: [("prompt".into(), String::new())].into(),
     };
     assert_eq!(scope(&format!("{UPSTREAM}\naccount = {{ {table} }}")).oauth, Some(expected));
 }
@@ -134,4 +134,25 @@ fn command_identity_ignores_only_versions() {
         &["/opt/wiki/server"],
     ];
     assert_identities(groups, |line| format!("{TOKEN_ENV}\ncommand = {:?}", Vec::from_iter(line.split(' '))));
+}
+
+#[test]
+fn texts_for_users_leave_the_accounts_as_they_are() {
+    let with = |account| format!("{UPSTREAM}\naccount = {account}");
+    assert_eq!(scope(&with("{ type = 'token', title = 'Wiki' }")), scope(&with("'token'")));
+    assert_eq!(scope(&with("{ help = 'Your work account' }")), scope(&with("'oauth'")));
+    for (account, cause) in [
+        ("{ help_url = 'javascript:0' }", "help_url must be a URL"),
+        ("{ type = 'token', client_id = 'c' }", "takes only title"),
+        ("{ login_params.state = 's' }", "state can't be set"),
+    ] {
+        assert_refused(read_with_secret("", &with(account)), cause);
+    }
+}
+
+#[test]
+fn accounts_outlive_the_date_of_an_update() {
+    let of = |words| scope(&format!("account = 'token'\n{TOKEN_ENV}\ncommand = ['npx', {words}]"));
+    let updated = of("'--before=2027-01-02T03:04:05Z', 'a@2'");
+    assert!(updated.has_accounts_of(&of("'a@1'")) && !updated.has_accounts_of(&of("'b@1'")));
 }

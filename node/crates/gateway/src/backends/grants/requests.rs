@@ -79,11 +79,7 @@ impl Backends {
             // The HTTP client reads the account again, and may succeed.
             Err(_) => self.accounts.known_enrollment(scope, caller)?,
         };
-        (enrollment != Enrollment::UNCONNECTED).then(|| AccountGrant {
-            scope: scope.clone(),
-            caller,
-            enrollment: enrollment.0,
-        })
+        (enrollment != Enrollment::UNCONNECTED).then(|| self.accounts.grant(scope, caller, enrollment))
     }
 }
 

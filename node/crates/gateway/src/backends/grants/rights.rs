@@ -63,7 +63,6 @@ mod tests {
                 route: route.id,
                 path: route.path.clone(),
                 server: server.to_owned(),
-                server_name: String::new(),
                 oauth: None,
             })
         });
@@ -81,6 +80,7 @@ mod tests {
                 scope: scope.clone(),
                 caller: ANN,
                 enrollment: 1,
+                cache_pin: Arc::new(()),
             }),
             confinement: Some(Confinement { command, sandbox: None, since: SystemTime::now() }.into()),
         }

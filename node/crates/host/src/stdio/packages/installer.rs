@@ -2,16 +2,16 @@
 
 use super::store::{self, FILES, IN_STATE_DIR, Installation, Receipt, Vacancy};
 use super::{npm, uv};
-use crate::stdio::guardian::SpawnRequest;
+use crate::stdio::guardian::{SpawnRequest, create_dir};
 use crate::stdio::output::run_to_end;
 use crate::stdio::secrets::Secrets;
 use crate::timers::{INSTALL_LOCK_POLL, INSTALL_TIMEOUT};
 use proto::wire::{CommandFailure, StartFailure};
-use ringway_config::{ChildCommand, Launch, Manager, Package, without_login};
+use ringway_config::{ChildCommand, Launch, Manager, OwnCopy, Package, without_login};
 use std::io;
 use std::path::{Path, PathBuf};
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 const OUTPUT_LEN_MAX: u64 = 16 << 20;
 const QUOTED_LINES_MAX: usize = 4;
@@ -40,7 +40,8 @@ pub(super) struct Installer<'a> {
     progress: Progress<'a>,
 }
 
-/// Returns the installation in `install_dir` if there is one. Otherwise uses `parent`, or else `state_dir`.
+/// Returns what the launcher would run: the operator's own copy, an installation, or else a new one in `parent` or
+/// `state_dir`.
 pub async fn install(
     command: &ChildCommand,
     package: &Package,
@@ -48,18 +49,43 @@ pub async fn install(
     installers: &Semaphore,
     progress: Progress<'_>,
 ) -> Result<Installation, InstallError> {
-    let within =
-        |parent: PathBuf| Installer { command, package, dir: parent.join(store::key(package)), progress };
-    if let Some(prepared) = command.private.install_dir().map(within)
-        && let Some(installation) = prepared.on_disk(Installation::open).await?
-        && prepared.fits_runtime(&installation.receipt).await?
-    {
+    let trial = command.private.trial_stores();
+    let state_dir = trial.as_ref().map_or_else(|| command.private.state_dir(), |trial| trial.own.clone());
+    let parent = parent.unwrap_or_else(|| state_dir.join(IN_STATE_DIR));
+    let installer = Installer { command, package, dir: parent.join(store::key(package)), progress };
+    let configured = trial.and_then(|trial| Some(trial.configured?.join(IN_STATE_DIR)));
+    let places =
+        Vec::from_iter([command.private.install_dir(), configured, Some(parent)].into_iter().flatten());
+
+    let existing = installer.find(&places, &store::key(package)).await?;
+    if let Some(copy) = installer.find_own_copy(existing.is_none()).await? {
+        return Ok(Installation::of_own_copy(copy));
+    }
+    if let Some(installation) = existing {
         return Ok(installation);
     }
-    let installer = within(parent.unwrap_or_else(|| command.private.state_dir().join(IN_STATE_DIR)));
-    timeout(INSTALL_TIMEOUT, installer.find_or_install(installers))
-        .await
-        .unwrap_or(Err(InstallError::TimedOut))
+    installer.on_disk(move |_| create_dir(&state_dir)).await?;
+    let error = match installer.find_or_install(installers).await {
+        Ok(installation) => return Ok(installation),
+        Err(error) => error,
+    };
+    // An offline host must survive its upgrade.
+    match installer.find(&places, &store::key_in_0_6(package)).await {
+        Ok(Some(former)) if !former.receipt.has_whole_key => {
+            tracing::warn!(%error, "can't install with the route's present settings; keeping {former}");
+            Ok(former)
+        }
+        Ok(_) | Err(_) => Err(error),
+    }
+}
+
+/// Runs `work` when it is its turn. The wait does not count against the timeout.
+async fn in_turn<T>(
+    installers: &Semaphore,
+    work: impl Future<Output = Result<T, InstallError>>,
+) -> Result<T, InstallError> {
+    let _permit = installers.acquire().await;
+    timeout(INSTALL_TIMEOUT, work).await.unwrap_or(Err(InstallError::TimedOut))
 }
 
 impl Installer<'_> {
@@ -67,7 +93,43 @@ impl Installer<'_> {
         self.dir.join(FILES)
     }
 
+    /// Returns whether the installation is made for an image or another host.
+    pub(super) fn is_in_install_dir(&self) -> bool {
+        self.command.private.install_dir().is_some_and(|dir| self.dir.starts_with(dir))
+    }
+
+    async fn find(&self, places: &[PathBuf], key: &str) -> Result<Option<Installation>, InstallError> {
+        for place in places {
+            let there = Installer { dir: place.join(key), ..*self };
+            if let Some(installation) = there.on_disk(Installation::open).await?
+                && there.fits_runtime(&installation.receipt).await?
+            {
+                return Ok(Some(installation));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn find_own_copy(&self, may_ask_registry: bool) -> Result<Option<OwnCopy>, InstallError> {
+        let Some((program, arguments)) = self.package.own_copy_question(may_ask_registry) else {
+            return Ok(None);
+        };
+        let state_dir = self.command.private.state_dir();
+        self.on_disk(move |_| create_dir(&state_dir)).await?;
+        let project = self.package.project_dir.as_deref().unwrap_or("/".as_ref());
+        let launch = self.command.installer_launch(&program, arguments, project);
+        let request = SpawnRequest { launch, ..SpawnRequest::default() };
+        let answer = match run_to_end(&request, OUTPUT_LEN_MAX, INSTALL_TIMEOUT, drop).await {
+            Ok(answer) => String::from_utf8_lossy(&answer).into_owned(),
+            Err(CommandFailure::TimedOut) => return Err(InstallError::TimedOut),
+            Err(_) => return Ok(None),
+        };
+        let package = self.package.clone();
+        Ok(self.on_disk(move |_| Ok(package.own_copy(&answer))).await?)
+    }
+
     async fn find_or_install(&self, installers: &Semaphore) -> Result<Installation, InstallError> {
+        let began = Instant::now();
         loop {
             let is_stale = match self.on_disk(Installation::open).await? {
                 Some(installation) if self.fits_runtime(&installation.receipt).await? => {
@@ -75,28 +137,29 @@ impl Installer<'_> {
                 }
                 found => found.is_some(),
             };
-            let state_dir = self.command.private.state_dir();
-            let take = move |dir: &Path| {
-                crate::stdio::guardian::create_dir(&state_dir).and_then(|()| Vacancy::take(dir, is_stale))
-            };
-            let Some(vacancy) = self.on_disk(take).await? else {
+            // Another process that installs has its own timeout, but one that uses a stale installation has none.
+            if is_stale && began.elapsed() > INSTALL_TIMEOUT {
+                return Err(InstallError::TimedOut);
+            }
+            let Some(vacancy) = self.on_disk(move |dir| Vacancy::take(dir, is_stale)).await? else {
                 sleep(INSTALL_LOCK_POLL).await;
                 continue;
             };
+            let receipt = in_turn(installers, self.run_manager(&vacancy.former)).await?;
+            self.on_disk(move |_| vacancy.commit(&Receipt { has_whole_key: true, ..receipt })).await?;
+        }
+    }
 
-            // A sandbox allows no new entries beside the node's own files.
-            for cache in self.command.chosen_caches() {
-                let _ = self.on_disk(move |_| std::fs::create_dir_all(cache)).await;
-            }
-            let _permit = installers.acquire().await;
-            (self.progress)(&format!("installing with {}", self.package.manager));
-            let arguments =
-                [self.package.options.clone(), vec!["--".to_owned()], self.specs(&vacancy.former)].concat();
-            let receipt = match self.package.manager {
-                Manager::Npm => npm::install(self, arguments).await?,
-                Manager::Uv => uv::install(self, arguments).await?,
-            };
-            self.on_disk(move |_| vacancy.commit(&receipt)).await?;
+    async fn run_manager(&self, former: &Receipt) -> Result<Receipt, InstallError> {
+        // A sandbox allows no new entries beside the node's own files.
+        for cache in self.command.chosen_caches() {
+            let _ = self.on_disk(move |_| std::fs::create_dir_all(cache)).await;
+        }
+        (self.progress)(&format!("installing with {}", self.package.manager));
+        let arguments = [self.package.options.clone(), vec!["--".to_owned()], self.specs(former)].concat();
+        match self.package.manager {
+            Manager::Npm => npm::install(self, arguments).await,
+            Manager::Uv => uv::install(self, arguments).await,
         }
     }
 
@@ -168,4 +231,16 @@ impl Installer<'_> {
             }
         })
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hung_installation_does_not_time_out_the_next_one() {
+    let installers = Semaphore::new(1);
+    let slow = async {
+        sleep(INSTALL_TIMEOUT / 2).await;
+        Ok(())
+    };
+    let outcomes =
+        tokio::join!(in_turn::<()>(&installers, std::future::pending()), in_turn(&installers, slow));
+    assert!(matches!(outcomes, (Err(InstallError::TimedOut), Ok(()))));
 }

@@ -2,9 +2,9 @@
 
 use super::installer::{InstallError, Installer};
 use super::store::{FILES, Receipt};
-use ringway_config::WorkingDir;
+use ringway_config::{Launch, WorkingDir};
 use ringway_state::remove_tree;
-use serde_json::Value;
+use serde_json::{Map, Value, json};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -31,12 +31,14 @@ pub(super) async fn install(
     arguments: Vec<String>,
 ) -> Result<Receipt, InstallError> {
     let settings = installer.package.project_settings();
+    let mut launch = installer.launch(&installer.package.tool, &INSTALL, arguments);
+    let manifest = json!({ "allowScripts": take_allowed_scripts(&mut launch) }).to_string();
     let create_project = move |dir: &Path| {
         settings.map(|file| std::os::unix::fs::symlink(file, dir.join(FILES).join(".npmrc"))).transpose()?;
-        fs::write(dir.join(FILES).join("package.json"), "{}")
+        fs::write(dir.join(FILES).join("package.json"), manifest)
     };
     installer.on_disk(create_project).await?;
-    installer.run(installer.launch(&installer.package.tool, &INSTALL, arguments)).await?;
+    installer.run(launch).await?;
 
     let (mut receipt, has_addons) = installer.on_disk(|dir| inspect(&dir.join(FILES))).await?;
     if has_addons {
@@ -45,12 +47,29 @@ pub(super) async fn install(
     Ok(receipt)
 }
 
+/// Removes the setting `allow-scripts`, which npm 12 takes from `npx`, but in a project only from `package.json`.
+fn take_allowed_scripts(launch: &mut Launch) -> Map<String, Value> {
+    const OPTION: &str = "--allow-scripts=";
+    let options = launch.arguments.extract_if(.., |word| word.starts_with(OPTION));
+    let mut lists = Vec::from_iter(options.map(|option| option[OPTION.len()..].to_owned()));
+    for name in ["npm_config_allow_scripts", "NPM_CONFIG_ALLOW_SCRIPTS"] {
+        let value = launch.env.remove(name).or_else(|| std::env::var(name).ok());
+        launch.withheld.insert(name.to_owned());
+        if lists.is_empty() {
+            lists.extend(value);
+        }
+    }
+    let names = lists.iter().flat_map(|list| list.split([',', '\n'])).map(str::trim);
+    names.filter(|name| !name.is_empty()).map(|name| (name.to_owned(), true.into())).collect()
+}
+
 /// Completes a project inside a Python package, which works without Node.js too.
 pub(super) async fn install_dependencies(
     installer: &Installer<'_>,
     project: PathBuf,
 ) -> Result<(), InstallError> {
     let mut launch = installer.launch("npm".as_ref(), &INSTALL, vec!["--omit=dev".to_owned()]);
+    take_allowed_scripts(&mut launch);
     launch.cwd = WorkingDir::Path(project.clone());
     match installer.run(launch).await {
         Ok(_) | Err(InstallError::NoTool(_)) => {}
@@ -104,7 +123,16 @@ fn keys(object: &Value) -> impl Iterator<Item = &String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+
+    #[test]
+    fn allowed_scripts_move_into_the_manifest() {
+        let env = [("npm_config_allow_scripts".to_owned(), "a, @b/c".to_owned())].into();
+        let mut launch = Launch { env, ..Launch::default() };
+        assert_eq!(json!(take_allowed_scripts(&mut launch)), json!({ "a": true, "@b/c": true }));
+        launch.arguments.push("--allow-scripts=d".to_owned());
+        assert_eq!(json!(take_allowed_scripts(&mut launch)), json!({ "d": true }));
+        assert!(launch.env.is_empty() && launch.arguments.is_empty());
+    }
 
     #[test]
     fn chooses_the_program_as_npx_does() {

@@ -10,7 +10,7 @@
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
-use ringway_config::{Package, Route};
+use ringway_config::{OwnCopy, Package, Route};
 use ringway_os::sys;
 use ringway_state::remove_tree;
 use serde::{Deserialize, Serialize};
@@ -38,6 +38,9 @@ pub(super) struct Receipt {
     pub(super) default_program: Option<String>,
     /// Identifies the interpreter, if the files work with no other.
     pub(super) runtime: Option<String>,
+    /// False if 0.6.0 has installed this, whose keys left some settings out.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_whole_key: bool,
 }
 
 /// A whole installation, which is not removed while this value exists.
@@ -45,7 +48,8 @@ pub(super) struct Receipt {
 pub struct Installation {
     pub dir: PathBuf,
     pub(super) receipt: Receipt,
-    _lock: Flock<File>,
+    /// `None` for the operator's own copy, whose `dir` has the files themselves.
+    lock: Option<Flock<File>>,
 }
 
 /// What runs in place of a launcher.
@@ -60,16 +64,27 @@ pub(in super::super) struct InstalledProgram {
 impl Installation {
     /// Returns `None` if `dir` has no whole installation, or another process is changing it.
     pub(super) fn open(dir: &Path) -> io::Result<Option<Self>> {
-        let Some(_lock) = try_lock(dir, FlockArg::LockSharedNonblock)? else { return Ok(None) };
-        Ok(read_receipt(&dir.join(RECEIPT))?.map(|receipt| Self { dir: dir.to_owned(), receipt, _lock }))
+        let lock @ Some(_) = try_lock(dir, FlockArg::LockSharedNonblock)? else { return Ok(None) };
+        Ok(read_receipt(&dir.join(RECEIPT))?.map(|receipt| Self { dir: dir.to_owned(), receipt, lock }))
+    }
+
+    pub(super) fn of_own_copy(OwnCopy { program, root }: OwnCopy) -> Self {
+        let name = program.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let receipt = Receipt {
+            packages: vec![(name.clone(), "(the operator's own copy)".to_owned())],
+            bin: program.with_file_name(""),
+            default_program: Some(name),
+            ..Receipt::default()
+        };
+        Self { dir: root, receipt, lock: None }
     }
 
     pub(super) fn is_removed(&self) -> bool {
-        matches!(self.dir.join(RECEIPT).try_exists(), Ok(false))
+        self.lock.is_some() && matches!(self.dir.join(RECEIPT).try_exists(), Ok(false))
     }
 
     pub(in super::super) fn files(&self) -> PathBuf {
-        self.dir.join(FILES)
+        if self.lock.is_some() { self.dir.join(FILES) } else { self.dir.clone() }
     }
 
     pub(in super::super) fn program(&self, package: &Package) -> io::Result<InstalledProgram> {
@@ -139,7 +154,15 @@ impl Vacancy {
 }
 
 pub(super) fn key(package: &Package) -> String {
-    blake3::hash(package.identity().as_bytes()).to_hex()[..20].to_owned()
+    hash(&package.identity())
+}
+
+pub(super) fn key_in_0_6(package: &Package) -> String {
+    hash(&package.identity_in_0_6())
+}
+
+fn hash(identity: &str) -> String {
+    blake3::hash(identity.as_bytes()).to_hex()[..20].to_owned()
 }
 
 /// A route that may need an installation.
@@ -158,7 +181,10 @@ pub(crate) fn remove_unused(state_dir: &Path, cluster: &str, users: &[User]) -> 
         let (dir, markers) = (entry.path(), entry.path().join(USERS));
         let needs_it = |user: &&User| {
             let package = user.route.command().and_then(|command| command.package.as_ref());
-            package.is_some_and(|package| *key(package) == entry.file_name())
+            package.is_some_and(|package| {
+                let wanted = dir.with_file_name(key(package));
+                wanted == dir || (dir.ends_with(key_in_0_6(package)) && !wanted.join(RECEIPT).exists())
+            })
         };
         let needed = Vec::from_iter(users.iter().filter(needs_it).map(marker));
         for name in needed.iter().filter(|name| !markers.join(name).exists()) {

@@ -3,7 +3,7 @@
 use super::installer::{InstallError, Installer};
 use super::npm;
 use super::store::{FILES, Receipt};
-use ringway_config::WorkingDir;
+use ringway_config::{WorkingDir, in_node_home};
 use ringway_state::remove_tree;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -15,6 +15,7 @@ const INSTALL: [&str; 5] = ["tool", "install", "--compile-bytecode", "--link-mod
 const RUN: [&str; 6] =
     ["tool", "run", "--no-cache", "--compile-bytecode", "--link-mode=copy", "--color=never"];
 const COPY: &str = "import shutil, sys; shutil.copytree(sys.prefix, sys.argv[1], symlinks=True)";
+const PYTHON_DIR: &str = "UV_PYTHON_INSTALL_DIR";
 const TOOLS: &str = "tools";
 /// Where libraries would run `npm install` at their first use, which a server can't. mcp-server-fetch needs this one.
 const NPM_PROJECTS: [&str; 1] = ["site-packages/readabilipy/javascript"];
@@ -24,8 +25,8 @@ pub(super) async fn install(
     arguments: Vec<String>,
 ) -> Result<Receipt, InstallError> {
     match run(installer, &INSTALL, arguments.clone()).await {
-        // `uv tool install` refuses a package without programs of its own, which `uvx --from` accepts.
-        Err(error @ InstallError::Tool { .. }) if installer.package.names_its_program() => {
+        // `uv tool install` refuses a package without programs of its own, which `uvx` accepts.
+        Err(error @ InstallError::Tool { .. }) => {
             copy_environment(installer, arguments).await.map_err(|_| error)?;
         }
         outcome => outcome?,
@@ -59,6 +60,12 @@ async fn run(installer: &Installer<'_>, fixed: &[&str], arguments: Vec<String>) 
         ("UV_TOOL_DIR".into(), tools),
         ("UV_TOOL_BIN_DIR".into(), links),
     ]);
+    // An image's home may be hidden at run time, so a new interpreter goes into the installation.
+    let has_interpreters = std::env::var_os(PYTHON_DIR).is_some()
+        || in_node_home(".local/share/uv/python".as_ref()).is_some_and(|dir| dir.exists());
+    if installer.is_in_install_dir() && !has_interpreters {
+        launch.env.entry(PYTHON_DIR.into()).or_insert(installer.files().join("python").display().to_string());
+    }
     // Options may have relative paths.
     launch.cwd = installer.package.project_dir.clone().map_or(launch.cwd, WorkingDir::Path);
     installer.run(launch).await.map(drop)
@@ -83,7 +90,13 @@ fn inspect(files: &Path) -> io::Result<Receipt> {
     let name = tool.file_name().to_string_lossy().into_owned();
     let bin = PathBuf::from_iter([TOOLS, &name, "bin"]);
     let packages = vec![(name.clone(), version(&tool.path(), &name).unwrap_or_default())];
-    Ok(Receipt { packages, runtime: runtime(&files.join(&bin)), bin, default_program: Some(name) })
+    Ok(Receipt {
+        packages,
+        runtime: runtime(&files.join(&bin)),
+        bin,
+        default_program: Some(name),
+        ..Receipt::default()
+    })
 }
 
 /// Reads `lib/python*/site-packages/NAME-VERSION.dist-info`.

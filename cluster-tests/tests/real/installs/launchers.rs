@@ -1,0 +1,44 @@
+//! A route runs the code that its command line means.
+
+use std::fs;
+
+use cluster_tests::real::{places, process};
+
+use super::registry::PACKAGE;
+use super::{Operator, config, version};
+
+#[tokio::test]
+#[ignore = "needs npm, and Linux 6.7 with Landlock"]
+async fn own_copy_runs_instead_of_the_registrys_namesake() {
+    for (scope, spec) in [("--global", PACKAGE), ("--save", "team-shell@>=1")] {
+        let (mut operator, project) = (Operator::new().await, places::scratch("project").unwrap());
+        let prefix = format!("prefix={}/global\n", operator.home.display());
+        fs::write(operator.home.join(".npmrc"), operator.registry.npmrc() + &prefix).unwrap();
+        fs::write(project.join("package.json"), "{}").unwrap();
+        let mut npm = process::wrapped_command(&operator.wrapper(), "npm".as_ref());
+        let installed = npm.args(["install", "--no-audit", scope, PACKAGE]).current_dir(&project).output();
+        assert!(installed.await.unwrap().status.success());
+        operator.registry.publish("2.0.0", "", "");
+
+        let text = config(&["npx", "-y", spec]).replace("2027.1", "2027.2") + &format!("cwd = {project:?}");
+        let cluster = operator.plan(1, &text).start().await.unwrap();
+        assert_eq!(version(&cluster).await, "1.0.0", "{scope}");
+        let output = operator.run(&["update"], &cluster.dir().join("ringway.toml"), 0).await;
+        assert!(output.contains("is unchanged"), "{output}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs npm, and Linux 6.7 with Landlock"]
+async fn test_commands_reuse_installations() {
+    let ringway = cluster_tests::real::binaries::ringway().await.unwrap();
+    for first in [&["install"][..], &["tools", "--config"]] {
+        let mut operator = Operator::new().await;
+        operator.registry.publish("2.0.0", &format!("exec {ringway:?} mcp-demo"), "");
+        let text = format!("state_dir = 'state'\n{}", config(&["npx", PACKAGE]));
+        let file = places::scratch_file("node.toml", text).unwrap();
+        operator.run(first, &file, 0).await;
+        operator.registry.clear();
+        assert!(operator.run(&["tools", "--config"], &file, 0).await.contains("count"));
+    }
+}
