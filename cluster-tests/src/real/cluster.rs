@@ -412,7 +412,11 @@ impl Cluster {
             command.args(["--seed", &seed.to_string()]);
         }
         let mut arguments = self.plan.arguments.iter().map(String::as_str).chain(flags.iter().copied());
-        let in_config = self.plan.config.as_ref().is_some_and(|toml| toml.contains("secret_file"));
+        let in_config = self
+            .plan
+            .config
+            .as_ref()
+            .is_some_and(|toml| toml.replace("client_secret_file", "").contains("secret_file"));
         if !self.plan.omits_secret && !in_config && !arguments.any(|flag| flag == SECRET_FLAG) {
             command.args(self.secret_flag());
         }

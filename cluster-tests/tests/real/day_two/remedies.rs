@@ -31,6 +31,7 @@ async fn respond(request: Request<Incoming>) -> Response<Full<Bytes>> {
     let response = Response::builder()
         .status(status)
         .header("content-type", "application/json")
+        .header("mcp-session-id", "s")
         .header("location", "/mcp");
     response.body(body.to_owned().into()).unwrap()
 }
@@ -129,8 +130,7 @@ async fn plain_route_reports_a_failing_method_and_a_redirect_loop() {
             .unwrap()
     })
     .await;
-    let routes = ["/a", "/b"]
-        .map(|path| Route::plain(path, &format!("http://{address}")).text("affinity", "none").to_string());
+    let routes = ["/a", "/b"].map(|path| Route::plain(path, &format!("http://{address}")).to_string());
     let cluster = Plan::nodes(1).config(routes.concat()).start().await.unwrap();
     wait_for("both faults are named", TIMEOUT, async || {
         for (method, path) in [("POST", "/a/jobs/1"), ("GET", "/a/jobs/1"), ("GET", "/b/loop"), ("GET", "/b")]

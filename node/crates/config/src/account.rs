@@ -194,7 +194,8 @@ pub(super) fn read(
         StringOrTable::Word(word) => (Some(word), OAuthSettings::default()),
         StringOrTable::Table(mut table) => {
             route.account_texts = read_texts(&mut table, errors);
-            let kind = table.take_string("type", errors).map(|it| it.value);
+            let kind = table.take_choice("type", &["oauth", "token"].map(|word| (word, word)), errors);
+            let kind = kind.map(|it| it.value.to_owned());
             (kind, read_oauth(table, base_dir, checks, errors))
         }
     };

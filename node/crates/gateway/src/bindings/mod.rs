@@ -91,7 +91,9 @@ impl Bindings {
 
     /// Returns the replica of a key. Another route's binding counts too, since one application may have several routes.
     pub async fn find(&self, route: &Route, position: Position) -> Option<BoundReplica> {
-        let bindings = match self.cached(position) {
+        // An address gets its binding with its first request, of which only the holders hear.
+        let is_final = |found: &Vec<Binding>| !found.is_empty() || route.key != Some(AffinityKey::Address);
+        let bindings = match self.cached(position).filter(is_final) {
             Some(bindings) => bindings,
             None => self.search(position).await,
         };
