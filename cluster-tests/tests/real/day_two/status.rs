@@ -244,6 +244,25 @@ async fn replaced_keys_are_a_problem_until_users_succeed() {
 }
 
 #[tokio::test]
+async fn one_user_with_a_former_key_is_a_problem_unless_the_user_was_removed() {
+    let office = Office::start(1, "", &[server("/mcp", &[])]).await;
+    let (cluster, anns_line) = (&office.cluster, &office.keys[0].1);
+    let rotated = format!("{anns_line}\n{}", issuer::api_key("bob").await.unwrap().1);
+    for (keys, is_problem) in [(&rotated, true), (anns_line, false)] {
+        fs::write(&office.key_file, keys).unwrap();
+        wait_for("status follows the keys", TIMEOUT, async || {
+            ensure!(office.open("bob", &cluster.url("a")).await.is_err());
+            office.open("ann", &cluster.url("a")).await?.delete(&cluster.url("a")).await?;
+            let problems = cluster.problems("a").await?;
+            let names_bob = problems.iter().any(|problem| problem["failures"]["reason"] == "unauthorized");
+            ensure!(names_bob == is_problem, "{problems:?}");
+            Ok(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
 async fn old_edition_is_a_problem_until_the_remedy_is_applied() {
     let office = Office::start(1, "", &[server("/mcp", &[])]).await;
     let cluster = &office.cluster;

@@ -20,7 +20,9 @@ pub use restart::RestartCheck;
 use super::node_query::NodeQuery;
 use super::{Admin, callers, membership};
 use problem::{Kind, Problems};
+use proto::id::Principal;
 use ringway_admin_api::{BackupStatus, FailedRequest, NodeList, Problem, Status, Survival};
+use ringway_config::Route;
 use ringway_config::on_all_interfaces;
 use ringway_gateway::failures::{self, Streak};
 use ringway_metrics::ProblemLabels;
@@ -88,7 +90,7 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
 
     // The outcomes come first, because a merged problem keeps its first description.
     let routes = admin.backends.served_routes();
-    let (mut all, examples) = outcomes::check(&all_streaks, &routes);
+    let (mut all, examples) = outcomes::check(&all_streaks, &routes, has_key(admin));
     // A second query would wait for a silent node again.
     if unreachable.is_empty() {
         quote_stderr(admin, &mut all, examples).await;
@@ -127,10 +129,15 @@ async fn quote_stderr(admin: &Admin, problems: &mut Problems, mut examples: Vec<
     }
 }
 
+fn has_key(admin: &Admin) -> impl Fn(&Route, Principal) -> bool {
+    let front = admin.front.load_full();
+    move |route, caller| front.auth().api_keys(route).is_some_and(|keys| keys.holders().contains(&caller))
+}
+
 pub(super) async fn update_metric(admin: &Admin) {
     let NodeStatus { mut problems, streaks, .. } = complete(admin, run_slow_checks(admin).await).await;
     let streaks = Vec::from_iter(streaks.into_iter().map(|streak| (String::new(), streak)));
-    let (of_users, _) = outcomes::check(&streaks, &admin.backends.served_routes());
+    let (of_users, _) = outcomes::check(&streaks, &admin.backends.served_routes(), has_key(admin));
     problems.extend(of_users.0.into_iter().map(|problem| Problem { nodes: Vec::new(), ..problem }));
     let problems = merge::merge(problems, |_, _| false);
     for kind in Kind::ALL {

@@ -3,7 +3,7 @@
 //! The rule knows no cause, so it also finds the faults that no other check knows.
 
 use super::problem::{Kind, Problems};
-use proto::id::RouteId;
+use proto::id::{Principal, RouteId};
 use proto::wire::Ms;
 use ringway_admin_api::{FailedRequest, FailureTotal};
 use ringway_config::{Route, ServedRoutes};
@@ -44,7 +44,11 @@ struct Seen<'a> {
 type Reports<'a> = [(&'a str, &'a Streak)];
 
 /// `streaks` has each node's name and report. Returns the problems, and the latest failure of each.
-pub(super) fn check(streaks: &[(String, Streak)], routes: &ServedRoutes) -> (Problems, Vec<FailedRequest>) {
+pub(super) fn check(
+    streaks: &[(String, Streak)],
+    routes: &ServedRoutes,
+    has_key: impl Fn(&Route, Principal) -> bool,
+) -> (Problems, Vec<FailedRequest>) {
     let mut places = BTreeMap::<_, Vec<_>>::new();
     for (node, streak) in streaks {
         places.entry((streak.route, &streak.place)).or_default().push((node.as_str(), streak));
@@ -52,7 +56,7 @@ pub(super) fn check(streaks: &[(String, Streak)], routes: &ServedRoutes) -> (Pro
 
     let mut problems = Problems::default();
     let mut examples = Vec::new();
-    // A route's steps come before its features, which have the same failures.
+    // A route's steps come before its features and callers, which have the same failures.
     let mut reported = BTreeSet::new();
     for ((id, place), reports) in places {
         let route = routes.configured().iter().find(|route| Some(route.id) == id).map(AsRef::as_ref);
@@ -67,6 +71,17 @@ pub(super) fn check(streaks: &[(String, Streak)], routes: &ServedRoutes) -> (Pro
             if is_raised || !span_a_success(&failures) {
                 continue;
             }
+        }
+        if let Place::Caller(caller) = place {
+            // A key's holder is meant to have access. Other failures count only if they come between others' successes.
+            let is_welcome = route.is_some_and(|route| has_key(route, *caller));
+            let is_own = span_a_success(&failures);
+            failures.retain(|seen| {
+                !reported.contains(&(id, seen.reason))
+                    && if seen.reason == FailureReason::Unauthorized { is_welcome } else { is_own }
+            });
+            examples.extend(report(&failures, place, route, routes, &mut problems));
+            continue;
         }
         reported.extend(failures.iter().map(|seen| (id, seen.reason)));
         examples.extend(report(&failures, place, route, routes, &mut problems));
@@ -113,6 +128,7 @@ fn read<'a>(node: &'a str, streak: &'a Streak, has_worked: bool) -> Vec<Seen<'a>
         let evidence = match streak.place {
             Place::Step(step) => weigh(reason, step),
             Place::Feature(Feature::BodyAbove(_)) => Evidence::Refusal,
+            Place::Caller(_) => weigh_for_caller(reason),
             Place::Feature(Feature::Named(_)) => weigh_for_tool(reason, has_worked),
         };
         all.push(Seen { node, age_ms: *age_ms, failure, reason, evidence });
@@ -148,6 +164,17 @@ fn weigh_for_tool(reason: FailureReason, has_worked: bool) -> Evidence {
     }
 }
 
+fn weigh_for_caller(reason: FailureReason) -> Evidence {
+    use FailureReason as Reason;
+    match (reason.blame(), reason) {
+        (_, Reason::Unauthorized | Reason::ServerRefused | Reason::Unanswered) => Evidence::Hint,
+        (_, Reason::Overloaded | Reason::StateUnavailable | Reason::CallerUnknown) => Evidence::Hint,
+        // A lost node or session has nothing to do with the caller.
+        (Blame::Gateway | Blame::Call | Blame::Caller, _) | (_, Reason::SessionLost) => Evidence::None,
+        (Blame::Server, _) => Evidence::Hint,
+    }
+}
+
 /// Returns the strongest kind of evidence of which there is enough.
 fn judge(failures: &[Seen<'_>]) -> Option<Evidence> {
     [Evidence::Proof, Evidence::Hint, Evidence::Refusal, Evidence::Mistake].into_iter().find(|least| {
@@ -178,14 +205,16 @@ fn report(
     let failures = Vec::from_iter(failures.iter().filter(|seen| seen.evidence >= least));
     let latest = failures.iter().min_by_key(|seen| seen.age_ms)?;
 
-    let kind = if evidence == Evidence::Mistake { Kind::ManyErrors } else { Kind::RequestsFailing };
+    let is_minor = evidence == Evidence::Mistake || matches!(place, Place::Caller(_));
+    let kind = if is_minor { Kind::ManyErrors } else { Kind::RequestsFailing };
     let callers =
         BTreeSet::from_iter(failures.iter().filter_map(|seen| Some(seen.failure.caller?.to_string())));
     let UserFailure { cause, status, feature, .. } = latest.failure;
-    let cause = match place {
-        Place::Feature(Feature::Named(name)) => format!("{name}: {cause}"),
-        Place::Feature(Feature::BodyAbove(_)) | Place::Step(_) => cause.clone(),
-    };
+    let cause =
+        match feature.as_ref().filter(|_| failures.iter().all(|seen| seen.failure.feature == *feature)) {
+            Some(Feature::Named(name)) => format!("{name}: {cause}"),
+            Some(Feature::BodyAbove(_)) | None => cause.clone(),
+        };
     let advice = match feature {
         Some(Feature::BodyAbove(_)) => Some("raise the route's max_body_bytes"),
         Some(Feature::Named(_)) | None => {
@@ -239,7 +268,6 @@ pub(super) fn remedy(advice: &str, route: Option<&Route>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::id::Principal;
 
     /// A node's history has a letter for a caller's failure, `?` for an anonymous one, `+` for a success, and `.` for a
     /// pause. Returns the nodes that have a problem.

@@ -10,7 +10,7 @@ pub use recent::FailureCount;
 pub use streaks::{Feature, Place, Step, Streak, UserFailure};
 
 use hyper::StatusCode;
-use proto::id::RouteId;
+use proto::id::{Principal, RouteId};
 use proto::wire::GoneReason;
 use recent::RecentFailures;
 use ringway_log::{FAILURE, request_context};
@@ -125,6 +125,10 @@ impl Failure {
         Self { feature: Some(Feature::Named(format!("{name:.TEXT_LEN_MAX$}"))), ..self }
     }
 
+    pub(crate) fn in_answer_to(self, method: &str) -> Self {
+        Self { cause: format!("{}, in answer to {method}", self.cause), ..self }
+    }
+
     pub(crate) fn with_reason(self, reason: FailureReason) -> Self {
         Self { reason, ..self }
     }
@@ -177,8 +181,13 @@ impl From<GoneReason> for Failure {
     }
 }
 
-pub(crate) fn record_success(route: RouteId, step: Step, feature: Option<&str>) {
-    STREAKS.add_success(route, step, feature, clock::now());
+pub(crate) fn record_success(
+    route: RouteId,
+    step: Step,
+    feature: Option<&str>,
+    caller: impl Fn() -> Option<Principal>,
+) {
+    STREAKS.add_success(route, step, feature, caller, clock::now());
 }
 
 pub fn streaks() -> Vec<Streak> {

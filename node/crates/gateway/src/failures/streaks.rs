@@ -1,4 +1,4 @@
-//! Keeps the users' failures that no success has followed, for each step and feature of a route. Time alone closes none of them.
+//! Keeps the users' failures that no success has followed, for each step, feature and caller of a route. Time alone closes none of them.
 
 use crate::timers::FEATURE_ABANDONED_MS;
 use arc_swap::ArcSwap;
@@ -66,6 +66,8 @@ pub enum Feature {
 pub enum Place {
     Step(Step),
     Feature(Feature),
+    /// One user may be locked out while the others work.
+    Caller(Principal),
 }
 
 /// What has happened at one place of a route, at one node.
@@ -101,6 +103,17 @@ struct RouteRecord {
     steps: Arc<[(LastSuccess, KeptFailures); Step::ALL.len()]>,
     names: Arc<HashMap<Box<str>, Arc<LastSuccess>>>,
     of_features: Arc<KeptFailures>,
+    of_callers: Arc<CallerFailures>,
+}
+
+/// The failures that no success of the same caller has followed.
+#[derive(Default)]
+struct CallerFailures {
+    by_step: [KeptFailures; Step::ALL.len()],
+    /// Has the [bit](caller_bit) of each of those callers, so that other callers' successes take no lock.
+    filter: AtomicU64,
+    /// Held while `filter` is computed.
+    updating: Mutex<()>,
 }
 
 /// 0 before the first success.
@@ -113,9 +126,19 @@ struct KeptFailures(Mutex<Vec<(Ms, UserFailure)>>);
 
 impl Streaks {
     /// Takes no lock, since every call does this. `name` is that of a [`Feature::Named`].
-    pub(super) fn add_success(&self, route: RouteId, step: Step, name: Option<&str>, now: Ms) {
-        if self.0.load().get(&Some(route)).is_some_and(|record| record.add_success(step, name, now)) {
-            return;
+    pub(super) fn add_success(
+        &self,
+        route: RouteId,
+        step: Step,
+        name: Option<&str>,
+        caller: impl Fn() -> Option<Principal>,
+        now: Ms,
+    ) {
+        if let Some(record) = self.0.load().get(&Some(route)) {
+            record.of_callers.add_success(step, caller);
+            if record.add_success(step, name, now) {
+                return;
+            }
         }
         self.insert(Some(route), name);
         self.0.load()[&Some(route)].add_success(step, name, now);
@@ -130,6 +153,9 @@ impl Streaks {
         if failure.feature.is_some() {
             record.close_features();
             record.of_features.add(failure.clone(), now);
+        }
+        if route.is_some() && failure.caller.is_some() {
+            record.of_callers.add(step, failure.clone(), now);
         }
         record.steps[step as usize].1.add(failure, now);
     }
@@ -155,6 +181,12 @@ impl Streaks {
                     record.of_features.list(now, |_, failure| failure.feature.as_ref() == Some(&feature));
                 let succeeded_at = record.last_use(&feature);
                 add(Place::Feature(feature), succeeded_at, failures);
+            }
+
+            let any_success = record.last_proof(Step::Enter);
+            record.of_callers.retain(|_, time, _| Some(time + FEATURE_ABANDONED_MS) > any_success);
+            for (caller, failures) in record.of_callers.list(now) {
+                add(Place::Caller(caller), None, failures);
             }
         }
         streaks.retain(|streak| streak.success_age_ms.is_some() || !streak.failures.is_empty());
@@ -228,6 +260,45 @@ impl RouteRecord {
     }
 }
 
+impl CallerFailures {
+    fn add(&self, step: Step, failure: UserFailure, now: Ms) {
+        self.by_step[step as usize].add(failure, now);
+        self.retain(|_, _, _| true);
+    }
+
+    fn add_success(&self, success: Step, caller: impl Fn() -> Option<Principal>) {
+        let filter = self.filter.load(Relaxed);
+        if filter != 0 && filter & caller_bit(caller()) != 0 {
+            self.retain(|step, _, failure| failure.caller != caller() || !step.is_proved_by(success));
+        }
+    }
+
+    fn retain(&self, is_kept: impl Fn(Step, Ms, &UserFailure) -> bool) {
+        let _updating = self.updating.locked();
+        let mut filter = 0;
+        for (step, kept) in Step::ALL.into_iter().zip(&self.by_step) {
+            let mut kept = kept.0.locked();
+            kept.retain(|(time, failure)| is_kept(step, *time, failure));
+            filter = kept.iter().fold(filter, |bits, (_, failure)| bits | caller_bit(failure.caller));
+        }
+        self.filter.store(filter, Relaxed);
+    }
+
+    fn list(&self, now: Ms) -> HashMap<Principal, Vec<(Ms, UserFailure)>> {
+        let mut by_caller = HashMap::<_, Vec<_>>::default();
+        for (age, failure) in self.by_step.iter().flat_map(|kept| kept.list(now, |_, _| true)) {
+            if let Some(caller) = failure.caller {
+                by_caller.entry(caller).or_default().push((age, failure));
+            }
+        }
+        by_caller
+    }
+}
+
+fn caller_bit(caller: Option<Principal>) -> u64 {
+    caller.map_or(0, |caller| 1 << (caller.0[0] % 64))
+}
+
 impl LastSuccess {
     fn set(&self, now: Ms) {
         if self.0.load(Relaxed) < now {
@@ -271,7 +342,20 @@ mod tests {
     }
 
     fn open_failures(streaks: &Streaks) -> usize {
-        streaks.list(Ms::MAX).iter().map(|streak| streak.failures.len()).sum()
+        let shared =
+            streaks.list(Ms::MAX).into_iter().filter(|streak| !matches!(streak.place, Place::Caller(_)));
+        shared.map(|streak| streak.failures.len()).sum()
+    }
+
+    #[test]
+    fn only_the_callers_own_success_closes_the_callers_failures() {
+        let streaks = Streaks::default();
+        streaks.add_failure(Some(ROUTE), Step::Call, failure(1), 1);
+        for (step, caller, is_open) in [(Step::Call, 65, true), (Step::Open, 1, true), (Step::Call, 1, false)]
+        {
+            streaks.add_success(ROUTE, step, None, || failure(caller).caller, 2);
+            assert_eq!(streaks.list(3).iter().any(|it| matches!(it.place, Place::Caller(_))), is_open);
+        }
     }
 
     #[test]
@@ -287,7 +371,7 @@ mod tests {
             let streaks = Streaks::default();
             streaks.add_failure(failed.0, failed.1, failure(1), 1);
             assert_eq!(open_failures(&streaks), 1);
-            streaks.add_success(succeeded.0, succeeded.1, None, 2);
+            streaks.add_success(succeeded.0, succeeded.1, None, || None, 2);
             assert_eq!(open_failures(&streaks), left, "{failed:?}, then {succeeded:?}");
         }
     }
@@ -304,7 +388,7 @@ mod tests {
             let streaks = Streaks::default();
             let feature = Some(Feature::Named(failed.into()));
             streaks.add_failure(Some(ROUTE), Step::Call, UserFailure { feature, ..failure(1) }, 1);
-            streaks.add_success(ROUTE, Step::Call, Some(succeeded), time);
+            streaks.add_success(ROUTE, Step::Call, Some(succeeded), || None, time);
             assert_eq!(open_failures(&streaks), left, "{failed}, then {succeeded} at {time}");
         }
     }

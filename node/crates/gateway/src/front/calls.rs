@@ -163,7 +163,9 @@ impl Drop for CallTracker {
             };
             let failure = self.outcomes.failure(call, outcome).map(|failure| failure.with_feature(feature));
             if failure.is_none() && outcome != CallOutcome::Unread {
-                failures::record_success(self.route.id, step, Some(feature));
+                failures::record_success(self.route.id, step, Some(feature), || {
+                    self.context.as_ref()?.caller()
+                });
             }
             if let Some((failure, context)) = failure.as_ref().zip(self.context.as_ref()) {
                 // A resource's URI counts as an argument, and a task's id as a credential.

@@ -13,11 +13,21 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 #[derive(Clone, Copy, Debug)]
 pub(in crate::front) enum EarlyReject {
     Full(LimitReached),
-    NotTls,
+    /// Only an MCP client counts as a user.
+    NotTls {
+        is_mcp_client: bool,
+    },
     SlowHead,
 }
 
 impl EarlyReject {
+    /// Reads the start of a plaintext request, whose first byte has arrived.
+    pub(in crate::front) async fn not_tls(mut stream: impl AsyncRead + Unpin) -> Self {
+        let mut head = Vec::with_capacity(8 * 1_024);
+        let _ = stream.read_buf(&mut head).await;
+        Self::NotTls { is_mcp_client: String::from_utf8_lossy(&head).contains("text/event-stream") }
+    }
+
     /// Writes the rejection directly to a connection that no HTTP server is driving.
     pub(in crate::front) async fn send(self, mut stream: impl AsyncRead + AsyncWrite + Unpin) {
         self.record();
@@ -57,10 +67,15 @@ impl EarlyReject {
     fn record(self) {
         let reason = match self {
             Self::Full(_) => FailureReason::Overloaded,
-            Self::NotTls => FailureReason::InvalidRequest,
+            Self::NotTls { is_mcp_client: true } => FailureReason::NoRoute,
+            Self::NotTls { is_mcp_client: false } => FailureReason::InvalidRequest,
             Self::SlowHead => return,
         };
-        Failure::new(reason, self.status_and_text().1.trim_end()).record(Attempt::default());
+        let mut failure = Failure::new(reason, self.status_and_text().1.trim_end());
+        if matches!(self, Self::NotTls { is_mcp_client: true }) {
+            failure.attribute_to_user();
+        }
+        failure.record(Attempt::default());
     }
 
     /// Returns whether the client should retry soon.
@@ -77,7 +92,7 @@ impl EarlyReject {
                 StatusCode::TOO_MANY_REQUESTS,
                 "connection limit for this client reached (max_connections_per_client)\n",
             ),
-            Self::NotTls => (StatusCode::BAD_REQUEST, "this port speaks TLS: use https://\n"),
+            Self::NotTls { .. } => (StatusCode::BAD_REQUEST, "this port speaks TLS: use https://\n"),
             Self::SlowHead => (
                 StatusCode::REQUEST_TIMEOUT,
                 "the request headers were not complete in time (header_timeout)\n",

@@ -395,7 +395,8 @@ async fn tls_handshake(
     mut timed_stream: SendTimeoutStream,
 ) -> io::Result<server::TlsStream<SendTimeoutStream>> {
     if timed_stream.first_byte().await? != server::HANDSHAKE_FIRST_BYTE {
-        EarlyReject::NotTls.send(&mut timed_stream).await;
+        let rejection = EarlyReject::not_tls(&mut timed_stream).await;
+        rejection.send(&mut timed_stream).await;
         return Err(io::Error::other("it does not speak TLS"));
     }
     queue.wait_for_turn().await;

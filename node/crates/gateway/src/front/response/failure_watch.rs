@@ -120,11 +120,19 @@ impl FailureWatch {
             && found.is_none()
             && let Some(route) = self.proves.take()
         {
-            failures::record_success(route, Step::of(self.method.map(mcp::Method::name)), None);
+            failures::record_success(route, Step::of(self.method.map(mcp::Method::name)), None, || {
+                self.context.caller()
+            });
         }
         let Some(failure) = found else { return };
         // Clients try methods that a server may lack, but a user can't do without `initialize`.
-        if failure.reason != FailureReason::InvalidRequest {
+        if let (
+            FailureReason::ServerError,
+            Some(method @ (mcp::Method::Initialize | mcp::Method::ListTools)),
+        ) = (failure.reason, self.method)
+        {
+            self.record(&failure.in_answer_to(method.name()));
+        } else if failure.reason != FailureReason::InvalidRequest {
             self.record(&failure);
         } else if self.method == Some(mcp::Method::Initialize) && self.context.caller().is_some() {
             let cause = "The server rejects initialize, or its protocol version";

@@ -11,16 +11,16 @@ use ringway_log::request_context;
 
 pub(super) fn record(response: &Response, route: &Route, target: &PathAndQuery, request: &RequestRecord) {
     let feature = [request.method.as_str(), section(&route.path, target.path())].join(" ");
-    let is_of_user = || request_context::current().is_some_and(|context| context.caller().is_some());
+    let caller = || request_context::current()?.caller();
     let reason = match response.status().as_u16() {
         421 | 500.. => FailureReason::ServerError,
-        400.. if is_of_user() => FailureReason::InvalidRequest,
+        400.. if caller().is_some() => FailureReason::InvalidRequest,
         // Crawlers get these from a healthy application.
         400.. => return,
-        300.. if request.method == Method::GET && leads_to_itself(response, target, is_of_user()) => {
+        300.. if request.method == Method::GET && leads_to_itself(response, target, caller().is_some()) => {
             FailureReason::ServerError
         }
-        _ => return failures::record_success(route.id, Step::Enter, Some(&feature)),
+        _ => return failures::record_success(route.id, Step::Enter, Some(&feature), caller),
     };
     let failure = Failure::from_status(response.status()).with_reason(reason).with_feature(&feature);
     failure.record(Attempt { took: request.started.elapsed(), ..Attempt::default() });
