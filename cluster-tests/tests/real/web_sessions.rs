@@ -86,6 +86,19 @@ async fn keys_keep_their_replicas_when_all_nodes_are_replaced() {
     assert!(found.contains(&replicas[replica.parse::<usize>().unwrap()]), "{found}");
 }
 
+#[tokio::test]
+async fn cookie_keeps_its_replica_across_an_applications_routes() {
+    let replicas = [start_replica(0).await, start_replica(1).await];
+    let login = Route::upstreams(&replicas).at("/login").text("affinity", "none");
+    let api =
+        Route::upstreams(&replicas.map(|url| url + "/v2")).at("/api").toml("affinity", "{ cookie = 'sid' }");
+    let cluster = Plan::nodes(2).config(format!("{login}{api}")).start().await.unwrap();
+    for id in (0..20).map(|number| number.to_string()) {
+        let issuer = replica_for(&cluster.node("a").url(&format!("/login?{id}")), "", "").await;
+        assert_eq!(replica_for(&cluster.node("b").url("/api"), &id, "").await, issuer);
+    }
+}
+
 fn script(name: &str) -> Command {
     let mut node = Command::new("node");
     node.arg(prepared::npm("web").unwrap().dir.join(name));

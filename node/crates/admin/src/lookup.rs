@@ -8,6 +8,7 @@ use proto::protocol::{FORWARDS_MAX, OnLoss};
 use proto::wire::{
     FetchRecord, GoneReason, Phase, RecordUpdate, SessionExplained, SessionOrigin, SessionState,
 };
+use ringway_config::AffinityKey;
 use ringway_config::Route;
 use ringway_decisions::ring::Position;
 use ringway_decisions::succession::SessionOwner;
@@ -106,30 +107,32 @@ impl fmt::Display for ResolveError {
 /// Looks up an id that a web server has issued, or a client's address.
 async fn look_up_binding(admin: &Admin, key: &str) -> Option<Value> {
     let position = Position::for_key(key.as_bytes());
-    for route in admin.backends.served_routes().configured() {
-        if !Bindings::applies_to(route) {
-            continue;
+    let (routes, mut found) = (admin.backends.served_routes(), Vec::new());
+    let is_address = key.parse::<std::net::IpAddr>().is_ok();
+    for route in routes.configured().iter().filter(|route| Bindings::applies_to(route)) {
+        if is_address == (route.key == Some(AffinityKey::Address))
+            && let Some(bound) = admin.bindings.find(route, position).await
+        {
+            let node = bound.node.map(|node| admin.cluster.name_of(node));
+            found.push((&route.path, admin.backends.replica_name(route, bound.tag), node));
         }
-        let Some(bound) = admin.bindings.find(route, position).await else { continue };
-        let upstream = admin.backends.replica_name(route, bound.tag);
-        let node = bound.node.map(|node| admin.cluster.name_of(node));
-        let why = match (&upstream, &node) {
-            (Some(upstream), None) => {
-                format!("This key is bound to the replica {upstream}, which every node reaches.")
-            }
-            (Some(upstream), Some(node)) => {
-                format!("This key is bound to the replica {upstream} on the host of {node}.")
-            }
-            (None, _) => "This key is bound to a replica that this node does not have.".to_owned(),
-        };
-        let successors = successor_names(admin, position);
-        return Some(json!({
-            "key": key, "kind": "key", "valid": true, "home": successors.first(), "successors": successors,
-            "owner": node.as_ref().or(successors.first()), "epoch": null, "route": route.path, "upstream": upstream,
-            "state": if upstream.is_some() { "live" } else { "unknown" }, "position": position.fraction(), "why": why,
-        }));
     }
-    None
+
+    let sentences = found.iter().map(|(route, upstream, node)| {
+        let replica = match (upstream, node) {
+            (Some(upstream), None) => format!("the replica {upstream}, which every node reaches"),
+            (Some(upstream), Some(node)) => format!("the replica {upstream} on the host of {node}"),
+            (None, _) => "a replica that this node does not have".to_owned(),
+        };
+        format!("At {route}, this key is bound to {replica}.")
+    });
+    let (why, successors) = (Vec::from_iter(sentences).join(" "), successor_names(admin, position));
+    let (route, upstream, node) = found.first()?;
+    Some(json!({
+        "key": key, "kind": "key", "valid": true, "home": successors.first(), "successors": successors,
+        "owner": node.as_ref().or(successors.first()), "epoch": null, "route": route, "upstream": upstream,
+        "state": if upstream.is_some() { "live" } else { "unknown" }, "position": position.fraction(), "why": why,
+    }))
 }
 
 /// Looks up an affinity key. `why_no_session` is shown if the key has the form of a session id.

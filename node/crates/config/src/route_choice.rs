@@ -35,8 +35,8 @@ fn evades(path: &str, outer: &Route, inner: &Route) -> bool {
     }
     let path = normalize(path);
     let guarded = normalize(&inner.path);
-    // Gateways match by prefix, whereas a web application has pages below its MCP endpoint.
-    if outer.covers_below || inner.covers_below || !inner.speaks_mcp() {
+    // Gateways and frameworks match by prefix, but `outer` can't reach a command or a merged route.
+    if outer.covers_below || inner.upstreams.iter().any(|upstream| upstream.server().is_some()) {
         is_within(&path, &guarded)
     } else {
         path == guarded
@@ -149,12 +149,22 @@ mod tests {
     #[test]
     fn most_specific_route_wins_and_no_spelling_evades_it() {
         for (paths, expected) in [
-            (&["/", "/page", "/mcp/docs", "/mcp2"][..], Some(0)),
+            (&["/", "/page", "/mcp2"][..], Some(0)),
             (&["/mcp", "/mcp/", "/mcp/sse"], Some(1)),
             (&["/all", "/all/files", "/all/admin2/sse"], Some(2)),
             (&["/all/admin", "/all/admin/messages"], Some(3)),
             (
-                &["/MCP", "//mcp", "/mcp//", "/m%63p", "/mcp;x", "/all//admin", "/ALL/admin", "/all/admin/x"],
+                &[
+                    "/mcp/x",
+                    "/MCP",
+                    "//mcp",
+                    "/mcp//",
+                    "/m%63p",
+                    "/mcp;x",
+                    "/all//admin",
+                    "/ALL/admin",
+                    "/all/admin/x",
+                ],
                 None,
             ),
         ] {

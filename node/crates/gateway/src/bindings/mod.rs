@@ -12,7 +12,7 @@ pub use table::Binding;
 use crate::backends::Backends;
 use crate::events::now_ms;
 use crate::features;
-use crate::routed_request::key::issued_position;
+use crate::routed_request::key::{affinity_position, issued_position};
 use crate::routed_request::{Affinity, RoutedRequest};
 use crate::timers::{BINDING_CACHE_TIME, ISSUED_ID_LIFETIME, OPTIONAL_QUERY_TIMEOUT};
 use futures_util::StreamExt;
@@ -23,7 +23,7 @@ use proto::id::{NodeRef, UpstreamTag};
 use proto::wire::Phase;
 use ringway_cluster::queries::Responder;
 use ringway_cluster::{Cluster, Topology};
-use ringway_config::{AffinityKey, Route};
+use ringway_config::{AffinityKey, Route, ServerAddress};
 use ringway_decisions::ring::Position;
 use ringway_http::headers::Headers;
 use ringway_peer::Peers;
@@ -31,6 +31,7 @@ use ringway_runtime::{BoxFuture, MutexExt, awake, boxed};
 use ringway_upstream::Replica;
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use table::{BindingTable, KEYS_MAX};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -89,6 +90,18 @@ impl Bindings {
             }
     }
 
+    /// Returns whether a route's responses may issue a key, since an application's login may have a route of its own.
+    pub(crate) fn observes(&self, route: &Route) -> bool {
+        !route.speaks_mcp() && self.backends.served_routes().iter().any(|route| Self::applies_to(route))
+    }
+
+    /// Returns the tag under which a route has a replica, or another one at the same address.
+    fn tag_in(&self, route: &Route, replica: UpstreamTag, server: u64) -> Option<UpstreamTag> {
+        let replicas = &self.backends.backend(route).replicas;
+        let at_server = || replicas.all().into_iter().find(|other| server_of(other) == server);
+        Some(replicas.by_tag(replica).or_else(at_server)?.tag())
+    }
+
     /// Returns the replica of a key. Another route's binding counts too, since one application may have several routes.
     pub async fn find(&self, route: &Route, position: Position) -> Option<BoundReplica> {
         // An address gets its binding with its first request, of which only the holders hear.
@@ -97,21 +110,22 @@ impl Bindings {
             Some(bindings) => bindings,
             None => self.search(position).await,
         };
-        let replicas = &self.backends.backend(route).replicas;
-        let usable = bindings.iter().filter(|binding| {
-            binding.route == route.id || replicas.by_tag(UpstreamTag(binding.replica)).is_some()
+        let usable = bindings.iter().filter_map(|binding| {
+            let tag = UpstreamTag(binding.replica);
+            let found = self.tag_in(route, tag, binding.server);
+            Some((binding, found.or((binding.route == route.id).then_some(tag))?))
         });
-        let binding = usable.max_by_key(|binding| binding.route == route.id)?;
+        let (binding, tag) = usable.max_by_key(|(binding, _)| binding.route == route.id)?;
         let node = match binding.node {
             Some(tag) => {
                 Some(self.cluster.topology().view.by_tag(tag).filter(|info| info.phase != Phase::Dead)?.node)
             }
             None => None,
         };
-        Some(BoundReplica { tag: UpstreamTag(binding.replica), node })
+        Some(BoundReplica { tag, node })
     }
 
-    /// Binds the key that a response establishes, and waits until a second node has the binding.
+    /// Binds the keys that a response establishes.
     pub(crate) async fn observe(
         &self,
         request: &RoutedRequest,
@@ -120,22 +134,36 @@ impl Bindings {
         response: &Headers,
     ) {
         let route = &request.route;
-        let sent = if let Affinity::Key(position) = request.affinity { Some(position) } else { None };
-        let (position, lifetime) = if route.key == Some(AffinityKey::Address) {
-            if bound.is_some_and(|bound| bound.tag == replica.tag()) {
-                return;
-            }
-            (sent, route.idle_timeout.saturating_add(BINDING_CACHE_TIME))
-        } else {
-            // A server that echoes a key has not issued it.
-            (issued_position(route, response).filter(|issued| Some(*issued) != sent), ISSUED_ID_LIFETIME)
-        };
-        let Some(position) = position else { return };
+        if let (Some(AffinityKey::Address), &Affinity::Key(position)) = (&route.key, &request.affinity)
+            && bound.is_none_or(|bound| bound.tag != replica.tag())
+        {
+            self.bind(route, position, replica, route.idle_timeout.saturating_add(BINDING_CACHE_TIME)).await;
+        }
 
+        let mut issued = Vec::new();
+        for keyed in self.backends.served_routes().iter().filter(|route| Self::applies_to(route)) {
+            // A server that echoes a key has not issued it.
+            if let Some(position) = issued_position(keyed, response)
+                && !issued.contains(&position)
+                && Some(position)
+                    != affinity_position(keyed, &request.target, &request.headers, request.caller)
+                && self.tag_in(keyed, replica.tag(), server_of(replica)).is_some()
+            {
+                issued.push(position);
+            }
+        }
+        for position in issued {
+            self.bind(route, position, replica, ISSUED_ID_LIFETIME).await;
+        }
+    }
+
+    /// Waits until a second node has the binding.
+    async fn bind(&self, route: &Route, position: Position, replica: &Replica, lifetime: Duration) {
         let binding = Binding {
             position: position.0,
             route: route.id,
             replica: replica.tag().0,
+            server: server_of(replica),
             node: (!self.backends.has_common_address(replica)).then(|| self.cluster.me().tag),
             created_ms: now_ms(),
             used_ms: None,
@@ -257,4 +285,14 @@ impl Responder for Bindings {
         };
         boxed(async move { serde_json::to_vec(&found).ok() })
     }
+}
+
+fn server_of(replica: &Replica) -> u64 {
+    let address = match (replica.address, replica.upstream.server().map(|server| server.url.server())) {
+        (Some(resolved), _) => resolved.to_string(),
+        (None, Some(ServerAddress::Tcp { address, .. })) => address.to_string(),
+        (None, Some(ServerAddress::Unix(path))) => path.display().to_string(),
+        (None, None) => return replica.tag().0,
+    };
+    UpstreamTag::from_name(&address).0
 }

@@ -15,6 +15,8 @@ pub struct Binding {
     pub route: RouteId,
     /// The replica's tag.
     pub replica: u64,
+    /// Identifies the replica's address, which other routes may have with other paths.
+    pub(super) server: u64,
     /// The node on the replica's host, if other nodes can't reach the replica.
     pub node: Option<Tag>,
     /// Unix times.
@@ -113,6 +115,7 @@ mod tests {
             position,
             route: RouteId(1),
             replica: 1,
+            server: 0,
             node: None,
             created_ms: 0,
             used_ms: None,

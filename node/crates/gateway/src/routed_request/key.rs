@@ -11,7 +11,7 @@ use ringway_mcp::modern;
 use std::net::IpAddr;
 
 /// Returns the ring position for a request without a session, if its route has an affinity key.
-pub(super) fn affinity_position(
+pub(crate) fn affinity_position(
     route: &Route,
     target: &str,
     headers: &Headers,

@@ -198,7 +198,7 @@ impl Router {
     ) -> Result<Response, Refusal> {
         match &request.affinity {
             Affinity::Session(id) => self.sessions.serve_request(request, id).await,
-            Affinity::Key(_) | Affinity::Anyone if Bindings::applies_to(&request.route) => {
+            Affinity::Key(_) | Affinity::Anyone if self.bindings.observes(&request.route) => {
                 out_of_line(|| self.proxy.forward_bound(request, &self.bindings, bound.copied())).await
             }
             Affinity::Open | Affinity::Key(_) | Affinity::Pinned(_) | Affinity::Anyone => {
