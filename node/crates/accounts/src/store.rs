@@ -2,15 +2,16 @@
 
 use crate::account::{Account, AccountKey};
 use crate::revocation::Agenda;
-use crate::timers::RETRY_PAUSE;
+use crate::timers::{OWNER_WAIT, RETRY_PAUSE};
 use arc_swap::ArcSwap;
 use proto::id::{Incarnation, NodeRef, RouteId, SealKeys, Tag, UpstreamTag, WrapKind, WrappedValue};
 use proto::wire::StateLabel;
 use ringway_state::accounts::{self as saved, AccountLock};
-use ringway_state::{Result, States};
+use ringway_state::{Result, StateError, States};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
 
 pub(crate) struct Store {
     pub(crate) states: Arc<States>,
@@ -54,7 +55,13 @@ impl Store {
     }
 
     pub(crate) async fn lock<'a>(&'a self, key: &'a AccountKey) -> Result<Locked<'a>> {
-        let lock = AccountLock::acquire(&self.states, &key.route, key.caller).await?;
+        let began = Instant::now();
+        let lock = loop {
+            match AccountLock::acquire(&self.states, &key.route, key.caller).await {
+                Err(StateError::OwnedBy(_)) if began.elapsed() < OWNER_WAIT => sleep(RETRY_PAUSE).await,
+                acquired => break acquired?,
+            }
+        };
         let account = lock.text().await?.and_then(|text| self.open(key, &text));
         Ok(Locked { store: self, key, lock, account })
     }
@@ -82,7 +89,7 @@ impl Store {
                     left.pop();
                 } else {
                     left.rotate_right(1);
-                    tokio::time::sleep(RETRY_PAUSE).await;
+                    sleep(RETRY_PAUSE).await;
                 }
             }
             self.unsettled.store(0, Relaxed);

@@ -14,6 +14,8 @@ pub(crate) const SETTLE_TIME_MAX: Duration = Duration::from_secs(3_600);
 /// Limit on each of a vendor's name lookup, connection and response. Long, since a refresh without a response costs the
 /// user a new login.
 pub(crate) const VENDOR_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a writer waits for an account's owner, which may be waiting for the vendor.
+pub(crate) const OWNER_WAIT: Duration = VENDOR_TIMEOUT.saturating_mul(4);
 /// The pause after a vendor's first failure, which doubles with each further one.
 pub(crate) const BACKOFF_MIN_MS: u64 = 1_000;
 /// How long users may have to wait after a vendor has recovered.

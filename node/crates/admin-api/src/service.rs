@@ -152,6 +152,8 @@ pub struct Removal {
     pub before: User,
     pub after: User,
     pub errors: Vec<String>,
+    /// The accounts that their vendors may still honour.
+    pub unrevoked: Vec<String>,
     /// What becomes of the states' snapshots, in the words of a state's deletion.
     pub backup: Option<String>,
 }

@@ -76,5 +76,9 @@ async fn list(admin: &Admin, key: &AccountKey, label: &StateLabel, revokes: bool
             None => listed("lost"),
         })
     };
-    found.unwrap_or_else(|error| ListedAccount { error: Some(error.to_string()), ..listed("unknown") })
+    let advice = if revokes { "; the account may still work, so repeat the command" } else { "" };
+    found.unwrap_or_else(|error| ListedAccount {
+        error: Some(format!("{error}{advice}")),
+        ..listed("unknown")
+    })
 }

@@ -170,6 +170,9 @@ pub(crate) async fn explain(error: &Error, path: &str, admin: Option<&AdminClien
             "give a valid API key or token with --key-file FILE, or a trusted proxy's header with --header"
                 .to_owned(),
         ),
+        Error::Timeout(_) if admin.is_some() => {
+            Some("--timeout allows more time, as a package's first installation may need".to_owned())
+        }
         Error::Timeout(_) => Some("--timeout allows more time".to_owned()),
         Error::Transport(_) => Some("check the URL, or start the route with --config FILE".to_owned()),
         Error::Status { .. } | Error::Rpc(_) | Error::Invalid(_) => last_error(path, admin).await,

@@ -58,7 +58,7 @@ pub(super) fn run(args: &RemoveUserArgs) -> Result<(), CliError> {
     if removal.complete { Ok(()) } else { Err(CliError::Reported) }
 }
 
-fn describe(Removal { before, after, errors, backup, .. }: &Removal, name: &str) -> Vec<String> {
+fn describe(Removal { before, after, errors, unrevoked, backup, .. }: &Removal, name: &str) -> Vec<String> {
     let gone = before.data().into_iter().zip(after.data()).map(|((noun, before), (_, after))| {
         table::count(
             before
@@ -78,7 +78,7 @@ fn describe(Removal { before, after, errors, backup, .. }: &Removal, name: &str)
         }
         _ => {}
     }
-    lines.extend(errors.iter().map(format_cell));
+    lines.extend(unrevoked.iter().chain(errors).map(format_cell));
     if after.has_data() {
         lines.push("This is left, or was created meanwhile; run the command again:".to_owned());
         lines.extend(list_data(after));

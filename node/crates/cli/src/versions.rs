@@ -145,7 +145,10 @@ async fn look_up(package: &Package, spec: &Spec, exact: Exact) -> anyhow::Result
 
 async fn output_of(command: &mut Command, manager: Manager) -> anyhow::Result<Output> {
     let output = tokio::time::timeout(LOOKUP_TIME, command.output()).await;
-    output.ok().context("the registry does not answer")?.with_context(|| format!("can't run {manager}"))
+    output
+        .ok()
+        .with_context(|| format!("{manager} has not answered within {LOOKUP_TIME:?}"))?
+        .with_context(|| format!("can't run {manager}"))
 }
 
 async fn run(command: &mut Command, Package { manager, .. }: &Package) -> anyhow::Result<String> {

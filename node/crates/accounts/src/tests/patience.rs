@@ -106,3 +106,17 @@ async fn rechecks_keep_no_unused_account() {
     assert!(busy.cached(&world.scope, ANN, |_| ()).is_none(), "the next use is recorded");
     assert_eq!([idle, busy].map(|it| it.known_enrollment(&world.scope, ANN)), [None, Some(Enrollment(7))]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_refresh_does_not_cancel_a_disconnection() {
+    let world = World::new().await;
+    let slow = async {
+        sleep(VENDOR_TIMEOUT * 2).await;
+        Ok(())
+    };
+    tokio::join!(world.renew('a', slow), async {
+        sleep(Duration::from_secs(1)).await;
+        world.disconnect('b').await;
+    });
+    assert_eq!(world.at('c').enrollment(&world.scope, ANN).await, Ok(Enrollment::UNCONNECTED));
+}

@@ -104,7 +104,10 @@ async fn remove(admin: &Admin, Inventory { caller, user, sessions, states }: Inv
 
     for route in removal.before.accounts.iter().filter_map(|account| account.route.as_ref()) {
         match admin.accounts.disconnect(AccountKey { route: route.clone(), caller }, Actor::Operator).await {
-            Ok(AtVendor::Revoked | AtVendor::Irrevocable(_)) => {}
+            Ok(AtVendor::Revoked) => {}
+            Ok(AtVendor::Irrevocable(why)) => removal
+                .unrevoked
+                .push(format!("The account at {route} has ended only in Ringway, because {why}.")),
             Ok(AtVendor::Pending(cause)) => removal.errors.push(format!("the account at {route}: {cause}")),
             Err(error) => removal.errors.push(format!("can't delete the account at {route}: {error}")),
         }

@@ -107,6 +107,12 @@ impl Evidence<'_> {
             self.baseline.listings.iter().filter(|listing| listing.error.is_none())
         {
             let Some(route) = self.route(path) else { continue };
+            if route.has_accounts() {
+                notes.push(Finding::new(
+                    format!("the servers of {path} that need an account were not tested; --admin tests connected ones"),
+                    None,
+                ));
+            }
             if *start_time >= SLOW_START && can_add_spare_child(route) {
                 notes.push(Finding::new(
                     format!("{path} needs {:.1} s to start", start_time.as_secs_f64()),

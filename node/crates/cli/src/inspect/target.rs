@@ -67,8 +67,11 @@ impl TargetArgs {
 
             let interrupted = shutdown_signal()?;
             let mut setup = Setup::new(&self.server)?;
-            let paths: Vec<_> =
-                setup.select_routes(route.as_slice())?.iter().map(|route| route.path.clone()).collect();
+            let routes = setup.select_routes(route.as_slice())?;
+            for route in routes.iter().filter(|route| route.account().is_some()) {
+                eprintln!("ringway: {} needs an account, so its server does not run; `ringway demo` lets you connect one", route.path);
+            }
+            let paths: Vec<_> = routes.iter().map(|route| route.path.clone()).collect();
             let connector = Connector::local(&self.client, &mut setup, 1)?;
             let mut cluster = LocalCluster::new(&setup, self.client.logs())?;
             let working = Box::pin(async {
