@@ -127,10 +127,10 @@ impl NamedFiles {
             return None;
         }
         if matches!(action, Action::Open { flags, .. } if flags.contains(OFlag::O_TMPFILE)) {
-            return (path == TMP || path == SHARED_MEMORY).then(|| scratch_dir.clone());
+            return [TMP, SHARED_MEMORY].map(Path::new).contains(&path).then(|| scratch_dir.clone());
         }
         let name = path.file_name()?;
-        (path.parent()? == SHARED_MEMORY).then(|| scratch_dir.join(name))
+        (path.parent()? == Path::new(SHARED_MEMORY)).then(|| scratch_dir.join(name))
     }
 }
 
