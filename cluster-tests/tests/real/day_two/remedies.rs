@@ -16,7 +16,8 @@ async fn respond(request: Request<Incoming>) -> Response<Full<Bytes>> {
     let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
     let message: Value = serde_json::from_slice(&body).unwrap_or_default();
     let is_note = message["params"]["name"] == "note";
-    let result = json!({ "protocolVersion": "2025-11-25", "capabilities": {}, "content": [{ "type": "text", "text": "" }] });
+    let mut result = json!({ "protocolVersion": "2025-11-25", "capabilities": {}, "content": [{ "type": "text", "text": "" }] });
+    result["isError"] = (is_note && head.uri.path() == "/sick").into();
     let reply = mcp::result(&message["id"], result).to_string();
     let (status, body) = match head.uri.path() {
         "/host" if !head.headers["host"].as_bytes().starts_with(b"localhost:") => (421, ""),
@@ -139,6 +140,27 @@ async fn plain_route_reports_a_failing_method_and_a_redirect_loop() {
         }
         let problems = Value::from(cluster.problems("a").await?).to_string();
         ensure!(problems.contains("POST /a/jobs: ") && problems.contains("GET /b/loop: "), "{problems}");
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn replica_that_fails_every_call_is_named() {
+    let address = http_server::start(respond).await;
+    let office = Office::start(
+        1,
+        "",
+        &[Route::upstreams(&["mcp", "sick"].map(|path| format!("http://{address}/{path}")))],
+    )
+    .await;
+    let url = office.cluster.url("a");
+    wait_for("the replica is named", TIMEOUT, async || {
+        for user in ["ann", "ann", "bob", "bob"] {
+            let _ = office.open(user, &url).await?.call(&url, 2, "note", json!({})).await;
+        }
+        let problems = Value::from(office.cluster.problems("a").await?).to_string();
+        ensure!(problems.contains(&format!("only at the replica http://{address}/sick")), "{problems}");
         Ok(())
     })
     .await;

@@ -11,6 +11,7 @@ use ringway_gateway::failures::{
     Blame, FailureReason, Feature, Place, Step, Streak, UserFailure, remedy_for_status,
 };
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// From this number on, failures in a row are no accident.
 const REPEATS: usize = 3;
@@ -58,15 +59,24 @@ pub(super) fn check(
     let mut examples = Vec::new();
     // A route's steps come before its features and callers, which have the same failures.
     let mut reported = BTreeSet::new();
-    for ((id, place), reports) in places {
+    for ((id, place), mut reports) in places {
         let route = routes.configured().iter().find(|route| Some(route.id) == id).map(AsRef::as_ref);
         // No success can follow at a removed route.
         if id.is_some() && route.is_none() {
             continue;
         }
+        if let Place::Replica(_) = place {
+            // Nodes don't report a replica's successes, so one node's failures must suffice.
+            reports.retain(|(node, streak)| {
+                let own = read(node, streak, false);
+                judge(&own).is_some() && span_a_success(&own)
+            });
+        }
         let mut failures = convincing_failures(&reports);
-        if let Place::Feature(feature) = place {
+        if !matches!(place, Place::Step(_)) {
             failures.retain(|seen| !reported.contains(&(id, seen.reason)));
+        }
+        if let Place::Feature(feature) = place {
             let is_raised = matches!(feature, Feature::BodyAbove(len) if route.is_some_and(|route| route.body_len_max > *len));
             if is_raised || !span_a_success(&failures) {
                 continue;
@@ -76,10 +86,11 @@ pub(super) fn check(
             // A key's holder is meant to have access. Other failures count only if they come between others' successes.
             let is_welcome = route.is_some_and(|route| has_key(route, *caller));
             let is_own = span_a_success(&failures);
-            failures.retain(|seen| {
-                !reported.contains(&(id, seen.reason))
-                    && if seen.reason == FailureReason::Unauthorized { is_welcome } else { is_own }
-            });
+            failures.retain(
+                |seen| {
+                    if seen.reason == FailureReason::Unauthorized { is_welcome } else { is_own }
+                },
+            );
             examples.extend(report(&failures, place, route, routes, &mut problems));
             continue;
         }
@@ -128,6 +139,9 @@ fn read<'a>(node: &'a str, streak: &'a Streak, has_worked: bool) -> Vec<Seen<'a>
         let evidence = match streak.place {
             Place::Step(step) => weigh(reason, step),
             Place::Feature(Feature::BodyAbove(_)) => Evidence::Refusal,
+            // A replica's own state covers the other failures.
+            Place::Replica(_) if reason.blame() == Blame::Call => Evidence::Mistake,
+            Place::Replica(_) => Evidence::None,
             Place::Caller(_) => weigh_for_caller(reason),
             Place::Feature(Feature::Named(_)) => weigh_for_tool(reason, has_worked),
         };
@@ -215,6 +229,8 @@ fn report(
             Some(Feature::Named(name)) => format!("{name}: {cause}"),
             Some(Feature::BodyAbove(_)) | None => cause.clone(),
         };
+    let cause =
+        if let Place::Replica(name) = place { format!("only at the replica {name}: {cause}") } else { cause };
     let advice = match feature {
         Some(Feature::BodyAbove(_)) => Some("raise the route's max_body_bytes"),
         Some(Feature::Named(_)) | None => {
@@ -226,6 +242,20 @@ fn report(
         && let Some(member) = route.and_then(|route| restricted_member(route, routes))
     {
         advice += &format!("; the require of {member} hides its tools from users without those claims");
+    }
+    let is_bare_member = |merged: &&Arc<Route>| {
+        merged
+            .members
+            .iter()
+            .any(|it| it.prefix.is_empty() && route.is_some_and(|route| route.path == it.route))
+    };
+    if latest.reason == FailureReason::InvalidRequest
+        && let Some(merged) = routes.configured().iter().find(is_bare_member)
+    {
+        advice += &format!(
+            "; {} also sends unknown names here, as after a member's prefix has changed",
+            merged.path
+        );
     }
     let problem = problems.add(kind, cause, remedy(&advice, route));
     problem.subject = route.map(|route| route.path.clone());

@@ -1,6 +1,7 @@
 //! Records the requests that fail at their entry node: a line in the log and its history, and a count for the list of
 //! problems. Neither has a request's arguments, or a server's own words, which may quote them.
 
+mod parties;
 mod reason;
 mod recent;
 mod streaks;
@@ -10,15 +11,16 @@ pub use recent::FailureCount;
 pub use streaks::{Feature, Place, Step, Streak, UserFailure};
 
 use hyper::StatusCode;
-use proto::id::{Principal, RouteId};
+use parties::Party;
+use proto::id::RouteId;
 use proto::wire::GoneReason;
 use recent::RecentFailures;
-use ringway_log::{FAILURE, request_context};
+use ringway_log::{FAILURE, RequestContext, request_context};
 use ringway_mcp::{self as mcp, MessageSummary, ResponseOutcome};
 use ringway_os::clock;
 use ringway_runtime::MutexExt;
 use std::collections::BTreeSet;
-use std::sync::{LazyLock, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 use streaks::Streaks;
 use tokio::time::Instant;
@@ -125,8 +127,8 @@ impl Failure {
         Self { feature: Some(Feature::Named(format!("{name:.TEXT_LEN_MAX$}"))), ..self }
     }
 
-    pub(crate) fn in_answer_to(self, method: &str) -> Self {
-        Self { cause: format!("{}, in answer to {method}", self.cause), ..self }
+    pub(crate) fn in_answer_to(self, request: &str) -> Self {
+        Self { cause: format!("{}, in answer to {request}", self.cause), ..self }
     }
 
     pub(crate) fn with_reason(self, reason: FailureReason) -> Self {
@@ -149,8 +151,11 @@ impl Failure {
         if self.is_from_user || context.caller().is_some() {
             let is_refusal = matches!(self.reason, FailureReason::Unauthorized | FailureReason::Forbidden);
             let step = if is_refusal { Step::Enter } else { Step::of(method) };
+            let is_at_http_server =
+                context.route().is_some_and(|route| route.upstreams.iter().any(|it| it.server().is_some()));
             let failure = UserFailure {
                 caller: context.caller(),
+                replica: context.upstream().filter(|_| is_at_http_server),
                 reason: self.reason.word().to_owned(),
                 cause: self.cause.clone(),
                 status: self.status.map(u16::from),
@@ -185,9 +190,13 @@ pub(crate) fn record_success(
     route: RouteId,
     step: Step,
     feature: Option<&str>,
-    caller: impl Fn() -> Option<Principal>,
+    context: impl Fn() -> Option<Arc<RequestContext>>,
 ) {
-    STREAKS.add_success(route, step, feature, caller, clock::now());
+    let place_of = |party| match party {
+        Party::Caller => context()?.caller().map(Place::Caller),
+        Party::Replica => context()?.upstream().map(Place::Replica),
+    };
+    STREAKS.add_success(route, step, feature, place_of, clock::now());
 }
 
 pub fn streaks() -> Vec<Streak> {

@@ -1,5 +1,6 @@
-//! Keeps the users' failures that no success has followed, for each step, feature and caller of a route. Time alone closes none of them.
+//! Keeps the users' failures that no success has followed, for each step, feature and party of a route. Time alone closes none of them.
 
+use super::parties::{Party, PartyFailures};
 use crate::timers::FEATURE_ABANDONED_MS;
 use arc_swap::ArcSwap;
 use foldhash::HashMap;
@@ -45,7 +46,7 @@ impl Step {
             .map_or(Self::Enter, |(_, step)| step)
     }
 
-    fn is_proved_by(self, success: Self) -> bool {
+    pub(super) fn is_proved_by(self, success: Self) -> bool {
         // A merged route may never ask a working member for its list again.
         self == success || self == Self::Enter || (self, success) == (Self::List, Self::Call)
     }
@@ -68,6 +69,8 @@ pub enum Place {
     Feature(Feature),
     /// One user may be locked out while the others work.
     Caller(Principal),
+    /// One HTTP replica may answer every call with an error.
+    Replica(String),
 }
 
 /// What has happened at one place of a route, at one node.
@@ -84,6 +87,8 @@ pub struct Streak {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct UserFailure {
     pub caller: Option<Principal>,
+    /// Known if this node has called an HTTP replica itself.
+    pub replica: Option<String>,
     pub reason: String,
     pub cause: String,
     /// The HTTP status of the server's response.
@@ -103,17 +108,7 @@ struct RouteRecord {
     steps: Arc<[(LastSuccess, KeptFailures); Step::ALL.len()]>,
     names: Arc<HashMap<Box<str>, Arc<LastSuccess>>>,
     of_features: Arc<KeptFailures>,
-    of_callers: Arc<CallerFailures>,
-}
-
-/// The failures that no success of the same caller has followed.
-#[derive(Default)]
-struct CallerFailures {
-    by_step: [KeptFailures; Step::ALL.len()],
-    /// Has the [bit](caller_bit) of each of those callers, so that other callers' successes take no lock.
-    filter: AtomicU64,
-    /// Held while `filter` is computed.
-    updating: Mutex<()>,
+    of_parties: Arc<PartyFailures>,
 }
 
 /// 0 before the first success.
@@ -131,11 +126,11 @@ impl Streaks {
         route: RouteId,
         step: Step,
         name: Option<&str>,
-        caller: impl Fn() -> Option<Principal>,
+        place_of: impl Fn(Party) -> Option<Place>,
         now: Ms,
     ) {
         if let Some(record) = self.0.load().get(&Some(route)) {
-            record.of_callers.add_success(step, caller);
+            record.of_parties.add_success(step, place_of);
             if record.add_success(step, name, now) {
                 return;
             }
@@ -154,8 +149,8 @@ impl Streaks {
             record.close_features();
             record.of_features.add(failure.clone(), now);
         }
-        if route.is_some() && failure.caller.is_some() {
-            record.of_callers.add(step, failure.clone(), now);
+        if route.is_some() {
+            record.of_parties.add(step, &failure, now);
         }
         record.steps[step as usize].1.add(failure, now);
     }
@@ -184,9 +179,9 @@ impl Streaks {
             }
 
             let any_success = record.last_proof(Step::Enter);
-            record.of_callers.retain(|_, time, _| Some(time + FEATURE_ABANDONED_MS) > any_success);
-            for (caller, failures) in record.of_callers.list(now) {
-                add(Place::Caller(caller), None, failures);
+            record.of_parties.retain(|time| Some(time + FEATURE_ABANDONED_MS) > any_success);
+            for (place, failures) in record.of_parties.list(now) {
+                add(place, None, failures);
             }
         }
         streaks.retain(|streak| streak.success_age_ms.is_some() || !streak.failures.is_empty());
@@ -260,45 +255,6 @@ impl RouteRecord {
     }
 }
 
-impl CallerFailures {
-    fn add(&self, step: Step, failure: UserFailure, now: Ms) {
-        self.by_step[step as usize].add(failure, now);
-        self.retain(|_, _, _| true);
-    }
-
-    fn add_success(&self, success: Step, caller: impl Fn() -> Option<Principal>) {
-        let filter = self.filter.load(Relaxed);
-        if filter != 0 && filter & caller_bit(caller()) != 0 {
-            self.retain(|step, _, failure| failure.caller != caller() || !step.is_proved_by(success));
-        }
-    }
-
-    fn retain(&self, is_kept: impl Fn(Step, Ms, &UserFailure) -> bool) {
-        let _updating = self.updating.locked();
-        let mut filter = 0;
-        for (step, kept) in Step::ALL.into_iter().zip(&self.by_step) {
-            let mut kept = kept.0.locked();
-            kept.retain(|(time, failure)| is_kept(step, *time, failure));
-            filter = kept.iter().fold(filter, |bits, (_, failure)| bits | caller_bit(failure.caller));
-        }
-        self.filter.store(filter, Relaxed);
-    }
-
-    fn list(&self, now: Ms) -> HashMap<Principal, Vec<(Ms, UserFailure)>> {
-        let mut by_caller = HashMap::<_, Vec<_>>::default();
-        for (age, failure) in self.by_step.iter().flat_map(|kept| kept.list(now, |_, _| true)) {
-            if let Some(caller) = failure.caller {
-                by_caller.entry(caller).or_default().push((age, failure));
-            }
-        }
-        by_caller
-    }
-}
-
-fn caller_bit(caller: Option<Principal>) -> u64 {
-    caller.map_or(0, |caller| 1 << (caller.0[0] % 64))
-}
-
 impl LastSuccess {
     fn set(&self, now: Ms) {
         if self.0.load(Relaxed) < now {
@@ -353,7 +309,7 @@ mod tests {
         streaks.add_failure(Some(ROUTE), Step::Call, failure(1), 1);
         for (step, caller, is_open) in [(Step::Call, 65, true), (Step::Open, 1, true), (Step::Call, 1, false)]
         {
-            streaks.add_success(ROUTE, step, None, || failure(caller).caller, 2);
+            streaks.add_success(ROUTE, step, None, |_| failure(caller).caller.map(Place::Caller), 2);
             assert_eq!(streaks.list(3).iter().any(|it| matches!(it.place, Place::Caller(_))), is_open);
         }
     }
@@ -371,7 +327,7 @@ mod tests {
             let streaks = Streaks::default();
             streaks.add_failure(failed.0, failed.1, failure(1), 1);
             assert_eq!(open_failures(&streaks), 1);
-            streaks.add_success(succeeded.0, succeeded.1, None, || None, 2);
+            streaks.add_success(succeeded.0, succeeded.1, None, |_| None, 2);
             assert_eq!(open_failures(&streaks), left, "{failed:?}, then {succeeded:?}");
         }
     }
@@ -388,7 +344,7 @@ mod tests {
             let streaks = Streaks::default();
             let feature = Some(Feature::Named(failed.into()));
             streaks.add_failure(Some(ROUTE), Step::Call, UserFailure { feature, ..failure(1) }, 1);
-            streaks.add_success(ROUTE, Step::Call, Some(succeeded), || None, time);
+            streaks.add_success(ROUTE, Step::Call, Some(succeeded), |_| None, time);
             assert_eq!(open_failures(&streaks), left, "{failed}, then {succeeded} at {time}");
         }
     }

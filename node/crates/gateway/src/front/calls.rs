@@ -161,11 +161,17 @@ impl Drop for CallTracker {
             } else {
                 (Step::Enter, call.parsed.kind.method())
             };
-            let failure = self.outcomes.failure(call, outcome).map(|failure| failure.with_feature(feature));
+            let failure = self.outcomes.failure(call, outcome).map(|failure| {
+                let lacks_session = self.context.as_ref().is_some_and(|context| context.session().is_none());
+                let failure = failure.with_feature(feature);
+                if lacks_session && self.outcomes.status == Some(hyper::StatusCode::BAD_REQUEST) {
+                    failure.in_answer_to("a request without Mcp-Session-Id, which a proxy may have removed")
+                } else {
+                    failure
+                }
+            });
             if failure.is_none() && outcome != CallOutcome::Unread {
-                failures::record_success(self.route.id, step, Some(feature), || {
-                    self.context.as_ref()?.caller()
-                });
+                failures::record_success(self.route.id, step, Some(feature), || self.context.clone());
             }
             if let Some((failure, context)) = failure.as_ref().zip(self.context.as_ref()) {
                 // A resource's URI counts as an argument, and a task's id as a credential.

@@ -121,7 +121,7 @@ impl FailureWatch {
             && let Some(route) = self.proves.take()
         {
             failures::record_success(route, Step::of(self.method.map(mcp::Method::name)), None, || {
-                self.context.caller()
+                Some(self.context.clone())
             });
         }
         let Some(failure) = found else { return };

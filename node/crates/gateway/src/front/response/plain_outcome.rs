@@ -20,7 +20,9 @@ pub(super) fn record(response: &Response, route: &Route, target: &PathAndQuery, 
         300.. if request.method == Method::GET && leads_to_itself(response, target, caller().is_some()) => {
             FailureReason::ServerError
         }
-        _ => return failures::record_success(route.id, Step::Enter, Some(&feature), caller),
+        _ => {
+            return failures::record_success(route.id, Step::Enter, Some(&feature), request_context::current);
+        }
     };
     let failure = Failure::from_status(response.status()).with_reason(reason).with_feature(&feature);
     failure.record(Attempt { took: request.started.elapsed(), ..Attempt::default() });
