@@ -14,7 +14,7 @@ pub(crate) const RESOLVE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const RESOLVE_RETRY: Duration = Duration::from_millis(500);
 /// Timeout for resolving the seeds, which is needed when this host has several addresses.
 pub(crate) const SEEDS_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval between probes of the seeds; shorter than [`VIEW_SETTLED_AFTER`].
+/// Interval between probes of the seeds; shorter than `VIEW_SETTLED_AFTER`.
 pub(crate) const SEED_POLL: Duration = Duration::from_secs(2);
 /// The shorter poll interval while joining, when the node is waiting for the result.
 pub(crate) const JOINING_SEED_POLL: Duration = Duration::from_millis(500);

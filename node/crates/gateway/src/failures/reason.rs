@@ -109,6 +109,9 @@ impl FailureReason {
             (Self::Unanswered, Some(route)) if route.call_timeout.is_some() => {
                 "check whether the server hangs; clients give up before the route's call_timeout"
             }
+            (Self::Unauthorized, Some(route)) if route.jwt().is_some() => {
+                "compare the clients' credentials with the route's auth, and the issuer's clock with the nodes'"
+            }
             _ => self.remedy(),
         }
     }
@@ -140,7 +143,7 @@ pub fn remedy_for_status(status: u16, route: &Route) -> Option<&'static str> {
             "the vendor rejects the users' tokens: check the scopes of the route's account"
         }
         401 | 403 => {
-            "the server or its firewall rejects the credentials: set valid ones in the route's headers or headers_command"
+            "the server or its firewall rejects the credentials: set valid ones in the route's headers or headers_command, or authorization = \"pass\" if it needs the user's own token"
         }
         402 | 429 => "a quota or rate limit of the server is reached: raise it there, or make fewer calls",
         404 | 405 | 410 => {

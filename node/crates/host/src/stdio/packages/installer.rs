@@ -121,8 +121,13 @@ impl Installer<'_> {
         let request = SpawnRequest { launch, ..SpawnRequest::default() };
         let answer = match run_to_end(&request, OUTPUT_LEN_MAX, INSTALL_TIMEOUT, drop).await {
             Ok(answer) => String::from_utf8_lossy(&answer).into_owned(),
-            Err(CommandFailure::TimedOut) => return Err(InstallError::TimedOut),
-            Err(_) => return Ok(None),
+            Err(CommandFailure::Process(StartFailure::Exited(_) | StartFailure::NotFound)) => {
+                return Ok(None);
+            }
+            Err(failure) => {
+                let tool = self.package.manager.to_string();
+                return Err(InstallError::Tool { tool, output: format!("it {failure}") });
+            }
         };
         let package = self.package.clone();
         Ok(self.on_disk(move |_| Ok(package.own_copy(&answer))).await?)
