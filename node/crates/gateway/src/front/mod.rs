@@ -162,7 +162,15 @@ impl Front {
                         if !self.wait_for_turn().await {
                             self.reject_queued_request(&parsed)
                         } else if response::slow::may_become_stream(&parsed) {
-                            return self.respond_or_begin_stream(parsed, record).await;
+                            let start = response::slow::StreamStart::new(&parsed, &record);
+                            let front = self.clone();
+                            // Built here, because each function or closure on the way would copy the request.
+                            let pending = Box::write(Box::new_uninit(), async move {
+                                let (response, outcome) = front.respond(parsed, None, &mut record).await;
+                                front.finish(response, outcome, &mut record)
+                            });
+                            let pending = Box::into_pin(pending);
+                            return self.respond_or_begin_stream(start, pending).await;
                         } else {
                             let credential = self.stream_credential(&parsed);
                             self.respond(parsed, credential, &mut record).await

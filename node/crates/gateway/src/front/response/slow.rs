@@ -16,6 +16,7 @@ use crate::timers::{KEEP_ALIVE_INTERVAL, STREAM_DELAY};
 use bytes::Bytes;
 use hyper::StatusCode;
 use hyper::header::{self, HeaderName, HeaderValue};
+use proto::id::RouteId;
 use proto::wire::{Reason, RequestKind, WireVersion};
 use ringway_config::Endpoint;
 use ringway_http::body::{BodyError, BodyStream, Stage, StageEffect, full, poll_body, with_prefix};
@@ -23,9 +24,8 @@ use ringway_http::headers::{EVENT_STREAM, KnownName};
 use ringway_http::response::Response;
 use ringway_log::request_context::with_current;
 use ringway_mcp::{self as mcp, Calls};
-use ringway_runtime::{BoxFuture, boxed, pin_in_place};
+use ringway_runtime::{BoxFuture, boxed};
 use ringway_text::strip_bom;
-use std::sync::Arc;
 use std::task::Poll;
 use tokio::time::{Instant, interval_at, timeout_at};
 
@@ -47,24 +47,36 @@ fn names_event_stream(types: &[u8]) -> bool {
     types.ends_with(NAME) || memchr::memmem::find(types, NAME).is_some()
 }
 
+/// What the head of a stream needs of its request.
+pub(in crate::front) struct StreamStart {
+    can_resume: bool,
+    route: RouteId,
+    calls: Calls,
+    origin: Option<HeaderValue>,
+    started: Instant,
+}
+
+impl StreamStart {
+    pub(in crate::front) fn new(
+        ParsedRequest { request, calls, .. }: &ParsedRequest,
+        record: &RequestRecord,
+    ) -> Self {
+        Self {
+            can_resume: mcp::has_priming_events(&request.headers) && !mcp::is_modern(&request.headers),
+            route: request.route.id,
+            calls: calls.clone(),
+            origin: record.origin.clone(),
+            started: Instant::from_std(record.started),
+        }
+    }
+}
+
 impl Front {
     pub(in crate::front) async fn respond_or_begin_stream(
-        self: &Arc<Self>,
-        parsed: ParsedRequest,
-        mut record: RequestRecord,
+        &self,
+        StreamStart { can_resume, route, calls, origin, started }: StreamStart,
+        mut pending: BoxFuture<'static, Response>,
     ) -> Response {
-        let request = &parsed.request;
-        let can_resume = mcp::has_priming_events(&request.headers) && !mcp::is_modern(&request.headers);
-        let route = request.route.id;
-        let calls = parsed.calls.clone();
-        let origin = record.origin.clone();
-        let started = Instant::from_std(record.started);
-        let front = self.clone();
-        let mut pending = pin_in_place(|| async move {
-            let (response, outcome) = front.respond(parsed, None, &mut record).await;
-            front.finish(response, outcome, &mut record)
-        });
-
         // Without an event id, a stream only keeps the connection alive.
         let mut delay = if can_resume { STREAM_DELAY } else { KEEP_ALIVE_INTERVAL };
         loop {
