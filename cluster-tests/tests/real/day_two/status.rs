@@ -274,3 +274,20 @@ async fn old_edition_is_a_problem_until_the_remedy_is_applied() {
     cluster.write_config(&format!("{line}\n{old}")).unwrap();
     cluster.wait_until_healthy("a").await.unwrap();
 }
+
+#[tokio::test]
+async fn one_user_who_can_call_nothing_is_a_problem() {
+    let rules = "[{ name = '*', caller = 'ann' }, { name = '*', caller = 'Bob' }]";
+    let office = Office::start(1, "", &[server("/mcp", &[]).toml("tools", rules)]).await;
+    let url = office.cluster.url("a");
+    let sessions = [office.open("bob", &url).await.unwrap(), office.open("ann", &url).await.unwrap()];
+    wait_for("status names bob", TIMEOUT, async || {
+        for session in &sessions {
+            let _ = session.call(&url, 2, "note", json!({})).await;
+        }
+        let problems = office.cluster.problems("a").await?;
+        ensure!(problems.iter().any(|it| it["failures"]["reason"] == "tool_denied"), "{problems:?}");
+        Ok(())
+    })
+    .await;
+}

@@ -88,4 +88,5 @@ pub use merger::Merger;
 pub use prefetch::ListPrefetches;
 pub use sessionless::late_lists::{LateList, LateLists};
 pub use sessionless::server::serve_sessionless;
+pub use shapes::find_invalid_tool;
 pub use tickets::resume_request;

@@ -123,6 +123,15 @@ pub(crate) fn normalize_item(kind: ListKind, item: &str, has_session: bool) -> R
     }
 }
 
+/// Describes a tool for which clients would refuse this response to `tools/list`.
+pub fn find_invalid_tool(response: &[u8]) -> Option<String> {
+    edit::elements(response, &["result", "tools"]).into_iter().find_map(|tool| {
+        let invalid = ITEM.normalize(tool).and_then(|tool| TOOL.normalize(&tool)).err()?;
+        let name = edit::string_at(tool.as_bytes(), &["name"]).unwrap_or_default();
+        Some(format!("the tool {name:?}: {invalid}"))
+    })
+}
+
 impl Shape {
     fn normalize(&self, json: &str) -> Result<String, InvalidField> {
         let is_valid = match self {

@@ -33,10 +33,12 @@ pub(super) fn merge(all: Vec<Problem>, is_member: impl Fn(&str, &str) -> bool) -
 
     let is_echo = |problem: &&Problem| {
         let Some((route, own)) = route_and_reason(problem) else { return false };
-        merged
-            .iter()
-            .filter_map(route_and_reason)
-            .any(|(member, reason)| is_member(route, member) && own.may_result_from(reason))
+        merged.iter().filter_map(route_and_reason).any(|(other, reason)| {
+            // A merged route stops reading a response that it can't use.
+            let was_abandoned = (own, reason) == (FailureReason::Unanswered, FailureReason::UpstreamInvalid);
+            (is_member(route, other) && own.may_result_from(reason))
+                || (is_member(other, route) && was_abandoned)
+        })
     };
     let mut problems: Vec<_> = merged.iter().filter(|problem| !is_echo(problem)).cloned().collect();
     problems.retain(|effect| !merged.iter().any(|cause| explains(cause, effect)));

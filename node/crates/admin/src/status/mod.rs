@@ -55,17 +55,16 @@ async fn run_slow_checks(admin: &Admin) -> Problems {
 
 /// Adds what the node's components know.
 async fn complete(admin: &Admin, mut problems: Problems) -> NodeStatus {
+    let streaks = failures::streaks();
     nodes::check(admin, &membership::node_list(admin).await, &mut problems);
+    if streaks.iter().all(|streak| streak.success_age_ms.is_none()) {
+        nodes::check_unused_client_port(admin, &mut problems);
+    }
     service::check(admin, &mut problems);
     storage::check_states(admin, &mut problems);
     let backup =
         admin.offsite.as_ref().map(|offsite| storage::check_backup(offsite, &admin.metrics, &mut problems));
-    NodeStatus {
-        problems: problems.0,
-        streaks: failures::streaks(),
-        links: Some(Links::of_node(admin)),
-        backup,
-    }
+    NodeStatus { problems: problems.0, streaks, links: Some(Links::of_node(admin)), backup }
 }
 
 pub(super) async fn of_cluster(admin: &Admin) -> Status {
@@ -177,7 +176,7 @@ fn summarize(list: &NodeList, problems: &[Problem], survival: &Survival) -> Stri
 }
 
 /// Names the nodes that peers on other machines reach, but clients don't. A proxy on each host may serve the clients,
-/// so this is no [`Problem`], which would raise an alert.
+/// so this is a [`Problem`] only until a request succeeds.
 fn describe_local_client_ports(list: &NodeList) -> Option<String> {
     let loopback = |address: &str| address.parse::<SocketAddr>().ok().filter(|addr| addr.ip().is_loopback());
     let exposed = list.nodes.iter().filter(|node| node.phase != "dead" && loopback(&node.peer).is_none());

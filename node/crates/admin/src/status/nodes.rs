@@ -7,12 +7,31 @@ use proto::id::NodeName;
 use proto::wire::Phase;
 use ringway_admin_api::NodeList;
 use ringway_cluster::version::Feature;
-use ringway_config::closed_seed_remedy;
+use ringway_config::{closed_seed_remedy, on_all_interfaces};
 use ringway_decisions::seeds::SeedProbe;
 use ringway_text::join_list;
 use std::collections::BTreeSet;
 
 const ONE_AT_A_TIME: &str = "restart no other node meanwhile";
+
+/// For a node that has served no request yet.
+pub(super) fn check_unused_client_port(admin: &Admin, problems: &mut Problems) {
+    let topology = admin.cluster.topology();
+    let Some(me) = topology.view.get(admin.cluster.me()) else { return };
+    if me.listen.ip().is_loopback() && !me.peer.ip().is_loopback() {
+        problems.add(
+            Kind::PortLocal,
+            format!(
+                "clients on other machines can't connect to {}, and no local one has been served",
+                me.listen
+            ),
+            format!(
+                "set listen = \"{}\" and restart, or send a request through the local proxy",
+                on_all_interfaces(me.listen)
+            ),
+        );
+    }
+}
 
 pub(super) fn check(admin: &Admin, list: &NodeList, problems: &mut Problems) {
     let cluster = &admin.cluster;

@@ -40,6 +40,7 @@ struct Seen<'a> {
     failure: &'a UserFailure,
     reason: FailureReason,
     evidence: Evidence,
+    is_one_users_streak: bool,
 }
 
 type Reports<'a> = [(&'a str, &'a Streak)];
@@ -55,11 +56,17 @@ pub(super) fn check(
         places.entry((streak.route, &streak.place)).or_default().push((node.as_str(), streak));
     }
 
+    let has_worked_since = |id, seen: &Seen<'_>| {
+        let Some(place) = seen.failure.feature.clone().map(Place::Feature) else { return false };
+        let mut reports = places.get(&(id, &place)).into_iter().flatten();
+        reports.any(|(_, streak)| streak.success_age_ms.is_some_and(|age_ms| age_ms < seen.age_ms))
+    };
+
     let mut problems = Problems::default();
     let mut examples = Vec::new();
     // A route's steps come before its features and callers, which have the same failures.
     let mut reported = BTreeSet::new();
-    for ((id, place), mut reports) in places {
+    for ((id, place), mut reports) in places.clone() {
         let route = routes.configured().iter().find(|route| Some(route.id) == id).map(AsRef::as_ref);
         // No success can follow at a removed route.
         if id.is_some() && route.is_none() {
@@ -86,11 +93,11 @@ pub(super) fn check(
             // A key's holder is meant to have access. Other failures count only if they come between others' successes.
             let is_welcome = route.is_some_and(|route| has_key(route, *caller));
             let is_own = span_a_success(&failures);
-            failures.retain(
-                |seen| {
-                    if seen.reason == FailureReason::Unauthorized { is_welcome } else { is_own }
-                },
-            );
+            let works_for_others = failures.iter().any(|seen| has_worked_since(id, seen));
+            failures.retain(|seen| {
+                let is_suspect = is_own && (works_for_others || !may_be_by_design(seen.reason));
+                if seen.reason == FailureReason::Unauthorized { is_welcome } else { is_suspect }
+            });
             examples.extend(report(&failures, place, route, routes, &mut problems));
             continue;
         }
@@ -145,7 +152,8 @@ fn read<'a>(node: &'a str, streak: &'a Streak, has_worked: bool) -> Vec<Seen<'a>
             Place::Caller(_) => weigh_for_caller(reason),
             Place::Feature(Feature::Named(_)) => weigh_for_tool(reason, has_worked),
         };
-        all.push(Seen { node, age_ms: *age_ms, failure, reason, evidence });
+        let is_one_users_streak = matches!(streak.place, Place::Caller(_));
+        all.push(Seen { node, age_ms: *age_ms, failure, reason, evidence, is_one_users_streak });
     }
     all
 }
@@ -165,6 +173,11 @@ fn weigh(reason: FailureReason, step: Step) -> Evidence {
     }
 }
 
+/// A tool may not exist, or may always report an error.
+fn may_be_by_design(reason: FailureReason) -> bool {
+    matches!(reason, FailureReason::ToolError | FailureReason::InvalidRequest)
+}
+
 fn weigh_for_tool(reason: FailureReason, has_worked: bool) -> Evidence {
     use FailureReason as Reason;
     match (reason.blame(), reason) {
@@ -172,8 +185,7 @@ fn weigh_for_tool(reason: FailureReason, has_worked: bool) -> Evidence {
         (Blame::Gateway, _) | (_, Reason::Unauthorized | Reason::SessionNotFound | Reason::SessionLost) => {
             Evidence::None
         }
-        // The tool may not exist, or may report errors by design.
-        (_, Reason::ToolError | Reason::InvalidRequest) if !has_worked => Evidence::None,
+        _ if may_be_by_design(reason) && !has_worked => Evidence::None,
         _ => weigh(reason, Step::Call).min(Evidence::Hint),
     }
 }
@@ -184,8 +196,9 @@ fn weigh_for_caller(reason: FailureReason) -> Evidence {
         (_, Reason::Unauthorized | Reason::ServerRefused | Reason::Unanswered) => Evidence::Hint,
         (_, Reason::Overloaded | Reason::StateUnavailable | Reason::CallerUnknown) => Evidence::Hint,
         // A lost node or session has nothing to do with the caller.
-        (Blame::Gateway | Blame::Call | Blame::Caller, _) | (_, Reason::SessionLost) => Evidence::None,
+        (Blame::Gateway, _) | (_, Reason::SessionLost) => Evidence::None,
         (Blame::Server, _) => Evidence::Hint,
+        (Blame::Call | Blame::Caller, _) => weigh(reason, Step::Call).min(Evidence::Mistake),
     }
 }
 
@@ -202,7 +215,9 @@ fn judge(failures: &[Seen<'_>]) -> Option<Evidence> {
             Evidence::Proof => !callers.is_empty(),
             Evidence::Hint => has_several_users || callers.len() >= REPEATS,
             Evidence::Refusal => has_several_users,
-            Evidence::Mistake | Evidence::None => has_several_users && callers.len() >= MISTAKES,
+            Evidence::Mistake | Evidence::None => {
+                callers.len() >= MISTAKES && (has_several_users || failures[0].is_one_users_streak)
+            }
         }
     })
 }
@@ -231,6 +246,11 @@ fn report(
         };
     let cause =
         if let Place::Replica(name) = place { format!("only at the replica {name}: {cause}") } else { cause };
+    let cause = if latest.reason == FailureReason::Unanswered {
+        format!("{cause}, after {:.1} s", latest.failure.took_ms as f64 / 1e3)
+    } else {
+        cause
+    };
     let advice = match feature {
         Some(Feature::BodyAbove(_)) => Some("raise the route's max_body_bytes"),
         Some(Feature::Named(_)) | None => {
@@ -238,7 +258,7 @@ fn report(
         }
     };
     let mut advice = advice.unwrap_or(latest.reason.remedy_for(route)).to_owned();
-    if matches!(latest.reason, FailureReason::InvalidRequest | FailureReason::ToolError)
+    if may_be_by_design(latest.reason)
         && let Some(member) = route.and_then(|route| restricted_member(route, routes))
     {
         advice += &format!("; the require of {member} hides its tools from users without those claims");

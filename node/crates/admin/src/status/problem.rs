@@ -45,6 +45,7 @@ kinds! {
     NodeUnready = "node_unready", WARNING;
     NodeDraining = "node_draining", WARNING;
     LinkRelayed = "link_relayed", WARNING;
+    PortLocal = "port_local", WARNING;
     SeedUnusable = "seed_unusable", WARNING;
     FileRefused = "file_refused", WARNING;
     RestartWouldFail = "restart_would_fail", WARNING;

@@ -85,7 +85,7 @@ reasons! {
     ServerError = "server_error", Call, "check the server's own settings and credentials";
     ToolError = "tool_error", Call, "check the server's own settings and credentials; `ringway call` shows a tool's error";
     ListSlow = "list_slow", Call, "check whether the server hangs or starts slowly";
-    Unanswered = "unanswered", Call, "check whether the server hangs, and set call_timeout on the route";
+    Unanswered = "unanswered", Call, "check whether the server hangs, or a proxy or client gives up too early, and set call_timeout on the route";
     InvalidRequest = "invalid_request", Caller, "compare the clients' requests with `ringway tools` and the route's limits";
     TlsRefused = "tls_refused", Caller, "check that the certificate in tls has the name that clients use, and its whole chain";
     NoRoute = "no_route", Caller, "compare the clients' URL with `ringway routes`";
@@ -107,7 +107,7 @@ impl FailureReason {
                 "`ringway events` and `ringway upstreams` show what has ended the sessions; clients must open new ones"
             }
             (Self::Unanswered, Some(route)) if route.call_timeout.is_some() => {
-                "check whether the server hangs; clients give up before the route's call_timeout"
+                "check whether the server hangs; clients or a proxy give up before the route's call_timeout"
             }
             (Self::Unauthorized, Some(route)) if route.jwt().is_some() => {
                 "compare the clients' credentials with the route's auth, and the issuer's clock with the nodes'"

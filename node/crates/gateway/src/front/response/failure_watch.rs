@@ -104,9 +104,10 @@ struct FailureWatch {
 
 impl FailureWatch {
     fn read(&mut self, chunk: &[u8]) {
+        let is_unread_list = self.is_awaited && self.method == Some(mcp::Method::ListTools);
+        let mut found = is_unread_list.then(|| super::list_check::check(chunk)).flatten();
         let chunk = &chunk[..chunk.len().min(self.len_left)];
         self.len_left -= chunk.len();
-        let mut found = None;
         let mut has_result = false;
         self.summarizer.feed(chunk, |message| {
             has_result |= message.outcome() == Some(ResponseOutcome::Success);
@@ -125,6 +126,7 @@ impl FailureWatch {
             });
         }
         let Some(failure) = found else { return };
+        self.proves = None;
         // Clients try methods that a server may lack, but a user can't do without `initialize`.
         if let (
             FailureReason::ServerError,

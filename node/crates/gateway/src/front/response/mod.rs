@@ -8,6 +8,7 @@ pub(super) mod errors;
 pub mod events;
 mod failure_watch;
 pub(crate) mod keep_alive;
+mod list_check;
 mod plain;
 mod plain_outcome;
 pub(super) mod reattach;
