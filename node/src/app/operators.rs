@@ -4,7 +4,7 @@ use super::components::Components;
 use super::tasks::Tasks;
 use arc_swap::ArcSwap;
 use ringway_admin::config_drift;
-use ringway_admin::{Admin, AdminGuard, BearerToken, LISTENERS_MAX, RestartCheck, SilenceWatch};
+use ringway_admin::{Admin, AdminGuard, BearerToken, LISTENERS_MAX, RestartCheck};
 use ringway_config::{AdminToken, Config};
 use ringway_gateway::events::Events;
 use ringway_gateway::front::{Front, Listener};
@@ -70,7 +70,6 @@ impl AdminService {
             list_cache: components.list_cache.clone(),
             comparison,
             front,
-            silence: SilenceWatch::start(gossip.clone()),
             gossip: gossip.clone(),
             restoration: Restoration::watch(&components.states),
             drain_signal: components.drain_signal.clone(),

@@ -2,9 +2,9 @@
 
 use super::components::Components;
 use super::tasks::Tasks;
-use crate::timers::{BROADCAST_PAUSE, LEASE_TICK, LIFELINES_INTERVAL};
+use crate::timers::BROADCAST_PAUSE;
 use bytes::Bytes;
-use proto::wire::{EventNotice, LeaseMessage, NodeInfo, Phase, codec};
+use proto::wire::{EventNotice, NodeInfo, Phase};
 use ringway_accounts::Accounts;
 use ringway_cluster::Cluster;
 use ringway_cluster::queries::Responders;
@@ -12,30 +12,28 @@ use ringway_config::{Config, LocalOnly};
 use ringway_gateway::events::OutgoingEvent;
 use ringway_gateway::events::departures::DepartureTracker;
 use ringway_gateway::peer_requests::PeerRequests;
-use ringway_gossip::{Gossip, GossipChannel, SeedResolver};
+use ringway_gossip::{Gossip, GossipChannel, GossipSender, SeedResolver};
 use ringway_lifecycle::membership::command_check::CommandCheck;
 use ringway_lifecycle::membership::effects::EffectRunner;
 use ringway_lifecycle::membership::forgotten_machines;
 use ringway_lifecycle::membership::joining::{join, run_membership};
+use ringway_lifecycle::membership::lease_driver::{maintain_lease, maintain_lifelines};
 use ringway_lifecycle::membership::name_check::NameCheck;
 use ringway_lifecycle::membership::seed_check::check_seeds;
 use ringway_lifecycle::secret_rotation::SecretRotation;
 use ringway_peer::{
-    ControlInbox, LifelineEvent, Lifelines, PeerEndpoint, Peers, accept_tcp, manage_tunnels,
-    notify_predecessor, request_turn,
+    ControlInbox, Lifelines, PeerEndpoint, Peers, accept_tcp, manage_tunnels, notify_predecessor,
+    request_turn,
 };
 use ringway_runtime::priority::with_priority;
 use ringway_runtime::{awake, periodic};
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::SystemTime;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-const _: () = assert!(periodic::STEP.as_millis() == proto::protocol::BEAT_INTERVAL as u128);
 /// Capacity of the channel from the peer endpoint to chitchat.
 const GOSSIP_INBOX: usize = 1_024;
 
@@ -68,12 +66,9 @@ impl PeerService {
         let seeds = SeedResolver::start(config.seeds.iter().filter(|seed| **seed != own_peer).cloned());
 
         let (gossip_tx, inbox) = mpsc::channel(GOSSIP_INBOX);
-        let sender = peers.clone();
-        let channel =
-            GossipChannel { send: Box::new(move |to, message| sender.send_gossip(to, message)), inbox };
+        let channel = GossipChannel { sender: Arc::new(GossipLinks(peers.clone())), inbox };
         periodic::align(SystemTime::now());
         tasks.spawn_essential("the clock stopped", with_priority(awake::detect_stalls()));
-        sleep_until(periodic::next_after(Instant::now())).await; // puts chitchat's timer on the grid
         let gossip = Arc::new(Gossip::start(me, &config.cluster, seeds.clone(), channel).await?);
         gossip.announce_client_addresses(client_addresses).await;
 
@@ -159,7 +154,7 @@ impl PeerService {
         tasks.spawn(async move { Ok(accept_tcp(endpoint).await?) });
         tasks.spawn(maintain_lifelines(lifelines, runner.clone()));
 
-        tasks.spawn(with_priority(maintain_lease(runner.clone(), lifeline_events, control)));
+        tasks.spawn(maintain_lease(runner.clone(), gossip.clone(), lifeline_events, control));
         tasks.spawn(forgotten_machines::sync(gossip.clone(), runner.clone()));
         let (endpoint, checking) = (
             runner.endpoint.clone(),
@@ -170,6 +165,20 @@ impl PeerService {
             endpoint.turns.wait_for_address().await;
             checking.await
         });
+    }
+}
+
+struct GossipLinks(Arc<Peers>);
+
+impl GossipSender for GossipLinks {
+    fn send_message(&self, to: SocketAddr, message: Bytes) {
+        self.0.send_gossip(to, message);
+    }
+
+    fn send_datagram(&self, to: SocketAddr, datagram: &[u8]) {
+        if let Err(error) = self.0.send_control(to, datagram) {
+            tracing::warn!(%error, "gossip not sent");
+        }
     }
 }
 
@@ -203,60 +212,4 @@ pub(super) async fn broadcast_events(
         tokio::time::sleep(BROADCAST_PAUSE).await;
     }
     anyhow::bail!("the event broadcast task stopped")
-}
-
-/// Maintains a lifeline to every watched node, and the list of nodes that may relay.
-async fn maintain_lifelines(lifelines: Lifelines, runner: Arc<EffectRunner>) -> anyhow::Result<()> {
-    let mut topology_rx = runner.cluster.watch_topology();
-    loop {
-        let topology = topology_rx.borrow_and_update().clone();
-        let live = topology.view.nodes().iter().filter(|info| info.phase != Phase::Dead);
-        runner.peers.set_nodes(live.map(|info| info.peer));
-        lifelines.set_targets(runner.lifeline_targets());
-        let _ = periodic::timeout(LIFELINES_INTERVAL, topology_rx.changed()).await;
-    }
-}
-
-/// Drives the lease protocol with ticks, lifeline signals and control messages.
-async fn maintain_lease(
-    runner: Arc<EffectRunner>,
-    mut lifeline_events: mpsc::Receiver<LifelineEvent>,
-    mut control: ControlInbox,
-) -> anyhow::Result<()> {
-    let mut last_tick = Instant::now();
-    let mut timer = pin!(sleep_until(last_tick));
-    loop {
-        let next_beat = periodic::next_after(last_tick);
-        if timer.deadline() > last_tick + LEASE_TICK && control.is_empty() && !runner.cluster.is_lease_idle()
-        {
-            timer.as_mut().reset(last_tick + LEASE_TICK);
-        }
-        tokio::select! {
-            () = &mut timer => {
-                last_tick = Instant::now();
-                runner.cluster.sync_lease_nodes();
-                runner.execute(runner.cluster.tick(last_tick >= next_beat));
-                runner.report_lease_change();
-                timer.as_mut().reset(periodic::next_after(last_tick));
-            }
-            Some(event) = lifeline_events.recv() => match event {
-                LifelineEvent::Alive(node) => {
-                    runner.cluster.record_connect(node);
-                    runner.metrics.clear_suspected_death(node);
-                    runner.peers.clear_suspect(node);
-                }
-                LifelineEvent::Ended(node) => {
-                    runner.metrics.record_suspected_death(node);
-                    runner.peers.mark_suspect(node);
-                }
-                LifelineEvent::Refuses(node) => runner.cluster.record_refusal(node),
-                LifelineEvent::Dead(node) => runner.handle_exit(node),
-            },
-            effects = runner.cluster.urgent_effects() => runner.execute(effects),
-            Some((from, payload)) = control.recv() => match codec::read::<LeaseMessage>(&payload) {
-                Ok(message) => runner.handle_lease_message(&message),
-                Err(error) => tracing::debug!(%from, %error, "failed to decode a control message"),
-            },
-        }
-    }
 }

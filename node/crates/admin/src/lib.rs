@@ -28,7 +28,6 @@ mod routes;
 mod servers;
 mod service;
 pub mod sessions;
-mod silence;
 mod state;
 mod status;
 mod stderr;
@@ -41,7 +40,6 @@ mod zones;
 pub use events::LISTENERS_MAX;
 pub use guard::{AdminGuard, BearerToken};
 pub use orphans::warn_of_orphans;
-pub use silence::SilenceWatch;
 pub use status::{RestartCheck, StatusProbes};
 
 use crate::config_drift::Comparison;
@@ -95,7 +93,6 @@ pub struct Admin {
     pub places: HiddenResources,
     pub list_cache: Arc<ListCache>,
     pub comparison: watch::Receiver<Comparison>,
-    pub silence: SilenceWatch,
     pub queries: Arc<ClusterQueries>,
     /// Requests a drain with the given timeout.
     pub drain_tx: mpsc::Sender<Duration>,

@@ -28,7 +28,7 @@ pub(super) async fn node_list(admin: &Admin) -> NodeList {
     };
 
     let is_silent = |info: &NodeInfo| {
-        info.phase != Phase::Dead && info.name != *cluster.name() && admin.silence.is_silent(info.node)
+        info.phase != Phase::Dead && info.name != *cluster.name() && admin.gossip.is_silent(info.node)
     };
     let exposed = topology.view.nodes().iter().find(|info| cluster.has_lost_witness_in_drain(info.node));
     let nodes = topology.view.nodes().iter().enumerate().map(|(index, info)| {

@@ -3,7 +3,6 @@
 //! [`Topology`] is immutable and replaced as a whole when membership changes, so routing never blocks.
 
 mod forgotten;
-pub mod heartbeats;
 pub mod join_status;
 mod peer_wait;
 pub mod placement;
@@ -291,8 +290,8 @@ impl Cluster {
         self.peer_rooms.load().get(&node).cloned()
     }
 
-    pub fn set_peer_rooms(&self, rooms: Rooms) {
-        self.peer_rooms.store(Arc::new(rooms));
+    pub fn set_peer_rooms(&self, rooms: Arc<Rooms>) {
+        self.peer_rooms.store(rooms);
     }
 
     pub fn topology(&self) -> Arc<Topology> {
@@ -521,6 +520,7 @@ impl Cluster {
         self.lease.locked().later_incarnation(node)
     }
 
+    /// The result is sorted.
     pub fn lifeline_targets(&self) -> Vec<NodeRef> {
         self.lease.locked().lifeline_targets().collect()
     }

@@ -9,16 +9,12 @@ use arc_swap::ArcSwap;
 use proto::id::NodeRef;
 use proto::wire::Phase;
 use ringway_cluster::Cluster;
-use ringway_cluster::heartbeats::Heartbeats;
 use ringway_gateway::backends::Backends;
 use ringway_gossip::{Gossip, NodeReachability};
 use ringway_text::join_list;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::time::MissedTickBehavior;
-
-/// 1.8 s: longer than the shortest lease, and leaves a second of the promised 3 s for gossip's delay.
-const SILENT_POLLS_MAX: u32 = 18;
 
 #[derive(Debug)]
 pub(super) struct AddressBook {
@@ -51,12 +47,11 @@ impl AddressBook {
     pub(super) async fn run(&self, gossip: &Gossip) {
         let mut polls = tokio::time::interval(DNS_ROSTER_POLL);
         polls.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let mut heartbeats = Heartbeats::new(SILENT_POLLS_MAX);
         loop {
             polls.tick().await;
             let mut live = gossip.reachability().await;
-            heartbeats.poll(live.iter().map(|reach| (reach.node, reach.heartbeat)));
-            live.retain(|reach| heartbeats.is_live(reach.node));
+            let heard = gossip.heard_nodes();
+            live.retain(|reach| heard.contains(&reach.node));
             if let Some(own) = live.iter_mut().find(|reach| reach.node.tag == self.cluster.me().tag) {
                 own.is_parked &= !self.backends.is_ready_without_quorum();
             }
@@ -108,7 +103,7 @@ mod tests {
 
     fn reach(tag: u32, addresses: &str) -> NodeReachability {
         let addresses = addresses.split(' ').map(|ip| ip.parse().expect("an address")).collect();
-        NodeReachability { node: node(tag), heartbeat: 0, is_parked: false, addresses }
+        NodeReachability { node: node(tag), is_parked: false, addresses }
     }
 
     #[test]

@@ -4,6 +4,7 @@ use super::nodes;
 use chitchat::{Chitchat, NodeState};
 use proto::id::{ClusterName, NodeRef};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 const PREFIX: &str = "fingerprint.";
 
@@ -16,9 +17,9 @@ pub(super) fn announce(own_state: &mut NodeState, own: &Fingerprints) {
     }
 }
 
-pub(super) fn collect_all(chitchat: &Chitchat, cluster: &ClusterName) -> Vec<(NodeRef, Fingerprints)> {
+pub(super) fn collect_all(chitchat: &Chitchat, cluster: &ClusterName) -> Arc<[(NodeRef, Fingerprints)]> {
     let all = chitchat.node_states().iter().filter_map(|(id, state)| {
-        let (info, _) = nodes::parse_node(cluster, id, state, false)?;
+        let (info, _) = nodes::parse_node(cluster, id, state)?;
         let parts = state
             .key_values()
             .filter_map(|(key, digest)| Some((key.strip_prefix(PREFIX)?.to_owned(), digest.to_owned())));

@@ -1,10 +1,12 @@
 //! Spreads the cluster's membership.
 //!
-//! chitchat carries each node's address and phase over the peer connections. This crate makes no decisions: the
-//! lifecycle crate's `membership` module passes the results to the cluster.
+//! chitchat stores each node's address and phase, and reconciles them over the peer connections. [`rounds`] decides when,
+//! and spreads the heartbeats. The lifecycle crate's `membership` module passes the results to the cluster.
 
 mod accounts;
 mod carrier;
+mod digest;
+mod exchanges;
 mod fingerprints;
 pub mod forgotten;
 mod limit;
@@ -13,13 +15,18 @@ pub mod nodes;
 mod reach;
 mod retired;
 mod rooms;
+mod rounds;
 mod seeds;
-mod silence;
+#[cfg(any(test, feature = "test-util"))]
+pub mod simulation;
+mod store;
+mod summary;
+mod table;
+#[cfg(test)]
+mod tests;
 mod timers;
 
-use crate::nodes::Census;
-use crate::timers::{DEAD_NODE_GRACE, GOSSIP_INTERVAL, HEARTBEAT_INTERVAL_MAX};
-pub use carrier::GossipChannel;
+pub use carrier::{GossipChannel, GossipSender};
 pub use fingerprints::Fingerprints;
 pub use nodes::client_address;
 pub use reach::NodeReachability;
@@ -28,30 +35,41 @@ pub use rooms::Rooms;
 pub use seeds::{SeedResolution, SeedResolver};
 
 use carrier::GossipTransport;
-use chitchat::{
-    ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, NodeState, spawn_chitchat,
-};
+use chitchat::{ChitchatId, NodeState};
+use liveness::Liveness;
+use nodes::Census;
 use proto::id::{ClusterName, Incarnation, NodeName, NodeRef};
 use proto::wire::{NodeInfo, Phase};
+use ringway_runtime::MutexExt;
+use rounds::{RoundState, Rounds};
+use std::collections::HashSet;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use store::{Derived, Store};
+use summary::Summary;
+use table::NodeTable;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
-/// chitchat's phi grows linearly with silence: at 50, a node is suspected after 4.5 to 6 s. With a lower threshold,
-/// a stall of one second would be enough.
-const PHI_THRESHOLD: f64 = 50.0;
-const SAMPLING_WINDOW: usize = 200;
-
 /// A handle to this node's gossip.
 pub struct Gossip {
-    handle: Arc<ChitchatHandle>,
+    rounds: Arc<Rounds>,
     census: watch::Receiver<Census>,
-    cluster: ClusterName,
-    /// Notified when this node changes its announced state.
-    announced: Arc<Notify>,
+    polled: PolledValues,
     tasks: Vec<JoinHandle<()>>,
+}
+
+/// The values that an idle node reads too.
+#[derive(Default)]
+struct PolledValues {
+    rooms: Derived<Arc<Rooms>>,
+    account_changes: Derived<Vec<u64>>,
+    reachability: Derived<Vec<NodeReachability>>,
+    parked: Derived<Vec<NodeRef>>,
+    forgotten: Derived<Vec<NodeRef>>,
+    retired: Derived<Retirements>,
+    fingerprints: Derived<Arc<[(NodeRef, Fingerprints)]>>,
 }
 
 impl Gossip {
@@ -63,35 +81,19 @@ impl Gossip {
         seeds: SeedResolver,
         channel: GossipChannel,
     ) -> anyhow::Result<Self> {
-        let config = ChitchatConfig {
-            chitchat_id: ChitchatId::new(me.name.as_str(), me.node.inc.0, me.peer),
-            cluster_id: format!("{cluster}/1"),
-            gossip_interval: GOSSIP_INTERVAL,
-            listen_addr: me.peer,
-            seed_nodes: Vec::new(), // `seeds` contacts them, and resolves their names more often
-            failure_detector_config: FailureDetectorConfig::new(
-                PHI_THRESHOLD,
-                SAMPLING_WINDOW,
-                HEARTBEAT_INTERVAL_MAX,
-                GOSSIP_INTERVAL,
-                DEAD_NODE_GRACE,
-            ),
-            marked_for_deletion_grace_period: DEAD_NODE_GRACE,
-            catchup_callback: None,
-            extra_liveness_predicate: None,
-        };
-        let transport = GossipTransport::new(channel);
-        let handle = spawn_chitchat(config, Vec::new(), &transport).await?;
-        let handle = Arc::new(handle);
+        let id = ChitchatId::new(me.name.as_str(), me.node.inc.0, me.peer);
+        let state = RoundState { table: NodeTable::new(id.clone()), exchanges: Default::default() };
+        let state = Arc::new(Mutex::new(state));
+        let sender = channel.sender.clone();
+        let store = Store::start(id, cluster.clone(), &GossipTransport::new(channel, state.clone())).await?;
+        let ended = store.handle.termination_watcher();
+        let rounds = Arc::new(Rounds { store, state, sender, announced: Notify::new() });
 
         let (publish, census) = watch::channel(vec![(me.clone(), 0)]);
-        let announced = Arc::<Notify>::default();
-        let chitchat = handle.chitchat();
-        let ended = handle.termination_watcher();
-        let watched = nodes::watch(chitchat, cluster.clone(), announced.clone(), publish);
+        let running = rounds.clone();
         let watching = ringway_runtime::spawn(async move {
             tokio::select! {
-                () = watched => {}
+                () = running.run(publish) => {}
                 // Ending this task closes the census channel, so that subscribers don't keep using stale nodes.
                 ended = ended => {
                     let error = ended.err().map_or_else(|| "no reason given".to_owned(), |error| error.to_string());
@@ -101,34 +103,49 @@ impl Gossip {
         });
 
         let seeding = ringway_runtime::spawn(seeds::contact_missing_seeds(
-            handle.clone(),
+            rounds.clone(),
             seeds,
             me.peer,
             census.clone(),
         ));
-        let cluster = cluster.clone();
-        Ok(Self { handle, census, cluster, announced, tasks: vec![watching, seeding] })
+        Ok(Self { rounds, census, polled: PolledValues::default(), tasks: vec![watching, seeding] })
     }
 
     pub async fn announce(&self, me: &NodeInfo) {
         self.update(|state| nodes::announce(state, me)).await;
-        self.announced.notify_one();
+        self.rounds.announced.notify_one();
+    }
 
-        // Peers need not wait for the next round to learn of this node.
-        for other in self.peer_addresses().await {
-            let _ = self.handle.gossip(other); // fails only when gossip has ended
-        }
+    /// Handles a control datagram. Returns `false` if the datagram is not gossip's.
+    pub fn receive_datagram(&self, datagram: &[u8]) -> bool {
+        Summary::decode(datagram).inspect(|summary| self.rounds.receive(summary)).is_some()
+    }
+
+    /// Returns whether no heartbeat of the node has arrived for 2 s, by any path. The node need not count as dead yet.
+    pub fn is_silent(&self, node: NodeRef) -> bool {
+        let state = self.rounds.state.locked();
+        state.table.announced_heartbeats().any(|(known, heartbeat)| known == node && heartbeat.is_silent())
+    }
+
+    /// Returns the nodes that are known to be alive, and are not [silent](Self::is_silent).
+    pub fn heard_nodes(&self) -> HashSet<NodeRef> {
+        let state = self.rounds.state.locked();
+        let alive = state.table.announced_heartbeats().filter(|(_, it)| it.liveness() == Liveness::Alive);
+        alive.filter(|(_, heartbeat)| !heartbeat.is_silent()).map(|(node, _)| node).collect()
     }
 
     /// Returns the addresses of all other known nodes, including dead and unannounced ones.
     pub async fn peer_addresses(&self) -> Vec<SocketAddr> {
-        self.handle.with_chitchat(|chitchat| nodes::peer_addresses(chitchat)).await
+        self.rounds.store.read(|chitchat, _| nodes::peer_addresses(chitchat)).await
     }
 
     /// Returns all other known processes with this name or its tag, each with its heartbeat counter. The counter
     /// increases for as long as any node receives gossip from the process.
     pub async fn nodes_named(&self, name: &NodeName) -> Vec<(NodeInfo, u64)> {
-        self.handle.with_chitchat(|chitchat| nodes::nodes_named(chitchat, &self.cluster, name)).await
+        let Rounds { store, state, .. } = &*self.rounds;
+        store
+            .read(|chitchat, cluster| nodes::nodes_named(chitchat, cluster, &state.locked().table, name))
+            .await
     }
 
     pub fn census(&self) -> watch::Receiver<Census> {
@@ -142,7 +159,7 @@ impl Gossip {
     pub async fn announce_incarnation(&self, inc: Incarnation) {
         let has_changed = self.update(|state| nodes::announce_incarnation(state, inc)).await;
         if has_changed {
-            self.announced.notify_one();
+            self.rounds.announced.notify_one();
         }
     }
 
@@ -159,8 +176,8 @@ impl Gossip {
     }
 
     /// Returns the latest room of all processes that announce one, including dead ones.
-    pub async fn rooms(&self) -> Rooms {
-        self.handle.with_chitchat(|chitchat| rooms::collect_all(chitchat, &self.cluster)).await
+    pub async fn rooms(&self) -> Arc<Rooms> {
+        self.rounds.store.derive(&self.polled.rooms, rooms::collect_all).await
     }
 
     pub async fn announce_account_change(&self, change: u64) {
@@ -169,7 +186,10 @@ impl Gossip {
 
     /// Returns the latest change of each process that has made one, including dead processes.
     pub async fn account_changes(&self) -> Vec<u64> {
-        self.handle.with_chitchat(|chitchat| accounts::collect_all(chitchat)).await
+        self.rounds
+            .store
+            .derive(&self.polled.account_changes, |chitchat, _| accounts::collect_all(chitchat))
+            .await
     }
 
     /// Announces this node's client addresses. Call this before [`announce`](Self::announce).
@@ -183,17 +203,17 @@ impl Gossip {
 
     /// Returns the nodes that have left after a drain.
     pub async fn departed(&self) -> Vec<NodeRef> {
-        self.handle.with_chitchat(|chitchat| nodes::departed(chitchat, &self.cluster)).await
+        self.rounds.store.read(nodes::departed).await
     }
 
-    /// Returns each node's liveness and client addresses.
+    /// Returns each node's readiness and client addresses.
     pub async fn reachability(&self) -> Vec<NodeReachability> {
-        self.handle.with_chitchat(|chitchat| reach::collect_all(chitchat, &self.cluster)).await
+        self.rounds.store.derive(&self.polled.reachability, reach::collect_all).await
     }
 
     /// Returns the processes that have announced that they are parked.
     pub async fn parked_nodes(&self) -> Vec<NodeRef> {
-        self.handle.with_chitchat(|chitchat| reach::collect_parked(chitchat, &self.cluster)).await
+        self.rounds.store.derive(&self.polled.parked, reach::collect_parked).await
     }
 
     /// Announces the nodes that operators have declared permanently gone through this node.
@@ -203,7 +223,7 @@ impl Gossip {
 
     /// Returns the nodes that operators have declared permanently gone through any node.
     pub async fn forgotten(&self) -> Vec<NodeRef> {
-        self.handle.with_chitchat(|chitchat| forgotten::collect_all(chitchat)).await
+        self.rounds.store.derive(&self.polled.forgotten, |chitchat, _| forgotten::collect_all(chitchat)).await
     }
 
     /// Announces all upstream retirements and restorations known to this node.
@@ -213,7 +233,10 @@ impl Gossip {
 
     /// Returns the merged upstream retirements announced by all nodes.
     pub async fn retired(&self, now_ms: u64) -> Retirements {
-        self.handle.with_chitchat(|chitchat| retired::collect_all(chitchat, now_ms)).await
+        self.rounds
+            .store
+            .derive(&self.polled.retired, |chitchat, _| retired::collect_all(chitchat, now_ms))
+            .await
     }
 
     pub async fn announce_fingerprints(&self, own: &Fingerprints) {
@@ -221,66 +244,24 @@ impl Gossip {
     }
 
     /// Returns the configuration fingerprints of all processes that announce any, including dead ones.
-    pub async fn fingerprints(&self) -> Vec<(NodeRef, Fingerprints)> {
-        self.handle.with_chitchat(|chitchat| fingerprints::collect_all(chitchat, &self.cluster)).await
+    pub async fn fingerprints(&self) -> Arc<[(NodeRef, Fingerprints)]> {
+        self.rounds.store.derive(&self.polled.fingerprints, fingerprints::collect_all).await
     }
 
     pub fn stop(&self) {
         for task in &self.tasks {
             task.abort();
         }
-        self.handle.abort();
+        self.rounds.store.handle.abort();
     }
 
     async fn update<T>(&self, change: impl Fn(&mut NodeState) -> T) -> T {
-        self.handle.with_chitchat(|chitchat| change(chitchat.self_node_state())).await
+        self.rounds.store.handle.with_chitchat(|chitchat| change(chitchat.self_node_state())).await
     }
 }
 
 impl Drop for Gossip {
     fn drop(&mut self) {
         self.stop();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use bytes::Bytes;
-    use proto::id::Tag;
-    use tokio::sync::mpsc;
-
-    async fn gossip(
-        seeds: Vec<String>,
-        send: impl Fn(SocketAddr, Bytes) + Send + Sync + 'static,
-    ) -> (Gossip, mpsc::Sender<(SocketAddr, Bytes)>) {
-        let address = SocketAddr::from(([127, 0, 0, 1], 1));
-        let node = NodeRef { tag: Tag(1), inc: Incarnation(1) };
-        let me = NodeInfo::at("a".parse().expect("a name"), node, Phase::Active, address);
-        let (sender, inbox) = mpsc::channel(1);
-        let channel = GossipChannel { send: Box::new(send), inbox };
-        let gossip = Gossip::start(&me, &ClusterName::default(), SeedResolver::start(seeds), channel).await;
-        (gossip.expect("it starts"), sender)
-    }
-
-    /// Waits until the census channel closes, which shuts a node down.
-    async fn wait_for_census_close(gossip: &Gossip) {
-        let mut census = gossip.census();
-        while census.changed().await.is_ok() {}
-    }
-
-    #[tokio::test]
-    async fn census_closes_when_gossip_panics() {
-        // The address is never used: all messages go to the closure.
-        let seeds = vec!["127.0.0.1:2".to_owned()];
-        let (gossip, _sender) = gossip(seeds, |_, _| panic!("as chitchat does with too many nodes")).await;
-        wait_for_census_close(&gossip).await;
-    }
-
-    #[tokio::test]
-    async fn census_closes_when_inbox_closes() {
-        let (gossip, sender) = gossip(Vec::new(), |_, _| {}).await;
-        drop(sender);
-        wait_for_census_close(&gossip).await;
     }
 }

@@ -1,21 +1,17 @@
 //! Converts between chitchat's key-value states and nodes.
 
-use super::liveness::{Liveness, Observation};
-use crate::timers::CENSUS_POLL;
+use crate::table::NodeTable;
 use chitchat::{Chitchat, ChitchatId, NodeState};
 use proto::id::{ClusterName, Incarnation, NodeName, NodeRef, Tag};
 use proto::wire::{NodeInfo, Phase, WireVersion};
-use ringway_runtime::awake::Instant;
-use ringway_runtime::periodic;
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex, Notify, watch};
 
 /// Nodes with the number of sessions that each owns.
 pub type Census = Vec<(NodeInfo, u32)>;
 
+/// The first key of every node since 0.7.0, so that any part of a state has it.
+pub(super) const READS_SUMMARIES: &str = "summaries";
 const INCARNATION: &str = "incarnation";
 const PHASE: &str = "phase";
 const LISTEN: &str = "listen";
@@ -64,63 +60,6 @@ pub(super) fn announce_sessions(own_state: &mut NodeState, sessions: u32) {
     own_state.set(SESSIONS, sessions);
 }
 
-/// Publishes the node list whenever it changes.
-pub(super) async fn watch(
-    chitchat: Arc<Mutex<Chitchat>>,
-    cluster: ClusterName,
-    announced: Arc<Notify>,
-    publish: watch::Sender<Census>,
-) {
-    let mut live = chitchat.lock().await.live_nodes_watcher();
-    let mut observations = Observations::default();
-    let mut is_near_limit = false;
-    loop {
-        is_near_limit = super::limit::check(&*chitchat.lock().await, is_near_limit);
-        let census = observations.census(&*chitchat.lock().await, &cluster);
-        publish.send_if_modified(|known| {
-            let modified = *known != census;
-            if modified {
-                *known = census;
-            }
-            modified
-        });
-        tokio::select! {
-            _ = live.changed() => {}
-            () = announced.notified() => {}
-            () = periodic::sleep(CENSUS_POLL) => {}
-        }
-    }
-}
-
-/// The observed heartbeats of all known nodes.
-#[derive(Default)]
-struct Observations(BTreeMap<ChitchatId, Observation>);
-
-impl Observations {
-    fn census(&mut self, chitchat: &Chitchat, cluster: &ClusterName) -> Census {
-        self.0.retain(|id, _| chitchat.node_state(id).is_some());
-        let now = Instant::now();
-        let mut census = Census::new();
-
-        // chitchat's "dead" is only a suspicion, which `Observation` weighs against the node's `takeover_after`.
-        let trusted = chitchat.live_nodes().map(|id| (id, false));
-        let suspected = chitchat.dead_nodes().map(|id| (id, true));
-        for (id, is_suspected) in trusted.chain(suspected) {
-            let Some(state) = chitchat.node_state(id) else { continue };
-            let observation = self.0.entry(id.clone()).or_insert_with(|| Observation::new(now));
-            let liveness =
-                observation.update(state.heartbeat().into(), is_suspected, takeover_after(state), now);
-            if liveness != Liveness::Unknown {
-                census.extend(parse_node(cluster, id, state, liveness == Liveness::Dead));
-            }
-        }
-
-        // A stable order lets `watch` detect changes by comparison.
-        census.sort_by(|(a, _), (b, _)| (&a.name, a.node.inc).cmp(&(&b.name, b.node.inc)));
-        census
-    }
-}
-
 pub(super) fn peer_addresses(chitchat: &Chitchat) -> Vec<SocketAddr> {
     let me = chitchat.self_chitchat_id();
     chitchat.node_states().keys().filter(|id| *id != me).map(|id| id.gossip_advertise_addr).collect()
@@ -128,21 +67,22 @@ pub(super) fn peer_addresses(chitchat: &Chitchat) -> Vec<SocketAddr> {
 
 /// Returns the nodes that have announced their own end, as a drain does.
 pub(super) fn departed(chitchat: &Chitchat, cluster: &ClusterName) -> Vec<NodeRef> {
-    let nodes = chitchat.node_states().iter().filter_map(|(id, state)| parse_node(cluster, id, state, false));
+    let nodes = chitchat.node_states().iter().filter_map(|(id, state)| parse_node(cluster, id, state));
     nodes.filter(|(info, _)| info.phase == Phase::Dead).map(|(info, _)| info.node).collect()
 }
 
 pub(super) fn nodes_named(
     chitchat: &Chitchat,
     cluster: &ClusterName,
+    table: &NodeTable,
     name: &NodeName,
 ) -> Vec<(NodeInfo, u64)> {
     let me = chitchat.self_chitchat_id();
     let tag = Tag::from_name(cluster.as_str(), name);
     let others = chitchat.node_states().iter().filter(|(id, _)| *id != me);
     let nodes = others.filter_map(|(id, state)| {
-        let (info, _) = parse_node(cluster, id, state, false)?;
-        Some((info, state.heartbeat().into()))
+        let (info, _) = parse_node(cluster, id, state)?;
+        Some((info, table.heartbeat(id)))
     });
     nodes.filter(|(info, _)| info.node.tag == tag).collect()
 }
@@ -160,7 +100,6 @@ pub(super) fn parse_node(
     cluster: &ClusterName,
     id: &ChitchatId,
     state: &NodeState,
-    dead: bool,
 ) -> Option<(NodeInfo, u32)> {
     let name: NodeName = id.node_id.parse().ok()?;
     let address = |key| state.get(key)?.parse::<SocketAddr>().ok();
@@ -171,7 +110,7 @@ pub(super) fn parse_node(
     let info = NodeInfo {
         node: NodeRef { tag: Tag::from_name(cluster.as_str(), &name), inc },
         name,
-        phase: if dead { Phase::Dead } else { phase },
+        phase,
         // 0.1.0 and 0.2.0 announce the address that they have bound.
         listen: client_address(address(LISTEN)?, id.gossip_advertise_addr),
         peer: id.gossip_advertise_addr,
@@ -185,6 +124,6 @@ pub(super) fn parse_node(
     Some((info, sessions))
 }
 
-fn takeover_after(state: &NodeState) -> Option<Duration> {
+pub(super) fn takeover_after(state: &NodeState) -> Option<Duration> {
     state.get(TAKEOVER_AFTER)?.parse::<u32>().ok().map(|ms| Duration::from_millis(ms.into()))
 }

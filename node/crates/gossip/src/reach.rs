@@ -9,12 +9,10 @@ use std::net::{IpAddr, SocketAddr};
 const ADDRESSES: &str = "client_addresses";
 const PARKED: &str = "parked";
 
-/// The liveness and client addresses of one process, which its [`NodeInfo`] does not include.
+/// The readiness and client addresses of one process, which its [`NodeInfo`] does not include.
 #[derive(Clone, Debug)]
 pub struct NodeReachability {
     pub node: NodeRef,
-    /// Increases several times a second for as long as any node receives gossip from the process.
-    pub heartbeat: u64,
     pub is_parked: bool,
     /// The node's client-facing addresses.
     pub addresses: Vec<IpAddr>,
@@ -32,7 +30,7 @@ pub(super) fn announce_parked(own_state: &mut NodeState, is_parked: bool) {
 /// Returns the reachability of all announced processes, including this one.
 pub(super) fn collect_all(chitchat: &Chitchat, cluster: &ClusterName) -> Vec<NodeReachability> {
     let all = chitchat.node_states().iter().filter_map(|(id, state)| {
-        let (info, _) = nodes::parse_node(cluster, id, state, false)?;
+        let (info, _) = nodes::parse_node(cluster, id, state)?;
         Some(read(&info, state))
     });
     all.collect()
@@ -40,7 +38,7 @@ pub(super) fn collect_all(chitchat: &Chitchat, cluster: &ClusterName) -> Vec<Nod
 
 pub(super) fn collect_parked(chitchat: &Chitchat, cluster: &ClusterName) -> Vec<NodeRef> {
     let parked = chitchat.node_states().iter().filter(|(_, state)| is_parked(state));
-    parked.filter_map(|(id, state)| Some(nodes::parse_node(cluster, id, state, false)?.0.node)).collect()
+    parked.filter_map(|(id, state)| Some(nodes::parse_node(cluster, id, state)?.0.node)).collect()
 }
 
 fn is_parked(state: &NodeState) -> bool {
@@ -54,7 +52,7 @@ fn read(info: &NodeInfo, state: &NodeState) -> NodeReachability {
         addresses.push(info.listen.ip());
     }
     let is_parked = is_parked(state);
-    NodeReachability { node: info.node, heartbeat: state.heartbeat().into(), is_parked, addresses }
+    NodeReachability { node: info.node, is_parked, addresses }
 }
 
 #[cfg(test)]
@@ -89,7 +87,7 @@ mod tests {
             state.set(key, value);
         }
         let id = ChitchatId::new("a", 1, address("10.0.0.1:7400"));
-        let (info, _) = nodes::parse_node(&ClusterName::default(), &id, &state, false).expect("complete");
+        let (info, _) = nodes::parse_node(&ClusterName::default(), &id, &state).expect("complete");
         assert_eq!((info.listen, info.phase), (address("10.0.0.1:8080"), Phase::Active));
         let reach = read(&info, &state);
         assert_eq!((reach.addresses, reach.is_parked), (vec![info.listen.ip()], false));

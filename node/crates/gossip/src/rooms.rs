@@ -14,11 +14,11 @@ pub(super) fn announce(own_state: &mut NodeState, room: &str) {
     own_state.set(ROOM, room);
 }
 
-pub(super) fn collect_all(chitchat: &Chitchat, cluster: &ClusterName) -> Rooms {
+pub(super) fn collect_all(chitchat: &Chitchat, cluster: &ClusterName) -> Arc<Rooms> {
     let all = chitchat.node_states().iter().filter_map(|(id, state)| {
         let room = state.get(ROOM)?;
-        let (info, _) = nodes::parse_node(cluster, id, state, false)?;
+        let (info, _) = nodes::parse_node(cluster, id, state)?;
         Some((info.node, room.into()))
     });
-    all.collect()
+    Arc::new(all.collect())
 }

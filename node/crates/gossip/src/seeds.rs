@@ -2,8 +2,8 @@
 //! other. Each name is resolved in its own task, so that a slow name server delays no other seed.
 
 use super::nodes::Census;
+use crate::rounds::Rounds;
 use crate::timers::{DNS_TIMEOUT, INTERVAL_WHEN_ALONE, INTERVAL_WHEN_JOINED, RESOLVE_INTERVAL};
-use chitchat::ChitchatHandle;
 use proto::wire::Phase;
 use ringway_resolver as resolver;
 use ringway_runtime::periodic;
@@ -121,7 +121,7 @@ async fn resolve(name: String, publish: impl Fn(SeedResolution)) {
 }
 
 pub(super) async fn contact_missing_seeds(
-    handle: Arc<ChitchatHandle>,
+    rounds: Arc<Rounds>,
     seeds: SeedResolver,
     me: SocketAddr,
     census: watch::Receiver<Census>,
@@ -136,7 +136,7 @@ pub(super) async fn contact_missing_seeds(
         };
         for seed in seeds.addresses() {
             if seed != me && !known.contains(&seed) {
-                let _ = handle.gossip(seed); // fails only when gossip has ended
+                rounds.exchange(seed);
             }
         }
         let alone = known.iter().all(|addr| *addr == me);

@@ -7,18 +7,16 @@ use std::time::Duration;
 
 /// The gossip interval. With up to about ten nodes, a change reaches all of them after two or three rounds.
 pub(crate) const GOSSIP_INTERVAL: Duration = Duration::from_millis(200);
-/// The failure detector takes no samples from longer gaps between heartbeats.
-pub(crate) const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// How often chitchat gets the heartbeats, and looks for dead nodes to remove.
+pub(crate) const CHITCHAT_INTERVAL: Duration = Duration::from_secs(10);
 /// How long dead nodes are remembered.
 pub(crate) const DEAD_NODE_GRACE: Duration = Duration::from_secs(15 * 60);
 /// How long a silent node is listed; chitchat's own period.
 pub(crate) const LISTED_FOR: Duration = Duration::from_secs(DEAD_NODE_GRACE.as_secs() / 2);
-/// Time for a new node's first heartbeats to arrive: ten gossip rounds.
-pub(crate) const NEWCOMER_GRACE: Duration = Duration::from_secs(2);
+/// Longer than the shortest lease, and leaves a second of the 3 s in which DNS drops a node for gossip's delay.
+pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(2);
 /// The least silence after which gossip reports a node as dead.
 pub(crate) const SILENCE_MIN: Duration = Duration::from_millis(GOSSIP_SILENCE_MIN);
-/// Poll interval for dead and removed nodes; joins and changes are noticed immediately.
-pub(crate) const CENSUS_POLL: Duration = Duration::from_millis(500);
 
 // Seeds.
 

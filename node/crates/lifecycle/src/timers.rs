@@ -28,6 +28,8 @@ pub(crate) const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const GOSSIP_POLL: Duration = Duration::from_millis(20);
 /// Time for further peers to report this node's known incarnations, once the first has.
 pub(crate) const LATER_RESPONSE_TIMEOUT: Duration = Duration::from_millis(200);
+/// The pause before further peers are asked for this node's known incarnations.
+pub(crate) const QUERY_WAVE_PAUSE: Duration = Duration::from_millis(300);
 /// Time for gossip to report other processes with this name. It omits those that ended long ago.
 pub(crate) const NAMESAKE_WAIT: Duration = Duration::from_secs(1);
 /// An unresponsive process without a new heartbeat for this long has ended. Heartbeats arrive every 200 ms.
@@ -44,8 +46,12 @@ pub(crate) const COMMAND_RETRY_MAX: Duration = Duration::from_secs(15);
 
 // Membership.
 
-/// How often load, room, silence and retired upstreams are synced with gossip. Forwarded responses carry the load too.
-pub const GOSSIP_SYNC_INTERVAL: Duration = Duration::from_millis(500);
+/// Resolution of the lease's timers. While nothing is in doubt, the lease ticks only to send beats.
+pub(crate) const LEASE_TICK: Duration = Duration::from_millis(20);
+/// Refresh interval of the list of watched nodes. A membership change refreshes it immediately.
+pub(crate) const LIFELINES_INTERVAL: Duration = Duration::from_secs(1);
+/// How often load, room and retired upstreams are synced with gossip. Forwarded responses carry the load too.
+pub(crate) const GOSSIP_SYNC_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the forgotten nodes are read from gossip: once per round.
 pub(crate) const FORGOTTEN_POLL: Duration = Duration::from_millis(200);
 

@@ -9,6 +9,7 @@ mod keys;
 
 pub(super) use keys::ControlKeys;
 
+use super::echoes::Echoes;
 use super::recent_nonces::RecentNonces;
 use super::relay::{DirectSender, ENVELOPE_BYTE, Envelope, Relays};
 use super::tunnels::{DatagramBatch, TunnelInbox, Tunnels, canonical_address, to_socket_family};
@@ -41,7 +42,7 @@ const QUIC_BIT: u8 = 0x40;
 /// The length of a UDP probe. Equals the minimum of a QUIC Initial packet, so QUIC works if the probe arrives.
 const PROBE_LEN: usize = 1_200;
 /// The fill byte of a UDP probe. No other payload starts with it.
-const PROBE_BYTE: u8 = 0;
+pub(super) const PROBE_BYTE: u8 = 0;
 
 /// Receives the payloads of control datagrams, each with its sender's address.
 pub type ControlInbox = mpsc::Receiver<(SocketAddr, Bytes)>;
@@ -63,6 +64,7 @@ pub(super) struct ControlSocket {
     keys: SharedKeys,
     tunnels: Arc<Tunnels>,
     pub(super) relays: Relays,
+    pub(super) echoes: Echoes,
     pub(super) traffic: Traffic,
     /// Whether the last read filled all buffers, so that more datagrams are probably waiting.
     has_backlog: AtomicBool,
@@ -93,7 +95,16 @@ impl ControlSocket {
         let quic = TokioRuntime.wrap_udp_socket(socket)?;
         let (relays, traffic) = (Relays::new(), Traffic::default());
         let has_backlog = AtomicBool::new(false);
-        let control = Arc::new(Self { socket: own, is_ipv6, keys, tunnels, relays, traffic, has_backlog });
+        let control = Arc::new(Self {
+            socket: own,
+            is_ipv6,
+            keys,
+            tunnels,
+            relays,
+            echoes: Echoes::default(),
+            traffic,
+            has_backlog,
+        });
         let shared = QuicSocket {
             quic,
             control: control.clone(),
@@ -121,14 +132,21 @@ impl ControlSocket {
         if self.tunnels.send(to, None, datagram) {
             self.traffic.sent.inc_by(datagram.len() as u64);
         }
-        // Use UDP even if a tunnel is open: an overloaded node opens tunnels although UDP works, and the tunnel's task
-        // has no priority.
+        // Use UDP even if a tunnel is open: UDP may work again, and the tunnel's task has no priority.
         self.send_over_udp(to, datagram);
     }
 
     /// Sends a probe over UDP, bypassing the tunnel. The peer confirms its arrival through the tunnel.
     pub(super) fn send_udp_probe(&self, to: SocketAddr) {
-        let payload = [PROBE_BYTE; PROBE_LEN - HEAD_LEN - TAG_LEN];
+        self.send_padded(to, Vec::new());
+    }
+
+    pub(super) fn send_echo(&self, to: SocketAddr, own: SocketAddr) {
+        self.send_padded(to, self.echoes.request(to, own));
+    }
+
+    fn send_padded(&self, to: SocketAddr, mut payload: Vec<u8>) {
+        payload.resize(PROBE_LEN - HEAD_LEN - TAG_LEN, PROBE_BYTE);
         self.send_over_udp(to, &self.keys.read().seal(&payload));
     }
 
@@ -189,7 +207,12 @@ impl QuicSocket {
             self.recent.insert(nonce);
         }
         match opened {
-            Some(payload) if payload.first() == Some(&PROBE_BYTE) => control.tunnels.confirm_probe(from),
+            Some(payload) if payload.first() == Some(&PROBE_BYTE) => {
+                control.tunnels.confirm_probe(from);
+                if let Some((to, answer)) = control.echoes.receive(payload) {
+                    control.send_padded(to, answer);
+                }
+            }
             Some(payload) if payload.first() == Some(&ENVELOPE_BYTE) => {
                 // A relayed datagram is read like a tunnelled one, as if it came from its origin.
                 if let Some((origin, bytes)) = control.relays.receive(control, payload)

@@ -11,7 +11,7 @@ use super::turns::Turns;
 use super::unauthenticated::UnauthenticatedPeers;
 use crate::datagrams::SEND_BATCH_MAX;
 use crate::timers::{
-    GREETING_TIMEOUT, IDLE_MARGIN, IDLE_TIMEOUT_MIN, INITIAL_RTT, KEEP_ALIVE, REVOCATION_GRACE,
+    ECHO_AFTER, GREETING_TIMEOUT, IDLE_MARGIN, IDLE_TIMEOUT_MIN, INITIAL_RTT, KEEP_ALIVE, REVOCATION_GRACE,
     UDP_HANDSHAKE_TIMEOUT,
 };
 use prometheus_client::metrics::counter::Counter;
@@ -24,6 +24,7 @@ use quinn::{Connection, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfi
 use quinn_proto::{ConnectionIdGenerator, HashedConnectionIdGenerator, RandomConnectionIdGenerator};
 use ringway_runtime::awake;
 use rustls::pki_types::CertificateDer;
+use std::convert::Infallible;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
@@ -278,8 +279,28 @@ impl PeerEndpoint {
         if self.control.has_backlog() {
             return;
         }
-        self.tunnels.request(peer);
-        self.control.relays.report_silence(peer);
+        self.send_echo(peer);
+        if !self.control.echoes.has_answered(peer, awake::Instant::now()) {
+            self.tunnels.request(peer);
+            self.control.relays.report_silence(peer);
+        }
+    }
+
+    fn send_echo(&self, peer: SocketAddr) {
+        if let Some(own) = &*self.greeting.borrow() {
+            self.control.send_echo(peer, own.advertise);
+        }
+    }
+
+    /// Tests the path of a handshake that takes long. QUIC's retransmissions will use the tunnel or the relay.
+    async fn watch_handshake(&self, peer: SocketAddr) -> Infallible {
+        let sleep = |time| awake::sleep_until(awake::Instant::now() + time);
+        sleep(ECHO_AFTER).await;
+        self.send_echo(peer);
+        loop {
+            sleep(UDP_HANDSHAKE_TIMEOUT.saturating_sub(ECHO_AFTER)).await;
+            self.report_silence(peer);
+        }
     }
 
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -437,14 +458,10 @@ pub(super) async fn dial(
     let dialled = async {
         let config = if lane == Lane::Control { &credentials.control_client } else { &credentials.client };
         let connecting = endpoint.quic.connect_with(config.clone(), addr, SERVER_NAME);
-        let mut connecting = connecting.map_err(DialError::Connect)?;
-        let connected = match awake::timeout(UDP_HANDSHAKE_TIMEOUT, &mut connecting).await {
-            Ok(connected) => connected,
-            Err(_) => {
-                // QUIC's retransmissions will go through the tunnel or the relay.
-                endpoint.report_silence(addr);
-                connecting.await
-            }
+        let connected = tokio::select! {
+            biased;
+            connected = connecting.map_err(DialError::Connect)? => connected,
+            never = endpoint.watch_handshake(addr) => match never {},
         };
         let connection = connected.map_err(DialError::Handshake)?;
         let (send, recv) = connection.open_bi().await.map_err(DialError::Handshake)?;

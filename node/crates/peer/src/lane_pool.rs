@@ -20,6 +20,9 @@ pub(super) const CONNECTIONS_MAX: usize = 64;
 /// peak stream for the life of the connection, and a new connection takes 2 ms.
 pub(super) const PEAK_STREAMS_MAX: usize = 256;
 
+/// Checks, a second apart, after which an unused connection closes. Its keep-alives have cost a handshake by then.
+pub(super) const UNUSED_CHECKS_MAX: usize = 10;
+
 /// This many consecutive unanswered packets suggest that UDP is blocked.
 const UNANSWERED_MIN: u64 = 4;
 
@@ -34,6 +37,8 @@ pub(super) struct LanePool {
     /// The requests that wait for a new connection, oldest first. Empty unless a task is dialling for them.
     waiters: Mutex<VecDeque<Waiter>>,
     in_flight_max: usize,
+    /// Checks since a stream was last requested.
+    unused_checks: AtomicUsize,
 }
 
 /// A pooled connection that has completed the greeting.
@@ -93,7 +98,13 @@ impl Drop for PeerStreamPermit {
 
 impl LanePool {
     pub(super) fn new(in_flight_max: usize) -> Self {
-        Self { open: Mutex::default(), retired: Mutex::default(), waiters: Mutex::default(), in_flight_max }
+        Self {
+            open: Mutex::default(),
+            retired: Mutex::default(),
+            waiters: Mutex::default(),
+            in_flight_max,
+            unused_checks: AtomicUsize::new(0),
+        }
     }
 
     /// Returns whether a connection has sent several packets without a response.
@@ -121,14 +132,20 @@ impl LanePool {
         }
     }
 
-    /// Retires all idle connections but one spare, whose stream peak must not exceed [`PEAK_STREAMS_MAX`].
-    pub(super) fn retire_unneeded(&self) {
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.locked().is_empty() && self.retired.locked().is_empty()
+    }
+
+    /// Retires all idle connections but one spare, whose stream peak must not exceed [`PEAK_STREAMS_MAX`]. An unused
+    /// pool has a spare only if it `is_kept`.
+    pub(super) fn retire_unneeded(&self, is_kept: bool) {
         let mut open = self.open.locked();
-        let mut has_spare = false;
+        let unused_checks = self.unused_checks.fetch_add(1, Ordering::Relaxed);
+        let mut wants_spare = is_kept || unused_checks < UNUSED_CHECKS_MAX;
         let unneeded = open.extract_if(.., |pooled| {
             let is_idle = pooled.in_flight.load(Ordering::Relaxed) == 0;
-            let is_spare = is_idle && !has_spare && pooled.peak.load(Ordering::Relaxed) <= PEAK_STREAMS_MAX;
-            has_spare |= is_spare;
+            let is_spare = is_idle && wants_spare && pooled.peak.load(Ordering::Relaxed) <= PEAK_STREAMS_MAX;
+            wants_spare &= !is_spare;
             is_idle && !is_spare
         });
         let unneeded: Vec<_> = unneeded.map(|pooled| RetiredConnection { pooled, was_idle: false }).collect();
@@ -152,6 +169,7 @@ impl LanePool {
 
     pub(super) fn try_reserve(&self) -> Option<PeerStreamPermit> {
         let mut open = self.open.locked();
+        self.unused_checks.store(0, Ordering::Relaxed);
         open.retain(|pooled| pooled.connection.close_reason().is_none());
         let pooled =
             open.iter().find(|pooled| pooled.in_flight.load(Ordering::Relaxed) < self.in_flight_max)?;

@@ -9,7 +9,8 @@
 //! - [`datagrams`] shares QUIC's UDP socket, for messages that must arrive at once or not at all.
 //! - [`tcp_port`] and [`mod@accept_tcp`] carry [`lifeline`]s, which detect process exits, and [`tunnel`]s, which
 //!   replace blocked UDP. They also carry the [`turns`] of nodes that are being replaced.
-//! - [`relay`] carries datagrams through a third node when two have lost each other.
+//! - [`relay`] carries datagrams through a third node when two have lost each other. [`echoes`] keep tunnels and
+//!   relays away from peers that are only slow.
 //! - [`probe`] diagnoses why a node can't be joined; [`unauthenticated`] limits clients without the secret.
 
 mod accept;
@@ -19,6 +20,7 @@ mod timers;
 
 mod datagrams;
 mod duplex;
+mod echoes;
 mod endpoint;
 mod forward;
 mod frames;

@@ -28,6 +28,8 @@ pub struct Peers {
     links: Mutex<BTreeMap<SocketAddr, Arc<PeerLink>>>,
     /// Nodes whose lifeline has just closed. Requests to them are held back, so that they are known not to have run.
     suspects: Mutex<HashMap<NodeRef, Instant>>,
+    /// See [`Peers::keep_connected`].
+    kept: Mutex<Vec<SocketAddr>>,
 }
 
 /// The connections to one peer address.
@@ -44,7 +46,12 @@ pub(super) struct PeerLink {
 
 impl Peers {
     pub fn new(endpoint: Arc<PeerEndpoint>) -> Arc<Self> {
-        Arc::new(Self { endpoint, links: Mutex::default(), suspects: Mutex::default() })
+        Arc::new(Self {
+            endpoint,
+            links: Mutex::default(),
+            suspects: Mutex::default(),
+            kept: Mutex::default(),
+        })
     }
 
     /// Reserves a stream to the node at `addr`, dialling if necessary.
@@ -121,6 +128,11 @@ impl Peers {
         self.endpoint.control.relays.set_nodes(self.endpoint.greeting().advertise, addresses);
     }
 
+    /// Sets the few peers whose connections stay open while unused.
+    pub fn keep_connected(&self, addresses: Vec<SocketAddr>) {
+        *self.kept.locked() = addresses;
+    }
+
     pub fn is_relayed(&self, addr: SocketAddr) -> bool {
         self.endpoint.control.relays.relay_to(addr).is_some()
     }
@@ -142,9 +154,9 @@ impl Peers {
         self.endpoint.quic.wait_idle().await;
     }
 
-    /// Returns all links, including those without an open connection.
-    pub(super) fn all_links(&self) -> Vec<Arc<PeerLink>> {
-        self.links.locked().values().cloned().collect()
+    pub(super) fn connected_links(&self) -> Vec<Arc<PeerLink>> {
+        let is_connected = |link: &&Arc<PeerLink>| !link.pools().into_iter().all(LanePool::is_empty);
+        self.links.locked().values().filter(is_connected).cloned().collect()
     }
 }
 
@@ -219,6 +231,10 @@ impl PeerLink {
         Ok(dialled)
     }
 
+    fn pools(&self) -> [&LanePool; 3] {
+        [&self.control, &self.calls, &self.streams]
+    }
+
     fn lane(&self, lane: Lane) -> &LanePool {
         match lane {
             Lane::Control => &self.control,
@@ -229,7 +245,7 @@ impl PeerLink {
 
     /// Replaces connections with outdated secrets, retires surplus ones, closes idle retired ones, and reports an
     /// unresponsive peer.
-    pub(super) async fn maintain(&self, endpoint: &PeerEndpoint, lane: Lane) {
+    pub(super) async fn maintain(&self, Peers { endpoint, kept, .. }: &Peers, lane: Lane) {
         let pool = self.lane(lane);
         if pool.has_connection_with_old_key(&endpoint.credentials().keys) {
             match self.dial(endpoint, lane).await {
@@ -245,14 +261,12 @@ impl PeerLink {
             endpoint.report_silence(self.addr);
         }
         pool.close_idle_retired();
-        pool.retire_unneeded();
+        pool.retire_unneeded(kept.locked().contains(&self.addr));
     }
 
     /// Closes the connections to nodes that are gone. Returns whether any open connection remains.
     fn close_connections_to_gone_nodes(&self, is_gone: impl Fn(NodeRef) -> bool) -> bool {
-        [&self.control, &self.calls, &self.streams]
-            .map(|pool| pool.close_connections_to_gone_nodes(&is_gone))
-            .contains(&true)
+        self.pools().map(|pool| pool.close_connections_to_gone_nodes(&is_gone)).contains(&true)
     }
 }
 

@@ -16,7 +16,7 @@ use crate::timers::PATH_SEARCH_INTERVAL;
 use crate::tunnels::canonical_address;
 use bytes::Bytes;
 use envelope::{Body, Leg, Probe, Reassembly};
-pub(super) use envelope::{ENVELOPE_BYTE, Envelope};
+pub(super) use envelope::{ENVELOPE_BYTE, Envelope, put_address, take, take_address};
 use path::{PathSearch, Pings};
 use prometheus_client::metrics::gauge::Gauge;
 use ringway_runtime::MutexExt;

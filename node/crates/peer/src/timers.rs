@@ -23,6 +23,12 @@ pub(crate) const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const REVOCATION_GRACE: Duration = Duration::from_secs(30);
 /// How long a handshake over UDP may take before a tunnel is opened. Allows for three lost Initial packets.
 pub(crate) const UDP_HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long a handshake may take before an echo tests its path.
+pub(crate) const ECHO_AFTER: Duration = Duration::from_millis(50);
+/// How long an answered echo vouches for its path: as long as beats may be unanswered anyway.
+pub(crate) const ECHO_VALID_FOR: Duration = Duration::from_millis(300);
+/// An answer is awaited for as long as the tunnel that it would make needless.
+pub(crate) const ECHO_FORGOTTEN_AFTER: Duration = TUNNEL_HANDSHAKE_TIMEOUT;
 /// How often connections are checked and failed replacements are retried.
 pub(crate) const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for the requests that a peer serves from memory.

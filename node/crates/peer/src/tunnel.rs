@@ -70,6 +70,7 @@ pub async fn manage_tunnels(endpoint: Arc<PeerEndpoint>) {
 
 /// Opens a tunnel and runs it until it closes.
 async fn open_and_run(endpoint: &PeerEndpoint, peer: SocketAddr) {
+    let began = awake::Instant::now();
     let tcp = match awake::timeout(GREETING_TIMEOUT, TcpStream::connect(peer)).await {
         Ok(Ok(tcp)) => tcp,
         Ok(Err(error)) => return tracing::debug!(%peer, %error, "can't open a tunnel"),
@@ -77,6 +78,10 @@ async fn open_and_run(endpoint: &PeerEndpoint, peer: SocketAddr) {
     };
     let opening = async { io::Result::Ok(open(endpoint, tcp, TcpPurpose::Tunnel).await?) };
     match awake::timeout(TUNNEL_HANDSHAKE_TIMEOUT, opening).await {
+        // The echo was sent first, so a peer that was only slow has answered it before the handshake.
+        Ok(Ok(_)) if endpoint.control.echoes.has_answered(peer, began) => {
+            tracing::debug!(%peer, "no tunnel is needed");
+        }
         Ok(Ok(PeerTlsStream { stream, presented_keys, hello })) => {
             run_tunnel(endpoint, peer, hello.node.inc, stream, &presented_keys.peer).await
         }

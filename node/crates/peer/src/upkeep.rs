@@ -2,7 +2,8 @@
 //!
 //! When the cluster's secrets change, each connection is replaced. In-flight requests on the old one run to completion,
 //! unless the peer's secret was removed: then both ends enforce a time limit (`endpoint::wait_for_revocation`), so one end with
-//! the new secrets suffices. Surplus connections are closed after a load peak.
+//! the new secrets suffices. Surplus connections are closed after a load peak, and unused
+//! ones after some seconds.
 
 use super::link::{PeerLink, Peers};
 use crate::timers::UPKEEP_INTERVAL;
@@ -25,6 +26,7 @@ impl Peers {
         let mut credentials = self.endpoint.watch_credentials();
         loop {
             credentials.borrow_and_update();
+            self.endpoint.control.echoes.remove_unused();
             self.maintain_all_links().await;
             tokio::select! {
                 () = periodic::sleep(UPKEEP_INTERVAL) => {}
@@ -36,7 +38,7 @@ impl Peers {
     /// Maintains all links concurrently, since dialling an unresponsive peer takes two seconds.
     async fn maintain_all_links(self: &Arc<Self>) {
         let mut all = JoinSet::new();
-        for link in self.all_links() {
+        for link in self.connected_links() {
             all.spawn(maintain_link(self.clone(), link));
         }
         all.join_all().await;
@@ -45,13 +47,13 @@ impl Peers {
 
 async fn maintain_link(peers: Arc<Peers>, link: Arc<PeerLink>) {
     for lane in [Lane::Control, Lane::Calls, Lane::Streams] {
-        link.maintain(&peers.endpoint, lane).await;
+        link.maintain(&peers, lane).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::lane_pool::PEAK_STREAMS_MAX;
+    use super::super::lane_pool::{PEAK_STREAMS_MAX, UNUSED_CHECKS_MAX};
     use super::super::{LifelineEvent, Lifelines};
     use super::*;
     use crate::test_support::{Node, TEST_TIMEOUT, node, relay, secrets, use_fast_clock, wait_until};
@@ -127,6 +129,7 @@ mod tests {
         use_fast_clock();
         let (a, b) = (node("a", &[1]), node("b", &[1]));
         let peers = Peers::new(a.endpoint.clone());
+        peers.keep_connected(vec![b.addr]);
         let _maintenance = tokio::spawn(peers.clone().maintain_connections());
         let mut slots = Vec::new();
         let mut connections = Vec::<Connection>::new();
@@ -145,6 +148,21 @@ mod tests {
         drop(slots);
         timeout(TEST_TIMEOUT, connections[1].closed()).await.expect("only one spare stays");
         assert!(connections[0].close_reason().is_none());
+    }
+
+    #[tokio::test]
+    async fn unused_connection_closes_unless_it_is_kept() {
+        let [a, kept, busy, unused] = ["a", "b", "c", "d"].map(|name| node(name, &[1]));
+        let peers = Peers::new(a.endpoint.clone());
+        peers.keep_connected(vec![kept.addr]);
+        let permit = peers.reserve_stream(busy.addr, Lane::Calls).await.expect("a peer");
+        let all =
+            [connection(&peers, &kept).await, permit.connection().clone(), connection(&peers, &unused).await];
+        for _ in 0..UNUSED_CHECKS_MAX + 3 {
+            peers.maintain_all_links().await;
+        }
+        assert_eq!(all.map(|connection| connection.close_reason().is_none()), [true, true, false]);
+        assert!(connection(&peers, &unused).await.close_reason().is_none());
     }
 
     #[tokio::test]
@@ -172,6 +190,7 @@ mod tests {
         let (a, b) = (node("a", &[1]), node("b", &[1]));
         let peers = Peers::new(a.endpoint.clone());
         let _renewing = tokio::spawn(peers.clone().maintain_connections());
+        peers.keep_connected(vec![b.addr]);
         let first = connection(&peers, &b).await;
         // An operator has skipped a rotation step at the other node.
         set_secrets(&a, NEW_OLD);

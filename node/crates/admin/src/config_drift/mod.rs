@@ -64,10 +64,10 @@ pub async fn run(
 }
 
 async fn node_fingerprints(gossip: &Gossip, view: &View) -> BTreeMap<NodeName, Fingerprints> {
-    let announced = gossip.fingerprints().await.into_iter();
-    let by_node = announced.filter_map(|(node, fingerprints)| {
-        let info = view.get(node).filter(|info| info.phase != Phase::Dead)?;
-        Some((info.name.clone(), fingerprints))
+    let announced = gossip.fingerprints().await;
+    let by_node = announced.iter().filter_map(|(node, fingerprints)| {
+        let info = view.get(*node).filter(|info| info.phase != Phase::Dead)?;
+        Some((info.name.clone(), fingerprints.clone()))
     });
     by_node.collect()
 }

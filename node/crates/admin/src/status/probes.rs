@@ -39,7 +39,7 @@ impl StatusProbes {
         let own_index = peers.iter().position(|info| info.node == admin.cluster.me()).unwrap_or(0);
         peers.rotate_left(own_index);
         peers.retain(|info| {
-            let has_link = !admin.silence.is_silent(info.node) && !admin.peers.is_relayed(info.peer);
+            let has_link = !admin.gossip.is_silent(info.node) && !admin.peers.is_relayed(info.peer);
             has_link && info.node != admin.cluster.me() && !info.listen.ip().is_loopback()
         });
         peers.truncate(PROBED_PEERS);

@@ -44,7 +44,7 @@ impl Links {
 
 pub(super) fn relayed_peers(admin: &Admin) -> Vec<NodeInfo> {
     let is_relayed =
-        |info: &&NodeInfo| admin.peers.is_relayed(info.peer) && !admin.silence.is_silent(info.node);
+        |info: &&NodeInfo| admin.peers.is_relayed(info.peer) && !admin.gossip.is_silent(info.node);
     admin.cluster.topology().view.active().filter(is_relayed).cloned().collect()
 }
 

@@ -13,21 +13,27 @@ impl Lease {
     pub fn set_nodes(&mut self, nodes: impl Iterator<Item = (NodeRef, Phase)>, settled: bool, now: Ms) {
         self.roster.settled = settled;
         self.is_announced = false;
-        self.roster.listed.clear();
+        let mut others = Vec::with_capacity(self.roster.listed.len());
         for (node, phase) in nodes {
             if node.tag == self.me().tag {
                 self.is_announced |= phase == Phase::Draining;
             } else {
-                self.roster.listed.insert(node, phase);
+                others.push((node, phase));
             }
         }
+        others.sort_by_key(|(node, _)| *node);
 
-        for node in self.roster.listed.keys().copied().collect::<Vec<_>>() {
-            self.roster.peer(node, now);
-            self.observe_incarnation(node, now);
+        let is_same = others.iter().map(|(node, phase)| (node, phase)).eq(&self.roster.listed);
+        if !is_same || !self.roster.peers.keys().eq(self.roster.listed.keys()) {
+            self.roster.listed = others.iter().copied().collect();
+            for (node, _) in others {
+                self.roster.peer(node, now);
+                self.observe_incarnation(node, now);
+            }
+            self.roster.prune_dead_peers(|node| {
+                self.probed.contains_key(&node) || self.proposals.contains_key(&node)
+            });
         }
-        self.roster
-            .prune_dead_peers(|node| self.probed.contains_key(&node) || self.proposals.contains_key(&node));
         let voters = self.own.set.voters();
         self.own.unanswered.retain(|node| self.roster.peers.contains_key(&node) || voters.contains(&node));
     }

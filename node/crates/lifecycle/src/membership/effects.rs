@@ -15,11 +15,11 @@ use ringway_peer::{PeerEndpoint, Peers};
 use ringway_runtime::MutexExt;
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// Unacknowledged beats after which a node is tried over TCP. Low enough that no lease expires first.
-const UNANSWERED_MAX: u32 = 3;
+/// Intervals without an answer after which a node is tried over TCP. Low enough that no lease expires first.
+const UNANSWERED_MAX: u64 = 3;
 
 /// Executes the [`Effect`]s of the lease state machine.
 #[derive(Debug)]
@@ -31,9 +31,10 @@ pub struct EffectRunner {
     pub metrics: Arc<Metrics>,
     /// Each node's last known address, since nodes that have left the view may still need lease messages.
     addresses: Mutex<HashMap<NodeRef, SocketAddr>>,
-    /// Beats sent to each node since its last message. A count rather than a time, so that a node that stalled does not
-    /// consider all others silent.
-    unanswered: Mutex<HashMap<Tag, u32>>,
+    /// Counts the intervals between beats in which this node has run, so that its own stall is no silence of others.
+    interval: AtomicU64,
+    /// The interval of the first beat sent to each node since its last message.
+    unanswered: Mutex<HashMap<Tag, u64>>,
     events: Arc<Events>,
     departures: Arc<DepartureTracker>,
     leased: AtomicBool,
@@ -49,7 +50,7 @@ impl EffectRunner {
         events: Arc<Events>,
         departures: Arc<DepartureTracker>,
     ) -> Self {
-        let (addresses, unanswered, leased) = Default::default();
+        let (addresses, interval, unanswered, leased) = Default::default();
         Self {
             cluster,
             sessions,
@@ -57,11 +58,19 @@ impl EffectRunner {
             endpoint,
             metrics,
             addresses,
+            interval,
             unanswered,
             events,
             departures,
             leased,
         }
+    }
+
+    pub(super) fn tick(&self, is_beat: bool) {
+        self.interval.fetch_add(is_beat.into(), Ordering::Relaxed);
+        self.cluster.sync_lease_nodes();
+        self.execute(self.cluster.tick(is_beat));
+        self.report_lease_change();
     }
 
     /// Handles a lease message from another node.
@@ -191,8 +200,8 @@ impl EffectRunner {
         if left { DepartureKind::Left } else { DepartureKind::Died(DeathDetection::Proven) }
     }
 
-    /// Emits an event if this node has acquired or lost its lease. Call this frequently.
-    pub fn report_lease_change(&self) {
+    /// Emits an event if this node has acquired or lost its lease.
+    fn report_lease_change(&self) {
         let is_leased = self.cluster.is_leased();
         // A draining node gives up its lease on purpose, which is not reported.
         if self.cluster.phase() == Phase::Active
@@ -244,7 +253,7 @@ impl EffectRunner {
         let topology = self.cluster.topology();
         let mut addresses = self.addresses.locked();
         addresses.extend(topology.view.nodes().iter().map(|info| (info.node, info.peer)));
-        addresses.retain(|node, _| watched.contains(node));
+        addresses.retain(|node, _| watched.binary_search(node).is_ok());
         self.unanswered.locked().retain(|tag, _| addresses.keys().any(|node| node.tag == *tag));
         addresses.iter().map(|(node, addr)| (*node, *addr)).collect()
     }
@@ -257,10 +266,9 @@ impl EffectRunner {
         let Some(addr) = info.map(|info| info.peer).or_else(known) else { return };
         let wire_version = info.map_or(WireVersion::FIRST, |info| info.wire);
         if matches!(body, LeaseMessageBody::Beat { .. }) {
-            let mut unanswered = self.unanswered.locked();
-            let count = unanswered.entry(to.tag).or_default();
-            *count = count.saturating_add(1);
-            if *count > UNANSWERED_MAX {
+            let interval = self.interval.load(Ordering::Relaxed);
+            let first = *self.unanswered.locked().entry(to.tag).or_insert(interval);
+            if interval >= first + UNANSWERED_MAX {
                 self.peers.request_tunnel(addr);
             }
         }

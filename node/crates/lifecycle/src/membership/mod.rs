@@ -6,6 +6,7 @@ pub mod command_check;
 pub mod effects;
 pub mod forgotten_machines;
 pub mod joining;
+pub mod lease_driver;
 mod missed_changes;
 pub mod name_check;
 pub mod own_address;

@@ -7,7 +7,7 @@
 use super::effects::EffectRunner;
 use crate::timers::{
     GOSSIP_POLL, HEARTBEAT_TIMEOUT, INCARNATION_TIMEOUT, LATER_RESPONSE_TIMEOUT, NAMESAKE_ALIVE_AFTER,
-    NAMESAKE_WAIT,
+    NAMESAKE_WAIT, QUERY_WAVE_PAUSE,
 };
 use proto::id::{Incarnation, NodeName};
 use proto::wire::{NodeInfo, Phase};
@@ -21,6 +21,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+
+/// The number of peers that a joining node asks at once. Each later wave is twice as large.
+const FIRST_QUERIES_MAX: usize = 6;
 
 /// Error: another process has this node's name. Restarting would not help.
 #[derive(Debug, derive_more::Display)]
@@ -170,11 +173,17 @@ impl NameCheck {
     }
 
     /// Queries peers for the latest incarnation that they know under this node's name. `None` if no peer answers.
-    async fn query_known_incarnation(&self, others: Vec<SocketAddr>) -> Option<Incarnation> {
+    async fn query_known_incarnation(&self, mut others: Vec<SocketAddr>) -> Option<Incarnation> {
+        // Any peer can answer, so further peers are asked only while none has.
+        fastrand::shuffle(&mut others);
         let mut queries = JoinSet::new();
-        for addr in others {
+        for (index, addr) in others.into_iter().enumerate() {
             let endpoint = self.runner.endpoint.clone();
-            queries.spawn(async move { endpoint.known_incarnation(addr).await });
+            let delay = QUERY_WAVE_PAUSE * (1 + index / FIRST_QUERIES_MAX).ilog2();
+            queries.spawn(async move {
+                tokio::time::sleep(delay).await;
+                endpoint.known_incarnation(addr).await
+            });
         }
 
         let mut latest = None;

@@ -107,7 +107,7 @@ impl Envelope {
     }
 }
 
-fn put_address(out: &mut Vec<u8>, addr: SocketAddr) {
+pub(crate) fn put_address(out: &mut Vec<u8>, addr: SocketAddr) {
     let ip = match addr.ip() {
         IpAddr::V4(ip) => ip.to_ipv6_mapped(),
         IpAddr::V6(ip) => ip,
@@ -116,13 +116,13 @@ fn put_address(out: &mut Vec<u8>, addr: SocketAddr) {
     out.put_u16(addr.port());
 }
 
-fn take<const LEN: usize>(bytes: &mut Bytes) -> Option<[u8; LEN]> {
+pub(crate) fn take<const LEN: usize>(bytes: &mut Bytes) -> Option<[u8; LEN]> {
     let taken = *bytes.first_chunk()?;
     bytes.advance(LEN);
     Some(taken)
 }
 
-fn take_address(bytes: &mut Bytes) -> Option<SocketAddr> {
+pub(crate) fn take_address(bytes: &mut Bytes) -> Option<SocketAddr> {
     let ip = Ipv6Addr::from(take::<16>(bytes)?);
     Some(canonical_address((ip, u16::from_be_bytes(take(bytes)?)).into()))
 }

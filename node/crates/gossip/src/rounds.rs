@@ -1,0 +1,125 @@
+//! Runs the rounds of gossip. A node sends a [summary](crate::summary) to a few peers in each round, and chitchat
+//! exchanges digests and states only where views differ.
+
+use crate::carrier::GossipSender;
+use crate::exchanges::Exchanges;
+use crate::limit;
+use crate::nodes::Census;
+use crate::store::{Revision, Store};
+use crate::summary::Summary;
+use crate::table::NodeTable;
+use crate::timers::GOSSIP_INTERVAL;
+use chitchat::Chitchat;
+use ringway_runtime::MutexExt;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use tokio::sync::{Notify, watch};
+use tokio::time::MissedTickBehavior;
+
+/// The number of peers in each round.
+const FANOUT: usize = 3;
+
+pub(super) struct RoundState {
+    pub(super) table: NodeTable,
+    pub(super) exchanges: Exchanges,
+}
+
+pub(super) struct Rounds {
+    pub(super) store: Store,
+    pub(super) state: Arc<Mutex<RoundState>>,
+    pub(super) sender: Arc<dyn GossipSender>,
+    /// Signals a change of this node's state that must not wait for the next round.
+    pub(super) announced: Notify,
+}
+
+/// What the last look at chitchat has found.
+#[derive(Default)]
+struct LastRead {
+    revision: Option<Revision>,
+    own_version: u64,
+    is_near_limit: bool,
+}
+
+impl Rounds {
+    /// Publishes the census whenever it changes. Never returns.
+    pub(super) async fn run(&self, census: watch::Sender<Census>) {
+        let mut ticks = ringway_runtime::periodic::interval(GOSSIP_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let mut last = LastRead::default();
+        let mut is_round = true;
+        loop {
+            let own_version = last.own_version;
+            let mut has_changed = self.store.handle.with_chitchat(|it| self.read_states(it, &mut last)).await;
+            if is_round {
+                has_changed |= self.run_round();
+            }
+            if last.own_version != own_version {
+                self.exchange_with_some();
+            }
+            if has_changed {
+                let current = self.state.locked().table.census();
+                if *census.borrow() != current {
+                    census.send_replace(current);
+                }
+            }
+            is_round = tokio::select! {
+                _ = ticks.tick() => true,
+                () = self.announced.notified() => false,
+            };
+        }
+    }
+
+    pub(super) fn receive(&self, summary: &Summary<'_>) {
+        let mut state = self.state.locked();
+        if !state.table.read_summary(summary) && state.exchanges.begin_for_difference(summary.sender) {
+            let _ = self.store.handle.gossip(summary.sender); // fails only when gossip has ended
+        }
+    }
+
+    pub(super) fn exchange(&self, peer: SocketAddr) {
+        if self.state.locked().exchanges.begin(peer) {
+            let _ = self.store.handle.gossip(peer);
+        }
+    }
+
+    fn exchange_with_some(&self) {
+        let peers = self.state.locked().table.pick_peers(FANOUT);
+        peers.into_iter().for_each(|peer| self.exchange(peer));
+    }
+
+    /// Returns whether any state has changed.
+    fn read_states(&self, chitchat: &mut Chitchat, last: &mut LastRead) -> bool {
+        let table = &mut self.state.locked().table;
+        let revision = Some(self.store.revision(chitchat));
+        if revision == last.revision && table.len() == chitchat.node_states().len() {
+            return false;
+        }
+        table.read_states(chitchat, &self.store.cluster);
+        last.revision = revision;
+        last.own_version = chitchat.self_node_state().max_version();
+        last.is_near_limit = limit::check(chitchat, last.is_near_limit);
+        true
+    }
+
+    /// Returns whether any node's liveness has changed.
+    fn run_round(&self) -> bool {
+        let mut state = self.state.locked();
+        state.exchanges.finish_round();
+        let has_changed = state.table.finish_round();
+        let peers = state.table.pick_peers(FANOUT);
+        let unheard = state.table.pick_unheard_peer();
+        let summaries = (!state.table.has_older_node()).then(|| state.table.summaries());
+        drop(state);
+
+        for peer in peers.into_iter().chain(unheard) {
+            for summary in summaries.iter().flatten() {
+                self.sender.send_datagram(peer, summary);
+            }
+            // Unlike a datagram, a connection looks for another path to a peer that does not answer.
+            if summaries.is_none() || Some(peer) == unheard {
+                self.exchange(peer);
+            }
+        }
+        has_changed
+    }
+}
