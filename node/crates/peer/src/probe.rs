@@ -55,6 +55,11 @@ impl Peers {
         self.endpoint.turns.is_waiting()
     }
 
+    /// Returns the last address from which a peer without this cluster's secret has come.
+    pub fn last_unauthenticated(&self) -> Option<SocketAddr> {
+        self.endpoint.unauthenticated.last_source()
+    }
+
     pub fn cluster_name(&self) -> &ClusterName {
         self.endpoint.cluster()
     }

@@ -2,7 +2,7 @@
 
 use super::problem::{CRITICAL, Kind};
 use ringway_admin_api::{FailureTotal, Problem};
-use ringway_gateway::failures::FailureReason;
+use ringway_gateway::failures::{FailureReason, KEPT_PER_CALLER_MAX};
 use ringway_text::join_list;
 
 const NAMED_CALLERS_MAX: usize = 3;
@@ -66,7 +66,8 @@ pub(super) fn describe_failures(problem: &mut Problem) {
     if *ongoing {
         problem.remedy += ". A successful request at each of these nodes ends the problem";
     }
-    problem.cause = format!("{count} {noun}{whose} failed{when} ({reason}): {}", problem.cause);
+    let more = if *ongoing && *count >= KEPT_PER_CALLER_MAX as u64 { " or more" } else { "" };
+    problem.cause = format!("{count}{more} {noun}{whose} failed{when} ({reason}): {}", problem.cause);
 }
 
 fn explains(cause: &Problem, effect: &Problem) -> bool {
@@ -76,7 +77,9 @@ fn explains(cause: &Problem, effect: &Problem) -> bool {
     };
     // A server's fault shows at whichever nodes its users have called.
     let is_of_server = (Kind::RouteDown.is(cause) && reason.blame().concerns_server())
-        || (Kind::StateUnsaved.is(cause) && reason == FailureReason::ToolError);
+        || ((Kind::StateUnsaved.is(cause) || Kind::SandboxDenied.is(cause))
+            && reason == FailureReason::ToolError)
+        || (Kind::StateUnsaved.is(cause) && reason == FailureReason::StateUnavailable);
     let is_listed = CAUSES.iter().any(|(kind, explained)| kind.is(cause) && *explained == reason);
     (is_of_server && cause.subject == effect.subject)
         || (is_listed && effect.nodes.iter().all(|node| cause.nodes.contains(node)))

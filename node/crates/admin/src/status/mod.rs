@@ -48,8 +48,13 @@ pub(super) async fn of_node(admin: &Admin) -> NodeStatus {
 }
 
 async fn run_slow_checks(admin: &Admin) -> Problems {
-    let (mut problems, of_ports) = tokio::join!(admin.restart.run(), admin.probes.check_client_ports(admin));
+    let (mut problems, of_ports, of_departed) = tokio::join!(
+        admin.restart.run(),
+        admin.probes.check_client_ports(admin),
+        probes::check_departed_nodes(admin)
+    );
     problems.0.extend(of_ports.0);
+    problems.0.extend(of_departed.0);
     problems
 }
 

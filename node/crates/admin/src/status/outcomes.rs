@@ -62,6 +62,12 @@ pub(super) fn check(
         reports.any(|(_, streak)| streak.success_age_ms.is_some_and(|age_ms| age_ms < seen.age_ms))
     };
 
+    let is_open_at_its_node = |id, seen: &Seen<'_>| {
+        let of_node = streaks.iter().filter(|(node, streak)| node == seen.node && streak.route == id);
+        let of_steps = of_node.filter(|(_, streak)| matches!(streak.place, Place::Step(_)));
+        of_steps.flat_map(|(_, streak)| &streak.failures).any(|(age_ms, _)| *age_ms == seen.age_ms)
+    };
+
     let mut problems = Problems::default();
     let mut examples = Vec::new();
     // A route's steps come before its features and callers, which have the same failures.
@@ -90,9 +96,10 @@ pub(super) fn check(
             }
         }
         if let Place::Caller(caller) = place {
-            // A key's holder is meant to have access. Other failures count only if they come between others' successes.
+            // A key's holder is meant to have access. Other failures count unless they may stem from an outage that is over.
             let is_welcome = route.is_some_and(|route| has_key(route, *caller));
-            let is_own = span_a_success(&failures);
+            let is_own =
+                span_a_success(&failures) || failures.iter().any(|seen| is_open_at_its_node(id, seen));
             let works_for_others = failures.iter().any(|seen| has_worked_since(id, seen));
             failures.retain(|seen| {
                 let is_suspect = is_own && (works_for_others || !may_be_by_design(seen.reason));
@@ -130,7 +137,9 @@ fn convincing_failures<'a>(reports: &Reports<'a>) -> Vec<Seen<'a>> {
     let mut convincing = Vec::new();
     for failures in by_node {
         // Mistakes have nothing to do with the node that received them.
-        if judge(&failures) > Some(Evidence::Mistake) {
+        let serious =
+            Vec::from_iter(failures.iter().copied().filter(|seen| seen.evidence > Evidence::Mistake));
+        if judge(&serious).is_some() {
             convincing.extend(failures);
         } else if fails_everywhere {
             convincing.extend(failures.into_iter().filter(is_latest));
@@ -152,7 +161,9 @@ fn read<'a>(node: &'a str, streak: &'a Streak, has_worked: bool) -> Vec<Seen<'a>
             Place::Caller(_) => weigh_for_caller(reason),
             Place::Feature(Feature::Named(_)) => weigh_for_tool(reason, has_worked),
         };
-        let is_one_users_streak = matches!(streak.place, Place::Caller(_));
+        // Attempts that reach no route have no list for each caller.
+        let is_one_users_streak =
+            matches!(streak.place, Place::Caller(_)) || reason == FailureReason::NoRoute;
         all.push(Seen { node, age_ms: *age_ms, failure, reason, evidence, is_one_users_streak });
     }
     all
@@ -273,7 +284,7 @@ fn report(
         && let Some(merged) = routes.configured().iter().find(is_bare_member)
     {
         advice += &format!(
-            "; {} also sends unknown names here, as after a member's prefix has changed",
+            "; {} also sends unknown names here, as after a member was removed or got another prefix",
             merged.path
         );
     }
@@ -377,6 +388,8 @@ mod tests {
             ("unauthorized", ["aaaaaa", "aaaaaa"], ""),
             ("unauthorized", ["ab", "..+"], "1"),
             ("server_refused", ["aaa", ""], ""),
+            ("no_route", ["aaaaa", "......+"], ""),
+            ("no_route", ["aaaaaa", "......+"], "1"),
             ("tls_refused", ["??", "?"], "12"),
             ("tool_error", ["aaaaaa", ""], ""),
             ("tool_error", ["abc", "abc"], "12"),

@@ -1,10 +1,11 @@
-//! The checks that send something: to peers' client ports, and to servers that have failed.
+//! The checks that send something: to peers' ports, and to servers that have failed.
 
 use super::problem::{Kind, Problems};
 use crate::Admin;
 use crate::timers::PROBE_TIMEOUT;
 use futures_util::future::join_all;
-use proto::wire::NodeInfo;
+use proto::wire::{NodeInfo, Phase};
+use ringway_peer::PeerProbeResult;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tokio::net::TcpStream;
@@ -60,6 +61,23 @@ impl StatusProbes {
         }
         problems
     }
+}
+
+/// Finds departed nodes that run again, but can't join. Such a node is in no view, and so can't report itself.
+pub(super) async fn check_departed_nodes(admin: &Admin) -> Problems {
+    let mut problems = Problems::default();
+    let Some(refused) = admin.peers.last_unauthenticated() else { return problems };
+    let topology = admin.cluster.topology();
+    let departed = topology.view.nodes().iter().filter(|info| info.phase == Phase::Dead);
+    let suspects = Vec::from_iter(departed.filter(|info| info.peer.ip() == refused.ip().to_canonical()));
+    let results =
+        join_all(suspects.iter().map(|info| timeout(PROBE_TIMEOUT, admin.peers.probe(info.peer)))).await;
+    for (info, _) in suspects.iter().zip(results).filter(|(_, it)| *it == Ok(PeerProbeResult::OtherCluster)) {
+        let cause = format!("a node runs at {} again, but has another secret or cluster name", info.peer);
+        let remedy = "give that node the others' cluster and secret_file; restart no other node meanwhile";
+        problems.add(Kind::NodeUnready, cause, remedy).nodes = vec![info.name.to_string()];
+    }
+    problems
 }
 
 async fn connect(peer: &NodeInfo) -> std::io::Result<()> {

@@ -79,14 +79,19 @@ fn check_replicas(admin: &Admin, replicas: &[&ReplicaReport], route: &Route, pro
         let remedy = match state {
             ReplicaState::Up => continue,
             ReplicaState::Retired if is_served => continue,
-            ReplicaState::Retired => "add a server to the route, or run `ringway retire --undo`".to_owned(),
+            ReplicaState::Retired => {
+                "check the name in the route's upstream, add a server, or run `ringway retire --undo`"
+                    .to_owned()
+            }
             ReplicaState::Failing | ReplicaState::Unreachable if is_stdio => {
                 "repair the route's command or its settings; a successful start ends this problem".to_owned()
             }
             ReplicaState::Failing | ReplicaState::Unreachable => admin
                 .backends
                 .diagnosed_remedy(route, report)
-                .unwrap_or("repair the server, or correct the route's upstream")
+                .unwrap_or(
+                    "repair the server, or correct the route's upstream, upstream_tls or the outgoing_proxy",
+                )
                 .to_owned(),
         };
         let address = address

@@ -8,7 +8,7 @@ mod streaks;
 
 pub use reason::{Blame, FailureReason, remedy_for_status};
 pub use recent::FailureCount;
-pub use streaks::{Feature, Place, Step, Streak, UserFailure};
+pub use streaks::{Feature, KEPT_PER_CALLER_MAX, Place, Step, Streak, UserFailure};
 
 use hyper::StatusCode;
 use parties::Party;

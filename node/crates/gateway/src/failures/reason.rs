@@ -85,10 +85,10 @@ reasons! {
     ServerError = "server_error", Call, "check the server's own settings and credentials";
     ToolError = "tool_error", Call, "check the server's own settings and credentials; `ringway call` shows a tool's error";
     ListSlow = "list_slow", Call, "check whether the server hangs or starts slowly";
-    Unanswered = "unanswered", Call, "check whether the server hangs, or a proxy or client gives up too early, and set call_timeout on the route";
+    Unanswered = "unanswered", Call, "check whether the server or the network to it hangs, or a proxy or client gives up too early, and set call_timeout on the route";
     InvalidRequest = "invalid_request", Caller, "compare the clients' requests with `ringway tools` and the route's limits";
     TlsRefused = "tls_refused", Caller, "check that the certificate in tls has the name that clients use, and its whole chain";
-    NoRoute = "no_route", Caller, "compare the clients' URL with `ringway routes`";
+    NoRoute = "no_route", Caller, "compare the URL that clients or their proxy use, and its scheme, with `ringway routes`";
     Unauthorized = "unauthorized", Caller, "compare the clients' credentials with the route's auth";
     Forbidden = "forbidden", Caller, "if these callers should have access, change the setting that refuses them";
     LoginRefused = "login_refused", Caller, "check the users' access to the application at the issuer";

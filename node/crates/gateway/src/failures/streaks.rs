@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 
 /// Limits on the failures that one list keeps. One caller's retries must not displace the other callers.
 const KEPT_MAX: usize = 24;
-const KEPT_PER_CALLER_MAX: usize = 6;
+pub const KEPT_PER_CALLER_MAX: usize = 6;
 /// Limits on the names whose successes a route keeps. Further names are judged only with their step.
 const NAMES_MAX: usize = 256;
 const NAME_LEN_MAX: usize = 128;
