@@ -140,6 +140,12 @@ pub fn has_priming_events(headers: &Headers) -> bool {
     protocol_version(headers).is_some_and(allows_priming)
 }
 
+/// Whether the request's revision has both priming events and sessions.
+pub fn resumes_primed_streams(headers: &Headers) -> bool {
+    let revisions = PRIMING_FROM.as_bytes()..FIRST_MODERN_REVISION.as_bytes();
+    protocol_version(headers).is_some_and(|version| revisions.contains(&version) && is_date(version))
+}
+
 /// Returns whether a client's `initialize` requests a revision with priming events. The server may choose an older one.
 pub fn offers_priming_events(initialize: &[u8]) -> bool {
     value_at(initialize, &["params", "protocolVersion"])

@@ -24,10 +24,10 @@ use ringway_http::headers::{EVENT_STREAM, KnownName};
 use ringway_http::response::Response;
 use ringway_log::request_context::with_current;
 use ringway_mcp::{self as mcp, Calls};
-use ringway_runtime::{BoxFuture, boxed};
+use ringway_runtime::{BoxFuture, boxed, pooled_timeout_at};
 use ringway_text::strip_bom;
 use std::task::Poll;
-use tokio::time::{Instant, interval_at, timeout_at};
+use tokio::time::{Instant, interval_at};
 
 /// A handshake is left out, because its client needs the response's head.
 #[inline]
@@ -62,7 +62,7 @@ impl StreamStart {
         record: &RequestRecord,
     ) -> Self {
         Self {
-            can_resume: mcp::has_priming_events(&request.headers) && !mcp::is_modern(&request.headers),
+            can_resume: mcp::resumes_primed_streams(&request.headers),
             route: request.route.id,
             calls: calls.clone(),
             origin: record.origin.clone(),
@@ -80,7 +80,7 @@ impl Front {
         // Without an event id, a stream only keeps the connection alive.
         let mut delay = if can_resume { STREAM_DELAY } else { KEEP_ALIVE_INTERVAL };
         loop {
-            if let Ok(response) = timeout_at(started + delay, &mut pending).await {
+            if let Some(response) = pooled_timeout_at(started + delay, &mut pending).await {
                 return response;
             }
             let Some(longer) = self.late_refusals.stream_delay(route).filter(|longer| *longer > delay) else {
