@@ -199,7 +199,12 @@ pub async fn request(
     headers: &[(&str, &str)],
     body: impl Into<Bytes>,
 ) -> anyhow::Result<HttpResponse> {
-    Client::default().request(method, url, headers, body).await
+    let body = body.into();
+    let response = Client::default().request(method, url, headers, body.clone()).await?;
+    // Finds a node's generated admin token, as commands do.
+    let refusal = (response.status == 401).then(|| response.json().ok()).flatten().unwrap_or_default();
+    let Some(file) = refusal["token_file"].as_str() else { return Ok(response) };
+    Client::with_token(std::fs::read_to_string(file)?.trim()).request(method, url, headers, body).await
 }
 
 /// Calls [`Client::open_stream`] on a client without TLS or credentials.

@@ -104,6 +104,9 @@ pub(super) fn build_admin_guard(
     tasks: &mut Tasks,
 ) -> anyhow::Result<AdminGuard> {
     let is_loopback = admin.ip().is_loopback();
+    if let Some(file) = config.generated_token_file() {
+        return Ok(AdminGuard { token: Some(BearerToken::generate(&file, admin.port())?), is_loopback });
+    }
     let token = match &config.admin_token {
         Some(AdminToken::Inline(token)) => Some(BearerToken::with_fixed_token(token)),
         Some(AdminToken::InFile(file)) => {

@@ -33,7 +33,7 @@ impl Admin {
         if found.is_none_or(|(resource, _)| resource.needs_token())
             && let Err(refused) = self.guard.check(method, &request.uri, &request.headers)
         {
-            return Ok(denied_response(refused));
+            return Ok(denied_response(refused, self.guard.generated_file()));
         }
 
         let Some((resource, rest)) = found else {

@@ -9,14 +9,14 @@ use hyper::header;
 use hyper::http::uri::{Authority, Uri};
 use ring::hmac;
 use ring::rand::SystemRandom;
-use ringway_config::parse_admin_token;
+use ringway_config::{generated_token, parse_admin_token};
 use ringway_gateway::events::{Event, Events};
 use ringway_http::headers::FieldValue;
 use ringway_http::headers::Headers;
 use ringway_os::file_watch::watch_file;
 use std::io;
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 
 const SETTING: &str = "admin_token_file";
@@ -26,6 +26,8 @@ const SETTING: &str = "admin_token_file";
 pub struct BearerToken {
     /// `None` while the file is invalid or unreadable, which admits nobody.
     current: RwLock<Option<TokenDigest>>,
+    /// Set if this node has created the token.
+    generated_file: Option<PathBuf>,
 }
 
 /// HMAC of the token, for constant-time comparison.
@@ -46,7 +48,20 @@ impl TokenDigest {
 
 impl BearerToken {
     pub fn with_fixed_token(token: &str) -> Arc<Self> {
-        Arc::new(Self { current: RwLock::new(Some(TokenDigest::new(token))) })
+        Arc::new(Self { current: RwLock::new(Some(TokenDigest::new(token))), generated_file: None })
+    }
+
+    /// See [`generated_token`].
+    pub fn generate(file: &Path, port: u16) -> anyhow::Result<Arc<Self>> {
+        let file = std::path::absolute(file)?;
+        let token = generated_token::read_or_create(&file, port).with_context(|| {
+            format!("can't create the admin token {} (change state_dir, or set {SETTING})", file.display())
+        })?;
+        tracing::info!(file = %file.display(), "the admin address requires this token, which local commands find");
+        Ok(Arc::new(Self {
+            current: RwLock::new(Some(TokenDigest::new(&token))),
+            generated_file: Some(file),
+        }))
     }
 
     /// Reads the token. The returned future reloads it whenever the file changes.
@@ -124,6 +139,10 @@ pub struct AdminGuard {
 }
 
 impl AdminGuard {
+    pub(super) fn generated_file(&self) -> Option<&Path> {
+        self.token.as_ref()?.generated_file.as_deref()
+    }
+
     pub(super) fn check(&self, method: &Method, uri: &Uri, headers: &Headers) -> Result<(), AccessDenied> {
         let host = request_host(uri, headers);
         // Browsers always send `Host`, so an unparsable value counts too.

@@ -6,13 +6,18 @@ use hyper::header::{self, HeaderValue};
 use ringway_http::body::full;
 use ringway_http::response::Response;
 use serde_json::{Value, json};
+use std::path::Path;
 
-pub(super) fn denied_response(refused: AccessDenied) -> Response {
+pub(super) fn denied_response(refused: AccessDenied, token_file: Option<&Path>) -> Response {
     match refused {
         AccessDenied::NoToken => {
             let message =
                 "this node requires an admin token: Authorization: Bearer TOKEN (see admin_token_file)";
-            let mut response = error_response(StatusCode::UNAUTHORIZED, message);
+            let mut body = json!({ "error": message });
+            if let Some(file) = token_file {
+                body["token_file"] = file.to_string_lossy().into();
+            }
+            let mut response = json_response(StatusCode::UNAUTHORIZED, &body);
             let scheme = HeaderValue::from_static("Bearer realm=\"ringway admin\"");
             response.headers_mut().insert(header::WWW_AUTHENTICATE, scheme);
             response

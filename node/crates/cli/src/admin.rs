@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use ringway_admin_api::{self as api, NodeList, Status, Survival};
-use ringway_config::{Variables, redacted};
+use ringway_config::{Variables, generated_token, is_own_ip, redacted};
 use ringway_http::body::{BodyStream, full};
 use ringway_http::client;
 use serde_json::Value;
@@ -156,6 +156,14 @@ impl AdminClient {
 
     fn check_status(&self, status: StatusCode, value: &Value) -> anyhow::Result<()> {
         if status == StatusCode::UNAUTHORIZED {
+            if let Some(file) = value.get("token_file") {
+                bail!(
+                    "{} requires the admin token in {} on its host: run this command there as the node's user, or name \
+                     a copy of that file with --token-file",
+                    self.redacted_url(),
+                    format_cell(file)
+                );
+            }
             let problem =
                 if self.bearer.is_some() { "rejects this admin token" } else { "requires an admin token" };
             bail!(
@@ -177,8 +185,8 @@ impl AdminClient {
         let scheme = uri.scheme_str().unwrap_or("http");
         let mut request =
             Request::builder().method(method).uri(format!("{scheme}://{authority}{path}")).body(body)?;
-        if let Some(bearer) = &self.bearer {
-            request.headers_mut().insert(header::AUTHORIZATION, bearer.clone());
+        if let Some(bearer) = find_generated_token(&uri).await.or_else(|| self.bearer.clone()) {
+            request.headers_mut().insert(header::AUTHORIZATION, bearer);
         }
         match client::send(request, None).await {
             Err(error) if error.kind() == ErrorKind::NotConnected => Err(error)
@@ -186,6 +194,22 @@ impl AdminClient {
             sent => Ok(sent?),
         }
     }
+}
+
+/// Returns the [`generated_token`] of a node on this host. Such a node accepts no other token.
+async fn find_generated_token(admin: &Uri) -> Option<HeaderValue> {
+    let (host, port) = (admin.host()?, admin.port_u16()?);
+    let is_local = host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(is_own_ip);
+    if !is_local || admin.scheme_str() != Some("http") {
+        return None;
+    }
+    // A node checks the token before it looks for the resource.
+    let request = Request::get(format!("http://{host}:{port}/v1")).body(full("")).ok()?;
+    let response =
+        client::send(request, None).await.ok().filter(|it| it.status() == StatusCode::UNAUTHORIZED)?;
+    let refusal: Value = serde_json::from_slice(&response.collect().await.ok()?.to_bytes()).ok()?;
+    let token = generated_token::read(refusal["token_file"].as_str()?.as_ref(), port).ok()?;
+    HeaderValue::try_from(format!("Bearer {token}")).ok()
 }
 
 /// Turns an admin address into a URL. Accepts a node's own setting, such as `0.0.0.0:9400`.

@@ -144,7 +144,9 @@ fn read_config(
 
     let mut defaults = Defaults::read(table, flags.edition.as_deref(), errors);
     let takeover_after = crate::takeover::TakeoverAfter::read(table, &defaults, errors);
-    let admin = admin_protection(admin_token.as_ref(), flags);
+    let generates_admin_token =
+        defaults.generates_admin_token() && admin_token.is_none() && flags.trial.is_none();
+    let admin = admin_protection(admin_token.is_some() || generates_admin_token, flags);
     let (mut routes, route_warnings) =
         read_routes(table, flags, config_file, checks, admin, &mut defaults, errors);
     routes::attach_hidden_resources(&mut routes, &flags.private, &state_folders.parent, errors);
@@ -178,6 +180,7 @@ fn read_config(
         secrets: secrets?,
         secret_file: secret_file?,
         admin_token,
+        generates_admin_token,
         routes: routes.into_iter().map(Arc::new).collect(),
         tls,
         limits,
@@ -227,12 +230,12 @@ fn address_settings(
     }
 }
 
-fn admin_protection(token: Option<&AdminToken>, flags: &Flags) -> AdminProtection {
-    match token {
+fn admin_protection(has_token: bool, flags: &Flags) -> AdminProtection {
+    match has_token {
         _ if flags.trial.is_some() => AdminProtection::Needless,
-        Some(_) if flags.private.snapshot().is_admin_open => AdminProtection::AfterRestart,
-        Some(_) => AdminProtection::Token,
-        None => AdminProtection::None,
+        true if flags.private.snapshot().is_admin_open => AdminProtection::AfterRestart,
+        true => AdminProtection::Token,
+        false => AdminProtection::None,
     }
 }
 

@@ -187,6 +187,11 @@ impl Defaults {
         self.edition >= Edition::E2027_2
     }
 
+    /// Returns whether a node with a sandbox creates an admin token if none is set.
+    pub(super) fn generates_admin_token(&self) -> bool {
+        self.edition >= Edition::E2027_2
+    }
+
     /// Returns whether a sandbox allows only what its route names.
     pub(super) fn lists_allowed_paths(&self) -> bool {
         self.edition >= Edition::E2027_2

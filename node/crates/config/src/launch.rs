@@ -136,7 +136,7 @@ impl ChildCommand {
         Sandbox {
             state_dir: private.state_dir.unwrap_or_default(),
             files: private.files,
-            admin_port: private.admin_port,
+            admin_port: if private.is_admin_open { private.admin_port } else { 0 },
             read_only: private.install_dir.iter().flat_map(|dir| dir.canonicalize()).collect(),
             ..Sandbox::default()
         }

@@ -23,6 +23,7 @@ mod dns;
 mod edition;
 mod env_file;
 mod excluded_files;
+pub mod generated_token;
 mod home;
 mod import;
 mod isolated;
@@ -166,6 +167,8 @@ pub struct Config {
     pub allowed_origins: Vec<String>,
     /// The token that the admin endpoint requires, if any.
     pub admin_token: Option<AdminToken>,
+    /// See [`Config::generated_token_file`].
+    generates_admin_token: bool,
     /// Certificate and key of the client port, if it uses TLS.
     pub tls: Option<TlsFiles>,
     pub limits: Limits,
@@ -243,6 +246,17 @@ impl Config {
         token.into_iter().chain(key).chain(self.backup.iter().flat_map(BackupSettings::secret_files))
     }
 
+    /// Returns where the node keeps the admin token that it creates at its start, if it creates one.
+    pub fn generated_token_file(&self) -> Option<PathBuf> {
+        let is_needed = self.generates_admin_token && self.routes.iter().any(|route| route.is_sandboxed());
+        is_needed
+            .then(|| self.state_folders.parent.join(format!("admin-{}-{}.token", self.cluster, self.name)))
+    }
+
+    pub fn has_admin_token(&self) -> bool {
+        self.admin_token.is_some() || self.generated_token_file().is_some()
+    }
+
     /// Checks that `state_dir` is usable if a route needs it. Returns a warning if state will not last.
     pub fn check_state_dir(&self) -> Result<Option<String>, StateDirError> {
         let dir = &self.state_folders.parent;
@@ -252,6 +266,7 @@ impl Config {
             .filter_map(|route| route.command())
             .any(|command| command.state.scope.is_some());
         match check_dir(dir) {
+            Err(problem) if self.generated_token_file().is_some() => Err(problem),
             _ if !self.routes.iter().any(|route| route.needs_state_dir()) => Ok(None),
             Err(problem) if has_folders => Err(problem),
             Err(problem) => Ok(Some(format!("{problem}; saved state is kept in memory only"))),

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 #[derive(Clone, Copy)]
 pub(super) enum AdminProtection {
     None,
-    /// The file names a token, but the running node was started without one.
+    /// The configuration has a token, but the running node was started without one.
     AfterRestart,
     Token,
     /// The node belongs to a trial, whose only user is the operator.

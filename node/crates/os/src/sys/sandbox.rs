@@ -10,6 +10,7 @@ use std::path::{Component, Path, PathBuf};
 pub struct Sandbox {
     pub state_dir: PathBuf,
     pub files: BTreeSet<PathBuf>,
+    /// 0 if a token protects the port, which saves 65,535 rules.
     pub admin_port: u16,
     /// Trees in `state_dir` that the child may read.
     pub readable: Vec<PathBuf>,

@@ -75,7 +75,7 @@ pub(super) fn confine(
     }
     services.late_files = LateFiles::new(sandbox, hidden, allowed);
 
-    if support.denies_ports {
+    if support.denies_ports && sandbox.admin_port != 0 {
         // The large ruleset comes last, because the kernel copies all earlier rules for each layer.
         layers.push(network::ruleset(sandbox.admin_port)?);
     }
