@@ -1,9 +1,9 @@
 //! Simulates only the lease protocol with up to 1,000 nodes, to measure its traffic and how fast a join and a death
-//! propagate. Gossip is modelled as a delay.
+//! propagate. Gossip is modelled as a delay; [`membership`](mod@crate::membership) runs its code.
 
 use super::rng::Rng;
 use proto::id::{Incarnation, NodeRef, Tag};
-use proto::wire::{LeaseMessage, Phase, WitnessSet};
+use proto::wire::{LeaseMessage, Phase, WireVersion, WitnessSet, codec};
 use ringway_decisions::lease::{Effect, Lease, LeaseRules, Ms};
 use ringway_decisions::witness::Quorum;
 use std::cmp::Reverse;
@@ -26,6 +26,8 @@ pub struct ScaleReport {
     pub death_ms: Option<Ms>,
     /// Datagrams that a node sends per second in a steady state.
     pub sent_per_node_and_s: f64,
+    /// The bytes of their payloads.
+    pub bytes_per_node_and_s: f64,
     /// The most datagrams that one node sent in the second after the death.
     pub burst: u64,
 }
@@ -40,6 +42,7 @@ struct LargeCluster {
     deliveries: BinaryHeap<Reverse<(Ms, u64, usize)>>,
     waiting: BTreeMap<u64, LeaseMessage>,
     sent: u64,
+    sent_bytes: usize,
     sent_by: Vec<u64>,
 }
 
@@ -64,10 +67,17 @@ pub fn large(count: usize, seed: u64) -> ScaleReport {
         deliveries: BinaryHeap::new(),
         waiting: BTreeMap::new(),
         sent: 0,
+        sent_bytes: 0,
         sent_by: vec![0; count + 1],
     };
-    let mut measured =
-        ScaleReport { nodes: count, join_ms: None, death_ms: None, sent_per_node_and_s: 0.0, burst: 0 };
+    let mut measured = ScaleReport {
+        nodes: count,
+        join_ms: None,
+        death_ms: None,
+        sent_per_node_and_s: 0.0,
+        bytes_per_node_and_s: 0.0,
+        burst: 0,
+    };
     cluster.update_nodes(&refs, |_| true);
     let victim = count / 2;
     let mut quiet_from = 0;
@@ -75,9 +85,11 @@ pub fn large(count: usize, seed: u64) -> ScaleReport {
         cluster.step(&refs, victim);
         if cluster.now == JOINS_AT - 1_000 {
             quiet_from = cluster.sent;
+            cluster.sent_bytes = 0;
         }
         if cluster.now == JOINS_AT {
             measured.sent_per_node_and_s = (cluster.sent - quiet_from) as f64 / count as f64;
+            measured.bytes_per_node_and_s = cluster.sent_bytes as f64 / count as f64;
         }
         if cluster.now == DIES_AT {
             cluster.sent_by.fill(0);
@@ -171,7 +183,10 @@ impl LargeCluster {
             self.sent += 1;
             self.sent_by[index] += 1;
             let Some(host) = self.index.get(&to.tag) else { continue };
-            self.waiting.insert(self.sent, LeaseMessage { from: me, to, body });
+            let message = LeaseMessage { from: me, to, body };
+            self.sent_bytes +=
+                codec::encode_frame(&message, WireVersion::FIELDS).expect("a short message").len();
+            self.waiting.insert(self.sent, message);
             self.deliveries.push(Reverse((now + self.rng.between(1, 6), self.sent, *host)));
         }
     }

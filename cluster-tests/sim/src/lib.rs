@@ -14,6 +14,7 @@ mod faults;
 mod gossip;
 mod gossip_state;
 mod large;
+mod membership;
 mod network;
 mod owner;
 mod plan;
@@ -32,6 +33,7 @@ mod work;
 mod world;
 
 pub use large::{ScaleReport, large};
+pub use membership::{MembershipReport, membership};
 pub use plan::scenario_name;
 pub use report::{Counts, Report};
 pub use rules::{NodeRule, Rule, Rules};

@@ -17,6 +17,7 @@ const USAGE: &str = "usage: vopr SEED [--without RULE]
        vopr --seeds FROM..TO [SCENARIO]
        vopr --mutations [SEEDS [RULE]]
        vopr --large [NODES]
+       vopr --membership NODES
        vopr --upstream [SEED [--without RULE] | --seeds FROM..TO | --mutations]";
 /// Number of seeds to try with a rule disabled before the rule counts as unnecessary.
 const MUTANTS_MAX: u64 = 10_000;
@@ -43,6 +44,9 @@ fn main() -> ExitCode {
         }
         ["--large"] => run_large(1_000),
         ["--large", nodes] => nodes.parse().map_or_else(|_| usage_error(), run_large),
+        ["--membership", nodes] => {
+            nodes.parse().ok().filter(|nodes| *nodes > 1).map_or_else(usage_error, run_membership)
+        }
         [seed] => seed.parse().map_or_else(|_| usage_error(), |seed| replay(seed, Rules::ALL)),
         [seed, "--without", rule] => {
             let rule = Rule::by_name(rule);
@@ -150,6 +154,23 @@ fn run_large(nodes_max: usize) -> ExitCode {
         );
     }
     if in_time { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn run_membership(nodes_max: u16) -> ExitCode {
+    println!(
+        "| nodes | all know each other | all know a loss | idle, kB/s per node: gossip; leases; lifelines |"
+    );
+    println!("|---|---|---|---|");
+    for nodes in [8, 64, 100].into_iter().filter(|nodes| *nodes < nodes_max).chain([nodes_max]) {
+        let Some(report) = sim::membership(nodes) else {
+            println!("{nodes} nodes did not agree");
+            return ExitCode::FAILURE;
+        };
+        let rates = [report.gossip_rate, report.lease_rate, report.lifeline_rate]
+            .map(|rate| format!("{:.1}", rate / 1e3));
+        println!("| {nodes} | {:.1?} | {:.1?} | {} |", report.start, report.loss, rates.join("; "));
+    }
+    ExitCode::SUCCESS
 }
 
 fn mutations(worlds: u64, rules: impl IntoIterator<Item = Rule>) -> ExitCode {

@@ -255,3 +255,18 @@ async fn bubblewrap_recipe_closes_the_gaps() {
         assert!(!bob.succeeds(&denied).await, "{denied}");
     }
 }
+
+#[tokio::test]
+async fn generated_token_keeps_servers_from_the_admin_port() {
+    let site = Site::with_shell("").await;
+    let url = site.cluster.node("a").admin_url("/v1/members");
+    let refusal = Client::default().request("GET", &url, &[], "").await.unwrap();
+    assert_eq!(refusal.status, 401);
+    let file = refusal.json().unwrap()["token_file"].as_str().unwrap().to_owned();
+
+    let [ann, _] = site.shells().await;
+    assert!(!ann.succeeds(&format!("cat {file}")).await);
+    let connect = format!(": </dev/tcp/127.0.0.1/{}", site.cluster.node("a").admin.port());
+    assert!(ann.succeeds(&connect).await, "the sandbox has no rules for ports");
+    assert!(site.cluster.run_cli("a", &["members"]).await.stdout.contains("active"));
+}

@@ -200,6 +200,23 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn peer_that_is_only_slow_gets_no_tunnel() {
+        // `b` reads its socket, but never gets to a QUIC handshake.
+        let [a, b] = ["a", "b"].map(|name| {
+            let endpoint = crate::test_support::endpoint(name, &[1]);
+            let advertise = endpoint.local_addr().expect("a bound socket");
+            let node = NodeRef { tag: Tag(advertise.port().into()), inc: Incarnation(1) };
+            endpoint.set_greeting(Greeting { name: name.parse().expect("a plain name"), node, advertise });
+            endpoint
+        });
+        tokio::spawn(accept_tcp(b.clone()));
+        let addr = b.greeting().advertise;
+        a.report_silence(addr);
+        timeout(TEST_TIMEOUT, open_and_run(&a, addr)).await.expect("the tunnel is given up");
+        assert!(!a.tunnels.is_open(addr));
+    }
+
+    #[tokio::test]
     async fn frequent_requests_do_not_postpone_the_next_attempt() {
         let (a, proxy) = (node("a", &[1]), TcpListener::bind(loopback()).await.expect("a free port"));
         let addr = proxy.local_addr().expect("a bound socket");
