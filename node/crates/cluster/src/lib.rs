@@ -75,6 +75,7 @@ pub struct Cluster {
     announced: Mutex<(bool, u64)>,
     phase: watch::Sender<Phase>,
     topology: watch::Sender<Arc<Topology>>,
+    is_one_host: AtomicBool,
     /// Whether every seed has been identified.
     seeds_known: AtomicBool,
     /// The results of contacting the seeds.
@@ -120,6 +121,7 @@ impl Cluster {
             announced: Mutex::default(),
             phase: watch::Sender::new(me.phase),
             topology: watch::Sender::new(Arc::new(topology)),
+            is_one_host: me.peer.ip().is_loopback().into(),
             seeds_known: AtomicBool::new(false),
             join_status: watch::Sender::default(),
             sessions: Arc::default(),
@@ -156,11 +158,13 @@ impl Cluster {
         &self.name
     }
 
+    #[inline]
     pub fn me(&self) -> NodeRef {
         NodeRef { tag: self.tag, inc: Incarnation(self.inc.load(Ordering::Acquire)) }
     }
 
     /// Whether this node may serve sessions now.
+    #[inline]
     pub fn is_leased(&self) -> bool {
         clock::now() < self.serves_until.load(Ordering::Acquire)
     }
@@ -191,6 +195,7 @@ impl Cluster {
     }
 
     /// Returns whether this node has lacked a lease for so long that it sends its clients to other nodes.
+    #[inline]
     pub fn is_stranded(&self) -> bool {
         self.stranded.load(Ordering::Relaxed) && !self.is_leased()
     }
@@ -214,8 +219,9 @@ impl Cluster {
     }
 
     /// Returns whether all nodes have loopback peer addresses, and so reach the servers on this host.
+    #[inline]
     pub fn is_one_host(&self) -> bool {
-        self.topology.borrow().view.nodes().iter().all(|info| info.peer.ip().is_loopback())
+        self.is_one_host.load(Ordering::Relaxed)
     }
 
     pub fn takeover_after(&self) -> Option<Duration> {
@@ -235,6 +241,7 @@ impl Cluster {
     }
 
     /// Returns the current keys for sealing session ids.
+    #[inline]
     pub fn seal_keys(&self) -> Guard<Arc<SealKeys>> {
         self.seal.load()
     }
@@ -353,6 +360,8 @@ impl Cluster {
         let nodes = nodes.into_iter().map(|(info, _)| info).collect();
         let mut lease = self.lease.locked(); // held, so that no node ends in between
         let view = view_with_deaths(nodes, &lease);
+        self.is_one_host
+            .store(view.nodes().iter().all(|info| info.peer.ip().is_loopback()), Ordering::Relaxed);
         lease.set_node_settings(&view);
         let patient = view.nodes().iter().filter(|info| Feature::TAKEOVER_AFTER.is_on(info));
         lease.set_patient_witnesses(patient.map(|info| info.node));

@@ -163,6 +163,7 @@ impl Route {
         self.upstreams.iter().all(Upstream::is_bridged)
     }
 
+    #[inline]
     pub fn is_merged(&self) -> bool {
         matches!(*self.upstreams, [Upstream::Merged])
     }

@@ -24,6 +24,7 @@ impl ServedRoutes {
     }
 
     /// Returns the routes that are in the configuration.
+    #[inline]
     pub fn configured(&self) -> &[Arc<Route>] {
         &self.all[..self.configured]
     }

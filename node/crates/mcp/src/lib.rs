@@ -116,12 +116,14 @@ pub fn own_info() -> serde_json::Value {
 
 /// Returns whether the request uses a revision without sessions. Within a session, a version that is not a date does
 /// not count, so that the session's server gets to reject it.
+#[inline]
 pub fn is_modern(headers: &Headers) -> bool {
     let Some(version) = headers.get(PROTOCOL_VERSION).map(FieldValue::as_bytes) else { return false };
     version >= FIRST_MODERN_REVISION.as_bytes()
         && (is_date(version) || (version.is_ascii() && !headers.contains_key(SESSION_ID)))
 }
 
+#[inline]
 fn is_date(version: &[u8]) -> bool {
     version.len() == FIRST_MODERN_REVISION.len()
         && version.iter().copied().zip(FIRST_MODERN_REVISION.bytes()).all(|(byte, pattern)| match pattern {
@@ -131,6 +133,7 @@ fn is_date(version: &[u8]) -> bool {
 }
 
 /// Whether the request's revision has JSON-RPC batches.
+#[inline]
 pub fn allows_batches(headers: &Headers) -> bool {
     protocol_version(headers).is_none_or(|version| version < BATCHES_UNTIL.as_bytes())
 }
@@ -141,6 +144,7 @@ pub fn has_priming_events(headers: &Headers) -> bool {
 }
 
 /// Whether the request's revision has both priming events and sessions.
+#[inline]
 pub fn resumes_primed_streams(headers: &Headers) -> bool {
     let revisions = PRIMING_FROM.as_bytes()..FIRST_MODERN_REVISION.as_bytes();
     protocol_version(headers).is_some_and(|version| revisions.contains(&version) && is_date(version))
@@ -156,6 +160,7 @@ fn allows_priming(revision: &[u8]) -> bool {
     is_date(revision) && revision >= PRIMING_FROM.as_bytes()
 }
 
+#[inline]
 fn protocol_version(headers: &Headers) -> Option<&[u8]> {
     Some(headers.get(PROTOCOL_VERSION)?.as_bytes()).filter(|version| version.is_ascii())
 }

@@ -355,6 +355,7 @@ impl Replica {
     }
 
     /// Returns whether no connect has failed since the last response.
+    #[inline]
     pub fn is_reachable(&self) -> bool {
         self.unreachable_since.load(Ordering::Relaxed) == 0
     }

@@ -64,7 +64,8 @@ impl Front {
         }
         let context = RequestContext::new(client_ip, self.audit.is_some());
         let context = context.with_request(index.map(|index| &self.routes[index]), &request.headers);
-        context.scope(pin_in_place(|| self.handle_in_context(index, from, client_ip, guard, request)))
+        let handling = pin_in_place(|| self.handle_in_context(index, from, client_ip, guard, request));
+        context.scope(response::slow::respond_or_begin_stream(handling))
     }
 
     async fn handle_in_context(
@@ -161,18 +162,13 @@ impl Front {
                     Ok(parsed) => {
                         if !self.wait_for_turn().await {
                             self.reject_queued_request(&parsed)
-                        } else if response::slow::may_become_stream(&parsed) {
-                            let start = response::slow::StreamStart::new(&parsed, &record);
-                            let front = self.clone();
-                            // Built here, because each function or closure on the way would copy the request.
-                            let pending = Box::write(Box::new_uninit(), async move {
-                                let (response, outcome) = front.respond(parsed, None, &mut record).await;
-                                front.finish(response, outcome, &mut record)
-                            });
-                            let pending = Box::into_pin(pending);
-                            return self.respond_or_begin_stream(start, pending).await;
                         } else {
-                            let credential = self.stream_credential(&parsed);
+                            let credential = if response::slow::may_become_stream(&parsed) {
+                                response::slow::allow_stream(&self, &parsed, &record);
+                                None
+                            } else {
+                                self.stream_credential(&parsed)
+                            };
                             self.respond(parsed, credential, &mut record).await
                         }
                     }

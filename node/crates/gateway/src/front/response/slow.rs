@@ -24,10 +24,14 @@ use ringway_http::headers::{EVENT_STREAM, KnownName};
 use ringway_http::response::Response;
 use ringway_log::request_context::with_current;
 use ringway_mcp::{self as mcp, Calls};
-use ringway_runtime::{BoxFuture, boxed, pooled_timeout_at};
+use ringway_runtime::{BoxFuture, PooledSleep, boxed, out_of_line};
 use ringway_text::strip_bom;
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::sync::Arc;
 use std::task::Poll;
-use tokio::time::{Instant, interval_at};
+use std::time::Duration;
+use tokio::time::{Instant, interval_at, timeout_at};
 
 /// A handshake is left out, because its client needs the response's head.
 #[inline]
@@ -48,7 +52,8 @@ fn names_event_stream(types: &[u8]) -> bool {
 }
 
 /// What the head of a stream needs of its request.
-pub(in crate::front) struct StreamStart {
+struct StreamStart {
+    front: Arc<Front>,
     can_resume: bool,
     route: RouteId,
     calls: Calls,
@@ -56,44 +61,72 @@ pub(in crate::front) struct StreamStart {
     started: Instant,
 }
 
-impl StreamStart {
-    pub(in crate::front) fn new(
-        ParsedRequest { request, calls, .. }: &ParsedRequest,
-        record: &RequestRecord,
-    ) -> Self {
-        Self {
-            can_resume: mcp::resumes_primed_streams(&request.headers),
-            route: request.route.id,
-            calls: calls.clone(),
-            origin: record.origin.clone(),
-            started: Instant::from_std(record.started),
-        }
-    }
+thread_local! {
+    /// Passes from a request's future to its poller, within one poll. The alternative is a second boxed future for each
+    /// call, with a copy of the request.
+    static ALLOWED: Cell<Option<StreamStart>> = const { Cell::new(None) };
 }
 
-impl Front {
-    pub(in crate::front) async fn respond_or_begin_stream(
-        &self,
-        StreamStart { can_resume, route, calls, origin, started }: StreamStart,
-        mut pending: BoxFuture<'static, Response>,
-    ) -> Response {
+/// Call this only in the future that [`respond_or_begin_stream`] polls.
+pub(in crate::front) fn allow_stream(
+    front: &Arc<Front>,
+    ParsedRequest { request, calls, .. }: &ParsedRequest,
+    record: &RequestRecord,
+) {
+    ALLOWED.set(Some(StreamStart {
+        front: front.clone(),
+        can_resume: mcp::resumes_primed_streams(&request.headers),
+        route: request.route.id,
+        calls: calls.clone(),
+        origin: record.origin.clone(),
+        started: Instant::from_std(record.started),
+    }));
+}
+
+/// Returns the response of `pending`, or a stream that will carry it if it is slow and has [allowed](allow_stream) that.
+pub(in crate::front) async fn respond_or_begin_stream(mut pending: BoxFuture<'static, Response>) -> Response {
+    let mut allowed = None;
+    let quick = poll_fn(|cx| {
+        if allowed.is_none() {
+            ALLOWED.set(None); // left by a poll that has panicked
+        }
+        let polled = pending.as_mut().poll(cx);
+        if allowed.is_none() {
+            allowed = ALLOWED.take().map(|start| (PooledSleep::until(start.started + start.delay()), start));
+        }
+        match (polled, &mut allowed) {
+            (Poll::Pending, Some((timer, _))) => timer.poll(cx).map(|()| None),
+            (polled, _) => polled.map(Some),
+        }
+    });
+    if let Some(response) = quick.await {
+        return response;
+    }
+    let (_, start) = allowed.expect("only its timer ends the wait");
+    out_of_line(|| start.begin(pending)).await
+}
+
+impl StreamStart {
+    fn delay(&self) -> Duration {
         // Without an event id, a stream only keeps the connection alive.
-        let mut delay = if can_resume { STREAM_DELAY } else { KEEP_ALIVE_INTERVAL };
-        loop {
-            if let Some(response) = pooled_timeout_at(started + delay, &mut pending).await {
+        if self.can_resume { STREAM_DELAY } else { KEEP_ALIVE_INTERVAL }
+    }
+
+    async fn begin(self, mut pending: BoxFuture<'static, Response>) -> Response {
+        let mut delay = self.delay();
+        let Self { front, can_resume, route, calls, origin, started } = self;
+        while let Some(longer) = front.late_refusals.stream_delay(route).filter(|longer| *longer > delay) {
+            delay = longer;
+            if let Ok(response) = timeout_at(started + delay, &mut pending).await {
                 return response;
             }
-            let Some(longer) = self.late_refusals.stream_delay(route).filter(|longer| *longer > delay) else {
-                break;
-            };
-            delay = longer;
         }
 
-        let primes = can_resume && self.cluster.topology().view.wire() >= WireVersion::CALL_EVENT_IDS;
+        let primes = can_resume && front.cluster.topology().view.wire() >= WireVersion::CALL_EVENT_IDS;
         let priming = CallIds::new(&calls, IdMarking { primes, wraps: false })
             .and_then(|mut ids| ids.take_priming_event(b""));
         let id_line = if priming.is_some() { ANSWERED_LINE } else { b"" };
-        let late_refusals = self.late_refusals.clone();
+        let late_refusals = front.late_refusals.clone();
         let events = boxed(with_current(async move {
             let response = pending.await;
             if is_challenge(response.status()) {
