@@ -4,15 +4,17 @@ use super::components::Components;
 use super::tasks::Tasks;
 use crate::timers::BROADCAST_PAUSE;
 use bytes::Bytes;
+use proto::protocol::WITNESSES_MAX;
 use proto::wire::{EventNotice, NodeInfo, Phase};
 use ringway_accounts::Accounts;
 use ringway_cluster::Cluster;
 use ringway_cluster::queries::Responders;
+use ringway_cluster::version::Feature;
 use ringway_config::{Config, LocalOnly};
 use ringway_gateway::events::OutgoingEvent;
 use ringway_gateway::events::departures::DepartureTracker;
 use ringway_gateway::peer_requests::PeerRequests;
-use ringway_gossip::{Gossip, GossipChannel, GossipSender, SeedResolver};
+use ringway_gossip::{Carrier, Gossip, GossipChannel, GossipSender, SeedResolver};
 use ringway_lifecycle::membership::command_check::CommandCheck;
 use ringway_lifecycle::membership::effects::EffectRunner;
 use ringway_lifecycle::membership::forgotten_machines;
@@ -171,8 +173,10 @@ impl PeerService {
 struct GossipLinks(Arc<Peers>);
 
 impl GossipSender for GossipLinks {
-    fn send_message(&self, to: SocketAddr, message: Bytes) {
-        self.0.send_gossip(to, message);
+    fn send_message(&self, to: SocketAddr, message: Bytes, carrier: Option<Carrier>) {
+        let in_datagrams =
+            carrier.map_or_else(|| self.0.gossips_in_datagrams(to), |it| it == Carrier::Datagrams);
+        self.0.send_gossip(to, message, in_datagrams);
     }
 
     fn send_datagram(&self, to: SocketAddr, datagram: &[u8]) {
@@ -206,8 +210,14 @@ pub(super) async fn broadcast_events(
         let me = cluster.me();
         let topology = cluster.topology();
         let others = topology.view.nodes().iter();
+        // In a smaller cluster, all peers are witnesses, whose connections stay open.
+        let is_large = topology.view.active().count() > WITNESSES_MAX;
         for info in others.filter(|info| info.node.tag != me.tag && info.phase != Phase::Dead) {
-            peers.send_event(info, &EventNotice { by: by.clone(), at_ms, kind, facts: &facts });
+            peers.send_event(
+                info,
+                &EventNotice { by: by.clone(), at_ms, kind, facts: &facts },
+                is_large && Feature::DATAGRAM_FRAMES.is_on(info),
+            );
         }
         tokio::time::sleep(BROADCAST_PAUSE).await;
     }

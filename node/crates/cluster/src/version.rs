@@ -23,6 +23,8 @@ impl Feature {
     pub const JSON_QUERIES: Self = Self::since(0, 6);
     /// Answers [`proto::wire::FetchVerdicts`].
     pub const FETCH_VERDICTS: Self = Self::since(0, 5);
+    /// Reads events in control datagrams.
+    pub const DATAGRAM_FRAMES: Self = Self::since(0, 7);
 
     pub const fn since(major: u32, minor: u32) -> Self {
         Self { first_version: [major, minor] }

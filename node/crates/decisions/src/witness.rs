@@ -3,7 +3,7 @@
 
 use super::zones::{self, ZONES_MIN};
 use proto::id::{NodeRef, Tag, Zone};
-use proto::protocol::WITNESSES_MAX;
+use proto::protocol::{Ms, WITNESSES_MAX};
 use proto::wire::WitnessSet;
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64;
@@ -14,6 +14,9 @@ pub trait Quorum {
     fn voters(&self) -> Vec<NodeRef>;
 
     fn has_quorum(&self, voted: impl Fn(NodeRef) -> bool) -> bool;
+
+    /// Returns until when a quorum lasts, if each node's vote counts until its `expiry`.
+    fn quorum_until(&self, expiry: impl Fn(NodeRef) -> Ms) -> Ms;
 
     /// Returns whether the nodes that `voted` form a quorum. If too many witnesses are `gone` for a quorum, all
     /// remaining witnesses and `living` nodes must have voted instead.
@@ -39,6 +42,11 @@ impl Quorum for WitnessSet {
             && self.before.as_ref().is_none_or(|before| is_majority(before, &voted))
     }
 
+    fn quorum_until(&self, expiry: impl Fn(NodeRef) -> Ms) -> Ms {
+        let before = self.before.as_ref().map_or(Ms::MAX, |before| majority_until(before, &expiry));
+        majority_until(&self.witnesses, &expiry).min(before)
+    }
+
     fn is_decided(
         &self,
         voted: impl Fn(NodeRef) -> bool,
@@ -51,6 +59,14 @@ impl Quorum for WitnessSet {
         self.voters().into_iter().all(|node| gone(node) || voted(node))
             && living.all(|node| gone(node) || voted(node))
     }
+}
+
+/// Agrees with [`is_majority`]: that rule's extra weight acts like a second vote of the lowest node.
+fn majority_until(witnesses: &[NodeRef], expiry: impl Fn(NodeRef) -> Ms) -> Ms {
+    let lowest = witnesses.iter().min().filter(|_| witnesses.len().is_multiple_of(2));
+    let mut expiries = Vec::from_iter(witnesses.iter().chain(lowest).copied().map(expiry));
+    expiries.sort_unstable();
+    expiries.get(expiries.len() / 2).copied().unwrap_or(0)
 }
 
 /// Returns whether the voters have more than half of the weight. In an even set the lowest node weighs 1.5, so that one
@@ -211,5 +227,17 @@ mod tests {
             choose(all[0], all.iter().copied(), |node| Some(&zones[usize::from(node.tag.0 == 20)]));
         assert_eq!(witnesses.len(), WITNESSES_MAX);
         assert!(witnesses.contains(&all[19]));
+    }
+
+    #[test]
+    fn majority_lasts_while_its_votes_do() {
+        for len in 1..=WITNESSES_MAX as u32 {
+            let nodes = Vec::from_iter((0..len).map(|tag| NodeRef { tag: Tag(tag), inc: Incarnation(1) }));
+            for digits in 0..3_u64.pow(len) {
+                let expiry = |node: NodeRef| digits / 3_u64.pow(node.tag.0) % 3;
+                let expected = (0..3).rfind(|until| is_majority(&nodes, |node| expiry(node) >= *until));
+                assert_eq!(Some(majority_until(&nodes, expiry)), expected);
+            }
+        }
     }
 }

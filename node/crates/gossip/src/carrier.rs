@@ -16,10 +16,18 @@ use tokio::time::{Interval, MissedTickBehavior};
 /// The sender of the messages that this node passes to its own chitchat.
 const LOCAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Carrier {
+    /// Needs no handshake. Nodes before 0.7.0 ignore such a message.
+    Datagrams,
+    /// Looks for a tunnel or a relay if the peer does not answer.
+    Connection,
+}
+
 /// Sends to peers without blocking, and drops what can't be sent.
 pub trait GossipSender: Send + Sync {
-    /// Sends up to 64 KiB to the peer's [`GossipChannel::inbox`].
-    fn send_message(&self, to: SocketAddr, message: Bytes);
+    /// Sends up to 64 KiB to the peer's [`GossipChannel::inbox`]. An answer has no `carrier`, and uses the peer's.
+    fn send_message(&self, to: SocketAddr, message: Bytes, carrier: Option<Carrier>);
 
     /// Sends up to 1,100 bytes to the peer's [`Gossip::receive_datagram`](crate::Gossip::receive_datagram).
     fn send_datagram(&self, to: SocketAddr, datagram: &[u8]);
@@ -59,15 +67,19 @@ struct GossipSocket {
 #[async_trait]
 impl Socket for GossipSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
+        let mut carrier = None;
         let is_wanted = match &message {
-            ChitchatMessage::Syn { .. } => self.state.locked().exchanges.mark_sent(to),
+            ChitchatMessage::Syn { .. } => {
+                carrier = self.state.locked().exchanges.mark_sent(to);
+                carrier.is_some()
+            }
             // An exchange ends with the changes that the peer lacks. No peer waits for them.
             ChitchatMessage::Ack { delta } => to != LOCAL && *delta != Default::default(),
             ChitchatMessage::SynAck { .. } | ChitchatMessage::BadCluster => true,
         };
         if is_wanted {
             let bytes = digest::encode(message, &mut self.state.locked().table)?;
-            self.channel.sender.send_message(to, bytes.into());
+            self.channel.sender.send_message(to, bytes.into(), carrier);
         }
         Ok(())
     }

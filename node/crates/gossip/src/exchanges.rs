@@ -1,43 +1,59 @@
 //! Limits the exchanges of digests and states, whose cost grows with the cluster. A slow peer gets fewer, not more.
 
+use crate::carrier::Carrier;
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::net::SocketAddr;
 
-/// Rounds after which an unanswered exchange counts as lost.
-const UNANSWERED_ROUNDS_MAX: u32 = 5;
+/// Rounds after which an unanswered exchange counts as lost. A connection repeats lost packets by itself.
+const DATAGRAM_ROUNDS: u32 = 2;
+const CONNECTION_ROUNDS: u32 = 5;
 
 /// The exchanges that this node has begun.
 #[derive(Default)]
 pub(super) struct Exchanges {
     open: BTreeMap<SocketAddr, Exchange>,
     has_reconciled: bool,
+    rounds_until_search: u32,
 }
 
-#[derive(Default)]
 struct Exchange {
+    carrier: Carrier,
     is_sent: bool,
-    rounds: u32,
+    rounds_left: u32,
 }
 
 impl Exchanges {
-    /// Returns `false` if an exchange with `peer` is open.
-    pub(super) fn begin(&mut self, peer: SocketAddr) -> bool {
-        let Entry::Vacant(entry) = self.open.entry(peer) else { return false };
-        entry.insert(Exchange::default());
+    /// Returns `false` if an exchange with `peer` is open on the same carrier.
+    pub(super) fn begin(&mut self, peer: SocketAddr, carrier: Carrier) -> bool {
+        if self.open.get(&peer).is_some_and(|open| open.carrier == carrier) {
+            return false;
+        }
+        let rounds_left = if carrier == Carrier::Datagrams { DATAGRAM_ROUNDS } else { CONNECTION_ROUNDS };
+        self.open.insert(peer, Exchange { carrier, is_sent: false, rounds_left });
         true
     }
 
     /// Like [`Self::begin`], but once per round, since most differing summaries stem from the same changes.
     pub(super) fn begin_for_difference(&mut self, peer: SocketAddr) -> bool {
-        let has_begun = !self.has_reconciled && self.begin(peer);
+        let has_begun = !self.has_reconciled && self.begin(peer, Carrier::Datagrams);
         self.has_reconciled |= has_begun;
         has_begun
     }
 
-    /// Returns whether an exchange waits for its first message. chitchat's own timer creates such messages too.
-    pub(super) fn mark_sent(&mut self, peer: SocketAddr) -> bool {
-        self.open.get_mut(&peer).is_some_and(|exchange| !std::mem::replace(&mut exchange.is_sent, true))
+    /// Like [`Self::begin`] with a connection, but once per second, however many peers are unheard.
+    pub(super) fn begin_search(&mut self, peer: SocketAddr) -> bool {
+        let has_begun = self.rounds_until_search == 0 && self.begin(peer, Carrier::Connection);
+        if has_begun {
+            self.rounds_until_search = CONNECTION_ROUNDS;
+        }
+        has_begun
+    }
+
+    /// Returns `None` unless an exchange waits for its first message. chitchat's own timer creates such messages too.
+    pub(super) fn mark_sent(&mut self, peer: SocketAddr) -> Option<Carrier> {
+        let exchange = self.open.get_mut(&peer).filter(|exchange| !exchange.is_sent)?;
+        exchange.is_sent = true;
+        Some(exchange.carrier)
     }
 
     pub(super) fn record_answer(&mut self, peer: SocketAddr) {
@@ -46,7 +62,8 @@ impl Exchanges {
 
     pub(super) fn finish_round(&mut self) {
         self.has_reconciled = false;
-        self.open.values_mut().for_each(|exchange| exchange.rounds += 1);
-        self.open.retain(|_, exchange| exchange.rounds < UNANSWERED_ROUNDS_MAX);
+        self.rounds_until_search = self.rounds_until_search.saturating_sub(1);
+        self.open.values_mut().for_each(|exchange| exchange.rounds_left -= 1);
+        self.open.retain(|_, exchange| exchange.rounds_left > 0);
     }
 }

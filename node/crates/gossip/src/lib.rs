@@ -26,7 +26,7 @@ mod table;
 mod tests;
 mod timers;
 
-pub use carrier::{GossipChannel, GossipSender};
+pub use carrier::{Carrier, GossipChannel, GossipSender};
 pub use fingerprints::Fingerprints;
 pub use nodes::client_address;
 pub use reach::NodeReachability;

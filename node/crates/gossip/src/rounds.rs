@@ -1,7 +1,7 @@
 //! Runs the rounds of gossip. A node sends a [summary](crate::summary) to a few peers in each round, and chitchat
 //! exchanges digests and states only where views differ.
 
-use crate::carrier::GossipSender;
+use crate::carrier::{Carrier, GossipSender};
 use crate::exchanges::Exchanges;
 use crate::limit;
 use crate::nodes::Census;
@@ -76,15 +76,18 @@ impl Rounds {
         }
     }
 
-    pub(super) fn exchange(&self, peer: SocketAddr) {
-        if self.state.locked().exchanges.begin(peer) {
+    pub(super) fn exchange(&self, peer: SocketAddr, carrier: Carrier) {
+        if self.state.locked().exchanges.begin(peer, carrier) {
             let _ = self.store.handle.gossip(peer);
         }
     }
 
     fn exchange_with_some(&self) {
         let peers = self.state.locked().table.pick_peers(FANOUT);
-        peers.into_iter().for_each(|peer| self.exchange(peer));
+        for peer in peers {
+            let is_older = self.state.locked().table.reads_summaries(peer) == Some(false);
+            self.exchange(peer, if is_older { Carrier::Connection } else { Carrier::Datagrams });
+        }
     }
 
     /// Returns whether any state has changed.
@@ -106,18 +109,20 @@ impl Rounds {
         let mut state = self.state.locked();
         state.exchanges.finish_round();
         let has_changed = state.table.finish_round();
-        let peers = state.table.pick_peers(FANOUT);
         let unheard = state.table.pick_unheard_peer();
-        let summaries = (!state.table.has_older_node()).then(|| state.table.summaries());
-        drop(state);
+        if let Some(peer) = unheard
+            && state.exchanges.begin_search(peer)
+        {
+            let _ = self.store.handle.gossip(peer);
+        }
 
-        for peer in peers.into_iter().chain(unheard) {
-            for summary in summaries.iter().flatten() {
-                self.sender.send_datagram(peer, summary);
-            }
-            // Unlike a datagram, a connection looks for another path to a peer that does not answer.
-            if summaries.is_none() || Some(peer) == unheard {
-                self.exchange(peer);
+        if state.table.has_older_node() {
+            drop(state);
+            self.exchange_with_some();
+        } else {
+            let summaries = state.table.summaries();
+            for peer in state.table.pick_peers(FANOUT).into_iter().chain(unheard) {
+                summaries.iter().for_each(|summary| self.sender.send_datagram(peer, summary));
             }
         }
         has_changed

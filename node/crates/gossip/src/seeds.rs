@@ -2,17 +2,21 @@
 //! other. Each name is resolved in its own task, so that a slow name server delays no other seed.
 
 use super::nodes::Census;
+use crate::carrier::Carrier;
 use crate::rounds::Rounds;
 use crate::timers::{DNS_TIMEOUT, INTERVAL_WHEN_ALONE, INTERVAL_WHEN_JOINED, RESOLVE_INTERVAL};
 use proto::wire::Phase;
 use ringway_resolver as resolver;
-use ringway_runtime::periodic;
+use ringway_runtime::{MutexExt, periodic};
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
+
+/// A seed of many nodes would otherwise begin with two handshakes for each.
+const DATAGRAM_ATTEMPTS: u64 = 2;
 
 /// The configured seeds with their current addresses.
 #[derive(Clone, Debug)]
@@ -127,7 +131,7 @@ pub(super) async fn contact_missing_seeds(
     census: watch::Receiver<Census>,
 ) {
     let mut changes = seeds.changes();
-    loop {
+    for attempt in 0_u64.. {
         changes.mark_unchanged();
         let known: BTreeSet<SocketAddr> = {
             let census = census.borrow();
@@ -136,7 +140,9 @@ pub(super) async fn contact_missing_seeds(
         };
         for seed in seeds.addresses() {
             if seed != me && !known.contains(&seed) {
-                rounds.exchange(seed);
+                let is_current = rounds.state.locked().table.reads_summaries(seed);
+                let tries_datagrams = is_current.unwrap_or(attempt < DATAGRAM_ATTEMPTS);
+                rounds.exchange(seed, if tries_datagrams { Carrier::Datagrams } else { Carrier::Connection });
             }
         }
         let alone = known.iter().all(|addr| *addr == me);

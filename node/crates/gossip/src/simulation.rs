@@ -1,6 +1,6 @@
 //! Runs many nodes' gossip over a network in memory, and counts what they send. Meant for a paused clock.
 
-use crate::{Gossip, GossipChannel, GossipSender, SeedResolver};
+use crate::{Carrier, Gossip, GossipChannel, GossipSender, SeedResolver};
 use bytes::Bytes;
 use proto::id::{ClusterName, Incarnation, NodeName, NodeRef, Tag};
 use proto::wire::{NodeInfo, Phase};
@@ -106,7 +106,7 @@ impl Sender {
 }
 
 impl GossipSender for Sender {
-    fn send_message(&self, to: SocketAddr, message: Bytes) {
+    fn send_message(&self, to: SocketAddr, message: Bytes, _: Option<Carrier>) {
         let (from, len) = (self.from, message.len());
         let arrives = self.deliver(to, move |_, node| drop(node.inbox.try_send((from, message))));
         let traffic = &mut self.network.0.locked().traffic;

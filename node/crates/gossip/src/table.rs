@@ -118,6 +118,12 @@ impl NodeTable {
         self.entries.iter().any(|it| it.version > 0 && !it.reads_summaries && it.liveness != Liveness::Dead)
     }
 
+    /// Returns `None` if no process with a known state may be alive at `address`.
+    pub(super) fn reads_summaries(&self, address: SocketAddr) -> Option<bool> {
+        let known = self.entries.iter().filter(|it| it.address() == address && it.version > 0);
+        known.filter(|it| it.liveness != Liveness::Dead).map(|it| it.reads_summaries).min()
+    }
+
     pub(super) fn summaries(&self) -> Vec<Vec<u8>> {
         let heartbeat = self.heartbeat(&self.me);
         let lag = |entry: &Entry| u8::try_from(heartbeat.checked_sub(entry.heartbeat.value())?).ok();

@@ -97,7 +97,7 @@ async fn unlisted_nodes_return_after_a_partition() {
 struct PanickingSender;
 
 impl GossipSender for PanickingSender {
-    fn send_message(&self, _: SocketAddr, _: Bytes) {
+    fn send_message(&self, _: SocketAddr, _: Bytes, _: Option<Carrier>) {
         panic!("as chitchat does with too many nodes");
     }
 

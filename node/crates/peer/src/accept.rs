@@ -4,13 +4,13 @@ use super::endpoint::{
     self, CALLS_MAX, CONTROL_ID_LEN, CONTROL_MAX, PeerEndpoint, STREAMS_MAX, close, peer_key,
     wait_for_revocation,
 };
-use super::frames::{FrameError, FrameReader, FrameWriter};
-use super::gossip::{self, OneWayMessage};
+use super::frames::{Frame, FrameError, FrameReader, FrameWriter};
+use super::gossip;
 use super::unauthenticated::{ConnectionSlot, PeerChannel};
 use crate::timers::GREETING_TIMEOUT;
 use bytes::Bytes;
-use proto::id::Tag;
-use proto::wire::{CloseCode, EventNotice, Hello, HelloAck, Lane, StreamCode};
+use proto::id::{NodeName, Tag};
+use proto::wire::{CloseCode, EventNotice, FrameKind, Hello, HelloAck, Lane, StreamCode};
 use quinn::{Connection, ConnectionError, Incoming, VarInt};
 use quinn_proto::TransportErrorCode;
 use ringway_runtime::awake;
@@ -51,6 +51,13 @@ pub struct PeerAcceptor<H> {
 impl<H: Handler> PeerAcceptor<H> {
     /// Accepts connections until the endpoint is closed.
     pub async fn run(self: Arc<Self>) {
+        tokio::select! {
+            () = self.accept_connections() => {}
+            () = self.receive_datagram_frames() => {}
+        }
+    }
+
+    async fn accept_connections(self: &Arc<Self>) {
         let least_loaded = CoreBalancer::default();
         while let Some(incoming) = self.endpoint.quic.accept().await {
             let Some((incoming, handshake_slot)) = self.endpoint.unauthenticated.admit(incoming) else {
@@ -134,15 +141,34 @@ impl<H: Handler> PeerAcceptor<H> {
 
     async fn receive_messages(&self, connection: &Connection, hello: &Hello) {
         while let Ok(stream) = connection.accept_uni().await {
-            match gossip::receive(stream).await {
-                // The message is dropped if the inbox is full.
-                Ok(OneWayMessage::Gossip(message)) => drop(self.gossip.try_send((hello.advertise, message))),
-                Ok(OneWayMessage::Event(frame)) => match frame.read::<EventNotice<'_>>() {
-                    Ok(notice) if notice.by == hello.name => self.handler.handle_event(&notice),
-                    Ok(_) | Err(_) => tracing::debug!(by = %hello.name, "unreadable event from another node"),
-                },
-                Err(_) => {}
+            let Ok(frame) = gossip::receive(stream).await else { continue };
+            if frame.kind == FrameKind::Gossip {
+                self.endpoint.control.frames.record_stream(hello.advertise);
             }
+            self.handle_message(frame, hello.advertise, Some(&hello.name));
+        }
+    }
+
+    async fn receive_datagram_frames(&self) {
+        let mut inbox = self.endpoint.control.frames.inbox.lock().await;
+        while let Some((from, bytes)) = inbox.recv().await {
+            if let Some(frame) = Frame::from_bytes(&bytes) {
+                self.handle_message(frame, from, None);
+            }
+        }
+    }
+
+    /// A connection's greeting gives the sender's `name`.
+    fn handle_message(&self, frame: Frame, from: SocketAddr, name: Option<&NodeName>) {
+        if frame.kind == FrameKind::EventNotice {
+            match frame.read::<EventNotice<'_>>() {
+                Ok(notice) if name.is_none_or(|name| notice.by == *name) => {
+                    self.handler.handle_event(&notice)
+                }
+                Ok(_) | Err(_) => tracing::debug!(%from, "unreadable event from another node"),
+            }
+        } else if let Ok(message) = frame.into_gossip() {
+            let _ = self.gossip.try_send((from, message)); // dropped if the inbox is full
         }
     }
 }

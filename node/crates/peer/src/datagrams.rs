@@ -9,6 +9,7 @@ mod keys;
 
 pub(super) use keys::ControlKeys;
 
+use super::datagram_frames::{DatagramFrames, FRAME_BYTE};
 use super::echoes::Echoes;
 use super::recent_nonces::RecentNonces;
 use super::relay::{DirectSender, ENVELOPE_BYTE, Envelope, Relays};
@@ -65,6 +66,7 @@ pub(super) struct ControlSocket {
     tunnels: Arc<Tunnels>,
     pub(super) relays: Relays,
     pub(super) echoes: Echoes,
+    pub(super) frames: DatagramFrames,
     pub(super) traffic: Traffic,
     /// Whether the last read filled all buffers, so that more datagrams are probably waiting.
     has_backlog: AtomicBool,
@@ -102,6 +104,7 @@ impl ControlSocket {
             tunnels,
             relays,
             echoes: Echoes::default(),
+            frames: DatagramFrames::new(),
             traffic,
             has_backlog,
         });
@@ -221,6 +224,7 @@ impl QuicSocket {
                     let _ = control.tunnels.arrived.try_send((origin, DatagramBatch { stride, bytes }));
                 }
             }
+            Some(payload) if payload.first() == Some(&FRAME_BYTE) => _ = control.frames.receive(payload),
             // The datagram is dropped if the inbox is full.
             Some(payload) => drop(self.inbox.try_send((from, payload))),
             None => {

@@ -11,8 +11,8 @@ use super::turns::Turns;
 use super::unauthenticated::UnauthenticatedPeers;
 use crate::datagrams::SEND_BATCH_MAX;
 use crate::timers::{
-    ECHO_AFTER, GREETING_TIMEOUT, IDLE_MARGIN, IDLE_TIMEOUT_MIN, INITIAL_RTT, KEEP_ALIVE, REVOCATION_GRACE,
-    UDP_HANDSHAKE_TIMEOUT,
+    DIALLER_KEEP_ALIVE, ECHO_AFTER, GREETING_TIMEOUT, IDLE_MARGIN, IDLE_TIMEOUT_MIN, INITIAL_RTT, KEEP_ALIVE,
+    REVOCATION_GRACE, UDP_HANDSHAKE_TIMEOUT,
 };
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -428,7 +428,7 @@ fn transport_config(requests: usize, messages: usize, idle_timeout: Duration) ->
     let idle = IdleTimeout::try_from(idle_timeout).expect("minutes are within QUIC's range");
     transport
         .max_idle_timeout(Some(idle))
-        .keep_alive_interval(Some(KEEP_ALIVE))
+        .keep_alive_interval(Some(if requests == 0 { DIALLER_KEEP_ALIVE } else { KEEP_ALIVE }))
         .initial_rtt(INITIAL_RTT)
         .mtu_discovery_config(Some(mtu_discovery))
         .congestion_controller_factory(Arc::new(congestion))

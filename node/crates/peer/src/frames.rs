@@ -43,6 +43,12 @@ pub struct Frame {
 }
 
 impl Frame {
+    pub(crate) fn from_bytes(bytes: &Bytes) -> Option<Self> {
+        let (head, payload) = bytes.split_first_chunk()?;
+        let head = FrameHead::read(*head).ok().filter(|head| head.len == payload.len())?;
+        Some(Self { kind: head.kind, payload: bytes.slice_ref(payload) })
+    }
+
     pub fn read<'a, M: WireMessage + Deserialize<'a>>(&'a self) -> Result<M, FrameError> {
         codec::decode_payload(self.kind, &self.payload).map_err(FrameError::Codec)
     }

@@ -1,6 +1,7 @@
-//! Sends gossip messages and events on the control lane, one unidirectional stream each. Delivery is best effort: they
-//! are dropped if the queue is full or the peer is unreachable.
+//! Sends gossip messages and events, in [datagrams](super::datagram_frames) or on the control lane, one unidirectional
+//! stream each. Delivery is best effort: they are dropped if the queue is full or the peer is unreachable.
 
+use super::datagram_frames::FRAME_LEN_MAX;
 use super::endpoint::{DialError, PeerEndpoint};
 use super::frames::{Frame, FrameError, FrameReader};
 use super::link::{PeerLink, Peers};
@@ -16,19 +17,34 @@ use tokio::sync::mpsc;
 pub(super) const QUEUE_LEN_MAX: usize = 32;
 
 impl Peers {
-    /// Queues a gossip message, or drops it if the queue is full.
-    pub fn send_gossip(self: &Arc<Self>, to: SocketAddr, message: Bytes) {
+    pub fn send_gossip(self: &Arc<Self>, to: SocketAddr, message: Bytes, may_use_datagrams: bool) {
         if message.len() > PAYLOAD_LEN_MAX {
             return; // longer than chitchat itself allows (65,507)
         }
         let head = FrameHead { kind: FrameKind::Gossip, len: message.len() }.write();
-        let _ = self.link(to).gossip.try_send([head.as_slice(), &message].concat().into());
+        self.send_frame(to, [head.as_slice(), &message].concat(), may_use_datagrams);
     }
 
-    /// Queues an event for another node, or drops it if the queue is full.
-    pub fn send_event(self: &Arc<Self>, to: &NodeInfo, notice: &EventNotice<'_>) {
+    pub fn send_event(self: &Arc<Self>, to: &NodeInfo, notice: &EventNotice<'_>, may_use_datagrams: bool) {
+        // Nobody repeats an event, and only a connection finds out that its peer needs a tunnel too.
+        let has_path = self.endpoint.tunnels.is_empty() || self.endpoint.tunnels.is_open(to.peer);
         if let Ok(frame) = codec::encode_frame(notice, to.wire) {
-            let _ = self.link(to.peer).gossip.try_send(frame.into());
+            self.send_frame(to.peer, frame, may_use_datagrams && has_path);
+        }
+    }
+
+    /// Returns whether the last gossip message of `peer` came in datagrams.
+    pub fn gossips_in_datagrams(&self, peer: SocketAddr) -> bool {
+        self.endpoint.control.frames.are_used_by(peer)
+    }
+
+    fn send_frame(self: &Arc<Self>, to: SocketAddr, frame: Vec<u8>, may_use_datagrams: bool) {
+        if may_use_datagrams && frame.len() <= FRAME_LEN_MAX {
+            for payload in self.endpoint.control.frames.encode(self.own_address(), &frame) {
+                self.send_control(to, &payload).expect("a piece fits a datagram");
+            }
+        } else {
+            let _ = self.link(to).gossip.try_send(frame.into());
         }
     }
 }
@@ -54,22 +70,12 @@ async fn send(endpoint: &Arc<PeerEndpoint>, link: &Arc<PeerLink>, frame: &[u8]) 
     Ok(())
 }
 
-/// A message received on a unidirectional stream.
-pub(super) enum OneWayMessage {
-    Gossip(Bytes),
-    Event(Frame),
-}
-
-pub(super) async fn receive(stream: RecvStream) -> Result<OneWayMessage, FrameError> {
+pub(super) async fn receive(stream: RecvStream) -> Result<Frame, FrameError> {
     let mut reader = FrameReader::new(stream);
     let frame = reader.read_frame().await?;
     // Reads the stream's end. quinn would otherwise send STOP_SENDING, which the peer must acknowledge.
     let _ = reader.read_chunk().await;
-    if frame.kind == FrameKind::EventNotice {
-        Ok(OneWayMessage::Event(frame))
-    } else {
-        frame.into_gossip().map(OneWayMessage::Gossip)
-    }
+    Ok(frame)
 }
 
 #[cfg(test)]
@@ -84,7 +90,7 @@ mod tests {
         let permit = peers.reserve_stream(b.addr, Lane::Control).await.expect("a peer");
         let stops = || permit.connection().stats().frame_rx.stop_sending;
         for _ in 0..10 {
-            peers.send_gossip(b.addr, Bytes::from_static(b"a message"));
+            peers.send_gossip(b.addr, Bytes::from_static(b"a message"), false);
             assert_eq!(b.gossip.recv().await.expect("a message").1, "a message");
         }
         assert!(stops() <= 1, "only the greeting's stream may be stopped, but {} were", stops());

@@ -39,6 +39,8 @@ pub(super) struct LanePool {
     in_flight_max: usize,
     /// Checks since a stream was last requested.
     unused_checks: AtomicUsize,
+    /// The checks before which a stream was requested.
+    used_checks: AtomicUsize,
 }
 
 /// A pooled connection that has completed the greeting.
@@ -104,6 +106,7 @@ impl LanePool {
             waiters: Mutex::default(),
             in_flight_max,
             unused_checks: AtomicUsize::new(0),
+            used_checks: AtomicUsize::new(0),
         }
     }
 
@@ -141,7 +144,10 @@ impl LanePool {
     pub(super) fn retire_unneeded(&self, is_kept: bool) {
         let mut open = self.open.locked();
         let unused_checks = self.unused_checks.fetch_add(1, Ordering::Relaxed);
-        let mut wants_spare = is_kept || unused_checks < UNUSED_CHECKS_MAX;
+        self.used_checks.fetch_add((unused_checks == 0).into(), Ordering::Relaxed);
+        // A joining node asks each peer once.
+        let is_reused = self.used_checks.load(Ordering::Relaxed) > 1;
+        let mut wants_spare = is_kept || (is_reused && unused_checks < UNUSED_CHECKS_MAX);
         let unneeded = open.extract_if(.., |pooled| {
             let is_idle = pooled.in_flight.load(Ordering::Relaxed) == 0;
             let is_spare = is_idle && wants_spare && pooled.peak.load(Ordering::Relaxed) <= PEAK_STREAMS_MAX;

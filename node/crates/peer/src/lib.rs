@@ -18,6 +18,7 @@ mod accept_tcp;
 mod rpc;
 mod timers;
 
+mod datagram_frames;
 mod datagrams;
 mod duplex;
 mod echoes;

@@ -29,7 +29,7 @@ pub struct Peers {
     /// Nodes whose lifeline has just closed. Requests to them are held back, so that they are known not to have run.
     suspects: Mutex<HashMap<NodeRef, Instant>>,
     /// See [`Peers::keep_connected`].
-    kept: Mutex<Vec<SocketAddr>>,
+    kept: Mutex<Option<Vec<SocketAddr>>>,
 }
 
 /// The connections to one peer address.
@@ -128,8 +128,8 @@ impl Peers {
         self.endpoint.control.relays.set_nodes(self.endpoint.greeting().advertise, addresses);
     }
 
-    /// Sets the few peers whose connections stay open while unused.
-    pub fn keep_connected(&self, addresses: Vec<SocketAddr>) {
+    /// Sets the peers whose connections stay open while unused. `None`, the default, means all.
+    pub fn keep_connected(&self, addresses: Option<Vec<SocketAddr>>) {
         *self.kept.locked() = addresses;
     }
 
@@ -261,7 +261,7 @@ impl PeerLink {
             endpoint.report_silence(self.addr);
         }
         pool.close_idle_retired();
-        pool.retire_unneeded(kept.locked().contains(&self.addr));
+        pool.retire_unneeded(kept.locked().as_ref().is_none_or(|kept| kept.contains(&self.addr)));
     }
 
     /// Closes the connections to nodes that are gone. Returns whether any open connection remains.

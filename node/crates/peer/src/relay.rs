@@ -15,8 +15,10 @@ mod tests;
 use crate::timers::PATH_SEARCH_INTERVAL;
 use crate::tunnels::canonical_address;
 use bytes::Bytes;
-use envelope::{Body, Leg, Probe, Reassembly};
-pub(super) use envelope::{ENVELOPE_BYTE, Envelope, put_address, take, take_address};
+use envelope::{Body, Leg, Probe};
+pub(super) use envelope::{
+    ENVELOPE_BYTE, Envelope, Piece, Reassembly, put_address, split, take, take_address,
+};
 use path::{PathSearch, Pings};
 use prometheus_client::metrics::gauge::Gauge;
 use ringway_runtime::MutexExt;
@@ -101,7 +103,7 @@ impl Relays {
         let Some(relay) = self.relay_to(to) else { return false };
         let Some(origin) = self.table.locked().own else { return false };
         for datagram in datagrams.chunks(stride.unwrap_or(datagrams.len()).max(1)) {
-            for piece in envelope::split(self.next_datagram.fetch_add(1, Ordering::Relaxed), datagram) {
+            for piece in split(self.next_datagram.fetch_add(1, Ordering::Relaxed), datagram) {
                 let envelope = Envelope { leg: Leg::ToRelay, origin, target: to, body: Body::Piece(piece) };
                 socket.send_direct(relay, &envelope);
             }

@@ -1,5 +1,6 @@
 //! The runtime that quinn spawns its tasks on.
 
+use crate::timers::EXACT_TIMER_MAX;
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 use ringway_runtime::awake;
 use ringway_runtime::priority::with_priority;
@@ -29,7 +30,7 @@ impl Runtime for EndpointRuntime {
     }
 
     fn new_timer(&self, deadline: Instant) -> Pin<Box<dyn AsyncTimer>> {
-        Box::pin(Timer(awake::sleep_until(awake::Instant::from_std(deadline))))
+        Box::pin(Timer(awake::sleep_until(round(deadline))))
     }
 
     fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
@@ -41,12 +42,18 @@ impl Runtime for EndpointRuntime {
     }
 }
 
+/// Delays keep-alives to the next beat, at which both nodes are awake anyway.
+fn round(deadline: Instant) -> awake::Instant {
+    let deadline = awake::Instant::from_std(deadline);
+    if deadline - awake::Instant::now() > EXACT_TIMER_MAX { deadline.round_up() } else { deadline }
+}
+
 #[derive(Debug)]
 struct Timer(awake::Sleep);
 
 impl AsyncTimer for Timer {
     fn reset(mut self: Pin<&mut Self>, deadline: Instant) {
-        self.0.reset(awake::Instant::from_std(deadline));
+        self.0.reset(round(deadline));
     }
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {

@@ -13,6 +13,10 @@ pub(crate) const IDLE_MARGIN: Duration = Duration::from_secs(10);
 /// The QUIC keep-alive interval. Also bounds how long a connection takes to resume after a silence, when
 /// retransmissions have backed off to seconds. The [timer](super::runtime) adds up to 100 ms.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_millis(900);
+/// The dialling end sends its keep-alive first, which makes the other end's needless.
+pub(crate) const DIALLER_KEEP_ALIVE: Duration = Duration::from_millis(800);
+/// Timers that are further ahead fire together with the beats.
+pub(crate) const EXACT_TIMER_MAX: Duration = Duration::from_millis(700);
 /// The initial round-trip estimate, for nodes at one site. With quinn's default of 333 ms, losing a connection's first
 /// packet would cost a second.
 pub(crate) const INITIAL_RTT: Duration = Duration::from_millis(20);
@@ -55,6 +59,8 @@ pub(crate) const TUNNEL_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(60);
 
 // Lifelines.
 
+/// How long a peer that does not answer delays the other new lifelines.
+pub(crate) const LIFELINE_TURN_MAX: Duration = Duration::from_millis(500);
 /// Refusals closer together than this count as one.
 pub(crate) const REFUSAL_GAP_MIN: Duration = Duration::from_millis(10);
 /// Bounds of the exponential backoff after the first delays.

@@ -143,6 +143,10 @@ impl Tunnels {
         self.is_wanted.notify_one();
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.count.load(Ordering::Relaxed) == 0
+    }
+
     pub(super) fn is_open(&self, peer: SocketAddr) -> bool {
         self.count.load(Ordering::Relaxed) > 0 && self.read().contains_key(&canonical_address(peer))
     }

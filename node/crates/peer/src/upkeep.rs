@@ -129,7 +129,6 @@ mod tests {
         use_fast_clock();
         let (a, b) = (node("a", &[1]), node("b", &[1]));
         let peers = Peers::new(a.endpoint.clone());
-        peers.keep_connected(vec![b.addr]);
         let _maintenance = tokio::spawn(peers.clone().maintain_connections());
         let mut slots = Vec::new();
         let mut connections = Vec::<Connection>::new();
@@ -154,7 +153,7 @@ mod tests {
     async fn unused_connection_closes_unless_it_is_kept() {
         let [a, kept, busy, unused] = ["a", "b", "c", "d"].map(|name| node(name, &[1]));
         let peers = Peers::new(a.endpoint.clone());
-        peers.keep_connected(vec![kept.addr]);
+        peers.keep_connected(Some(vec![kept.addr]));
         let permit = peers.reserve_stream(busy.addr, Lane::Calls).await.expect("a peer");
         let all =
             [connection(&peers, &kept).await, permit.connection().clone(), connection(&peers, &unused).await];
@@ -190,7 +189,6 @@ mod tests {
         let (a, b) = (node("a", &[1]), node("b", &[1]));
         let peers = Peers::new(a.endpoint.clone());
         let _renewing = tokio::spawn(peers.clone().maintain_connections());
-        peers.keep_connected(vec![b.addr]);
         let first = connection(&peers, &b).await;
         // An operator has skipped a rotation step at the other node.
         set_secrets(&a, NEW_OLD);

@@ -47,6 +47,13 @@ impl Instant {
         Self(instant.into())
     }
 
+    /// Delays this instant to the next point of the thread's [grid](periodic).
+    #[must_use]
+    pub fn round_up(self) -> Self {
+        let exact = self.earliest();
+        self + (periodic::round_up(exact) - exact)
+    }
+
     /// Returns the earliest time on tokio's clock at which this instant can be reached.
     fn earliest(self) -> time::Instant {
         self.0 + CLOCK.get().map_or(Duration::ZERO, Clock::lag)

@@ -30,7 +30,7 @@ pub fn next_after(time: Instant) -> Instant {
 }
 
 /// Delays `deadline` to the grid's next point.
-fn round_up(deadline: Instant) -> Instant {
+pub(crate) fn round_up(deadline: Instant) -> Instant {
     if ORIGIN.get().is_some() { next_after(deadline) } else { deadline }
 }
 

@@ -10,25 +10,42 @@ use super::error::{Result, StateError};
 use super::holder::{Holder, PAGE_SIZE};
 use super::network::StatePeer;
 use super::transfer::{Differences, ListEntry, ListPage, Reply, StoreRequest};
-use crate::timers::COMPARISON_POLL;
+use crate::timers::{COMPARISON_PAUSE_MAX, COMPARISON_POLL};
+use proto::protocol::WITNESSES_MAX;
 use proto::wire::{StateHead, StateId};
 use ringway_runtime::periodic;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use tokio::time::{Instant, sleep};
+
+/// In a large cluster, a node pauses for this multiple of each comparison's time.
+const PAUSE_FACTOR: u32 = 4;
 
 /// Compares this node's list of states with that of each peer not yet compared in this tenure. Never returns.
 pub(super) async fn run(client: &HolderClient) {
     let holder = &client.holder;
     loop {
-        for peer in client.network().others() {
+        let mut peers = client.network().others();
+        let is_large = peers.len() > WITNESSES_MAX;
+        if is_large {
+            // Nodes that start together must not all ask the same peer first.
+            let first = client.network().me().node.tag.0 as usize % peers.len();
+            peers.rotate_left(first);
+        }
+        for peer in peers {
             let is_due = |standing: &Standing| standing.is_leased() && !standing.has_compared(peer.node);
             let tenure =
                 Some(holder.standing()).filter(|standing| is_due(standing)).map(|standing| standing.tenure());
-            if let Some(tenure) = tenure
-                && let Err(error) = compare(client, &peer, tenure).await
-            {
-                tracing::debug!(peer = %peer.name, %error, "can't compare the lists of saved states");
+            let Some(tenure) = tenure else { continue };
+            let began = Instant::now();
+            match compare(client, &peer, tenure).await {
+                // The busier the nodes are, the fewer comparisons they begin.
+                Ok(()) if is_large => sleep(COMPARISON_PAUSE_MAX.min(PAUSE_FACTOR * began.elapsed())).await,
+                Ok(()) => {}
+                Err(error) => {
+                    tracing::debug!(peer = %peer.name, %error, "can't compare the lists of saved states")
+                }
             }
         }
         periodic::sleep(COMPARISON_POLL).await;

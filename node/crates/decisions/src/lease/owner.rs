@@ -116,17 +116,9 @@ impl OwnLease {
             return 0;
         }
         let set = self.substitute_witnesses.as_ref().filter(|_| self.is_settled()).unwrap_or(&self.set);
-        let expiry_of = |node: &NodeRef| self.acked.get(node).copied().map(&expiry);
-        let has_quorum_until =
-            |until: Ms| set.has_quorum(|node| node == me || expiry_of(&node) >= Some(until));
-        if has_quorum_until(Ms::MAX) {
-            return Ms::MAX; // this node alone is a quorum
-        }
-
-        let witnesses = set.witnesses.iter().chain(set.before.iter().flatten());
-        witnesses
-            .filter_map(expiry_of)
-            .fold(0, |latest, until| if until > latest && has_quorum_until(until) { until } else { latest })
+        set.quorum_until(
+            |node| if node == me { Ms::MAX } else { self.acked.get(&node).copied().map_or(0, &expiry) },
+        )
     }
 
     /// Whether a quorum has acknowledged a beat, or was sent its first one, less than [`LEASE`] ago.

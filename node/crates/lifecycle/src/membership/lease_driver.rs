@@ -4,6 +4,7 @@
 
 use super::effects::EffectRunner;
 use crate::timers::{LEASE_TICK, LIFELINES_INTERVAL};
+use proto::protocol::WITNESSES_MAX;
 use proto::wire::{LeaseMessage, LeaseMessageBody, Phase, codec};
 use ringway_gossip::Gossip;
 use ringway_peer::{ControlInbox, LifelineEvent, Lifelines};
@@ -26,11 +27,11 @@ pub fn maintain_lifelines(
         loop {
             let topology = topology_rx.borrow_and_update().clone();
             let live = topology.view.nodes().iter().filter(|info| info.phase != Phase::Dead);
+            let is_large = live.clone().count() > WITNESSES_MAX;
             runner.peers.set_nodes(live.map(|info| info.peer));
             let (heirs, _) = runner.cluster.heirs();
-            runner.peers.keep_connected(
-                heirs.iter().filter_map(|heir| Some(topology.view.get(*heir)?.peer)).collect(),
-            );
+            let heirs = heirs.iter().filter_map(|heir| Some(topology.view.get(*heir)?.peer));
+            runner.peers.keep_connected(is_large.then(|| heirs.collect()));
             lifelines.set_targets(runner.lifeline_targets());
             let _ = periodic::timeout(LIFELINES_INTERVAL, topology_rx.changed()).await;
         }

@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// The number of peers that a joining node asks at once. Each later wave is twice as large.
-const FIRST_QUERIES_MAX: usize = 6;
+const FIRST_QUERIES_MAX: usize = 3;
 
 /// Error: another process has this node's name. Restarting would not help.
 #[derive(Debug, derive_more::Display)]

@@ -74,6 +74,8 @@ struct SeedCheck {
     unconfirmed: BTreeSet<SocketAddr>,
     /// Nodes that respond but are not in the view, and since when.
     answering: BTreeMap<SocketAddr, Instant>,
+    /// The last answer at each address. It stands while gossip has time to list the node.
+    answers: BTreeMap<SocketAddr, PeerProbeResult>,
     /// Per seed and address: the problem, when it started, and whether it was logged.
     problems: BTreeMap<(String, Option<SocketAddr>), (SeedProbe, Instant, bool)>,
 }
@@ -115,6 +117,9 @@ impl SeedCheck {
         self.joined.retain(|address| names.contains_key(address));
         self.unconfirmed.retain(|address| names.contains_key(address));
         self.answering.retain(|address, _| names.contains_key(address));
+        self.answers.retain(|address, _| {
+            self.answering.get(address).is_some_and(|since| since.elapsed() < JOIN_GRACE)
+        });
         let topology = cluster.topology();
         let at_seeds = topology.view.nodes().iter().map(|info| info.peer);
         self.joined.extend(at_seeds.filter(|address| names.contains_key(address)));
@@ -126,13 +131,19 @@ impl SeedCheck {
             let mut tried = JoinSet::new();
             for address in batch.iter().copied() {
                 let (cluster, peers) = (cluster.clone(), peers.clone());
+                let known = self.answers.get(&address).copied();
                 tried.spawn(async move {
-                    let answer = peers.probe(address).await;
-                    let is_me = matches!(answer, PeerProbeResult::Node(node) if node == cluster.me());
-                    (address, is_me, classify(answer, address, &cluster, &peers).await)
+                    let answer = if let Some(answer) = known { answer } else { peers.probe(address).await };
+                    let probe = classify(answer, &cluster);
+                    let is_unchecked =
+                        probe == SeedProbe::OneWay && known.is_none() && !peers.gossips_in_datagrams(address);
+                    let lacks_udp = is_unchecked && !peers.responds_to_quic(address).await;
+                    (address, answer, if lacks_udp { SeedProbe::NoUdp } else { probe })
                 });
             }
-            while let Some(Ok((address, is_me, found))) = tried.join_next().await {
+            while let Some(Ok((address, answer, found))) = tried.join_next().await {
+                self.answers.insert(address, answer);
+                let is_me = answer == PeerProbeResult::Node(cluster.me());
                 if is_me && address != own && !address.ip().is_loopback() {
                     self.own_seed = Some(address);
                 }
@@ -235,12 +246,7 @@ impl SeedCheck {
 }
 
 /// A node that responds over TCP and QUIC but is not in the view can't reach this node.
-async fn classify(
-    answer: PeerProbeResult,
-    address: SocketAddr,
-    cluster: &Cluster,
-    peers: &Peers,
-) -> SeedProbe {
+fn classify(answer: PeerProbeResult, cluster: &Cluster) -> SeedProbe {
     match answer {
         PeerProbeResult::Refused => SeedProbe::Refused,
         PeerProbeResult::Silent => SeedProbe::Silent,
@@ -250,7 +256,6 @@ async fn classify(
         PeerProbeResult::Node(node) if cluster.topology().view.by_tag(node.tag).is_some() => {
             SeedProbe::Joined
         }
-        PeerProbeResult::Node(_) if !peers.responds_to_quic(address).await => SeedProbe::NoUdp,
         PeerProbeResult::Node(_) => SeedProbe::OneWay,
     }
 }

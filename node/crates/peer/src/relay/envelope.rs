@@ -48,11 +48,24 @@ pub(super) struct Probe {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Piece {
-    datagram: u32,
+pub(crate) struct Piece {
+    pub(crate) datagram: u32,
     index: u8,
     count: u8,
     bytes: Bytes,
+}
+
+impl Piece {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        out.put_u32(self.datagram);
+        out.put_slice(&[self.index, self.count]);
+        out.put_slice(&self.bytes);
+    }
+
+    pub(crate) fn decode(mut bytes: Bytes) -> Option<Self> {
+        let (datagram, [index, count]) = (u32::from_be_bytes(take(&mut bytes)?), take(&mut bytes)?);
+        (index < count && !bytes.is_empty()).then_some(Self { datagram, index, count, bytes })
+    }
 }
 
 impl Envelope {
@@ -72,9 +85,7 @@ impl Envelope {
             }
             Body::Piece(piece) => {
                 out.put_u8(2);
-                out.put_u32(piece.datagram);
-                out.put_slice(&[piece.index, piece.count]);
-                out.put_slice(&piece.bytes);
+                piece.encode(&mut out);
             }
         }
         out
@@ -92,15 +103,7 @@ impl Envelope {
         let body = match take(&mut bytes)? {
             [0] => Body::Ping(take_probe(&mut bytes)?),
             [1] => Body::Pong(take_probe(&mut bytes)?),
-            [2] => {
-                let (datagram, [index, count]) = (u32::from_be_bytes(take(&mut bytes)?), take(&mut bytes)?);
-                (index < count && !bytes.is_empty()).then_some(Body::Piece(Piece {
-                    datagram,
-                    index,
-                    count,
-                    bytes,
-                }))?
-            }
+            [2] => Body::Piece(Piece::decode(bytes)?),
             _ => return None,
         };
         Some(Self { leg, origin, target, body })
@@ -132,7 +135,7 @@ fn take_probe(bytes: &mut Bytes) -> Option<Probe> {
 }
 
 /// Splits a datagram into pieces. `id` tells it from the sender's other datagrams.
-pub(super) fn split(id: u32, datagram: &[u8]) -> impl Iterator<Item = Piece> {
+pub(crate) fn split(id: u32, datagram: &[u8]) -> impl Iterator<Item = Piece> {
     let chunks = datagram.chunks(PIECE_LEN_MAX);
     let count = u8::try_from(chunks.len()).expect("a datagram has at most 64 KiB");
     let piece =
@@ -142,7 +145,7 @@ pub(super) fn split(id: u32, datagram: &[u8]) -> impl Iterator<Item = Piece> {
 
 /// Joins pieces, which may be lost, duplicated or reordered.
 #[derive(Debug, Default)]
-pub(super) struct Reassembly(VecDeque<Incomplete>);
+pub(crate) struct Reassembly(VecDeque<Incomplete>);
 
 #[derive(Debug)]
 struct Incomplete {
@@ -154,7 +157,7 @@ struct Incomplete {
 
 impl Reassembly {
     /// Returns the datagram that `piece` completes.
-    pub(super) fn add(&mut self, origin: SocketAddr, piece: Piece) -> Option<Vec<u8>> {
+    pub(crate) fn add(&mut self, origin: SocketAddr, piece: Piece) -> Option<Vec<u8>> {
         let key = (origin, piece.datagram, piece.count);
         let known =
             self.0.iter().position(|incomplete| incomplete.key == key).and_then(|index| self.0.remove(index));

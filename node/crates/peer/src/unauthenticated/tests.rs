@@ -213,7 +213,7 @@ async fn record_peer_traffic(node: &mut Node) -> (Recording, Recording) {
     for lane in [Lane::Control, Lane::Calls, Lane::Streams] {
         drop(peers.reserve_stream(quic, lane).await.expect("a peer"));
     }
-    peers.send_gossip(quic, Bytes::from_static(b"a message"));
+    peers.send_gossip(quic, Bytes::from_static(b"a message"), false);
 
     let message =
         timeout(TEST_TIMEOUT, node.gossip.recv()).await.expect("it arrives").expect("an open channel");
