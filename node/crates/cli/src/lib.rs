@@ -27,6 +27,8 @@ mod local;
 mod moment;
 mod process;
 mod query;
+#[cfg(test)]
+mod reference;
 mod remove_user;
 mod retire;
 mod routes;

@@ -1,7 +1,8 @@
 //! Declares every key of the configuration: its name, the shape of its value, and its description.
 //!
-//! The parser can read only declared keys. The JSON Schema, the environment variables and the hints for unknown keys
-//! come from the same rows. To add a key, add its row; the tests then fail until the parser reads that shape.
+//! The parser can read only declared keys. The JSON Schema, the manual's tables, the environment variables and the
+//! hints for unknown keys come from the same rows. To add a key, add its row; the tests then fail until the parser
+//! reads that shape.
 
 mod auth;
 mod node;
@@ -27,6 +28,10 @@ pub(crate) struct Key {
     pub(crate) name: &'static str,
     pub(crate) shape: Shape,
     description: &'static str,
+    /// Describes the default of the latest edition to the reader. The parser does not use this text.
+    default: Option<&'static str>,
+    /// The page or section that explains the key, as a path from the repository's root.
+    manual: Option<&'static str>,
     /// Displays the value, if changing it needs a restart.
     fixed: Option<fn(&Config) -> String>,
     /// Whether the variable may hold a token, and is therefore hidden from child processes.
@@ -69,10 +74,18 @@ impl Shape {
 }
 
 const fn key(name: &'static str, shape: Shape, description: &'static str) -> Key {
-    Key { name, shape, description, fixed: None, is_confidential: false }
+    Key { name, shape, description, default: None, manual: None, fixed: None, is_confidential: false }
 }
 
 impl Key {
+    const fn default(self, text: &'static str) -> Self {
+        Self { default: Some(text), ..self }
+    }
+
+    const fn see(self, link: &'static str) -> Self {
+        Self { manual: Some(link), ..self }
+    }
+
     const fn restart(self, display: fn(&Config) -> String) -> Self {
         Self { fixed: Some(display), ..self }
     }

@@ -5,83 +5,178 @@ use super::auth::AUTH;
 use super::{Key, SIZE, key};
 
 pub(crate) const ROUTE: &[Key] = &[
-    key("path", Text, "The path that clients request, such as /mcp."),
-    key("upstream", Texts, "The URL of the server, or a list of replicas."),
-    key("headers", TextTable, "Headers for the server, such as a token."),
-    key("headers_command", Texts, "A program, with arguments, that prints headers for the server."),
+    key("path", Text, "The path that clients request; required.").see("docs/configuration.md#paths"),
+    key("upstream", Texts, "The server's URL, or a list of replicas.").see("docs/servers.md#urls"),
+    key("headers", TextTable, "Headers for the server, such as a token.")
+        .see("docs/servers.md#https-and-tokens"),
+    key("headers_command", Texts, "A command that prints headers for the server.")
+        .see("docs/configuration.md#headers-from-a-command"),
     key(
         "account",
         Either(&[Words(&["token", "oauth"]), Table(ACCOUNT)]),
-        "Each user's own account at the server.",
-    ),
-    key("authorization", Words(&["pass", "drop"]), "Whether the server gets the client's Authorization."),
-    key("upstream_tls", Table(UPSTREAM_TLS), "TLS to the server."),
-    key("http_version", Words(&["auto", "1.1", "2"]), "The HTTP version of requests to the server."),
-    key("upstream_keep_alive_timeout", Text, "How long an idle connection is reused, such as 5s."),
-    key("health_check", Text, "The server's path for health checks, such as /health."),
-    key("transport", Words(&["streamable-http", "sse"]), "The MCP transport that the server speaks."),
-    key("command", Texts, "The program and arguments of an MCP server over stdio."),
-    key("merge", Tables(MEMBER), "The routes to serve as one server."),
-    key("list_timeout", Text, "How long a merged route waits for slow members, such as 8s."),
-    key("sessionless", Boolean, "Whether a merged route or a shared server works without sessions."),
-    key("env", TextTable, "Variables for the command."),
-    key("env_file", Text, "A file of variables for the command."),
-    key("cwd", Text, "The command's working directory: a path, {home} or {state}."),
-    key("home", Words(&["private", "overlay", "shared"]), "The command's home directory."),
-    key("home_files", Texts, "Files of the node's home that every private home links to."),
-    key("home_copies", Texts, "Files of the node's home of which every private home gets its own copy."),
-    key("roots", Words(&["pass", "none"]), "Whether the command gets clients' roots."),
-    key("sandbox", Boolean, "Hide other servers' state, secret files and the admin port from the command."),
-    key("read_only_home", Boolean, "Keep a sandboxed command from changing the node's home."),
-    key("readable", Texts, "Further paths in the node's home that a sandboxed command may read."),
-    key("writable", Texts, "Further paths that a sandboxed command may change, and sockets that it may use."),
-    key("install", Boolean, "Install the package of an npx or uvx command once, and start it directly."),
-    key("start_timeout", Text, "How long the command may take to answer at first, such as 60s."),
-    key("spare", Integer, "The number of pre-started processes for new sessions."),
-    key("sleep_after", Text, "The idle time after which a process is stopped, such as 10m."),
-    key("max_memory", SIZE, "The memory of each server with all its processes, such as 512MiB."),
-    key("max_disk", SIZE, "The size of each server's temporary files and unsaved home, such as 2GiB."),
-    key("rebalance", Boolean, "Whether running servers may move for balance, or give way."),
+        "Each user's own account: `token`, `oauth`, or a table.",
+    )
+    .see("docs/accounts.md"),
+    key("authorization", Words(&["pass", "drop"]), "Whether the server gets the client's `Authorization`.")
+        .default("`drop` if `auth` accepts tokens, otherwise `pass`"),
+    key("upstream_tls", Table(UPSTREAM_TLS), "The server's `ca` and `name`, and a client `cert` and `key`.")
+        .default("the system's CAs"),
+    key("http_version", Words(&["auto", "1.1", "2"]), "The server's HTTP version: `1.1` or `2`.")
+        .default("`auto`")
+        .see("docs/servers.md#http-versions"),
+    key("upstream_keep_alive_timeout", Text, "How long an idle connection is reused; 100ms to 1h.")
+        .default("`5s`")
+        .see("docs/servers.md#idle-connections"),
+    key("health_check", Text, "The server's path for health checks.")
+        .see("docs/servers.md#servers-that-fail"),
+    key("transport", Words(&["streamable-http", "sse"]), "The server's transport; `sse` for HTTP+SSE.")
+        .default("`streamable-http`"),
+    key("command", Texts, "A stdio server's program and arguments.").see("docs/stdio.md"),
+    key("merge", Tables(MEMBER), "The routes to serve as one server.").see("docs/merging.md"),
+    key("list_timeout", Text, "The wait for a merged route's slow members; 100ms to 60s.")
+        .default("`8s`")
+        .see("docs/merging.md#slow-members"),
+    key("sessionless", Boolean, "Whether a merged, shared or unconnected server works without sessions.")
+        .default("depends on the servers")
+        .see("docs/merging.md#clients-without-sessions"),
+    key("env", TextTable, "Variables for the command.").see("docs/security.md#stdio-servers"),
+    key("env_file", Text, "A file of `NAME=value` lines, read at each start. `env` overrides it."),
+    key("cwd", Text, "The command's working directory.")
+        .default("`{state}` with `state`, `{home}` if any route has `auth`, otherwise the node's"),
+    key(
+        "home",
+        Words(&["private", "overlay", "shared"]),
+        "The command's home: `private`, `overlay` or `shared`.",
+    )
+    .default("`private`")
+    .see("docs/stdio.md#home-directory"),
+    key("home_files", Texts, "Files of the node's home to link into private homes."),
+    key("home_copies", Texts, "Files of the node's home to copy into private homes."),
+    key("roots", Words(&["pass", "none"]), "Whether the command gets clients' roots.")
+        .default("`none` with `state` or if any route has `auth`, otherwise `pass`")
+        .see("docs/state.md#working-directory-and-roots"),
+    key("sandbox", Boolean, "Hide other servers' files and the node's secrets from the command.")
+        .default("`true` if any route has `auth`")
+        .see("docs/sandbox.md"),
+    key("read_only_home", Boolean, "Protect the node's home from the command.")
+        .default("`true` with a sandbox and a private home"),
+    key("readable", Texts, "Further paths in the node's home that a sandboxed command may read.")
+        .see("docs/sandbox.md#what-a-server-may-use"),
+    key("writable", Texts, "Further paths and sockets that a sandboxed command may write to.")
+        .see("docs/sandbox.md#what-a-server-may-use"),
+    key("install", Boolean, "Install the package of an `npx` or `uvx` command once.")
+        .default("`true`")
+        .see("docs/packages.md"),
+    key("start_timeout", Text, "How long the command's first answer may take.").default("`60s`"),
+    key("spare", Integer, "The number of pre-started processes.")
+        .default("0")
+        .see("docs/stdio.md#slow-starts"),
+    key("sleep_after", Text, "The idle time after which a process is stopped.")
+        .see("docs/stdio.md#idle-sessions"),
+    key("max_memory", SIZE, "Each server's memory limit, including its subprocesses.")
+        .see("docs/stdio.md#memory-and-disk-limits"),
+    key("max_disk", SIZE, "The limit on each server's temporary files and unsaved home.")
+        .see("docs/stdio.md#disk"),
+    key("rebalance", Boolean, "Whether servers may be moved, or stopped to make room.")
+        .default("`true`")
+        .see("docs/stdio.md#what-a-stop-loses"),
     key(
         "state",
         Either(&[Boolean, Words(&["session", "caller", "shared"])]),
-        "Gives the command a durable folder: for each session, for each caller, or for all.",
+        "A durable folder per `session` (or `true`), per `caller` (needs `auth`), or `shared`.",
+    )
+    .default("`false`")
+    .see("docs/state.md"),
+    key(
+        "state_without_auth",
+        Words(&["session", "shared"]),
+        "Replaces `caller` state without `auth`: `session` or `shared`.",
     ),
-    key("state_without_auth", Words(&["session", "shared"]), "Replaces a caller's state without `auth`."),
-    key("max_state_bytes", Integer, "The maximum size of the state folder."),
-    key("max_state_lag", Text, "Answer calls before the save, and save within this time, such as 2s."),
-    key("state_exclude", Texts, "Patterns of files that are not saved."),
-    key("affinity_per_caller", Boolean, "Whether callers with one affinity key get separate processes."),
+    key("max_state_bytes", Integer, "The maximum size of the state folder.")
+        .default("256 MiB")
+        .see("docs/configuration.md#limits"),
+    key(
+        "max_state_lag",
+        Text,
+        "Answer first, and save within this time. A crash can lose acknowledged writes.",
+    ),
+    key("state_exclude", Texts, "Patterns of files that are not saved.")
+        .see("docs/state.md#files-that-are-not-saved"),
+    key("affinity_per_caller", Boolean, "Whether callers with one affinity key get separate processes.")
+        .default("`true`")
+        .see("docs/stdio.md#clients-without-sessions"),
     key(
         "unattributed_requests",
         Words(&["refuse", "guess"]),
-        "What to do with a shared server's request whose caller is uncertain.",
-    ),
-    key("state_name", Text, "The name of the route's state. Set it to the former path after a rename."),
-    key("state_history", Text, "How long earlier versions of a state are kept, such as 30d."),
-    key("state_retention", Text, "How long unused state is kept, such as 7d or forever."),
-    key("serial_calls", Boolean, "Send one tool call at a time, for servers that lose overlapping writes."),
-    key("save_state", Either(&[Text, Table(TOOL_CALL)]), "The command's tool that saves its state."),
-    key("load_state", Either(&[Text, Table(TOOL_CALL)]), "The command's tool that loads its state."),
-    key("on_loss", Words(&["reinitialize", "expire"]), "What becomes of a session whose state is lost."),
-    key("trust_annotations", Boolean, "Retry lost calls of tools that are read-only or idempotent."),
-    key("idle_timeout", Text, "End a session that is unused for this long, such as 30m."),
-    key("call_timeout", Text, "The time after which a call fails and is cancelled, such as 5m."),
-    key("max_sessions", Integer, "The maximum number of the route's sessions on this node."),
-    key("max_sessions_per_client", Integer, "The maximum number of one client's sessions."),
-    key("max_body_bytes", Integer, "The maximum size of one MCP message."),
-    key("auth", Either(&[Words(&["none", "inherit"]), Table(AUTH)]), "The route's authentication."),
-    key("require", AnyTable, "The claims that callers need."),
-    key("recheck_streams", Boolean, "Whether streams end with their credential."),
-    key("tools", Tables(TOOL_RULE), "Who may call which tool. The first matching rule decides."),
-    key("audit_arguments", Boolean, "Whether the audit trail includes the arguments of calls."),
-    key("protocol", Words(&["mcp", "http"]), "Whether the route serves MCP, or any HTTP service."),
-    key("listen", Words(&["one", "all"]), "How many replicas a subscription listens to."),
+        "Whether to `guess` whom a shared server's request is for.",
+    )
+    .default("`refuse`")
+    .see("docs/state.md#who-gets-a-message"),
+    key("state_name", Text, "The state's name; after a rename, the former path.")
+        .default("`path`")
+        .see("docs/state-history.md#rename-a-route"),
+    key("state_history", Text, "How long earlier versions are kept.").see("docs/state-history.md"),
+    key("state_retention", Text, "How long unused state is kept.")
+        .default("`7d`; `forever` for `caller` and `shared` state"),
+    key("serial_calls", Boolean, "Send one tool call at a time; needs `state`.")
+        .default("`true` for `shared` state"),
+    key("save_state", Either(&[Text, Table(TOOL_CALL)]), "The command's tool that saves its state.")
+        .see("docs/state.md#save-tools"),
+    key("load_state", Either(&[Text, Table(TOOL_CALL)]), "The command's tool that loads its state.")
+        .see("docs/state.md#save-tools"),
+    key(
+        "on_loss",
+        Words(&["reinitialize", "expire"]),
+        "With `expire`, a session that loses its state gets 404.",
+    )
+    .default("`reinitialize`")
+    .see("docs/failover.md#what-becomes-of-a-session"),
+    key("trust_annotations", Boolean, "Retry lost calls of read-only or idempotent tools.")
+        .default("`true`")
+        .see("docs/failover.md#calls-in-progress"),
+    key(
+        "idle_timeout",
+        Text,
+        "When an unused session ends. It can't be turned off; set a long time instead.",
+    )
+    .default("`30m`"),
+    key("call_timeout", Text, "When a call is cancelled; 100ms to 24h.")
+        .see("docs/configuration.md#call-timeout"),
+    key("max_sessions", Integer, "The route's limit on sessions and processes at each node.")
+        .default("10,000; 200 with `command`")
+        .see("docs/stdio.md#the-limit-on-processes"),
+    key("max_sessions_per_client", Integer, "The session limit for one credential, or else one address.")
+        .default("`max_sessions`"),
+    key("max_body_bytes", Integer, "The maximum size of one MCP message.")
+        .default("4 MiB")
+        .see("docs/configuration.md#limits"),
+    key(
+        "auth",
+        Either(&[Words(&["none", "inherit"]), Table(AUTH)]),
+        "The route's own authentication, or `none`.",
+    )
+    .default("`inherit`")
+    .see("docs/security.md#who-calls"),
+    key("require", AnyTable, "The claims that callers need.").see("docs/login.md#limit-a-route"),
+    key("recheck_streams", Boolean, "Whether streams end with their credential.")
+        .default("`true`")
+        .see("docs/login.md#streams"),
+    key("tools", Tables(TOOL_RULE), "Who may call which tool, and how often.")
+        .default("all allowed")
+        .see("docs/security.md#who-may-call-which-tool"),
+    key("audit_arguments", Boolean, "Whether the audit trail includes arguments.").default("`false`"),
+    key("protocol", Words(&["mcp", "http"]), "Whether the route serves `mcp` or plain `http`.")
+        .default("depends on `affinity`")
+        .see("docs/configuration.md#affinity"),
+    key("listen", Words(&["one", "all"]), "With `all`, a subscription listens to every replica.")
+        .default("`one`")
+        .see("docs/servers.md#notifications-from-replicas"),
     key(
         "affinity",
         Either(&[Words(&["none"]), Table(AFFINITY)]),
-        "The key that selects a node for requests without a session.",
-    ),
+        "The key that routes requests without a session.",
+    )
+    .see("docs/configuration.md#affinity"),
 ];
 
 const ACCOUNT: &[Key] = &[

@@ -16,11 +16,25 @@ fn table_schema(keys: &[Key]) -> Value {
     let mut properties = Map::new();
     for key in keys {
         let mut schema = value_schema(&key.shape);
-        let restart = if key.fixed.is_some() { " A change needs a restart." } else { "" };
-        schema["description"] = format!("{}{restart}", key.description).into();
+        schema["description"] = describe(key).into();
         properties.insert(key.name.to_owned(), schema);
     }
     json!({ "type": "object", "properties": properties, "additionalProperties": false })
+}
+
+fn describe(key: &Key) -> String {
+    let mut text = key.description.to_owned();
+    if let Some(default) = key.default {
+        let scope = if matches!(key.shape, Shape::Edition) { "" } else { " in the latest edition" };
+        text += &format!(" Default{scope}: {default}.");
+    }
+    if let Some(link) = key.manual {
+        text += &format!(" See {link}.");
+    }
+    if key.fixed.is_some() {
+        text += " A change needs a restart.";
+    }
+    text
 }
 
 fn value_schema(shape: &Shape) -> Value {

@@ -2,24 +2,51 @@
 
 use super::*;
 use crate::variables::variable_name;
-use std::collections::BTreeSet;
+use std::path::Path;
 
 const TEXT: &str = "'x'";
 const TEXTS: &str = "['x']";
 const TABLE: &str = "{ header = 'x' }";
 const TABLES: &str = "[{}]";
 
-/// Returns the code spans in the first column of the selected table rows below a heading of the manual.
-fn documented(heading: &str, select: impl Fn(&str) -> bool) -> BTreeSet<String> {
-    let lines = include_str!("../../../../../docs/configuration.md").lines();
-    let section = lines.skip_while(|line| *line != heading).skip(1);
-    let rows = section.take_while(|line| !line.starts_with("##")).filter(|row| select(row));
-    let cells = rows.filter_map(|row| row.strip_prefix('|')?.split('|').next());
-    cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).map(str::to_owned).collect()
+/// Formats `name` as code, with a link to the key's section of the manual.
+fn linked(name: &str, key: &Key) -> String {
+    match key.manual {
+        Some(link) => format!("[`{name}`]({})", link.trim_start_matches("docs/")),
+        None => format!("`{name}`"),
+    }
 }
 
-fn names<'a>(keys: impl IntoIterator<Item = &'a Key>) -> BTreeSet<String> {
-    keys.into_iter().map(|key| key.name.to_owned()).collect()
+fn settings_table(keys: &[Key]) -> String {
+    let mut table = String::from("| key | default | meaning |\n|---|---|---|\n");
+    for key in keys {
+        let default = key.default.unwrap_or_default();
+        table += &format!("| {} | {default} | {} |\n", linked(key.name, key), key.description);
+    }
+    table
+}
+
+fn variables_table() -> String {
+    let mut table = String::from("| variable | meaning |\n|---|---|\n");
+    for key in node::VARIABLES {
+        table += &format!("| {} | {} |\n", linked(&variable_name(key.name), key), key.description);
+    }
+    table
+}
+
+fn restart_list() -> String {
+    let fixed = NODE.iter().filter(|key| key.fixed.is_some());
+    let names: Vec<String> = fixed.map(|key| format!("`{}`", key.name)).collect();
+    let lines: Vec<String> = names.chunks(6).map(|line| line.join(", ")).collect();
+    format!("{}.\n", lines.join(",\n"))
+}
+
+fn replace_region(page: &str, name: &str, text: &str) -> String {
+    let start = format!("<!-- generated: {name} -->");
+    let end = "<!-- end -->";
+    let (before, rest) = page.split_once(start.as_str()).expect("the page has the region");
+    let (_, after) = rest.split_once(end).expect("the region has an end");
+    format!("{before}{start}\n\n{text}\n{end}{after}")
 }
 
 fn errors(text: &str) -> Vec<String> {
@@ -103,14 +130,24 @@ fn affinity_keys_are_accepted() {
 
 #[test]
 fn manual_lists_the_declared_keys() {
-    let limits = documented("## Limits", |row| !row.contains("(route)"));
-    assert_eq!(&documented("## Node", |_| true) | &limits, names(NODE));
-    assert_eq!(documented("## Routes", |_| true), names(ROUTE));
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/configuration.md");
+    let read_page = || std::fs::read_to_string(&path).expect("the page is there");
 
-    let listed = documented("## Environment variables", |row| row.starts_with("| `RINGWAY_"));
-    assert_eq!(listed, node::VARIABLES.iter().map(|key| variable_name(key.name)).collect());
-    let listed = documented("## Changes without a restart", |row| row.contains("rolling restart"));
-    assert_eq!(listed, names(NODE.iter().filter(|key| key.fixed.is_some())));
+    let mut expected = read_page();
+    for (region, text) in [
+        ("node", settings_table(NODE)),
+        ("route", settings_table(ROUTE)),
+        ("variables", variables_table()),
+        ("restart", restart_list()),
+    ] {
+        expected = replace_region(&expected, region, &text);
+    }
+    if std::env::var_os("RINGWAY_WRITE_MANUAL").is_some() {
+        std::fs::write(&path, &expected).expect("the page is writable");
+    }
+
+    let how = "RINGWAY_WRITE_MANUAL=1 cargo test -p ringway-config manual_lists writes it";
+    assert!(read_page() == expected, "docs/configuration.md is not current: {how}");
 }
 
 #[test]
