@@ -47,7 +47,10 @@ pub(super) fn run(args: NodeArgs) -> Result<(), CliError> {
 
 fn configure(args: NodeArgs) -> Result<(Config, Option<WatchedFiles>, Flags), CliError> {
     let variables = Variables::from_env();
-    let path = args.config.or_else(|| variables.get("config").map(PathBuf::from));
+    let has_routes = args.trial || !args.upstreams.is_empty() || !args.command.is_empty();
+    let found =
+        if has_routes { variables.get("config").map(PathBuf::from) } else { config::find_file(&variables) };
+    let path = args.config.or(found);
     let file = path.map(|path| WatchedFiles::read(vec![path])).transpose();
     let (file, contents) = file
         .map_err(|error| CliError::Usage(format!("ringway: {}", escape_unprintable(&error.to_string()))))?

@@ -11,7 +11,9 @@ use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use ringway_admin_api::{self as api, NodeList, Status, Survival};
-use ringway_config::{Variables, generated_token, is_own_ip, redacted};
+use ringway_config::{
+    AdminSettings, Variables, find_file, generated_token, is_own_ip, parse_admin_token, redacted,
+};
 use ringway_http::body::{BodyStream, full};
 use ringway_http::client;
 use serde_json::Value;
@@ -35,23 +37,29 @@ pub(super) struct AdminClient {
 }
 
 impl AdminClient {
-    /// Creates a client, with the token from `--token-file` or else the environment.
+    /// Creates a client from the flags, or else the environment, or else the configuration file.
     pub(super) fn new(args: &AdminArgs) -> Result<Self, CliError> {
+        let variables = Variables::from_env();
+        let admin = args.admin.as_deref().or_else(|| variables.get("admin"));
+        let file = find_file(&variables).filter(|_| admin.is_none());
+        let settings = file.and_then(|file| AdminSettings::read(&file)).unwrap_or_default();
+        let admin = admin.map(str::to_owned).or(settings.address.map(|address| address.to_string()));
+
         let token = match &args.token_file {
             Some(file) => Some(std::fs::read_to_string(file).map_err(|error| {
                 CliError::Usage(format!("ringway: --token-file {}: {error}", file.display()))
             })?),
             None => std::env::var(TOKEN_VARIABLE).ok().filter(|token| !token.is_empty()),
         };
+        // `ringway ready` needs no token, so the node is left to report a missing one.
+        let token = token.or_else(|| parse_admin_token(&std::fs::read(settings.token_file?).ok()?).ok());
         let bearer = token.map(|token| HeaderValue::from_str(&format!("Bearer {}", token.trim())));
         let bearer = bearer.transpose().map_err(|_| {
             CliError::Usage(format!(
                 "ringway: the token in --token-file or {TOKEN_VARIABLE} must be a single line"
             ))
         })?;
-        let variables = Variables::from_env();
-        let admin = args.admin.as_deref().or_else(|| variables.get("admin"));
-        Ok(Self { url: admin.map_or_else(|| DEFAULT_URL.to_owned(), parse_admin_url), bearer })
+        Ok(Self { url: admin.as_deref().map_or_else(|| DEFAULT_URL.to_owned(), parse_admin_url), bearer })
     }
 
     /// Returns a client of another node. `None` if this one uses TLS, since the token must not then travel without it.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 #[derive(Debug, Args)]
 pub struct NodeArgs {
-    /// TOML configuration file; flags override it
+    /// TOML configuration file; flags override it [default: ringway.toml, if it exists and nothing else gives routes]
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// The edition of the defaults; 2027.2 has the safe ones [default: 2026]
@@ -88,10 +88,10 @@ pub(crate) fn parse_time(text: &str) -> Result<Duration, TimeError> {
 
 #[derive(Debug, Args)]
 pub(super) struct AdminArgs {
-    /// The node's admin address; also read from RINGWAY_ADMIN [default: http://127.0.0.1:9400]
+    /// The node's admin address; also read from RINGWAY_ADMIN or ringway.toml [default: http://127.0.0.1:9400]
     #[arg(long, value_name = "URL")]
     pub(super) admin: Option<String>,
-    /// File with the node's admin token [default: the token in RINGWAY_ADMIN_TOKEN]
+    /// File with the node's admin token [default: the token in RINGWAY_ADMIN_TOKEN, or that of ringway.toml]
     #[arg(long, value_name = "FILE")]
     pub(super) token_file: Option<PathBuf>,
     /// Print JSON for scripts instead of a table

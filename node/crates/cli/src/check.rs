@@ -21,8 +21,8 @@ const PREVIOUS_CONFIG: &str = "RINGWAY_PREVIOUS_CONFIG";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ConfigFile {
-    /// The TOML configuration file
-    #[arg(required = true, conflicts_with = "config")]
+    /// The TOML configuration file [default: ringway.toml]
+    #[arg(conflicts_with = "config")]
     file: Option<PathBuf>,
     /// The file, instead of the argument, as for `ringway node`
     #[arg(long, value_name = "FILE")]
@@ -30,8 +30,11 @@ pub(crate) struct ConfigFile {
 }
 
 impl ConfigFile {
-    pub(super) fn path(&self) -> &Path {
-        self.file.as_ref().or(self.config.as_ref()).expect("clap requires one of them")
+    pub(super) fn path(&self) -> PathBuf {
+        let named = self.file.as_ref().or(self.config.as_ref()).cloned();
+        named
+            .or_else(|| config::find_file(&Variables::from_env()))
+            .unwrap_or_else(|| config::DEFAULT_FILE.into())
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::runtime::CliError;
 use clap::Command;
+use clap::error::ContextKind;
 
 const GROUPS: &[(&str, &[&str])] = &[
     ("Common commands", &["demo", "import", "check", "node", "status", "failures", "tools", "call"]),
@@ -41,6 +42,17 @@ pub(super) fn print(cli: Command, words: &[String]) -> Result<(), CliError> {
         Err(help) => help.exit(),
         Ok(_) => Err(CliError::usage("help takes only the name of a command")),
     }
+}
+
+/// Removes the suggestion of a flag that `--help` does not show.
+pub(super) fn without_hidden_flags(mut error: clap::Error, command: &Command) -> clap::Error {
+    let suggested = error.get(ContextKind::SuggestedArg).map(ToString::to_string).unwrap_or_default();
+    let hidden = command.get_subcommands().flat_map(Command::get_arguments).filter(|it| it.is_hide_set());
+    if hidden.filter_map(|it| it.get_long()).any(|name| suggested.strip_prefix("--") == Some(name)) {
+        error.remove(ContextKind::SuggestedArg);
+        error.remove(ContextKind::Usage);
+    }
+    error
 }
 
 #[cfg(test)]

@@ -258,7 +258,8 @@ pub fn main(servers: &Servers) -> ExitCode {
             "ringway: can't reap orphaned processes of this container: {error}"
         )),
     }
-    let matches = help::grouped(Cli::command()).get_matches();
+    let matches = help::grouped(Cli::command()).try_get_matches();
+    let matches = matches.unwrap_or_else(|error| help::without_hidden_flags(error, &Cli::command()).exit());
     run(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()), servers)
 }
 
@@ -275,9 +276,9 @@ fn run(cli: Cli, servers: &Servers) -> ExitCode {
         Command::McpDemo { http } => (servers.mcp_demo)(http).map_err(CliError::from),
         Command::Secret { files } => credentials::write_secrets(&files),
         Command::ApiKey { name, others } => credentials::print_api_keys(&name, &others),
-        Command::Check { file, start } => check::run(file.path(), start, servers),
+        Command::Check { file, start } => check::run(&file.path(), start, servers),
         Command::Install(file) => {
-            check::load_to_install(file.path()).and_then(|config| (servers.install)(&config))
+            check::load_to_install(&file.path()).and_then(|config| (servers.install)(&config))
         }
         Command::Update(args) => update::run(&args),
         Command::Import(args) => import::run(&args),

@@ -14,6 +14,7 @@ use std::path::PathBuf;
 #[derive(Debug, Args)]
 pub(crate) struct UpdateArgs {
     /// The TOML configuration file
+    #[arg(default_value = ringway_config::DEFAULT_FILE)]
     file: PathBuf,
     /// Update only these routes, such as /memory, and their dependencies even if their versions stay
     routes: Vec<String>,

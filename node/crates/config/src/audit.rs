@@ -30,8 +30,11 @@ pub(super) fn read(
         StringOrTable::Word(word) => resolve_path(base_dir, &word),
         StringOrTable::Table(mut table) => {
             let file = table.take_string("file", errors);
-            for (key, target) in [("max_bytes", &mut len_max), ("keep", &mut keep)] {
-                match table.take_integer(key, errors) {
+            for (key, setting, target) in [
+                ("max_bytes", table.take_size("max_bytes", errors), &mut len_max),
+                ("keep", table.take_integer("keep", errors), &mut keep),
+            ] {
+                match setting {
                     Some(Located { value: 0, location }) => {
                         errors.add(location, format!("audit: {key} is 0"))
                     }

@@ -188,7 +188,7 @@ fn read_config(
         file_has_settings,
         warnings: [route_warnings, warnings].concat(),
         exposing_routes: defaults.routes_without_sandbox(),
-        unsafe_defaults: defaults.into_warnings(),
+        unsafe_defaults: defaults.into_warnings(config_file.is_some()),
         new_sessions,
         drain_timeout,
         state_folders,

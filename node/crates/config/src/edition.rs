@@ -219,14 +219,15 @@ impl Defaults {
         self.missed_by.get(&SANDBOXED).cloned().unwrap_or_default()
     }
 
-    pub(super) fn into_warnings(self) -> Vec<String> {
+    pub(super) fn into_warnings(self, has_file: bool) -> Vec<String> {
+        let latest = Edition::LATEST;
         let warning = |(SafeDefault { setting, table, risk, .. }, routes)| {
-            format!(
-                "unsafe default on {}: {risk}; add {setting} to {table}, or edition = \"{}\" at the top of \
-                 the file",
-                join_list(routes),
-                Edition::LATEST
-            )
+            let remedy = if has_file {
+                format!("add {setting} to {table}, or edition = \"{latest}\" at the top of the file")
+            } else {
+                format!("add --edition {latest}")
+            };
+            format!("unsafe default on {}: {risk}; {remedy}", join_list(routes))
         };
         self.missed_by.into_iter().map(warning).collect()
     }

@@ -50,8 +50,7 @@ const NODE_SETTINGS: &str = r#"
 "#;
 
 /// The warning about commands without `state`.
-pub const LOCAL_FILES: &str = "files that a command writes stay on one host, and without `auth` a private home is \
-                               deleted when its process ends: a route's `state` keeps files at every node";
+pub const LOCAL_FILES: &str = "files that a command writes stay on one host, and may not outlast its process: a route's `state` keeps files at every node";
 
 const PRIVATE_HOME: &str = "a command's home folder starts empty, so your settings there no longer apply, such as a \
                             server's own restrictions or its logins: name such files in \

@@ -19,6 +19,7 @@ mod collector;
 mod command;
 mod confidential;
 mod confinement;
+mod default_file;
 mod dns;
 mod edition;
 mod env_file;
@@ -90,6 +91,7 @@ pub use caller_values::{CallerAttributes, CallerValues, decode_caller_values, en
 pub use collector::{Collector, otel_variable};
 pub use command::SAVED_PLACEHOLDER;
 pub use confinement::Confinement;
+pub use default_file::{AdminSettings, DEFAULT_FILE, find_file};
 pub use dns::Dns;
 pub use edition::Edition;
 pub use excluded_files::{ExcludedFiles, OWN_DOWNLOADS};

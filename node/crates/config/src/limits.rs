@@ -105,7 +105,8 @@ pub(super) fn state_folders(
     StateFolders {
         copies_min: copies_min.unwrap_or(default.copies_min),
         parent: dir.unwrap_or(default.parent),
-        len_max: read_positive(table, "max_state_bytes", errors).map_or(default.len_max, |len| len as u64),
+        len_max: require_positive("max_state_bytes", table.take_size("max_state_bytes", errors), errors)
+            .map_or(default.len_max, |len| len as u64),
     }
 }
 
@@ -146,7 +147,7 @@ pub(super) fn buffered_len_max(
 ) -> usize {
     let buffered = routes.iter().filter(|route| route.speaks_mcp());
     let body_len_max = buffered.map(|route| route.body_len_max).max().unwrap_or(0);
-    let Some(Located { value, location }) = table.take_integer("max_buffered_bytes", errors) else {
+    let Some(Located { value, location }) = table.take_size("max_buffered_bytes", errors) else {
         return budget::DEFAULT_LIMIT.max(body_len_max.saturating_mul(4));
     };
     if value / 2 < body_len_max {
@@ -169,7 +170,11 @@ pub(super) fn read_positive(
     key: &'static str,
     errors: &mut ConfigErrors,
 ) -> Option<usize> {
-    let Located { value, location } = table.take_integer(key, errors)?;
+    require_positive(key, table.take_integer(key, errors), errors)
+}
+
+fn require_positive(key: &str, setting: Option<Located<usize>>, errors: &mut ConfigErrors) -> Option<usize> {
+    let Located { value, location } = setting?;
     if value == 0 {
         errors.add(location, format!("{key} must be at least 1; leave it out for the default"));
     }

@@ -194,6 +194,20 @@ impl<'a> ConfigTable<'a> {
         })
     }
 
+    /// Reads a number of bytes, or a size with a unit.
+    pub(crate) fn take_size(
+        &mut self,
+        key: &'static str,
+        errors: &mut ConfigErrors,
+    ) -> Option<Located<usize>> {
+        let Located { value, location } = self.take_number_or_string(key, errors)?;
+        let size = crate::size::parse_bytes(&value).and_then(|size| size.try_into().ok());
+        if size.is_none() {
+            errors.add(location, format!("{key} {value:?} is not a size, such as 65536 or \"64MiB\""));
+        }
+        Some(Located { value: size?, location })
+    }
+
     pub(crate) fn take_boolean(
         &mut self,
         key: &'static str,

@@ -317,7 +317,7 @@ fn read_options(table: &mut ConfigTable<'_>, route: &mut Route, errors: &mut Con
 
     let per_client = table.take_integer("max_sessions_per_client", errors);
     route.sessions_per_client_max = per_client.map_or(route.sessions_max, |setting| setting.value);
-    if let Some(setting) = table.take_integer("max_body_bytes", errors) {
+    if let Some(setting) = table.take_size("max_body_bytes", errors) {
         if !route.speaks_mcp() {
             errors
                 .add(setting.location, "max_body_bytes is for MCP routes; other routes stream their bodies");

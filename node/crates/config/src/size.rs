@@ -19,8 +19,11 @@ pub(super) fn read_size(
 }
 
 fn parse_size(text: &str) -> Option<u64> {
-    let ByteSize(size) = text.trim().parse().ok()?;
-    (MB..=i64::MAX.cast_unsigned()).contains(&size).then_some(size)
+    parse_bytes(text).filter(|size| (MB..=i64::MAX.cast_unsigned()).contains(size))
+}
+
+pub(super) fn parse_bytes(text: &str) -> Option<u64> {
+    text.trim().parse().ok().map(|ByteSize(size)| size)
 }
 
 #[cfg(test)]

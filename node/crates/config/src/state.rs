@@ -88,7 +88,7 @@ impl StatePolicy {
         let state = table.take_bool_or_string("state", errors);
         let fallbacks = [("session", StateScope::Session), ("shared", StateScope::Shared)];
         let fallback = table.take_choice("state_without_auth", &fallbacks, errors);
-        let len_max = table.take_integer("max_state_bytes", errors);
+        let len_max = table.take_size("max_state_bytes", errors);
         let lag = read_duration("max_state_lag", table.take_string("max_state_lag", errors), errors);
         let retention = table.take_string("state_retention", errors);
         let history = read_duration("state_history", table.take_string("state_history", errors), errors);

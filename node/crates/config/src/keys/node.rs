@@ -104,7 +104,7 @@ pub(crate) const NODE: &[Key] = &[
     key("install_dir", Text, "Where `ringway install` prepares packages.")
         .see("docs/packages.md#images-and-offline-hosts")
         .restart(|config| list(config.install_dir.iter().map(|dir| dir.display()))),
-    key("max_state_bytes", Integer, "The maximum size of all states on this node.")
+    key("max_state_bytes", SIZE, "The maximum size of all states on this node.")
         .default("8 GiB")
         .see("docs/configuration.md#limits")
         .restart(|config| config.state_folders.len_max.to_string()),
@@ -163,7 +163,7 @@ pub(crate) const NODE: &[Key] = &[
     key("new_sessions_per_second", Integer, "The rate above which new sessions wait.")
         .default("1000")
         .see("docs/configuration.md#limits"),
-    key("max_buffered_bytes", Integer, "The memory budget for all buffered messages.")
+    key("max_buffered_bytes", SIZE, "The memory budget for all buffered messages.")
         .default("128 MiB, or four times `max_body_bytes` if larger")
         .see("docs/configuration.md#buffered-messages"),
 ];
@@ -191,7 +191,7 @@ const TLS: &[Key] = &[
 
 const AUDIT: &[Key] = &[
     key("file", Text, "The audit trail's file."),
-    key("max_bytes", Integer, "The size at which the file is rotated."),
+    key("max_bytes", SIZE, "The size at which the file is rotated."),
     key("keep", Integer, "How many rotated files are kept."),
 ];
 

@@ -92,7 +92,7 @@ pub(crate) const ROUTE: &[Key] = &[
         Words(&["session", "shared"]),
         "Replaces `caller` state without `auth`: `session` or `shared`.",
     ),
-    key("max_state_bytes", Integer, "The maximum size of the state folder.")
+    key("max_state_bytes", SIZE, "The maximum size of the state folder.")
         .default("256 MiB")
         .see("docs/configuration.md#limits"),
     key(
@@ -147,7 +147,7 @@ pub(crate) const ROUTE: &[Key] = &[
         .see("docs/stdio.md#the-limit-on-processes"),
     key("max_sessions_per_client", Integer, "The session limit for one credential, or else one address.")
         .default("`max_sessions`"),
-    key("max_body_bytes", Integer, "The maximum size of one MCP message.")
+    key("max_body_bytes", SIZE, "The maximum size of one MCP message.")
         .default("4 MiB")
         .see("docs/configuration.md#limits"),
     key(

@@ -159,7 +159,7 @@ fn named_file_becomes_each_users_own() {
 fn says_what_the_private_home_changes() {
     for (command, expected) in [
         (json!("x"), "a server's own restrictions"),
-        (json!("x"), "deleted when its process ends"),
+        (json!("x"), "may not outlast its process"),
         (json!("uvx awslabs.core-mcp-server"), r#"# home_files = [".aws"]"#),
         (json!(["sh", "-c", ". ~/.profile; x"]), "each caller's private folder"),
     ] {
