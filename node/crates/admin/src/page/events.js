@@ -63,12 +63,12 @@ function words(event) {
     case 'drain_began': return `has begun to drain ${plural(event.sessions, 'session')}, within ${duration(event.deadline_s)}`;
     case 'drain_progress': return `is draining: ${plural(event.sessions, 'session')} left, ${event.busy} of them busy`;
     case 'drain_ended': return `has drained in ${Number(event.seconds).toFixed(1)} s${event.lost > 0 ? `; ${plural(event.lost, 'session')} lost` : ''}${event.kept > 0 ? `; ${plural(event.kept, 'state')} only on its disk` : ''}`;
-    case 'session_ended': return `has ended session ${event.session} (${event.route}) for an operator`;
+    case 'session_ended': return `has ended session ${event.session} (${event.route})`;
     case 'upstream_unreachable': return `can't reach ${server(event)}${event.error ? `: ${event.error}` : ''}`;
     case 'upstream_failing': return `finds that ${server(event)} fails${event.error ? `: ${event.error}` : ''}`;
     case 'upstream_back': return `finds that ${server(event)} is back`;
-    case 'upstream_retired': return `has taken ${server(event)} out of service for an operator`;
-    case 'upstream_restored': return `has put ${server(event)} back into service for an operator`;
+    case 'upstream_retired': return `has taken ${server(event)} out of service`;
+    case 'upstream_restored': return `has put ${server(event)} back into service`;
     case 'reloaded': return `has reloaded ${event.what}`;
     case 'refused': return `could not reload ${event.what}: ${event.why}`;
     case 'missed': return `${plural(event.missed, 'event')} missed: they came too fast`;
