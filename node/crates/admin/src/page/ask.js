@@ -15,6 +15,11 @@ export class Refused extends Error {}
 /** No usable answer: the node is down or hangs, or something else answers at its address. */
 export class Silent extends Error {}
 
+let namedTokenFile = null;
+
+/** The file on the node's host with its generated token, if the last 401 named one; otherwise null. */
+export const tokenFile = () => namedTokenFile;
+
 export function keepToken(token) {
   sessionStorage.setItem(TOKEN, token);
 }
@@ -53,8 +58,10 @@ async function send(path, signal, more = {}) {
     throw new Silent(`${path}: ${error.message}`);
   }
   if (answer.status === 401) {
+    const body = await answer.json().catch(() => null);
     // The rejection says nothing about a token that was entered while the request was in flight.
     if (sessionStorage.getItem(TOKEN) !== token) return send(path, signal, more);
+    namedTokenFile = typeof body?.token_file === 'string' ? body.token_file : null;
     throw new TokenWanted();
   }
   if (answer.status >= 500) throw new Silent(`${path}: status ${answer.status}`);

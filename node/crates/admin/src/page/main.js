@@ -3,7 +3,7 @@
 // `last` always holds exactly the answers that the page shows; tests compare the two by `window.ringway.last`.
 
 import { showActivity } from './activity.js';
-import { hasToken, keepToken } from './ask.js';
+import { hasToken, keepToken, tokenFile } from './ask.js';
 import { showBackup } from './backup.js';
 import { say } from './build.js';
 import { colour } from './colours.js';
@@ -280,6 +280,8 @@ function everythingNow() {
 function askForToken() {
   Object.values(sources).forEach((source) => source.stop());
   const form = at('token-form');
+  say(at('token-file'), tokenFile() ?? '');
+  at('token-source').hidden = !tokenFile();
   if (!form.hidden) return;
   say(form.querySelector('label'), hasToken() ? 'That is not this node\'s admin token' : 'This node asks for its admin token');
   form.hidden = false;
