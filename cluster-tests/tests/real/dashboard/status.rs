@@ -82,6 +82,16 @@ async fn shows_many_problems_and_a_failures_stderr() {
     assert!(Session::open(&cluster.node("a").url("/notes")).await.is_err());
     browser.click("#failures [open] summary").await.unwrap();
     wait_for_text(&mut browser, "#failures li", "/notes").await;
+
+    // Equal failures share an entry.
+    let repeated = "import('/page/failures.js').then(({ showFailures }) => {
+        const [body, more, note] = ['ol', 'button', 'p'].map((tag) => document.createElement(tag));
+        const [latest] = window.ringway.last.failures.failures;
+        const failures = [latest, { ...latest, route: '/other' }, { ...latest, at: 0 }];
+        showFailures({ body, more, note }, { failures });
+        return Array.from(body.querySelectorAll('.times'), (it) => it.textContent);
+    })";
+    assert_eq!(browser.evaluate(repeated).await.unwrap(), json!(["2 times", ""]));
     assert_no_page_errors(&mut browser).await;
 }
 

@@ -1,18 +1,18 @@
-// The list of recent failed requests, each with its server's stderr on demand.
+// The list of recent failed requests. Equal ones share an entry, with the latest stderr on demand.
 
 import { keyed, make, say } from './build.js';
 import { callerLink, chosenCaller } from './filter.js';
-import { moment, plural } from './words.js';
+import { count, moment, plural } from './words.js';
 
-const LIMIT = 8;
-const LIMIT_EXPANDED = 100;
+const GROUPS_SHOWN = 8;
+const LIMIT = 100;
 
 const isExpanded = (into) => into.more.getAttribute('aria-expanded') === 'true';
 
 /** Returns null while a stderr is open, because new failures would push it out of the list. */
 export function failuresPath(into) {
   if (into.body.querySelector('[open]')) return null;
-  const query = new URLSearchParams({ limit: isExpanded(into) ? LIMIT_EXPANDED : LIMIT });
+  const query = new URLSearchParams({ limit: LIMIT });
   if (chosenCaller()) query.set('caller', chosenCaller());
   return `/v1/failures?${query}`;
 }
@@ -30,15 +30,31 @@ export function listenToFailures(into, changed) {
 /** `answer` is null until the node has answered for the chosen caller. */
 export function showFailures(into, answer) {
   const failures = answer?.failures ?? [];
-  keyed(into.body, failures, (failure) => JSON.stringify(failure), entry, () => {});
-  into.more.hidden = !answer?.more && failures.length <= LIMIT;
-  say(into.more, isExpanded(into) ? 'Show fewer failures' : `Show up to ${LIMIT_EXPANDED} failures`);
+  const groups = groupEqual(failures);
+  keyed(into.body, isExpanded(into) ? groups : groups.slice(0, GROUPS_SHOWN), (group) => group.key, entry, fill);
+  into.more.hidden = groups.length <= GROUPS_SHOWN;
+  say(into.more, isExpanded(into) ? 'Show fewer failures' : `Show all ${groups.length} different failures`);
+  const order = answer?.more ? `the last ${failures.length}, newest first` : 'newest first';
   const scope = chosenCaller() ? ' for this caller' : '';
-  say(into.note, answer ? `${failures.length > 0 ? 'newest first' : 'none recorded'}${scope}` : 'asking…');
+  say(into.note, answer ? `${failures.length > 0 ? order : 'none recorded'}${scope}` : 'asking…');
 }
 
-function entry(failure) {
-  const at = new Date(failure.at);
+/** Groups failures that read the same apart from time, node and stderr. Both lists are newest first. */
+function groupEqual(failures) {
+  const groups = new Map();
+  for (const failure of failures) {
+    const { caller, client, route, via, tool, method, reason, cause } = failure;
+    const key = JSON.stringify([caller ?? client, route, via, tool ?? method, reason, cause]);
+    if (!groups.has(key)) groups.set(key, { key, latest: failure, times: 0, nodes: new Set(), stderr: [] });
+    const group = groups.get(key);
+    group.times += 1;
+    group.nodes.add(failure.node);
+    if (group.stderr.length === 0) group.stderr = failure.stderr;
+  }
+  return [...groups.values()];
+}
+
+function entry({ latest: failure }) {
   const caller = failure.caller ? callerLink(failure) : make('span', { class: 'soft' }, failure.client ?? 'no caller');
   const route = [failure.route, failure.via].filter(Boolean).join(' via ');
   const call = [caller, make('span', {}, route), make('code', {}, failure.tool ?? failure.method ?? '')];
@@ -46,11 +62,23 @@ function entry(failure) {
     'div',
     {},
     make('p', { class: 'call' }, ...call, make('code', { class: 'reason' }, failure.reason)),
-    make('p', { class: 'soft' }, `${failure.cause} (node\u00a0${failure.node})`),
+    make('p', { class: 'soft' }),
   );
-  if (failure.stderr.length > 0) {
-    const summary = make('summary', {}, `stderr, ${plural(failure.stderr.length, 'line')}`);
-    text.append(make('details', {}, summary, make('pre', { class: 'mono' }, failure.stderr.join('\n'))));
-  }
-  return make('li', {}, make('time', { datetime: at.toISOString(), title: at.toISOString() }, moment(at)), text);
+  return make('li', {}, make('div', {}, make('time'), ' ', make('b', { class: 'times' })), text);
+}
+
+function fill(item, { latest, times, nodes, stderr }) {
+  const at = new Date(latest.at);
+  const time = item.querySelector('time');
+  time.dateTime = at.toISOString();
+  time.title = `Latest: ${at.toISOString()}`;
+  say(time, moment(at));
+  say(item.querySelector('.times'), times > 1 ? `${count(times)} times` : '');
+  const others = nodes.size > 1 ? ` and ${plural(nodes.size - 1, 'other')}` : '';
+  say(item.querySelector('p.soft'), `${latest.cause} (node\u00a0${latest.node}${others})`);
+
+  if (stderr.length === 0) return;
+  if (!item.querySelector('details')) item.lastChild.append(make('details', {}, make('summary'), make('pre', { class: 'mono' })));
+  say(item.querySelector('summary'), `${times > 1 ? 'latest ' : ''}stderr, ${plural(stderr.length, 'line')}`);
+  say(item.querySelector('pre'), stderr.join('\n'));
 }
