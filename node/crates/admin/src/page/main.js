@@ -12,8 +12,8 @@ import { failuresPath, listenToFailures, showFailures } from './failures.js';
 import { chosenCaller, listenToFilter, nameFilter, showFilter } from './filter.js';
 import { showForwards } from './forwards.js';
 import { listenToLookups, lookupPath, showFound, showRefusal } from './lookup.js';
-import { showMembers } from './members.js';
-import { drawRing } from './ring.js';
+import { isLarge, needsFullWidth, showDown, showMembers } from './members.js';
+import { drawRing, listenToRing } from './ring.js';
 import { showRoutes } from './routes.js';
 import { serversPath, showMemory, showServers } from './servers.js';
 import { sessionsPath, showSessions, turnPages } from './sessions.js';
@@ -113,6 +113,10 @@ function showAll(name) {
         say(at('wire'), String(json.wire));
         document.title = `Ringway: ${at('seen-by').textContent}`;
         if (json.view !== last.ring?.view) sources.ring.now();
+        at('main').classList.toggle('large', isLarge(json.members));
+        at('cluster-view').classList.toggle('stacked', needsFullWidth(json.members));
+        showDown(parts('down'), json.members);
+        drawRing(at('ring'), { members: json.members });
         showZones(at('zones'), json.zone_loss);
         showTotals(at('totals'), json.members, last.traffic);
         showMembers(members, last, picked, pick);
@@ -185,6 +189,7 @@ function pick(name) {
   picked = picked === name ? null : name;
   showMembers({ head: at('members-head'), body: at('members') }, last, picked, pick);
   drawRing(at('ring'), { picked });
+  if (picked !== null && needsFullWidth(last.members.members)) at('ring').scrollIntoView({ block: 'nearest' });
 }
 
 /** The list of members needs no other node, so it shows whether this node answers at all. */
@@ -310,6 +315,7 @@ listenToViews(() => {
   applyFilter();
   everythingNow();
 });
+listenToRing(at('ring'), pick);
 listenToFilter(at('filter'));
 listenToFailures(parts('failures'), () => sources.failures.now());
 listenToLookups(at('look-form'), () => sources.lookup.now());

@@ -2,7 +2,8 @@
 
 import { figure, head, keyed, make, say } from './build.js';
 import { swatch } from './colours.js';
-import { count, list, percent } from './words.js';
+import { shorten } from './shorten.js';
+import { compareNames, count, list, percent } from './words.js';
 
 const COLUMNS = [
   ['Node'], ['Phase'], ['Zone', 'zone'], ['Share', 'number'], ['Live', 'number'], ['Idle', 'number'], ['Streams', 'number'],
@@ -14,17 +15,44 @@ const SIGNS = { active: '●', joining: '◐', draining: '◌', parked: '■', s
 /** A member's phase, or the condition that matters more than its phase. */
 export const shownPhase = (member) => ['left', 'silent', 'parked'].find((key) => member[key]) ?? member.phase;
 
+/** With more nodes, colours repeat and a name such as ringway-1 no longer fits along its segment of the ring. */
+const SMALL_CLUSTER_MAX = 8;
+/** With a longer name, the table does not fit beside the ring. */
+const NARROW_NAME_MAX = 10;
+
+export const isLarge = (nodes) => nodes.length > SMALL_CLUSTER_MAX;
+
+export const isDown = (member) => ['dead', 'parked', 'silent'].includes(shownPhase(member));
+
+export const needsFullWidth = (members) => isLarge(members) || members.some(({ name, zone }) => zone || name.length > NARROW_NAME_MAX);
+
+/** Lists the nodes of a large cluster that are down, since a dead node has no place on the ring. */
+export function showDown(into, members) {
+  const down = isLarge(members) ? ordered(members).filter(isDown) : [];
+  keyed(into.body, down, (member) => member.name, () => make('li'), (item, member) => {
+    say(item, `${SIGNS[shownPhase(member)]} ${member.name} is ${shownPhase(member)}`);
+  });
+  shorten(into.body, into.more, SMALL_CLUSTER_MAX, 'nodes that are down');
+}
+
 /** Calls `pick(name)` when a node's name is clicked. */
 export function showMembers(into, { members, ring, traffic }, picked, pick) {
   head(into.head, COLUMNS);
   into.body.parentElement.classList.toggle('zoned', (members?.members ?? []).some((member) => member.zone));
   const shares = new Map((ring?.nodes ?? []).map((node) => [node.name, node.share]));
   const own = new Map((traffic?.nodes ?? []).map((node) => [node.name, node]));
-  keyed(into.body, members?.members ?? [], (member) => member.name, (member) => row(member, pick), (child, member) => {
+  keyed(into.body, ordered(members?.members ?? []), (member) => member.name, (member) => row(member, pick), (child, member) => {
     // A dead node's last counters are outdated, even before the next poll drops them.
     const counted = member.phase === 'dead' ? undefined : own.get(member.name);
     fill(child, member, shares.get(member.name), counted, picked === member.name);
   });
+}
+
+/** A large cluster's table scrolls, so the nodes that need attention come first. */
+function ordered(members) {
+  if (!isLarge(members)) return members;
+  const urgency = (member) => (isDown(member) ? 2 : Number(['joining', 'draining'].includes(shownPhase(member))));
+  return [...members].sort((one, other) => urgency(other) - urgency(one) || compareNames(one.name, other.name));
 }
 
 function row(member, pick) {

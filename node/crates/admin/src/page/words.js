@@ -55,3 +55,15 @@ export function list(names) {
 export function plural(number, one, many = `${one}s`) {
   return `${count(number)} ${number === 1 ? one : many}`;
 }
+
+/** Maps each name to its distinctive part, without the first and last words that all share: ringway-17.svc is 17. */
+export function shortNames(names) {
+  let split = names.map((name) => name.split(/([-._])/));
+  const isShared = (index) => split.length > 1 && split.every((words) => words.length > 1 && words.at(index) === split[0].at(index));
+  while (isShared(0)) split = split.map((words) => words.slice(1));
+  while (isShared(-1)) split = split.map((words) => words.slice(0, -1));
+  return new Map(names.map((name, index) => [name, split[index].join('') || name]));
+}
+
+/** Orders ringway-2 before ringway-10. */
+export const compareNames = new Intl.Collator('en', { numeric: true }).compare;
