@@ -277,6 +277,7 @@ impl Cluster {
             }
             is_joining
         });
+        self.wake_lease();
         self.changes.notify_waiters();
     }
 

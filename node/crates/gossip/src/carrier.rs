@@ -16,6 +16,9 @@ use tokio::time::{Interval, MissedTickBehavior};
 /// The sender of the messages that this node passes to its own chitchat.
 const LOCAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
+/// A node that has fallen further behind skips the oldest messages. Later exchanges make up for them.
+const BACKLOG_MAX: usize = 16;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Carrier {
     /// Needs no handshake. Nodes before 0.7.0 ignore such a message.
@@ -85,12 +88,17 @@ impl Socket for GossipSocket {
     }
 
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
+        // An exchange takes milliseconds in a large cluster, and beats must pass in between.
+        tokio::task::yield_now().await;
         loop {
             let received = tokio::select! {
                 received = self.channel.inbox.recv() => received,
                 _ = self.reports.tick() => return Ok((LOCAL, digest::heartbeat_report(&self.state.locked().table)?)),
             };
             let (from, bytes) = received.ok_or_else(|| anyhow::anyhow!("the peer endpoint is closed"))?;
+            if self.channel.inbox.len() > BACKLOG_MAX {
+                continue;
+            }
             let mut state = self.state.locked();
             match digest::decode(&bytes, &mut state.table) {
                 Ok(message) => {

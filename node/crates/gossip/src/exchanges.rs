@@ -7,12 +7,15 @@ use std::net::SocketAddr;
 /// Rounds after which an unanswered exchange counts as lost. A connection repeats lost packets by itself.
 const DATAGRAM_ROUNDS: u32 = 2;
 const CONNECTION_ROUNDS: u32 = 5;
+pub(super) const NODES_PER_ROUND: usize = 24;
+/// While lists of nodes differ, only exchanges carry heartbeats, so they must come well within a silence.
+const PAUSE_ROUNDS_MAX: usize = 3;
 
 /// The exchanges that this node has begun.
 #[derive(Default)]
 pub(super) struct Exchanges {
     open: BTreeMap<SocketAddr, Exchange>,
-    has_reconciled: bool,
+    rounds_until_difference: usize,
     rounds_until_search: u32,
 }
 
@@ -33,10 +36,13 @@ impl Exchanges {
         true
     }
 
-    /// Like [`Self::begin`], but once per round, since most differing summaries stem from the same changes.
-    pub(super) fn begin_for_difference(&mut self, peer: SocketAddr) -> bool {
-        let has_begun = !self.has_reconciled && self.begin(peer, Carrier::Datagrams);
-        self.has_reconciled |= has_begun;
+    /// Like [`Self::begin`], but at most once per round, since most differing summaries stem from the same changes. In a
+    /// cluster of more `nodes`, an exchange costs more, and collects more changes.
+    pub(super) fn begin_for_difference(&mut self, peer: SocketAddr, nodes: usize) -> bool {
+        let has_begun = self.rounds_until_difference == 0 && self.begin(peer, Carrier::Datagrams);
+        if has_begun {
+            self.rounds_until_difference = nodes.div_ceil(NODES_PER_ROUND).min(PAUSE_ROUNDS_MAX);
+        }
         has_begun
     }
 
@@ -61,7 +67,7 @@ impl Exchanges {
     }
 
     pub(super) fn finish_round(&mut self) {
-        self.has_reconciled = false;
+        self.rounds_until_difference = self.rounds_until_difference.saturating_sub(1);
         self.rounds_until_search = self.rounds_until_search.saturating_sub(1);
         self.open.values_mut().for_each(|exchange| exchange.rounds_left -= 1);
         self.open.retain(|_, exchange| exchange.rounds_left > 0);

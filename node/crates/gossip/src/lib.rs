@@ -154,6 +154,9 @@ impl Gossip {
 
     pub async fn announce_phase(&self, phase: Phase) {
         self.update(|state| nodes::announce_phase(state, phase)).await;
+        if phase == Phase::Dead {
+            self.rounds.announced.notify_one(); // the process ends before peers can ask
+        }
     }
 
     pub async fn announce_incarnation(&self, inc: Incarnation) {

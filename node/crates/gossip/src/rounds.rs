@@ -2,7 +2,7 @@
 //! exchanges digests and states only where views differ.
 
 use crate::carrier::{Carrier, GossipSender};
-use crate::exchanges::Exchanges;
+use crate::exchanges::{Exchanges, NODES_PER_ROUND};
 use crate::limit;
 use crate::nodes::Census;
 use crate::store::{Revision, Store};
@@ -53,7 +53,10 @@ impl Rounds {
             if is_round {
                 has_changed |= self.run_round();
             }
-            if last.own_version != own_version {
+            // In a larger cluster, the peers ask when they see the next summary.
+            if last.own_version != own_version
+                && (!is_round || self.state.locked().table.len() <= NODES_PER_ROUND)
+            {
                 self.exchange_with_some();
             }
             if has_changed {
@@ -71,7 +74,8 @@ impl Rounds {
 
     pub(super) fn receive(&self, summary: &Summary<'_>) {
         let mut state = self.state.locked();
-        if !state.table.read_summary(summary) && state.exchanges.begin_for_difference(summary.sender) {
+        let nodes = state.table.len();
+        if !state.table.read_summary(summary) && state.exchanges.begin_for_difference(summary.sender, nodes) {
             let _ = self.store.handle.gossip(summary.sender); // fails only when gossip has ended
         }
     }

@@ -4,7 +4,9 @@
 use super::nodes::Census;
 use crate::carrier::Carrier;
 use crate::rounds::Rounds;
-use crate::timers::{DNS_TIMEOUT, INTERVAL_WHEN_ALONE, INTERVAL_WHEN_JOINED, RESOLVE_INTERVAL};
+use crate::timers::{
+    DATAGRAMS_FIRST_FOR, DNS_TIMEOUT, INTERVAL_WHEN_ALONE, INTERVAL_WHEN_JOINED, RESOLVE_INTERVAL,
+};
 use proto::wire::Phase;
 use ringway_resolver as resolver;
 use ringway_runtime::{MutexExt, periodic};
@@ -13,10 +15,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
-
-/// A seed of many nodes would otherwise begin with two handshakes for each.
-const DATAGRAM_ATTEMPTS: u64 = 2;
 
 /// The configured seeds with their current addresses.
 #[derive(Clone, Debug)]
@@ -131,7 +131,8 @@ pub(super) async fn contact_missing_seeds(
     census: watch::Receiver<Census>,
 ) {
     let mut changes = seeds.changes();
-    for attempt in 0_u64.. {
+    let began = Instant::now();
+    loop {
         changes.mark_unchanged();
         let known: BTreeSet<SocketAddr> = {
             let census = census.borrow();
@@ -140,9 +141,14 @@ pub(super) async fn contact_missing_seeds(
         };
         for seed in seeds.addresses() {
             if seed != me && !known.contains(&seed) {
-                let is_current = rounds.state.locked().table.reads_summaries(seed);
-                let tries_datagrams = is_current.unwrap_or(attempt < DATAGRAM_ATTEMPTS);
-                rounds.exchange(seed, if tries_datagrams { Carrier::Datagrams } else { Carrier::Connection });
+                let reads_summaries = rounds.state.locked().table.reads_summaries(seed);
+                match reads_summaries {
+                    Some(true) => {} // the rounds have taken over
+                    None if began.elapsed() < DATAGRAMS_FIRST_FOR => {
+                        rounds.exchange(seed, Carrier::Datagrams)
+                    }
+                    None | Some(false) => rounds.exchange(seed, Carrier::Connection),
+                }
             }
         }
         let alone = known.iter().all(|addr| *addr == me);

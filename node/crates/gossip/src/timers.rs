@@ -20,6 +20,8 @@ pub(crate) const SILENCE_MIN: Duration = Duration::from_millis(GOSSIP_SILENCE_MI
 
 // Seeds.
 
+/// How long a new node tries its seeds without a connection, which would cost a seed two handshakes for each node.
+pub(crate) const DATAGRAMS_FIRST_FOR: Duration = Duration::from_secs(1);
 /// How often seeds are contacted while no other node is known.
 pub(crate) const INTERVAL_WHEN_ALONE: Duration = Duration::from_millis(200);
 /// How often missing seeds are contacted once another node is known.

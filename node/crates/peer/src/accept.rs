@@ -71,6 +71,7 @@ impl<H: Handler> PeerAcceptor<H> {
             } else {
                 least_loaded.spawn(move || acceptor.serve_connection(incoming, handshake_slot));
             }
+            tokio::task::yield_now().await; // lets beats pass between handshakes
         }
     }
 

@@ -28,6 +28,7 @@ pub async fn accept_tcp(endpoint: Arc<PeerEndpoint>) -> io::Result<()> {
             accepted = listener.accept() => match accepted {
                 Ok((tcp, from)) => {
                     connections.spawn(serve_connection(endpoint.clone(), tcp, from, permit));
+                    tokio::task::yield_now().await; // lets beats pass between handshakes
                 }
                 Err(error) => {
                     tracing::warn!(%error, "can't accept a connection on the peer port");

@@ -6,7 +6,9 @@
 
 use crate::datagrams::PROBE_BYTE;
 use crate::relay::{put_address, take, take_address};
-use crate::timers::{ECHO_FORGOTTEN_AFTER, ECHO_VALID_FOR};
+use crate::timers::{
+    ECHO_FORGOTTEN_AFTER, ECHO_INTERVAL, ECHO_VALID_FOR, PATIENCE_DECAY, PATIENCE_MAX, USUAL_LATENESS,
+};
 use crate::tunnels::canonical_address;
 use bytes::Bytes;
 use ringway_runtime::MutexExt;
@@ -15,35 +17,67 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::sync::Mutex;
+use std::time::Duration;
 
 const REQUEST: u8 = 1;
 const ANSWER: u8 = 2;
+/// On a busy machine, the node with the most work waits far longer than the others.
+const PATIENCE_FACTOR: u32 = 16;
 
 #[derive(Debug, Default)]
-pub(super) struct Echoes(Mutex<HashMap<SocketAddr, Echo>>);
+pub(super) struct Echoes {
+    by_peer: Mutex<HashMap<SocketAddr, Echo>>,
+    /// How long an echo may be unanswered. Zero while this node runs on time.
+    patience: Mutex<Duration>,
+}
 
 #[derive(Debug)]
 struct Echo {
     /// Changes with each answer, which therefore can't be replayed.
     token: [u8; 8],
     asked_at: Instant,
+    unanswered_since: Option<Instant>,
     answered_at: Option<Instant>,
 }
 
 impl Echoes {
-    /// Returns the head of a probe that asks `peer` for an answer.
-    pub(super) fn request(&self, peer: SocketAddr, own: SocketAddr) -> Vec<u8> {
-        let now = Instant::now();
-        let mut all = self.0.locked();
-        let echo = all.entry(canonical_address(peer)).or_insert(Echo {
+    /// Returns the head of a probe that asks `peer` for an answer, unless one was just sent.
+    pub(super) fn request(&self, peer: SocketAddr, own: SocketAddr) -> Option<Vec<u8>> {
+        let (peer, now) = (canonical_address(peer), Instant::now());
+        let mut all = self.by_peer.locked();
+        if all.get(&peer).is_some_and(|echo| now < echo.asked_at + ECHO_INTERVAL.max(self.patience() / 2)) {
+            return None;
+        }
+        let echo = all.entry(peer).or_insert(Echo {
             token: new_token(),
             asked_at: now,
+            unanswered_since: None,
             answered_at: None,
         });
         echo.asked_at = now;
+        echo.unanswered_since.get_or_insert(now);
         let mut head = [&[PROBE_BYTE, REQUEST][..], &echo.token].concat();
         put_address(&mut head, own);
-        head
+        Some(head)
+    }
+
+    /// Records how late this node has run at the time of a beat. An answer may have waited as long, at either end.
+    pub(super) fn record_lateness(&self, lateness: Duration) {
+        let wanted = PATIENCE_MAX.min(PATIENCE_FACTOR * lateness.saturating_sub(USUAL_LATENESS));
+        let mut patience = self.patience.locked();
+        *patience = wanted.max(patience.saturating_sub(PATIENCE_DECAY));
+    }
+
+    fn patience(&self) -> Duration {
+        *self.patience.locked()
+    }
+
+    /// Returns whether the path to `peer` may be blocked.
+    pub(super) fn is_overdue(&self, peer: SocketAddr) -> bool {
+        let since =
+            self.by_peer.locked().get(&canonical_address(peer)).and_then(|echo| echo.unanswered_since);
+        since.is_some_and(|since| since.elapsed() >= self.patience())
+            && !self.has_answered(peer, Instant::now())
     }
 
     /// Handles a probe. Returns the destination and the head of its answer, if it asks for one.
@@ -53,9 +87,10 @@ impl Echoes {
             return Some((take_address(&mut probe)?, [&[PROBE_BYTE, ANSWER][..], &token].concat()));
         }
         if kind == ANSWER
-            && let Some(echo) = self.0.locked().values_mut().find(|echo| echo.token == token)
+            && let Some(echo) = self.by_peer.locked().values_mut().find(|echo| echo.token == token)
         {
             echo.token = new_token();
+            echo.unanswered_since = None;
             echo.answered_at = Some(Instant::now());
         }
         None
@@ -63,12 +98,13 @@ impl Echoes {
 
     /// Returns whether UDP has worked both ways shortly before `time`, or since.
     pub(super) fn has_answered(&self, peer: SocketAddr, time: Instant) -> bool {
-        let answered_at = self.0.locked().get(&canonical_address(peer)).and_then(|echo| echo.answered_at);
+        let answered_at =
+            self.by_peer.locked().get(&canonical_address(peer)).and_then(|echo| echo.answered_at);
         answered_at.is_some_and(|answered_at| time < answered_at + ECHO_VALID_FOR)
     }
 
     pub(super) fn remove_unused(&self) {
-        self.0.locked().retain(|_, echo| echo.asked_at.elapsed() < ECHO_FORGOTTEN_AFTER);
+        self.by_peer.locked().retain(|_, echo| echo.asked_at.elapsed() < ECHO_FORGOTTEN_AFTER);
     }
 }
 
@@ -82,11 +118,27 @@ async fn answer_counts_once_and_only_for_its_peer() {
     let [own, peer, other] = [1, 2, 3].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
     let echoes = Echoes::default();
     echoes.request(other, own);
-    let (to, answer) = Echoes::default().receive(echoes.request(peer, own).into()).expect("an answer");
+    let (to, answer) =
+        Echoes::default().receive(echoes.request(peer, own).expect("the first").into()).expect("an answer");
     assert_eq!(to, own);
     for expected in [true, false] {
         assert_eq!(echoes.receive(answer.clone().into()), None);
         assert_eq!([peer, other].map(|addr| echoes.has_answered(addr, Instant::now())), [expected, false]);
         tokio::time::advance(ECHO_VALID_FOR).await;
     }
+}
+
+#[cfg(test)]
+#[tokio::test(start_paused = true)]
+async fn only_a_late_node_waits_for_an_answer() {
+    let [own, peer] = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+    let echoes = Echoes::default();
+    echoes.request(peer, own);
+    assert_eq!(echoes.request(peer, own), None);
+    echoes.record_lateness(USUAL_LATENESS);
+    assert!(echoes.is_overdue(peer));
+    echoes.record_lateness(Duration::from_secs(60));
+    assert!(!echoes.is_overdue(peer));
+    tokio::time::advance(PATIENCE_MAX).await;
+    assert!(echoes.is_overdue(peer));
 }

@@ -280,7 +280,7 @@ impl PeerEndpoint {
             return;
         }
         self.send_echo(peer);
-        if !self.control.echoes.has_answered(peer, awake::Instant::now()) {
+        if self.control.echoes.is_overdue(peer) {
             self.tunnels.request(peer);
             self.control.relays.report_silence(peer);
         }

@@ -18,6 +18,7 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -121,6 +122,11 @@ impl Peers {
     /// Requests a tunnel to an unresponsive node, in case only UDP is blocked, and a relay in case that fails.
     pub fn request_tunnel(&self, addr: SocketAddr) {
         self.endpoint.report_silence(addr);
+    }
+
+    /// Records how late this node has run at the time of a beat, so that its lateness does not count against a path.
+    pub fn record_lateness(&self, lateness: Duration) {
+        self.endpoint.control.echoes.record_lateness(lateness);
     }
 
     /// Sets the peer addresses of the live nodes. Datagrams are relayed only for them and through them.

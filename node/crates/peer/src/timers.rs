@@ -29,6 +29,14 @@ pub(crate) const REVOCATION_GRACE: Duration = Duration::from_secs(30);
 pub(crate) const UDP_HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long a handshake may take before an echo tests its path.
 pub(crate) const ECHO_AFTER: Duration = Duration::from_millis(50);
+/// The least time between two echoes to one peer.
+pub(crate) const ECHO_INTERVAL: Duration = Duration::from_millis(150);
+/// The lateness of a node that has the CPU time it needs.
+pub(crate) const USUAL_LATENESS: Duration = Duration::from_millis(20);
+/// The longest wait of a late node for an echo. A handshake then still has time to use a tunnel.
+pub(crate) const PATIENCE_MAX: Duration = Duration::from_millis(1_200);
+/// How much shorter that wait becomes with each beat that is on time.
+pub(crate) const PATIENCE_DECAY: Duration = Duration::from_millis(50);
 /// How long an answered echo vouches for its path: as long as beats may be unanswered anyway.
 pub(crate) const ECHO_VALID_FOR: Duration = Duration::from_millis(300);
 /// An answer is awaited for as long as the tunnel that it would make needless.

@@ -33,10 +33,15 @@ pub(super) async fn run(client: &HolderClient) {
             let first = client.network().me().node.tag.0 as usize % peers.len();
             peers.rotate_left(first);
         }
+        let is_due = |standing: &Standing, node| standing.is_leased() && !standing.has_compared(node);
+        {
+            let standing = holder.standing(); // reads all peers, so not once for each
+            peers.retain(|peer| is_due(&standing, peer.node));
+        }
         for peer in peers {
-            let is_due = |standing: &Standing| standing.is_leased() && !standing.has_compared(peer.node);
-            let tenure =
-                Some(holder.standing()).filter(|standing| is_due(standing)).map(|standing| standing.tenure());
+            let tenure = Some(holder.standing())
+                .filter(|standing| is_due(standing, peer.node))
+                .map(|standing| standing.tenure());
             let Some(tenure) = tenure else { continue };
             let began = Instant::now();
             match compare(client, &peer, tenure).await {

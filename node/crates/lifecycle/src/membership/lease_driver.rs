@@ -10,6 +10,7 @@ use ringway_gossip::Gossip;
 use ringway_peer::{ControlInbox, LifelineEvent, Lifelines};
 use ringway_runtime::priority::with_priority;
 use ringway_runtime::{BoxFuture, periodic};
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -49,11 +50,13 @@ pub fn maintain_lease(
         let mut timer = pin!(sleep_until(last_tick));
         // The check for idleness reads every peer, so routine messages leave it to the next beat.
         let mut has_news = true;
+        let mut datagrams = Vec::new();
         loop {
             let next_beat = periodic::next_after(last_tick);
             if control.is_empty()
                 && std::mem::take(&mut has_news)
                 && timer.deadline() > last_tick + LEASE_TICK
+                && runner.cluster.phase() != Phase::Joining
                 && !runner.cluster.is_lease_idle()
             {
                 timer.as_mut().reset(last_tick + LEASE_TICK);
@@ -61,27 +64,54 @@ pub fn maintain_lease(
             tokio::select! {
                 () = &mut timer => {
                     last_tick = Instant::now();
+                    if last_tick >= next_beat {
+                        runner.peers.record_lateness(last_tick - next_beat);
+                    }
                     runner.tick(last_tick >= next_beat);
                     timer.as_mut().reset(periodic::next_after(last_tick));
                 }
                 Some(event) = lifeline_events.recv() => handle_lifeline_event(&runner, event),
                 effects = runner.cluster.urgent_effects() => runner.execute(effects),
-                Some((from, payload)) = control.recv() => {
-                    if gossip.receive_datagram(&payload) {
-                        continue;
-                    }
-                    let message = codec::read::<LeaseMessage>(&payload)
-                        .inspect_err(|error| tracing::debug!(%from, %error, "failed to decode a control message"));
-                    let Ok(message) = message else { continue };
-                    runner.handle_lease_message(&message);
-                    if matches!(message.body, LeaseMessageBody::Beat { .. } | LeaseMessageBody::Acked { .. }) {
-                        continue;
-                    }
+                1.. = control.recv_many(&mut datagrams, usize::MAX) => {
+                    has_news |= handle_datagrams(&runner, &gossip, datagrams.drain(..));
+                    continue;
                 }
             }
             has_news = true;
         }
     }))
+}
+
+/// Returns whether any message was more than routine.
+fn handle_datagrams(
+    runner: &EffectRunner,
+    gossip: &Gossip,
+    datagrams: impl Iterator<Item = (SocketAddr, impl AsRef<[u8]>)>,
+) -> bool {
+    let mut messages = Vec::<LeaseMessage>::new();
+    for (from, payload) in datagrams.filter(|(_, payload)| !gossip.receive_datagram(payload.as_ref())) {
+        match codec::read(payload.as_ref()) {
+            Ok(message) => match messages.iter_mut().find(|earlier| supersedes(&message, earlier)) {
+                Some(earlier) => *earlier = message,
+                None => messages.push(message),
+            },
+            Err(error) => tracing::debug!(%from, %error, "failed to decode a control message"),
+        }
+    }
+    messages.iter().for_each(|message| runner.handle_lease_message(message));
+    !messages
+        .iter()
+        .all(|it| matches!(it.body, LeaseMessageBody::Beat { .. } | LeaseMessageBody::Acked { .. }))
+}
+
+/// A node that has fallen behind answers each peer once, so that it can catch up.
+fn supersedes(message: &LeaseMessage, earlier: &LeaseMessage) -> bool {
+    use LeaseMessageBody::Beat;
+    (message.from, message.to) == (earlier.from, earlier.to)
+        && match (&message.body, &earlier.body) {
+            (Beat { sent, .. }, Beat { sent: before, .. }) => sent >= before,
+            (body, before) => body == before,
+        }
 }
 
 fn handle_lifeline_event(runner: &EffectRunner, event: LifelineEvent) {
