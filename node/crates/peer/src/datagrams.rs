@@ -199,34 +199,6 @@ struct QuicSocket {
 }
 
 impl QuicSocket {
-    /// Fills buffers, and takes the control datagrams out of them.
-    fn poll_batch(
-        &self,
-        cx: &mut Context<'_>,
-        bufs: &mut [IoSliceMut<'_>],
-        meta: &mut [RecvMeta],
-    ) -> Poll<io::Result<usize>> {
-        // Tunnels get at most half of the buffers, so that neither they nor UDP starve.
-        let half = bufs.len().div_ceil(2);
-        let tunnelled = self.tunnel_inbox.locked().poll(cx, self.control.is_ipv6, &mut bufs[..half], meta);
-        let received = self.quic.poll_recv(cx, &mut bufs[tunnelled..], &mut meta[tunnelled..]);
-        let is_full =
-            matches!(received, Poll::Ready(Ok(count)) if count > 1 && tunnelled + count == bufs.len());
-        self.control.has_backlog.store(is_full, Ordering::Relaxed);
-
-        let filled = match received {
-            Poll::Ready(received) => tunnelled + received?,
-            Poll::Pending if tunnelled > 0 => tunnelled,
-            Poll::Pending => return Poll::Pending,
-        };
-        for (buffer, meta) in bufs.iter_mut().zip(meta.iter_mut()).take(filled) {
-            self.control.traffic.received.inc_by(meta.len as u64);
-            let from = meta.addr;
-            extract_control_datagrams(buffer, meta, |datagram| self.receive(from, datagram));
-        }
-        Poll::Ready(Ok(filled))
-    }
-
     fn receive(&self, from: SocketAddr, datagram: &mut [u8]) {
         let from = canonical_address(from);
         let control = &*self.control;
@@ -290,28 +262,26 @@ impl AsyncUdpSocket for QuicSocket {
         bufs: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        // quinn may read only one batch per scheduler round, which would leave beats waiting in the socket.
-        let mut kept = 0;
-        for _ in 0..INBOX_LEN / bufs.len() {
-            let filled = match self.poll_batch(cx, &mut bufs[kept..], &mut meta[kept..])? {
-                Poll::Ready(count) => kept + count,
-                Poll::Pending if kept > 0 => break,
-                Poll::Pending => return Poll::Pending,
-            };
-            let batch = kept..filled;
-            for index in batch {
-                if meta[index].len > 0 {
-                    bufs.swap(kept, index);
-                    meta.swap(kept, index);
-                    kept += 1;
-                }
-            }
-            if filled < bufs.len() || 2 * kept >= bufs.len() {
-                break;
-            }
+        // Tunnels get at most half of the buffers, so that neither they nor UDP starve.
+        let half = bufs.len().div_ceil(2);
+        let tunnelled = self.tunnel_inbox.locked().poll(cx, self.control.is_ipv6, &mut bufs[..half], meta);
+        let received = self.quic.poll_recv(cx, &mut bufs[tunnelled..], &mut meta[tunnelled..]);
+        let is_full =
+            matches!(received, Poll::Ready(Ok(count)) if count > 1 && tunnelled + count == bufs.len());
+        self.control.has_backlog.store(is_full, Ordering::Relaxed);
+
+        let filled = match received {
+            Poll::Ready(received) => tunnelled + received?,
+            Poll::Pending if tunnelled > 0 => tunnelled,
+            Poll::Pending => return Poll::Pending,
+        };
+        for (buffer, meta) in bufs.iter_mut().zip(meta.iter_mut()).take(filled) {
+            self.control.traffic.received.inc_by(meta.len as u64);
+            let from = meta.addr;
+            extract_control_datagrams(buffer, meta, |datagram| self.receive(from, datagram));
         }
-        // An empty buffer counts too: quinn limits its work by the number received.
-        Poll::Ready(Ok(kept.max(1)))
+        // Buffers left empty by the filtering count too: quinn limits its work by the number received.
+        Poll::Ready(Ok(filled))
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {

@@ -74,10 +74,10 @@ impl Echoes {
 
     /// Returns whether the path to `peer` may be blocked.
     pub(super) fn is_overdue(&self, peer: SocketAddr) -> bool {
-        let since =
-            self.by_peer.locked().get(&canonical_address(peer)).and_then(|echo| echo.unanswered_since);
-        since.is_some_and(|since| since.elapsed() >= self.patience())
-            && !self.has_answered(peer, Instant::now())
+        let has_waited =
+            |echo: &Echo| echo.unanswered_since.is_some_and(|since| since.elapsed() >= self.patience());
+        let is_due = self.by_peer.locked().get(&canonical_address(peer)).is_none_or(has_waited);
+        is_due && !self.has_answered(peer, Instant::now())
     }
 
     /// Handles a probe. Returns the destination and the head of its answer, if it asks for one.
