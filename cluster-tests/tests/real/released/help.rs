@@ -24,6 +24,9 @@ pub(super) async fn interface() -> Vec<String> {
             let it = format!("command {command} {}", item.syntax);
             interface.extend(item.possible_values().iter().map(|word| format!("{it} takes {word}")));
             interface.extend(item.default().map(|default| format!("{it} is {default} if not given")));
+            // An optional argument serves all who had to give it.
+            let optional = item.syntax.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+            interface.extend(optional.map(|name| format!("command {command} <{name}>")));
             interface.push(it);
         }
     }
