@@ -165,8 +165,11 @@ impl AdminClient {
     fn check_status(&self, status: StatusCode, value: &Value) -> anyhow::Result<()> {
         if status == StatusCode::UNAUTHORIZED {
             if let Some(file) = value.get("token_file") {
+                let error = std::fs::metadata(file.as_str().unwrap_or_default()).err();
+                let cause =
+                    error.map(|error| format!(", which can't be read here ({error})")).unwrap_or_default();
                 bail!(
-                    "{} requires the admin token in {} on its host: run this command there as the node's user, or name \
+                    "{} requires the admin token in {} on its host{cause}: run this command there as the file's owner, or name \
                      a copy of that file with --token-file",
                     self.redacted_url(),
                     format_cell(file)

@@ -119,6 +119,11 @@ impl RestartCheck {
     }
 
     fn check_resources(&self, config: &Config) -> anyhow::Result<()> {
+        // The default `state_dir` is the first usable one, so a restart could leave the data behind.
+        let in_use = self.flags.private.state_dir();
+        if in_use != config.state_folders.parent && in_use.exists() {
+            config::check_dir(&in_use)?;
+        }
         if config.check_state_dir()?.is_none() && config.routes.iter().any(|route| route.needs_state_dir()) {
             Store::check(&config.state_folders.parent).context("state_dir")?;
         }

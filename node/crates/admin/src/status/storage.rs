@@ -15,7 +15,7 @@ use std::time::Duration;
 pub(super) fn check_states(admin: &Admin, problems: &mut Problems) {
     let (states, routes) = (&admin.states, admin.backends.served_routes());
     let disk = format!("the disk of {}", states.store().root().display());
-    let repair = "repair the volume, or drain the node";
+    let repair = "repair the volume or its permissions, or drain the node";
     if states.store().is_down() {
         problems.add(Kind::DiskDown, format!("{disk} hangs or fails, so its states wait or move"), repair);
     } else if states.store().is_slow() {

@@ -1,7 +1,7 @@
 //! The reasons for which a request fails, each with its remedy (docs/commands.md#failed-calls).
 
 use proto::protocol::OnLoss;
-use ringway_config::Route;
+use ringway_config::{Auth, Route};
 
 /// Where the cause of a failure lies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,6 +111,9 @@ impl FailureReason {
             }
             (Self::Unauthorized, Some(route)) if route.jwt().is_some() => {
                 "compare the clients' credentials with the route's auth, and the issuer's clock with the nodes'"
+            }
+            (Self::Unauthorized, Some(route)) if matches!(route.auth.as_deref(), Some(Auth::Header(_))) => {
+                "check that the proxy sends the header in the route's auth, from an address in trusted_proxies"
             }
             _ => self.remedy(),
         }
