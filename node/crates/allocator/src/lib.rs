@@ -1,4 +1,4 @@
-//! Sets the program's global allocator. It has its own crate, because `release` does not optimize the top crate.
+//! Sets the program's global allocator. It has its own crate, because `release` optimizes the top crate for size.
 
 use mimalloc::MiMalloc;
 use std::alloc::{GlobalAlloc, Layout};

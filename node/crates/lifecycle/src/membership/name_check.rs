@@ -22,7 +22,7 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// The number of peers that a joining node asks at once. Each later wave is twice as large.
+/// The number of peers that a joining node asks first.
 const FIRST_QUERIES_MAX: usize = 3;
 
 /// Error: another process has this node's name. Restarting would not help.
@@ -174,12 +174,12 @@ impl NameCheck {
 
     /// Queries peers for the latest incarnation that they know under this node's name. `None` if no peer answers.
     async fn query_known_incarnation(&self, mut others: Vec<SocketAddr>) -> Option<Incarnation> {
-        // Any peer can answer, so further peers are asked only while none has.
+        // Any peer can answer, so the others are asked only if the first ones are slow or gone.
         fastrand::shuffle(&mut others);
         let mut queries = JoinSet::new();
         for (index, addr) in others.into_iter().enumerate() {
             let endpoint = self.runner.endpoint.clone();
-            let delay = QUERY_WAVE_PAUSE * (1 + index / FIRST_QUERIES_MAX).ilog2();
+            let delay = QUERY_WAVE_PAUSE * u32::from(index >= FIRST_QUERIES_MAX);
             queries.spawn(async move {
                 tokio::time::sleep(delay).await;
                 endpoint.known_incarnation(addr).await
