@@ -457,8 +457,8 @@ mod tests {
     /// Sends each number until it is echoed, since UDP may lose datagrams.
     async fn assert_numbers_echoed(asking: &Peers, to: SocketAddr, answers: &mut ControlInbox, numbers: u32) {
         for number in 1..=numbers {
-            let number = number.to_le_bytes(); // the first byte must not be that of a probe or an envelope
-            if [PROBE_BYTE, ENVELOPE_BYTE].contains(&number[0]) {
+            let number = number.to_le_bytes(); // the first byte must not be a reserved one
+            if [PROBE_BYTE, FRAME_BYTE, ENVELOPE_BYTE].contains(&number[0]) {
                 continue;
             }
             let answered = async {
