@@ -31,6 +31,12 @@ pub const VERDICTS_MAX: usize = 10_000;
 /// the surplus to it forever.
 pub const VERDICTS_MAX_0_1: usize = 1_000;
 
+/// Returns whether a cluster has more `nodes` than a witness set. Its nodes then keep in touch only with some of their
+/// peers, and pace the work that involves all.
+pub fn is_large_cluster(nodes: usize) -> bool {
+    nodes > WITNESSES_MAX
+}
+
 /// A route's policy for a session whose owner is gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnLoss {

@@ -4,7 +4,7 @@ use super::components::Components;
 use super::tasks::Tasks;
 use crate::timers::BROADCAST_PAUSE;
 use bytes::Bytes;
-use proto::protocol::WITNESSES_MAX;
+use proto::protocol::is_large_cluster;
 use proto::wire::{EventNotice, NodeInfo, Phase};
 use ringway_accounts::Accounts;
 use ringway_cluster::Cluster;
@@ -29,6 +29,7 @@ use ringway_peer::{
 };
 use ringway_runtime::priority::with_priority;
 use ringway_runtime::{awake, periodic};
+use ringway_state::States;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -50,6 +51,7 @@ pub(super) struct PeerService {
     seeds: SeedResolver,
     local_only: Option<LocalOnly>,
     accounts: Arc<Accounts>,
+    states: Arc<States>,
     departures: Arc<DepartureTracker>,
     gossip_tx: mpsc::Sender<(SocketAddr, Bytes)>,
 }
@@ -105,6 +107,7 @@ impl PeerService {
             seeds,
             local_only: config.local_only,
             accounts: components.accounts.clone(),
+            states: components.states.clone(),
             departures,
             gossip_tx,
         })
@@ -145,7 +148,7 @@ impl PeerService {
         let Self { gossip, runner, seeds, .. } = self;
         let EffectRunner { cluster, peers, .. } = &**runner;
         let name_check = NameCheck { gossip: gossip.clone(), runner: runner.clone(), own_addr: me.peer };
-        tasks.spawn(run_membership(Arc::new(name_check), me, self.accounts.clone()));
+        tasks.spawn(run_membership(Arc::new(name_check), me, self.accounts.clone(), self.states.clone()));
         tasks.spawn_essential("the command check stopped", commands.clone().run());
         tasks.spawn(join(gossip.clone(), runner.clone(), !seeds.snapshot().is_empty(), may_lack_state));
 
@@ -211,7 +214,8 @@ pub(super) async fn broadcast_events(
         let topology = cluster.topology();
         let others = topology.view.nodes().iter();
         // In a smaller cluster, all peers are witnesses, whose connections stay open.
-        let is_large = topology.view.active().count() > WITNESSES_MAX;
+        let is_large =
+            is_large_cluster(topology.view.nodes().iter().filter(|it| it.phase != Phase::Dead).count());
         for info in others.filter(|info| info.node.tag != me.tag && info.phase != Phase::Dead) {
             peers.send_event(
                 info,

@@ -85,6 +85,8 @@ pub struct Cluster {
     own_room: Mutex<Option<Arc<str>>>,
     /// Kept apart from the topology, because rooms change far more often.
     peer_rooms: ArcSwap<Rooms>,
+    /// The nodes that have announced that they hold no saved state.
+    empty_nodes: Mutex<Vec<NodeRef>>,
     started: Instant,
     /// Whether unknown nodes can be treated as permanently gone.
     unknown_is_gone: AtomicBool,
@@ -127,6 +129,7 @@ impl Cluster {
             sessions: Arc::default(),
             own_room: Mutex::default(),
             peer_rooms: ArcSwap::default(),
+            empty_nodes: Mutex::default(),
             started: Instant::now(),
             unknown_is_gone: AtomicBool::new(false),
             forgotten: ForgottenNodes::new(lease),
@@ -300,6 +303,15 @@ impl Cluster {
 
     pub fn set_peer_rooms(&self, rooms: Arc<Rooms>) {
         self.peer_rooms.store(rooms);
+    }
+
+    pub fn set_empty_nodes(&self, nodes: Vec<NodeRef>) {
+        *self.empty_nodes.locked() = nodes;
+    }
+
+    /// Returns whether `node` held no saved state at its last announcement.
+    pub fn is_empty_node(&self, node: NodeRef) -> bool {
+        self.empty_nodes.locked().contains(&node)
     }
 
     pub fn topology(&self) -> Arc<Topology> {
@@ -535,6 +547,11 @@ impl Cluster {
         self.lease.locked().lifeline_targets().collect()
     }
 
+    /// See [`Lease::needs_lifeline_now`].
+    pub fn needs_lifeline_now(&self, node: NodeRef) -> bool {
+        self.lease.locked().needs_lifeline_now(node)
+    }
+
     /// Returns this node's heirs, and whether every node that must know them does.
     pub fn heirs(&self) -> (Vec<NodeRef>, bool) {
         let lease = self.lease.locked();
@@ -577,10 +594,11 @@ impl Cluster {
         if lease.death_count() != deaths || lease.me() != self.me() {
             self.wake_lease();
         }
-        if !self.is_leased() && lease.serves_until() > self.serves_until.load(Ordering::Acquire) {
+        let serves_until = lease.serves_until();
+        if !self.is_leased() && serves_until > self.serves_until.load(Ordering::Acquire) {
             self.lapses.fetch_add(1, Ordering::AcqRel);
         }
-        self.serves_until.store(lease.serves_until(), Ordering::Release);
+        self.serves_until.store(serves_until, Ordering::Release);
         self.in_contact_until.store(lease.in_contact_until(), Ordering::Release);
 
         let has_new_verdict = effects.iter().any(|effect| matches!(effect, Effect::IncarnationEnded(_)));

@@ -67,6 +67,7 @@ struct PolledValues {
     account_changes: Derived<Vec<u64>>,
     reachability: Derived<Vec<NodeReachability>>,
     parked: Derived<Vec<NodeRef>>,
+    empty: Derived<Vec<NodeRef>>,
     forgotten: Derived<Vec<NodeRef>>,
     retired: Derived<Retirements>,
     fingerprints: Derived<Arc<[(NodeRef, Fingerprints)]>>,
@@ -216,7 +217,16 @@ impl Gossip {
 
     /// Returns the processes that have announced that they are parked.
     pub async fn parked_nodes(&self) -> Vec<NodeRef> {
-        self.rounds.store.derive(&self.polled.parked, reach::collect_parked).await
+        self.flagged_nodes(&self.polled.parked, reach::PARKED).await
+    }
+
+    /// Announces whether this node holds no saved state.
+    pub async fn announce_empty(&self, is_empty: bool) {
+        self.update(|state| state.set(reach::EMPTY, is_empty)).await;
+    }
+
+    pub async fn empty_nodes(&self) -> Vec<NodeRef> {
+        self.flagged_nodes(&self.polled.empty, reach::EMPTY).await
     }
 
     /// Announces the nodes that operators have declared permanently gone through this node.
@@ -256,6 +266,13 @@ impl Gossip {
             task.abort();
         }
         self.rounds.store.handle.abort();
+    }
+
+    async fn flagged_nodes(&self, cache: &Derived<Vec<NodeRef>>, flag: &str) -> Vec<NodeRef> {
+        self.rounds
+            .store
+            .derive(cache, |chitchat, cluster| reach::collect_flagged(chitchat, cluster, flag))
+            .await
     }
 
     async fn update<T>(&self, change: impl Fn(&mut NodeState) -> T) -> T {

@@ -7,7 +7,8 @@ use proto::wire::NodeInfo;
 use std::net::{IpAddr, SocketAddr};
 
 const ADDRESSES: &str = "client_addresses";
-const PARKED: &str = "parked";
+pub(super) const PARKED: &str = "parked";
+pub(super) const EMPTY: &str = "empty";
 
 /// The readiness and client addresses of one process, which its [`NodeInfo`] does not include.
 #[derive(Clone, Debug)]
@@ -36,13 +37,13 @@ pub(super) fn collect_all(chitchat: &Chitchat, cluster: &ClusterName) -> Vec<Nod
     all.collect()
 }
 
-pub(super) fn collect_parked(chitchat: &Chitchat, cluster: &ClusterName) -> Vec<NodeRef> {
-    let parked = chitchat.node_states().iter().filter(|(_, state)| is_parked(state));
-    parked.filter_map(|(id, state)| Some(nodes::parse_node(cluster, id, state)?.0.node)).collect()
+pub(super) fn collect_flagged(chitchat: &Chitchat, cluster: &ClusterName, flag: &str) -> Vec<NodeRef> {
+    let flagged = chitchat.node_states().iter().filter(|(_, state)| has_flag(state, flag));
+    flagged.filter_map(|(id, state)| Some(nodes::parse_node(cluster, id, state)?.0.node)).collect()
 }
 
-fn is_parked(state: &NodeState) -> bool {
-    state.get(PARKED) == Some("true")
+fn has_flag(state: &NodeState, flag: &str) -> bool {
+    state.get(flag) == Some("true")
 }
 
 fn read(info: &NodeInfo, state: &NodeState) -> NodeReachability {
@@ -51,7 +52,7 @@ fn read(info: &NodeInfo, state: &NodeState) -> NodeReachability {
     if addresses.is_empty() {
         addresses.push(info.listen.ip());
     }
-    let is_parked = is_parked(state);
+    let is_parked = has_flag(state, PARKED);
     NodeReachability { node: info.node, is_parked, addresses }
 }
 

@@ -10,23 +10,21 @@ mod death_detector;
 use super::endpoint::{Greeting, PeerEndpoint, wait_for_revocation};
 use super::identity::{KeyStatus, PresentedKeys, PublicKey};
 use super::tcp_port::{PeerTlsStream, TcpPurpose, open};
-use crate::timers::{GREETING_TIMEOUT, LIFELINE_TURN_MAX, REDIAL_BACKOFF_MAX};
+use crate::timers::{GREETING_TIMEOUT, REDIAL_BACKOFF_MAX};
 use death_detector::{DeathDetector, LifelineFinding};
 use proto::id::NodeRef;
-use proto::protocol::WITNESSES_MAX;
 use proto::wire::Hello;
-use ringway_runtime::MutexExt;
-use ringway_runtime::awake;
+use ringway_runtime::{MutexExt, Pacer, awake};
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::TcpStream;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_rustls::client::TlsStream;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 /// Capacity of the event channel, more than a cluster needs. When it is full, lifelines wait.
@@ -52,40 +50,52 @@ pub struct Lifelines {
     events: mpsc::Sender<LifelineEvent>,
     tasks: Mutex<HashMap<NodeRef, LifelineTask>>,
     /// New lifelines open in turns, so that a joining node's handshakes don't delay its beats.
-    turn: Arc<Semaphore>,
+    pacer: Arc<Pacer>,
 }
 
 /// The task that maintains one lifeline; aborted on drop.
 #[derive(Debug)]
 struct LifelineTask {
     addr: SocketAddr,
+    /// Cancelled once the lifeline must not wait for its turn.
+    patience: CancellationToken,
     _task: AbortOnDropHandle<()>,
 }
 
 impl Lifelines {
     pub fn new(endpoint: Arc<PeerEndpoint>) -> (Self, mpsc::Receiver<LifelineEvent>) {
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
-        (Self { endpoint, events, tasks: Mutex::default(), turn: Arc::new(Semaphore::new(1)) }, receiver)
+        (Self { endpoint, events, tasks: Mutex::default(), pacer: Arc::default() }, receiver)
     }
 
     /// Sets the nodes to hold lifelines to. A node proven dead is not redialled while it stays in the list. Events
     /// about a removed node may still arrive.
     pub fn set_targets(&self, nodes: impl IntoIterator<Item = (NodeRef, SocketAddr)>) {
         let wanted: HashMap<_, _> = nodes.into_iter().collect();
-        let is_large = wanted.len() > WITNESSES_MAX;
         let mut tasks = self.tasks.locked();
         tasks.retain(|node, task| wanted.get(node) == Some(&task.addr));
         for (node, addr) in wanted {
             tasks.entry(node).or_insert_with(|| {
+                let patience = CancellationToken::new();
                 let task = ringway_runtime::spawn(maintain(
                     self.endpoint.clone(),
                     node,
                     addr,
                     self.events.clone(),
-                    is_large.then(|| self.turn.clone()),
+                    self.pacer.clone(),
+                    patience.clone(),
                 ));
-                LifelineTask { addr, _task: AbortOnDropHandle::new(task) }
+                LifelineTask { addr, patience, _task: AbortOnDropHandle::new(task) }
             });
+        }
+    }
+
+    /// Opens the lifelines to some of the targets at once.
+    pub fn hurry(&self, is_urgent: impl Fn(NodeRef) -> bool) {
+        for (node, task) in self.tasks.locked().iter() {
+            if !task.patience.is_cancelled() && is_urgent(*node) {
+                task.patience.cancel();
+            }
         }
     }
 }
@@ -142,12 +152,14 @@ async fn maintain(
     node: NodeRef,
     addr: SocketAddr,
     events: mpsc::Sender<LifelineEvent>,
-    mut first_turn: Option<Arc<Semaphore>>,
+    pacer: Arc<Pacer>,
+    patience: CancellationToken,
 ) {
     let mut detector = DeathDetector::new(node);
     loop {
         tokio::time::sleep(detector.backoff()).await;
-        let result = in_turn(first_turn.take(), connect_lifeline(&endpoint, addr)).await;
+        let result = pacer.run_until_urgent(patience.cancelled(), connect_lifeline(&endpoint, addr)).await;
+        patience.cancel();
         match detector.record_attempt(result, Instant::now()) {
             LifelineFinding::Established(lifeline) => {
                 let since = Instant::now();
@@ -175,17 +187,6 @@ async fn maintain(
             LifelineFinding::Inconclusive => {}
         }
     }
-}
-
-async fn in_turn<T>(turn: Option<Arc<Semaphore>>, attempt: impl Future<Output = T>) -> T {
-    let mut attempt = pin!(attempt);
-    if let Some(turn) = turn {
-        let _permit = turn.acquire().await;
-        if let Ok(result) = awake::timeout(LIFELINE_TURN_MAX, &mut attempt).await {
-            return result;
-        }
-    }
-    attempt.await
 }
 
 /// Waits until the lifeline closes, replacing it whenever the secrets change.

@@ -67,8 +67,6 @@ pub(crate) const TUNNEL_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(60);
 
 // Lifelines.
 
-/// How long a peer that does not answer delays the other new lifelines.
-pub(crate) const LIFELINE_TURN_MAX: Duration = Duration::from_millis(500);
 /// Refusals closer together than this count as one.
 pub(crate) const REFUSAL_GAP_MIN: Duration = Duration::from_millis(10);
 /// Bounds of the exponential backoff after the first delays.

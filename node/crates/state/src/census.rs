@@ -5,9 +5,12 @@ use super::history::sharing;
 use super::holder::{Holder, PAGE_SIZE};
 use super::network::StatePeer;
 use super::transfer::{CensusPage, Reply, StoreRequest};
+use proto::protocol::is_large_cluster;
 use proto::wire::StateId;
 use ringway_decisions::records::STANDBYS;
+use ringway_runtime::Pacer;
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use tokio::task::JoinSet;
 
 pub(super) fn page(holder: &Holder, after: Option<StateId>) -> CensusPage {
@@ -28,9 +31,18 @@ pub(super) fn page(holder: &Holder, after: Option<StateId>) -> CensusPage {
 
 /// Returns the states that may lack copies on active nodes, or `None` if any state may.
 pub(super) async fn find_suspects(client: &HolderClient) -> Option<BTreeSet<StateId>> {
-    let nodes = client.live_nodes();
+    let mut nodes = client.live_nodes();
     let wanted = nodes.iter().filter(|peer| peer.is_active).count().min(STANDBYS + 1);
-    let lists: JoinSet<_> = nodes.into_iter().map(|peer| list_copies(client.clone(), peer)).collect();
+    if is_large_cluster(nodes.len()) {
+        // A state that is newer than the announcements has found enough nodes for its copies.
+        nodes.retain(|peer| !client.network().was_empty(peer.node));
+    }
+    let (pacer, is_paced) = (Arc::<Pacer>::default(), is_large_cluster(nodes.len()));
+    let mut lists = JoinSet::new();
+    for peer in nodes {
+        let (pacer, listing) = (pacer.clone(), list_copies(client.clone(), peer));
+        lists.spawn(async move { pacer.run(is_paced, listing).await });
+    }
 
     let mut counts = HashMap::<_, usize>::new();
     for list in lists.join_all().await {

@@ -95,6 +95,10 @@ impl Network for StateNetwork {
             .collect()
     }
 
+    fn was_empty(&self, node: NodeRef) -> bool {
+        self.cluster.is_empty_node(node)
+    }
+
     fn is_leased(&self) -> bool {
         self.cluster.is_leased()
     }

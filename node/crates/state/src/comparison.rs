@@ -10,24 +10,21 @@ use super::error::{Result, StateError};
 use super::holder::{Holder, PAGE_SIZE};
 use super::network::StatePeer;
 use super::transfer::{Differences, ListEntry, ListPage, Reply, StoreRequest};
-use crate::timers::{COMPARISON_PAUSE_MAX, COMPARISON_POLL};
-use proto::protocol::WITNESSES_MAX;
+use crate::timers::COMPARISON_POLL;
+use proto::protocol::is_large_cluster;
 use proto::wire::{StateHead, StateId};
-use ringway_runtime::periodic;
+use ringway_runtime::{Pacer, periodic};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use tokio::time::{Instant, sleep};
-
-/// In a large cluster, a node pauses for this multiple of each comparison's time.
-const PAUSE_FACTOR: u32 = 4;
 
 /// Compares this node's list of states with that of each peer not yet compared in this tenure. Never returns.
 pub(super) async fn run(client: &HolderClient) {
     let holder = &client.holder;
+    let pacer = Pacer::default();
     loop {
         let mut peers = client.network().others();
-        let is_large = peers.len() > WITNESSES_MAX;
+        let is_large = is_large_cluster(peers.len() + 1);
         if is_large {
             // Nodes that start together must not all ask the same peer first.
             let first = client.network().me().node.tag.0 as usize % peers.len();
@@ -43,14 +40,8 @@ pub(super) async fn run(client: &HolderClient) {
                 .filter(|standing| is_due(standing, peer.node))
                 .map(|standing| standing.tenure());
             let Some(tenure) = tenure else { continue };
-            let began = Instant::now();
-            match compare(client, &peer, tenure).await {
-                // The busier the nodes are, the fewer comparisons they begin.
-                Ok(()) if is_large => sleep(COMPARISON_PAUSE_MAX.min(PAUSE_FACTOR * began.elapsed())).await,
-                Ok(()) => {}
-                Err(error) => {
-                    tracing::debug!(peer = %peer.name, %error, "can't compare the lists of saved states")
-                }
+            if let Err(error) = pacer.run(is_large, compare(client, &peer, tenure)).await {
+                tracing::debug!(peer = %peer.name, %error, "can't compare the lists of saved states");
             }
         }
         periodic::sleep(COMPARISON_POLL).await;

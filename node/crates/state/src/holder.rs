@@ -126,6 +126,11 @@ impl Holder {
         std::iter::from_fn(move || self.copies_after(after, 1).pop().inspect(|copy| after = Some(copy.id)))
     }
 
+    /// Returns whether this node has neither a copy of any state nor a pointer to one.
+    pub fn is_empty(&self) -> bool {
+        self.copies.locked().is_empty()
+    }
+
     /// Visits the status of every copy, much faster than [`Self::copies`]. `visit` must take no lock.
     pub(super) fn visit_statuses(&self, mut visit: impl FnMut(StateId, &CopyStatus)) {
         for (id, copy) in self.copies.locked().iter() {
@@ -195,8 +200,7 @@ impl Holder {
         let network = &self.network;
         let mut standing = self.standing.locked();
         // The counters are read last, so that they include any lapse before the observed membership and lease.
-        let (me, mut others) = (network.me(), network.others());
-        others.sort_unstable_by_key(|peer| peer.node);
+        let (me, others) = (network.me(), network.others());
         let observation = Observation {
             me,
             others,

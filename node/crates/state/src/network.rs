@@ -42,6 +42,11 @@ pub trait Network: Debug + Send + Sync {
     /// Returns the other live peers that can store state.
     fn others(&self) -> Vec<StatePeer>;
 
+    /// Returns whether the peer held no state a moment ago, as far as this node knows without asking.
+    fn was_empty(&self, _node: NodeRef) -> bool {
+        false
+    }
+
     fn is_leased(&self) -> bool;
 
     /// Returns how often this node has regained its lease without the witnesses that could have declared it dead.

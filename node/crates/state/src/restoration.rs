@@ -51,7 +51,7 @@ impl Restoration {
         if store.is_volatile {
             return watch::channel(Self::Ended).1;
         }
-        let was_empty = store.is_restoring() || states.holder().copies().next().is_none();
+        let was_empty = store.is_restoring() || states.holder().is_empty();
         let (progress, receiver) = watch::channel(Self::Listing);
         let states = states.clone();
         ringway_runtime::spawn(async move {

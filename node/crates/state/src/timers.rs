@@ -73,8 +73,6 @@ pub(crate) const COMPARISON_WAIT: Duration = Duration::from_secs(5);
 pub(crate) const POINTER_DELAY: Duration = Duration::from_secs(2);
 /// How often a node looks for peers whose lists it has not compared in this tenure.
 pub(crate) const COMPARISON_POLL: Duration = Duration::from_millis(300);
-/// The longest pause after one comparison, in a large cluster.
-pub(crate) const COMPARISON_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How long a repair waits for a second new standby.
 pub(crate) const FILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a holder waits for the next write to make its copy current.

@@ -171,6 +171,13 @@ impl Lease {
         all.into_iter().filter(|node| *node != self.me() && !self.is_gone(*node))
     }
 
+    /// Returns whether this node must learn of the death of `node` at once: as its witness, or to end a vote.
+    pub fn needs_lifeline_now(&self, node: NodeRef) -> bool {
+        self.witnesses_of(node).is_some_and(|set| set.witnesses.contains(&self.me()))
+            || self.own.unanswered.is_silent(node)
+            || self.proposals.values().flat_map(Proposal::voters).any(|voter| voter == node)
+    }
+
     /// Returns whether a live node has declared witnesses here but is not in gossip yet.
     pub fn has_unlisted_peer(&self) -> bool {
         let is_unlisted = |node: NodeRef| {

@@ -13,6 +13,7 @@ use ringway_cluster::Cluster;
 use ringway_gossip::Gossip;
 use ringway_os::clock;
 use ringway_runtime::periodic;
+use ringway_state::States;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -24,11 +25,15 @@ pub async fn run_membership(
     name_check: Arc<NameCheck>,
     me: NodeInfo,
     accounts: Arc<Accounts>,
+    states: Arc<States>,
 ) -> anyhow::Result<()> {
     name_check.claim().await?;
     let cluster = &name_check.runner.cluster;
     name_check.gossip.announce(&NodeInfo { node: cluster.me(), phase: cluster.phase(), ..me }).await;
-    tokio::try_join!(follow_gossip(&name_check), exchange_state(&name_check.gossip, cluster, &accounts))?;
+    tokio::try_join!(
+        follow_gossip(&name_check),
+        exchange_state(&name_check.gossip, cluster, &accounts, &states)
+    )?;
     Ok(())
 }
 
@@ -50,7 +55,12 @@ async fn follow_gossip(name_check: &Arc<NameCheck>) -> anyhow::Result<()> {
 }
 
 /// Announces this node's phase, incarnation, load and room, and reads the other nodes' rooms.
-async fn exchange_state(gossip: &Gossip, cluster: &Cluster, accounts: &Accounts) -> anyhow::Result<()> {
+async fn exchange_state(
+    gossip: &Gossip,
+    cluster: &Cluster,
+    accounts: &Accounts,
+    states: &States,
+) -> anyhow::Result<()> {
     let mut missed_changes = MissedChanges::default();
     let mut phases = cluster.watch_phase();
     let mut joined_at = None;
@@ -67,6 +77,8 @@ async fn exchange_state(gossip: &Gossip, cluster: &Cluster, accounts: &Accounts)
         if let Some(room) = cluster.room(cluster.me()) {
             gossip.announce_room(&room).await;
         }
+        gossip.announce_empty(states.holder().is_empty()).await;
+        cluster.set_empty_nodes(gossip.empty_nodes().await);
         cluster.set_parked_nodes(gossip.parked_nodes().await);
         cluster.set_peer_rooms(gossip.rooms().await);
         missed_changes.sync(gossip, cluster, accounts).await;

@@ -4,7 +4,7 @@
 
 use super::effects::EffectRunner;
 use crate::timers::{LEASE_TICK, LIFELINES_INTERVAL};
-use proto::protocol::WITNESSES_MAX;
+use proto::protocol::is_large_cluster;
 use proto::wire::{LeaseMessage, LeaseMessageBody, Phase, codec};
 use ringway_gossip::Gossip;
 use ringway_peer::{ControlInbox, LifelineEvent, Lifelines};
@@ -28,12 +28,13 @@ pub fn maintain_lifelines(
         loop {
             let topology = topology_rx.borrow_and_update().clone();
             let live = topology.view.nodes().iter().filter(|info| info.phase != Phase::Dead);
-            let is_large = live.clone().count() > WITNESSES_MAX;
+            let is_large = is_large_cluster(live.clone().count());
             runner.peers.set_nodes(live.map(|info| info.peer));
             let (heirs, _) = runner.cluster.heirs();
             let heirs = heirs.iter().filter_map(|heir| Some(topology.view.get(*heir)?.peer));
             runner.peers.keep_connected(is_large.then(|| heirs.collect()));
             lifelines.set_targets(runner.lifeline_targets());
+            lifelines.hurry(|node| !is_large || runner.cluster.needs_lifeline_now(node));
             let _ = periodic::timeout(LIFELINES_INTERVAL, topology_rx.changed()).await;
         }
     })

@@ -3,7 +3,7 @@
 
 use super::effects::EffectRunner;
 use crate::timers::{GOSSIP_POLL, VERDICTS_TIMEOUT};
-use proto::protocol::{VERDICTS_MAX, WITNESSES_MAX};
+use proto::protocol::{VERDICTS_MAX, is_large_cluster};
 use proto::wire::{FetchVerdicts, LeaseMessage, LeaseMessageBody, NodeInfo, Phase, Verdict, VerdictsFetched};
 use ringway_cluster::Cluster;
 use ringway_cluster::version::Feature;
@@ -45,7 +45,7 @@ fn sources(cluster: &Cluster) -> Vec<NodeInfo> {
         info.node.tag != cluster.me().tag && matches!(info.phase, Phase::Active | Phase::Draining)
     });
     nodes.sort_by_key(|info| info.node.inc);
-    if cluster.topology().view.nodes().len() > WITNESSES_MAX {
+    if is_large_cluster(cluster.topology().view.nodes().len()) {
         // Nodes that start together must not all ask the same node.
         let half = nodes.len().div_ceil(2);
         fastrand::shuffle(&mut nodes[..half]);

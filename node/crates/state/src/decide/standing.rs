@@ -14,6 +14,7 @@ use crate::network::{Seeds, StatePeer};
 use crate::timers::{DRAINED_MEMORY, RESTART_GRACE};
 use proto::id::{NodeName, NodeRef};
 use serde::{Deserialize, Serialize};
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -48,6 +49,7 @@ pub(crate) struct Roster {
 #[derive(Debug)]
 pub(crate) struct Observation {
     pub(crate) me: StatePeer,
+    /// Sorted by [`Standing::observe`].
     pub(crate) others: Vec<StatePeer>,
     pub(crate) is_leased: bool,
     pub(crate) lease_lapses: u64,
@@ -59,7 +61,11 @@ pub(crate) struct Observation {
 
 impl Observation {
     fn has_peer(&self, node: NodeRef) -> bool {
-        self.others.iter().any(|peer| peer.node == node)
+        self.peer(node).is_some()
+    }
+
+    fn peer(&self, node: NodeRef) -> Option<&StatePeer> {
+        self.others.binary_search_by_key(&node, |peer| peer.node).ok().map(|index| &self.others[index])
     }
 }
 
@@ -110,7 +116,8 @@ impl Standing {
         }
     }
 
-    pub(crate) fn observe(&mut self, current: Observation, is_forgotten: impl Fn(&NodeName) -> bool) {
+    pub(crate) fn observe(&mut self, mut current: Observation, is_forgotten: impl Fn(&NodeName) -> bool) {
+        current.others.sort_unstable_by_key(|peer| peer.node);
         if let Some(last) = self.last.take() {
             self.update_tenure(&last, &current);
             self.track_restarts(&last, &current);
@@ -145,9 +152,7 @@ impl Standing {
     }
 
     fn track_restarts(&mut self, last: &Observation, current: &Observation) {
-        let stays = |peer: &StatePeer| {
-            current.others.iter().any(|other| other.node == peer.node && !other.is_draining)
-        };
+        let stays = |peer: &StatePeer| current.peer(peer.node).is_some_and(|other| !other.is_draining);
         for peer in last.others.iter().filter(|peer| !stays(peer)) {
             self.restarting.insert(peer.name.clone(), current.uptime);
         }
@@ -194,6 +199,7 @@ impl Standing {
     }
 
     fn update_expected_peers(&mut self, others: &[StatePeer]) {
+        let present = LazyCell::new(|| BTreeSet::from_iter(others.iter().map(|other| &other.name)));
         for peer in others {
             if peer.is_draining {
                 // An operator who drains the last other node has chosen a cluster of one.
@@ -202,8 +208,7 @@ impl Standing {
                 }
             } else if peer.is_active && !self.expected.contains(&peer.name) {
                 // A node with a new name replaces one that has died.
-                let is_absent = |name: &&NodeName| others.iter().all(|other| other.name != **name);
-                if let Some(replaced) = self.expected.iter().find(is_absent).cloned() {
+                if let Some(replaced) = self.expected.iter().find(|name| !present.contains(name)).cloned() {
                     self.expected.remove(&replaced);
                 }
                 self.expected.insert(peer.name.clone());
@@ -253,8 +258,8 @@ impl Standing {
             return;
         }
         self.compared.insert(peer, awaited.is_none());
-        let is_unread =
-            |(_, node): &(NodeName, NodeRef)| self.compared.keys().all(|read| read.tag != node.tag);
+        let read = BTreeSet::from_iter(self.compared.keys().map(|node| node.tag));
+        let is_unread = |(_, node): &(NodeName, NodeRef)| !read.contains(&node.tag);
         self.awaited.extend(awaited.into_iter().flatten().filter(is_unread).filter(|_| !self.is_informed));
     }
 
