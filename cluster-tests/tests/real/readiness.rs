@@ -112,7 +112,8 @@ async fn unready_node_takes_the_state_of_its_last_peer() {
 #[tokio::test]
 async fn routes_that_no_peer_can_start_do_not_block() {
     let markers = Markers::new();
-    let locking = markers.route("mkdir lock || exit 1; trap 'rmdir lock' EXIT").await;
+    // Like a port or a file lock, this lock ends with its process, also after a signal.
+    let locking = markers.route("read pid <lock && kill -0 $pid && exit 1; echo $$ >lock").await;
     let routes = [locking, markers.breakable().await.at("/broken")];
     let mut cluster = Plan::nodes(1).routes(&routes).start().await.unwrap();
     let session = Session::open(&cluster.url("a")).await.unwrap();
