@@ -3,6 +3,7 @@
 use std::fs;
 
 use anyhow::ensure;
+use cluster_tests::real::mcp::{call, initialize, post};
 use cluster_tests::real::{
     Authority, Issuer, Plan, Route, Session, Upstream, issuer, places, run_ringway, wait_for, wait_until,
 };
@@ -290,4 +291,39 @@ async fn one_user_who_can_call_nothing_is_a_problem() {
         Ok(())
     })
     .await;
+}
+
+#[tokio::test]
+async fn names_the_reload_and_the_gist_of_errors_that_all_users_get() {
+    let office = Office::start(1, "", &[server("/mcp", &[])]).await;
+    let (cluster, url) = (&office.cluster, office.cluster.url("a"));
+    cluster.write_config(&office.config.replace("hunter2", "Token hunter2 has expired")).unwrap();
+    let sessions = wait_for("the new command runs", TIMEOUT, async || {
+        let ann = office.open("ann", &url).await?;
+        ensure!(ann.post(&url, &call(2, "fails", json!({}))).await?.text().contains("expired"));
+        Ok([ann, office.open("bob", &url).await?])
+    })
+    .await;
+    for (id, session) in (3..9).zip(sessions.iter().cycle()) {
+        session.post(&url, &call(id, "fails", json!({}))).await.unwrap();
+    }
+    let problem = cluster.wait_for_problem("a", "many_errors", "token ... has expired").await;
+    assert!(problem["cause"].as_str().unwrap().ends_with("a reload changed command of /mcp"), "{problem}");
+    assert!(!cluster.run_cli("a", &["failures"]).await.stdout.contains("expired"));
+}
+
+#[tokio::test]
+async fn proxy_that_drops_keys_is_a_problem_but_strangers_are_not() {
+    let office = Office::start(1, "trusted_proxies = ['127.0.0.1']", &[server("/mcp", &[])]).await;
+    let open =
+        async |headers: &[(&str, &str)]| post(&office.cluster.url("a"), headers, initialize(1)).await.status;
+    let key = format!("Bearer {}", office.keys[0].0);
+    assert_eq!(open(&[("x-forwarded-for", "192.0.2.1"), ("authorization", &key)]).await, 200);
+    for (from, is_problem) in [("192.0.2.2", false), ("192.0.2.1", true)] {
+        for _ in 0..3 {
+            assert_eq!(open(&[("x-forwarded-for", from)]).await, 401);
+        }
+        let problems = office.cluster.problems("a").await.unwrap();
+        assert_eq!(problems.iter().any(|it| it["failures"]["reason"] == "unauthorized"), is_problem);
+    }
 }

@@ -36,15 +36,24 @@ impl Survival {
             by_risk.entry(risk).or_default().push(node);
         }
         let mut sentences = Vec::from_iter(
-            by_risk.iter().map(|(risk, nodes)| format!("Don't drain {}: {risk}.", nodes.join(" or "))),
+            by_risk.iter().map(|(risk, nodes)| format!("Don't drain {}: {risk}.", name_any(nodes))),
         );
         if let Some(losses) = self.fatal_losses.as_ref().filter(|losses| !losses.is_empty()) {
             sentences.push(format!(
                 "The sudden loss of {} would stop the routes that need a quorum.",
-                losses.join(" or ")
+                name_any(losses)
             ));
         }
         sentences
+    }
+}
+
+/// Joins alternatives, and only counts those that would make the sentence illegible.
+fn name_any(names: &[impl std::borrow::Borrow<str>]) -> String {
+    const NAMED_MAX: usize = 6;
+    match names.len().saturating_sub(NAMED_MAX) {
+        0 | 1 => names.join(" or "),
+        more => format!("{} or {more} others", names[..NAMED_MAX].join(", ")),
     }
 }
 

@@ -22,3 +22,5 @@ pub(crate) const ORPHAN_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How long before its end a certificate is reported. Automatic renewals come earlier, and a week spans any weekend.
 pub(crate) const CERTIFICATE_NOTICE: Duration = Duration::from_secs(7 * 24 * 3_600);
+/// For how long problems mention the last change of the configuration.
+pub(crate) const EDIT_SHOWN_FOR: Duration = Duration::from_secs(3_600);

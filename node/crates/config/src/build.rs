@@ -61,6 +61,7 @@ fn build(file: Option<(&Path, &str)>, flags: Flags, checks: KeyFileChecks) -> Re
         return Err(errors);
     };
 
+    config.outline = crate::FileOutline::new(text.unwrap_or_default());
     config.register_hidden_resources(config_file);
     // The nodes of a trial share their `state_dir`, but an unsaved home must be lost with its node, as on real hosts.
     let home_prefix =
@@ -186,6 +187,7 @@ fn read_config(
         limits,
         buffered_len_max,
         file_has_settings,
+        outline: crate::FileOutline::default(),
         warnings: [route_warnings, warnings].concat(),
         exposing_routes: defaults.routes_without_sandbox(),
         unsafe_defaults: defaults.into_warnings(config_file.is_some()),

@@ -37,6 +37,7 @@ mod login;
 mod merge;
 mod named_paths;
 mod outgoing_proxy;
+mod outline;
 mod package;
 mod pasted;
 mod personal;
@@ -101,6 +102,7 @@ pub use keys::{FixedSetting, json_schema};
 pub use launch::{Launch, LaunchError, WorkingDir};
 pub use limits::{Limits, SessionLimits, StateFolders};
 pub use login::POPULAR_REDIRECTS;
+pub use outline::FileOutline;
 pub use package::registry::without_login;
 pub use package::{
     AsWritten, Manager, OwnCopy, Package, Pin, Spec, WrittenPackage, rewrite_versions, written_packages,
@@ -209,6 +211,7 @@ pub struct Config {
     pub otlp_sample: f64,
     /// False without a file, and for a file of only white space and comments.
     pub file_has_settings: bool,
+    pub outline: FileOutline,
     /// Likely mistakes that don't make the configuration invalid. `ringway check` prints them, and a node logs them.
     pub warnings: Vec<String>,
     /// A warning for each unsafe default of an earlier edition that a route relies on.

@@ -75,6 +75,16 @@ pub(super) fn check(admin: &Admin, list: &NodeList, problems: &mut Problems) {
         let remedy = format!(
             "start or replace the node, or run `ringway forget NAME` if it is gone for good; {ONE_AT_A_TIME}"
         );
+        let topology = cluster.topology();
+        let silent =
+            topology.view.nodes().iter().find(|info| info.name == *name && !cluster.is_gone(info.node));
+        let remedy = match silent {
+            Some(info) => format!(
+                "if the node runs, let UDP and TCP pass to its peer port {}; or else {remedy}",
+                info.peer
+            ),
+            None => remedy,
+        };
         problems.add(Kind::NodeDead, "the node has stopped without a drain, or is cut off", remedy).nodes =
             vec![name.to_string()];
     }

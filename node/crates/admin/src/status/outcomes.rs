@@ -262,6 +262,13 @@ fn report(
     } else {
         cause
     };
+    // Terms that recur describe the fault rather than one request.
+    let recurs =
+        |gist: &&str| failures.iter().filter(|seen| seen.failure.gist.as_deref() == Some(gist)).count() > 1;
+    let cause = match latest.failure.gist.as_deref().filter(recurs) {
+        Some(gist) => format!("{cause}; the server says \"{gist}\""),
+        None => cause,
+    };
     let advice = match feature {
         Some(Feature::BodyAbove(_)) => Some("raise the route's max_body_bytes"),
         Some(Feature::Named(_)) | None => {

@@ -33,7 +33,11 @@ pub(super) fn check_states(admin: &Admin, problems: &mut Problems) {
     ringway_state::maintenance::update_gauges(states);
     let lag_max = routes.iter().filter_map(|route| Some(route.command()?.state.lag)).max();
     if is_overdue(admin.metrics.state_unsaved.get(), lag_max.unwrap_or_default()) {
-        let remedy = "find the state in `ringway state`; check max_state_bytes, and the space in state_dir at all nodes";
+        let remedy = if states.network().others().is_empty() && !states.missed_nodes().is_empty() {
+            "a save needs a second node: bring one back, or run `ringway forget NAME`"
+        } else {
+            "find the state in `ringway state`; check max_state_bytes, and the space in state_dir at all nodes"
+        };
         problems.add(Kind::StateUnsaved, "the changes of a state can't be saved", remedy);
     }
     for route in routes.iter() {

@@ -1,6 +1,7 @@
 //! Records the requests that fail at their entry node: a line in the log and its history, and a count for the list of
 //! problems. Neither has a request's arguments, or a server's own words, which may quote them.
 
+pub(crate) mod gist;
 mod parties;
 mod reason;
 mod recent;
@@ -39,6 +40,7 @@ pub(crate) struct Failure {
     cause: String,
     status: Option<StatusCode>,
     feature: Option<Feature>,
+    gist: Option<Box<str>>,
     /// Whether the client counts as a user even if its caller is unknown. Strangers get no further than a refusal.
     is_from_user: bool,
 }
@@ -58,6 +60,7 @@ impl Failure {
             cause: format!("{:.TEXT_LEN_MAX$}", cause.to_string()),
             status: None,
             feature: None,
+            gist: None,
             is_from_user: reason.blame() != Blame::Caller,
         }
     }
@@ -127,6 +130,13 @@ impl Failure {
         Self { feature: Some(Feature::Named(format!("{name:.TEXT_LEN_MAX$}"))), ..self }
     }
 
+    /// Adds the [`gist`] of the response, unless the cause has Ringway's own words for it.
+    pub(crate) fn with_gist(self, gist: Option<Box<str>>) -> Self {
+        use FailureReason::{InvalidRequest, ServerError, ServerRefused, ToolError};
+        let is_from_server = matches!(self.reason, InvalidRequest | ServerError | ServerRefused | ToolError);
+        Self { gist: gist.filter(|_| is_from_server), ..self }
+    }
+
     pub(crate) fn in_answer_to(self, request: &str) -> Self {
         Self { cause: format!("{}, in answer to {request}", self.cause), ..self }
     }
@@ -160,6 +170,7 @@ impl Failure {
                 cause: self.cause.clone(),
                 status: self.status.map(u16::from),
                 feature: self.feature.clone(),
+                gist: self.gist.clone(),
                 unix_ms: UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64,
                 took_ms: took.as_millis() as u64,
                 since_success_ms: None,

@@ -89,7 +89,7 @@ reasons! {
     InvalidRequest = "invalid_request", Caller, "compare the clients' requests with `ringway tools` and the route's limits";
     TlsRefused = "tls_refused", Caller, "check that the certificate in tls has the name that clients use, and its whole chain";
     NoRoute = "no_route", Caller, "compare the URL that clients or their proxy use, and its scheme, with `ringway routes`";
-    Unauthorized = "unauthorized", Caller, "compare the clients' credentials with the route's auth";
+    Unauthorized = "unauthorized", Caller, "compare the clients' credentials with the route's auth, and check that proxies pass Authorization on";
     Forbidden = "forbidden", Caller, "if these callers should have access, change the setting that refuses them";
     LoginRefused = "login_refused", Caller, "check the users' access to the application at the issuer";
     NotConnected = "not_connected", Caller, "the user connects the account on the page ROUTE/accounts";

@@ -94,6 +94,8 @@ pub struct UserFailure {
     /// The HTTP status of the server's response.
     pub status: Option<u16>,
     pub feature: Option<Feature>,
+    /// The common terms in the server's error.
+    pub gist: Option<Box<str>>,
     pub unix_ms: u64,
     pub took_ms: Ms,
     /// The time from the last success at the same step to this failure.

@@ -96,6 +96,7 @@ impl CallTracker {
     pub(super) fn read_response(&mut self, response: &Response, refusal: Option<Failure>, took: Duration) {
         if let Some(refusal) = refusal {
             self.explain(refusal);
+            self.outcomes.is_refused = true;
         }
         if self.route.account().is_some()
             && response.headers().get(ACCOUNT).is_some_and(|it| it == "unconnected")
@@ -132,6 +133,7 @@ impl CallTracker {
         if self.outcomes.read_chunk(chunk) && self.is_event_stream {
             self.took = Some(self.began.elapsed());
         }
+        self.outcomes.read_gist(chunk);
     }
 }
 
@@ -163,7 +165,7 @@ impl Drop for CallTracker {
             };
             let failure = self.outcomes.failure(call, outcome).map(|failure| {
                 let lacks_session = self.context.as_ref().is_some_and(|context| context.session().is_none());
-                let failure = failure.with_feature(feature);
+                let failure = failure.with_feature(feature).with_gist(self.outcomes.gist.clone());
                 if lacks_session && self.outcomes.status == Some(hyper::StatusCode::BAD_REQUEST) {
                     failure.in_answer_to("a request without Mcp-Session-Id, which a proxy may have removed")
                 } else {

@@ -7,6 +7,7 @@ mod calls;
 pub mod client_port;
 mod connection;
 mod http_sse;
+mod last_edit;
 mod login;
 mod members;
 mod record;

@@ -1,6 +1,8 @@
 //! State shared by all client requests.
 
 use super::http_sse::replies::ReplyTracker;
+use super::last_edit::LastEdit;
+use super::request::users::UserAddresses;
 use super::request_queue::RequestQueue;
 use crate::authenticator::Authenticator;
 use crate::backends::LateGateway;
@@ -48,6 +50,8 @@ pub struct Front {
     pub(super) replies: Arc<ReplyTracker>,
     pub(super) late_refusals: Arc<LateRefusals>,
     pub(super) member_gateway: LateGateway,
+    pub(super) user_addresses: Arc<UserAddresses>,
+    last_edit: Arc<LastEdit>,
 }
 
 /// The components that a [`Front`] is built from.
@@ -91,11 +95,17 @@ impl Front {
             replies: Arc::default(),
             late_refusals: parts.late_refusals,
             member_gateway: parts.member_gateway,
+            user_addresses: Arc::default(),
+            last_edit: LastEdit::none(&config.outline),
         }
     }
 
     pub fn routes(&self) -> &Arc<ServedRoutes> {
         &self.routes
+    }
+
+    pub fn last_edit(&self) -> &LastEdit {
+        &self.last_edit
     }
 
     pub fn audit(&self) -> Option<&AuditTrail> {
@@ -117,6 +127,7 @@ impl Front {
         let front = Arc::new(Self {
             hosts: before.hosts.with_names(config.allowed_hosts.clone()),
             allowed_origins: config.allowed_origins.clone(),
+            last_edit: before.last_edit.after_reload(&config.outline),
             ..before.with_routes(routes.clone(), auth)
         });
         current.store(front.clone());

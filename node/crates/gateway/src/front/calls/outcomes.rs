@@ -1,6 +1,6 @@
 //! Decides how each call of a request ended. A call succeeds only if its final result was seen.
 
-use crate::failures::{Failure, FailureReason};
+use crate::failures::{Failure, FailureReason, gist};
 use hyper::StatusCode;
 use ringway_http::headers::Headers;
 use ringway_mcp::{
@@ -22,6 +22,9 @@ pub(super) struct Outcomes {
     pub(super) has_ended: bool,
     /// Whether the response is a whole document, which must have all results.
     pub(super) is_document: bool,
+    /// Whether Ringway has answered without a server.
+    pub(super) is_refused: bool,
+    pub(super) gist: Option<Box<str>>,
 }
 
 pub(super) struct TrackedCall {
@@ -54,6 +57,8 @@ impl Outcomes {
             is_unreadable: false,
             has_ended: false,
             is_document: false,
+            is_refused: false,
+            gist: None,
         }
     }
 
@@ -82,6 +87,17 @@ impl Outcomes {
         });
         *is_unreadable |= summarizer.has_invalid_json();
         has_ended
+    }
+
+    /// Keeps the gist of a server's error, if `chunk` has one.
+    #[inline]
+    pub(super) fn read_gist(&mut self, chunk: &[u8]) {
+        let [call] = &self.calls[..] else { return };
+        let is_error = matches!(call.outcome, Some(ResponseOutcome::ToolError | ResponseOutcome::Error(_)))
+            || self.status.is_some_and(|status| status.is_client_error());
+        if is_error && !self.is_refused && self.gist.is_none() {
+            self.gist = gist::of_error(chunk);
+        }
     }
 
     /// Reads all responses at once, for an HTTP+SSE client, which gets them on another connection.

@@ -167,13 +167,24 @@ impl Front {
             return Err(Rejection::Preflight(response));
         }
 
+        let proxied_client = || client_ip.filter(|client| route.auth.is_some() && *client != from);
         let authentication = match self.authenticate(route, guard, &request).await {
-            Ok(authenticated) => Ok(authenticated),
+            Ok(authenticated) => {
+                if let Some(client) = proxied_client() {
+                    self.user_addresses.insert(client);
+                }
+                Ok(authenticated)
+            }
             Err(AuthFailure::KeysUnavailable) => Err(Reason::KeysUnknown),
             Err(AuthFailure::Rejected(rejection, identity)) => {
-                record.is_refused_user = self.recognize_user(Some(route), &request);
-                record.is_background =
-                    route.jwt().is_some() && !request.headers.contains_key(name::AUTHORIZATION);
+                record.is_refused_user = self.recognize_user(Some(route), &request)
+                    || (route.jwt().is_none()
+                        && proxied_client()
+                            .is_some_and(|client| self.has_lost_credentials(client, &request)));
+                // A login begins with a request without credentials.
+                record.is_background = route.jwt().is_some()
+                    && !record.is_refused_user
+                    && !request.headers.contains_key(name::AUTHORIZATION);
                 record.calls =
                     out_of_line(|| self.read_rejected_body(route, identity, request, started)).await;
                 return Err(rejection);

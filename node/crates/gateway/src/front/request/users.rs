@@ -7,6 +7,38 @@ use ringway_config::{Auth, Route};
 use ringway_http::headers::SESSION_ID;
 use ringway_http::request::Request;
 use ringway_log::request_context;
+use std::hash::BuildHasher;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// The hashes of the latest addresses from which users have come through a trusted proxy.
+#[derive(Debug)]
+pub(in crate::front) struct UserAddresses([AtomicU64; 256]);
+
+impl Default for UserAddresses {
+    fn default() -> Self {
+        Self(std::array::from_fn(|_| AtomicU64::new(0)))
+    }
+}
+
+impl UserAddresses {
+    pub(super) fn insert(&self, address: IpAddr) {
+        let (slot, hash) = self.slot(address);
+        if slot.load(Relaxed) != hash {
+            slot.store(hash, Relaxed);
+        }
+    }
+
+    fn contains(&self, address: IpAddr) -> bool {
+        let (slot, hash) = self.slot(address);
+        slot.load(Relaxed) == hash
+    }
+
+    fn slot(&self, address: IpAddr) -> (&AtomicU64, u64) {
+        let hash = foldhash::quality::FixedState::default().hash_one(address);
+        (&self.0[hash as usize % self.0.len()], hash)
+    }
+}
 
 /// Every JSON Web Token begins with `{"` in base64.
 const JWT_START: &[u8] = b"Bearer eyJ";
@@ -30,6 +62,14 @@ impl Front {
             None | Some(Auth::Header(_)) => is_mcp_client(request),
             Some(Auth::Jwt(_) | Auth::ApiKeys(..)) => has_jwt && route.jwt().is_some(),
         }
+    }
+
+    /// Returns whether a proxy may have removed the credentials of a user at the address `client`.
+    #[cold]
+    pub(super) fn has_lost_credentials(&self, client: IpAddr, request: &Request) -> bool {
+        !request.headers.contains_key(AUTHORIZATION)
+            && is_mcp_client(request)
+            && self.user_addresses.contains(client)
     }
 
     fn caller_of_session(&self, request: &Request) -> Option<Principal> {

@@ -1,6 +1,6 @@
 //! Records the outcome of a request that has no [tracked calls](crate::front::calls), such as `initialize` or a list.
 
-use crate::failures::{self, Attempt, Failure, FailureReason, Step};
+use crate::failures::{self, Attempt, Failure, FailureReason, Step, gist};
 use crate::front::record::RequestRecord;
 use bytes::Bytes;
 use hyper::{Method, StatusCode, header};
@@ -66,7 +66,10 @@ pub(super) fn watch(
     let is_in_session =
         record.rpc_method == Some(mcp::Method::ListTools) && watch.context.session().is_some();
     let is_refused = status.is_client_error() && (opens_session || is_in_session || !may_be_routine);
-    match refusal.or_else(|| (is_answered && is_refused).then(|| Failure::from_status(status))) {
+    let of_server = || {
+        Failure::from_status(status).with_gist(response.body().as_full().and_then(|it| gist::of_error(it)))
+    };
+    match refusal.or_else(|| (is_answered && is_refused).then(of_server)) {
         Some(failure) if is_challenge => watch.record(&failure.without_user()),
         Some(failure) => watch.record(&failure),
         None if is_answered && record.rpc_method.is_none() => {
@@ -127,6 +130,8 @@ impl FailureWatch {
         }
         let Some(failure) = found else { return };
         self.proves = None;
+        let gist = gist::of_error(chunk);
+        let failure = failure.with_gist(gist.clone());
         // Clients try methods that a server may lack, but a user can't do without `initialize`.
         if let (
             FailureReason::ServerError,
@@ -138,7 +143,7 @@ impl FailureWatch {
             self.record(&failure);
         } else if self.method == Some(mcp::Method::Initialize) && self.context.caller().is_some() {
             let cause = "The server rejects initialize, or its protocol version";
-            self.record(&Failure::new(FailureReason::ServerRefused, cause));
+            self.record(&Failure::new(FailureReason::ServerRefused, cause).with_gist(gist));
         }
     }
 
