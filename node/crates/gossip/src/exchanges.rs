@@ -22,6 +22,7 @@ pub(super) struct Exchanges {
 struct Exchange {
     carrier: Carrier,
     is_sent: bool,
+    is_search: bool,
     rounds_left: u32,
 }
 
@@ -32,7 +33,7 @@ impl Exchanges {
             return false;
         }
         let rounds_left = if carrier == Carrier::Datagrams { DATAGRAM_ROUNDS } else { CONNECTION_ROUNDS };
-        self.open.insert(peer, Exchange { carrier, is_sent: false, rounds_left });
+        self.open.insert(peer, Exchange { carrier, is_sent: false, is_search: false, rounds_left });
         true
     }
 
@@ -46,11 +47,15 @@ impl Exchanges {
         has_begun
     }
 
-    /// Like [`Self::begin`] with a connection, but once per second, however many peers are unheard.
+    /// Like [`Self::begin`], but once per second, however many peers are unheard. The search needs a connection only if
+    /// datagrams get no answer.
     pub(super) fn begin_search(&mut self, peer: SocketAddr) -> bool {
-        let has_begun = self.rounds_until_search == 0 && self.begin(peer, Carrier::Connection);
+        let has_begun = self.rounds_until_search == 0
+            && !self.open.contains_key(&peer)
+            && self.begin(peer, Carrier::Datagrams);
         if has_begun {
             self.rounds_until_search = CONNECTION_ROUNDS;
+            self.open.entry(peer).and_modify(|exchange| exchange.is_search = true);
         }
         has_begun
     }
@@ -66,10 +71,14 @@ impl Exchanges {
         self.open.remove(&peer);
     }
 
-    pub(super) fn finish_round(&mut self) {
+    /// Returns the peer of a search that begins again with a connection.
+    pub(super) fn finish_round(&mut self) -> Option<SocketAddr> {
         self.rounds_until_difference = self.rounds_until_difference.saturating_sub(1);
         self.rounds_until_search = self.rounds_until_search.saturating_sub(1);
         self.open.values_mut().for_each(|exchange| exchange.rounds_left -= 1);
+        let unanswered =
+            self.open.iter().find(|(_, it)| it.is_search && it.rounds_left == 0).map(|(peer, _)| *peer);
         self.open.retain(|_, exchange| exchange.rounds_left > 0);
+        unanswered.filter(|peer| self.begin(*peer, Carrier::Connection))
     }
 }

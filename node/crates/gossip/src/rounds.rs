@@ -111,7 +111,9 @@ impl Rounds {
     /// Returns whether any node's liveness has changed.
     fn run_round(&self) -> bool {
         let mut state = self.state.locked();
-        state.exchanges.finish_round();
+        if let Some(peer) = state.exchanges.finish_round() {
+            let _ = self.store.handle.gossip(peer);
+        }
         let has_changed = state.table.finish_round();
         let unheard = state.table.pick_unheard_peer();
         if let Some(peer) = unheard

@@ -132,6 +132,7 @@ pub(super) async fn contact_missing_seeds(
 ) {
     let mut changes = seeds.changes();
     let began = Instant::now();
+    let mut fanout = 1_usize;
     loop {
         changes.mark_unchanged();
         let known: BTreeSet<SocketAddr> = {
@@ -139,18 +140,19 @@ pub(super) async fn contact_missing_seeds(
             let living = census.iter().filter(|(info, _)| info.phase != Phase::Dead);
             living.map(|(info, _)| info.peer).collect()
         };
-        for seed in seeds.addresses() {
-            if seed != me && !known.contains(&seed) {
-                let reads_summaries = rounds.state.locked().table.reads_summaries(seed);
-                match reads_summaries {
-                    Some(true) => {} // the rounds have taken over
-                    None if began.elapsed() < DATAGRAMS_FIRST_FOR => {
-                        rounds.exchange(seed, Carrier::Datagrams)
-                    }
-                    None | Some(false) => rounds.exchange(seed, Carrier::Connection),
-                }
+        let mut missing = Vec::new();
+        for seed in seeds.addresses().into_iter().filter(|seed| *seed != me && !known.contains(seed)) {
+            match rounds.state.locked().table.reads_summaries(seed) {
+                Some(true) => {} // the rounds have taken over
+                None if began.elapsed() < DATAGRAMS_FIRST_FOR => missing.push((seed, Carrier::Datagrams)),
+                None | Some(false) => missing.push((seed, Carrier::Connection)),
             }
         }
+        // One seed's answer names the others, so most nodes of a cluster that starts need only one.
+        for (seed, carrier) in fastrand::choose_multiple(missing.iter(), fanout.min(missing.len())) {
+            rounds.exchange(*seed, *carrier);
+        }
+        fanout = fanout.saturating_mul(2);
         let alone = known.iter().all(|addr| *addr == me);
         let pause = if alone { INTERVAL_WHEN_ALONE } else { INTERVAL_WHEN_JOINED };
         // Wake early to contact a newly resolved address.

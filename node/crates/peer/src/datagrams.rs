@@ -28,6 +28,7 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
+use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// The maximum payload. With header and tag, it stays below the 1,200 bytes that every QUIC path carries unfragmented.
@@ -176,6 +177,10 @@ impl ControlSocket {
 }
 
 impl DirectSender for ControlSocket {
+    fn patience(&self) -> Duration {
+        self.echoes.patience()
+    }
+
     fn send_direct(&self, to: SocketAddr, envelope: &Envelope) {
         let datagram = self.keys.read().seal(&envelope.encode());
         // Send pieces only through the tunnel, like QUIC's packets: copies over UDP would multiply at each hop.
@@ -199,6 +204,34 @@ struct QuicSocket {
 }
 
 impl QuicSocket {
+    /// Fills buffers, and takes the control datagrams out of them.
+    fn poll_batch(
+        &self,
+        cx: &mut Context<'_>,
+        bufs: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        // Tunnels get at most half of the buffers, so that neither they nor UDP starve.
+        let half = bufs.len().div_ceil(2);
+        let tunnelled = self.tunnel_inbox.locked().poll(cx, self.control.is_ipv6, &mut bufs[..half], meta);
+        let received = self.quic.poll_recv(cx, &mut bufs[tunnelled..], &mut meta[tunnelled..]);
+        let is_full =
+            matches!(received, Poll::Ready(Ok(count)) if count > 1 && tunnelled + count == bufs.len());
+        self.control.has_backlog.store(is_full, Ordering::Relaxed);
+
+        let filled = match received {
+            Poll::Ready(received) => tunnelled + received?,
+            Poll::Pending if tunnelled > 0 => tunnelled,
+            Poll::Pending => return Poll::Pending,
+        };
+        for (buffer, meta) in bufs.iter_mut().zip(meta.iter_mut()).take(filled) {
+            self.control.traffic.received.inc_by(meta.len as u64);
+            let from = meta.addr;
+            extract_control_datagrams(buffer, meta, |datagram| self.receive(from, datagram));
+        }
+        Poll::Ready(Ok(filled))
+    }
+
     fn receive(&self, from: SocketAddr, datagram: &mut [u8]) {
         let from = canonical_address(from);
         let control = &*self.control;
@@ -262,26 +295,28 @@ impl AsyncUdpSocket for QuicSocket {
         bufs: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        // Tunnels get at most half of the buffers, so that neither they nor UDP starve.
-        let half = bufs.len().div_ceil(2);
-        let tunnelled = self.tunnel_inbox.locked().poll(cx, self.control.is_ipv6, &mut bufs[..half], meta);
-        let received = self.quic.poll_recv(cx, &mut bufs[tunnelled..], &mut meta[tunnelled..]);
-        let is_full =
-            matches!(received, Poll::Ready(Ok(count)) if count > 1 && tunnelled + count == bufs.len());
-        self.control.has_backlog.store(is_full, Ordering::Relaxed);
-
-        let filled = match received {
-            Poll::Ready(received) => tunnelled + received?,
-            Poll::Pending if tunnelled > 0 => tunnelled,
-            Poll::Pending => return Poll::Pending,
-        };
-        for (buffer, meta) in bufs.iter_mut().zip(meta.iter_mut()).take(filled) {
-            self.control.traffic.received.inc_by(meta.len as u64);
-            let from = meta.addr;
-            extract_control_datagrams(buffer, meta, |datagram| self.receive(from, datagram));
+        // quinn may read only one batch per scheduler round, which would leave beats waiting in the socket.
+        let mut kept = 0;
+        for _ in 0..INBOX_LEN / bufs.len() {
+            let filled = match self.poll_batch(cx, &mut bufs[kept..], &mut meta[kept..])? {
+                Poll::Ready(count) => kept + count,
+                Poll::Pending if kept > 0 => break,
+                Poll::Pending => return Poll::Pending,
+            };
+            let batch = kept..filled;
+            for index in batch {
+                if meta[index].len > 0 {
+                    bufs.swap(kept, index);
+                    meta.swap(kept, index);
+                    kept += 1;
+                }
+            }
+            if filled < bufs.len() || 2 * kept >= bufs.len() {
+                break;
+            }
         }
-        // Buffers left empty by the filtering count too: quinn limits its work by the number received.
-        Poll::Ready(Ok(filled))
+        // An empty buffer counts too: quinn limits its work by the number received.
+        Poll::Ready(Ok(kept.max(1)))
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {

@@ -68,7 +68,7 @@ impl Echoes {
         *patience = wanted.max(patience.saturating_sub(PATIENCE_DECAY));
     }
 
-    fn patience(&self) -> Duration {
+    pub(super) fn patience(&self) -> Duration {
         *self.patience.locked()
     }
 

@@ -27,6 +27,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 use tokio::sync::Notify;
 
 /// How many nodes a search tries as relays in one round.
@@ -37,6 +38,11 @@ const ANSWER_ROUNDS_MAX: u64 = 10;
 /// Sends an envelope as a control datagram, without a relay.
 pub(super) trait DirectSender {
     fn send_direct(&self, to: SocketAddr, envelope: &Envelope);
+
+    /// Returns how much longer answers may take because this node runs late.
+    fn patience(&self) -> Duration {
+        Duration::ZERO
+    }
 }
 
 /// The paths to nodes that are not reached directly. Addresses are the advertised ones, in canonical form.
@@ -160,7 +166,7 @@ impl Relays {
                 self.has_search.notified().await;
             }
             self.run_round(socket);
-            tokio::time::sleep(PATH_SEARCH_INTERVAL).await;
+            tokio::time::sleep(PATH_SEARCH_INTERVAL.max(socket.patience() / 2)).await;
         }
     }
 

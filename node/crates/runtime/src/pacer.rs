@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// Jobs start this multiple of the earlier job's time apart.
+/// Jobs start at least this multiple of the earlier job's time apart.
 const INTERVAL_FACTOR: u32 = 8;
 /// A job that takes longer, such as a request to a lost peer, continues beside the next ones.
 const TURN_MAX: Duration = Duration::from_millis(250);
@@ -13,7 +13,14 @@ const TURN_MAX: Duration = Duration::from_millis(250);
 /// Runs jobs in turns.
 #[derive(Debug, Default)]
 pub struct Pacer {
-    next_start: Mutex<Option<Instant>>,
+    schedule: Mutex<Schedule>,
+}
+
+#[derive(Debug, Default)]
+struct Schedule {
+    next_start: Option<Instant>,
+    /// Grows at once and shrinks gradually, so that a busy machine keeps some idle time.
+    interval: Duration,
 }
 
 impl Pacer {
@@ -35,19 +42,21 @@ impl Pacer {
     ) -> T {
         let mut job = pin!(job);
         let turn = async {
-            let next_start = self.next_start.lock().await;
-            sleep_until(next_start.unwrap_or_else(Instant::now)).await;
-            next_start
+            let schedule = self.schedule.lock().await;
+            sleep_until(schedule.next_start.unwrap_or_else(Instant::now)).await;
+            schedule
         };
         let turn = tokio::select! {
             biased;
             () = urgency => None,
             turn = turn => Some(turn),
         };
-        if let Some(mut next_start) = turn {
+        if let Some(mut schedule) = turn {
             let began = Instant::now();
             let result = timeout(TURN_MAX, &mut job).await;
-            *next_start = Some(began + INTERVAL_FACTOR * began.elapsed().min(TURN_MAX));
+            schedule.interval =
+                (INTERVAL_FACTOR * began.elapsed().min(TURN_MAX)).max(schedule.interval * 4 / 5);
+            schedule.next_start = Some(began + schedule.interval);
             if let Ok(output) = result {
                 return output;
             }
@@ -67,6 +76,13 @@ async fn slow_jobs_delay_the_next_ones_up_to_a_limit() {
             start
         })
     };
-    let starts = tokio::join!(run(true, 1), run(true, 100), run(true, 60_000), run(true, 1), run(false, 1));
-    assert_eq!(starts, (0, 8, 808, 2_808, 0));
+    let starts = tokio::join!(
+        run(true, 1),
+        run(true, 100),
+        run(true, 60_000),
+        run(true, 1),
+        run(true, 1),
+        run(false, 1)
+    );
+    assert_eq!(starts, (0, 8, 808, 2_808, 4_408, 0));
 }

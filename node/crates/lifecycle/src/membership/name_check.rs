@@ -10,6 +10,7 @@ use crate::timers::{
     NAMESAKE_WAIT, QUERY_WAVE_PAUSE,
 };
 use proto::id::{Incarnation, NodeName};
+use proto::protocol::is_large_cluster;
 use proto::wire::{NodeInfo, Phase};
 use ringway_cluster::Cluster;
 use ringway_gateway::timers::OPTIONAL_QUERY_TIMEOUT;
@@ -174,12 +175,22 @@ impl NameCheck {
 
     /// Queries peers for the latest incarnation that they know under this node's name. `None` if no peer answers.
     async fn query_known_incarnation(&self, mut others: Vec<SocketAddr>) -> Option<Incarnation> {
-        // Any peer can answer, so the others are asked only if the first ones are slow or gone.
+        // Any peer can answer, so others are asked only if the first ones are slow or gone.
         fastrand::shuffle(&mut others);
+        let first_len = if is_large_cluster(others.len()) { 1 } else { FIRST_QUERIES_MAX };
+        // A peer that has sent gossip to this node is alive, and so suffices as the fallback.
+        let is_alive = |addr: &SocketAddr| self.runner.peers.gossips_in_datagrams(*addr);
+        if let Some(alive) = others.iter().position(is_alive)
+            && others.len() > first_len
+        {
+            others.swap(first_len, alive.max(first_len));
+            others.truncate(first_len + 1);
+        }
+
         let mut queries = JoinSet::new();
         for (index, addr) in others.into_iter().enumerate() {
             let endpoint = self.runner.endpoint.clone();
-            let delay = QUERY_WAVE_PAUSE * u32::from(index >= FIRST_QUERIES_MAX);
+            let delay = QUERY_WAVE_PAUSE * u32::from(index >= first_len);
             queries.spawn(async move {
                 tokio::time::sleep(delay).await;
                 endpoint.known_incarnation(addr).await

@@ -2,13 +2,14 @@
 //! of sessions that have moved.
 
 use super::effects::EffectRunner;
-use crate::timers::{GOSSIP_POLL, VERDICTS_TIMEOUT};
+use crate::timers::VERDICTS_TIMEOUT;
 use proto::protocol::{VERDICTS_MAX, is_large_cluster};
 use proto::wire::{FetchVerdicts, LeaseMessage, LeaseMessageBody, NodeInfo, Phase, Verdict, VerdictsFetched};
 use ringway_cluster::Cluster;
 use ringway_cluster::version::Feature;
 use ringway_gossip::Gossip;
-use tokio::time::{sleep, timeout};
+use ringway_runtime::periodic;
+use tokio::time::timeout;
 
 /// Limit on the nodes that are asked, since each may take a request's timeout.
 const SOURCES_MAX: usize = 3;
@@ -17,7 +18,7 @@ const SOURCES_MAX: usize = 3;
 pub(super) async fn learn_and_activate(runner: &EffectRunner, gossip: &Gossip) {
     let cluster = &runner.cluster;
     while sources(cluster).is_empty() && is_view_partial(cluster, gossip).await {
-        sleep(GOSSIP_POLL).await;
+        let _ = periodic::timeout(periodic::STEP, cluster.changed()).await;
     }
 
     let found = sources(cluster);
