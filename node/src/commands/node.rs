@@ -7,12 +7,12 @@ use ringway_auth::NODE_KEY_FILE_CHECKS;
 use ringway_auth::caller_names::CallerNames;
 use ringway_cli::{CliError, NodeArgs, build_runtime};
 use ringway_config::{self as config, Config, Flags, Variables};
-use ringway_lifecycle::main_thread;
 use ringway_lifecycle::membership::name_check::NameTaken;
 use ringway_lifecycle::reload::ConfigSource;
 use ringway_os::file_watch::WatchedFiles;
 use ringway_os::sys;
 use ringway_runtime::cores;
+use ringway_runtime::priority;
 use ringway_text::escape_unprintable;
 use std::io::Write;
 use std::path::PathBuf;
@@ -39,7 +39,7 @@ pub(super) fn run(args: NodeArgs) -> Result<(), CliError> {
         tracing::warn!("the environment variable {name} is not a Ringway setting");
     }
     let runtime = build_runtime()?;
-    let served = main_thread::block_on(&runtime, Box::pin(serve(config, file, flags, names)));
+    let served = priority::block_on(&runtime, Box::pin(serve(config, file, flags, names)));
     // Don't wait for a name resolution in flight.
     runtime.shutdown_background();
     served.map_err(|error| if error.is::<NameTaken>() { CliError::NameTaken(error) } else { error.into() })

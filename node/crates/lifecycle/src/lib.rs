@@ -3,7 +3,6 @@
 #![recursion_limit = "256"]
 
 pub mod drain;
-pub mod main_thread;
 pub mod membership;
 pub mod offsite;
 pub mod recipes;

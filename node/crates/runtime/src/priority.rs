@@ -8,12 +8,26 @@ use std::cell::RefCell;
 use std::future::{pending, poll_fn};
 use std::pin::{Pin, pin};
 use std::task::Poll;
+use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, oneshot};
 
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 thread_local! {
     static NEW_TASKS: RefCell<Option<mpsc::UnboundedSender<Task>>> = const { RefCell::new(None) };
+}
+
+/// Runs `main` with [`run`].
+pub fn block_on<F: Future>(runtime: &Runtime, main: F) -> F::Output {
+    /// Not generic, so that the scheduler's loop gets this crate's optimizations. Every call passes through that loop.
+    #[inline(never)]
+    fn schedule(runtime: &Runtime, main: Pin<&mut dyn Future<Output = ()>>) {
+        runtime.block_on(run(main));
+    }
+
+    let mut output = None;
+    schedule(runtime, pin!(async { output = Some(main.await) }));
+    output.expect("`main` has ended")
 }
 
 /// Runs `main`, and this thread's tasks with priority. Must be passed to `block_on` of a single-threaded runtime.
