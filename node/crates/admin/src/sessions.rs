@@ -162,7 +162,7 @@ pub(super) async fn end_session(admin: &Admin, text: &str) -> Response {
         Err(why) => return error_response(StatusCode::NOT_FOUND, &why.to_string()),
     };
     let sealed = admin.cluster.seal_keys().seal(id.nonce, &id.birth).unwrap_or_default();
-    match admin.queries.end_session(id.nonce, &id.birth).await {
+    match admin.queries.end_for_operator(id.nonce, &id.birth).await {
         Some(EndOutcome::Ended) => ok_response(&json!({ "ended": true, "id": short_id(&sealed) })),
         Some(EndOutcome::Gone(_) | EndOutcome::Elsewhere(None)) => {
             let found = lookup::by_session(admin, &sealed, &id).await;

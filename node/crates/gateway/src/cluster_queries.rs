@@ -161,6 +161,18 @@ impl ClusterQueries {
         (found.map(|(_, entry)| entry.birth), page.unreachable)
     }
 
+    /// Like [`Self::end_session`], and reports the operator's act.
+    pub async fn end_for_operator(&self, nonce: Nonce, birth: &Birth) -> Option<EndOutcome> {
+        let route = self.backends.route_path(birth.route).unwrap_or_default();
+        let outcome = self.end_session(nonce, birth).await;
+        if outcome == Some(EndOutcome::Ended) {
+            let id = self.cluster.seal_keys().seal(nonce, birth);
+            let session = id.map(|id| short_id(&id).to_owned()).unwrap_or_default();
+            self.events.emit(Event::SessionEnded { session, route });
+        }
+        outcome
+    }
+
     /// Ends a session on whichever node owns it.
     pub async fn end_session(&self, nonce: Nonce, birth: &Birth) -> Option<EndOutcome> {
         let me = self.cluster.me();
@@ -187,14 +199,7 @@ impl ClusterQueries {
 
     /// Ends a session on this node, at the request of this or another node.
     pub(crate) async fn end_locally(&self, EndSession { nonce, birth }: EndSession) -> EndOutcome {
-        let route = self.backends.route_path(birth.route).unwrap_or_default();
-        let id = self.cluster.seal_keys().seal(nonce, &birth);
-        let outcome = self.directory.end_by_operator(nonce, birth).await;
-        if outcome == EndOutcome::Ended {
-            let session = id.map(|id| short_id(&id).to_owned()).unwrap_or_default();
-            self.events.emit(Event::SessionEnded { session, route });
-        }
-        outcome
+        self.directory.end_by_operator(nonce, birth).await
     }
 
     /// Returns the load of every node, and the nodes that did not respond.

@@ -99,7 +99,8 @@ async fn remove(admin: &Admin, Inventory { caller, user, sessions, states }: Inv
     // A merged session would reopen its members.
     let (merged, others): (Vec<_>, Vec<_>) = sessions.iter().partition(|session| !session.members.is_empty());
     for batch in merged.chunks(64).chain(others.chunks(64)) {
-        join_all(batch.iter().map(|session| admin.queries.end_session(session.nonce, &session.birth))).await;
+        join_all(batch.iter().map(|session| admin.queries.end_for_operator(session.nonce, &session.birth)))
+            .await;
     }
 
     for route in removal.before.accounts.iter().filter_map(|account| account.route.as_ref()) {

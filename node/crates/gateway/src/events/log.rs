@@ -56,7 +56,7 @@ pub(super) fn log_event(event: &Event) {
             }
         }
         Event::SessionEnded { session, route } => {
-            info!(kind, session, route, "a session was ended, by an operator or by its merged session")
+            info!(kind, session, route, "an operator has ended a session")
         }
         Event::UpstreamChanged { route, upstream, address, state, error } => {
             let address = format_address(address);
