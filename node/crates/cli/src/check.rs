@@ -31,11 +31,12 @@ pub(crate) struct ConfigFile {
 
 impl ConfigFile {
     pub(super) fn path(&self) -> PathBuf {
-        let named = self.file.as_ref().or(self.config.as_ref()).cloned();
-        named
-            .or_else(|| config::find_file(&Variables::from_env()))
-            .unwrap_or_else(|| config::DEFAULT_FILE.into())
+        self.file.as_ref().or(self.config.as_ref()).cloned().unwrap_or_else(default_file)
     }
+}
+
+pub(super) fn default_file() -> PathBuf {
+    config::find_file(&Variables::from_env()).unwrap_or_else(|| config::DEFAULT_FILE.into())
 }
 
 pub(super) fn run(file: &Path, starts: bool, servers: &Servers) -> Result<(), CliError> {

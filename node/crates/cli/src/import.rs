@@ -107,7 +107,7 @@ impl ImportArgs {
     ) -> Result<Vec<u8>, CliError> {
         let old_text = decode_text(old).map_err(|error| invalid(target, error))?;
         let routes = imported.missing_routes(old_text, changes).map_err(|error| invalid(target, error))?;
-        let mut text = old_text.to_owned() + &self.pinned(&routes)?;
+        let mut text = Imported::without_empty_routes(old_text) + &self.pinned(&routes)?;
         imported.merge_in(&mut text, changes).map_err(|error| invalid(target, error))?;
         self.settings.add_to(&mut text, changes).map_err(|error| invalid(target, error))?;
 

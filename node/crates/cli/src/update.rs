@@ -13,9 +13,8 @@ use std::path::PathBuf;
 
 #[derive(Debug, Args)]
 pub(crate) struct UpdateArgs {
-    /// The TOML configuration file
-    #[arg(default_value = ringway_config::DEFAULT_FILE)]
-    file: PathBuf,
+    /// The TOML configuration file [default: RINGWAY_CONFIG, or ringway.toml]
+    file: Option<PathBuf>,
     /// Update only these routes, such as /memory, and their dependencies even if their versions stay
     routes: Vec<String>,
     /// Show the newer versions, and leave the file as it is
@@ -24,6 +23,7 @@ pub(crate) struct UpdateArgs {
 }
 
 pub(super) fn run(UpdateArgs { file, routes, dry_run }: &UpdateArgs) -> Result<(), CliError> {
+    let file = &file.clone().unwrap_or_else(crate::check::default_file);
     let invalid = |error: &dyn std::fmt::Display| CliError::usage(format!("{}: {error}", file.display()));
     let bytes = fs::read(file).map_err(|error| invalid(&error))?;
     let text = decode_text(&bytes).map_err(|error| invalid(&error))?;

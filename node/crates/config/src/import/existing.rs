@@ -1,4 +1,4 @@
-//! Adds imported servers to the text of an existing configuration. Only inserts text, so comments and layout stay.
+//! Adds imported servers to the text of an existing configuration. Edits the text in place, so comments and layout stay.
 
 use super::{ImportError, Imported, merged_route};
 use toml::Spanned;
@@ -10,6 +10,18 @@ impl Imported {
         let file = DeTable::parse(text).ok()?;
         let mut paths = self.servers.iter().map(|route| &route.path).chain(&self.merged_path);
         paths.find(|path| find_route(file.get_ref(), path).is_some())
+    }
+
+    /// Removes `route = []`, which TOML does not let later tables extend.
+    pub fn without_empty_routes(text: &str) -> String {
+        let mut kept = text.to_owned();
+        if let Ok(file) = DeTable::parse(text)
+            && let Some((key, routes)) = file.get_ref().get_key_value("route")
+            && routes.get_ref().as_array().is_some_and(|routes| routes.is_empty())
+        {
+            kept.replace_range(key.span().start..routes.span().end, "");
+        }
+        kept
     }
 
     /// Returns the servers' routes that a configuration lacks, and says in `changes` what becomes of each server.

@@ -330,3 +330,9 @@ fn unprintable_text_is_escaped_and_keeps_its_value() {
         assert_eq!([&route["command"][1], &route["env"][odd], &route["tools"][0]["name"][0]], [odd; 3]);
     }
 }
+
+#[test]
+fn empty_route_list_makes_way() {
+    assert_eq!(Imported::without_empty_routes("log = 'a'\nroute = [ ] # none\n"), "log = 'a'\n # none\n");
+    assert_eq!(Imported::without_empty_routes("[[route]]\n"), "[[route]]\n");
+}
