@@ -72,7 +72,7 @@ impl Site {
     async fn start(nodes: usize, route: Route) -> anyhow::Result<Site> {
         let (keys, key) = (places::scratch_file("api-keys", users::key_file(1))?, users::first_key());
         let config =
-            format!("edition = '2027.1'\nauth.api_keys = {keys:?}\n{}", route.text("sleep_after", "1s"));
+            format!("edition = '2027.2'\nauth.api_keys = {keys:?}\n{}", route.text("sleep_after", "1s"));
         let cluster = Plan::nodes(nodes).config(config).start().await?;
         Ok(Site { session: Session::open_as(Client::with_token(&key), &cluster.url("a")).await?, cluster })
     }

@@ -23,7 +23,7 @@ use arc_swap::{ArcSwap, Guard};
 use forgotten::ForgottenNodes;
 use join_status::JoinStatus;
 use proto::id::{Incarnation, NodeName, NodeRef, SealKeys, Tag};
-use proto::protocol::{VERDICTS_MAX, VERDICTS_MAX_0_1};
+use proto::protocol::{VERDICTS_MAX, VERDICTS_MAX_0_1, is_large_cluster};
 use proto::wire::{LeaseMessage, LeaseMessageBody, NodeInfo, Phase, WireVersion};
 use ringway_decisions::lease::{Effect, Lease, LeaseRules, idle};
 use ringway_decisions::succession::Succession;
@@ -347,6 +347,14 @@ impl Cluster {
         self.seeds_known.load(Ordering::Relaxed)
             && self.phase() != Phase::Joining
             && is_stable(&self.topology.borrow())
+    }
+
+    /// Returns whether several nodes are joining a large cluster. Work with every peer then waits, and leaves the CPU to them.
+    pub fn is_forming(&self) -> bool {
+        let Topology { view, since, .. } = &**self.topology.borrow();
+        is_large_cluster(view.nodes().len())
+            && since.elapsed() < VIEW_SETTLED_AFTER
+            && view.nodes().iter().filter(|info| info.phase == Phase::Joining).count() > 1
     }
 
     /// Returns whether the view is settled and lacks no node known from lease messages. Such a node may hold records.

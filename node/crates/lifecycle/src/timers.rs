@@ -30,6 +30,8 @@ pub(crate) const GOSSIP_POLL: Duration = Duration::from_millis(20);
 pub(crate) const LATER_RESPONSE_TIMEOUT: Duration = Duration::from_millis(200);
 /// The pause before further peers are asked for this node's known incarnations.
 pub(crate) const QUERY_WAVE_PAUSE: Duration = Duration::from_millis(400);
+/// The time in which gossip spreads that some of a crowd of new nodes have become active.
+pub(crate) const JOIN_TURN: Duration = Duration::from_secs(1);
 /// Time for gossip to report other processes with this name. It omits those that ended long ago.
 pub(crate) const NAMESAKE_WAIT: Duration = Duration::from_secs(1);
 /// An unresponsive process without a new heartbeat for this long has ended. Heartbeats arrive every 200 ms.

@@ -90,6 +90,10 @@ impl Lifelines {
         }
     }
 
+    pub fn has_target(&self, node: NodeRef) -> bool {
+        self.tasks.locked().contains_key(&node)
+    }
+
     /// Opens the lifelines to some of the targets at once.
     pub fn hurry(&self, is_urgent: impl Fn(NodeRef) -> bool) {
         for (node, task) in self.tasks.locked().iter() {

@@ -99,6 +99,10 @@ impl Network for StateNetwork {
         self.cluster.is_empty_node(node)
     }
 
+    fn is_forming(&self) -> bool {
+        self.cluster.is_forming()
+    }
+
     fn is_leased(&self) -> bool {
         self.cluster.is_leased()
     }

@@ -35,7 +35,7 @@ pub(super) async fn run(client: &HolderClient) {
             let standing = holder.standing(); // reads all peers, so not once for each
             peers.retain(|peer| is_due(&standing, peer.node));
         }
-        for peer in peers {
+        for peer in peers.into_iter().take_while(|_| !client.network().is_forming()) {
             let tenure = Some(holder.standing())
                 .filter(|standing| is_due(standing, peer.node))
                 .map(|standing| standing.tenure());

@@ -47,6 +47,11 @@ pub trait Network: Debug + Send + Sync {
         false
     }
 
+    /// Returns whether so many nodes are joining that work with every peer should wait.
+    fn is_forming(&self) -> bool {
+        false
+    }
+
     fn is_leased(&self) -> bool;
 
     /// Returns how often this node has regained its lease without the witnesses that could have declared it dead.

@@ -77,8 +77,9 @@ async fn persist(states: &States, is_restoring: bool) {
 
 async fn wait(states: &States, goal: Goal, progress: &watch::Sender<Restoration>) {
     let network = states.network();
-    while !(network.me().is_active && network.is_leased()) {
-        sleep(RESTORATION_POLL_MIN).await;
+    network.wait_until(|| network.me().is_active && network.is_leased()).await;
+    while network.is_forming() {
+        sleep(RESTORATION_POLL_MAX).await;
     }
     // After a restart of the whole cluster, no other node would take the clients meanwhile.
     if goal == Goal::NoSoleCopy && !has_established_peer(states).await {

@@ -40,6 +40,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const UNRESPONSIVE_AFTER: Ms = 5 * BEAT_INTERVAL;
 /// How long a node keeps being probed after a request waited for it or was sent to it.
 const PROBE_DURATION: Ms = 3_000;
+/// Once no request asks for it, a node that answers gets probes only as often as keeps it responsive.
+const QUIET_PROBE_GAP: Ms = UNRESPONSIVE_AFTER - 3 * BEAT_INTERVAL / 2;
 /// How much later each successive witness proposes a verdict, so that proposals rarely compete. The first witness
 /// proposes immediately.
 const RANK_STEP_PROOF: Ms = 40;

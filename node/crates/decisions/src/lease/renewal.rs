@@ -1,6 +1,6 @@
 //! Keeps a node's own lease: chooses its witnesses, and sends its beats.
 
-use super::{Effect, Lease, LeaseRule, Ms, SILENCE_TIMEOUT, WitnessChoice};
+use super::{BEAT_INTERVAL, Effect, Lease, LeaseRule, Ms, QUIET_PROBE_GAP, SILENCE_TIMEOUT, WitnessChoice};
 use crate::witness;
 use proto::id::NodeRef;
 use proto::wire::Phase;
@@ -47,7 +47,10 @@ impl Lease {
             |node: &NodeRef| self.roster.listed.get(node).is_some_and(|phase| *phase != Phase::Dead);
         let unreachable: Vec<_> = self.own.unanswered.unreachable().filter(is_listed_alive).collect();
         let doubted = refusing.chain(unreachable).filter(|node| !gone(*node));
-        let probed = self.probed.keys().copied().chain(doubted).chain(awaited);
+        let due = self.probed.iter().filter(|(node, probe)| {
+            now <= probe.last + BEAT_INTERVAL || now >= self.own.last_acknowledged(**node) + QUIET_PROBE_GAP
+        });
+        let probed = Vec::from_iter(due.map(|(node, _)| *node)).into_iter().chain(doubted).chain(awaited);
         let messages = self.own.due_messages(self.me(), digest, gone, living, probed, now);
         self.effects.extend(messages.into_iter().map(|(to, body)| Effect::Send { to, body }));
     }

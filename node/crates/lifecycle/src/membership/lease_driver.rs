@@ -33,8 +33,14 @@ pub fn maintain_lifelines(
             let (heirs, _) = runner.cluster.heirs();
             let heirs = heirs.iter().filter_map(|heir| Some(topology.view.get(*heir)?.peer));
             runner.peers.keep_connected(is_large.then(|| heirs.collect()));
-            lifelines.set_targets(runner.lifeline_targets());
-            lifelines.hurry(|node| !is_large || runner.cluster.needs_lifeline_now(node));
+
+            let is_urgent = |node| !is_large || runner.cluster.needs_lifeline_now(node);
+            let mut targets = runner.lifeline_targets();
+            if runner.cluster.is_forming() {
+                targets.retain(|(node, _)| lifelines.has_target(*node) || is_urgent(*node));
+            }
+            lifelines.set_targets(targets);
+            lifelines.hurry(is_urgent);
             let _ = periodic::timeout(LIFELINES_INTERVAL, topology_rx.changed()).await;
         }
     })

@@ -2,7 +2,7 @@
 //! of sessions that have moved.
 
 use super::effects::EffectRunner;
-use crate::timers::VERDICTS_TIMEOUT;
+use crate::timers::{JOIN_TURN, VERDICTS_TIMEOUT};
 use proto::protocol::{VERDICTS_MAX, is_large_cluster};
 use proto::wire::{FetchVerdicts, LeaseMessage, LeaseMessageBody, NodeInfo, Phase, Verdict, VerdictsFetched};
 use ringway_cluster::Cluster;
@@ -21,6 +21,10 @@ pub(super) async fn learn_and_activate(runner: &EffectRunner, gossip: &Gossip) {
         let _ = periodic::timeout(periodic::STEP, cluster.changed()).await;
     }
 
+    while !is_my_turn(cluster) {
+        periodic::sleep(JOIN_TURN).await;
+    }
+
     let found = sources(cluster);
     if found.is_empty() {
         cluster.enter_active();
@@ -37,6 +41,15 @@ pub(super) async fn learn_and_activate(runner: &EffectRunner, gossip: &Gossip) {
         wait_for_sync(cluster, &found).await;
         cluster.set_learning_verdicts(false);
     }
+}
+
+/// Lets a crowd of new nodes at most double the cluster in each turn. The few active nodes would otherwise become
+/// everyone's source and witnesses at once.
+fn is_my_turn(cluster: &Cluster) -> bool {
+    let view = &cluster.topology().view;
+    let joining = view.nodes().iter().filter(|info| info.phase == Phase::Joining).count();
+    let active = view.active().count();
+    !is_large_cluster(joining) || active == 0 || fastrand::usize(..joining) < active
 }
 
 /// Returns the other nodes that have joined, the oldest first.
