@@ -119,7 +119,8 @@ async fn names_servers_that_fail() {
     fs::remove_file(&broken).unwrap();
     let session = wait_for("the server starts", TIMEOUT, async || office.open("bob", &url).await).await;
     cluster.wait_until_healthy("a").await.unwrap();
-    cluster.wait_for_problem("a", "requests_failing", "of bob failed in the last minute").await;
+    let problem = cluster.wait_for_problem("a", "requests_failing", "of bob failed in the last minute").await;
+    assert!(problem["cause"].to_string().contains("no database"), "{problem}");
 
     session.call(&url, 2, "note", json!({})).await.unwrap();
     assert!(office.open("ann", &url).await.is_err());
@@ -326,4 +327,13 @@ async fn proxy_that_drops_keys_is_a_problem_but_strangers_are_not() {
         let problems = office.cluster.problems("a").await.unwrap();
         assert_eq!(problems.iter().any(|it| it["failures"]["reason"] == "unauthorized"), is_problem);
     }
+}
+
+#[tokio::test]
+async fn drained_seed_is_a_problem_until_it_is_forgotten() {
+    let Office { mut cluster, .. } = Office::start(2, "", &[server("/mcp", &[])]).await;
+    cluster.drain("a", TIMEOUT).await.unwrap();
+    assert_eq!(cluster.wait_for_problem("b", "seed_unusable", "forget").await["nodes"], json!(["a"]));
+    cluster.run_cli("b", &["forget", "a", "--yes"]).await.assert_code(0);
+    cluster.wait_until_healthy("b").await.unwrap();
 }

@@ -22,14 +22,15 @@ pub(super) fn merge(all: Vec<Problem>, is_member: impl Fn(&str, &str) -> bool) -
             merged.push(problem);
             continue;
         };
-        unite(&mut same.nodes, problem.nodes);
         if let Some((total, more)) = same.failures.as_mut().zip(problem.failures) {
-            // A failure that no success has followed may also be among those of the last minute.
-            if total.ongoing == more.ongoing {
-                total.count += more.count;
+            // The last minute's failures include the ongoing ones, and others that a success has followed.
+            if total.ongoing != more.ongoing {
+                continue;
             }
+            total.count += more.count;
             unite(&mut total.callers, more.callers);
         }
+        unite(&mut same.nodes, problem.nodes);
     }
 
     let is_echo = |problem: &&Problem| {

@@ -3,7 +3,7 @@
 //! A node derives its list from its components' state whenever it is asked, so no code has to clear a problem. Whatever
 //! the other checks miss, [`outcomes`] reports by its effect: requests that fail.
 
-mod edits;
+mod clues;
 mod merge;
 mod nodes;
 mod outcomes;
@@ -20,7 +20,7 @@ pub use restart::RestartCheck;
 
 use super::node_query::NodeQuery;
 use super::{Admin, callers, membership};
-use edits::Edit;
+use clues::Clues;
 use problem::{Kind, Problems};
 use proto::id::Principal;
 use ringway_admin_api::{BackupStatus, FailedRequest, NodeList, Problem, Status, Survival};
@@ -41,7 +41,7 @@ pub(super) struct NodeStatus {
     streaks: Vec<Streak>,
     links: Option<Links>,
     backup: Option<BackupStatus>,
-    edit: Option<Edit>,
+    clues: Clues,
 }
 
 /// Returns this node's list. A problem without `nodes` is the node's own, and callers are hashes.
@@ -77,7 +77,7 @@ async fn complete(admin: &Admin, mut problems: Problems) -> NodeStatus {
         streaks,
         links: Some(Links::of_node(admin)),
         backup,
-        edit: Edit::of_node(admin),
+        clues: Clues::of_node(admin),
     }
 }
 
@@ -86,10 +86,10 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
     let list = membership::node_list(admin).await;
     let mut reported = nodes::of_unreachable(admin, &unreachable).0;
     let mut backups = Vec::new();
-    let mut all_edits = Vec::new();
+    let mut all_clues = Vec::new();
     let mut all_streaks = Vec::new();
     let mut all_links = BTreeMap::new();
-    for (node, NodeStatus { problems, streaks, links, backup, edit }) in answers {
+    for (node, NodeStatus { problems, streaks, links, backup, clues }) in answers {
         // 0.6.0 lists every ordinary failure as `many_errors`.
         for mut problem in problems.into_iter().filter(|problem| !Kind::ManyErrors.is(problem)) {
             if problem.nodes.is_empty() {
@@ -98,7 +98,7 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
             reported.push(problem);
         }
         backups.extend(backup);
-        all_edits.extend(edit.map(|edit| (node.to_string(), edit)));
+        all_clues.push((node.to_string(), clues));
         all_streaks.extend(streaks.into_iter().map(|streak| (node.to_string(), streak)));
         all_links.extend(links.map(|links| (node, links)));
     }
@@ -123,7 +123,7 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
     .await;
     for problem in &mut problems {
         merge::describe_failures(problem);
-        edits::mention(problem, &all_edits, is_member);
+        clues::mention(problem, &all_clues, is_member);
     }
     let survival = survival::compute(admin.cluster.topology().view.nodes(), all_links, &problems);
     Status {

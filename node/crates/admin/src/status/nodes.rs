@@ -124,6 +124,8 @@ pub(super) fn check(admin: &Admin, list: &NodeList, problems: &mut Problems) {
         }
     }
 
+    check_drained_seeds(admin, list, problems);
+
     for difference in list.differences.iter().flatten() {
         problems.add(Kind::NodesDiffer, &difference.why, &difference.remedy).subject =
             Some(difference.part.clone());
@@ -134,6 +136,22 @@ pub(super) fn check(admin: &Admin, list: &NodeList, problems: &mut Problems) {
         let cause = format!("nodes run the versions {}", join_list(versions));
         let remedy = "finish the upgrade; nodes before 0.6.0 don't report their problems";
         problems.add(Kind::NodesDiffer, cause, remedy).subject = Some("version".to_owned());
+    }
+}
+
+/// A drained node that the seeds still name was meant to return. Its clients fail, and no other node sees them.
+fn check_drained_seeds(admin: &Admin, list: &NodeList, problems: &mut Problems) {
+    for node in list.nodes.iter().filter(|node| node.left) {
+        let is_seed = list.seeds.iter().any(|seed| seed.address.as_ref() == Some(&node.peer));
+        let is_replaced = list.nodes.iter().any(|other| other.peer == node.peer && !other.left);
+        let is_forgotten = node.name.parse().is_ok_and(|name| admin.states.network().is_forgotten(&name));
+        if is_seed && !is_replaced && !is_forgotten {
+            problems.add(
+                Kind::SeedUnusable,
+                "this seed has stopped after a drain and has not returned, so clients that use only this node fail",
+                "start the node, whose log says why if it can't; run `ringway forget NAME` if it is gone for good",
+            ).nodes = vec![node.name.clone()];
+        }
     }
 }
 

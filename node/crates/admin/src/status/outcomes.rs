@@ -257,7 +257,7 @@ fn report(
         };
     let cause =
         if let Place::Replica(name) = place { format!("only at the replica {name}: {cause}") } else { cause };
-    let cause = if latest.reason == FailureReason::Unanswered {
+    let cause = if matches!(latest.reason, FailureReason::Unanswered | FailureReason::UpstreamBroke) {
         format!("{cause}, after {:.1} s", latest.failure.took_ms as f64 / 1e3)
     } else {
         cause

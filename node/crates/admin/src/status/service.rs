@@ -75,7 +75,7 @@ fn check_replicas(admin: &Admin, replicas: &[&ReplicaReport], route: &Route, pro
     let is_up = |replica: &ReplicaReport| replica.state == ReplicaState::Up;
     let is_served = replicas.iter().any(|replica| is_up(replica));
     for report in replicas {
-        let ReplicaReport { upstream, address, state, last_error, .. } = report;
+        let ReplicaReport { state, last_error, .. } = report;
         let remedy = match state {
             ReplicaState::Up => continue,
             ReplicaState::Retired if is_served => continue,
@@ -94,15 +94,19 @@ fn check_replicas(admin: &Admin, replicas: &[&ReplicaReport], route: &Route, pro
                 )
                 .to_owned(),
         };
-        let address = address
-            .filter(|it| !upstream.contains(&it.to_string()))
-            .map(|it| format!(" at {it}"))
-            .unwrap_or_default();
         let error = last_error.as_ref().map(|error| format!(": {}", error.what)).unwrap_or_default();
         let error = error.trim_end_matches(&format!("; {remedy}"));
         let kind = if is_served { Kind::ServerFailing } else { Kind::RouteDown };
-        problems.add(kind, format!("{upstream}{address} is {}{error}", state.as_str()), remedy).subject =
-            Some(route.path.clone());
+        problems
+            .add(kind, format!("{} is {}{error}", name_replica(report), state.as_str()), remedy)
+            .subject = Some(route.path.clone());
+    }
+}
+
+pub(super) fn name_replica(ReplicaReport { upstream, address, .. }: &ReplicaReport) -> String {
+    match address.filter(|address| !upstream.contains(&address.to_string())) {
+        Some(address) => format!("{upstream} at {address}"),
+        None => upstream.to_string(),
     }
 }
 

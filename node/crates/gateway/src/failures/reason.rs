@@ -85,7 +85,7 @@ reasons! {
     ServerError = "server_error", Call, "check the server's own settings and credentials";
     ToolError = "tool_error", Call, "check the server's own settings and credentials; `ringway call` shows a tool's error";
     ListSlow = "list_slow", Call, "check whether the server hangs or starts slowly";
-    Unanswered = "unanswered", Call, "check whether the server or the network to it hangs, or a proxy or client gives up too early, and set call_timeout on the route";
+    Unanswered = "unanswered", Call, "raise the timeout of the proxy or client if it gives up too early; if the server or its network hangs, repair that, and set call_timeout on the route";
     InvalidRequest = "invalid_request", Caller, "compare the clients' requests with `ringway tools` and the route's limits";
     TlsRefused = "tls_refused", Caller, "check that the certificate in tls has the name that clients use, and its whole chain";
     NoRoute = "no_route", Caller, "compare the URL that clients or their proxy use, and its scheme, with `ringway routes`";
@@ -114,6 +114,9 @@ impl FailureReason {
             }
             (Self::Unauthorized, Some(route)) if matches!(route.auth.as_deref(), Some(Auth::Header(_))) => {
                 "check that the proxy sends the header in the route's auth, from an address in trusted_proxies"
+            }
+            (Self::UpstreamBroke, Some(route)) if route.command().is_none() => {
+                "check whether the server crashes, or a proxy or firewall on the way cuts its responses"
             }
             _ => self.remedy(),
         }
