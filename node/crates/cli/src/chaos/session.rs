@@ -16,6 +16,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+/// Among more nodes, sessions keep their entry nodes and pause longer, so that the test's load does not grow with the cluster.
+pub(super) const FULL_LOAD_NODES_MAX: usize = 12;
+
 /// The state that all sessions share.
 #[derive(Default)]
 pub(super) struct Traffic {
@@ -36,6 +39,8 @@ pub(super) struct Session {
     traffic: Arc<Traffic>,
     rng: SeededRng,
     tools: ToolWatch,
+    /// The node that got the last request.
+    entry: String,
 }
 
 #[derive(Clone, Copy)]
@@ -70,7 +75,7 @@ impl Session {
         // Don't watch a merged route's tool list, which omits members that are restarting. The members are tested in
         // sessions of their own.
         let tools = if workload.listing.members.is_empty() { ToolWatch::NoneYet } else { ToolWatch::Off };
-        Self { tools, index, client, workload, expected, traffic, rng }
+        Self { tools, index, client, workload, expected, traffic, rng, entry: String::new() }
     }
 
     pub(super) async fn run_round(&mut self) -> Outcome {
@@ -187,8 +192,14 @@ impl Session {
     fn pick_entry(&mut self) -> String {
         let mut nodes = Vec::from_iter(self.traffic.rotation.locked().clone());
         self.rng.shuffle(&mut nodes);
+        if nodes.len() > FULL_LOAD_NODES_MAX
+            && let Some(last) = nodes.iter().position(|(name, _)| *name == self.entry)
+        {
+            nodes.swap(0, last);
+        }
         self.client.transport.urls =
             nodes.iter().map(|(_, origin)| format!("{origin}{}", self.workload.listing.path)).collect();
-        nodes.into_iter().next().unwrap_or_default().0
+        self.entry = nodes.into_iter().next().unwrap_or_default().0;
+        self.entry.clone()
     }
 }

@@ -6,7 +6,7 @@ use crate::chaos::args::ChaosArgs;
 use crate::chaos::load::Load;
 use crate::chaos::preflight;
 use crate::chaos::report::print_progress;
-use crate::chaos::session::{Session, Traffic};
+use crate::chaos::session::{FULL_LOAD_NODES_MAX, Session, Traffic};
 use crate::chaos::tally::{Outcome, Tally};
 use crate::chaos::workload::Workload;
 use crate::connector::{McpClient, close};
@@ -293,8 +293,9 @@ impl<'a> Watcher<'a> {
     }
 
     fn add_session(&mut self, opened: anyhow::Result<Session>) {
+        let factor = self.watch.serving().count().div_ceil(FULL_LOAD_NODES_MAX).max(1);
         match opened {
-            Ok(session) => self.load.add(session, self.args.interval),
+            Ok(session) => self.load.add(session, self.args.interval * factor as u32),
             Err(error) => self.tally().errors.push(format!("{error:#}")),
         }
     }
