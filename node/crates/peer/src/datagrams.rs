@@ -10,7 +10,7 @@ mod keys;
 pub(super) use keys::ControlKeys;
 
 use super::datagram_frames::{DatagramFrames, FRAME_BYTE};
-use super::echoes::Echoes;
+use super::echoes::{EchoPart, Echoes};
 use super::recent_nonces::RecentNonces;
 use super::relay::{DirectSender, ENVELOPE_BYTE, Envelope, Relays};
 use super::tunnels::{DatagramBatch, TunnelInbox, Tunnels, canonical_address, to_socket_family};
@@ -247,8 +247,10 @@ impl QuicSocket {
         match opened {
             Some(payload) if payload.first() == Some(&PROBE_BYTE) => {
                 control.tunnels.confirm_probe(from);
-                if let Some((to, answer)) = control.echoes.receive(payload) {
-                    control.send_padded(to, answer);
+                match control.echoes.receive(payload) {
+                    Some(EchoPart::Request { from, answer }) => control.send_padded(from, answer),
+                    Some(EchoPart::Answer(peer)) => control.relays.record_echo(peer),
+                    None => {}
                 }
             }
             Some(payload) if payload.first() == Some(&ENVELOPE_BYTE) => {

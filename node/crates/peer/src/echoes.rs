@@ -40,6 +40,16 @@ struct Echo {
     answered_at: Option<Instant>,
 }
 
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum EchoPart {
+    /// Has the head of the answer.
+    Request {
+        from: SocketAddr,
+        answer: Vec<u8>,
+    },
+    Answer(SocketAddr),
+}
+
 impl Echoes {
     /// Returns the head of a probe that asks `peer` for an answer, unless one was just sent.
     pub(super) fn request(&self, peer: SocketAddr, own: SocketAddr) -> Option<Vec<u8>> {
@@ -80,18 +90,22 @@ impl Echoes {
         is_due && !self.has_answered(peer, Instant::now())
     }
 
-    /// Handles a probe. Returns the destination and the head of its answer, if it asks for one.
-    pub(super) fn receive(&self, mut probe: Bytes) -> Option<(SocketAddr, Vec<u8>)> {
+    /// Handles a probe, if it is part of an echo.
+    pub(super) fn receive(&self, mut probe: Bytes) -> Option<EchoPart> {
         let [_, kind, token @ ..] = take::<10>(&mut probe)?;
         if kind == REQUEST {
-            return Some((take_address(&mut probe)?, [&[PROBE_BYTE, ANSWER][..], &token].concat()));
+            return Some(EchoPart::Request {
+                from: take_address(&mut probe)?,
+                answer: [&[PROBE_BYTE, ANSWER][..], &token].concat(),
+            });
         }
         if kind == ANSWER
-            && let Some(echo) = self.by_peer.locked().values_mut().find(|echo| echo.token == token)
+            && let Some((peer, echo)) = self.by_peer.locked().iter_mut().find(|(_, echo)| echo.token == token)
         {
             echo.token = new_token();
             echo.unanswered_since = None;
             echo.answered_at = Some(Instant::now());
+            return Some(EchoPart::Answer(*peer));
         }
         None
     }
@@ -118,11 +132,14 @@ async fn answer_counts_once_and_only_for_its_peer() {
     let [own, peer, other] = [1, 2, 3].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
     let echoes = Echoes::default();
     echoes.request(other, own);
-    let (to, answer) =
-        Echoes::default().receive(echoes.request(peer, own).expect("the first").into()).expect("an answer");
-    assert_eq!(to, own);
+    let Some(EchoPart::Request { from, answer }) =
+        Echoes::default().receive(echoes.request(peer, own).expect("the first").into())
+    else {
+        panic!("no answer")
+    };
+    assert_eq!(from, own);
     for expected in [true, false] {
-        assert_eq!(echoes.receive(answer.clone().into()), None);
+        assert_eq!(echoes.receive(answer.clone().into()), expected.then_some(EchoPart::Answer(peer)));
         assert_eq!([peer, other].map(|addr| echoes.has_answered(addr, Instant::now())), [expected, false]);
         tokio::time::advance(ECHO_VALID_FOR).await;
     }

@@ -10,12 +10,13 @@ mod death_detector;
 use super::endpoint::{Greeting, PeerEndpoint, wait_for_revocation};
 use super::identity::{KeyStatus, PresentedKeys, PublicKey};
 use super::tcp_port::{PeerTlsStream, TcpPurpose, open};
-use crate::timers::{GREETING_TIMEOUT, REDIAL_BACKOFF_MAX};
+use crate::timers::{GREETING_TIMEOUT, LIFELINE_SPACING, REDIAL_BACKOFF_MAX};
 use death_detector::{DeathDetector, LifelineFinding};
 use proto::id::NodeRef;
 use proto::wire::Hello;
 use ringway_runtime::{MutexExt, Pacer, awake};
 use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -72,19 +73,28 @@ impl Lifelines {
     /// about a removed node may still arrive.
     pub fn set_targets(&self, nodes: impl IntoIterator<Item = (NodeRef, SocketAddr)>) {
         let wanted: HashMap<_, _> = nodes.into_iter().collect();
+        let count = wanted.len() as u64;
         let mut tasks = self.tasks.locked();
         tasks.retain(|node, task| wanted.get(node) == Some(&task.addr));
         for (node, addr) in wanted {
             tasks.entry(node).or_insert_with(|| {
                 let patience = CancellationToken::new();
-                let task = ringway_runtime::spawn(maintain(
+                let lifeline = maintain(
                     self.endpoint.clone(),
                     node,
                     addr,
                     self.events.clone(),
                     self.pacer.clone(),
                     patience.clone(),
-                ));
+                );
+                // Spreads the handshakes that a new node gets from all others.
+                let place = RandomState::new().hash_one(()) % count;
+                let delay =
+                    tokio::time::timeout(LIFELINE_SPACING * place as u32, patience.clone().cancelled_owned());
+                let task = ringway_runtime::spawn(async move {
+                    let _ = delay.await;
+                    lifeline.await;
+                });
                 LifelineTask { addr, patience, _task: AbortOnDropHandle::new(task) }
             });
         }

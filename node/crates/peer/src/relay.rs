@@ -90,6 +90,13 @@ impl Relays {
         }
     }
 
+    /// Counts an echo as a direct answer. A peer ignores pings until gossip has told it of this node.
+    pub(super) fn record_echo(&self, peer: SocketAddr) {
+        if let Some(search) = self.table.locked().searches.get_mut(&peer) {
+            search.record_answer(None, 0);
+        }
+    }
+
     /// Returns the node through which `peer` is reached, if any.
     pub(super) fn relay_to(&self, peer: SocketAddr) -> Option<SocketAddr> {
         if self.relayed.get() == 0 {

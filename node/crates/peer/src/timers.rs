@@ -67,6 +67,8 @@ pub(crate) const TUNNEL_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(60);
 
 // Lifelines.
 
+/// The mean time between the lifelines that a new node of a large cluster gets.
+pub(crate) const LIFELINE_SPACING: Duration = Duration::from_millis(200);
 /// Refusals closer together than this count as one.
 pub(crate) const REFUSAL_GAP_MIN: Duration = Duration::from_millis(10);
 /// Bounds of the exponential backoff after the first delays.

@@ -10,7 +10,7 @@ use super::error::{Result, StateError};
 use super::holder::{Holder, PAGE_SIZE};
 use super::network::StatePeer;
 use super::transfer::{Differences, ListEntry, ListPage, Reply, StoreRequest};
-use crate::timers::COMPARISON_POLL;
+use crate::timers::{COMPARISON_POLL, COMPARISON_SPACING};
 use proto::protocol::is_large_cluster;
 use proto::wire::{StateHead, StateId};
 use ringway_runtime::{Pacer, periodic};
@@ -25,15 +25,17 @@ pub(super) async fn run(client: &HolderClient) {
     loop {
         let mut peers = client.network().others();
         let is_large = is_large_cluster(peers.len() + 1);
-        if is_large {
-            // Nodes that start together must not all ask the same peer first.
-            let first = client.network().me().node.tag.0 as usize % peers.len();
-            peers.rotate_left(first);
-        }
+        // Nodes must neither all ask the same peer first, nor all ask a new peer at once.
+        let place = if is_large { client.network().me().node.tag.0 % peers.len() as u32 } else { 0 };
+        peers.rotate_left(place as usize);
         let is_due = |standing: &Standing, node| standing.is_leased() && !standing.has_compared(node);
-        {
+        let can_wait = {
             let standing = holder.standing(); // reads all peers, so not once for each
             peers.retain(|peer| is_due(&standing, peer.node));
+            standing.knows_all_states()
+        };
+        if is_large && can_wait && !peers.is_empty() {
+            tokio::time::sleep(COMPARISON_SPACING * place).await;
         }
         for peer in peers.into_iter().take_while(|_| !client.network().is_forming()) {
             let tenure = Some(holder.standing())

@@ -71,6 +71,8 @@ pub(crate) const COMPARISON_WAIT: Duration = Duration::from_secs(5);
 /// How long to wait before writing a pointer to disk, since the state's data often arrives soon and replaces the
 /// pointer.
 pub(crate) const POINTER_DELAY: Duration = Duration::from_secs(2);
+/// The mean time between the comparisons that a new node of a large cluster is asked for.
+pub(crate) const COMPARISON_SPACING: Duration = Duration::from_millis(70);
 /// How often a node looks for peers whose lists it has not compared in this tenure.
 pub(crate) const COMPARISON_POLL: Duration = Duration::from_millis(300);
 /// How long a repair waits for a second new standby.

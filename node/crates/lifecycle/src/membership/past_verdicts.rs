@@ -113,6 +113,8 @@ where
 async fn wait_for_sync(cluster: &Cluster, sources: &[NodeInfo]) {
     let is_synced = || sources.iter().any(|info| cluster.has_synced_with(info.node));
     while !is_synced() {
+        // In a large cluster, the sources need not be this node's witnesses.
+        sources.iter().take(SOURCES_MAX).for_each(|info| cluster.request_probe(info.node));
         let known = cluster.topology().succession.len();
         let progress = cluster.wait_until(|| is_synced() || cluster.topology().succession.len() > known);
         if timeout(VERDICTS_TIMEOUT, progress).await.is_err() {

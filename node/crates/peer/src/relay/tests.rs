@@ -92,6 +92,16 @@ fn both_ends_switch_to_working_relay_after_one_way_loss() {
 }
 
 #[test]
+fn echo_ends_a_search() {
+    let mut network = Network::new(3, &[(0, 1)]);
+    network.nodes[0].report_silence(addr(1));
+    network.run(1);
+    network.nodes[0].record_echo(addr(1));
+    network.run(5);
+    assert_eq!(network.relays(), [None; 2]);
+}
+
+#[test]
 fn relay_does_not_use_its_own_relay() {
     // A chain: 0 - 2 - 3 - 1.
     let mut network = Network::new(4, &[(0, 1), (0, 3), (2, 1)]);
