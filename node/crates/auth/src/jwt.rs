@@ -336,7 +336,7 @@ fn unknown_key_error(keys: &KeySnapshot) -> Denied {
         Some(_) if keys.failure.is_some() => {
             Denied::BadCredentials("The token's key is unknown, and the issuer's keys can't be fetched")
         }
-        Some(_) => Denied::BadCredentials("The token is signed with a key that the issuer does not publish"),
+        Some(_) => Denied::BadCredentials("The token is signed with a key that is not in the route's jwks"),
     }
 }
 

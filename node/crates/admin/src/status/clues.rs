@@ -68,7 +68,7 @@ pub(super) fn mention(
 
 fn latest_error(problem: &Problem, clues: &[(String, Clues)]) -> Option<String> {
     FailureReason::from_word(&problem.failures.as_ref()?.reason)
-        .filter(|reason| reason.blame() == Blame::Server)?;
+        .filter(|reason| reason.blame() == Blame::Server || *reason == FailureReason::Overloaded)?;
     let all = clues.iter().flat_map(|(node, clues)| clues.errors.iter().map(move |error| (node, error)));
     let of_route = all.filter(|(_, error)| Some(&error.route) == problem.subject.as_ref());
     let (node, ServerError { server, what, .. }) = of_route.min_by_key(|(_, error)| error.age_s)?;

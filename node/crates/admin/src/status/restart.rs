@@ -11,6 +11,7 @@ use ringway_os::Fault;
 use ringway_runtime::{MutexExt, awake};
 use ringway_state::Store;
 use ringway_text::join_list;
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -136,11 +137,16 @@ impl RestartCheck {
         for (setting, address) in addresses(config) {
             let port = if self.own_ports.contains(&address.port()) { 0 } else { address.port() };
             let (tried, name) = (SocketAddr::new(address.ip(), port), || format!("{setting} {address}"));
+            // A host may have no spare port, which this node would not need.
+            let judge = |bound: io::Result<()>| match bound {
+                Err(error) if port != address.port() && error.kind() == io::ErrorKind::AddrInUse => Ok(()),
+                other => other,
+            };
             if setting != "peer" {
-                TcpListener::bind(tried).with_context(name)?;
+                judge(TcpListener::bind(tried).map(drop)).with_context(name)?;
             }
             if matches!(setting, "peer" | "dns_listen") {
-                UdpSocket::bind(tried).with_context(name)?;
+                judge(UdpSocket::bind(tried).map(drop)).with_context(name)?;
             }
         }
         for route in &config.routes {
