@@ -23,6 +23,18 @@ step() {
     time "$@" || echo "failed: $*" >>"$failures"
 }
 
+# with_panics COMMAND...: runs tests, and keeps their panics for the summary, since the steps' output is interleaved.
+with_panics() {
+    local log status=0
+    log=$(mktemp)
+    "$@" | tee "$log" || status=$?
+    if ((status)); then
+        grep -a -A 3 'panicked at' "$log" | cut -c -500 >>"$failures"
+    fi
+    rm "$log"
+    return "$status"
+}
+
 # Job control gives the step a process group to end.
 background_step() {
     set -m
