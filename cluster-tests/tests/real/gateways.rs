@@ -62,7 +62,7 @@ async fn session_keeps_its_path_and_long_id_across_a_takeover() {
     }
 
     let opened = log.lock().unwrap().len();
-    cluster.kill(&cluster.owner("a", &session.id).await.unwrap()).await.unwrap();
+    cluster.kill_and_detect(&cluster.owner("a", &session.id).await.unwrap()).await.unwrap();
     assert_eq!(call(&cluster, &session, "/mcp/16384").await.unwrap(), "/gw/16384");
     let name = &cluster.names()[0];
     cluster.run_cli(name, &["end", &session.id]).await.assert_code(0);
