@@ -82,3 +82,18 @@ impl Exchanges {
         unanswered.filter(|peer| self.begin(*peer, Carrier::Connection))
     }
 }
+
+#[test]
+fn search_dials_only_after_unanswered_datagrams() {
+    let peer = SocketAddr::from(([127, 0, 0, 1], 1));
+    for answers in [true, false] {
+        let mut exchanges = Exchanges::default();
+        assert!(exchanges.begin_search(peer));
+        assert_eq!(exchanges.mark_sent(peer), Some(Carrier::Datagrams));
+        if answers {
+            exchanges.record_answer(peer);
+        }
+        assert_eq!([(); 2].map(|()| exchanges.finish_round()), [None, (!answers).then_some(peer)]);
+        assert_eq!(exchanges.mark_sent(peer), (!answers).then_some(Carrier::Connection));
+    }
+}

@@ -2,6 +2,7 @@
 
 mod one_way;
 mod parking;
+mod probes;
 mod replays;
 mod stalls;
 mod verdicts;

@@ -155,6 +155,26 @@ mod tests {
         LeaseMessageBody::Verdicts((0..count).map(verdict).collect())
     }
 
+    #[test]
+    fn only_a_crowd_joins_in_turns() {
+        fastrand::seed(1);
+        for (active, joining, percent, is_forming) in [
+            (1, 2, 100..=100, false),
+            (60, 1, 100..=100, false),
+            (0, 60, 100..=100, true),
+            (6, 60, 7..=13, true),
+        ] {
+            let cluster = cluster();
+            let nodes = (0..active + joining).map(|number| {
+                let phase = if number < joining { Phase::Joining } else { Phase::Active };
+                (NodeInfo { name: format!("n{number}").parse().expect("a name"), phase, ..info(number) }, 0)
+            });
+            cluster.update_view(nodes.collect());
+            assert_eq!(cluster.is_forming(), is_forming);
+            assert!(percent.contains(&((0..1_000).filter(|_| is_my_turn(&cluster)).count() / 10)));
+        }
+    }
+
     #[tokio::test]
     async fn fetches_all_verdicts_in_pages_that_fit_a_frame() {
         for count in [0, PAGE_LEN, PAGE_LEN + 1, VERDICTS_MAX] {
