@@ -11,6 +11,8 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
+const DELAY_MS_MAX: u16 = 64;
+
 /// Nodes have numbers from 1.
 #[derive(Clone, Default)]
 pub struct Network(Arc<Mutex<Links>>);
@@ -91,14 +93,16 @@ impl Network {
 }
 
 impl Sender {
-    /// Takes a millisecond, so that no heartbeat makes two hops in one round.
+    /// All rounds of one process coincide. So each sender has its own delay, which spreads the arrivals as real hosts'
+    /// clocks do. No heartbeat makes two hops in one round.
     fn deliver(&self, to: SocketAddr, receive: impl FnOnce(&Gossip, &Receivers) + Send + 'static) -> bool {
         let links = self.network.0.locked();
         let is_cut = links.is_cut.is_some_and(|is_cut| is_cut(self.from.port(), to.port()));
         let node = links.nodes.get(&to).filter(|node| !is_cut && node.gossip.strong_count() > 0);
         let Some(node) = node.cloned() else { return false };
+        let delay = Duration::from_millis((1 + self.from.port() % DELAY_MS_MAX).into());
         ringway_runtime::spawn(async move {
-            tokio::time::sleep(Duration::from_millis(1)).await;
+            tokio::time::sleep(delay).await;
             node.gossip.upgrade().inspect(|gossip| receive(gossip, &node));
         });
         true
