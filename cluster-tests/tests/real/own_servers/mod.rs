@@ -66,6 +66,20 @@ async fn tools_and_call_commands_accept_production_config() {
 }
 
 #[tokio::test]
+async fn test_commands_find_a_file_of_the_newest_edition() {
+    let user = User::new().await;
+    let file = |edition| {
+        format!("edition = '{edition}'\n[[route]]\npath = '/own'\ncommand = ['ringway', 'mcp-demo']")
+    };
+    user.write("ringway.toml", &file("2027.1"));
+    assert!(user.run("chaos --route /other", 2).await.stderr.contains("the routes are /mcp"));
+
+    user.write("ringway.toml", &file("2027.2"));
+    assert!(user.run("chaos --route /other", 2).await.stderr.contains("the routes are /own"));
+    assert!(user.run("tools", 0).await.stdout.contains("/own: 2 tools"));
+}
+
+#[tokio::test]
 async fn tools_command_fails_for_an_uncallable_duplicate() {
     let user = User::new().await;
     let server = json!({ "command": "ringway mcp-demo" });
@@ -112,6 +126,20 @@ async fn demo_enforces_api_keys_of_its_config_file() {
     assert!(list.contains("my_echo   /counter"), "{list}");
     assert!(demo.terminate(DEADLINE).await.unwrap().success());
     user.assert_nothing_is_left();
+}
+
+#[tokio::test]
+async fn stopped_demo_does_not_ask_to_keep_its_disks() {
+    let user = User::new().await;
+    let route = "[[route]]\npath = '/own'\ncommand = ['ringway', 'mcp-demo']\nstate = 'shared'";
+    user.write("ringway.toml", &format!("edition = '2027.2'\n{route}"));
+    let mut demo = spawn(&user, "demo --any-ports", Ready::Stdout("Ctrl-C")).await;
+    let printed = demo.stdout().join("\n");
+    let url = printed.split_whitespace().find(|word| word.ends_with("/own")).unwrap();
+    binaries::run_ringway(&["call", url, "count"]).await.unwrap().assert_code(0);
+
+    assert!(demo.terminate(DEADLINE).await.unwrap().success());
+    assert!(!demo.log().contains("keep state_dir"), "{}", demo.log());
 }
 
 #[tokio::test]

@@ -29,14 +29,15 @@ pub(super) struct DemoArgs {
     server: ServerArgs,
 }
 
-pub(super) fn run(args: &DemoArgs) -> Result<(), CliError> {
+pub(super) fn run(mut args: DemoArgs) -> Result<(), CliError> {
+    args.server.default_to_file();
     // `System::kill_with_parent` fires when the starting *thread* ends; this one is the main thread.
     build_runtime()?.block_on(async {
         let interrupted = shutdown_signal()?;
         let setup = Setup::new(&args.server)?;
         let mut demo = Demo { cluster: LocalCluster::new(&setup, Logs::Warnings)?, servers: Vec::new() };
         let running = async {
-            demo.start(args).await?;
+            demo.start(&args).await?;
             guide::print(&demo.cluster, &setup.config.routes, &args.server);
             demo.keep_running().await
         };

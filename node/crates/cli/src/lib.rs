@@ -269,8 +269,8 @@ fn run(cli: Cli, servers: &Servers) -> ExitCode {
     }
     let done = match cli.command {
         Command::Node(args) => (servers.node)(*args),
-        Command::Demo(args) => demo::run(&args),
-        Command::Tools(args) => inspect::tools::run(&args),
+        Command::Demo(args) => demo::run(args),
+        Command::Tools(args) => inspect::tools::run(*args),
         Command::Call(args) => inspect::call::run(&args),
         Command::Chaos(args) => chaos::run(&args),
         Command::McpDemo { http } => (servers.mcp_demo)(http).map_err(CliError::from),

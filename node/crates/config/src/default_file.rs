@@ -1,5 +1,6 @@
 //! The configuration file that commands use when nothing names another one.
 
+use crate::edition::Defaults;
 use crate::raw::{ConfigErrors, ConfigTable, resolve_path};
 use crate::{Variables, is_own_ip};
 use std::net::SocketAddr;
@@ -12,6 +13,16 @@ pub fn find_file(variables: &Variables) -> Option<PathBuf> {
     let in_directory =
         || (variables.get("route").is_none() && Path::new(DEFAULT_FILE).exists()).then_some(DEFAULT_FILE);
     variables.get("config").or_else(in_directory).map(PathBuf::from)
+}
+
+/// Like [`find_file`], for the commands that start a temporary cluster. The file's edition decides whether they use it.
+pub fn find_trial_file(variables: &Variables) -> Option<PathBuf> {
+    let file = find_file(variables)?;
+    let bytes = std::fs::read(&file).ok()?;
+    let text = ringway_text::decode_text(&bytes).ok()?;
+    let errors = &mut ConfigErrors::default();
+    let mut table = ConfigTable::parse(text, crate::keys::NODE, variables, errors);
+    Defaults::read(&mut table, None, errors).supplies_trials().then_some(file)
 }
 
 /// How a command reaches the node that runs with a file on this host.

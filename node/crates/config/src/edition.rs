@@ -192,6 +192,11 @@ impl Defaults {
         self.edition >= Edition::E2027_2
     }
 
+    /// Returns whether `tools`, `demo` and `chaos` use the default file, instead of their own defaults.
+    pub(super) fn supplies_trials(&self) -> bool {
+        self.edition >= Edition::E2027_2
+    }
+
     /// Returns whether a sandbox allows only what its route names.
     pub(super) fn lists_allowed_paths(&self) -> bool {
         self.edition >= Edition::E2027_2

@@ -92,7 +92,7 @@ pub use caller_values::{CallerAttributes, CallerValues, decode_caller_values, en
 pub use collector::{Collector, otel_variable};
 pub use command::SAVED_PLACEHOLDER;
 pub use confinement::Confinement;
-pub use default_file::{AdminSettings, DEFAULT_FILE, find_file};
+pub use default_file::{AdminSettings, DEFAULT_FILE, find_file, find_trial_file};
 pub use dns::Dns;
 pub use edition::Edition;
 pub use excluded_files::{ExcludedFiles, OWN_DOWNLOADS};
@@ -101,6 +101,7 @@ pub use import::{ImportError, Imported, LOCAL_FILES, NodeSettings, import};
 pub use keys::{FixedSetting, json_schema};
 pub use launch::{Launch, LaunchError, WorkingDir};
 pub use limits::{Limits, SessionLimits, StateFolders};
+pub use log_filter::KEPT_STATES_TARGET;
 pub use login::POPULAR_REDIRECTS;
 pub use outline::FileOutline;
 pub use package::registry::without_login;

@@ -18,6 +18,9 @@ const CRATES: [&str; 10] = [
     "mio",
 ];
 
+/// The target of the warning that a drained node's disk is still needed.
+pub const KEPT_STATES_TARGET: &str = "ringway_gateway::events::log::kept_states";
+
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LogFilterError {
     #[error(

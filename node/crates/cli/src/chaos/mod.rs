@@ -145,8 +145,10 @@ impl<'a> Run<'a> {
 }
 
 fn server_or_demo(server: &ServerArgs) -> anyhow::Result<ServerArgs> {
+    let mut server = server.clone();
+    server.default_to_file();
     if !server.is_empty() {
-        return Ok(server.clone());
+        return Ok(server);
     }
     print_progress("testing the built-in demo server; --config, --upstream or a command tests your own");
     let program = std::env::current_exe().context("can't find this program's path")?;

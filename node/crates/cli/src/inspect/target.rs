@@ -44,6 +44,13 @@ pub(super) struct TargetArgs {
 }
 
 impl TargetArgs {
+    /// Uses the default file unless a flag refers to a running node.
+    pub(super) fn default_to_file(&mut self) {
+        if self.route.is_none() && self.admin.is_none() {
+            self.server.default_to_file();
+        }
+    }
+
     /// Runs `work` with the gateway and the paths of the chosen routes.
     pub(super) fn run(
         &self,

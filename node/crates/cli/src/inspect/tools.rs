@@ -14,13 +14,16 @@ const DESCRIPTION_LEN_MAX: usize = 60;
 
 #[derive(Debug, Args)]
 pub(crate) struct ToolsArgs {
-    /// A route's URL or path [default: all routes of --config, or http://127.0.0.1:8080/mcp]
+    /// A route's URL or path [default: all routes of --config or ./ringway.toml, or http://127.0.0.1:8080/mcp]
     route: Option<String>,
     #[command(flatten)]
     target: TargetArgs,
 }
 
-pub(crate) fn run(ToolsArgs { route, target }: &ToolsArgs) -> Result<(), CliError> {
+pub(crate) fn run(ToolsArgs { route, mut target }: ToolsArgs) -> Result<(), CliError> {
+    if route.is_none() {
+        target.default_to_file();
+    }
     if target.settings {
         return target.print_settings(route.as_ref());
     }

@@ -7,6 +7,7 @@ use crate::runtime::random_hex;
 use crate::timers::{SETTLE_POLL_EVERY, SETTLE_TIME};
 use anyhow::{Context, anyhow, ensure};
 use hyper::Method;
+use ringway_config::KEPT_STATES_TARGET;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -130,7 +131,8 @@ impl LocalCluster {
 
     async fn spawn(&mut self, name: &str, mut ports: [u16; 3], own_flags: Vec<String>) -> anyhow::Result<()> {
         let level = if self.logs == Logs::All { "info" } else { "warn" };
-        let mut args = ["node", "--trial", "--cluster", &self.name, "--name", name, "--log", level]
+        let filter = format!("{level},{KEPT_STATES_TARGET}=off"); // the disks are temporary
+        let mut args = ["node", "--trial", "--cluster", &self.name, "--name", name, "--log", &filter]
             .map(str::to_owned)
             .to_vec();
         for (listener, port) in LISTENERS.iter().zip(ports) {

@@ -7,7 +7,7 @@ use clap::Args;
 use proto::id::ClusterSecret;
 use ringway_auth::KEY_FILE_CHECKS;
 use ringway_auth::api_keys::new_key;
-use ringway_config::{Config, Flags, Route, TrialOverrides, load_file};
+use ringway_config::{Config, Flags, Route, TrialOverrides, Variables, find_trial_file, load_file};
 use ringway_text::join_list;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -32,6 +32,16 @@ pub(crate) struct ServerArgs {
 impl ServerArgs {
     pub(crate) fn is_empty(&self) -> bool {
         self.node_flags().is_empty()
+    }
+
+    /// Uses the default file if no argument names a server.
+    pub(crate) fn default_to_file(&mut self) {
+        if self.is_empty()
+            && let Some(file) = find_trial_file(&Variables::from_env())
+        {
+            eprintln!("ringway: using the routes of {}", file.display());
+            self.config = Some(file.display().to_string());
+        }
     }
 
     /// Loads the configuration that a node would have with these arguments and `flags`.

@@ -46,6 +46,7 @@ pub(super) fn log_event(event: &Event) {
                 info!(kind, ?took, inherited, lost, "drained");
             } else {
                 warn!(
+                    target: ringway_config::KEPT_STATES_TARGET,
                     kind,
                     ?took,
                     inherited,
