@@ -127,7 +127,8 @@ impl Node {
         }
 
         let restart = RestartCheck::new(&config, &source, sockets.peer_port);
-        let clients = ClientService::start(&config, source, sockets.clients, &components, &mut tasks)?;
+        let clients =
+            ClientService::start(&config, source, guard.clone(), sockets.clients, &components, &mut tasks)?;
         let admin = AdminService::start(
             sockets.operators,
             guard,

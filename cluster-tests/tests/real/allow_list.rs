@@ -258,7 +258,18 @@ async fn bubblewrap_recipe_closes_the_gaps() {
 
 #[tokio::test]
 async fn generated_token_keeps_servers_from_the_admin_port() {
-    let site = Site::with_shell("").await;
+    check_generated_token(&Site::with_shell("").await).await;
+}
+
+#[tokio::test]
+async fn reload_with_the_first_sandbox_generates_a_token() {
+    let site = Site::with_shell("sandbox = false").await;
+    site.cluster.write_config(&site.config.replace("sandbox = false", "")).unwrap();
+    wait_until("a reload", TIMEOUT, async || site.cluster.node("a").process.log().contains("reloaded")).await;
+    check_generated_token(&site).await;
+}
+
+async fn check_generated_token(site: &Site) {
     let url = site.cluster.node("a").admin_url("/v1/members");
     let refusal = Client::default().request("GET", &url, &[], "").await.unwrap();
     assert_eq!(refusal.status, 401);

@@ -4,6 +4,7 @@ use super::components::Components;
 use super::tasks::Tasks;
 use anyhow::Context;
 use arc_swap::ArcSwap;
+use ringway_admin::AdminGuard;
 use ringway_config::Config;
 use ringway_gateway::account_changes::AccountChanges;
 use ringway_gateway::front::client_port::ClientPort;
@@ -36,6 +37,7 @@ impl ClientService {
     pub(super) fn start(
         config: &Config,
         source: ConfigSource,
+        guard: Arc<AdminGuard>,
         listener: Listener,
         components: &Components,
         tasks: &mut Tasks,
@@ -70,6 +72,7 @@ impl ClientService {
         let connections = listener.table();
         let reloader = Reloader {
             source,
+            protect_admin: Box::new(move |config| guard.protect_from_servers(config)),
             recipes: Recipes::new(components.host.clone()),
             fixed: config.fixed_settings(),
             refusal: None,

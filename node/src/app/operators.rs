@@ -30,7 +30,7 @@ impl AdminService {
     /// Serves operators on `listener`, and starts the tasks whose results only operators see or change.
     pub(super) fn start(
         listener: Listener,
-        guard: AdminGuard,
+        guard: Arc<AdminGuard>,
         front: Arc<ArcSwap<Front>>,
         (commands, restart): (Arc<CommandCheck>, Arc<RestartCheck>),
         gossip: &Arc<Gossip>,
@@ -102,11 +102,7 @@ pub(super) fn build_admin_guard(
     admin: SocketAddr,
     events: &Arc<Events>,
     tasks: &mut Tasks,
-) -> anyhow::Result<AdminGuard> {
-    let is_loopback = admin.ip().is_loopback();
-    if let Some(file) = config.generated_token_file() {
-        return Ok(AdminGuard { token: Some(BearerToken::generate(&file, admin.port())?), is_loopback });
-    }
+) -> anyhow::Result<Arc<AdminGuard>> {
     let token = match &config.admin_token {
         Some(AdminToken::Inline(token)) => Some(BearerToken::with_fixed_token(token)),
         Some(AdminToken::InFile(file)) => {
@@ -114,13 +110,15 @@ pub(super) fn build_admin_guard(
             tasks.spawn(watching);
             Some(token)
         }
-        None if is_loopback => None,
+        None if admin.ip().is_loopback() || config.has_admin_token() => None,
         None => {
             tracing::warn!(%admin, "the admin address is open without authentication: set admin_token_file or RINGWAY_ADMIN_TOKEN");
             None
         }
     };
-    Ok(AdminGuard { token, is_loopback })
+    let guard = AdminGuard::new(token, admin);
+    guard.protect_from_servers(config)?;
+    Ok(Arc::new(guard))
 }
 
 fn serve_operators(listener: Listener, admin: Arc<Admin>) -> RunningListener {

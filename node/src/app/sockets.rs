@@ -50,7 +50,6 @@ impl Sockets {
         let operators = front::bind(config.admin, limits, None).await;
         let operators =
             operators.with_context(|| format!("admin {} (change it with --admin)", config.admin))?;
-        config.private.set_admin_port(operators.addr.port(), config.has_admin_token());
 
         let endpoint = PeerEndpoint::bind(peer, &config.secrets, &config.cluster, &config.name);
         let (endpoint, control) = endpoint.with_context(|| peer_context(peer))?;

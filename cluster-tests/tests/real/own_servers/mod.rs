@@ -69,7 +69,9 @@ async fn tools_and_call_commands_accept_production_config() {
 async fn test_commands_find_a_file_of_the_newest_edition() {
     let user = User::new().await;
     let file = |edition| {
-        format!("edition = '{edition}'\n[[route]]\npath = '/own'\ncommand = ['ringway', 'mcp-demo']")
+        format!(
+            "edition = '{edition}'\nsandbox = false\n[[route]]\npath = '/own'\ncommand = ['ringway', 'mcp-demo']"
+        )
     };
     user.write("ringway.toml", &file("2027.1"));
     assert!(user.run("chaos --route /other", 2).await.stderr.contains("the routes are /mcp"));
@@ -132,7 +134,7 @@ async fn demo_enforces_api_keys_of_its_config_file() {
 async fn stopped_demo_does_not_ask_to_keep_its_disks() {
     let user = User::new().await;
     let route = "[[route]]\npath = '/own'\ncommand = ['ringway', 'mcp-demo']\nstate = 'shared'";
-    user.write("ringway.toml", &format!("edition = '2027.2'\n{route}"));
+    user.write("ringway.toml", &format!("edition = '2027.2'\nsandbox = false\n{route}"));
     let mut demo = spawn(&user, "demo --any-ports", Ready::Stdout("Ctrl-C")).await;
     let printed = demo.stdout().join("\n");
     let url = printed.split_whitespace().find(|word| word.ends_with("/own")).unwrap();

@@ -9,15 +9,15 @@ use hyper::header;
 use hyper::http::uri::{Authority, Uri};
 use ring::hmac;
 use ring::rand::SystemRandom;
-use ringway_config::{generated_token, parse_admin_token};
+use ringway_config::{Config, generated_token, parse_admin_token};
 use ringway_gateway::events::{Event, Events};
 use ringway_http::headers::FieldValue;
 use ringway_http::headers::Headers;
 use ringway_os::file_watch::watch_file;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 const SETTING: &str = "admin_token_file";
 
@@ -52,7 +52,7 @@ impl BearerToken {
     }
 
     /// See [`generated_token`].
-    pub fn generate(file: &Path, port: u16) -> anyhow::Result<Arc<Self>> {
+    fn generate(file: &Path, port: u16) -> anyhow::Result<Arc<Self>> {
         let file = std::path::absolute(file)?;
         let token = generated_token::read_or_create(&file, port).with_context(|| {
             format!("can't create the admin token {} (change state_dir, or set {SETTING})", file.display())
@@ -133,14 +133,27 @@ pub(super) enum AccessDenied {
 /// Access policy of the admin endpoint.
 #[derive(Debug)]
 pub struct AdminGuard {
-    pub token: Option<Arc<BearerToken>>,
-    /// Whether the endpoint is bound to a loopback address.
-    pub is_loopback: bool,
+    token: OnceLock<Arc<BearerToken>>,
+    address: SocketAddr,
 }
 
 impl AdminGuard {
+    pub fn new(token: Option<Arc<BearerToken>>, address: SocketAddr) -> Self {
+        Self { token: token.map(OnceLock::from).unwrap_or_default(), address }
+    }
+
+    /// Creates the token that a sandbox needs, and tells the sandbox whether there is one. A token stays for good, since
+    /// running servers rely on it.
+    pub fn protect_from_servers(&self, config: &Config) -> anyhow::Result<()> {
+        if let (None, Some(file)) = (self.token.get(), config.generated_token_file()) {
+            let _ = self.token.set(BearerToken::generate(&file, self.address.port())?);
+        }
+        config.private.set_admin_port(self.address.port(), self.token.get().is_some());
+        Ok(())
+    }
+
     pub(super) fn generated_file(&self) -> Option<&Path> {
-        self.token.as_ref()?.generated_file.as_deref()
+        self.token.get()?.generated_file.as_deref()
     }
 
     pub(super) fn check(&self, method: &Method, uri: &Uri, headers: &Headers) -> Result<(), AccessDenied> {
@@ -148,11 +161,11 @@ impl AdminGuard {
         // Browsers always send `Host`, so an unparsable value counts too.
         let has_host = host.is_some() || headers.contains_key(header::HOST);
         let is_literal_host = host.as_ref().is_some_and(is_ip_or_localhost);
-        match &self.token {
+        match self.token.get() {
             Some(token) if !token.matches_request(headers) => return Err(AccessDenied::NoToken),
             // Cross-site pages don't have the token.
             Some(_) => {}
-            None if self.is_loopback && has_host && !is_literal_host => {
+            None if self.address.ip().is_loopback() && has_host && !is_literal_host => {
                 return Err(AccessDenied::Forbidden(
                     "use this node's IP address or localhost in the URL, not another name",
                 ));
@@ -206,7 +219,7 @@ mod tests {
 
     #[test]
     fn mutating_requests_must_be_same_origin() {
-        let open = AdminGuard { token: None, is_loopback: true };
+        let open = AdminGuard::new(None, ([127, 0, 0, 1], 9400).into());
         for (host, origin, is_allowed) in [
             ("127.0.0.1:9400", "http://127.0.0.1:9400", true),
             ("[::1]:9400", "http://[::1]:9400", true),
@@ -224,12 +237,12 @@ mod tests {
 
     #[test]
     fn dns_rebinding_is_refused() {
-        let open = AdminGuard { token: None, is_loopback: true };
+        let open = AdminGuard::new(None, ([127, 0, 0, 1], 9400).into());
         assert!(check(&open, Method::GET, &[("host", "evil.example:9400")]).is_err());
         assert!(check(&open, Method::GET, &[("host", "a\"b.evil.example:9400")]).is_err(), "unreadable");
         assert_eq!(check(&open, Method::GET, &[("host", "10.0.0.1:9400")]), Ok(()));
         assert_eq!(check(&open, Method::GET, &[]), Ok(()));
-        let elsewhere = AdminGuard { token: None, is_loopback: false };
+        let elsewhere = AdminGuard::new(None, ([0, 0, 0, 0], 9400).into());
         assert_eq!(check(&elsewhere, Method::GET, &[("host", "ringway-0.ringway:9400")]), Ok(()));
     }
 
@@ -243,7 +256,7 @@ mod tests {
         let (token, _watching) = BearerToken::watch(&file, Arc::new(events)).expect("a token");
         std::fs::remove_dir_all(&dir).expect("a removable folder");
 
-        let guard = AdminGuard { token: Some(token), is_loopback: true };
+        let guard = AdminGuard::new(Some(token), ([127, 0, 0, 1], 9400).into());
         let with = |authorization: &str| check(&guard, Method::GET, &[("authorization", authorization)]);
         assert_eq!(with("Bearer 0123456789abcdef"), Ok(()));
         assert_eq!(with("bearer 0123456789abcdef"), Ok(()));

@@ -98,7 +98,7 @@ pub struct Admin {
     pub drain_tx: mpsc::Sender<Duration>,
     pub drain_signal: Arc<DrainSignal>,
     pub restoration: watch::Receiver<Restoration>,
-    pub guard: AdminGuard,
+    pub guard: Arc<AdminGuard>,
     pub retired: Arc<RetiredUpstreams>,
     /// One permit per event listener, [`LISTENERS_MAX`] in all.
     pub listener_permits: Arc<Semaphore>,

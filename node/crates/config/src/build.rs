@@ -147,7 +147,11 @@ fn read_config(
     let takeover_after = crate::takeover::TakeoverAfter::read(table, &defaults, errors);
     let generates_admin_token =
         defaults.generates_admin_token() && admin_token.is_none() && flags.trial.is_none();
-    let admin = admin_protection(admin_token.is_some() || generates_admin_token, flags);
+    let admin = if generates_admin_token {
+        AdminProtection::Token
+    } else {
+        admin_protection(admin_token.is_some(), flags)
+    };
     let (mut routes, route_warnings) =
         read_routes(table, flags, config_file, checks, admin, &mut defaults, errors);
     routes::attach_hidden_resources(&mut routes, &flags.private, &state_folders.parent, errors);

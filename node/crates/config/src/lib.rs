@@ -252,11 +252,11 @@ impl Config {
         token.into_iter().chain(key).chain(self.backup.iter().flat_map(BackupSettings::secret_files))
     }
 
-    /// Returns where the node keeps the admin token that it creates at its start, if it creates one.
+    /// Returns where the node keeps the admin token that it creates, if it creates one.
     pub fn generated_token_file(&self) -> Option<PathBuf> {
         let is_needed = self.generates_admin_token && self.routes.iter().any(|route| route.is_sandboxed());
         is_needed
-            .then(|| self.state_folders.parent.join(format!("admin-{}-{}.token", self.cluster, self.name)))
+            .then(|| self.private.state_dir().join(format!("admin-{}-{}.token", self.cluster, self.name)))
     }
 
     pub fn has_admin_token(&self) -> bool {

@@ -22,7 +22,7 @@ pub(super) struct HiddenItems {
     /// Set in a temporary cluster.
     trial_stores: Option<TrialStores>,
     pub(super) admin_port: u16,
-    /// Whether the node listens there without a token, which only a restart can change.
+    /// Whether the node listens there without a token.
     pub(super) is_admin_open: bool,
 }
 

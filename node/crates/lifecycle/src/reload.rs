@@ -40,9 +40,13 @@ pub struct ConfigSource {
     pub hangups: Signal,
 }
 
+type ConfigHook = Box<dyn Fn(&Config) -> anyhow::Result<()> + Send + Sync>;
+
 /// Applies configuration changes to a running node.
 pub struct Reloader {
     pub source: ConfigSource,
+    /// Closes the admin endpoint to a configuration's servers.
+    pub protect_admin: ConfigHook,
     pub recipes: Recipes,
     /// The startup values of the settings that need a restart.
     pub fixed: Vec<FixedSetting>,
@@ -138,6 +142,7 @@ impl Reloader {
         }
         let plan = self.recipes.plan(self.front.load().routes(), &config.routes);
         let (routes, auth) = self.prepare(&config, &plan).await?;
+        (self.protect_admin)(&config).map_err(|error| config_error(&format!("{error:#}")))?;
         ringway_log::change_logging(&config.log, config.log_format).map_err(|error| config_error(&error))?;
         self.connections.set_limits(config.limits);
         self.cluster.set_takeover_after(config.takeover_delay(self.peers.own_address().ip()));
