@@ -161,6 +161,17 @@ async fn call_that_may_have_run_is_not_sent_again() {
 }
 
 #[tokio::test]
+async fn repair_outlasts_one_broken_handshake() {
+    for (broken, reply) in [(1, StateLost(1)), (2, Failed { may_have_run: false })] {
+        let server = Server::default();
+        let (_gateway, node, id) = start(&server, Reinitialize).await;
+        server.restart();
+        *server.broken_handshakes.locked() = broken;
+        assert_eq!(node.count(&id).await, reply, "{broken}");
+    }
+}
+
+#[tokio::test]
 async fn rejected_initialize_keeps_the_session() {
     let server = Server::default();
     let (gateway, node, id) = start(&server, Reinitialize).await;

@@ -123,6 +123,8 @@ impl RepairRun {
         let now = || Ms::try_from(began.elapsed().as_millis()).unwrap_or(Ms::MAX);
         let (mut repair, mut action) = Repair::start(cause, policy, LinkRules::ALL, now());
         let mut last = Err(UNREACHABLE);
+        // A process that exits in its handshake would do so again.
+        let mut may_begin_again = !self.live.is_bridged() && self.route().command().is_none();
         loop {
             if !self.recovery.deps.table.is_current(&self.live) || !self.recovery.deps.may_send(&self.live) {
                 return Err(MOVED);
@@ -172,8 +174,17 @@ impl RepairRun {
                 }
                 RepairAction::Reinitialize(evidence) => {
                     let limit = replay::replay_timeout(self.route());
-                    timeout(limit, self.reinitialize(evidence)).await.unwrap_or(Err(UNREACHABLE))?;
-                    return Ok((RepairOutcome::Reinitialized, last));
+                    match timeout(limit, self.reinitialize(evidence)).await.unwrap_or(Err(UNREACHABLE)) {
+                        // The new server, or its node, was lost before the session could move there.
+                        Err(Refusal::Undelivered { reason: Reason::UpstreamBroke, .. })
+                            if may_begin_again =>
+                        {
+                            may_begin_again = false;
+                            (repair, action) = Repair::start(cause, policy, LinkRules::ALL, now());
+                            continue;
+                        }
+                        result => return result.map(|()| (RepairOutcome::Reinitialized, last)),
+                    }
                 }
                 RepairAction::End(evidence) => return Ok((RepairOutcome::Ended, Err(self.end(evidence)))),
                 RepairAction::Keep(outcome) => return Ok((self.keep_session(outcome), last)),

@@ -10,7 +10,7 @@ use hyper_util::rt::TokioIo;
 use ringway_runtime::MutexExt;
 use serde_json::{Value, json};
 use std::collections::HashMap;
-use std::convert::Infallible;
+use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::net::TcpListener;
@@ -19,6 +19,8 @@ use tokio::task::{JoinHandle, JoinSet};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Server {
     pub(super) sessions: Arc<Mutex<HashMap<String, u64>>>,
+    /// How many of the next handshakes end with a closed connection.
+    pub(super) broken_handshakes: Arc<Mutex<u32>>,
     /// Whether a 404 has an empty body.
     pub(super) is_terse: bool,
     /// Whether the server speaks only 2026-07-28, so that the node translates its sessions.
@@ -87,7 +89,7 @@ impl Server {
         self,
         request: Request<Incoming>,
         fault: Option<Fault>,
-    ) -> Result<Response<Full<Bytes>>, Infallible> {
+    ) -> io::Result<Response<Full<Bytes>>> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         if let Some(Fault::Hangs) = fault {
             return std::future::pending().await;
@@ -95,6 +97,10 @@ impl Server {
         let (head, body) = request.into_parts();
         let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
         let message: Value = serde_json::from_slice(&body).unwrap_or_default();
+        if message["method"] == "notifications/initialized" && *self.broken_handshakes.locked() > 0 {
+            *self.broken_handshakes.locked() -= 1;
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
         let mut session =
             head.headers.get("mcp-session-id").and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
         let result =
