@@ -17,20 +17,26 @@ const CAUSES: [(Kind, FailureReason); 4] = [
 /// `is_member` tells whether the second route is a member of the first.
 pub(super) fn merge(all: Vec<Problem>, is_member: impl Fn(&str, &str) -> bool) -> Vec<Problem> {
     let mut merged = Vec::<Problem>::new();
+    let mut past = Vec::new();
     for problem in all {
         let Some(same) = merged.iter_mut().find(|other| identity(other) == identity(&problem)) else {
             merged.push(problem);
             continue;
         };
-        if let Some((total, more)) = same.failures.as_mut().zip(problem.failures) {
+        if let Some((total, more)) = same.failures.as_mut().zip(problem.failures.as_ref()) {
             // The last minute's failures include the ongoing ones, and others that a success has followed.
             if total.ongoing != more.ongoing {
+                past.push(problem);
                 continue;
             }
             total.count += more.count;
-            unite(&mut total.callers, more.callers);
+            unite(&mut total.callers, more.callers.clone());
         }
         unite(&mut same.nodes, problem.nodes);
+    }
+
+    for problem in &mut merged {
+        add_past_nodes(problem, &past);
     }
 
     let is_echo = |problem: &&Problem| {
@@ -52,6 +58,16 @@ pub(super) fn merge(all: Vec<Problem>, is_member: impl Fn(&str, &str) -> bool) -
         )
     });
     problems
+}
+
+/// Adds the nodes where requests have failed in the same way, but no longer do.
+fn add_past_nodes(problem: &mut Problem, past: &[Problem]) {
+    let same = past.iter().filter(|other| identity(other) == identity(problem));
+    let nodes = Vec::from_iter(same.flat_map(|other| other.nodes.clone()));
+    if nodes.iter().any(|node| !problem.nodes.contains(node)) {
+        problem.cause += &format!("; the failures continue only at {}", join_list(&problem.nodes));
+        unite(&mut problem.nodes, nodes);
+    }
 }
 
 /// Adds the number of failures and their callers to the cause.
@@ -122,6 +138,19 @@ mod tests {
             effect.failures = Some(FailureTotal { reason: reason.into(), ..FailureTotal::default() });
             assert_eq!(merge(all.0, |_, _| false).len(), count, "{reason} at {route}");
         }
+    }
+
+    #[test]
+    fn ongoing_failures_do_not_hide_those_of_other_nodes() {
+        let mut all = Problems::default();
+        for (node, ongoing) in [("a", true), ("a", false), ("c", false)] {
+            let problem = all.add(Kind::RequestsFailing, "502", "");
+            problem.nodes = vec![node.into()];
+            problem.failures = Some(FailureTotal { ongoing, ..FailureTotal::default() });
+        }
+        let [problem] = &merge(all.0, |_, _| false)[..] else { panic!("one cause") };
+        assert_eq!(problem.nodes, ["a", "c"]);
+        assert_eq!(problem.cause, "502; the failures continue only at a");
     }
 
     #[test]
