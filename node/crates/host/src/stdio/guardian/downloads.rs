@@ -25,6 +25,9 @@ const CACHES: [(&str, &str); 14] = [
     ("UV_PYTHON_INSTALL_DIR", ".local/share/uv/python"),
 ];
 
+/// Caches that exist only if the node's environment names them.
+const OPTIONAL_CACHES: [&str; 3] = ["NODE_COMPILE_CACHE", "PYTHONPYCACHEPREFIX", "npm_config_cache"];
+
 /// The [`CACHES`] whose programs run without any write there.
 const PROGRAMS: [&str; 4] =
     ["COREPACK_HOME", "PLAYWRIGHT_BROWSERS_PATH", "PUPPETEER_CACHE_DIR", "UV_PYTHON_INSTALL_DIR"];
@@ -72,8 +75,8 @@ pub(super) fn variables(launch: &Launch, home: &Path) -> Vec<(&'static str, Path
 
 /// Replaces the caches that the sandbox makes read-only.
 fn own_caches(launch: &Launch, home: &Path) -> impl Iterator<Item = (&'static str, PathBuf)> {
-    let lower_case = Some(("npm_config_cache", "")).filter(|(name, _)| std::env::var_os(name).is_some());
-    CACHES.into_iter().chain(lower_case).filter_map(|(name, path)| {
+    let optional = OPTIONAL_CACHES.into_iter().filter(|name| std::env::var_os(name).is_some());
+    CACHES.into_iter().chain(optional.map(|name| (name, ""))).filter_map(|(name, path)| {
         let shared = std::env::var_os(name).map(PathBuf::from).or_else(|| in_node_home(path.as_ref()))?;
         let has_programs = PROGRAMS.contains(&name) && shared.exists();
         (launch.sandbox.as_ref()?.is_read_only(&shared) && !has_programs)
