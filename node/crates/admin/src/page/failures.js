@@ -64,7 +64,7 @@ function entry({ latest: failure }) {
     make('p', { class: 'call' }, ...call, make('code', { class: 'reason' }, failure.reason)),
     make('p', { class: 'soft' }),
   );
-  return make('li', {}, make('div', {}, make('time'), ' ', make('b', { class: 'times' })), text);
+  return make('li', {}, make('div', {}, make('time'), ' ', make('span', { class: 'times' })), text);
 }
 
 function fill(item, { latest, times, nodes, stderr }) {
