@@ -174,6 +174,16 @@ async fn status_names_nodes_that_clients_cannot_reach_as_root() {
     settings.get_mut(&2).unwrap().remove("--listen");
     site.start_nodes(&settings).await;
 
+    wait_for("status reports the unused port", TIMEOUT, async || {
+        let status = site.shell.run("on host1 ringway status; echo code $?").await;
+        ensure!(status.contains("1 problem. 3 nodes are active"), "{status}");
+        ensure!(status.contains("port_local at host2") && status.contains("code 1"), "{status}");
+        Ok(())
+    })
+    .await;
+
+    // A local client shows that the address is meant.
+    site.shell.run("on host2 ringway call http://127.0.0.1:8080/mcp count").await;
     wait_for("status names the flag, and succeeds", TIMEOUT, async || {
         let status = site.shell.run("on host1 ringway status; echo code $?").await;
         ensure!(status.contains("can't connect to host2: set `--listen 0.0.0.0:8080`"), "{status}");
