@@ -22,8 +22,8 @@ pub(super) fn print(cluster: &LocalCluster, routes: &[Arc<Route>], server: &Serv
         .as_ref()
         .map_or_else(|| "an MCP server".to_owned(), |file| format!("the servers of {file}"));
     println!(
-        "Ringway demo: {} nodes in front of {servers}. Any of them serves any session.\n",
-        cluster.nodes.len()
+        "Ringway demo: {} in front of {servers}. Any of them serves any session.\n",
+        crate::table::count(cluster.nodes.len(), "node")
     );
     for (name, node) in &cluster.nodes {
         let pid = node.process.pid().unwrap_or_default();
