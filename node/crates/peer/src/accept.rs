@@ -7,7 +7,6 @@ use super::endpoint::{
 use super::frames::{Frame, FrameError, FrameReader, FrameWriter};
 use super::gossip;
 use super::unauthenticated::{ConnectionSlot, PeerChannel};
-use crate::timers::GREETING_TIMEOUT;
 use bytes::Bytes;
 use proto::id::{NodeName, Tag};
 use proto::wire::{CloseCode, EventNotice, FrameKind, Hello, HelloAck, Lane, StreamCode};
@@ -78,7 +77,8 @@ impl<H: Handler> PeerAcceptor<H> {
     async fn serve_connection(self: Arc<Self>, incoming: Incoming, handshake_slot: ConnectionSlot) {
         let from = incoming.remote_address();
         // Fails if the other end lacks the secret, or if the network lost packets.
-        let connection = match awake::timeout(GREETING_TIMEOUT, incoming.into_future()).await {
+        let connection = match awake::timeout(self.endpoint.handshake_timeout(), incoming.into_future()).await
+        {
             Ok(Ok(connection)) => connection,
             Ok(Err(error)) => {
                 if is_refusal(&error) {
@@ -88,7 +88,7 @@ impl<H: Handler> PeerAcceptor<H> {
             }
             Err(_) => return tracing::debug!(%from, "peer handshake timed out"),
         };
-        let hello = match awake::timeout(GREETING_TIMEOUT, self.greet(&connection)).await {
+        let hello = match awake::timeout(self.endpoint.handshake_timeout(), self.greet(&connection)).await {
             Ok(Ok(hello)) => hello,
             Ok(Err(error)) if connection.close_reason().is_some() => {
                 return tracing::debug!(%from, %error, "a peer left before its greeting");

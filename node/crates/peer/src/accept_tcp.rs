@@ -54,10 +54,14 @@ async fn serve_connection(
                 endpoint.unauthenticated.record_failure(PeerChannel::Lifeline, from); // rejected by TLS, not a network error
             }
         })?;
+        let is_tunnel = stream.get_ref().1.alpn_protocol() == Some(TcpPurpose::Tunnel.alpn());
+        if is_tunnel {
+            endpoint.control.catch_up().await;
+        }
         let hello = greet(&mut stream, &greeting).await?;
-        io::Result::Ok((stream, hello))
+        io::Result::Ok((stream, hello, is_tunnel))
     };
-    let (stream, hello) = match awake::timeout(GREETING_TIMEOUT, greeted).await {
+    let (stream, hello, is_tunnel) = match awake::timeout(GREETING_TIMEOUT, greeted).await {
         Ok(Ok(greeted)) => greeted,
         Ok(Err(error)) => return tracing::debug!(%from, %error, "TCP greeting failed"),
         Err(_) => return tracing::debug!(%from, "TCP greeting timed out"),
@@ -66,7 +70,6 @@ async fn serve_connection(
     drop(handshake_permit);
     let tls = stream.get_ref().1;
     let key = peer_key(tls);
-    let is_tunnel = tls.alpn_protocol() == Some(TcpPurpose::Tunnel.alpn());
     if is_tunnel {
         tunnel::run_tunnel(&endpoint, hello.advertise, hello.node.inc, stream, &key).await;
     } else if tls.alpn_protocol() == Some(TcpPurpose::Turn.alpn()) {

@@ -29,7 +29,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 /// The maximum payload. With header and tag, it stays below the 1,200 bytes that every QUIC path carries unfragmented.
 pub(crate) const CONTROL_LEN_MAX: usize = 1_100;
@@ -71,6 +71,8 @@ pub(super) struct ControlSocket {
     pub(super) traffic: Traffic,
     /// Whether the last read filled all buffers, so that more datagrams are probably waiting.
     has_backlog: AtomicBool,
+    /// Signals each read that has emptied the socket.
+    emptied: Notify,
 }
 
 /// Byte counters of the peer socket, including control datagrams.
@@ -108,6 +110,7 @@ impl ControlSocket {
             frames: DatagramFrames::new(),
             traffic,
             has_backlog,
+            emptied: Notify::new(),
         });
         let shared = QuicSocket {
             quic,
@@ -167,6 +170,14 @@ impl ControlSocket {
         self.has_backlog.load(Ordering::Relaxed)
     }
 
+    /// Waits until the datagrams that have already arrived are handled. TCP could otherwise overtake an echo.
+    pub(super) async fn catch_up(&self) {
+        let emptied = self.emptied.notified();
+        if self.socket.peek_from(&mut [0]).is_ok() {
+            emptied.await;
+        }
+    }
+
     pub(super) fn set_secrets(&self, secrets: &[ClusterSecret], cluster: &ClusterName) {
         self.keys.replace(ControlKeys::new(secrets, cluster));
     }
@@ -219,17 +230,20 @@ impl QuicSocket {
             matches!(received, Poll::Ready(Ok(count)) if count > 1 && tunnelled + count == bufs.len());
         self.control.has_backlog.store(is_full, Ordering::Relaxed);
 
+        let is_ready = received.is_ready();
         let filled = match received {
             Poll::Ready(received) => tunnelled + received?,
-            Poll::Pending if tunnelled > 0 => tunnelled,
-            Poll::Pending => return Poll::Pending,
+            Poll::Pending => tunnelled,
         };
         for (buffer, meta) in bufs.iter_mut().zip(meta.iter_mut()).take(filled) {
             self.control.traffic.received.inc_by(meta.len as u64);
             let from = meta.addr;
             extract_control_datagrams(buffer, meta, |datagram| self.receive(from, datagram));
         }
-        Poll::Ready(Ok(filled))
+        if !is_full {
+            self.control.emptied.notify_waiters();
+        }
+        if filled > 0 || is_ready { Poll::Ready(Ok(filled)) } else { Poll::Pending }
     }
 
     fn receive(&self, from: SocketAddr, datagram: &mut [u8]) {
@@ -444,6 +458,21 @@ mod tests {
         for expected in ["one", "two"] {
             assert_eq!(inbox.recv().await.expect("an open inbox").1, expected);
         }
+    }
+
+    #[tokio::test]
+    async fn catching_up_handles_all_waiting_datagrams() {
+        let ((a, ..), (b, addr, mut inbox)) = (bind("a"), bind("b"));
+        b.endpoint.control.catch_up().await;
+        for _ in 0..100 {
+            a.endpoint.control.send(addr, b"beat").expect("a short payload");
+        }
+        while b.endpoint.control.socket.peek_from(&mut [0]).is_err() {
+            std::thread::yield_now();
+        }
+        b.endpoint.control.catch_up().await;
+        assert!(inbox.try_recv().is_ok());
+        assert!(!b.endpoint.control.has_backlog());
     }
 
     #[tokio::test]

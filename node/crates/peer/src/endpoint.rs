@@ -17,6 +17,7 @@ use crate::timers::{
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use proto::id::{ClusterName, ClusterSecret, NodeName, NodeRef};
+use proto::protocol::is_large_cluster;
 use proto::wire::{CloseCode, Hello, HelloAck, Lane, StreamCode, WireVersion};
 use quinn::congestion::CubicConfig;
 use quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
@@ -120,17 +121,10 @@ impl PeerCredentials {
 
         let client = QuicClientConfig::try_from(client).map_err(io::Error::other)?;
         let mut client = quinn::ClientConfig::new(Arc::new(client));
-        // Only the dialling side opens streams.
-        client.transport_config(Arc::new(transport_config(0, 0, idle_timeout)));
+        client.transport_config(dialling_config(Lane::Calls, idle_timeout, Duration::ZERO));
 
-        // Acknowledge at once: gossip is too sparse to batch acknowledgements, and a delayed one would wake both nodes
-        // again.
-        let mut at_once = quinn::AckFrequencyConfig::default();
-        at_once.ack_eliciting_threshold(VarInt::from_u32(0));
-        let mut control = transport_config(0, 0, idle_timeout);
-        control.ack_frequency_config(Some(at_once));
         let mut control_client = client.clone();
-        control_client.transport_config(Arc::new(control));
+        control_client.transport_config(dialling_config(Lane::Control, idle_timeout, Duration::ZERO));
         let first_id = || RandomConnectionIdGenerator::new(CONTROL_ID_LEN).generate_cid();
         control_client.initial_dst_cid_provider(Arc::new(first_id));
 
@@ -286,6 +280,21 @@ impl PeerEndpoint {
         }
     }
 
+    /// Returns how much longer each step of a handshake may take because this node runs late. In a large cluster,
+    /// repeated packets and abandoned handshakes would keep all nodes late.
+    fn handshake_patience(&self) -> Duration {
+        if is_large_cluster(self.control.relays.node_count()) {
+            self.control.echoes.patience()
+        } else {
+            Duration::ZERO
+        }
+    }
+
+    pub(super) fn handshake_timeout(&self) -> Duration {
+        const STEPS: u32 = 4;
+        GREETING_TIMEOUT + STEPS * self.handshake_patience()
+    }
+
     fn send_echo(&self, peer: SocketAddr) {
         if let Some(own) = &*self.greeting.borrow() {
             self.control.send_echo(peer, own.advertise);
@@ -439,6 +448,20 @@ fn transport_config(requests: usize, messages: usize, idle_timeout: Duration) ->
     transport
 }
 
+fn dialling_config(lane: Lane, idle_timeout: Duration, patience: Duration) -> Arc<TransportConfig> {
+    // Only the dialling side opens streams.
+    let mut transport = transport_config(0, 0, idle_timeout);
+    transport.initial_rtt(INITIAL_RTT + patience / 2);
+    if lane == Lane::Control {
+        // Acknowledge at once: gossip is too sparse to batch acknowledgements, and a delayed one would wake both nodes
+        // again.
+        let mut at_once = quinn::AckFrequencyConfig::default();
+        at_once.ack_eliciting_threshold(VarInt::from_u32(0));
+        transport.ack_frequency_config(Some(at_once));
+    }
+    Arc::new(transport)
+}
+
 /// An outgoing connection that has completed the greeting.
 pub(super) struct OutgoingConnection {
     pub(super) connection: Connection,
@@ -457,7 +480,9 @@ pub(super) async fn dial(
     let credentials = endpoint.credentials();
     let dialled = async {
         let config = if lane == Lane::Control { &credentials.control_client } else { &credentials.client };
-        let connecting = endpoint.quic.connect_with(config.clone(), addr, SERVER_NAME);
+        let mut config = config.clone();
+        config.transport_config(dialling_config(lane, endpoint.idle_timeout, endpoint.handshake_patience()));
+        let connecting = endpoint.quic.connect_with(config, addr, SERVER_NAME);
         let connected = tokio::select! {
             biased;
             connected = connecting.map_err(DialError::Connect)? => connected,
@@ -477,7 +502,7 @@ pub(super) async fn dial(
             PresentedKeys { own: credentials.keys.own().clone(), peer: peer_key(&connection) };
         Ok(OutgoingConnection { connection, version, ack, presented_keys })
     };
-    awake::timeout(GREETING_TIMEOUT, dialled).await.map_err(|_| DialError::TimedOut)?
+    awake::timeout(endpoint.handshake_timeout(), dialled).await.map_err(|_| DialError::TimedOut)?
 }
 
 /// Why no connection was available; nothing of the request was sent.

@@ -81,6 +81,10 @@ impl Relays {
         (table.own, table.others) = (Some(own), others);
     }
 
+    pub(super) fn node_count(&self) -> usize {
+        self.table.locked().others.len() + 1
+    }
+
     /// Starts or prolongs the search for a path to a node.
     pub(super) fn report_silence(&self, peer: SocketAddr) {
         let (peer, mut table) = (canonical_address(peer), self.table.locked());

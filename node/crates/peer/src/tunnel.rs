@@ -76,7 +76,11 @@ async fn open_and_run(endpoint: &PeerEndpoint, peer: SocketAddr) {
         Ok(Err(error)) => return tracing::debug!(%peer, %error, "can't open a tunnel"),
         Err(_) => return tracing::debug!(%peer, "opening a tunnel timed out"),
     };
-    let opening = async { io::Result::Ok(open(endpoint, tcp, TcpPurpose::Tunnel).await?) };
+    let opening = async {
+        let opened = open(endpoint, tcp, TcpPurpose::Tunnel).await?;
+        endpoint.control.catch_up().await;
+        io::Result::Ok(opened)
+    };
     match awake::timeout(TUNNEL_HANDSHAKE_TIMEOUT, opening).await {
         // The echo was sent first, so a peer that was only slow has answered it before the handshake.
         Ok(Ok(_)) if endpoint.control.echoes.has_answered(peer, began) => {
