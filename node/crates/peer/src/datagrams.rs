@@ -228,7 +228,7 @@ impl QuicSocket {
         let received = self.quic.poll_recv(cx, &mut bufs[tunnelled..], &mut meta[tunnelled..]);
         let is_full =
             matches!(received, Poll::Ready(Ok(count)) if count > 1 && tunnelled + count == bufs.len());
-        self.control.has_backlog.store(is_full, Ordering::Relaxed);
+        let was_full = self.control.has_backlog.swap(is_full, Ordering::Relaxed);
 
         let is_ready = received.is_ready();
         let filled = match received {
@@ -240,7 +240,8 @@ impl QuicSocket {
             let from = meta.addr;
             extract_control_datagrams(buffer, meta, |datagram| self.receive(from, datagram));
         }
-        if !is_full {
+        // Except after a full read, `Pending` may only mean that tokio has not noticed the datagrams yet.
+        if !is_full && (is_ready || was_full) {
             self.control.emptied.notify_waiters();
         }
         if filled > 0 || is_ready { Poll::Ready(Ok(filled)) } else { Poll::Pending }
