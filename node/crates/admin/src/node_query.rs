@@ -32,6 +32,11 @@ impl Admin {
         let time_max = if is_removal { REMOVAL_TIMEOUT } else { NODE_QUERY_TIMEOUT };
         self.nodes.ask(self, query, time_max).await
     }
+
+    /// Like [`Self::ask_all`], but doesn't wait for the nodes that are already known to be silent.
+    pub(super) async fn ask_heard<A: DeserializeOwned>(&self, query: NodeQuery) -> Answers<A> {
+        self.nodes.skipping(self.gossip.silent_nodes()).ask(self, query, NODE_QUERY_TIMEOUT).await
+    }
 }
 
 impl Responder for Admin {

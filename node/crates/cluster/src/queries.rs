@@ -33,11 +33,18 @@ pub trait Responder: Send + Sync + 'static {
 pub struct AllNodes {
     cluster: Arc<Cluster>,
     peers: Arc<Peers>,
+    skipped: Vec<NodeRef>,
 }
 
 impl AllNodes {
     pub fn new(cluster: Arc<Cluster>, peers: Arc<Peers>) -> Self {
-        Self { cluster, peers }
+        Self { cluster, peers, skipped: Vec::new() }
+    }
+
+    /// Returns a handle that doesn't ask `nodes`, and reports them as having given no answer.
+    #[must_use]
+    pub fn skipping(&self, nodes: Vec<NodeRef>) -> Self {
+        Self { skipped: nodes, ..self.clone() }
     }
 
     /// Asks the peers and this node's own responder, for at most `time_max`. The answers are sorted by node.
@@ -100,7 +107,7 @@ impl AllNodes {
             if info.node == me || (is_dead && topology.owns_nothing(info.node)) {
                 continue;
             }
-            if is_dead {
+            if is_dead || self.skipped.contains(&info.node) {
                 silent.insert(info.name.clone());
                 continue;
             }

@@ -128,6 +128,13 @@ impl Gossip {
         state.table.announced_heartbeats().any(|(known, heartbeat)| known == node && heartbeat.is_silent())
     }
 
+    /// Returns the nodes that are [silent](Self::is_silent).
+    pub fn silent_nodes(&self) -> Vec<NodeRef> {
+        let state = self.rounds.state.locked();
+        let silent = state.table.announced_heartbeats().filter(|(_, heartbeat)| heartbeat.is_silent());
+        silent.map(|(node, _)| node).collect()
+    }
+
     /// Returns the nodes that are known to be alive, and are not [silent](Self::is_silent).
     pub fn heard_nodes(&self) -> HashSet<NodeRef> {
         let state = self.rounds.state.locked();

@@ -82,7 +82,7 @@ async fn complete(admin: &Admin, mut problems: Problems) -> NodeStatus {
 }
 
 pub(super) async fn of_cluster(admin: &Admin) -> Status {
-    let (answers, unreachable) = admin.ask_all::<NodeStatus>(NodeQuery::Status).await;
+    let (answers, unreachable) = admin.ask_heard::<NodeStatus>(NodeQuery::Status).await;
     let list = membership::node_list(admin).await;
     let mut reported = nodes::of_unreachable(admin, &unreachable).0;
     let mut backups = Vec::new();
