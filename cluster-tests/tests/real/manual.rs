@@ -2,6 +2,7 @@
 
 mod console;
 mod first_start;
+mod narrow_links;
 mod readme;
 mod schema;
 mod team;

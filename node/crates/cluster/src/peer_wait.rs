@@ -2,12 +2,13 @@
 //!
 //! 1. Send only after a sign of life. What was not sent has not run, and can go to the peer's successor.
 //! 2. Probe while a response is due. The cluster judges a silent node only on demand, and its verdict closes the
-//!    connections, which ends the wait.
+//!    connections, which ends the wait. A path that drops only QUIC's full datagrams gets a tunnel.
 //!
 //! An idle link does neither, because a silence that delays nobody needs no takeover.
 
 use super::Cluster;
 use crate::timers::{LIVENESS_EVERY, LIVENESS_TIMEOUT};
+use crate::version::Feature;
 use proto::id::NodeRef;
 use proto::wire::Phase;
 use ringway_peer::Peers;
@@ -55,6 +56,14 @@ impl PeerWait<'_> {
         loop {
             sleep(LIVENESS_EVERY).await;
             self.cluster.request_probe(self.node);
+            self.test_path();
+        }
+    }
+
+    fn test_path(self) {
+        let topology = self.cluster.topology();
+        if let Some(info) = topology.view.get(self.node).filter(|info| Feature::ECHOES.is_on(info)) {
+            self.peers.test_path(info.peer);
         }
     }
 

@@ -25,6 +25,8 @@ impl Feature {
     pub const FETCH_VERDICTS: Self = Self::since(0, 5);
     /// Reads events in control datagrams.
     pub const DATAGRAM_FRAMES: Self = Self::since(0, 7);
+    /// Answers the echoes that test a path.
+    pub(crate) const ECHOES: Self = Self::since(0, 7);
 
     pub const fn since(major: u32, minor: u32) -> Self {
         Self { first_version: [major, minor] }

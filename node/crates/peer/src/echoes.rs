@@ -7,7 +7,7 @@
 use crate::datagrams::PROBE_BYTE;
 use crate::relay::{put_address, take, take_address};
 use crate::timers::{
-    ECHO_FORGOTTEN_AFTER, ECHO_INTERVAL, ECHO_VALID_FOR, PATIENCE_DECAY, PATIENCE_MAX, USUAL_LATENESS,
+    ECHO_FORGOTTEN_AFTER, ECHO_INTERVAL, ECHO_VALID_FOR, PATIENCE_DECAY, PATIENCE_MAX, UDP_HANDSHAKE_TIMEOUT, USUAL_LATENESS,
 };
 use crate::tunnels::canonical_address;
 use bytes::Bytes;
@@ -90,6 +90,12 @@ impl Echoes {
         is_due && !self.has_answered(peer, Instant::now())
     }
 
+    /// Returns whether an echo has been unanswered for as long as a handshake over UDP may take.
+    pub(super) fn is_lost(&self, peer: SocketAddr) -> bool {
+        let since = self.by_peer.locked().get(&canonical_address(peer)).and_then(|echo| echo.unanswered_since);
+        since.is_some_and(|since| since.elapsed() >= UDP_HANDSHAKE_TIMEOUT)
+    }
+
     /// Handles a probe, if it is part of an echo.
     pub(super) fn receive(&self, mut probe: Bytes) -> Option<EchoPart> {
         let [_, kind, token @ ..] = take::<10>(&mut probe)?;
@@ -158,4 +164,22 @@ async fn only_a_late_node_waits_for_an_answer() {
     assert!(!echoes.is_overdue(peer));
     tokio::time::advance(PATIENCE_MAX).await;
     assert!(echoes.is_overdue(peer));
+}
+
+#[cfg(test)]
+#[tokio::test(start_paused = true)]
+async fn echo_is_lost_only_while_it_stays_unanswered() {
+    let [own, peer] = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+    let echoes = Echoes::default();
+    assert!(!echoes.is_lost(peer));
+    let request = echoes.request(peer, own).expect("the first");
+    assert!(!echoes.is_lost(peer));
+    tokio::time::advance(UDP_HANDSHAKE_TIMEOUT).await;
+    assert!(echoes.is_lost(peer));
+
+    let Some(EchoPart::Request { answer, .. }) = Echoes::default().receive(request.into()) else {
+        panic!("no answer")
+    };
+    echoes.receive(answer.into());
+    assert!(!echoes.is_lost(peer));
 }

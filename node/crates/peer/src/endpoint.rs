@@ -295,7 +295,7 @@ impl PeerEndpoint {
         GREETING_TIMEOUT + STEPS * self.handshake_patience()
     }
 
-    fn send_echo(&self, peer: SocketAddr) {
+    pub(super) fn send_echo(&self, peer: SocketAddr) {
         if let Some(own) = &*self.greeting.borrow() {
             self.control.send_echo(peer, own.advertise);
         }

@@ -124,6 +124,19 @@ impl Peers {
         self.endpoint.report_silence(addr);
     }
 
+    /// Tests whether datagrams of full size pass both ways, which the short beats can't show. Call this repeatedly: a call
+    /// that finds an earlier test unanswered looks for another path.
+    pub fn test_path(&self, addr: SocketAddr) {
+        if self.is_relayed(addr) || self.endpoint.tunnels.is_open(addr) {
+            return;
+        }
+        if self.endpoint.control.echoes.is_lost(addr) {
+            self.endpoint.report_silence(addr);
+        } else {
+            self.endpoint.send_echo(addr);
+        }
+    }
+
     /// Records how late this node has run at the time of a beat, so that its lateness does not count against a path.
     pub fn record_lateness(&self, lateness: Duration) {
         self.endpoint.control.echoes.record_lateness(lateness);
