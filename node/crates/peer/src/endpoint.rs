@@ -514,7 +514,7 @@ pub(super) enum DialError {
     Handshake(quinn::ConnectionError),
     #[error("the node did not complete the greeting")]
     Greeting,
-    #[error("no response within {GREETING_TIMEOUT:?}")]
+    #[error("the handshake timed out")]
     TimedOut,
     /// The connection limit is reached, and all connections are at capacity.
     #[error("too many requests to this node are in progress")]
