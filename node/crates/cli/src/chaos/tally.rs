@@ -53,6 +53,10 @@ pub(super) struct SessionRecord {
     /// The start and the outcome of the last round of calls that no fault has interrupted.
     pub(super) last_round: Option<(Instant, Outcome)>,
     failing_since: Option<Instant>,
+    /// Whether a fault has hit the session, which has not moved since.
+    is_hit: bool,
+    /// The node that the session has left without a known fault. A drain can move sessions before it is noticed.
+    left: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,10 +121,17 @@ impl Tally {
     }
 
     pub(super) fn begin(&mut self, fault: &Fault) {
-        let is_hit = |owner: &String| fault.nodes.is_empty() || fault.nodes.contains(owner);
-        let hit = (0..self.sessions.len())
-            .filter(|index| self.sessions[*index].owner.as_ref().is_some_and(is_hit))
-            .collect();
+        let is_victim = |node: &String| fault.nodes.is_empty() || fault.nodes.contains(node);
+        let mut hit = Vec::new();
+        for (index, session) in self.sessions.iter_mut().enumerate() {
+            if session.owner.as_ref().is_some_and(is_victim) {
+                session.is_hit = true;
+                hit.push(index);
+            } else if session.left.as_ref().is_some_and(is_victim) {
+                session.left = None;
+                hit.push(index);
+            }
+        }
         let next = Period { fault: Some(fault.clone()), hit, ..Period::default() };
         self.earlier.push(std::mem::replace(&mut self.current, next));
     }
@@ -175,7 +186,9 @@ impl Tally {
 
     fn record_result(&mut self, session: usize, began: Instant, ended: Instant, owner: Option<String>) {
         let session = &mut self.sessions[session];
-        if owner.is_some() {
+        if owner.is_some() && owner != session.owner {
+            session.left = if session.is_hit { None } else { session.owner.clone() };
+            session.is_hit = false;
             session.owner = owner;
         }
         let wait = ended - session.failing_since.take().unwrap_or(began);
@@ -239,6 +252,18 @@ mod tests {
         tally.release_until(now + NOTICE_TIME);
         let periods = tally.periods().map(|period| (period.hit.len(), period.lost_state.len()));
         assert_eq!(Vec::from_iter(periods), [(0, 0), (1, 1)]);
+    }
+
+    #[test]
+    fn fault_hits_a_session_that_has_left_before_the_fault_is_noticed() {
+        let mut tally = Tally::default();
+        let session = tally.add_session("/mcp", Some("a"));
+        let now = Instant::now();
+        for (owner, drained) in [("b", "a"), ("b", "a"), ("b", "b"), ("c", "b")] {
+            tally.record_result(session, now, now, Some(owner.to_owned()));
+            tally.begin(&Fault { kind: FaultKind::Drain, nodes: vec![drained.to_owned()] });
+        }
+        assert_eq!(Vec::from_iter(tally.periods().map(|period| period.hit.len())), [0, 1, 0, 1, 0]);
     }
 
     #[test]
