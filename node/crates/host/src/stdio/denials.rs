@@ -2,8 +2,10 @@
 
 use crate::timers::DENIAL_SHOWN_FOR;
 use ringway_os::sys::{Access, Denial, DenialCause};
+use ringway_text::join_list;
 use serde_json::json;
 use std::collections::VecDeque;
+use std::path::Path;
 use tokio::time::Instant;
 
 const DENIALS_MAX: usize = 5;
@@ -14,18 +16,20 @@ pub struct ExplainedDenial {
     pub remedy: String,
 }
 
-impl From<Denial> for ExplainedDenial {
-    fn from(Denial { path, access, cause }: Denial) -> Self {
+impl ExplainedDenial {
+    /// Explains denials that differ only in their paths.
+    pub(super) fn new(paths: &[&str], access: Access, cause: DenialCause) -> Self {
+        // A user chooses a path, which must stay text in the configuration. A JSON string is valid TOML.
+        let values = Vec::from_iter(paths.iter().map(|path| json!(ringway_config::as_plain_text(path)).to_string()));
         let (verb, key) = match access {
             Access::Read => ("read", "readable"),
             Access::Write => ("write", "writable"),
             Access::Connect => ("connect to", "writable"),
         };
         let remedy = match cause {
-            // A user chooses the path, which must stay text in the configuration. A JSON string is valid TOML.
             DenialCause::Unlisted => format!(
                 "if all users of the route may share it, add {key} = [{}] to the route, or name a directory above it",
-                json!(ringway_config::as_plain_text(&path))
+                values.join(", ")
             ),
             DenialCause::Installed => {
                 "installed packages are read-only: point the server to {state} or its home, or set install = false".to_owned()
@@ -39,16 +43,17 @@ impl From<Denial> for ExplainedDenial {
                     .to_owned()
             }
         };
-        Self { cause: format!("the sandbox did not let a server {verb} {}", json!(path)), remedy }
+        let paths = join_list(paths.iter().map(|path| json!(path).to_string()));
+        Self { cause: format!("the sandbox did not let a server {verb} {paths}"), remedy }
     }
 }
 
 /// The latest denials, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct RecentDenials(VecDeque<(Instant, ExplainedDenial)>);
+pub(super) struct RecentDenials(VecDeque<(Instant, Denial)>);
 
 impl RecentDenials {
-    pub(super) fn add(&mut self, denial: ExplainedDenial) {
+    pub(super) fn add(&mut self, denial: Denial) {
         self.0.retain(|(_, known)| *known != denial);
         if self.0.len() == DENIALS_MAX {
             self.0.pop_front();
@@ -56,9 +61,25 @@ impl RecentDenials {
         self.0.push_back((Instant::now(), denial));
     }
 
+    pub(super) fn contains(&self, denial: &Denial) -> bool {
+        self.recent().any(|known| known == denial)
+    }
+
+    /// Lists equal denials in one directory as one, since they usually have one cause.
     pub(super) fn list(&self) -> Vec<ExplainedDenial> {
-        let recent = self.0.iter().filter(|(time, _)| time.elapsed() < DENIAL_SHOWN_FOR);
-        recent.map(|(_, denial)| denial.clone()).collect()
+        let mut groups = Vec::<(_, Vec<&str>)>::new();
+        for Denial { path, access, cause } in self.recent() {
+            let key = (Path::new(path).parent(), *access, *cause);
+            match groups.iter_mut().find(|(known, _)| *known == key) {
+                Some((_, paths)) => paths.push(path),
+                None => groups.push((key, vec![path])),
+            }
+        }
+        groups.iter().map(|((_, access, cause), paths)| ExplainedDenial::new(paths, *access, *cause)).collect()
+    }
+
+    fn recent(&self) -> impl Iterator<Item = &Denial> {
+        self.0.iter().filter(|(time, _)| time.elapsed() < DENIAL_SHOWN_FOR).map(|(_, denial)| denial)
     }
 }
 
@@ -66,8 +87,12 @@ impl RecentDenials {
 mod tests {
     use super::*;
 
+    fn denial(path: &str) -> Denial {
+        Denial { path: path.to_owned(), access: Access::Write, cause: DenialCause::Unlisted }
+    }
+
     fn denied(path: &str) -> ExplainedDenial {
-        Denial { path: path.to_owned(), access: Access::Write, cause: DenialCause::Unlisted }.into()
+        ExplainedDenial::new(&[path], Access::Write, DenialCause::Unlisted)
     }
 
     #[test]
@@ -75,13 +100,24 @@ mod tests {
         assert!(denied("/a\"]\n${env:B}${c}").remedy.contains(r#"writable = ["/a\"]\n$${env:B}${c}"]"#));
     }
 
+    #[test]
+    fn denials_in_one_directory_are_listed_as_one() {
+        let mut recent = RecentDenials::default();
+        for path in ["/a/x", "/b/x", "/a/y"] {
+            recent.add(denial(path));
+        }
+        let [first, second] = &recent.list()[..] else { panic!("two directories") };
+        assert!(first.remedy.contains(r#"writable = ["/a/x", "/a/y"]"#), "{first:?}");
+        assert_eq!(*second, denied("/b/x"));
+    }
+
     #[tokio::test(start_paused = true)]
     async fn only_the_latest_denials_are_listed() {
         let mut recent = RecentDenials::default();
-        for path in ["a", "b", "c", "d", "e", "f", "c"] {
-            recent.add(denied(path));
+        for path in ["a/x", "b/x", "c/x", "d/x", "e/x", "f/x", "c/x"] {
+            recent.add(denial(path));
         }
-        assert_eq!(recent.list(), ["b", "d", "e", "f", "c"].map(denied));
+        assert_eq!(recent.list(), ["b/x", "d/x", "e/x", "f/x", "c/x"].map(denied));
         tokio::time::advance(DENIAL_SHOWN_FOR).await;
         assert_eq!(recent.list(), []);
     }

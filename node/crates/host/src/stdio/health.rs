@@ -297,9 +297,10 @@ impl ChildMonitor {
     }
 
     pub(super) fn record_denial(&self, denial: Denial) {
-        let denial = ExplainedDenial::from(Denial { path: self.secrets.mask_path(&denial.path), ..denial });
-        let text = format!("{}; {}", denial.cause, denial.remedy);
-        if !self.health.recent_denials().contains(&denial) {
+        let denial = Denial { path: self.secrets.mask_path(&denial.path), ..denial };
+        let ExplainedDenial { cause, remedy } = ExplainedDenial::new(&[&denial.path], denial.access, denial.cause);
+        let text = format!("{cause}; {remedy}");
+        if !self.health.0.borrow().denials.contains(&denial) {
             self.warn(&text);
         }
         let _ = self.remedy.set(text);
