@@ -145,8 +145,7 @@ fn read_config(
 
     let mut defaults = Defaults::read(table, flags.edition.as_deref(), errors);
     let takeover_after = crate::takeover::TakeoverAfter::read(table, &defaults, errors);
-    let generates_admin_token =
-        defaults.generates_admin_token() && admin_token.is_none() && flags.trial.is_none();
+    let generates_admin_token = defaults.generates_admin_token() && admin_token.is_none();
     let admin = if generates_admin_token {
         AdminProtection::Token
     } else {
