@@ -3,6 +3,7 @@
 use crate::edition::Defaults;
 use crate::raw::{ConfigErrors, ConfigTable, resolve_path};
 use crate::{Variables, is_own_ip};
+use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -15,14 +16,13 @@ pub fn find_file(variables: &Variables) -> Option<PathBuf> {
     variables.get("config").or_else(in_directory).map(PathBuf::from)
 }
 
-/// Like [`find_file`], for the commands that start a temporary cluster. The file's edition decides whether they use it.
-pub fn find_trial_file(variables: &Variables) -> Option<PathBuf> {
-    let file = find_file(variables)?;
-    let bytes = std::fs::read(&file).ok()?;
-    let text = ringway_text::decode_text(&bytes).ok()?;
+/// Returns whether the commands that start a temporary cluster use a [found](find_file) file. Its edition decides that.
+pub fn supplies_trials(file: &Path, variables: &Variables) -> io::Result<bool> {
+    let bytes = std::fs::read(file)?;
+    let text = ringway_text::decode_text(&bytes).map_err(io::Error::other)?;
     let errors = &mut ConfigErrors::default();
     let mut table = ConfigTable::parse(text, crate::keys::NODE, variables, errors);
-    Defaults::read(&mut table, None, errors).supplies_trials().then_some(file)
+    Ok(Defaults::read(&mut table, None, errors).supplies_trials())
 }
 
 /// How a command reaches the node that runs with a file on this host.
