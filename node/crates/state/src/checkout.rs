@@ -12,6 +12,7 @@ use super::recovery;
 use super::states::States;
 use super::volume::{Draft, Volume};
 use crate::disk::manifest::Manifest;
+use crate::timers::TOUCH_INTERVAL_S;
 use proto::wire::{StateContent, StateHead};
 use ringway_config::{ExcludedFiles, StatePolicy};
 use ringway_runtime::{MutexExt, boxed};
@@ -26,8 +27,6 @@ use tokio::time::Instant;
 const SCANS_MAX: usize = 20;
 /// Growth allowed even on a full node, so that a database can still create its lock and log files.
 const GROWTH_MIN: u64 = 256 * 1024;
-/// How often [`StateHead::used_s`] is refreshed while a server runs.
-const TOUCH_INTERVAL_S: u64 = 3_600;
 
 /// The processes of one server. The methods block.
 pub trait Processes: Send + Sync {

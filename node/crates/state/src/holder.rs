@@ -12,7 +12,7 @@ use super::network::{Network, Seeds, StatePeer};
 use super::offsite::BackupInbox;
 use super::transfer::StoreRequest;
 use crate::decide::survey::{BackupTerm, is_unreported_loss};
-use crate::timers::RELOCATION_PAUSE_MAX;
+use crate::timers::{RELOCATION_PAUSE_MAX, TOUCH_INTERVAL_S};
 use proto::id::{NodeName, NodeRef, Nonce};
 use proto::wire::{StateHead, StateId, StateStream, StateVersion};
 use ringway_metrics::{Metrics, OutcomeLabels};
@@ -157,6 +157,12 @@ impl Holder {
     /// Returns the head of the version stored on this node.
     pub fn head(&self, id: StateId) -> Option<StateHead> {
         self.status(id)?.stored.head
+    }
+
+    /// Returns the head if this node has the version's data, and its time of last use needs no refresh yet.
+    pub fn fresh_head(&self, id: StateId) -> Option<StateHead> {
+        let head = self.status(id)?.settled_head()?.clone();
+        (self.latest_time_s() <= head.used_s + TOUCH_INTERVAL_S).then_some(head)
     }
 
     pub(super) fn status(&self, id: StateId) -> Option<CopyStatus> {

@@ -436,6 +436,25 @@ async fn state_does_not_expire_while_in_use_or_unconfigured() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn head_is_fresh_until_it_needs_a_touch_or_is_deleted() {
+    let cluster = Cluster::new("ab");
+    let is_fresh = || cluster.node('a').holder().fresh_head(id()).is_some();
+    assert!(!is_fresh());
+    cluster.write('a', "one").await;
+    assert!(is_fresh());
+
+    let volume = cluster.node('a').open(id(), OpenMode::Existing).await.expect("open");
+    let mut draft = volume.draft().await;
+    draft.head.used_s -= crate::timers::TOUCH_INTERVAL_S + 1;
+    draft.save_head().await.expect("saved");
+    assert!(!is_fresh());
+
+    draft.touch();
+    draft.delete().await.expect("deleted");
+    assert!(!is_fresh());
+}
+
+#[tokio::test(start_paused = true)]
 async fn damage_is_healed_from_another_copy_or_reported() {
     for (nodes, expected) in [("ab", "precious"), ("a", "Damaged")] {
         for range in [0..8_192, 8_192..8_196, 8_230..8_231] {

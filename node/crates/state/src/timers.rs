@@ -104,6 +104,8 @@ pub(crate) const LISTING_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 // Expiry and history.
 
+/// How often the time of a state's last use is refreshed while the state is in use.
+pub(crate) const TOUCH_INTERVAL_S: u64 = 3_600;
 /// A node without peers trusts its clock once it has run this long without a jump.
 pub(crate) const CLOCK_STEADY_MIN: Duration = Duration::from_secs(24 * 3_600);
 /// How long a node must have seen a state unused, by its monotonic clock, unless the retention is shorter.

@@ -283,7 +283,11 @@ impl RepairRun {
         let SpareSession { upstream, cleanup, list_changes, .. } = spare;
         upstream.mark_replacement();
         if let Some(state) = upstream.state() {
-            recovery.saver.rebind(record, state).await?;
+            // Storing the same record again would delay the waking by two commits.
+            let is_unchanged = evidence == Evidence::Slept && recovery.saver.has_stored(record, state);
+            if !is_unchanged {
+                recovery.saver.rebind(record, state).await?;
+            }
         }
         // The former server may have answered its last call since the repair began.
         let recorded = recovery.deps.table.record(live.nonce).and_then(|record| record.memory_use());

@@ -65,6 +65,17 @@ impl StateSaver {
         }
     }
 
+    /// Returns whether `state` holds only the session's record, and this node has recently stored it. [`Self::sync`] stores
+    /// later changes of the record.
+    pub(in crate::sessions) fn has_stored(&self, record: &Record, state: &StateRef) -> bool {
+        let is_bound = record.state().is_some_and(|bound| bound.id == state.id);
+        let route = self.backends.route_path(record.birth.route);
+        let head = self.states.holder().fresh_head(state.id);
+        is_bound
+            && state.content == StateContent::RecordOnly
+            && head.is_some_and(|head| head.label.content == state.content && Some(head.label.route) == route)
+    }
+
     async fn store_record(
         &self,
         record: &Record,
