@@ -5,7 +5,7 @@ mod user;
 
 use cluster_tests::real::process::{Process, Ready};
 use cluster_tests::real::upstream::Upstream;
-use cluster_tests::real::{binaries, places, prepared, system};
+use cluster_tests::real::{binaries, http, places, prepared, system};
 use serde_json::{Value, json};
 
 use user::{DEADLINE, User};
@@ -85,7 +85,9 @@ async fn test_commands_find_a_file_of_the_newest_edition() {
 async fn test_commands_name_a_file_that_they_cannot_read() {
     let user = User::new().await;
     std::fs::create_dir(user.home.join("project/ringway.toml")).unwrap();
-    assert!(user.run("chaos --route /other", 2).await.stderr.contains("not using the routes of ringway.toml"));
+    assert!(
+        user.run("chaos --route /other", 2).await.stderr.contains("not using the routes of ringway.toml")
+    );
 }
 
 #[tokio::test]
@@ -133,6 +135,23 @@ async fn demo_enforces_api_keys_of_its_config_file() {
     let key = user.home.join("ann.key").display().to_string();
     let list = run(&["tools", url, "--key-file", &key, "--admin", admin], 0).await;
     assert!(list.contains("my_echo   /counter"), "{list}");
+    assert!(demo.terminate(DEADLINE).await.unwrap().success());
+    user.assert_nothing_is_left();
+}
+
+#[tokio::test]
+#[ignore = "needs Linux with Landlock"]
+async fn demo_with_a_sandbox_has_admin_tokens() {
+    let user = user_with_production_config().await;
+    user.write("project/node.toml", &format!("edition = '2027.2'{PRODUCTION}"));
+    let mut demo = spawn(&user, "demo --any-ports --config project/node.toml", Ready::Stdout("Ctrl-C")).await;
+    let lines = demo.stdout().into_iter().filter(|line| line.starts_with("  node "));
+    let admins = Vec::from_iter(lines.map(|line| line.split_whitespace().nth(5).unwrap().to_owned()));
+    assert_eq!(admins.len(), 3);
+    for admin in admins {
+        assert_eq!(http::get(&format!("{admin}/v1/members")).await.unwrap().status, 401);
+        binaries::run_ringway(&["ring", "--admin", &admin]).await.unwrap().assert_code(0);
+    }
     assert!(demo.terminate(DEADLINE).await.unwrap().success());
     user.assert_nothing_is_left();
 }

@@ -7,7 +7,8 @@
 use crate::datagrams::PROBE_BYTE;
 use crate::relay::{put_address, take, take_address};
 use crate::timers::{
-    ECHO_FORGOTTEN_AFTER, ECHO_INTERVAL, ECHO_VALID_FOR, PATIENCE_DECAY, PATIENCE_MAX, UDP_HANDSHAKE_TIMEOUT, USUAL_LATENESS,
+    ECHO_FORGOTTEN_AFTER, ECHO_INTERVAL, ECHO_VALID_FOR, PATIENCE_DECAY, PATIENCE_MAX, UDP_HANDSHAKE_TIMEOUT,
+    USUAL_LATENESS,
 };
 use crate::tunnels::canonical_address;
 use bytes::Bytes;
@@ -92,7 +93,8 @@ impl Echoes {
 
     /// Returns whether an echo has been unanswered for as long as a handshake over UDP may take.
     pub(super) fn is_lost(&self, peer: SocketAddr) -> bool {
-        let since = self.by_peer.locked().get(&canonical_address(peer)).and_then(|echo| echo.unanswered_since);
+        let since =
+            self.by_peer.locked().get(&canonical_address(peer)).and_then(|echo| echo.unanswered_since);
         since.is_some_and(|since| since.elapsed() >= UDP_HANDSHAKE_TIMEOUT)
     }
 

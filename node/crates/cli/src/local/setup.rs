@@ -7,7 +7,9 @@ use clap::Args;
 use proto::id::ClusterSecret;
 use ringway_auth::KEY_FILE_CHECKS;
 use ringway_auth::api_keys::new_key;
-use ringway_config::{Config, Flags, Route, TrialOverrides, Variables, find_file, load_file, supplies_trials};
+use ringway_config::{
+    Config, Flags, Route, TrialOverrides, Variables, find_file, load_file, supplies_trials,
+};
 use ringway_text::join_list;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

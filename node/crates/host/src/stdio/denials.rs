@@ -20,7 +20,8 @@ impl ExplainedDenial {
     /// Explains denials that differ only in their paths.
     pub(super) fn new(paths: &[&str], access: Access, cause: DenialCause) -> Self {
         // A user chooses a path, which must stay text in the configuration. A JSON string is valid TOML.
-        let values = Vec::from_iter(paths.iter().map(|path| json!(ringway_config::as_plain_text(path)).to_string()));
+        let values =
+            Vec::from_iter(paths.iter().map(|path| json!(ringway_config::as_plain_text(path)).to_string()));
         let (verb, key) = match access {
             Access::Read => ("read", "readable"),
             Access::Write => ("write", "writable"),
@@ -75,7 +76,10 @@ impl RecentDenials {
                 None => groups.push((key, vec![path])),
             }
         }
-        groups.iter().map(|((_, access, cause), paths)| ExplainedDenial::new(paths, *access, *cause)).collect()
+        groups
+            .iter()
+            .map(|((_, access, cause), paths)| ExplainedDenial::new(paths, *access, *cause))
+            .collect()
     }
 
     fn recent(&self) -> impl Iterator<Item = &Denial> {

@@ -298,7 +298,8 @@ impl ChildMonitor {
 
     pub(super) fn record_denial(&self, denial: Denial) {
         let denial = Denial { path: self.secrets.mask_path(&denial.path), ..denial };
-        let ExplainedDenial { cause, remedy } = ExplainedDenial::new(&[&denial.path], denial.access, denial.cause);
+        let ExplainedDenial { cause, remedy } =
+            ExplainedDenial::new(&[&denial.path], denial.access, denial.cause);
         let text = format!("{cause}; {remedy}");
         if !self.health.0.borrow().denials.contains(&denial) {
             self.warn(&text);
