@@ -2,10 +2,11 @@
 
 use std::fs;
 
-use cluster_tests::real::{places, process};
+use cluster_tests::real::process::{Process, Ready};
+use cluster_tests::real::{binaries, places, process};
 
 use super::registry::PACKAGE;
-use super::{Operator, config, version};
+use super::{Operator, TIMEOUT, config, version};
 
 #[tokio::test]
 #[ignore = "needs npm, and Linux 6.7 with Landlock"]
@@ -31,7 +32,7 @@ async fn own_copy_runs_instead_of_the_registrys_namesake() {
 #[tokio::test]
 #[ignore = "needs npm, and Linux 6.7 with Landlock"]
 async fn test_commands_reuse_installations() {
-    let ringway = cluster_tests::real::binaries::ringway().await.unwrap();
+    let ringway = binaries::ringway().await.unwrap();
     for first in [&["install"][..], &["tools", "--config"]] {
         let mut operator = Operator::new().await;
         operator.registry.publish("2.0.0", &format!("exec {ringway:?} mcp-demo"), "");
@@ -41,4 +42,22 @@ async fn test_commands_reuse_installations() {
         operator.registry.clear();
         assert!(operator.run(&["tools", "--config"], &file, 0).await.contains("count"));
     }
+}
+
+#[tokio::test]
+#[ignore = "needs npm, and Linux 6.7 with Landlock"]
+async fn tools_command_waits_for_a_long_installation() {
+    let ringway = binaries::ringway().await.unwrap();
+    let dir = places::scratch("install").unwrap();
+    let gate = dir.join("gate");
+    let mut operator = Operator::new().await;
+    let install_script = format!("until [ -e {gate:?} ]; do sleep 0.1; done");
+    operator.registry.publish("2.0.0", &format!("exec {ringway:?} mcp-demo"), &install_script);
+
+    let file = places::scratch_file("node.toml", config(&["npx", PACKAGE])).unwrap();
+    let command = operator.command(&["tools", "--config"], &file).await;
+    let waiting = Ready::Stderr("waiting for the installation");
+    let (mut tools, _) = Process::spawn("tools", command, &dir, waiting, TIMEOUT).await.unwrap();
+    fs::write(&gate, "").unwrap();
+    assert!(tools.wait(TIMEOUT).await.unwrap().success(), "{}", tools.log());
 }

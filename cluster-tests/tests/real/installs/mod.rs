@@ -42,12 +42,17 @@ impl Operator {
         Plan::nodes(nodes).wrapper("a", self.wrapper()).wrapper("b", self.wrapper()).config(config)
     }
 
-    /// Returns the output of a command, which must exit with `code`.
-    async fn run(&self, arguments: &[&str], file: &Path, code: i32) -> String {
+    async fn command(&self, arguments: &[&str], file: &Path) -> Command {
         let mut command = process::wrapped_command(&self.wrapper(), &binaries::ringway().await.unwrap());
         process::isolate_env(&mut command);
         command.env_remove("XDG_STATE_HOME");
-        let output = command.args(arguments).arg(file).output().await.unwrap();
+        command.args(arguments).arg(file);
+        command
+    }
+
+    /// Returns the output of a command, which must exit with `code`.
+    async fn run(&self, arguments: &[&str], file: &Path, code: i32) -> String {
+        let output = self.command(arguments, file).await.output().await.unwrap();
         assert_eq!(output.status.code(), Some(code), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
     }

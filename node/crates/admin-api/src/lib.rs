@@ -145,6 +145,8 @@ pub struct ServerList {
     pub servers: Vec<Server>,
     pub total: u64,
     pub unreachable: Vec<String>,
+    /// The routes whose packages the asked node is installing for the first time.
+    pub installing: Vec<String>,
 }
 
 #[derive(Default, Serialize, Deserialize)]

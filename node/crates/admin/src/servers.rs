@@ -57,9 +57,18 @@ pub(super) async fn list_servers(admin: &Admin, query: &ListQuery) -> Value {
         servers: servers.iter().map(|(node, server)| server_row(admin, node, server)).collect(),
         total: nodes.iter().map(|(_, node)| u64::from(node.servers)).sum(),
         unreachable: unreachable.iter().map(ToString::to_string).collect(),
+        installing: installing_routes(admin),
     });
     callers::add_names(admin, &mut list["servers"]).await;
     list
+}
+
+fn installing_routes(admin: &Admin) -> Vec<String> {
+    let packages = &admin.host.children.packages;
+    let routes = admin.backends.served_routes();
+    let installing =
+        routes.iter().filter(|route| route.command().is_some_and(|it| packages.is_installing(it)));
+    installing.map(|route| route.path.clone()).collect()
 }
 
 pub(super) fn update_metrics(admin: &Admin) {

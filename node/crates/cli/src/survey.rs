@@ -3,9 +3,10 @@
 use crate::admin::AdminClient;
 use crate::connector::{Connector, McpClient, close, explain, with_timeout};
 use crate::runtime::CliError;
-use crate::timers::RELIST_EVERY;
+use crate::timers::{RELIST_EVERY, SETTLE_POLL_EVERY};
 use crate::tool_call::UnresolvedCall;
 use hyper::Method;
+use ringway_admin_api::{self as api, ServerList};
 use ringway_client::{Error, Tool};
 use ringway_config::Route;
 use ringway_text::{escape_unprintable, join_list};
@@ -146,6 +147,7 @@ impl Gateway {
 
     /// Opens a route and lists its tools. There is a client if the handshake has succeeded.
     pub(crate) async fn open(&self, path: &str, known: &[Listing]) -> (Listing, Option<McpClient>) {
+        self.wait_for_installation(path).await;
         // Omit the query, which may hold a token.
         let mut listing =
             Listing { path: path.split('?').next().unwrap_or(path).to_owned(), ..Listing::default() };
@@ -161,6 +163,26 @@ impl Gateway {
             listing.error = Some(self.explain(&error, path).await);
         }
         (listing, client)
+    }
+
+    /// The first installation of a package can take far longer than a server's start.
+    async fn wait_for_installation(&self, path: &str) {
+        if !self.is_installing(path).await {
+            return;
+        }
+        eprintln!("ringway: waiting for the installation of the package of {path}");
+        while self.is_installing(path).await {
+            sleep(SETTLE_POLL_EVERY).await;
+        }
+    }
+
+    /// Without an answer, opening the route shows what is wrong.
+    async fn is_installing(&self, path: &str) -> bool {
+        let has_package = self.route(path).and_then(Route::command).is_some_and(|it| it.package.is_some());
+        let Some(admin) = self.admin.as_ref().filter(|_| has_package) else { return false };
+        let answer = admin.fetch(Method::GET, "/v1/servers?scope=node", String::new()).await;
+        let list = answer.and_then(api::decode::<ServerList>);
+        list.is_ok_and(|list| list.installing.iter().any(|route| route == path))
     }
 
     async fn list(&self, path: &str, known: &[Listing]) -> Listing {

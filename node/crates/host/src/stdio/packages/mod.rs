@@ -76,6 +76,12 @@ impl Packages {
         command.package.is_some() && self.installed(command).is_none()
     }
 
+    /// Returns whether the first attempt to install the command's package is under way.
+    pub fn is_installing(&self, command: &ChildCommand) -> bool {
+        let has_begun = self.attempts.locked().iter().any(|it| Some(&it.package) == command.package.as_ref());
+        has_begun && self.latest(command).is_none()
+    }
+
     /// Releases or stops all other installations.
     pub(super) fn retain(&self, routes: &[Arc<Route>]) {
         let used = Vec::from_iter(routes.iter().filter_map(|route| route.command()?.package.as_ref()));
