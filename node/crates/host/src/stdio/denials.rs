@@ -2,7 +2,6 @@
 
 use crate::timers::DENIAL_SHOWN_FOR;
 use ringway_os::sys::{Access, Denial, DenialCause};
-use ringway_text::join_list;
 use serde_json::json;
 use std::collections::VecDeque;
 use std::path::Path;
@@ -44,7 +43,7 @@ impl ExplainedDenial {
                     .to_owned()
             }
         };
-        let paths = join_list(paths.iter().map(|path| json!(path).to_string()));
+        let paths = Vec::from_iter(paths.iter().map(|path| json!(path).to_string())).join(", ");
         Self { cause: format!("the sandbox did not let a server {verb} {paths}"), remedy }
     }
 }
