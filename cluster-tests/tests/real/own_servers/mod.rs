@@ -3,9 +3,10 @@
 mod running_cluster;
 mod user;
 
+use cluster_tests::real::http::Client;
 use cluster_tests::real::process::{Process, Ready};
 use cluster_tests::real::upstream::Upstream;
-use cluster_tests::real::{binaries, http, places, prepared, system};
+use cluster_tests::real::{binaries, places, prepared, system};
 use serde_json::{Value, json};
 
 use user::{DEADLINE, User};
@@ -149,7 +150,8 @@ async fn demo_with_a_sandbox_has_admin_tokens() {
     let admins = Vec::from_iter(lines.map(|line| line.split_whitespace().nth(5).unwrap().to_owned()));
     assert_eq!(admins.len(), 3);
     for admin in admins {
-        assert_eq!(http::get(&format!("{admin}/v1/members")).await.unwrap().status, 401);
+        let response = Client::default().request("GET", &format!("{admin}/v1/members"), &[], "").await;
+        assert_eq!(response.unwrap().status, 401);
         binaries::run_ringway(&["ring", "--admin", &admin]).await.unwrap().assert_code(0);
     }
     assert!(demo.terminate(DEADLINE).await.unwrap().success());
