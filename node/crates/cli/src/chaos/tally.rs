@@ -177,11 +177,20 @@ impl Tally {
             Seen::Result { owner } => self.record_result(session, began, ended, owner),
             Seen::Error { entry, error } => return self.record_error(session, began, &entry, &error),
             Seen::Loss { mismatch } => {
-                self.current.lost_state.insert(session);
+                self.period_that_hit(session).lost_state.insert(session);
                 self.first_loss.get_or_insert(mismatch);
             }
         }
         Outcome::Served
+    }
+
+    /// Returns the latest of the overlapping faults that has hit a session, or else the current period.
+    fn period_that_hit(&mut self, session: usize) -> &mut Period {
+        if self.current.hit.contains(&session) {
+            return &mut self.current;
+        }
+        let mut overlapping = self.earlier.iter_mut().rev().filter(|period| !period.has_recovered);
+        overlapping.find(|period| period.hit.contains(&session)).unwrap_or(&mut self.current)
     }
 
     fn record_result(&mut self, session: usize, began: Instant, ended: Instant, owner: Option<String>) {
@@ -204,21 +213,27 @@ impl Tally {
         entry: &str,
         error: &Error,
     ) -> Outcome {
-        let (session, period) = (&mut self.sessions[index], &mut self.current);
+        let session = &mut self.sessions[index];
         session.failing_since.get_or_insert(began);
-        period.calls += 1;
 
-        let victims = || period.fault.iter().flat_map(|fault| &fault.nodes).chain(&self.absent);
+        let victims = || self.current.fault.iter().flat_map(|fault| &fault.nodes).chain(&self.absent);
         let is_entry_lost = matches!(error, Error::Transport(_)) && victims().any(|node| node == entry);
         let is_node_lost = matches!(
             error.gateway_reason(),
             Some("owner_lost" | "owner_broke" | "answer_lost" | "server_lost")
         );
-        if period.may_interrupt(began) && (is_entry_lost || is_node_lost) {
+        // Another fault may have been noticed before the call ended.
+        let mut latest_first = [&mut self.current].into_iter().chain(self.earlier.iter_mut().rev());
+        if (is_entry_lost || is_node_lost)
+            && let Some(period) = latest_first.find(|period| period.may_interrupt(began))
+        {
+            period.calls += 1;
             period.interrupted += 1;
             return Outcome::Interrupted;
         }
 
+        let period = &mut self.current;
+        period.calls += 1;
         period.failed += 1;
         period.has_timeouts |= matches!(error, Error::Timeout(_));
         if matches!(error, Error::RateLimited(_)) && !period.errors.contains_key(&session.path) {
@@ -264,6 +279,30 @@ mod tests {
             tally.begin(&Fault { kind: FaultKind::Drain, nodes: vec![drained.to_owned()] });
         }
         assert_eq!(Vec::from_iter(tally.periods().map(|period| period.hit.len())), [0, 1, 0, 1, 0]);
+    }
+
+    #[test]
+    fn overlapping_faults_keep_their_own_interruptions_and_losses() {
+        let mut tally = Tally { absent: ["a".to_owned()].into(), ..Tally::default() };
+        let session = tally.add_session("/mcp", Some("a"));
+        let now = Instant::now();
+        tally.begin(&Fault { kind: FaultKind::Freeze, nodes: vec!["a".to_owned()] });
+        tally.current.struck = Some(now);
+        tally.begin(&Fault { kind: FaultKind::Drain, nodes: vec!["b".to_owned()] });
+
+        let reset = Error::Transport(anyhow::anyhow!("reset"));
+        assert_eq!(tally.record_error(session, now, "a", &reset), Outcome::Interrupted);
+        assert_eq!(tally.record_error(session, now, "b", &reset), Outcome::Failed);
+        assert_eq!(tally.record_error(session, now + NOTICE_TIME, "a", &reset), Outcome::Failed);
+        tally.observe(Observation {
+            session,
+            began: now,
+            ended: now,
+            seen: Seen::Loss { mismatch: String::new() },
+        });
+        let periods =
+            tally.periods().map(|period| (period.interrupted, period.failed, period.lost_state.len()));
+        assert_eq!(Vec::from_iter(periods), [(0, 0, 0), (1, 0, 1), (0, 2, 0)]);
     }
 
     #[test]
