@@ -3,8 +3,8 @@
 //! A feature defines its queries as a serde enum, and answers them in a [`Responder`]. Queries travel as JSON, so the name
 //! of a variant must be unique among all responders, and released variants and fields keep their names.
 
-use crate::Cluster;
 use crate::version::Feature;
+use crate::{Cluster, PeerWait};
 use proto::id::{NodeName, NodeRef};
 use proto::wire::Phase;
 use ringway_peer::Peers;
@@ -111,9 +111,16 @@ impl AllNodes {
                 silent.insert(info.name.clone());
                 continue;
             }
-            let name = info.name.clone();
-            let pending = query(self.peers.clone(), info.node, info.peer);
-            queries.spawn(async move { (name, pending.await) });
+            let (name, node) = (info.name.clone(), info.node);
+            let (cluster, peers) = (self.cluster.clone(), self.peers.clone());
+            let pending = query(peers.clone(), node, info.peer);
+            queries.spawn(async move {
+                tokio::select! {
+                    biased;
+                    answer = pending => (name, answer),
+                    never = (PeerWait { cluster: &cluster, peers: &peers, node }).keep_testing_path() => match never {},
+                }
+            });
         }
 
         let mut answers = Vec::new();
