@@ -85,8 +85,9 @@ pub(super) fn check(admin: &Admin, list: &NodeList, problems: &mut Problems) {
             ),
             None => remedy,
         };
-        problems.add(Kind::NodeDead, "the node has stopped without a drain, or is cut off", remedy).nodes =
-            vec![name.to_string()];
+        problems
+            .add(Kind::NodeDead, "the node has stopped or is cut off, and no drain of it is known", remedy)
+            .nodes = vec![name.to_string()];
     }
     for node in
         list.nodes.iter().filter(|node| node.silent && !dead.iter().any(|name| name.as_str() == node.name))

@@ -64,7 +64,7 @@ reasons! {
     ServerLost = "server_lost", Gateway, CHECK_NODES;
     AnswerLost = "answer_lost", Gateway, "check the network between the nodes";
     Overloaded = "overloaded", Gateway, "raise the limit, or add a node; `ringway top` shows the nodes' memory";
-    StateUnavailable = "state_unavailable", Gateway, "check the free space and inodes of state_dir; `ringway state` and `ringway backup` show what the state waits for";
+    StateUnavailable = "state_unavailable", Gateway, "`ringway state` and `ringway backup` show what the state waits for; start any absent node, and check the free space and inodes of state_dir";
     CallerUnknown = "caller_unknown", Gateway, "have the issuer send the claims that the route's headers or env refer to";
     KeysUnknown = "keys_unknown", Gateway, "check the route's jwks, and that the nodes reach the issuer";
     LoginFailed = "login_failed", Gateway, "compare the route's login settings with the application at the issuer";
