@@ -85,7 +85,7 @@ async fn test_commands_find_a_file_of_the_newest_edition() {
 #[tokio::test]
 async fn test_commands_name_a_file_that_they_cannot_read() {
     let user = User::new().await;
-    std::fs::create_dir(user.home.join("project/ringway.toml")).unwrap();
+    std::fs::create_dir(user.home.join("ringway.toml")).unwrap();
     assert!(
         user.run("chaos --route /other", 2).await.stderr.contains("not using the routes of ringway.toml")
     );
