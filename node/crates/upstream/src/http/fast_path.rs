@@ -12,6 +12,7 @@ use super::pool::{Pool, Reusable, SendFailure};
 use bytes::{Buf, Bytes, BytesMut};
 use hyper::body::{Body, Frame, SizeHint};
 use hyper::{Method, StatusCode};
+use proto::wire::Ms;
 use ringway_config::HttpVersion;
 use ringway_http::body::{BodyError, IntoBodyStream, full};
 use ringway_http::headers;
@@ -31,6 +32,9 @@ use tokio::net::TcpStream;
 /// Larger bodies go through hyper. This size fits into the socket buffers, so a server that responds before reading
 /// can't cause a deadlock.
 pub(super) const BODY_LEN_MAX: usize = 64 * 1024;
+
+/// Up to this idle time, a connection is reused without a system call to check it. That spares a node at full load.
+const JUST_USED: Ms = 1;
 
 /// A request whose body is in memory.
 pub(super) struct BufferedRequest<'a> {
@@ -79,6 +83,11 @@ pub(super) async fn send(
     let (head, body) = request.encode();
     let encoded = EncodedRequest { head: &head, body };
     while let Some((stream, age)) = pool.take() {
+        // A busy core may not have seen the server's close yet. A call that is written after it could not be repeated.
+        if age > JUST_USED && stream.is_closed_by_peer() {
+            pool.dialer.keep_alive.record_close(age);
+            continue;
+        }
         match exchange(pool, stream, encoded, request.method).await {
             // The server has just closed this idle connection, so try the next.
             Err(SendFailure::Unreachable(..)) => pool.dialer.keep_alive.record_close(age),

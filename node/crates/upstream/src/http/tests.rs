@@ -304,3 +304,20 @@ async fn reuse_limit_follows_keep_alive_header_and_broken_calls() {
         assert!(listener.accept().is_err(), "the call was repeated");
     }
 }
+
+#[tokio::test]
+async fn busy_core_sends_nothing_after_the_servers_close() {
+    let (http, listener) = client(HttpVersion::Http1).await;
+    let answer_once = async || {
+        let (mut stream, _) = listener.accept().await.expect("a connection");
+        while stream.read_u8().await.expect("a request") != b'}' {}
+        stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.expect("an open connection");
+        stream
+    };
+    for _ in 0..2 {
+        let call = async { post(http.clone(), "/", message()).await.expect("a response") };
+        let (_, stream) = tokio::join!(biased; call, answer_once());
+        drop(stream);
+        std::thread::sleep(Duration::from_millis(20)); // keeps the runtime from seeing the close
+    }
+}
