@@ -110,9 +110,11 @@ impl Router {
         self.cluster.is_stranded() && !self.backends.is_shared_request(request)
     }
 
-    /// Returns whether the clients of a route would be better served at another node.
-    pub(crate) fn sheds_clients(&self, route: Option<&Route>) -> bool {
-        self.cluster.is_stranded() && !route.is_some_and(|route| self.backends.is_shared(route))
+    /// Returns whether the client of a route would be better served at another node. A request's wait for the lease can
+    /// end before the node counts as stranded.
+    pub(crate) fn sheds_clients(&self, route: Option<&Route>, was_answered: bool) -> bool {
+        let is_useless = self.cluster.is_stranded() || (!was_answered && self.cluster.is_parked());
+        is_useless && !route.is_some_and(|route| self.backends.is_shared(route))
     }
 
     async fn recover(&self, request: &RoutedRequest) -> Result<(), Refusal> {
