@@ -109,6 +109,26 @@ const fn hash(name: &[u8], multiplier: u32) -> usize {
     (sample.wrapping_mul(multiplier) >> 24) as usize
 }
 
+/// Compares a token with a known name, ignoring case. Known names have only small letters and `-`, and the case bit
+/// turns no other byte of a token into one of those.
+#[inline]
+fn is_token_named(token: &[u8], known: &[u8]) -> bool {
+    const CASE_BIT: u8 = 0x20;
+    const WORD_LEN: usize = size_of::<u64>();
+    if token.len() != known.len() {
+        return false;
+    }
+    let Some(last) = token.len().checked_sub(WORD_LEN) else {
+        return token.iter().zip(known).all(|(byte, known)| byte | CASE_BIT == *known);
+    };
+
+    // Three words cover the longest known name.
+    const { assert!(LINE_START_LEN_MAX <= 3 * WORD_LEN) };
+    let word = |text: &[u8], start: usize| u64::from_ne_bytes(*text[start..].first_chunk().expect("a word"));
+    let case_bits = u64::from_ne_bytes([CASE_BIT; WORD_LEN]);
+    [0, last / 2, last].into_iter().all(|start| word(token, start) | case_bits == word(known, start))
+}
+
 /// `==` for constant evaluation.
 const fn bytes_equal(one: &[u8], other: &[u8]) -> bool {
     match (one, other) {
@@ -130,6 +150,13 @@ impl NameId {
         let id = TABLE.1[hash(name, TABLE.0)];
         let known = id.name();
         if known == name || known.eq_ignore_ascii_case(name) { id } else { Self::OTHER }
+    }
+
+    /// Like [`Self::of`], for a name without control characters. Much faster for a name with capitals.
+    #[inline]
+    pub(super) fn of_token(name: &[u8]) -> Self {
+        let id = TABLE.1[hash(name, TABLE.0)];
+        if is_token_named(name, id.name()) { id } else { Self::OTHER }
     }
 
     /// Returns the id of a name that must be known.
@@ -216,6 +243,20 @@ mod tests {
                     other[index] = byte;
                     let is_found = NameId::of(&other).name() == name.as_bytes();
                     assert_eq!(is_found, other.eq_ignore_ascii_case(name.as_bytes()), "{other:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn token_has_the_id_of_any_other_name() {
+        for known in NAMES {
+            assert_eq!(NameId::of_token(known.to_ascii_uppercase().as_bytes()), NameId::of(known.as_bytes()));
+            for index in 0..known.len() {
+                for byte in b'!'..=b'~' {
+                    let mut name = known.as_bytes().to_vec();
+                    name[index] = byte;
+                    assert_eq!(NameId::of_token(&name), NameId::of(&name), "{}", name.escape_ascii());
                 }
             }
         }

@@ -89,7 +89,7 @@ impl Store {
         for header in parsed {
             u16::try_from(header.name.len()).ok()?;
             let name = header.name.as_bytes();
-            store.push_record(NameId::of(name), in_copy(name), in_copy(header.value), false);
+            store.push_record(NameId::of_token(name), in_copy(name), in_copy(header.value), false);
         }
         Some(store)
     }
