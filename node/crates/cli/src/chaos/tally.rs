@@ -223,7 +223,7 @@ impl Tally {
             Some("owner_lost" | "owner_broke" | "answer_lost" | "server_lost")
         );
         // Another fault may have been noticed before the call ended.
-        let mut latest_first = [&mut self.current].into_iter().chain(self.earlier.iter_mut().rev());
+        let mut latest_first = std::iter::once(&mut self.current).chain(self.earlier.iter_mut().rev());
         if (is_entry_lost || is_node_lost)
             && let Some(period) = latest_first.find(|period| period.may_interrupt(began))
         {
