@@ -110,8 +110,8 @@ impl Router {
         self.cluster.is_stranded() && !self.backends.is_shared_request(request)
     }
 
-    /// Returns whether the client of a route would be better served at another node. A request's wait for the lease can
-    /// end before the node counts as stranded.
+    /// Returns whether the client of a route would be better served at another node. The head of a waiting request's
+    /// response can leave before the node counts as stranded.
     pub(crate) fn sheds_clients(&self, route: Option<&Route>, was_answered: bool) -> bool {
         let is_useless = self.cluster.is_stranded() || (!was_answered && self.cluster.is_parked());
         is_useless && !route.is_some_and(|route| self.backends.is_shared(route))

@@ -14,8 +14,8 @@ use crate::front::request::read::ParsedRequest;
 use crate::front::state::Front;
 use crate::timers::{KEEP_ALIVE_INTERVAL, STREAM_DELAY};
 use bytes::Bytes;
-use hyper::StatusCode;
 use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::{StatusCode, Version};
 use proto::id::RouteId;
 use proto::wire::{Reason, RequestKind, WireVersion};
 use ringway_config::Endpoint;
@@ -56,6 +56,8 @@ struct StreamStart {
     front: Arc<Front>,
     can_resume: bool,
     route: RouteId,
+    route_index: Option<usize>,
+    version: Version,
     calls: Calls,
     origin: Option<HeaderValue>,
     started: Instant,
@@ -77,6 +79,8 @@ pub(in crate::front) fn allow_stream(
         front: front.clone(),
         can_resume: mcp::resumes_primed_streams(&request.headers),
         route: request.route.id,
+        route_index: record.route_index,
+        version: record.version,
         calls: calls.clone(),
         origin: record.origin.clone(),
         started: Instant::from_std(record.started),
@@ -114,7 +118,7 @@ impl StreamStart {
 
     async fn begin(self, mut pending: BoxFuture<'static, Response>) -> Response {
         let mut delay = self.delay();
-        let Self { front, can_resume, route, calls, origin, started } = self;
+        let Self { front, can_resume, route, route_index, version, calls, origin, started } = self;
         while let Some(longer) = front.late_refusals.stream_delay(route).filter(|longer| *longer > delay) {
             delay = longer;
             if let Ok(response) = timeout_at(started + delay, &mut pending).await {
@@ -143,6 +147,7 @@ impl StreamStart {
         if let Some(origin) = origin {
             add_cors_headers(&mut response, origin);
         }
+        front.close_if_leaving(&mut response, route_index, version, false);
         response
     }
 }

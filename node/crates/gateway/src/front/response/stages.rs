@@ -164,7 +164,7 @@ impl Front {
         if let Some(origin) = record.origin.take() {
             add_cors_headers(&mut response, origin);
         }
-        self.close_if_leaving(&mut response, outcome, record);
+        self.close_if_leaving(&mut response, record.route_index, record.version, outcome == ANSWERED);
         if record.version == Version::HTTP_2 && record.method == Method::HEAD {
             *response.body_mut() = full(""); // hyper omits the body only over HTTP/1
         }
@@ -199,14 +199,16 @@ impl Front {
     }
 
     /// Asks the client to reconnect elsewhere if this node drains or can't serve it. HTTP/2 uses GOAWAY for that.
-    fn close_if_leaving(&self, response: &mut Response, outcome: &str, record: &RequestRecord) {
-        let route = record.route_index.map(|index| &*self.routes[index]);
-        let is_leaving =
-            self.drain_signal.has_begun() || self.router.sheds_clients(route, outcome == ANSWERED);
-        if is_leaving
-            && record.version <= Version::HTTP_11
-            && response.status() != StatusCode::SWITCHING_PROTOCOLS
-        {
+    pub(super) fn close_if_leaving(
+        &self,
+        response: &mut Response,
+        route_index: Option<usize>,
+        version: Version,
+        was_answered: bool,
+    ) {
+        let route = route_index.map(|index| &*self.routes[index]);
+        let is_leaving = self.drain_signal.has_begun() || self.router.sheds_clients(route, was_answered);
+        if is_leaving && version <= Version::HTTP_11 && response.status() != StatusCode::SWITCHING_PROTOCOLS {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
     }
