@@ -216,17 +216,19 @@ impl Tally {
         let session = &mut self.sessions[index];
         session.failing_since.get_or_insert(began);
 
-        let victims = || self.current.fault.iter().flat_map(|fault| &fault.nodes).chain(&self.absent);
-        let is_entry_lost = matches!(error, Error::Transport(_)) && victims().any(|node| node == entry);
+        let is_entry_lost = |period: &Period| {
+            let mut victims = period.fault.iter().flat_map(|fault| &fault.nodes).chain(&self.absent);
+            matches!(error, Error::Transport(_)) && victims.any(|node| node == entry)
+        };
         let is_node_lost = matches!(
             error.gateway_reason(),
             Some("owner_lost" | "owner_broke" | "answer_lost" | "server_lost")
         );
         // Another fault may have been noticed before the call ended.
         let mut latest_first = std::iter::once(&mut self.current).chain(self.earlier.iter_mut().rev());
-        if (is_entry_lost || is_node_lost)
-            && let Some(period) = latest_first.find(|period| period.may_interrupt(began))
-        {
+        let explains =
+            |period: &Period| period.may_interrupt(began) && (is_node_lost || is_entry_lost(period));
+        if let Some(period) = latest_first.find(|period| explains(period)) {
             period.calls += 1;
             period.interrupted += 1;
             return Outcome::Interrupted;
