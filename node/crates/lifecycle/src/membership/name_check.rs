@@ -78,12 +78,15 @@ impl NameCheck {
             others = contact => others,
             _ = phases.wait_for(|phase| *phase != Phase::Joining) => return Ok(()),
         };
-        let known = self.query_known_incarnation(others).await.unwrap_or(Incarnation(0));
-        if known == Incarnation(0) {
-            return Ok(());
-        }
-
         let name = self.cluster().name();
+        let known = match self.query_known_incarnation(others).await {
+            Some(Incarnation(0)) => return Ok(()),
+            Some(known) => known,
+            // Busy peers may not answer in time, which does not make the name free.
+            None if self.gossip.nodes_named(name).await.is_empty() => return Ok(()),
+            None => Incarnation(0),
+        };
+
         let began = Instant::now();
         let mut is_logged = false;
         loop {
