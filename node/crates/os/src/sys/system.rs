@@ -118,12 +118,6 @@ pub trait System: Debug + Sync {
     /// Allows or forbids transparent huge pages for this process and its future children.
     fn allow_huge_pages(&self, _allow: bool) {}
 
-    /// Writes the changed data of the file system that has `file` to its disk.
-    fn sync_file_system(&self, _file: &File) -> io::Result<()> {
-        nix::unistd::sync();
-        Ok(())
-    }
-
     /// Sets a pipe's capacity, unless the pipe holds more, or the user's pipes are at their limit.
     fn resize_pipe(&self, _pipe: BorrowedFd<'_>, _capacity: i32) {}
 

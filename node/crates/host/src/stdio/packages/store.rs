@@ -11,15 +11,14 @@
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use ringway_config::{OwnCopy, Package, Route};
-use ringway_os::sys;
 use ringway_state::remove_tree;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{fmt, io};
-use walkdir::WalkDir;
+use std::{fmt, io, thread};
+use walkdir::{DirEntry, WalkDir};
 
 pub(super) const IN_STATE_DIR: &str = "installed";
 pub(super) const FILES: &str = "files";
@@ -27,6 +26,8 @@ const RECEIPT: &str = "receipt.json";
 /// The receipt of an installation that is being rebuilt, whose versions must stay.
 const FORMER_RECEIPT: &str = "former.json";
 const USERS: &str = "users";
+/// Concurrent syncs share a commit of the file system's journal.
+const SYNC_THREADS: usize = 16;
 
 /// Later versions must be able to read this.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -147,10 +148,30 @@ impl Vacancy {
     pub(super) fn commit(self, receipt: &Receipt) -> io::Result<()> {
         let staged = self.dir.join("receipt.new");
         fs::write(&staged, serde_json::to_vec_pretty(receipt)?)?;
-        sys::current().sync_file_system(&self.lock)?;
+        sync_tree(&self.dir.join(FILES))?;
+        // On macOS, only this call empties the drive's cache.
+        File::open(&staged)?.sync_all()?;
         fs::rename(staged, self.dir.join(RECEIPT))?;
         self.lock.sync_all()
     }
+}
+
+/// Writes a tree to its disk. `syncfs` would also wait for the data of all other programs, such as a running backup.
+fn sync_tree(root: &Path) -> io::Result<()> {
+    let entries = WalkDir::new(root).into_iter().flatten();
+    let entries = Vec::from_iter(entries.filter(|it| it.file_type().is_file() || it.file_type().is_dir()));
+    let sync = |entry: &DirEntry| match File::open(entry.path()) {
+        // No server can read that file either.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        opened => Ok(nix::unistd::fsync(opened?)?),
+    };
+    thread::scope(|scope| {
+        let parts = entries.chunks(entries.len().div_ceil(SYNC_THREADS).max(1));
+        let spawn =
+            |part| thread::Builder::new().spawn_scoped(scope, move || <[_]>::iter(part).try_for_each(sync));
+        let threads = parts.map(spawn).collect::<io::Result<Vec<_>>>()?;
+        threads.into_iter().try_for_each(|thread| thread.join().expect("syncing does not panic"))
+    })
 }
 
 pub(super) fn key(package: &Package) -> String {
@@ -286,6 +307,18 @@ mod tests {
         assert!(Installation::open(&dir)?.is_none());
         assert_eq!(Vacancy::take(&dir, false)?.expect("free").former.packages[0].1, "1");
         assert!(!dir.join(FILES).join("half").exists());
+        Ok(())
+    }
+
+    #[test]
+    fn pipes_and_broken_links_do_not_stop_a_commit() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let vacancy = Vacancy::take(dir.path(), false)?.expect("no other user");
+        let files = dir.path().join(FILES);
+        nix::unistd::mkfifo(&files.join("pipe"), nix::sys::stat::Mode::S_IRWXU)?;
+        std::os::unix::fs::symlink("absent", files.join("link"))?;
+        vacancy.commit(&Receipt::default())?;
+        assert!(Installation::open(dir.path())?.is_some());
         Ok(())
     }
 

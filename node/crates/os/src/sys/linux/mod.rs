@@ -149,10 +149,6 @@ impl System for Linux {
         let _ = prctl::set_name(name);
     }
 
-    fn sync_file_system(&self, file: &File) -> io::Result<()> {
-        Ok(nix::unistd::syncfs(file)?)
-    }
-
     fn resize_pipe(&self, pipe: BorrowedFd<'_>, capacity: i32) {
         let _ = fcntl(pipe, FcntlArg::F_SETPIPE_SZ(capacity));
     }
