@@ -5,22 +5,55 @@
 //!
 //! A test's share is the largest of its running nodes and its estimates, such as a [`Cost`]. Only a test without a share
 //! waits. A share then grows at once, even beyond the budget, so tests can't deadlock or stall in the middle.
+//!
+//! Shares know neither the speed of the cores nor other programs. So beyond a part of the budget, a test also waits while
+//! the kernel's run queue is long. The cores stay busy, and each test ends sooner.
 
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use tokio::runtime::{Handle, Id};
 use tokio::sync::watch;
 
 /// Shares are counted in nodes. Unoptimized nodes under light load fill a core at about this number.
 const NODES_PER_CORE: usize = 16;
+/// Tests always get this part of the budget, so that they finish on a machine that is busy with other work.
+const GUARANTEED_PART: usize = 8;
+/// The mean number of runnable threads above which a core is crowded.
+const RUNNABLE_PER_CORE: usize = 3;
+/// The run queue is sampled several times, at an interval that does not divide that of the nodes' heartbeats.
+const SAMPLES: usize = 6;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(17);
 
 /// Each test has its own runtime, whose id therefore identifies the test.
 static LEDGER: LazyLock<watch::Sender<Ledger<Id>>> = LazyLock::new(|| {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    watch::Sender::new(Ledger::new(cores.max(2) * NODES_PER_CORE))
+    let cores = std::thread::available_parallelism().map_or(1, usize::from).max(2);
+    std::thread::spawn(move || watch_run_queue(cores));
+    watch::Sender::new(Ledger::new(cores * NODES_PER_CORE))
 });
+
+/// Admits one more test after each period in which the cores were not crowded.
+fn watch_run_queue(cores: usize) {
+    loop {
+        let mut runnable = 0;
+        for _ in 0..SAMPLES {
+            std::thread::sleep(SAMPLE_INTERVAL);
+            runnable += other_runnable_threads().unwrap_or(0);
+        }
+        if runnable <= SAMPLES * cores * RUNNABLE_PER_CORE {
+            LEDGER.send_if_modified(Ledger::admit_next);
+        }
+    }
+}
+
+/// Returns `None` on other systems than Linux, where only the budget applies.
+fn other_runnable_threads() -> Option<usize> {
+    let loads = std::fs::read_to_string("/proc/loadavg").ok()?;
+    let (runnable, _all) = loads.split(' ').nth(3)?.split_once('/')?;
+    runnable.parse::<usize>().ok()?.checked_sub(1)
+}
 
 /// How much CPU a heavy test uses on average, including its nodes.
 #[derive(Debug, Clone, Copy)]
@@ -107,15 +140,24 @@ impl<Test: Copy + Eq + Hash> Ledger<Test> {
         self.admit();
     }
 
+    /// Admits tests until the guaranteed part of the budget is used.
     fn admit(&mut self) {
-        while let Some(next) = self.queue.first() {
-            let running = self.claims.keys().filter(|test| !self.queue.contains(test));
-            let used: usize = running.map(|test| self.share(test)).sum();
-            if used + self.share(next).min(self.budget) > self.budget {
-                return;
-            }
+        while self.used() * GUARANTEED_PART <= self.budget && self.admit_next() {}
+    }
+
+    /// Admits the first waiting test, if its share fits the budget.
+    fn admit_next(&mut self) -> bool {
+        let fits = |next| self.used() + self.share(next).min(self.budget) <= self.budget;
+        let is_admitted = self.queue.first().is_some_and(fits);
+        if is_admitted {
             self.queue.remove(0);
         }
+        is_admitted
+    }
+
+    fn used(&self) -> usize {
+        let running = self.claims.keys().filter(|test| !self.queue.contains(test));
+        running.map(|test| self.share(test)).sum()
     }
 
     fn share(&self, test: &Test) -> usize {
@@ -157,10 +199,10 @@ mod tests {
         }
         ledger.add('b', Estimate(1));
         for _ in 0..2 {
-            assert_eq!(ledger.queue, ['b']);
+            assert!(!ledger.admit_next());
             ledger.remove('a', RunningNode);
         }
-        assert!(ledger.queue.is_empty());
+        assert!(ledger.admit_next());
     }
 
     #[test]
@@ -170,6 +212,18 @@ mod tests {
             ledger.add(test, Estimate(count));
         }
         ledger.remove('b', Estimate(2));
+        assert!(ledger.admit_next());
         assert!(ledger.queue.is_empty());
+    }
+
+    #[test]
+    fn crowded_machine_runs_only_the_guaranteed_part() {
+        let mut ledger = Ledger::new(32);
+        for test in ['a', 'b', 'c', 'd'] {
+            ledger.add(test, Estimate(3));
+        }
+        assert_eq!(ledger.queue, ['c', 'd']);
+        ledger.remove('a', Estimate(3));
+        assert_eq!(ledger.queue, ['d']);
     }
 }
