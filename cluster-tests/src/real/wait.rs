@@ -40,7 +40,8 @@ pub async fn try_wait_for<T>(
             Err(_) => {}
         }
         if Instant::now() >= end {
-            return Err(last.context(format!("timed out after {deadline:?} waiting until {what}")));
+            // One line, so that the cause stays beside the location of a panic.
+            anyhow::bail!("timed out after {deadline:?} waiting until {what}: {last:#}");
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
