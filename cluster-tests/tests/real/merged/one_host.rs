@@ -91,6 +91,23 @@ async fn members_wake_at_their_sessions_owner() {
     assert_together(&cluster, &sessions).await;
 }
 
+/// Takes the only place of `/git` at `node`. A node that is above its share gets a session only once its peers are full.
+async fn fill_git_route(cluster: &Cluster, node: &str) {
+    let url = cluster.node(node).url("/git");
+    let mut elsewhere = Vec::new();
+    loop {
+        let session = Session::open(&url).await.unwrap();
+        if session.call(&url, 1, "host", json!({})).await.unwrap() == node {
+            break;
+        }
+        elsewhere.push(session);
+        assert!(elsewhere.len() < NODES.len());
+    }
+    for session in elsewhere {
+        assert!(session.delete(&url).await.unwrap().status < 300);
+    }
+}
+
 #[tokio::test]
 async fn full_node_reports_a_separated_member() {
     let mark = marked::new("separated");
@@ -99,8 +116,7 @@ async fn full_node_reports_a_separated_member() {
     let session = Session::open(&cluster.url("a")).await.unwrap();
     let owner = cluster.owner("a", &session.id).await.unwrap();
 
-    let url = cluster.node(&owner).url("/git");
-    assert_eq!(Session::open(&url).await.unwrap().call(&url, 1, "host", json!({})).await.unwrap(), owner);
+    fill_git_route(&cluster, &owner).await;
     assert_eq!(host(&cluster, &session, "files").await, owner);
     assert_ne!(host(&cluster, &session, "git").await, owner);
     cluster.wait_for_log(&owner, "may not see the other members' files").await;
