@@ -13,7 +13,7 @@ use ringway_runtime::{MutexExt, periodic};
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -22,6 +22,8 @@ use tokio_util::task::AbortOnDropHandle;
 #[derive(Clone, Debug)]
 pub struct SeedResolver {
     resolved: Arc<watch::Sender<Vec<Seed>>>,
+    /// The addresses that get no gossip for now.
+    spared: Arc<Mutex<BTreeSet<SocketAddr>>>,
     _resolving: Arc<[AbortOnDropHandle<()>]>,
 }
 
@@ -58,7 +60,7 @@ impl SeedResolver {
             )))
         });
         let _resolving = resolving.collect();
-        Self { resolved, _resolving }
+        Self { resolved, spared: Arc::default(), _resolving }
     }
 
     pub fn snapshot(&self) -> Vec<Seed> {
@@ -77,6 +79,15 @@ impl SeedResolver {
             SeedResolution::Pending | SeedResolution::NoAddress | SeedResolution::NoNameServer => None,
         });
         resolution.flatten().copied().collect()
+    }
+
+    /// Contacts `seed` no further until `probe` has ended. A seed that is slow to answer the probe is busy, and repeats,
+    /// connections and tunnels from a crowd of new nodes would cost that seed its lease.
+    pub async fn spare_during<T>(&self, seed: SocketAddr, probe: impl Future<Output = T>) -> T {
+        self.spared.locked().insert(seed);
+        let result = probe.await;
+        self.spared.locked().remove(&seed);
+        result
     }
 }
 
@@ -135,6 +146,7 @@ pub(super) async fn contact_missing_seeds(
     let mut fanout = 1_usize;
     loop {
         changes.mark_unchanged();
+        let spared = seeds.spared.locked().clone();
         let known: BTreeSet<SocketAddr> = {
             let census = census.borrow();
             let living = census.iter().filter(|(info, _)| info.phase != Phase::Dead);
@@ -144,6 +156,7 @@ pub(super) async fn contact_missing_seeds(
         for seed in seeds.addresses().into_iter().filter(|seed| *seed != me && !known.contains(seed)) {
             match rounds.state.locked().table.reads_summaries(seed) {
                 Some(true) => {} // the rounds have taken over
+                None if spared.contains(&seed) => {}
                 None if began.elapsed() < DATAGRAMS_FIRST_FOR => missing.push((seed, Carrier::Datagrams)),
                 None | Some(false) => missing.push((seed, Carrier::Connection)),
             }

@@ -18,6 +18,8 @@ pub(crate) const SEEDS_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const SEED_POLL: Duration = Duration::from_secs(2);
 /// The shorter poll interval while joining, when the node is waiting for the result.
 pub(crate) const JOINING_SEED_POLL: Duration = Duration::from_millis(500);
+/// Time for a seed to answer gossip, which makes a probe needless. Ends before the second poll, however that is rounded.
+pub(crate) const FIRST_PROBE_DELAY: Duration = Duration::from_millis(400);
 /// Time within which a responsive node should appear in the view; it usually takes under a second.
 pub(crate) const JOIN_GRACE: Duration = Duration::from_secs(5);
 /// Problems are logged only after this delay: when several nodes start together, many are missing at first.

@@ -1,7 +1,7 @@
 //! Probes each seed, and reports why this node can't join through it. Until all seeds are identified, a node missing
 //! from the view may merely be undiscovered.
 
-use crate::timers::{JOIN_GRACE, JOINING_SEED_POLL, SEED_LOG_DELAY, SEED_POLL};
+use crate::timers::{FIRST_PROBE_DELAY, JOIN_GRACE, JOINING_SEED_POLL, SEED_LOG_DELAY, SEED_POLL};
 use proto::wire::Phase;
 use ringway_cluster::Cluster;
 use ringway_cluster::join_status::{JoinStatus, SeedStatus};
@@ -31,7 +31,7 @@ pub async fn check_seeds(
     local_only: Option<LocalOnly>,
 ) -> anyhow::Result<()> {
     let began = Instant::now();
-    let mut check = SeedCheck { local_only, ..SeedCheck::default() };
+    let mut check = SeedCheck { local_only, began: Some(began), ..SeedCheck::default() };
     let (mut changes, mut topologies) = (seeds.changes(), cluster.watch_topology());
     // When any node was last found, even one that can't be joined.
     let mut last_found_at = began;
@@ -55,7 +55,8 @@ pub async fn check_seeds(
         let alone_at = alone_after.map(|after| last_found_at + Duration::from_millis(after));
         let are_seeds_known = seeds::SeedCounts::from_probes(&probes).is_complete(elapsed_ms);
         cluster.set_join_status(are_seeds_known, JoinStatus { seeds: found, alone_at });
-        let pause = if cluster.phase() == Phase::Joining { JOINING_SEED_POLL } else { SEED_POLL };
+        let is_awaited = cluster.phase() == Phase::Joining || probes.contains(&SeedProbe::Pending);
+        let pause = if is_awaited { JOINING_SEED_POLL } else { SEED_POLL };
         tokio::select! {
             _ = periodic::timeout(pause, changes.changed()) => {}
             _ = topologies.changed() => {} // a missing seed may have joined
@@ -67,6 +68,9 @@ pub async fn check_seeds(
 #[derive(Default)]
 struct SeedCheck {
     local_only: Option<LocalOnly>,
+    /// When gossip began to contact the seeds.
+    began: Option<Instant>,
+    probed: BTreeSet<SocketAddr>,
     /// A seed that leads to this node, although the node advertises another address.
     own_seed: Option<SocketAddr>,
     joined: BTreeSet<SocketAddr>,
@@ -114,6 +118,7 @@ impl SeedCheck {
             found.push(SeedStatus::new(&seed.name, None, unresolved, own));
         }
 
+        self.probed.retain(|address| names.contains_key(address));
         self.joined.retain(|address| names.contains_key(address));
         self.unconfirmed.retain(|address| names.contains_key(address));
         self.answering.retain(|address, _| names.contains_key(address));
@@ -124,16 +129,23 @@ impl SeedCheck {
         let at_seeds = topology.view.nodes().iter().map(|info| info.peer);
         self.joined.extend(at_seeds.filter(|address| names.contains_key(address)));
 
-        let unjoined: Vec<_> =
-            names.keys().filter(|address| !self.joined.contains(address)).copied().collect();
-        let mut probes = BTreeMap::new();
+        let (awaited, unjoined): (Vec<_>, Vec<_>) = (names.keys().copied())
+            .filter(|address| !self.joined.contains(address))
+            .partition(|address| self.awaits_gossip(peers.gossips_in_datagrams(*address)));
+        let mut probes =
+            BTreeMap::from_iter(awaited.into_iter().map(|address| (address, SeedProbe::Pending)));
         for batch in unjoined.chunks(CONCURRENT_PROBES_MAX) {
             let mut tried = JoinSet::new();
             for address in batch.iter().copied() {
-                let (cluster, peers) = (cluster.clone(), peers.clone());
+                let (cluster, peers, seeds) = (cluster.clone(), peers.clone(), seeds.clone());
                 let known = self.answers.get(&address).copied();
+                let is_first = self.probed.insert(address);
                 tried.spawn(async move {
-                    let answer = if let Some(answer) = known { answer } else { peers.probe(address).await };
+                    let answer = match known {
+                        Some(answer) => answer,
+                        None if is_first => seeds.spare_during(address, peers.probe(address)).await,
+                        None => peers.probe(address).await,
+                    };
                     let probe = classify(answer, &cluster);
                     let is_unchecked =
                         probe == SeedProbe::OneWay && known.is_none() && !peers.gossips_in_datagrams(address);
@@ -161,6 +173,12 @@ impl SeedCheck {
             SeedStatus { problem: misadvertised.remove(&address).or(status.problem), ..status }
         }));
         found
+    }
+
+    /// Returns whether gossip still has time to list a seed. A probe would cost each seed a handshake for each new node.
+    fn awaits_gossip(&self, has_gossiped: bool) -> bool {
+        let time = if has_gossiped { JOIN_GRACE } else { FIRST_PROBE_DELAY };
+        self.began.is_some_and(|began| began.elapsed() < time)
     }
 
     /// Returns the problem of each seed whose node advertises an unreachable address. A node without other seeds can't
@@ -352,6 +370,22 @@ mod tests {
             let problem = advertised_problem(other.peer, &cluster, &peers).await.unwrap_or_default();
             assert_eq!(problem.contains(&format!("`--advertise {}`", other.peer)), is_reported, "{problem}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn new_node_probes_a_seed_only_after_gossip_has_had_its_time() {
+        let (endpoint, me) = node("me");
+        let seed = TcpListener::bind(loopback()).expect("a free port");
+        seed.set_nonblocking(true).expect("a socket");
+        let seeds = SeedResolver::start([seed.local_addr().expect("a bound socket").to_string()]);
+        let (cluster, peers) = (cluster_of(me, Vec::new()), Peers::new(endpoint));
+        let mut check = SeedCheck { began: Some(Instant::now()), ..SeedCheck::default() };
+        assert_eq!(check.probe_all(&cluster, &peers, &seeds).await[0].probe, SeedProbe::Pending);
+        assert!(seed.accept().is_err());
+
+        tokio::time::advance(FIRST_PROBE_DELAY).await;
+        assert!(check.awaits_gossip(true));
+        assert_ne!(check.probe_all(&cluster, &peers, &seeds).await[0].probe, SeedProbe::Pending);
     }
 
     #[tokio::test(start_paused = true)]
