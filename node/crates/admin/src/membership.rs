@@ -13,7 +13,9 @@ use std::sync::atomic::Ordering;
 
 pub(super) async fn node_list(admin: &Admin) -> NodeList {
     let departed = admin.gossip.departed().await;
-    let reachability = admin.gossip.reachability().await;
+    let mut parked = admin.gossip.reachability().await;
+    parked.retain(|reach| reach.is_parked);
+    let silent = admin.gossip.silent_nodes();
     let comparison = admin.comparison.borrow().clone();
     let cluster = &admin.cluster;
     let topology = cluster.topology();
@@ -23,12 +25,12 @@ pub(super) async fn node_list(admin: &Admin) -> NodeList {
             && if info.name == *cluster.name() {
                 cluster.is_parked()
             } else {
-                reachability.iter().any(|reach| reach.node == info.node && reach.is_parked)
+                parked.iter().any(|reach| reach.node == info.node)
             }
     };
 
     let is_silent = |info: &NodeInfo| {
-        info.phase != Phase::Dead && info.name != *cluster.name() && admin.gossip.is_silent(info.node)
+        info.phase != Phase::Dead && info.name != *cluster.name() && silent.contains(&info.node)
     };
     let exposed = topology.view.nodes().iter().find(|info| cluster.has_lost_witness_in_drain(info.node));
     let nodes = topology.view.nodes().iter().enumerate().map(|(index, info)| {

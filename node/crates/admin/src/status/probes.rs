@@ -39,11 +39,11 @@ impl StatusProbes {
         let mut peers = Vec::from_iter(topology.view.active());
         let own_index = peers.iter().position(|info| info.node == admin.cluster.me()).unwrap_or(0);
         peers.rotate_left(own_index);
-        peers.retain(|info| {
+        let is_probed = |info: &&NodeInfo| {
             let has_link = !admin.gossip.is_silent(info.node) && !admin.peers.is_relayed(info.peer);
             has_link && info.node != admin.cluster.me() && !info.listen.ip().is_loopback()
-        });
-        peers.truncate(PROBED_PEERS);
+        };
+        let peers = Vec::from_iter(peers.into_iter().filter(is_probed).take(PROBED_PEERS));
 
         let results = join_all(peers.iter().map(|info| connect(info))).await;
         if results.iter().any(Result::is_ok) {
