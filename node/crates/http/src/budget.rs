@@ -1,9 +1,8 @@
 //! Limits the memory of all messages that this process buffers to `max_buffered_bytes`, and to the node's free memory.
 
 use bytes::Bytes;
-use ringway_runtime::cores::PerCore;
 use ringway_runtime::out_of_line;
-use std::sync::LazyLock;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::Mutex;
 
@@ -156,9 +155,11 @@ impl AsRef<[u8]> for BytesWithPermit {
 /// Yields before a large message of `len` bytes is parsed. Each core parses one such message per poll of its timers and
 /// sockets, so that a burst delays neither small calls nor the lease.
 pub async fn yield_if_large(len: usize) {
-    static QUEUES: LazyLock<PerCore<Mutex<()>>> = LazyLock::new(PerCore::default);
+    thread_local! {
+        static QUEUE: Arc<Mutex<()>> = Arc::default();
+    }
     if len > UNCOUNTED_LEN_MAX {
-        let _turn = out_of_line(|| QUEUES.local().lock()).await;
+        let _turn = out_of_line(|| QUEUE.with(Arc::clone).lock_owned()).await;
         tokio::task::yield_now().await;
     }
 }
@@ -166,6 +167,8 @@ pub async fn yield_if_large(len: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::pin::{Pin, pin};
+    use std::task::{Context, Waker};
 
     const MIB: usize = 1024 * 1024;
 
@@ -215,6 +218,19 @@ mod tests {
         assert_eq!(permit.grow_to(MIB), Err(BudgetExhausted));
         drop(copy);
         assert_eq!(permit.grow_to(MIB), Ok(()));
+    }
+
+    #[test]
+    fn large_message_waits_for_no_other_thread() {
+        let is_done =
+            |turn: Pin<&mut _>| Future::poll(turn, &mut Context::from_waker(Waker::noop())).is_ready();
+        let mut holder = pin!(yield_if_large(MIB));
+        assert!(!is_done(holder.as_mut()));
+        let other = std::thread::spawn(move || {
+            let mut turn = pin!(yield_if_large(MIB));
+            is_done(turn.as_mut()) || is_done(turn.as_mut())
+        });
+        assert!(other.join().expect("no panic"));
     }
 
     #[tokio::test]
