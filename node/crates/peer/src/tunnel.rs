@@ -87,7 +87,14 @@ async fn open_and_run(endpoint: &PeerEndpoint, peer: SocketAddr) {
             tracing::debug!(%peer, "no tunnel is needed");
         }
         Ok(Ok(PeerTlsStream { stream, presented_keys, hello })) => {
-            run_tunnel(endpoint, peer, hello.node.inc, stream, &presented_keys.peer).await
+            // The peer answers through its oldest tunnel, and QUIC ignores answers from another address. So a tunnel to a
+            // seed's second address must give way to one to the advertised address.
+            let is_second_address = canonical_address(hello.advertise) != peer;
+            tokio::select! {
+                biased;
+                () = endpoint.tunnels.wait_until_open(hello.advertise), if is_second_address => {}
+                () = run_tunnel(endpoint, peer, hello.node.inc, stream, &presented_keys.peer) => {}
+            }
         }
         Ok(Err(error)) => tracing::debug!(%peer, %error, "can't open a tunnel"),
         Err(_) => tracing::debug!(%peer, "opening a tunnel timed out"),
@@ -201,6 +208,20 @@ mod tests {
         }
         assert_eq!(peers.transport(addr), "tcp");
         assert!(b.endpoint.tunnels.is_open(a.addr), "it answers in the tunnel");
+    }
+
+    #[tokio::test]
+    async fn advertised_address_works_after_a_tunnel_to_another_address() {
+        use_fast_clock();
+        let (a, b) = (node("a", &[1]), node("b", &[1]));
+        let ((seed, _), (advertise, _)) = (relay::tcp(b.addr).await, relay::tcp(b.addr).await);
+        b.endpoint.set_greeting(Greeting { advertise, ..b.endpoint.greeting() });
+        let peers = Peers::new(a.endpoint.clone());
+        for addr in [seed, advertise] {
+            let reserved = timeout(TEST_TIMEOUT, peers.reserve_stream(addr, Lane::Calls)).await;
+            reserved.expect("in time").expect("a peer");
+        }
+        assert!(!a.endpoint.tunnels.is_open(seed));
     }
 
     #[tokio::test]

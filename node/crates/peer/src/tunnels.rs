@@ -42,6 +42,7 @@ pub(super) struct Tunnels {
     next_id: AtomicU64,
     pub(super) wanted: Mutex<HashSet<SocketAddr>>,
     pub(super) is_wanted: Notify,
+    has_opened: Notify,
 }
 
 /// The tunnels to one address. A process has two if both ends opened one at the same time.
@@ -101,8 +102,8 @@ impl Tunnels {
         let (arrived, queue) = mpsc::channel(QUEUE_CAPACITY);
         let (peers, count, next_id) = Default::default();
         let wanted = Mutex::default();
-        let is_wanted = Notify::new();
-        let tunnels = Self { peers, count, arrived, next_id, wanted, is_wanted };
+        let (is_wanted, has_opened) = Default::default();
+        let tunnels = Self { peers, count, arrived, next_id, wanted, is_wanted, has_opened };
         (Arc::new(tunnels), TunnelInbox { queue, rest: None })
     }
 
@@ -149,6 +150,16 @@ impl Tunnels {
 
     pub(super) fn is_open(&self, peer: SocketAddr) -> bool {
         self.count.load(Ordering::Relaxed) > 0 && self.read().contains_key(&canonical_address(peer))
+    }
+
+    pub(super) async fn wait_until_open(&self, peer: SocketAddr) {
+        loop {
+            let next = self.has_opened.notified();
+            if self.is_open(peer) {
+                return;
+            }
+            next.await;
+        }
     }
 
     /// Records a probe received over UDP, and confirms it through the tunnel.
@@ -207,6 +218,8 @@ impl Tunnels {
         peer.open.push(OpenTunnel { id, process, queue });
         peer.open.sort_by_key(|tunnel| tunnel.process);
         self.count.store(peers.len(), Ordering::Relaxed);
+        drop(peers);
+        self.has_opened.notify_waiters();
         (TunnelRegistration { tunnels: self, addr, id }, waiting)
     }
 
