@@ -37,7 +37,7 @@ pub struct NodeArgs {
     /// Address of the admin endpoint, HTTP [default: 127.0.0.1:9400]
     #[arg(long, value_name = "ADDR")]
     pub admin: Option<String>,
-    /// A node to join; may be repeated. Host names are re-resolved regularly
+    /// A node to join; may be repeated, or separated by commas. Host names are re-resolved regularly
     #[arg(long = "seed", value_name = "HOST:PORT")]
     pub seeds: Vec<String>,
     /// File with the cluster secret, as `ringway secret` prints it; reloaded when it changes

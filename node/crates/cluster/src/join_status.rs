@@ -91,6 +91,9 @@ fn describe_problem(
     let port = address.map_or(own_addr.port(), |address| address.port());
     Some(match probe {
         SeedProbe::Pending | SeedProbe::Joined | SeedProbe::Refused => return None,
+        SeedProbe::NoAddress if seed.contains(['/', ',']) => {
+            format!("{seed} is not a host with a port: write each seed like 10.0.0.1:7400")
+        }
         SeedProbe::NoAddress => format!(
             "{seed} has no address yet: check the name; a headless Service of Kubernetes needs \
              publishNotReadyAddresses: true"
@@ -99,8 +102,8 @@ fn describe_problem(
             format!("no name server answers for {seed}: check DNS, or name the seed by its address")
         }
         SeedProbe::Silent => format!(
-            "{seed_label} does not answer: its host is down, or a firewall drops TCP and UDP port {port}; if it is \
-             gone for good, take it off the seeds"
+            "{seed_label} does not answer: its host is down, or a firewall drops port {port}, which needs TCP and UDP; if \
+             it is gone for good, take it off the seeds"
         ),
         SeedProbe::NotRingway => format!(
             "what answers at {seed_label} is no Ringway node, or hangs: a seed must be another node's peer address, \
@@ -177,6 +180,8 @@ mod tests {
             let problem = seed_status("b.internal:7400", None, found).problem.expect("a problem");
             assert!(problem.contains("b.internal:7400") && problem.contains(remedy), "{problem}");
         }
+        let problem = seed_status("http://b:7400", None, SeedProbe::NoAddress).problem.expect("a problem");
+        assert!(problem.contains("not a host with a port"), "{problem}");
     }
 
     #[tokio::test]

@@ -364,7 +364,8 @@ fn read_zone(raw: Setting, config_file: Option<&Path>, errors: &mut ConfigErrors
 }
 
 fn read_seeds(raw: Vec<Located<String>>, flags: &[String], errors: &mut ConfigErrors) -> Vec<String> {
-    let flags = flags.iter().cloned().map(|value| Located { value, location: None });
+    let flags = flags.iter().flat_map(|list| list.split(','));
+    let flags = flags.map(|seed| Located { value: seed.trim().to_owned(), location: None });
     let mut seeds = Vec::new();
     for seed in raw.into_iter().chain(flags) {
         if is_host_and_port(&seed.value) {

@@ -30,6 +30,13 @@ fn empty_config_uses_defaults() {
 }
 
 #[test]
+fn seed_flag_takes_a_list() {
+    let seeds = ["127.0.0.1:1, localhost:2", "[::1]:3"].map(str::to_owned).into();
+    let config = load(None, Flags { name: Some("a".into()), seeds, ..Flags::default() }).expect("valid");
+    assert_eq!(config.seeds, ["127.0.0.1:1", "localhost:2", "[::1]:3"]);
+}
+
+#[test]
 fn cluster_name_comes_from_flag_file_or_default() {
     let named = |file: &str, flag: Option<&str>| {
         let flags = Flags { cluster: flag.map(str::to_owned), ..Flags::default() };
