@@ -158,11 +158,15 @@ impl Vacancy {
 
 /// Writes a tree to its disk. `syncfs` would also wait for the data of all other programs, such as a running backup.
 fn sync_tree(root: &Path) -> io::Result<()> {
-    let entries = WalkDir::new(root).into_iter().flatten();
-    let entries = Vec::from_iter(entries.filter(|it| it.file_type().is_file() || it.file_type().is_dir()));
+    // No server can read such a file or directory either.
+    let is_denied = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
+    let entries = WalkDir::new(root).into_iter().map(|entry| entry.map_err(io::Error::from));
+    let mut entries =
+        entries.filter(|entry| !entry.as_ref().is_err_and(is_denied)).collect::<io::Result<Vec<_>>>()?;
+    entries.retain(|entry| entry.file_type().is_file() || entry.file_type().is_dir());
+
     let sync = |entry: &DirEntry| match File::open(entry.path()) {
-        // No server can read that file either.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        Err(error) if is_denied(&error) => Ok(()),
         opened => Ok(nix::unistd::fsync(opened?)?),
     };
     thread::scope(|scope| {
@@ -292,6 +296,15 @@ mod tests {
         let receipt = Receipt { packages: vec![("old".into(), "1".into())], ..Receipt::default() };
         Vacancy::take(&dir, false)?.expect("no other user").commit(&receipt)?;
         Ok(dir)
+    }
+
+    #[test]
+    fn tree_that_cant_be_listed_is_not_synced() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        sync_tree(dir.path())?;
+        let result = sync_tree(&dir.path().join("absent"));
+        assert_eq!(result.map_err(|error| error.kind()), Err(io::ErrorKind::NotFound));
+        Ok(())
     }
 
     #[test]
