@@ -88,6 +88,8 @@ async fn members_command_shows_zones_and_unhealthy_nodes() {
     .await;
     assert_eq!(members[4]["zone"], "north");
     wait_for_node_list(&cluster, "d", &[["d", "parked"], ["e", "parked"]], "may not survive").await;
+    let ring = cluster.run_cli("d", &["ring"]).await.assert_code(0).stdout;
+    assert!(ring.lines().any(|row| row.split_whitespace().take(2).eq(["d", "parked"])), "{ring}");
     let membership = cluster.admin_json("d", "/v1/members").await.unwrap();
     assert_eq!(membership["members"][4]["phase"], "active", "the released field keeps its meaning");
 

@@ -13,8 +13,7 @@ use std::sync::atomic::Ordering;
 
 pub(super) async fn node_list(admin: &Admin) -> NodeList {
     let departed = admin.gossip.departed().await;
-    let mut parked = admin.gossip.reachability().await;
-    parked.retain(|reach| reach.is_parked);
+    let parked = admin.gossip.parked_nodes().await;
     let silent = admin.gossip.silent_nodes();
     let comparison = admin.comparison.borrow().clone();
     let cluster = &admin.cluster;
@@ -22,11 +21,7 @@ pub(super) async fn node_list(admin: &Admin) -> NodeList {
     let is_parked = |info: &NodeInfo| {
         // Joining and draining nodes are expected to lack a lease, so only an active node counts as parked.
         info.phase == Phase::Active
-            && if info.name == *cluster.name() {
-                cluster.is_parked()
-            } else {
-                parked.iter().any(|reach| reach.node == info.node)
-            }
+            && if info.name == *cluster.name() { cluster.is_parked() } else { parked.contains(&info.node) }
     };
 
     let is_silent = |info: &NodeInfo| {

@@ -1,4 +1,4 @@
-//! The commands that need one request to a node's admin endpoint: `ready`, `members`, `ring`, `locate`, `end`.
+//! The simple commands for a node's admin endpoint: `ready`, `members`, `ring`, `locate`, `end`.
 
 use super::admin::AdminClient;
 use super::args::AdminArgs;
@@ -111,10 +111,14 @@ fn difference_notes(response: &NodeList) -> Vec<String> {
 
 pub(super) fn print_ring(args: &AdminArgs) -> Result<(), CliError> {
     let Some(response) = fetch_for_display::<Value>(args, "/v1/ring")? else { return Ok(()) };
+    // The ring is the same at all nodes, so it lacks what only this node observes.
+    let listed: NodeList = api::decode(AdminClient::new(args)?.get("/v1/members")?)?;
     let mut rows = vec![["NAME", "PHASE", "SHARE", "SESSIONS"].map(str::to_owned).to_vec()];
     for node in response["nodes"].as_array().into_iter().flatten() {
         let share = format!("{:5.2} %", node["share"].as_f64().unwrap_or_default() * 100.0);
         let [name, phase, sessions] = ["name", "phase", "sessions"].map(|key| format_cell(&node[key]));
+        let member = listed.nodes.iter().find(|member| node["name"] == member.name);
+        let phase = member.map_or(phase, |member| format_cell(&display_phase(member)));
         rows.push(vec![name, phase, share, sessions]);
     }
 
