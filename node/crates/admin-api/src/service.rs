@@ -49,7 +49,7 @@ impl Survival {
 }
 
 /// Joins alternatives, and only counts those that would make the sentence illegible.
-fn name_any(names: &[impl std::borrow::Borrow<str>]) -> String {
+pub fn name_any(names: &[impl std::borrow::Borrow<str>]) -> String {
     const NAMED_MAX: usize = 6;
     match names.len().saturating_sub(NAMED_MAX) {
         0 | 1 => names.join(" or "),

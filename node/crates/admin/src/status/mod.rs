@@ -23,7 +23,7 @@ use super::{Admin, callers, membership};
 use clues::Clues;
 use problem::{Kind, Problems};
 use proto::id::Principal;
-use ringway_admin_api::{BackupStatus, FailedRequest, NodeList, Problem, Status, Survival};
+use ringway_admin_api::{BackupStatus, FailedRequest, NodeList, Problem, Status, Survival, name_any};
 use ringway_config::Route;
 use ringway_config::on_all_interfaces;
 use ringway_gateway::failures::{self, Streak};
@@ -183,7 +183,7 @@ fn summarize(list: &NodeList, problems: &[Problem], survival: &Survival) -> Stri
         }
         _ if survival.may_drain.is_empty() => format!("{active} nodes are active"),
         _ => {
-            format!("{active} nodes are active, and only {} may be drained", survival.may_drain.join(" or "))
+            format!("{active} nodes are active, and only {} may be drained", name_any(&survival.may_drain))
         }
     };
     let mut sentences = vec![format!("{found}. {nodes}.")];

@@ -82,7 +82,7 @@ impl NameCheck {
         let known = match self.query_known_incarnation(others).await {
             Some(Incarnation(0)) => return Ok(()),
             Some(known) => known,
-            // Busy peers may not answer in time, which does not make the name free.
+            // Busy peers may not answer in time. Gossip then tells whether the name is in use.
             None if self.gossip.nodes_named(name).await.is_empty() => return Ok(()),
             None => Incarnation(0),
         };
