@@ -77,6 +77,14 @@ async fn assert_no_page_errors(browser: &mut Browser) {
 async fn assert_fits_and_is_accessible(browser: &mut Browser, viewport: Viewport) {
     let width = browser.evaluate("document.documentElement.scrollWidth - innerWidth").await.unwrap();
     assert!(width.as_i64().is_some_and(|over| over <= 0), "{viewport:?}: {width} too wide");
+    let clipped = "[...document.querySelectorAll('.wide:not(.large .forwards *)')]
+        .filter((box) => box.scrollWidth > box.clientWidth).map((box) => box.querySelector('tbody').id)";
+    wait_for("every column is in sight", PAGE_TIMEOUT, async || {
+        let tables = browser.evaluate(clipped).await?;
+        anyhow::ensure!(tables == serde_json::json!([]), "{viewport:?}: {tables} are clipped");
+        Ok(())
+    })
+    .await;
     let (broken, passed) = browser.check_accessibility().await.unwrap();
     assert!(broken.is_empty(), "{viewport:?}: {broken:#?}");
     assert!(passed > 20, "axe checked only {passed} rules");

@@ -35,6 +35,7 @@ const FILES: &[(&str, &str, &str)] = &[
     file!(JAVASCRIPT, "events.js"),
     file!(JAVASCRIPT, "failures.js"),
     file!(JAVASCRIPT, "filter.js"),
+    file!(JAVASCRIPT, "fit.js"),
     file!(JAVASCRIPT, "forwards.js"),
     file!(JAVASCRIPT, "lookup.js"),
     file!(JAVASCRIPT, "main.js"),

@@ -10,6 +10,7 @@ import { colour } from './colours.js';
 import { showEvent } from './events.js';
 import { failuresPath, listenToFailures, showFailures } from './failures.js';
 import { chosenCaller, listenToFilter, nameFilter, showFilter } from './filter.js';
+import { keepTablesFitted } from './fit.js';
 import { showForwards } from './forwards.js';
 import { listenToLookups, lookupPath, showFound, showRefusal } from './lookup.js';
 import { isLarge, needsFullWidth, showDown, showMembers } from './members.js';
@@ -326,5 +327,6 @@ document.addEventListener('visibilitychange', () => {
   sources.members.now();
   everythingNow();
 });
+keepTablesFitted(at('main'));
 applyFilter();
 begin();
