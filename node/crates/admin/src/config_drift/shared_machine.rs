@@ -13,7 +13,9 @@ pub(super) struct SharedMachineWarning {
 
 impl SharedMachineWarning {
     pub(super) fn check(&mut self, routes: &[Arc<Route>], view: &View, me: NodeRef) {
-        if self.is_logged || !routes.iter().any(|route| route.is_sandboxed()) {
+        // The nodes of a trial have no other user than the operator.
+        let is_trial = |route: &Route| route.command().is_some_and(|it| it.private.trial_stores().is_some());
+        if self.is_logged || !routes.iter().any(|route| route.is_sandboxed() && !is_trial(route)) {
             return;
         }
         let Some(own) = view.get(me) else { return };
