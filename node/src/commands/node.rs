@@ -6,7 +6,7 @@ use anyhow::Context;
 use ringway_auth::NODE_KEY_FILE_CHECKS;
 use ringway_auth::caller_names::CallerNames;
 use ringway_cli::{CliError, NodeArgs, build_runtime};
-use ringway_config::{self as config, Config, Flags, Variables};
+use ringway_config::{self as config, Config, DEFAULT_FILE, Flags, Variables};
 use ringway_lifecycle::membership::name_check::NameTaken;
 use ringway_lifecycle::reload::ConfigSource;
 use ringway_os::file_watch::WatchedFiles;
@@ -15,12 +15,13 @@ use ringway_runtime::cores;
 use ringway_runtime::priority;
 use ringway_text::escape_unprintable;
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::signal::unix::{SignalKind, signal};
 
 pub(super) fn run(args: NodeArgs) -> Result<(), CliError> {
     memory::disable_huge_pages();
+    let names_file = args.config.is_some() || args.trial;
     let (config, file, flags) = configure(args)?;
     if config.dns.is_some() {
         // Before any thread starts. The privilege is meant for port 53, not for stdio servers.
@@ -35,6 +36,9 @@ pub(super) fn run(args: NodeArgs) -> Result<(), CliError> {
     )
     .map_err(|error| CliError::Usage(format!("ringway: {error}")))?;
 
+    if !names_file {
+        log_default_file(file.as_ref());
+    }
     for name in flags.variables.unknown_names() {
         tracing::warn!("the environment variable {name} is not a Ringway setting");
     }
@@ -43,6 +47,14 @@ pub(super) fn run(args: NodeArgs) -> Result<(), CliError> {
     // Don't wait for a name resolution in flight.
     runtime.shutdown_background();
     served.map_err(|error| if error.is::<NameTaken>() { CliError::NameTaken(error) } else { error.into() })
+}
+
+fn log_default_file(used: Option<&WatchedFiles>) {
+    if let Some(path) = used.and_then(|file| file.paths().next()) {
+        tracing::info!("using the configuration in {}", path.display());
+    } else if Path::new(DEFAULT_FILE).exists() {
+        tracing::info!("not using {DEFAULT_FILE}, since arguments or variables give the routes");
+    }
 }
 
 fn configure(args: NodeArgs) -> Result<(Config, Option<WatchedFiles>, Flags), CliError> {

@@ -1,5 +1,6 @@
 //! Tests `ringway tools`, `call`, `chaos` and `demo --config` with a user's own servers.
 
+mod default_file;
 mod running_cluster;
 mod user;
 
@@ -128,7 +129,7 @@ async fn demo_enforces_api_keys_of_its_config_file() {
         panic!("{line}")
     };
     let run = async |args: &[&str], code| binaries::run_ringway(args).await.unwrap().assert_code(code).stdout;
-    assert_eq!(run(&["ring", "--admin", admin], 0).await.matches("active").count(), 3);
+    assert_eq!(run(&["ring", "--json", "--admin", admin], 0).await.matches("active").count(), 3);
     let node = system::descendants(demo.pid()).into_iter().find(|node| node.pid.to_string() == pid);
     assert!(node.unwrap().command.contains("--name a "));
 

@@ -1,5 +1,6 @@
 //! A client for a node's admin endpoint, shared by the commands.
 
+use super::admin_access::{AdminAccess, TOKEN_VARIABLE};
 use super::args::AdminArgs;
 use super::runtime::{CliError, build_runtime};
 use super::table::format_cell;
@@ -11,18 +12,13 @@ use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use ringway_admin_api::{self as api, NodeList, Status, Survival};
-use ringway_config::{
-    AdminSettings, Variables, find_file, generated_token, is_own_ip, parse_admin_token, redacted,
-};
+use ringway_config::{generated_token, is_own_ip, redacted};
 use ringway_http::body::{BodyStream, full};
 use ringway_http::client;
 use serde_json::Value;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
-
-const DEFAULT_URL: &str = "http://127.0.0.1:9400";
-const TOKEN_VARIABLE: &str = "RINGWAY_ADMIN_TOKEN";
 
 /// A node's response with status 400.
 #[derive(Debug, thiserror::Error)]
@@ -32,45 +28,23 @@ pub(super) struct BadRequest(String);
 /// A client of a node's admin endpoint.
 #[derive(Clone, Debug)]
 pub(super) struct AdminClient {
-    url: String,
-    bearer: Option<HeaderValue>,
+    access: AdminAccess,
 }
 
 impl AdminClient {
-    /// Creates a client from the flags, or else the environment, or else the configuration file.
     pub(super) fn new(args: &AdminArgs) -> Result<Self, CliError> {
-        let variables = Variables::from_env();
-        let admin = args.admin.as_deref().or_else(|| variables.get("admin"));
-        let file = find_file(&variables).filter(|_| admin.is_none());
-        let settings = file.and_then(|file| AdminSettings::read(&file)).unwrap_or_default();
-        let admin = admin.map(str::to_owned).or(settings.address.map(|address| address.to_string()));
-
-        let token = match &args.token_file {
-            Some(file) => Some(std::fs::read_to_string(file).map_err(|error| {
-                CliError::Usage(format!("ringway: --token-file {}: {error}", file.display()))
-            })?),
-            None => std::env::var(TOKEN_VARIABLE).ok().filter(|token| !token.is_empty()),
-        };
-        // `ringway ready` needs no token, so the node is left to report a missing one.
-        let token = token.or_else(|| parse_admin_token(&std::fs::read(settings.token_file?).ok()?).ok());
-        let bearer = token.map(|token| HeaderValue::from_str(&format!("Bearer {}", token.trim())));
-        let bearer = bearer.transpose().map_err(|_| {
-            CliError::Usage(format!(
-                "ringway: the token in --token-file or {TOKEN_VARIABLE} must be a single line"
-            ))
-        })?;
-        Ok(Self { url: admin.as_deref().map_or_else(|| DEFAULT_URL.to_owned(), parse_admin_url), bearer })
+        Ok(Self { access: AdminAccess::find(args)? })
     }
 
     /// Returns a client of another node. `None` if this one uses TLS, since the token must not then travel without it.
     pub(super) fn at_peer(&self, address: SocketAddr) -> Option<Self> {
-        self.url
-            .starts_with("http://")
-            .then(|| Self { url: format!("http://{address}"), bearer: self.bearer.clone() })
+        let url = format!("http://{address}");
+        let access = AdminAccess { url, url_note: String::new(), ..self.access.clone() };
+        self.access.url.starts_with("http://").then_some(Self { access })
     }
 
     pub(super) fn without_token(url: String) -> Self {
-        Self { url, bearer: None }
+        Self { access: AdminAccess { url, ..AdminAccess::default() } }
     }
 
     /// Sends a blocking GET, for commands without a runtime.
@@ -159,7 +133,7 @@ impl AdminClient {
 
     /// Returns the URL for messages, without any password.
     pub(super) fn redacted_url(&self) -> String {
-        redacted(&self.url)
+        redacted(&self.access.url)
     }
 
     fn check_status(&self, status: StatusCode, value: &Value) -> anyhow::Result<()> {
@@ -175,11 +149,15 @@ impl AdminClient {
                     format_cell(file)
                 );
             }
-            let problem =
-                if self.bearer.is_some() { "rejects this admin token" } else { "requires an admin token" };
+            let problem = if self.access.bearer.is_some() {
+                "rejects this admin token"
+            } else {
+                "requires an admin token"
+            };
             bail!(
-                "{} {problem}: name the token's file with --token-file, or set {TOKEN_VARIABLE}",
-                self.redacted_url()
+                "{} {problem}{}: name the token's file with --token-file, or set {TOKEN_VARIABLE}",
+                self.redacted_url(),
+                self.access.token_note
             );
         }
         if !status.is_success() {
@@ -191,17 +169,19 @@ impl AdminClient {
 
     async fn send(&self, method: Method, path: &str, body: BodyStream) -> anyhow::Result<Response<Incoming>> {
         let admin = self.redacted_url();
-        let uri: Uri = self.url.parse().with_context(|| format!("--admin {admin} is not a URL"))?;
+        let uri: Uri = self.access.url.parse().with_context(|| format!("--admin {admin} is not a URL"))?;
         let authority = uri.authority().with_context(|| format!("--admin {admin} has no host"))?;
         let scheme = uri.scheme_str().unwrap_or("http");
         let mut request =
             Request::builder().method(method).uri(format!("{scheme}://{authority}{path}")).body(body)?;
-        if let Some(bearer) = find_generated_token(&uri).await.or_else(|| self.bearer.clone()) {
+        if let Some(bearer) = find_generated_token(&uri).await.or_else(|| self.access.bearer.clone()) {
             request.headers_mut().insert(header::AUTHORIZATION, bearer);
         }
         match client::send(request, None).await {
-            Err(error) if error.kind() == ErrorKind::NotConnected => Err(error)
-                .context(format!("can't connect to {admin}: is the node running? --admin sets the address")),
+            Err(error) if error.kind() == ErrorKind::NotConnected => Err(error).context(format!(
+                "can't connect to {admin}{}: is the node running? --admin sets the address",
+                self.access.url_note
+            )),
             sent => Ok(sent?),
         }
     }
@@ -221,36 +201,4 @@ async fn find_generated_token(admin: &Uri) -> Option<HeaderValue> {
     let refusal: Value = serde_json::from_slice(&response.collect().await.ok()?.to_bytes()).ok()?;
     let token = generated_token::read(refusal["token_file"].as_str()?.as_ref(), port).ok()?;
     HeaderValue::try_from(format!("Bearer {token}")).ok()
-}
-
-/// Turns an admin address into a URL. Accepts a node's own setting, such as `0.0.0.0:9400`.
-fn parse_admin_url(address: &str) -> String {
-    if address.contains("://") {
-        return address.to_owned();
-    }
-    match address.parse::<SocketAddr>() {
-        Ok(addr) if addr.ip().is_unspecified() && addr.is_ipv4() => {
-            format!("http://127.0.0.1:{}", addr.port())
-        }
-        Ok(addr) if addr.ip().is_unspecified() => format!("http://[::1]:{}", addr.port()),
-        _ => format!("http://{address}"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn admin_address_converts_to_url() {
-        for (address, expected) in [
-            ("http://10.0.0.1:9400", "http://10.0.0.1:9400"),
-            ("10.0.0.1:9400", "http://10.0.0.1:9400"),
-            ("0.0.0.0:9400", "http://127.0.0.1:9400"),
-            ("[::]:9400", "http://[::1]:9400"),
-            ("gateway-1:9400", "http://gateway-1:9400"),
-        ] {
-            assert_eq!(parse_admin_url(address), expected);
-        }
-    }
 }

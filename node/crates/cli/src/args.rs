@@ -91,7 +91,7 @@ pub(super) struct AdminArgs {
     /// The node's admin address; also read from RINGWAY_ADMIN or ringway.toml [default: http://127.0.0.1:9400]
     #[arg(long, value_name = "URL")]
     pub(super) admin: Option<String>,
-    /// File with the node's admin token [default: the token in RINGWAY_ADMIN_TOKEN, or that of ringway.toml]
+    /// File with the node's admin token [default: RINGWAY_ADMIN_TOKEN, or admin_token_file of this host's node]
     #[arg(long, value_name = "FILE")]
     pub(super) token_file: Option<PathBuf>,
     /// Print JSON for scripts instead of a table

@@ -5,6 +5,7 @@
 
 mod accounts;
 mod admin;
+mod admin_access;
 mod args;
 mod backup;
 mod chaos;

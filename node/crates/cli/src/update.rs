@@ -9,7 +9,7 @@ use clap::Args;
 use ringway_config::{Pin, WrittenPackage, rewrite_versions, without_login, written_packages};
 use ringway_text::{decode_text, escape_unprintable};
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 #[derive(Debug, Args)]
 pub(crate) struct UpdateArgs {
@@ -22,8 +22,22 @@ pub(crate) struct UpdateArgs {
     dry_run: bool,
 }
 
-pub(super) fn run(UpdateArgs { file, routes, dry_run }: &UpdateArgs) -> Result<(), CliError> {
-    let file = &file.clone().unwrap_or_else(crate::check::default_file);
+impl UpdateArgs {
+    /// Returns the file and the routes. The first argument is a route if it can't be a file.
+    fn file_and_routes(&self) -> (PathBuf, Vec<String>) {
+        let default = crate::check::default_file();
+        let is_route = |word: &Path| word.extension().is_none() && (word.is_dir() || !word.exists());
+        match &self.file {
+            Some(word) if is_route(word) && default.exists() => {
+                (default, [&[word.display().to_string()], &self.routes[..]].concat())
+            }
+            file => (file.clone().unwrap_or(default), self.routes.clone()),
+        }
+    }
+}
+
+pub(super) fn run(args: &UpdateArgs) -> Result<(), CliError> {
+    let (file, routes) = &args.file_and_routes();
     let invalid = |error: &dyn std::fmt::Display| CliError::usage(format!("{}: {error}", file.display()));
     let bytes = fs::read(file).map_err(|error| invalid(&error))?;
     let text = decode_text(&bytes).map_err(|error| invalid(&error))?;
@@ -73,7 +87,7 @@ pub(super) fn run(UpdateArgs { file, routes, dry_run }: &UpdateArgs) -> Result<(
         print(&format!("{}: skipped, because a URL, a file or a reference names its package", written.route));
     }
 
-    if changes.is_empty() || *dry_run {
+    if changes.is_empty() || args.dry_run {
         print(&format!("{} is unchanged", file.display()));
     } else {
         let byte_order_mark = &bytes[..bytes.len() - text.len()];

@@ -152,14 +152,19 @@ fn parse_address(
     errors: &mut ConfigErrors,
 ) -> Option<SocketAddr> {
     let Some(setting) = raw else { return Some(([127, 0, 0, 1], port).into()) };
-    let parsed = setting.value.parse();
-    if parsed.is_err() {
+    let parsed = parse_http_address(&setting.value);
+    if parsed.is_none() {
         errors.add(
             setting.location,
             format!("{key} {:?} is not an address such as 0.0.0.0:{port} or [::1]:{port}", setting.value),
         );
     }
-    parsed.ok()
+    parsed
+}
+
+/// Parses the value of `listen` or `admin`.
+pub(super) fn parse_http_address(text: &str) -> Option<SocketAddr> {
+    text.replace("localhost:", "127.0.0.1:").parse().ok()
 }
 
 fn own_address(key: &str, setting: &Located<String>, errors: &mut ConfigErrors) -> Option<OwnAddress> {

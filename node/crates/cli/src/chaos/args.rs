@@ -58,7 +58,7 @@ pub(super) struct LiveArgs {
     /// Watch the running cluster that has this admin address. Causes no fault without --stop
     #[arg(long, value_name = "URL", conflicts_with_all = ["config", "upstream", "faults", "nodes", "shared_storage"])]
     pub(super) admin: Option<String>,
-    /// File with the admin token [default: the token in RINGWAY_ADMIN_TOKEN]
+    /// File with the admin token [default: RINGWAY_ADMIN_TOKEN, or admin_token_file of this host's node]
     #[arg(long, value_name = "FILE", requires = "admin")]
     pub(super) token_file: Option<PathBuf>,
     /// How clients reach each node, with {name}, {host} or {listen}

@@ -1,6 +1,7 @@
 //! The routes that `tools` and `call` work on: at a running node, or at a node that the command starts.
 
 use crate::admin::AdminClient;
+use crate::admin_access::dialable;
 use crate::args::AdminArgs;
 use crate::client_settings;
 use crate::connector::{ClientArgs, Connector};
@@ -13,11 +14,15 @@ use crate::table::print_line;
 use crate::timers::METADATA_TIMEOUT;
 use clap::Args;
 use hyper::{Request, Uri};
-use ringway_config::{Auth, Config, Flags, Variables, redacted};
+use ringway_config::{
+    Auth, Config, Flags, LocalNodeSettings, Variables, find_file, redacted, supplies_trials,
+};
 use ringway_http::{body, client};
 use serde_json::json;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 
-const DEFAULT_ORIGIN: &str = "http://127.0.0.1:8080";
+const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8080);
 
 #[derive(Clone, Copy)]
 enum Credentials {
@@ -37,6 +42,9 @@ pub(super) struct TargetArgs {
     /// A running node's admin address, to learn a merged route's members and the causes of failures
     #[arg(long, value_name = "URL", conflicts_with = "server")]
     admin: Option<String>,
+    /// File with the admin token [default: RINGWAY_ADMIN_TOKEN, or admin_token_file of this host's node]
+    #[arg(long, value_name = "FILE", requires = "admin")]
+    token_file: Option<PathBuf>,
     #[command(flatten)]
     pub(super) client: ClientArgs,
     #[command(flatten)]
@@ -60,9 +68,10 @@ impl TargetArgs {
         let route = self.route(route)?;
         build_runtime()?.block_on(async {
             if self.server.is_empty() {
-                let (origin, path) = split_url(route.as_deref())?;
+                let (origin, path) = split_url(route.as_deref(), local_origin)?;
                 let admin = self.admin.clone().map(|url| {
-                    AdminClient::new(&AdminArgs { admin: Some(url), token_file: None, json: false })
+                    let token_file = self.token_file.clone();
+AdminClient::new(&AdminArgs { admin: Some(url), token_file, json: false })
                 });
                 let connector = Connector::new(&self.client)?;
                 return work(
@@ -131,7 +140,7 @@ impl TargetArgs {
     /// Returns each route's URL in the real deployment, and what its callers are known to need.
     fn client_urls(&self, route: Option<String>) -> Result<Vec<(String, Credentials)>, CliError> {
         if self.server.is_empty() {
-            let (origin, path) = split_url(route.as_deref())?;
+            let (origin, path) = split_url(route.as_deref(), local_origin)?;
             let logs_in = !Connector::new(&self.client)?.has_api_key()
                 && build_runtime()?.block_on(has_login(&origin, &path));
             return Ok(vec![(origin + &path, if logs_in { Credentials::Login } else { Credentials::Any })]);
@@ -188,10 +197,19 @@ fn public_origin(config: &Config) -> String {
     format!("{scheme}://{host}:{}", address.port())
 }
 
+/// Returns the origin of this host's node, from the file that the test commands use by default.
+fn local_origin() -> String {
+    let variables = Variables::from_env();
+    let file = find_file(&variables).filter(|file| supplies_trials(file, &variables).unwrap_or(false));
+    let settings = file.and_then(|file| LocalNodeSettings::read(&file).ok()).unwrap_or_default();
+    let scheme = if settings.has_tls { "https" } else { "http" };
+    format!("{scheme}://{}", settings.listen.map_or(DEFAULT_ADDRESS, dialable))
+}
+
 /// Splits a URL into its origin and its path. The scheme, or the whole origin, may be left out.
-fn split_url(route: Option<&str>) -> Result<(String, String), CliError> {
+fn split_url(route: Option<&str>, default_origin: fn() -> String) -> Result<(String, String), CliError> {
     let url = match route.unwrap_or("/mcp").trim() {
-        path if path.starts_with('/') => format!("{DEFAULT_ORIGIN}{path}"),
+        path if path.starts_with('/') => default_origin() + path,
         address if address.contains([':', '/']) && !address.contains("://") => format!("http://{address}"),
         url => url.to_owned(),
     };
@@ -213,7 +231,8 @@ mod tests {
 
     #[test]
     fn route_argument_accepts_url_or_path() {
-        let url = |route| split_url(route).ok().map(|(origin, path)| format!("{origin} {path}"));
+        let local = || "http://127.0.0.1:8080".to_owned();
+        let url = |route| split_url(route, local).ok().map(|(origin, path)| format!("{origin} {path}"));
         assert_eq!(url(None).as_deref(), Some("http://127.0.0.1:8080 /mcp"));
         assert_eq!(url(Some("gw:81/a?b")).as_deref(), Some("http://gw:81 /a?b"));
         assert_eq!(url(Some("https://gw")).as_deref(), Some("https://gw /"));

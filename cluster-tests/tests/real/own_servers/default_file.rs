@@ -1,0 +1,71 @@
+//! Tests what commands take from `./ringway.toml` to reach a running node.
+
+use cluster_tests::real::binaries::CommandOutput;
+use cluster_tests::real::process::{Process, Ready};
+
+use super::spawn;
+use super::user::{DEADLINE, User};
+
+const ROUTE: &str = "[[route]]\npath = '/own'\ncommand = ['ringway', 'mcp-demo']";
+
+/// Starts a node from `ringway.toml`, and then writes the node's ports there. Returns the admin address too.
+async fn start_node(user: &User) -> (Process, String) {
+    let write_file = |listen: &str, admin: &str| {
+        let node = "edition = '2027.2'\nsandbox = false\npeer = '127.0.0.1:0'\nstate_dir = 'project'";
+        let access = format!("listen = '{listen}'\nadmin = '{admin}'\nadmin_token_file = 'admin.token'");
+        user.write("ringway.toml", &format!("{node}\n{access}\n{ROUTE}"));
+    };
+    user.write("admin.token", "\u{feff}a-token-as-notepad-saves-it\r\n");
+    write_file("localhost:0", "localhost:0");
+    let node = spawn(user, "node", Ready::Stdout("ringway ready ")).await;
+
+    let ready = node.stdout().join("\n");
+    let address = |key| ready.split_whitespace().find_map(|word| word.strip_prefix(key)).unwrap();
+    write_file(address("listen="), address("admin="));
+    (node, address("admin=").to_owned())
+}
+
+async fn run(user: &User, line: &str, variables: &[(&str, &str)], code: i32) -> CommandOutput {
+    let output = user.command(line).envs(variables.iter().copied()).output();
+    let output = tokio::time::timeout(DEADLINE, output).await.unwrap().unwrap();
+    let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+    CommandOutput { code: output.status.code(), stdout, stderr }.assert_code(code)
+}
+
+#[tokio::test]
+async fn commands_reach_the_node_of_the_file() {
+    let user = User::new().await;
+    let (_node, admin) = start_node(&user).await;
+    run(&user, "members", &[], 0).await;
+    run(&user, &format!("members --admin {admin}"), &[], 0).await;
+    assert_eq!(run(&user, "call /own count", &[], 0).await.stdout.trim(), "1");
+    assert!(run(&user, "tools /own", &[], 0).await.stdout.contains("/own: 2 tools"));
+}
+
+#[tokio::test]
+async fn token_file_may_be_named_without_the_file() {
+    let user = User::new().await;
+    let (node, admin) = start_node(&user).await;
+    let ready = node.stdout().join("\n");
+    let listen = ready.split_whitespace().find_map(|word| word.strip_prefix("listen=")).unwrap();
+    let no_file = ("RINGWAY_CONFIG", "absent.toml");
+    let members = format!("members --admin {admin}");
+
+    assert!(run(&user, &members, &[no_file], 1).await.stderr.contains("requires an admin token"));
+    run(&user, &members, &[no_file, ("RINGWAY_ADMIN_TOKEN_FILE", "admin.token")], 0).await;
+    run(&user, &format!("{members} --token-file admin.token"), &[no_file], 0).await;
+    run(&user, &format!("tools {listen}/own --admin {admin} --token-file admin.token"), &[no_file], 0).await;
+
+    let refused = run(&user, &members, &[("RINGWAY_ADMIN_TOKEN_FILE", "absent.token")], 1).await;
+    assert!(refused.stderr.contains("absent.token: No such file"), "{}", refused.stderr);
+}
+
+#[tokio::test]
+async fn errors_name_the_file() {
+    let user = User::new().await;
+    user.write("ringway.toml", &format!("admin = '127.0.0.1:1'\n{ROUTE}"));
+    assert!(user.run("status", 1).await.stderr.contains("127.0.0.1:1 (the address in ringway.toml)"));
+    assert!(
+        user.run("update /own", 2).await.stderr.contains("ringway.toml: /own is not a route with a package")
+    );
+}

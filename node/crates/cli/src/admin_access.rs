@@ -1,0 +1,128 @@
+//! Finds a node's admin address and token in the flags, or else the environment, or else the configuration file.
+
+use crate::args::AdminArgs;
+use crate::runtime::CliError;
+use hyper::header::HeaderValue;
+use ringway_config::{LocalNodeSettings, Variables, find_file, parse_admin_token};
+use ringway_text::decode_text;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+const DEFAULT_URL: &str = "http://127.0.0.1:9400";
+pub(super) const TOKEN_VARIABLE: &str = "RINGWAY_ADMIN_TOKEN";
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct AdminAccess {
+    pub(super) url: String,
+    pub(super) bearer: Option<HeaderValue>,
+    /// What the file has to do with `url`, for an error message. Empty, or in parentheses after a space.
+    pub(super) url_note: String,
+    /// Why a configured token is missing, in the same form.
+    pub(super) token_note: String,
+}
+
+impl AdminAccess {
+    pub(super) fn find(args: &AdminArgs) -> Result<Self, CliError> {
+        let variables = Variables::from_env();
+        let (settings, file_note) = read_file(&variables);
+        let configured_url =
+            settings.admin.map_or_else(|| DEFAULT_URL.to_owned(), |address| to_url(&address.to_string()));
+        let mut access = match args.admin.as_deref().or_else(|| variables.get("admin")) {
+            Some(address) => Self { url: to_url(address), ..Self::default() },
+            None => Self { url: configured_url.clone(), url_note: file_note, ..Self::default() },
+        };
+
+        // The file's token goes only to the file's node.
+        let token_file = settings.token_file.filter(|_| is_same_url(&access.url, &configured_url));
+        let token_file = variables.get("admin_token_file").map(PathBuf::from).or(token_file);
+        let mut token = explicit_token(args)?;
+        if let Some(file) = token_file.filter(|_| token.is_none()) {
+            match read_configured_token(&file) {
+                Ok(configured) => token = Some(configured),
+                // `ringway ready` needs no token, so only the node's refusal is an error.
+                Err(error) => access.token_note = format!(" ({}: {error})", file.display()),
+            }
+        }
+
+        let bearer = token.map(|token| HeaderValue::from_str(&format!("Bearer {}", token.trim())));
+        access.bearer = bearer.transpose().map_err(|_| {
+            CliError::usage(format!("the token in --token-file or {TOKEN_VARIABLE} must be a single line"))
+        })?;
+        Ok(access)
+    }
+}
+
+/// Returns the settings of the configuration file, and a note on its admin address.
+fn read_file(variables: &Variables) -> (LocalNodeSettings, String) {
+    let Some(file) = find_file(variables) else { return Default::default() };
+    match LocalNodeSettings::read(&file) {
+        Ok(settings) if settings.admin.is_none() => (settings, String::new()),
+        Ok(settings) => (settings, format!(" (the address in {})", file.display())),
+        Err(error) => (LocalNodeSettings::default(), format!(" (not using {}: {error})", file.display())),
+    }
+}
+
+fn explicit_token(args: &AdminArgs) -> Result<Option<String>, CliError> {
+    let Some(file) = &args.token_file else {
+        return Ok(std::env::var(TOKEN_VARIABLE).ok().filter(|token| !token.is_empty()));
+    };
+    let invalid =
+        |error: &dyn std::fmt::Display| CliError::usage(format!("--token-file {}: {error}", file.display()));
+    let bytes = std::fs::read(file).map_err(|error| invalid(&error))?;
+    let token = decode_text(&bytes).map_err(|error| invalid(&error))?;
+    Ok(Some(token.to_owned()))
+}
+
+fn read_configured_token(file: &Path) -> anyhow::Result<String> {
+    Ok(parse_admin_token(&std::fs::read(file)?)?)
+}
+
+fn is_same_url(typed: &str, configured: &str) -> bool {
+    typed.trim_end_matches('/').replace("//localhost:", "//127.0.0.1:") == configured
+}
+
+/// Turns an admin address into a URL. Accepts a node's own setting, such as `0.0.0.0:9400`.
+fn to_url(address: &str) -> String {
+    match address.parse() {
+        Ok(address) => format!("http://{}", dialable(address)),
+        Err(_) if address.contains("://") => address.to_owned(),
+        Err(_) => format!("http://{address}"),
+    }
+}
+
+/// Returns the address at which this host reaches a listener.
+pub(super) fn dialable(listener: SocketAddr) -> SocketAddr {
+    match listener {
+        _ if !listener.ip().is_unspecified() => listener,
+        SocketAddr::V4(_) => (Ipv4Addr::LOCALHOST, listener.port()).into(),
+        SocketAddr::V6(_) => (Ipv6Addr::LOCALHOST, listener.port()).into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn admin_address_converts_to_url() {
+        for (address, expected) in [
+            ("http://10.0.0.1:9400", "http://10.0.0.1:9400"),
+            ("10.0.0.1:9400", "http://10.0.0.1:9400"),
+            ("0.0.0.0:9400", "http://127.0.0.1:9400"),
+            ("[::]:9400", "http://[::1]:9400"),
+            ("gateway-1:9400", "http://gateway-1:9400"),
+        ] {
+            assert_eq!(to_url(address), expected);
+        }
+    }
+
+    #[test]
+    fn only_the_configured_node_has_the_same_url() {
+        for same in ["127.0.0.1:9400", "0.0.0.0:9400", "localhost:9400", "http://localhost:9400/"] {
+            assert!(is_same_url(&to_url(same), DEFAULT_URL), "{same}");
+        }
+        for other in ["127.0.0.1:9401", "10.0.0.1:9400", "http://localhost:9400@gateway.example"] {
+            assert!(!is_same_url(&to_url(other), DEFAULT_URL), "{other}");
+        }
+    }
+}
