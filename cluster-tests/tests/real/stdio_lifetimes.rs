@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cluster_tests::real::http::Client;
 use cluster_tests::real::mcp::{call, result_text};
-use cluster_tests::real::{Cluster, Plan, Session, places, wait_for, wait_until};
+use cluster_tests::real::{Cluster, Plan, Session, places, system, wait_for, wait_until};
 use serde_json::{Value, json};
 
 use super::sandbox::SHELL;
@@ -78,6 +78,11 @@ async fn timeout_before_the_response_head_counts_as_undelivered() {
 #[tokio::test]
 async fn loss_of_a_job_is_reported() {
     let cluster = start(1, "state = 'session'\nsleep_after = '5s'").await;
+    if system::is_portable() {
+        cluster.wait_for_log("a", "background jobs without a notice").await;
+        return;
+    }
+
     let url = cluster.url("a");
     let sessions = [Session::open(&url).await.unwrap(), Session::open(&url).await.unwrap()];
     run(&sessions[0], &url, 1, "sleep 600 >/dev/null &").await.unwrap();
