@@ -29,13 +29,18 @@ async fn nodes_behind_tcp_proxies_cluster_and_fail_over() {
         add_behind_proxy(&mut cluster, name).await;
     }
     cluster.settled().await.unwrap();
-    for name in cluster.names() {
-        let membership = cluster.admin_json(&name, "/v1/members").await.unwrap();
-        for node in membership["members"].as_array().unwrap() {
-            let expected = (node["self"] == false).then_some("tcp");
-            assert_eq!(node["transport"].as_str(), expected, "{name}: {node}");
+    // Two nodes may know of each other through a third before they have tried their own path.
+    wait_for("each pair of nodes has a tunnel", TIMEOUT, async || {
+        for name in cluster.names() {
+            let membership = cluster.admin_json(&name, "/v1/members").await?;
+            for node in membership["members"].as_array().unwrap() {
+                let expected = (node["self"] == false).then_some("tcp");
+                anyhow::ensure!(node["transport"].as_str() == expected, "{name}: {node}");
+            }
         }
-    }
+        Ok(())
+    })
+    .await;
 
     let sessions = cluster.open_sessions(12).await;
     for session in &sessions {
