@@ -248,7 +248,7 @@ async fn bubblewrap_recipe_closes_the_gaps() {
     let node = site.cluster.node("a");
     for denied in [
         format!(": </dev/tcp/127.0.0.1/{}", node.admin.port()),
-        "touch ~/../unsaved".to_owned(),
+        "touch /unsaved".to_owned(),
         format!("kill -0 {}", node.process.pid()),
         format!("cat {}", site.cluster.secret_flag()[1]),
     ] {
