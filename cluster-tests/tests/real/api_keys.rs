@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use cluster_tests::real::mcp::{call, initialize};
 use cluster_tests::real::{
-    HttpResponse, Plan, Recorder, Route, Upstream, binaries, http, issuer, places, wait_for,
+    HttpResponse, Plan, Recorder, Route, Session, Upstream, binaries, http, issuer, places, wait_for,
+    wait_until,
 };
 use serde_json::{Value, json};
 
@@ -16,6 +17,32 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 async fn post(url: &str, key: Option<&str>, session: Option<&str>, message: &Value) -> HttpResponse {
     let bearer = key.map(|key| format!("Bearer {key}"));
     http::request("POST", url, &headers(bearer.as_deref(), session), message.to_string()).await.unwrap()
+}
+
+#[tokio::test]
+async fn merged_session_starts_no_server_for_a_removed_user() {
+    let (keys, file) = api_keys(["ann", "bob", "carol"]).await;
+    let command = [binaries::ringway().await.unwrap().display().to_string(), "mcp-demo".to_owned()];
+    let routes =
+        [Route::merge(&[("/demo", "")]), Route::command(&command).at("/demo").toml("sandbox", "false")];
+    let routes = routes.map(|route| route.table("auth", &[("api_keys", file.as_str())]));
+    let cluster = Plan::nodes(1).routes(&routes).start().await.unwrap();
+    let url = cluster.url("a");
+    for key in &keys {
+        let session = Session::open_as(http::Client::with_token(key), &url).await.unwrap();
+        session.count(&url, 1).await.unwrap();
+    }
+    let logged = |text| cluster.node("a").process.log().matches(text).count();
+    let started = logged("a child has started");
+
+    // The second removal leaves the first user's session time to restart its server.
+    let lines = std::fs::read_to_string(&file).unwrap();
+    for removed in 1..=2 {
+        std::fs::write(&file, Vec::from_iter(lines.lines().skip(removed)).join("\n")).unwrap();
+        wait_until("the server is stopped", TIMEOUT, async || logged("access was revoked") >= removed).await;
+        cluster.wait_for_log("a", &format!("keys={}", keys.len() - removed)).await;
+    }
+    assert_eq!(logged("a child has started"), started);
 }
 
 #[tokio::test]

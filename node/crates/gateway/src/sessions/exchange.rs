@@ -113,6 +113,10 @@ impl Exchange {
                     return Ok(response);
                 }
                 Attempt::NeedsRepair(cause, response) => {
+                    // A merged session keeps listening to its members, but must start no server for a removed user.
+                    if is_stream && self.deps.backends.is_caller_removed(request) {
+                        return self.pause_stream(&live, tokio::time::Instant::now() + FAILED_START_PAUSE);
+                    }
                     let restarts =
                         is_stream && cause == Observation::Exited && request.route.command().is_some();
                     if restarts && let Err(due) = live.recovery().try_restart() {

@@ -36,6 +36,10 @@ impl Backends {
             && request.method != Method::DELETE
     }
 
+    pub(crate) fn is_caller_removed(&self, request: &RoutedRequest) -> bool {
+        self.rights.borrow().is_removed(request.route.id, request.caller.principal())
+    }
+
     pub(in crate::backends) async fn send_under_grant(
         &self,
         request: &RoutedRequest,
