@@ -7,13 +7,15 @@ const HEIGHT = 32;
 // A single error must not look like an outage.
 const COUNT_SCALE_MIN = 5;
 
-/** Draws the counts named by `keys`, each in front of the previous one. */
+/** Draws the counts named by `keys`, side by side where a minute has several. */
 export function barChart(minutes, keys) {
   const scale = Math.max(COUNT_SCALE_MIN, peak(minutes, keys));
   const bars = minutes.flatMap((minute, slot) => {
-    const rects = keys.filter((key) => minute[key] > 0).map((key) => {
+    const shown = keys.filter((key) => minute[key] > 0);
+    const width = 0.8 / shown.length;
+    const rects = shown.map((key, place) => {
       const height = Math.max(2, (HEIGHT * minute[key]) / scale);
-      return draw('rect', { class: key, x: slot + 0.1, y: HEIGHT - height, width: 0.8, height });
+      return draw('rect', { class: key, x: slot + 0.1 + place * width, y: HEIGHT - height, width, height });
     });
     return slot === minutes.length - 1 ? [draw('g', { class: 'running' }, ...rects)] : rects;
   });

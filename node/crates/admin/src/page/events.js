@@ -76,8 +76,8 @@ function words(event) {
   }
 }
 
-function server({ upstream, address }) {
-  return address ? `${upstream} at ${address}` : upstream;
+function server({ upstream, address, route }) {
+  return `${upstream}${address ? ` at ${address}` : ''}${route ? ` of ${route}` : ''}`;
 }
 
 function rest({ id, at, node, kind, name, ...others }) {
