@@ -14,17 +14,28 @@ pub(super) struct SharedMachineWarning {
 impl SharedMachineWarning {
     pub(super) fn check(&mut self, routes: &[Arc<Route>], view: &View, me: NodeRef) {
         // The nodes of a trial have no other user than the operator.
-        let is_trial = |route: &Route| route.command().is_some_and(|it| it.private.trial_stores().is_some());
-        if self.is_logged || !routes.iter().any(|route| route.is_sandboxed() && !is_trial(route)) {
+        let sandboxed = || {
+            let commands = routes.iter().filter_map(|route| route.command());
+            commands.filter(|command| command.is_sandboxed && command.private.trial_stores().is_none())
+        };
+        if self.is_logged || sandboxed().next().is_none() {
             return;
         }
         let Some(own) = view.get(me) else { return };
         let mut others =
             view.nodes().iter().filter(|node| node.name != own.name && node.phase != Phase::Dead);
-        if let Some(other) =
-            others.find(|node| node.peer.ip().is_loopback() || node.peer.ip() == own.peer.ip())
-        {
-            self.is_logged = true;
+        let Some(other) = others.find(|node| node.peer.ip().is_loopback() || node.peer.ip() == own.peer.ip())
+        else {
+            return;
+        };
+
+        self.is_logged = true;
+        if sandboxed().all(|command| command.allowed_paths.is_some()) {
+            tracing::info!(
+                node = %other.name,
+                "another node runs on this machine; keep that node's files out of /etc and of the paths that routes name"
+            );
+        } else {
             tracing::warn!(
                 node = %other.name,
                 "another node runs on this machine; the sandbox keeps users apart only if such nodes have an admin \
