@@ -78,13 +78,12 @@ impl CommandSettings {
         let keeps_state = state.value.scope.is_some();
         for setting in [&save, &load].into_iter().flatten().filter(|_| !keeps_state) {
             if has_placeholder(&setting.value, STATE_PLACEHOLDER) {
-                errors
-                    .add(setting.location, format!("{STATE_PLACEHOLDER} is for a command with state = true"));
+                errors.add(setting.location, format!("{STATE_PLACEHOLDER} is for a command with `state`"));
             }
         }
 
         if let Some(setting) = excluded.as_ref().filter(|_| !keeps_state) {
-            errors.add(setting.location, "state_exclude is for a command with state = true");
+            errors.add(setting.location, "state_exclude is for a command with `state`");
         }
         let patterns =
             excluded.iter().flat_map(|setting| &setting.value).map(|pattern| pattern.value.as_str());
@@ -222,7 +221,7 @@ mod tests {
             ("save_state = { tool = \"s\", argument = {} }\nload_state = \"l\"", "unknown key"),
             (
                 "save_state = { tool = \"s\", arguments = { f = \"{state}/a\" } }\nload_state = \"l\"",
-                "{state} is for a command with state = true",
+                "{state} is for a command with `state`",
             ),
         ] {
             let message = read(text).expect_err(text).to_string();

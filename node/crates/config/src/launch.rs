@@ -55,7 +55,7 @@ pub enum LaunchError {
 pub enum CwdError {
     #[error(transparent)]
     Expand(#[from] ExpandError),
-    #[error("{STATE_PLACEHOLDER} is for a command with state = true")]
+    #[error("{STATE_PLACEHOLDER} is for a command with `state`")]
     NoState,
     #[error("{HOME_PLACEHOLDER} must be the whole value")]
     MisplacedHome,

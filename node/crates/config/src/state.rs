@@ -109,10 +109,10 @@ impl StatePolicy {
         let fallback = fallback.filter(|_| !has_auth).map(|setting| setting.value);
         let scope = fallback.or(scope);
         if let Some(setting) = len_max.as_ref().filter(|_| scope.is_none()) {
-            errors.add(setting.location, "max_state_bytes is for a command with state = true");
+            errors.add(setting.location, "max_state_bytes is for a command with `state`");
         }
         if let Some(setting) = is_serial.as_ref().filter(|_| scope.is_none()) {
-            errors.add(setting.location, "serial_calls is for a command with state = true");
+            errors.add(setting.location, "serial_calls is for a command with `state`");
         }
 
         let retention = match retention {

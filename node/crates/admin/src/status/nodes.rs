@@ -135,7 +135,7 @@ pub(super) fn check(admin: &Admin, list: &NodeList, problems: &mut Problems) {
         list.nodes.iter().filter(|node| node.phase != "dead").map(|node| &node.version).collect();
     if versions.len() > 1 {
         let cause = format!("nodes run the versions {}", join_list(versions));
-        let remedy = "finish the upgrade; nodes before 0.6.0 don't report their problems";
+        let remedy = "finish the rolling restart; nodes before 0.7.0 can't confirm that a drain is safe";
         problems.add(Kind::NodesDiffer, cause, remedy).subject = Some("version".to_owned());
     }
 }

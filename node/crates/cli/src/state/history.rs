@@ -67,7 +67,7 @@ fn version_row(version: &Value) -> Vec<String> {
     let age_s = jiff::Timestamp::now().as_millisecond().unsigned_abs().saturating_sub(saved_ms) / 1_000;
     let note = match (version["ended_ms"].is_null(), version["replaced"] == true) {
         (true, _) => "current",
-        (false, true) => "replaced by an operator",
+        (false, true) => "replaced by a restore or import",
         (false, false) => "",
     };
     let size = format_size(version["bytes"].as_u64().unwrap_or_default());

@@ -48,7 +48,7 @@ pub(super) fn give_state(command: &mut Command, warnings: &mut BTreeSet<String>)
     }
     let names = join_list(files.iter().map(|file| escape_unprintable(file)));
     warnings.insert(format!(
-        "each caller gets its own saved copy of {names}; the original in the home does not change"
+        "the server gets a saved copy of {names}, with `auth` one for each caller; the original in the home does not change"
     ));
     Some(toml_line("home_copies", Some(Vec::from_iter(files))) + DATA_STATE)
 }
