@@ -68,4 +68,7 @@ async fn errors_name_the_file() {
     assert!(
         user.run("update /own", 2).await.stderr.contains("ringway.toml: /own is not a route with a package")
     );
+
+    user.write("ringway.toml", "edition = '2027.2'\ntls = { cert = 'cert.pem', key = 'key.pem' }");
+    assert!(user.run("call /own count", 2).await.stderr.contains("its certificate's name"));
 }

@@ -81,6 +81,8 @@ async fn test_commands_find_a_file_of_the_newest_edition() {
     user.write("ringway.toml", &file("2027.2"));
     assert!(user.run("chaos --route /other", 2).await.stderr.contains("the routes are /own"));
     assert!(user.run("tools", 0).await.stdout.contains("/own: 2 tools"));
+    assert!(user.run("chaos --caller ann --route /other", 2).await.stderr.contains("the routes are /own"));
+    assert!(user.run("tools /own --caller ann", 2).await.stderr.contains("add --config"));
 }
 
 #[tokio::test]

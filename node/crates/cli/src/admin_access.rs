@@ -55,7 +55,7 @@ impl AdminAccess {
 /// Returns the settings of the configuration file, and a note on its admin address.
 fn read_file(variables: &Variables) -> (LocalNodeSettings, String) {
     let Some(file) = find_file(variables) else { return Default::default() };
-    match LocalNodeSettings::read(&file) {
+    match LocalNodeSettings::read(&file, variables) {
         Ok(settings) if settings.admin.is_none() => (settings, String::new()),
         Ok(settings) => (settings, format!(" (the address in {})", file.display())),
         Err(error) => (LocalNodeSettings::default(), format!(" (not using {}: {error})", file.display())),

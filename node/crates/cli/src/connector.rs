@@ -2,7 +2,7 @@
 
 use crate::admin::AdminClient;
 use crate::args::parse_time;
-use crate::local::{Logs, Setup};
+use crate::local::{Logs, ServerArgs, Setup};
 use crate::runtime::CliError;
 use crate::timers::{SESSION_CLOSE_TIMEOUT, START_GRACE};
 use clap::{Args, ValueEnum};
@@ -26,7 +26,7 @@ pub(crate) struct ClientArgs {
     #[arg(long = "header", short = 'H', value_name = "HEADER")]
     headers: Vec<String>,
     /// Call as this user on routes that this command starts, for tool rules that name callers
-    #[arg(long, value_name = "NAME", requires = "config", conflicts_with = "key_file")]
+    #[arg(long, value_name = "NAME", conflicts_with = "key_file")]
     caller: Option<String>,
     /// The kind of MCP to speak [default: a session, if the server offers one]
     #[arg(long, value_enum)]
@@ -63,6 +63,16 @@ impl ClientArgs {
             join_list(headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes())))
         };
         Ok(headers.keys().map(|name| (name.to_string(), joined(name))).collect())
+    }
+
+    /// `server` may have got its file by default, which clap can't know.
+    pub(crate) fn check_caller(&self, server: &ServerArgs) -> Result<(), CliError> {
+        if self.caller.is_some() && server.config.is_none() {
+            return Err(CliError::usage(
+                "--caller is for the routes of a file that this command starts; add --config",
+            ));
+        }
+        Ok(())
     }
 
     pub(crate) fn logs(&self) -> Logs {

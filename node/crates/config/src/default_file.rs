@@ -42,8 +42,12 @@ pub struct LocalNodeSettings {
 impl LocalNodeSettings {
     /// Ignores the file's other errors, since `ringway status` must be able to report them. Refuses a file for another
     /// host, which could otherwise have any local file sent there as a token.
-    pub fn read(file: &Path) -> io::Result<Self> {
-        Self::parse(&read_text(file)?, file)
+    pub fn read(file: &Path, variables: &Variables) -> io::Result<Self> {
+        let settings = Self::parse(&read_text(file)?, file)?;
+        Ok(Self {
+            listen: variables.get("listen").and_then(parse_http_address).or(settings.listen),
+            ..settings
+        })
     }
 
     fn parse(text: &str, file: &Path) -> io::Result<Self> {

@@ -80,7 +80,9 @@ struct Run<'a> {
 
 impl<'a> Run<'a> {
     fn new(args: &'a ChaosArgs) -> Result<Self, CliError> {
-        let mut setup = Setup::new(&server_or_demo(&args.server)?)?;
+        let server = server_or_demo(&args.server)?;
+        args.client.check_caller(&server)?;
+        let mut setup = Setup::new(&server)?;
         let connector = Connector::local(&args.client, &mut setup, CALLERS)?;
         let testbed = Testbed {
             cluster: LocalCluster::new(&setup, args.client.logs())?,

@@ -66,6 +66,7 @@ impl TargetArgs {
         work: impl AsyncFnOnce(&Gateway, &[String]) -> Result<(), CliError>,
     ) -> Result<(), CliError> {
         let route = self.route(route)?;
+        self.client.check_caller(&self.server)?;
         build_runtime()?.block_on(async {
             if self.server.is_empty() {
                 let (origin, path) = split_url(route.as_deref(), local_origin)?;
@@ -198,18 +199,26 @@ fn public_origin(config: &Config) -> String {
 }
 
 /// Returns the origin of this host's node, from the file that the test commands use by default.
-fn local_origin() -> String {
+fn local_origin() -> Result<String, CliError> {
     let variables = Variables::from_env();
     let file = find_file(&variables).filter(|file| supplies_trials(file, &variables).unwrap_or(false));
-    let settings = file.and_then(|file| LocalNodeSettings::read(&file).ok()).unwrap_or_default();
-    let scheme = if settings.has_tls { "https" } else { "http" };
-    format!("{scheme}://{}", settings.listen.map_or(DEFAULT_ADDRESS, dialable))
+    let settings = file.and_then(|file| LocalNodeSettings::read(&file, &variables).ok()).unwrap_or_default();
+    if settings.has_tls {
+        // The node would count a handshake for another name as a user's failure.
+        return Err(CliError::usage(
+            "the node uses TLS, so write the route's URL, with its certificate's name",
+        ));
+    }
+    Ok(format!("http://{}", settings.listen.map_or(DEFAULT_ADDRESS, dialable)))
 }
 
 /// Splits a URL into its origin and its path. The scheme, or the whole origin, may be left out.
-fn split_url(route: Option<&str>, default_origin: fn() -> String) -> Result<(String, String), CliError> {
+fn split_url(
+    route: Option<&str>,
+    default_origin: fn() -> Result<String, CliError>,
+) -> Result<(String, String), CliError> {
     let url = match route.unwrap_or("/mcp").trim() {
-        path if path.starts_with('/') => default_origin() + path,
+        path if path.starts_with('/') => default_origin()? + path,
         address if address.contains([':', '/']) && !address.contains("://") => format!("http://{address}"),
         url => url.to_owned(),
     };
@@ -231,7 +240,7 @@ mod tests {
 
     #[test]
     fn route_argument_accepts_url_or_path() {
-        let local = || "http://127.0.0.1:8080".to_owned();
+        let local = || Ok("http://127.0.0.1:8080".to_owned());
         let url = |route| split_url(route, local).ok().map(|(origin, path)| format!("{origin} {path}"));
         assert_eq!(url(None).as_deref(), Some("http://127.0.0.1:8080 /mcp"));
         assert_eq!(url(Some("gw:81/a?b")).as_deref(), Some("http://gw:81 /a?b"));

@@ -32,6 +32,7 @@ pub(super) async fn run(args: &ChaosArgs) -> Result<Report, CliError> {
         ));
     }
     let mut plan = Plan::new(args)?;
+    args.client.check_caller(&args.server)?;
     let connector = Connector::new(&args.client)?;
     let admin = AdminClient::new(&AdminArgs {
         admin: live.admin.clone(),
