@@ -177,7 +177,7 @@ fn mistakes_name_their_cause() {
         ("", &[STDIO, "home_files = ['../a']"], "inside the home directory"),
         ("", &[STDIO, "home_files = ['~']"], "inside the home directory"),
         ("", &[STDIO, "unattributed_requests = 'guess'"], "state = \"shared\""),
-        ("", &[STDIO, "state_exclude = ['*.pid']"], "with state"),
+        ("", &[STDIO, "state_exclude = ['*.pid']"], "with `state`"),
     ] {
         let error = try_config(top, route).expect_err(expected).to_string();
         assert!(error.contains(expected), "{error}");

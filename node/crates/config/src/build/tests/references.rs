@@ -77,7 +77,7 @@ fn reference_errors_name_their_cause() {
         ("command = 'a'\nenv = { A = '${file:dev/null}' }", "env: A: /dev/null: the file is empty"),
         ("command = 'a'\ncwd = '${header:From:-a}'", "only in env"),
         ("command = 'a'\ncwd = 'absent'", "no such directory"),
-        ("command = 'a'\ncwd = '{state}'", "state = true"),
+        ("command = 'a'\ncwd = '{state}'", "with `state`"),
         ("upstream = 'http://a'\nsandbox = true", "for a command"),
     ] {
         let error = route(settings, &Flags::default()).expect_err(settings).to_string();
