@@ -72,7 +72,7 @@ impl TargetArgs {
                 let (origin, path) = split_url(route.as_deref(), local_origin)?;
                 let admin = self.admin.clone().map(|url| {
                     let token_file = self.token_file.clone();
-AdminClient::new(&AdminArgs { admin: Some(url), token_file, json: false })
+                    AdminClient::new(&AdminArgs { admin: Some(url), token_file, json: false })
                 });
                 let connector = Connector::new(&self.client)?;
                 return work(
