@@ -2,6 +2,7 @@
 //! all nodes, including those with a verdict: their processes may still run and hold the record.
 
 use proto::wire::{GoneReason, Record, RecordUpdate};
+use std::sync::Arc;
 
 /// Accumulates the peers' responses about one session.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +34,11 @@ impl RecordRecovery {
         self.unsure = true;
     }
 
+    /// Returns whether a response had the record or the session's end.
+    pub fn is_found(&self) -> bool {
+        matches!(self.latest, Some(RecordUpdate::Live(_) | RecordUpdate::Ended { .. }))
+    }
+
     /// Returns the result. `epoch` is the new owner's, and `settled` means that all nodes are known.
     pub fn conclude(self, epoch: u32, settled: bool) -> RecoveryResult {
         match self.latest {
@@ -46,17 +52,20 @@ impl RecordRecovery {
     }
 }
 
-/// Merges two items about a session. The newer wins, but the client's settings come from the higher sequence number, since a
-/// later owner may have started without them.
+/// Merges two items about a session. The newer wins, but a later owner may have started without the client's settings or
+/// its `initialize`. The settings therefore come from the higher sequence number.
 pub(super) fn merge_items(one: RecordUpdate, other: RecordUpdate) -> RecordUpdate {
     let (earlier, later) = if precedence(&one) < precedence(&other) { (one, other) } else { (other, one) };
-    match (&earlier, &later) {
-        (RecordUpdate::Live(changed), RecordUpdate::Live(record)) if changed.rev > record.rev => {
-            let Record { rev, log_level, subscriptions, .. } = (**changed).clone();
-            RecordUpdate::Live(Record { rev, log_level, subscriptions, ..(**record).clone() }.into())
-        }
-        _ => later,
-    }
+    let (RecordUpdate::Live(copy), RecordUpdate::Live(record)) = (&earlier, &later) else { return later };
+    let changed = if copy.rev > record.rev { copy } else { record };
+    let Record { rev, log_level, subscriptions, .. } = (**changed).clone();
+    let initialize = known_initialize(record, copy).clone();
+    RecordUpdate::Live(Record { rev, log_level, subscriptions, initialize, ..(**record).clone() }.into())
+}
+
+/// Returns the `initialize` of `record`, or else that of an earlier copy. A record that was rebuilt from the id has none.
+pub(super) fn known_initialize<'a>(record: &'a Record, copy: &'a Record) -> &'a Arc<[u8]> {
+    if record.initialize.is_empty() { &copy.initialize } else { &record.initialize }
 }
 
 /// Returns the sort key of an item; an end outranks every version.
@@ -115,6 +124,16 @@ mod tests {
                 panic!("a record")
             };
             assert_eq!((found.version(), found.log_level.as_deref()), ((3, 16), Some("debug")));
+        }
+    }
+
+    #[test]
+    fn keeps_initialize_from_earlier_epoch() {
+        let RecordUpdate::Live(record) = live(2, 0) else { unreachable!("it lives") };
+        let rebuilt = RecordUpdate::Live(Record { initialize: Arc::default(), ..(*record).clone() }.into());
+        for items in [[live(1, 0), rebuilt.clone()], [rebuilt, live(1, 0)]] {
+            let found = with_responses(&items.map(Some)).conclude(3, true);
+            assert_eq!(found, RecoveryResult::Record(Box::new(record.for_next_owner(3))));
         }
     }
 

@@ -205,8 +205,8 @@ pub(crate) const RECORD_BATCH_WINDOW: Duration = Duration::from_millis(2);
 pub(crate) const RECORD_RESEND_POLL: Duration = Duration::from_millis(200);
 /// Longest wait for a standby before the client gets its new session. A session without a standby is better than none.
 pub(crate) const STANDBY_WAIT: Duration = Duration::from_millis(200);
-/// How long a new owner waits for the other nodes' copies.
-pub(crate) const RECORD_FETCH_TIMEOUT: Duration = Duration::from_millis(400);
+/// How long a new owner waits for an unreachable node's copy, or for a newer copy than one that it has.
+pub(crate) const RECORD_FETCH_PATIENCE: Duration = Duration::from_millis(400);
 /// How often a sleeping session with a listener looks for room for its server.
 pub(crate) const ROOM_POLL: Duration = Duration::from_secs(1);
 /// How long a stream stays silent after its server has failed to start, before it asks again.

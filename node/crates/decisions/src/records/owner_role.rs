@@ -4,6 +4,7 @@ use super::corrections::{MergeBase, three_way_merge};
 use super::standbys::StandbyList;
 use super::state::{CLIENT_REV_STEP, OwnedRecord, RecordStore, STANDBYS};
 use crate::lease::Ms;
+use crate::recovery::known_initialize;
 use crate::ring::Position;
 use proto::id::Nonce;
 use proto::wire::{GoneReason, Record};
@@ -74,7 +75,8 @@ impl RecordStore {
         self.ended.unacked(nonce).iter().any(|node| !self.succession.has_verdict(*node))
     }
 
-    /// Merges an earlier owner's copy into an owned record: adopts the settings that the client has not changed since.
+    /// Merges an earlier owner's copy into an owned record: adopts a missing `initialize`, and the settings that the
+    /// client has not changed since.
     pub(super) fn merge_correction(&mut self, copy: &Record, now: Ms) {
         let nonce = copy.nonce;
         self.update_epoch(nonce);
@@ -82,12 +84,14 @@ impl RecordStore {
         else {
             return;
         };
-        let is_missed = copy.epoch < merge_base.record.epoch && copy.rev > merge_base.record.rev;
-        if !is_missed {
+        if copy.epoch >= merge_base.record.epoch {
             return;
         }
-        let merged = three_way_merge(record, &merge_base.record, copy);
-        merge_base.record = Arc::new(Record { epoch: merge_base.record.epoch, ..copy.clone() });
+        let mut merged = Record { initialize: known_initialize(record, copy).clone(), ..(**record).clone() };
+        if copy.rev > merge_base.record.rev {
+            merged = three_way_merge(&merged, &merge_base.record, copy);
+            merge_base.record = Arc::new(Record { epoch: merge_base.record.epoch, ..copy.clone() });
+        }
         if merged != **record {
             // Raise the sequence number only by 1, since this is not a client's change. Another copy may hold the client's
             // next change.

@@ -3,7 +3,7 @@
 use super::copies::to_seconds;
 use super::state::RecordStore;
 use crate::lease::{LeaseRule, Ms};
-use crate::recovery::merge_items;
+use crate::recovery::{known_initialize, merge_items};
 use crate::ring::Position;
 use crate::succession::SessionOwner;
 use proto::id::{NodeRef, Nonce};
@@ -120,10 +120,12 @@ impl RecordStore {
         }
     }
 
-    /// Sends the owner a correction if its version lacks settings that an earlier owner recorded.
+    /// Sends the owner a correction if its version lacks settings or the `initialize` that an earlier owner recorded.
     fn correct_if_stale(&mut self, owner: NodeRef, received: &Record, now: Ms) {
         let lacks_changes = |known: &Record| {
-            known.log_level != received.log_level || known.subscriptions != received.subscriptions
+            known.log_level != received.log_level
+                || known.subscriptions != received.subscriptions
+                || *known_initialize(received, known) != received.initialize
         };
         if let Some(copy) =
             self.latest_before_epoch(received.nonce, received.epoch).filter(|copy| lacks_changes(copy))

@@ -422,6 +422,22 @@ fn standby_corrects_heir_with_stale_copy() {
 }
 
 #[test]
+fn standby_completes_record_that_was_rebuilt_from_the_id() {
+    let original = record(NONCE, node(1));
+    let mut scenario = StaleHeir { heir: records(2, &[3]), standby: records(3, &[2]) };
+    scenario.standby.store_item(node(1), node(3), &RecordUpdate::Live(original.clone().into()), 0);
+    assert_eq!(inherit(&mut scenario.heir, 1, &succession_of(&[(1, &[2])]), 1), []);
+    scenario.heir.insert_owned(Record { initialize: Arc::default(), ..original.for_next_owner(2) }, 1);
+    scenario.heir.update(NONCE, set_log_level("error"), 1);
+
+    for correction in scenario.replicate(1) {
+        scenario.heir.store_item(node(3), node(2), &correction, 2);
+    }
+    let record = scenario.record();
+    assert_eq!((&record.initialize, record.log_level.as_deref()), (&original.initialize, Some("error")));
+}
+
+#[test]
 fn correction_is_resent_despite_ack_of_older_copy() {
     let mut scenario = StaleHeir::new(|record| record.log_level = Some("debug".into()));
     let older = RecordUpdate::Live(Record { log_level: None, ..record(NONCE, node(1)) }.into());

@@ -22,6 +22,7 @@ mod abandoned;
 mod absences;
 mod accounts;
 mod admission;
+mod copy_search;
 mod create;
 mod deps;
 pub mod event_ids;

@@ -1,7 +1,8 @@
 //! Sends records to other nodes: copies to standbys, and sessions to their next owners.
 
+use super::copy_search::CopySearch;
 use super::table::SessionTable;
-use crate::timers::{RECORD_BATCH_WINDOW, RECORD_FETCH_TIMEOUT, RECORD_RESEND_POLL, STANDBY_WAIT};
+use crate::timers::{RECORD_BATCH_WINDOW, RECORD_RESEND_POLL, STANDBY_WAIT};
 use proto::id::{NodeRef, Nonce};
 use proto::wire::{
     FetchRecord, GoneReason, HandOverSession, Phase, RecordFetched, RecordUpdate, StoreRecords,
@@ -115,13 +116,12 @@ impl Replicator {
         requests
     }
 
-    /// Queries all nodes for their copy of a session, within a timeout. Nodes declared dead are queried too, since
-    /// their processes may continue as new incarnations.
+    /// Queries all nodes for their copy of a session. Nodes declared dead are queried too, since their processes may
+    /// continue as new incarnations.
     pub(super) async fn fetch_copies(&self, nonce: Nonce) -> RecordRecovery {
         let me = self.cluster.me();
         let topology = self.cluster.topology();
-        let mut requests = JoinSet::new();
-        let mut copies = RecordRecovery::default();
+        let mut search = CopySearch::new(self.table.find_record(nonce));
         for info in topology.view.nodes() {
             let peers = self.peers.clone();
             let addr = info.peer;
@@ -132,25 +132,17 @@ impl Replicator {
             };
             let Some(to) = current_incarnation.filter(|node| *node != me) else { continue };
             let is_dead = info.phase == Phase::Dead;
-            requests.spawn(async move {
+            let request = async move {
                 if is_dead && peers.identify(addr).await == ConnectResult::Refused {
                     return Some(RecordFetched { item: None });
                 }
                 peers.fetch_record(to, addr, FetchRecord { nonce }).await
-            });
+            };
+            let is_reachable = !is_dead && !self.cluster.is_unavailable(to) && !self.cluster.lacks_quorum();
+            search.ask(is_reachable, request);
         }
 
-        let gathering = async {
-            while let Some(response) = requests.join_next().await {
-                match response.ok().flatten() {
-                    Some(RecordFetched { item }) => copies.add_response(item),
-                    None => copies.add_missing_response(),
-                }
-            }
-        };
-        if tokio::time::timeout(RECORD_FETCH_TIMEOUT, gathering).await.is_err() {
-            copies.add_missing_response();
-        }
+        let mut copies = search.finish().await;
         // A copy may have arrived meanwhile.
         copies.add_response(self.table.find_record(nonce));
         copies
