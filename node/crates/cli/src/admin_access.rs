@@ -78,7 +78,7 @@ fn read_configured_token(file: &Path) -> anyhow::Result<String> {
 }
 
 fn is_same_url(typed: &str, configured: &str) -> bool {
-    typed.trim_end_matches('/').replace("//localhost:", "//127.0.0.1:") == configured
+    typed.trim_end_matches('/').to_ascii_lowercase().replace("//localhost:", "//127.0.0.1:") == configured
 }
 
 /// Turns an admin address into a URL. Accepts a node's own setting, such as `0.0.0.0:9400`.
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn only_the_configured_node_has_the_same_url() {
-        for same in ["127.0.0.1:9400", "0.0.0.0:9400", "localhost:9400", "http://localhost:9400/"] {
+        for same in ["127.0.0.1:9400", "0.0.0.0:9400", "LOCALHOST:9400", "http://localhost:9400/"] {
             assert!(is_same_url(&to_url(same), DEFAULT_URL), "{same}");
         }
         for other in ["127.0.0.1:9401", "10.0.0.1:9400", "http://localhost:9400@gateway.example"] {

@@ -164,7 +164,7 @@ fn parse_address(
 
 /// Parses the value of `listen` or `admin`.
 pub(super) fn parse_http_address(text: &str) -> Option<SocketAddr> {
-    text.replace("localhost:", "127.0.0.1:").parse().ok()
+    text.to_ascii_lowercase().replace("localhost:", "127.0.0.1:").parse().ok()
 }
 
 fn own_address(key: &str, setting: &Located<String>, errors: &mut ConfigErrors) -> Option<OwnAddress> {

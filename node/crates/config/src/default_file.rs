@@ -76,7 +76,7 @@ fn settings_survive_errors_and_stay_on_this_host() {
         admin: Some(([0, 0, 0, 0], 9).into()),
         token_file: Some("/etc/t".into()),
     };
-    assert_eq!(parse("0.0.0.0:9", "localhost:8"), Some(local(Some(([127, 0, 0, 1], 8).into()))));
+    assert_eq!(parse("0.0.0.0:9", "LocalHost:8"), Some(local(Some(([127, 0, 0, 1], 8).into()))));
     assert_eq!(parse("0.0.0.0:9", "192.0.2.1:8"), Some(local(None)));
     assert_eq!(parse("192.0.2.1:9", "localhost:8"), None);
 }

@@ -107,6 +107,7 @@ impl TargetArgs {
     }
 
     pub(super) fn print_settings(&self, route: Option<&String>) -> Result<(), CliError> {
+        self.client.check_caller(&self.server)?;
         let headers = self.client.header_texts()?;
         let has_authorization = headers.contains_key("authorization");
         let mut entries = Vec::new();
@@ -201,8 +202,14 @@ fn public_origin(config: &Config) -> String {
 /// Returns the origin of this host's node, from the file that the test commands use by default.
 fn local_origin() -> Result<String, CliError> {
     let variables = Variables::from_env();
-    let file = find_file(&variables).filter(|file| supplies_trials(file, &variables).unwrap_or(false));
-    let settings = file.and_then(|file| LocalNodeSettings::read(&file, &variables).ok()).unwrap_or_default();
+    let mut settings = LocalNodeSettings::default();
+    if let Some(file) = find_file(&variables) {
+        let read = || LocalNodeSettings::read(&file, &variables);
+        match supplies_trials(&file, &variables).and_then(|is_used| is_used.then(read).transpose()) {
+            Ok(configured) => settings = configured.unwrap_or_default(),
+            Err(error) => eprintln!("ringway: not using the address in {}: {error}", file.display()),
+        }
+    }
     if settings.has_tls {
         // The node would count a handshake for another name as a user's failure.
         return Err(CliError::usage(
