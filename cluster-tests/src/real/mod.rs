@@ -57,3 +57,5 @@ pub use recorder::Recorder;
 pub use route::Route;
 pub use upstream::Upstream;
 pub use wait::{wait_for, wait_until};
+
+pub const NEWEST_EDITION: &str = "2027.2";

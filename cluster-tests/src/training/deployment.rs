@@ -14,7 +14,7 @@ use crate::real::issuer::{AUDIENCE, ISSUER, Issuer, api_key};
 use crate::real::route::Route;
 use crate::real::server;
 use crate::real::upstream::{self, Upstream};
-use crate::real::{places, system};
+use crate::real::{NEWEST_EDITION, places, system};
 
 /// An unauthenticated route to two replicas that respond with event streams.
 pub(super) const TOOLS: &str = "/mcp";
@@ -83,13 +83,14 @@ impl Deployment {
                 .toml("tools", TOOL_RULES)
                 .text("call_timeout", "10m"),
             Route::merge(&[(LOCAL, ""), (TOOLS, "web_")]).at(MERGED),
-            Route::command(&upstream::fixture_stdio().await?).at(LOCAL),
+            // The machine that builds a package may lack Landlock.
+            Route::command(&upstream::fixture_stdio().await?).at(LOCAL).toml("sandbox", "false"),
             Route::upstreams(&[old]).at(SSE).text("transport", "sse"),
             Route::plain(SITE, &site),
             Route::upstream(&site).at(JOBS).toml("affinity", r#"{ header = "X-Job-Id" }"#),
         ];
         let routes: String = routes.iter().map(Route::to_string).collect();
-        let config = format!("audit = {:?}\n{routes}", dir.join("audit.jsonl"));
+        let config = format!("edition = {NEWEST_EDITION:?}\naudit = {:?}\n{routes}", dir.join("audit.jsonl"));
 
         // Pin one node to a single core, as in many containers, since it then uses a different runtime.
         let mut cluster = Plan::nodes(2).config(config).wrapper("b", on_one_core()?).start().await?;

@@ -17,7 +17,7 @@ use std::path::Path;
 
 use super::progress::progress;
 use crate::fixture::journal;
-use crate::real::binaries;
+use crate::real::{NEWEST_EDITION, binaries};
 use checker::Violation;
 use config::Layout;
 use history::Action;
@@ -25,7 +25,6 @@ use schedule::{Schedule, Step, Victims};
 use site::{FIRST_NODES, Site, create_links};
 use workload::Pace;
 
-const NEWEST_EDITION: &str = "2027.2";
 /// The newest edition that 0.5.0 knows.
 const RELEASED_EDITION: &str = "2027";
 /// How many offending calls of each violation are printed.
