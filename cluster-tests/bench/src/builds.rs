@@ -8,7 +8,7 @@ use ring::digest::{SHA256, digest};
 
 use super::context::Bench;
 use super::report::RINGWAY;
-use cluster_tests::real::{NEWEST_EDITION, binaries, places};
+use cluster_tests::real::{NEWEST_EDITION, Route, binaries, places};
 
 /// Bytes of the digest to show, enough to tell builds apart.
 const DIGEST_LEN: usize = 8;
@@ -26,8 +26,9 @@ pub(super) async fn programs(bench: &Bench) -> anyhow::Result<Vec<String>> {
 /// Returns the newest edition that a build accepts. Early releases have no editions.
 pub(super) fn newest_edition(program: &Path) -> anyhow::Result<Option<&'static str>> {
     for edition in [NEWEST_EDITION, "2027.1", "2027"] {
-        let check = ["check", "--edition", edition, "--upstream", "http://127.0.0.1:1/mcp"];
-        let output = Command::new(program).args(check).output();
+        let config = format!("edition = {edition:?}\n{}", Route::upstream("http://127.0.0.1:1/mcp"));
+        let file = places::scratch_file("edition.toml", config)?;
+        let output = Command::new(program).arg("check").arg(file).output();
         if output.with_context(|| format!("starting {}", program.display()))?.status.success() {
             return Ok(Some(edition));
         }
