@@ -72,3 +72,14 @@ async fn errors_name_the_file() {
     user.write("ringway.toml", "edition = '2027.2'\ntls = { cert = 'cert.pem', key = 'key.pem' }");
     assert!(user.run("call /own count", 2).await.stderr.contains("its certificate's name"));
 }
+
+#[tokio::test]
+async fn dangling_link_is_reported() {
+    let user = User::new().await;
+    user.write("ringway.toml", "");
+    let file = user.command("node").as_std().get_current_dir().unwrap().join("ringway.toml");
+    std::fs::remove_file(&file).unwrap();
+    std::os::unix::fs::symlink("absent.toml", &file).unwrap();
+    let refused = user.run("node", 2).await;
+    assert!(refused.stderr.contains("ringway.toml: No such file"), "{}", refused.stderr);
+}

@@ -3,7 +3,7 @@
 use crate::args::AdminArgs;
 use crate::runtime::CliError;
 use hyper::header::HeaderValue;
-use ringway_config::{LocalNodeSettings, Variables, find_file, parse_admin_token};
+use ringway_config::{LocalAdmin, Variables, find_file, parse_admin_token};
 use ringway_text::decode_text;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -24,10 +24,16 @@ pub(super) struct AdminAccess {
 impl AdminAccess {
     pub(super) fn find(args: &AdminArgs) -> Result<Self, CliError> {
         let variables = Variables::from_env();
-        let (settings, file_note) = read_file(&variables);
+        let given_address = args.admin.as_deref().or_else(|| variables.get("admin"));
+        let (settings, file_note) = read_file(&variables).unwrap_or_else(|error| {
+            if given_address.is_none() {
+                eprintln!("ringway: using {DEFAULT_URL} instead of the address in {error}");
+            }
+            Default::default()
+        });
         let configured_url =
-            settings.admin.map_or_else(|| DEFAULT_URL.to_owned(), |address| to_url(&address.to_string()));
-        let mut access = match args.admin.as_deref().or_else(|| variables.get("admin")) {
+            settings.address.map_or_else(|| DEFAULT_URL.to_owned(), |address| to_url(&address.to_string()));
+        let mut access = match given_address {
             Some(address) => Self { url: to_url(address), ..Self::default() },
             None => Self { url: configured_url.clone(), url_note: file_note, ..Self::default() },
         };
@@ -52,14 +58,12 @@ impl AdminAccess {
     }
 }
 
-/// Returns the settings of the configuration file, and a note on its admin address.
-fn read_file(variables: &Variables) -> (LocalNodeSettings, String) {
-    let Some(file) = find_file(variables) else { return Default::default() };
-    match LocalNodeSettings::read(&file, variables) {
-        Ok(settings) if settings.admin.is_none() => (settings, String::new()),
-        Ok(settings) => (settings, format!(" (the address in {})", file.display())),
-        Err(error) => (LocalNodeSettings::default(), format!(" (not using {}: {error})", file.display())),
-    }
+/// Returns the settings of the configuration file, and a note on its admin address. An error begins with the file's name.
+fn read_file(variables: &Variables) -> Result<(LocalAdmin, String), String> {
+    let Some(file) = find_file(variables) else { return Ok(Default::default()) };
+    let settings = LocalAdmin::read(&file).map_err(|error| format!("{}: {error}", file.display()))?;
+    let note = settings.address.map(|_| format!(" (the address in {})", file.display()));
+    Ok((settings, note.unwrap_or_default()))
 }
 
 fn explicit_token(args: &AdminArgs) -> Result<Option<String>, CliError> {

@@ -92,7 +92,7 @@ pub use caller_values::{CallerAttributes, CallerValues, decode_caller_values, en
 pub use collector::{Collector, otel_variable};
 pub use command::SAVED_PLACEHOLDER;
 pub use confinement::Confinement;
-pub use default_file::{DEFAULT_FILE, LocalNodeSettings, find_file, supplies_trials};
+pub use default_file::{DEFAULT_FILE, LocalAdmin, LocalListener, find_file, supplies_trials};
 pub use dns::Dns;
 pub use edition::Edition;
 pub use excluded_files::{ExcludedFiles, OWN_DOWNLOADS};

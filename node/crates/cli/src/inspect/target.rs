@@ -14,9 +14,7 @@ use crate::table::print_line;
 use crate::timers::METADATA_TIMEOUT;
 use clap::Args;
 use hyper::{Request, Uri};
-use ringway_config::{
-    Auth, Config, Flags, LocalNodeSettings, Variables, find_file, redacted, supplies_trials,
-};
+use ringway_config::{Auth, Config, Flags, LocalListener, Variables, find_file, redacted, supplies_trials};
 use ringway_http::{body, client};
 use serde_json::json;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -202,9 +200,9 @@ fn public_origin(config: &Config) -> String {
 /// Returns the origin of this host's node, from the file that the test commands use by default.
 fn local_origin() -> Result<String, CliError> {
     let variables = Variables::from_env();
-    let mut settings = LocalNodeSettings::default();
+    let mut settings = LocalListener::default();
     if let Some(file) = find_file(&variables) {
-        let read = || LocalNodeSettings::read(&file, &variables);
+        let read = || LocalListener::read(&file, &variables);
         match supplies_trials(&file, &variables).and_then(|is_used| is_used.then(read).transpose()) {
             Ok(configured) => settings = configured.unwrap_or_default(),
             Err(error) => eprintln!("ringway: not using the address in {}: {error}", file.display()),
@@ -216,7 +214,7 @@ fn local_origin() -> Result<String, CliError> {
             "the node uses TLS, so write the route's URL, with its certificate's name",
         ));
     }
-    Ok(format!("http://{}", settings.listen.map_or(DEFAULT_ADDRESS, dialable)))
+    Ok(format!("http://{}", settings.address.map_or(DEFAULT_ADDRESS, dialable)))
 }
 
 /// Splits a URL into its origin and its path. The scheme, or the whole origin, may be left out.
