@@ -190,7 +190,8 @@ impl AdminClient {
 /// Returns the [`generated_token`] of a node on this host. Such a node accepts no other token.
 async fn find_generated_token(admin: &Uri) -> Option<HeaderValue> {
     let (host, port) = (admin.host()?, admin.port_u16()?);
-    let is_local = host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(is_own_ip);
+    let is_local =
+        host.eq_ignore_ascii_case("localhost") || host.trim_matches(['[', ']']).parse().is_ok_and(is_own_ip);
     if !is_local || admin.scheme_str() != Some("http") {
         return None;
     }

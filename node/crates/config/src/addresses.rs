@@ -194,7 +194,7 @@ fn host_of(seed: &str) -> &str {
     seed.rsplit_once(':').map_or(seed, |(host, _)| host.trim_matches(['[', ']']))
 }
 
-fn is_loopback(host: &str) -> bool {
+pub(super) fn is_loopback(host: &str) -> bool {
     host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|addr: IpAddr| addr.is_loopback())
 }
 

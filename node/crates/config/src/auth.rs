@@ -2,6 +2,7 @@
 
 use super::raw::{ConfigErrors, ConfigTable, Located, Location, StringOrTable, parse_file, resolve_path};
 use super::url::redacted;
+use crate::addresses::is_loopback;
 use crate::auth_settings::{Auth, Jwks, Jwt};
 use crate::edition::Defaults;
 use crate::{claims, login};
@@ -250,10 +251,9 @@ pub fn is_protected_url(url: &str) -> bool {
     url.starts_with("https://") || (url.starts_with("http://") && is_loopback_url(url))
 }
 
-pub(super) fn is_loopback_url(url: &str) -> bool {
-    let host = url.parse::<Uri>().ok().and_then(|url| url.host().map(str::to_owned)).unwrap_or_default();
-    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
-    host == "localhost" || address.is_ok_and(|address| address.is_loopback())
+pub fn is_loopback_url(url: &str) -> bool {
+    let Ok(url) = url.parse::<Uri>() else { return false };
+    url.host().is_some_and(|host| is_loopback(host.trim_matches(['[', ']'])))
 }
 
 fn read_scopes(raw: Option<Located<Vec<Located<String>>>>, errors: &mut ConfigErrors) -> Vec<String> {

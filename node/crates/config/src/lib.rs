@@ -83,8 +83,7 @@ pub use addresses::{
 pub use affinity::{AffinityKey, Protocol, is_mirrored};
 pub use allow_list::AllowedPaths;
 pub use audit::AuditTarget;
-pub use auth::KeyFileChecks;
-pub use auth::is_protected_url;
+pub use auth::{KeyFileChecks, is_loopback_url, is_protected_url};
 pub use auth_settings::{Auth, Jwks, Jwt, RegisteredClient, RequiredClaims, ToolRule};
 pub use backup::{BackupSettings, BackupTarget};
 pub use build::{load, load_file};

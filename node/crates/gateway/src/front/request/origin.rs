@@ -1,8 +1,9 @@
 //! Validates `Origin` against DNS rebinding (MCP, transports: "Servers MUST validate the `Origin` header"), and adds
 //! CORS headers for allowed origins.
 
+use hyper::StatusCode;
 use hyper::header::{self, HeaderName, HeaderValue};
-use hyper::{StatusCode, Uri};
+use ringway_config::is_loopback_url;
 use ringway_http::body::full;
 use ringway_http::headers::{Headers, name};
 use ringway_http::request::Request;
@@ -24,7 +25,7 @@ pub fn is_allowed(request: &Request, allowed: &[String], is_tls: bool) -> bool {
     let mut origins = request.headers.get_all(name::ORIGIN);
     origins.all(|origin| {
         origin.to_str().is_ok_and(|origin| {
-            is_loopback(origin)
+            is_loopback_url(origin)
                 || allowed.iter().any(|listed| listed == origin)
                 || (is_tls
                     && origin
@@ -72,17 +73,10 @@ pub(in crate::front) fn add_cors_headers(response: &mut Response, origin: Header
     cors.append(header::VARY, HeaderValue::from_static("origin"));
 }
 
-fn is_loopback(origin: &str) -> bool {
-    let host = origin.parse::<Uri>().ok().and_then(|uri| uri.host().map(str::to_owned));
-    let Some(host) = host else { return false };
-    let address = host.trim_start_matches('[').trim_end_matches(']').parse::<std::net::IpAddr>();
-    host == "localhost" || address.is_ok_and(|address| address.is_loopback())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hyper::Method;
+    use hyper::{Method, Uri};
 
     #[test]
     fn allows_only_loopback_and_configured_origins() {
@@ -90,6 +84,7 @@ mod tests {
         for (origin, expected) in [
             ("http://localhost", true),
             ("http://localhost:6274", true),
+            ("http://LOCALHOST:6274", true),
             ("http://127.0.0.1:3000", true),
             ("http://[::1]:3000", true),
             ("https://app.example", true),
