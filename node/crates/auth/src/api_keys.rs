@@ -53,14 +53,14 @@ pub enum KeyFileError {
     Decode(#[from] DecodeError),
     #[error("line {line}: this is a key itself: write the line that `ringway api-key NAME` prints")]
     PlainKey { line: usize },
-    #[error("line {line}: invalid key name: use 1 to {NAME_LEN_MAX} bytes without spaces")]
+    #[error("line {line}: invalid key name: use 1 to {NAME_LEN_MAX} bytes without spaces or a leading #")]
     Name { line: usize },
     #[error("line {line}: not of the form NAME sha256:DIGEST, as `ringway api-key NAME` prints")]
     Malformed { line: usize },
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("invalid key name {0:?}: use 1 to {NAME_LEN_MAX} bytes without spaces")]
+#[error("invalid key name {0:?}: use 1 to {NAME_LEN_MAX} bytes without spaces or a leading #")]
 pub struct BadKeyName(String);
 
 /// Generates a key for `name`. Returns the key and its line for the key file.

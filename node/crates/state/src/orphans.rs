@@ -31,10 +31,12 @@ impl OrphanCause {
     pub fn explain(self, route: &str) -> String {
         match self {
             Self::RouteGone => format!(
-                "the route {route} is gone; if it was renamed, set `state_name = {route:?}` on the new route, or run `ringway state move {route} NEW_PATH`"
+                "the route {route} is gone or has no command; if it was renamed, set `state_name = {route:?}` on the new route, or run `ringway state move {route} NEW_PATH`"
             ),
             Self::SessionRouteGone => {
-                format!("the route {route} is gone; its sessions' states stay until `ringway state delete`")
+                format!(
+                    "the route {route} is gone or has no command; its sessions' states stay until `ringway state delete`"
+                )
             }
             Self::NameChanged => format!(
                 "the route {route} has another `state_name` now; remove that setting, or run `ringway state move {route} {route}`"

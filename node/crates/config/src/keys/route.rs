@@ -127,7 +127,7 @@ pub(crate) const ROUTE: &[Key] = &[
     key(
         "on_loss",
         Words(&["reinitialize", "expire"]),
-        "With `expire`, a session that loses its state gets 404.",
+        "With `expire`, a session ends with its node or server.",
     )
     .default("`reinitialize`")
     .see("docs/failover.md#what-becomes-of-a-session"),
