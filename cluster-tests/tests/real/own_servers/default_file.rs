@@ -74,12 +74,15 @@ async fn errors_name_the_file() {
 }
 
 #[tokio::test]
-async fn dangling_link_is_reported() {
+async fn unusable_file_is_reported_before_a_request() {
     let user = User::new().await;
-    user.write("ringway.toml", "");
-    let file = user.command("node").as_std().get_current_dir().unwrap().join("ringway.toml");
-    std::fs::remove_file(&file).unwrap();
+    let file = user.home.join("ringway.toml");
     std::os::unix::fs::symlink("absent.toml", &file).unwrap();
-    let refused = user.run("node", 2).await;
-    assert!(refused.stderr.contains("ringway.toml: No such file"), "{}", refused.stderr);
+    // The missing token keeps the command from connecting to the default address.
+    let status = "status --token-file absent.token";
+    assert!(user.run(status, 2).await.stderr.contains("the address in ringway.toml: No such file"));
+
+    user.write("absent.toml", "admin = 127.0.0.1:1");
+    assert!(user.run(status, 2).await.stderr.contains("the address in ringway.toml: its admin is not"));
+    assert!(!user.run(&format!("{status} --admin 127.0.0.1:1"), 2).await.stderr.contains("ringway.toml"));
 }
