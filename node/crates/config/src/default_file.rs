@@ -100,7 +100,7 @@ mod tests {
     fn admin_survives_other_errors() {
         for (admin, ip) in [("'0.0.0.0:9'", [0, 0, 0, 0]), ("'LocalHost:9'", [127, 0, 0, 1])] {
             let expected = LocalAdmin { address: Some((ip, 9).into()), token_file: Some("/etc/t".into()) };
-            assert_eq!(parse(admin).unwrap(), expected);
+            assert_eq!(parse(admin).expect(admin), expected);
         }
     }
 
