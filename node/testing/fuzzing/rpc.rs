@@ -148,11 +148,7 @@ impl Envelope {
     }
 
     fn kind(&self) -> Method {
-        match self.method.as_deref() {
-            Some("initialize") => Method::Initialize,
-            Some("server/discover") => Method::Discover,
-            Some(_) | None => Method::Other,
-        }
+        self.method.as_deref().map_or(Method::Other, Method::from_name)
     }
 
     fn request_id(&self) -> Option<String> {

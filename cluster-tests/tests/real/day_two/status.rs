@@ -7,9 +7,10 @@ use cluster_tests::real::mcp::{call, initialize, post};
 use cluster_tests::real::{
     Authority, Issuer, Plan, Route, Session, Upstream, issuer, places, run_ringway, wait_for, wait_until,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{Office, TIMEOUT, server};
+use crate::upstreams::{self, json_response, mcp_response};
 
 #[tokio::test]
 async fn healthy_cluster_shows_nothing_until_nodes_fail() {
@@ -129,6 +130,38 @@ async fn names_servers_that_fail() {
     web.process.kill().await.unwrap();
     assert!(office.open("ann", &cluster.node("a").url("/web")).await.is_err());
     cluster.wait_for_problem("a", "route_down", &web.url).await;
+}
+
+#[tokio::test]
+async fn names_a_tool_list_that_fails_while_sessions_open() {
+    let faults = [
+        ("error", json!({ "code": -32603, "message": "no database" }), "in answer to tools/list"),
+        ("result", json!({ "tools": [{ "name": "note" }] }), "Clients refuse a list"),
+    ];
+    for (field, value, cause) in faults {
+        let list = json!({ "jsonrpc": "2.0", "id": 2, field: value });
+        let web = upstreams::server(move |request| {
+            let message: Value = serde_json::from_slice(request.body()).unwrap_or_default();
+            let is_list = message["method"] == "tools/list";
+            std::future::ready(if is_list {
+                json_response(200, list.to_string())
+            } else {
+                mcp_response(&request)
+            })
+        })
+        .await;
+        let office = Office::start(1, "", &[Route::upstream(&web)]).await;
+        let (cluster, url) = (&office.cluster, office.cluster.url("a"));
+        for user in ["ann", "bob"] {
+            let session = office.open(user, &url).await.unwrap();
+            session.post(&url, &json!({ "jsonrpc": "2.0", "id": 2, "method": "tools/list" })).await.unwrap();
+        }
+        cluster.wait_for_problem("a", "requests_failing", cause).await;
+
+        let session = office.open("ann", &url).await.unwrap();
+        session.post(&url, &call(3, "note", json!({}))).await.unwrap();
+        cluster.wait_until_healthy("a").await.unwrap();
+    }
 }
 
 #[tokio::test]

@@ -267,11 +267,7 @@ pub(super) fn parse<'a, T: Deserialize<'a>>(body: Json<'a>) -> Result<T, RpcPars
 fn parse_message(envelope: &Envelope<'_, CallParams<'_>>) -> Result<MessageInfo, RpcParseError> {
     envelope.check()?;
 
-    let method = match envelope.method.as_deref() {
-        Some("initialize") => Method::Initialize,
-        Some("server/discover") => Method::Discover,
-        Some(_) | None => Method::Other,
-    };
+    let method = envelope.method.as_deref().map_or(Method::Other, Method::from_name);
     let calls = match envelope.id {
         Some(id) if envelope.method.is_some() => Calls::One(id.to_owned()),
         Some(_) | None => Calls::None,
@@ -299,9 +295,11 @@ mod tests {
         for (body, expected) in [
             (r#"{"jsonrpc":"2.0","id":0,"method":"initialize","params":{"a":[1,{}]}}"#, "Initialize 0"),
             (r#"{"jsonrpc":"2.0","id":"x","method":"server/discover"}"#, "Discover \"x\""),
-            (r#"{"jsonrpc":"2.0","method":"notifications/initialized"}"#, "Other"),
+            (r#"{"jsonrpc":"2.0","method":"notifications/initialized"}"#, "Initialized"),
+            (r#"{"jsonrpc":"2.0","id":1,"method":"tools/list"}"#, "ListTools 1"),
+            (r#"{"jsonrpc":"2.0","id":1,"method":"vendor/own"}"#, "Other 1"),
             (r#"{"jsonrpc":"2.0","id":1,"result":{"method":"initialize"}}"#, "Other"),
-            (r#" {"method":"ping","params":{"id":9},"id":2,"jsonrpc":"2.0"}"#, "Other 2"),
+            (r#" {"method":"ping","params":{"id":9},"id":2,"jsonrpc":"2.0"}"#, "Ping 2"),
             (r#"{"jsonrpc":"2.0","id":1,"id":2,"method":"ping"}"#, "invalid"),
             (r#"{"jsonrpc":"1.0","id":1,"method":"ping"}"#, "invalid"),
             (r#"{"jsonrpc":"2.0"}"#, "invalid"),

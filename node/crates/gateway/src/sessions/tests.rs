@@ -14,7 +14,9 @@ use proto::protocol::OnLoss::{self, Expire, Reinitialize};
 use proto::wire::{Caller, Limit, Reason, Refusal};
 use ringway_config::{Protocol, Route, test_util::route};
 use ringway_http::body::BodyError;
+use ringway_http::payload::RequestBody;
 use ringway_http::response::DelayedByTakeover;
+use ringway_mcp::Message;
 use ringway_runtime::MutexExt;
 use ringway_runtime::test_util::use_fast_clock;
 use server::{Fault, Gateway, Server};
@@ -327,4 +329,27 @@ async fn session_leaves_a_hung_server_only_for_a_working_one() {
         hung.set(None);
         assert_eq!(node.count(&id).await, expected);
     }
+}
+
+#[tokio::test]
+async fn cancellations_reveal_a_hung_server_while_connections_stay_open() {
+    use_fast_clock();
+    let (hung, mut node, id) = start(&Server::default(), Reinitialize).await;
+    let other = Server::default().gateway().await;
+    node.reload(&[&hung, &other]).await;
+    hung.set(Fault::Hangs);
+    let message = Message::cancellation(1);
+    let cancellation = RoutedRequest {
+        kind: message.method().request_kind(),
+        body: RequestBody::Buffered(message.into_bytes()),
+        ..node.request("")
+    };
+    let cancel = || node.sessions.serve_request(&cancellation, &id);
+    let mut unanswered =
+        Box::pin(async { tokio::join!(node.count(&id), cancel(), cancel(), node.count(&id)) });
+    let patience = crate::timers::PING_TIME_MAX + crate::timers::OPEN_TIMEOUT;
+    assert!(tokio::time::timeout(patience, &mut unanswered).await.is_err());
+
+    hung.set(None);
+    assert_eq!(node.count(&id).await, StateLost(1));
 }
