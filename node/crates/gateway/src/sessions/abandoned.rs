@@ -5,6 +5,7 @@
 use super::responses::buffered_body;
 use super::table::live::LiveSession;
 use crate::routed_request::RoutedRequest;
+use proto::wire::RequestKind;
 use ringway_mcp as mcp;
 use ringway_runtime::MutexExt;
 
@@ -37,7 +38,8 @@ fn is_cancellation(request: &RoutedRequest) -> bool {
     /// Cancellations are short, and larger bodies are not worth a second parse.
     const LEN_MAX: usize = 512;
     let body = buffered_body(request);
-    body.len() <= LEN_MAX
+    request.kind == RequestKind::Repeatable // spares tool calls the parse
+        && body.len() <= LEN_MAX
         && mcp::peek(body, true).is_ok_and(|message| message.method == mcp::Method::Cancelled)
 }
 
@@ -45,5 +47,29 @@ fn record_abandoned_call(live: &LiveSession) {
     // The host watches stdio servers.
     if !live.is_bridged() {
         live.recovery().link.locked().on_failed_call();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringway_config::test_util::route_without_upstreams;
+    use ringway_http::payload::RequestBody;
+
+    #[test]
+    fn cancellation_is_told_from_other_short_messages() {
+        for (message, expected) in [
+            (mcp::Message::cancellation(1), true),
+            (mcp::Message::request(1, "ping", "{}"), false),
+            (mcp::Message::request(1, "tools/call", r#"{"name":"notifications/cancelled"}"#), false),
+        ] {
+            let body = message.into_bytes();
+            let request = RoutedRequest {
+                kind: mcp::peek(&body, true).expect("a valid message").kind,
+                body: RequestBody::Buffered(body.clone()),
+                ..RoutedRequest::for_test(route_without_upstreams().into())
+            };
+            assert_eq!(is_cancellation(&request), expected, "{body:?}");
+        }
     }
 }
