@@ -1,6 +1,6 @@
 use anyhow::ensure;
 use cluster_tests::real::mcp::call;
-use cluster_tests::real::{Route, places, wait_for};
+use cluster_tests::real::{Route, places, wait_for, wait_until};
 use serde_json::{Value, json};
 
 use super::{Office, TIMEOUT, server};
@@ -82,4 +82,30 @@ async fn any_node_tells_why_a_users_calls_failed() {
         Ok(())
     })
     .await;
+}
+
+#[tokio::test]
+async fn client_that_ends_its_session_during_a_call_blames_no_server() {
+    let started = places::scratch("server").unwrap().join("started");
+    let script = super::SERVER.replace("continue ;;", &format!("touch {started:?}; continue ;;"));
+    let member = Route::command(&["sh".into(), "-c".into(), script]).at("/tracker");
+    let office = Office::start(2, "", &[Route::merge(&[("/tracker", "")]), member]).await;
+    let cluster = &office.cluster;
+    for (user, path) in [("ann", "/tracker"), ("bob", "/mcp")] {
+        let session = office.open(user, &cluster.node("a").url(path)).await.unwrap();
+        let (url, request) = (cluster.node("b").url(path), call(2, "hangs", json!({})));
+        let leave = async {
+            wait_until("the call runs", TIMEOUT, async || std::fs::remove_file(&started).is_ok()).await;
+            session.delete(&url).await.unwrap();
+        };
+        let _ = tokio::join!(session.post(&url, &request), leave);
+
+        let text = wait_for("the call is recorded", TIMEOUT, async || {
+            let text = cluster.run_cli("a", &["failures", "--caller", user]).await.stdout;
+            ensure!(text.contains("hangs"), "{text}");
+            Ok(text)
+        })
+        .await;
+        assert!(text.contains("hangs  unanswered") && !text.contains("upstream_broke"), "{text}");
+    }
 }

@@ -1,6 +1,7 @@
 //! Records the requests that fail at their entry node: a line in the log and its history, and a count for the list of
 //! problems. Neither has a request's arguments, or a server's own words, which may quote them.
 
+pub(crate) mod closed_sessions;
 pub(crate) mod gist;
 mod parties;
 mod reason;
@@ -156,8 +157,13 @@ impl Failure {
 
     /// Records this failure for the current request.
     #[cold]
-    pub(crate) fn record(&self, Attempt { method, tool, took }: Attempt<'_>) {
+    pub(crate) fn record(&self, attempt: Attempt<'_>) {
         let context = request_context::current().unwrap_or_default();
+        if self.reason == FailureReason::UpstreamBroke && closed_sessions::contains(&context) {
+            return Self { feature: self.feature.clone(), ..Self::client_left() }.record(attempt);
+        }
+
+        let Attempt { method, tool, took } = attempt;
         if self.is_from_user || context.caller().is_some() {
             let is_refusal = matches!(self.reason, FailureReason::Unauthorized | FailureReason::Forbidden);
             let step = if is_refusal { Step::Enter } else { Step::of(method) };

@@ -5,6 +5,7 @@ use super::ambiguity;
 use super::read::SessionlessPolicy::Forward;
 use super::read::{ParsedRequest, SessionlessPolicy};
 use super::rejection::Rejection;
+use crate::failures::closed_sessions;
 use crate::front::calls::{CallTracker, RequestAudit};
 use crate::front::record::RequestRecord;
 use crate::front::state::Front;
@@ -107,6 +108,13 @@ impl Front {
             // request.
             None => (Affinity::Anyone, Forward),
         };
+
+        if *method == Method::DELETE
+            && matches!(affinity, Affinity::Session(_))
+            && let Some(context) = request_context::current()
+        {
+            closed_sessions::insert(&context);
+        }
 
         // GET and DELETE are idempotent.
         let kind = message.as_ref().map_or(RequestKind::Repeatable, |message| message.kind);
