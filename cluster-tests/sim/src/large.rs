@@ -183,7 +183,7 @@ impl LargeCluster {
             self.sent += 1;
             self.sent_by[index] += 1;
             let Some(host) = self.index.get(&to.tag) else { continue };
-            let message = LeaseMessage { from: me, to, body };
+            let message = LeaseMessage::new(me, to, body);
             self.sent_bytes +=
                 codec::encode_frame(&message, WireVersion::FIELDS).expect("a short message").len();
             self.waiting.insert(self.sent, message);

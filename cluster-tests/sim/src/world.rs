@@ -417,7 +417,7 @@ impl World {
             let mut sender = reborn.unwrap_or(me);
             for effect in effects {
                 match effect {
-                    Effect::Send { to, body } => self.send(host, LeaseMessage { from: sender, to, body }),
+                    Effect::Send { to, body } => self.send(host, LeaseMessage::new(sender, to, body)),
                     Effect::IncarnationEnded(verdict) => self.on_verdict(host, &verdict),
                     Effect::Gone(node) => self.break_rpcs_to(host, node),
                     Effect::Reborn { was, heir } => {

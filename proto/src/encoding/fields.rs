@@ -62,6 +62,8 @@ pub enum Field {
     MemoryUse = 23,
     /// In a session id: the path at which the session was opened, if that is below its route's.
     PathBelow = 24,
+    /// In a lease message: `true` if the sender is draining.
+    IsDraining = 25,
 }
 
 /// A set of encoded extension fields, known or not. An empty set, the usual case, takes one word.

@@ -13,6 +13,16 @@ pub struct LeaseMessage {
     pub from: NodeRef,
     pub to: NodeRef,
     pub body: LeaseMessageBody,
+    /// Whether the sender is draining. The verdict on the sender may overtake its event and its gossip. `false` before
+    /// 0.7.0.
+    #[serde(skip)]
+    pub is_draining: bool,
+}
+
+impl LeaseMessage {
+    pub fn new(from: NodeRef, to: NodeRef, body: LeaseMessageBody) -> Self {
+        Self { from, to, body, is_draining: false }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -130,6 +140,9 @@ impl WireMessage for LeaseMessage {
         {
             fields.set(Field::TakeoverAfter, silence);
         }
+        if self.is_draining {
+            fields.set(Field::IsDraining, &true);
+        }
         fields
     }
 
@@ -139,6 +152,7 @@ impl WireMessage for LeaseMessage {
         {
             *takeover_after = fields.get(Field::TakeoverAfter);
         }
+        self.is_draining = fields.get(Field::IsDraining) == Some(true);
     }
 }
 
@@ -212,8 +226,20 @@ mod tests {
                 "010a0000000b010502060a010206010105",
             ),
         ] {
-            assert_golden(&LeaseMessage { from: node(1), to: node(2), body }, golden);
+            assert_golden(&LeaseMessage::new(node(1), node(2), body), golden);
         }
+    }
+
+    #[test]
+    fn drain_is_a_field_that_the_first_version_omits() {
+        let plain = LeaseMessage::new(node(1), node(2), LeaseMessageBody::Fenced);
+        let draining = LeaseMessage { is_draining: true, ..plain.clone() };
+        let mut received = plain.clone();
+        received.apply_fields(&draining.fields());
+        assert_eq!(received, draining);
+        assert!(plain.fields().is_empty());
+        let encode = |message| codec::encode_frame(message, WireVersion::FIRST).expect("short enough");
+        assert_eq!(encode(&draining), encode(&plain));
     }
 
     #[test]
@@ -234,7 +260,7 @@ mod tests {
             LeaseMessageBody::No { over, ballot, why: VetoReason::Newer(set) },
             LeaseMessageBody::Accept { over, ballot, ver, without, heirs },
         ] {
-            let message = LeaseMessage { from: large_node(1), to: large_node(2), body };
+            let message = LeaseMessage::new(large_node(1), large_node(2), body);
             let len = codec::encode_frame(&message, WireVersion::FIRST).expect("short enough").len();
             assert!(len <= 1_100, "{len} bytes");
         }

@@ -211,7 +211,7 @@ const NOT_HERE: [NotHereReason; 5] = [
 proptest! {
     #[test]
     fn lease_messages_round_trip(from in node(), to in node(), body in lease_body()) {
-        assert_round_trip(&LeaseMessage { from, to, body }, &mut Vec::new())?;
+        assert_round_trip(&LeaseMessage::new(from, to, body), &mut Vec::new())?;
     }
 
     #[test]

@@ -84,10 +84,7 @@ mod tests {
         lease.set_nodes([(other, Phase::Active)].into_iter(), true, 120);
         lease.tick(120);
         let ver = lease.witnesses().ver;
-        lease.handle_message(
-            &LeaseMessage { from: other, to: was, body: LeaseMessageBody::Stored { ver } },
-            130,
-        );
+        lease.handle_message(&LeaseMessage::new(other, was, LeaseMessageBody::Stored { ver }), 130);
         lease.raise_incarnation(Incarnation(3_600_000), 140);
         assert!(lease.me().inc <= was.inc.reborn(), "only a verdict may raise the incarnation");
         assert!(!lease.may_serve(140));

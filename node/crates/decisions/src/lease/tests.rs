@@ -58,7 +58,7 @@ impl NodePair {
                 let from = self.nodes[index].me();
                 for effect in self.nodes[index].effects() {
                     let Effect::Send { to, body } = effect else { continue };
-                    let message = LeaseMessage { from, to, body };
+                    let message = LeaseMessage::new(from, to, body);
                     if arrives(&message) {
                         self.nodes[1 - index].handle_message(&message, self.now);
                     }
@@ -132,7 +132,7 @@ impl TestCluster {
                 .filter(|(node, _)| !self.ended.contains(node))
                 .flat_map(|(from, lease)| lease.effects().into_iter().map(|effect| (*from, effect)))
                 .filter_map(|(from, effect)| match effect {
-                    Effect::Send { to, body } => Some(LeaseMessage { from, to, body }),
+                    Effect::Send { to, body } => Some(LeaseMessage::new(from, to, body)),
                     Effect::IncarnationEnded(_) | Effect::Gone(_) | Effect::Reborn { .. } => None,
                 })
                 .collect();

@@ -43,6 +43,20 @@ impl DepartureTracker {
         });
     }
 
+    /// Records that a node has called itself draining in a lease message.
+    pub fn record_drain(&self, node: NodeRef) {
+        self.drains.send_if_modified(|drains| {
+            let stage = match drains.get(&node.tag) {
+                Some((known, _)) if known.inc >= node.inc => return false,
+                // The incarnation that finishes the same drain.
+                Some((known, stage)) if known.inc.reborn() == node.inc => *stage,
+                Some(_) | None => DrainStage::Begun,
+            };
+            drains.insert(node.tag, (node, stage));
+            true
+        });
+    }
+
     /// Returns the stage of the drain that has ended, or will end, this incarnation.
     pub fn drain_stage(&self, node: NodeRef) -> Option<DrainStage> {
         let (reporter, stage) = *self.drains.borrow().get(&node.tag)?;
@@ -143,9 +157,27 @@ pub enum DepartureKind {
     Died(DeathDetection),
 }
 
-/// How far a node's drain has come, by its own events.
+/// How far a node's drain has come, by its own messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DrainStage {
     Begun,
     Ended,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::id::Incarnation;
+
+    #[test]
+    fn late_lease_message_keeps_the_end_of_its_drain() {
+        let node = |inc| NodeRef { tag: Tag(1), inc: Incarnation(inc) };
+        let tracker = DepartureTracker::default();
+        tracker.drains.send_replace(BTreeMap::from([(Tag(1), (node(5), DrainStage::Ended))]));
+        for (inc, expected) in [(5, DrainStage::Ended), (6, DrainStage::Ended), (90, DrainStage::Begun)] {
+            tracker.record_drain(node(inc));
+            assert_eq!(tracker.drain_stage(node(inc)), Some(expected), "{inc}");
+        }
+        assert_eq!(tracker.drain_stage(node(91)), None);
+    }
 }

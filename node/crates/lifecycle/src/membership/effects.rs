@@ -76,6 +76,9 @@ impl EffectRunner {
     /// Handles a lease message from another node.
     pub fn handle_lease_message(&self, message: &LeaseMessage) {
         self.unanswered.locked().remove(&message.from.tag);
+        if message.is_draining {
+            self.departures.record_drain(message.from);
+        }
         self.execute(self.cluster.handle_lease_message(message));
     }
 
@@ -273,7 +276,8 @@ impl EffectRunner {
             }
         }
 
-        let message = LeaseMessage { from: self.cluster.me(), to, body };
+        let is_draining = self.cluster.phase() == Phase::Draining;
+        let message = LeaseMessage { from: self.cluster.me(), to, body, is_draining };
         let sent =
             codec::encode_frame(&message, wire_version).map(|frame| self.peers.send_control(addr, &frame));
         if !matches!(sent, Ok(Ok(()))) {

@@ -84,7 +84,7 @@ async fn fetch_from_any(runner: &EffectRunner, sources: &[NodeInfo]) -> bool {
                 tracing::info!(from = %info.name, nodes = verdicts.len(), "fetched the heirs of ended nodes");
             }
             let body = LeaseMessageBody::Verdicts(verdicts);
-            runner.handle_lease_message(&LeaseMessage { from: info.node, to: runner.cluster.me(), body });
+            runner.handle_lease_message(&LeaseMessage::new(info.node, runner.cluster.me(), body));
             // The lease ignores a sender that has died meanwhile.
             if !runner.cluster.is_gone(info.node) {
                 return true;
@@ -147,7 +147,7 @@ mod tests {
     }
 
     fn receive(cluster: &Cluster, body: LeaseMessageBody) {
-        cluster.handle_lease_message(&LeaseMessage { from: node(1), to: node(0), body });
+        cluster.handle_lease_message(&LeaseMessage::new(node(1), node(0), body));
     }
 
     fn verdicts(count: usize) -> LeaseMessageBody {

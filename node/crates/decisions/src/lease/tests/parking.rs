@@ -45,10 +45,7 @@ fn expired_lease_parks_node_even_while_others_join() {
 #[test]
 fn fenced_node_is_parked_immediately() {
     let mut pair = NodePair::new();
-    pair.nodes[1].handle_message(
-        &LeaseMessage { from: node(1), to: node(2), body: LeaseMessageBody::Fenced },
-        pair.now,
-    );
+    pair.nodes[1].handle_message(&LeaseMessage::new(node(1), node(2), LeaseMessageBody::Fenced), pair.now);
     assert!(pair.nodes[1].is_parked(pair.now));
 }
 

@@ -38,7 +38,7 @@ fn silence_during_an_outage_causes_no_verdict() {
         before: None,
         is_handing_over: false,
     };
-    let message = |from, body| LeaseMessage { from: node(from), to: node(1), body };
+    let message = |from, body| LeaseMessage::new(node(from), node(1), body);
     witness.handle_message(&message(3, LeaseMessageBody::Declare { set }), 0);
     for now in (0..5_000).step_by(20) {
         witness.tick(now);
@@ -60,7 +60,7 @@ fn silence_during_an_outage_causes_no_verdict() {
 #[test]
 fn node_that_returns_during_a_vote_gets_no_requests_until_the_vote_ends() {
     let mut witness = Lease::new(node(1), 0, LeaseRules::ALL);
-    let message = |from, body| LeaseMessage { from: node(from), to: node(1), body };
+    let message = |from, body| LeaseMessage::new(node(from), node(1), body);
     let beat = |sent| LeaseMessageBody::Beat { sent, digest: 0, takeover_after: None };
     let witnesses = vec![node(1), node(2), node(3)];
     let set = WitnessSet { ver: 1, witnesses, before: None, is_handing_over: false };
@@ -88,7 +88,7 @@ fn beat_that_waited_through_a_stall_is_no_sign_of_life() {
     lease.probe(node(2), 0);
     let alive_at = (4_000..5_000).step_by(100).find(|now| {
         let body = LeaseMessageBody::Beat { sent: *now, digest: 0, takeover_after: None };
-        lease.handle_message(&LeaseMessage { from: node(2), to: node(1), body }, *now);
+        lease.handle_message(&LeaseMessage::new(node(2), node(1), body), *now);
         let is_alive = lease.probe_is_alive(node(2), *now);
         lease.tick(*now);
         is_alive
@@ -127,7 +127,7 @@ fn late_ack_extends_lease_only_from_send_time() {
         if let Effect::Send { to, body } = effect
             && is_ack(&body)
         {
-            pair.nodes[1].handle_message(&LeaseMessage { from: node(1), to, body }, late);
+            pair.nodes[1].handle_message(&LeaseMessage::new(node(1), to, body), late);
         }
     }
     assert_eq!(pair.nodes[1].serves_until(), sent + LEASE);
@@ -164,8 +164,7 @@ fn ignores_messages_of_previous_incarnation() {
 
     // Node 2 has seen the new incarnation, and receives replays from the old one.
     let beat = LeaseMessageBody::Beat { sent: pair.now, digest: 0, takeover_after: None };
-    pair.nodes[1]
-        .handle_message(&LeaseMessage { from: incarnation(1, 2), to: node(2), body: beat }, pair.now);
+    pair.nodes[1].handle_message(&LeaseMessage::new(incarnation(1, 2), node(2), beat), pair.now);
     pair.nodes[1].effects();
     let until = pair.nodes[1].serves_until();
     for message in messages.iter().filter(|message| message.to == node(2)) {

@@ -79,10 +79,7 @@ fn peer_is_unlisted_until_gossip_reports_it() {
     lease.set_nodes(nodes[..1].iter().copied(), true, 0);
     assert!(!lease.has_unlisted_peer());
     let set = WitnessSet { ver: 2, witnesses: vec![node(1), node(3)], before: None, is_handing_over: false };
-    lease.handle_message(
-        &LeaseMessage { from: node(3), to: node(1), body: LeaseMessageBody::Declare { set } },
-        1,
-    );
+    lease.handle_message(&LeaseMessage::new(node(3), node(1), LeaseMessageBody::Declare { set }), 1);
     assert!(lease.has_unlisted_peer());
     lease.set_nodes(nodes.into_iter(), true, 2);
     assert!(!lease.has_unlisted_peer());
@@ -164,7 +161,7 @@ impl RejoinScenario {
 
     /// Delivers a message to the restarted node, and returns its responses.
     fn deliver(&mut self, from: NodeRef, body: LeaseMessageBody, now: Ms) -> Vec<LeaseMessageBody> {
-        self.newcomer.handle_message(&LeaseMessage { from, to: incarnation(1, 2), body }, now);
+        self.newcomer.handle_message(&LeaseMessage::new(from, incarnation(1, 2), body), now);
         let messages = self.newcomer.effects().into_iter();
         messages
             .filter_map(|effect| if let Effect::Send { body, .. } = effect { Some(body) } else { None })
@@ -222,7 +219,7 @@ fn reborn_node_missing_from_gossip_is_a_voter() {
     // Node 2's previous incarnation may have accepted a verdict on the dead node.
     let beat =
         LeaseMessageBody::Beat { sent: 1, digest: Succession::default().digest(), takeover_after: None };
-    lease.handle_message(&LeaseMessage { from: reborn, to: node(4), body: beat }, 3_000);
+    lease.handle_message(&LeaseMessage::new(reborn, node(4), beat), 3_000);
     assert_eq!(lease.later_incarnation(node(2)), Some(reborn));
     lease.record_exit(dead, 3_000);
     lease.probe(dead, 3_000);
@@ -247,7 +244,7 @@ fn verdict_does_not_delay_proof_of_witness_death() {
         cluster.advance(100);
         if cluster.now == began + 1_000 {
             let verdict = LeaseMessageBody::Verdicts(vec![Verdict { over: newcomer, heirs: vec![node(2)] }]);
-            let messages = LeaseMessage { from: node(2), to: node(1), body: verdict };
+            let messages = LeaseMessage::new(node(2), node(1), verdict);
             cluster.nodes.get_mut(&node(1)).expect("a node").handle_message(&messages, cluster.now);
         }
         assert!(cluster.now <= began + SILENCE_TIMEOUT + 2 * BEAT_INTERVAL, "{} ms", cluster.now - began);
