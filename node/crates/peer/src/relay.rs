@@ -109,6 +109,12 @@ impl Relays {
         self.table.locked().searches.get(&canonical_address(peer))?.relay()
     }
 
+    /// Returns the peers that are reached through another node.
+    pub(super) fn relayed_addresses(&self) -> Vec<SocketAddr> {
+        let table = self.table.locked();
+        table.searches.iter().filter_map(|(peer, search)| search.relay().and(Some(*peer))).collect()
+    }
+
     /// Sends datagrams, each `stride` long, through the relay to `to`. Returns `false` if there is none.
     pub(super) fn send(
         &self,

@@ -48,6 +48,10 @@ pub async fn manage_tunnels(endpoint: Arc<PeerEndpoint>) {
                 for peer in endpoint.tunnels.close_unneeded() {
                     endpoint.control.send_udp_probe(peer);
                 }
+                // A relay hides the silence of the direct path, so nothing else would ask for a tunnel again.
+                for peer in endpoint.control.relays.relayed_addresses() {
+                    endpoint.report_silence(peer);
+                }
             }
             Some(Ok(peer)) = open.join_next() => drop(open_to.remove(&peer)),
         }

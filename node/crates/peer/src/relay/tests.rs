@@ -1,6 +1,6 @@
 use super::*;
 use crate::Peers;
-use crate::test_support::{TEST_TIMEOUT, assert_echoed, echo, endpoint, wait_until};
+use crate::test_support::{TEST_TIMEOUT, assert_echoed, echo, endpoint, node, wait_until};
 use crate::{Greeting, PeerEndpoint};
 use proto::id::{Incarnation, NodeRef, Tag};
 use std::cell::RefCell;
@@ -192,6 +192,24 @@ async fn large_stream_passes_relay_intact() {
         .await
         .expect("a closed connection")
         .expect("no failed assertion");
+}
+
+#[tokio::test]
+async fn relayed_peer_is_still_tried_over_tcp() {
+    let (a, relay) = (node("a", &[1]), node("relay", &[1]));
+    let listener = tokio::net::TcpListener::bind(addr(0)).await.expect("a free port");
+    let peer = listener.local_addr().expect("a bound socket");
+    let relays = &a.endpoint.control.relays;
+    relays.set_nodes(a.addr, [peer, relay.addr]);
+    relays.report_silence(peer);
+    relays.run_round(&Outbox::default());
+    relays.table.locked().searches.get_mut(&peer).expect("a search").record_answer(Some(relay.addr), 0);
+    relays.run_round(&Outbox::default());
+    assert_eq!(relays.relay_to(peer), Some(relay.addr));
+
+    for attempt in ["a first attempt", "a retry"] {
+        tokio::time::timeout(TEST_TIMEOUT, listener.accept()).await.expect(attempt).expect("a connection");
+    }
 }
 
 async fn forward_only_from(sender: SocketAddr, to: SocketAddr) -> SocketAddr {
