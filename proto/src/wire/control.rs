@@ -234,9 +234,7 @@ mod tests {
     fn drain_is_a_field_that_the_first_version_omits() {
         let plain = LeaseMessage::new(node(1), node(2), LeaseMessageBody::Fenced);
         let draining = LeaseMessage { is_draining: true, ..plain.clone() };
-        let mut received = plain.clone();
-        received.apply_fields(&draining.fields());
-        assert_eq!(received, draining);
+        assert_eq!(draining.fields().bytes(), [25, 1, 1]);
         assert!(plain.fields().is_empty());
         let encode = |message| codec::encode_frame(message, WireVersion::FIRST).expect("short enough");
         assert_eq!(encode(&draining), encode(&plain));
@@ -260,8 +258,8 @@ mod tests {
             LeaseMessageBody::No { over, ballot, why: VetoReason::Newer(set) },
             LeaseMessageBody::Accept { over, ballot, ver, without, heirs },
         ] {
-            let message = LeaseMessage::new(large_node(1), large_node(2), body);
-            let len = codec::encode_frame(&message, WireVersion::FIRST).expect("short enough").len();
+            let message = LeaseMessage { from: large_node(1), to: large_node(2), body, is_draining: true };
+            let len = codec::encode_frame(&message, WireVersion::NEWEST).expect("short enough").len();
             assert!(len <= 1_100, "{len} bytes");
         }
     }

@@ -210,8 +210,8 @@ const NOT_HERE: [NotHereReason; 5] = [
 
 proptest! {
     #[test]
-    fn lease_messages_round_trip(from in node(), to in node(), body in lease_body()) {
-        assert_round_trip(&LeaseMessage::new(from, to, body), &mut Vec::new())?;
+    fn lease_messages_round_trip(from in node(), to in node(), body in lease_body(), is_draining in any::<bool>()) {
+        assert_round_trip(&LeaseMessage { from, to, body, is_draining }, &mut Vec::new())?;
     }
 
     #[test]
