@@ -8,6 +8,7 @@ use cluster_tests::real::{
     Authority, Issuer, Plan, Route, Session, Upstream, issuer, places, run_ringway, wait_for, wait_until,
 };
 use serde_json::{Value, json};
+use std::time::Duration;
 
 use super::{Office, TIMEOUT, server};
 use crate::upstreams::{self, json_response, mcp_response};
@@ -160,7 +161,9 @@ async fn names_a_tool_list_that_fails_while_sessions_open() {
 
         let session = office.open("ann", &url).await.unwrap();
         session.post(&url, &call(3, "note", json!({}))).await.unwrap();
-        cluster.wait_until_healthy("a").await.unwrap();
+        let is_healthy = async || cluster.problems("a").await.unwrap().is_empty();
+        // Failed requests expire after a minute, so the wait must be shorter.
+        wait_until("the call ends the problem", Duration::from_secs(30), is_healthy).await;
     }
 }
 
