@@ -16,6 +16,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
 
 /// Limit on messages in flight. More than one, so that an unresponsive node does not delay the others.
 const IN_FLIGHT_MAX: usize = 32;
@@ -80,13 +81,25 @@ impl Replicator {
     /// until the timeout passes.
     pub(super) async fn replicate(&self, nonce: Nonce) {
         let Some(record) = self.table.record(nonce).filter(|record| record.ttl_s > 0) else { return };
+        let deadline = Instant::now() + STANDBY_WAIT;
+        let _ = timeout_at(deadline, self.wait_for_first_heirs(nonce)).await;
         let mut requests = self.send_to_standbys(nonce, &RecordUpdate::Live(record));
         let first =
             async { while !requests.join_next().await.is_none_or(|is_stored| is_stored.unwrap_or(false)) {} };
-        if tokio::time::timeout(STANDBY_WAIT, first).await.is_err() {
+        if timeout_at(deadline, first).await.is_err() {
             tracing::debug!("no backup has confirmed the new session's record yet");
         }
         requests.detach_all(); // the other standby's copy is still being sent
+    }
+
+    /// Waits if this node's first peers are active, but not yet its heirs. The lease declares them at its next tick, and
+    /// lapses until they respond.
+    async fn wait_for_first_heirs(&self, nonce: Nonce) {
+        let has_standby = || self.table.records(|records, _| !records.standbys(nonce).is_empty());
+        let me = self.cluster.me();
+        if !has_standby() && self.cluster.topology().view.active().any(|info| info.node.tag != me.tag) {
+            self.cluster.wait_until(|| has_standby() && self.cluster.is_leased()).await;
+        }
     }
 
     /// Waits until the standbys have confirmed a session's end, or the timeout passes.

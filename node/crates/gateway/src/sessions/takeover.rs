@@ -159,11 +159,7 @@ impl Takeover {
 
     /// Sets this node's standbys, which also get its sessions when it drains.
     pub fn set_heirs(&self, heirs: Vec<NodeRef>) {
-        let in_zone = self.deps.cluster.heirs_in_zone();
-        self.deps.table.records(|records, _| {
-            records.set_heirs(heirs);
-            records.set_heirs_in_zone(in_zone);
-        });
+        self.deps.table.set_heirs(heirs, self.deps.cluster.heirs_in_zone());
     }
 
     /// Stores records from another node. Returns whether they were addressed to this incarnation; only then is their

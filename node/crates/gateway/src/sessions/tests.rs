@@ -2,6 +2,7 @@
 
 mod node;
 mod server;
+mod standbys;
 
 use crate::backends::retirement::RetiredUpstream;
 use crate::routed_request::RoutedRequest;

@@ -24,6 +24,18 @@ const TAKEOVER_BATCH: usize = 256;
 type Resolve<'a> = &'a dyn Fn(&Record) -> Option<(Arc<Route>, Option<UpstreamSession>)>;
 
 impl SessionTable {
+    /// Sets this node's heirs. New standbys get their copies at once.
+    pub(in crate::sessions) fn set_heirs(&self, heirs: Vec<NodeRef>, in_zone: Option<Vec<NodeRef>>) {
+        let is_due = self.records(|records, now| {
+            records.set_heirs(heirs);
+            records.set_heirs_in_zone(in_zone);
+            records.is_due(now)
+        });
+        if is_due {
+            self.changed.notify_one();
+        }
+    }
+
     /// Returns whether this node has a requested session, first taking it over if a known verdict assigns it here.
     pub(in crate::sessions) fn claim_holding(&self, nonce: Nonce, resolve: Resolve<'_>) -> SessionHolding {
         let mut entries = self.entries.locked();
