@@ -1,11 +1,11 @@
 //! Accepts QUIC connections from other nodes and passes their streams to a [`Handler`].
 
 use super::endpoint::{
-    self, CALLS_MAX, CONTROL_ID_LEN, CONTROL_MAX, PeerEndpoint, STREAMS_MAX, close, peer_key,
-    wait_for_revocation,
+    self, CALLS_MAX, CONTROL_MAX, PeerEndpoint, STREAMS_MAX, close, peer_key, wait_for_revocation,
 };
 use super::frames::{Frame, FrameError, FrameReader, FrameWriter};
 use super::gossip;
+use super::placement::{Placement, announced_lane};
 use super::unauthenticated::{ConnectionSlot, PeerChannel};
 use bytes::Bytes;
 use proto::id::{NodeName, Tag};
@@ -13,7 +13,6 @@ use proto::wire::{CloseCode, EventNotice, FrameKind, Hello, HelloAck, Lane, Stre
 use quinn::{Connection, ConnectionError, Incoming, VarInt};
 use quinn_proto::TransportErrorCode;
 use ringway_runtime::awake;
-use ringway_runtime::cores::CoreBalancer;
 use ringway_runtime::pin_in_place;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -57,19 +56,14 @@ impl<H: Handler> PeerAcceptor<H> {
     }
 
     async fn accept_connections(self: &Arc<Self>) {
-        let least_loaded = CoreBalancer::default();
+        let placement = Placement::new();
         while let Some(incoming) = self.endpoint.quic.accept().await {
             let Some((incoming, handshake_slot)) = self.endpoint.unauthenticated.admit(incoming) else {
                 continue;
             };
             let acceptor = self.clone();
-            if is_control(&incoming) {
-                // Stay on this core, which reads the socket and runs gossip. Each message would otherwise wake another
-                // core.
-                ringway_runtime::spawn(acceptor.serve_connection(incoming, handshake_slot));
-            } else {
-                least_loaded.spawn(move || acceptor.serve_connection(incoming, handshake_slot));
-            }
+            let lane = announced_lane(&incoming);
+            placement.spawn(lane, move || acceptor.serve_connection(incoming, handshake_slot));
             tokio::task::yield_now().await; // lets beats pass between handshakes
         }
     }
@@ -174,10 +168,6 @@ impl<H: Handler> PeerAcceptor<H> {
     }
 }
 
-fn is_control(incoming: &Incoming) -> bool {
-    incoming.orig_dst_cid().len() == CONTROL_ID_LEN
-}
-
 /// Returns whether TLS at one end rejected the other end. Other errors also occur between nodes: a dialler may give up,
 /// or continue after a partition with a handshake that this node has already dropped.
 fn is_refusal(error: &ConnectionError) -> bool {
@@ -219,19 +209,6 @@ mod tests {
         assert!(!is_refusal(&abandoned));
         for code in [TransportErrorCode::PROTOCOL_VIOLATION, TransportErrorCode::NO_ERROR] {
             assert!(!is_refusal(&ConnectionError::TransportError(code.into())));
-        }
-    }
-
-    #[tokio::test]
-    async fn control_lane_is_known_before_the_handshake() {
-        let dialler = endpoint("a", &[1]);
-        let credentials = dialler.credentials();
-        for (config, expected) in [(&credentials.control_client, true), (&credentials.client, false)] {
-            let peer = endpoint("b", &[1]);
-            let addr = peer.local_addr().expect("a bound socket");
-            let _connecting =
-                dialler.quic.connect_with(config.clone(), addr, SERVER_NAME).expect("a good address");
-            assert_eq!(is_control(&peer.quic.accept().await.expect("an open endpoint")), expected);
         }
     }
 }

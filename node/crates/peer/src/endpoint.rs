@@ -4,6 +4,7 @@
 use super::datagrams::{ControlInbox, ControlSocket, Traffic};
 use super::frames::{FrameReader, FrameWriter};
 use super::identity::{self, PeerKeys, PresentedKeys, PublicKey, SERVER_NAME};
+use super::placement;
 use super::runtime::EndpointRuntime;
 use super::tcp_port::{PeerTls, TcpPort};
 use super::tunnels::Tunnels;
@@ -22,7 +23,7 @@ use proto::wire::{CloseCode, Hello, HelloAck, Lane, StreamCode, WireVersion};
 use quinn::congestion::CubicConfig;
 use quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
 use quinn::{Connection, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
-use quinn_proto::{ConnectionIdGenerator, HashedConnectionIdGenerator, RandomConnectionIdGenerator};
+use quinn_proto::HashedConnectionIdGenerator;
 use ringway_runtime::awake;
 use rustls::pki_types::CertificateDer;
 use std::convert::Infallible;
@@ -56,9 +57,6 @@ pub(super) const CONTROL_MAX: usize = 64;
 /// Limit on a peer's unread gossip messages and events. Peers send them one at a time, but a low limit would cost
 /// packets: QUIC renews the stream credit after each eighth of the limit.
 const MESSAGES_MAX: usize = 128;
-/// The length of a control connection's first id, by which the peer chooses a core before the greeting names the lane.
-/// All other connections, and those of older nodes, have quinn's default of 20 bytes.
-pub(super) const CONTROL_ID_LEN: usize = 16;
 /// Backlog of incoming connections. They are accepted immediately, so this only covers short bursts.
 const INCOMING_MAX: usize = 1_024;
 
@@ -92,8 +90,6 @@ pub struct PeerEndpoint {
 pub(super) struct PeerCredentials {
     pub(super) keys: PeerKeys,
     pub(super) client: quinn::ClientConfig,
-    /// Like `client`, for the control lane.
-    pub(super) control_client: quinn::ClientConfig,
     pub(super) tls: PeerTls,
 }
 
@@ -123,13 +119,8 @@ impl PeerCredentials {
         let mut client = quinn::ClientConfig::new(Arc::new(client));
         client.transport_config(dialling_config(Lane::Calls, idle_timeout, Duration::ZERO));
 
-        let mut control_client = client.clone();
-        control_client.transport_config(dialling_config(Lane::Control, idle_timeout, Duration::ZERO));
-        let first_id = || RandomConnectionIdGenerator::new(CONTROL_ID_LEN).generate_cid();
-        control_client.initial_dst_cid_provider(Arc::new(first_id));
-
         let tls = PeerTls::new(secrets, cluster)?;
-        Ok((Self { keys: PeerKeys::new(secrets, cluster), client, control_client, tls }, server))
+        Ok((Self { keys: PeerKeys::new(secrets, cluster), client, tls }, server))
     }
 }
 
@@ -479,8 +470,8 @@ pub(super) async fn dial(
 ) -> Result<OutgoingConnection, DialError> {
     let credentials = endpoint.credentials();
     let dialled = async {
-        let config = if lane == Lane::Control { &credentials.control_client } else { &credentials.client };
-        let mut config = config.clone();
+        let mut config = credentials.client.clone();
+        placement::announce_lane(&mut config, lane);
         config.transport_config(dialling_config(lane, endpoint.idle_timeout, endpoint.handshake_patience()));
         let connecting = endpoint.quic.connect_with(config, addr, SERVER_NAME);
         let connected = tokio::select! {

@@ -5,7 +5,8 @@
 //! - [`endpoint`] opens connections, [`link`] keeps a [`lane_pool`] of them for each peer and lane, and [`upkeep`]
 //!   replaces them when the secrets change.
 //! - [`frames`] reads and writes messages. [`forward`] sends client requests, [`rpc`] internal requests, and
-//!   [`gossip`] chitchat's messages. [`accept`] passes incoming ones to a [`Handler`].
+//!   [`gossip`] chitchat's messages. [`accept`] passes incoming ones to a [`Handler`], on the core that [`placement`]
+//!   chooses.
 //! - [`datagrams`] shares QUIC's UDP socket, for messages that must arrive at once or not at all.
 //! - [`tcp_port`] and [`mod@accept_tcp`] carry [`lifeline`]s, which detect process exits, and [`tunnel`]s, which
 //!   replace blocked UDP. They also carry the [`turns`] of nodes that are being replaced.
@@ -33,6 +34,7 @@ mod identity;
 mod lane_pool;
 mod lifeline;
 mod link;
+mod placement;
 mod probe;
 mod recent_nonces;
 mod relay;

@@ -7,7 +7,6 @@
 use crate::periodic;
 use crate::spare_thread::build_with_spare_thread;
 use std::cell::Cell;
-use std::cmp::Reverse;
 use std::future::{Future, pending};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
@@ -92,9 +91,19 @@ impl<T: Default> Default for PerCore<T> {
 }
 
 /// Spreads tasks of one kind evenly over the cores.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct CoreBalancer {
     task_counts: PerCore<Arc<AtomicUsize>>,
+    prefer: Prefer,
+}
+
+/// The choice among equally loaded cores.
+#[derive(Clone, Copy, Debug)]
+pub enum Prefer {
+    /// For tasks that the first core wakes.
+    First,
+    /// Spares the first core, which also renews this node's lease.
+    Last,
 }
 
 /// Counts a task toward its core's load until dropped.
@@ -107,6 +116,10 @@ impl Drop for TaskCountGuard {
 }
 
 impl CoreBalancer {
+    pub fn new(prefer: Prefer) -> Self {
+        Self { task_counts: PerCore::default(), prefer }
+    }
+
     /// Spawns a task on the least loaded core. `make` runs there, so that sockets and timers register with that core's
     /// runtime.
     pub fn spawn<F: Future<Output = ()> + Send + 'static>(&self, make: impl FnOnce() -> F + Send + 'static) {
@@ -119,11 +132,14 @@ impl CoreBalancer {
         runtimes: &[Handle],
         make: impl FnOnce() -> F + Send + 'static,
     ) {
-        // On a tie pick the last core, since the first also renews this node's lease.
-        let counted = runtimes.iter().zip(self.task_counts.iter()).enumerate();
-        let fewest = counted
-            .min_by_key(|(index, (_, task_count))| (task_count.load(Ordering::Relaxed), Reverse(*index)));
-        let Some((_, (runtime, task_count))) = fewest else {
+        let cores = runtimes.iter().zip(&self.task_counts.0);
+        let load =
+            |(_, task_count): &(_, &CachePadded<Arc<AtomicUsize>>)| task_count.0.load(Ordering::Relaxed);
+        let least_loaded = match self.prefer {
+            Prefer::First => cores.min_by_key(load),
+            Prefer::Last => cores.rev().min_by_key(load),
+        };
+        let Some((runtime, CachePadded(task_count))) = least_loaded else {
             tokio::spawn(make());
             return;
         };
@@ -151,20 +167,20 @@ mod tests {
     }
 
     #[test]
-    fn tasks_spread_over_the_cores() {
-        let least_loaded =
-            CoreBalancer { task_counts: PerCore((0..3).map(|_| CachePadded(Arc::default())).collect()) };
+    fn tasks_spread_over_the_cores_from_the_preferred_one() {
         let cores: Vec<_> = (0..3).map(|core| start_runtime(core).expect("a thread")).collect();
-        let (sender, receiver) = mpsc::channel();
-        for _ in 0..6 {
-            let sender = sender.clone();
-            least_loaded.spawn_on(&cores, move || async move {
-                let _ = sender.send(CURRENT_CORE.get());
-                pending::<()>().await;
+        for (prefer, expected) in [(Prefer::First, [0, 1, 2, 0, 1, 2]), (Prefer::Last, [2, 1, 0, 2, 1, 0])] {
+            let task_counts = PerCore((0..3).map(|_| CachePadded(Arc::default())).collect());
+            let least_loaded = CoreBalancer { task_counts, prefer };
+            let found = expected.map(|_| {
+                let (sender, receiver) = mpsc::channel();
+                least_loaded.spawn_on(&cores, move || async move {
+                    let _ = sender.send(CURRENT_CORE.get());
+                    pending::<()>().await;
+                });
+                receiver.recv().expect("a running task")
             });
+            assert_eq!(found, expected);
         }
-        let mut found: Vec<usize> = receiver.iter().take(6).collect();
-        found.sort_unstable();
-        assert_eq!(found, [0, 0, 1, 1, 2, 2]);
     }
 }

@@ -13,7 +13,7 @@ use ringway_http::tls::server::ServerTls;
 use ringway_metrics::{Counter, Gauge};
 use ringway_os::sys;
 use ringway_runtime::boxed;
-use ringway_runtime::cores::CoreBalancer;
+use ringway_runtime::cores::{CoreBalancer, Prefer};
 use socket2::{SockRef, TcpKeepalive};
 use std::future::Future;
 use std::io;
@@ -127,7 +127,7 @@ impl Listener {
         let mut stop = pin!(stop);
         let tasks = TaskTracker::new();
         let table = &self.table;
-        let least_loaded = CoreBalancer::default();
+        let least_loaded = CoreBalancer::new(Prefer::Last);
         let server = Arc::new(Server::new(handler, table.clone(), self.tls.clone(), tasks.clone()));
         let keepalive =
             TcpKeepalive::new().with_time(TCP_PROBE_AFTER).with_interval(TCP_PROBE_EVERY).with_retries(3);
