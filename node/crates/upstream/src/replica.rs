@@ -35,6 +35,8 @@ pub struct Replica {
     pub upstream: Upstream,
     /// The resolved address, or `None` if the replica stands for the configured URL itself.
     pub address: Option<SocketAddr>,
+    /// Whether only this host reaches the replica.
+    pub is_local: bool,
     /// The display name. Per core, since every request clones the `Arc` for its log lines.
     name: PerCore<Arc<str>>,
     pub(super) resolved: Option<ResolvedAddress>,
@@ -94,9 +96,14 @@ impl Replica {
             Some(node) => format!("{name} via {node}"),
             None => name,
         };
+        let is_local = match address {
+            Some(address) => address.ip().to_canonical().is_loopback() || address.ip().is_unspecified(),
+            None => upstream.server().is_none_or(|server| server.url.server().is_local()),
+        };
         let replica = Self {
             upstream: upstream.clone(),
             address,
+            is_local,
             name: PerCore::new(|| name.as_str().into()),
             resolved: resolved.cloned(),
             tag,
@@ -456,5 +463,20 @@ pub(crate) mod tests {
         replica.record_failure(NOW);
         replica.record_response();
         assert!(replica.is_excluded(NOW));
+    }
+
+    #[test]
+    fn loopback_and_socket_files_are_local() {
+        for (url, expected) in [
+            ("http://127.0.0.1:1/mcp", true),
+            ("http://[::1]:1/mcp", true),
+            ("http://localhost/mcp", true),
+            ("unix:/run/mcp.sock", true),
+            ("http://10.0.0.7:1/mcp", false),
+            ("https://tools.example/mcp", false),
+        ] {
+            let upstream = Upstream::Http(UpstreamUrl::parse(url).expect("a URL").into());
+            assert_eq!(Replica::new(&upstream).is_local, expected, "{url}");
+        }
     }
 }

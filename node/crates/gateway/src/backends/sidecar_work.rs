@@ -1,7 +1,6 @@
 //! Tracks the tasks and request states at sidecars. No other node reaches those servers, so a drain waits for their work.
 
 use super::rewrite::rewrite_messages;
-use super::subscriptions::is_local;
 use crate::routed_request::RoutedRequest;
 use proto::wire::Refusal;
 use ringway_cluster::Cluster;
@@ -16,7 +15,7 @@ use tokio::time::Instant;
 
 /// Returns whether a replica is an HTTP server that only this node reaches.
 pub(crate) fn is_sidecar(replica: &Replica, cluster: &Cluster) -> bool {
-    !replica.upstream.is_bridged() && is_local(replica) && !cluster.is_one_host()
+    !replica.upstream.is_bridged() && replica.is_local && !cluster.is_one_host()
 }
 
 /// The open work of one session, or of all requests without a session.

@@ -21,7 +21,7 @@ impl Backends {
         let backend =
             self.current_route(route).filter(|route| route.speaks_mcp()).map(|route| self.backend(&route));
         let listed =
-            |replica: Arc<Replica>| ListedReplica { tag: replica.tag().0, is_local: is_local(&replica) };
+            |replica: Arc<Replica>| ListedReplica { tag: replica.tag().0, is_local: replica.is_local };
         ReplicasListed {
             replicas: backend.iter().flat_map(|backend| backend.active_http_replicas()).map(listed).collect(),
         }
@@ -83,19 +83,11 @@ fn wait_for_reroute(
     }
 }
 
-/// Returns whether the replica is reachable only from this host.
-pub(crate) fn is_local(replica: &Replica) -> bool {
-    match replica.address {
-        Some(address) => address.ip().to_canonical().is_loopback() || address.ip().is_unspecified(),
-        None => replica.upstream.server().is_none_or(|server| server.url.server().is_local()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringway_config::Protocol;
     use ringway_config::test_util::route;
-    use ringway_config::{Protocol, Upstream, UpstreamUrl};
     use tokio::time::timeout;
 
     async fn resolves(moved: impl Future<Output = ()>) -> bool {
@@ -144,20 +136,5 @@ mod tests {
     async fn subscription_stays_at_fallback_replica() {
         let (backend, replicas) = two_replicas();
         assert!(!resolves(reroute(backend, Some(Position(0)), replicas[1].tag())).await);
-    }
-
-    #[test]
-    fn loopback_and_socket_files_are_local() {
-        for (url, expected) in [
-            ("http://127.0.0.1:1/mcp", true),
-            ("http://[::1]:1/mcp", true),
-            ("http://localhost/mcp", true),
-            ("unix:/run/mcp.sock", true),
-            ("http://10.0.0.7:1/mcp", false),
-            ("https://tools.example/mcp", false),
-        ] {
-            let upstream = Upstream::Http(UpstreamUrl::parse(url).expect("a URL").into());
-            assert_eq!(is_local(&Replica::new(&upstream)), expected, "{url}");
-        }
     }
 }

@@ -7,7 +7,6 @@
 mod link;
 
 use super::routes::Backends;
-use super::subscriptions::is_local;
 use crate::features;
 use crate::timers::{OPTIONAL_QUERY_TIMEOUT, REPLICA_CHECK_INTERVAL};
 use link::RemoteRoute;
@@ -66,7 +65,7 @@ impl Backends {
 
     /// Returns whether a replica's address means the same server at every node.
     pub(crate) fn has_common_address(&self, replica: &Replica) -> bool {
-        !is_local(replica) || self.cluster.is_one_host()
+        !replica.is_local || self.cluster.is_one_host()
     }
 
     pub(super) fn find_remote(

@@ -6,7 +6,6 @@
 use super::live::LiveSession;
 use super::state::is_settled;
 use super::{SessionTable, TableEntries};
-use crate::backends::subscriptions::is_local;
 use crate::sessions::table::RemainingSessions;
 use proto::id::{NodeRef, Nonce};
 use ringway_decisions::succession::Succession;
@@ -174,7 +173,7 @@ fn is_leaving(live: &LiveSession) -> bool {
 /// Returns whether a session's work in progress would survive a change of its owner.
 fn can_move_while_busy(live: &LiveSession, is_one_host: bool) -> bool {
     let Some(replica) = live.replica() else { return false };
-    let is_shared = !live.is_bridged() && (is_one_host || !is_local(replica));
+    let is_shared = !live.is_bridged() && (is_one_host || !replica.is_local);
     // A session at a retired replica must not move while busy: the next owner would detach it and end it at that
     // replica.
     let is_in_service = !replica.is_retired() && !replica.is_abandoned();
