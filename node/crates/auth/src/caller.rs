@@ -19,7 +19,7 @@ pub struct VerifiedCaller {
 /// A caller's attributes, for the audit trail and tool rules.
 #[derive(Debug, Default, PartialEq)]
 pub struct CallerIdentity {
-    pub issuer: Option<Box<str>>,
+    pub issuer: Option<Arc<str>>,
     /// The token's subject, the API key's name, or the name given by the trusted proxy.
     pub name: Box<str>,
     pub(crate) alias: Alias,

@@ -79,7 +79,7 @@ pub fn metadata_document(verifier: &TokenVerifier, path: &str, called: RequestOr
     let mut document = json!({
         "resource": resource,
         // With a shared OAuth client, Ringway acts as the authorization server.
-        "authorization_servers": [if verifier.shared_client.is_some() { &resource } else { &verifier.issuer }],
+        "authorization_servers": [if verifier.shared_client.is_some() { &*resource } else { &*verifier.issuer }],
         "bearer_methods_supported": ["header"],
     });
     if !verifier.scopes.advertised.is_empty() {

@@ -179,7 +179,7 @@ impl Site {
     }
 
     pub(super) fn sign(&self, mut claims: Value) -> String {
-        claims["iss"] = json!(self.verifier.issuer);
+        claims["iss"] = json!(*self.verifier.issuer);
         claims["sub"] = json!("id-1");
         claims["exp"] = json!(self.now_s + 600);
         self.key.token("1", &claims)
