@@ -5,8 +5,8 @@
 #       --from-literal=admin.token="$(openssl rand -hex 32)"
 #   kubectl apply -f deploy/kubernetes.yaml
 #
-# To update an installation and keep its defaults, keep the `edition` of its ConfigMap: 2027.1 in 0.6.0,
-# 2027 in 0.5.0, none in 0.4.0.
+# To update an installation and keep its defaults, keep the `edition` of its ConfigMap: 2027.2 in 0.7.0,
+# 2027.1 in 0.6.0, 2027 in 0.5.0, none in 0.4.0.
 #
 # Made from deploy/helm/ringway; a test compares the two.
 ---
@@ -18,7 +18,7 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   podSelector:
     matchLabels:
@@ -45,7 +45,7 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   maxUnavailable: 1
   selector:
@@ -62,11 +62,11 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.7.0"
-  annotations: { ringway/edition: "2027.2" }
+    app.kubernetes.io/version: "0.8.0"
+  annotations: { ringway/edition: "2027.3" }
 data:
   node.toml: |-
-    edition = "2027.2"
+    edition = "2027.3"
     upstream = ["http://ringway-servers:3001/mcp"]
 
 ---
@@ -79,7 +79,7 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   type: ClusterIP
   selector:
@@ -97,7 +97,7 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -118,7 +118,7 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   clusterIP: None
   selector:
@@ -135,10 +135,10 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
   annotations:
-    checksum/pod: "96d218f4de501bf978781708aab7d1e658380a2a1170f75f5f21d486c8a6e691"
-    ringway/edition: "2027.2"
+    checksum/pod: "8c16af5939d3e60d76934fe1b8cda319060fe1919e2413378884c90b6decd47c"
+    ringway/edition: "2027.3"
 spec:
   serviceName: ringway-peers
   replicas: 3
@@ -153,9 +153,9 @@ spec:
       labels:
         app.kubernetes.io/instance: ringway
         app.kubernetes.io/name: ringway
-        app.kubernetes.io/version: 0.7.0
+        app.kubernetes.io/version: 0.8.0
       annotations:
-        checksum/config: 4b88ca7790588db8121610a422d47759744d37836f494fcfe5adef1f67d9a797
+        checksum/config: 918687d98d104b3ad11e3bbf576417276c8ea3fa65a3a064908b6baf958c11e4
         traffic.sidecar.istio.io/excludeInboundPorts: "7400"
         traffic.sidecar.istio.io/excludeOutboundPorts: "7400"
     spec:
@@ -200,7 +200,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: ringway
-          image: "ringway:0.7.0"
+          image: "ringway:0.8.0"
           imagePullPolicy: IfNotPresent
           args: [node]
           env:

@@ -25,7 +25,7 @@ pub(super) async fn programs(bench: &Bench) -> anyhow::Result<Vec<String>> {
 
 /// Returns the newest edition that a build accepts. Early releases have no editions.
 pub(super) fn newest_edition(program: &Path) -> anyhow::Result<Option<&'static str>> {
-    for edition in [NEWEST_EDITION, "2027.1", "2027"] {
+    for edition in [NEWEST_EDITION, "2027.2", "2027.1", "2027"] {
         let config = format!("edition = {edition:?}\n{}", Route::upstream("http://127.0.0.1:1/mcp"));
         let file = places::scratch_file("edition.toml", config)?;
         let output = Command::new(program).arg("check").arg(file).output();

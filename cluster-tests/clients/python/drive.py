@@ -110,6 +110,7 @@ class Session:
         self.index, self.args, self.report = index, args, report
         self.name = f"{args.label}/{index}"
         self.closing = False
+        self.last_call = self.last_value = 0
         self.listening, self.logged = asyncio.Event(), asyncio.Event()
 
     def root(self):
@@ -191,8 +192,11 @@ class Session:
 
     async def count(self, call):
         said = await self.tool("count", {})
-        numbers = re.findall(r"-?\d+", said)
-        self.expect(len(numbers) == 1 and int(numbers[0]) == call, f"count: {call} expected, got {said}")
+        [value] = map(int, re.findall(r"-?\d+", said))
+        # The calls since the last answer have failed, and each of them may have run.
+        low, high = self.last_value + 1, self.last_value + call - self.last_call
+        self.expect(low <= value <= high, f"count: {low} to {high} expected, got {said}")
+        self.last_call, self.last_value = call, value
 
     async def echo(self, call):
         if call % 4 == 0:

@@ -16,7 +16,7 @@ import {
 
 const USAGE = `drive.mjs --url URL[,URL...] [--sessions 1] [--calls 10] [--concurrency 1] [--tool count|echo]
   [--transport streamable|sse] [--label NAME] [--pace-ms 0] [--brief] [--until-eof] [--token-file FILE]
-  --tool count  a counter per session: each call must give exactly the next integer
+  --tool count  a counter per session: each call must give the next integer; a failed call may have counted once
   --tool echo   server-everything: echo and get-sum, and once per session everything else unless --brief
   --transport   sse: HTTP+SSE (2024-11-05), whose streams are at the URLs
   --pace-ms     pause between the calls of a session
@@ -116,6 +116,7 @@ class Session {
     // Sessions start at different URLs, so that `initialize` meets every node too.
     this.nextUrl = index;
     this.closing = false;
+    this.lastCount = { call: 0, value: 0 };
     this.listening = deferred();
     this.logged = deferred();
     this.client = new Client(
@@ -192,7 +193,12 @@ class Session {
   async count(call) {
     const said = await this.tool('count', {});
     const numbers = said.match(/-?\d+/g) ?? [];
-    this.expect(numbers.length === 1 && Number(numbers[0]) === call, `count: ${call} expected, got ${said}`);
+    const value = Number(numbers[0]);
+    // The calls since the last answer have failed, and each of them may have run.
+    const min = this.lastCount.value + 1;
+    const max = this.lastCount.value + call - this.lastCount.call;
+    this.expect(numbers.length === 1 && min <= value && value <= max, `count: ${min} to ${max} expected, got ${said}`);
+    this.lastCount = { call, value };
   }
 
   async echo(call) {

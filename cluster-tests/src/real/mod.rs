@@ -58,4 +58,4 @@ pub use route::Route;
 pub use upstream::Upstream;
 pub use wait::{wait_for, wait_until};
 
-pub const NEWEST_EDITION: &str = "2027.2";
+pub const NEWEST_EDITION: &str = "2027.3";

@@ -274,6 +274,7 @@ async fn check_generated_token(site: &Site) {
     let refusal = Client::default().request("GET", &url, &[], "").await.unwrap();
     assert_eq!(refusal.status, 401);
     let file = refusal.json().unwrap()["token_file"].as_str().unwrap().to_owned();
+    assert!(file.ends_with("/admin-ringway-a.token"), "scrapers know this name since 0.7.0: {file}");
 
     let [ann, _] = site.shells().await;
     assert!(!ann.succeeds(&format!("cat {file}")).await);

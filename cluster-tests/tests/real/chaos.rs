@@ -150,6 +150,13 @@ async fn paused_upgrade_from_0_6_0_loses_no_write() {
     run("upgrade --seed 1 --from", &[prepared::ringway("0.6.0").unwrap().to_str().unwrap()]).await;
 }
 
+#[tokio::test]
+#[ignore = "needs version 0.7.0 and Landlock, and takes two minutes"]
+async fn paused_upgrade_from_0_7_0_loses_no_write() {
+    let _cpu = Cost::HalfCore.reserve().await;
+    run("upgrade --seed 1 --from", &[prepared::ringway("0.7.0").unwrap().to_str().unwrap()]).await;
+}
+
 /// Injects each of the faults once, in a cluster whose links can be cut.
 async fn inject_each_in_namespaces(load: &str, faults: &str) {
     let arguments = format!("{load} --faults {faults} --count {}", faults.split(',').count());

@@ -21,8 +21,8 @@ const HEAD: &str = "\
 #       --from-literal=admin.token=\"$(openssl rand -hex 32)\"
 #   kubectl apply -f deploy/kubernetes.yaml
 #
-# To update an installation and keep its defaults, keep the `edition` of its ConfigMap: 2027.1 in 0.6.0,
-# 2027 in 0.5.0, none in 0.4.0.
+# To update an installation and keep its defaults, keep the `edition` of its ConfigMap: 2027.2 in 0.7.0,
+# 2027.1 in 0.6.0, 2027 in 0.5.0, none in 0.4.0.
 #
 # Made from deploy/helm/ringway; a test compares the two.
 ";
@@ -65,7 +65,7 @@ async fn chart_is_valid_and_matches_plain_yaml() {
         template.args(["template", "ringway"]).arg(&chart).args(["--set", settings]);
         stdout_of(template.output().await.unwrap())
     };
-    let without_hooks = "edition=2027.2,secret.existing=ringway,check.config=false,servers.selector.app=mcp";
+    let without_hooks = "edition=2027.3,secret.existing=ringway,check.config=false,servers.selector.app=mcp";
     let plain = HEAD.to_owned() + &render(without_hooks).await;
     let everything = render(EVERYTHING).await;
     assert!(everything == render(EVERYTHING).await, "two renders differ");

@@ -195,6 +195,13 @@ async fn bound_logins_survive_upgrade_from_0_6_0() {
     upgrade_with_logins("0.6.0", BINDING_EDITION).await;
 }
 
+#[tokio::test]
+#[ignore = "needs other versions of Ringway, Node.js and Python"]
+async fn bound_logins_survive_upgrade_from_0_7_0() {
+    let _cpu = Cost::Core.reserve().await;
+    upgrade_with_logins("0.7.0", BINDING_EDITION).await;
+}
+
 /// The server is another gateway, which has no `jwks` and finds the issuer's keys itself.
 #[tokio::test]
 #[ignore = "needs Node.js and Python"]

@@ -25,6 +25,7 @@ pub(crate) struct RollingRestart {
     drivers: Vec<RunningDriver>,
     sessions: usize,
     replaced: usize,
+    killed: usize,
     /// The disruptions counted by nodes that have left.
     disruptions: Disruptions,
 }
@@ -57,6 +58,7 @@ impl RollingRestart {
             drivers,
             sessions,
             replaced: 0,
+            killed: 0,
             disruptions: Disruptions::default(),
         };
         for name in &rolling.entries {
@@ -103,8 +105,29 @@ impl RollingRestart {
         println!("{name} left after {left:.1} s, and {next} was there after {back:.1} s");
     }
 
-    /// Ends all sessions and asserts that no call failed, no count was wrong, no session was reinitialized and no
-    /// stream was abandoned.
+    /// Kills a node that owns sessions and is no entry. The node restarts once its peers have taken those sessions over.
+    pub(crate) async fn kill_and_restart(&mut self, name: &str) {
+        assert!(!self.entries.contains(name), "the kill would break the clients' connections");
+        wait_for(&format!("{name} owns sessions"), TIMEOUT, async || {
+            anyhow::ensure!(self.cluster.metric(name, "ringway_sessions", &[]).await? > 0.0, "it has none");
+            Ok(())
+        })
+        .await;
+        self.record_disruptions(name).await;
+
+        self.cluster.kill_and_detect(name).await.unwrap();
+        self.killed += 1;
+        wait_for("the other nodes own all sessions", TIMEOUT, async || {
+            let owned = self.cluster.metric_total("ringway_sessions", &[]).await?;
+            anyhow::ensure!(owned == (self.sessions * self.drivers.len()) as f64, "they own {owned}");
+            Ok(())
+        })
+        .await;
+        self.cluster.join(name).await.unwrap();
+    }
+
+    /// Ends all sessions and asserts that no count was wrong, no session was reinitialized and no stream was abandoned.
+    /// No call may have failed, except that each kill may have lost one call of each session.
     pub(crate) async fn finish(mut self) -> Cluster {
         // Read the metrics before ending the sessions closes their streams.
         for name in self.cluster.names() {
@@ -113,7 +136,8 @@ impl RollingRestart {
         for driver in self.drivers {
             let report = driver.finish().await.unwrap();
             println!("{}", summary(&report));
-            report.assert_no_errors();
+            assert_eq!((report.error_count, report.wrong), (report.lost, 0), "{report:#?}");
+            assert!(report.calls > 0 && report.lost <= self.killed * self.sessions, "{report:#?}");
             assert_eq!(report.sessions, self.sessions);
         }
         assert_eq!(self.disruptions, Disruptions::default());

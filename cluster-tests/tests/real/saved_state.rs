@@ -60,6 +60,12 @@ async fn state_survives_upgrade_from_0_6_0_and_rollback() {
     upgrade_and_roll_back("0.6.0", &["caller", "shared"]).await;
 }
 
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn state_survives_upgrade_from_0_7_0_and_rollback() {
+    upgrade_and_roll_back("0.7.0", &["caller", "shared"]).await;
+}
+
 /// Replaces each node of a released version with the current one, and back, while some states are being written.
 /// Besides the states of sessions, there is one for each of `scopes`, with clients of both eras.
 async fn upgrade_and_roll_back(version: &str, scopes: &[&str]) {
@@ -145,6 +151,12 @@ async fn reads_state_dirs_and_exports_of_0_5_0() {
 #[ignore = "needs other versions of Ringway"]
 async fn reads_state_dirs_and_exports_of_0_6_0() {
     read_state_dirs_and_exports("0.6.0").await;
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn reads_state_dirs_and_exports_of_0_7_0() {
+    read_state_dirs_and_exports("0.7.0").await;
 }
 
 async fn read_state_dirs_and_exports(version: &str) {

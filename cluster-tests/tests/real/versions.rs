@@ -56,6 +56,12 @@ async fn upgrades_from_0_6_0_and_rolls_back() {
     upgrade_three_nodes("0.6.0").await;
 }
 
+#[tokio::test]
+#[ignore = "needs other versions of Ringway, Node.js and Python"]
+async fn upgrades_from_0_7_0_and_rolls_back() {
+    upgrade_three_nodes("0.7.0").await;
+}
+
 async fn upgrade_three_nodes(version: &str) {
     let _cpu = Cost::HalfCore.reserve().await;
     let release = prepared::ringway(version).unwrap();
@@ -64,6 +70,28 @@ async fn upgrade_three_nodes(version: &str) {
     let rolling = RollingRestart::start(cluster, &names, 6, PACE).await;
     let current = ringway().await.unwrap();
     upgrade_and_roll_back(rolling, &names, (&release, &current), true).await;
+}
+
+/// The node `b` is killed between an upgraded node and one of 0.7.0: once in each version. Clients enter at the other
+/// nodes, because no connection survives its entry node.
+#[tokio::test]
+#[ignore = "needs other versions of Ringway, Node.js and Python"]
+async fn upgrades_from_0_7_0_and_rolls_back_despite_kills() {
+    let _cpu = Cost::HalfCore.reserve().await;
+    let release = prepared::ringway("0.7.0").unwrap();
+    let (cluster, _upstreams) = start_cluster(3, &release).await;
+    let mut rolling = RollingRestart::start(cluster, &["a", "c"].map(String::from), 8, PACE).await;
+
+    for (program, version) in [(ringway().await.unwrap(), CURRENT_VERSION), (release, "0.7.0")] {
+        rolling.cluster.set_program(program);
+        rolling.replace("a", true).await;
+        assert_eq!(versions(&rolling.cluster).await, ["0.7.0", CURRENT_VERSION]);
+
+        rolling.kill_and_restart("b").await;
+        rolling.replace("c", true).await;
+        assert_eq!(versions(&rolling.cluster).await, [version]);
+    }
+    rolling.finish().await;
 }
 
 /// The synthetic version adds a field and a variant to every message, fields to records and ids, and new messages.
@@ -138,6 +166,12 @@ async fn takeovers_work_with_0_5_0() {
 #[ignore = "needs other versions of Ringway"]
 async fn takeovers_work_with_0_6_0() {
     take_over_both_ways(&["0.6.0"]).await;
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn takeovers_work_with_0_7_0() {
+    take_over_both_ways(&["0.7.0"]).await;
 }
 
 #[tokio::test]

@@ -13,9 +13,9 @@ upstream: http://mcp:3001/mcp
 # A whole configuration instead, as TOML: docs/configuration.md. Route changes apply without a restart.
 config: ""
 
-# The edition of the nodes' defaults: "2027.2", "2027.1", "2027" or "2026". If this is empty and `config` names none,
-# `helm install` chooses "2027.2", and upgrades keep what is installed. `helm template` and Argo CD choose "2026",
-# so set it there.
+# The edition of the nodes' defaults: "2027.3", "2027.2", "2027.1", "2027" or "2026". If this is empty and `config`
+# names none, `helm install` chooses "2027.3", and upgrades keep what is installed. `helm template` and Argo CD choose
+# "2026", so set it there.
 edition: ""
 
 replicas: 3

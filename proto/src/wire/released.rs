@@ -1,7 +1,7 @@
 //! Checks that the released formats of messages, records and session ids never change.
 
 use super::*;
-use crate::id::{Birth, Principal, UpstreamPlace};
+use crate::id::{Birth, Principal, Tag, UpstreamPlace};
 use serde::Serialize;
 use serde_reflection::{ContainerFormat, Registry, Samples, Tracer, TracerConfig};
 use std::collections::BTreeMap;
@@ -103,6 +103,21 @@ fn v0_6_additions_are_unchanged() {
         Field::StderrCallers => Vec<Option<Principal>>,
     );
     assert_unchanged(&(additions + &format_added_types(tracer)), include_str!("released_0_6_0.txt"));
+}
+
+#[test]
+fn v0_7_additions_are_unchanged() {
+    let mut tracer = tracer();
+    let _ = trace!(tracer: SocketAddr, MemoryLoss);
+    let additions = additions!(tracer:
+        OfferReplicas, ReplicasOffered;
+        Field::ReplicaNode => (u64, Option<Tag>),
+        Field::Replica => u64,
+        Field::MemoryUse => (u32, MemoryUse),
+        Field::PathBelow => String,
+        Field::IsDraining => bool,
+    );
+    assert_unchanged(&(additions + &format_added_types(tracer)), include_str!("released_0_7_0.txt"));
 }
 
 /// Formats the traced types that 0.1.0 lacks.

@@ -1,4 +1,4 @@
-//! What 0.6.0 has released: stored accounts, and the admin API for accounts and their users.
+//! What releases since 0.6.0 have: stored accounts, and the admin API for accounts and their users.
 
 use std::time::Duration;
 
@@ -11,7 +11,17 @@ use crate::upstreams::unreachable_url;
 #[tokio::test]
 #[ignore = "needs other versions of Ringway"]
 async fn accounts_survive_upgrade_from_0_6_0_and_rollback() {
-    let release = prepared::ringway("0.6.0").unwrap();
+    upgrade_and_roll_back("0.6.0").await;
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn accounts_survive_upgrade_from_0_7_0_and_rollback() {
+    upgrade_and_roll_back("0.7.0").await;
+}
+
+async fn upgrade_and_roll_back(version: &str) {
+    let release = prepared::ringway(version).unwrap();
     let lifetime = Duration::from_secs(2);
     let vendor = Vendor::start(lifetime).await;
     let [_, git] = tokens::routes(None);

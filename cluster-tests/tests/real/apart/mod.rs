@@ -22,7 +22,7 @@ use user::User;
 use crate::installs::registry::pack;
 use crate::prepare::api_keys;
 
-const NEWEST_EDITION: &str = "2027.2";
+const NEWEST_EDITION: &str = "2027.3";
 const NODES: [&str; 3] = ["a", "b", "c"];
 const CALLERS: [&str; 2] = ["ann", "bob"];
 const TIMEOUT: Duration = Duration::from_secs(60);

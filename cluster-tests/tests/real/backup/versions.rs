@@ -23,6 +23,12 @@ async fn backup_survives_upgrade_from_0_6_0_and_rollback() {
     upgrade_and_roll_back("0.6.0").await;
 }
 
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn backup_survives_upgrade_from_0_7_0_and_rollback() {
+    upgrade_and_roll_back("0.7.0").await;
+}
+
 async fn upgrade_and_roll_back(version: &str) {
     let folder = places::scratch("backup").unwrap();
     let (routes, [key, _]) = caller_routes(&[Server::File]).await;
@@ -88,6 +94,12 @@ async fn cluster_with_nodes_of_0_5_0_keeps_its_backup() {
 #[ignore = "needs other versions of Ringway"]
 async fn cluster_with_nodes_of_0_6_0_keeps_its_backup() {
     back_up_in_mixed_cluster("0.6.0").await;
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn cluster_with_nodes_of_0_7_0_keeps_its_backup() {
+    back_up_in_mixed_cluster("0.7.0").await;
 }
 
 async fn back_up_in_mixed_cluster(version: &str) {

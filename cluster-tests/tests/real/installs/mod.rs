@@ -106,7 +106,17 @@ async fn version_changes_only_by_an_update_that_starts() {
 #[tokio::test]
 #[ignore = "needs other versions of Ringway, npm, and Linux 6.7 with Landlock"]
 async fn installations_survive_upgrade_from_0_6_0_and_rollback() {
-    let (release, current) = (prepared::ringway("0.6.0").unwrap(), binaries::ringway().await.unwrap());
+    upgrade_and_roll_back("0.6.0").await;
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway, npm, and Linux 6.7 with Landlock"]
+async fn installations_survive_upgrade_from_0_7_0_and_rollback() {
+    upgrade_and_roll_back("0.7.0").await;
+}
+
+async fn upgrade_and_roll_back(released: &str) {
+    let (release, current) = (prepared::ringway(released).unwrap(), binaries::ringway().await.unwrap());
     for (installer, other) in [(&release, &current), (&current, &release)] {
         let operator = Operator::new().await;
         let plan = operator.plan(1, &config(&["npx", PACKAGE])).program(installer.clone());

@@ -58,9 +58,12 @@ async fn edition_may_be_a_number_and_needs_its_image() {
         assert!(rendered.contains("  edition = \"2027.1\"\n"), "{rendered}");
     }
     assert_refused(json!({ "edition": 2026.5 }), "edition").await;
-    for (edition, tag, needed) in
-        [("2027", "0.4.0", "0.5.0"), ("2027.1", "v0.5.0", "0.6.0"), ("2027.2", "0.6.0", "0.7.0")]
-    {
+    for (edition, tag, needed) in [
+        ("2027", "0.4.0", "0.5.0"),
+        ("2027.1", "v0.5.0", "0.6.0"),
+        ("2027.2", "0.6.0", "0.7.0"),
+        ("2027.3", "0.7.0", "0.8.0"),
+    ] {
         assert_refused(
             json!({ "edition": edition, "image": { "tag": tag } }),
             &format!("needs Ringway {needed}"),
@@ -112,7 +115,7 @@ async fn assert_keeps_graphs(config: &str, keys_path: &str) {
     let keys = places::scratch_file("api-keys", format!("{}{}", ann.stdout, bob.stdout)).unwrap();
     let [ann, bob] = [ann, bob].map(|key| Client::with_token(key.stderr.split_whitespace().last().unwrap()));
     let npx = r#""npx", "-y", "@modelcontextprotocol/server-memory""#;
-    assert!(config.contains(npx) && config.contains(r#"edition = "2027.2""#), "{config}");
+    assert!(config.contains(npx) && config.contains(r#"edition = "2027.3""#), "{config}");
     let server = json!(prepared::npm("typescript").unwrap().bin("mcp-server-memory")).to_string();
     let config = config.replace(npx, &server).replace(keys_path, keys.to_str().unwrap());
 

@@ -99,10 +99,11 @@ async fn each_value_turns_on_and_off_again() {
 #[ignore = "needs Helm and Kubernetes"]
 async fn rollbacks_restore_the_stateful_set() {
     let server = ApiServer::start().await;
-    let charts: [(&str, &Path); 4] = [
+    let charts: [(&str, &Path); 5] = [
         ("v4", &released_chart("0.4.0").await),
         ("v5", &released_chart("0.5.0").await),
         ("v6", &released_chart("0.6.0").await),
+        ("v7", &released_chart("0.7.0").await),
         ("new", &chart()),
     ];
     for (method, flag) in APPLY_METHODS {
@@ -193,7 +194,7 @@ async fn installations_keep_their_edition() {
     let server = ApiServer::start().await;
     let image = |tag| json!({ "image": { "tag": tag } });
     for (name, first_chart, values, expected, change, changed) in [
-        ("new", chart(), json!({}), "2027.2", json!({ "edition": "2026" }), "2026"),
+        ("new", chart(), json!({}), "2027.3", json!({ "edition": "2026" }), "2026"),
         ("chart-4", released_chart("0.4.0").await, json!({}), "2026", json!({ "edition": 2027 }), "2027"),
         ("chart-5", released_chart("0.5.0").await, json!({}), "2027", json!({ "edition": 2027.1 }), "2027.1"),
         (
@@ -204,6 +205,15 @@ async fn installations_keep_their_edition() {
             json!({ "edition": 2027.2 }),
             "2027.2",
         ),
+        (
+            "chart-7",
+            released_chart("0.7.0").await,
+            json!({}),
+            "2027.2",
+            json!({ "edition": 2027.3 }),
+            "2027.3",
+        ),
+        ("image-7", chart(), image("0.7.0"), "2027.2", json!({ "edition": "2027.3" }), "2027.3"),
         ("image-6", chart(), image("0.6.0"), "2027.1", json!({ "edition": "2027.2" }), "2027.2"),
         ("image-4", chart(), image("0.4.0"), "2026", json!({ "config": "edition = \"2027\"\n" }), "2027"),
         ("image-5", chart(), image("0.5.0"), "2027", json!({ "edition": "2027.1" }), "2027.1"),

@@ -34,6 +34,13 @@ async fn homes_survive_upgrade_from_0_6_0_and_rollback() {
     assert_homes_stay(&[release.clone(), binaries::ringway().await.unwrap(), release]).await;
 }
 
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn homes_survive_upgrade_from_0_7_0_and_rollback() {
+    let release = prepared::ringway("0.7.0").unwrap();
+    assert_homes_stay(&[release.clone(), binaries::ringway().await.unwrap(), release]).await;
+}
+
 /// Runs one node with each program in turn.
 async fn assert_homes_stay(programs: &[PathBuf]) {
     let [state_dir, node_home] = ["state", "home"].map(|name| places::scratch(name).unwrap());

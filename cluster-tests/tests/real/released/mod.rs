@@ -1,7 +1,7 @@
 //! Tests that every released interface still exists. For each version, `cluster-tests/released/` has a list of its
 //! interface, one item per line, and configurations that use its settings.
 //!
-//! `RINGWAY_WRITE_RELEASED=0.7.0 cargo test --workspace --test real released_interfaces` writes the list of a new
+//! `RINGWAY_WRITE_RELEASED=0.8.0 cargo test --workspace --test real released_interfaces` writes the list of a new
 //! version's additions (docs/internals/compatibility.md).
 
 mod clients;

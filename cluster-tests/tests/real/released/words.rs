@@ -2,7 +2,7 @@
 
 use proto::wire::{CommandFailure, GoneReason, Limit, Reason, StartFailure, StateFailure};
 
-const REASONS: [Reason; 23] = [
+const REASONS: [Reason; 25] = [
     Reason::OwnerLost,
     Reason::OwnerUnreachable,
     Reason::OwnerBroke,
@@ -26,6 +26,8 @@ const REASONS: [Reason; 23] = [
     Reason::OutOfDisk,
     Reason::ServerLost,
     Reason::OutOfPids,
+    Reason::AccessWithdrawn,
+    Reason::LongSessionId(20_000),
 ];
 
 const GONE: [GoneReason; 9] = [

@@ -162,6 +162,12 @@ async fn history_survives_upgrade_from_0_6_0_and_rollback() {
     upgrade_and_roll_back("0.6.0").await;
 }
 
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn history_survives_upgrade_from_0_7_0_and_rollback() {
+    upgrade_and_roll_back("0.7.0").await;
+}
+
 async fn upgrade_and_roll_back(version: &str) {
     let (route, ann) = route_for_ann(Server::File).await;
     let release = prepared::ringway(version).unwrap();

@@ -5,6 +5,7 @@
     {{- if regexMatch `^v?0\.[1-4]\.\d` (toString .tag) }}2026{{ end }}
     {{- if regexMatch `^v?0\.5\.\d` (toString .tag) }}2027{{ end }}
     {{- if regexMatch `^v?0\.6\.\d` (toString .tag) }}2027.1{{ end }}
+    {{- if regexMatch `^v?0\.7\.\d` (toString .tag) }}2027.2{{ end }}
   {{- end }}
 {{- end }}
 {{- end }}
@@ -31,13 +32,13 @@ new, and so adds no edition.
   {{- with $live.statefulSet | default $live.configMap }}
     {{- $edition = dig "annotations" "ringway/edition" "" .metadata }}
   {{- else }}
-    {{- if include "ringway.hasCluster" . }}{{ $edition = $limit | default "2027.2" }}{{ end }}
+    {{- if include "ringway.hasCluster" . }}{{ $edition = $limit | default "2027.3" }}{{ end }}
   {{- end }}
 {{- end }}
 
 {{- if not (has $edition (list "" "2026")) }}
   {{- if and $limit (gt $edition $limit) }}
-    {{- $needed := get (dict "2027" "0.5.0" "2027.1" "0.6.0") $edition | default "0.7.0" }}
+    {{- $needed := get (dict "2027" "0.5.0" "2027.1" "0.6.0" "2027.2" "0.7.0") $edition | default "0.8.0" }}
     {{- fail (printf "edition %s needs Ringway %s or later, but image.tag is %s. To give up the edition's safe defaults, set edition=%s" $edition $needed .Values.image.tag $limit) }}
   {{- end }}
   {{- $edition }}

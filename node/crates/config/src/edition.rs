@@ -18,13 +18,15 @@ pub enum Edition {
     E2027_1,
     #[display("2027.2")]
     E2027_2,
+    #[display("2027.3")]
+    E2027_3,
 }
 
 impl Edition {
     /// The edition of a configuration that names none.
     const FIRST: Self = Self::E2026;
-    pub const LATEST: Self = Self::E2027_2;
-    pub(crate) const ALL: [Self; 4] = [Self::E2026, Self::E2027, Self::E2027_1, Self::E2027_2];
+    pub const LATEST: Self = Self::E2027_3;
+    pub(crate) const ALL: [Self; 5] = [Self::E2026, Self::E2027, Self::E2027_1, Self::E2027_2, Self::E2027_3];
 }
 
 /// A default that replaces an unsafe one.

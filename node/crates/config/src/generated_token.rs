@@ -50,3 +50,13 @@ fn token_lasts_and_belongs_to_its_port() -> io::Result<()> {
     assert_ne!(read_or_create(&file, 9400)?, token);
     Ok(())
 }
+
+#[test]
+fn token_of_0_7_0_is_kept() -> io::Result<()> {
+    let token = "rwadmin1.9400.0123456789abcdef0123456789abcdef";
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("token");
+    fs::write(&file, format!("{token}\n"))?;
+    assert_eq!(read_or_create(&file, 9400)?, token);
+    Ok(())
+}

@@ -1,4 +1,4 @@
-//! Pins how 0.6.0 stores an account. After a change, every user would have to connect again.
+//! Pins how 0.6.0 and 0.7.0 store an account. After a change, every user would have to connect again.
 
 use super::{ANN, STORED, World};
 use crate::Enrollment;
@@ -10,11 +10,15 @@ use serde_json::{Value, json};
 
 /// [`STORED`], sealed for [`ANN`] at `/wiki` with the development secret.
 const SEALED: &str = include_str!("released_0_6_0.txt");
+/// An account with the fields that 0.7.0 added: a failed refresh, the operator's files and pending revocations.
+const STORED_0_7: &str = include_str!("released_0_7_0.json");
 
 #[test]
 fn account_keeps_its_fields() {
-    let account: Account = serde_json::from_str(STORED).expect("valid");
-    assert_eq!(json!(account), serde_json::from_str::<Value>(STORED).expect("JSON"));
+    for stored in [STORED, STORED_0_7] {
+        let account: Account = serde_json::from_str(stored).expect("valid");
+        assert_eq!(json!(account), serde_json::from_str::<Value>(stored).expect("JSON"));
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -206,6 +206,7 @@ fn only_shared_http_servers_need_no_quorum() {
         (&[SHARED, "transport = 'sse'"], Always),
         (&[STDIO], Always),
     ] {
+        assert_eq!(config("edition = '2027.3'", route).routes[0].needs_quorum, expected, "{route:?}");
         assert_eq!(config("edition = '2027.2'", route).routes[0].needs_quorum, expected, "{route:?}");
         assert_eq!(config("edition = '2027.1'", route).routes[0].needs_quorum, Always, "{route:?}");
     }

@@ -97,8 +97,7 @@ impl CallerMemory {
 
     /// Keeps the entries across restarts. Never returns.
     pub(crate) async fn run(&self, cluster: &str) {
-        let name = format!("caller-memory-{:.8}.json", blake3::hash(cluster.as_bytes()).to_hex().as_str());
-        let path = self.states.store().root().join(name);
+        let path = self.states.store().root().join(file_name(cluster));
         tokio::join!(self.keep_on_disk(path.into()), self.copy_from_peers());
     }
 
@@ -185,6 +184,10 @@ impl CallerMemory {
     }
 }
 
+fn file_name(cluster: &str) -> String {
+    format!("caller-memory-{:.8}.json", blake3::hash(cluster.as_bytes()).to_hex().as_str())
+}
+
 /// Several nodes of a cluster may share the file, so each process has its own temporary one.
 fn write(path: &Path, entries: &[Entry]) -> io::Result<()> {
     fs::DirBuilder::new().mode(0o700).recursive(true).create(path.with_file_name(""))?;
@@ -242,6 +245,15 @@ mod tests {
         let table = CallerMemory::new(&dummy_states());
         table.merge([stored[0], Entry { version: 1, used: MemoryUse::default(), ..stored[0] }]);
         assert_eq!(serde_json::to_string(&table.answer(Request::List { after: None })).expect("JSON"), json);
+    }
+
+    /// After a change, nodes would not find the entries that 0.7.0 has stored.
+    #[test]
+    fn file_and_keys_keep_their_names() {
+        let (route, caller) = (RouteId(4), Principal([1; 16]));
+        assert_eq!(file_name("ringway"), "caller-memory-8397ea79.json");
+        assert_eq!(CallerKey::new(route, caller, None), CallerKey(0x442f_548c_712a_16ae));
+        assert_eq!(CallerKey::of_home(route, caller), CallerKey(0x6c29_3b0c_250a_acd1));
     }
 
     #[tokio::test]

@@ -1,6 +1,6 @@
-//! Pins how 0.6.0 stores an installation. After a change, nodes would install again, perhaps another version.
+//! Pins how 0.6.0 and 0.7.0 store an installation. After a change, nodes would install again, perhaps another version.
 
-use super::store::{Installation, User, key, remove_unused};
+use super::store::{Installation, Receipt, User, key, remove_unused};
 use ringway_config::{Package, Route};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -26,6 +26,18 @@ fn package(command: &str) -> Arc<Package> {
 fn packages_keep_their_folders() {
     let uvx = "['/absent/uvx', '--python', '3.12', '--with', 'extra', 'notes==1']";
     assert_eq!([NPX, uvx].map(|command| key(&package(command))), [NPX_KEY, "329da62c8b5518cf4c2b"]);
+}
+
+#[test]
+fn installer_variables_keep_their_folder() {
+    let uvx = "['/absent/uvx', 'notes==1']\nenv.UV_RESOLUTION = 'lowest'";
+    assert_eq!(key(&package(uvx)), "d97127158f10d1f31549");
+}
+
+#[test]
+fn receipt_keeps_its_mark_of_a_whole_key() {
+    let receipt = Receipt { has_whole_key: true, ..Receipt::default() };
+    assert_eq!(json!(receipt)["has_whole_key"], true);
 }
 
 #[test]
