@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cluster_tests::real::cluster::names_in_phase;
 use cluster_tests::real::mcp::call;
-use cluster_tests::real::{Cluster, Plan, Session, metrics, wait_for};
+use cluster_tests::real::{Cluster, Plan, Session, metrics, wait_for, wait_until};
 use serde_json::{Value, json};
 
 use super::prepare::{HttpSetup, counting_cluster};
@@ -196,6 +196,21 @@ async fn every_node_serves_health_checks_and_metrics() {
     assert_eq!(owned, 1.0, "one session is live in the whole cluster");
     let forwards = cluster.metric_total("ringway_forwards_total", &[]).await.unwrap();
     assert!(forwards >= 1.0, "one of the two calls was forwarded");
+}
+
+#[tokio::test]
+async fn lease_of_a_single_node_has_no_end() {
+    let HttpSetup { mut cluster, upstreams: _upstreams } = counting_cluster(1, 1).await;
+    let remaining = "ringway_lease_remaining_seconds";
+    assert_eq!(cluster.metric("a", remaining, &[]).await.unwrap(), f64::INFINITY);
+
+    // Of two nodes, one may have a quorum alone.
+    cluster.join("b").await.unwrap();
+    cluster.join("c").await.unwrap();
+    wait_until("the lease has an end", TIMEOUT, async || {
+        cluster.metric("a", remaining, &[]).await.unwrap().is_finite()
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -283,10 +283,13 @@ impl Metrics {
         self.ended.get_or_create(&EndedLabels { why }).inc();
     }
 
+    /// A lease without an end has `u64::MAX` as `serves_until_ms`.
     pub fn set_lease(&self, now_ms: u64, serves_until_ms: u64) {
         let seconds = |from: u64, to: u64| to.saturating_sub(from) as f64 / 1e3;
+        let remaining =
+            if serves_until_ms == u64::MAX { f64::INFINITY } else { seconds(now_ms, serves_until_ms) };
         self.lease_held.set(i64::from(now_ms < serves_until_ms));
-        self.lease_remaining.set(seconds(now_ms, serves_until_ms));
+        self.lease_remaining.set(remaining);
         // A node that never had a lease is joining, not parked.
         self.parked.set(if serves_until_ms == 0 { 0.0 } else { seconds(serves_until_ms, now_ms) });
     }
@@ -503,5 +506,16 @@ mod tests {
         assert_eq!(seen(5_000, 0), (0, 0.0, 0.0), "it joins");
         assert_eq!(seen(5_000, 6_200), (1, 1.2, 0.0));
         assert_eq!(seen(9_200, 6_200), (0, 0.0, 3.0));
+        assert_eq!(seen(9_200, u64::MAX), (1, f64::INFINITY, 0.0));
+    }
+
+    #[test]
+    fn endless_lease_is_rendered_as_infinity() {
+        let metrics = Metrics::new();
+        metrics.set_lease(5_000, u64::MAX);
+        for format in [MetricsFormat::Plain, MetricsFormat::OpenMetrics] {
+            let text = metrics.render(format);
+            assert!(text.contains("\nringway_lease_remaining_seconds +Inf\n"), "{text}");
+        }
     }
 }

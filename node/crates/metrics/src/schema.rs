@@ -116,7 +116,7 @@ pub(super) const SCHEMA: [MetricInfo; 81] = [
     gauge(
         "ringway_lease_remaining_seconds",
         "",
-        "Seconds left on this node's lease if no further acknowledgement arrives",
+        "Seconds left on this node's lease if no further acknowledgement arrives; +Inf if it needs none",
     ),
     gauge("ringway_parked_seconds", "", "Seconds since this node lost its lease; 0 while it holds one"),
     gauge("ringway_streams", "", "Responses in progress to clients"),

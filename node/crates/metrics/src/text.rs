@@ -47,7 +47,7 @@ impl MetricsFormat {
     /// Converts OpenMetrics to this format. In Prometheus' own format, descriptions of counters have the suffix
     /// `_total`, and there are no units and no end marker.
     pub(super) fn convert(self, text: String) -> String {
-        let text = escape_label_values(&text);
+        let text = spell_infinity(&escape_label_values(&text));
         match self {
             Self::OpenMetrics => text,
             Self::Plain => to_prometheus_text(&text),
@@ -68,6 +68,12 @@ fn escape_label_values(text: &str) -> String {
         }
     }
     escaped
+}
+
+/// The library writes an infinite value as `inf`, but the specification of Prometheus' format names only `+Inf`. A value
+/// ends its line, which a label can't do.
+fn spell_infinity(text: &str) -> String {
+    text.replace(" inf\n", " +Inf\n")
 }
 
 fn to_prometheus_text(text: &str) -> String {
