@@ -5,8 +5,8 @@ use crate::rounds::RoundState;
 use crate::timers::CHITCHAT_INTERVAL;
 use async_trait::async_trait;
 use bytes::Bytes;
-use chitchat::ChitchatMessage;
 use chitchat::transport::{Socket, Transport};
+use chitchat::{ChitchatMessage, Deserializable};
 use ringway_runtime::{MutexExt, periodic};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
@@ -81,7 +81,7 @@ impl Socket for GossipSocket {
             ChitchatMessage::SynAck { .. } | ChitchatMessage::BadCluster => true,
         };
         if is_wanted {
-            let bytes = digest::encode(message, &mut self.state.locked().table)?;
+            let bytes = encode(to, message, &mut self.state.locked())?;
             self.channel.sender.send_message(to, bytes.into(), carrier);
         }
         Ok(())
@@ -99,16 +99,39 @@ impl Socket for GossipSocket {
             if self.channel.inbox.len() > BACKLOG_MAX {
                 continue;
             }
-            let mut state = self.state.locked();
-            match digest::decode(&bytes, &mut state.table) {
-                Ok(message) => {
-                    if let ChitchatMessage::SynAck { .. } = message {
-                        state.exchanges.record_answer(from);
-                    }
-                    return Ok((from, message));
-                }
+            match decode(from, &bytes, &mut self.state.locked()) {
+                Ok(Some(message)) => return Ok((from, message)),
+                Ok(None) => tracing::debug!(%from, "a node of another cluster has a lost node's address"),
                 Err(error) => tracing::warn!(%from, %error, "a gossip message can't be parsed; ignored"),
             }
         }
     }
+}
+
+/// A search for a lost node does not introduce this cluster to whoever has that node's address now.
+fn encode(to: SocketAddr, message: ChitchatMessage, state: &mut RoundState) -> anyhow::Result<Vec<u8>> {
+    if let ChitchatMessage::Syn { cluster_id, .. } = &message
+        && !state.exchanges.is_addressed(to)
+        && !state.table.has_present_node(to)
+    {
+        return digest::encode_anonymous(cluster_id.clone());
+    }
+    digest::encode(message, &mut state.table)
+}
+
+/// Returns `None` for a stranger's answer to a search.
+fn decode(
+    from: SocketAddr,
+    mut bytes: &[u8],
+    state: &mut RoundState,
+) -> anyhow::Result<Option<ChitchatMessage>> {
+    let message = ChitchatMessage::deserialize(&mut bytes)?;
+    if let ChitchatMessage::SynAck { digest, .. } = &message {
+        let is_addressed = state.exchanges.is_addressed(from);
+        state.exchanges.record_answer(from);
+        if !is_addressed && !state.table.recognizes(&digest::processes(digest)?) {
+            return Ok(None);
+        }
+    }
+    digest::observe(message, bytes, &mut state.table).map(Some)
 }

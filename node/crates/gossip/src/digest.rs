@@ -40,14 +40,27 @@ pub(super) fn encode(mut message: ChitchatMessage, table: &mut NodeTable) -> any
     Ok(bytes)
 }
 
-pub(super) fn decode(mut bytes: &[u8], table: &mut NodeTable) -> anyhow::Result<ChitchatMessage> {
-    let mut message = ChitchatMessage::deserialize(&mut bytes)?;
+/// Encodes a `Syn` that lists no node. Nodes of all versions answer it, and learn nothing of the sender's cluster.
+pub(super) fn encode_anonymous(cluster_id: String) -> anyhow::Result<Vec<u8>> {
+    Ok(ChitchatMessage::Syn { cluster_id, digest: write_digest(&BTreeMap::new())? }.serialize_to_vec())
+}
+
+pub(super) fn processes(digest: &impl Serializable) -> anyhow::Result<Vec<ChitchatId>> {
+    Ok(read_digest(digest)?.into_keys().collect())
+}
+
+/// Adds a received message's heartbeats to the table. `trailer` has the bytes that follow the message.
+pub(super) fn observe(
+    mut message: ChitchatMessage,
+    trailer: &[u8],
+    table: &mut NodeTable,
+) -> anyhow::Result<ChitchatMessage> {
     let (ChitchatMessage::Syn { digest, .. } | ChitchatMessage::SynAck { digest, .. }) = &mut message else {
         return Ok(message);
     };
     let now = Instant::now();
     let mut entries = read_digest(digest)?;
-    let mut silences_s = bytes.as_chunks().0.iter().copied().map(u16::from_le_bytes);
+    let mut silences_s = trailer.as_chunks().0.iter().copied().map(u16::from_le_bytes);
     for (id, entry) in &entries {
         let silence = Duration::from_secs(silences_s.next().unwrap_or(0).into());
         table.heartbeat_mut(id, now).observe(entry.heartbeat, silence, now);
@@ -119,7 +132,7 @@ async fn older_peer_does_not_restart_the_silence() {
     };
     let mut table = NodeTable::new(id(2));
     for (heartbeat, is_listed) in [(5, true), (5, true), (5, false), (6, true)] {
-        let received = decode(&syn(heartbeat).serialize_to_vec(), &mut table).expect("a message");
+        let received = observe(syn(heartbeat), &[], &mut table).expect("a message");
         let sent = encode(received, &mut table).expect("a message");
         assert_eq!(sent.starts_with(&syn(heartbeat).serialize_to_vec()), is_listed);
         table.advance_own_heartbeat();

@@ -26,14 +26,24 @@ struct Exchange {
     rounds_left: u32,
 }
 
+impl Exchange {
+    fn new(carrier: Carrier) -> Self {
+        let rounds_left = if carrier == Carrier::Datagrams { DATAGRAM_ROUNDS } else { CONNECTION_ROUNDS };
+        Self { carrier, is_sent: false, is_search: false, rounds_left }
+    }
+
+    fn search(carrier: Carrier) -> Self {
+        Self { is_search: true, ..Self::new(carrier) }
+    }
+}
+
 impl Exchanges {
-    /// Returns `false` if an exchange with `peer` is open on the same carrier.
+    /// Returns `false` if an exchange with `peer` is open on the same carrier. A search gives way.
     pub(super) fn begin(&mut self, peer: SocketAddr, carrier: Carrier) -> bool {
-        if self.open.get(&peer).is_some_and(|open| open.carrier == carrier) {
+        if self.open.get(&peer).is_some_and(|open| open.carrier == carrier && !open.is_search) {
             return false;
         }
-        let rounds_left = if carrier == Carrier::Datagrams { DATAGRAM_ROUNDS } else { CONNECTION_ROUNDS };
-        self.open.insert(peer, Exchange { carrier, is_sent: false, is_search: false, rounds_left });
+        self.open.insert(peer, Exchange::new(carrier));
         true
     }
 
@@ -50,12 +60,10 @@ impl Exchanges {
     /// Like [`Self::begin`], but once per second, however many peers are unheard. The search needs a connection only if
     /// datagrams get no answer.
     pub(super) fn begin_search(&mut self, peer: SocketAddr) -> bool {
-        let has_begun = self.rounds_until_search == 0
-            && !self.open.contains_key(&peer)
-            && self.begin(peer, Carrier::Datagrams);
+        let has_begun = self.rounds_until_search == 0 && !self.open.contains_key(&peer);
         if has_begun {
             self.rounds_until_search = CONNECTION_ROUNDS;
-            self.open.entry(peer).and_modify(|exchange| exchange.is_search = true);
+            self.open.insert(peer, Exchange::search(Carrier::Datagrams));
         }
         has_begun
     }
@@ -67,6 +75,11 @@ impl Exchanges {
         Some(exchange.carrier)
     }
 
+    /// Returns whether an exchange other than a search is open, so that the node at `peer` is a seed or was just heard.
+    pub(super) fn is_addressed(&self, peer: SocketAddr) -> bool {
+        self.open.get(&peer).is_some_and(|exchange| !exchange.is_search)
+    }
+
     pub(super) fn record_answer(&mut self, peer: SocketAddr) {
         self.open.remove(&peer);
     }
@@ -76,10 +89,12 @@ impl Exchanges {
         self.rounds_until_difference = self.rounds_until_difference.saturating_sub(1);
         self.rounds_until_search = self.rounds_until_search.saturating_sub(1);
         self.open.values_mut().for_each(|exchange| exchange.rounds_left -= 1);
-        let unanswered =
-            self.open.iter().find(|(_, it)| it.is_search && it.rounds_left == 0).map(|(peer, _)| *peer);
+        let needs_connection =
+            |it: &Exchange| it.is_search && it.carrier == Carrier::Datagrams && it.rounds_left == 0;
+        let unanswered = self.open.iter().find(|(_, it)| needs_connection(it)).map(|(peer, _)| *peer);
         self.open.retain(|_, exchange| exchange.rounds_left > 0);
-        unanswered.filter(|peer| self.begin(*peer, Carrier::Connection))
+        self.open.extend(unanswered.map(|peer| (peer, Exchange::search(Carrier::Connection))));
+        unanswered
     }
 }
 

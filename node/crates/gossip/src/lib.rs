@@ -147,6 +147,26 @@ impl Gossip {
         self.rounds.store.read(|chitchat, _| nodes::peer_addresses(chitchat)).await
     }
 
+    /// Returns the addresses of the other nodes that have neither left nor been lost, including unannounced ones.
+    pub fn present_addresses(&self) -> Vec<SocketAddr> {
+        self.rounds.state.locked().table.present_addresses().collect()
+    }
+
+    /// Contacts `peer` once, like a seed. Whichever node answers there joins this node's cluster.
+    pub fn contact(&self, peer: SocketAddr) {
+        self.rounds.exchange(peer, Carrier::Connection);
+    }
+
+    /// Sets the incarnations that are known to have ended. Their addresses are no longer trusted.
+    pub fn mark_gone(&self, is_gone: impl Fn(NodeRef) -> bool) {
+        self.rounds.state.locked().table.mark_gone(is_gone);
+    }
+
+    /// Returns the nodes that have left after a drain, and whose heartbeats have ended since.
+    pub fn exited_nodes(&self) -> Vec<NodeRef> {
+        self.rounds.state.locked().table.exited_nodes()
+    }
+
     /// Returns all other known processes with this name or its tag, each with its heartbeat counter. The counter
     /// increases for as long as any node receives gossip from the process.
     pub async fn nodes_named(&self, name: &NodeName) -> Vec<(NodeInfo, u64)> {

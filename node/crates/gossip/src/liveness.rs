@@ -68,6 +68,12 @@ impl Heartbeat {
         self.quiet_rounds >= const { (SILENT_AFTER.as_millis() / GOSSIP_INTERVAL.as_millis()) as u32 }
     }
 
+    /// Returns whether the node is alive, or has just been heard. A node that others have long missed is new to this
+    /// node too, so its rounds don't suffice.
+    pub(super) fn may_be_alive(&self, now: Instant) -> bool {
+        self.liveness == Liveness::Alive || (!self.is_silent() && self.silence(now) < SILENT_AFTER)
+    }
+
     /// Returns the time since any node last heard the node, up to [`LISTED_FOR`].
     pub(super) fn silence(&self, now: Instant) -> Duration {
         LISTED_FOR.saturating_sub(self.listed_until.saturating_duration_since(now))

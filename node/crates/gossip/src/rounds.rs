@@ -127,7 +127,8 @@ impl Rounds {
             self.exchange_with_some();
         } else {
             let summaries = state.table.summaries();
-            for peer in state.table.pick_peers(FANOUT).into_iter().chain(unheard) {
+            let silent = unheard.filter(|peer| state.table.has_present_node(*peer));
+            for peer in state.table.pick_peers(FANOUT).into_iter().chain(silent) {
                 summaries.iter().for_each(|summary| self.sender.send_datagram(peer, summary));
             }
         }

@@ -153,9 +153,10 @@ pub(super) async fn contact_missing_seeds(
             living.map(|(info, _)| info.peer).collect()
         };
         let mut missing = Vec::new();
-        for seed in seeds.addresses().into_iter().filter(|seed| *seed != me && !known.contains(seed)) {
+        for seed in seeds.addresses().into_iter().filter(|seed| *seed != me) {
             match rounds.state.locked().table.reads_summaries(seed) {
                 Some(true) => {} // the rounds have taken over
+                Some(false) if known.contains(&seed) => {}
                 None if spared.contains(&seed) => {}
                 None if began.elapsed() < DATAGRAMS_FIRST_FOR => missing.push((seed, Carrier::Datagrams)),
                 None | Some(false) => missing.push((seed, Carrier::Connection)),

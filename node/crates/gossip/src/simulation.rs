@@ -22,6 +22,8 @@ struct Links {
     nodes: HashMap<SocketAddr, Receivers>,
     is_cut: Option<fn(u16, u16) -> bool>,
     traffic: Traffic,
+    /// The number of messages and datagrams for each address, in the same period as `traffic`.
+    contacts: HashMap<SocketAddr, usize>,
 }
 
 #[derive(Clone)]
@@ -59,7 +61,10 @@ pub fn count_in(phase: Phase, gossip: &Gossip) -> usize {
 impl Network {
     /// The node vanishes when the result is dropped.
     pub async fn start(&self, number: u16, seed: u16) -> Arc<Gossip> {
-        let me = node_info(number);
+        self.start_as(node_info(number), seed).await
+    }
+
+    pub async fn start_as(&self, me: NodeInfo, seed: u16) -> Arc<Gossip> {
         let (inbox_tx, inbox) = mpsc::channel(1_024);
         let channel =
             GossipChannel { sender: Arc::new(Sender { network: self.clone(), from: me.peer }), inbox };
@@ -87,8 +92,14 @@ impl Network {
 
     pub async fn run_for(&self, time: Duration) -> Traffic {
         self.0.locked().traffic = Traffic::default();
+        self.0.locked().contacts.clear();
         tokio::time::sleep(time).await;
         self.0.locked().traffic
+    }
+
+    /// Returns how often the address of a node was contacted in the last [run](Self::run_for).
+    pub fn contacts(&self, number: u16) -> usize {
+        self.0.locked().contacts.get(&node_info(number).peer).copied().unwrap_or(0)
     }
 }
 
@@ -96,7 +107,8 @@ impl Sender {
     /// All rounds of one process coincide. So each sender has its own delay, which spreads the arrivals as real hosts'
     /// clocks do. No heartbeat makes two hops in one round.
     fn deliver(&self, to: SocketAddr, receive: impl FnOnce(&Gossip, &Receivers) + Send + 'static) -> bool {
-        let links = self.network.0.locked();
+        let mut links = self.network.0.locked();
+        *links.contacts.entry(to).or_default() += 1;
         let is_cut = links.is_cut.is_some_and(|is_cut| is_cut(self.from.port(), to.port()));
         let node = links.nodes.get(&to).filter(|node| !is_cut && node.gossip.strong_count() > 0);
         let Some(node) = node.cloned() else { return false };

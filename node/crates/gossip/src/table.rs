@@ -1,4 +1,7 @@
 //! The known nodes with their heartbeats, in a form that is cheap to read in every round.
+//!
+//! An address stands for a node only while that node is *present*. The address of a node that has left or is *lost* may
+//! belong to another cluster with the same secret. One digest or summary sent there would merge the clusters.
 
 use crate::liveness::{Heartbeat, Liveness};
 use crate::nodes::{self, Census};
@@ -34,6 +37,8 @@ struct Entry {
     reads_summaries: bool,
     takeover_after: Duration,
     announced: Option<Box<(NodeInfo, u32)>>,
+    /// Whether the announced incarnation is known to have ended, whatever its heartbeat says.
+    is_gone: bool,
 }
 
 impl NodeTable {
@@ -113,15 +118,49 @@ impl NodeTable {
         census
     }
 
+    pub(super) fn mark_gone(&mut self, is_gone: impl Fn(NodeRef) -> bool) {
+        for entry in &mut self.entries {
+            entry.is_gone = entry.info().is_some_and(|info| is_gone(info.node));
+        }
+    }
+
+    /// Returns the nodes that have announced their own end, and whose heartbeats have ended since.
+    pub(super) fn exited_nodes(&self) -> Vec<NodeRef> {
+        let exited = self.entries.iter().filter(|it| it.has_left() && it.liveness == Liveness::Dead);
+        exited.filter_map(Entry::info).map(|info| info.node).collect()
+    }
+
+    /// Returns whether a digest that lists `processes` comes from this cluster.
+    ///
+    /// A part of the cluster that has restarted shares only names with this node. A copy of the cluster may have the
+    /// same names, but then uses some of them while they are present here.
+    pub(super) fn recognizes(&self, processes: &[ChitchatId]) -> bool {
+        if processes.iter().any(|id| self.find(id).is_ok()) {
+            return true;
+        }
+        let now = Instant::now();
+        let is_listed = |entry: &&Entry| processes.iter().any(|id| id.node_id == entry.id.node_id);
+        let namesakes = Vec::from_iter(self.entries.iter().filter(is_listed));
+        !namesakes.is_empty() && !namesakes.iter().any(|entry| entry.is_present(now))
+    }
+
+    pub(super) fn present_addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        self.present_peers().map(Entry::address)
+    }
+
+    pub(super) fn has_present_node(&self, address: SocketAddr) -> bool {
+        self.present_addresses().any(|present| present == address)
+    }
+
     /// Returns whether a node from before 0.7.0 may be alive. Its heartbeats travel only in digests.
     pub(super) fn has_older_node(&self) -> bool {
         self.entries.iter().any(|it| it.version > 0 && !it.reads_summaries && it.liveness != Liveness::Dead)
     }
 
-    /// Returns `None` if no process with a known state may be alive at `address`.
+    /// Returns `None` if no process with a known state is present at `address`.
     pub(super) fn reads_summaries(&self, address: SocketAddr) -> Option<bool> {
-        let known = self.entries.iter().filter(|it| it.address() == address && it.version > 0);
-        known.filter(|it| it.liveness != Liveness::Dead).map(|it| it.reads_summaries).min()
+        let known = self.present_peers().filter(|it| it.address() == address && it.version > 0);
+        known.map(|it| it.reads_summaries).min()
     }
 
     pub(super) fn summaries(&self) -> Vec<Vec<u8>> {
@@ -152,26 +191,36 @@ impl NodeTable {
         summary.fingerprint == self.fingerprint
     }
 
-    /// Picks up to `count` peers that may be alive, and prefers those that are not silent.
+    /// Picks up to `count` present peers, and prefers those that are not silent.
     pub(super) fn pick_peers(&self, count: usize) -> Vec<SocketAddr> {
         let mut picked = Vec::new();
         for is_silent in [false, true] {
             if picked.len() < count {
-                let fit = self
-                    .peers()
-                    .filter(|it| it.liveness != Liveness::Dead && it.heartbeat.is_silent() == is_silent);
+                let fit = self.present_peers().filter(|it| it.heartbeat.is_silent() == is_silent);
                 picked.extend(fastrand::choose_multiple(fit.map(Entry::address), count - picked.len()));
             }
         }
         picked
     }
 
-    /// Picks any peer, and returns its address if no process there is heard. The whole cluster thus tries each such
-    /// address about once per round.
+    /// Picks any peer, and returns its address if the peer is silent or lost, and no process there is heard. The whole
+    /// cluster thus tries each such address about once per round.
     pub(super) fn pick_unheard_peer(&self) -> Option<SocketAddr> {
-        let is_heard = |entry: &Entry| entry.liveness != Liveness::Dead && !entry.heartbeat.is_silent();
-        let address = fastrand::choose_multiple(self.peers(), 1).pop().filter(|it| !is_heard(it))?.address();
-        self.peers().all(|entry| entry.address() != address || !is_heard(entry)).then_some(address)
+        let now = Instant::now();
+        let is_heard = |entry: &Entry| entry.is_present(now) && !entry.heartbeat.is_silent();
+        let peer = fastrand::choose_multiple(self.peers(), 1).pop()?;
+        if is_heard(peer) || peer.has_left() {
+            return None;
+        }
+        let makes_needless = |other: &Entry| {
+            (other.address() == peer.address() && is_heard(other)) || peer.is_succeeded_by(other)
+        };
+        (!self.entries.iter().any(makes_needless)).then_some(peer.address())
+    }
+
+    fn present_peers(&self) -> impl Iterator<Item = &Entry> {
+        let now = Instant::now();
+        self.peers().filter(move |entry| entry.is_present(now))
     }
 
     fn peers(&self) -> impl Iterator<Item = &Entry> {
@@ -215,10 +264,30 @@ impl Entry {
             reads_summaries: false,
             takeover_after: Duration::ZERO,
             announced: None,
+            is_gone: false,
         }
     }
 
     fn address(&self) -> SocketAddr {
         self.id.gossip_advertise_addr
+    }
+
+    fn info(&self) -> Option<&NodeInfo> {
+        self.announced.as_deref().map(|(info, _)| info)
+    }
+
+    /// Returns whether the node has announced its own end, as a drain does.
+    fn has_left(&self) -> bool {
+        self.info().is_some_and(|info| info.phase == Phase::Dead)
+    }
+
+    fn is_present(&self, now: Instant) -> bool {
+        self.heartbeat.may_be_alive(now) && !self.is_gone && !self.has_left()
+    }
+
+    /// Returns whether `other` is a later process of the same node.
+    fn is_succeeded_by(&self, other: &Self) -> bool {
+        let nodes = self.info().zip(other.info());
+        nodes.is_some_and(|(own, other)| own.name == other.name && own.node.inc < other.node.inc)
     }
 }

@@ -94,6 +94,97 @@ async fn unlisted_nodes_return_after_a_partition() {
     }
 }
 
+/// Returns a later process with the name of the node `name`, at the address of the node `address`.
+fn later_process(name: u16, address: u16) -> NodeInfo {
+    let info = node_info(name);
+    NodeInfo { node: NodeRef { inc: Incarnation(2), ..info.node }, peer: node_info(address).peer, ..info }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_has_left_is_not_contacted() {
+    let network = Network::default();
+    let mut nodes = network.start_all(3).await;
+    sleep(5 * SECOND).await;
+    // The node's earlier process has crashed, and must not be searched either.
+    nodes[2] = network.start_as(later_process(3, 3), 1).await;
+    sleep(10 * SECOND).await;
+    nodes[2].announce_phase(Phase::Dead).await;
+    sleep(SECOND).await;
+    nodes.pop();
+    assert_eq!(nodes[0].exited_nodes(), []);
+
+    nodes.push(network.start(4, 1).await);
+    network.run_for(MINUTE).await;
+    assert_eq!([network.contacts(3), network.contacts(4).min(1)], [0, 1]);
+    assert_eq!(nodes[0].exited_nodes(), [later_process(3, 3).node]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stranger_at_a_lost_address_stays_apart() {
+    // In the second case, the other cluster is a copy with the same names.
+    for (names, is_exit_proven) in [([11, 13], false), ([1, 3], false), ([11, 13], true)] {
+        let network = Network::default();
+        let mut nodes = network.start_all(3).await;
+        let other_seed = network.start_as(later_process(names[0], 11), 11).await;
+        sleep(5 * SECOND).await;
+        nodes.pop();
+        if is_exit_proven {
+            nodes.iter().for_each(|node| node.mark_gone(|node| node == node_info(3).node));
+        } else {
+            sleep(10 * SECOND).await;
+        }
+
+        network.cut(|from, to| from < 3 && to == 3);
+        let stranger = network.start_as(later_process(names[1], 3), 11).await;
+        sleep(SECOND).await;
+        network.cut(|_, _| false);
+        sleep(10 * SECOND).await;
+        // A newcomer learns of the lost node too.
+        nodes.push(network.start(4, 1).await);
+        network.run_for(MINUTE).await;
+
+        assert!(network.contacts(3) > 0);
+        assert_eq!(active_counts(&nodes), [3; 3], "{names:?}");
+        for node in [other_seed, stranger] {
+            assert_eq!(node.peer_addresses().await.len(), 1, "{names:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_node_without_seeds_is_found_again() {
+    for has_restarted in [false, true] {
+        let network = Network::default();
+        let mut nodes = network.start_all(3).await;
+        sleep(5 * SECOND).await;
+        // Node 1 was the only seed.
+        nodes.remove(0);
+        network.cut(|_, _| true);
+        sleep(MINUTE).await;
+        if has_restarted {
+            nodes[1] = network.start_as(later_process(3, 3), 3).await;
+        }
+        network.cut(|_, _| false);
+        sleep(MINUTE).await;
+        assert_eq!(active_counts(&nodes), [2, 2], "restarted: {has_restarted}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_node_at_a_seeds_address_is_accepted() {
+    for phase in [Phase::Active, Phase::Dead] {
+        let network = Network::default();
+        let mut nodes = network.start_all(2).await;
+        nodes[0].announce_phase(phase).await;
+        sleep(5 * SECOND).await;
+        nodes.remove(0);
+        sleep(MINUTE).await;
+        nodes.push(network.start_as(later_process(9, 1), 1).await);
+        sleep(5 * SECOND).await;
+        assert_eq!(active_counts(&nodes), [2, 2], "{phase:?}");
+    }
+}
+
 struct PanickingSender;
 
 impl GossipSender for PanickingSender {

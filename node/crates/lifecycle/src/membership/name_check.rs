@@ -148,8 +148,7 @@ impl NameCheck {
     /// Peers ignore this process while they have a tunnel to an earlier one, which then seems silent too. A silence
     /// therefore counts only if a peer answers both before and after it.
     async fn has_own_address(&self) -> bool {
-        let mut others = self.wait_for_peers().await;
-        others.retain(|addr| *addr != self.own_addr);
+        let others = self.wait_for_peers().await;
         match self.query_known_incarnation(others.clone()).await {
             None => return false,
             Some(Incarnation(0)) => return true,
@@ -168,7 +167,7 @@ impl NameCheck {
     /// Waits until gossip knows other nodes, and returns their addresses.
     async fn wait_for_peers(&self) -> Vec<SocketAddr> {
         loop {
-            let others = self.gossip.peer_addresses().await;
+            let others = self.gossip.present_addresses();
             if !others.is_empty() {
                 return others;
             }
