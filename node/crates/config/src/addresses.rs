@@ -229,7 +229,6 @@ mod tests {
         for (peer, seeds, expected) in [
             ("", &[][..], (known("127.0.0.1:7400"), None)),
             ("", &["127.0.0.1:7401", "localhost:7402", "[::1]:7403"], (known("127.0.0.1:7400"), None)),
-            ("", &["ringway:7400"], (found.clone(), None)),
             ("0.0.0.0:7500", &["ringway:7400"], (known("0.0.0.0:7500"), Some(OwnAddress::Detected(7500)))),
             ("[::]:7400", &[], (known("[::]:7400"), Some(found))),
             ("gw-1.example:7400", &[], (OwnAddress::Named("gw-1.example".to_owned(), 7400), None)),
@@ -241,6 +240,8 @@ mod tests {
                 "{peer} {seeds:?}"
             );
         }
+        let derived = read([""; 3], &["ringway:7400"], true).expect("valid").for_peers;
+        assert_eq!(derived, PeerAddresses::Derived(OwnAddress::Detected(7400)));
     }
 
     #[test]

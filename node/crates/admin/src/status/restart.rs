@@ -191,7 +191,11 @@ fn check_edition(config: &Config, problems: &mut Problems) {
 
 /// Returns the addresses that a node binds, with their settings.
 fn addresses(config: &Config) -> impl Iterator<Item = (&'static str, SocketAddr)> {
-    let peer = config.for_peers.peer().map(|peer| match *peer {
+    let peer = match &config.for_peers {
+        config::PeerAddresses::Derived(peer) => Some(peer),
+        configured => configured.peer(),
+    };
+    let peer = peer.map(|peer| match *peer {
         OwnAddress::Literal(address) => ("peer", address),
         OwnAddress::Named(_, port) | OwnAddress::Detected(port) => {
             ("peer", (Ipv4Addr::UNSPECIFIED, port).into())

@@ -45,6 +45,8 @@ pub enum PeerAddresses {
     },
     /// Only `advertise` is known before the start. [`Arrival::peer`] gives the address to listen at.
     Advertised(OwnAddress),
+    /// Neither is set. The node advertises this address, which depends on the seeds, and listens on all interfaces.
+    Derived(OwnAddress),
 }
 
 impl PeerAddresses {
@@ -65,7 +67,7 @@ impl PeerAddresses {
             (Some(peer), None) => Self::Same(peer),
             (None, Some(advertise)) if advertise.is_exposed() => Self::Advertised(advertise),
             (None, Some(advertise)) => Self::Separate { peer: OwnAddress::Literal(LOCAL_PEER), advertise },
-            (None, None) if joins_other_hosts => Self::Same(OwnAddress::Detected(PEER_PORT)),
+            (None, None) if joins_other_hosts => Self::Derived(OwnAddress::Detected(PEER_PORT)),
             (None, None) => Self::Same(OwnAddress::Literal(LOCAL_PEER)),
         }
     }
@@ -74,7 +76,7 @@ impl PeerAddresses {
     pub fn peer(&self) -> Option<&OwnAddress> {
         match self {
             Self::Same(peer) | Self::Separate { peer, .. } => Some(peer),
-            Self::Advertised(_) => None,
+            Self::Advertised(_) | Self::Derived(_) => None,
         }
     }
 
@@ -82,15 +84,18 @@ impl PeerAddresses {
     pub fn advertise(&self) -> Option<&OwnAddress> {
         match self {
             Self::Same(_) => None,
-            Self::Separate { advertise, .. } | Self::Advertised(advertise) => Some(advertise),
+            Self::Separate { advertise, .. } | Self::Advertised(advertise) | Self::Derived(advertise) => {
+                Some(advertise)
+            }
         }
     }
 
     pub fn dialed(&self) -> &OwnAddress {
         match self {
-            Self::Same(dialed) | Self::Separate { advertise: dialed, .. } | Self::Advertised(dialed) => {
-                dialed
-            }
+            Self::Same(dialed)
+            | Self::Separate { advertise: dialed, .. }
+            | Self::Advertised(dialed)
+            | Self::Derived(dialed) => dialed,
         }
     }
 }

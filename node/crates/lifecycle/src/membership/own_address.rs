@@ -31,7 +31,20 @@ pub async fn find_own_address(config: &Config) -> anyhow::Result<(SocketAddr, Op
             let advertise = select_address("advertise", advertise, None, seeds).await?;
             Ok((find_arrival(advertise, config.peers_behind_proxy).peer(advertise), Some(advertise)))
         }
+        PeerAddresses::Derived(advertise) => {
+            let advertise = select_address("peer", advertise, None, seeds).await?;
+            Ok((widest_free_address(advertise), Some(advertise)))
+        }
     }
+}
+
+/// Returns all interfaces, so that peers with other seeds reach this node too. Returns only `own` if the port is in use
+/// at another address of this host.
+fn widest_free_address(own: SocketAddr) -> SocketAddr {
+    let all = on_all_interfaces(own);
+    let Err(error) = TcpListener::bind(all) else { return all };
+    tracing::warn!(%error, "can't listen for peers at {all}, so this node listens only at {own}: set peer to keep that");
+    own
 }
 
 fn find_arrival(advertise: SocketAddr, peers_behind_proxy: bool) -> Arrival {
@@ -242,6 +255,15 @@ mod tests {
         assert_eq!(find_arrival(proxy.local_addr().expect("a bound socket"), false), Arrival::LocalProxy);
         assert_eq!(find_arrival(free, true), Arrival::LocalProxy, "the proxy may start after the node");
         assert_eq!(find_arrival(free, false), Arrival::Direct);
+    }
+
+    #[test]
+    fn derived_address_listens_everywhere_unless_a_neighbor_has_the_port() {
+        let free = SocketAddr::from(([127, 0, 0, 1], 0));
+        assert!(widest_free_address(free).ip().is_unspecified());
+        let neighbor = TcpListener::bind(free).expect("a free port");
+        let own = SocketAddr::from(([127, 0, 0, 2], neighbor.local_addr().expect("a bound socket").port()));
+        assert_eq!(widest_free_address(own), own);
     }
 
     #[test]
