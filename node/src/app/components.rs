@@ -132,7 +132,13 @@ impl Components {
         let auth = Arc::new(Authenticator::new(context).updated(&routes, config.trusted_proxies.clone())?);
         let latest_auth = LatestAuth::new(routes.clone(), auth.clone());
 
-        let network = StateNetwork { cluster: cluster.clone(), peers: peers.clone(), zone: me.zone.clone() };
+        let network = StateNetwork {
+            cluster: cluster.clone(),
+            peers: peers.clone(),
+            zone: me.zone.clone(),
+            address: me.peer,
+            seeds: config.seeds.iter().cloned().collect(),
+        };
         let limits = StateLimits::from(&config.state_folders);
         let nodes = AllNodes::new(cluster.clone(), peers.clone());
         let callers = Arc::new(CallerDirectory { names, nodes: nodes.clone(), auth: latest_auth.clone() });

@@ -6,7 +6,9 @@ use proto::wire::{Phase, StateStream, WireVersion};
 use ringway_cluster::{Cluster, PeerWait};
 use ringway_peer::{OpenStream, Peers};
 use ringway_runtime::{BoxFuture, awake, boxed};
+use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::futures::Notified;
@@ -16,6 +18,9 @@ pub struct StateNetwork {
     pub cluster: Arc<Cluster>,
     pub peers: Arc<Peers>,
     pub zone: Option<Zone>,
+    /// The address that other nodes dial.
+    pub address: SocketAddr,
+    pub seeds: BTreeSet<String>,
 }
 
 impl StateNetwork {
@@ -69,6 +74,7 @@ impl Network for StateNetwork {
         StatePeer {
             name: self.cluster.name().clone(),
             node: self.cluster.me(),
+            address: self.address,
             zone: self.zone.clone(),
             is_active: self.cluster.phase() == Phase::Active,
             is_draining: self.is_draining(),
@@ -88,6 +94,7 @@ impl Network for StateNetwork {
             .map(|info| StatePeer {
                 name: info.name.clone(),
                 node: info.node,
+                address: info.peer,
                 zone: info.zone.clone(),
                 is_active: info.phase == Phase::Active,
                 is_draining: info.phase == Phase::Draining,
@@ -131,6 +138,10 @@ impl Network for StateNetwork {
             _ if missing <= self.cluster.forgotten().count() => Seeds::Forgotten,
             _ => Seeds::Missing,
         }
+    }
+
+    fn seed_names(&self) -> BTreeSet<String> {
+        self.seeds.clone()
     }
 
     fn is_forgotten(&self, name: &NodeName) -> bool {

@@ -87,5 +87,6 @@ pub use disk::store::Store;
 pub use error::{Result, StateError, run_blocking};
 pub use folder::working::{WorkingFolder, remove as remove_tree};
 pub use network::{FrameLink, Network, Seeds, StatePeer};
+pub use roster::FormerCluster;
 pub use states::{OpenMode, SHARED_CALLER, StateLimits, States, caller_state_id, random_state_id};
 pub use volume::Volume;

@@ -8,9 +8,11 @@ use ringway_runtime::BoxFuture;
 use ringway_runtime::awake::timeout;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::fmt::Debug;
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::sync::futures::Notified;
 use tokio::sync::mpsc;
@@ -21,6 +23,8 @@ const FRAMES_MAX: usize = 64;
 pub struct StatePeer {
     pub name: NodeName,
     pub node: NodeRef,
+    /// The address that other nodes dial.
+    pub address: SocketAddr,
     pub zone: Option<Zone>,
     /// Whether the node is neither joining nor draining.
     pub is_active: bool,
@@ -67,6 +71,11 @@ pub trait Network: Debug + Send + Sync {
     fn is_draining(&self) -> bool;
 
     fn seeds(&self) -> Seeds;
+
+    /// Returns the seeds as configured.
+    fn seed_names(&self) -> BTreeSet<String> {
+        BTreeSet::new()
+    }
 
     /// Returns whether an operator has declared the node permanently gone.
     fn is_forgotten(&self, name: &NodeName) -> bool;

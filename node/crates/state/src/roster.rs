@@ -4,10 +4,31 @@ use super::copy::CopyStatus;
 use super::error::Result;
 use super::states::States;
 use super::transfer::StoreRequest;
+use crate::decide::standing::Place;
+use crate::network::Network;
 use crate::timers::TICK;
+use proto::id::NodeName;
 use ringway_runtime::MutexExt;
 use ringway_runtime::periodic;
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+/// The cluster that this node was in before its restart.
+#[derive(Debug)]
+pub struct FormerCluster {
+    /// The peers that this node has not seen leave, with their last addresses.
+    pub peers: Vec<(NodeName, SocketAddr)>,
+    /// Whether this node has the same address and seeds as it had then.
+    pub is_place_unchanged: bool,
+}
+
+impl States {
+    pub fn former_cluster(&self) -> FormerCluster {
+        let roster = &self.store().former_roster;
+        let is_place_unchanged = roster.place == Some(own_place(self.network()));
+        FormerCluster { peers: roster.addresses.clone(), is_place_unchanged }
+    }
+}
 
 /// Keeps the stored roster up to date until the node stops.
 pub(super) async fn run(states: &States) {
@@ -48,6 +69,7 @@ pub(super) async fn persist(states: &States) -> Result<()> {
         return Ok(());
     }
 
+    roster.place = Some(own_place(network));
     roster.peers.extend(network.others().into_iter().map(|peer| (peer.name, peer.node)));
     roster.peers.sort();
     roster.peers.dedup_by(|(name, _), (other_name, _)| name == other_name);
@@ -67,4 +89,8 @@ pub(super) async fn persist(states: &States) -> Result<()> {
         return Ok(());
     }
     states.store().run(move || Ok(store.save_roster(roster)?)).await
+}
+
+fn own_place(network: &dyn Network) -> Place {
+    Place { address: network.me().address, seeds: network.seed_names() }
 }

@@ -256,7 +256,15 @@ impl Cluster {
             let mut state = self.network_state.locked();
             state.starts += 1;
             let node = NodeRef { tag: Tag(letter.into()), inc: Incarnation(state.starts) };
-            let me = StatePeer { name, node, zone: state.zone.clone(), is_active: true, is_draining: false };
+            let address = ([127, 0, 0, 1], 0).into();
+            let me = StatePeer {
+                name,
+                node,
+                address,
+                zone: state.zone.clone(),
+                is_active: true,
+                is_draining: false,
+            };
             let network = Arc::new(FakeNetwork {
                 me: me.clone(),
                 state: self.network_state.clone(),

@@ -2,6 +2,7 @@
 
 pub(crate) mod aging;
 pub(crate) mod continuation;
+mod expected;
 pub(crate) mod expiry;
 pub mod placement;
 pub(crate) mod rejection;

@@ -9,13 +9,14 @@
 //! In a new tenure, the node does not know which states exist. It is *informed* once it has compared its list with all
 //! peers, and either one of them was informed or no former peer is missing.
 
+use super::expected::ExpectedPeers;
 use super::rules::Rule;
 use crate::network::{Seeds, StatePeer};
 use crate::timers::{DRAINED_MEMORY, RESTART_GRACE};
 use proto::id::{NodeName, NodeRef};
 use serde::{Deserialize, Serialize};
-use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,6 +32,17 @@ pub(crate) struct Roster {
     /// The other nodes that have neither drained nor been replaced.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) expected: Vec<NodeName>,
+    /// The last addresses of the expected nodes. Versions before 0.8.0 drop this field and the next three.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) addresses: Vec<(NodeName, SocketAddr)>,
+    /// The dead nodes that are expected again once this node has a peer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) excused: Vec<NodeName>,
+    /// The nodes that are no longer expected, the earliest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) former: Vec<NodeName>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) place: Option<Place>,
     /// The nodes that have drained recently.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) drained: Vec<NodeName>,
@@ -43,6 +55,13 @@ pub(crate) struct Roster {
     /// See [`Standing::has_lost_peer`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_lost_peer: bool,
+}
+
+/// Where a node ran, and where it looked for its cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Place {
+    pub(crate) address: SocketAddr,
+    pub(crate) seeds: BTreeSet<String>,
 }
 
 /// The membership and the lease as a node sees them at one moment.
@@ -89,8 +108,7 @@ pub(crate) struct Standing {
     departed: BTreeMap<NodeName, NodeRef>,
     /// The peers whose lists this node has read in this tenure, and whether each was informed.
     compared: BTreeMap<NodeRef, bool>,
-    /// The active peers, and those that died without a successor.
-    expected: BTreeSet<NodeName>,
+    expected: ExpectedPeers,
     /// The peers that have stopped and not compared lists since, each with the time of its stop.
     restarting: BTreeMap<NodeName, Duration>,
     /// The absent nodes that this node saw drain, each with the time of its exit.
@@ -109,7 +127,7 @@ impl Standing {
             knows_cluster: has_states && has_saved_roster,
             has_lost_peer: roster.has_lost_peer || !roster.peers.is_empty(),
             awaited: roster.peers.iter().cloned().collect(),
-            expected: roster.expected.iter().cloned().collect(),
+            expected: ExpectedPeers::new(roster),
             drained: roster.drained.iter().map(|name| (name.clone(), Duration::ZERO)).collect(),
             interrupted: roster.interrupted.iter().map(|name| (name.clone(), Duration::ZERO)).collect(),
             ..Self::default()
@@ -128,8 +146,8 @@ impl Standing {
         self.knows_cluster |=
             current.is_leased && !(current.seeds == Seeds::Missing && Rule::AwaitSeeds.is_enabled());
         self.has_skipped_seeds |= current.is_leased && current.seeds == Seeds::Forgotten;
-        self.update_expected_peers(&current.others);
-        self.expected.retain(|name| *name != current.me.name && !is_forgotten(name));
+        self.expected.observe(&current.others);
+        self.expected.dismiss(|name| *name == current.me.name || is_forgotten(name));
         if !self.is_informed {
             self.update_awaited_peers(&current, is_forgotten);
         }
@@ -195,24 +213,6 @@ impl Standing {
             |peer: &StatePeer| !current.has_peer(peer.node) && !self.has_compared(peer.node);
         if !self.is_informed && last.others.iter().any(has_left_unread) {
             self.compared.clear();
-        }
-    }
-
-    fn update_expected_peers(&mut self, others: &[StatePeer]) {
-        let present = LazyCell::new(|| BTreeSet::from_iter(others.iter().map(|other| &other.name)));
-        for peer in others {
-            if peer.is_draining {
-                // An operator who drains the last other node has chosen a cluster of one.
-                if self.expected.remove(&peer.name) && others.iter().all(|other| !other.is_active) {
-                    self.expected.clear();
-                }
-            } else if peer.is_active && !self.expected.contains(&peer.name) {
-                // A node with a new name replaces one that has died.
-                if let Some(replaced) = self.expected.iter().find(|name| !present.contains(name)).cloned() {
-                    self.expected.remove(&replaced);
-                }
-                self.expected.insert(peer.name.clone());
-            }
         }
     }
 
@@ -336,7 +336,7 @@ impl Standing {
 
     /// Returns the nodes that have died and were not replaced by a new node.
     pub(crate) fn dead_nodes(&self) -> Vec<NodeName> {
-        self.expected.iter().filter(|name| !self.is_live_peer(name)).cloned().collect()
+        self.expected.names().filter(|name| !self.is_live_peer(name)).cloned().collect()
     }
 
     fn is_live_peer(&self, name: &NodeName) -> bool {
@@ -345,24 +345,23 @@ impl Standing {
 
     /// Returns the nodes that have to drain, or be forgotten, before this node counts as a single-node cluster.
     pub(crate) fn expected_nodes(&self) -> Vec<NodeName> {
-        self.expected.iter().cloned().collect()
+        self.expected.names().cloned().collect()
     }
 
     pub(crate) fn drained_nodes(&self) -> Vec<NodeName> {
         self.drained.keys().filter(|_| self.interrupted.is_empty()).cloned().collect()
     }
 
-    /// Returns the part of the standing that is saved across restarts. The caller adds the present peers and the
-    /// ended incarnations.
+    /// Returns the part of the standing that is saved across restarts. The caller adds the present peers, the
+    /// ended incarnations and the place.
     pub(crate) fn to_roster(&self) -> Roster {
         Roster {
             peers: self.awaited_nodes().into_iter().chain(self.departed.clone()).collect(),
-            ended: Vec::new(),
             is_blank: self.has_never_joined(),
             has_lost_peer: self.has_lost_peer,
-            expected: self.expected_nodes(),
             drained: self.drained.keys().cloned().collect(),
             interrupted: self.interrupted.keys().cloned().collect(),
+            ..self.expected.to_roster()
         }
     }
 

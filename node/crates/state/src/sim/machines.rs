@@ -99,6 +99,7 @@ impl Machines {
         StatePeer {
             name: name.clone(),
             node,
+            address: ([127, 0, 0, 1], 0).into(),
             zone: zone.clone(),
             is_active: phase == Phase::Active,
             is_draining: phase == Phase::Draining,

@@ -8,6 +8,7 @@ fn peer(letter: char) -> StatePeer {
     StatePeer {
         name: name.to_string().parse().expect("a name"),
         node,
+        address: ([127, 0, 0, 1], name as u16).into(),
         zone: None,
         is_active: name == letter,
         is_draining: name != letter,
@@ -129,4 +130,48 @@ fn roster_keeps_a_departed_peer_until_pointers_are_stored() {
     assert_eq!(standing.to_roster().peers.len(), 1);
     standing.record_pointers_stored();
     assert_eq!(standing.to_roster().peers, []);
+}
+
+#[test]
+fn only_a_new_name_replaces_a_dead_node() {
+    // Node `c` dies first.
+    for (views, is_missed) in [
+        (["bcd", "bd", "Bd", "d", "bd"].as_slice(), true),
+        (&["bc", "b", "B", "", "b"], true),
+        (&["bc", "b", "B", ""], false),
+        (&["bc", "b", "be"], false),
+        (&["bc", "b", "be", "Be", "e", "be"], false),
+    ] {
+        for restarts in [false, true] {
+            let mut standing = Standing::default();
+            for view in views {
+                if restarts {
+                    let stored = serde_json::to_vec(&standing.to_roster()).expect("JSON");
+                    standing = Standing::new(true, &serde_json::from_slice(&stored).expect("a roster"));
+                }
+                standing.see(view);
+            }
+            let missed = Vec::from_iter(is_missed.then(|| peer('c').name));
+            assert_eq!(standing.dead_nodes(), missed, "{views:?}, restarts: {restarts}");
+        }
+    }
+}
+
+#[test]
+fn roster_has_addresses_of_peers_that_have_not_left() {
+    let mut standing = Standing::default();
+    standing.see("bcd");
+    standing.see("Bd");
+    let addresses = ['c', 'd'].map(peer).map(|peer| (peer.name, peer.address));
+    assert_eq!(Standing::new(true, &standing.to_roster()).to_roster().addresses, addresses);
+    standing.see("D");
+    assert_eq!(standing.to_roster().addresses, []);
+}
+
+#[test]
+fn roster_of_0_7_0_tells_a_returning_node_from_a_new_one() {
+    let stored = r#"{"members": [], "ended": [], "expected": ["c"], "drained": ["b"]}"#;
+    let mut standing = Standing::new(true, &serde_json::from_str(stored).expect("a roster"));
+    standing.see("b");
+    assert_eq!(standing.dead_nodes(), [peer('c').name]);
 }
