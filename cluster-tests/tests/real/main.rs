@@ -51,6 +51,7 @@ mod imported;
 mod installs;
 mod isolated;
 mod join;
+mod join_addresses;
 mod join_names;
 mod join_refused;
 mod kubernetes;

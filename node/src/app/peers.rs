@@ -18,6 +18,7 @@ use ringway_gossip::{Carrier, Gossip, GossipChannel, GossipSender, SeedResolver}
 use ringway_lifecycle::membership::command_check::CommandCheck;
 use ringway_lifecycle::membership::effects::EffectRunner;
 use ringway_lifecycle::membership::forgotten_machines;
+use ringway_lifecycle::membership::former_peers::FormerPeers;
 use ringway_lifecycle::membership::joining::{join, run_membership};
 use ringway_lifecycle::membership::lease_driver::{maintain_lease, maintain_lifelines};
 use ringway_lifecycle::membership::name_check::NameCheck;
@@ -150,7 +151,9 @@ impl PeerService {
         let name_check = NameCheck { gossip: gossip.clone(), runner: runner.clone(), own_addr: me.peer };
         tasks.spawn(run_membership(Arc::new(name_check), me, self.accounts.clone(), self.states.clone()));
         tasks.spawn_essential("the command check stopped", commands.clone().run());
-        tasks.spawn(join(gossip.clone(), runner.clone(), !seeds.snapshot().is_empty(), may_lack_state));
+        let former_peers = FormerPeers::new(self.states.former_cluster(), gossip.clone());
+        let has_contacts = !seeds.snapshot().is_empty() || !former_peers.is_empty();
+        tasks.spawn(join(gossip.clone(), runner.clone(), has_contacts, may_lack_state));
 
         let endpoint = runner.endpoint.clone();
         let (lifelines, lifeline_events) = Lifelines::new(endpoint.clone());
@@ -163,7 +166,7 @@ impl PeerService {
         tasks.spawn(forgotten_machines::sync(gossip.clone(), runner.clone()));
         let (endpoint, checking) = (
             runner.endpoint.clone(),
-            check_seeds(cluster.clone(), peers.clone(), seeds.clone(), self.local_only),
+            check_seeds(cluster.clone(), peers.clone(), seeds.clone(), former_peers, self.local_only),
         );
         tasks.spawn(async move {
             // The check also starts the time after which a node serves alone.

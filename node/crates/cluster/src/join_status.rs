@@ -1,7 +1,8 @@
 //! Describes the results of contacting the seeds: for the log, for `/readyz` while joining, and for `/v1/members`.
 
+use proto::id::NodeName;
 use proto::wire::codec::FRAME_VERSION;
-use ringway_decisions::seeds::SeedProbe;
+use ringway_decisions::seeds::{FormerPeerProbe, SeedProbe};
 use std::fmt::Write;
 use std::net::SocketAddr;
 use tokio::time::Instant;
@@ -12,16 +13,24 @@ const PROBLEMS_SHOWN: usize = 8;
 #[derive(Clone, Debug, Default)]
 pub struct JoinStatus {
     pub seeds: Vec<SeedStatus>,
+    /// Empty unless the node is joining and alone.
+    pub former_peers: Vec<FormerPeerStatus>,
     /// When a joining node will start alone if nothing changes.
     pub alone_at: Option<Instant>,
 }
 
 impl JoinStatus {
-    /// Returns whether a silent seed, rather than a mistake in the settings, keeps the node from joining.
+    /// Returns whether a silent node, rather than a mistake in the settings, keeps the node from joining.
     pub(crate) fn is_cut_off(&self) -> bool {
         // A hung node accepts connections, and so looks like another program.
         let is_silent = |seed: &SeedStatus| matches!(seed.probe, SeedProbe::Silent | SeedProbe::NotRingway);
-        self.alone_at.is_some() && self.seeds.iter().any(is_silent)
+        let has_silent_peer = self.former_peers.iter().any(|peer| peer.probe == FormerPeerProbe::Silent);
+        self.alone_at.is_some() && (has_silent_peer || self.seeds.iter().any(is_silent))
+    }
+
+    /// Returns whether a former peer is known to run, although this node has not joined it.
+    pub fn is_running(&self, name: &NodeName) -> bool {
+        self.former_peers.iter().any(|peer| peer.name == *name && peer.probe == FormerPeerProbe::Running)
     }
 
     /// Counts the seed addresses at which no node of this cluster was found. A name's IPv4 and IPv6 addresses are the same hosts.
@@ -56,10 +65,37 @@ impl SeedStatus {
     }
 }
 
+/// The status of a peer that this node had before its restart, and has not seen leave.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FormerPeerStatus {
+    pub name: NodeName,
+    pub address: SocketAddr,
+    pub probe: FormerPeerProbe,
+}
+
+impl FormerPeerStatus {
+    /// Returns why this node waits for the peer, and the remedy.
+    pub fn problem(&self) -> Option<String> {
+        let Self { name, address, probe } = self;
+        match probe {
+            FormerPeerProbe::Pending | FormerPeerProbe::Absent => None,
+            FormerPeerProbe::Running => Some(format!(
+                "this node's cluster still runs, with {name} at {address}, but no seed leads there: add \
+                 `--seed {address}`; to leave that cluster, give this node another secret"
+            )),
+            FormerPeerProbe::Silent => Some(format!(
+                "{name} was in this node's cluster, and does not answer at {address}: start it, or let TCP and UDP \
+                 pass; if it is gone for good, run `ringway forget {name}`"
+            )),
+        }
+    }
+}
+
 impl JoinStatus {
     /// Explains why this node has not joined yet.
     pub fn explain(&self) -> String {
-        let mut problems: Vec<_> = self.seeds.iter().filter_map(|seed| seed.problem.as_deref()).collect();
+        let mut problems: Vec<_> = self.seeds.iter().filter_map(|seed| seed.problem.clone()).collect();
+        problems.extend(self.former_peers.iter().filter_map(FormerPeerStatus::problem));
         problems.dedup();
         let more = problems.len().saturating_sub(PROBLEMS_SHOWN);
         problems.truncate(PROBLEMS_SHOWN);
@@ -144,7 +180,7 @@ mod tests {
         let own_addr = SocketAddr::from(([10, 0, 0, 1], 1));
         let seeds =
             seeds.map(|(seed, address, probe)| SeedStatus::new(seed, address.parse().ok(), probe, own_addr));
-        assert_eq!(JoinStatus { seeds: seeds.into(), alone_at: None }.count_missing(), 2);
+        assert_eq!(JoinStatus { seeds: seeds.into(), ..JoinStatus::default() }.count_missing(), 2);
     }
     use std::time::Duration;
 

@@ -64,9 +64,31 @@ impl SeedProbe {
     }
 }
 
+/// The result of probing a peer that the node had before its restart, and has not seen leave.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FormerPeerProbe {
+    Pending,
+    /// Nothing listens at the peer's address, or another node does.
+    Absent,
+    Silent,
+    Running,
+}
+
 /// Returns how long a node waits before starting alone, or `None` if a live node exists that it can't join: it would
 /// report ready without serving that node's sessions.
-pub fn start_alone_delay(probes: &[SeedProbe]) -> Option<Ms> {
+pub fn start_alone_delay(seeds: &[SeedProbe], former_peers: &[FormerPeerProbe]) -> Option<Ms> {
+    let as_seed = |probe: &FormerPeerProbe| match probe {
+        FormerPeerProbe::Pending => SeedProbe::Pending,
+        FormerPeerProbe::Absent => SeedProbe::Refused,
+        FormerPeerProbe::Silent => SeedProbe::Silent,
+        FormerPeerProbe::Running => SeedProbe::OneWay,
+    };
+    let former_peers = Vec::from_iter(former_peers.iter().map(as_seed));
+    // Counted apart, since wrong seeds that refuse connections say nothing about a partition.
+    Some(delay_for(seeds)?.max(delay_for(&former_peers)?))
+}
+
+fn delay_for(probes: &[SeedProbe]) -> Option<Ms> {
     let most_are_known = SeedCounts::from_probes(probes).is_complete(SILENT_SEED_TIMEOUT);
     let silence = if most_are_known { SILENT_SEED_TIMEOUT } else { PARTITION_TIMEOUT };
     probes.iter().try_fold(STARTUP_WAIT, |longest, probe| {
@@ -123,8 +145,8 @@ mod tests {
     fn node_never_starts_alone_if_a_live_seed_is_unjoinable() {
         use SeedProbe::{Joined, NoUdp, OneWay, OtherCluster, OtherVersion, Refused, Silent};
         for living in [OtherCluster, OtherVersion(2), NoUdp, OneWay] {
-            assert_eq!(start_alone_delay(&[Refused, living, Joined]), None, "{living:?}");
-            assert_eq!(start_alone_delay(&[living, Silent]), None, "{living:?}");
+            assert_eq!(start_alone_delay(&[Refused, living, Joined], &[]), None, "{living:?}");
+            assert_eq!(start_alone_delay(&[living, Silent], &[]), None, "{living:?}");
         }
     }
 
@@ -142,7 +164,22 @@ mod tests {
             (&[Pending, Silent, Silent, Refused], PARTITION_TIMEOUT),
             (&[NoNameServer], PARTITION_TIMEOUT),
         ] {
-            assert_eq!(start_alone_delay(probes), Some(wait), "{probes:?}");
+            assert_eq!(start_alone_delay(probes, &[]), Some(wait), "{probes:?}");
+        }
+    }
+
+    #[test]
+    fn former_peers_count_whatever_the_seeds_answer() {
+        use FormerPeerProbe::{Absent, Pending, Running, Silent};
+        for (former_peers, wait) in [
+            ([Absent, Running], None),
+            ([Absent, Absent], Some(STARTUP_WAIT)),
+            ([Absent, Pending], Some(SILENT_SEED_TIMEOUT)),
+            ([Silent, Silent], Some(PARTITION_TIMEOUT)),
+        ] {
+            for seeds in [[].as_slice(), &[SeedProbe::Refused; 3]] {
+                assert_eq!(start_alone_delay(seeds, &former_peers), wait, "{former_peers:?} {seeds:?}");
+            }
         }
     }
 

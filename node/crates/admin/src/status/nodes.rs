@@ -70,7 +70,8 @@ pub(super) fn check(admin: &Admin, list: &NodeList, problems: &mut Problems) {
         );
     }
 
-    let dead = admin.states.missed_nodes();
+    let mut dead = admin.states.missed_nodes();
+    dead.retain(|name| !cluster.join_status().borrow().is_running(name));
     for name in &dead {
         let remedy = format!(
             "start or replace the node, or run `ringway forget NAME` if it is gone for good; {ONE_AT_A_TIME}"

@@ -2,6 +2,7 @@
 //! found or the seed timeout passes.
 
 use super::effects::EffectRunner;
+use super::exits;
 use super::missed_changes::MissedChanges;
 use super::name_check::NameCheck;
 use super::past_verdicts;
@@ -32,6 +33,7 @@ pub async fn run_membership(
     name_check.gossip.announce(&NodeInfo { node: cluster.me(), phase: cluster.phase(), ..me }).await;
     tokio::try_join!(
         follow_gossip(&name_check),
+        exits::sync(&name_check.gossip, &name_check.runner),
         exchange_state(&name_check.gossip, cluster, &accounts, &states)
     )?;
     Ok(())
@@ -88,12 +90,13 @@ async fn exchange_state(
 
 /// Activates the node once it finds a peer or times out.
 ///
-/// A node without seeds is active at once, unless it `may_lack_state`. It may then be the seed of running nodes, and an
-/// empty state that it created before they find it would replace the real one.
+/// A node `has_contacts` if it has seeds or [former peers](super::former_peers). Without any it is active at once, unless
+/// it `may_lack_state`. It may then be the seed of running nodes, and an empty state that it created before they find it
+/// would replace the real one.
 pub async fn join(
     gossip: Arc<Gossip>,
     runner: Arc<EffectRunner>,
-    has_seeds: bool,
+    has_contacts: bool,
     may_lack_state: bool,
 ) -> anyhow::Result<()> {
     runner.endpoint.turns.wait_for_address().await;
@@ -101,20 +104,20 @@ pub async fn join(
     let cluster = &runner.cluster;
     let mut topology_rx = cluster.watch_topology();
     let is_alive = |info: &&NodeInfo| info.phase != Phase::Dead;
-    if has_seeds || may_lack_state {
+    if has_contacts || may_lack_state {
         tokio::select! {
             _ = topology_rx.wait_for(|topology| topology.view.nodes().iter().filter(is_alive).count() > 1) => {}
-            () = seed_timeout(cluster), if has_seeds => {
+            () = seed_timeout(cluster), if has_contacts => {
                 tracing::warn!("no other node found; serving alone and retrying the seeds");
             }
-            () = tokio::time::sleep(CONTACT_TIMEOUT), if !has_seeds => {}
+            () = tokio::time::sleep(CONTACT_TIMEOUT), if !has_contacts => {}
         }
     }
     past_verdicts::learn_and_activate(&runner, &gossip).await;
     std::future::pending().await
 }
 
-/// Waits until the deadline for finding a node at the seeds has passed.
+/// Waits until the deadline for finding a seed or a former peer has passed.
 async fn seed_timeout(cluster: &Cluster) {
     let mut join_status = cluster.join_status();
     loop {

@@ -1,10 +1,12 @@
 //! Cluster membership: finding this node's address ([`own_address`]), joining ([`joining`], [`seed_check`],
-//! [`command_check`], [`past_verdicts`]) under a unique name ([`name_check`]), sharing operators' decisions
+//! [`former_peers`], [`command_check`], [`past_verdicts`]) under a unique name ([`name_check`]), sharing operators' decisions
 //! ([`forgotten_machines`], [`retired_upstreams`]), and reacting when nodes join, leave or die ([`effects`]).
 
 pub mod command_check;
 pub mod effects;
+mod exits;
 pub mod forgotten_machines;
+pub mod former_peers;
 pub mod joining;
 pub mod lease_driver;
 mod missed_changes;

@@ -1,6 +1,7 @@
 //! Probes each seed, and reports why this node can't join through it. Until all seeds are identified, a node missing
 //! from the view may merely be undiscovered.
 
+use super::former_peers::FormerPeers;
 use crate::timers::{FIRST_PROBE_DELAY, JOIN_GRACE, JOINING_SEED_POLL, SEED_LOG_DELAY, SEED_POLL};
 use proto::wire::Phase;
 use ringway_cluster::Cluster;
@@ -20,7 +21,7 @@ use tokio::time::Instant;
 /// Limit on concurrent probes, for names with many addresses.
 const CONCURRENT_PROBES_MAX: usize = 64;
 
-/// Probes the seeds forever, except those that have been in the view.
+/// Probes the seeds forever, except those that have been in the view. A node that is alone asks its `former_peers` too.
 ///
 /// # Errors
 /// If the seeds' names resolve to addresses that the joining node can never join.
@@ -28,6 +29,7 @@ pub async fn check_seeds(
     cluster: Arc<Cluster>,
     peers: Arc<Peers>,
     seeds: SeedResolver,
+    mut former_peers: FormerPeers,
     local_only: Option<LocalOnly>,
 ) -> anyhow::Result<()> {
     let began = Instant::now();
@@ -44,17 +46,22 @@ pub async fn check_seeds(
             anyhow::bail!(refusal);
         }
 
-        let found = check.probe_all(&cluster, &peers, &seeds).await;
+        let addresses = seeds.addresses();
+        let (found, former) = tokio::join!(
+            check.probe_all(&cluster, &peers, &seeds),
+            former_peers.check(&cluster, &peers, &addresses)
+        );
         check.log_problems(&found, cluster.phase());
         let probes: Vec<_> = found.iter().map(|seed| seed.probe).collect();
         let elapsed_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let alone_after = seeds::start_alone_delay(&probes);
+        let former_probes: Vec<_> = former.iter().map(|peer| peer.probe).collect();
+        let alone_after = seeds::start_alone_delay(&probes, &former_probes);
         if alone_after.is_none() {
             last_found_at = Instant::now();
         }
         let alone_at = alone_after.map(|after| last_found_at + Duration::from_millis(after));
         let are_seeds_known = seeds::SeedCounts::from_probes(&probes).is_complete(elapsed_ms);
-        cluster.set_join_status(are_seeds_known, JoinStatus { seeds: found, alone_at });
+        cluster.set_join_status(are_seeds_known, JoinStatus { seeds: found, former_peers: former, alone_at });
         let is_awaited = cluster.phase() == Phase::Joining || probes.contains(&SeedProbe::Pending);
         let pause = if is_awaited { JOINING_SEED_POLL } else { SEED_POLL };
         tokio::select! {
