@@ -130,8 +130,8 @@ pub enum Mode {
     /// Exits with 1 if data is lost or leaked, a call runs twice or gets no answer, a node exits, or a call fails or a
     /// server restarts without a fault that explains it.
     Overlap {
-        /// The number of kills, drains, hangs and changes of size. Links are cut once for every three, and the other
-        /// faults continue meanwhile
+        /// The number of kills, drains, hangs and changes of size. Links are cut once for every three, a majority
+        /// loses power once, and the other faults continue meanwhile
         #[arg(long, default_value_t = 3)]
         count: usize,
     },

@@ -80,8 +80,12 @@ fn check_outcome(history: &History, call: &Call) -> Option<Violation> {
         Outcome::Wrong(_) => Some(Violation::WrongAnswer),
         _ if call.phase != Phase::Faults => Some(Violation::NotServed),
         Outcome::Unanswered => Some(Violation::Unanswered),
-        Outcome::Failed { .. } => (!explains_failure(history, call) && !met_killed_server(history, call))
-            .then_some(Violation::UnexplainedFailure),
+        Outcome::Failed { .. } => {
+            let is_explained = explains_failure(history, call)
+                || met_killed_server(history, call)
+                || met_power_cut(history, call);
+            (!is_explained).then_some(Violation::UnexplainedFailure)
+        }
     }
 }
 
@@ -150,6 +154,17 @@ fn met_killed_server(history: &History, call: &Call) -> bool {
         .any(|kill| call.span.overlaps(unnoticed_span(history, kill)))
 }
 
+/// After a majority's loss of power, a saved state may wait for all nodes, and a session for a quorum. The server that
+/// all nodes share needs neither.
+fn met_power_cut(history: &History, call: &Call) -> bool {
+    let outage = match call.state.scope {
+        Scope::Session | Scope::Caller | Scope::Shared => EventKind::PowerCut,
+        Scope::Unsaved | Scope::Sidecar => EventKind::NoQuorum,
+        Scope::Remote => return false,
+    };
+    history.events.iter().any(|event| event.kind == outage && event.span.overlaps(call.span))
+}
+
 fn kills(event: &Event, state: &StateId, process: &ServerProcess) -> bool {
     event.kind == EventKind::KillServer(process.pid)
         || (event.kind == EventKind::KillSidecar
@@ -173,8 +188,11 @@ fn explains_restart(history: &History, restart: &Restart<'_>) -> bool {
     let mut stops = history.events.iter().filter(stops_servers);
     let is_kill =
         |event: &Event| kills(event, restart.state, restart.old) && event.span.overlaps(restart.span);
+    // A saved server ends when the returning nodes take its state over. Any other server outlasts its node's parking.
+    let is_power_cut = |event: &Event| event.kind == EventKind::PowerCut && event.span.overlaps(restart.span);
     is_outdated(history, restart)
         || history.events.iter().any(is_kill)
+        || (restart.state.scope.is_saved() && history.events.iter().any(is_power_cut))
         || stops.any(|stop| depends_on(&stop.node) && stop.span.overlaps(restart.span))
 }
 

@@ -101,6 +101,10 @@ pub(super) enum EventKind {
     /// The stdio server with this pid is killed.
     KillServer(u32),
     KillSidecar,
+    /// From a majority's loss of power until all its nodes are ready again. Each node's death is a `Kill`.
+    PowerCut,
+    /// The first part of a power cut, until a majority has served again.
+    NoQuorum,
 }
 
 /// A step of a fault, as it really happened.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::dice::SeededRng;
 
 /// Longer than `takeover_after`, and than the time after which a node gives up on its disk. Both are 10 s.
-const LONG_STALL: Duration = Duration::from_secs(13);
+pub(super) const LONG_STALL: Duration = Duration::from_secs(13);
 /// Three times `takeover_after`, so that the checker can tell a takeover from a wait for the cut's end.
 pub(super) const CUT_TIME: Duration = Duration::from_secs(30);
 /// The delay of a sync on a slow disk.
@@ -31,6 +31,18 @@ pub(super) enum Cut {
     Mute,
     /// One peer receives nothing from the node.
     OneLink,
+}
+
+/// A loss of power at a majority of the hosts, which keep their disks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct PowerCut {
+    pub(super) survivor: usize,
+    /// Selects the victim that returns first.
+    pub(super) first: usize,
+    /// After this time, just enough hosts return for a majority.
+    pub(super) outage: Duration,
+    /// The other hosts return once that majority has served for this time.
+    pub(super) majority_time: Duration,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,6 +72,8 @@ pub(super) enum Step {
     },
     Reload,
     Cut(usize, Cut, Duration),
+    /// All nodes but the survivor die, and their peers get neither a reset nor a refusal.
+    PowerCut(PowerCut),
     /// SIGKILL for a node's stdio servers.
     KillServers(usize),
     /// SIGKILL for a node's sidecar, which starts again after this time.
@@ -68,7 +82,7 @@ pub(super) enum Step {
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Schedule {
-    /// Takes away one node at a time, so that a majority remains. The end of this lane ends the others.
+    /// Takes away one node at a time, except in a power cut. The end of this lane ends the others.
     pub(super) main: Vec<Step>,
     pub(super) pauses: Vec<Step>,
     pub(super) disks: Vec<Step>,
@@ -77,7 +91,8 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    /// Draws `count` faults of the main lane, a cut for every three, and about 10 s of background faults for each.
+    /// Draws `count` faults of the main lane, a cut for every three, and about 10 s of background faults for each. Every
+    /// run also has one power cut.
     pub(super) fn overlapping(seed: u64, count: usize) -> Schedule {
         let rng = &mut SeededRng::new(seed);
         let (pauses, disks, servers) =
@@ -88,7 +103,10 @@ impl Schedule {
             let position = rng.below(main.len() + 1);
             main.insert(position, one_way_cut(rng));
         }
-        Schedule { main: main.concat(), pauses, disks, servers, kills: server_kills(rng, count) }
+        let kills = server_kills(rng, count);
+        let position = rng.below(main.len() + 1);
+        main.insert(position, power_cut(rng));
+        Schedule { main: main.concat(), pauses, disks, servers, kills }
     }
 
     /// Returns the number of nodes that start with new names.
@@ -138,6 +156,17 @@ fn node_faults(rng: &mut SeededRng) -> [Vec<Step>; 5] {
 fn one_way_cut(rng: &mut SeededRng) -> Vec<Step> {
     let cut = [Cut::Deaf, Cut::Mute, Cut::OneLink][rng.below(3)];
     vec![wait(rng, 1, 4), Step::Cut(node(rng), cut, CUT_TIME), Step::Settle]
+}
+
+/// The first host may return before the survivor's lease has run out, or after it: `takeover_after` is 10 s.
+fn power_cut(rng: &mut SeededRng) -> Vec<Step> {
+    let cut = PowerCut {
+        survivor: node(rng),
+        first: node(rng),
+        outage: seconds(rng, 1, 18),
+        majority_time: seconds(rng, 3, 6),
+    };
+    vec![wait(rng, 1, 4), Step::PowerCut(cut)]
 }
 
 /// A sidecar may return before its sessions have moved, or only after their calls would have given up.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use ringway_chaos::schedule::Link;
 use tokio::sync::{Mutex, RwLock, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -14,7 +15,7 @@ use tokio::time::sleep;
 use super::config::{Config, Layout, SIDECAR_ADDRESS};
 use super::history::{EventKind, Phase, Recording};
 use super::machines::{Machines, signal_all};
-use super::schedule::{Cut, Schedule, Step, Victims};
+use super::schedule::{Cut, LONG_STALL, PowerCut, Schedule, Step, Victims};
 use super::workload::{Pace, Workload};
 use crate::chaos::links::Links;
 use crate::chaos::targets::{Target, Targets};
@@ -135,8 +136,8 @@ impl Site {
             Ok(())
         })
         .await?;
-        for _ in self.select(Victims::All) {
-            self.stop_node(0, EventKind::Kill).await?;
+        for name in self.select(Victims::All) {
+            self.stop_node(name, EventKind::Kill).await?;
         }
 
         *self.cluster.write().await = empty_plan(&self.config).start().await?;
@@ -156,8 +157,8 @@ impl Site {
     async fn perform(&self, step: &Step) -> anyhow::Result<()> {
         match *step {
             Step::Wait(time) => self.hold(time).await,
-            Step::Kill(index) => self.stop_node(index, EventKind::Kill).await?,
-            Step::Drain(index) => self.stop_node(index, EventKind::Drain).await?,
+            Step::Kill(index) => self.stop_node(self.name_at(index), EventKind::Kill).await?,
+            Step::Drain(index) => self.stop_node(self.name_at(index), EventKind::Drain).await?,
             Step::Restart => {
                 self.start_node(&self.last_stopped.take().context("no node has stopped")?).await?
             }
@@ -177,6 +178,7 @@ impl Site {
                 self.workload.spin(threads, time).await;
             }
             Step::Cut(index, cut, time) => self.cut_links(index, cut, time).await?,
+            Step::PowerCut(cut) => self.cut_power(cut).await?,
             Step::KillServers(index) => self.kill_servers(&self.name_at(index)),
             Step::KillSidecar(index, time) => {
                 let name = self.name_at(index);
@@ -222,6 +224,65 @@ impl Site {
         self.links.take_down(&links).await?;
         self.hold(time).await;
         self.links.bring_up(&links).await
+    }
+
+    async fn cut_power(&self, cut: PowerCut) -> anyhow::Result<()> {
+        let majority = self.select(Victims::All).len() / 2 + 1;
+        let mut victims = self.select(Victims::AllBut(cut.survivor));
+        let first = cut.first % victims.len();
+        victims.rotate_left(first);
+        let (early, late) = victims.split_at(majority - 1);
+
+        let _power_cut = self.recording.begin(EventKind::PowerCut, "");
+        let no_quorum = self.recording.begin(EventKind::NoQuorum, "");
+        self.power_off(&victims).await?;
+        self.hold(cut.outage).await;
+
+        self.power_on(early).await?;
+        // The survivor's lease from before the cut proves nothing.
+        self.hold(LONG_STALL.saturating_sub(cut.outage)).await;
+        self.wait_for_leases().await?;
+        self.workload.wait_until_served(STEP_TIMEOUT).await?;
+        drop(no_quorum);
+        self.hold(cut.majority_time).await;
+
+        self.power_on(late).await?;
+        self.settle().await
+    }
+
+    /// The links go first, so that the kernel's resets reach no peer. Clients get them, as from a balancer.
+    async fn power_off(&self, names: &[String]) -> anyhow::Result<()> {
+        let links = names.iter().flat_map(|name| self.links_to_running_nodes(name)).collect();
+        self.links.take_down(&links).await?;
+        for name in names {
+            self.stop_node(name.clone(), EventKind::Kill).await?;
+        }
+        Ok(())
+    }
+
+    async fn power_on(&self, names: &[String]) -> anyhow::Result<()> {
+        for name in names {
+            self.links.bring_up(&self.links_to_running_nodes(name)).await?;
+            self.start_node(name).await?;
+        }
+        Ok(())
+    }
+
+    fn links_to_running_nodes(&self, name: &str) -> BTreeSet<Link> {
+        let peers = self.select(Victims::All).into_iter().filter(|peer| peer != name);
+        peers.flat_map(|peer| [(name.to_owned(), peer.clone()), (peer, name.to_owned())]).collect()
+    }
+
+    /// Does not wait for readiness, which a saved state may delay while a node is absent.
+    async fn wait_for_leases(&self) -> anyhow::Result<()> {
+        wait::try_wait_for("each node of the running majority holds a lease", STEP_TIMEOUT, async || {
+            let cluster = self.cluster.read().await;
+            for name in cluster.names() {
+                ensure!(cluster.metric(&name, "ringway_lease_held", &[]).await? == 1.0, "{name} has none");
+            }
+            Ok(())
+        })
+        .await
     }
 
     /// Kills only servers that have shown a result, so that the checker knows their users.
@@ -278,9 +339,8 @@ impl Site {
         Ok(())
     }
 
-    async fn stop_node(&self, index: usize, kind: EventKind) -> anyhow::Result<()> {
+    async fn stop_node(&self, name: String, kind: EventKind) -> anyhow::Result<()> {
         self.machines.borrow().ensure_running()?;
-        let name = self.name_at(index);
         let mut node = self.cluster.write().await.take(&name);
         let _event = self.recording.begin(kind, &name);
         self.targets.remove(&name);

@@ -71,7 +71,8 @@ impl User {
         is_connected()
     }
 
-    pub(super) async fn call(&self, scope: Scope, action: Action) {
+    /// Returns whether the call has succeeded.
+    pub(super) async fn call(&self, scope: Scope, action: Action) -> bool {
         let number = self.record_start(scope, action);
         let delivery = Box::pin(self.deliver(number, scope, action));
         let outcome = tokio::time::timeout(ANSWER_TIMEOUT, delivery).await;
@@ -79,6 +80,7 @@ impl User {
         let call = &mut self.recording.history().calls[number];
         call.outcome = outcome.unwrap_or(Outcome::Unanswered);
         call.span.end = self.recording.now().end;
+        call.has_succeeded()
     }
 
     fn record_start(&self, scope: Scope, action: Action) -> usize {

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::ensure;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::config::Layout;
 use super::config::Scope::{Caller, Remote, Session, Shared, Sidecar, Unsaved};
@@ -47,6 +48,8 @@ const CALL_GAP_MAX: Duration = Duration::from_secs(2);
 /// overwhelm a slow machine.
 const WAITING_TURNS: usize = 4;
 const OPEN_CALLS_MAX: usize = 3;
+/// Keeps a repeated call far below the routes' limit of 100 calls a second.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pace {
@@ -143,6 +146,22 @@ impl Workload {
         self.recording.history().phase = Phase::Healed;
         tasks.join_all().await;
         outcome
+    }
+
+    /// Writes until each regular user has succeeded at each of its servers without saved state. The others may wait for
+    /// an absent node.
+    pub(super) async fn wait_until_served(&self, timeout: Duration) -> anyhow::Result<()> {
+        let deadline = Instant::now() + timeout;
+        for user in &self.regulars {
+            for scope in user.scopes().into_iter().filter(|scope| !scope.is_saved()) {
+                // Each call runs to its end, because an abandoned one would count as unanswered.
+                while !user.call(scope, Action::Write).await {
+                    ensure!(Instant::now() < deadline, "the {scope} route has not served for {timeout:?}");
+                    sleep(RETRY_PAUSE).await;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Calls a tool that keeps `threads` busy, as a build does.

@@ -1,6 +1,6 @@
 use std::time::UNIX_EPOCH;
 
-use super::EventKind::{BusyCpu, Drain, Kill, Pause, Reload, SlowDisk, Start};
+use super::EventKind::{BusyCpu, Drain, Kill, NoQuorum, Pause, PowerCut, Reload, SlowDisk, Start};
 use super::Violation::*;
 use super::*;
 
@@ -186,4 +186,29 @@ fn call_must_not_wait_for_the_end_of_a_cut() {
 fn lost_nodes_do_not_excuse_each_other() {
     let history = two_writes(failure(true), &[(Pause, "a", 20, 40), (Pause, "c", 20, 40)]);
     assert_eq!(violations(&history), [UnexplainedFailure]);
+}
+
+#[test]
+fn running_majority_must_serve_all_but_saved_states() {
+    for (scope, quorum_returns, all_return, expected) in [
+        (Scope::Unsaved, 35, 40, &[][..]),
+        (Scope::Unsaved, 25, 40, &[UnexplainedFailure]),
+        (Scope::Caller, 25, 40, &[]),
+        (Scope::Caller, 25, 28, &[UnexplainedFailure]),
+        (Scope::Remote, 35, 40, &[UnexplainedFailure]),
+    ] {
+        let events = [(PowerCut, "", 20, all_return), (NoQuorum, "", 20, quorum_returns)];
+        let mut history = two_writes(failure(true), &events);
+        history.calls.iter_mut().for_each(|call| call.state.scope = scope);
+        assert_eq!(violations(&history), expected, "{scope}, {quorum_returns} s, {all_return} s");
+    }
+}
+
+#[test]
+fn power_cut_restarts_only_a_survivors_saved_servers() {
+    let events = [(PowerCut, "", 15, 25), (NoQuorum, "", 15, 20), (Kill, "b", 15, 15), (Kill, "c", 15, 15)];
+    let mut history = two_writes(result(1, 2, &[0, 1]), &events);
+    assert_eq!(violations(&history), []);
+    history.calls.iter_mut().for_each(|call| call.state.scope = Scope::Unsaved);
+    assert_eq!(violations(&history), [UnexplainedRestart]);
 }
