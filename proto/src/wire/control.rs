@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub type Ms = u64;
 
 /// A lease protocol message between two incarnations. A later incarnation of the receiver ignores it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LeaseMessage {
     pub from: NodeRef,
     pub to: NodeRef,
@@ -25,7 +25,7 @@ impl LeaseMessage {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum LeaseMessageBody {
     /// From an owner to its witnesses: a heartbeat. `digest` identifies the verdicts that the owner knows.
     Beat {
@@ -91,7 +91,7 @@ pub enum LeaseMessageBody {
 ///
 /// During a change there are two memberships, and a quorum needs a majority of each (Raft's joint consensus,
 /// Ongaro and Ousterhout, 2014, section 6).
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct WitnessSet {
     /// The version of the set; increases with every change.
     pub ver: u32,
@@ -105,7 +105,7 @@ pub struct WitnessSet {
 }
 
 /// A Paxos ballot: ordered, and unique because no proposer reuses a number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ballot {
     pub n: u32,
     pub by: NodeRef,
@@ -113,14 +113,14 @@ pub struct Ballot {
 
 /// The agreement that an incarnation has ended: it serves nothing any more, and its heirs own its sessions.
 /// Its witnesses never agree on another verdict.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Verdict {
     pub over: NodeRef,
     pub heirs: Vec<NodeRef>,
 }
 
 /// Why a witness does not agree to a verdict.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum VetoReason {
     /// The witness has no evidence of the node's death.
     NoEvidence,

@@ -6,6 +6,7 @@ use proto::id::{Fingerprint, NodeRef};
 use proto::protocol::{FORWARDS_MAX, VERDICTS_MAX};
 use proto::wire::{Record, Verdict};
 use std::collections::BTreeMap;
+use std::hash::{Hash, Hasher};
 use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
@@ -20,6 +21,12 @@ pub struct Succession {
 impl Default for Succession {
     fn default() -> Self {
         Self { verdicts: BTreeMap::new(), digest: 0, limit: VERDICTS_MAX }
+    }
+}
+
+impl Hash for Succession {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.digest.hash(hasher);
     }
 }
 

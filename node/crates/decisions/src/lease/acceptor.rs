@@ -5,7 +5,7 @@ use proto::id::NodeRef;
 use proto::wire::Ballot;
 
 /// A witness's Paxos state for the verdict on one node.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Acceptor {
     promised: Option<Ballot>,
     accepted: Option<(Ballot, Vec<NodeRef>)>,

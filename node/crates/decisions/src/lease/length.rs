@@ -7,7 +7,7 @@
 use super::{LEASE, Ms, SILENCE_TIMEOUT};
 
 /// A witness's acknowledgement of a beat.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 pub(super) struct Ack {
     pub(super) sent: Ms,
     /// The silence that the witness tolerates after the beat.
@@ -16,7 +16,7 @@ pub(super) struct Ack {
 }
 
 /// This process's `takeover_after`, and what its witnesses may still remember of earlier values.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Hash)]
 pub(super) struct LeaseLength {
     current: Option<Ms>,
     shortest: Option<Ms>,

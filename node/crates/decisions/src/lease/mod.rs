@@ -48,7 +48,7 @@ const RANK_STEP_PROOF: Ms = 40;
 const RANK_STEP_SILENCE: Ms = 350;
 
 /// An output of the lease state machine, for the caller to execute.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Effect {
     Send {
         to: NodeRef,
@@ -66,7 +66,7 @@ pub enum Effect {
 }
 
 /// The desired witnesses, cached with the candidates that they were chosen from.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 struct WitnessChoice {
     chooser: NodeRef,
     candidates: Vec<NodeRef>,
@@ -80,7 +80,7 @@ impl WitnessChoice {
 }
 
 /// One node's lease state machine.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub struct Lease {
     rules: LeaseRules,
     roster: Roster,

@@ -9,7 +9,7 @@ use proto::id::NodeRef;
 use proto::wire::{LeaseMessageBody, WitnessSet};
 use std::collections::{BTreeMap, BTreeSet};
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(super) struct OwnLease {
     pub(super) set: WitnessSet,
     /// The highest version of the set that each witness has stored.

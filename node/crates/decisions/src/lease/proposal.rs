@@ -23,7 +23,7 @@ const BACK_OFF_SPREAD: Ms = 160;
 /// How long a verdict on a dead process is pursued while no request waits for its sessions.
 const UNNEEDED_VERDICT_TIMEOUT: Ms = 20_000;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(super) struct Proposal {
     /// The voters: the latest known witness set of the node, if any is known.
     set: Option<WitnessSet>,
@@ -35,7 +35,7 @@ pub(super) struct Proposal {
     retry_interval: Ms,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 enum Stage {
     Preparing {
         promised: BTreeSet<NodeRef>,

@@ -22,7 +22,7 @@ const LEARNING_MIN: Ms = 300;
 /// The maximum time that a new process spends learning verdicts, if some nodes are silent.
 const LEARNING_MAX: Ms = 2_000;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(super) struct Roster {
     pub(super) me: NodeRef,
     /// The other nodes according to gossip, each in its latest incarnation.
@@ -45,7 +45,7 @@ pub(super) struct Roster {
 }
 
 /// This node's state about another incarnation.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(super) struct LeasePeer {
     /// When its last beat arrived, or when it first became known.
     pub(super) heard_at: Ms,
@@ -69,7 +69,7 @@ pub(super) struct LeasePeer {
 }
 
 /// The first and the latest time that a condition was observed.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 pub(super) struct TimeSpan {
     pub(super) since: Ms,
     pub(super) last: Ms,

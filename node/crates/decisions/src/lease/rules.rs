@@ -2,7 +2,7 @@
 //! and show that it is needed.
 
 /// A safety rule of the lease protocol. Its rationale is documented where it is enforced.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum LeaseRule {
     /// A node serves only while a quorum of its witnesses has recently acknowledged a beat.
     Lease,
@@ -84,7 +84,7 @@ impl LeaseRule {
 }
 
 /// The set of enforced rules: all, or all but one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LeaseRules {
     without: Option<LeaseRule>,
 }

@@ -13,7 +13,7 @@ const STALL_GRACE: Ms = 300;
 /// messages arrive again, it gives the other nodes this long to be heard too.
 pub(super) const OUTAGE_GRACE: Ms = 1_000;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(super) struct SilenceDetector {
     rules: LeaseRules,
     /// Each node's `takeover_after`: how long the node may be silent before a takeover.

@@ -17,13 +17,13 @@ const SILENT_AFTER: u32 = 10;
 /// repeat, and 1.5 s of silence.
 const UNREACHABLE_AFTER: u32 = 30;
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(super) struct UnansweredBeats {
     rules: LeaseRules,
     by_node: BTreeMap<NodeRef, Unanswered>,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Hash)]
 struct Unanswered {
     count: u32,
     /// The send time in the latest beat.
