@@ -31,7 +31,7 @@ pub enum Action {
     /// A disk gives the lease only a lower bound for its incarnation, which matters if the clock was set back. This start
     /// has such a clock, and an empty or restored disk.
     StartWithOldDisk(usize),
-    /// A copy of the host takes its place, while the original process runs on without any link.
+    /// A copy of the host starts at another address, while the original process runs on without any link.
     Clone(usize),
     LosePacket,
     DelayPacket,

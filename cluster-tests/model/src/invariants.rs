@@ -60,7 +60,8 @@ impl World {
         let is_majority = |side: &&Vec<&Process>| {
             side.iter().filter(|process| process.phase != Phase::Draining).count() * 2 > self.hosts.len()
         };
-        let is_stuck = sides.iter().filter(is_majority).any(|side| !self.serves_all_sessions(side));
+        let is_stuck =
+            !self.lacks_nodes && sides.iter().filter(is_majority).any(|side| !self.serves_all_sessions(side));
         let results = [
             (Invariant::OneSide, is_split),
             (Invariant::MajorityServes, is_stuck),
@@ -68,6 +69,7 @@ impl World {
         ];
         let violated = results.into_iter().filter(|(_, is_violated)| *is_violated);
         self.violations.extend(violated.map(|(invariant, _)| invariant));
+        self.lacks_nodes = !self.has_formed;
     }
 
     fn serves_all_sessions(&self, side: &[&Process]) -> bool {

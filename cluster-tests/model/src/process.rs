@@ -103,15 +103,18 @@ impl Process {
     pub(crate) fn tick(&mut self, owners: &[NodeRef], now: Ms) {
         self.update_view(now);
         let has_found_peer = self.view.iter().filter(|(_, phase)| *phase != Phase::Dead).count() > 1;
-        if self.phase == Phase::Joining && has_found_peer {
-            self.phase = Phase::Active;
-        }
-        if self.phase == Phase::Joining {
+        if self.phase == Phase::Joining && !has_found_peer {
             return;
         }
 
-        let is_settled = now >= self.view_changed_at + SETTLED_AFTER;
+        let is_settled = self.phase != Phase::Joining && now >= self.view_changed_at + SETTLED_AFTER;
         self.lease.set_nodes(self.view.iter().copied(), is_settled, now);
+        if self.phase == Phase::Joining {
+            if !self.lease.has_applied() {
+                return self.lease.apply_for_seat(now);
+            }
+            self.phase = Phase::Active;
+        }
         for owner in owners {
             self.lease.probe(*owner, now);
         }
@@ -133,8 +136,8 @@ impl Process {
         let mut messages = Vec::new();
         for effect in self.lease.effects() {
             match effect {
-                Effect::Send { to, body } => {
-                    messages.push(LeaseMessage { from: sender, to, body, is_draining })
+                Effect::Send { to, body, seating } => {
+                    messages.push(LeaseMessage { from: sender, to, body, is_draining, seating })
                 }
                 Effect::Reborn { .. } if is_draining => self.phase = Phase::Dead,
                 Effect::Reborn { .. } => sender = self.me(),

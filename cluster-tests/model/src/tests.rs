@@ -1,9 +1,14 @@
 use super::FaultKind::{Crash, Disk, Drain, Packet, Partition, PowerCut};
+use super::Invariant::{MajorityServes, OneOwner, OneSide, OneVerdict};
 use super::*;
 use ringway_decisions::lease::LeaseRule;
 
+const NEW: LeaseRules = LeaseRules::ALL;
+/// The protocol of 0.7.0.
+const OLD: LeaseRules = LeaseRules::without(LeaseRule::SeatMajority);
+
 const THREE: Bound = Bound {
-    nodes: &[LeaseRules::ALL; 3],
+    nodes: &[NEW; 3],
     is_formed: true,
     kinds: &[Partition, PowerCut, Crash, Drain, Disk, Packet],
     faults: 2,
@@ -11,43 +16,163 @@ const THREE: Bound = Bound {
     lifts_assumptions: false,
 };
 
+const SAFETY: &[Invariant] = &[OneOwner, OneVerdict];
+
+fn at_rest(faults: u8, kinds: &'static [FaultKind]) -> Bound {
+    Bound { kinds, faults, interruptions: 0, ..THREE }
+}
+
+fn assert_holds(bound: Bound, invariants: &'static [Invariant]) {
+    let report = check(bound, invariants);
+    if let Some(counterexample) = report.counterexample {
+        panic!("{:?} is violated:\n{}", counterexample.invariant, counterexample.story);
+    }
+    println!("{} states", report.states);
+}
+
 fn assert_violates(bound: Bound, invariant: &'static [Invariant; 1]) {
-    let report = check(bound, invariant);
-    let counterexample = report.counterexample.expect("a schedule violates the invariant");
-    println!("{:?} after {} states:\n{}", counterexample.invariant, report.states, counterexample.story);
+    let counterexample = check(bound, invariant).counterexample.expect("a schedule violates the invariant");
+    println!("{}", counterexample.story);
 }
 
-#[test]
-fn finds_split_of_forming_cluster() {
-    assert_violates(
-        Bound { is_formed: false, kinds: &[Partition], faults: 1, ..THREE },
-        &[Invariant::OneSide],
-    );
+/// Disables a rule at three nodes.
+macro_rules! without {
+    ($rule:ident) => {
+        &const { [LeaseRules::without(LeaseRule::$rule); 3] }
+    };
 }
 
-#[test]
-fn finds_parked_majority() {
-    let bound = Bound { kinds: &[PowerCut], faults: 3, interruptions: 0, ..THREE };
-    assert_violates(bound, &[Invariant::MajorityServes]);
+mod small_bound {
+    use super::*;
+
+    #[test]
+    fn one_fault_while_forming() {
+        assert_holds(Bound { is_formed: false, faults: 1, ..THREE }, Invariant::ALL);
+    }
+
+    #[test]
+    fn two_faults() {
+        assert_holds(THREE, Invariant::ALL);
+    }
+
+    #[test]
+    fn three_faults_at_rest() {
+        assert_holds(at_rest(3, &[Partition, PowerCut, Drain]), Invariant::ALL);
+    }
+
+    #[test]
+    fn mixed_versions_stay_safe() {
+        assert_holds(Bound { nodes: &[OLD, NEW, NEW], ..at_rest(3, &[Partition, PowerCut, Drain]) }, SAFETY);
+    }
 }
 
-#[test]
-fn finds_witness_that_does_not_fence() {
-    const NODES: [LeaseRules; 3] = [LeaseRules::without(LeaseRule::AgreeingFences); 3];
-    assert_violates(
-        Bound { nodes: &NODES, kinds: &[Partition, Packet], faults: 3, ..THREE },
-        &[Invariant::OneOwner],
-    );
+mod large_bound {
+    use super::*;
+
+    #[test]
+    #[ignore = "takes a minute"]
+    fn two_faults_while_forming() {
+        assert_holds(Bound { is_formed: false, ..THREE }, Invariant::ALL);
+    }
+
+    #[test]
+    #[ignore = "takes a minute"]
+    fn two_interruptions() {
+        assert_holds(Bound { interruptions: 2, ..THREE }, Invariant::ALL);
+    }
+
+    #[test]
+    #[ignore = "takes a minute"]
+    fn three_faults() {
+        assert_holds(Bound { kinds: &[Partition, PowerCut], faults: 3, ..THREE }, Invariant::ALL);
+    }
+
+    #[test]
+    #[ignore = "takes a minute"]
+    fn four_faults_at_rest() {
+        assert_holds(at_rest(4, &[Partition, PowerCut, Crash, Drain, Disk]), Invariant::ALL);
+    }
+
+    #[test]
+    #[ignore = "takes a minute"]
+    fn six_faults_at_rest() {
+        assert_holds(at_rest(6, &[Partition, PowerCut]), Invariant::ALL);
+    }
+
+    #[test]
+    #[ignore = "takes a minute"]
+    fn four_and_five_nodes() {
+        let kinds = &[Partition, PowerCut];
+        assert_holds(Bound { nodes: &[NEW; 4], ..at_rest(3, kinds) }, Invariant::ALL);
+        assert_holds(Bound { nodes: &[NEW; 5], ..at_rest(3, kinds) }, Invariant::ALL);
+        assert_holds(Bound { nodes: &[NEW; 5], is_formed: false, kinds, faults: 1, ..THREE }, Invariant::ALL);
+    }
+
+    #[test]
+    #[ignore = "takes a minute"]
+    fn mixed_versions_stay_safe() {
+        for nodes in [&[OLD, NEW, NEW], &[NEW, OLD, NEW], &[OLD, OLD, NEW], &[NEW, OLD, OLD]] {
+            assert_holds(Bound { nodes, ..at_rest(4, &[Partition, PowerCut]) }, SAFETY);
+            assert_holds(Bound { nodes, ..THREE }, SAFETY);
+        }
+    }
 }
 
-#[test]
-fn finds_verdict_during_lease() {
-    const NODES: [LeaseRules; 3] = [LeaseRules::without(LeaseRule::SilenceOutlastsLease); 3];
-    assert_violates(Bound { nodes: &NODES, kinds: &[Partition], faults: 1, ..THREE }, &[Invariant::OneOwner]);
-}
+/// The checker must find each of these bugs.
+mod bugs {
+    use super::*;
 
-#[test]
-fn finds_witnesses_that_change_in_one_step() {
-    const NODES: [LeaseRules; 3] = [LeaseRules::without(LeaseRule::JointChange); 3];
-    assert_violates(Bound { nodes: &NODES, kinds: &[Partition], ..THREE }, &[Invariant::OneOwner]);
+    #[test]
+    fn split_of_forming_cluster_in_0_7_0() {
+        let bound = Bound { nodes: &[OLD; 3], is_formed: false, kinds: &[Partition], faults: 1, ..THREE };
+        assert_violates(bound, &[OneSide]);
+    }
+
+    #[test]
+    fn parked_majority_in_0_7_0() {
+        assert_violates(Bound { nodes: &[OLD; 3], ..at_rest(3, &[PowerCut]) }, &[MajorityServes]);
+    }
+
+    #[test]
+    fn witness_does_not_fence() {
+        let bound =
+            Bound { nodes: without!(AgreeingFences), kinds: &[Partition, Packet], faults: 3, ..THREE };
+        assert_violates(bound, &[OneOwner]);
+    }
+
+    #[test]
+    fn verdict_comes_during_lease() {
+        assert_violates(
+            Bound { nodes: without!(SilenceOutlastsLease), ..at_rest(1, &[Partition]) },
+            &[OneOwner],
+        );
+    }
+
+    #[test]
+    fn clone_ends_its_original_at_once() {
+        assert_violates(Bound { nodes: without!(AwaitNamesake), ..at_rest(1, &[Disk]) }, &[OneOwner]);
+    }
+
+    #[test]
+    fn absent_node_keeps_its_verdicts() {
+        let bound = Bound { nodes: without!(DiscardStaleVerdicts), ..at_rest(5, &[Partition, PowerCut]) };
+        assert_violates(bound, &[OneOwner]);
+    }
+
+    #[test]
+    fn restarted_node_votes_at_once() {
+        let bound = Bound { nodes: without!(AwaitForeignLeases), ..at_rest(4, &[Partition, PowerCut]) };
+        assert_violates(bound, &[OneOwner]);
+    }
+
+    #[test]
+    fn applicant_is_admitted_at_once() {
+        let bound = Bound { nodes: without!(AdmitByQuorum), ..at_rest(4, &[Partition, Drain]) };
+        assert_violates(bound, &[OneSide]);
+    }
+
+    #[test]
+    fn restarted_majority_meets_no_other_node() {
+        assert_violates(Bound { lifts_assumptions: true, ..at_rest(5, &[Partition, Crash]) }, &[OneSide]);
+    }
 }

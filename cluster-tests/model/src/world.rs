@@ -5,7 +5,7 @@ use crate::Bound;
 use crate::invariants::Invariant;
 use crate::process::{Answer, Gossip, Process};
 use proto::id::{Incarnation, NodeRef, Tag};
-use proto::wire::{LeaseMessage, LeaseMessageBody, Phase};
+use proto::wire::{LeaseMessage, Phase};
 use ringway_decisions::lease::{BEAT_INTERVAL, LeaseRules, Ms};
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
@@ -68,6 +68,8 @@ pub(crate) struct World {
     pub(crate) interruptions_left: u8,
     /// Whether a node has been ready while it listed all nodes as active.
     pub(crate) has_formed: bool,
+    /// Whether the cluster has come to rest before all hosts were its nodes. A majority of the hosts need not serve then.
+    pub(crate) lacks_nodes: bool,
     pub(crate) violations: BTreeSet<Invariant>,
     pub(crate) breaks_assumption: bool,
     leased: BTreeSet<NodeRef>,
@@ -89,6 +91,7 @@ impl World {
             faults_left: 0,
             interruptions_left: bound.interruptions,
             has_formed: false,
+            lacks_nodes: false,
             violations: BTreeSet::new(),
             breaks_assumption: false,
             leased: BTreeSet::new(),
@@ -143,9 +146,7 @@ impl World {
         let Some(receiver) = self.hosts[packet.to].process.as_ref() else { return false };
         let has_news = match &packet.payload {
             Payload::Gossip(gossip) => receiver.is_news(gossip),
-            Payload::Lease(message) => {
-                !matches!(message.body, LeaseMessageBody::Beat { .. } | LeaseMessageBody::Acked { .. })
-            }
+            Payload::Lease(message) => !message.is_routine(),
         };
         has_news && self.is_linked(packet.from, packet.to)
     }
@@ -168,7 +169,7 @@ impl World {
             }
             let sender = process.me();
             for peer in Vec::from_iter(process.lease.lifeline_targets()) {
-                process.dial(peer, self.answer(index, peer.tag.0 as usize), self.now);
+                process.dial(peer, self.answer(index, peer), self.now);
             }
             process.tick(&self.session_owners(&process), self.now);
 
@@ -181,9 +182,11 @@ impl World {
         self.check_owners();
     }
 
-    fn answer(&self, from: usize, to: usize) -> Answer {
+    fn answer(&self, from: usize, peer: NodeRef) -> Answer {
+        let to = peer.tag.0 as usize;
         let host = &self.hosts[to];
-        if !self.is_linked(from, to) || !host.has_power {
+        let is_original = self.originals.iter().any(|original| original.me() == peer);
+        if !self.is_linked(from, to) || !host.has_power || is_original {
             return Answer::Silence;
         }
         host.process.as_ref().map_or(Answer::Refusal, |process| Answer::Greeting(process.me()))

@@ -1,6 +1,7 @@
 //! The simulator's safety invariants. The checker sees the whole simulated cluster and changes nothing in it.
 
 mod at_rest;
+mod majority;
 mod operation;
 
 use super::plan::Scenario;
@@ -146,10 +147,11 @@ impl World {
             return;
         }
 
-        let missed = process.lease.missing_witnesses(process.clock.read(now));
+        let missed = process.lease.missing_nodes(process.clock.read(now));
         let since = *self.checker.parked.entry(pid).or_insert(now);
         if now - since > PARKED_MAX {
-            let missed: Vec<_> = missed.into_iter().map(|node| self.node_label(node)).collect();
+            let missed: Vec<_> =
+                missed.into_iter().map(|tag| self.names[self.by_tag[&tag]].as_str()).collect();
             let name = &self.names[pid.host];
             let missed = missed.join(" ");
             let text = format!("{name} is parked for {PARKED_MAX} ms, waiting for {missed}");
@@ -165,6 +167,9 @@ impl World {
             let names: Vec<_> = heirs.iter().map(|heir| self.node_label(*heir)).collect();
             let over = self.node_label(over);
             self.trace(host, format_args!("learns that {over} is over, heirs: {}", names.join(" ")));
+        }
+        if self.hosts[host].process.as_ref().is_some_and(|process| process.lease.era() != self.checker.era) {
+            return; // the process has no lease, and discards this verdict before it gets one
         }
         if let Some(first) = self.checker.verdicts.get(&over) {
             if *first != heirs {

@@ -68,6 +68,8 @@ pub(super) enum Event {
     ProbeDue(RequestId),
     /// A client of a cut-off node must have continued.
     ClientDue(usize),
+    /// The majority of a lasting division must serve, and no other node.
+    DivisionDue,
     Fault(usize),
     Thaw(usize),
     Crash {

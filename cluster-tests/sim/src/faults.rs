@@ -76,6 +76,19 @@ impl World {
                 }
                 self.events.schedule(self.now + RECOVERY_TIME, Event::ProbeEveryNode);
             }
+            Fault::PowerCut { host, links, time, keeps_disk } => {
+                self.inject(Fault::Network { fault: NetworkFault::Cut(links), time });
+                self.crash(host);
+                self.hosts[host].persisted.take_if(|_| !keeps_disk);
+                self.events.schedule(self.now + time, Event::Start { host, clock_back: false });
+            }
+            Fault::Divide { links, off } => {
+                self.net.add_fault(NetworkFault::Cut(links), self.now);
+                for host in off {
+                    self.crash(host);
+                }
+                self.events.schedule(self.plan.fault_phase - 1, Event::DivisionDue);
+            }
             Fault::StopServers { hosts } => {
                 for host in hosts {
                     self.hosts[host].is_server_down = true;

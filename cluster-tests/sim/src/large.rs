@@ -179,11 +179,11 @@ impl LargeCluster {
         let Some(node) = &mut self.nodes[index] else { return };
         let me = node.me();
         for effect in node.effects() {
-            let Effect::Send { to, body } = effect else { continue };
+            let Effect::Send { to, body, seating } = effect else { continue };
             self.sent += 1;
             self.sent_by[index] += 1;
             let Some(host) = self.index.get(&to.tag) else { continue };
-            let message = LeaseMessage::new(me, to, body);
+            let message = LeaseMessage { seating, ..LeaseMessage::new(me, to, body) };
             self.sent_bytes +=
                 codec::encode_frame(&message, WireVersion::FIELDS).expect("a short message").len();
             self.waiting.insert(self.sent, message);

@@ -1,5 +1,6 @@
 //! Derives a run's scenario, cluster size and fault schedule from its seed.
 
+mod majority;
 mod operation;
 
 pub(super) use operation::{Operation, RECOVERY_TIME};
@@ -28,6 +29,8 @@ pub(super) enum Scenario {
     Churn,
     /// All kinds of faults.
     Storm,
+    /// Power cuts and partitions from the start, after which a majority must serve and a minority must not.
+    Majority,
     Operation(Operation),
 }
 
@@ -44,6 +47,7 @@ impl Scenario {
             28 => Operation::OneWay,
             29 => Operation::NoQuorum,
             37 => Operation::DeadServer,
+            19 | 39 => return Self::Majority,
             _ => return Self::with_faults(seed),
         };
         Self::Operation(operation)
@@ -68,7 +72,7 @@ impl Scenario {
 
     /// Returns whether the network is reliable, so that only the injected faults can cause failures.
     pub(super) fn has_reliable_network(self) -> bool {
-        matches!(self, Self::Calm | Self::Newcomers | Self::Lost | Self::Operation(_))
+        matches!(self, Self::Calm | Self::Newcomers | Self::Lost | Self::Majority | Self::Operation(_))
     }
 }
 
@@ -138,6 +142,18 @@ pub(super) enum Fault {
         links: LinkSet,
         off: Vec<usize>,
     },
+    /// A machine loses its power, and with it these links, for some time.
+    PowerCut {
+        host: usize,
+        links: LinkSet,
+        time: Ms,
+        keeps_disk: bool,
+    },
+    /// Like `Split`, but a majority is left.
+    Divide {
+        links: LinkSet,
+        off: Vec<usize>,
+    },
     /// The servers on these hosts are down until everything heals. Their nodes keep running.
     StopServers {
         hosts: Vec<usize>,
@@ -158,7 +174,7 @@ pub(super) enum Fault {
 }
 
 impl Fault {
-    pub(super) const KINDS: [&str; 18] = [
+    pub(super) const KINDS: [&str; 20] = [
         "crash",
         "two crashes",
         "crash while opening",
@@ -177,6 +193,8 @@ impl Fault {
         "cut-off node",
         "split",
         "dead servers",
+        "power cut",
+        "division",
     ];
 
     pub(super) fn kind(&self) -> usize {
@@ -199,6 +217,8 @@ impl Fault {
             Self::CutOff { .. } => 15,
             Self::Split { .. } => 16,
             Self::StopServers { .. } => 17,
+            Self::PowerCut { .. } => 18,
+            Self::Divide { .. } => 19,
         }
     }
 }
@@ -238,6 +258,9 @@ impl Plan {
         let stands_in = seed / 20 % 3 == 1; // one round of scenarios in three
         if let Scenario::Operation(operation) = scenario {
             return Self::for_operation(rng, operation, stands_in);
+        }
+        if scenario == Scenario::Majority {
+            return Self::for_majority(rng);
         }
         let is_large = rng.percent(LARGE_PERCENT);
         let (nodes, spares) =
@@ -284,7 +307,7 @@ impl Plan {
         let mut due = rng.between(2_500, 4_500);
         while due + 500 < self.fault_phase {
             let fault = match self.scenario {
-                Scenario::Operation(_) => break,
+                Scenario::Majority | Scenario::Operation(_) => break,
                 Scenario::Calm if due > last_drain => break,
                 Scenario::Calm => match rng.below(3) {
                     0 if spare < self.nodes + self.spares => Some(Fault::Join { host: spare }),
@@ -344,9 +367,11 @@ impl Plan {
             due += match self.scenario {
                 Scenario::Calm if self.is_large() || rng.percent(30) => rng.between(0, 1_200),
                 Scenario::Calm => rng.between(1_500, 6_000),
-                Scenario::OneCrash | Scenario::Newcomers | Scenario::Lost | Scenario::Operation(_) => {
-                    self.fault_phase
-                }
+                Scenario::OneCrash
+                | Scenario::Newcomers
+                | Scenario::Lost
+                | Scenario::Majority
+                | Scenario::Operation(_) => self.fault_phase,
                 Scenario::Duel => rng.between(1_500, 5_000),
                 Scenario::Flicker | Scenario::Churn | Scenario::Storm => rng.between(200, 4_500),
             };
@@ -483,7 +508,9 @@ impl Plan {
 fn small_cluster_size(rng: &mut Rng, scenario: Scenario) -> (usize, usize) {
     let nodes = [2, 3, 3, 3, 4, 4, 5, 5, 6, 7][rng.index(10)];
     match scenario {
-        Scenario::Calm | Scenario::OneCrash | Scenario::Operation(_) => (nodes.max(3), rng.index(3)),
+        Scenario::Calm | Scenario::OneCrash | Scenario::Majority | Scenario::Operation(_) => {
+            (nodes.max(3), rng.index(3))
+        }
         Scenario::Newcomers => (nodes, rng.between(1, 9) as usize),
         Scenario::Lost | Scenario::Flicker | Scenario::Duel | Scenario::Churn | Scenario::Storm => {
             (nodes, rng.index(3))

@@ -151,6 +151,16 @@ impl Process {
         self.lease.me()
     }
 
+    /// Takes one step of the application for a seat. Returns whether the process has become active.
+    pub(super) fn apply_for_seat(&mut self, now: Ms) -> bool {
+        self.lease.apply_for_seat(self.clock.read(now));
+        let has_applied = self.lease.has_applied();
+        if has_applied {
+            self.phase = Phase::Active;
+        }
+        has_applied
+    }
+
     pub(super) fn is_in_contact(&self, now: Ms) -> bool {
         self.clock.read(now) < self.lease.in_contact_until()
     }

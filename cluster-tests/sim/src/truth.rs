@@ -3,6 +3,7 @@
 use super::process::{Drain, SessionPresence};
 use super::requests::{Pid, SessionKind, Uid};
 use proto::id::{NodeRef, Nonce};
+use proto::wire::EraId;
 use ringway_decisions::lease::Ms;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -62,6 +63,10 @@ impl SessionTruth {
 #[derive(Debug, Default)]
 pub(super) struct Checker {
     pub(super) violation: Option<Violation>,
+    /// Whether a node has been ready while it listed all nodes as active.
+    pub(super) has_formed: bool,
+    /// The era in which a node has last held a lease.
+    pub(super) era: EraId,
     pub(super) verdicts: BTreeMap<NodeRef, Vec<NodeRef>>,
     /// How often each incarnation had rebuilt its lease when it got its verdict, even one that is forgotten.
     pub(super) rebuilds_at_verdict: BTreeMap<NodeRef, u64>,

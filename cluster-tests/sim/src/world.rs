@@ -35,7 +35,7 @@ pub(super) struct Host {
     pub(super) process: Option<Process>,
     starts: u32,
     /// The initial incarnation of the last process, as persisted on disk.
-    persisted: Option<Incarnation>,
+    pub(super) persisted: Option<Incarnation>,
     /// The offset of the host's wall clock.
     pub(super) wall: i64,
     /// Whether the host has left permanently.
@@ -255,6 +255,7 @@ impl World {
             Event::ProbeEveryNode => self.probe_every_node(),
             Event::ProbeDue(request_id) => self.check_probe_ended(request_id),
             Event::ClientDue(client) => self.check_client_continued(client),
+            Event::DivisionDue => self.check_division(),
             Event::Fault(index) => {
                 let fault: Fault = self.plan.faults[index].1.clone();
                 self.inject(fault);
@@ -350,6 +351,15 @@ impl World {
         let alone = plan.nodes + plan.spares == 1;
         let Some(process) = self.process(pid) else { return };
         let local = process.clock.read(now);
+        if process.phase == Phase::Joining {
+            let may_apply = process.met_others || alone || now > process.began + 2_000;
+            if may_apply && process.apply_for_seat(now) {
+                self.announce(pid);
+            }
+            self.run_effects(pid.host);
+            return self.events.schedule(now + TICK, Event::Tick(pid));
+        }
+
         // A real node may have found its lease idle a whole beat ago, and then sleeps through this tick.
         let lease = &mut process.lease;
         let is_skipped =
@@ -361,13 +371,8 @@ impl World {
         let heirs = process.lease.heirs();
         process.records.set_heirs(heirs);
         process.records.set_heirs_in_zone(process.lease.heirs_in_zone());
-        let ready =
-            process.lease.is_settled() && (process.met_others || alone || now > process.began + 2_000);
-        if process.phase == Phase::Joining && ready {
-            process.phase = Phase::Active;
-            self.announce(pid);
-        }
 
+        self.observe_forming(pid.host);
         self.run_effects(pid.host);
         self.catch_up(pid.host);
         self.send_record_messages(pid.host);
@@ -403,6 +408,7 @@ impl World {
 
     /// Executes the pending lease effects of the process on this host.
     pub(super) fn run_effects(&mut self, host: usize) {
+        self.observe_era(host);
         loop {
             let Some(process) = self.hosts[host].process.as_mut() else { return };
             let effects = process.lease.effects();
@@ -410,6 +416,7 @@ impl World {
                 return;
             }
             let me = process.me();
+            let is_draining = process.phase == Phase::Draining;
             let reborn = effects.iter().find_map(|effect| match effect {
                 Effect::Reborn { was, .. } => Some(*was),
                 Effect::Send { .. } | Effect::IncarnationEnded(_) | Effect::Gone(_) => None,
@@ -417,7 +424,9 @@ impl World {
             let mut sender = reborn.unwrap_or(me);
             for effect in effects {
                 match effect {
-                    Effect::Send { to, body } => self.send(host, LeaseMessage::new(sender, to, body)),
+                    Effect::Send { to, body, seating } => {
+                        self.send(host, LeaseMessage { from: sender, to, body, is_draining, seating })
+                    }
                     Effect::IncarnationEnded(verdict) => self.on_verdict(host, &verdict),
                     Effect::Gone(node) => self.break_rpcs_to(host, node),
                     Effect::Reborn { was, heir } => {

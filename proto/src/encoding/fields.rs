@@ -64,6 +64,8 @@ pub enum Field {
     PathBelow = 24,
     /// In a lease message: `true` if the sender is draining.
     IsDraining = 25,
+    /// In a lease message: the sender's [`Seating`](crate::wire::Seating).
+    Seating = 26,
 }
 
 /// A set of encoded extension fields, known or not. An empty set, the usual case, takes one word.

@@ -1,6 +1,6 @@
 //! Messages about leases and verdicts: small, sealed datagrams that may be lost.
 
-use super::{ExtensionFields, Field, FrameKind, WireMessage};
+use super::{ExtensionFields, Field, FrameKind, Seating, WireMessage};
 use crate::id::NodeRef;
 use serde::{Deserialize, Serialize};
 
@@ -17,11 +17,20 @@ pub struct LeaseMessage {
     /// 0.7.0.
     #[serde(skip)]
     pub is_draining: bool,
+    /// `None` before 0.8.0.
+    #[serde(skip)]
+    pub seating: Option<Seating>,
 }
 
 impl LeaseMessage {
     pub fn new(from: NodeRef, to: NodeRef, body: LeaseMessageBody) -> Self {
-        Self { from, to, body, is_draining: false }
+        Self { from, to, body, is_draining: false, seating: None }
+    }
+
+    /// Returns whether the message is a beat or an acknowledgement without news of the seats.
+    pub fn is_routine(&self) -> bool {
+        let has_roll = self.seating.as_ref().is_some_and(|seating| seating.roll.is_some());
+        matches!(self.body, LeaseMessageBody::Beat { .. } | LeaseMessageBody::Acked { .. }) && !has_roll
     }
 }
 
@@ -143,6 +152,9 @@ impl WireMessage for LeaseMessage {
         if self.is_draining {
             fields.set(Field::IsDraining, &true);
         }
+        if let Some(seating) = &self.seating {
+            fields.set(Field::Seating, seating);
+        }
         fields
     }
 
@@ -153,16 +165,17 @@ impl WireMessage for LeaseMessage {
             *takeover_after = fields.get(Field::TakeoverAfter);
         }
         self.is_draining = fields.get(Field::IsDraining) == Some(true);
+        self.seating = fields.get(Field::Seating);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::{Incarnation, Tag};
-    use crate::wire::WireVersion;
+    use crate::id::{Fingerprint, Incarnation, Tag};
     use crate::wire::codec;
     use crate::wire::codec::tests::assert_golden;
+    use crate::wire::{EraId, WireVersion};
 
     fn node(tag: u32) -> NodeRef {
         NodeRef { tag: Tag(tag), inc: Incarnation(u64::from(tag) + 4) }
@@ -253,12 +266,15 @@ mod tests {
         let ballot = Ballot { n: u32::MAX, by: large_node(9) };
         let verdicts = vec![Verdict { over: large_node(9), heirs: heirs.clone() }; 8];
         let (over, without, ver) = (large_node(9), vec![large_node(8); 13], u32::MAX);
+        let era = EraId { number: u32::MAX, digest: Fingerprint(u64::MAX) };
+        let seating = Seating { era, digest: era.digest, votes: true, accepts_tie_break: true, roll: None };
         for body in [
             LeaseMessageBody::Verdicts(verdicts),
             LeaseMessageBody::No { over, ballot, why: VetoReason::Newer(set) },
             LeaseMessageBody::Accept { over, ballot, ver, without, heirs },
         ] {
-            let message = LeaseMessage { from: large_node(1), to: large_node(2), body, is_draining: true };
+            let (from, to, seating) = (large_node(1), large_node(2), Some(seating.clone()));
+            let message = LeaseMessage { from, to, body, is_draining: true, seating };
             let len = codec::encode_frame(&message, WireVersion::NEWEST).expect("short enough").len();
             assert!(len <= 1_100, "{len} bytes");
         }

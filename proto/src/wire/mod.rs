@@ -38,6 +38,7 @@ mod released;
 mod replicas;
 mod routes;
 mod saved;
+mod seating;
 mod service;
 mod state;
 mod upstreams;
@@ -77,6 +78,7 @@ pub use replicas::{
 };
 pub use routes::{FindUnusedRoutes, UnusedRoutes};
 pub use saved::{CopyVersion, FetchFolder, FolderCopy, FolderFetched, SAVED_TEXT_LEN_MAX, SavedText};
+pub use seating::{Electorate, Era, EraId, ROLL_ENTRIES_MAX, ROLL_NODES_MAX, Roll, Seat, Seating};
 pub use service::{
     CallerAlias, CallerName, CallerNamesListed, GetCallerNames, GetRouteCalls, GetStderr, RouteCalls,
     RouteCallsListed, StderrLine, StderrListed,

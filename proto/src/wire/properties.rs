@@ -211,7 +211,7 @@ const NOT_HERE: [NotHereReason; 5] = [
 proptest! {
     #[test]
     fn lease_messages_round_trip(from in node(), to in node(), body in lease_body(), is_draining in any::<bool>()) {
-        assert_round_trip(&LeaseMessage { from, to, body, is_draining }, &mut Vec::new())?;
+        assert_round_trip(&LeaseMessage { from, to, body, is_draining, seating: None }, &mut Vec::new())?;
     }
 
     #[test]

@@ -247,7 +247,7 @@ impl Plan {
         self.links(|from, to| (from == host && direction != 2) || (to == host && direction != 1))
     }
 
-    fn links(&self, is_included: impl Fn(usize, usize) -> bool) -> LinkSet {
+    pub(super) fn links(&self, is_included: impl Fn(usize, usize) -> bool) -> LinkSet {
         let all = (0..self.nodes).flat_map(|from| (0..self.nodes).map(move |to| (from, to)));
         all.filter(|(from, to)| from != to && is_included(*from, *to)).collect()
     }

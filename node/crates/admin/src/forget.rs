@@ -42,7 +42,9 @@ pub(super) async fn forget(admin: &Admin, body: IncomingBody) -> Response {
         let message = format!("{name} still answers at {}: drain it instead", info.peer);
         return error_response(StatusCode::CONFLICT, &message);
     }
-    let was_known = info.is_some() || admin.states.missed_nodes().contains(&name);
-    cluster.forgotten().declare_gone(Tag::from_name(admin.peers.cluster_name().as_str(), &name));
+    let seat = cluster.seat_named(&name);
+    let was_known = info.is_some() || seat.is_some() || admin.states.missed_nodes().contains(&name);
+    let tag = seat.unwrap_or_else(|| Tag::from_name(admin.peers.cluster_name().as_str(), &name));
+    cluster.forgotten().declare_gone(tag);
     ok_response(&json!({ "forgotten": name, "was_known": was_known }))
 }

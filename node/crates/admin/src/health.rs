@@ -46,7 +46,7 @@ pub(super) fn explain_unready(admin: &Admin) -> Option<String> {
 /// Says which nodes a parked node waits for, and what it still serves.
 pub(super) fn explain_parked(admin: &Admin) -> String {
     let mut message = "parked: this node has no lease, because too few other nodes answer it".to_owned();
-    let missed = admin.cluster.missing_witnesses();
+    let missed = admin.cluster.missing_nodes();
     if !missed.is_empty() {
         message += &format!("; waiting for {} (gone for good? ringway forget NAME)", missed.join(", "));
     }

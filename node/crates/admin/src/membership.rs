@@ -56,7 +56,7 @@ pub(super) async fn node_list(admin: &Admin) -> NodeList {
     NodeList {
         view: topology.view.fingerprint().to_string(),
         nodes: nodes.collect(),
-        waits_for: cluster.missing_witnesses(),
+        waits_for: cluster.missing_nodes(),
         wire: Some(topology.view.wire().0),
         cluster: admin.peers.cluster_name().as_str().to_owned(),
         differences: Some(differences(&comparison)),

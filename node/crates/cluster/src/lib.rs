@@ -8,6 +8,7 @@ mod peer_wait;
 pub mod placement;
 pub mod queries;
 mod routing;
+mod seats;
 pub mod timers;
 mod topology;
 pub mod verdicts;
@@ -31,6 +32,7 @@ use ringway_decisions::view::View;
 use ringway_gossip::Rooms;
 use ringway_os::clock;
 use ringway_runtime::MutexExt;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -61,6 +63,10 @@ pub struct Cluster {
     unavailable: ArcSwap<Vec<NodeRef>>,
     parked_peers: Mutex<Vec<NodeRef>>,
     is_learning_verdicts: AtomicBool,
+    /// Whether this joining node has begun to apply for its seat.
+    is_applying: AtomicBool,
+    /// The names of the seats, which outlast the nodes' entries in gossip.
+    seat_names: Mutex<BTreeMap<Tag, NodeName>>,
     /// How long this node may be silent before a takeover; changes with the configuration.
     takeover_after: Mutex<Option<Duration>>,
     /// Signals an input to the lease from another task, which may have effects or end the lease's idle state.
@@ -115,6 +121,8 @@ impl Cluster {
             unavailable: ArcSwap::default(),
             parked_peers: Mutex::default(),
             is_learning_verdicts: AtomicBool::new(false),
+            is_applying: AtomicBool::new(false),
+            seat_names: Mutex::default(),
             takeover_after: Mutex::new(me.takeover_after),
             lease_changed: Notify::new(),
             lease_updated: Notify::new(),
@@ -318,15 +326,6 @@ impl Cluster {
         self.topology.borrow().clone()
     }
 
-    /// A node's name, or its tag if the name is unknown.
-    pub fn name_of(&self, node: NodeRef) -> String {
-        let topology = self.topology();
-        topology
-            .view
-            .by_tag(node.tag)
-            .map_or_else(|| format!("{:08x}", node.tag.0), |info| info.name.to_string())
-    }
-
     /// Resolves at the first change after this call: of the topology, the forgotten or unavailable nodes, the missing
     /// seeds, or this node's phase or lease.
     pub fn changed(&self) -> Notified<'_> {
@@ -384,6 +383,7 @@ impl Cluster {
         self.is_one_host
             .store(view.nodes().iter().all(|info| info.peer.ip().is_loopback()), Ordering::Relaxed);
         lease.set_node_settings(&view);
+        self.remember_names(&view, &lease);
         let patient = view.nodes().iter().filter(|info| Feature::TAKEOVER_AFTER.is_on(info));
         lease.set_patient_witnesses(patient.map(|info| info.node));
 
@@ -412,9 +412,9 @@ impl Cluster {
         let settled = self.is_settled();
         self.unknown_is_gone
             .store(settled && self.started.elapsed() >= UNKNOWN_IS_GONE_AFTER, Ordering::Relaxed);
-        // Skip this while joining, because the view may still lack nodes.
+        // Until then, the view may still lack nodes.
         let others = topology.view.nodes().iter().map(|info| (info.node, info.phase));
-        if self.phase() != Phase::Joining {
+        if self.has_begun_lease() {
             let mut lease = self.lease.locked();
             let now = clock::now();
             let has_large_limit = topology.view.wire() >= WireVersion::FIELDS;
@@ -462,6 +462,8 @@ impl Cluster {
             }
             if self.phase() != Phase::Joining {
                 lease.tick(now);
+            } else if self.has_begun_lease() {
+                lease.apply_for_seat(now);
             }
             self.update_unavailable(lease);
         })
@@ -476,7 +478,7 @@ impl Cluster {
     pub fn record_exit(&self, node: NodeRef) -> Vec<Effect> {
         self.update_lease(|lease, now| {
             lease.record_exit(node, now);
-            lease.tick(now);
+            self.tick_unless_joining(lease, now);
         })
     }
 
@@ -488,7 +490,7 @@ impl Cluster {
         self.update_lease(|lease, now| {
             let newly_forgotten = last.iter().filter(|last| lease.forget(**last, now)).count();
             if newly_forgotten > 0 {
-                lease.tick(now);
+                self.tick_unless_joining(lease, now);
             }
         })
     }
@@ -500,19 +502,13 @@ impl Cluster {
             && topology.view.by_tag(node.tag).is_none()
             && !topology.succession.has_verdict(node)
         {
-            self.lease.locked().forget(node, clock::now());
+            self.lease.locked().treat_as_dead(node, clock::now());
             self.wake_lease();
         }
     }
 
     pub fn forgotten(&self) -> &ForgottenNodes {
         &self.forgotten
-    }
-
-    /// The nodes whose acknowledgements this node lacks for its lease.
-    pub fn missing_witnesses(&self) -> Vec<String> {
-        let missed = self.lease.locked().missing_witnesses(clock::now());
-        missed.into_iter().map(|node| self.name_of(node)).collect()
     }
 
     /// Speeds up failure detection for `node`, because a request is waiting for one of its sessions.
@@ -593,6 +589,12 @@ impl Cluster {
         effects
     }
 
+    fn tick_unless_joining(&self, lease: &mut Lease, now: u64) {
+        if self.phase() != Phase::Joining {
+            lease.tick(now);
+        }
+    }
+
     fn update_lease(&self, update: impl FnOnce(&mut Lease, u64)) -> Vec<Effect> {
         let mut lease = self.lease.locked();
         let deaths = lease.death_count();
@@ -610,7 +612,7 @@ impl Cluster {
         self.in_contact_until.store(lease.in_contact_until(), Ordering::Release);
 
         let has_new_verdict = effects.iter().any(|effect| matches!(effect, Effect::IncarnationEnded(_)));
-        if has_new_verdict || lease.death_count() != deaths {
+        if has_new_verdict || lease.death_count() != deaths || lease.me() != self.me() {
             self.inc.store(lease.me().inc.0, Ordering::Release);
             let succession = lease.succession().clone();
             self.topology.send_modify(|topology| {

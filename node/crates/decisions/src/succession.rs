@@ -86,6 +86,11 @@ impl Succession {
         true
     }
 
+    pub(crate) fn clear(&mut self) {
+        self.verdicts.clear();
+        self.digest = 0;
+    }
+
     /// Sets the maximum number of verdicts retained.
     pub fn set_limit(&mut self, count: usize) {
         self.limit = count;

@@ -1,14 +1,16 @@
 //! Computes which nodes a cluster can do without, from the nodes' witnesses and their working links.
 
-use crate::witness::Quorum;
+use crate::witness::{Quorum, SeatQuorum};
 use proto::id::NodeRef;
-use proto::wire::WitnessSet;
+use proto::wire::{Electorate, WitnessSet};
 
 /// What a serving node reports of itself.
 #[derive(Clone, Debug)]
 pub struct ServingNode {
     pub node: NodeRef,
     pub witnesses: WitnessSet,
+    /// `None` if the node needs only its witnesses.
+    pub electorate: Option<Electorate>,
     /// The peers that the node reaches only through a relay.
     pub relayed: Vec<NodeRef>,
 }
@@ -45,7 +47,12 @@ impl<'a> Remainder<'a> {
     /// their leases, and the silent ones need verdicts. A drain needs no such quorum, because the leaving node votes.
     pub fn survives_silence(&self) -> bool {
         let votes = |node| self.remaining.iter().any(|serving| serving.node == node);
-        self.separated_pair().is_none() && self.all.iter().all(|serving| serving.witnesses.has_quorum(votes))
+        let has_seat = |tag| self.remaining.iter().any(|serving| serving.node.tag == tag);
+        let has_quorum = |serving: &ServingNode| {
+            serving.witnesses.has_quorum(votes)
+                && serving.electorate.iter().all(|seats| seats.has_quorum(has_seat))
+        };
+        self.separated_pair().is_none() && self.all.iter().all(has_quorum)
     }
 }
 
@@ -65,7 +72,12 @@ mod tests {
     fn cluster(count: u32) -> Vec<ServingNode> {
         let witnesses = WitnessSet { witnesses: (0..count).map(node).collect(), ..WitnessSet::default() };
         (0..count)
-            .map(|tag| ServingNode { node: node(tag), witnesses: witnesses.clone(), relayed: Vec::new() })
+            .map(|tag| ServingNode {
+                node: node(tag),
+                witnesses: witnesses.clone(),
+                electorate: None,
+                relayed: Vec::new(),
+            })
             .collect()
     }
 
@@ -80,6 +92,15 @@ mod tests {
         assert_eq!(fatal_losses(&cluster(2)), [0]);
         assert_eq!(fatal_losses(&cluster(3)), [0; 0]);
         assert_eq!(fatal_losses(&cluster(3)[..2]), [0, 1], "one witness is silent already");
+    }
+
+    #[test]
+    fn dead_node_keeps_its_seat() {
+        let mut all = cluster(2);
+        for serving in &mut all {
+            serving.electorate = Some(Electorate { seats: (0..3).map(Tag).collect(), has_tie_break: false });
+        }
+        assert_eq!(fatal_losses(&all), [0, 1]);
     }
 
     #[test]

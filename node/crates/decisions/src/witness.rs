@@ -4,7 +4,7 @@
 use super::zones::{self, ZONES_MIN};
 use proto::id::{NodeRef, Tag, Zone};
 use proto::protocol::{Ms, WITNESSES_MAX};
-use proto::wire::WitnessSet;
+use proto::wire::{Electorate, WitnessSet};
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -61,12 +61,35 @@ impl Quorum for WitnessSet {
     }
 }
 
-/// Agrees with [`is_majority`]: that rule's extra weight acts like a second vote of the lowest node.
-fn majority_until(witnesses: &[NodeRef], expiry: impl Fn(NodeRef) -> Ms) -> Ms {
-    let lowest = witnesses.iter().min().filter(|_| witnesses.len().is_multiple_of(2));
-    let mut expiries = Vec::from_iter(witnesses.iter().chain(lowest).copied().map(expiry));
+/// The voting rules of an [`Electorate`].
+pub trait SeatQuorum {
+    fn has_quorum(&self, voted: impl Fn(Tag) -> bool) -> bool {
+        self.quorum_until(|tag| voted(tag).into()) > 0
+    }
+
+    /// Returns until when a quorum lasts, if each seat's vote counts until its `expiry`.
+    fn quorum_until(&self, expiry: impl Fn(Tag) -> Ms) -> Ms;
+}
+
+impl SeatQuorum for Electorate {
+    fn quorum_until(&self, expiry: impl Fn(Tag) -> Ms) -> Ms {
+        if self.has_tie_break {
+            return majority_until(&self.seats, expiry);
+        }
+        lower_median(self.seats.iter().copied().map(expiry).collect())
+    }
+}
+
+/// Agrees with [`is_majority`]: that rule's extra weight acts like a second vote of the lowest voter.
+fn majority_until<Voter: Copy + Ord>(voters: &[Voter], expiry: impl Fn(Voter) -> Ms) -> Ms {
+    let lowest = voters.iter().min().filter(|_| voters.len().is_multiple_of(2));
+    lower_median(voters.iter().chain(lowest).copied().map(expiry).collect())
+}
+
+/// Returns the time until which more than half of the votes last.
+fn lower_median(mut expiries: Vec<Ms>) -> Ms {
     expiries.sort_unstable();
-    expiries.get(expiries.len() / 2).copied().unwrap_or(0)
+    expiries.get(expiries.len().saturating_sub(1) / 2).copied().unwrap_or(0)
 }
 
 /// Returns whether the voters have more than half of the weight. In an even set the lowest node weighs 1.5, so that one
@@ -111,7 +134,15 @@ pub fn choose<'a>(
     chosen
 }
 
-fn is_half_in_one_zone<'a>(nodes: &[NodeRef], zone_of: impl Fn(NodeRef) -> Option<&'a Zone>) -> bool {
+/// Returns whether [`choose`] leaves out some of these nodes, so that the others survive the loss of their zone.
+pub(super) fn has_dominant_zone<'a>(nodes: &[Tag], zone_of: impl Fn(Tag) -> Option<&'a Zone>) -> bool {
+    let is_first_in_zone = |index: &usize| {
+        nodes[..*index].iter().all(|earlier| !zones::is_same_zone(zone_of(*earlier), zone_of(nodes[*index])))
+    };
+    is_half_in_one_zone(nodes, &zone_of) && (0..nodes.len()).filter(is_first_in_zone).count() >= ZONES_MIN
+}
+
+fn is_half_in_one_zone<'a, Node: Copy>(nodes: &[Node], zone_of: impl Fn(Node) -> Option<&'a Zone>) -> bool {
     nodes.iter().any(|node| {
         let in_zone = nodes.iter().filter(|other| zones::is_same_zone(zone_of(*node), zone_of(**other)));
         in_zone.count() * 2 >= nodes.len()

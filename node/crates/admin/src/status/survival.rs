@@ -3,7 +3,7 @@
 use super::problem::Kind;
 use crate::Admin;
 use proto::id::{NodeName, NodeRef};
-use proto::wire::{NodeInfo, Phase, WitnessSet};
+use proto::wire::{Electorate, NodeInfo, Phase, WitnessSet};
 use ringway_admin_api::{Problem, Survival};
 use ringway_decisions::survival::{Remainder, ServingNode};
 use serde::{Deserialize, Serialize};
@@ -32,13 +32,15 @@ const BLOCK_PEERS: [Kind; 7] = [
 #[derive(Serialize, Deserialize)]
 pub(super) struct Links {
     witnesses: WitnessSet,
+    #[serde(default)]
+    electorate: Option<Electorate>,
     relayed: Vec<NodeRef>,
 }
 
 impl Links {
     pub(super) fn of_node(admin: &Admin) -> Self {
         let relayed = relayed_peers(admin).iter().map(|info| info.node).collect();
-        Self { witnesses: admin.cluster.witnesses(), relayed }
+        Self { witnesses: admin.cluster.witnesses(), electorate: admin.cluster.electorate(), relayed }
     }
 }
 
@@ -58,8 +60,8 @@ pub(super) fn compute(
     let mut facts = Facts { active: &active, serving: Vec::new(), unknown: Vec::new(), problems };
     for info in &active {
         match links.remove(&info.name) {
-            Some(Links { witnesses, relayed }) => {
-                facts.serving.push(ServingNode { node: info.node, witnesses, relayed })
+            Some(Links { witnesses, electorate, relayed }) => {
+                facts.serving.push(ServingNode { node: info.node, witnesses, electorate, relayed })
             }
             None => facts.unknown.push(&info.name),
         }
@@ -150,10 +152,9 @@ mod tests {
         }));
         let witnesses =
             WitnessSet { witnesses: nodes.iter().map(|info| info.node).collect(), ..WitnessSet::default() };
-        let mut links =
-            Vec::from_iter(nodes.iter().map(|info| {
-                (info.name.clone(), Links { witnesses: witnesses.clone(), relayed: Vec::new() })
-            }));
+        let mut links = Vec::from_iter(nodes.iter().map(|info| {
+            (info.name.clone(), Links { witnesses: witnesses.clone(), electorate: None, relayed: Vec::new() })
+        }));
         adjust(&mut links);
         let mut problems = Problems::default();
         if let Some((kind, names)) = problem {

@@ -14,6 +14,7 @@ pub fn is_idle(lease: &Lease, now: Ms) -> bool {
         && lease.roster.eligible_witnesses(&lease.own, now).eq(lease.desired.candidates.iter().copied());
     has_desired_witnesses
         && !lease.is_leaving
+        && lease.own.next_beat > 0
         && lease.effects.is_empty()
         && lease.proposals.is_empty()
         && now + BEAT_INTERVAL < lease.in_contact_until()

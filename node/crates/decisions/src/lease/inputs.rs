@@ -26,8 +26,8 @@ impl Lease {
         let is_same = others.iter().map(|(node, phase)| (node, phase)).eq(&self.roster.listed);
         if !is_same || !self.roster.peers.keys().eq(self.roster.listed.keys()) {
             self.roster.listed = others.iter().copied().collect();
-            for (node, _) in others {
-                self.roster.peer(node, now);
+            for (node, phase) in others {
+                self.roster.peer(node, now).is_draining |= phase == Phase::Draining;
                 self.observe_incarnation(node, now);
             }
             self.roster.prune_dead_peers(|node| {
@@ -62,6 +62,13 @@ impl Lease {
 
     /// Records proof that the node's process has exited.
     pub fn record_exit(&mut self, node: NodeRef, now: Ms) {
+        if node != self.me() {
+            self.roster.peer(node, now).has_exited = true;
+            self.mark_gone(node, now);
+        }
+    }
+
+    pub(super) fn mark_gone(&mut self, node: NodeRef, now: Ms) {
         if node != self.me() {
             self.roster.record_exit(node, now);
             for proposal in self.proposals.values_mut() {
@@ -105,9 +112,18 @@ impl Lease {
     /// Treats all incarnations up to `last` as dead at an operator's request, for lost machines whose death can't be
     /// proven. Returns whether anything has changed.
     pub fn forget(&mut self, last: NodeRef, now: Ms) -> bool {
+        if last.tag != self.me().tag {
+            self.majority.table.end(last);
+            self.review_seats(now);
+        }
+        self.treat_as_dead(last, now)
+    }
+
+    /// Treats all incarnations up to `last` as exited, but leaves their name its seat. Returns whether anything has changed.
+    pub fn treat_as_dead(&mut self, last: NodeRef, now: Ms) -> bool {
         let is_new = last.tag != self.me().tag && !self.is_gone(last);
         if is_new {
-            self.roster.peer(last, now);
+            self.roster.peer(last, now).has_exited = true;
             self.observe_incarnation(next_incarnation(last), now);
         }
         is_new

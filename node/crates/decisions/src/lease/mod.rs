@@ -5,19 +5,26 @@
 //! names its heirs. A witness that accepts the proposal fences the node: it never acknowledges its beats again. So once
 //! a verdict is decided, the node has no lease and can't regain one.
 //!
+//! In a small cluster, a lease also needs a [`majority`] of the cluster's [seats](seating). Such a majority begins
+//! a new [`era`] if too few witnesses are left.
+//!
 //! Inputs are [`Lease::handle_message`] and [`Lease::tick`], and outputs are [`Effect`]s. The network may lose, delay,
 //! duplicate and reorder messages.
 
 mod acceptor;
+mod era;
 pub mod idle;
 mod inputs;
 mod length;
+mod majority;
 mod outrank;
 mod owner;
 mod proposal;
 mod renewal;
 mod roster;
 mod rules;
+mod seat_table;
+mod seating;
 mod silence;
 mod status;
 mod unanswered;
@@ -28,11 +35,13 @@ pub use rules::{LeaseRule, LeaseRules};
 
 use super::succession::Succession;
 use length::Ack;
+use majority::Majority;
 use owner::OwnLease;
 use proposal::{Proposal, VoteRequest};
 use proto::id::{Incarnation, NodeRef, Tag, Zone};
-use proto::wire::{LeaseMessage, LeaseMessageBody, Verdict};
+use proto::wire::{Era, EraId, LeaseMessage, LeaseMessageBody, Seating, Verdict};
 use roster::{LeasePeer, Roster, TimeSpan, next_incarnation};
+use seating::Claim;
 use silence::SilenceDetector;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,6 +62,7 @@ pub enum Effect {
     Send {
         to: NodeRef,
         body: LeaseMessageBody,
+        seating: Option<Seating>,
     },
     /// An incarnation has ended, possibly this node's own. Emitted once per verdict.
     IncarnationEnded(Verdict),
@@ -90,6 +100,12 @@ pub struct Lease {
     patient_witnesses: BTreeSet<NodeRef>,
     own: OwnLease,
     desired: WitnessChoice,
+    majority: Majority,
+    claim: Claim,
+    /// Whether this node's seat votes; see [`Seating::votes`].
+    votes: bool,
+    era: Era,
+    era_id: EraId,
     proposals: BTreeMap<NodeRef, Proposal>,
     /// The number of this node's last ballot; never reused.
     ballots: u32,
@@ -104,7 +120,7 @@ pub struct Lease {
 
 impl Lease {
     pub fn new(me: NodeRef, now: Ms, rules: LeaseRules) -> Self {
-        Self {
+        let mut lease = Self {
             rules,
             roster: Roster::new(me, now),
             silence: SilenceDetector::new(now, rules),
@@ -112,13 +128,20 @@ impl Lease {
             patient_witnesses: BTreeSet::new(),
             own: OwnLease::new(rules),
             desired: WitnessChoice::alone(me),
+            majority: Majority::new(me.tag, now),
+            claim: Claim::new(me.inc),
+            votes: false,
+            era: Era::default(),
+            era_id: EraId::default(),
             proposals: BTreeMap::new(),
             ballots: 0,
             probed: BTreeMap::new(),
             is_leaving: false,
             is_announced: false,
             effects: Vec::new(),
-        }
+        };
+        lease.review_seats(now);
+        lease
     }
 
     /// Returns this node's current incarnation.
@@ -141,6 +164,10 @@ impl Lease {
         }
         self.probed.retain(|_, probe| now.saturating_sub(probe.last) < PROBE_DURATION);
         self.detect_deaths_from_refusals(now);
+        if idle::is_beat_due(self, now) {
+            self.maintain_seats(now);
+            self.maintain_era(now);
+        }
         self.maintain_own_lease(now);
         self.start_due_proposals(now);
         self.drive_proposals(now);
@@ -149,7 +176,7 @@ impl Lease {
     /// Handles a message from another node.
     pub fn handle_message(&mut self, message: &LeaseMessage, now: Ms) {
         let from = message.from;
-        if message.to != self.me() || from == self.me() {
+        if message.to != self.me() || from == self.me() || !self.reconcile_era(message, now) {
             return;
         }
         if self.is_gone(from) {
@@ -171,6 +198,10 @@ impl Lease {
         }
 
         self.observe_incarnation(from, now);
+        self.receive_seating(message, now);
+        if message.is_draining {
+            self.roster.peers.entry(from).and_modify(|peer| peer.is_draining = true);
+        }
         match &message.body {
             &LeaseMessageBody::Beat { sent, digest, takeover_after } => {
                 self.on_beat(from, sent, digest, takeover_after, now)
@@ -179,7 +210,9 @@ impl Lease {
                 let sent = if self.rules.enforces(LeaseRule::LeaseFromSending) { *sent } else { now };
                 let promised = takeover_after.unwrap_or_else(|| self.implied_promise(from));
                 let was_repeated = self.own.unanswered.withholds_news(from);
-                self.own.record_ack(from, Ack { sent, promised, arrived: now }, *stored);
+                let ack = Ack { sent, promised, arrived: now };
+                self.own.record_ack(from, ack, *stored);
+                self.majority.record_vote(from.tag, ack);
                 if was_repeated {
                     self.send_beat(from, now); // only a new beat renews the lease
                 }
@@ -222,7 +255,7 @@ impl Lease {
             let first = NodeRef { inc: Incarnation(0), ..from };
             let earlier: Vec<_> = self.roster.peers.range(first..from).map(|(node, _)| *node).collect();
             for node in earlier {
-                self.record_exit(node, now);
+                self.mark_gone(node, now);
             }
         }
     }
@@ -232,6 +265,12 @@ impl Lease {
             return;
         }
         self.roster.update_latest_incarnation(verdict.over);
+        let has_drained = self.roster.peers.get(&verdict.over).is_some_and(|peer| peer.is_draining);
+        if has_drained || (verdict.over == self.me() && self.is_leaving) {
+            // A drained node exits as its next incarnation.
+            self.majority.table.end(next_incarnation(verdict.over));
+            self.review_seats(now);
+        }
         self.own.forget(verdict.over);
         self.proposals.remove(&verdict.over);
         self.probed.remove(&verdict.over);
@@ -243,18 +282,18 @@ impl Lease {
         }
         self.effects.push(Effect::IncarnationEnded(verdict.clone()));
         if verdict.over == self.me() {
-            self.reincarnate(next_incarnation(self.me()), verdict, now);
+            let next = next_incarnation(self.me());
+            self.reincarnate(next, verdict.heirs == [next], now);
         }
     }
 
     /// Continues as a new incarnation, discarding this node's lease state and proposals.
-    fn reincarnate(&mut self, next: NodeRef, verdict: &Verdict, now: Ms) {
+    fn reincarnate(&mut self, next: NodeRef, heir: bool, now: Ms) {
         let was = self.me();
         self.roster.me = next;
         self.roster.latest.insert(self.me().tag, self.me().inc);
         self.own.reset();
         self.own.resigned = self.is_leaving;
-        let heir = verdict.heirs == [self.me()];
         self.own.is_expelled = !heir && !self.is_leaving && self.rules.enforces(LeaseRule::RejoinAfterAnswer);
         self.proposals.clear();
         self.silence.on_rebirth(now);
@@ -262,7 +301,14 @@ impl Lease {
     }
 
     fn send(&mut self, to: NodeRef, body: LeaseMessageBody) {
-        self.effects.push(Effect::Send { to, body });
+        let seating = self.seating_for(to, &body);
+        self.effects.push(Effect::Send { to, body, seating });
+    }
+
+    fn send_all(&mut self, messages: Vec<(NodeRef, LeaseMessageBody)>) {
+        for (to, body) in messages {
+            self.send(to, body);
+        }
     }
 }
 

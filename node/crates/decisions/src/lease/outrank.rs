@@ -18,8 +18,8 @@ impl Lease {
         let next = NodeRef { inc: Incarnation::at_start(self.me().inc.0, Some(remembered)), ..self.me() };
         let verdict = Verdict { over: self.me(), heirs: vec![next] };
         if self.roster.add_verdict(&verdict) {
-            self.effects.push(Effect::IncarnationEnded(verdict.clone()));
-            self.reincarnate(next, &verdict, now);
+            self.effects.push(Effect::IncarnationEnded(verdict));
+            self.reincarnate(next, true, now);
         }
     }
 }

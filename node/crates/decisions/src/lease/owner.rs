@@ -106,12 +106,8 @@ impl OwnLease {
         self.quorum_until(me, |ack| self.length.expiry(ack))
     }
 
-    pub(super) fn in_contact_until(&self, me: NodeRef) -> Ms {
-        self.quorum_until(me, |ack| self.length.expiry(ack).min(ack.arrived + LEASE))
-    }
-
     /// Returns until when the acknowledgements form a quorum, if each counts until its `expiry`.
-    fn quorum_until(&self, me: NodeRef, expiry: impl Fn(Ack) -> Ms) -> Ms {
+    pub(super) fn quorum_until(&self, me: NodeRef, expiry: impl Fn(Ack) -> Ms) -> Ms {
         if self.resigned || !self.established {
             return 0;
         }
@@ -146,6 +142,11 @@ impl OwnLease {
     /// Returns the send time of the latest beat that `node` has acknowledged, whether or not it is a witness.
     pub(super) fn last_acknowledged(&self, node: NodeRef) -> Ms {
         self.acked.get(&node).map_or(0, |ack| ack.sent)
+    }
+
+    /// Returns the nodes that have acknowledged a beat sent after `since`.
+    pub(super) fn answering_since(&self, since: Ms) -> impl Iterator<Item = NodeRef> {
+        self.acked.iter().filter(move |(_, ack)| ack.sent > since).map(|(node, _)| *node)
     }
 
     /// Drops the state about an ended node, unless it is still a witness.

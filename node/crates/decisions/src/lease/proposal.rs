@@ -69,7 +69,7 @@ impl Proposal {
     }
 
     /// Returns whether the nodes in `voted` suffice to decide the verdict on `over`.
-    fn is_decided(&self, over: NodeRef, voted: &BTreeSet<NodeRef>, roster: &Roster) -> bool {
+    pub(super) fn is_decided(&self, over: NodeRef, voted: &BTreeSet<NodeRef>, roster: &Roster) -> bool {
         let mut others = roster.live_nodes().into_iter().filter(|node| *node != over || over == roster.me);
         match &self.set {
             Some(set) => set.is_decided(|node| voted.contains(&node), |node| roster.is_gone(node), others),
@@ -115,7 +115,8 @@ impl Lease {
         let is_known = || peer.set.is_some() || phase.is_some() || self.roster.settled;
         // Give a node that was just probed time to respond.
         let probe_deadline = probe.map_or(0, |probe| probe.since + BEAT_INTERVAL);
-        (is_needed && self.has_evidence_of_death(node, now) && is_known()).then(|| {
+        let may_judge = || self.is_gone(node) || self.has_majority(now);
+        (is_needed && self.has_evidence_of_death(node, now) && is_known() && may_judge()).then(|| {
             // A proposer must have watched the whole silence. Voters need not, so that their stalls delay no takeover.
             let silent_at = if self.is_gone(node) {
                 self.last_contact(node) + SILENCE_TIMEOUT

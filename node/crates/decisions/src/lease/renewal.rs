@@ -1,6 +1,6 @@
 //! Keeps a node's own lease: chooses its witnesses, and sends its beats.
 
-use super::{BEAT_INTERVAL, Effect, Lease, LeaseRule, Ms, QUIET_PROBE_GAP, SILENCE_TIMEOUT, WitnessChoice};
+use super::{BEAT_INTERVAL, Lease, LeaseRule, Ms, QUIET_PROBE_GAP, SILENCE_TIMEOUT, WitnessChoice, idle};
 use crate::witness;
 use proto::id::NodeRef;
 use proto::wire::Phase;
@@ -50,9 +50,15 @@ impl Lease {
         let due = self.probed.iter().filter(|(node, probe)| {
             now <= probe.last + BEAT_INTERVAL || now >= self.own.last_acknowledged(**node) + QUIET_PROBE_GAP
         });
-        let probed = Vec::from_iter(due.map(|(node, _)| *node)).into_iter().chain(doubted).chain(awaited);
+        let needs_seats = idle::is_beat_due(self, now) && self.counts_seats();
+        let seated = if needs_seats { self.live_members() } else { Vec::new() };
+        let probed = Vec::from_iter(due.map(|(node, _)| *node))
+            .into_iter()
+            .chain(doubted)
+            .chain(awaited)
+            .chain(seated);
         let messages = self.own.due_messages(self.me(), digest, gone, living, probed, now);
-        self.effects.extend(messages.into_iter().map(|(to, body)| Effect::Send { to, body }));
+        self.send_all(messages);
     }
 
     /// Returns the silence that a witness from before 0.6.0 is known to tolerate.

@@ -57,6 +57,9 @@ pub(super) struct LeasePeer {
     pub(super) watched_since: Ms,
     /// Whether it has ever accepted a lifeline, so that its exit can be proven at once.
     pub(super) has_connected: bool,
+    /// Whether its exit is proven. A process that merely has a successor may still run elsewhere.
+    pub(super) has_exited: bool,
+    pub(super) is_draining: bool,
     pub(super) acceptor: Acceptor,
     /// When the last proposal on its silence expires, of those that this node has supported.
     pub(super) judged_until: Ms,
@@ -103,6 +106,25 @@ impl Roster {
     pub(super) fn is_gone(&self, node: NodeRef) -> bool {
         let latest = if node.tag == self.me.tag { Some(&self.me.inc) } else { self.latest.get(&node.tag) };
         self.gone.contains_key(&node) || latest.is_some_and(|inc| *inc > node.inc)
+    }
+
+    /// Returns whether the latest known process of this name has exited.
+    pub(super) fn has_exited(&self, tag: Tag) -> bool {
+        self.latest.get(&tag).is_some_and(|inc| self.gone.contains_key(&NodeRef { tag, inc: *inc }))
+    }
+
+    /// Discards all that a new process would not know. The node list and the lifelines remain.
+    pub(super) fn restart(&mut self, now: Ms) {
+        let earlier = std::mem::replace(self, Self::new(self.me, now));
+        self.deaths = earlier.deaths;
+        self.succession = earlier.succession;
+        self.succession.clear();
+        for node in earlier.listed.keys() {
+            let has_connected = earlier.peers.get(node).is_some_and(|peer| peer.has_connected);
+            self.peer(*node, now).has_connected = has_connected;
+            self.update_latest_incarnation(*node);
+        }
+        self.listed = earlier.listed;
     }
 
     pub(super) fn later_incarnation(&self, node: NodeRef) -> Option<NodeRef> {
@@ -182,6 +204,8 @@ impl Roster {
             promised: 0,
             watched_since: now,
             has_connected: false,
+            has_exited: false,
+            is_draining: false,
             acceptor: Acceptor::default(),
             judged_until: 0,
             set: None,

@@ -52,10 +52,20 @@ pub enum LeaseRule {
     BothDirections,
     /// A node that others have taken over chooses witnesses again only after a peer has answered.
     RejoinAfterAnswer,
+    /// A lease also needs a majority of the cluster's seats. Without this rule, a node behaves like version 0.7.0.
+    SeatMajority,
+    /// A node gets a seat only once a quorum of the seats knows of its application.
+    AdmitByQuorum,
+    /// A seat votes in an era only once the leases that it has renewed in other eras have expired.
+    AwaitForeignLeases,
+    /// A node that was absent at the beginning of an era discards its verdicts.
+    DiscardStaleVerdicts,
+    /// A later process of a name does not prove that the earlier one has exited, so its lease must expire first.
+    AwaitNamesake,
 }
 
 impl LeaseRule {
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 29] = [
         Self::Lease,
         Self::AgreeingFences,
         Self::SilenceOutlastsLease,
@@ -80,6 +90,11 @@ impl LeaseRule {
         Self::SubstituteWitnesses,
         Self::BothDirections,
         Self::RejoinAfterAnswer,
+        Self::SeatMajority,
+        Self::AdmitByQuorum,
+        Self::AwaitForeignLeases,
+        Self::DiscardStaleVerdicts,
+        Self::AwaitNamesake,
     ];
 }
 

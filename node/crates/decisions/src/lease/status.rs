@@ -1,5 +1,6 @@
 //! What a node knows of its own lease and of its peers.
 
+use super::length::Ack;
 use super::proposal::Proposal;
 use super::roster::next_incarnation;
 use super::{LEASE, Lease, LeaseRule, Ms, UNRESPONSIVE_AFTER};
@@ -60,7 +61,10 @@ impl Lease {
 
     /// Returns when the lease expires unless it is renewed.
     pub fn serves_until(&self) -> Ms {
-        if self.rules.enforces(LeaseRule::Lease) { self.own.lease_until(self.me()) } else { Ms::MAX }
+        if !self.rules.enforces(LeaseRule::Lease) {
+            return Ms::MAX;
+        }
+        self.own.lease_until(self.me()).min(self.majority_until(|ack| self.own.length.expiry(ack)))
     }
 
     pub fn may_serve(&self, now: Ms) -> bool {
@@ -70,7 +74,8 @@ impl Lease {
     /// Returns until when a quorum counts as responsive. After that time, the node may be cut off. It keeps its sessions
     /// for the rest of its lease, but opens none, because their records might reach no standby.
     pub fn in_contact_until(&self) -> Ms {
-        self.own.in_contact_until(self.me())
+        let expiry = |ack: Ack| self.own.length.expiry(ack).min(ack.arrived + LEASE);
+        self.own.quorum_until(self.me(), expiry).min(self.majority_until(expiry))
     }
 
     /// Returns how often this node has replaced a quorum of witnesses that died while it had no lease.
@@ -91,7 +96,8 @@ impl Lease {
 
     /// Returns whether too few witnesses have responded for [`LEASE`]. The lease itself may last longer.
     pub fn is_quorum_silent(&self, now: Ms) -> bool {
-        now >= self.in_contact_until() && !self.own.expects_quorum(self.me(), now)
+        now >= self.in_contact_until()
+            && !(self.own.expects_quorum(self.me(), now) && self.reaches_majority())
     }
 
     /// Returns the nodes that can't act as owners for now: peers that don't answer and have no verdict, and this node if
@@ -107,7 +113,8 @@ impl Lease {
         if self.own.is_expelled {
             return !self.roster.live_nodes().into_iter().any(|node| node != self.me() && answers(node));
         }
-        self.own.set.ver > 0 && !self.own.set.has_quorum(answers) && now >= self.in_contact_until()
+        let has_quorum = || self.own.set.has_quorum(answers) && self.reaches_majority();
+        self.own.set.ver > 0 && now >= self.in_contact_until() && !has_quorum()
     }
 
     /// Probes `node`, and returns whether it has recently shown that it is alive, so that a request to it won't be
@@ -139,13 +146,18 @@ impl Lease {
         heard.max(self.own.last_acknowledged(node))
     }
 
-    /// Returns the witnesses whose acknowledgements are overdue; empty while this node may serve.
-    pub fn missing_witnesses(&self, now: Ms) -> Vec<NodeRef> {
+    /// Returns the names of the witnesses and seats for which no process answers; empty while this node may serve.
+    pub fn missing_nodes(&self, now: Ms) -> BTreeSet<Tag> {
         if self.may_serve(now) {
-            return Vec::new();
+            return BTreeSet::new();
         }
-        let responds = |node: &NodeRef| now.saturating_sub(self.own.last_acknowledged(*node)) < LEASE;
-        self.own.set.voters().into_iter().filter(|node| *node != self.me() && !responds(node)).collect()
+        let witnesses = self.own.set.voters().into_iter().map(|node| node.tag);
+        let seats = self.electorate().unwrap_or_default().seats;
+        let mut missing = BTreeSet::from_iter(witnesses.chain(seats));
+        for node in self.own.answering_since(now.saturating_sub(LEASE)).chain([self.me()]) {
+            missing.remove(&node.tag);
+        }
+        missing
     }
 
     /// Returns the nodes for which this node is proposing a verdict.
@@ -188,7 +200,9 @@ impl Lease {
 
     /// Returns the latest known incarnation for `tag`, or its presumed successor if it has a verdict.
     pub fn latest_incarnation(&self, tag: Tag) -> Option<NodeRef> {
-        let latest = NodeRef { tag, inc: *self.roster.latest.get(&tag)? };
+        let seat = self.majority.table.get(tag);
+        let seated = Some(seat.applied.max(seat.granted)).filter(|_| self.majority.table.is_member(tag));
+        let latest = NodeRef { tag, inc: self.roster.latest.get(&tag).copied().max(seated)? };
         Some(if self.roster.succession.has_verdict(latest) { next_incarnation(latest) } else { latest })
     }
 

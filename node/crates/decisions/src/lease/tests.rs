@@ -57,8 +57,8 @@ impl NodePair {
             for index in [0, 1] {
                 let from = self.nodes[index].me();
                 for effect in self.nodes[index].effects() {
-                    let Effect::Send { to, body } = effect else { continue };
-                    let message = LeaseMessage::new(from, to, body);
+                    let Effect::Send { to, body, seating } = effect else { continue };
+                    let message = LeaseMessage { seating, ..LeaseMessage::new(from, to, body) };
                     if arrives(&message) {
                         self.nodes[1 - index].handle_message(&message, self.now);
                     }
@@ -132,7 +132,9 @@ impl TestCluster {
                 .filter(|(node, _)| !self.ended.contains(node))
                 .flat_map(|(from, lease)| lease.effects().into_iter().map(|effect| (*from, effect)))
                 .filter_map(|(from, effect)| match effect {
-                    Effect::Send { to, body } => Some(LeaseMessage::new(from, to, body)),
+                    Effect::Send { to, body, seating } => {
+                        Some(LeaseMessage { seating, ..LeaseMessage::new(from, to, body) })
+                    }
                     Effect::IncarnationEnded(_) | Effect::Gone(_) | Effect::Reborn { .. } => None,
                 })
                 .collect();

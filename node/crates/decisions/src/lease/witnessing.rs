@@ -1,7 +1,7 @@
 //! A node's role as a witness: acknowledges beats, stores witness sets, and gathers evidence of deaths.
 
 use super::roster::LeasePeer;
-use super::{Effect, Lease, LeaseRule, Ms};
+use super::{Effect, Lease, LeaseRule, Ms, SILENCE_TIMEOUT};
 use crate::witness::Quorum;
 use proto::id::NodeRef;
 use proto::wire::{LeaseMessageBody, WitnessSet};
@@ -30,7 +30,9 @@ impl Lease {
         }
 
         let stored = peer.set.as_ref().map_or(0, |set| set.ver);
-        let takeover_after = Some(peer.promised);
+        let promised = peer.promised;
+        self.majority.record_promise(from.tag, promised);
+        let takeover_after = Some(promised);
         self.send(
             from,
             LeaseMessageBody::Acked { sent, stored, digest: self.roster.succession.digest(), takeover_after },
@@ -84,7 +86,13 @@ impl Lease {
             let is_silent = self.silence.is_silent_since(peer.heard_at, now)
                 && now.saturating_sub(self.last_contact(node))
                     > self.silence.takeover_after(node.tag, peer.promised);
-            is_silent || peer.acceptor.is_fencing() || self.is_gone(node)
+            // A clone of a host can take the name of a process that is only cut off.
+            let may_have_lease = || {
+                let is_promise_open = now <= peer.heard_at + peer.promised.max(SILENCE_TIMEOUT);
+                let may_run = !peer.has_exited && self.rules.enforces(LeaseRule::AwaitNamesake);
+                may_run && peer.beat.is_some() && is_promise_open
+            };
+            is_silent || peer.acceptor.is_fencing() || (self.is_gone(node) && !may_have_lease())
         })
     }
 

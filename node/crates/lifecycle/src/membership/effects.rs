@@ -2,7 +2,7 @@
 //! events.
 
 use proto::id::{NodeRef, Tag};
-use proto::wire::{LeaseMessage, LeaseMessageBody, Phase, Verdict, WireVersion, codec};
+use proto::wire::{LeaseMessage, LeaseMessageBody, Phase, Seating, Verdict, codec};
 use ringway_cluster::{Cluster, Topology};
 use ringway_decisions::lease::Effect;
 use ringway_gateway::events::departures::{DepartureKind, DepartureTracker};
@@ -101,7 +101,7 @@ impl EffectRunner {
         let mut has_inherited = false;
         for effect in effects {
             match effect {
-                Effect::Send { to, body } => self.send(to, body),
+                Effect::Send { to, body, seating } => self.send(to, body, seating),
                 Effect::IncarnationEnded(verdict) => {
                     // A new node learns thousands of verdicts at once. One pass covers all nodes that it never saw.
                     let is_news = self.departures.has_seen(verdict.over);
@@ -214,7 +214,7 @@ impl EffectRunner {
             self.events.emit(if is_leased {
                 Event::Leased
             } else {
-                Event::Parked { waits_for: self.cluster.missing_witnesses() }
+                Event::Parked { waits_for: self.cluster.missing_nodes() }
             });
         }
     }
@@ -261,13 +261,13 @@ impl EffectRunner {
         addresses.iter().map(|(node, addr)| (*node, *addr)).collect()
     }
 
-    fn send(&self, to: NodeRef, body: LeaseMessageBody) {
+    fn send(&self, to: NodeRef, body: LeaseMessageBody, seating: Option<Seating>) {
         let topology = self.cluster.topology();
         let known = || self.addresses.locked().get(&to).copied();
         // Messages for an ended incarnation go to the address of its successor.
         let info = topology.view.get(to).or_else(|| topology.view.by_tag(to.tag));
         let Some(addr) = info.map(|info| info.peer).or_else(known) else { return };
-        let wire_version = info.map_or(WireVersion::FIRST, |info| info.wire);
+        let wire_version = info.map_or_else(|| topology.view.wire(), |info| info.wire);
         if matches!(body, LeaseMessageBody::Beat { .. }) {
             let interval = self.interval.load(Ordering::Relaxed);
             let first = *self.unanswered.locked().entry(to.tag).or_insert(interval);
@@ -277,7 +277,7 @@ impl EffectRunner {
         }
 
         let is_draining = self.cluster.phase() == Phase::Draining;
-        let message = LeaseMessage { from: self.cluster.me(), to, body, is_draining };
+        let message = LeaseMessage { from: self.cluster.me(), to, body, is_draining, seating };
         let sent =
             codec::encode_frame(&message, wire_version).map(|frame| self.peers.send_control(addr, &frame));
         if !matches!(sent, Ok(Ok(()))) {

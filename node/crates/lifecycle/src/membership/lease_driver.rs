@@ -63,7 +63,7 @@ pub fn maintain_lease(
             if control.is_empty()
                 && std::mem::take(&mut has_news)
                 && timer.deadline() > last_tick + LEASE_TICK
-                && runner.cluster.phase() != Phase::Joining
+                && runner.cluster.has_begun_lease()
                 && !runner.cluster.is_lease_idle()
             {
                 timer.as_mut().reset(last_tick + LEASE_TICK);
@@ -106,9 +106,7 @@ fn handle_datagrams(
         }
     }
     messages.iter().for_each(|message| runner.handle_lease_message(message));
-    !messages
-        .iter()
-        .all(|it| matches!(it.body, LeaseMessageBody::Beat { .. } | LeaseMessageBody::Acked { .. }))
+    !messages.iter().all(LeaseMessage::is_routine)
 }
 
 /// A node that has fallen behind answers each peer once, so that it can catch up.

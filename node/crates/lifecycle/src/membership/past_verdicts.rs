@@ -25,12 +25,14 @@ pub(super) async fn learn_and_activate(runner: &EffectRunner, gossip: &Gossip) {
         periodic::sleep(JOIN_TURN).await;
     }
 
+    cluster.apply_for_seat().await;
     let found = sources(cluster);
     if found.is_empty() {
         cluster.enter_active();
         // A running cluster may still find this node, if it is their seed.
         let mut topology_rx = cluster.watch_topology();
         while sources(cluster).is_empty() && topology_rx.changed().await.is_ok() {}
+        cluster.apply_for_seat().await;
         fetch_from_any(runner, &sources(cluster)).await;
     } else if fetch_from_any(runner, &found).await {
         cluster.enter_active();
@@ -76,7 +78,10 @@ async fn is_view_partial(cluster: &Cluster, gossip: &Gossip) -> bool {
 
 /// Returns whether one of the `sources` has sent all its verdicts.
 async fn fetch_from_any(runner: &EffectRunner, sources: &[NodeInfo]) -> bool {
-    let able: Vec<_> = sources.iter().filter(|info| Feature::FETCH_VERDICTS.is_on(info)).collect();
+    // The verdicts of an earlier era may be void, and only lease messages tell a node's era.
+    let is_able =
+        |info: &&NodeInfo| Feature::FETCH_VERDICTS.is_on(info) && runner.cluster.shares_era(info.node);
+    let able: Vec<_> = sources.iter().filter(is_able).collect();
     for info in able.into_iter().take(SOURCES_MAX) {
         let request = |request| runner.peers.fetch_verdicts(info.node, info.peer, request);
         if let Some(verdicts) = fetch_pages(request).await {

@@ -30,7 +30,7 @@ fn unresponsive_new_witness_parks_node() {
         pair.advance(20, |_| false);
     }
     assert!(pair.nodes[1].is_parked(pair.now));
-    assert_eq!(pair.nodes[1].missing_witnesses(pair.now), [node(1)]);
+    assert_eq!(pair.nodes[1].missing_nodes(pair.now), [Tag(1)].into());
 }
 
 #[test]

@@ -124,7 +124,7 @@ fn late_ack_extends_lease_only_from_send_time() {
     let late = pair.now + 5_000;
     pair.nodes[0].handle_message(&beat, late);
     for effect in pair.nodes[0].effects() {
-        if let Effect::Send { to, body } = effect
+        if let Effect::Send { to, body, .. } = effect
             && is_ack(&body)
         {
             pair.nodes[1].handle_message(&LeaseMessage::new(node(1), to, body), late);

@@ -125,7 +125,7 @@ fn forgetting_lost_machines_restores_survivor_lease() {
     cluster.advance(20_000);
     let survivor = &cluster.nodes[&node(2)];
     assert!(!survivor.may_serve(cluster.now), "two of three are silent, and may be serving elsewhere");
-    assert_eq!(survivor.missing_witnesses(cluster.now), [node(1), node(3)]);
+    assert_eq!(survivor.missing_nodes(cluster.now), [Tag(1), Tag(3)].into());
     for lost in [1, 3] {
         let last = incarnation(lost, 7);
         cluster.nodes.get_mut(&node(2)).expect("a node").forget(last, cluster.now);
@@ -134,7 +134,7 @@ fn forgetting_lost_machines_restores_survivor_lease() {
     cluster.advance(1_000);
     let survivor = &cluster.nodes[&node(2)];
     assert!(survivor.may_serve(cluster.now));
-    assert_eq!(survivor.missing_witnesses(cluster.now), []);
+    assert_eq!(survivor.missing_nodes(cluster.now), [].into());
     assert!(
         [1, 3].iter().all(|lost| survivor.succession().has_verdict(node(*lost))),
         "their sessions have heirs"
@@ -227,7 +227,7 @@ fn reborn_node_missing_from_gossip_is_a_voter() {
         lease.tick(tick * 20);
     }
     assert!(!lease.succession().has_verdict(dead));
-    let is_asked = |effect| matches!(effect, Effect::Send { to, body: LeaseMessageBody::Prepare { .. } } if to == reborn);
+    let is_asked = |effect| matches!(effect, Effect::Send { to, body: LeaseMessageBody::Prepare { .. }, .. } if to == reborn);
     assert!(lease.effects().into_iter().any(is_asked));
 }
 

@@ -1,0 +1,65 @@
+//! This node's application for a seat in the cluster's majority, and the names of the seats.
+
+use super::Cluster;
+use proto::id::{NodeName, NodeRef, Tag};
+use proto::wire::{Electorate, Phase};
+use ringway_decisions::lease::Lease;
+use ringway_decisions::view::View;
+use ringway_os::clock;
+use ringway_runtime::MutexExt;
+use std::sync::atomic::Ordering;
+
+impl Cluster {
+    /// Makes this joining node known to the nodes in its view, so that their leases depend on it before it is active.
+    pub async fn apply_for_seat(&self) {
+        self.is_applying.store(true, Ordering::Relaxed);
+        self.sync_lease_nodes();
+        self.wake_lease();
+        self.wait_until(|| self.lease.locked().has_applied()).await;
+    }
+
+    /// Returns whether this node exchanges beats with its peers.
+    pub fn has_begun_lease(&self) -> bool {
+        self.phase() != Phase::Joining || self.is_applying.load(Ordering::Relaxed)
+    }
+
+    /// See [`Lease::electorate`].
+    pub fn electorate(&self) -> Option<Electorate> {
+        self.lease.locked().electorate()
+    }
+
+    /// See [`Lease::shares_era`].
+    pub fn shares_era(&self, node: NodeRef) -> bool {
+        self.lease.locked().shares_era(node)
+    }
+
+    /// Returns the absent nodes whose acknowledgements this node lacks for its lease.
+    pub fn missing_nodes(&self) -> Vec<String> {
+        let missing = self.lease.locked().missing_nodes(clock::now());
+        missing.into_iter().map(|tag| self.name_of_tag(tag)).collect()
+    }
+
+    /// Returns a node's name, or its tag if the name is unknown.
+    pub fn name_of(&self, node: NodeRef) -> String {
+        self.name_of_tag(node.tag)
+    }
+
+    /// Returns the seat that this node calls `name`, which may be a tag.
+    pub fn seat_named(&self, name: &NodeName) -> Option<Tag> {
+        self.electorate()?.seats.into_iter().find(|tag| self.name_of_tag(*tag) == name.as_str())
+    }
+
+    fn name_of_tag(&self, tag: Tag) -> String {
+        let listed = self.topology().view.by_tag(tag).map(|info| info.name.clone());
+        let name = listed.or_else(|| self.seat_names.locked().get(&tag).cloned());
+        name.map_or_else(|| format!("{:08x}", tag.0), |name| name.to_string())
+    }
+
+    pub(super) fn remember_names(&self, view: &View, lease: &Lease) {
+        let electorate = lease.electorate();
+        let mut names = self.seat_names.locked();
+        let Some(Electorate { seats, .. }) = electorate else { return names.clear() };
+        names.retain(|tag, _| seats.contains(tag));
+        names.extend(view.nodes().iter().map(|info| (info.node.tag, info.name.clone())));
+    }
+}
