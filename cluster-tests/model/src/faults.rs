@@ -73,7 +73,8 @@ impl World {
                 running.filter(|host| phase(host) == Some(Phase::Active)).map(Action::Drain).collect()
             }
             FaultKind::Disk => {
-                self.stopped_hosts().map(Action::StartWithOldDisk).chain(running.map(Action::Clone)).collect()
+                let clones = running.filter(|_| self.originals.is_empty()).map(Action::Clone);
+                self.stopped_hosts().map(Action::StartWithOldDisk).chain(clones).collect()
             }
             FaultKind::Packet if !self.next_packet_has_news() => Vec::new(),
             FaultKind::Packet if self.delayed.is_some() => vec![Action::LosePacket],

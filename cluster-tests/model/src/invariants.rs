@@ -10,7 +10,7 @@ use ringway_decisions::ring::Position;
 pub enum Invariant {
     /// At no time has a session two owners with a lease.
     OneOwner,
-    /// At rest, all nodes with a lease that know a verdict on an incarnation know the same one.
+    /// At rest, connected nodes know no different verdicts on one incarnation.
     OneVerdict,
     /// At rest, at most one side of a partition holds leases, once the cluster has formed.
     OneSide,
@@ -39,14 +39,16 @@ impl World {
         if owners.iter().any(|count| *count > 1) {
             self.violations.insert(Invariant::OneOwner);
         }
-        let has_formed = self.lease_holders().any(|process| process.lists_active(self.hosts.len()));
+        let has_formed = self.lease_holders().any(|process| process.lists_active(self.founders));
         self.has_formed |= has_formed;
     }
 
-    /// Restarted nodes that meet only each other can't tell a partition from a restart of the whole cluster.
+    /// A restarted majority that meets no other node can't tell a partition from a restart of the whole cluster.
     pub(crate) fn check_assumptions(&mut self) {
         let has_survivor = self.processes().any(|process| process.has_history);
-        let has_new_cluster = self.lease_holders().any(|process| !process.has_history);
+        let restarted = self.processes().filter(|process| !process.has_history).count();
+        let has_new_cluster =
+            restarted * 2 > self.founders && self.lease_holders().any(|process| !process.has_history);
         self.breaks_assumption |= has_survivor && has_new_cluster;
     }
 
@@ -55,17 +57,18 @@ impl World {
             let hosts = self.hosts.iter().filter(|host| host.is_cut_off == is_cut_off);
             Vec::from_iter(hosts.filter_map(|host| host.process.as_ref()))
         });
-        let has_lease = |side: &Vec<&Process>| side.iter().any(|process| process.lease.may_serve(self.now));
-        let is_split = self.has_formed && sides.iter().all(has_lease);
+        let has_lease = |side: &Vec<&Process>| side.iter().any(|process| process.has_lease(self.now));
+        let is_split = sides.iter().all(has_lease);
         let is_majority = |side: &&Vec<&Process>| {
             side.iter().filter(|process| process.phase != Phase::Draining).count() * 2 > self.hosts.len()
         };
         let is_stuck =
             !self.lacks_nodes && sides.iter().filter(is_majority).any(|side| !self.serves_all_sessions(side));
         let results = [
-            (Invariant::OneSide, is_split),
-            (Invariant::MajorityServes, is_stuck),
-            (Invariant::OneVerdict, self.has_conflicting_verdicts()),
+            (Invariant::OneSide, is_split && self.has_formed),
+            // Two sides that form apart are two clusters.
+            (Invariant::MajorityServes, is_stuck && !is_split),
+            (Invariant::OneVerdict, sides.iter().any(|side| has_conflicting_verdicts(side))),
         ];
         let violated = results.into_iter().filter(|(_, is_violated)| *is_violated);
         self.violations.extend(violated.map(|(invariant, _)| invariant));
@@ -79,15 +82,14 @@ impl World {
                 side.iter().any(|other| other.me() == *owner) || !process.gossip.contains_key(&owner.tag)
             };
             process.phase == Phase::Active
-                && process.lease.may_serve(self.now)
+                && process.has_lease(self.now)
                 && self.session_owners(process).iter().all(is_served)
         })
     }
+}
 
-    fn has_conflicting_verdicts(&self) -> bool {
-        let mut verdicts =
-            Vec::from_iter(self.lease_holders().flat_map(|it| it.lease.succession().verdicts()));
-        verdicts.sort_by_key(|verdict| verdict.over);
-        verdicts.windows(2).any(|pair| pair[0].over == pair[1].over && pair[0].heirs != pair[1].heirs)
-    }
+fn has_conflicting_verdicts(side: &[&Process]) -> bool {
+    let mut verdicts = Vec::from_iter(side.iter().flat_map(|process| process.lease.succession().verdicts()));
+    verdicts.sort_by_key(|verdict| verdict.over);
+    verdicts.windows(2).any(|pair| pair[0].over == pair[1].over && pair[0].heirs != pair[1].heirs)
 }

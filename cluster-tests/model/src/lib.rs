@@ -23,8 +23,12 @@ use world::World;
 pub struct Bound {
     /// The rules of each node, which may stand for different versions.
     pub nodes: &'static [LeaseRules],
+    /// How many of the nodes start only when the faults begin.
+    pub newcomers: usize,
     /// Whether the faults begin only after the cluster has formed.
     pub is_formed: bool,
+    /// The actions that lead to the state from which the schedules begin.
+    pub prelude: &'static [Action],
     pub kinds: &'static [FaultKind],
     /// The number of faults in a schedule. A repair, such as a start, counts too.
     pub faults: u8,

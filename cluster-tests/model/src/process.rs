@@ -28,6 +28,8 @@ pub(crate) struct Process {
     pub(crate) gossip: Gossip,
     /// The process knows the cluster's past: it began with the cluster, or has met a process that knows that past.
     pub(crate) has_history: bool,
+    /// As of the last [step](Self::finish_step), since the invariants read it far more often than it changes.
+    serves_until: Ms,
     view: Vec<(NodeRef, Phase)>,
     view_changed_at: Ms,
     lifelines: BTreeSet<NodeRef>,
@@ -49,6 +51,7 @@ impl Process {
             phase: Phase::Joining,
             gossip: Gossip::new(),
             has_history: now == 0,
+            serves_until: 0,
             view: Vec::new(),
             view_changed_at: now,
             lifelines: BTreeSet::new(),
@@ -58,6 +61,10 @@ impl Process {
 
     pub(crate) fn me(&self) -> NodeRef {
         self.lease.me()
+    }
+
+    pub(crate) fn has_lease(&self, now: Ms) -> bool {
+        now < self.serves_until
     }
 
     /// Returns whether `gossip` has more than heartbeats for this process.
@@ -131,7 +138,8 @@ impl Process {
     }
 
     /// Returns the messages that the lease has sent since the last call, when this process was `sender`.
-    pub(crate) fn take_messages(&mut self, mut sender: NodeRef) -> Vec<LeaseMessage> {
+    pub(crate) fn finish_step(&mut self, mut sender: NodeRef) -> Vec<LeaseMessage> {
+        self.serves_until = self.lease.serves_until();
         let is_draining = self.phase == Phase::Draining;
         let mut messages = Vec::new();
         for effect in self.lease.effects() {

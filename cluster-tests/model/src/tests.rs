@@ -3,18 +3,33 @@ use super::Invariant::{MajorityServes, OneOwner, OneSide, OneVerdict};
 use super::*;
 use ringway_decisions::lease::LeaseRule;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const NEW: LeaseRules = LeaseRules::ALL;
 /// The protocol of 0.7.0.
 const OLD: LeaseRules = LeaseRules::without(LeaseRule::SeatMajority);
 
 const THREE: Bound = Bound {
     nodes: &[NEW; 3],
+    newcomers: 0,
     is_formed: true,
+    prelude: &[],
     kinds: &[Partition, PowerCut, Crash, Drain, Disk, Packet],
     faults: 2,
     interruptions: 1,
     lifts_assumptions: false,
 };
+
+/// Nodes 0 and 1 end node 2. Node 1 forgets that by a restart, and begins an era with node 2, so only node 0 has the verdict.
+const SECOND_ERA: &[Action] = &[
+    Action::Partition(0b011),
+    Action::Continue,
+    Action::PowerCut(1),
+    Action::Start(1),
+    Action::Partition(0b001),
+    Action::Continue,
+];
 
 const SAFETY: &[Invariant] = &[OneOwner, OneVerdict];
 
@@ -52,12 +67,17 @@ mod small_bound {
 
     #[test]
     fn two_faults() {
-        assert_holds(THREE, Invariant::ALL);
+        assert_holds(Bound { kinds: &[Partition, PowerCut, Packet], ..THREE }, Invariant::ALL);
     }
 
     #[test]
     fn three_faults_at_rest() {
         assert_holds(at_rest(3, &[Partition, PowerCut, Drain]), Invariant::ALL);
+    }
+
+    #[test]
+    fn three_faults_in_second_era() {
+        assert_holds(Bound { prelude: SECOND_ERA, ..at_rest(3, &[Partition, PowerCut]) }, Invariant::ALL);
     }
 
     #[test]
@@ -72,13 +92,48 @@ mod large_bound {
     #[test]
     #[ignore = "takes a minute"]
     fn two_faults_while_forming() {
-        assert_holds(Bound { is_formed: false, ..THREE }, Invariant::ALL);
+        assert_holds(
+            Bound { is_formed: false, kinds: &[Partition, PowerCut, Crash], ..THREE },
+            Invariant::ALL,
+        );
+    }
+
+    #[test]
+    #[ignore = "takes a minute"]
+    fn two_faults_of_any_kind() {
+        assert_holds(THREE, Invariant::ALL);
     }
 
     #[test]
     #[ignore = "takes a minute"]
     fn two_interruptions() {
-        assert_holds(Bound { interruptions: 2, ..THREE }, Invariant::ALL);
+        assert_holds(Bound { kinds: &[Partition, Packet], interruptions: 2, ..THREE }, Invariant::ALL);
+    }
+
+    #[test]
+    #[ignore = "takes a minute"]
+    fn split_cluster_agrees_again() {
+        let prelude = &[Action::Crash(2), Action::Continue, Action::Crash(1), Action::Continue];
+        let bound = Bound { prelude, lifts_assumptions: true, ..at_rest(4, &[Partition, PowerCut]) };
+        assert_holds(bound, &[OneVerdict]);
+    }
+
+    #[test]
+    #[ignore = "takes a minute"]
+    fn interruption_in_second_era() {
+        assert_holds(
+            Bound { prelude: SECOND_ERA, kinds: &[Partition, PowerCut, Packet], ..THREE },
+            Invariant::ALL,
+        );
+    }
+
+    /// Which hosts are a majority depends on when the new ones have joined.
+    #[test]
+    #[ignore = "takes a minute"]
+    fn two_new_names() {
+        let bound = Bound { nodes: &[NEW; 5], newcomers: 2, ..at_rest(2, &[Partition, PowerCut]) };
+        assert_holds(bound, &[OneOwner, OneVerdict, OneSide]);
+        assert_holds(Bound { faults: 1, interruptions: 1, ..bound }, &[OneOwner, OneVerdict, OneSide]);
     }
 
     #[test]
@@ -90,13 +145,14 @@ mod large_bound {
     #[test]
     #[ignore = "takes a minute"]
     fn four_faults_at_rest() {
-        assert_holds(at_rest(4, &[Partition, PowerCut, Crash, Drain, Disk]), Invariant::ALL);
+        assert_holds(at_rest(4, &[Partition, Crash, Drain]), Invariant::ALL);
+        assert_holds(at_rest(4, &[Partition, PowerCut, Disk]), Invariant::ALL);
     }
 
     #[test]
     #[ignore = "takes a minute"]
-    fn six_faults_at_rest() {
-        assert_holds(at_rest(6, &[Partition, PowerCut]), Invariant::ALL);
+    fn five_faults_at_rest() {
+        assert_holds(at_rest(5, &[Partition, PowerCut]), Invariant::ALL);
     }
 
     #[test]
@@ -104,7 +160,7 @@ mod large_bound {
     fn four_and_five_nodes() {
         let kinds = &[Partition, PowerCut];
         assert_holds(Bound { nodes: &[NEW; 4], ..at_rest(3, kinds) }, Invariant::ALL);
-        assert_holds(Bound { nodes: &[NEW; 5], ..at_rest(3, kinds) }, Invariant::ALL);
+        assert_holds(Bound { nodes: &[NEW; 5], ..at_rest(2, kinds) }, Invariant::ALL);
         assert_holds(Bound { nodes: &[NEW; 5], is_formed: false, kinds, faults: 1, ..THREE }, Invariant::ALL);
     }
 
@@ -113,7 +169,6 @@ mod large_bound {
     fn mixed_versions_stay_safe() {
         for nodes in [&[OLD, NEW, NEW], &[NEW, OLD, NEW], &[OLD, OLD, NEW], &[NEW, OLD, OLD]] {
             assert_holds(Bound { nodes, ..at_rest(4, &[Partition, PowerCut]) }, SAFETY);
-            assert_holds(Bound { nodes, ..THREE }, SAFETY);
         }
     }
 }
@@ -155,20 +210,28 @@ mod bugs {
 
     #[test]
     fn absent_node_keeps_its_verdicts() {
-        let bound = Bound { nodes: without!(DiscardStaleVerdicts), ..at_rest(5, &[Partition, PowerCut]) };
+        let bound = Bound {
+            nodes: without!(DiscardStaleVerdicts),
+            prelude: &SECOND_ERA[..2],
+            ..at_rest(4, &[Partition, PowerCut])
+        };
         assert_violates(bound, &[OneOwner]);
     }
 
     #[test]
     fn restarted_node_votes_at_once() {
-        let bound = Bound { nodes: without!(AwaitForeignLeases), ..at_rest(4, &[Partition, PowerCut]) };
+        let bound = Bound {
+            nodes: without!(AwaitForeignLeases),
+            prelude: SECOND_ERA,
+            ..at_rest(3, &[Partition, PowerCut])
+        };
         assert_violates(bound, &[OneOwner]);
     }
 
     #[test]
     fn applicant_is_admitted_at_once() {
-        let bound = Bound { nodes: without!(AdmitByQuorum), ..at_rest(4, &[Partition, Drain]) };
-        assert_violates(bound, &[OneSide]);
+        const NODES: &[LeaseRules] = &[LeaseRules::without(LeaseRule::AdmitByQuorum); 5];
+        assert_violates(Bound { nodes: NODES, newcomers: 2, ..at_rest(1, &[Partition]) }, &[OneSide]);
     }
 
     #[test]

@@ -1,12 +1,13 @@
 //! The hosts and their network. Without a fault, the world is deterministic: in each round every process ticks, and
 //! then all packets arrive in order.
 
-use crate::Bound;
 use crate::invariants::Invariant;
 use crate::process::{Answer, Gossip, Process};
+use crate::{Action, Bound};
 use proto::id::{Incarnation, NodeRef, Tag};
 use proto::wire::{LeaseMessage, Phase};
 use ringway_decisions::lease::{BEAT_INTERVAL, LeaseRules, Ms};
+use ringway_decisions::seeds::MissingSeeds;
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -55,6 +56,8 @@ pub(crate) enum Moment {
 pub(crate) struct World {
     pub(crate) now: Ms,
     pub(crate) hosts: Vec<Host>,
+    /// The number of hosts that start at time zero.
+    pub(crate) founders: usize,
     /// Processes that keep running without any link, after a clone has taken their place.
     pub(crate) originals: Vec<Process>,
     pub(crate) packets: VecDeque<Packet>,
@@ -72,7 +75,7 @@ pub(crate) struct World {
     pub(crate) lacks_nodes: bool,
     pub(crate) violations: BTreeSet<Invariant>,
     pub(crate) breaks_assumption: bool,
-    leased: BTreeSet<NodeRef>,
+    leased: Vec<NodeRef>,
 }
 
 impl World {
@@ -82,6 +85,7 @@ impl World {
         let mut world = Self {
             now: 0,
             hosts: bound.nodes.iter().map(host).collect(),
+            founders: bound.nodes.len() - bound.newcomers,
             originals: Vec::new(),
             packets: VecDeque::new(),
             delayed: None,
@@ -89,20 +93,30 @@ impl World {
             moment: Moment::Fault,
             last_fault_at: 0,
             faults_left: 0,
-            interruptions_left: bound.interruptions,
+            interruptions_left: 0,
             has_formed: false,
             lacks_nodes: false,
             violations: BTreeSet::new(),
             breaks_assumption: false,
-            leased: BTreeSet::new(),
+            leased: Vec::new(),
         };
-        for host in 0..world.hosts.len() {
+        for host in 0..world.founders {
             world.start(host, world.wall_clock());
         }
         if bound.is_formed {
             world.run();
         }
-        world.faults_left = bound.faults;
+        for host in world.founders..world.hosts.len() {
+            world.start(host, world.wall_clock());
+            world.moment = Moment::Fault;
+            world.last_fault_at = world.now;
+        }
+        world.faults_left =
+            bound.faults + bound.prelude.iter().filter(|it| **it != Action::Continue).count() as u8;
+        for action in bound.prelude {
+            world.apply(*action);
+        }
+        world.interruptions_left = bound.interruptions;
         world
     }
 
@@ -169,8 +183,12 @@ impl World {
             }
             let sender = process.me();
             for peer in Vec::from_iter(process.lease.lifeline_targets()) {
-                process.dial(peer, self.answer(index, peer), self.now);
+                let is_original = self.originals.iter().any(|original| original.me() == peer);
+                let answer =
+                    if is_original { Answer::Silence } else { self.answer(index, peer.tag.0 as usize) };
+                process.dial(peer, answer, self.now);
             }
+            process.lease.set_missing_seeds(self.missing_seeds(index, &process));
             process.tick(&self.session_owners(&process), self.now);
 
             let peers = (0..self.hosts.len()).filter(|peer| *peer != index);
@@ -182,11 +200,16 @@ impl World {
         self.check_owners();
     }
 
-    fn answer(&self, from: usize, peer: NodeRef) -> Answer {
-        let to = peer.tag.0 as usize;
+    fn missing_seeds(&self, index: usize, process: &Process) -> MissingSeeds {
+        let seeds = (0..self.founders).filter(|seed| *seed != index);
+        let missing = Vec::from_iter(seeds.filter(|seed| !process.gossip.contains_key(&Tag(*seed as u32))));
+        let refuses = |seed: &usize| matches!(self.answer(index, *seed), Answer::Refusal);
+        MissingSeeds { all: missing.len(), silent: missing.iter().filter(|seed| !refuses(seed)).count() }
+    }
+
+    fn answer(&self, from: usize, to: usize) -> Answer {
         let host = &self.hosts[to];
-        let is_original = self.originals.iter().any(|original| original.me() == peer);
-        if !self.is_linked(from, to) || !host.has_power || is_original {
+        if !self.is_linked(from, to) || !host.has_power {
             return Answer::Silence;
         }
         host.process.as_ref().map_or(Answer::Refusal, |process| Answer::Greeting(process.me()))
@@ -216,7 +239,7 @@ impl World {
 
     fn send_messages(&mut self, from: usize, sender: NodeRef) {
         let Some(process) = self.hosts[from].process.as_mut() else { return };
-        for message in process.take_messages(sender) {
+        for message in process.finish_step(sender) {
             let to = message.to.tag.0 as usize;
             self.packets.push_back(Packet { from, to, payload: Payload::Lease(message) });
         }
@@ -224,19 +247,18 @@ impl World {
 
     /// Returns whether any lease has begun or ended.
     fn observe_leases(&mut self) -> bool {
-        let leased = BTreeSet::from_iter(self.lease_holders().map(Process::me));
-        if leased == self.leased {
+        if self.lease_holders().map(Process::me).eq(self.leased.iter().copied()) {
             return false;
         }
-        self.openers.extend(&leased);
-        self.leased = leased;
+        self.leased = self.lease_holders().map(Process::me).collect();
+        self.openers.extend(&self.leased);
         self.check_assumptions();
         self.check_owners();
         true
     }
 
     pub(crate) fn lease_holders(&self) -> impl Iterator<Item = &Process> {
-        self.processes().filter(|process| process.lease.may_serve(self.now))
+        self.processes().filter(|process| process.has_lease(self.now))
     }
 }
 
@@ -252,7 +274,7 @@ impl fmt::Display for World {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ms: the end", self.now)?;
         for process in self.processes() {
-            let lease = if process.lease.may_serve(self.now) { "with a lease" } else { "without a lease" };
+            let lease = if process.has_lease(self.now) { "with a lease" } else { "without a lease" };
             write!(f, "\n  {lease}: {process}")?;
         }
         Ok(())

@@ -10,7 +10,7 @@ use super::world::World;
 use proto::id::{NodeRef, Tag};
 use proto::wire::{NodeInfo, Phase};
 use ringway_decisions::lease::Ms;
-use ringway_decisions::seeds::SeedCounts;
+use ringway_decisions::seeds::{MissingSeeds, SeedCounts};
 use ringway_decisions::view::View;
 
 /// How long a node may be silent before gossip reports it dead.
@@ -56,7 +56,6 @@ impl World {
         for (from, to) in [(one, other), (other, one)] {
             let Some(news) = self.running(from).map(|process| process.gossip.clone()) else { continue };
             let Some(process) = self.hosts[to].process.as_mut() else { continue };
-            process.met_others = true;
             for (tag, entry) in news.into_iter().filter(|(tag, _)| *tag != process.lease.me().tag) {
                 let known = process.gossip.get(&tag);
                 if known.is_none_or(|known| (known.inc, known.beat) < (entry.inc, entry.beat)) {
@@ -102,8 +101,10 @@ impl World {
 
         let is_stable = now.saturating_sub(process.view_changed) > SETTLED_AFTER;
         let settled = is_stable && self.are_seeds_identified(host);
+        let missing_seeds = self.missing_seeds(host);
         let Some(process) = self.hosts[host].process.as_mut() else { return };
         let local = process.clock.read(now);
+        process.lease.set_missing_seeds(missing_seeds);
         process.lease.set_nodes(process.seen.iter().copied(), settled, local);
         if changed {
             let pid = process.pid;
@@ -129,6 +130,13 @@ impl World {
         let all = seeds.clone().count();
         let known = seeds.filter(|seed| is_known(seed) || self.refuses_connection(host, *seed)).count();
         SeedCounts { all, known }.is_complete(self.now - process.began)
+    }
+
+    fn missing_seeds(&self, host: usize) -> MissingSeeds {
+        let Some(process) = self.hosts[host].process.as_ref() else { return MissingSeeds::default() };
+        let missing = (0..self.plan.nodes).filter(|seed| !process.gossip.contains_key(&self.tags[*seed]));
+        let silent = missing.clone().filter(|seed| !self.refuses_connection(host, *seed)).count();
+        MissingSeeds { all: missing.count(), silent }.after(self.now - process.began)
     }
 
     /// Returns whether `host` refuses connections from `from` because no process runs there.

@@ -50,37 +50,45 @@ mod tests {
     const SEEDS: u64 = 60;
 
     /// For each rule, a seed that fails without it; found by `cargo vopr --mutations`.
-    const MUTANTS: [(LeaseRule, u64); LeaseRule::ALL.len()] = [
+    const MUTANTS: [(LeaseRule, u64); LeaseRule::ALL.len() - LEFT_TO_MODEL.len()] = [
         (LeaseRule::Lease, 2),
-        (LeaseRule::AgreeingFences, 63),
+        (LeaseRule::AgreeingFences, 343),
         (LeaseRule::SilenceOutlastsLease, 2),
         (LeaseRule::OwnEvidence, 0),
-        (LeaseRule::ObserverGrace, 1_209),
+        (LeaseRule::ObserverGrace, 3_407),
         (LeaseRule::LeaseFromSending, 7),
-        (LeaseRule::AdoptAcceptedProposal, 163),
-        (LeaseRule::KeepPromises, 891),
-        (LeaseRule::JointChange, 2),
-        (LeaseRule::LatestSet, 159),
+        (LeaseRule::AdoptAcceptedProposal, 9_833),
+        (LeaseRule::KeepPromises, 41_551),
+        (LeaseRule::JointChange, 29),
+        (LeaseRule::LatestSet, 208),
         (LeaseRule::RecordsNeverRegress, 3),
         (LeaseRule::HandoverIsFinal, 0),
         (LeaseRule::CopiedBeforeAnswered, 127),
-        (LeaseRule::EndedStaysEnded, 143),
+        (LeaseRule::EndedStaysEnded, 134),
         (LeaseRule::NeverTwice, 7),
         (LeaseRule::SignOfLife, 47),
-        (LeaseRule::OutageGrace, 358),
+        (LeaseRule::OutageGrace, 1_198),
         (LeaseRule::TakeoverDelay, 67),
         (LeaseRule::WitnessesSpanZones, 66),
-        (LeaseRule::StandbysSpanZones, 1_025),
+        (LeaseRule::StandbysSpanZones, 3_305),
         (LeaseRule::ExpectedVerdicts, 310),
-        (LeaseRule::SubstituteWitnesses, 110),
-        (LeaseRule::BothDirections, 148),
-        (LeaseRule::RejoinAfterAnswer, 188),
+        (LeaseRule::SubstituteWitnesses, 5_510),
+        (LeaseRule::BothDirections, 228),
+        (LeaseRule::RejoinAfterAnswer, 1_268),
+        (LeaseRule::SeatMajority, 19),
+    ];
+    /// The rules whose need the package `model` shows.
+    const LEFT_TO_MODEL: [LeaseRule; 4] = [
+        LeaseRule::AdmitByQuorum,
+        LeaseRule::AwaitForeignLeases,
+        LeaseRule::DiscardStaleVerdicts,
+        LeaseRule::AwaitNamesake,
     ];
     const NODE_MUTANTS: [(NodeRule, u64); NodeRule::ALL.len()] = [
         (NodeRule::HandOverBusy, 20),
         (NodeRule::FinishAtFormerOwner, 100),
-        (NodeRule::FormerOwnerIsQuiet, 20),
-        (NodeRule::ChildFinishesCalls, 20),
+        (NodeRule::FormerOwnerIsQuiet, 30),
+        (NodeRule::ChildFinishesCalls, 60),
         (NodeRule::ChildFinishesTasks, 20),
         (NodeRule::NoNewClients, 20),
         (NodeRule::ExitWhenDone, 20),
@@ -88,15 +96,16 @@ mod tests {
         (NodeRule::Relay, 62),
         (NodeRule::PortOutlastsOutage, 78),
         (NodeRule::ShedClients, 35),
-        (NodeRule::WaitForPatientOwner, 305),
+        (NodeRule::WaitForPatientOwner, 2_185),
         (NodeRule::RemoteReplicas, 37),
         (NodeRule::StandIn, 29),
     ];
 
     /// Seeds that once exposed a bug.
-    const REGRESSION_SEEDS: [u64; 23] = [
-        2_093, 2_368, 2_543, 4_890, 7_698, 7_712, 8_584, 11_418, 11_769, 12_037, 12_915, 14_172, 20_938,
-        24_933, 30_166, 35_269, 38_005, 67_813, 73_023, 80_184, 81_503, 85_470, 200_965,
+    const REGRESSION_SEEDS: [u64; 28] = [
+        779, 959, 2_093, 2_368, 2_543, 4_890, 6_619, 7_698, 7_712, 8_584, 9_479, 11_418, 11_769, 12_037,
+        12_619, 12_915, 14_172, 20_938, 24_933, 30_166, 35_269, 38_005, 67_813, 73_023, 80_184, 81_503,
+        85_470, 200_965,
     ];
 
     #[test]
@@ -131,8 +140,16 @@ mod tests {
     }
 
     #[test]
+    fn protocol_of_0_7_0_violates_both_majority_invariants() {
+        for (seed, invariant) in [(19, "I30"), (1_219, "I31")] {
+            let report = run(seed, Rules::without(Rule::Lease(LeaseRule::SeatMajority)), TraceMode::Silent);
+            assert_eq!(report.violation.map(|violation| violation.invariant), Some(invariant));
+        }
+    }
+
+    #[test]
     fn disabling_any_rule_violates_an_invariant() {
-        assert_eq!(MUTANTS.map(|(rule, _)| rule), LeaseRule::ALL);
+        assert!(MUTANTS.iter().map(|(rule, _)| rule).chain(&LEFT_TO_MODEL).eq(&LeaseRule::ALL));
         assert_eq!(NODE_MUTANTS.map(|(rule, _)| rule), NodeRule::ALL);
         let lease = MUTANTS.map(|(rule, seed)| (Rule::Lease(rule), seed));
         let node = NODE_MUTANTS.map(|(rule, seed)| (Rule::Node(rule), seed));

@@ -81,7 +81,6 @@ pub(super) struct Process {
     pub(super) flap: Option<(Tag, Ms)>,
     /// The process receives no gossip until this time.
     pub(super) deaf_until: Ms,
-    pub(super) met_others: bool,
     /// Processes to which this one has established a lifeline.
     pub(super) reached: BTreeSet<NodeRef>,
     /// Requests waiting for a liveness probe of their target node.
@@ -123,7 +122,6 @@ impl Process {
             beat: 0,
             flap: None,
             deaf_until: 0,
-            met_others: false,
             reached: BTreeSet::new(),
             waiting: BTreeSet::new(),
             view: View::new(Vec::new()),

@@ -65,6 +65,8 @@ pub(super) struct Checker {
     pub(super) violation: Option<Violation>,
     /// Whether a node has been ready while it listed all nodes as active.
     pub(super) has_formed: bool,
+    /// The hosts that have ever held a lease.
+    pub(super) joined: BTreeSet<usize>,
     /// The era in which a node has last held a lease.
     pub(super) era: EraId,
     pub(super) verdicts: BTreeMap<NodeRef, Vec<NodeRef>>,

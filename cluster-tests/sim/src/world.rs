@@ -352,7 +352,7 @@ impl World {
         let Some(process) = self.process(pid) else { return };
         let local = process.clock.read(now);
         if process.phase == Phase::Joining {
-            let may_apply = process.met_others || alone || now > process.began + 2_000;
+            let may_apply = process.seen.len() > 1 || alone || now > process.began + 2_000;
             if may_apply && process.apply_for_seat(now) {
                 self.announce(pid);
             }

@@ -128,7 +128,7 @@ async fn overlapping_faults_keep_the_invariants() {
 }
 
 #[tokio::test]
-#[ignore = "needs Linux 6.7 with Landlock and network namespaces, and takes ten minutes"]
+#[ignore = "needs Linux 6.7 with Landlock and network namespaces, and takes twelve minutes"]
 async fn twenty_seeds_of_overlapping_faults_pass() {
     let _cpu = Cost::TwoCores.reserve().await;
     let run_seed = async |seed| try_run(&format!("overlap --seed {seed}"), &[]).await.err();

@@ -267,7 +267,14 @@ mod tests {
         let verdicts = vec![Verdict { over: large_node(9), heirs: heirs.clone() }; 8];
         let (over, without, ver) = (large_node(9), vec![large_node(8); 13], u32::MAX);
         let era = EraId { number: u32::MAX, digest: Fingerprint(u64::MAX) };
-        let seating = Seating { era, digest: era.digest, votes: true, accepts_tie_break: true, roll: None };
+        let seating = Seating {
+            era,
+            digest: era.digest,
+            votes: true,
+            is_serving: true,
+            accepts_tie_break: true,
+            roll: None,
+        };
         for body in [
             LeaseMessageBody::Verdicts(verdicts),
             LeaseMessageBody::No { over, ballot, why: VetoReason::Newer(set) },

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// The most seats and applications that a [`Roll`] lists: seven nodes, and five that replace some of them.
 pub const ROLL_NODES_MAX: usize = 12;
 /// The most entries of a [`Roll`], with those of ended seats. A beat with such a roll fits a datagram.
-pub const ROLL_ENTRIES_MAX: usize = 20;
+pub const ROLL_ENTRIES_MAX: usize = 18;
 
 /// The sender's knowledge of the seats.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -17,9 +17,11 @@ pub struct Seating {
     /// Whether the sender's acknowledgements count for its seat. They don't while a lease of another era may rest on
     /// that seat.
     pub votes: bool,
+    /// Whether the sender holds a lease, and so its era lives.
+    pub is_serving: bool,
     /// Whether the sender lets the lowest seat break a tie between the present seats.
     pub accepts_tie_break: bool,
-    /// Sent with a beat or an acknowledgement, unless the receiver is known to have the same roll.
+    /// Sent with a heartbeat, unless the receiver is known to have the same roll, and to a node of another era.
     pub roll: Option<Box<Roll>>,
 }
 
@@ -35,6 +37,8 @@ pub struct Seat {
     pub tag: Tag,
     /// The latest incarnation that has applied for the seat. Nodes before 0.8.0 don't apply.
     pub applied: Incarnation,
+    /// The longest `takeover_after` of that incarnation, in milliseconds. Gossip may not list an absent node.
+    pub takeover_after: u32,
     /// The latest incarnation that was granted the seat. Its successors inherit the seat.
     pub granted: Incarnation,
     /// Applications and grants up to this incarnation are void.
@@ -61,7 +65,7 @@ pub struct Era {
 }
 
 /// The seats of which a node's lease needs a majority.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Electorate {
     /// Sorted.
     pub seats: Vec<Tag>,
@@ -79,7 +83,14 @@ mod tests {
     fn message(node: NodeRef, number: u32, era_nodes: usize, seats: usize) -> LeaseMessage {
         let era = EraId { number, digest: Fingerprint(node.inc.0) };
         let NodeRef { tag, inc } = node;
-        let seat = Seat { tag, applied: inc, granted: inc, ended: inc, replacement: Some(tag) };
+        let seat = Seat {
+            tag,
+            applied: inc,
+            takeover_after: number,
+            granted: inc,
+            ended: inc,
+            replacement: Some(tag),
+        };
         let roll = Roll {
             era: Era { parent: era, present: vec![node; era_nodes - 1], absent: vec![node] },
             seats: vec![seat; seats],
@@ -88,6 +99,7 @@ mod tests {
             era,
             digest: era.digest,
             votes: true,
+            is_serving: true,
             accepts_tie_break: false,
             roll: Some(roll.into()),
         };
@@ -99,7 +111,7 @@ mod tests {
     #[test]
     fn seating_matches_golden_bytes() {
         let message = message(NodeRef { tag: Tag(1), inc: Incarnation(5) }, 2, 2, 1);
-        let golden = [26, 21, 2, 5, 5, 1, 0, 1, 2, 5, 1, 1, 5, 1, 1, 5, 1, 1, 5, 5, 5, 1, 1];
+        let golden = [26, 23, 2, 5, 5, 1, 1, 0, 1, 2, 5, 1, 1, 5, 1, 1, 5, 1, 1, 5, 2, 5, 5, 1, 1];
         assert_eq!(message.fields().bytes(), golden);
         assert_golden(&LeaseMessage { seating: None, ..message }, "010a000000080105010501050205");
     }

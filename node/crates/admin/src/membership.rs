@@ -61,7 +61,9 @@ pub(super) async fn node_list(admin: &Admin) -> NodeList {
         cluster: admin.peers.cluster_name().as_str().to_owned(),
         differences: Some(differences(&comparison)),
         seeds: seeds(cluster),
-        zone_loss: zones::survival(&topology.view, exposed, |info| !is_parked(info) && !is_silent(info)),
+        zone_loss: zones::survival(&topology.view, exposed, cluster.electorate().as_ref(), |info| {
+            !is_parked(info) && !is_silent(info)
+        }),
     }
 }
 

@@ -1,8 +1,9 @@
 //! Tells operators whether the cluster survives the loss of a zone, and what to do if not.
 
-use proto::wire::NodeInfo;
+use proto::wire::{Electorate, NodeInfo};
 use ringway_admin_api::ZoneSurvival;
 use ringway_decisions::view::View;
+use ringway_decisions::witness::SeatQuorum;
 use ringway_decisions::zones::{ZONES_MIN, ZoneLoss};
 use ringway_text::join_list;
 
@@ -11,6 +12,7 @@ use ringway_text::join_list;
 pub(super) fn survival(
     view: &View,
     exposed: Option<&NodeInfo>,
+    electorate: Option<&Electorate>,
     is_serving: impl Fn(&NodeInfo) -> bool,
 ) -> Option<ZoneSurvival> {
     let (problem, remedy) = match ZoneLoss::from_view(view) {
@@ -24,9 +26,13 @@ pub(super) fn survival(
         ),
         ZoneLoss::Survivable => {
             let (serving, failing): (Vec<_>, Vec<_>) = view.active().cloned().partition(is_serving);
+            let keeps_majority = electorate.is_none_or(|seats| keeps_majority(seats, &serving));
             if ZoneLoss::from_view(&View::new(serving)) != ZoneLoss::Survivable {
                 let names = join_list(failing.iter().map(|info| &info.name));
                 ("too many nodes are parked or silent".to_owned(), format!("bring back {names}"))
+            } else if !keeps_majority {
+                let remedy = "bring back, replace or forget the nodes that have failed";
+                ("the nodes outside it would be no majority".to_owned(), remedy.to_owned())
             } else if let Some(NodeInfo { name, .. }) = exposed {
                 (
                     format!("the drain of {name} has outlasted one of its witnesses"),
@@ -40,6 +46,13 @@ pub(super) fn survival(
     };
     let why = format!("the cluster may not survive the loss of a zone, because {problem}");
     Some(ZoneSurvival { survivable: false, why, remedy: Some(remedy) })
+}
+
+/// Returns whether the `serving` nodes outside each zone have a majority of the seats.
+fn keeps_majority(electorate: &Electorate, serving: &[NodeInfo]) -> bool {
+    serving.iter().all(|lost| {
+        electorate.has_quorum(|tag| serving.iter().any(|info| info.node.tag == tag && info.zone != lost.zone))
+    })
 }
 
 /// Returns the remedy for too few zones, naming the nodes of any zone that has no active node.
@@ -74,7 +87,9 @@ mod tests {
             }
         });
         let view = View::new(nodes.collect());
-        json!(survival(&view, view.nodes().get(4), |info| info.name.as_str() != failing))
+        let seats = view.nodes().iter().map(|info| info.node.tag).collect();
+        let electorate = Some(Electorate { seats, has_tie_break: false }).filter(|_| zones.contains(&"lost"));
+        json!(survival(&view, view.nodes().get(4), electorate.as_ref(), |info| info.name.as_str() != failing))
     }
 
     #[test]
@@ -83,6 +98,7 @@ mod tests {
         assert_eq!(report(&["a", "b", "c"], "")["survivable"], true);
         assert_eq!(report(&["a", "b", "c", "c"], "n3")["survivable"], true);
         assert_eq!(report(&["a", "b", "c", "a", "b"], "")["remedy"], "wait until n4 has left");
+        assert_eq!(report(&["a", "b", "c", "lost"], "")["survivable"], false);
         for (zones, failing, remedy) in [
             (["a", "b", ""], "", "set `zone` on n2"),
             (["a", "b", "b"], "", "run nodes in at least 3 zones"),

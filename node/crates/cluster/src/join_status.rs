@@ -1,8 +1,9 @@
 //! Describes the results of contacting the seeds: for the log, for `/readyz` while joining, and for `/v1/members`.
 
 use proto::id::NodeName;
+use proto::wire::Ms;
 use proto::wire::codec::FRAME_VERSION;
-use ringway_decisions::seeds::{FormerPeerProbe, SeedProbe};
+use ringway_decisions::seeds::{FormerPeerProbe, MissingSeeds, SeedProbe};
 use std::fmt::Write;
 use std::net::SocketAddr;
 use tokio::time::Instant;
@@ -13,8 +14,11 @@ const PROBLEMS_SHOWN: usize = 8;
 #[derive(Clone, Debug, Default)]
 pub struct JoinStatus {
     pub seeds: Vec<SeedStatus>,
-    /// Empty unless the node is joining and alone.
+    /// Empty unless the node is joining.
     pub former_peers: Vec<FormerPeerStatus>,
+    pub missing_seeds: MissingSeeds,
+    /// Whether too many seeds or former peers are silent for this node to start alone.
+    pub is_minority: bool,
     /// When a joining node will start alone if nothing changes.
     pub alone_at: Option<Instant>,
 }
@@ -25,7 +29,20 @@ impl JoinStatus {
         // A hung node accepts connections, and so looks like another program.
         let is_silent = |seed: &SeedStatus| matches!(seed.probe, SeedProbe::Silent | SeedProbe::NotRingway);
         let has_silent_peer = self.former_peers.iter().any(|peer| peer.probe == FormerPeerProbe::Silent);
-        self.alone_at.is_some() && (has_silent_peer || self.seeds.iter().any(is_silent))
+        (self.alone_at.is_some() || self.is_minority) && (has_silent_peer || self.seeds.iter().any(is_silent))
+    }
+
+    /// Keeps a node from starting a cluster while the silent nodes may be a majority. Seeds are addresses and can't be matched
+    /// to `forgotten` nodes, so only their numbers are compared.
+    pub fn weigh_silent_nodes(&mut self, forgotten: usize, elapsed: Ms) {
+        let seeds = self.missing().filter(|seed| seed.probe.is_silent()).count().saturating_sub(forgotten);
+        let former_peers =
+            self.former_peers.iter().filter(|peer| peer.probe != FormerPeerProbe::Absent).count();
+        let missing = MissingSeeds { all: self.count_missing() + former_peers, silent: seeds + former_peers };
+        self.missing_seeds = missing.after(elapsed);
+        if missing.outnumber_one_node() {
+            self.is_minority = self.alone_at.take().is_some();
+        }
     }
 
     /// Returns whether a former peer is known to run, although this node has not joined it.
@@ -35,14 +52,19 @@ impl JoinStatus {
 
     /// Counts the seed addresses at which no node of this cluster was found. A name's IPv4 and IPv6 addresses are the same hosts.
     pub fn count_missing(&self) -> usize {
+        self.missing().count()
+    }
+
+    /// Returns the seeds that are [missing](Self::count_missing).
+    fn missing(&self) -> impl Iterator<Item = &SeedStatus> {
         let is_ipv4 = |status: &SeedStatus| status.address.map(|address| address.is_ipv4());
         let (found, missing): (Vec<_>, Vec<_>) =
             self.seeds.iter().partition(|status| status.probe == SeedProbe::Joined);
-        let is_in_unused_family = |status: &SeedStatus| {
+        let is_in_unused_family = move |status: &SeedStatus| {
             let mut siblings = found.iter().filter(|sibling| sibling.seed == status.seed).peekable();
             siblings.peek().is_some() && siblings.all(|sibling| is_ipv4(sibling) != is_ipv4(status))
         };
-        missing.into_iter().filter(|status| !is_in_unused_family(status)).count()
+        missing.into_iter().filter(move |status| !is_in_unused_family(status))
     }
 }
 
@@ -109,6 +131,8 @@ impl JoinStatus {
         if let Some(alone_at) = self.alone_at {
             let left = alone_at.saturating_duration_since(Instant::now()).as_secs() + 1;
             let _ = writeln!(text, "if that stays so, this node starts alone in {left} s");
+        } else if self.is_minority {
+            text += "this node waits for a majority, since the silent nodes may be serving without it\n";
         }
         text
     }
@@ -218,6 +242,23 @@ mod tests {
         }
         let problem = seed_status("http://b:7400", None, SeedProbe::NoAddress).problem.expect("a problem");
         assert!(problem.contains("not a host with a port"), "{problem}");
+    }
+
+    #[tokio::test]
+    async fn minority_never_starts_alone() {
+        use SeedProbe::{Joined, Refused, Silent};
+        for (probes, forgotten, is_minority) in [
+            ([Joined, Silent, Silent], 0, true),
+            ([Joined, Silent, Silent], 1, false),
+            ([Joined, Refused, Silent], 0, false),
+        ] {
+            let seeds = Vec::from_iter(probes.map(|probe| seed_status("nodes:1", Some("10.0.0.1:1"), probe)));
+            let mut status = JoinStatus { seeds, alone_at: Some(Instant::now()), ..JoinStatus::default() };
+            status.weigh_silent_nodes(forgotten, Ms::MAX);
+            assert_eq!(status.alone_at.is_none(), is_minority, "{probes:?}");
+            assert_eq!(status.explain().contains("waits for a majority"), is_minority);
+            assert!(status.is_cut_off());
+        }
     }
 
     #[tokio::test]

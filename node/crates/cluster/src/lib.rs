@@ -365,6 +365,7 @@ impl Cluster {
     pub fn set_join_status(&self, are_seeds_known: bool, join_status: JoinStatus) {
         self.seeds_known.store(are_seeds_known, Ordering::Relaxed);
         let missing = join_status.count_missing();
+        self.lease.locked().set_missing_seeds(join_status.missing_seeds);
         if self.join_status.send_replace(Arc::new(join_status)).count_missing() != missing {
             self.changes.notify_waiters();
         }

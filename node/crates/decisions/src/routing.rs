@@ -189,7 +189,9 @@ fn route_without_record(epoch: u32, context: &RoutingContext<'_>) -> RoutingDeci
         return RoutingDecision::Refuse(Refusal::Gone(GoneReason::Unknown));
     }
     if epoch > 1 && context.on_loss == OnLoss::Expire {
-        return RoutingDecision::Refuse(Refusal::Gone(GoneReason::LostOwner));
+        // The verdict may be void in an era that a node without a lease has not heard of.
+        let refusal = RoutingDecision::Refuse(Refusal::Gone(GoneReason::LostOwner));
+        return if context.bypasses(context.me) { refusal } else { require_lease(refusal, context) };
     }
     if context.bypasses(context.me) {
         return RoutingDecision::StandIn(context.me);

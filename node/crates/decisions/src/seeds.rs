@@ -11,9 +11,9 @@ pub const STARTUP_WAIT: Ms = 5_000;
 /// How long a seed name without an address is waited for. A Kubernetes Service without ready pods has none, and
 /// NodeLocal DNSCache caches that for 5 s. The wait is bounded, since the pods may be waiting for each other.
 pub const UNRESOLVED_SEED_TIMEOUT: Ms = 10_000;
-/// How long a node waits if most seeds are unidentified, which suggests a partition. Long enough for an operator to
-/// notice, but bounded, since the other nodes may be permanently lost.
-pub const PARTITION_TIMEOUT: Ms = 300_000;
+/// How long a node waits for a name server. Long enough for an operator to notice, but bounded, since a single node needs
+/// no other.
+pub const NAME_SERVER_TIMEOUT: Ms = 300_000;
 
 /// The result of probing one seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +44,11 @@ impl SeedProbe {
     /// Returns whether this result rules out an undiscovered node at the seed.
     fn is_known(self) -> bool {
         matches!(self, Self::Joined | Self::Refused)
+    }
+
+    /// Returns whether a node may run at the seed without having answered. A hung node looks like another program.
+    pub fn is_silent(self) -> bool {
+        matches!(self, Self::Pending | Self::Silent | Self::NotRingway)
     }
 
     /// Returns the machine-readable name.
@@ -89,20 +94,38 @@ pub fn start_alone_delay(seeds: &[SeedProbe], former_peers: &[FormerPeerProbe]) 
 }
 
 fn delay_for(probes: &[SeedProbe]) -> Option<Ms> {
-    let most_are_known = SeedCounts::from_probes(probes).is_complete(SILENT_SEED_TIMEOUT);
-    let silence = if most_are_known { SILENT_SEED_TIMEOUT } else { PARTITION_TIMEOUT };
     probes.iter().try_fold(STARTUP_WAIT, |longest, probe| {
         let wait = match probe {
             SeedProbe::Joined | SeedProbe::Refused => STARTUP_WAIT,
             SeedProbe::NoAddress => UNRESOLVED_SEED_TIMEOUT,
-            SeedProbe::Pending | SeedProbe::Silent | SeedProbe::NotRingway => silence,
-            SeedProbe::NoNameServer => PARTITION_TIMEOUT, // one name may stand for the whole cluster
+            SeedProbe::Pending | SeedProbe::Silent | SeedProbe::NotRingway => SILENT_SEED_TIMEOUT,
+            SeedProbe::NoNameServer => NAME_SERVER_TIMEOUT, // one name may stand for the whole cluster
             SeedProbe::OtherCluster | SeedProbe::OtherVersion(_) | SeedProbe::NoUdp | SeedProbe::OneWay => {
                 return None;
             }
         };
         Some(longest.max(wait))
     })
+}
+
+/// The seeds and former peers at which no node has been found.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct MissingSeeds {
+    pub all: usize,
+    /// Those at which a part of the cluster may be running. A new cluster needs more nodes than this.
+    pub silent: usize,
+}
+
+impl MissingSeeds {
+    /// After `elapsed`, a new cluster may have as many nodes as there are silent seeds, as one machine of two does.
+    pub fn after(self, elapsed: Ms) -> Self {
+        Self { silent: self.silent.saturating_sub((elapsed >= SILENT_SEED_TIMEOUT).into()), ..self }
+    }
+
+    /// Returns whether no wait lets a node start alone.
+    pub fn outnumber_one_node(self) -> bool {
+        self.after(Ms::MAX).silent > 0
+    }
 }
 
 /// How many of the seeds have been identified.
@@ -160,9 +183,8 @@ mod tests {
             (&[NoAddress], UNRESOLVED_SEED_TIMEOUT),
             (&[Silent], SILENT_SEED_TIMEOUT), // one machine of two
             (&[NotRingway, Refused], SILENT_SEED_TIMEOUT),
-            (&[Silent, Silent], PARTITION_TIMEOUT), // the last of three, or partitioned
-            (&[Pending, Silent, Silent, Refused], PARTITION_TIMEOUT),
-            (&[NoNameServer], PARTITION_TIMEOUT),
+            (&[Pending, Refused], SILENT_SEED_TIMEOUT),
+            (&[NoNameServer], NAME_SERVER_TIMEOUT),
         ] {
             assert_eq!(start_alone_delay(probes, &[]), Some(wait), "{probes:?}");
         }
@@ -175,7 +197,7 @@ mod tests {
             ([Absent, Running], None),
             ([Absent, Absent], Some(STARTUP_WAIT)),
             ([Absent, Pending], Some(SILENT_SEED_TIMEOUT)),
-            ([Silent, Silent], Some(PARTITION_TIMEOUT)),
+            ([Absent, Silent], Some(SILENT_SEED_TIMEOUT)),
         ] {
             for seeds in [[].as_slice(), &[SeedProbe::Refused; 3]] {
                 assert_eq!(start_alone_delay(seeds, &former_peers), wait, "{former_peers:?} {seeds:?}");

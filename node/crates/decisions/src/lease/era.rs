@@ -1,15 +1,20 @@
 //! Lets a majority of the seats continue where the witnesses can't, because too many of them have restarted or are absent.
 //!
 //! The absent nodes may be alive, and may know verdicts that the restarted nodes have forgotten. The majority therefore
-//! begins a new *era*. Nodes read no message of an earlier era, and vote in the new one only once their promises from
-//! before have expired. With a majority of such votes, a node knows that no absent node has a lease, and treats the absent
-//! nodes as dead. One that returns discards its verdicts, as if it had restarted.
+//! begins a new *era*. Nodes read no message of another era, and vote in the new one only once their promises from
+//! before have expired. With a majority of such votes, a node knows that no absent node has a lease, and decides without
+//! the absent nodes. One that returns discards its verdicts, as if it had restarted.
 
-use super::{Effect, Lease, LeaseRule, Ms, RANK_STEP_SILENCE};
+use super::{Effect, LEASE, Lease, LeaseRule, Ms, RANK_STEP_SILENCE};
 use crate::witness::Quorum;
-use proto::id::{Fingerprint, Incarnation, NodeRef};
-use proto::wire::{Era, EraId, LeaseMessage, LeaseMessageBody};
+use proto::id::{Fingerprint, Incarnation, NodeRef, Tag};
+use proto::wire::{Era, EraId, LeaseMessage, LeaseMessageBody, Seating, Verdict};
 use std::collections::BTreeSet;
+
+struct Attendance {
+    present: BTreeSet<NodeRef>,
+    absent: BTreeSet<NodeRef>,
+}
 
 impl Lease {
     pub fn era(&self) -> EraId {
@@ -19,42 +24,82 @@ impl Lease {
     /// Returns whether `node` has sent a message of this node's era, or this node does not exchange beats with all others.
     pub fn shares_era(&self, node: NodeRef) -> bool {
         let report = self.majority.voter(node.tag).and_then(|voter| voter.report);
-        !self.counts_seats() || report.is_some_and(|report| report.node == node)
+        !self.counts_seats || report.is_some_and(|report| report.node == node)
     }
 
-    /// Returns whether `message` belongs to this node's era, after this node has followed its sender to a later one.
+    /// Returns whether `message` belongs to this node's era, after this node has followed its sender to another one.
     pub(super) fn reconcile_era(&mut self, message: &LeaseMessage, now: Ms) -> bool {
         // No era begins while a node has a version without eras. Such a node has thus joined this one.
         let Some(seating) = message.seating.as_ref().filter(|_| self.rules.enforces(LeaseRule::SeatMajority))
         else {
             return true;
         };
-        if seating.era < self.era_id && matches!(message.body, LeaseMessageBody::Beat { .. }) {
-            let body = self.own.beat(message.from, self.roster.succession.digest(), now);
-            self.effects.push(Effect::Send { to: message.from, body, seating: self.seating(true) });
-        }
-        if seating.era > self.era_id
-            && let Some(roll) = &seating.roll
-        {
-            self.enter_era(seating.era, &roll.era, now);
+        if seating.era != self.era_id {
+            self.review_seats(now);
+            if let Some(roll) = seating.roll.as_ref().filter(|roll| self.yields_to(seating, &roll.era)) {
+                self.enter_era(seating.era, &roll.era, now);
+            } else if matches!(message.body, LeaseMessageBody::Beat { .. }) {
+                let body = LeaseMessageBody::Verdicts(Vec::new());
+                self.effects.push(Effect::Send { to: message.from, body, seating: self.seating(true) });
+            }
         }
         seating.era == self.era_id && message.to == self.me()
     }
 
+    /// Returns whether another era prevails over this node's. An era prevails over its parent. Of unrelated eras, the one
+    /// with a lease prevails, so that a returning minority costs the majority no session.
+    fn yields_to(&self, other: &Seating, era: &Era) -> bool {
+        let outranks = (other.is_serving, other.era) > (self.is_serving, self.era_id);
+        let is_own_parent = self.era_id.number > 0 && self.era.parent == other.era;
+        (other.era.number > 0 && era.parent == self.era_id) || (outranks && !is_own_parent)
+    }
+
     pub(super) fn maintain_era(&mut self, now: Ms) {
-        if !self.counts_seats() || !self.majority.has_reports(self.votes, now) {
+        let is_recent = |heard_at| now < heard_at + LEASE && !self.silence.may_be_backlog(heard_at);
+        if !self.counts_seats || !self.majority.has_reports(self.votes, is_recent) {
             return;
         }
         for node in self.era.absent.clone() {
-            self.treat_as_dead(node, now);
+            if !self.roster.is_gone(node) && self.is_absent(node, 0, now) {
+                self.record_exit(node, now);
+                self.roster.outvoted.insert(node);
+            }
         }
-        if let Some(era) = self.next_era(now) {
-            self.enter_era(id_of(&era), &era, now);
+        if let Some(attendance) = self.find_blocking_absence(now) {
+            self.begin_era(attendance, now);
         }
     }
 
-    /// Returns a new era if a decision waits for nodes that have been silent for their `takeover_after`.
-    fn next_era(&self, now: Ms) -> Option<Era> {
+    /// Ends one of two histories that have met, as after a majority has restarted out of the other nodes' reach. The verdict
+    /// with more heirs prevails, since it stems from the larger part of the cluster.
+    pub(super) fn yield_to_rival(&mut self, rival: &Verdict, now: Ms) {
+        let is_weaker = |own: Verdict| (own.heirs.len(), &own.heirs) < (rival.heirs.len(), &rival.heirs);
+        // An older node never discards a verdict, and would teach it to this node again.
+        if self.succession().verdict(rival.over).is_some_and(is_weaker) && self.can_begin_era() {
+            self.restart(now);
+        }
+    }
+
+    /// The nodes that were absent before stay absent, since some present nodes may not have outvoted them yet.
+    fn begin_era(&mut self, attendance: Attendance, now: Ms) {
+        let Attendance { mut present, mut absent } = attendance;
+        let is_relevant = |node: &NodeRef| {
+            let has_successor = self.roster.latest.get(&node.tag).is_some_and(|latest| *latest > node.inc);
+            self.majority.table.is_member(node.tag) && !has_successor
+        };
+        absent.extend(self.era.absent.iter().copied().filter(is_relevant));
+        present.retain(|node| !absent.contains(node));
+        let era =
+            Era { parent: self.era_id, present: Vec::from_iter(present), absent: Vec::from_iter(absent) };
+        self.enter_era(id_of(&era), &era, now);
+    }
+
+    fn can_begin_era(&self) -> bool {
+        self.counts_seats && self.majority.table.holders().all(|tag| self.knows_eras(tag))
+    }
+
+    /// Returns who is present, if a decision waits for nodes that have been silent for their `takeover_after`.
+    fn find_blocking_absence(&self, now: Ms) -> Option<Attendance> {
         let needs_witnesses =
             self.own.set.ver > 0 && !self.own.resigned && now >= self.own.lease_until(self.me());
         if !needs_witnesses && self.proposals.is_empty() {
@@ -63,8 +108,9 @@ impl Lease {
 
         let mut nodes = BTreeSet::from_iter(self.roster.live_nodes());
         nodes.extend(self.own.set.voters());
+        nodes.extend(self.proposals.keys());
         nodes.extend(self.proposals.values().flat_map(|proposal| proposal.voters()));
-        nodes.retain(|node| !self.is_gone(*node));
+        nodes.retain(|node| !self.roster.is_gone(*node));
         // The nodes take turns, because of two different eras that begin at once, one costs its nodes their sessions.
         let turn = nodes.range(..self.me()).filter(|node| !self.is_absent(**node, 0, now)).count() as Ms;
         let (absent, present): (BTreeSet<_>, BTreeSet<_>) =
@@ -72,31 +118,28 @@ impl Lease {
 
         let living = self.roster.live_nodes().into_iter();
         let has_witnesses =
-            self.own.set.is_decided(|node| present.contains(&node), |node| self.is_gone(node), living);
+            self.own.set.is_decided(|node| present.contains(&node), |node| self.roster.is_gone(node), living);
         let has_voters = self.proposals.iter().all(|(over, it)| it.is_decided(*over, &present, &self.roster));
         let is_blocked = (needs_witnesses && !has_witnesses) || !has_voters;
-        let all_know_eras = absent.iter().chain(&present).all(|node| self.knows_eras(*node));
-        (is_blocked && !absent.is_empty() && all_know_eras).then(|| Era {
-            parent: self.era_id,
-            present: present.into_iter().collect(),
-            absent: absent.into_iter().collect(),
-        })
+        let all_know_eras =
+            self.can_begin_era() && absent.iter().chain(&present).all(|node| self.knows_eras(node.tag));
+        (is_blocked && !absent.is_empty() && all_know_eras).then_some(Attendance { present, absent })
     }
 
-    /// Returns whether no process of this name has been heard for `delay` beyond its `takeover_after`.
+    /// Returns whether no process of this name has been heard for `delay` beyond its `takeover_after`. That time begins
+    /// again when the seats change, because the node's lease may rest on a majority of the earlier seats.
     fn is_absent(&self, node: NodeRef, delay: Ms, now: Ms) -> bool {
-        let voter = self.majority.voter(node.tag);
-        let heard_at = voter.map_or(0, |voter| voter.heard_at);
-        let promised = voter.and_then(|voter| voter.promised).unwrap_or(0);
+        let heard_at = self.majority.voter(node.tag).map_or(0, |voter| voter.heard_at);
+        let since = heard_at.max(self.majority.holders_changed_at);
         node != self.me()
             && self.silence.is_silent_since(heard_at, now)
-            && now > heard_at + self.silence.takeover_after(node.tag, promised) + delay
+            && now > since + self.longest_lease(node.tag) + delay
     }
 
     /// Returns whether the name's latest process has applied for a seat, which older versions don't.
-    fn knows_eras(&self, node: NodeRef) -> bool {
-        let applied = self.majority.table.get(node.tag).applied;
-        let mut listed = self.roster.listed.keys().filter(|listed| listed.tag == node.tag);
+    fn knows_eras(&self, tag: Tag) -> bool {
+        let applied = self.majority.table.get(tag).applied;
+        let mut listed = self.roster.listed.keys().filter(|listed| listed.tag == tag);
         applied > Incarnation(0) && listed.all(|listed| listed.inc <= applied.reborn())
     }
 
@@ -104,10 +147,9 @@ impl Lease {
         let me = self.me();
         let is_carried_over = era.parent == self.era_id && era.present.contains(&me);
         let is_outvoted = era.absent.iter().any(|node| node.tag == me.tag && node.inc >= me.inc);
-        let has_stale_verdicts = !is_carried_over
-            && !self.roster.succession.is_empty()
-            && self.rules.enforces(LeaseRule::DiscardStaleVerdicts);
-        if is_outvoted || has_stale_verdicts {
+        let has_history = !self.roster.succession.is_empty() || !self.roster.outvoted.is_empty();
+        let has_stale_verdicts = !is_carried_over && has_history;
+        if (is_outvoted || has_stale_verdicts) && self.rules.enforces(LeaseRule::DiscardStaleVerdicts) {
             self.restart(now);
         }
         self.era_id = id;
@@ -117,7 +159,7 @@ impl Lease {
         self.own.next_beat = 0;
     }
 
-    /// Continues like a new process. The incarnation skips those that other nodes may have presumed and declared dead.
+    /// Continues like a new process. The incarnation skips those that other nodes may have presumed, and ended.
     fn restart(&mut self, now: Ms) {
         let was = self.me();
         let next = NodeRef { inc: Incarnation::at_start(was.inc.0, Some(was.inc)), ..was };

@@ -34,7 +34,8 @@ pub fn request_beat(lease: &mut Lease) {
 fn is_in_doubt(lease: &Lease, node: NodeRef, peer: &LeasePeer, now: Ms) -> bool {
     let is_probed = lease.probed.contains_key(&node);
     if lease.roster.gone.contains_key(&node) {
-        return is_probed || lease.proposal_time(node, peer, now).is_some();
+        let may_exit = peer.refusals.is_some() && !lease.is_gone(node);
+        return is_probed || may_exit || lease.proposal_time(node, peer, now).is_some();
     }
 
     let is_witnessed = peer.set.as_ref().is_some_and(|set| set.witnesses.contains(&lease.me()));

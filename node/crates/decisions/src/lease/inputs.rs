@@ -2,6 +2,7 @@
 
 use super::roster::{TimeSpan, next_incarnation};
 use super::{Lease, Ms, SILENCE_TIMEOUT, WitnessChoice};
+use crate::seeds::MissingSeeds;
 use crate::view::View;
 use crate::witness::Quorum;
 use proto::id::NodeRef;
@@ -36,6 +37,11 @@ impl Lease {
         }
         let voters = self.own.set.voters();
         self.own.unanswered.retain(|node| self.roster.peers.contains_key(&node) || voters.contains(&node));
+    }
+
+    /// Sets the seeds at which a new cluster must expect further nodes.
+    pub fn set_missing_seeds(&mut self, seeds: MissingSeeds) {
+        self.missing_seeds = seeds;
     }
 
     /// Updates the nodes' zones and their `takeover_after`. Call this whenever the view changes.

@@ -19,10 +19,11 @@ pub(super) struct Majority {
     voters: BTreeMap<Tag, Voter>,
     /// The seats to which `tie_break_supporters` refers.
     holders: Vec<Tag>,
+    pub(super) holders_changed_at: Ms,
     /// The seats that have accepted a tie-break, possibly with this node's.
     tie_break_supporters: BTreeSet<Tag>,
-    /// The time of the last [review](Self::review).
-    reviewed_at: Ms,
+    /// The seats that count, as of the last [review](Self::review).
+    electorate: Electorate,
 }
 
 /// What this node knows of the process that answers for another name.
@@ -47,8 +48,8 @@ pub(super) struct Report {
 
 impl Majority {
     pub(super) fn new(me: Tag, now: Ms) -> Self {
-        let (table, voters, holders, tie_break_supporters) = Default::default();
-        Self { me, table, voters, holders, tie_break_supporters, reviewed_at: now }
+        let (table, voters, holders, tie_break_supporters, electorate) = Default::default();
+        Self { me, table, voters, holders, holders_changed_at: now, tie_break_supporters, electorate }
     }
 
     pub(super) fn voter(&self, tag: Tag) -> Option<&Voter> {
@@ -57,9 +58,9 @@ impl Majority {
 
     /// Follows a change of the table, and of the `listed` names.
     pub(super) fn review(&mut self, listed: impl Iterator<Item = Tag>, now: Ms) {
-        self.reviewed_at = now;
         if !self.table.holders().eq(self.holders.iter().copied()) {
             self.holders = self.table.holders().collect();
+            self.holders_changed_at = now;
             self.tie_break_supporters.clear();
         }
         let names = BTreeSet::from_iter(self.table.holders().chain(self.table.applicants()).chain(listed));
@@ -72,6 +73,13 @@ impl Majority {
                 vote: None,
             });
         }
+
+        // A silent applicant may have got its seat without this node's knowledge.
+        let is_silent = |tag: &Tag| self.voters.get(tag).is_some_and(|voter| voter.heard_at + LEASE < now);
+        let mut seats = Vec::from_iter(self.table.holders().chain(self.table.applicants().filter(is_silent)));
+        seats.sort_unstable();
+        let has_tie_break = seats == self.holders && self.has_tie_break();
+        self.electorate = Electorate { seats, has_tie_break };
     }
 
     /// Records a message of the present era, whose roll is already in the table.
@@ -137,14 +145,8 @@ impl Majority {
         Electorate { has_tie_break: self.has_tie_break(), ..electorate }.has_quorum(|tag| self.confirms(tag))
     }
 
-    /// Returns the seats that count. A silent applicant may have got its seat without this node's knowledge.
-    pub(super) fn electorate(&self) -> Electorate {
-        let is_silent =
-            |tag: &Tag| self.voters.get(tag).is_some_and(|it| it.heard_at + LEASE < self.reviewed_at);
-        let mut seats = Vec::from_iter(self.table.holders().chain(self.table.applicants().filter(is_silent)));
-        seats.sort_unstable();
-        let has_tie_break = seats == self.holders && self.has_tie_break();
-        Electorate { seats, has_tie_break }
+    pub(super) fn electorate(&self) -> &Electorate {
+        &self.electorate
     }
 
     fn has_tie_break(&self) -> bool {
@@ -153,11 +155,11 @@ impl Majority {
     }
 
     /// Returns whether a majority has recently said that it votes in this era, though not necessarily for this node.
-    pub(super) fn has_reports(&self, has_own_vote: bool, now: Ms) -> bool {
+    pub(super) fn has_reports(&self, has_own_vote: bool, is_recent: impl Fn(Ms) -> bool) -> bool {
         let has_reported =
-            |voter: &Voter| now < voter.heard_at + LEASE && voter.report.is_some_and(|it| it.votes);
+            |voter: &Voter| is_recent(voter.heard_at) && voter.report.is_some_and(|it| it.votes);
         let votes = |tag| self.voters.get(&tag).map_or(tag == self.me && has_own_vote, has_reported);
-        self.electorate().has_quorum(|tag| self.table.has_seat(tag) && votes(tag))
+        self.electorate.has_quorum(|tag| self.table.has_seat(tag) && votes(tag))
     }
 
     /// Returns until when the votes are a majority, if each counts until its `expiry`.
@@ -165,7 +167,7 @@ impl Majority {
         if !self.table.has_seat(self.me) {
             return 0;
         }
-        self.electorate().quorum_until(|tag| match self.voters.get(&tag) {
+        self.electorate.quorum_until(|tag| match self.voters.get(&tag) {
             _ if !self.table.has_seat(tag) => 0,
             Some(voter) => voter.vote.map_or(0, &expiry),
             None if tag == self.me && has_own_vote => Ms::MAX,

@@ -12,6 +12,7 @@
 //! duplicate and reorder messages.
 
 mod acceptor;
+mod admission;
 mod era;
 pub mod idle;
 mod inputs;
@@ -33,6 +34,7 @@ mod witnessing;
 pub use proto::protocol::{BEAT_INTERVAL, LEASE, Ms, SILENCE_TIMEOUT};
 pub use rules::{LeaseRule, LeaseRules};
 
+use super::seeds::MissingSeeds;
 use super::succession::Succession;
 use length::Ack;
 use majority::Majority;
@@ -102,8 +104,13 @@ pub struct Lease {
     desired: WitnessChoice,
     majority: Majority,
     claim: Claim,
+    missing_seeds: MissingSeeds,
+    /// Whether the lease needs a majority of the seats.
+    counts_seats: bool,
     /// Whether this node's seat votes; see [`Seating::votes`].
     votes: bool,
+    /// Whether this node held its lease at the last review of the seats.
+    is_serving: bool,
     era: Era,
     era_id: EraId,
     proposals: BTreeMap<NodeRef, Proposal>,
@@ -130,7 +137,10 @@ impl Lease {
             desired: WitnessChoice::alone(me),
             majority: Majority::new(me.tag, now),
             claim: Claim::new(me.inc),
+            missing_seeds: MissingSeeds::default(),
+            counts_seats: false,
             votes: false,
+            is_serving: false,
             era: Era::default(),
             era_id: EraId::default(),
             proposals: BTreeMap::new(),
@@ -179,7 +189,7 @@ impl Lease {
         if message.to != self.me() || from == self.me() || !self.reconcile_era(message, now) {
             return;
         }
-        if self.is_gone(from) {
+        if self.roster.is_gone(from) {
             // The message was in flight when the sender died, or the sender was forgotten too early and must learn its
             // verdict.
             if let (LeaseMessageBody::Beat { .. }, Some(verdict)) =
@@ -238,6 +248,7 @@ impl Lease {
             LeaseMessageBody::No { over, ballot, why } => self.on_reject(*over, *ballot, why, now),
             LeaseMessageBody::Verdicts(verdicts) => {
                 for verdict in verdicts {
+                    self.yield_to_rival(verdict, now);
                     self.apply_verdict(verdict, now);
                 }
             }

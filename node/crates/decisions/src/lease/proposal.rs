@@ -115,10 +115,10 @@ impl Lease {
         let is_known = || peer.set.is_some() || phase.is_some() || self.roster.settled;
         // Give a node that was just probed time to respond.
         let probe_deadline = probe.map_or(0, |probe| probe.since + BEAT_INTERVAL);
-        let may_judge = || self.is_gone(node) || self.has_majority(now);
+        let may_judge = || self.roster.is_gone(node) || self.has_majority(now);
         (is_needed && self.has_evidence_of_death(node, now) && is_known() && may_judge()).then(|| {
             // A proposer must have watched the whole silence. Voters need not, so that their stalls delay no takeover.
-            let silent_at = if self.is_gone(node) {
+            let silent_at = if self.roster.is_gone(node) {
                 self.last_contact(node) + SILENCE_TIMEOUT
             } else {
                 self.last_contact(node).max(peer.watched_since)
@@ -172,14 +172,14 @@ impl Lease {
         let living = self.roster.live_nodes();
         let Some(proposal) = self.proposals.get(&over) else { return };
         let is_known_quorum =
-            proposal.set.as_ref().is_some_and(|set| set.has_quorum(|node| !self.is_gone(node)));
+            proposal.set.as_ref().is_some_and(|set| set.has_quorum(|node| !self.roster.is_gone(node)));
         let voters = proposal.voters();
 
         // If too few witnesses are alive, all live nodes vote, and must confirm that the missing witnesses are dead.
         let without: Vec<_> = if is_known_quorum {
             Vec::new()
         } else {
-            voters.iter().copied().filter(|node| *node != over && self.is_gone(*node)).collect()
+            voters.iter().copied().filter(|node| *node != over && self.roster.is_gone(*node)).collect()
         };
         let mut recipients: BTreeSet<_> = voters.into_iter().collect();
         if !is_known_quorum {
@@ -305,7 +305,7 @@ impl Lease {
             || (self.has_evidence_of_death(over, now)
                 && (ver > 0 || set_is_known || self.roster.can_decide_without_witnesses(over)));
         let may_vote = set_is_known || !self.roster.may_lack_verdicts(now);
-        let agrees = has_evidence && may_vote && without.iter().all(|node| self.is_gone(*node));
+        let agrees = has_evidence && may_vote && without.iter().all(|node| self.roster.is_gone(*node));
         (!agrees).then_some(LeaseMessageBody::No { over, ballot, why: VetoReason::NoEvidence })
     }
 
@@ -355,7 +355,7 @@ impl Lease {
             return;
         }
         let verdict = Verdict { over, heirs };
-        let others = self.roster.listed.keys().copied().filter(|node| !self.is_gone(*node));
+        let others = self.roster.listed.keys().copied().filter(|node| !self.roster.is_gone(*node));
         for node in others.chain([over].into_iter().filter(|over| *over != self.me())).collect::<Vec<_>>() {
             self.send(node, LeaseMessageBody::Verdicts(vec![verdict.clone()]));
         }

@@ -50,7 +50,7 @@ impl Lease {
         let due = self.probed.iter().filter(|(node, probe)| {
             now <= probe.last + BEAT_INTERVAL || now >= self.own.last_acknowledged(**node) + QUIET_PROBE_GAP
         });
-        let needs_seats = idle::is_beat_due(self, now) && self.counts_seats();
+        let needs_seats = idle::is_beat_due(self, now) && self.counts_seats;
         let seated = if needs_seats { self.live_members() } else { Vec::new() };
         let probed = Vec::from_iter(due.map(|(node, _)| *node))
             .into_iter()

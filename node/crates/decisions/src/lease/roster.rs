@@ -8,7 +8,7 @@ use proto::id::{Incarnation, NodeRef, Tag};
 use proto::protocol::{Ms, SILENCE_TIMEOUT, WITNESSES_MAX};
 use proto::wire::{LeaseMessageBody, Phase, Verdict, WitnessSet};
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Limit on the processes remembered as proven dead, separate from the verdicts on them.
 const GONE_MAX: usize = 1_000;
@@ -32,6 +32,8 @@ pub(super) struct Roster {
     pub(super) peers: BTreeMap<NodeRef, LeasePeer>,
     /// Processes proven dead, and since when.
     pub(super) gone: BTreeMap<NodeRef, Ms>,
+    /// The nodes that count as gone only for votes, because an era has begun without them. They may still hold records.
+    pub(super) outvoted: BTreeSet<NodeRef>,
     pub(super) deaths: u64,
     /// The latest known incarnation of each node; earlier ones are dead.
     pub(super) latest: BTreeMap<Tag, Incarnation>,
@@ -93,6 +95,7 @@ impl Roster {
             settled: false,
             peers: BTreeMap::new(),
             gone: BTreeMap::new(),
+            outvoted: BTreeSet::new(),
             deaths: 0,
             latest: BTreeMap::from([(me.tag, me.inc)]),
             succession: Succession::default(),
@@ -110,7 +113,8 @@ impl Roster {
 
     /// Returns whether the latest known process of this name has exited.
     pub(super) fn has_exited(&self, tag: Tag) -> bool {
-        self.latest.get(&tag).is_some_and(|inc| self.gone.contains_key(&NodeRef { tag, inc: *inc }))
+        let latest = self.latest.get(&tag).map(|inc| NodeRef { tag, inc: *inc });
+        latest.is_some_and(|node| self.gone.contains_key(&node) && !self.outvoted.contains(&node))
     }
 
     /// Discards all that a new process would not know. The node list and the lifelines remain.
@@ -137,6 +141,7 @@ impl Roster {
     pub(super) fn record_exit(&mut self, node: NodeRef, now: Ms) {
         self.peer(node, now);
         self.update_latest_incarnation(node);
+        self.deaths += u64::from(self.outvoted.remove(&node));
         if let Entry::Vacant(entry) = self.gone.entry(node) {
             entry.insert(now);
             self.deaths += 1;
@@ -146,6 +151,7 @@ impl Roster {
             && let Some(oldest) = self.gone.keys().min_by_key(|node| (node.inc, node.tag)).copied()
         {
             self.gone.remove(&oldest);
+            self.outvoted.remove(&oldest);
         }
     }
 
@@ -219,6 +225,9 @@ impl Roster {
         let latest = self.latest.entry(node.tag).or_insert(Incarnation(0));
         let is_new = *latest < node.inc;
         *latest = node.inc.max(*latest);
+        if is_new {
+            self.outvoted.retain(|earlier| earlier.tag != node.tag);
+        }
         is_new
     }
 

@@ -26,7 +26,7 @@ fn has_ended(seat: &Seat) -> bool {
 
 fn blank(tag: Tag) -> Seat {
     let none = Incarnation(0);
-    Seat { tag, applied: none, granted: none, ended: none, replacement: None }
+    Seat { tag, applied: none, takeover_after: 0, granted: none, ended: none, replacement: None }
 }
 
 impl SeatTable {
@@ -76,9 +76,9 @@ impl SeatTable {
     }
 
     /// Applies for a seat, even if the node's seat has ended. Returns the incarnation in the application.
-    pub(super) fn apply(&mut self, node: NodeRef) -> Incarnation {
+    pub(super) fn apply(&mut self, node: NodeRef, takeover_after: u32) -> Incarnation {
         let applied = node.inc.max(self.get(node.tag).ended.reborn());
-        self.merge(&Seat { applied, ..blank(node.tag) });
+        self.merge(&Seat { applied, takeover_after, ..blank(node.tag) });
         applied
     }
 
@@ -106,9 +106,10 @@ impl SeatTable {
     pub(super) fn merge(&mut self, other: &Seat) {
         let known = self.get(other.tag);
         let (ended, replacement) = (known.ended, known.replacement).max((other.ended, other.replacement));
-        let applied = known.applied.max(other.applied);
+        let (applied, takeover_after) =
+            (known.applied, known.takeover_after).max((other.applied, other.takeover_after));
         let granted = known.granted.max(other.granted);
-        let merged = Seat { tag: other.tag, applied, granted, ended, replacement };
+        let merged = Seat { tag: other.tag, applied, takeover_after, granted, ended, replacement };
         if merged != known {
             self.entries.insert(merged.tag, merged);
             self.evict_oldest();
@@ -130,7 +131,8 @@ impl SeatTable {
         let mut bytes = Vec::new();
         for seat in self.entries() {
             let replacement = seat.replacement.map_or(u64::MAX, |tag| tag.0.into());
-            for value in [seat.tag.0.into(), seat.applied.0, seat.granted.0, seat.ended.0, replacement] {
+            let (tag, takeover_after) = (seat.tag.0.into(), seat.takeover_after.into());
+            for value in [tag, seat.applied.0, takeover_after, seat.granted.0, seat.ended.0, replacement] {
                 bytes.extend(value.to_be_bytes());
             }
         }
@@ -150,8 +152,15 @@ mod tests {
     fn seat() -> impl Strategy<Value = Seat> {
         let inc = || (0..4_u64).prop_map(Incarnation);
         let tag = || (0..4_u32).prop_map(Tag);
-        (tag(), inc(), inc(), inc(), proptest::option::of(tag())).prop_map(
-            |(tag, applied, granted, ended, replacement)| Seat { tag, applied, granted, ended, replacement },
+        (tag(), inc(), 0..2_u32, inc(), inc(), proptest::option::of(tag())).prop_map(
+            |(tag, applied, takeover_after, granted, ended, replacement)| Seat {
+                tag,
+                applied,
+                takeover_after,
+                granted,
+                ended,
+                replacement,
+            },
         )
     }
 
@@ -168,14 +177,14 @@ mod tests {
     #[test]
     fn successor_inherits_seat_until_it_ends() {
         let mut table = SeatTable::default();
-        table.apply(node(1, 10));
+        table.apply(node(1, 10), 5);
         table.admit(Tag(1));
-        table.apply(node(1, 20));
+        table.apply(node(1, 20), 5);
         assert!(table.has_seat(Tag(1)));
 
         table.vacate(Tag(1), None);
         assert!(table.excludes(node(1, 20)) && !table.excludes(node(1, 21)));
-        table.apply(node(1, 20));
+        table.apply(node(1, 20), 5);
         assert_eq!(Vec::from_iter(table.applicants()), [Tag(1)]);
     }
 
@@ -196,9 +205,9 @@ mod tests {
     #[test]
     fn digest_matches_golden_value() {
         let mut table = SeatTable::default();
-        table.apply(node(1, 2));
+        table.apply(node(1, 2), 5);
         table.grant(node(3, 4));
         table.vacate(Tag(3), Some(Tag(1)));
-        assert_eq!(table.digest(), Fingerprint(4_244_552_785_030_829_911));
+        assert_eq!(table.digest(), Fingerprint(912_854_200_580_333_320));
     }
 }

@@ -200,10 +200,15 @@ impl Lease {
 
     /// Returns the latest known incarnation for `tag`, or its presumed successor if it has a verdict.
     pub fn latest_incarnation(&self, tag: Tag) -> Option<NodeRef> {
+        let latest = self.last_incarnation(tag)?;
+        Some(if self.roster.succession.has_verdict(latest) { next_incarnation(latest) } else { latest })
+    }
+
+    /// Returns the latest incarnation that this node has met, or that has had the name's seat.
+    pub(super) fn last_incarnation(&self, tag: Tag) -> Option<NodeRef> {
         let seat = self.majority.table.get(tag);
         let seated = Some(seat.applied.max(seat.granted)).filter(|_| self.majority.table.is_member(tag));
-        let latest = NodeRef { tag, inc: self.roster.latest.get(&tag).copied().max(seated)? };
-        Some(if self.roster.succession.has_verdict(latest) { next_incarnation(latest) } else { latest })
+        Some(NodeRef { tag, inc: self.roster.latest.get(&tag).copied().max(seated)? })
     }
 
     /// Returns whether this process has ever known the same verdicts as `node`.
@@ -214,7 +219,7 @@ impl Lease {
     /// Returns whether the process is proven dead or has a later incarnation, so that it will never respond. A verdict
     /// is not enough: until a silent node learns of its own, it may still vote on other verdicts.
     pub fn is_gone(&self, node: NodeRef) -> bool {
-        self.roster.is_gone(node)
+        self.roster.is_gone(node) && !self.roster.outvoted.contains(&node)
     }
 
     /// Returns the known live later incarnation of `node`, which may still hold its records and votes. Gossip may not

@@ -4,6 +4,7 @@ mod one_way;
 mod parking;
 mod probes;
 mod replays;
+mod seats;
 mod stalls;
 mod verdicts;
 

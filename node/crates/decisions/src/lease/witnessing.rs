@@ -46,7 +46,7 @@ impl Lease {
         if self.roster.succession.has_verdict(from) {
             return;
         }
-        if self.roster.may_lack_verdicts(now) && !set.has_quorum(|node| !self.is_gone(node)) {
+        if self.roster.may_lack_verdicts(now) && !set.has_quorum(|node| !self.roster.is_gone(node)) {
             return; // the sender will declare it again
         }
 
@@ -92,7 +92,7 @@ impl Lease {
                 let may_run = !peer.has_exited && self.rules.enforces(LeaseRule::AwaitNamesake);
                 may_run && peer.beat.is_some() && is_promise_open
             };
-            is_silent || peer.acceptor.is_fencing() || (self.is_gone(node) && !may_have_lease())
+            is_silent || peer.acceptor.is_fencing() || (self.roster.is_gone(node) && !may_have_lease())
         })
     }
 

@@ -36,15 +36,15 @@ impl FormerPeers {
         self.former.peers.is_empty()
     }
 
-    /// Returns the status of each former peer that is not at one of the `seeds`. Empty once this node has found any peer.
+    /// Returns the status of each former peer that is neither in the view nor at one of the `seeds`. Empty once this node
+    /// has joined.
     pub(super) async fn check(
         &mut self,
         cluster: &Cluster,
         peers: &Arc<Peers>,
         seeds: &BTreeSet<SocketAddr>,
     ) -> Vec<FormerPeerStatus> {
-        let living = cluster.topology().view.nodes().iter().filter(|info| info.phase != Phase::Dead).count();
-        if cluster.phase() != Phase::Joining || living > 1 {
+        if cluster.phase() != Phase::Joining {
             return Vec::new();
         }
 
@@ -71,7 +71,8 @@ impl FormerPeers {
         let mut probes = JoinSet::new();
         for (name, address) in self.former.peers.iter().take(ASKED_MAX).cloned() {
             let tag = Tag::from_name(peers.cluster_name().as_str(), &name);
-            if seeds.contains(&address) || tag == cluster.me().tag || cluster.forgotten().contains(tag) {
+            let is_found = cluster.topology().view.by_tag(tag).is_some();
+            if is_found || seeds.contains(&address) || cluster.forgotten().contains(tag) {
                 continue;
             }
             let peers = peers.clone();

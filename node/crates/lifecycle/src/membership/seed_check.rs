@@ -21,7 +21,7 @@ use tokio::time::Instant;
 /// Limit on concurrent probes, for names with many addresses.
 const CONCURRENT_PROBES_MAX: usize = 64;
 
-/// Probes the seeds forever, except those that have been in the view. A node that is alone asks its `former_peers` too.
+/// Probes the seeds forever, except those that have been in the view. A joining node asks its `former_peers` too.
 ///
 /// # Errors
 /// If the seeds' names resolve to addresses that the joining node can never join.
@@ -59,9 +59,11 @@ pub async fn check_seeds(
         if alone_after.is_none() {
             last_found_at = Instant::now();
         }
-        let alone_at = alone_after.map(|after| last_found_at + Duration::from_millis(after));
         let are_seeds_known = seeds::SeedCounts::from_probes(&probes).is_complete(elapsed_ms);
-        cluster.set_join_status(are_seeds_known, JoinStatus { seeds: found, former_peers: former, alone_at });
+        let alone_at = alone_after.map(|after| last_found_at + Duration::from_millis(after));
+        let mut status = JoinStatus { seeds: found, former_peers: former, alone_at, ..JoinStatus::default() };
+        status.weigh_silent_nodes(cluster.forgotten().count(), elapsed_ms);
+        cluster.set_join_status(are_seeds_known, status);
         let is_awaited = cluster.phase() == Phase::Joining || probes.contains(&SeedProbe::Pending);
         let pause = if is_awaited { JOINING_SEED_POLL } else { SEED_POLL };
         tokio::select! {
