@@ -162,7 +162,16 @@ fn met_power_cut(history: &History, call: &Call) -> bool {
         Scope::Unsaved | Scope::Sidecar => EventKind::NoQuorum,
         Scope::Remote => return false,
     };
-    history.events.iter().any(|event| event.kind == outage && event.span.overlaps(call.span))
+    let mut outages = history.events.iter().filter(|event| event.kind == outage);
+    outages.any(|event| event.span.overlaps(call.span) || follows_power_cut(history, event, call))
+}
+
+/// Returned nodes need a moment to compare their copies. A node that is lost before then may have a newer version.
+fn follows_power_cut(history: &History, outage: &Event, call: &Call) -> bool {
+    let comparison = outage.span.end..outage.span.end + NOTICE_TIME;
+    let mut losses = history.events.iter().filter(|event| loses_node(event));
+    outage.kind == EventKind::PowerCut
+        && losses.any(|loss| comparison.contains(&loss.span.start) && loss.span.overlaps(call.span))
 }
 
 fn kills(event: &Event, state: &StateId, process: &ServerProcess) -> bool {

@@ -205,6 +205,16 @@ fn running_majority_must_serve_all_but_saved_states() {
 }
 
 #[test]
+fn saved_state_may_wait_for_a_node_lost_right_after_a_power_cut() {
+    for (all_return, expected) in [(9, &[][..]), (6, &[UnexplainedFailure])] {
+        let events = [(PowerCut, "", 1, all_return), (Pause, "c", 10, 40)];
+        let mut history = two_writes(failure(true), &events);
+        history.calls.iter_mut().for_each(|call| call.state.scope = Scope::Caller);
+        assert_eq!(violations(&history), expected, "{all_return} s");
+    }
+}
+
+#[test]
 fn power_cut_restarts_only_a_survivors_saved_servers() {
     let events = [(PowerCut, "", 15, 25), (NoQuorum, "", 15, 20), (Kill, "b", 15, 15), (Kill, "c", 15, 15)];
     let mut history = two_writes(result(1, 2, &[0, 1]), &events);
