@@ -53,6 +53,7 @@ pub(crate) enum Moment {
 }
 
 #[derive(Clone, Debug, Hash)]
+#[expect(clippy::derived_hash_with_manual_eq, reason = "equality compares these hashes")]
 pub(crate) struct World {
     pub(crate) now: Ms,
     pub(crate) hosts: Vec<Host>,

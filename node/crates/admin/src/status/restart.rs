@@ -193,7 +193,9 @@ fn check_edition(config: &Config, problems: &mut Problems) {
 fn addresses(config: &Config) -> impl Iterator<Item = (&'static str, SocketAddr)> {
     let peer = match &config.for_peers {
         config::PeerAddresses::Derived(peer) => Some(peer),
-        configured => configured.peer(),
+        configured @ (config::PeerAddresses::Same(_)
+        | config::PeerAddresses::Separate { .. }
+        | config::PeerAddresses::Advertised(_)) => configured.peer(),
     };
     let peer = peer.map(|peer| match *peer {
         OwnAddress::Literal(address) => ("peer", address),
