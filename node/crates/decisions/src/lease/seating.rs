@@ -2,7 +2,7 @@
 
 use super::length::Ack;
 use super::seat_table::{self, SeatTable};
-use super::{Lease, LeaseRule, Ms};
+use super::{LEASE, Lease, LeaseRule, Ms};
 use crate::witness::{self, SeatQuorum};
 use proto::id::{Fingerprint, Incarnation, NodeRef, Tag};
 use proto::protocol::is_large_cluster;
@@ -73,8 +73,9 @@ impl Lease {
         now < self.majority_until(|ack| self.own.length.expiry(ack))
     }
 
-    /// Returns whether the seats that answer this node's beats are a majority.
-    pub(super) fn reaches_majority(&self) -> bool {
+    /// Returns whether the seats that answer this node's beats are a majority. New seats get [`LEASE`] to answer,
+    /// since an application may arrive before gossip has the applicant's address.
+    pub(super) fn reaches_majority(&self, now: Ms) -> bool {
         let Some(electorate) = self.electorate() else { return true };
         let peers = self.live_members();
         let answers = |node: &NodeRef| {
@@ -88,7 +89,8 @@ impl Lease {
                 peers.iter().any(|node| node.tag == tag && answers(node))
             }
         };
-        self.majority.table.has_seat(self.me().tag) && electorate.has_quorum(votes)
+        let are_seats_new = now < self.majority.holders_changed_at + LEASE;
+        self.majority.table.has_seat(self.me().tag) && (are_seats_new || electorate.has_quorum(votes))
     }
 
     /// Returns the other nodes that may be alive, except those that have left.

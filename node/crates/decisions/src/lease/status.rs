@@ -97,7 +97,7 @@ impl Lease {
     /// Returns whether too few witnesses have responded for [`LEASE`]. The lease itself may last longer.
     pub fn is_quorum_silent(&self, now: Ms) -> bool {
         now >= self.in_contact_until()
-            && !(self.own.expects_quorum(self.me(), now) && self.reaches_majority())
+            && !(self.own.expects_quorum(self.me(), now) && self.reaches_majority(now))
     }
 
     /// Returns the nodes that can't act as owners for now: peers that don't answer and have no verdict, and this node if
@@ -113,7 +113,7 @@ impl Lease {
         if self.own.is_expelled {
             return !self.roster.live_nodes().into_iter().any(|node| node != self.me() && answers(node));
         }
-        let has_quorum = || self.own.set.has_quorum(answers) && self.reaches_majority();
+        let has_quorum = || self.own.set.has_quorum(answers) && self.reaches_majority(now);
         self.own.set.ver > 0 && now >= self.in_contact_until() && !has_quorum()
     }
 

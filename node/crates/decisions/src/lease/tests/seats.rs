@@ -100,3 +100,16 @@ fn seats_do_not_count_where_some_nodes_are_no_witnesses() {
         assert_eq!(cluster.nodes[&node(1)].electorate().is_some(), counts, "{zones}");
     }
 }
+
+#[test]
+fn application_that_overtakes_gossip_parks_nobody() {
+    let mut cluster = TestCluster::with_nodes(1);
+    let now = cluster.now;
+    let mut applicant = Lease::new(node(2), now, LeaseRules::ALL);
+    applicant.set_nodes([(node(1), Phase::Active)].into_iter(), false, now);
+    applicant.apply_for_seat(now);
+    cluster.nodes.insert(node(2), applicant);
+    cluster.deliver();
+    assert_eq!(seats(&cluster, 1), [1, 2]);
+    assert!(!cluster.nodes[&node(1)].is_parked(now));
+}
