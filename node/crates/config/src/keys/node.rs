@@ -41,7 +41,7 @@ pub(crate) const NODE: &[Key] = &[
         .default("`5s`")
         .restart(|config| list(config.dns.iter().map(|dns| format!("{}s", dns.ttl_s)))),
     key("peer", Text, "The address for other nodes, UDP and TCP.")
-        .default("`127.0.0.1:7400`, or derived from `advertise` or remote seeds")
+        .default("`127.0.0.1:7400`; all interfaces with remote seeds; or derived from `advertise`")
         .see("docs/deployment.md#a-nodes-addresses")
         .restart(|config| list(config.for_peers.peer())),
     key("advertise", Text, "The address that other nodes dial.")
