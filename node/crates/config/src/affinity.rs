@@ -1,6 +1,8 @@
-//! The route settings `protocol` and `affinity`. The latter ties requests to a node.
+//! The route settings `protocol`, `affinity` and `replica_cookie`. The last two tie requests to a node or a replica.
 
-use super::raw::{ConfigErrors, Located, StringOrPair};
+use super::Route;
+use super::edition::Defaults;
+use super::raw::{ConfigErrors, ConfigTable, Located, StringOrPair};
 use hyper::header::HeaderName;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +29,7 @@ pub enum AffinityKey {
 const MIRRORED: [&str; 2] = ["mcp-name", "mcp-method"];
 const MIRRORED_PARAM: &str = "mcp-param-";
 const EXPECTED: &str = "\"none\", { principal = true }, { address = true }, { header = \"...\" }, { cookie = \"...\" } or { query = \"...\" }";
+const REPLICA_COOKIE_MISPLACED: &str = "replica_cookie is for plain HTTP routes without affinity, or with affinity by a cookie or by the address";
 
 enum AffinitySetting {
     None,
@@ -34,10 +37,13 @@ enum AffinitySetting {
 }
 
 pub(super) fn read(
-    protocol: Option<Located<String>>,
-    affinity: Option<Located<StringOrPair>>,
+    table: &mut ConfigTable<'_>,
+    route: &mut Route,
+    defaults: &Defaults,
     errors: &mut ConfigErrors,
-) -> (Protocol, Option<AffinityKey>) {
+) {
+    let protocol = table.take_string("protocol", errors);
+    let affinity = table.take_string_or_pair("affinity", errors);
     let location = affinity.as_ref().and_then(|setting| setting.location);
     let affinity = affinity.and_then(|setting| parse_affinity(setting, errors));
     let implied = implied_protocol(affinity.as_ref());
@@ -72,11 +78,26 @@ pub(super) fn read(
         errors.add(location, contradiction);
     }
 
-    let key = match affinity {
+    let allows_cookie = protocol == Protocol::Http && follows_client(affinity.as_ref());
+    route.sets_replica_cookie = match table.take_boolean("replica_cookie", errors) {
+        Some(Located { value: true, location }) if !allows_cookie => {
+            errors.add(location, REPLICA_COOKIE_MISPLACED);
+            false
+        }
+        Some(setting) => setting.value,
+        None => allows_cookie && defaults.sets_replica_cookie(),
+    };
+    route.protocol = protocol;
+    route.key = match affinity {
         Some(AffinitySetting::By(key)) => Some(key),
         Some(AffinitySetting::None) | None => None,
     };
-    (protocol, key)
+}
+
+/// Returns whether all requests of one client belong to one replica. A key in a header or a query can name something else,
+/// such as a job or a room, of which one client uses several.
+fn follows_client(affinity: Option<&AffinitySetting>) -> bool {
+    matches!(affinity, None | Some(AffinitySetting::By(AffinityKey::Cookie(_) | AffinityKey::Address)))
 }
 
 /// Returns the protocol of a route that doesn't specify one.

@@ -204,6 +204,11 @@ impl Defaults {
         self.edition >= Edition::E2027_2
     }
 
+    /// Returns whether the clients of a web application get a cookie that names their replica.
+    pub(super) fn sets_replica_cookie(&self) -> bool {
+        self.edition >= Edition::E2027_3
+    }
+
     /// Returns whether the edition has `default`, and records a warning if not. Call this only for a route that lacks
     /// the setting, and whose behaviour depends on the setting.
     pub(super) fn provide(&mut self, default: SafeDefault, route: &str) -> bool {

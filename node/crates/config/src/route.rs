@@ -27,6 +27,8 @@ pub struct Route {
     pub protocol: Protocol,
     /// The affinity key of requests without a session; without one, any node serves them.
     pub key: Option<AffinityKey>,
+    /// Whether Ringway gives clients a cookie that names their replica.
+    pub sets_replica_cookie: bool,
     pub upstreams: Vec<Upstream>,
     /// The members of a merged route, in order; empty for other routes.
     pub members: Vec<MergedMember>,

@@ -198,9 +198,7 @@ fn read_route(
     };
     let mut route = mcp_route(path.clone().unwrap_or_default(), upstreams);
     route.members = members.unwrap_or_default();
-    let protocol = table.take_string("protocol", errors);
-    (route.protocol, route.key) =
-        affinity::read(protocol, table.take_string_or_pair("affinity", errors), errors);
+    affinity::read(&mut table, &mut route, context.defaults, errors);
     if !route.speaks_mcp() && route.upstreams.iter().any(Upstream::is_bridged) {
         errors.add(location, "the route's upstream is an MCP server, and its protocol is plain HTTP");
     }
@@ -377,6 +375,7 @@ fn mcp_route(path: String, upstreams: Vec<Upstream>) -> Route {
         streams_slow_responses: false,
         protocol: Protocol::Mcp,
         key: None,
+        sets_replica_cookie: false,
         caller_values: CallerValues(upstreams.iter().flat_map(Upstream::attached_sources).collect()),
         upstreams,
         members: Vec::new(),

@@ -99,6 +99,7 @@ fn route_json(route: &Route, all: &[Arc<Route>]) -> Value {
                     .map(|oauth| json!(oauth.login_params)),
             ),
             ("covers_below", route.covers_below.then_some(json!(true))),
+            ("replica_cookie", route.sets_replica_cookie.then_some(json!(true))),
             ("call_timeout", route.call_timeout.map(|time| json!(time))),
             ("sessionless", route.sessionless.map(Value::from)),
             ("list_timeout", route.list_timeout.map(|time| json!(time))),

@@ -19,6 +19,7 @@ pub fn route(protocol: Protocol, key: Option<AffinityKey>) -> Route {
         streams_slow_responses: false,
         protocol,
         key,
+        sets_replica_cookie: false,
         upstreams: upstreams.into(),
         members: Vec::new(),
         listens_to_all: false,

@@ -168,6 +168,13 @@ pub(crate) const ROUTE: &[Key] = &[
     key("protocol", Words(&["mcp", "http"]), "Whether the route serves `mcp` or plain `http`.")
         .default("depends on `affinity`")
         .see("docs/configuration.md#affinity"),
+    key(
+        "replica_cookie",
+        Boolean,
+        "Whether a plain HTTP route's clients get a cookie that names their replica.",
+    )
+    .default("`true`, unless `affinity` is a header, a query or `none`")
+    .see("docs/configuration.md#affinity"),
     key("listen", Words(&["one", "all"]), "With `all`, a subscription listens to every replica.")
         .default("`one`")
         .see("docs/servers.md#notifications-from-replicas"),
