@@ -144,7 +144,8 @@ impl Node {
             .with(clients.account_changes)
             .with(clients.late_lists)
             .with(clients.late_refusals)
-            .with(components.bindings.clone());
+            .with(components.web.bindings.clone())
+            .with(components.web.clone());
         peers.accept_requests(responders, &components, &mut tasks);
 
         let drain = Drain {
@@ -152,7 +153,7 @@ impl Node {
             runner: peers.runner,
             gossip: peers.gossip,
             backends: components.backends,
-            bindings: components.bindings,
+            bindings: components.web.bindings.clone(),
             host: components.host,
             states: components.states,
             accounts: components.accounts,

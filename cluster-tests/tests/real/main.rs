@@ -123,6 +123,7 @@ mod upgrades;
 mod upstream_health;
 mod upstreams;
 mod versions;
+mod web_replicas;
 mod web_sessions;
 mod without_gateway;
 mod wrong_secret;

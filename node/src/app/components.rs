@@ -16,7 +16,6 @@ use ringway_config::{Config, HiddenResources, ServedRoutes};
 use ringway_gateway::GatewayParts;
 use ringway_gateway::authenticator::{AuthContext, Authenticator};
 use ringway_gateway::backends::{Backends, LateGateway};
-use ringway_gateway::bindings::Bindings;
 use ringway_gateway::caller_directory::CallerDirectory;
 use ringway_gateway::cluster_queries::ClusterQueries;
 use ringway_gateway::drain_signal::DrainSignal;
@@ -25,6 +24,7 @@ use ringway_gateway::router::Router;
 use ringway_gateway::sessions::Sessions;
 use ringway_gateway::stream_credential::LatestAuth;
 use ringway_gateway::timers::SWEEP_EVERY;
+use ringway_gateway::web::Web;
 use ringway_host::Host;
 use ringway_lifecycle::offsite;
 use ringway_merge::ListCache;
@@ -101,7 +101,7 @@ pub(super) struct Components {
     pub(super) member_gateway: LateGateway,
     pub(super) backends: Arc<Backends>,
     pub(super) sessions: Arc<Sessions>,
-    pub(super) bindings: Arc<Bindings>,
+    pub(super) web: Arc<Web>,
     pub(super) router: Arc<Router>,
     pub(super) queries: Arc<ClusterQueries>,
     pub(super) list_cache: Arc<ListCache>,
@@ -168,8 +168,8 @@ impl Components {
             accounts: accounts.clone(),
         };
         let sessions = Arc::new(Sessions::new(parts.clone(), &config.new_sessions, latest_auth.clone()));
-        let bindings = Arc::new(Bindings::new(cluster.clone(), peers.clone(), backends.clone()));
-        let router = Router::new(parts, sessions.clone(), bindings.clone(), traces.clone());
+        let web = Arc::new(Web::new(cluster.clone(), peers.clone(), backends.clone()));
+        let router = Router::new(parts, sessions.clone(), web.clone(), traces.clone());
         let queries = Arc::new(ClusterQueries {
             cluster: cluster.clone(),
             directory: sessions.directory.clone(),
@@ -179,6 +179,7 @@ impl Components {
             events: events.clone(),
             nodes: nodes.clone(),
             host: host.clone(),
+            web: web.clone(),
         });
 
         let drain_signal = Arc::new(DrainSignal::default());
@@ -208,7 +209,7 @@ impl Components {
             offsite,
             backup_fingerprint: ringway_admin::config_drift::of_backup(config.backup.as_ref()),
             drain_signal,
-            bindings,
+            web,
         })
     }
 
@@ -217,7 +218,7 @@ impl Components {
         let Self { sessions, router, backends, host, states, accounts, events, metrics, .. } = self;
         tasks.spawn(sessions.replicator.clone().send_copies());
         tasks.spawn_essential("the rate-limit task stopped", router.clone().move_call_counts());
-        tasks.spawn_essential("the copying of bindings stopped", self.bindings.clone().keep_copies());
+        tasks.spawn_essential("the copying of bindings stopped", self.web.bindings.clone().keep_copies());
         let placement = host.placement().clone();
         tasks.spawn_essential("the balancer stopped", placement.run());
         tasks.spawn_essential("the record saver stopped", sessions.saver.clone().run());

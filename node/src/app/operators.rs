@@ -63,7 +63,7 @@ impl AdminService {
         let (drain_tx, drain_rx) = mpsc::channel(1);
         let admin = Admin {
             commands,
-            bindings: components.bindings.clone(),
+            web: components.web.clone(),
             restart,
             probes: Default::default(),
             places: components.places.clone(),

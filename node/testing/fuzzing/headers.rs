@@ -4,8 +4,7 @@ use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{Method, Uri, Version};
 use ringway_gateway::front::AllowedHosts;
 use ringway_gateway::front::request::{origin, upgrade};
-use ringway_gateway::routed_request::key;
-use ringway_http::cookies::Cookies;
+use ringway_http::cookies::{self, Cookies};
 use ringway_http::forwarded;
 use ringway_http::headers::AsFieldValue;
 use ringway_http::headers::Headers;
@@ -84,8 +83,19 @@ fn check_cookies(values: &[HeaderValue]) {
         assert_eq!(jar.without_overridden(others.as_field_value()), Some(others));
     }
     assert!(
-        key::cookie_value(&headers_named("cookie", values), "sid").is_none_or(|value| !value.contains(&b';'))
+        cookies::sent_value(&headers_named("cookie", values), "sid")
+            .is_none_or(|value| !value.contains(&b';'))
     );
+
+    let mut request = headers_named("cookie", values);
+    let others = |request: &Headers| {
+        let others = cookies::sent(request).filter(|cookie| cookie.name != b"sid");
+        others.map(|cookie| cookie.text.to_vec()).collect::<Vec<_>>()
+    };
+    let before = others(&request);
+    cookies::retain_sent(&mut request, |cookie| cookie.name != b"sid");
+    assert_eq!((cookies::sent_value(&request, "sid"), others(&request)), (None, before));
+    assert_ne!(cookies::issued_value(&headers_named("set-cookie", values), "sid").as_deref(), Some(""));
 }
 
 fn check_proxy_headers(values: &[HeaderValue], text: &str) {

@@ -3,6 +3,7 @@
 mod cluster_name;
 mod fingerprint;
 mod node;
+mod replica_cookie;
 mod secret;
 mod session;
 mod upstream_place;
@@ -12,6 +13,7 @@ mod zone;
 pub use cluster_name::{BadClusterName, ClusterName};
 pub use fingerprint::Fingerprint;
 pub use node::{BadNodeName, Incarnation, NodeName, NodeRef, Tag};
+pub use replica_cookie::{ReplicaCookie, ReplicaPlace};
 pub use secret::{BadSecret, ClusterSecret, DEVELOPMENT_SECRET};
 pub use session::{
     Birth, Nonce, OpenError, Principal, RouteId, SEALED_TEXT_LEN_MAX, SealError, SealKeys, SessionId,

@@ -67,28 +67,24 @@ pub(super) struct WrapKey {
     ver_kid: u8,
     seal: aead::LessSafeKey,
     nonces: hmac::Key,
+    pub(super) cookie_name_salt: u32,
 }
 
 impl WrapKey {
     pub(super) fn new(secret: &ClusterSecret, cluster: &str) -> Self {
         let bytes = secret.derive("wrap", cluster);
         let seal = aead::UnboundKey::new(&aead::AES_256_GCM, &bytes).expect("AES-256 takes 32 bytes");
+        let [a, b, c, d, ..] = secret.derive("cookie-name", cluster);
         Self {
+            cookie_name_salt: u32::from_be_bytes([a, b, c, d]),
             ver_kid: VERSION << 4 | (secret.derive("wrap-kid", cluster)[0] & 0x0f),
             seal: aead::LessSafeKey::new(seal),
             nonces: hmac::Key::new(hmac::HMAC_SHA256, &secret.derive("wrap-nonce", cluster)),
         }
     }
 
-    /// Builds the AEAD associated data. An unauthenticated caller is omitted, so that values sealed without a caller
-    /// stay valid.
-    fn associated_data(&self, kind: WrapKind, route: RouteId, principal: Principal) -> Vec<u8> {
-        let mut associated = vec![self.ver_kid, kind.prefix().as_bytes()[2]];
-        associated.extend_from_slice(&route.0.to_be_bytes());
-        if principal != Principal::ANYONE {
-            associated.extend_from_slice(&principal.0);
-        }
-        associated
+    fn associated_data(&self, context: &[u8]) -> Vec<u8> {
+        [&[self.ver_kid], context].concat()
     }
 
     fn nonce(&self, associated: &[u8], plain: &[u8]) -> [u8; NONCE_LEN] {
@@ -99,33 +95,27 @@ impl WrapKey {
     }
 }
 
-impl SealKeys {
-    /// Wraps a value for the client. The result's length is 4/3 of the value and cookies, plus 71 bytes: (1 + 12 + 20 +
-    /// 16) * 4/3 and the prefix.
-    pub fn wrap(
-        &self,
-        kind: WrapKind,
-        route: RouteId,
-        principal: Principal,
-        wrapped: &WrappedValue,
-    ) -> String {
-        let key = &self.wraps[0];
-        let WrappedValue { opener, upstream, value, cookies } = wrapped;
-        let mut bytes = Vec::with_capacity(HEAD_LEN + ORIGIN_LEN + value.len() + aead::MAX_TAG_LEN);
-        bytes.push(key.ver_kid);
-        bytes.extend_from_slice(&[0; NONCE_LEN]);
-        bytes.extend_from_slice(&opener.tag.0.to_be_bytes());
-        bytes.extend_from_slice(&opener.inc.0.to_be_bytes());
-        bytes.extend_from_slice(&upstream.0.to_be_bytes());
-        bytes.extend_from_slice(value.as_bytes());
-        for cookie in cookies {
-            bytes.push(SEPARATOR);
-            bytes.extend_from_slice(cookie.as_bytes());
-        }
+/// Returns what a wrapped value is valid for. An unauthenticated caller is omitted, so that values sealed without a caller
+/// stay valid.
+fn context(kind: WrapKind, route: RouteId, principal: Principal) -> Vec<u8> {
+    let mut context = vec![kind.prefix().as_bytes()[2]];
+    context.extend_from_slice(&route.0.to_be_bytes());
+    if principal != Principal::ANYONE {
+        context.extend_from_slice(&principal.0);
+    }
+    context
+}
 
-        let associated = key.associated_data(kind, route, principal);
-        let nonce = key.nonce(&associated, &bytes[HEAD_LEN..]);
-        bytes[1..HEAD_LEN].copy_from_slice(&nonce);
+impl SealKeys {
+    /// Encrypts `plain`, which then opens only with the same `context`.
+    pub(super) fn seal_deterministically(&self, context: &[u8], plain: &[u8]) -> Vec<u8> {
+        let key = &self.wraps[0];
+        let associated = key.associated_data(context);
+        let nonce = key.nonce(&associated, plain);
+        let mut bytes = Vec::with_capacity(HEAD_LEN + plain.len() + aead::MAX_TAG_LEN);
+        bytes.push(key.ver_kid);
+        bytes.extend_from_slice(&nonce);
+        bytes.extend_from_slice(plain);
         let tag = key
             .seal
             .seal_in_place_separate_tag(
@@ -135,6 +125,46 @@ impl SealKeys {
             )
             .expect("a value fits a message, far below AES-GCM's limit of 64 GiB");
         bytes.extend_from_slice(tag.as_ref());
+        bytes
+    }
+
+    /// Returns the index of the secret that has sealed `bytes`, and their content.
+    pub(super) fn open_deterministic(&self, context: &[u8], bytes: &[u8]) -> Option<(usize, Vec<u8>)> {
+        let (head, sealed) = bytes.split_at_checked(HEAD_LEN)?;
+        let nonce = *head.last_chunk::<NONCE_LEN>()?;
+        // Key ids collide once in 16 rotations, so there may be two keys to try.
+        let mut candidates = self.wraps.iter().enumerate().filter(|(_, key)| key.ver_kid == head[0]);
+        candidates.find_map(|(index, key)| {
+            let mut opened = sealed.to_vec(); // a wrong key destroys the bytes
+            let aad = aead::Aad::from(key.associated_data(context));
+            let iv = aead::Nonce::assume_unique_for_key(nonce);
+            let len = key.seal.open_in_place(iv, aad, &mut opened).ok()?.len();
+            opened.truncate(len);
+            Some((index, opened))
+        })
+    }
+
+    /// Wraps a value for the client. The result's length is 4/3 of the value and cookies, plus 71 bytes: (1 + 12 + 20 +
+    /// 16) * 4/3 and the prefix.
+    pub fn wrap(
+        &self,
+        kind: WrapKind,
+        route: RouteId,
+        principal: Principal,
+        wrapped: &WrappedValue,
+    ) -> String {
+        let WrappedValue { opener, upstream, value, cookies } = wrapped;
+        let mut plain = Vec::with_capacity(ORIGIN_LEN + value.len());
+        plain.extend_from_slice(&opener.tag.0.to_be_bytes());
+        plain.extend_from_slice(&opener.inc.0.to_be_bytes());
+        plain.extend_from_slice(&upstream.0.to_be_bytes());
+        plain.extend_from_slice(value.as_bytes());
+        for cookie in cookies {
+            plain.push(SEPARATOR);
+            plain.extend_from_slice(cookie.as_bytes());
+        }
+
+        let bytes = self.seal_deterministically(&context(kind, route, principal), &plain);
         let mut text = String::with_capacity(kind.prefix().len() + bytes.len().div_ceil(3) * 4);
         text.push_str(kind.prefix());
         BASE64URL_NOPAD.encode_append(&bytes, &mut text);
@@ -152,18 +182,7 @@ impl SealKeys {
     ) -> Option<WrappedValue> {
         let body = text.strip_prefix(kind.prefix())?;
         let bytes = BASE64URL_NOPAD.decode(body.as_bytes()).ok()?;
-        let (head, sealed) = bytes.split_at_checked(HEAD_LEN)?;
-        let nonce = *head.last_chunk::<NONCE_LEN>()?;
-        // Key ids collide once in 16 rotations, so there may be two keys to try.
-        let candidates = self.wraps.iter().enumerate().filter(|(_, key)| key.ver_kid == head[0]);
-        let (index, plain) = candidates.into_iter().find_map(|(index, key)| {
-            let mut opened = sealed.to_vec(); // a wrong key destroys the bytes
-            let aad = aead::Aad::from(key.associated_data(kind, route, principal));
-            let iv = aead::Nonce::assume_unique_for_key(nonce);
-            let len = key.seal.open_in_place(iv, aad, &mut opened).ok()?.len();
-            opened.truncate(len);
-            Some((index, opened))
-        })?;
+        let (index, plain) = self.open_deterministic(&context(kind, route, principal), &bytes)?;
         self.count_id_opened_with_secret(index);
         let (tag, rest) = plain.split_first_chunk::<4>()?;
         let (inc, rest) = rest.split_first_chunk::<8>()?;

@@ -49,13 +49,13 @@ use ringway_cluster::Cluster;
 use ringway_cluster::queries::AllNodes;
 use ringway_config::HiddenResources;
 use ringway_gateway::backends::Backends;
-use ringway_gateway::bindings::Bindings;
 use ringway_gateway::caller_directory::CallerDirectory;
 use ringway_gateway::cluster_queries::ClusterQueries;
 use ringway_gateway::drain_signal::DrainSignal;
 use ringway_gateway::events::Events;
 use ringway_gateway::front::Front;
 use ringway_gateway::sessions::Sessions;
+use ringway_gateway::web::Web;
 use ringway_gossip::Gossip;
 use ringway_host::Host;
 use ringway_lifecycle::membership::command_check::CommandCheck;
@@ -74,7 +74,7 @@ pub struct Admin {
     pub cluster: Arc<Cluster>,
     pub sessions: Arc<Sessions>,
     pub backends: Arc<Backends>,
-    pub bindings: Arc<Bindings>,
+    pub web: Arc<Web>,
     pub host: Arc<Host>,
     pub states: Arc<States>,
     pub accounts: Arc<Accounts>,

@@ -1,6 +1,8 @@
 //! `GET /v1/ring/lookup`: which node owns a session or key, and why. All nodes return the same result, because they
 //! query the owner.
 
+mod web;
+
 use super::Admin;
 use super::query::{QueryError, parameter};
 use proto::id::{NodeName, NodeRef, Nonce, OpenError, SessionId, short_id};
@@ -8,11 +10,9 @@ use proto::protocol::{FORWARDS_MAX, OnLoss};
 use proto::wire::{
     FetchRecord, GoneReason, Phase, RecordUpdate, SessionExplained, SessionOrigin, SessionState,
 };
-use ringway_config::AffinityKey;
 use ringway_config::Route;
 use ringway_decisions::ring::Position;
 use ringway_decisions::succession::SessionOwner;
-use ringway_gateway::bindings::Bindings;
 use ringway_text::join_list;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -38,7 +38,7 @@ pub fn lookup_query(query: &str) -> Result<LookupQuery, QueryError> {
 pub(super) async fn look_up(admin: &Admin, lookup_query: &LookupQuery) -> Value {
     let (LookupQuery::Key(text) | LookupQuery::Session(text)) = lookup_query;
     if Nonce::from_session_id(text).is_none()
-        && let Some(found) = look_up_binding(admin, text).await
+        && let Some(found) = web::look_up(admin, text).await
     {
         return found;
     }
@@ -102,37 +102,6 @@ impl fmt::Display for ResolveError {
             ),
         }
     }
-}
-
-/// Looks up an id that a web server has issued, or a client's address.
-async fn look_up_binding(admin: &Admin, key: &str) -> Option<Value> {
-    let position = Position::for_key(key.as_bytes());
-    let (routes, mut found) = (admin.backends.served_routes(), Vec::new());
-    let is_address = key.parse::<std::net::IpAddr>().is_ok();
-    for route in routes.configured().iter().filter(|route| Bindings::applies_to(route)) {
-        if is_address == (route.key == Some(AffinityKey::Address))
-            && let Some(bound) = admin.bindings.find(route, position).await
-        {
-            let node = bound.node.map(|node| admin.cluster.name_of(node));
-            found.push((&route.path, admin.backends.replica_name(route, bound.tag), node));
-        }
-    }
-
-    let sentences = found.iter().map(|(route, upstream, node)| {
-        let replica = match (upstream, node) {
-            (Some(upstream), None) => format!("the replica {upstream}, which every node reaches"),
-            (Some(upstream), Some(node)) => format!("the replica {upstream} on the host of {node}"),
-            (None, _) => "a replica that this node does not have".to_owned(),
-        };
-        format!("At {route}, this key is bound to {replica}.")
-    });
-    let (why, successors) = (Vec::from_iter(sentences).join(" "), successor_names(admin, position));
-    let (route, upstream, node) = found.first()?;
-    Some(json!({
-        "key": key, "kind": "key", "valid": true, "home": successors.first(), "successors": successors,
-        "owner": node.as_ref().or(successors.first()), "epoch": null, "route": route, "upstream": upstream,
-        "state": if upstream.is_some() { "live" } else { "unknown" }, "position": position.fraction(), "why": why,
-    }))
 }
 
 /// Looks up an affinity key. `why_no_session` is shown if the key has the form of a session id.

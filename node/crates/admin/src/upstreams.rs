@@ -2,6 +2,7 @@
 
 use super::Admin;
 use super::query::QueryError;
+use ringway_config::ServedRoutes;
 use ringway_gateway::cluster_queries::upstreams::UpstreamStatus;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -25,17 +26,19 @@ pub(super) async fn list_upstreams(admin: &Admin, is_cluster_scope: bool) -> Val
     } else {
         (admin.queries.own_upstreams(), BTreeSet::new())
     };
+    let routes = admin.backends.served_routes();
     let retired = admin.retired.snapshot().into_iter();
     json!({
-        "upstreams": upstreams.iter().map(upstream_json).collect::<Vec<_>>(),
+        "upstreams": upstreams.iter().map(|upstream| upstream_json(upstream, &routes)).collect::<Vec<_>>(),
         // Upstreams that operators have retired, even if no node currently has them.
         "retired": retired.map(|entry| json!({ "upstream": entry.url, "address": entry.address })).collect::<Vec<_>>(),
         "unreachable": unreachable,
     })
 }
 
-fn upstream_json(upstream: &UpstreamStatus) -> Value {
+fn upstream_json(upstream: &UpstreamStatus, routes: &ServedRoutes) -> Value {
     let UpstreamStatus { all, nodes } = upstream;
+    let route = routes.iter().find(|route| route.path == *all.route);
     let nodes = nodes.iter().map(|(name, report)| {
         json!({
             "name": name,
@@ -47,6 +50,7 @@ fn upstream_json(upstream: &UpstreamStatus) -> Value {
 
     json!({
         "route": all.route,
+        "protocol": route.map(|route| if route.speaks_mcp() { "mcp" } else { "http" }),
         "upstream": all.upstream,
         "address": all.address,
         "state": all.state.as_str(),

@@ -28,6 +28,8 @@ pub(super) fn run(args: &RetireArgs) -> Result<(), CliError> {
 /// A summary of the upstreams that the command targets.
 struct RetireImpact {
     sessions: u64,
+    /// The part of `sessions` that belongs to plain HTTP routes.
+    web_sessions: u64,
     routes: BTreeSet<String>,
     /// Routes that have no other server in service.
     unserved_routes: BTreeSet<String>,
@@ -48,6 +50,10 @@ impl RetireImpact {
         let served: BTreeSet<_> = others.map(|row| format_cell(&row["route"])).collect();
         Self {
             sessions: targets().filter_map(|row| row["sessions"].as_u64()).sum(),
+            web_sessions: targets()
+                .filter(|row| row["protocol"] == "http")
+                .filter_map(|row| row["sessions"].as_u64())
+                .sum(),
             unserved_routes: routes.difference(&served).cloned().collect(),
             are_retired: targets().all(|row| row["state"] == "retired"),
             routes,
@@ -59,8 +65,15 @@ impl RetireImpact {
         if args.undo {
             return format!("Put {name} back into service at all nodes?");
         }
-        let sessions = table::count(self.sessions, "session");
-        let mut text = format!("{name} has {sessions}, which move to other servers.\n");
+        let mut text = String::new();
+        if self.web_sessions == 0 || self.sessions > self.web_sessions {
+            let sessions = table::count(self.sessions - self.web_sessions, "session");
+            text += &format!("{name} has {sessions}, which move to other servers.\n");
+        }
+        if self.web_sessions > 0 {
+            let sessions = table::count(self.web_sessions, "web session");
+            text += &format!("{name} has {sessions}, which stay there. New visitors go to other servers.\n");
+        }
         for route in &self.unserved_routes {
             text +=
                 &format!("The route {route} has no other server in service: its clients will get errors.\n");

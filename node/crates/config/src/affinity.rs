@@ -29,7 +29,8 @@ pub enum AffinityKey {
 const MIRRORED: [&str; 2] = ["mcp-name", "mcp-method"];
 const MIRRORED_PARAM: &str = "mcp-param-";
 const EXPECTED: &str = "\"none\", { principal = true }, { address = true }, { header = \"...\" }, { cookie = \"...\" } or { query = \"...\" }";
-const REPLICA_COOKIE_MISPLACED: &str = "replica_cookie is for plain HTTP routes without affinity, or with affinity by a cookie or by the address";
+const REPLICA_COOKIE_MISPLACED: &str =
+    "replica_cookie needs protocol = \"http\" without affinity, or a cookie or the address as affinity";
 
 enum AffinitySetting {
     None,
@@ -87,6 +88,7 @@ pub(super) fn read(
         Some(setting) => setting.value,
         None => allows_cookie && defaults.sets_replica_cookie(),
     };
+    route.hashes_at_entry = defaults.hashes_at_entry();
     route.protocol = protocol;
     route.key = match affinity {
         Some(AffinitySetting::By(key)) => Some(key),

@@ -209,6 +209,11 @@ impl Defaults {
         self.edition >= Edition::E2027_3
     }
 
+    /// Returns whether a plain HTTP request with a key goes straight to a shared replica.
+    pub(super) fn hashes_at_entry(&self) -> bool {
+        self.edition >= Edition::E2027_3
+    }
+
     /// Returns whether the edition has `default`, and records a warning if not. Call this only for a route that lacks
     /// the setting, and whose behaviour depends on the setting.
     pub(super) fn provide(&mut self, default: SafeDefault, route: &str) -> bool {

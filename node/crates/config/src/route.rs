@@ -29,6 +29,8 @@ pub struct Route {
     pub key: Option<AffinityKey>,
     /// Whether Ringway gives clients a cookie that names their replica.
     pub sets_replica_cookie: bool,
+    /// Whether the entry node chooses a key's replica, instead of the key's node on the ring.
+    pub hashes_at_entry: bool,
     pub upstreams: Vec<Upstream>,
     /// The members of a merged route, in order; empty for other routes.
     pub members: Vec<MergedMember>,

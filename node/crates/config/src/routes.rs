@@ -376,6 +376,7 @@ fn mcp_route(path: String, upstreams: Vec<Upstream>) -> Route {
         protocol: Protocol::Mcp,
         key: None,
         sets_replica_cookie: false,
+        hashes_at_entry: false,
         caller_values: CallerValues(upstreams.iter().flat_map(Upstream::attached_sources).collect()),
         upstreams,
         members: Vec::new(),

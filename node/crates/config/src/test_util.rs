@@ -20,6 +20,7 @@ pub fn route(protocol: Protocol, key: Option<AffinityKey>) -> Route {
         protocol,
         key,
         sets_replica_cookie: false,
+        hashes_at_entry: false,
         upstreams: upstreams.into(),
         members: Vec::new(),
         listens_to_all: false,

@@ -10,6 +10,7 @@ use crate::backends::Backends;
 use crate::events::{Event, Events};
 use crate::sessions::SessionDirectory;
 use crate::timers::RELIST_PAUSE;
+use crate::web::Web;
 use proto::id::{Birth, NodeName, NodeRef, Nonce, short_id};
 use proto::protocol::FORWARDS_MAX;
 use proto::wire::{
@@ -56,6 +57,7 @@ pub struct ClusterQueries {
     pub events: Arc<Events>,
     pub nodes: AllNodes,
     pub host: Arc<Host>,
+    pub web: Arc<Web>,
 }
 
 impl ClusterQueries {

@@ -24,3 +24,5 @@ pub const KEPT_SNAPSHOTS: Feature = Feature::since(0, 5);
 pub(crate) const REMOTE_REPLICAS: Feature = Feature::since(0, 7);
 /// Stores the bindings of affinity keys.
 pub(crate) const BINDINGS: Feature = Feature::since(0, 7);
+/// Probes its replicas for a peer, and sends a plain HTTP request to the replica that the peer names.
+pub(crate) const REPLICA_SURVEYS: Feature = Feature::since(0, 8);

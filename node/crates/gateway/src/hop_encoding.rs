@@ -43,7 +43,7 @@ pub(crate) fn encode_request(request: &RoutedRequest) -> EncodedRequest<'_> {
     }
 
     match request.directive {
-        None => {}
+        None | Some(Directive::ServeAt(_)) => {}
         Some(Directive::SubscribeAt(replica)) => {
             encoded.headers.to_mut().insert(REPLICA, HeaderValue::from(replica.0));
         }
@@ -60,6 +60,9 @@ pub(crate) fn take_directive(
     method: &mut Method,
     headers: &mut Headers,
 ) -> Option<Directive> {
+    if let Some(replica) = head.replica {
+        return Some(Directive::ServeAt(replica));
+    }
     // Only MCP routes have sessions, and those routes reject a client's PUT.
     if *method == Method::PUT && head.affinity == ForwardAffinity::Session {
         *method = Method::POST;

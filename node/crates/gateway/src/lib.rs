@@ -1,5 +1,5 @@
 //! Serves requests: [`front`] reads them, [`router`] chooses their node, [`sessions`] owns sessions, and [`backends`]
-//! reaches the servers. [`peer_requests`] receives what other nodes forward.
+//! reaches the servers. [`web`] keeps web clients at their replicas, and [`peer_requests`] receives what other nodes forward.
 //!
 //! An `async fn` is compiled in the crate that polls it. The entry points of the request path therefore return boxed futures,
 //! so that the path is compiled once, and with this crate's optimization level.
@@ -10,7 +10,6 @@
 pub mod account_changes;
 pub mod authenticator;
 pub mod backends;
-pub mod bindings;
 pub mod caller_directory;
 pub mod cluster_queries;
 pub mod drain_signal;
@@ -29,5 +28,6 @@ pub mod router;
 pub mod sessions;
 pub mod stream_credential;
 pub mod timers;
+pub mod web;
 
 pub use parts::GatewayParts;

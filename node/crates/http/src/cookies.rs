@@ -4,10 +4,14 @@
 //! address that Ringway does not use, and a session may outlive `Max-Age`. So attributes only matter when they delete a
 //! cookie.
 
+mod parse;
+
+pub use parse::{SentCookie, issued_value, retain_sent, sent, sent_value};
+
 use super::headers::{FieldValue, Headers};
 use cookie::Cookie;
-use cookie::time::OffsetDateTime;
 use hyper::header::{COOKIE, HeaderValue, SET_COOKIE};
+use parse::{is_deletion, parse_set_cookie};
 use ringway_os::clock::Ms;
 
 /// Limits on the number (RFC 6265, 6.1, requires at least 50) and total size of a session's cookies.
@@ -67,7 +71,7 @@ impl Cookies {
         let mut update = CookieUpdate::default();
         let mut cookies = Vec::new();
         for value in response.get_all(SET_COOKIE) {
-            match std::str::from_utf8(value.as_bytes()).ok().and_then(|text| Cookie::parse(text).ok()) {
+            match parse_set_cookie(value) {
                 Some(cookie) => cookies.push(cookie),
                 None => update.refused = Some(CookieError::Malformed),
             }
@@ -110,13 +114,8 @@ impl Cookies {
 
     /// Returns the client's `Cookie` header without the cookies that this jar overrides.
     pub fn without_overridden(&self, own: &FieldValue) -> Option<HeaderValue> {
-        let pairs = own.as_bytes().split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
-        let others = pairs.filter(|pair| {
-            let name = pair.split(|byte| *byte == b'=').next().unwrap_or_default().trim_ascii_end();
-            !pair.is_empty() && !self.entries.iter().any(|entry| entry.name.as_bytes() == name)
-        });
-        let others: Vec<_> = others.collect();
-        (!others.is_empty()).then(|| HeaderValue::from_bytes(&others.join(&b"; "[..])).ok()).flatten()
+        let is_overridden = |name: &[u8]| self.entries.iter().any(|entry| entry.name.as_bytes() == name);
+        parse::join(parse::split(own).filter(|cookie| !is_overridden(cookie.name)))
     }
 
     /// Returns each cookie as `name=value`, for a record or an id.
@@ -173,14 +172,6 @@ impl Entry {
         } else {
             std::mem::take(&mut self.streak) >= ROTATING_STREAK // the rotation has ended
         }
-    }
-}
-
-/// Returns whether the cookie has expired. `Max-Age` takes precedence over `Expires` (RFC 6265, 5.3).
-fn is_deletion(cookie: &Cookie<'_>) -> bool {
-    match cookie.max_age() {
-        Some(age) => !age.is_positive(),
-        None => cookie.expires_datetime().is_some_and(|expires| expires <= OffsetDateTime::now_utc()),
     }
 }
 

@@ -19,9 +19,11 @@ pub(super) async fn run_health_checks(path: String, replicas: impl Fn() -> Optio
     }
 }
 
-async fn check(replica: &Replica, path: &str) {
+pub(super) async fn check(replica: &Replica, path: &str) {
     let Some(http) = replica.http() else { return };
-    let failure = match timeout(HEALTH_CHECK_TIMEOUT, http.get(path)).await {
+    let result = timeout(HEALTH_CHECK_TIMEOUT, http.get(path)).await;
+    replica.set_mute(!matches!(result, Ok(Ok(_))));
+    let failure = match result {
         Ok(Ok(status)) if status.as_u16() < 400 => None,
         Ok(Ok(status)) => Some(format!("its health check {path} answers {status}")),
         Ok(Err(_)) => Some(format!("its health check {path} is unreachable")),

@@ -6,11 +6,12 @@ use super::http::credentials::Credentials;
 use super::http::dial::{ResolvedAddress, is_proxied};
 use super::reachability::{LastError, Reachability};
 use super::remote::RemoteNode;
+use super::visitors::Visitors;
 use arc_swap::ArcSwapOption;
 use prometheus_client::metrics::histogram::Histogram;
 use proto::id::{Tag, UpstreamTag};
 use proto::wire::{Ms, ReplicaState};
-use ringway_config::Upstream;
+use ringway_config::{ServerAddress, Upstream};
 use ringway_decisions::link::{OUTAGE_TIMEOUT, Observation};
 use ringway_http::cookies::Cookies;
 use ringway_http::headers::Headers;
@@ -41,11 +42,15 @@ pub struct Replica {
     name: PerCore<Arc<str>>,
     pub(super) resolved: Option<ResolvedAddress>,
     tag: UpstreamTag,
+    server_tag: UpstreamTag,
     /// The node through which a remote replica is reached.
     node: Option<Arc<dyn RemoteNode>>,
     /// `None` for child processes. Replaced when the route's settings change.
     http: ArcSwapOption<HttpClient>,
+    /// The path of the current health check.
+    health_path: ArcSwapOption<String>,
     sessions: AtomicUsize,
+    pub visitors: Arc<Visitors>,
     /// The number of pending `initialize` requests.
     opening: AtomicUsize,
     /// The number of pending `initialize` requests that are slow enough to be hedged.
@@ -55,6 +60,8 @@ pub struct Replica {
     /// The end of the cooldown after a failure to open a session.
     cooldown_until: AtomicU64,
     fails_health_check: AtomicBool,
+    /// Whether the last health check got no answer at all.
+    is_mute: AtomicBool,
     /// Whether the last conclusive response showed a broken or misconfigured server. This does not affect routing.
     is_faulty: AtomicBool,
     /// Whether an operator took the replica out of service, or the configuration no longer lists it.
@@ -107,14 +114,18 @@ impl Replica {
             name: PerCore::new(|| name.as_str().into()),
             resolved: resolved.cloned(),
             tag,
+            server_tag: server_tag(upstream, address).unwrap_or(tag),
             node,
             http: ArcSwapOption::empty(),
+            health_path: ArcSwapOption::empty(),
             sessions: AtomicUsize::new(0),
+            visitors: Arc::new(Visitors::new()),
             opening: AtomicUsize::new(0),
             overdue: AtomicUsize::new(0),
             unreachable_since: AtomicU64::new(0),
             cooldown_until: AtomicU64::new(0),
             fails_health_check: AtomicBool::new(false),
+            is_mute: AtomicBool::new(false),
             is_faulty: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
             is_listed: AtomicBool::new(true),
@@ -139,7 +150,9 @@ impl Replica {
             HttpClient::new(server, credentials.clone(), self.resolved.as_ref(), self.reachability.clone());
         http.remote = self.node.clone().map(|node| (node, self.tag));
         self.http.store(Some(Arc::new(http)));
+        self.health_path.store(server.settings.health_check.clone().map(Arc::new));
         if server.settings.health_check.is_none() {
+            self.set_mute(false);
             self.record_health_check(true);
         }
     }
@@ -157,6 +170,11 @@ impl Replica {
     /// Returns the tag that identifies this replica in wrapped task ids and request states.
     pub fn tag(&self) -> UpstreamTag {
         self.tag
+    }
+
+    /// Returns the tag of the replica's address, which is the same in all routes with this server.
+    pub fn server_tag(&self) -> UpstreamTag {
+        self.server_tag
     }
 
     /// Returns the node through which the replica is reached, or `None` for one of this node's own.
@@ -283,6 +301,11 @@ impl Replica {
         self.sessions.load(Ordering::Relaxed)
     }
 
+    /// Returns the number of MCP sessions and web clients.
+    pub fn users(&self) -> usize {
+        self.sessions() + self.visitors.count(clock::coarse_now())
+    }
+
     /// Returns the load used for balancing. It includes pending opens, or a replica that never opens a session would
     /// attract them all.
     pub fn load(&self) -> usize {
@@ -315,6 +338,23 @@ impl Replica {
     }
 
     // --- health ---
+
+    pub(super) fn health_path(&self) -> Option<Arc<String>> {
+        self.health_path.load_full()
+    }
+
+    pub fn is_mute(&self) -> bool {
+        self.is_mute.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_mute(&self, is_mute: bool) {
+        self.is_mute.store(is_mute, Ordering::Relaxed);
+    }
+
+    /// Returns whether a request would probably get an answer, which may be an error.
+    pub fn is_answering(&self) -> bool {
+        self.is_reachable() && !self.is_mute()
+    }
 
     /// Records a health check's result. Returns whether the previous one passed.
     pub(super) fn record_health_check(&self, passes: bool) -> bool {
@@ -391,6 +431,15 @@ impl Replica {
             && !self.fails_health_check.load(Ordering::Relaxed)
             && self.cooldown_until.compare_exchange(until, next, Ordering::Relaxed, Ordering::Relaxed).is_ok()
     }
+}
+
+fn server_tag(upstream: &Upstream, resolved: Option<SocketAddr>) -> Option<UpstreamTag> {
+    let address = match (resolved, upstream.server()?.url.server()) {
+        (Some(resolved), _) => resolved.to_string(),
+        (None, ServerAddress::Tcp { address, .. }) => address.to_string(),
+        (None, ServerAddress::Unix(path)) => path.display().to_string(),
+    };
+    Some(UpstreamTag::from_name(&address))
 }
 
 #[cfg(test)]

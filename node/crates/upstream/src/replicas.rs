@@ -9,7 +9,7 @@ use super::unlisted::probe_unlisted;
 use super::{RemoteNode, Replica, discovery};
 use crate::account::AccountSource;
 use crate::timers::{FIRST_RESOLVE_TIMEOUT, RESOLVE_RETRY_DELAY};
-use proto::id::UpstreamTag;
+use proto::id::{ReplicaPlace, UpstreamTag};
 use ringway_config::{ServerAddress, Upstream, UpstreamUrl};
 use ringway_os::clock;
 use std::io;
@@ -107,10 +107,10 @@ impl Replicas {
         self.0.read(|table| table.current.clone())
     }
 
-    /// Returns the current replicas, and removed ones that still have sessions.
+    /// Returns the current replicas, and removed ones that still have users.
     pub fn all(&self) -> Vec<Arc<Replica>> {
         self.0.read(|table| {
-            let former = table.former.iter().filter(|replica| replica.sessions() > 0);
+            let former = table.former.iter().filter(|replica| replica.users() > 0);
             table.current.iter().chain(former).cloned().collect()
         })
     }
@@ -167,6 +167,17 @@ impl Replicas {
         })
     }
 
+    /// Finds the replica of a web session, or another one at the same address. An address that has left DNS counts, but not an
+    /// upstream that has left the configuration.
+    pub fn at_place(&self, place: ReplicaPlace) -> Option<Arc<Replica>> {
+        self.0.read(|table| {
+            let unlisted = table.former.iter().filter(|replica| table.is_configured(replica));
+            let mut all = table.current.iter().chain(unlisted);
+            let exact_match = all.clone().find(|replica| replica.tag() == place.replica);
+            exact_match.or_else(|| all.find(|replica| replica.server_tag() == place.server)).cloned()
+        })
+    }
+
     /// Applies the route's configured upstreams. Remaining replicas keep their sessions and get the new settings; the
     /// others are retired.
     pub fn configure(&self, upstreams: &[Upstream]) {
@@ -193,6 +204,7 @@ impl Replicas {
             }
             for replica in previous.iter().flat_map(|configured| &configured.replicas) {
                 replica.set_retired(true);
+                replica.visitors.clear();
                 table.former.push(replica.clone());
             }
             table.refresh();
@@ -207,9 +219,7 @@ impl Replicas {
                 replica.set_retired(is_retired(&replica));
             }
             for replica in &table.former {
-                let is_configured =
-                    table.upstreams.iter().any(|configured| configured.upstream == replica.upstream);
-                replica.set_retired(!is_configured || is_retired(replica));
+                replica.set_retired(!table.is_configured(replica) || is_retired(replica));
             }
         });
     }
@@ -337,6 +347,10 @@ fn replicas_of(all: &[Arc<Replica>], upstream: &Upstream) -> Vec<Arc<Replica>> {
 }
 
 impl ReplicaTable {
+    fn is_configured(&self, replica: &Replica) -> bool {
+        self.upstreams.iter().any(|configured| configured.upstream == replica.upstream)
+    }
+
     fn remote(&self) -> impl Iterator<Item = Arc<Replica>> {
         self.remote.iter().filter_map(Weak::upgrade)
     }
@@ -364,7 +378,7 @@ impl ReplicaTable {
     }
 
     fn refresh(&mut self) {
-        let is_unused = |replica: &Arc<Replica>| replica.sessions() == 0;
+        let is_unused = |replica: &Arc<Replica>| replica.users() == 0;
         let mut excess =
             self.former.iter().filter(|replica| is_unused(replica)).count().saturating_sub(FORMER_MAX);
         self.former.retain(|replica| {

@@ -31,7 +31,7 @@ fn is_due(replica: &Replica, round: usize) -> bool {
     // TLS needs no probes: another service lacks the certificate, and a CDN's addresses change constantly.
     let is_tls = replica.upstream.server().is_some_and(|server| server.url.is_tls());
     let is_needed = |since| {
-        replica.sessions() > 0
+        replica.users() > 0
             || clock::now() < since + FREQUENT_PROBES_FOR
             || round.is_multiple_of(SLOW_PROBE_ROUNDS)
     };

@@ -2,7 +2,7 @@
 
 use super::forms::OAuthError;
 use data_encoding::BASE64URL_NOPAD;
-use hyper::header::{COOKIE, HeaderName, HeaderValue, ORIGIN, SET_COOKIE};
+use hyper::header::{HeaderName, HeaderValue, ORIGIN, SET_COOKIE};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use serde::{Deserialize, Serialize};
@@ -48,8 +48,7 @@ pub fn cookie_name(route_url: &str, suffix: &str) -> String {
 
 /// Returns each `NAME=VALUE` of a request.
 pub fn cookies(request: &Headers) -> impl Iterator<Item = &str> {
-    let cookies = request.get_all(COOKIE).flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    cookies.filter_map(|cookie| std::str::from_utf8(cookie.trim_ascii()).ok())
+    ringway_http::cookies::sent(request).filter_map(|cookie| std::str::from_utf8(cookie.text).ok())
 }
 
 pub fn with_cookie(mut response: Response, cookie: &str, lifetime_s: u64) -> Response {

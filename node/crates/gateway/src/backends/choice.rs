@@ -44,10 +44,26 @@ impl Backend {
     pub(super) fn rotated_from(&self, first: usize) -> Vec<Arc<Replica>> {
         let replicas = self.replicas.current();
         if replicas.iter().any(|replica| replica.priority() > 0) {
-            return rotate_within_priorities(&replicas, first);
+            let mut all: Vec<_> = replicas.iter().filter(|replica| !replica.is_retired()).cloned().collect();
+            all.sort_by_cached_key(|replica| replica.priority());
+            rotate_within_priorities(&mut all, first);
+            return all;
         }
         let (before, from) = replicas.split_at(first.checked_rem(replicas.len()).unwrap_or(0));
         from.iter().chain(before).filter(|replica| !replica.is_retired()).cloned().collect()
+    }
+
+    /// Returns all replicas in service, such that those that take new work lead in turn. Failing ones come last.
+    pub(crate) fn order_by_turn(&self, now: Ms) -> Vec<Arc<Replica>> {
+        self.order_from(self.next_round_robin_index(), now)
+    }
+
+    fn order_from(&self, turn: usize, now: Ms) -> Vec<Arc<Replica>> {
+        let (mut order, failing): (Vec<_>, Vec<_>) =
+            self.rotated_from(0).into_iter().partition(|replica| !replica.is_excluded(now));
+        rotate_within_priorities(&mut order, turn);
+        order.extend(failing);
+        order
     }
 
     /// Returns all replicas in service, in the order in which an affinity key tries them. Fallbacks come last.
@@ -57,7 +73,7 @@ impl Backend {
     ///
     /// A key can move between nodes at any time, so all nodes must agree on its replica. While the cluster has a node
     /// that picks by modulo, the others do the same.
-    pub(super) fn order_for_key(&self, key: Position, view: &View) -> Vec<Arc<Replica>> {
+    pub(crate) fn order_for_key(&self, key: Position, view: &View) -> Vec<Arc<Replica>> {
         let mut order = self.rotated_from(key.0 as usize);
         if order.len() > 1 && features::RENDEZVOUS_HASHING.is_on_all(view) {
             order.sort_by_cached_key(|replica| {
@@ -90,7 +106,7 @@ impl Backend {
         allow_failed: bool,
         now: Ms,
     ) -> Option<(Arc<Replica>, Choice)> {
-        let mut others = self.rotated_from(self.next_round_robin_index().wrapping_add(rank));
+        let mut others = self.order_from(self.next_round_robin_index().wrapping_add(rank), now);
         others.retain(|replica| !tried.iter().any(|other| Arc::ptr_eq(other, replica)));
         if let Some(due) = others.iter().find(|replica| replica.try_claim_trial(now)) {
             return Some((due.clone(), Choice::Trial));
@@ -107,13 +123,17 @@ impl Backend {
 }
 
 /// Rotates the replicas of each priority separately, so that they get equal shares.
-fn rotate_within_priorities(replicas: &[Arc<Replica>], first: usize) -> Vec<Arc<Replica>> {
-    let mut all: Vec<_> = replicas.iter().filter(|replica| !replica.is_retired()).cloned().collect();
-    all.sort_by_cached_key(|replica| replica.priority());
-    for equals in all.chunk_by_mut(|other, next| other.priority() == next.priority()) {
+fn rotate_within_priorities(sorted: &mut [Arc<Replica>], first: usize) {
+    for equals in sorted.chunk_by_mut(|other, next| other.priority() == next.priority()) {
         equals.rotate_left(first % equals.len());
     }
-    all
+}
+
+/// Removes the first replica from `order` that takes new work: a healthy one, or a failed one that is due for a trial. The
+/// remaining replicas are a last resort.
+pub(crate) fn take_next(order: &mut Vec<Arc<Replica>>, now: Ms) -> Option<Arc<Replica>> {
+    let index = order.iter().position(|replica| replica.is_healthy() || replica.try_claim_trial(now))?;
+    Some(order.remove(index))
 }
 
 /// Counts a session toward its replica's load until released or dropped. It is released when the session ends, since
@@ -281,6 +301,20 @@ mod tests {
         let later = NOW + 3_600_000;
         assert!(backend.can_open_session(later));
         assert!(matches!(next(&[], false, later), Some((_, Choice::Trial))));
+    }
+
+    #[test]
+    fn healthy_replicas_share_the_turns_of_a_failed_one() {
+        let backend = backend(3);
+        let all = backend.replicas.current();
+        all[0].record_unreachable(NOW);
+        let shares = |now| {
+            let chosen: Vec<_> =
+                (0..6).filter_map(|_| take_next(&mut backend.order_by_turn(now), now)).collect();
+            [0, 1, 2].map(|index| chosen.iter().filter(|replica| Arc::ptr_eq(replica, &all[index])).count())
+        };
+        assert_eq!(shares(NOW), [0, 3, 3]);
+        assert_eq!(shares(NOW + 3_600_000)[0], 1, "one trial");
     }
 
     #[test]

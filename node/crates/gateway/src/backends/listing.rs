@@ -1,7 +1,7 @@
 //! Lists this node's replicas for operators.
 
 use super::routes::Backends;
-use proto::id::{RouteId, UpstreamTag};
+use proto::id::{ReplicaPlace, RouteId};
 use proto::wire::{
     LISTED_LEN_MAX, ListUpstreams, ReplicaError, ReplicaKey, ReplicaReport, StderrLine, UpstreamsListed,
 };
@@ -24,7 +24,7 @@ impl Backends {
                     upstream: replica.upstream.display_name(),
                     address: replica.address,
                     state,
-                    sessions: u32::try_from(replica.sessions()).unwrap_or(u32::MAX),
+                    sessions: u32::try_from(replica.users()).unwrap_or(u32::MAX),
                     last_error: error.map(sanitize_error),
                 };
                 all.entry(report.key()).and_modify(|same| same.merge(&report)).or_insert(report);
@@ -42,8 +42,8 @@ impl Backends {
         listed?.remedy()
     }
 
-    pub fn replica_name(&self, route: &Route, tag: UpstreamTag) -> Option<String> {
-        Some(self.backend(route).replicas.by_tag(tag)?.to_string())
+    pub fn replica_name(&self, route: &Route, place: ReplicaPlace) -> Option<String> {
+        Some(self.backend(route).replicas.at_place(place)?.to_string())
     }
 
     /// Returns the last stderr lines of a route's children, oldest first.

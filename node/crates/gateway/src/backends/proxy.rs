@@ -1,11 +1,10 @@
-//! Serves requests that have no session.
+//! Serves MCP requests that have no session.
 
-use super::choice::Backend;
+use super::choice::{Backend, take_next};
 use super::faults;
 use super::logins::is_login_path;
 use super::routes::Backends;
 use super::subscriptions::abort_when_rerouted;
-use crate::bindings::{Bindings, BoundReplica};
 use crate::routed_request::{Affinity, Directive, RoutedRequest};
 use hyper::{Method, StatusCode};
 use proto::id::UpstreamTag;
@@ -29,7 +28,7 @@ impl Proxy {
         Self { cluster: cluster.clone(), backends: backends.clone() }
     }
 
-    /// Forwards a request without a session: non-MCP, modern, or to a stateless upstream.
+    /// Forwards a request without a session: modern, or to a stateless upstream.
     pub(crate) async fn forward(&self, request: &RoutedRequest) -> Result<Response, Refusal> {
         let backend = self.backends.backend(&request.route);
         backend.replicas.wait_resolved().await;
@@ -48,13 +47,10 @@ impl Proxy {
                 self.send_to_any(request, order).await?
             }
             Affinity::Open | Affinity::Session(_) | Affinity::Anyone => {
-                self.send_to_any(request, backend.rotated_from(backend.next_round_robin_index())).await?
+                self.send_to_any(request, backend.order_by_turn(clock::now())).await?
             }
         };
 
-        if !request.route.speaks_mcp() {
-            return Ok(response);
-        }
         if response.status() == StatusCode::UNAUTHORIZED && !matches!(request.affinity, Affinity::Pinned(_)) {
             (replica, response) =
                 Box::pin(self.retry_at_issuer(request, &backend, replica, response)).await?;
@@ -70,29 +66,6 @@ impl Proxy {
             );
         }
         self.wrap_response(request, &replica, response).await
-    }
-
-    /// Forwards a request of a route with [`Bindings`]. If the bound replica is gone, the key's hash decides.
-    pub(crate) async fn forward_bound(
-        &self,
-        request: &RoutedRequest,
-        bindings: &Bindings,
-        bound: Option<BoundReplica>,
-    ) -> Result<Response, Refusal> {
-        let backend = self.backends.backend(&request.route);
-        backend.replicas.wait_resolved().await;
-        let mut order = if let Affinity::Key(position) = request.affinity {
-            backend.order_for_key(position, &self.cluster.topology().view)
-        } else {
-            backend.rotated_from(backend.next_round_robin_index())
-        };
-        if let Some(bound) = bound {
-            order.sort_by_key(|replica| replica.tag() != bound.tag);
-        }
-        let (replica, response) = self.send_with_failover(request, order).await?;
-        let (head, body) = response.into_parts();
-        bindings.observe(request, bound, &replica, &head.headers).await;
-        Ok(Response::from_parts(head, body))
     }
 
     /// Subscribes at the replica that the entry node has chosen.
@@ -128,22 +101,15 @@ impl Proxy {
     pub(super) async fn send_with_failover(
         &self,
         request: &RoutedRequest,
-        order: Vec<Arc<Replica>>,
+        mut order: Vec<Arc<Replica>>,
     ) -> Result<(Arc<Replica>, Response), Refusal> {
         let mut last_refusal = Refusal::not_run(Reason::UpstreamUnreachable);
-        // Try unreachable replicas last, except for an occasional probe: each attempt may cost a connect timeout.
-        let is_worth_trying = |replica: &Arc<Replica>| {
-            let is_due = |now| !replica.is_down(now) || replica.try_claim_trial(now);
-            replica.is_healthy() || is_due(clock::now())
-        };
-        let (preferred, unreachable): (Vec<_>, Vec<_>) = order.into_iter().partition(is_worth_trying);
         let is_message =
             request.method == Method::POST && faults::is_endpoint(&request.route, &request.target);
-        for replica in preferred.into_iter().chain(unreachable) {
+        while !order.is_empty() {
+            let replica = take_next(&mut order, clock::now()).unwrap_or_else(|| order.remove(0));
             let mut headers = request.headers.clone_to_extend();
-            if request.route.speaks_mcp() {
-                headers.remove(SESSION_ID); // any session id is meaningless to this upstream
-            }
+            headers.remove(SESSION_ID); // any session id is meaningless to this upstream
             match self.backends.send(request, &replica, headers).await {
                 Ok(mut response) => {
                     replica.record_response();

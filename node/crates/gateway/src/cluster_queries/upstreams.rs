@@ -1,6 +1,8 @@
 //! Collects the status of the upstream replicas from all nodes.
 
 use super::ClusterQueries;
+use crate::timers::OPTIONAL_QUERY_TIMEOUT;
+use crate::web::{VisitorSamples, WebQuery, census};
 use proto::id::{NodeName, NodeRef};
 use proto::wire::{ListUpstreams, NodeInfo, ReplicaKey, ReplicaReport};
 use ringway_peer::Peers;
@@ -34,8 +36,41 @@ impl ClusterQueries {
         let (mut nodes, unreachable) = self.nodes.ask_peers(fetch_replicas).await;
         nodes.push((self.cluster.name().clone(), self.backends.replicas()));
         nodes.sort_by(|(one, _), (other, _)| one.cmp(other));
-        (merge_by_replica(nodes), unreachable)
+        let mut upstreams = merge_by_replica(nodes);
+        self.count_web_clients_once(&mut upstreams).await;
+        (upstreams, unreachable)
     }
+
+    /// Corrects the sums for web clients, which may use any number of nodes.
+    async fn count_web_clients_once(&self, upstreams: &mut [UpstreamStatus]) {
+        let routes = self.backends.served_routes();
+        let is_plain = |path: &str| routes.iter().any(|route| route.path == path && !route.speaks_mcp());
+        let mut used: Vec<_> =
+            upstreams.iter_mut().filter(|it| it.all.sessions > 1 && is_plain(&it.all.route)).collect();
+        if used.is_empty() {
+            return;
+        }
+
+        let (samples, _) = self.nodes.ask(&*self.web, WebQuery::SampleVisitors, OPTIONAL_QUERY_TIMEOUT).await;
+        for upstream in &mut used {
+            upstream.all.sessions = count_web_clients(upstream, &samples);
+        }
+    }
+}
+
+/// A node without a sample adds its whole count, so that a replica in use never seems unused.
+fn count_web_clients(upstream: &UpstreamStatus, samples: &[(NodeName, VisitorSamples)]) -> u32 {
+    let key = upstream.all.key();
+    let mut sampled = Vec::new();
+    let mut unsampled: u32 = 0;
+    for (name, report) in &upstream.nodes {
+        let mut of_node = samples.iter().filter(|(node, _)| node == name).flat_map(|(_, all)| all);
+        match of_node.find(|(other, ids)| *other == key && !ids.is_empty()) {
+            Some((_, ids)) => sampled.push(ids.as_slice()),
+            None => unsampled = unsampled.saturating_add(report.sessions),
+        }
+    }
+    census::count_distinct(sampled.into_iter()).saturating_add(unsampled)
 }
 
 /// Fetches all replicas of a node, page by page.

@@ -41,7 +41,7 @@ impl PeerRequests {
                 return writer.reset(StreamCode::Malformed);
             }
         };
-        if let Some(replica) = forward.replica {
+        if let (Some(replica), wire::ForwardAffinity::Pinned) = (forward.replica, forward.affinity) {
             return out_of_line(|| self.serve_replica(&forward, replica, reader, writer)).await;
         }
         let context = RequestContext::new(forward.client, forward.wants_upstream);

@@ -1,12 +1,12 @@
 //! The affinity key of a request: requests with the same key go to the same node.
 
-use hyper::header::{AUTHORIZATION, SET_COOKIE};
+use hyper::header::AUTHORIZATION;
 use proto::id::Principal;
 use proto::wire::Caller;
 use ringway_config::{AffinityKey, Route, is_mirrored};
 use ringway_decisions::ring::Position;
-use ringway_http::client_network;
 use ringway_http::headers::Headers;
+use ringway_http::{client_network, cookies};
 use ringway_mcp::modern;
 use std::net::IpAddr;
 
@@ -58,7 +58,7 @@ fn key_text(route: &Route, target: &str, headers: &Headers, caller: Caller) -> O
             (None, _) => None,
         },
         AffinityKey::Address => None,
-        AffinityKey::Cookie(name) => cookie_value(headers, name),
+        AffinityKey::Cookie(name) => cookies::sent_value(headers, name).map(Vec::from),
         AffinityKey::Query(name) => query_value(target, name),
     }
 }
@@ -86,30 +86,15 @@ fn hash_principal(bytes: &[u8]) -> Principal {
     Principal(*digest.as_ref().first_chunk().expect("a SHA-256 digest has 32 bytes"))
 }
 
-pub fn cookie_value(headers: &Headers, name: &str) -> Option<Vec<u8>> {
-    let lines = headers.get_all(hyper::header::COOKIE);
-    let mut pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    pairs.find_map(|pair| pair_value(pair, name)).map(Vec::from)
-}
-
-fn pair_value<'a>(pair: &'a [u8], name: &str) -> Option<&'a [u8]> {
-    pair.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"=")
-}
-
 /// Returns the position of the key that a response gives its client.
 pub(crate) fn issued_position(route: &Route, response: &Headers) -> Option<Position> {
-    let key = match route.key.as_ref()? {
-        AffinityKey::Header(name) => response.get(name)?.as_bytes(),
+    match route.key.as_ref()? {
+        AffinityKey::Header(name) => Some(Position::for_key(response.get(name)?.as_bytes())),
         AffinityKey::Cookie(name) => {
-            let pairs = response
-                .get_all(SET_COOKIE)
-                .filter_map(|line| line.as_bytes().split(|byte| *byte == b';').next());
-            // A login may delete the cookie, and set it again.
-            pairs.filter_map(|pair| pair_value(pair, name)).filter(|value| !value.is_empty()).last()?
+            Some(Position::for_key(cookies::issued_value(response, name)?.as_bytes()))
         }
-        AffinityKey::Principal | AffinityKey::Address | AffinityKey::Query(_) => return None,
-    };
-    Some(Position::for_key(key))
+        AffinityKey::Principal | AffinityKey::Address | AffinityKey::Query(_) => None,
+    }
 }
 
 pub fn query_value(target: &str, name: &str) -> Option<Vec<u8>> {

@@ -48,6 +48,8 @@ pub struct RoutedRequest {
 pub(crate) enum Directive {
     /// Open the subscription at exactly this replica.
     SubscribeAt(UpstreamTag),
+    /// Send a plain HTTP request to exactly this replica.
+    ServeAt(UpstreamTag),
     /// Send the body to the session's HTTP+SSE client instead of its server.
     SendToClient,
     /// Open a translated session if the server has no sessions. Mergers request this for their members.
@@ -234,14 +236,13 @@ impl StatePin {
 }
 
 impl Affinity {
-    /// Converts to the wire form. `Anyone` has none, since the entry node always serves it.
-    pub(crate) fn to_wire(&self) -> Option<wire::ForwardAffinity> {
+    /// Converts to the wire form. The receiver derives a key again, and so finds out if there is none.
+    pub(crate) fn to_wire(&self) -> wire::ForwardAffinity {
         match self {
-            Self::Open => Some(wire::ForwardAffinity::Open),
-            Self::Session(_) => Some(wire::ForwardAffinity::Session),
-            Self::Key(_) => Some(wire::ForwardAffinity::Key),
-            Self::Pinned(_) => Some(wire::ForwardAffinity::Pinned),
-            Self::Anyone => None,
+            Self::Open => wire::ForwardAffinity::Open,
+            Self::Session(_) => wire::ForwardAffinity::Session,
+            Self::Key(_) | Self::Anyone => wire::ForwardAffinity::Key,
+            Self::Pinned(_) => wire::ForwardAffinity::Pinned,
         }
     }
 }

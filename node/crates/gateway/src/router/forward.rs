@@ -3,7 +3,7 @@
 use super::Router;
 use crate::hop_encoding;
 use crate::routed_request::RoutedRequest;
-use proto::id::NodeRef;
+use proto::id::{NodeRef, UpstreamTag};
 use proto::wire::NodeInfo;
 use ringway_cluster::PeerWait;
 use ringway_log::request_context;
@@ -15,14 +15,16 @@ use std::pin::pin;
 use tokio::time::Instant;
 
 impl Router {
+    /// `replica` becomes the peer's [`Directive::ServeAt`](crate::routed_request::Directive::ServeAt).
     pub(super) async fn forward(
         &self,
         node: NodeRef,
         request: &RoutedRequest,
+        replica: Option<UpstreamTag>,
         deadline: awake::Instant,
     ) -> ForwardOutcome {
         let topology = self.cluster.topology();
-        let (Some(info), Some(affinity)) = (topology.view.get(node), request.affinity.to_wire()) else {
+        let Some(info) = topology.view.get(node) else {
             return ForwardOutcome::Unsent; // the node left since the decision
         };
 
@@ -46,7 +48,7 @@ impl Router {
             addr: info.peer,
             view: topology.view.fingerprint(),
             route: request.route.id,
-            affinity,
+            affinity: request.affinity.to_wire(),
             kind: request.kind,
             uid: request.uid,
             copies,
@@ -60,7 +62,7 @@ impl Router {
             wants_upstream: request_context::current().is_some_and(|context| context.wants_upstream),
             wants_translation: encoded.wants_translation,
             caller_values: encoded.caller_values.as_ref(),
-            replica: None,
+            replica,
         };
 
         // A call has no deadline. The probes notice if the peer dies meanwhile, which closes the connection.

@@ -5,6 +5,7 @@ mod call_counts;
 mod call_limits;
 mod forward;
 mod opening;
+mod plain;
 mod replicas;
 mod search;
 mod subscriptions;
@@ -13,11 +14,12 @@ pub(crate) use replicas::ReplicaLocation;
 
 use crate::GatewayParts;
 use crate::backends::{Backends, Proxy};
-use crate::bindings::{Bindings, BoundReplica};
 use crate::routed_request::{Affinity, RoutedRequest};
 use crate::sessions::Sessions;
+use crate::web::Web;
 use call_limits::CallLimits;
 use hyper::header::HeaderValue;
+use plain::ReplicaSearch;
 use proto::wire::{NotHere, Refusal};
 use ringway_cluster::{Cluster, RequestFacts, placement};
 use ringway_config::Route;
@@ -58,7 +60,7 @@ pub struct Router {
     placement: Arc<Placement>,
     states: Arc<States>,
     proxy: Proxy,
-    bindings: Arc<Bindings>,
+    web: Arc<Web>,
     peers: Arc<Peers>,
     metrics: Arc<Metrics>,
     traces: Traces,
@@ -67,19 +69,14 @@ pub struct Router {
 }
 
 impl Router {
-    pub fn new(
-        parts: GatewayParts,
-        sessions: Arc<Sessions>,
-        bindings: Arc<Bindings>,
-        traces: Traces,
-    ) -> Self {
+    pub fn new(parts: GatewayParts, sessions: Arc<Sessions>, web: Arc<Web>, traces: Traces) -> Self {
         let GatewayParts { cluster, peers, metrics, backends, host, states, .. } = parts;
         let name =
             HeaderValue::from_str(cluster.name().as_str()).expect("node names are valid header values");
         Self {
             name,
             proxy: Proxy::new(&cluster, &backends),
-            bindings,
+            web,
             cluster,
             sessions,
             backends,
@@ -100,6 +97,9 @@ impl Router {
             request.check_caller_values().map_err(RouteError::Refused)?;
         }
         match (&request.affinity, hop) {
+            _ if !request.route.speaks_mcp() => {
+                out_of_line(|| async { ReplicaSearch::new(self, request, hop).await.run().await }).await
+            }
             (Affinity::Open, Hop::Entry) => out_of_line(|| self.open(request)).await,
             _ => OwnerSearch::new(self, request, hop, &[]).run(None).await,
         }
@@ -125,14 +125,7 @@ impl Router {
     }
 
     /// Gathers what the pure routing function needs to know of a request, and asks that function.
-    fn decide(
-        &self,
-        request: &RoutedRequest,
-        hop: Hop,
-        round: &Round,
-        is_shared: bool,
-        bound: Option<&BoundReplica>,
-    ) -> RoutingDecision {
+    fn decide(&self, request: &RoutedRequest, hop: Hop, round: &Round, is_shared: bool) -> RoutingDecision {
         let mut holding = SessionHolding::Unknown;
         let affinity = match &request.affinity {
             Affinity::Open if request.route.has_caller_state() => {
@@ -150,11 +143,7 @@ impl Router {
                 holding = self.sessions.takeover.holding(id.nonce);
                 RoutingTarget::Session { birth: &id.birth, nonce: id.nonce }
             }
-            Affinity::Key(position) => match bound.map(|bound| bound.node) {
-                None => RoutingTarget::Key(*position),
-                Some(None) => RoutingTarget::Anyone,
-                Some(Some(opener)) => RoutingTarget::Pinned { opener, is_mine: true, position: *position },
-            },
+            Affinity::Key(position) => RoutingTarget::Key(*position),
             Affinity::Pinned(pin) => {
                 let is_mine = self.proxy.has_upstream(&request.route, pin.upstream);
                 RoutingTarget::Pinned { opener: pin.opener, is_mine, position: pin.position() }
@@ -193,15 +182,13 @@ impl Router {
         Ok(response)
     }
 
-    async fn serve(
-        &self,
-        request: &RoutedRequest,
-        bound: Option<&BoundReplica>,
-    ) -> Result<Response, Refusal> {
+    async fn serve(&self, request: &RoutedRequest) -> Result<Response, Refusal> {
         match &request.affinity {
             Affinity::Session(id) => self.sessions.serve_request(request, id).await,
-            Affinity::Key(_) | Affinity::Anyone if self.bindings.observes(&request.route) => {
-                out_of_line(|| self.proxy.forward_bound(request, &self.bindings, bound.copied())).await
+            Affinity::Key(_) if !request.route.speaks_mcp() => {
+                let search =
+                    || async { ReplicaSearch::new(self, request, Hop::Entry).await.run_as_key_owner().await };
+                out_of_line(search).await
             }
             Affinity::Open | Affinity::Key(_) | Affinity::Pinned(_) | Affinity::Anyone => {
                 out_of_line(|| self.proxy.forward(request)).await

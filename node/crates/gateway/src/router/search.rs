@@ -4,7 +4,6 @@
 use super::opening::TriedNodes;
 use super::{RouteError, Router};
 use crate::backends::opening::Candidates;
-use crate::bindings::Bindings;
 use crate::routed_request::{Affinity, Directive, RoutedRequest};
 use crate::sessions::NEEDS_OWNER;
 use crate::timers::{LONG_FORWARD, ROUTING_PAUSE_MAX, ROUTING_PAUSE_MIN, ROUTING_TIME};
@@ -72,17 +71,11 @@ impl<'a> OwnerSearch<'a> {
     pub(super) async fn run(mut self, tried: Option<&TriedNodes>) -> Result<Response, RouteError> {
         let Self { router, request, hop, .. } = self;
         let me = router.cluster.me();
-        let mut bound = None;
-        if let Affinity::Key(position) = request.affinity
-            && Bindings::applies_to(&request.route)
-        {
-            bound = out_of_line(|| router.bindings.find(&request.route, position)).await;
-        }
         loop {
             if tried.is_some() {
                 out_of_line(|| self.place_process()).await?;
             }
-            let decision = router.decide(request, hop, &self.round, self.is_shared, bound.as_ref());
+            let decision = router.decide(request, hop, &self.round, self.is_shared);
             match (tried, &decision) {
                 (Some(tried), RoutingDecision::Open) => tried.add(me),
                 (Some(tried), RoutingDecision::There(node)) => tried.add(*node),
@@ -91,7 +84,7 @@ impl<'a> OwnerSearch<'a> {
 
             let (node, result) = match decision {
                 RoutingDecision::Here => {
-                    let served = router.serve(request, bound.as_ref()).await;
+                    let served = router.serve(request).await;
                     (me, router.stamp_response(served, hop, self.waited))
                 }
                 RoutingDecision::Open => {
@@ -211,7 +204,7 @@ impl<'a> OwnerSearch<'a> {
         self.round.forwards += 1;
         let deadline = self.deadline();
         let sent_at = Instant::now();
-        match self.router.forward(node, self.request, deadline).await {
+        match self.router.forward(node, self.request, None, deadline).await {
             ForwardOutcome::Response { response, .. } => {
                 return Some(Ok(mark_forwarded(response, self.waited)));
             }
@@ -345,7 +338,7 @@ fn may_resend(request: &RoutedRequest) -> bool {
 }
 
 /// Marks a response as forwarded. `waited` is true if the request waited for a new owner.
-fn mark_forwarded(mut response: Response, waited: bool) -> Response {
+pub(super) fn mark_forwarded(mut response: Response, waited: bool) -> Response {
     if waited {
         response.extensions_mut().insert(DelayedByTakeover);
     }

@@ -80,7 +80,7 @@ impl Router {
         if node == self.cluster.me() {
             return Box::pin(self.proxy.forward(request)).await.ok();
         }
-        match Box::pin(self.forward(node, request, Instant::now() + SUBSCRIBE_TIMEOUT)).await {
+        match Box::pin(self.forward(node, request, None, Instant::now() + SUBSCRIBE_TIMEOUT)).await {
             ForwardOutcome::Response { response, .. } => Some(response),
             ForwardOutcome::Refused(_) | ForwardOutcome::NotHere(_) | ForwardOutcome::Unsent => None,
         }

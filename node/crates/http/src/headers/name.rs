@@ -7,6 +7,7 @@ pub const AUTHORIZATION: KnownName = KnownName::new("authorization");
 pub const CONNECTION: KnownName = KnownName::new("connection");
 pub const CONTENT_LENGTH: KnownName = KnownName::new("content-length");
 pub const CONTENT_TYPE: KnownName = KnownName::new("content-type");
+pub const COOKIE: KnownName = KnownName::new("cookie");
 pub const DATE: KnownName = KnownName::new("date");
 pub const EXPECT: KnownName = KnownName::new("expect");
 pub const HOST: KnownName = KnownName::new("host");

@@ -155,6 +155,11 @@ impl HttpClient {
         sent
     }
 
+    /// Opens a connection, and closes it again.
+    pub(super) async fn test_connection(&self) -> std::io::Result<()> {
+        self.dialer.connect(self.dialer.version()).await.map(drop)
+    }
+
     /// Sends a GET that Ringway originates, and returns only the status.
     pub(super) async fn get(&self, target: &str) -> Result<StatusCode, Refusal> {
         let empty_body = RequestBody::Buffered(Bytes::new());

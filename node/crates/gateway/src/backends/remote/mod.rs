@@ -86,7 +86,7 @@ impl Backends {
         seed: u64,
         is_wanted: impl Fn(&Replica) -> bool,
     ) -> Vec<Arc<Replica>> {
-        if !route.speaks_mcp() || route.upstreams.iter().all(|upstream| upstream.server().is_none()) {
+        if route.upstreams.iter().all(|upstream| upstream.server().is_none()) {
             return Vec::new();
         }
         let backend = self.backend(route);

@@ -1,5 +1,6 @@
 //! Copies bindings to the nodes that become their holders.
 
+use super::outbox::BATCH_LEN;
 use super::{BindingQuery, Bindings, PendingAnswers, holders};
 use crate::events::now_ms;
 use crate::timers::REPLICA_CHECK_INTERVAL;
@@ -10,9 +11,6 @@ use ringway_decisions::ring::Position;
 use ringway_runtime::MutexExt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// At up to 200 bytes each, a batch fits a frame of 128 KiB.
-const BATCH_LEN: usize = 500;
 
 impl Bindings {
     /// Follows the changes of the ring. Never returns.

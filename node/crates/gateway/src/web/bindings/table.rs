@@ -1,7 +1,7 @@
 //! One node's bindings, within a bound on memory.
 
 use lru::LruCache;
-use proto::id::{RouteId, Tag};
+use proto::id::{ReplicaPlace, RouteId, Tag, UpstreamTag};
 use serde::{Deserialize, Serialize};
 
 /// Limit on the used keys, and again on the unused ones. A key takes about 150 bytes.
@@ -12,13 +12,11 @@ pub(super) const KEYS_MAX: usize = 100_000;
 pub struct Binding {
     /// The key's position on the ring. The key itself is a credential, and is never stored.
     pub(super) position: u64,
-    pub route: RouteId,
-    /// The replica's tag.
-    pub replica: u64,
-    /// Identifies the replica's address, which other routes may have with other paths.
+    pub(super) route: RouteId,
+    /// The parts of a [`ReplicaPlace`].
+    pub(super) replica: u64,
     pub(super) server: u64,
-    /// The node on the replica's host, if other nodes can't reach the replica.
-    pub node: Option<Tag>,
+    pub(super) node: Option<Tag>,
     /// Unix times.
     pub(super) created_ms: u64,
     pub(super) used_ms: Option<u64>,
@@ -27,6 +25,10 @@ pub struct Binding {
 }
 
 impl Binding {
+    pub(super) fn place(&self) -> ReplicaPlace {
+        ReplicaPlace { replica: UpstreamTag(self.replica), server: UpstreamTag(self.server), node: self.node }
+    }
+
     fn is_alive(&self, now_ms: u64) -> bool {
         now_ms.saturating_sub(self.used_ms.unwrap_or(self.created_ms)) < self.lifetime_ms
     }

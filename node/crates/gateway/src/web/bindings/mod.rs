@@ -5,30 +5,31 @@
 //! replica itself. A key without a binding is hashed.
 
 mod copies;
+mod outbox;
 mod table;
 
 pub use table::Binding;
 
+use super::peer_queries::{PeerQueries, sees_cluster};
 use crate::backends::Backends;
 use crate::events::now_ms;
 use crate::features;
+use crate::routed_request::RoutedRequest;
 use crate::routed_request::key::{affinity_position, issued_position};
-use crate::routed_request::{Affinity, RoutedRequest};
 use crate::timers::{BINDING_CACHE_TIME, ISSUED_ID_LIFETIME, OPTIONAL_QUERY_TIMEOUT};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hyper::header::AUTHORIZATION;
 use lru::LruCache;
-use proto::id::{NodeRef, UpstreamTag};
+use outbox::Outbox;
+use proto::id::{NodeRef, ReplicaPlace};
 use proto::wire::Phase;
 use ringway_cluster::queries::Responder;
 use ringway_cluster::{Cluster, Topology};
-use ringway_config::{AffinityKey, Route, ServerAddress};
+use ringway_config::{AffinityKey, Route};
 use ringway_decisions::ring::Position;
 use ringway_http::headers::Headers;
-use ringway_peer::Peers;
 use ringway_runtime::{BoxFuture, MutexExt, awake, boxed};
-use ringway_upstream::Replica;
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -43,8 +44,9 @@ const SEARCHED: usize = 2 * HOLDERS;
 #[derive(Debug)]
 pub struct Bindings {
     cluster: Arc<Cluster>,
-    peers: Arc<Peers>,
     backends: Arc<Backends>,
+    queries: PeerQueries,
+    outbox: Arc<Outbox>,
     table: Mutex<BindingTable>,
     /// The results of recent searches, by position.
     cache: Mutex<LruCache<u64, (Instant, Vec<Binding>)>>,
@@ -57,23 +59,25 @@ pub enum BindingQuery {
     FindBindings(u64),
 }
 
-/// Where a bound key is served.
+/// What the cluster knows about a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BoundReplica {
-    pub tag: UpstreamTag,
-    /// The only node that reaches the replica, if there is such a node.
-    pub node: Option<NodeRef>,
+pub enum Lookup {
+    Bound(ReplicaPlace),
+    Unbound,
+    /// The nodes that would have a binding have not answered.
+    Unknown,
 }
 
 /// Peers' answers, `None` for each that gave none. The queries continue when this is dropped.
 type PendingAnswers = FuturesUnordered<JoinHandle<Option<Vec<Binding>>>>;
 
 impl Bindings {
-    pub fn new(cluster: Arc<Cluster>, peers: Arc<Peers>, backends: Arc<Backends>) -> Self {
+    pub(super) fn new(queries: PeerQueries, backends: Arc<Backends>) -> Self {
         Self {
-            cluster,
-            peers,
+            cluster: queries.cluster.clone(),
             backends,
+            outbox: Arc::new(Outbox::new(queries.clone())),
+            queries,
             table: Mutex::new(BindingTable::new()),
             cache: Mutex::new(LruCache::unbounded()),
         }
@@ -90,56 +94,24 @@ impl Bindings {
             }
     }
 
-    /// Returns whether a route's responses may issue a key, since an application's login may have a route of its own.
-    pub(crate) fn observes(&self, route: &Route) -> bool {
-        !route.speaks_mcp() && self.backends.served_routes().iter().any(|route| Self::applies_to(route))
-    }
-
-    /// Returns the tag under which a route has a replica, or another one at the same address.
-    fn tag_in(&self, route: &Route, replica: UpstreamTag, server: u64) -> Option<UpstreamTag> {
-        let replicas = &self.backends.backend(route).replicas;
-        let at_server = || replicas.all().into_iter().find(|other| server_of(other) == server);
-        Some(replicas.by_tag(replica).or_else(at_server)?.tag())
-    }
-
-    /// Returns the replica of a key. Another route's binding counts too, since one application may have several routes.
-    pub async fn find(&self, route: &Route, position: Position) -> Option<BoundReplica> {
+    /// Looks up a key. Another route's binding counts too, since one application may have several routes.
+    pub async fn find(&self, route: &Route, position: Position) -> Lookup {
         // An address gets its binding with its first request, of which only the holders hear.
         let is_final = |found: &Vec<Binding>| !found.is_empty() || route.key != Some(AffinityKey::Address);
         let bindings = match self.cached(position).filter(is_final) {
-            Some(bindings) => bindings,
+            Some(bindings) => Some(bindings),
             None => self.search(position).await,
         };
-        let usable = bindings.iter().filter_map(|binding| {
-            let tag = UpstreamTag(binding.replica);
-            let found = self.tag_in(route, tag, binding.server);
-            Some((binding, found.or((binding.route == route.id).then_some(tag))?))
-        });
-        let (binding, tag) = usable.max_by_key(|(binding, _)| binding.route == route.id)?;
-        let node = match binding.node {
-            Some(tag) => {
-                Some(self.cluster.topology().view.by_tag(tag).filter(|info| info.phase != Phase::Dead)?.node)
-            }
-            None => None,
-        };
-        Some(BoundReplica { tag, node })
+        let Some(bindings) = bindings else { return Lookup::Unknown };
+
+        let own = bindings.iter().find(|binding| binding.route == route.id);
+        let usable = own.or_else(|| bindings.iter().find(|binding| self.has_server(route, binding.place())));
+        usable.map_or(Lookup::Unbound, |binding| Lookup::Bound(binding.place()))
     }
 
-    /// Binds the keys that a response establishes.
-    pub(crate) async fn observe(
-        &self,
-        request: &RoutedRequest,
-        bound: Option<BoundReplica>,
-        replica: &Replica,
-        response: &Headers,
-    ) {
-        let route = &request.route;
-        if let (Some(AffinityKey::Address), &Affinity::Key(position)) = (&route.key, &request.affinity)
-            && bound.is_none_or(|bound| bound.tag != replica.tag())
-        {
-            self.bind(route, position, replica, route.idle_timeout.saturating_add(BINDING_CACHE_TIME)).await;
-        }
-
+    /// Binds the keys that a response from `place` issues. An application's login may have a route of its own, so the
+    /// keys of all routes count.
+    pub(super) async fn observe(&self, request: &RoutedRequest, place: ReplicaPlace, response: &Headers) {
         let mut issued = Vec::new();
         for keyed in self.backends.served_routes().iter().filter(|route| Self::applies_to(route)) {
             // A server that echoes a key has not issued it.
@@ -147,36 +119,42 @@ impl Bindings {
                 && !issued.contains(&position)
                 && Some(position)
                     != affinity_position(keyed, &request.target, &request.headers, request.caller)
-                && self.tag_in(keyed, replica.tag(), server_of(replica)).is_some()
+                && self.has_server(keyed, place)
             {
                 issued.push(position);
             }
         }
         for position in issued {
-            self.bind(route, position, replica, ISSUED_ID_LIFETIME).await;
+            self.bind(&request.route, position, place, ISSUED_ID_LIFETIME).await;
         }
     }
 
     /// Waits until a second node has the binding.
-    async fn bind(&self, route: &Route, position: Position, replica: &Replica, lifetime: Duration) {
+    pub(super) async fn bind(
+        &self,
+        route: &Route,
+        position: Position,
+        place: ReplicaPlace,
+        lifetime: Duration,
+    ) {
         let binding = Binding {
             position: position.0,
             route: route.id,
-            replica: replica.tag().0,
-            server: server_of(replica),
-            node: (!self.backends.has_common_address(replica)).then(|| self.cluster.me().tag),
+            replica: place.replica.0,
+            server: place.server.0,
+            node: place.node,
             created_ms: now_ms(),
             used_ms: None,
             lifetime_ms: lifetime.as_millis().try_into().unwrap_or(u64::MAX),
         };
         self.store(&[binding]);
-        let mut answers = self
-            .ask(holders(&self.cluster.topology(), position), &BindingQuery::StoreBindings(vec![binding]));
-        while let Some(answer) = answers.next().await {
-            if matches!(answer, Ok(Some(_))) {
-                return;
-            }
-        }
+        let topology = self.cluster.topology();
+        let peers = holders(&topology, position).filter(|node| self.is_able_peer(&topology, *node));
+        self.outbox.send(binding, peers).await;
+    }
+
+    fn has_server(&self, route: &Route, place: ReplicaPlace) -> bool {
+        self.backends.backend(route).replicas.at_place(place).is_some()
     }
 
     fn cached(&self, position: Position) -> Option<Vec<Binding>> {
@@ -185,9 +163,10 @@ impl Bindings {
         (found_at.elapsed() < BINDING_CACHE_TIME).then(|| bindings.clone())
     }
 
-    /// Returns the first bindings that any node has. All asked nodes renew theirs.
-    async fn search(&self, position: Position) -> Vec<Binding> {
+    /// Returns the first bindings that any node has, or `None` if too few nodes answer. All asked nodes renew theirs.
+    async fn search(&self, position: Position) -> Option<Vec<Binding>> {
         let topology = self.cluster.topology();
+        let is_informed = sees_cluster(&self.cluster);
         let draining =
             topology.view.nodes().iter().filter(|info| info.phase == Phase::Draining).map(|info| info.node);
         let nodes = topology.ring.successors(position).take(SEARCHED).chain(draining);
@@ -214,57 +193,44 @@ impl Bindings {
         if found.is_empty() {
             found = own;
         }
-
-        if !found.is_empty() || (missing == 0 && self.cluster.phase() != Phase::Joining) {
-            let mut cache = self.cache.locked();
-            cache.put(position.0, (Instant::now(), found.clone()));
-            while cache.len() > KEYS_MAX
-                || cache.peek_lru().is_some_and(|(_, (at, _))| at.elapsed() >= BINDING_CACHE_TIME)
-            {
-                cache.pop_lru();
-            }
+        if found.is_empty() && (missing > 1 || !is_informed) {
+            return None;
         }
-        found
+
+        if !found.is_empty() || missing == 0 {
+            self.remember(position, &found);
+        }
+        Some(found)
+    }
+
+    fn remember(&self, position: Position, found: &[Binding]) {
+        let mut cache = self.cache.locked();
+        cache.put(position.0, (Instant::now(), found.to_vec()));
+        while cache.len() > KEYS_MAX
+            || cache.peek_lru().is_some_and(|(_, (at, _))| at.elapsed() >= BINDING_CACHE_TIME)
+        {
+            cache.pop_lru();
+        }
     }
 
     fn store(&self, bindings: &[Binding]) {
+        let now = now_ms();
         for binding in bindings {
-            self.table.locked().insert(*binding, now_ms());
+            self.table.locked().insert(*binding, now);
             self.cache.locked().pop(&binding.position);
         }
     }
 
-    /// Skips this node, and nodes that know no bindings.
     fn ask(&self, nodes: impl Iterator<Item = NodeRef>, query: &BindingQuery) -> PendingAnswers {
-        let json = serde_json::to_string(query).expect("a query is plain data");
         let topology = self.cluster.topology();
-        let answers = PendingAnswers::new();
-        for info in nodes.filter_map(|node| topology.view.get(node)) {
-            if info.node.tag == self.cluster.me().tag || !features::BINDINGS.is_on(info) {
-                continue;
-            }
-            let (cluster, peers, json) = (self.cluster.clone(), self.peers.clone(), json.clone());
-            let (node, address) = (info.node, info.peer);
-            answers.push(ringway_runtime::spawn(async move {
-                if cluster.is_unavailable(node) {
-                    return None;
-                }
-                let answer = tokio::select! {
-                    answer = peers.query_json(node, address, json, cluster.takeover_time_max()) => answer?,
-                    () = wait_until_unavailable(&cluster, node) => return None,
-                };
-                serde_json::from_slice(&answer).ok()
-            }));
-        }
-        answers
+        let peers = nodes.filter(|node| self.is_able_peer(&topology, *node));
+        peers.map(|node| ringway_runtime::spawn(self.queries.ask(node, query))).collect()
     }
-}
 
-/// The cluster judges a silent node only on demand.
-async fn wait_until_unavailable(cluster: &Cluster, node: NodeRef) {
-    while !cluster.is_unavailable(node) {
-        tokio::time::sleep(OPTIONAL_QUERY_TIMEOUT).await;
-        cluster.request_probe(node);
+    /// Returns whether `node` is another node, and knows bindings.
+    fn is_able_peer(&self, topology: &Topology, node: NodeRef) -> bool {
+        node.tag != self.cluster.me().tag
+            && topology.view.get(node).is_some_and(|info| features::BINDINGS.is_on(info))
     }
 }
 
@@ -285,14 +251,4 @@ impl Responder for Bindings {
         };
         boxed(async move { serde_json::to_vec(&found).ok() })
     }
-}
-
-fn server_of(replica: &Replica) -> u64 {
-    let address = match (replica.address, replica.upstream.server().map(|server| server.url.server())) {
-        (Some(resolved), _) => resolved.to_string(),
-        (None, Some(ServerAddress::Tcp { address, .. })) => address.to_string(),
-        (None, Some(ServerAddress::Unix(path))) => path.display().to_string(),
-        (None, None) => return replica.tag().0,
-    };
-    UpstreamTag::from_name(&address).0
 }

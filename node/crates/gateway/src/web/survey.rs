@@ -1,0 +1,200 @@
+//! Finds out whether any node reaches a replica that this node does not reach.
+//!
+//! A client that moves to another replica loses its session, so a failure at one node or at an earlier time decides nothing.
+//! All nodes probe the replica instead. The requests that wait for one replica share a survey.
+
+use super::WebQuery;
+use super::peer_queries::{PeerQueries, sees_cluster};
+use crate::backends::Backends;
+use crate::features;
+use crate::timers::REPLICA_CHECK_INTERVAL;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use lru::LruCache;
+use proto::id::{NodeRef, ReplicaPlace, RouteId, UpstreamTag};
+use proto::wire::{NodeInfo, Phase};
+use ringway_config::Route;
+use ringway_runtime::MutexExt;
+use ringway_upstream::ProbeResult;
+use serde::{Deserialize, Serialize};
+use std::sync::{Arc, Mutex};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// Limit on the replicas whose last survey is remembered.
+const REMEMBERED_MAX: usize = 1_024;
+
+/// How a replica can be reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// By this node, which may be a peer. That node knows the replica by this tag.
+    By(NodeRef, UpstreamTag),
+    Gone,
+    /// Only nodes that have not answered may reach the replica.
+    Unknown,
+}
+
+/// One node's answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Finding {
+    /// Holds the node's tag for the replica.
+    Answers(u64),
+    Refuses,
+    Silent,
+    NotConfigured,
+}
+
+#[derive(Debug)]
+pub(super) struct Surveys {
+    queries: PeerQueries,
+    backends: Arc<Backends>,
+    by_place: Mutex<LruCache<(RouteId, ReplicaPlace), watch::Sender<SurveyState>>>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct SurveyState {
+    is_running: bool,
+    last: Option<(Instant, Reach)>,
+}
+
+impl Surveys {
+    pub(super) fn new(queries: PeerQueries, backends: Arc<Backends>) -> Self {
+        Self { queries, backends, by_place: Mutex::new(LruCache::unbounded()) }
+    }
+
+    /// Returns the result of a survey that ends after this call has begun.
+    pub(super) async fn fresh(self: &Arc<Self>, route: &Arc<Route>, place: ReplicaPlace) -> Reach {
+        let mut state = self.start(route, place);
+        let ended = state.wait_for(|state| !state.is_running).await;
+        ended.ok().and_then(|state| state.last).map_or(Reach::Unknown, |(_, reach)| reach)
+    }
+
+    /// Returns the last result without waiting, and renews an old one for later callers.
+    pub(super) fn last(self: &Arc<Self>, route: &Arc<Route>, place: ReplicaPlace) -> Option<Reach> {
+        let (ended_at, reach) = self.by_place.locked().get(&(route.id, place))?.borrow().last?;
+        if ended_at.elapsed() >= REPLICA_CHECK_INTERVAL {
+            self.start(route, place);
+        }
+        Some(reach)
+    }
+
+    /// Probes this node's own replica at `place`. Returns `None` if the probe shows nothing.
+    pub(super) async fn probe(&self, route: &Route, place: ReplicaPlace) -> Option<Finding> {
+        let backend = self.backends.backend(route);
+        backend.replicas.wait_resolved().await;
+        let Some(replica) = backend.replicas.at_place(place) else { return Some(Finding::NotConfigured) };
+        match replica.probe().await {
+            ProbeResult::Answers => Some(Finding::Answers(replica.tag().0)),
+            ProbeResult::Refuses => Some(Finding::Refuses),
+            ProbeResult::Silent => Some(Finding::Silent),
+            ProbeResult::Untested => None,
+        }
+    }
+
+    /// Starts a survey, unless one is running. A task runs it, because an impatient client must not cancel it.
+    fn start(self: &Arc<Self>, route: &Arc<Route>, place: ReplicaPlace) -> watch::Receiver<SurveyState> {
+        let mut by_place = self.by_place.locked();
+        let state = by_place.get_or_insert((route.id, place), watch::Sender::default).clone();
+        if by_place.len() > REMEMBERED_MAX {
+            by_place.pop_lru();
+        }
+
+        let receiver = state.subscribe();
+        let is_first = state.send_if_modified(|state| !std::mem::replace(&mut state.is_running, true));
+        if is_first {
+            let (surveys, route) = (self.clone(), route.clone());
+            ringway_runtime::spawn(async move {
+                let reach = surveys.survey(&route, place).await;
+                surveys.record(&route, place, reach);
+                state.send_replace(SurveyState { is_running: false, last: Some((Instant::now(), reach)) });
+            });
+        }
+        receiver
+    }
+
+    async fn survey(self: &Arc<Self>, route: &Arc<Route>, place: ReplicaPlace) -> Reach {
+        let cluster = &self.queries.cluster;
+        let topology = cluster.topology();
+        let mut answers = FuturesUnordered::new();
+        let me = cluster.me();
+        if place.node.is_none_or(|node| node == me.tag) {
+            let (surveys, route) = (self.clone(), route.clone());
+            // Spawned, so that this node learns of its own path even if a peer answers first.
+            answers.push(ringway_runtime::spawn(async move { (me, surveys.probe(&route, place).await) }));
+        }
+
+        let may_reach = |info: &&NodeInfo| {
+            info.phase != Phase::Dead
+                && info.node.tag != me.tag
+                && place.node.is_none_or(|node| node == info.node.tag)
+        };
+        let query =
+            WebQuery::ProbeReplica { route: route.id, replica: place.replica.0, server: place.server.0 };
+        for info in topology.view.nodes().iter().filter(may_reach) {
+            let node = info.node;
+            if features::REPLICA_SURVEYS.is_on(info) {
+                let answer = self.queries.ask(node, &query);
+                answers.push(ringway_runtime::spawn(async move { (node, answer.await) }));
+            } else if place.node.is_some() {
+                return Reach::By(node, place.replica); // that version chooses among its replicas itself
+            }
+        }
+
+        let mut findings = Vec::new();
+        while let Some(answer) = answers.next().await {
+            let Ok((node, finding)) = answer else { return Reach::Unknown };
+            if let Some(Finding::Answers(tag)) = finding {
+                return Reach::By(node, UpstreamTag(tag));
+            }
+            findings.push(finding);
+        }
+        let is_own_sidecar = place.node == Some(me.tag);
+        judge_failure(&findings, is_own_sidecar || sees_cluster(cluster))
+    }
+
+    fn record(&self, route: &Route, place: ReplicaPlace, reach: Reach) {
+        let me = self.queries.cluster.me();
+        match reach {
+            // The usual path works again, so later requests need no survey.
+            Reach::By(node, _) if node == me || place.node.is_some() => {
+                self.by_place.locked().pop(&(route.id, place));
+            }
+            Reach::Gone if place.node.is_none_or(|node| node == me.tag) => {
+                if let Some(replica) = self.backends.backend(route).replicas.at_place(place) {
+                    replica.visitors.clear();
+                }
+            }
+            Reach::By(..) | Reach::Gone | Reach::Unknown => {}
+        }
+    }
+}
+
+/// Judges a replica that no node has reached. `has_asked_all` is whether no other node can have a path.
+fn judge_failure(findings: &[Option<Finding>], has_asked_all: bool) -> Reach {
+    let is_refused = findings.contains(&Some(Finding::Refuses));
+    let is_unanimous = has_asked_all && !findings.contains(&None);
+    if is_refused || is_unanimous { Reach::Gone } else { Reach::Unknown }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silence_is_a_loss_only_if_all_nodes_report_it() {
+        let [refuses, silent, lacks] = [Finding::Refuses, Finding::Silent, Finding::NotConfigured].map(Some);
+        for (findings, has_asked_all, expected) in [
+            (&[silent, lacks][..], true, Reach::Gone),
+            (&[silent, lacks], false, Reach::Unknown),
+            (&[silent, None], true, Reach::Unknown),
+            (&[lacks, None], true, Reach::Unknown),
+            (&[refuses, None], false, Reach::Gone),
+            // The node of a sidecar has died, or this node does not know that node yet.
+            (&[], true, Reach::Gone),
+            (&[], false, Reach::Unknown),
+        ] {
+            assert_eq!(judge_failure(findings, has_asked_all), expected, "{findings:?}");
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! Tests whether this node reaches a replica now.
+
+use super::Replica;
+use super::health_check::check;
+use super::reachability::is_local_resource_error;
+use ringway_os::clock;
+use std::io::ErrorKind;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProbeResult {
+    /// The replica accepts a connection, and gives its health check any answer.
+    Answers,
+    /// Nothing listens at the address.
+    Refuses,
+    /// The replica or the path to it has failed.
+    Silent,
+    /// This node lacks the resources for a connection.
+    Untested,
+}
+
+impl Replica {
+    /// Connects to the replica, and updates its health.
+    pub async fn probe(&self) -> ProbeResult {
+        let Some(http) = self.http() else { return ProbeResult::Untested };
+        if let Err(error) = http.test_connection().await {
+            if is_local_resource_error(&error) {
+                return ProbeResult::Untested;
+            }
+            self.record_unreachable(clock::now());
+            // A Unix socket's file may be missing.
+            let is_refused = matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound);
+            return if is_refused || self.is_abandoned() {
+                ProbeResult::Refuses
+            } else {
+                ProbeResult::Silent
+            };
+        }
+
+        self.record_response();
+        if let Some(path) = self.health_path() {
+            check(self, &path).await;
+        }
+        if self.is_answering() { ProbeResult::Answers } else { ProbeResult::Silent }
+    }
+}
