@@ -7,6 +7,7 @@ mod readme;
 mod schema;
 mod team;
 mod tutorial;
+mod web_hosts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
