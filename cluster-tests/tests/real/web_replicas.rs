@@ -2,15 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_tests::real::{Cluster, Plan, Route, http, ports, server, wait_until};
+use cluster_tests::real::{Cluster, Plan, Route, binaries, http, ports, server, wait_until};
 use http_body_util::Full;
 use hyper::Response;
 use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::TcpListener;
+use tokio::process::Command;
 use tokio::task::JoinHandle;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -348,5 +351,29 @@ async fn retire_waits_until_clients_are_idle() {
         .assert_stays_at(&replicas[0], &cluster)
         .await;
     let output = cluster.run_cli("a", &["retire", &replicas[0].url(), "--yes", "--wait"]).await.stdout;
-    assert!(output.trim_end().ends_with("has 0 sessions"), "{output}");
+    assert!(output.contains("has 0 sessions"), "{output}");
+}
+
+#[tokio::test]
+async fn retire_waits_for_the_clients_of_a_lost_node() {
+    let replicas = replicas::<2>().await;
+    let mut cluster = start(3, &web_route(&replicas)).await;
+    let url = cluster.node("b").url("/");
+    Visitor::of(&replicas[0], &url).await.visit(&url).await;
+    cluster.kill_and_detect("b").await.unwrap();
+
+    let mut retire = Command::new(binaries::ringway().await.unwrap());
+    retire.args([
+        "retire",
+        &replicas[0].url(),
+        "--yes",
+        "--wait",
+        "--admin",
+        &cluster.node("a").admin_url(""),
+    ]);
+    let mut retire = retire.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+    let mut lines = BufReader::new(retire.stdout.take().unwrap()).lines();
+    while !lines.next_line().await.unwrap().expect("the command waits").contains("forgotten web users") {}
+    cluster.run_cli("a", &["retire", &replicas[0].url(), "--yes", "--undo"]).await;
+    assert!(!retire.wait().await.unwrap().success(), "only the undo has ended the wait");
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_tests::real::{
-    Balancer, Cluster, Cost, Plan, Route, Upstream, http, prepared, server, upstream, wait_until,
+    Balancer, Cluster, Cost, Plan, Route, Upstream, binaries, http, prepared, server, upstream, wait_until,
 };
 use http_body_util::Full;
 use hyper::Response;
@@ -96,6 +96,35 @@ async fn cookie_keeps_its_replica_across_an_applications_routes() {
     for id in (0..20).map(|number| number.to_string()) {
         let issuer = replica_for(&cluster.node("a").url(&format!("/login?{id}")), "", "").await;
         assert_eq!(replica_for(&cluster.node("b").url("/api"), &id, "").await, issuer);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn keys_keep_their_replicas_through_upgrade_from_0_7_0() {
+    let (released, current) = (prepared::ringway("0.7.0").unwrap(), binaries::ringway().await.unwrap());
+    let replicas = [start_replica(0).await, start_replica(1).await];
+    let mut cluster =
+        Plan::nodes(3).program(released.clone()).config(routes(&replicas)).start().await.unwrap();
+    let mut clients = Vec::new();
+
+    for (program, name) in
+        [(&current, "a"), (&current, "b"), (&released, "a"), (&current, "c"), (&current, "a")]
+    {
+        for url in PATHS.iter().flat_map(|path| cluster.urls_at(path)) {
+            let (id, address) = (clients.len().to_string(), format!("192.0.2.{}", clients.len()));
+            let replica = replica_for(&format!("{url}?{id}"), "guest", &address).await;
+            clients.push((url[url.rfind('/').unwrap()..].to_owned(), id, address, replica));
+        }
+
+        cluster.drain(name, TIMEOUT).await.unwrap();
+        cluster.set_program(program.clone());
+        cluster.join(name).await.unwrap();
+        for (path, id, address, replica) in &clients {
+            for url in cluster.urls_at(path) {
+                assert_eq!(replica_for(&url, id, address).await, *replica, "{id} at {url}");
+            }
+        }
     }
 }
 

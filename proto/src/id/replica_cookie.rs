@@ -43,9 +43,9 @@ impl SealKeys {
         BASE64URL_NOPAD.encode(&self.seal_deterministically(CONTEXT, &plain))
     }
 
-    /// Returns `None` unless this cluster has sealed `text`.
-    pub fn open_replica_cookie(&self, text: &[u8]) -> Option<ReplicaCookie> {
-        let (_, plain) = self.open_deterministic(CONTEXT, &BASE64URL_NOPAD.decode(text).ok()?)?;
+    /// Returns the content of `text`, and the index of the secret that has sealed it.
+    pub fn open_replica_cookie(&self, text: &[u8]) -> Option<(ReplicaCookie, usize)> {
+        let (index, plain) = self.open_deterministic(CONTEXT, &BASE64URL_NOPAD.decode(text).ok()?)?;
         let (visitor, rest) = plain.split_first_chunk()?;
         let (replica, rest) = rest.split_first_chunk()?;
         let (server, rest) = rest.split_first_chunk()?;
@@ -54,7 +54,7 @@ impl SealKeys {
             server: UpstreamTag(u64::from_be_bytes(*server)),
             node: rest.first_chunk().map(|node| Tag(u32::from_be_bytes(*node))),
         };
-        Some(ReplicaCookie { visitor: u64::from_be_bytes(*visitor), place })
+        Some((ReplicaCookie { visitor: u64::from_be_bytes(*visitor), place }, index))
     }
 
     /// Returns a number for cookies' names, so that two clusters behind one host name keep their cookies apart.
@@ -84,13 +84,13 @@ mod tests {
     fn sealed_cookie_matches_golden_value() {
         assert_eq!(keys(&[1]).seal_replica_cookie(cookie(Some(Tag(4)))), GOLDEN);
     }
-    const GOLDEN: &str = "TODO";
+    const GOLDEN: &str = "GCBMn9eazvvSY4iag5Q8ar_JxS4D8Tf0ID7jmuuMcD0nOU_QuzD40Ur-9_E0Ixa8QrYRM3AzVEP6";
 
     #[test]
     fn opens_with_rotated_secret_but_not_foreign_one() {
         for cookie in [cookie(None), cookie(Some(Tag(4)))] {
             let text = keys(&[1]).seal_replica_cookie(cookie);
-            assert_eq!(keys(&[2, 1]).open_replica_cookie(text.as_bytes()), Some(cookie));
+            assert_eq!(keys(&[2, 1]).open_replica_cookie(text.as_bytes()), Some((cookie, 1)));
             assert_eq!(keys(&[2]).open_replica_cookie(text.as_bytes()), None);
         }
     }

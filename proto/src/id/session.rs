@@ -243,7 +243,7 @@ impl SealKeys {
         self.opened.iter().map(|count| count.load(Ordering::Relaxed))
     }
 
-    pub(super) fn count_id_opened_with_secret(&self, index: usize) {
+    pub fn count_id_opened_with_secret(&self, index: usize) {
         if index > 0 {
             self.opened[index].fetch_add(1, Ordering::Relaxed);
         }

@@ -10,6 +10,7 @@ use super::console::{Shell, TIMEOUT};
 /// Starts nginx, which answers with its host's number, and a node on each host.
 async fn start(route: &str) -> Shell {
     let mut shell = Shell::without_servers().await;
+    shell.run("printf '10.0.0.%s app.test\\n' 2 3 >hosts && mount --bind hosts /etc/hosts").await;
     shell.run("(umask 077; ringway secret | tee host{1,2,3}/cluster.key)").await;
     for number in 1..=3 {
         let dir = shell.dir.join(format!("host{number}"));
@@ -22,19 +23,31 @@ async fn start(route: &str) -> Shell {
         std::fs::write(dir.join("node.toml"), format!("edition = '2027.3'\n[[route]]\npath = '/'\n{route}"))
             .unwrap();
 
-        let node =
-            "--config node.toml --seed=10.0.0.{1,2,3}:7400 --secret-file cluster.key --listen 0.0.0.0:8080";
         let nginx = format!("nginx -e stderr -p {} -c nginx.conf", dir.display());
         shell.run(&format!("on host{number} {nginx} &>host{number}/nginx.log &")).await;
-        shell.run(&format!("on host{number} ringway node {node} &>host{number}/log &")).await;
+        start_node(&mut shell, number).await;
     }
+    wait_for_cluster(&mut shell).await;
+    shell
+}
+
+async fn start_node(shell: &mut Shell, number: u8) {
+    let flags =
+        "--config node.toml --seed=10.0.0.{1,2,3}:7400 --secret-file cluster.key --listen 0.0.0.0:8080";
+    shell
+        .run(&format!(
+            "on host{number} sh -c 'echo $$ >pid; exec ringway node \"$@\"' sh {flags} &>host{number}/log &"
+        ))
+        .await;
+}
+
+async fn wait_for_cluster(shell: &mut Shell) {
     wait_for("the cluster forms", TIMEOUT, async || {
         let status = shell.run("on host1 ringway status; curl -s http://10.0.0.{1,2,3}:3000; true").await;
         ensure!(status.contains("3 nodes are active") && status.ends_with("123"), "{status}");
         Ok(())
     })
     .await;
-    shell
 }
 
 /// Returns the replicas that answer at the three nodes, one digit each.
@@ -108,4 +121,29 @@ async fn client_stays_at_its_sidecar_until_that_stops_as_root() {
     shell.run("pid=$(<host1/nginx.pid); kill -KILL $pid; while kill -0 $pid; do sleep 0.1; done").await;
     let moved = at_all_nodes(&mut shell, "-b jar -c jar").await;
     assert!(moved == "222" || moved == "333", "{moved}");
+}
+
+#[tokio::test]
+#[ignore = "needs root and nginx"]
+async fn address_that_has_left_dns_outlasts_a_rolling_restart_as_root() {
+    let mut shell = start("upstream = 'http://app.test:3000'\nprotocol = 'http'").await;
+    let jar = "-b jar -c jar";
+    let replicas = at_all_nodes(&mut shell, jar).await;
+    let remaining = if replicas == "222" { "3" } else { "2" };
+    shell.run(&format!("echo '10.0.0.{remaining} app.test' >hosts")).await;
+    wait_for("the address gets no new clients", TIMEOUT, async || {
+        let newcomers = at_all_nodes(&mut shell, "").await + &at_all_nodes(&mut shell, "").await;
+        ensure!(newcomers == remaining.repeat(6), "{newcomers}");
+        Ok(())
+    })
+    .await;
+
+    for number in 1..=3 {
+        shell
+            .run(&format!("pid=$(<host{number}/pid); kill $pid; while kill -0 $pid; do sleep 0.1; done"))
+            .await;
+        start_node(&mut shell, number).await;
+        wait_for_cluster(&mut shell).await;
+        assert_eq!(at_all_nodes(&mut shell, jar).await, replicas);
+    }
 }

@@ -2,7 +2,6 @@
 
 use super::Admin;
 use super::query::QueryError;
-use ringway_config::ServedRoutes;
 use ringway_gateway::cluster_queries::upstreams::UpstreamStatus;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -26,19 +25,20 @@ pub(super) async fn list_upstreams(admin: &Admin, is_cluster_scope: bool) -> Val
     } else {
         (admin.queries.own_upstreams(), BTreeSet::new())
     };
-    let routes = admin.backends.served_routes();
     let retired = admin.retired.snapshot().into_iter();
     json!({
-        "upstreams": upstreams.iter().map(|upstream| upstream_json(upstream, &routes)).collect::<Vec<_>>(),
+        "upstreams": upstreams.iter().map(|upstream| upstream_json(admin, upstream)).collect::<Vec<_>>(),
         // Upstreams that operators have retired, even if no node currently has them.
         "retired": retired.map(|entry| json!({ "upstream": entry.url, "address": entry.address })).collect::<Vec<_>>(),
         "unreachable": unreachable,
     })
 }
 
-fn upstream_json(upstream: &UpstreamStatus, routes: &ServedRoutes) -> Value {
+fn upstream_json(admin: &Admin, upstream: &UpstreamStatus) -> Value {
     let UpstreamStatus { all, nodes } = upstream;
+    let routes = admin.backends.served_routes();
     let route = routes.iter().find(|route| route.path == *all.route);
+    let incomplete_for = route.map(|route| admin.web.counts_incomplete_for(route)).unwrap_or_default();
     let nodes = nodes.iter().map(|(name, report)| {
         json!({
             "name": name,
@@ -55,6 +55,7 @@ fn upstream_json(upstream: &UpstreamStatus, routes: &ServedRoutes) -> Value {
         "address": all.address,
         "state": all.state.as_str(),
         "sessions": all.sessions,
+        "sessions_incomplete_for_s": incomplete_for.as_millis().div_ceil(1_000),
         "last_error": all.last_error,
         "nodes": nodes.collect::<Vec<_>>(),
     })

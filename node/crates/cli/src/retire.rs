@@ -30,6 +30,8 @@ struct RetireImpact {
     sessions: u64,
     /// The part of `sessions` that belongs to plain HTTP routes.
     web_sessions: u64,
+    /// For how many seconds `sessions` may lack the web users of a node that has stopped.
+    incomplete_for_s: u64,
     routes: BTreeSet<String>,
     /// Routes that have no other server in service.
     unserved_routes: BTreeSet<String>,
@@ -54,6 +56,10 @@ impl RetireImpact {
                 .filter(|row| row["protocol"] == "http")
                 .filter_map(|row| row["sessions"].as_u64())
                 .sum(),
+            incomplete_for_s: targets()
+                .filter_map(|row| row["sessions_incomplete_for_s"].as_u64())
+                .max()
+                .unwrap_or(0),
             unserved_routes: routes.difference(&served).cloned().collect(),
             are_retired: targets().all(|row| row["state"] == "retired"),
             routes,
@@ -100,7 +106,7 @@ async fn wait_until_unused(args: &RetireArgs, admin: &AdminClient) -> anyhow::Re
     let mut answered = Instant::now();
     loop {
         let response = admin.fetch(Method::GET, "/v1/upstreams", String::new()).await?;
-        let RetireImpact { sessions, are_retired, .. } = RetireImpact::new(args, &response);
+        let RetireImpact { sessions, incomplete_for_s, are_retired, .. } = RetireImpact::new(args, &response);
         if !is_retired(args, &response) {
             bail!("{} was put back into service meanwhile", target_name(args));
         }
@@ -108,6 +114,12 @@ async fn wait_until_unused(args: &RetireArgs, admin: &AdminClient) -> anyhow::Re
             let line = json!({ "upstream": args.url, "address": args.address, "sessions": sessions });
             let text = format!("{} has {}", target_name(args), table::count(sessions, "session"));
             table::print_line(&if args.admin.json { line.to_string() } else { text });
+            if sessions == 0 && incomplete_for_s > 0 && !args.admin.json {
+                let time = table::duration_cell(Some(incomplete_for_s));
+                table::print_line(&format!(
+                    "nodes have started or stopped, and may have forgotten web users; waiting {time} for those users to return"
+                ));
+            }
             last = Some(sessions);
         }
         let silent = table::cells(&response["unreachable"]);
@@ -115,7 +127,7 @@ async fn wait_until_unused(args: &RetireArgs, admin: &AdminClient) -> anyhow::Re
             answered = Instant::now();
         }
         match sessions {
-            0 if silent.is_empty() && are_retired => return Ok(()),
+            0 if silent.is_empty() && are_retired && incomplete_for_s == 0 => return Ok(()),
             0 if answered.elapsed() > RETIRE_SILENCE_MAX => {
                 bail!("these nodes don't answer, and may have sessions there: {}", silent.join(", "))
             }

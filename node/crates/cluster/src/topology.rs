@@ -19,6 +19,8 @@ pub struct Topology {
     /// The index in the view of each node on the ring.
     pub(super) on_ring: Vec<usize>,
     pub(super) since: Instant,
+    /// The time of the last change of a node or a verdict. Unlike `since`, this includes deaths that gossip has not shown.
+    pub changed_at: Instant,
 }
 
 impl Topology {
@@ -26,7 +28,7 @@ impl Topology {
         let sessions = view.nodes().iter().map(|_| AtomicU32::new(0)).collect();
         let ring = Ring::new(&view);
         let on_ring = ring.nodes().iter().filter_map(|node| view.index_of(*node)).collect();
-        Self { view, ring, succession, sessions, on_ring, since }
+        Self { view, ring, succession, sessions, on_ring, since, changed_at: Instant::now() }
     }
 
     pub(super) fn set_load(&self, node: NodeRef, sessions: u32) {

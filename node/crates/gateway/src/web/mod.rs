@@ -28,6 +28,7 @@ use ringway_runtime::{BoxFuture, boxed};
 use ringway_upstream::Replica;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+use std::time::Duration;
 use survey::Surveys;
 
 #[derive(Debug)]
@@ -85,6 +86,15 @@ impl Web {
             Reach::Gone => Some(false),
             Reach::Unknown => None,
         }
+    }
+
+    /// Returns how long a route's counts may still lack clients. A node takes its counts along when it stops, and this node
+    /// knows only when the set of nodes has last changed.
+    pub fn counts_incomplete_for(&self, route: &Route) -> Duration {
+        if !route.sets_replica_cookie && !Bindings::applies_to(route) {
+            return Duration::ZERO;
+        }
+        route.idle_timeout.saturating_sub(self.cluster.topology().changed_at.elapsed())
     }
 
     fn sample_visitors(&self) -> VisitorSamples {

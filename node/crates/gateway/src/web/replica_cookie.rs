@@ -4,7 +4,7 @@
 //! [`ReplicaCookie`]. On a route with a named cookie, a dot and a digest of the application's id follow, which show whether
 //! the client has got another id elsewhere since.
 
-use hyper::header::{CACHE_CONTROL, HeaderName, HeaderValue};
+use hyper::header::{CACHE_CONTROL, HeaderValue};
 use proto::id::{ReplicaCookie, ReplicaPlace, RouteId, SealKeys};
 use ringway_decisions::ring::Position;
 use ringway_http::headers::{Headers, name};
@@ -12,9 +12,8 @@ use ringway_http::{cookies, forwarded};
 use smallvec::SmallVec;
 
 const NAME_PREFIX: &str = "ringway-replica-";
-/// Caches that know these headers ignore `Cache-Control`.
-const TARGETED_CACHE_CONTROLS: [HeaderName; 2] =
-    [HeaderName::from_static("cdn-cache-control"), HeaderName::from_static("surrogate-control")];
+/// Caches that know a header with one of these endings ignore `Cache-Control`.
+const CACHE_OVERRIDES: [&str; 4] = ["-cache-control", "surrogate-control", "edge-control", "x-accel-expires"];
 
 /// The part of an application's id that Ringway's cookie repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +30,8 @@ impl From<Position> for KeyDigest {
 pub(super) struct Presented {
     /// The number in the cookie's name.
     number: u32,
+    /// The index of the secret that has sealed the cookie.
+    pub(super) secret: usize,
     pub(super) content: ReplicaCookie,
     pub(super) key: Option<KeyDigest>,
 }
@@ -52,8 +53,8 @@ impl ReplicaCookies {
         let all = cookies::sent(request).filter_map(|cookie| {
             let number = name_number(cookie.name)?;
             let mut parts = cookie.value.splitn(2, |byte| *byte == b'.');
-            let content = keys.open_replica_cookie(parts.next()?)?;
-            Some(Presented { number, content, key: parts.next().and_then(parse_hex).map(KeyDigest) })
+            let (content, secret) = keys.open_replica_cookie(parts.next()?)?;
+            Some(Presented { number, secret, content, key: parts.next().and_then(parse_hex).map(KeyDigest) })
         });
         Self { own_number, is_https, all: all.collect() }
     }
@@ -113,7 +114,7 @@ impl ReplicaCookies {
 /// Opens the value of a cookie, for an operator.
 pub fn open_cookie_value(value: &str, keys: &SealKeys) -> Option<ReplicaPlace> {
     let sealed = value.split('.').next()?;
-    Some(keys.open_replica_cookie(sealed.as_bytes())?.place)
+    Some(keys.open_replica_cookie(sealed.as_bytes())?.0.place)
 }
 
 fn name_number(name: &[u8]) -> Option<u32> {
@@ -145,9 +146,7 @@ fn make_private(response: &mut Headers) {
         }
     }
     response.insert(CACHE_CONTROL, HeaderValue::from_bytes(&line).expect("parts of a valid value"));
-    for name in TARGETED_CACHE_CONTROLS {
-        response.remove(name);
-    }
+    response.retain(|name| !CACHE_OVERRIDES.iter().any(|ending| name.as_str().ends_with(ending)));
 }
 
 #[cfg(test)]

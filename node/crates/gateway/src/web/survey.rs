@@ -17,6 +17,7 @@ use ringway_config::Route;
 use ringway_runtime::MutexExt;
 use ringway_upstream::ProbeResult;
 use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -35,11 +36,15 @@ pub(crate) enum Reach {
 }
 
 /// One node's answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Finding {
-    /// Holds the node's tag for the replica.
-    Answers(u64),
+    /// Says how the node knows the replica.
+    Answers {
+        tag: u64,
+        upstream: String,
+        address: Option<SocketAddr>,
+    },
     Refuses,
     Silent,
     NotConfigured,
@@ -85,7 +90,11 @@ impl Surveys {
         backend.replicas.wait_resolved().await;
         let Some(replica) = backend.replicas.at_place(place) else { return Some(Finding::NotConfigured) };
         match replica.probe().await {
-            ProbeResult::Answers => Some(Finding::Answers(replica.tag().0)),
+            ProbeResult::Answers => Some(Finding::Answers {
+                tag: replica.tag().0,
+                upstream: replica.upstream.name().to_string(),
+                address: replica.address,
+            }),
             ProbeResult::Refuses => Some(Finding::Refuses),
             ProbeResult::Silent => Some(Finding::Silent),
             ProbeResult::Untested => None,
@@ -144,7 +153,11 @@ impl Surveys {
         let mut findings = Vec::new();
         while let Some(answer) = answers.next().await {
             let Ok((node, finding)) = answer else { return Reach::Unknown };
-            if let Some(Finding::Answers(tag)) = finding {
+            if let Some(Finding::Answers { tag, upstream, address }) = finding {
+                // The peer has watched an address since it left DNS. This node keeps it too, in case that peer stops.
+                if address.is_some_and(|address| !address.ip().is_loopback()) {
+                    self.backends.backend(route).replicas.find(&upstream, address);
+                }
                 return Reach::By(node, UpstreamTag(tag));
             }
             findings.push(finding);
@@ -183,18 +196,19 @@ mod tests {
 
     #[test]
     fn silence_is_a_loss_only_if_all_nodes_report_it() {
-        let [refuses, silent, lacks] = [Finding::Refuses, Finding::Silent, Finding::NotConfigured].map(Some);
+        let (refuses, silent) = (|| Some(Finding::Refuses), || Some(Finding::Silent));
+        let lacks = || Some(Finding::NotConfigured);
         for (findings, has_asked_all, expected) in [
-            (&[silent, lacks][..], true, Reach::Gone),
-            (&[silent, lacks], false, Reach::Unknown),
-            (&[silent, None], true, Reach::Unknown),
-            (&[lacks, None], true, Reach::Unknown),
-            (&[refuses, None], false, Reach::Gone),
+            (vec![silent(), lacks()], true, Reach::Gone),
+            (vec![silent(), lacks()], false, Reach::Unknown),
+            (vec![silent(), None], true, Reach::Unknown),
+            (vec![lacks(), None], true, Reach::Unknown),
+            (vec![refuses(), None], false, Reach::Gone),
             // The node of a sidecar has died, or this node does not know that node yet.
-            (&[], true, Reach::Gone),
-            (&[], false, Reach::Unknown),
+            (vec![], true, Reach::Gone),
+            (vec![], false, Reach::Unknown),
         ] {
-            assert_eq!(judge_failure(findings, has_asked_all), expected, "{findings:?}");
+            assert_eq!(judge_failure(&findings, has_asked_all), expected, "{findings:?}");
         }
     }
 }

@@ -43,10 +43,15 @@ impl<'a> Visit<'a> {
         let backend = web.backends.backend(route);
         backend.replicas.wait_resolved().await;
 
-        let cookies = ReplicaCookies::read(&request.headers, route.id, &web.cluster.seal_keys());
+        let keys = web.cluster.seal_keys();
+        let cookies = ReplicaCookies::read(&request.headers, route.id, &keys);
         let mut cookie = None;
         if route.sets_replica_cookie {
             cookie = cookies.choose(|place| backend.replicas.at_place(place).is_some());
+        }
+        // A browser keeps a replaced cookie, which must not count as a use of its secret.
+        if let Some(followed) = cookie {
+            keys.count_id_opened_with_secret(followed.secret);
         }
         Self { web, request, backend, cookies, cookie }
     }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::routed_request::tests::headers;
+use hyper::header::HeaderName;
 use proto::id::{ClusterSecret, UpstreamTag};
 use std::collections::BTreeMap;
 
@@ -9,6 +9,12 @@ const LOGIN: RouteId = RouteId(0x200);
 fn keys(seeds: &[u8]) -> SealKeys {
     let secrets: Vec<_> = seeds.iter().map(|seed| ClusterSecret::from_entropy([*seed; 32])).collect();
     SealKeys::new(&secrets, "ringway")
+}
+
+fn headers<const LEN: usize>(pairs: [(&'static str, &'static str); LEN]) -> Headers {
+    Headers::from_iter(
+        pairs.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value))),
+    )
 }
 
 fn place(server: u64) -> ReplicaPlace {
