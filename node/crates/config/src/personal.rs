@@ -35,6 +35,7 @@ impl Route {
     pub fn personal(&self) -> Personal {
         let Self {
             covers_below: _,
+            sets_replica_cookie: _,
             account_texts: _,
             yields_to_specific: _,
             streams_slow_responses: _,
