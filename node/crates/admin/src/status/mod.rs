@@ -22,10 +22,12 @@ use super::node_query::NodeQuery;
 use super::{Admin, callers, membership};
 use clues::Clues;
 use problem::{Kind, Problems};
-use proto::id::Principal;
+use proto::id::{NodeName, Principal};
+use proto::wire::Phase;
 use ringway_admin_api::{BackupStatus, FailedRequest, NodeList, Problem, Status, Survival, name_any};
 use ringway_config::Route;
 use ringway_config::on_all_interfaces;
+use ringway_gateway::backends::quorum::SharedRoutes;
 use ringway_gateway::failures::{self, Streak};
 use ringway_metrics::ProblemLabels;
 use ringway_text::join_list;
@@ -42,6 +44,8 @@ pub(super) struct NodeStatus {
     links: Option<Links>,
     backup: Option<BackupStatus>,
     clues: Clues,
+    /// Whether the node is parked, and has routes that need no quorum.
+    serves_without_quorum: bool,
 }
 
 /// Returns this node's list. A problem without `nodes` is the node's own, and callers are hashes.
@@ -78,6 +82,9 @@ async fn complete(admin: &Admin, mut problems: Problems) -> NodeStatus {
         links: Some(Links::of_node(admin)),
         backup,
         clues: Clues::of_node(admin),
+        serves_without_quorum: admin.cluster.phase() == Phase::Active
+            && admin.cluster.is_parked()
+            && admin.backends.shared_routes() != SharedRoutes::None,
     }
 }
 
@@ -89,13 +96,17 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
     let mut all_clues = Vec::new();
     let mut all_streaks = Vec::new();
     let mut all_links = BTreeMap::new();
-    for (node, NodeStatus { problems, streaks, links, backup, clues }) in answers {
+    let mut without_quorum = Vec::new();
+    for (node, NodeStatus { problems, streaks, links, backup, clues, serves_without_quorum }) in answers {
         // 0.6.0 lists every ordinary failure as `many_errors`.
         for mut problem in problems.into_iter().filter(|problem| !Kind::ManyErrors.is(problem)) {
             if problem.nodes.is_empty() {
                 problem.nodes.push(node.to_string());
             }
             reported.push(problem);
+        }
+        if serves_without_quorum {
+            without_quorum.push(node.clone());
         }
         backups.extend(backup);
         all_clues.push((node.to_string(), clues));
@@ -128,7 +139,7 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
     let survival = survival::compute(admin.cluster.topology().view.nodes(), all_links, &problems);
     Status {
         health: problems.first().map_or("ok", |worst| &worst.severity).to_owned(),
-        summary: summarize(&list, &problems, &survival),
+        summary: summarize(&list, &problems, &survival, &without_quorum),
         survival: Some(survival),
         problems,
         backup: backups.into_iter().max_by_key(|backup| (backup.failing, backup.lag_s)),
@@ -168,7 +179,12 @@ pub(super) async fn update_metric(admin: &Admin) {
     }
 }
 
-fn summarize(list: &NodeList, problems: &[Problem], survival: &Survival) -> String {
+fn summarize(
+    list: &NodeList,
+    problems: &[Problem],
+    survival: &Survival,
+    without_quorum: &[NodeName],
+) -> String {
     let active =
         list.nodes.iter().filter(|node| node.phase == "active" && !node.parked && !node.silent).count();
     let found = match problems.len() {
@@ -177,6 +193,12 @@ fn summarize(list: &NodeList, problems: &[Problem], survival: &Survival) -> Stri
         count => format!("{count} problems"),
     };
     let nodes = match active {
+        0 if !without_quorum.is_empty() => {
+            format!(
+                "No node has a quorum, but shared servers are still served by {}",
+                join_list(without_quorum)
+            )
+        }
         1 => "1 node is active, so a restart interrupts the service".to_owned(),
         2.. if survival.drain_risks.is_empty() => {
             format!("{active} nodes are active, and any one of them may be drained and restarted")
