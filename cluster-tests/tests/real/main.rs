@@ -76,6 +76,7 @@ mod prepare;
 mod principals;
 mod promtool;
 mod proxies;
+mod proxy_protocol;
 mod readiness;
 mod redaction;
 mod released;

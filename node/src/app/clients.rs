@@ -82,6 +82,7 @@ impl ClientService {
             cluster: cluster.clone(),
             sessions: components.sessions.clone(),
             connections: connections.clone(),
+            proxy_senders: listener.proxy_senders.clone(),
             drain_signal: drain_signal.clone(),
             metrics: metrics.clone(),
             events: components.events.clone(),

@@ -41,6 +41,7 @@ impl Sockets {
             config.tls.clone().map(ServerTls::open).transpose().context("tls")?.unzip();
         let clients = front::bind(config.listen, config.limits, tls).await;
         let clients = clients.with_context(|| listen_context(config.listen))?;
+        clients.proxy_senders.configure(config);
 
         let limits = Limits {
             connections_max: ADMIN_CONNECTIONS_MAX,
@@ -48,8 +49,10 @@ impl Sockets {
             ..config.limits
         };
         let operators = front::bind(config.admin, limits, None).await;
-        let operators =
+        let mut operators =
             operators.with_context(|| format!("admin {} (change it with --admin)", config.admin))?;
+        // Some balancers also send the PROXY protocol with their checks of `/readyz`.
+        operators.proxy_senders = clients.proxy_senders.clone();
 
         let endpoint = PeerEndpoint::bind(peer, &config.secrets, &config.cluster, &config.name);
         let (endpoint, control) = endpoint.with_context(|| peer_context(peer))?;

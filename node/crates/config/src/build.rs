@@ -139,6 +139,8 @@ fn read_config(
     let audit = audit::read(table, config_file.and_then(Path::parent), errors);
 
     let trusted_proxies = auth::read_trusted_proxies(table.take_strings("trusted_proxies", errors), errors);
+    let accepts_proxy_protocol =
+        table.take_boolean("proxy_protocol", errors).is_some_and(|setting| setting.value);
     let replace_in_turns =
         table.take_boolean("replace_in_turns", errors).is_some_and(|setting| setting.value);
     let isolated = table.take_boolean("isolated", errors).filter(|setting| setting.value);
@@ -204,6 +206,7 @@ fn read_config(
         allowed_hosts,
         allowed_origins,
         trusted_proxies,
+        accepts_proxy_protocol,
         peers_behind_proxy,
         replace_in_turns,
         takeover_after,

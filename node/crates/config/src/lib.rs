@@ -188,6 +188,8 @@ pub struct Config {
     pub private: HiddenResources,
     /// Proxies whose headers about the caller are trusted.
     pub trusted_proxies: Vec<IpNet>,
+    /// Whether the trusted proxies may name their clients in the PROXY protocol.
+    pub accepts_proxy_protocol: bool,
     /// Whether nodes connect through a proxy, which may refuse connections while the node behind it is alive.
     pub peers_behind_proxy: bool,
     /// Whether this process asks an earlier one at its address on the proxy to leave.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The settings that tie a node to its host, its cluster or its operators.
-const IGNORED_KEYS: [&str; 20] = [
+const IGNORED_KEYS: [&str; 21] = [
     "admin_token_file",
     "advertise",
     "allowed_hosts",
@@ -22,6 +22,7 @@ const IGNORED_KEYS: [&str; 20] = [
     "log_format",
     "otlp",
     "peers_behind_proxy",
+    "proxy_protocol",
     "secret_file",
     "seeds",
     "state_dir",

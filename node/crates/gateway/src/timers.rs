@@ -40,6 +40,8 @@ pub(crate) const ACCEPT_GRACE: Duration = Duration::from_millis(100);
 pub(crate) const HTTP2_PING_TIME: Duration = Duration::from_secs(20);
 /// When the port closes, a connection that is in its TLS handshake or was just used gets this long to send a request.
 pub(crate) const PORT_CLOSE_GRACE: Duration = Duration::from_secs(1);
+/// The pause before looking again at an incomplete PROXY header, which is rare: balancers send it in one segment.
+pub(crate) const PROXY_HEADER_POLL: Duration = Duration::from_millis(20);
 /// Timeout for sending a connection's rejection, and again for draining the client's input.
 pub(crate) const REJECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest wait from a request's first byte to its last. Slower requests go to hyper, where the regular timeouts apply.

@@ -12,7 +12,7 @@ use ringway_config::{self as config, Config, ConfigErrors, FixedSetting, Flags, 
 use ringway_gateway::authenticator::Authenticator;
 use ringway_gateway::drain_signal::DrainSignal;
 use ringway_gateway::events::{Event, Events};
-use ringway_gateway::front::{ConnectionTable, Front};
+use ringway_gateway::front::{ConnectionTable, Front, ProxySenders};
 use ringway_gateway::sessions::Sessions;
 use ringway_http::budget::BUDGET;
 use ringway_metrics::Metrics;
@@ -61,6 +61,7 @@ pub struct Reloader {
     pub metrics: Arc<Metrics>,
     pub sessions: Arc<Sessions>,
     pub connections: Arc<ConnectionTable>,
+    pub proxy_senders: Arc<ProxySenders>,
     pub events: Arc<Events>,
 }
 
@@ -145,6 +146,7 @@ impl Reloader {
         (self.protect_admin)(&config).map_err(|error| config_error(&format!("{error:#}")))?;
         ringway_log::change_logging(&config.log, config.log_format).map_err(|error| config_error(&error))?;
         self.connections.set_limits(config.limits);
+        self.proxy_senders.configure(&config);
         self.cluster.set_takeover_after(config.takeover_delay(self.peers.own_address().ip()));
         self.drain_signal.set_timeout(config.drain_timeout);
         BUDGET.set_limit(config.buffered_len_max);

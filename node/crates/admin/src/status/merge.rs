@@ -99,7 +99,11 @@ fn explains(cause: &Problem, effect: &Problem) -> bool {
             && reason == FailureReason::ToolError)
         || (Kind::StateUnsaved.is(cause) && reason == FailureReason::StateUnavailable);
     let is_listed = CAUSES.iter().any(|(kind, explained)| kind.is(cause) && *explained == reason);
+    // The warning adds nothing if no client is served.
+    let is_outage = Kind::RequestsFailing.is(cause)
+        && cause.failures.as_ref().is_some_and(|total| total.reason == reason.word());
     (is_of_server && cause.subject == effect.subject)
+        || (is_outage && Kind::ProxyRefused.is(effect))
         || (is_listed && effect.nodes.iter().all(|node| cause.nodes.contains(node)))
 }
 

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// From this number on, failures in a row are no accident.
-const REPEATS: usize = 3;
+pub(super) const REPEATS: usize = 3;
 /// The same for the errors that users often cause themselves.
 const MISTAKES: usize = 6;
 
@@ -175,7 +175,7 @@ fn weigh(reason: FailureReason, step: Step) -> Evidence {
         (Blame::Gateway | Blame::Server, _) => Evidence::Proof,
         (_, Reason::NotConnected | Reason::AccessWithdrawn) => Evidence::None,
         (_, Reason::ServerError) if matches!(step, Step::Open | Step::List) => Evidence::Hint,
-        (_, Reason::ServerRefused) => Evidence::Refusal,
+        (_, Reason::ServerRefused | Reason::ProxyRefused) => Evidence::Refusal,
         (_, Reason::Unanswered | Reason::ListSlow) => Evidence::Hint,
         (_, Reason::Unauthorized | Reason::Forbidden | Reason::NoRoute | Reason::TlsRefused) => {
             Evidence::Refusal

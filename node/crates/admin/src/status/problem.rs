@@ -46,6 +46,7 @@ kinds! {
     NodeDraining = "node_draining", WARNING;
     LinkRelayed = "link_relayed", WARNING;
     PortLocal = "port_local", WARNING;
+    ProxyRefused = "proxy_refused", WARNING;
     SeedUnusable = "seed_unusable", WARNING;
     FileRefused = "file_refused", WARNING;
     RestartWouldFail = "restart_would_fail", WARNING;

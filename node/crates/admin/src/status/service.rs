@@ -6,7 +6,7 @@ use crate::Admin;
 use proto::wire::{ReplicaReport, ReplicaState};
 use ringway_admin_api::FailureTotal;
 use ringway_config::{Route, ServedRoutes, ShadowedRoute, redacted};
-use ringway_gateway::failures::{self, FailureCount};
+use ringway_gateway::failures::{self, FailureCount, FailureReason};
 use ringway_os::Fault;
 
 pub(super) fn check(admin: &Admin, problems: &mut Problems) {
@@ -41,7 +41,7 @@ pub(super) fn check(admin: &Admin, problems: &mut Problems) {
             };
             let cause =
                 format!("the keys of {} can't be fetched, so {effect}: {cause}", redacted(&jwt.issuer));
-            problems.add(kind, cause, failures::FailureReason::KeysUnknown.remedy());
+            problems.add(kind, cause, FailureReason::KeysUnknown.remedy());
         }
         if let Some(keys) =
             front.auth().api_keys(route).filter(|keys| keys.snapshot().is_empty() && route.jwt().is_none())
@@ -114,15 +114,16 @@ pub(super) fn name_replica(ReplicaReport { upstream, address, .. }: &ReplicaRepo
 /// [rule of outcomes](outcomes).
 fn check_failures(counts: &[FailureCount], routes: &ServedRoutes, problems: &mut Problems) {
     for FailureCount { route, reason, count, callers, cause } in counts {
-        if reason.blame().is_ordinary() {
+        let kind = if !reason.blame().is_ordinary() {
+            Kind::RequestsFailing
+        } else if *reason == FailureReason::ProxyRefused && *count >= outcomes::REPEATS as u64 {
+            // The sender may be one of several balancers, or only a stranger.
+            Kind::ProxyRefused
+        } else {
             continue;
-        }
+        };
         let settings = routes.iter().find(|served| Some(&served.path) == route.as_ref()).map(AsRef::as_ref);
-        let problem = problems.add(
-            Kind::RequestsFailing,
-            cause,
-            outcomes::remedy(reason.remedy_for(settings), settings),
-        );
+        let problem = problems.add(kind, cause, outcomes::remedy(reason.remedy_for(settings), settings));
         problem.subject.clone_from(route);
         let callers = callers.iter().map(ToString::to_string).collect();
         problem.failures =

@@ -134,6 +134,9 @@ pub(crate) const NODE: &[Key] = &[
         "Addresses and networks whose caller and `X-Forwarded-*` headers are trusted.",
     )
     .default("this machine"),
+    key("proxy_protocol", Boolean, "Whether `trusted_proxies` may send the PROXY protocol.")
+        .default("`false`")
+        .see("docs/deployment.md#tcp-balancers"),
     key("takeover_after", Text, "How long a silent node keeps its sessions; 1.5s to 5m.")
         .default("`10s` with stdio, HTTP+SSE or sidecar servers, otherwise `1.5s`")
         .see("docs/failover.md#short-silences"),

@@ -22,6 +22,7 @@ use ringway_mcp::{self as mcp, MessageSummary, ResponseOutcome};
 use ringway_os::clock;
 use ringway_runtime::MutexExt;
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 use streaks::Streaks;
@@ -119,6 +120,13 @@ impl Failure {
 
     pub(crate) fn client_left() -> Self {
         Self::new(FailureReason::Unanswered, "The client left before the server had answered")
+    }
+
+    /// Counts as a user's failure, since a balancer passes on users whose requests are never read.
+    pub(crate) fn proxy_refused(from: IpAddr) -> Self {
+        let cause =
+            format!("{} sends the PROXY protocol, which is not accepted from it", from.to_canonical());
+        Self { is_from_user: true, ..Self::new(FailureReason::ProxyRefused, cause) }
     }
 
     pub(crate) fn too_large(len_max: usize) -> Self {

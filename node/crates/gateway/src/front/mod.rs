@@ -22,6 +22,7 @@ mod tools;
 pub use crate::front::state::{Front, FrontParts};
 pub use connection::fast_path::take_request;
 pub use connection::listener::{Listener, bind};
+pub use connection::proxy_protocol::ProxySenders;
 pub use members::MemberGateway;
 pub use request::host::AllowedHosts;
 use ringway_http::request::Request;

@@ -1,6 +1,7 @@
-//! Rejects a connection before any request: the node is at its limit, or the client is too slow or doesn't use TLS.
-//! Also drains the client's input, because closing with unread data would reset the connection and lose the response.
+//! Rejects a connection before any request: the node is at its limit, or the client is too slow or speaks another
+//! protocol. Also drains the client's input, because closing with unread data would reset the connection and lose the response.
 
+use super::proxy_protocol;
 use super::table::LimitReached;
 use crate::failures::{Attempt, Failure, FailureReason};
 use crate::timers::REJECT_TIMEOUT;
@@ -8,6 +9,7 @@ use hyper::StatusCode;
 use hyper::header::{self, HeaderValue};
 use ringway_http::body::full;
 use ringway_http::response::Response;
+use std::net::IpAddr;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 #[derive(Clone, Copy, Debug)]
@@ -17,14 +19,19 @@ pub(in crate::front) enum EarlyReject {
     NotTls {
         is_mcp_client: bool,
     },
+    /// This address sends the PROXY protocol, but may not.
+    ProxyHeader(IpAddr),
     SlowHead,
 }
 
 impl EarlyReject {
     /// Reads the start of a plaintext request, whose first byte has arrived.
-    pub(in crate::front) async fn not_tls(mut stream: impl AsyncRead + Unpin) -> Self {
+    pub(in crate::front) async fn not_tls(mut stream: impl AsyncRead + Unpin, from: IpAddr) -> Self {
         let mut head = Vec::with_capacity(8 * 1_024);
         let _ = stream.read_buf(&mut head).await;
+        if proxy_protocol::has_signature(&head) {
+            return Self::ProxyHeader(from);
+        }
         Self::NotTls { is_mcp_client: String::from_utf8_lossy(&head).contains("text/event-stream") }
     }
 
@@ -69,6 +76,7 @@ impl EarlyReject {
             Self::Full(_) => FailureReason::Overloaded,
             Self::NotTls { is_mcp_client: true } => FailureReason::NoRoute,
             Self::NotTls { is_mcp_client: false } => FailureReason::InvalidRequest,
+            Self::ProxyHeader(from) => return Failure::proxy_refused(from).record(Attempt::default()),
             Self::SlowHead => return,
         };
         let mut failure = Failure::new(reason, self.status_and_text().1.trim_end());
@@ -93,6 +101,10 @@ impl EarlyReject {
                 "connection limit for this client reached (max_connections_per_client)\n",
             ),
             Self::NotTls { .. } => (StatusCode::BAD_REQUEST, "this port speaks TLS: use https://\n"),
+            Self::ProxyHeader(_) => (
+                StatusCode::BAD_REQUEST,
+                "the PROXY protocol is not accepted from this address (proxy_protocol, trusted_proxies)\n",
+            ),
             Self::SlowHead => (
                 StatusCode::REQUEST_TIMEOUT,
                 "the request headers were not complete in time (header_timeout)\n",

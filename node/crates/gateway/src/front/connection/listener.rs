@@ -2,8 +2,9 @@
 //! admitted or evicted.
 
 use super::accept_queue::{AcceptQueue, BACKLOG};
+use super::proxy_protocol::{self, ProxySenders};
 use super::server::Server;
-use super::table::{ConnectionTable, RequestGuard};
+use super::table::{ConnectionPermit, ConnectionTable, RequestGuard};
 use crate::failures::{Attempt, Failure, FailureReason};
 use crate::timers::{ACCEPT_GRACE, ACCEPT_RETRY, TCP_PROBE_AFTER, TCP_PROBE_EVERY};
 use ringway_config::Limits;
@@ -12,8 +13,8 @@ use ringway_http::response::Response;
 use ringway_http::tls::server::ServerTls;
 use ringway_metrics::{Counter, Gauge};
 use ringway_os::sys;
-use ringway_runtime::boxed;
 use ringway_runtime::cores::{CoreBalancer, Prefer};
+use ringway_runtime::{awake, boxed, out_of_line};
 use socket2::{SockRef, TcpKeepalive};
 use std::future::Future;
 use std::io;
@@ -30,6 +31,7 @@ pub struct Listener {
     table: Arc<ConnectionTable>,
     tls: Option<ServerTls>,
     pub addr: SocketAddr,
+    pub proxy_senders: Arc<ProxySenders>,
     /// Counts accepted connections.
     pub accepted: Counter,
     /// 1 while the listener is overloaded.
@@ -53,6 +55,7 @@ pub async fn bind(address: SocketAddr, limits: Limits, tls: Option<ServerTls>) -
         table,
         tls,
         addr,
+        proxy_senders: Arc::default(),
         accepted: Counter::default(),
         overloaded: Gauge::default(),
     })
@@ -163,7 +166,9 @@ impl Listener {
             self.accepted.inc();
             let _ = stream.set_nodelay(true);
             let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
-            let permit = table.admit(from).unwrap_or_else(|limit| table.reject(from, limit));
+            let is_proxy = self.proxy_senders.contains(from);
+            let admitted = if is_proxy { table.admit_proxy() } else { table.admit(from) };
+            let permit = admitted.unwrap_or_else(|limit| table.reject(from, limit));
             let server = server.clone();
             let token = tasks.token();
             // A socket is tied to the runtime that registered it.
@@ -171,6 +176,7 @@ impl Listener {
                 Ok(stream) => least_loaded.spawn(move || async move {
                     let _token = token;
                     match TcpStream::from_std(stream) {
+                        Ok(stream) if is_proxy => serve_proxy(server, stream, from, permit).await,
                         Ok(stream) => server.serve_connection(stream, from, permit).await,
                         Err(error) => tracing::warn!(%error, "can't serve a connection"),
                     }
@@ -189,6 +195,34 @@ impl Listener {
             tasks.wait().await;
         })
     }
+}
+
+/// Serves a connection as that of the client whom `proxy` names in the PROXY protocol.
+async fn serve_proxy<F, Fut>(
+    server: Arc<Server<F>>,
+    mut stream: TcpStream,
+    proxy: IpAddr,
+    proxy_permit: ConnectionPermit,
+) where
+    F: Fn(IpAddr, RequestGuard, Request) -> Fut + Send + Sync + 'static,
+    Fut: Future<Output = Response> + Send + 'static,
+{
+    let table = &server.table;
+    let named = out_of_line(|| async {
+        let deadline = awake::Instant::now() + table.limits().header_time_max;
+        tokio::select! {
+            biased;
+            client = proxy_protocol::read_client(&mut stream, proxy) => client.ok(),
+            () = proxy_permit.must_close() => None,
+            () = awake::sleep_until(deadline) => None,
+            () = server.handshake_grace_over() => None,
+        }
+    });
+    let Some(client) = named.await else { return };
+
+    drop(proxy_permit); // or the connection would need two slots
+    let permit = table.admit(client).unwrap_or_else(|limit| table.reject(client, limit));
+    server.serve_connection(stream, client, permit).await;
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ mod handshakes;
 pub(in crate::front) mod listener;
 pub(super) mod long_lived;
 mod partial_head;
+pub(in crate::front) mod proxy_protocol;
 mod server;
 mod socket;
 pub(in crate::front) mod table;

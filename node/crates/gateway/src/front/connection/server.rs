@@ -7,7 +7,7 @@ use super::long_lived::LentSocket;
 use super::partial_head::HeadTracker;
 use super::socket::{SendTimeoutStream, Socket};
 use super::table::{ConnectionHandle, ConnectionPermit, ConnectionTable, RequestGuard};
-use super::{fast_path, long_lived};
+use super::{fast_path, long_lived, proxy_protocol};
 use crate::failures::{Attempt, Failure, FailureReason};
 use crate::timers::{HTTP2_PING_TIME, PARTIAL_REQUEST_TIMEOUT, PORT_CLOSE_GRACE};
 use hyper::body::{Body, Incoming};
@@ -69,7 +69,7 @@ fn http_builder() -> auto::Builder<TokioExecutor> {
 pub(super) struct Server<F> {
     http_builder: auto::Builder<TokioExecutor>,
     handler: F,
-    table: Arc<ConnectionTable>,
+    pub(super) table: Arc<ConnectionTable>,
     tls: Option<ServerTls>,
     handshakes: HandshakeQueue,
     stop: CancellationToken,
@@ -153,7 +153,7 @@ where
             Some(tls) => {
                 let handshake = tokio::select! {
                     biased;
-                    handshake = out_of_line(|| tls_handshake(tls, &self.handshakes, timed_stream)) => handshake,
+                    handshake = out_of_line(|| tls_handshake(tls, &self.handshakes, timed_stream, from)) => handshake,
                     () = &mut evicted => return,
                     () = &mut header_timer => return,
                     () = self.handshake_grace_over() => return,
@@ -183,6 +183,9 @@ where
             () = &mut header_timeout => None,
         };
         let (read, since) = match exit {
+            Some(FastPathExit::Hyper { read, .. }) if proxy_protocol::has_signature(&read) => {
+                return out_of_line(|| handle.close_after(EarlyReject::ProxyHeader(from).send(socket))).await;
+            }
             Some(FastPathExit::Hyper { read, since }) => (read, since),
             Some(FastPathExit::Closed) => return,
             // Continue in a separate task, which needs less memory than this one.
@@ -270,7 +273,7 @@ where
         fast_path::serve(socket, handler, read_timeout, PollOnWake::new(shutdown)).await
     }
 
-    async fn handshake_grace_over(&self) {
+    pub(super) async fn handshake_grace_over(&self) {
         self.stop.cancelled().await;
         tokio::time::sleep(PORT_CLOSE_GRACE).await;
     }
@@ -393,9 +396,10 @@ async fn tls_handshake(
     tls: &ServerTls,
     queue: &HandshakeQueue,
     mut timed_stream: SendTimeoutStream,
+    from: IpAddr,
 ) -> io::Result<server::TlsStream<SendTimeoutStream>> {
     if timed_stream.first_byte().await? != server::HANDSHAKE_FIRST_BYTE {
-        let rejection = EarlyReject::not_tls(&mut timed_stream).await;
+        let rejection = EarlyReject::not_tls(&mut timed_stream, from).await;
         rejection.send(&mut timed_stream).await;
         return Err(io::Error::other("it does not speak TLS"));
     }

@@ -64,7 +64,7 @@ struct TableState {
     /// Connections with a slot that have not sent a complete request yet, by age.
     newcomers: BTreeMap<u64, Arc<ConnectionState>>,
     /// Connection count per client, if that is limited.
-    by_client: CountMap<IpAddr>,
+    by_client: CountMap<Option<IpAddr>>,
     /// Connections without a slot, by age.
     evicted: BTreeMap<u64, EvictedEntry>,
     /// Evicted connections that may be closed to free capacity.
@@ -83,7 +83,8 @@ struct EvictedEntry {
 #[derive(Debug)]
 #[repr(align(64))]
 struct ConnectionState {
-    client: IpAddr,
+    /// `None` while a proxy has yet to name its client.
+    client: Option<IpAddr>,
     /// Whether a request head has ever arrived.
     has_received_head: AtomicBool,
     /// Whether a request's head has arrived but not yet its whole body.
@@ -137,7 +138,15 @@ impl ConnectionTable {
 
     /// Allocates a slot for a connection from `from`, evicting another if necessary.
     pub(in crate::front) fn admit(self: &Arc<Self>, from: IpAddr) -> Result<ConnectionPermit, LimitReached> {
-        let client = client_network(from);
+        self.admit_client(Some(client_network(from)))
+    }
+
+    /// Like [`Self::admit`], but only the node's limit applies, because a proxy has yet to name its client.
+    pub(super) fn admit_proxy(self: &Arc<Self>) -> Result<ConnectionPermit, LimitReached> {
+        self.admit_client(None)
+    }
+
+    fn admit_client(self: &Arc<Self>, client: Option<IpAddr>) -> Result<ConnectionPermit, LimitReached> {
         let now_ms = self.now_ms();
         let mut state = self.state.locked();
         state.free_slot_for(client, now_ms)?;
@@ -151,7 +160,7 @@ impl ConnectionTable {
     /// Registers a connection that was not admitted. It gets the same grace period as an evicted one.
     pub(in crate::front) fn reject(self: &Arc<Self>, from: IpAddr, limit: LimitReached) -> ConnectionPermit {
         let now_ms = self.now_ms();
-        let connection = Arc::new(ConnectionState::new(client_network(from), EVICTED, now_ms));
+        let connection = Arc::new(ConnectionState::new(Some(client_network(from)), EVICTED, now_ms));
         let mut state = self.state.locked();
         let id = state.next_id();
         let evicted = EvictedEntry { connection: connection.clone(), limit };
@@ -269,8 +278,9 @@ impl TableState {
         self.last_id
     }
 
-    fn free_slot_for(&mut self, client: IpAddr, now_ms: u64) -> Result<(), LimitReached> {
+    fn free_slot_for(&mut self, client: Option<IpAddr>, now_ms: u64) -> Result<(), LimitReached> {
         if let Some(max) = self.limits.connections_per_client_max
+            && client.is_some()
             && self.by_client.get(&client) >= max
             && !self.evict_newcomer_or_idle(
                 |connection| connection.client == client,
@@ -406,7 +416,7 @@ impl TableState {
 }
 
 impl ConnectionState {
-    fn new(client: IpAddr, in_flight: u32, now_ms: u64) -> Self {
+    fn new(client: Option<IpAddr>, in_flight: u32, now_ms: u64) -> Self {
         Self {
             client,
             has_received_head: AtomicBool::new(false),
