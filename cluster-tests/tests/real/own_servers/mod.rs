@@ -3,6 +3,7 @@
 mod default_file;
 mod running_cluster;
 mod user;
+mod web_routes;
 
 use cluster_tests::real::http::Client;
 use cluster_tests::real::process::{Process, Ready};

@@ -1,7 +1,7 @@
 //! Tests `ringway chaos --admin`.
 
 use cluster_tests::real::process::{Process, Ready};
-use cluster_tests::real::{Cluster, Plan, binaries, wait_until};
+use cluster_tests::real::{Cluster, Plan, Route, Upstream, binaries, wait_until};
 use serde_json::{Value, json};
 
 use super::spawn;
@@ -21,7 +21,7 @@ async fn watch(user: &User, cluster: &Cluster, flags: &str) -> Process {
     spawn(user, &line, Ready::Stderr("chaos: watching")).await
 }
 
-async fn report(chaos: &mut Process, code: i32) -> Value {
+pub(super) async fn report(chaos: &mut Process, code: i32) -> Value {
     let status = chaos.wait(DEADLINE).await.unwrap();
     let read = || serde_json::from_str::<Value>(&chaos.stdout().concat());
     wait_until("the report is complete", DEADLINE, async || read().is_ok()).await;
@@ -42,6 +42,26 @@ async fn watch_passes_and_ends_its_sessions_after_an_interrupt() {
     let row = report["faults"].as_array().unwrap().iter().find(|row| row["fault"] == "kill").unwrap();
     assert_eq!((&row["nodes"], &row["sessions"], &row["lost_state"]), (&json!(["a"]), &json!(1), &json!(0)));
     assert_eq!(cluster.admin_json("b", "/v1/sessions?scope=cluster").await.unwrap()["sessions"], json!([]));
+}
+
+#[tokio::test]
+async fn watch_uses_a_node_that_serves_without_a_quorum() {
+    let (user, server) = (User::new().await, Upstream::fixture().await.unwrap());
+    let plan = Plan::nodes(3).routes(&[Route::upstream(&server.url)]).flags(&["--edition", "2027.2"]);
+    let cluster = plan.start().await.unwrap();
+    let mut chaos = watch(&user, &cluster, "").await;
+    for name in ["b", "c"] {
+        cluster.freeze(name).unwrap();
+    }
+    wait_until("the sessions have recovered", DEADLINE, async || chaos.log().contains("served after freeze"))
+        .await;
+    cluster.wait_for_problem("a", "node_parked", "waiting for").await;
+    let summary = &cluster.admin_json("a", "/v1/status").await.unwrap()["summary"];
+    assert!(summary.as_str().unwrap().contains("still served by a"), "{summary}");
+    chaos.signal(libc::SIGINT).unwrap();
+
+    let report = report(&mut chaos, 0).await;
+    assert!(report["faults"].as_array().unwrap().iter().all(|row| row["fault"] == "freeze"), "{report}");
 }
 
 #[tokio::test]

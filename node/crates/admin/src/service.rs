@@ -20,6 +20,7 @@ pub(super) async fn list_routes(admin: &Admin, query: &str) -> Value {
         json!({
             "path": route.path,
             "kind": route_kind(route),
+            "has_affinity": route.has_affinity(),
             "members": route.members.iter().map(|member| member.route.as_str()).collect::<Value>(),
             "auth": describe_auth(route, front.auth()),
             "rules": route.tools.as_deref().map(describe_rules),

@@ -47,6 +47,11 @@ impl AdminClient {
         Self { access: AdminAccess { url, ..AdminAccess::default() } }
     }
 
+    /// Returns a client of the same node that has no token.
+    pub(super) fn anonymous(&self) -> Self {
+        Self::without_token(self.access.url.clone())
+    }
+
     /// Sends a blocking GET, for commands without a runtime.
     pub(super) fn get(&self, path: &str) -> Result<Value, CliError> {
         Ok(build_runtime()?.block_on(self.fetch(Method::GET, path, String::new()))?)

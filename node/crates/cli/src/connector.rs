@@ -143,6 +143,12 @@ impl Connector {
         route: Option<&Route>,
         caller: usize,
     ) -> Result<McpClient, Error> {
+        let transport = HttpTransport { urls: vec![url], headers: self.headers_for(route, caller) };
+        with_timeout(self.start_timeout, Client::connect(transport, self.family)).await
+    }
+
+    /// Returns the credentials and other headers that [`Self::connect`] sends.
+    pub(crate) fn headers_for(&self, route: Option<&Route>, caller: usize) -> HeaderMap {
         let caller = caller % self.callers.len().max(1);
         let credentials = match route.and_then(|route| route.auth.as_deref()) {
             Some(Auth::Header(header)) => self.callers.get(caller).map(|name| format!("{header}: {name}")),
@@ -153,11 +159,7 @@ impl Connector {
         };
         let mut headers = HeaderMap::from_iter(credentials.as_deref().and_then(parse_header));
         headers.extend(self.headers.clone());
-        with_timeout(
-            self.start_timeout,
-            Client::connect(HttpTransport { urls: vec![url], headers }, self.family),
-        )
-        .await
+        headers
     }
 }
 

@@ -83,6 +83,11 @@ impl Route {
         self.protocol == Protocol::Mcp
     }
 
+    /// Returns whether a key or Ringway's cookie ties a client's requests to a replica.
+    pub fn has_affinity(&self) -> bool {
+        self.key.is_some() || self.sets_replica_cookie
+    }
+
     /// Returns this MCP route's endpoint at `path`, ignoring a trailing slash.
     #[inline]
     pub fn endpoint(&self, path: &str) -> Option<Endpoint> {

@@ -21,7 +21,7 @@ pub(crate) struct ChaosArgs {
     /// The server keeps its data in a database or service that all hosts reach
     #[arg(long, requires = "read")]
     pub(super) shared_storage: bool,
-    /// Test only this route; may be repeated [default: all MCP routes]
+    /// Test only this route; may be repeated [default: all routes]
     #[arg(long = "route", value_name = "PATH")]
     pub(super) routes: Vec<String>,
     /// The faults of each round, separated by commas
@@ -36,7 +36,7 @@ pub(crate) struct ChaosArgs {
     /// Number of nodes
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u8).range(2..=9))]
     pub(super) nodes: u8,
-    /// Sessions per route at the start
+    /// Sessions per route at the start; a web route gets four times as many visitors
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u8).range(1..))]
     pub(super) sessions: u8,
     /// How long a session waits before it repeats its calls

@@ -9,6 +9,7 @@ use super::saved_states;
 use super::session::Session;
 use super::tally::{Outcome, Tally};
 use super::testbed::Testbed;
+use super::web::{Site, VISITORS_PER_SESSION, Visitor};
 use super::workload::Workload;
 use crate::survey::Gateway;
 use crate::timers::{FAULT_DELAY, FAULT_HOLD_TIME, SETTLE_TIME};
@@ -22,7 +23,7 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Recovery may take the current round of calls and the next one, of five requests each.
+/// Recovery may take the current round of calls and the next one, of about five requests each.
 const REQUESTS_TO_RECOVER: u32 = 10;
 
 pub(super) struct ServerExperiment<'a> {
@@ -32,6 +33,7 @@ pub(super) struct ServerExperiment<'a> {
     pub(super) load: &'a mut Load,
     /// The route with the user's calls comes first.
     pub(super) workloads: Vec<Arc<Workload>>,
+    pub(super) sites: &'a [Site],
     pub(super) rng: SeededRng,
     /// When the current fault began, or was reverted.
     pub(super) since: Instant,
@@ -46,6 +48,15 @@ impl ServerExperiment<'_> {
             print_progress(&format!("{}: opening sessions", workload.listing.path));
             for name in names.iter().cycle().take(self.args.sessions.into()) {
                 self.open_session(&workload, name).await?;
+            }
+        }
+
+        for site in self.sites {
+            for _ in 0..u32::from(self.args.sessions) * VISITORS_PER_SESSION {
+                let rng = SeededRng::new(self.rng.next_u64());
+                let visitor =
+                    Box::pin(Visitor::arrive(self.gateway, site, self.testbed.traffic.clone(), rng));
+                self.load.add_visitor(visitor.await?, self.args.interval);
             }
         }
 
@@ -66,7 +77,9 @@ impl ServerExperiment<'_> {
     }
 
     fn recovery_timeout(&self) -> Duration {
-        self.gateway.connector.timeout * REQUESTS_TO_RECOVER + self.args.interval + SETTLE_TIME
+        self.gateway.connector.timeout * REQUESTS_TO_RECOVER
+            + self.args.interval * VISITORS_PER_SESSION
+            + SETTLE_TIME
     }
 
     async fn open_session(&mut self, workload: &Arc<Workload>, node: &str) -> anyhow::Result<()> {
@@ -90,6 +103,12 @@ impl ServerExperiment<'_> {
         let result = timeout(self.recovery_timeout(), completed).await;
         ensure!(result.is_ok(), "timed out waiting for all sessions to complete a round of calls");
         Ok(())
+    }
+
+    async fn check_bindings(&mut self) -> anyhow::Result<()> {
+        // A restarted node may have other ports than at the start.
+        let admin = self.testbed.cluster.nodes.values().next().context("the cluster has no node")?.admin();
+        self.load.check_bindings(&admin, &self.testbed.traffic).await
     }
 
     /// Makes sure that the fault hits sessions that have state. Earlier faults may have emptied the node.
@@ -149,7 +168,10 @@ impl Experiment for ServerExperiment<'_> {
         self.since = Instant::now();
     }
 
-    async fn end(&mut self, _fault: &Fault, is_settled: bool) {
+    async fn end(&mut self, fault: &Fault, is_settled: bool) {
+        let checked = self.check_bindings().await;
+        self.check(&format!("after {fault}"), checked);
+
         let mut tally = self.tally();
         let unserved =
             tally.count_outcomes(self.since, None) + tally.count_outcomes(self.since, Some(Outcome::Failed));
@@ -171,6 +193,7 @@ impl Experiment for ServerExperiment<'_> {
         let tally = self.tally();
         let is_lost = |session: &usize| {
             tally.current.lost_state.contains(session)
+                || tally.current.lost_visitors.contains_key(session)
                 || matches!(
                     tally.outcome_since(*session, self.since),
                     Some(Outcome::Failed | Outcome::SessionLost)

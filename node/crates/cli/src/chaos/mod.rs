@@ -2,7 +2,8 @@
 //!
 //! `preflight` tries the `workload`. `experiment` then applies faults to the `testbed`, while each `session` of the
 //! `load` checks its `expectation` and writes to the `tally`. `verdict` judges the tally, and `report` prints it.
-//! For the user's own cluster, `live` takes the place of `experiment` and `testbed`.
+//! Plain HTTP routes get the visitors of `web` instead of sessions. For the user's own cluster, `live` takes the place
+//! of `experiment` and `testbed`.
 
 mod args;
 mod expectation;
@@ -14,10 +15,13 @@ mod plan;
 mod preflight;
 mod report;
 mod saved_states;
+mod selection;
 mod session;
 mod tally;
 mod testbed;
+mod traffic;
 mod verdict;
+mod web;
 mod workload;
 
 pub(crate) use args::ChaosArgs;
@@ -35,11 +39,12 @@ use plan::Plan;
 use report::{Report, print_progress};
 use ringway_chaos::dice::{SeededRng, clock_seed};
 use ringway_runtime::MutexExt;
+use selection::Selection;
 use serde_json::json;
-use session::Traffic;
 use std::sync::Arc;
 use testbed::Testbed;
 use tokio::time::Instant;
+use traffic::Traffic;
 use verdict::Evidence;
 
 /// The number of test users. Further sessions share them.
@@ -102,8 +107,7 @@ impl<'a> Run<'a> {
     }
 
     async fn execute(&mut self) -> Result<(), CliError> {
-        let paths: Vec<_> =
-            self.setup.select_routes(&self.args.routes)?.iter().map(|route| route.path.clone()).collect();
+        let selection = Selection::from_config(&self.setup.config, &self.args.routes)?;
         print_progress(&format!("seed {}; starting {} nodes", self.seed, self.args.nodes));
         let node = self.testbed.cluster.start(self.args.nodes).await?;
         let gateway = Gateway {
@@ -113,10 +117,11 @@ impl<'a> Run<'a> {
             routes: self.setup.config.routes.clone(),
         };
         let control = (!self.args.shared_storage).then_some(&mut self.control);
-        let workloads = self.plan.prepare(&gateway, &paths, control).await?;
+        let workloads = self.plan.prepare(&gateway, &selection, control).await?;
 
         let mut experiment = ServerExperiment {
             workloads,
+            sites: &self.plan.baseline.sites,
             args: self.args,
             gateway: &gateway,
             testbed: &mut self.testbed,

@@ -4,11 +4,13 @@ use super::args::ChaosArgs;
 use super::expectation::Expectation;
 use super::preflight::Preflight;
 use super::report::print_progress;
+use super::selection::Selection;
 use super::verdict::Baseline;
+use super::web::{Site, SurveyError};
 use super::workload::Workload;
 use crate::local::LocalCluster;
 use crate::runtime::CliError;
-use crate::survey::{Gateway, Listing, route_with_tool};
+use crate::survey::{Gateway, route_with_tool};
 use crate::tool_call::UnresolvedCall;
 use std::sync::Arc;
 
@@ -27,15 +29,17 @@ impl Plan {
         })
     }
 
-    /// Returns a workload for each route. The one with the user's calls comes first.
+    /// Returns a workload for each MCP route. The one with the user's calls comes first.
     pub(super) async fn prepare(
         &mut self,
         gateway: &Gateway,
-        paths: &[String],
+        selection: &Selection,
         control: Option<&mut LocalCluster>,
     ) -> Result<Vec<Arc<Workload>>, CliError> {
-        self.baseline.listings = gateway.survey(paths, |listing| print_progress(&listing.to_string())).await;
-        if self.baseline.listings.iter().flat_map(Listing::failures).next().is_some() {
+        self.baseline.listings =
+            gateway.survey(&selection.mcp, |listing| print_progress(&listing.to_string())).await;
+        self.survey_sites(gateway, selection).await;
+        if self.baseline.failures().next().is_some() {
             return Err(CliError::failure(
                 "no fault was injected: repair these routes, or choose others with --route; with --admin, --node-url names the URLs that clients use",
             ));
@@ -66,6 +70,36 @@ impl Plan {
                 workloads.push(Workload { listing: listing.clone(), write: None, read: None });
             }
         }
+        for path in &selection.left_out {
+            if workloads.iter().all(|workload| workload.listing.path != *path) {
+                self.baseline.untested.push((path.clone(), "--route does not name it".to_owned()));
+            }
+        }
         Ok(workloads.into_iter().map(Arc::new).collect())
+    }
+
+    async fn survey_sites(&mut self, gateway: &Gateway, selection: &Selection) {
+        let mut refusals = Vec::new();
+        for route in &selection.web {
+            match Box::pin(Site::survey(gateway, route)).await {
+                Ok(site) => {
+                    print_progress(&site.to_string());
+                    self.baseline.sites.push(site);
+                }
+                Err(error) => {
+                    print_progress(&format!("{}: {error}", route.path));
+                    let is_refusal = matches!(error, SurveyError::Refused(_));
+                    let list = if is_refusal { &mut refusals } else { &mut self.baseline.broken_sites };
+                    list.push((route.path.clone(), error.to_string()));
+                }
+            }
+        }
+
+        // An application that wants a login of its own must not keep the other routes from being tested.
+        if self.baseline.listings.is_empty() && self.baseline.sites.is_empty() {
+            self.baseline.broken_sites.extend(refusals);
+        } else {
+            self.baseline.untested.extend(refusals);
+        }
     }
 }

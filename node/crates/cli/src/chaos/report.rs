@@ -1,6 +1,7 @@
 //! Prints the progress and the result of a run.
 
 use super::verdict::{Evidence, Finding};
+use super::web::Site;
 use crate::table::{self, print_line};
 use ringway_text::escape_unprintable;
 use serde::Serialize;
@@ -17,6 +18,7 @@ pub(super) struct Report {
     seed: u64,
     faults: Vec<FaultRow>,
     problems: Vec<Finding>,
+    unknowns: Vec<Finding>,
     notes: Vec<Finding>,
 }
 
@@ -32,11 +34,14 @@ struct FaultRow {
     failed: usize,
     /// `None` if state was not read during the fault.
     lost_state: Option<usize>,
+    /// `None` if no web route can show a loss.
+    lost_visitors: Option<usize>,
 }
 
 impl Report {
     pub(super) fn new(seed: u64, evidence: &Evidence<'_>) -> Self {
         let is_read = evidence.baseline.checked_path.is_some() && !evidence.baseline.is_host_bound;
+        let checks_visitors = evidence.baseline.sites.iter().any(Site::shows_losses);
         let faults = evidence.tally.periods().filter_map(|period| {
             let fault = period.fault.as_ref()?;
             Some(FaultRow {
@@ -48,23 +53,31 @@ impl Report {
                 interrupted: period.interrupted,
                 failed: period.failed,
                 lost_state: is_read.then_some(period.lost_state.len()),
+                lost_visitors: checks_visitors.then_some(period.lost_visitors.len()),
             })
         });
         let faults: Vec<_> = faults.collect();
         let problems = evidence.problems();
         let notes = if faults.is_empty() { Vec::new() } else { evidence.notes() };
-        Self { passed: problems.is_empty(), seed, faults, problems, notes }
+        let unknowns = evidence.unknowns();
+        Self { passed: problems.is_empty() && unknowns.is_empty(), seed, faults, problems, unknowns, notes }
     }
 
     pub(super) fn print(&self) {
-        if !self.faults.is_empty() {
-            let headings = ["FAULT", "SESSIONS", "RECOVERY", "CALLS", "INTERRUPTED", "FAILED", "LOST STATE"];
-            let mut rows = vec![headings.map(str::to_owned).to_vec()];
+        if let Some(first) = self.faults.first() {
+            let mut headings =
+                vec!["FAULT", "SESSIONS", "RECOVERY", "CALLS", "INTERRUPTED", "FAILED", "LOST STATE"];
+            if first.lost_visitors.is_some() {
+                headings.push("LOST VISITORS");
+            }
+            let mut rows = vec![Vec::from_iter(headings.into_iter().map(str::to_owned))];
             rows.extend(self.faults.iter().map(FaultRow::cells));
             table::print(&rows);
         }
 
-        for (label, findings) in [("note", &self.notes), ("problem", &self.problems)] {
+        for (label, findings) in
+            [("note", &self.notes), ("unknown", &self.unknowns), ("problem", &self.problems)]
+        {
             for finding in findings {
                 print_line(&format!("{label}: {}", escape_unprintable(&finding.message)));
                 if let Some(remedy) = finding.remedy {
@@ -73,17 +86,20 @@ impl Report {
             }
         }
 
-        print_line(&format!(
-            "verdict: {} (--seed {})",
-            if self.passed { "PASSED" } else { "FAILED" },
-            self.seed
-        ));
+        let verdict = if self.passed {
+            "PASSED"
+        } else if self.problems.is_empty() {
+            "INCONCLUSIVE"
+        } else {
+            "FAILED"
+        };
+        print_line(&format!("verdict: {verdict} (--seed {})", self.seed));
     }
 }
 
 impl FaultRow {
     fn cells(&self) -> Vec<String> {
-        vec![
+        let mut cells = vec![
             format!("{} {}", self.fault, self.nodes.join("+")),
             self.sessions.to_string(),
             self.recovery_s.map_or_else(|| "never".to_owned(), |seconds| format!("{seconds:.1} s")),
@@ -91,6 +107,8 @@ impl FaultRow {
             self.interrupted.to_string(),
             self.failed.to_string(),
             self.lost_state.map_or_else(|| "not read".to_owned(), |count| count.to_string()),
-        ]
+        ];
+        cells.extend(self.lost_visitors.map(|count| count.to_string()));
+        cells
     }
 }

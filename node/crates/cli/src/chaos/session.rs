@@ -1,35 +1,20 @@
-//! A client that repeats its workload through random nodes.
+//! An MCP client that pings through every node, and repeats its workload through random ones.
 
 use super::expectation::{Expectation, ToolWatch};
-use super::tally::{Observation, Outcome, Seen, Tally};
+use super::tally::{Outcome, Seen};
+use super::traffic::Traffic;
 use super::workload::{Workload, invoke, is_from_server, new_id};
 use crate::connector::{McpClient, with_timeout};
 use crate::timers::SESSION_CLOSE_TIMEOUT;
 use crate::tool_call::ToolCall;
-use anyhow::anyhow;
 use ringway_chaos::dice::SeededRng;
 use ringway_client::Error;
 use ringway_runtime::MutexExt;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
-use tokio::sync::watch;
+use std::sync::Arc;
 use tokio::time::Instant;
 
 /// Among more nodes, sessions keep their entry nodes and pause longer, so that the test's load does not grow with the cluster.
 pub(super) const FULL_LOAD_NODES_MAX: usize = 12;
-
-/// The state that all sessions share.
-#[derive(Default)]
-pub(super) struct Traffic {
-    pub(super) tally: Mutex<Tally>,
-    /// The origins of the nodes that get new requests, by name, as behind a balancer with health checks.
-    pub(super) rotation: Mutex<BTreeMap<String, String>>,
-    pub(super) frozen: watch::Sender<BTreeSet<String>>,
-    /// Signals each change of a session's `last_round`.
-    pub(super) round_ended: watch::Sender<()>,
-    pub(super) timeout: Duration,
-}
 
 pub(super) struct Session {
     index: usize,
@@ -45,7 +30,8 @@ pub(super) struct Session {
 
 #[derive(Clone, Copy)]
 enum Request<'a> {
-    Ping,
+    /// Goes to the named node, if that still gets requests.
+    Ping(&'a str),
     List,
     Call(&'a ToolCall, &'a str),
 }
@@ -75,16 +61,14 @@ impl Session {
         // Don't watch a merged route's tool list, which omits members that are restarting. The members are tested in
         // sessions of their own.
         let tools = if workload.listing.members.is_empty() { ToolWatch::NoneYet } else { ToolWatch::Off };
-        Self { tools, index, client, workload, expected, traffic, rng, entry: String::new() }
+        let entry = client.node().unwrap_or_default().to_owned();
+        Self { tools, index, client, workload, expected, traffic, rng, entry }
     }
 
     pub(super) async fn run_round(&mut self) -> Outcome {
         let began = Instant::now();
         let outcome = Box::pin(self.send_requests()).await.err().unwrap_or(Outcome::Served);
-        if outcome != Outcome::Interrupted {
-            self.traffic.tally.locked().sessions[self.index].last_round = Some((began, outcome));
-            self.traffic.round_ended.send_replace(());
-        }
+        self.traffic.end_round(self.index, began, outcome);
         outcome
     }
 
@@ -103,13 +87,19 @@ impl Session {
 
     /// Returns whether the session has ended.
     pub(super) async fn close(&mut self) -> bool {
-        self.pick_entry();
+        self.pick_entry(None);
         let closed = with_timeout(SESSION_CLOSE_TIMEOUT, self.client.close()).await;
         matches!(closed, Ok(()) | Err(Error::Status { status: 404, .. }))
     }
 
     async fn send_requests(&mut self) -> Result<(), Outcome> {
-        for request in [Request::Ping, Request::List] {
+        let mut nodes = self.traffic.entry_nodes();
+        if nodes.len() > FULL_LOAD_NODES_MAX {
+            nodes = vec![self.entry.clone()];
+        }
+        let mut requests = Vec::from_iter(nodes.iter().map(|node| Request::Ping(node)));
+        requests.push(Request::List);
+        for request in requests {
             self.send(request).await.map_err(|failed| failed.outcome)?;
         }
         // Read first, since a write could hide a loss.
@@ -150,14 +140,16 @@ impl Session {
         Ok(())
     }
 
-    /// Sends a request to a random node, and records the outcome.
+    /// Sends a request, and records the outcome.
     async fn send(&mut self, request: Request<'_>) -> Result<String, Failed> {
-        let entry = self.pick_entry();
+        let entry = self.pick_entry(match request {
+            Request::Ping(node) => Some(node),
+            Request::List | Request::Call(..) => None,
+        });
         let began = Instant::now();
-        let mut frozen = self.traffic.frozen.subscribe();
         let response = Box::pin(async {
             match request {
-                Request::Ping => self.client.ping().await.map(|()| String::new()),
+                Request::Ping(_) => self.client.ping().await.map(|()| String::new()),
                 Request::List => {
                     self.tools.check(self.client.list_tools().await?.len()).map(|()| String::new())
                 }
@@ -165,12 +157,7 @@ impl Session {
             }
         });
 
-        // Abort a request whose entry node is frozen: waiting would measure only the client's own timeout.
-        let result = tokio::select! {
-            result = with_timeout(self.traffic.timeout, response) => result,
-            _ = frozen.wait_for(|nodes| nodes.contains(&entry)) => Err(Error::Transport(anyhow!("frozen"))),
-        };
-        match result {
+        match self.traffic.await_response(&entry, response).await {
             Ok(text) => {
                 self.observe(began, Seen::Result { owner: self.client.node().map(str::to_owned) });
                 Ok(text)
@@ -184,18 +171,16 @@ impl Session {
     }
 
     fn observe(&self, began: Instant, seen: Seen) -> Outcome {
-        let observation = Observation { session: self.index, began, ended: Instant::now(), seen };
-        self.traffic.tally.locked().observe(observation)
+        self.traffic.observe(self.index, began, seen)
     }
 
-    /// Points the client at the nodes in random order, and returns the first node's name.
-    fn pick_entry(&mut self) -> String {
+    /// Points the client at `first` and then the other nodes in random order, and returns the first node's name.
+    fn pick_entry(&mut self, first: Option<&str>) -> String {
         let mut nodes = Vec::from_iter(self.traffic.rotation.locked().clone());
         self.rng.shuffle(&mut nodes);
-        if nodes.len() > FULL_LOAD_NODES_MAX
-            && let Some(last) = nodes.iter().position(|(name, _)| *name == self.entry)
-        {
-            nodes.swap(0, last);
+        let first = first.or((nodes.len() > FULL_LOAD_NODES_MAX).then_some(&self.entry));
+        if let Some(index) = nodes.iter().position(|(name, _)| Some(name.as_str()) == first) {
+            nodes.swap(0, index);
         }
         self.client.transport.urls =
             nodes.iter().map(|(_, origin)| format!("{origin}{}", self.workload.listing.path)).collect();

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 #[derive(Default)]
 pub(super) struct Period {
     pub(super) fault: Option<Fault>,
-    /// The sessions that the fault's nodes served.
+    /// The sessions that the fault's nodes served, and all visitors, since they use every node.
     pub(super) hit: Vec<usize>,
     pub(super) calls: usize,
     /// Calls that failed because a node was killed or frozen while they ran.
@@ -26,6 +26,8 @@ pub(super) struct Period {
     pub(super) has_timeouts: bool,
     pub(super) lost_state: BTreeSet<usize>,
     pub(super) lost_sessions: BTreeSet<usize>,
+    /// The web visitors that have lost their session or replica, with the first evidence of that.
+    pub(super) lost_visitors: BTreeMap<usize, String>,
     /// The longest time from a request to its session's next result.
     pub(super) longest_wait: Duration,
     pub(super) longest_drain: Duration,
@@ -49,6 +51,7 @@ impl Period {
 #[derive(Default)]
 pub(super) struct SessionRecord {
     pub(super) path: String,
+    pub(super) is_visitor: bool,
     pub(super) owner: Option<String>,
     /// The start and the outcome of the last round of calls that no fault has interrupted.
     pub(super) last_round: Option<(Instant, Outcome)>,
@@ -94,6 +97,7 @@ pub(super) enum Seen {
     Result { owner: Option<String> },
     Error { entry: String, error: Error },
     Loss { mismatch: String },
+    VisitorLost { evidence: String },
 }
 
 impl Tally {
@@ -111,6 +115,13 @@ impl Tally {
         self.sessions.len() - 1
     }
 
+    /// Like [`Self::add_session`], for a web route.
+    pub(super) fn add_visitor(&mut self, path: &str) -> usize {
+        let index = self.add_session(path, None);
+        self.sessions[index].is_visitor = true;
+        index
+    }
+
     /// Returns the nodes that serve a route's sessions.
     pub(super) fn owners(&self, path: &str) -> Vec<String> {
         self.sessions
@@ -124,7 +135,7 @@ impl Tally {
         let is_victim = |node: &String| fault.nodes.is_empty() || fault.nodes.contains(node);
         let mut hit = Vec::new();
         for (index, session) in self.sessions.iter_mut().enumerate() {
-            if session.owner.as_ref().is_some_and(is_victim) {
+            if session.is_visitor || session.owner.as_ref().is_some_and(is_victim) {
                 session.is_hit = true;
                 hit.push(index);
             } else if session.left.as_ref().is_some_and(is_victim) {
@@ -151,7 +162,7 @@ impl Tally {
         let outcome = match &observation.seen {
             Seen::Error { error: Error::Status { status: 404, .. }, .. } => Outcome::SessionLost,
             Seen::Error { .. } => Outcome::Failed,
-            Seen::Result { .. } | Seen::Loss { .. } => Outcome::Served,
+            Seen::Result { .. } | Seen::Loss { .. } | Seen::VisitorLost { .. } => Outcome::Served,
         };
         held.push(observation);
         outcome
@@ -179,6 +190,9 @@ impl Tally {
             Seen::Loss { mismatch } => {
                 self.period_that_hit(session).lost_state.insert(session);
                 self.first_loss.get_or_insert(mismatch);
+            }
+            Seen::VisitorLost { evidence } => {
+                self.current.lost_visitors.entry(session).or_insert(evidence);
             }
         }
         Outcome::Served
@@ -220,10 +234,15 @@ impl Tally {
             let mut victims = period.fault.iter().flat_map(|fault| &fault.nodes).chain(&self.absent);
             matches!(error, Error::Transport(_)) && victims.any(|node| node == entry)
         };
-        let is_node_lost = matches!(
-            error.gateway_reason(),
-            Some("owner_lost" | "owner_broke" | "answer_lost" | "server_lost")
-        );
+        // A web route's errors have no reason but their status.
+        let is_node_lost = if session.is_visitor {
+            matches!(error, Error::Status { status: 502 | 503, .. })
+        } else {
+            matches!(
+                error.gateway_reason(),
+                Some("owner_lost" | "owner_broke" | "answer_lost" | "server_lost")
+            )
+        };
         // Another fault may have been noticed before the call ended.
         let mut latest_first = std::iter::once(&mut self.current).chain(self.earlier.iter_mut().rev());
         let explains =
@@ -305,6 +324,22 @@ mod tests {
         let periods =
             tally.periods().map(|period| (period.interrupted, period.failed, period.lost_state.len()));
         assert_eq!(Vec::from_iter(periods), [(0, 0, 0), (1, 0, 1), (0, 2, 0)]);
+    }
+
+    #[test]
+    fn visit_is_interrupted_only_just_after_a_kill() {
+        for (status, delay, expected) in [
+            (503, Duration::ZERO, Outcome::Interrupted),
+            (503, NOTICE_TIME, Outcome::Failed),
+            (500, Duration::ZERO, Outcome::Failed),
+        ] {
+            let mut tally = Tally::default();
+            let visitor = tally.add_visitor("/");
+            tally.begin(&Fault { kind: FaultKind::Kill, nodes: vec!["a".to_owned()] });
+            let struck = *tally.current.struck.insert(Instant::now());
+            let error = Error::Status { status, message: String::new() };
+            assert_eq!(tally.record_error(visitor, struck + delay, "b", &error), expected);
+        }
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Applies faults to the local cluster, and keeps new requests away from the affected nodes.
 
-use super::session::Traffic;
+use super::traffic::Traffic;
 use crate::local::LocalCluster;
 use crate::timers::LEAVE_GRACE;
 use anyhow::{Context, ensure};

@@ -2,6 +2,7 @@
 
 use super::preflight::has_sidecar;
 use super::tally::{Period, Tally};
+use super::web::{SessionCheck, Site};
 use crate::survey::Listing;
 use crate::timers::SLOW_START;
 use proto::protocol::OnLoss;
@@ -45,6 +46,11 @@ const TAKEOVER_AFTER: Advice = ("takeover_after", "set `takeover_after` below yo
 const ON_LOSS: Advice =
     ("on_loss", "remove `on_loss = \"expire\"`, or set `state`, so that sessions outlive their server");
 
+const REPLICA_COOKIE: Advice = (
+    "replica_cookie",
+    "if the route's affinity is a cookie or the address, set `replica_cookie = true`, so that each client carries its replica",
+);
+
 impl Finding {
     fn new(message: String, advice: Option<Advice>) -> Self {
         let (setting, remedy) = advice.unzip();
@@ -60,6 +66,18 @@ pub(super) struct Baseline {
     pub(super) checked_path: Option<String>,
     pub(super) is_host_bound: bool,
     pub(super) uses_snapshots: bool,
+    pub(super) sites: Vec<Site>,
+    /// The web routes that fail without a fault, each with its error.
+    pub(super) broken_sites: Vec<(String, String)>,
+    /// The routes that get no requests, each with the reason.
+    pub(super) untested: Vec<(String, String)>,
+}
+
+impl Baseline {
+    pub(super) fn failures(&self) -> impl Iterator<Item = String> {
+        let of_sites = self.broken_sites.iter().map(|(path, error)| format!("{path}: {error}"));
+        self.listings.iter().flat_map(Listing::failures).chain(of_sites)
+    }
 }
 
 pub(super) struct Evidence<'a> {
@@ -71,10 +89,11 @@ pub(super) struct Evidence<'a> {
 
 impl Evidence<'_> {
     pub(super) fn problems(&self) -> Vec<Finding> {
-        let failures: BTreeSet<_> = self.baseline.listings.iter().flat_map(Listing::failures).collect();
+        let failures: BTreeSet<_> = self.baseline.failures().collect();
         let errors = failures.iter().chain(&self.tally.errors);
         let mut problems: Vec<_> = errors.map(|error| Finding::new(error.clone(), None)).collect();
         problems.extend(self.find_state_loss());
+        problems.extend(self.baseline.sites.iter().filter_map(|site| self.find_lost_visitors(site)));
         problems.extend(self.find_overlong_call());
         for (path, lock) in &self.tally.host_locks {
             let message = format!(
@@ -100,8 +119,33 @@ impl Evidence<'_> {
         problems
     }
 
+    /// Returns what keeps a run without problems from passing.
+    pub(super) fn unknowns(&self) -> Vec<Finding> {
+        let unchecked = self.baseline.sites.iter().filter(|site| site.check == SessionCheck::Impossible);
+        let describe = |Site { path, .. }: &Site| {
+            format!(
+                "{path}: can't tell whether visitors have kept their sessions, because neither a cookie nor `ringway locate` \
+                 shows that; --route tests other routes alone"
+            )
+        };
+        unchecked.map(|site| Finding::new(describe(site), Some(REPLICA_COOKIE))).collect()
+    }
+
     pub(super) fn notes(&self) -> Vec<Finding> {
         let mut notes = Vec::new();
+        for (path, why) in &self.baseline.untested {
+            notes.push(Finding::new(format!("{path} was not tested: {why}"), None));
+        }
+        for Site { path, check, .. } in &self.baseline.sites {
+            if *check == SessionCheck::Needless {
+                notes.push(Finding::new(
+                    format!("{path} has no affinity, so only its answers were checked"),
+                    None,
+                ));
+            }
+            notes.extend(self.route(path).and_then(note_http_server));
+        }
+
         let mut unsaved = Vec::new();
         for Listing { path, start_time, .. } in
             self.baseline.listings.iter().filter(|listing| listing.error.is_none())
@@ -120,17 +164,7 @@ impl Evidence<'_> {
                 ));
             }
             let is_checked = self.baseline.checked_path.as_ref() == Some(path);
-            if route.upstreams.iter().any(|upstream| upstream.server().is_some()) {
-                let risk = if has_sidecar(route) {
-                    "; on a node's own host, its sessions' state is lost with that host"
-                } else {
-                    ""
-                };
-                notes.push(Finding::new(
-                    format!("{path} is an HTTP server, which the faults did not stop{risk}"),
-                    None,
-                ));
-            }
+            notes.extend(note_http_server(route));
             if !is_checked
                 && route
                     .command()
@@ -139,7 +173,8 @@ impl Evidence<'_> {
                 unsaved.push(path);
             }
         }
-        if self.baseline.checked_path.is_none() {
+        let has_sessions = !self.baseline.listings.is_empty();
+        if has_sessions && self.baseline.checked_path.is_none() {
             notes.push(Finding::new(
                 "state was not checked: name a write with --call and a read with --read".to_owned(),
                 None,
@@ -151,7 +186,9 @@ impl Evidence<'_> {
             notes.push(Finding::new(message.to_owned(), None));
         }
 
-        for period in self.tally.periods().filter(|period| period.hit.is_empty()) {
+        let hit_no_session =
+            |period: &&Period| period.hit.iter().all(|index| self.tally.sessions[*index].is_visitor);
+        for period in self.tally.periods().filter(|period| has_sessions && hit_no_session(period)) {
             let untested = period
                 .fault
                 .as_ref()
@@ -210,6 +247,28 @@ impl Evidence<'_> {
         Some(Finding::new(message, advice))
     }
 
+    fn find_lost_visitors(&self, site: &Site) -> Option<Finding> {
+        let is_own = |visitor: usize| self.tally.sessions[visitor].path == site.path;
+        let total = (0..self.tally.sessions.len()).filter(|visitor| is_own(*visitor)).count();
+        let mut losses = Vec::new();
+        let mut first_evidence = None;
+        for period in self.tally.periods() {
+            let lost = Vec::from_iter(period.lost_visitors.iter().filter(|(visitor, _)| is_own(**visitor)));
+            if let Some((_, evidence)) = lost.first() {
+                first_evidence.get_or_insert(*evidence);
+                losses.push(format!("{} of {total} {}", lost.len(), describe_period(period)));
+            }
+        }
+
+        let message = format!(
+            "{}: visitors lost their sessions, {}: {}",
+            site.path,
+            join_list(losses),
+            first_evidence?
+        );
+        Some(Finding::new(message, (!site.has_replica_cookie()).then_some(REPLICA_COOKIE)))
+    }
+
     /// Reports a call that is longer than `drain_timeout`, even if no drain happened to cut it off.
     fn find_overlong_call(&self) -> Option<Finding> {
         let longest = self.tally.periods().next().filter(|healthy| healthy.failed == 0)?.longest_wait;
@@ -235,6 +294,17 @@ impl Evidence<'_> {
             (period.has_timeouts && can_add_spare_child(route)).then_some(SPARE)
         }
     }
+}
+
+fn note_http_server(route: &Route) -> Option<Finding> {
+    let is_http_server = route.upstreams.iter().any(|upstream| upstream.server().is_some());
+    let risk = if has_sidecar(route) {
+        "; on a node's own host, its sessions' state is lost with that host"
+    } else {
+        ""
+    };
+    let message = format!("{} is an HTTP server, which the faults did not stop{risk}", route.path);
+    is_http_server.then(|| Finding::new(message, None))
 }
 
 fn can_add_spare_child(route: &Route) -> bool {

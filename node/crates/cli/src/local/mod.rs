@@ -4,7 +4,7 @@ mod cluster;
 mod setup;
 
 pub(crate) use cluster::{LocalCluster, Logs};
-pub(crate) use setup::{ServerArgs, Setup, select_paths};
+pub(crate) use setup::{ServerArgs, Setup};
 
 use std::io::{IsTerminal, stderr, stdout};
 use tokio::signal::unix::{SignalKind, signal};

@@ -135,7 +135,7 @@ impl Setup {
 }
 
 /// Returns the `wanted` paths as the routes spell them, or `all` if none is named.
-pub(crate) fn select_paths(all: Vec<String>, wanted: &[String]) -> Result<Vec<String>, CliError> {
+fn select_paths(all: Vec<String>, wanted: &[String]) -> Result<Vec<String>, CliError> {
     if all.is_empty() {
         return Err(CliError::usage("the configuration has no MCP route"));
     }

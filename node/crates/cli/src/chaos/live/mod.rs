@@ -1,5 +1,6 @@
 //! `ringway chaos --admin`: keeps sessions on the user's own cluster, and attributes what they see to its faults.
 
+mod node;
 mod nodes;
 mod stop;
 mod watcher;
@@ -7,16 +8,16 @@ mod watcher;
 use super::args::ChaosArgs;
 use super::plan::Plan;
 use super::report::{Report, print_progress};
+use super::selection::Selection;
 use super::verdict::Evidence;
 use crate::admin::AdminClient;
 use crate::args::AdminArgs;
 use crate::confirm::confirm;
 use crate::connector::Connector;
-use crate::local::{select_paths, shutdown_signal};
+use crate::local::shutdown_signal;
 use crate::runtime::CliError;
 use crate::survey::Gateway;
 use anyhow::Context;
-use hyper::Method;
 use nodes::NodeWatch;
 use ringway_chaos::dice::clock_seed;
 use ringway_text::{escape_unprintable, join_list};
@@ -39,7 +40,7 @@ pub(super) async fn run(args: &ChaosArgs) -> Result<Report, CliError> {
         token_file: live.token_file.clone(),
         json: false,
     })?;
-    let paths = select_routes(&admin, &args.routes).await?;
+    let selection = Selection::from_cluster(&admin, &args.routes).await?;
     let watch = NodeWatch::start(admin.clone(), &live.node_url).await?;
     if live.stop && !live.yes {
         confirm_stops(&watch, command).await?;
@@ -51,8 +52,8 @@ pub(super) async fn run(args: &ChaosArgs) -> Result<Report, CliError> {
     // A signal is noticed only between steps, since a session that is being opened must be ended too.
     let signal = tokio::spawn(shutdown_signal()?);
     let mut watcher = Watcher::new(args, &gateway, watch, seed, signal);
-    let result = match plan.prepare(&gateway, &paths, None).await {
-        Ok(workloads) => watcher.run(workloads).await,
+    let result = match plan.prepare(&gateway, &selection, None).await {
+        Ok(workloads) => watcher.run(workloads, &plan.baseline.sites).await,
         Err(error) => Err(error),
     };
 
@@ -69,12 +70,6 @@ pub(super) async fn run(args: &ChaosArgs) -> Result<Report, CliError> {
         );
     }
     Ok(Report::new(seed, &Evidence { config: None, baseline: &plan.baseline, tally: &tally }))
-}
-
-async fn select_routes(admin: &AdminClient, wanted: &[String]) -> Result<Vec<String>, CliError> {
-    let list = admin.fetch(Method::GET, "/v1/routes", String::new()).await?;
-    let routes = list["routes"].as_array().into_iter().flatten().filter(|route| route["kind"] != "plain");
-    select_paths(routes.filter_map(|route| route["path"].as_str()).map(str::to_owned).collect(), wanted)
 }
 
 async fn confirm_stops(watch: &NodeWatch, command: &[String]) -> Result<(), CliError> {

@@ -1,23 +1,15 @@
 //! Looks at the nodes of a running cluster, through their client ports and any admin port that answers.
 
+use super::node::{AdminPort, Service, WatchedNode, admin_address, connect, fault_of};
 use crate::admin::AdminClient;
 use crate::timers::WATCH_TIMEOUT;
 use anyhow::{Context, ensure};
 use futures_util::future::{join_all, select_ok};
-use hyper::Uri;
 use ringway_admin_api::{ListedNode, NodeList};
 use ringway_chaos::schedule::FaultKind;
-use ringway_http::client::Connection;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use tokio::time::timeout;
-
-pub(super) struct WatchedNode {
-    pub(super) listed: ListedNode,
-    pub(super) origin: String,
-    /// What keeps the node from serving, as far as that can be seen from outside.
-    pub(super) fault: Option<FaultKind>,
-}
 
 pub(super) struct NodeWatch {
     given_admin: AdminClient,
@@ -25,6 +17,14 @@ pub(super) struct NodeWatch {
     pub(super) admin: AdminClient,
     url_template: String,
     pub(super) nodes: BTreeMap<String, WatchedNode>,
+}
+
+/// A node's state before a look.
+struct Before {
+    name: String,
+    incarnation: u64,
+    fault: Option<FaultKind>,
+    service: Service,
 }
 
 impl NodeWatch {
@@ -46,69 +46,111 @@ impl NodeWatch {
     }
 
     pub(super) fn serving(&self) -> impl Iterator<Item = (&String, &WatchedNode)> {
-        self.nodes.iter().filter(|(_, node)| node.fault.is_none())
+        self.nodes.iter().filter(|(_, node)| node.service == Service::Ready)
     }
 
-    /// Returns the nodes that have stopped serving since the last look.
-    pub(super) async fn look(&mut self) -> Vec<(String, FaultKind)> {
-        let before =
-            Vec::from_iter(self.serving().map(|(name, node)| (name.clone(), node.listed.incarnation)));
-        match timeout(WATCH_TIMEOUT, self.fetch_list()).await {
-            Ok(Ok((admin, list))) => {
-                self.admin = admin;
-                self.apply(list);
-            }
-            Ok(Err(_)) => {}
-            // A frozen process still accepts connections.
-            Err(_) => {
-                for node in self.nodes.values_mut().filter(|node| node.listed.is_self) {
-                    node.fault.get_or_insert(FaultKind::Freeze);
-                }
-            }
-        }
-        join_all(self.nodes.values_mut().filter(|node| node.fault.is_none()).map(check_port)).await;
+    /// Returns the origins of the nodes that get requests, by name. If no node is ready, only the answers of the unready
+    /// ones can show whether clients are served.
+    pub(super) fn rotation(&self) -> BTreeMap<String, String> {
+        let wanted = if self.serving().next().is_some() { Service::Ready } else { Service::Unready };
+        let nodes = self.nodes.iter().filter(|(_, node)| node.service == wanted);
+        nodes.map(|(name, node)| (name.clone(), node.origin.clone())).collect()
+    }
 
-        let find_fault = |(name, incarnation): (String, u64)| {
-            let node = &self.nodes[&name];
-            let restart = (node.listed.incarnation != incarnation).then_some(FaultKind::Kill);
-            Some((name, node.fault.or(restart)?))
+    /// Returns the faults that have begun since the last look.
+    pub(super) async fn look(&mut self) -> Vec<(String, FaultKind)> {
+        let before = Vec::from_iter(self.nodes.values().map(Before::of));
+        let mut has_quorum = false;
+        if let Ok(Ok((admin, list))) = timeout(WATCH_TIMEOUT, self.fetch_list()).await {
+            has_quorum = is_from_quorum(&list);
+            self.admin = admin;
+            self.apply(list);
+        }
+        join_all(self.nodes.values_mut().map(|node| node.examine(has_quorum, &self.given_admin))).await;
+        self.mark_partitions();
+
+        let find_fault = |before: Before| {
+            let fault = before.new_fault(&self.nodes[&before.name])?;
+            Some((before.name, fault))
         };
         before.into_iter().filter_map(find_fault).collect()
+    }
+
+    /// A parked node is cut off, unless it merely waits for peers that are down.
+    fn mark_partitions(&mut self) {
+        let running =
+            self.nodes.iter().filter(|(_, node)| node.service != Service::Down || node.listed.parked);
+        let running = running.filter(|(_, node)| matches!(node.fault, None | Some(FaultKind::Partition)));
+        let running = BTreeSet::from_iter(running.map(|(name, _)| name.clone()));
+        for node in self.nodes.values_mut().filter(|node| node.listed.parked) {
+            if node.missed.iter().any(|peer| running.contains(peer)) {
+                node.fault.get_or_insert(FaultKind::Partition);
+            }
+        }
     }
 
     /// Keeps to one node while it answers, because the nodes learn of a change at different times.
     async fn fetch_list(&self) -> anyhow::Result<(AdminClient, NodeList)> {
         let mut fallback = None;
         if let Ok(Ok(list)) = timeout(WATCH_TIMEOUT / 2, self.admin.node_list()).await {
-            if is_from_serving_node(&list) {
+            if is_from_quorum(&list) {
                 return Ok((self.admin.clone(), list));
             }
             fallback = Some((self.admin.clone(), list));
         }
 
-        let peers =
-            self.serving().filter_map(|(_, node)| self.given_admin.at_peer(admin_address(&node.listed)?));
+        let running = self.nodes.values().filter(|node| node.service != Service::Down);
+        let peers = running.filter_map(|node| self.given_admin.at_peer(admin_address(&node.listed)?));
         let requests = peers.chain([self.given_admin.clone()]).map(|admin| {
             Box::pin(async move {
                 let list = admin.node_list().await?;
-                ensure!(is_from_serving_node(&list), "the node does not serve");
+                ensure!(is_from_quorum(&list), "the node has no quorum");
                 Ok((admin, list))
             })
         });
         select_ok(requests).await.map(|(answer, _)| answer).or_else(|error| fallback.ok_or(error))
     }
 
+    /// Applies a list that has come from `self.admin`.
     fn apply(&mut self, list: NodeList) {
         // A node that is cut off sees all others as silent.
-        let knows_peers = is_from_serving_node(&list);
+        let knows_peers = is_from_quorum(&list);
         for listed in list.nodes.into_iter().filter(|listed| knows_peers || listed.is_self) {
-            if self.nodes.get(&listed.name).is_none_or(|known| known.listed.incarnation <= listed.incarnation)
-            {
-                let origin = fill_in(&self.url_template, &listed);
-                self.nodes
-                    .insert(listed.name.clone(), WatchedNode { origin, fault: fault_of(&listed), listed });
+            let name = listed.name.clone();
+            let is_author = listed.is_self;
+            let origin = fill_in(&self.url_template, &listed);
+            match self.nodes.get_mut(&name) {
+                Some(known) if known.listed.incarnation > listed.incarnation => continue,
+                Some(known) => {
+                    if admin_address(&known.listed) != admin_address(&listed) {
+                        known.admin = AdminPort::Untried;
+                    }
+                    known.listed = listed;
+                    known.origin = origin;
+                }
+                None => drop(self.nodes.insert(name.clone(), WatchedNode::new(listed, origin))),
+            }
+            if is_author && let Some(author) = self.nodes.get_mut(&name) {
+                author.admin = AdminPort::Reachable(self.admin.clone());
             }
         }
+    }
+}
+
+impl Before {
+    fn of(node: &WatchedNode) -> Self {
+        let WatchedNode { listed, fault, service, .. } = node;
+        Self { name: listed.name.clone(), incarnation: listed.incarnation, fault: *fault, service: *service }
+    }
+
+    fn new_fault(&self, node: &WatchedNode) -> Option<FaultKind> {
+        if self.fault.is_none() {
+            let restart = (node.listed.incarnation != self.incarnation).then_some(FaultKind::Kill);
+            return node.fault.or(restart);
+        }
+        // A node that serves despite one fault can suffer another. A partition only closes the port late.
+        let has_stopped = self.service == Service::Ready && node.service == Service::Down;
+        node.fault.filter(|fault| has_stopped && *fault != FaultKind::Partition)
     }
 }
 
@@ -119,41 +161,6 @@ pub(super) fn fill_in(template: &str, node: &ListedNode) -> String {
     template.replace("{host}", &host).replace("{listen}", &listen).replace("{name}", &node.name)
 }
 
-fn fault_of(node: &ListedNode) -> Option<FaultKind> {
-    if node.left || node.phase == "draining" {
-        Some(FaultKind::Drain)
-    } else if node.silent {
-        Some(FaultKind::Freeze)
-    } else if node.parked {
-        Some(FaultKind::Partition)
-    } else {
-        (node.phase != "active").then_some(FaultKind::Kill)
-    }
-}
-
-fn is_from_serving_node(list: &NodeList) -> bool {
+fn is_from_quorum(list: &NodeList) -> bool {
     list.nodes.iter().any(|node| node.is_self && fault_of(node).is_none())
-}
-
-/// Returns `None` for the loopback address of another host.
-fn admin_address(node: &ListedNode) -> Option<SocketAddr> {
-    let mut admin: SocketAddr = node.admin.parse().ok()?;
-    let peer: SocketAddr = node.peer.parse().ok()?;
-    if admin.ip().is_unspecified() {
-        admin.set_ip(peer.ip());
-    }
-    (peer.ip().is_loopback() || !admin.ip().is_loopback()).then_some(admin)
-}
-
-async fn check_port(node: &mut WatchedNode) {
-    node.fault = match timeout(WATCH_TIMEOUT, connect(&node.origin)).await {
-        Ok(Ok(())) => None,
-        Ok(Err(_)) => Some(FaultKind::Kill),
-        Err(_) => Some(FaultKind::Freeze),
-    };
-}
-
-async fn connect(origin: &str) -> anyhow::Result<()> {
-    Connection::open(&origin.parse::<Uri>()?, None).await?;
-    Ok(())
 }

@@ -6,13 +6,15 @@ use crate::chaos::args::ChaosArgs;
 use crate::chaos::load::Load;
 use crate::chaos::preflight;
 use crate::chaos::report::print_progress;
-use crate::chaos::session::{FULL_LOAD_NODES_MAX, Session, Traffic};
-use crate::chaos::tally::{Outcome, Tally};
+use crate::chaos::session::{FULL_LOAD_NODES_MAX, Session};
+use crate::chaos::tally::{Outcome, Period, Tally};
+use crate::chaos::traffic::Traffic;
+use crate::chaos::web::{Site, VISITORS_PER_SESSION, Visitor};
 use crate::chaos::workload::Workload;
 use crate::connector::{McpClient, close};
 use crate::runtime::CliError;
 use crate::survey::Gateway;
-use crate::timers::WATCH_EVERY;
+use crate::timers::{WATCH_EVERY, WATCH_TIMEOUT};
 use anyhow::{Context, anyhow, ensure};
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -22,8 +24,9 @@ use ringway_chaos::schedule::{Fault, FaultKind};
 use ringway_runtime::MutexExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// A caller's state ties all its sessions to one node, so no number of attempts is certain to succeed.
 const PLACEMENT_ATTEMPTS: usize = 20;
@@ -70,8 +73,14 @@ impl<'a> Watcher<'a> {
         }
     }
 
-    pub(super) async fn run(&mut self, workloads: Vec<Arc<Workload>>) -> Result<(), CliError> {
+    pub(super) async fn run(
+        &mut self,
+        workloads: Vec<Arc<Workload>>,
+        sites: &[Site],
+    ) -> Result<(), CliError> {
         self.workloads = workloads;
+        self.update_rotation();
+        self.add_visitors(sites).await?;
         let count = self.watch.serving().count();
         self.settle(count).await?;
         self.load.renew_snapshots().await;
@@ -100,6 +109,9 @@ impl<'a> Watcher<'a> {
     pub(super) async fn finish(mut self) -> Tally {
         while let Some(opened) = self.openings.next().await {
             self.add_session(opened);
+        }
+        if let Err(error) = self.load.check_bindings(&self.watch.admin, &self.traffic).await {
+            self.tally().errors.push(format!("{error:#}"));
         }
         let left = self.load.stop().await;
         if left > 0 {
@@ -200,10 +212,9 @@ impl<'a> Watcher<'a> {
     fn has_failure(&self) -> bool {
         let tally = self.tally();
         // A loss counts once the fault's row is complete.
+        let has_loss = |period: &Period| !period.lost_state.is_empty() || !period.lost_visitors.is_empty();
         !tally.errors.is_empty()
-            || tally
-                .periods()
-                .any(|period| period.failed > 0 || (period.has_recovered && !period.lost_state.is_empty()))
+            || tally.periods().any(|period| period.failed > 0 || (period.has_recovered && has_loss(period)))
     }
 
     async fn step(&mut self) {
@@ -214,7 +225,7 @@ impl<'a> Watcher<'a> {
         self.update_rotation();
         self.tally().release_until(began);
         if was_served && self.changed_at < began {
-            self.report_recovery();
+            self.record_recovery().await;
         }
 
         self.open_missing_sessions();
@@ -241,32 +252,36 @@ impl<'a> Watcher<'a> {
     }
 
     fn update_rotation(&mut self) {
-        let rotation =
-            BTreeMap::from_iter(self.watch.serving().map(|(name, node)| (name.clone(), node.origin.clone())));
+        let rotation = self.watch.rotation();
+        let faulty = self.watch.nodes.iter().filter(|(_, node)| node.fault.is_some_and(FaultKind::is_abrupt));
+        let lost = faulty.map(|(name, _)| name).filter(|name| !rotation.contains_key(*name));
+        let lost = BTreeSet::from_iter(lost.cloned());
         if *self.traffic.rotation.locked() != rotation {
             *self.traffic.rotation.locked() = rotation;
             self.changed_at = Instant::now();
         }
-        let lost = self.watch.nodes.iter().filter(|(_, node)| node.fault.is_some_and(FaultKind::is_abrupt));
-        let lost = BTreeSet::from_iter(lost.map(|(name, _)| name.clone()));
         self.tally().absent.clone_from(&lost);
         self.traffic.frozen.send_replace(lost);
     }
 
-    fn report_recovery(&self) {
-        let mut tally = self.tally();
-        if let Some(fault) = &tally.current.fault
-            && !tally.current.has_recovered
-        {
+    async fn record_recovery(&mut self) {
+        let recovered = {
+            let period = &self.tally().current;
+            period.fault.clone().filter(|_| !period.has_recovered)
+        };
+        if let Some(fault) = recovered {
+            // The next fault may keep the node from answering. The check at the end must succeed.
+            let _ = timeout(WATCH_TIMEOUT, self.load.check_bindings(&self.watch.admin, &self.traffic)).await;
             print_progress(&format!("all sessions are served after {fault}"));
         }
-        tally.mark_recovered();
+        self.tally().mark_recovered();
     }
 
     /// Sessions that a draining node still serves have yet to move.
     fn are_all_served(&self) -> bool {
+        let rotation = self.watch.rotation();
         let tally = self.tally();
-        let is_serving = |owner: &String| self.watch.serving().any(|(name, _)| name == owner);
+        let is_serving = |owner: &String| rotation.contains_key(owner);
         tally.count_outcomes(self.changed_at, Some(Outcome::Served)) == tally.sessions.len()
             && tally.sessions.iter().flat_map(|session| &session.owner).all(is_serving)
     }
@@ -293,11 +308,27 @@ impl<'a> Watcher<'a> {
     }
 
     fn add_session(&mut self, opened: anyhow::Result<Session>) {
-        let factor = self.watch.serving().count().div_ceil(FULL_LOAD_NODES_MAX).max(1);
         match opened {
-            Ok(session) => self.load.add(session, self.args.interval * factor as u32),
+            Ok(session) => self.load.add(session, self.interval()),
             Err(error) => self.tally().errors.push(format!("{error:#}")),
         }
+    }
+
+    async fn add_visitors(&mut self, sites: &[Site]) -> anyhow::Result<()> {
+        for site in sites {
+            for _ in 0..u32::from(self.args.sessions) * VISITORS_PER_SESSION {
+                let rng = SeededRng::new(self.rng.next_u64());
+                let visitor =
+                    Box::pin(Visitor::arrive(self.gateway, site, self.traffic.clone(), rng)).await?;
+                self.load.add_visitor(visitor, self.interval());
+            }
+        }
+        Ok(())
+    }
+
+    fn interval(&self) -> Duration {
+        let factor = self.watch.serving().count().div_ceil(FULL_LOAD_NODES_MAX).max(1);
+        self.args.interval * factor as u32
     }
 
     fn tally(&self) -> MutexGuard<'_, Tally> {
