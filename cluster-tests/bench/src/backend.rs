@@ -1,7 +1,7 @@
 //! The benchmark's upstream: a minimal, stateless MCP server in its own process.
 //!
 //! A POST gets the [`Shape`] that it asks for. Otherwise it opens a session if it has no session id, or gets 190 bytes.
-//! A GET streams one event, or periodic timestamps on request.
+//! A GET streams one event, or periodic timestamps on request. At [`PAGE_PATH`], the server is a web application.
 
 use std::convert::Infallible;
 use std::io::Write as _;
@@ -13,7 +13,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Either, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
-use hyper::header::{CONTENT_TYPE, HeaderValue, TRANSFER_ENCODING};
+use hyper::header::{CONTENT_TYPE, COOKIE, HeaderValue, SET_COOKIE, TRANSFER_ENCODING};
 use hyper::{Method, Request, Response};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -34,6 +34,11 @@ pub(super) const SHAPE_HEADER: &str = "x-bench-shape";
 
 /// The request header that makes a stream send a timestamp at this interval in milliseconds.
 pub(super) const TICK_MS: &str = "x-bench-tick-ms";
+
+pub(super) const PAGE_PATH: &str = "/page";
+pub(super) const PAGE_LEN: usize = 2_000;
+/// Set for each request for the page that lacks it.
+pub(super) const SESSION_COOKIE: &str = "sid";
 
 const SESSION_ID: &str = "mcp-session-id";
 const INITIALIZE_RESPONSE: &str = r#"{"jsonrpc":"2.0","id":1,"result":{"protocolVersion":"2025-11-25","capabilities":{"tools":{}},"serverInfo":{"name":"bench-backend","version":"1"}}}"#;
@@ -86,6 +91,9 @@ static SHAPED: LazyLock<Vec<Response<Full<Bytes>>>> = LazyLock::new(|| {
 type EventBody = StreamBody<ReceiverStream<Result<Frame<Bytes>, Infallible>>>;
 
 async fn handle_request(request: Request<Incoming>) -> Response<Either<Full<Bytes>, EventBody>> {
+    if request.uri().path() == PAGE_PATH {
+        return page(&request).map(Either::Left);
+    }
     if request.method() == Method::GET {
         return stream(numeric_header(&request, TICK_MS).map(Duration::from_millis)).map(Either::Right);
     }
@@ -115,6 +123,24 @@ async fn handle_post(request: Request<Incoming>) -> Response<Full<Bytes>> {
         response.headers_mut().insert(SESSION_ID, HeaderValue::from_str(&id).expect("hexadecimal digits"));
     }
     response
+}
+
+fn page(request: &Request<Incoming>) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(Bytes::from_static(&[b'x'; PAGE_LEN])));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/html"));
+    let cookies = request.headers().get(COOKIE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    if !cookies.split("; ").any(is_session_cookie) {
+        // The process id keeps the replicas' ids apart.
+        let id = session_id(SESSIONS_OPENED.fetch_add(1, Ordering::Relaxed));
+        let cookie = format!("{SESSION_COOKIE}={}-{id}; Path=/", std::process::id());
+        response.headers_mut().insert(SET_COOKIE, HeaderValue::try_from(cookie).expect("ASCII"));
+    }
+    response
+}
+
+/// `cookie` has the form `name=value`.
+pub(super) fn is_session_cookie(cookie: &str) -> bool {
+    cookie.split_once('=').is_some_and(|(name, _)| name == SESSION_COOKIE)
 }
 
 fn json_response(message: Bytes) -> Response<Full<Bytes>> {

@@ -52,7 +52,7 @@ use std::time::Instant;
 use anyhow::Context as _;
 
 use context::{Bench, progress};
-use paired::{bare, company, stdio};
+use paired::{bare, company, stdio, web};
 use report::{Report, RunInfo};
 
 pub use context::Size;
@@ -85,6 +85,11 @@ pub const CASES: &[Case] = &[
         name: stdio::CASE,
         about: "a stdio server, alone and in a merged route, beside supergateway: CPU per call",
         measure: |bench, report| Box::pin(stdio::measure(bench, report)),
+    },
+    Case {
+        name: web::CASE,
+        about: "web pages for known users and new visitors, beside HAProxy's inserted cookie: CPU per request",
+        measure: |bench, report| Box::pin(web::measure(bench, report)),
     },
     Case {
         name: idle::CASE,

@@ -56,6 +56,21 @@ pub(super) fn shaped_call(at: SocketAddr, session: &str, shape: Shape) -> Arc<[u
     post(at, &(wanted + MODERN_HEADERS), &body)
 }
 
+/// Builds a request for the backend's web page.
+pub(super) fn page(at: SocketAddr, cookies: Option<&str>) -> Arc<[u8]> {
+    let cookies = cookies.map(|cookies| format!("cookie: {cookies}\r\n")).unwrap_or_default();
+    let head =
+        format!("GET {} HTTP/1.1\r\nhost: {at}\r\nuser-agent: bench\r\n{cookies}\r\n", backend::PAGE_PATH);
+    Arc::from(head.into_bytes())
+}
+
+/// Returns each cookie that a response sets, as `name=value`.
+pub(super) fn set_cookies<'a>(response: &RawResponse<'a>) -> impl Iterator<Item = &'a str> + use<'a> {
+    let fields = response.head.lines().filter_map(|line| line.split_once(':'));
+    let values = fields.filter(|(name, _)| name.eq_ignore_ascii_case("set-cookie"));
+    values.filter_map(|(_, value)| value.trim().split(';').next())
+}
+
 /// Builds the request that ends a session.
 pub(super) fn delete(at: SocketAddr, session: &str) -> String {
     format!("DELETE /mcp HTTP/1.1\r\nhost: {at}\r\n{}\r\n", session_headers(session))
@@ -94,6 +109,8 @@ pub(super) enum Expect {
     LocalEvent,
     /// An `initialize` result with a session id.
     NewSession,
+    /// The backend's web page.
+    Page { starts_session: bool },
 }
 
 impl Expect {
@@ -114,6 +131,10 @@ impl Expect {
                     && String::from_utf8_lossy(response.body).contains(r#""result""#)
             }
             Expect::NewSession => response.header("mcp-session-id").is_some(),
+            Expect::Page { starts_session } => {
+                response.body.len() == backend::PAGE_LEN
+                    && set_cookies(response).any(backend::is_session_cookie) == starts_session
+            }
         };
         let is_ok = response.head.starts_with("HTTP/1.1 200");
         let shown = &response.body[..response.body.len().min(QUOTED_BYTES)];

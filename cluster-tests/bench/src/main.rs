@@ -95,7 +95,7 @@ enum Command {
     },
     /// Keep one product under load for profiling
     Hold {
-        /// company, bare or stdio
+        /// company, bare, stdio or web
         case: String,
         /// A row and a column of that case, such as "15 kB, local: Ringway"
         entry: String,

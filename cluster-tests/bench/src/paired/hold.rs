@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 
-use super::{bare, company, stdio};
+use super::{bare, company, stdio, web};
 use crate::context::{Bench, Size};
 use crate::load::Pace;
 
@@ -15,7 +15,8 @@ pub async fn run(case: &str, name: &str, time: Duration) -> anyhow::Result<()> {
         company::CASE => company::start(&bench).await?,
         bare::CASE => bare::start(&bench).await?,
         stdio::CASE => stdio::start(&bench).await?,
-        _ => bail!("the case must be {}, {} or {}", company::CASE, bare::CASE, stdio::CASE),
+        web::CASE => web::start(&bench).await?,
+        _ => bail!("the case must be {}, {}, {} or {}", company::CASE, bare::CASE, stdio::CASE, web::CASE),
     };
     let entry = lineup.entries.iter().find(|entry| entry.name() == name).with_context(|| {
         let names: Vec<_> = lineup.entries.iter().map(|entry| entry.name()).collect();

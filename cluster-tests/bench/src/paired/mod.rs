@@ -10,6 +10,7 @@ mod gateways;
 pub mod hold;
 mod rounds;
 pub(crate) mod stdio;
+pub(crate) mod web;
 
 use std::any::Any;
 use std::path::PathBuf;

@@ -1,5 +1,6 @@
 //! Generates HAProxy's config and arguments: one process with a thread per core.
 
+use std::net::SocketAddr;
 use std::path::Path;
 
 use tokio::process::Command;
@@ -57,6 +58,27 @@ backend behind
     hash-type consistent
     server one {upstream} pool-purge-delay 1h{dialling}
 "
+    )
+}
+
+/// Returns the config for a web application, whose visitors keep their replicas by a cookie that HAProxy inserts.
+pub(super) fn sticky_config(listen: SocketAddr, replicas: &[SocketAddr]) -> String {
+    let server = |(n, replica)| format!("    server s{n} {replica} cookie s{n} pool-purge-delay 1h\n");
+    let servers = String::from_iter(replicas.iter().enumerate().map(server));
+    format!(
+        "global
+    maxconn 4096
+defaults
+    mode http
+    timeout connect 5s
+    timeout client 1h
+    timeout server 1h
+    http-reuse always
+listen web
+    bind {listen}
+    balance roundrobin
+    cookie SERVER insert indirect nocache
+{servers}"
     )
 }
 

@@ -79,6 +79,18 @@ impl Proxies<'_> {
     }
 }
 
+/// Starts HAProxy in front of a web application, if it is installed. Returns its address and its process.
+pub(super) async fn start_sticky_haproxy(
+    bench: &Bench,
+    replicas: &[SocketAddr],
+) -> anyhow::Result<Option<(SocketAddr, Process)>> {
+    let Some(program) = Program::haproxy(&bench.installed) else { return Ok(None) };
+    let at = ports::free_address()?;
+    let config = haproxy::sticky_config(at, replicas);
+    let wrapper = bench.cores.taskset_prefix(CoreSet::AllCores);
+    Ok(Some((at, program.start_with(&config, at, &places::scratch("proxy")?, &wrapper).await?)))
+}
+
 /// The resources shared by all products of a stage.
 pub(super) struct Resources {
     pub(super) backend: Upstream,

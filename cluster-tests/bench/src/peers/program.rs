@@ -1,5 +1,6 @@
 //! Starts an installed third-party proxy with a generated config file.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -36,14 +37,24 @@ impl Program<'_> {
 
     /// Writes the config and starts the proxy through the command prefix `wrapper`.
     pub(super) async fn start(&self, proxy: &ProxyConfig<'_>, wrapper: &[String]) -> anyhow::Result<Process> {
-        std::fs::create_dir_all(proxy.dir)?;
-        let config = proxy.dir.join(format!("{}.conf", self.name));
-        std::fs::write(&config, (self.config)(proxy))
-            .with_context(|| format!("writing {}", config.display()))?;
+        self.start_with(&(self.config)(proxy), proxy.listen, proxy.dir, wrapper).await
+    }
+
+    /// Like [`Self::start`], with the `text` of a config that listens at `listen`.
+    pub(super) async fn start_with(
+        &self,
+        text: &str,
+        listen: SocketAddr,
+        dir: &Path,
+        wrapper: &[String],
+    ) -> anyhow::Result<Process> {
+        std::fs::create_dir_all(dir)?;
+        let config = dir.join(format!("{}.conf", self.name));
+        std::fs::write(&config, text).with_context(|| format!("writing {}", config.display()))?;
         let mut command = wrapped_command(wrapper, self.path);
         (self.arguments)(&mut command, &config);
-        let ready = Ready::Listening(proxy.listen);
+        let ready = Ready::Listening(listen);
         // Stop it with SIGTERM, since nginx's workers would outlive a killed master.
-        Ok(Process::spawn_parent(self.name, command, proxy.dir, ready, START_DEADLINE).await?.0)
+        Ok(Process::spawn_parent(self.name, command, dir, ready, START_DEADLINE).await?.0)
     }
 }
