@@ -71,6 +71,7 @@ mod orphans;
 mod outgoing_proxy;
 mod own_servers;
 mod packages;
+mod plain_http;
 mod plain_routes;
 mod prepare;
 mod principals;

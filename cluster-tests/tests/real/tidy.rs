@@ -17,7 +17,7 @@ const WRAPPED: [(&str, &[&str]); 6] = [
     ),
     ("object_store", &["node/crates/backup/src/bucket/"]),
     ("hashring", &["node/crates/decisions/src/ring.rs"]),
-    ("h2", &["node/crates/upstream/src/http/http_2/"]),
+    ("h2", &["node/crates/upstream/src/http/http_2/", "node/crates/gateway/src/front/connection/http_2/"]),
     ("cookie", &["node/crates/http/src/cookies.rs"]),
     ("tar", &["node/crates/state/src/folder/archive"]),
 ];

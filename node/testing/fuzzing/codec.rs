@@ -5,11 +5,11 @@ use proto::wire::{
     EndSessionResponse, EventNotice, ExplainSession, FRAME_HEAD_LEN, FetchFolder, FetchRecord, FetchVerdicts,
     FindUnusedRoutes, FolderFetched, ForwardHead, ForwardResponseHead, FrameHead, FrameKind, GetCallerNames,
     GetHistory, GetLoad, GetRouteCalls, GetStderr, GetUsage, HandOverSession, Hello, HelloAck, History,
-    JsonAnswer, JsonQuery, LeaseMessage, ListReplicas, ListSessions, ListUpstreams, ListsStored, LoadReport,
-    NotHere, OfferReplicas, RecordFetched, RecordsStored, Refusal, ReplicasListed, ReplicasOffered,
-    RouteCallsListed, SessionAccepted, SessionExplained, SessionsListed, StateStream, StderrListed,
-    StoreCallCounts, StoreLists, StoreRecords, UnusedRoutes, UpstreamsListed, UsageReport, VerdictsFetched,
-    WireMessage, WireVersion, codec,
+    InterimResponse, JsonAnswer, JsonQuery, LeaseMessage, ListReplicas, ListSessions, ListUpstreams,
+    ListsStored, LoadReport, NotHere, OfferReplicas, RecordFetched, RecordsStored, Refusal, ReplicasListed,
+    ReplicasOffered, RouteCallsListed, SessionAccepted, SessionExplained, SessionsListed, StateStream,
+    StderrListed, StoreCallCounts, StoreLists, StoreRecords, UnusedRoutes, UpstreamsListed, UsageReport,
+    VerdictsFetched, WireMessage, WireVersion, codec,
 };
 
 pub(super) const TOKENS: &[&str] = &[
@@ -63,6 +63,7 @@ fn assert_round_trip(kind: FrameKind, payload: &[u8]) {
         FrameKind::Gossip => {} // chitchat's own bytes
         FrameKind::ForwardHead => check!(ForwardHead<'_>, payload),
         FrameKind::ForwardResponseHead => check!(ForwardResponseHead<'_>, payload),
+        FrameKind::InterimResponse => check!(InterimResponse<'_>, payload),
         FrameKind::NotHere => check!(NotHere, payload),
         FrameKind::Refusal => check!(Refusal, payload),
         FrameKind::LeaseMessage => check!(LeaseMessage, payload),

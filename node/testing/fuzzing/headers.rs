@@ -111,6 +111,11 @@ fn check_proxy_headers(values: &[HeaderValue], text: &str) {
     assert!(!via.is_loop(&headers) || text.contains("ringway-0a"));
     via.add(&mut headers, Version::HTTP_11);
     assert!(via.is_loop(&headers), "a loop is detected");
+
+    let mut headers = headers_named("cdn-loop", values);
+    assert!(!via.is_loop(&headers) || text.contains("ringway-0a"));
+    via.add_cdn_loop(&mut headers);
+    assert!(via.is_loop(&headers), "a loop is detected without Via");
 }
 
 fn check_hop_by_hop(values: &[HeaderValue], text: &str) {

@@ -88,6 +88,7 @@ fn read(chunks: &[&[u8]]) -> ParsedResponse {
         }
 
         if framing.has_ended() {
+            let _ = framing.take_trailers(); // must not panic
             return ParsedResponse { end: ResponseEnd::Complete, ..response };
         }
     }

@@ -1,15 +1,28 @@
 //! Fuzz target for input from other Ringway processes that `codec` doesn't cover: tunnel frames, control datagrams,
-//! gossip values, and the guardian's spawn requests and reports.
+//! framed bodies, gossip values, and the guardian's spawn requests and reports.
 
 use ringway_gossip::{Retirements, forgotten};
 use ringway_host::stdio::guardian::wire::{SpawnRequest, WardenReport};
 
-pub(super) const TOKENS: &[&str] =
-    &["\0", "\0\x02\0\x03@bc", "\x10", "@", " ", ",", ".", "[", "a.1 ", "18446744073709551615"];
+pub(super) const TOKENS: &[&str] = &[
+    "\0\0\0\0\x01",
+    "\x01\0\0\0\x08a: b\r\n\r\n",
+    "\0",
+    "\0\x02\0\x03@bc",
+    "\x10",
+    "@",
+    " ",
+    ",",
+    ".",
+    "[",
+    "a.1 ",
+    "18446744073709551615",
+];
 
 pub fn peers(input: &[u8]) {
     ringway_peer::fuzzing::check_tunnel(input);
     ringway_peer::fuzzing::check_datagrams(input);
+    ringway_peer::fuzzing::check_framed_body(input);
     check_guardian_messages(input);
     if let Ok(text) = std::str::from_utf8(input) {
         check_gossip_values(text);

@@ -66,6 +66,10 @@ pub enum Field {
     IsDraining = 25,
     /// In a lease message: the sender's [`Seating`](crate::wire::Seating).
     Seating = 26,
+    /// In `ForwardHead`: the [client](crate::wire::PlainClient) of a plain HTTP route.
+    PlainClient = 27,
+    /// In `ForwardResponseHead`: `true` if the body is framed, so that it can end with trailers.
+    BodyIsFramed = 28,
 }
 
 /// A set of encoded extension fields, known or not. An empty set, the usual case, takes one word.

@@ -125,6 +125,29 @@ pub struct ForwardHead<'a> {
     /// The receiver's replica that gets this request, which already has the server's own path and session id.
     #[serde(skip)]
     pub replica: Option<UpstreamTag>,
+    /// Set on a plain HTTP route. It also says that the sender reads framed bodies.
+    #[serde(skip)]
+    pub plain_client: Option<PlainClient>,
+}
+
+/// What the node that serves a plain HTTP request must know of the client's connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlainClient {
+    /// The id of the connection, if it has carried a login.
+    pub login: Option<u64>,
+    pub is_first_request: bool,
+    /// Whether each [`InterimResponse`] should be sent.
+    pub takes_interims: bool,
+    /// Whether the request's body is framed, so that it can end with trailers.
+    pub is_body_framed: bool,
+}
+
+/// A response with a status of 1xx, which precedes the [`ForwardResponseHead`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InterimResponse<'a> {
+    pub status: u16,
+    #[serde(borrow, serialize_with = "headers")]
+    pub headers: Headers<'a>,
 }
 
 /// The head of the response; its body follows until the stream ends.
@@ -142,6 +165,8 @@ pub struct ForwardResponseHead<'a> {
     /// Whether the responding node has the whole body, so that waiting for its end takes only the time of the transfer.
     #[serde(skip)]
     pub is_body_ready: bool,
+    #[serde(skip)]
+    pub is_body_framed: bool,
 }
 
 /// The response of a node that does not serve the request; the entry node routes it again.
@@ -197,6 +222,9 @@ impl WireMessage for ForwardHead<'_> {
         if let Some(replica) = self.replica {
             fields.set(Field::Replica, &replica.0);
         }
+        if let Some(client) = &self.plain_client {
+            fields.set(Field::PlainClient, client);
+        }
         fields
     }
 
@@ -211,6 +239,8 @@ impl WireMessage for ForwardHead<'_> {
                 self.caller_values = decode(value).ok();
             } else if number == Field::Replica as u32 {
                 self.replica = decode(value).ok().map(UpstreamTag);
+            } else if number == Field::PlainClient as u32 {
+                self.plain_client = decode(value).ok();
             }
         }
     }
@@ -227,13 +257,21 @@ impl WireMessage for ForwardResponseHead<'_> {
         if self.is_body_ready {
             fields.set(Field::BodyIsReady, &true);
         }
+        if self.is_body_framed {
+            fields.set(Field::BodyIsFramed, &true);
+        }
         fields
     }
 
     fn apply_fields(&mut self, fields: &ExtensionFields) {
         self.upstream = fields.get(Field::Upstream);
         self.is_body_ready = fields.get(Field::BodyIsReady).unwrap_or_default();
+        self.is_body_framed = fields.get(Field::BodyIsFramed).unwrap_or_default();
     }
+}
+
+impl WireMessage for InterimResponse<'_> {
+    const KIND: FrameKind = FrameKind::InterimResponse;
 }
 
 wire_messages!(NotHere);
@@ -262,6 +300,7 @@ mod tests {
             wants_upstream: false,
             wants_translation: false,
             replica: None,
+            plain_client: None,
             caller_values: None,
         }
     }
@@ -291,6 +330,7 @@ mod tests {
             headers,
             upstream: None,
             is_body_ready: false,
+            is_body_framed: false,
         };
         assert_golden(
             &response,
@@ -320,6 +360,25 @@ mod tests {
     }
 
     #[test]
+    fn plain_client_and_interim_response_match_golden_bytes() {
+        let client = PlainClient {
+            login: Some(7),
+            is_first_request: false,
+            takes_interims: true,
+            is_body_framed: true,
+        };
+        let forward = ForwardHead { plain_client: Some(client), ..forward_head() };
+        assert_eq!(forward.fields().bytes(), b"\x1b\x05\x01\x07\x00\x01\x01");
+        let frame = codec::encode_frame(&forward, WireVersion::FIELDS).expect("short enough");
+        assert_eq!(codec::read::<ForwardHead<'_>>(&frame).expect("a message"), forward);
+
+        assert_golden(
+            &InterimResponse { status: 103, headers: vec![(b"a", b"b")] },
+            "013900000006670101610162",
+        );
+    }
+
+    #[test]
     fn client_address_and_upstream_need_extension_fields() {
         let client = Some(IpAddr::from([10, 1, 2, 3]));
         let forward = ForwardHead { client, wants_upstream: true, ..forward_head() };
@@ -331,6 +390,7 @@ mod tests {
             headers: Headers::new(),
             upstream,
             is_body_ready: true,
+            is_body_framed: false,
         };
 
         for (version, has_fields) in [(WireVersion::FIRST, false), (WireVersion::FIELDS, true)] {

@@ -63,6 +63,7 @@ pub enum FrameKind {
     JsonAnswer = 54,
     OfferReplicas = 55,
     ReplicasOffered = 56,
+    InterimResponse = 57,
 }
 
 /// The error code of an aborted QUIC stream (RESET_STREAM and STOP_SENDING, RFC 9000, 19.4, 19.5). A clean end is a

@@ -52,8 +52,8 @@ pub use call_limit::{AcquireCall, AcquireCallResponse, CallCount, CallCountsStor
 pub use codec::{CodecError, FRAME_HEAD_LEN, FrameHead, WireMessage};
 pub use control::{Ballot, LeaseMessage, LeaseMessageBody, Ms, Verdict, VetoReason, WitnessSet};
 pub use forward::{
-    Caller, CallerValueMap, ForwardAffinity, ForwardHead, ForwardResponseHead, Headers, NotHere,
-    NotHereReason, RequestKind,
+    Caller, CallerValueMap, ForwardAffinity, ForwardHead, ForwardResponseHead, Headers, InterimResponse,
+    NotHere, NotHereReason, PlainClient, RequestKind,
 };
 pub use hello::{Hello, HelloAck, Lane};
 pub use history::{GetHistory, History, HistoryLine};

@@ -246,10 +246,11 @@ proptest! {
             wants_upstream,
             wants_translation: false,
             replica: None,
+            plain_client: None,
             caller_values: None,
         };
         assert_round_trip(&forward, &mut Vec::new())?;
-        let response = ForwardResponseHead { view, sessions, status, headers, upstream, is_body_ready: false };
+        let response = ForwardResponseHead { view, sessions, status, headers, upstream, is_body_ready: false, is_body_framed: false };
         assert_round_trip(&response, &mut Vec::new())?;
     }
 

@@ -115,6 +115,9 @@ pub enum Reason {
     AccessWithdrawn,
     /// The server's session id has more bytes than this. Nodes before 0.7.0 receive `UpstreamInvalid`.
     LongSessionId(u32),
+    /// On a plain HTTP route, the server closed a reused connection instead of responding, as it does when its idle
+    /// timeout crosses a request. Nodes before 0.8.0 receive `UpstreamBroke`.
+    IdleClosed,
 }
 
 /// Why a saved state is unavailable.
@@ -276,7 +279,7 @@ words!(Reason {
     Self::OwnerUnreachable => "owner_unreachable",
     Self::OwnerBroke => "owner_broke",
     Self::UpstreamUnreachable | Self::NotStarted { is_broken: false, .. } | Self::NoHeaders(_) => "upstream_unreachable",
-    Self::UpstreamBroke | Self::NotStarted { is_broken: true, .. } => "upstream_broke",
+    Self::UpstreamBroke | Self::IdleClosed | Self::NotStarted { is_broken: true, .. } => "upstream_broke",
     Self::UpstreamStatus(_) => "upstream_status",
     Self::UpstreamInvalid | Self::LongSessionId(_) => "upstream_invalid",
     Self::Overloaded => "overloaded",
@@ -301,9 +304,10 @@ impl WireMessage for Refusal {
     fn fallback(&self) -> Option<Self> {
         let Self::Undelivered { reason, may_have_run } = *self else { return None };
         let reason = match reason {
-            Reason::NotStarted { is_broken: true, .. } | Reason::ServerLost | Reason::AccessWithdrawn => {
-                Reason::UpstreamBroke
-            }
+            Reason::NotStarted { is_broken: true, .. }
+            | Reason::ServerLost
+            | Reason::AccessWithdrawn
+            | Reason::IdleClosed => Reason::UpstreamBroke,
             Reason::NotStarted { .. }
             | Reason::NoHeaders(_)
             | Reason::CallerUnknown

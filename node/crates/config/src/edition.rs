@@ -209,6 +209,11 @@ impl Defaults {
         self.edition >= Edition::E2027_3
     }
 
+    /// Returns whether plain HTTP routes change nothing but hop-by-hop and forwarding headers.
+    pub(super) fn has_transparent_routes(&self) -> bool {
+        self.edition >= Edition::E2027_3
+    }
+
     /// Returns whether the edition has `default`, and records a warning if not. Call this only for a route that lacks
     /// the setting, and whose behaviour depends on the setting.
     pub(super) fn provide(&mut self, default: SafeDefault, route: &str) -> bool {

@@ -113,7 +113,7 @@ pub use quorum::NeedsQuorum;
 pub use raw::{ConfigErrors, Location};
 pub use recipe::with_kept_recipes;
 pub use route::{Endpoint, LOGIN_PATHS, Route};
-pub use route_choice::{ShadowedRoute, find_route};
+pub use route_choice::{ShadowedRoute, find_route, stays_in_route};
 pub use sandbox::{describe_sandbox, describe_shared_paths};
 pub use secrets::{SecretsError, parse as parse_secrets, permission_warning};
 pub use served::ServedRoutes;

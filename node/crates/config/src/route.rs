@@ -25,6 +25,8 @@ pub struct Route {
     /// Whether a slow response becomes an event stream.
     pub streams_slow_responses: bool,
     pub protocol: Protocol,
+    /// Whether this plain HTTP route passes `Host`, `Expect`, interim responses and the like on (docs/plain-http.md).
+    pub is_transparent: bool,
     /// The affinity key of requests without a session; without one, any node serves them.
     pub key: Option<AffinityKey>,
     /// Whether Ringway gives clients a cookie that names their replica.
@@ -47,7 +49,10 @@ pub struct Route {
     pub sessions_max: usize,
     /// Session limit per client on this node.
     pub sessions_per_client_max: usize,
+    /// Size limit of a buffered message.
     pub body_len_max: usize,
+    /// Size limit of a request's body on a plain HTTP route, which streams it.
+    pub upload_len_max: Option<usize>,
     /// Whether to trust tools' read-only and idempotent annotations.
     pub trust_annotations: bool,
     /// How callers are authenticated, if they are.
@@ -81,6 +86,14 @@ impl Route {
     #[inline]
     pub fn speaks_mcp(&self) -> bool {
         self.protocol == Protocol::Mcp
+    }
+
+    /// Returns the route's `max_body_bytes`, if it has a limit.
+    pub fn request_len_max(&self) -> Option<usize> {
+        match self.protocol {
+            Protocol::Mcp => Some(self.body_len_max),
+            Protocol::Http => self.upload_len_max,
+        }
     }
 
     /// Returns this MCP route's endpoint at `path`, ignoring a trailing slash.

@@ -29,8 +29,7 @@ pub fn find_route(routes: &[Arc<Route>], path: &str, may_serve: impl Fn(usize) -
 
 /// Returns whether the server of `outer` could take `path` for one of `inner`, whose access rules would then not apply.
 fn evades(path: &str, outer: &Route, inner: &Route) -> bool {
-    let is_guarded = inner.auth.is_some() || inner.tools.is_some();
-    if !is_guarded || inner.path_without_slash().len() <= outer.path_without_slash().len() {
+    if !is_stricter(inner, outer) {
         return false;
     }
     let path = normalize(path);
@@ -41,6 +40,35 @@ fn evades(path: &str, outer: &Route, inner: &Route) -> bool {
     } else {
         path == guarded
     }
+}
+
+/// Returns whether `inner` has a longer path than `outer`, and access rules.
+fn is_stricter(inner: &Route, outer: &Route) -> bool {
+    let is_guarded = inner.auth.is_some() || inner.tools.is_some();
+    is_guarded && inner.path_without_slash().len() > outer.path_without_slash().len()
+}
+
+/// Returns whether a path with dot segments stays within `route` and outside all stricter routes, however a server
+/// resolves it.
+///
+/// Servers disagree on which characters separate segments. So this counts only the leading segments that every server
+/// sees, and takes one of them away for each `..` that any server could see.
+pub fn stays_in_route(routes: &[Arc<Route>], route: &Route, path: &str) -> bool {
+    let steps_up = normalize(path).split('/').filter(|name| *name == "..").count();
+    let is_certain = |segment: &&str| {
+        segment.starts_with(|first: char| first.is_ascii_alphanumeric() || "-_~".contains(first))
+            && normalize(segment).split('/').all(|name| !matches!(name, "." | ".."))
+    };
+    let leading: Vec<_> = path.split('/').skip(1).take_while(is_certain).collect();
+    let Some(kept_len) = leading.len().checked_sub(steps_up) else { return false };
+    let kept: String = leading[..kept_len].iter().flat_map(|segment| ["/", segment]).collect();
+
+    let folder = normalize(&kept);
+    let may_enter = |other: &Arc<Route>| {
+        let guarded = normalize(&other.path);
+        is_stricter(other, route) && (is_within(&guarded, &folder) || is_within(&folder, &guarded))
+    };
+    is_within(&kept, route.path_without_slash()) && !routes.iter().any(may_enter)
 }
 
 /// Removes what some servers ignore: case, percent-encoding, empty segments and parameters.
@@ -115,6 +143,29 @@ mod tests {
         ] {
             let expected = is_found.then(|| configured.to_owned());
             assert_eq!(matched_route(&[(configured, protocol)], path), expected, "{configured} {path}");
+        }
+    }
+
+    #[test]
+    fn dot_segments_may_not_leave_their_route() {
+        let at = |path: &str| Route { path: path.to_owned(), ..route(Protocol::Http, None) };
+        let guarded = Route { tools: Some(Vec::new()), ..at("/app/docs/private") };
+        let routes = [at("/app"), guarded].map(Arc::new);
+        for path in ["/app/files/.%2Fa.md", "/app/files/all/docs%2F..%2Fa.md", "/app/files/a/../b"] {
+            assert!(stays_in_route(&routes, &routes[0], path), "{path}");
+        }
+        for path in [
+            "/app/../b",
+            "/app/files/%2e%2e/..;x/b",
+            "/app/a%2Fb%2Fc/../../b",
+            "/app///../b",
+            "/app/;a/;b/../b",
+            "/app/a/..%5c..%5c..%5cb",
+            "/app/files/../docs/private",
+            "/app/DOCS/./private",
+            "/app/docs%2F./private",
+        ] {
+            assert!(!stays_in_route(&routes, &routes[0], path), "{path}");
         }
     }
 

@@ -116,6 +116,7 @@ pub(super) fn read(
         route.yields_to_specific =
             route.covers_below || (!route.speaks_mcp() && defaults.prefers_specific_routes());
         route.streams_slow_responses = defaults.streams_slow_responses();
+        route.is_transparent = !route.speaks_mcp() && defaults.has_transparent_routes();
         route.needs_quorum = NeedsQuorum::of(route, defaults);
         if let Err(error) = route.caller_values.check_auth(route.auth.as_deref()) {
             errors.add(None, format!("{}: {error}", route.path));
@@ -280,9 +281,6 @@ fn read_options(table: &mut ConfigTable<'_>, route: &mut Route, errors: &mut Con
         route.idle_timeout = idle.value;
     }
     if let Some(setting) = read_timeout(table, "call_timeout", CALL_TIMEOUT_MAX_HOURS, errors) {
-        if !route.speaks_mcp() {
-            errors.add(setting.location, "call_timeout is for MCP routes");
-        }
         route.call_timeout = Some(setting.value);
     }
     if let Some(setting) = read_duration("list_timeout", table.take_string("list_timeout", errors), errors) {
@@ -316,11 +314,10 @@ fn read_options(table: &mut ConfigTable<'_>, route: &mut Route, errors: &mut Con
     let per_client = table.take_integer("max_sessions_per_client", errors);
     route.sessions_per_client_max = per_client.map_or(route.sessions_max, |setting| setting.value);
     if let Some(setting) = table.take_size("max_body_bytes", errors) {
-        if !route.speaks_mcp() {
-            errors
-                .add(setting.location, "max_body_bytes is for MCP routes; other routes stream their bodies");
+        match route.protocol {
+            Protocol::Mcp => route.body_len_max = setting.value,
+            Protocol::Http => route.upload_len_max = Some(setting.value),
         }
-        route.body_len_max = setting.value;
     }
 }
 
@@ -373,6 +370,7 @@ fn mcp_route(path: String, upstreams: Vec<Upstream>) -> Route {
         account_texts: crate::AccountTexts::default(),
         yields_to_specific: false,
         streams_slow_responses: false,
+        is_transparent: false,
         protocol: Protocol::Mcp,
         key: None,
         sets_replica_cookie: false,
@@ -388,6 +386,7 @@ fn mcp_route(path: String, upstreams: Vec<Upstream>) -> Route {
         sessions_max,
         sessions_per_client_max: sessions_max,
         body_len_max: BODY_LEN_MAX_DEFAULT,
+        upload_len_max: None,
         trust_annotations: true,
         needs_quorum: NeedsQuorum::Always,
         auth: None,

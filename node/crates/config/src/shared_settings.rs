@@ -100,6 +100,8 @@ fn route_json(route: &Route, all: &[Arc<Route>]) -> Value {
             ),
             ("covers_below", route.covers_below.then_some(json!(true))),
             ("replica_cookie", route.sets_replica_cookie.then_some(json!(true))),
+            ("transparent", route.is_transparent.then_some(json!(true))),
+            ("max_body_bytes", route.upload_len_max.map(Value::from)),
             ("call_timeout", route.call_timeout.map(|time| json!(time))),
             ("sessionless", route.sessionless.map(Value::from)),
             ("list_timeout", route.list_timeout.map(|time| json!(time))),

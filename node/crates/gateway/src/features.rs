@@ -20,6 +20,8 @@ pub const JOINS_WITHOUT_COMMANDS: Feature = Feature::since(0, 6);
 pub const FIND_UNUSED_ROUTES: Feature = Feature::since(0, 5);
 /// Keeps the snapshots of an abridged catalog, and of a state that was deleted with `--keep-backup`.
 pub const KEPT_SNAPSHOTS: Feature = Feature::since(0, 5);
+/// Reads [`proto::wire::PlainClient`] and framed bodies.
+pub(crate) const PLAIN_CLIENTS: Feature = Feature::since(0, 8);
 /// Lets other nodes use its replicas.
 pub(crate) const REMOTE_REPLICAS: Feature = Feature::since(0, 7);
 /// Stores the bindings of affinity keys.

@@ -135,6 +135,7 @@ mod tests {
             wants_upstream: false,
             wants_translation: encoded.wants_translation,
             replica: None,
+            plain_client: None,
             caller_values: encoded.caller_values.as_ref().map(Cow::Borrowed),
         };
         let frame = codec::encode_frame(&sent, WireVersion::NEWEST).expect("a short head");

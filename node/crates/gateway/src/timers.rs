@@ -53,7 +53,8 @@ pub(crate) const LIMITS_REREAD_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) const EVICTED_READ_GRACE: Duration = Duration::from_millis(20);
 /// Limit on draining a rejected body, which lets a client that is still sending see the response.
 pub(crate) const DISCARDING_TIME_MAX: Duration = Duration::from_secs(5);
-/// Time for the client to close after the upstream has closed its half. Matches Linux's `tcp_fin_timeout`.
+/// Time for the client to close after the upstream has closed its half, and for a plain HTTP server to send something
+/// after the client has. Matches Linux's `tcp_fin_timeout`.
 pub(crate) const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// No request overtakes one that has waited this long, so that patient clients are served during an overload too.
 pub(crate) const OVERTAKEN_TIME_MAX: Duration = Duration::from_secs(2);

@@ -245,6 +245,35 @@ pub fn with_guard<T: Send + Unpin + 'static>(body: BodyStream, guard: T) -> Body
     body.through(Guard(guard))
 }
 
+/// Returns a body that declares `len` as its size. The receiver of the body checks that.
+pub fn with_len(body: BodyStream, len: u64) -> BodyStream {
+    SizedBody { body, remaining: len }.into_body_stream()
+}
+
+struct SizedBody {
+    body: BodyStream,
+    remaining: u64,
+}
+
+impl Body for SizedBody {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx)?);
+        let len = frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len);
+        self.remaining = self.remaining.saturating_sub(len as u64);
+        Poll::Ready(frame.map(Ok))
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.remaining)
+    }
+}
+
 /// Returns a body that yields the already read bytes `first`, then `rest`.
 pub fn with_prefix(first: Bytes, rest: BodyStream) -> BodyStream {
     rest.through(Prefix(Some(first)))

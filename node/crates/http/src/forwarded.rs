@@ -42,7 +42,7 @@ fn first_value(headers: &Headers, name: KnownName) -> Option<&str> {
     (!value.is_empty()).then_some(value)
 }
 
-/// Sets the `X-Forwarded-*` headers and removes `Host`, which is set per upstream.
+/// Sets the `X-Forwarded-*` headers. The target's authority becomes `Host` (RFC 9112, 3.2.2; RFC 9113, 8.3.1).
 pub fn set_headers(headers: &mut Headers, uri: &Uri, is_tls: bool, peer: IpAddr) {
     let mut proxy_host = None;
     let mut proxy_scheme = None;
@@ -59,11 +59,13 @@ pub fn set_headers(headers: &mut Headers, uri: &Uri, is_tls: bool, peer: IpAddr)
     }
 
     // Every part below is from a header value, an authority or an address, and so is valid.
+    if let Some(authority) = uri.authority() {
+        let without_user = authority.as_str().rsplit('@').next().unwrap_or_default();
+        headers.insert(name::HOST, FieldValue::from_valid(without_user.as_bytes()));
+    }
     let own_host = || headers.get(name::HOST).map(FieldValue::as_bytes);
-    let authority = || uri.authority().map(|authority| authority.as_str().as_bytes()); // HTTP/2
-    let host = proxy_host.as_ref().map(String::as_bytes).or_else(own_host).or_else(authority);
+    let host = proxy_host.as_ref().map(String::as_bytes).or_else(own_host);
     let host = host.map(SmallVec::<[u8; 64]>::from_slice);
-    headers.remove(name::HOST);
     if let Some(host) = host {
         headers.append(FORWARDED_HOST, FieldValue::from_valid(&host));
     }

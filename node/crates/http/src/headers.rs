@@ -23,7 +23,7 @@ pub const PROTOCOL_VERSION: KnownName = KnownName::new("mcp-protocol-version");
 /// The id of the event after which a stream resumes.
 pub const LAST_EVENT_ID: KnownName = KnownName::new("last-event-id");
 
-/// The host and scheme that the client called. The upstream gets a different `Host`.
+/// The host and scheme that the client called.
 pub(crate) const FORWARDED_HOST: KnownName = KnownName::new("x-forwarded-host");
 pub const FORWARDED_PROTO: KnownName = KnownName::new("x-forwarded-proto");
 /// The node that served the request, and the hop count. Set on every response to a client.

@@ -6,6 +6,7 @@
 pub mod body;
 pub mod budget;
 pub mod client;
+pub mod client_link;
 mod client_network;
 pub mod cookies;
 mod counts;
@@ -19,6 +20,7 @@ pub mod read_more;
 pub mod request;
 pub mod response;
 pub mod tls;
+pub mod trailers;
 pub mod upgrade;
 pub mod via;
 

@@ -1,7 +1,10 @@
-//! An incoming request, whose body is either buffered or streamed by hyper.
+//! An incoming request, whose body is either buffered or streamed.
 
+use super::body::BodyError;
 use super::headers::Headers;
 use bytes::Bytes;
+use http_body_util::BodyExt;
+use http_body_util::combinators::BoxBody;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::http::Extensions;
 use hyper::http::request::Parts;
@@ -35,6 +38,18 @@ impl Request {
 
 impl From<hyper::Request<Incoming>> for Request {
     fn from(request: hyper::Request<Incoming>) -> Self {
+        Self::from(request.map(|body| {
+            if body.is_end_stream() {
+                ClientStream::default()
+            } else {
+                body.map_err(|_| BodyError::Client).boxed()
+            }
+        }))
+    }
+}
+
+impl From<hyper::Request<ClientStream>> for Request {
+    fn from(request: hyper::Request<ClientStream>) -> Self {
         let (head, body) = request.into_parts();
         let Parts { method, uri, version, headers, extensions, .. } = head;
         let mut headers = Headers::from(headers);
@@ -47,20 +62,23 @@ impl From<hyper::Request<Incoming>> for Request {
     }
 }
 
+/// A body that is still arriving. Unlike a `BodyStream`, it lets a request be borrowed across an await.
+pub type ClientStream = BoxBody<Bytes, BodyError>;
+
 #[derive(Debug)]
 pub enum IncomingBody {
     Buffered(Bytes),
-    Streaming(Incoming),
+    Streaming(ClientStream),
 }
 
 impl Body for IncomingBody {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = BodyError;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         match &mut *self {
             Self::Buffered(bytes) if bytes.is_empty() => Poll::Ready(None),
             Self::Buffered(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),

@@ -1,9 +1,13 @@
 //! The `Via` header on requests to upstreams (RFC 9110, 7.6.3). It detects loops: if an upstream's URL leads back to
 //! the cluster, a request would circulate until connections run out.
+//!
+//! nginx and IIS don't compress the response to a request with `Via`, so web applications get `CDN-Loop` (RFC 8586) instead.
 
-use super::headers::{Headers, name};
+use super::headers::{FieldValue, Headers, KnownName, name};
 use hyper::Version;
 use hyper::header::HeaderValue;
+
+const CDN_LOOP: KnownName = KnownName::new("cdn-loop");
 
 /// A cluster's `Via` entry, precomputed for each HTTP version.
 #[derive(Debug)]
@@ -35,12 +39,24 @@ impl Via {
         headers.append(name::VIA, line);
     }
 
+    /// Appends the entry to `CDN-Loop` instead.
+    pub fn add_cdn_loop(&self, headers: &mut Headers) {
+        headers.append(CDN_LOOP, FieldValue::from_valid(self.pseudonym.as_bytes()));
+    }
+
     /// Returns whether a request has already passed through this cluster.
     #[inline]
     pub fn is_loop(&self, headers: &Headers) -> bool {
         let lines = headers.get_all(name::VIA).filter_map(|line| line.to_str().ok());
         let mut entries = lines.flat_map(|line| line.split(','));
         entries.any(|entry| entry.split_ascii_whitespace().nth(1) == Some(&self.pseudonym))
+            || (headers.contains_key(CDN_LOOP) && self.is_in_cdn_loop(headers))
+    }
+
+    fn is_in_cdn_loop(&self, headers: &Headers) -> bool {
+        let mut entries =
+            headers.get_all(CDN_LOOP).flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
+        entries.any(|entry| entry.trim_ascii() == self.pseudonym.as_bytes())
     }
 }
 

@@ -3,6 +3,7 @@
 use super::frames::{Frame, FrameError, FrameReader, FrameWriter};
 use super::lane_pool::PeerStreamPermit;
 use super::link::Peers;
+use crate::framed_body;
 use crate::frames::encode_headers;
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
@@ -12,6 +13,7 @@ use proto::wire::{
 };
 use quinn::{RecvStream, SendStream, WriteError};
 use ringway_http::body::BodyStream;
+use ringway_http::client_link::ClientLink;
 use ringway_http::headers::Headers;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::{Response, ResponseHead};
@@ -43,6 +45,8 @@ pub struct ForwardRequest<'a> {
     pub wants_translation: bool,
     pub caller_values: Option<&'a CallerValueMap>,
     pub replica: Option<UpstreamTag>,
+    /// Set on a plain HTTP route, if the node at `to` reads [`wire::PlainClient`].
+    pub client_link: Option<&'a ClientLink>,
 }
 
 impl ForwardRequest<'_> {
@@ -64,6 +68,17 @@ impl ForwardRequest<'_> {
             wants_translation: self.wants_translation,
             caller_values: self.caller_values.map(Cow::Borrowed),
             replica: self.replica,
+            plain_client: self.client_link.map(|link| self.plain_client(link)),
+        }
+    }
+
+    fn plain_client(&self, link: &ClientLink) -> wire::PlainClient {
+        wire::PlainClient {
+            login: link.login.as_ref().map(|login| login.id),
+            is_first_request: link.is_first_request,
+            takes_interims: link.interims.is_some(),
+            is_body_framed: matches!(self.body, RequestBody::Streaming(_))
+                && !upgrade::is_upgrade_request(self.headers),
         }
     }
 }
@@ -118,7 +133,7 @@ impl Peers {
 
         // From here on, the request may have run whatever fails.
         let mut reader = FrameReader::new(recv);
-        let outcome = match reader.read_frame().await {
+        let outcome = match read_final_frame(&mut reader, outgoing.client_link).await {
             Ok(frame) => read_response(&frame, reader, permit.clone()).await.unwrap_or_else(|error| {
                 tracing::warn!(to = %outgoing.to, %error, "unreadable response from another node");
                 connection_lost()
@@ -195,6 +210,8 @@ async fn send(
                 payload.put_back(body);
                 return Err(error.into());
             }
+            let is_framed = forward.plain_client.is_some_and(|client| client.is_body_framed);
+            let body = if is_framed { framed_body::encode(body) } else { body };
             // The response may begin, and even end, before the request has ended.
             spawn_body_sender(writer, body, permit.clone());
         }
@@ -215,6 +232,18 @@ fn spawn_body_sender(writer: FrameWriter, body: BodyStream, permit: Arc<PeerStre
     });
 }
 
+/// Passes interim responses to the client, and returns the frame after them.
+async fn read_final_frame(reader: &mut FrameReader, link: Option<&ClientLink>) -> Result<Frame, FrameError> {
+    loop {
+        let frame = reader.read_frame().await?;
+        let (FrameKind::InterimResponse, Some(link)) = (frame.kind, link) else { return Ok(frame) };
+        let interim = frame.read::<wire::InterimResponse<'_>>()?;
+        if let Ok(status) = StatusCode::from_u16(interim.status) {
+            link.send_interim(status, Headers::from_unchecked(&interim.headers));
+        }
+    }
+}
+
 async fn read_response(
     frame: &Frame,
     reader: FrameReader,
@@ -231,6 +260,7 @@ async fn read_response(
     let status = StatusCode::from_u16(head.status).unwrap_or(StatusCode::BAD_GATEWAY);
     let headers = Headers::from_unchecked(&head.headers);
     let body = reader.into_guarded_body(head.is_body_ready, permit).await;
+    let body = if head.is_body_framed { framed_body::decode(body) } else { body };
     let response = Response::from_parts(ResponseHead { status, headers, ..ResponseHead::default() }, body);
     Ok(ForwardOutcome::Response { response, sessions: head.sessions, upstream })
 }

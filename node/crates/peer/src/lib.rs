@@ -25,6 +25,7 @@ mod duplex;
 mod echoes;
 mod endpoint;
 mod forward;
+pub mod framed_body;
 mod frames;
 #[cfg(feature = "test-util")]
 #[path = "../testing/fuzzing.rs"]

@@ -3,12 +3,16 @@
 use super::datagrams::{ControlKeys, extract_control_datagrams};
 use super::tunnel::receive;
 use super::tunnels::Tunnels;
+use crate::framed_body;
+use bytes::Bytes;
+use http_body_util::BodyExt;
 use proto::id::{ClusterName, ClusterSecret};
 use quinn::udp::RecvMeta;
+use ringway_http::body::{BodyStream, full, with_prefix};
 use std::io::IoSliceMut;
 use std::pin::pin;
 use std::sync::LazyLock;
-use std::task::{Context, Waker};
+use std::task::{Context, Poll, Waker};
 
 /// Smaller than some datagrams and batches, to exercise dropping and splitting.
 const BUFFER_LEN: usize = 64;
@@ -43,6 +47,22 @@ pub fn check_tunnel(input: &[u8]) {
         }
     }
     assert_eq!(expected.next(), None);
+}
+
+/// Checks that a framed body decodes alike wherever it is cut, and survives another encoding.
+pub fn check_framed_body(input: &[u8]) {
+    let read = |stream: BodyStream| {
+        let collecting = pin!(framed_body::decode(stream).collect());
+        let Poll::Ready(body) = collecting.poll(&mut Context::from_waker(Waker::noop())) else {
+            panic!("all input is ready");
+        };
+        body.map(|body| (body.trailers().cloned(), body.to_bytes()))
+    };
+    let input = Bytes::copy_from_slice(input);
+    let whole = read(full(input.clone()));
+    let cut = input.len() / 2;
+    assert_eq!(read(with_prefix(input.slice(..cut), full(input.slice(cut..)))), whole);
+    assert_eq!(read(framed_body::encode(framed_body::decode(full(input)))), whole);
 }
 
 /// Checks that QUIC packets pass unchanged and only authentic control datagrams decrypt. The first byte is the stride.

@@ -4,9 +4,11 @@ use hyper::Method;
 use proto::id::{Nonce, Principal};
 use proto::wire::{MemberSession, StateRef};
 use ringway_config::Route;
+use ringway_http::client_link::ClientLink;
 use ringway_http::headers::{Headers, NameSet, name};
 use ringway_http::payload::RequestBody;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// Headers that apply to one connection and are never forwarded (RFC 9110, 7.6.1).
 const HOP_BY_HOP: NameSet = NameSet::new(&[
@@ -16,7 +18,6 @@ const HOP_BY_HOP: NameSet = NameSet::new(&[
     "proxy-authorization",
     "proxy-connection",
     "te",
-    "trailer",
     "transfer-encoding",
     "upgrade",
 ]);
@@ -58,6 +59,8 @@ pub struct UpstreamRequest<'a> {
     /// Set if the request may start a merger.
     pub merger: Option<&'a MergerStart>,
     pub start: StartReason,
+    /// Set on a plain HTTP route, unless the entry node is older than 0.8.0.
+    pub client_link: Option<&'a Arc<ClientLink>>,
 }
 
 /// What a new stdio server would be started for.

@@ -41,6 +41,9 @@ pub(crate) const RETRANSMISSION_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const TUNNEL_RETRY_AFTER: Duration = Duration::from_secs(30);
 /// Time between two runs, so that rejected requests can't flood a token's issuer.
 pub(crate) const HEADERS_COMMAND_PAUSE: Duration = Duration::from_secs(1);
+/// A connection with a login is closed after one to two times this idle time, and its client then logs in again. IIS
+/// closes idle connections after 2 minutes.
+pub(crate) const LOGIN_IDLE_TIME: Duration = Duration::from_secs(60);
 /// How often an unused connection is checked, to measure the server's idle timeout.
 pub(crate) const IDLE_PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// Idle time after which a connection with streams gets a PING.

@@ -90,7 +90,7 @@ pub(super) fn check(
             failures.retain(|seen| !reported.contains(&(id, seen.reason)));
         }
         if let Place::Feature(feature) = place {
-            let is_raised = matches!(feature, Feature::BodyAbove(len) if route.is_some_and(|route| route.body_len_max > *len));
+            let is_raised = matches!(feature, Feature::BodyAbove(len) if route.is_some_and(|route| route.request_len_max().is_none_or(|max| max > *len)));
             if is_raised || !span_a_success(&failures) {
                 continue;
             }

@@ -160,6 +160,7 @@ impl HttpLink {
                 state: None,
                 merger: None,
                 start: StartReason::Request,
+                client_link: None,
             };
             match replica.http().ok_or(UNREACHABLE)?.send(request).await {
                 Ok(response) => {

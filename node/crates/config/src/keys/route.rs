@@ -140,15 +140,15 @@ pub(crate) const ROUTE: &[Key] = &[
         "When an unused session ends. It can't be turned off; set a long time instead.",
     )
     .default("`30m`"),
-    key("call_timeout", Text, "When a call is cancelled; 100ms to 24h.")
+    key("call_timeout", Text, "When a call or a plain HTTP request is cancelled; 100ms to 24h.")
         .see("docs/configuration.md#call-timeout"),
     key("max_sessions", Integer, "The route's limit on sessions and processes at each node.")
         .default("10,000; 200 with `command`")
         .see("docs/stdio.md#the-limit-on-processes"),
     key("max_sessions_per_client", Integer, "The session limit for one credential, or else one address.")
         .default("`max_sessions`"),
-    key("max_body_bytes", SIZE, "The maximum size of one MCP message.")
-        .default("4 MiB")
+    key("max_body_bytes", SIZE, "The maximum size of one MCP message, or of a plain HTTP request's body.")
+        .default("4 MiB; no limit for plain HTTP")
         .see("docs/configuration.md#limits"),
     key(
         "auth",

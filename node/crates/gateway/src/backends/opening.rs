@@ -389,6 +389,7 @@ impl Backends {
             state: state.as_ref(),
             merger: Some(merger),
             start: handshake.start,
+            client_link: None,
         };
 
         let sent = if translates {

@@ -121,6 +121,7 @@ impl Backends {
             state: None,
             merger: None,
             start: StartReason::Request,
+            client_link: None,
         };
         self.send_upstream(upstream.replica(), request).await
     }
@@ -143,6 +144,7 @@ impl Backends {
             state: None,
             merger: None,
             start: StartReason::Request,
+            client_link: request.client_link.as_ref(),
         };
         if Self::needs_grant(request, replica) {
             return out_of_line(|| self.send_under_grant(request, replica, outgoing)).await;

@@ -1,6 +1,6 @@
 //! Serves clients over HTTP/1.1 and HTTP/2 on one address. [`request`] reads and validates requests, [`response`]
 //! shields clients from failures behind the node, [`connection`] limits and serves connections, and [`http_sse`] serves
-//! HTTP+SSE (2024-11-05) clients.
+//! HTTP+SSE (2024-11-05) clients. A plain HTTP route takes none of MCP's steps, but those of [`plain`].
 
 mod accounts;
 mod calls;
@@ -10,6 +10,7 @@ mod http_sse;
 mod last_edit;
 mod login;
 mod members;
+mod plain;
 mod record;
 pub mod request;
 mod request_queue;
@@ -35,6 +36,7 @@ use proto::wire::{Reason, Refusal};
 use record::RequestRecord;
 use request::read::ParsedRequest;
 use request::rejection::Rejection;
+use response::errors::ErrorFormat;
 use ringway_auth::login::LoginStep;
 use ringway_config::{Endpoint, find_route};
 use ringway_http::headers::name;
@@ -60,8 +62,9 @@ impl Front {
         self.auth.strip_proxy_headers(&mut request.headers, from);
         let client_ip = Some(self.auth.client_ip(&request.headers, from));
         let index = self.route_index(&request);
-        if index.is_none_or(|index| self.routes[index].speaks_mcp()) {
-            self.auth.strip_untrusted_prefix(&mut request.headers, from);
+        match index.map(|index| &self.routes[index]).filter(|route| !route.speaks_mcp()) {
+            Some(route) => plain::link_client(route, &request, &guard),
+            None => self.auth.strip_untrusted_prefix(&mut request.headers, from),
         }
         let context = RequestContext::new(client_ip, self.audit.is_some());
         let context = context.with_request(index.map(|index| &self.routes[index]), &request.headers);
@@ -79,6 +82,7 @@ impl Front {
     ) -> Response {
         let started = Instant::now();
         let route = index.map(|index| &self.routes[index]);
+        let plain_route = route.filter(|route| !route.speaks_mcp());
         let is_former = index.is_some_and(|index| self.routes.is_former(index));
         let method = request.method.clone();
         let span = self.traces.start_request_span(&mut request.headers, &method);
@@ -93,9 +97,9 @@ impl Front {
             _ if page.is_some() => false, // as for the consent form
             // The consent form accepts only its own origin, whatever `allowed_origins` says.
             Some(login) => login.step != LoginStep::Consent,
-            // A plain HTTP service applies its own origin policy, unless `auth` keeps preflights from reaching it.
+            None if document.is_some() => true,
             None => {
-                document.is_some() || route.is_some_and(|route| route.speaks_mcp() || route.auth.is_some())
+                plain_route.map_or(route.is_some(), |route| plain::checks_origin(route, &request, &guard))
             }
         };
         let is_foreign =
@@ -111,16 +115,14 @@ impl Front {
             span,
             trace,
             rpc_method: None,
-            plain_target: route
-                .filter(|route| !route.speaks_mcp())
-                .and_then(|_| request.uri.path_and_query().cloned()),
+            plain_target: plain_route.and_then(|_| request.uri.path_and_query().cloned()),
             is_refused_user: false,
             is_awaited: true,
             is_background: page.is_some(),
             calls: None,
         };
 
-        let reject = |rejection| (response::errors::rejection(rejection), "bad_request");
+        let reject = |rejection| (ErrorFormat::of(route).rejection(rejection), "bad_request");
         let (response, outcome) = match (route, document, login, page) {
             _ if !self.hosts.allows_request(&request, from, guard.is_tls()) => {
                 tracing::info!("request rejected: Host is not in allowed_hosts");
@@ -148,6 +150,9 @@ impl Front {
                     .extensions_mut()
                     .insert(Failure::new(FailureReason::NoRoute, format!("No route has the path {path}")));
                 (response, outcome)
+            }
+            (Some(route), None, None, None) if plain_route.is_some() => {
+                out_of_line(|| self.serve_plain(route, from, request, &guard, &mut record)).await
             }
             (Some(route), None, None, None) => {
                 match self.read_request(route, from, request, &guard, &mut record).await {
@@ -203,6 +208,7 @@ impl Front {
         find_route(self.routes.configured(), path, |_| true)
             .or_else(|| find_route(&self.routes, path, may_serve))
             .or_else(|| self.auth.upstream_login_route(&self.routes, path))
+            .or_else(|| plain::whole_server_route(self.routes.configured(), request))
     }
 
     fn record_rejection(&self, rejection: &Rejection) -> &'static str {

@@ -58,7 +58,7 @@ impl ResponseKind {
         let ParsedRequest { request, calls, lists_tools, .. } = parsed;
         Some(if request.kind == RequestKind::Listens {
             Self::Subscription
-        } else if request.method == Method::GET && request.route.speaks_mcp() {
+        } else if request.method == Method::GET {
             Self::Stream
         } else if request.route.tools.is_none()
             || (calls.ids().is_empty() && !lists_tools)

@@ -1,7 +1,7 @@
 //! Serves a client's request that another node has forwarded to this one as the session's owner.
 
 use super::calls::{CallGuard, CallStart, RETAINED_LEN_MAX, UndeliveredCall};
-use super::{PeerRequests, write_failure};
+use super::{PeerRequests, plain, write_failure};
 use crate::hop_encoding;
 use crate::routed_request;
 use crate::routed_request::{Affinity, AffinityError, ForwardHistory, RoutedRequest};
@@ -23,7 +23,9 @@ use ringway_http::response::{Response, ResponseHead};
 use ringway_http::upgrade;
 use ringway_log::{RequestContext, request_context};
 use ringway_mcp as mcp;
-use ringway_peer::{Frame, FrameError, FrameReader, FrameWriter, StreamStopReason, encode_headers};
+use ringway_peer::{
+    Frame, FrameError, FrameReader, FrameWriter, StreamStopReason, encode_headers, framed_body,
+};
 use ringway_runtime::out_of_line;
 use ringway_traces::{SpanKind, TRACEPARENT};
 use std::pin::{Pin, pin};
@@ -95,7 +97,12 @@ impl PeerRequests {
         let cluster = &self.cluster;
         let mut headers = Headers::from_unchecked(&forward.headers);
         let is_upgrade = upgrade::is_upgrade_request(&headers);
+        let is_framed = forward.plain_client.is_some_and(|client| client.is_body_framed);
         let body = match route.protocol {
+            // The nodes' configurations differ.
+            Protocol::Mcp if is_framed => {
+                return Ok(Err(RouteError::NotHere(NotHere { hint: None, why: NotHereReason::NoRoute })));
+            }
             Protocol::Mcp => {
                 let Some(body) = reader.read_to_end(route.body_len_max).await? else {
                     tracing::warn!("refused a forwarded request: max_buffered_bytes is reached");
@@ -110,6 +117,7 @@ impl PeerRequests {
             }
             // The client's data follows once the upgrade is accepted.
             Protocol::Http if is_upgrade => RequestBody::streaming(reader.into_body()),
+            Protocol::Http if is_framed => RequestBody::streaming(framed_body::decode(reader.into_body())),
             Protocol::Http => reader.into_payload().await?,
         };
 
@@ -142,6 +150,7 @@ impl PeerRequests {
             headers,
             body,
             is_valid_json: false,
+            client_link: forward.plain_client.map(plain::client_link),
         };
         let same_view = cluster.topology().view.fingerprint() == forward.view;
         Ok(Ok((request, Hop::Forwarded { same_view })))
@@ -196,6 +205,9 @@ impl PeerRequests {
                 CallStart::Duplicate(outcome) => out_of_line(|| replay_response(outcome, writer)).await,
                 CallStart::Late => writer.reset(StreamCode::Malformed),
             };
+        }
+        if let Some(link) = request.client_link.clone() {
+            return out_of_line(|| self.serve_plain(request, &link, hop, writer)).await;
         }
         out_of_line(|| self.serve_untracked(request, hop, writer)).await;
     }
@@ -325,9 +337,19 @@ impl PeerRequests {
         writer: &FrameWriter,
     ) -> Result<Bytes, CodecError> {
         hop_encoding::encode_response(&mut head);
+        let head = self.wire_head(&head, body);
+        writer.encode_with_body(&head, body)
+    }
+
+    #[inline]
+    pub(super) fn wire_head<'a>(
+        &self,
+        head: &'a ResponseHead,
+        body: &BodyStream,
+    ) -> wire::ForwardResponseHead<'a> {
         let cluster = &self.cluster;
         let context = request_context::current().filter(|context| context.wants_upstream);
-        let head = wire::ForwardResponseHead {
+        wire::ForwardResponseHead {
             view: cluster.topology().view.fingerprint(),
             sessions: cluster.sessions().load(Ordering::Relaxed),
             status: head.status.as_u16(),
@@ -337,8 +359,8 @@ impl PeerRequests {
             is_body_ready: body
                 .as_full()
                 .is_some_and(|body| (1..=FIRST_READ_LEN).contains(&split_small_body(body).1.len())),
-        };
-        writer.encode_with_body(&head, body)
+            is_body_framed: false,
+        }
     }
 
     pub(super) async fn write_response(
@@ -410,7 +432,7 @@ impl EntryNode {
 }
 
 /// Streams `body` to the entry node. `draining` cuts off an endless body.
-async fn write_body(body: BodyStream, writer: FrameWriter, draining: Option<CancellationToken>) {
+pub(super) async fn write_body(body: BodyStream, writer: FrameWriter, draining: Option<CancellationToken>) {
     let stopped = writer.stopped();
     tokio::select! {
         () = writer.write_body(body, draining.as_ref()) => {}
@@ -419,7 +441,7 @@ async fn write_body(body: BodyStream, writer: FrameWriter, draining: Option<Canc
     }
 }
 
-fn log_stopped(stopped: StreamStopReason) {
+pub(super) fn log_stopped(stopped: StreamStopReason) {
     match stopped {
         StreamStopReason::ByCode(code) => tracing::debug!(%code, "client disconnected"),
         StreamStopReason::ConnectionLost => tracing::debug!("the connection to the entry node broke"),

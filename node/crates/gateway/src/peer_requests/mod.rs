@@ -2,6 +2,7 @@
 
 mod calls;
 mod forwarded;
+mod plain;
 mod remote_replica;
 
 use crate::backends::Backends;
@@ -146,6 +147,7 @@ impl PeerRequests {
             | FrameKind::Gossip
             | FrameKind::ForwardHead
             | FrameKind::ForwardResponseHead
+            | FrameKind::InterimResponse
             | FrameKind::NotHere
             | FrameKind::Refusal
             | FrameKind::LeaseMessage

@@ -3,17 +3,19 @@
 pub mod key;
 mod session_id_cache;
 
+use crate::features;
 use bytes::Bytes;
-use hyper::Method;
 use hyper::header::HeaderValue;
+use hyper::{Method, StatusCode};
 use key::{affinity_position, query_value};
 pub(crate) use key::{client_principal, network_principal};
 use proto::id::{NodeRef, Nonce, OpenError, Principal, SealKeys, SessionId, UpstreamTag, WrappedValue};
-use proto::wire::{self, Caller, GoneReason, Reason, Refusal, RequestKind};
+use proto::wire::{self, Caller, GoneReason, NodeInfo, Reason, Refusal, RequestKind};
 use ringway_config::{AffinityKey, Endpoint, Route};
 use ringway_decisions::ring::Position;
 use ringway_http::budget::LARGE_LEN;
-use ringway_http::headers::{Headers, LAST_EVENT_ID, SESSION_ID};
+use ringway_http::client_link::ClientLink;
+use ringway_http::headers::{Headers, LAST_EVENT_ID, SESSION_ID, name};
 use ringway_http::payload::RequestBody;
 use ringway_mcp as mcp;
 use ringway_mcp::{MessageInfo, modern};
@@ -41,6 +43,8 @@ pub struct RoutedRequest {
     pub(crate) body: RequestBody,
     /// Whether this node has validated the body as JSON.
     pub(crate) is_valid_json: bool,
+    /// Set on a plain HTTP route, unless the entry node is older than 0.8.0.
+    pub(crate) client_link: Option<Arc<ClientLink>>,
 }
 
 /// A node's instruction to the node that serves a request. Clients can't set one.
@@ -109,6 +113,7 @@ impl RoutedRequest {
             headers,
             body: RequestBody::Buffered(body),
             is_valid_json: false,
+            client_link: None,
         }
     }
 
@@ -129,6 +134,7 @@ impl RoutedRequest {
             headers: Headers::new(),
             body: RequestBody::Buffered(Bytes::new()),
             is_valid_json: false,
+            client_link: None,
         }
     }
 
@@ -146,6 +152,20 @@ impl RoutedRequest {
             "can't pass the caller's name or claim to the server: the value is unusable, or the entry node's configuration differs"
         );
         Err(Refusal::not_run(Reason::CallerUnknown))
+    }
+
+    /// Returns the client's link for a forward to `peer`. An older peer waits for the body and never sends `100 Continue`,
+    /// so this sends it in that peer's place.
+    #[inline]
+    pub(crate) fn extend_link_to(&self, peer: &NodeInfo) -> Option<&ClientLink> {
+        let link = self.client_link.as_deref()?;
+        if features::PLAIN_CLIENTS.is_on(peer) {
+            return Some(link);
+        }
+        if self.headers.contains_key(name::EXPECT) {
+            link.send_interim(StatusCode::CONTINUE, Headers::new());
+        }
+        None
     }
 
     pub(crate) fn is_unsafe_to_repeat(&self) -> bool {

@@ -61,6 +61,7 @@ impl Router {
             wants_translation: encoded.wants_translation,
             caller_values: encoded.caller_values.as_ref(),
             replica: None,
+            client_link: request.extend_link_to(info),
         };
 
         // A call has no deadline. The probes notice if the peer dies meanwhile, which closes the connection.

@@ -3,7 +3,7 @@
 use hyper::header::HeaderName;
 
 /// Index 0 stands for all other names.
-const NAMES: [&str; 49] = [
+const NAMES: [&str; 50] = [
     "",
     "accept",
     "accept-encoding",
@@ -11,6 +11,7 @@ const NAMES: [&str; 49] = [
     "authorization",
     "baggage",
     "cache-control",
+    "cdn-loop",
     "connection",
     "content-encoding",
     "content-length",

@@ -2,6 +2,7 @@
 
 use super::HttpClient;
 use super::headers_command::HeaderList;
+use super::plain::Relay;
 use crate::account::{AccountRequest, FailedAttempt};
 use hyper::{Method, StatusCode};
 use proto::wire::{CommandFailure, Reason, Refusal};
@@ -30,6 +31,7 @@ impl HttpClient {
         method: Method,
         headers: &Headers,
         payload: &RequestBody,
+        relay: Option<Relay<'_>>,
         failed: Option<FailedAttempt>,
     ) -> Result<Response, Refusal> {
         let send = |token: Option<&str>| {
@@ -38,6 +40,7 @@ impl HttpClient {
                 method.clone(),
                 self.credentials.expand_headers(headers, token),
                 payload,
+                relay,
             )
         };
         let scope = self.credentials.settings.account.as_ref();
@@ -57,9 +60,10 @@ impl HttpClient {
         method: Method,
         mut headers: Headers,
         payload: &RequestBody,
+        relay: Option<Relay<'_>>,
     ) -> Result<Response, Refusal> {
         let Some(command) = &self.credentials.command else {
-            return self.transmit_or_forward(target, method, &mut headers, payload).await;
+            return self.transmit_or_forward(target, method, &mut headers, payload, relay).await;
         };
         let refuse = |failure: CommandFailure| {
             let remedy = "run headers_command by hand as the node's user, and repair it";
@@ -74,7 +78,8 @@ impl HttpClient {
             headers
         };
         let cached = command.headers(None).await.map_err(refuse)?;
-        let response = self.transmit_or_forward(target, method.clone(), &mut with(&cached), payload).await?;
+        let response =
+            self.transmit_or_forward(target, method.clone(), &mut with(&cached), payload, relay).await?;
         if !matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
             return Ok(response);
         }
@@ -85,6 +90,6 @@ impl HttpClient {
             return Ok(response);
         }
         drop(response);
-        self.transmit_or_forward(target, method, &mut with(&*renewed?), payload).await
+        self.transmit_or_forward(target, method, &mut with(&*renewed?), payload, relay).await
     }
 }

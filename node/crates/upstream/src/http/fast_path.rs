@@ -8,13 +8,15 @@ use super::dial::UpstreamSocket;
 use super::framing::{
     Framing, HEAD_LEN_MAX, is_persistent, malformed_error, needs_length, parse_head, sole_chunk,
 };
-use super::pool::{Pool, Reusable, SendFailure};
+use super::plain::{Relay, relay_interim};
+use super::pool::{Pool, Reusable, SendFailure, is_closed};
 use bytes::{Buf, Bytes, BytesMut};
 use hyper::body::{Body, Frame, SizeHint};
 use hyper::{Method, StatusCode};
 use proto::wire::Ms;
 use ringway_config::HttpVersion;
 use ringway_http::body::{BodyError, IntoBodyStream, full};
+use ringway_http::client_link::ClientLink;
 use ringway_http::headers;
 use ringway_http::headers::{FieldValue, Headers, name};
 use ringway_http::join::{FIXED_LINES_LEN, split_small_body};
@@ -79,18 +81,28 @@ impl Reusable for UpstreamSocket {
 pub(super) async fn send(
     pool: &Arc<Pool<UpstreamSocket>>,
     request: BufferedRequest<'_>,
+    relay: Option<Relay<'_>>,
 ) -> Result<Response, SendFailure> {
     let (head, body) = request.encode();
     let encoded = EncodedRequest { head: &head, body };
-    while let Some((stream, age)) = pool.take() {
+    let link = relay.map(|relay| &**relay.link);
+    let needs_new = relay.is_some_and(|relay| relay.needs_new_connection);
+    if needs_new {
+        pool.make_room();
+    }
+    while !needs_new && let Some((stream, age)) = pool.take() {
         // A busy core may not have seen the server's close yet. A call that is written after it could not be repeated.
         if age > JUST_USED && stream.is_closed_by_peer() {
             pool.dialer.keep_alive.record_close(age);
             continue;
         }
-        match exchange(pool, stream, encoded, request.method).await {
+        match exchange(pool, stream, encoded, request.method, link).await {
             // The server has just closed this idle connection, so try the next.
             Err(SendFailure::Unreachable(..)) => pool.dialer.keep_alive.record_close(age),
+            Err(SendFailure::Broken(error)) if relay.is_some() && is_closed(&error) => {
+                pool.dialer.keep_alive.record_close(age);
+                return Err(SendFailure::IdleClosed);
+            }
             Err(failure) => {
                 pool.dialer.keep_alive.record_close(age);
                 return Err(failure);
@@ -103,7 +115,7 @@ pub(super) async fn send(
     let connected = out_of_line(|| pool.dialer.connect(HttpVersion::Http1)).await;
     let stream = connected.map_err(|error| SendFailure::Unreachable(error, ()))?;
     stream.limit_retransmissions();
-    let response = exchange(pool, stream, encoded, request.method).await?;
+    let response = exchange(pool, stream, encoded, request.method, link).await?;
     pool.dialer.keep_alive.record_header(response.headers().get("keep-alive").map(FieldValue::as_bytes));
     Ok(response)
 }
@@ -138,6 +150,7 @@ async fn exchange(
     mut stream: UpstreamSocket,
     EncodedRequest { head, body }: EncodedRequest<'_>,
     method: &Method,
+    link: Option<&ClientLink>,
 ) -> Result<Response, SendFailure> {
     let sent = match body {
         [] => stream.write(head).await,
@@ -148,7 +161,7 @@ async fn exchange(
     stream.write_all_buf(&mut unsent).await.map_err(SendFailure::Broken)?;
     stream.flush().await.map_err(SendFailure::Broken)?; // TLS may still buffer some data
 
-    let (mut buffer, mut head) = read_head(&mut stream).await.map_err(SendFailure::Broken)?;
+    let (mut buffer, mut head) = read_head(&mut stream, link).await.map_err(SendFailure::Broken)?;
     let framing = match *method {
         Method::HEAD => Framing::Length(0),
         _ => Framing::from_head(&head).map_err(SendFailure::Broken)?,
@@ -179,14 +192,18 @@ async fn exchange(
         }
         (Framing::Length(_) | Framing::Chunked(_) | Framing::UntilClosed, _) => {
             let return_pool = is_reusable.then(|| pool.clone());
-            Http1Body { stream: Some(stream), buffer, framing, return_pool }.into_body_stream()
+            Http1Body { stream: Some(stream), buffer, framing, return_pool, keeps_trailers: link.is_some() }
+                .into_body_stream()
         }
     };
     Ok(Response::from_parts(head, body))
 }
 
 /// Reads the final response head. Also returns the bytes read beyond it.
-async fn read_head(stream: &mut UpstreamSocket) -> io::Result<(BytesMut, ResponseHead)> {
+async fn read_head(
+    stream: &mut UpstreamSocket,
+    link: Option<&ClientLink>,
+) -> io::Result<(BytesMut, ResponseHead)> {
     let mut buffer = BytesMut::new();
     loop {
         if std::future::poll_fn(|cx| poll_read_more(stream, &mut buffer, FIRST_READ_LEN, cx)).await? == 0 {
@@ -196,9 +213,11 @@ async fn read_head(stream: &mut UpstreamSocket) -> io::Result<(BytesMut, Respons
             if head.status == StatusCode::SWITCHING_PROTOCOLS {
                 return Err(malformed_error("unrequested protocol upgrade"));
             }
-            // Skip 100 Continue and other interim responses.
             if !head.status.is_informational() {
                 return Ok((buffer, head));
+            }
+            if let Some(link) = link {
+                relay_interim(link, head.status, head.headers);
             }
         }
         if buffer.len() > HEAD_LEN_MAX {
@@ -217,6 +236,8 @@ struct Http1Body {
     framing: Framing,
     /// The pool to return the connection to, if it is reusable.
     return_pool: Option<Arc<Pool<UpstreamSocket>>>,
+    /// Whether trailers are yielded instead of dropped.
+    keeps_trailers: bool,
 }
 
 impl Http1Body {
@@ -248,7 +269,8 @@ impl Body for Http1Body {
                 }
                 Ok(None) if this.framing.has_ended() => {
                     this.release_connection();
-                    return Poll::Ready(None);
+                    let trailers = if this.keeps_trailers { this.framing.take_trailers() } else { None };
+                    return Poll::Ready(trailers.map(|trailers| Ok(Frame::trailers(trailers))));
                 }
                 Ok(None) => {}
                 Err(error) => {
@@ -329,7 +351,7 @@ mod tests {
         let target = "/mcp?a=1";
         let headers_sent = headers.clone_to_extend();
         let response =
-            send(&pool, BufferedRequest { method, target, headers: &headers_sent, body: &[] }).await;
+            send(&pool, BufferedRequest { method, target, headers: &headers_sent, body: &[] }, None).await;
         assert_eq!(serving.await.expect("no panic"), "GET /mcp?a=1 HTTP/1.1\r\nhost: x\r\n\r\n");
 
         match response {
@@ -347,6 +369,7 @@ mod tests {
             Err(
                 SendFailure::Broken(error) | SendFailure::Refused(error) | SendFailure::Unreachable(error, _),
             ) => Err(error.kind()),
+            Err(SendFailure::IdleClosed) => unreachable!("the connection is new"),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::HttpClient;
 use super::fast_path::is_valid_target;
+use super::plain::Relay;
 use crate::timers::TUNNEL_RETRY_AFTER;
 use hyper::Method;
 use proto::wire::{Reason, Refusal};
@@ -22,18 +23,19 @@ impl HttpClient {
         method: Method,
         headers: &mut Headers,
         payload: &RequestBody,
+        relay: Option<Relay<'_>>,
     ) -> Result<Response, Refusal> {
         let is_forbidden =
             || self.tunnel_forbidden_at.locked().is_some_and(|at| at.elapsed() < TUNNEL_RETRY_AFTER);
         let forwarder = || self.forwarder.as_ref().filter(|_| is_forbidden());
         let forwarder = match forwarder() {
             Some(forwarder) => forwarder,
-            None => match self.transmit(target, method.clone(), headers, payload).await {
+            None => match self.transmit(target, method.clone(), headers, payload, relay).await {
                 Err(UNREACHABLE) => forwarder().ok_or(UNREACHABLE)?,
                 result => return result,
             },
         };
-        forwarder.forward(target, method, headers, payload).await
+        forwarder.forward(target, method, headers, payload, relay).await
     }
 
     async fn forward(
@@ -42,6 +44,7 @@ impl HttpClient {
         method: Method,
         headers: &mut Headers,
         payload: &RequestBody,
+        relay: Option<Relay<'_>>,
     ) -> Result<Response, Refusal> {
         let (Some(proxy), Ok(host), true) =
             (self.dialer.forwarding_proxy(), self.host.to_str(), is_valid_target(target))
@@ -52,7 +55,8 @@ impl HttpClient {
         for (name, value) in proxy.forwarding_headers() {
             headers.insert(name, value);
         }
-        let response = self.transmit(&format!("http://{host}{target}"), method, headers, payload).await?;
+        let response =
+            self.transmit(&format!("http://{host}{target}"), method, headers, payload, relay).await?;
 
         let status = response.status().as_u16();
         let refusal = match response.headers().get("x-squid-error") {

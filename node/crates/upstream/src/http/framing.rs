@@ -1,12 +1,13 @@
 //! Parses HTTP/1.1 response heads and body framing for [`super::fast_path`]. Does no IO.
 
 use bytes::{Buf, Bytes, BytesMut};
-use hyper::{Method, StatusCode, Version};
+use hyper::{HeaderMap, Method, StatusCode, Version};
 use ringway_http::headers;
 use ringway_http::headers::{Headers, name};
 use ringway_http::response::ResponseHead;
+use ringway_http::trailers;
 use std::io;
-use std::mem::MaybeUninit;
+use std::mem::{self, MaybeUninit};
 use std::ops::Range;
 
 /// Size limit of a response head, the same as hyper's (`front::connection::listener`).
@@ -59,9 +60,10 @@ pub enum Chunked {
     Data(u64),
     /// Expects the line break after a chunk's data.
     AfterData,
-    /// Reading trailers, with their length so far.
-    Trailers(usize),
-    Ended,
+    /// Reading trailers, with their lines so far.
+    Trailers(Vec<u8>),
+    /// Holds the lines of the trailers, until they are taken.
+    Ended(Vec<u8>),
 }
 
 impl Framing {
@@ -79,7 +81,18 @@ impl Framing {
     }
 
     pub fn has_ended(&self) -> bool {
-        matches!(self, Self::Chunked(Chunked::Ended) | Self::Length(0))
+        matches!(self, Self::Chunked(Chunked::Ended(_)) | Self::Length(0))
+    }
+
+    /// Takes the trailers of a body that has ended, unless they are malformed.
+    pub fn take_trailers(&mut self) -> Option<HeaderMap> {
+        let Self::Chunked(Chunked::Ended(lines)) = self else { return None };
+        if lines.is_empty() {
+            return None;
+        }
+        let mut lines = mem::take(lines);
+        lines.extend_from_slice(b"\r\n");
+        trailers::parse(&lines)
     }
 
     /// Takes the next body data from the buffer.
@@ -103,21 +116,27 @@ impl Chunked {
     fn advance_to_data(&mut self, buffer: &mut BytesMut) -> io::Result<Option<&mut u64>> {
         loop {
             *self = match self {
-                Self::Data(1..) | Self::Ended => break,
+                Self::Data(1..) | Self::Ended(_) => break,
                 Self::Data(0) => Self::AfterData,
                 Self::Size | Self::AfterData | Self::Trailers(_) => {
                     let Some(line) = take_line(buffer)? else { return Ok(None) };
                     match self {
                         Self::Size => match chunk_size(&line)? {
-                            0 => Self::Trailers(0),
+                            0 => Self::Trailers(Vec::new()),
                             len => Self::Data(len),
                         },
                         Self::AfterData if line.is_empty() => Self::Size,
                         Self::AfterData => return Err(malformed_error("chunk exceeds its declared size")),
-                        Self::Trailers(_) if line.is_empty() => Self::Ended,
-                        Self::Trailers(HEAD_LEN_MAX..) => return Err(malformed_error("trailers too large")),
-                        Self::Trailers(len) => Self::Trailers(*len + line.len() + 1),
-                        Self::Data(_) | Self::Ended => break,
+                        Self::Trailers(lines) if line.is_empty() => Self::Ended(mem::take(lines)),
+                        Self::Trailers(lines) if lines.len() >= HEAD_LEN_MAX => {
+                            return Err(malformed_error("trailers too large"));
+                        }
+                        Self::Trailers(lines) => {
+                            lines.extend_from_slice(&line);
+                            lines.extend_from_slice(b"\r\n");
+                            continue;
+                        }
+                        Self::Data(_) | Self::Ended(_) => break,
                     }
                 }
             };
@@ -125,7 +144,7 @@ impl Chunked {
 
         match self {
             Self::Data(remaining) => Ok(Some(remaining)),
-            Self::Size | Self::AfterData | Self::Trailers(_) | Self::Ended => Ok(None),
+            Self::Size | Self::AfterData | Self::Trailers(_) | Self::Ended(_) => Ok(None),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The client for HTTP upstreams. [`dial`] opens connections with the configured [`credentials`]. Over HTTP/1.1,
 //! [`fast_path`] sends small buffered requests and [`streaming`] the rest; [`http_2`] sends all if the route or the
-//! server chooses HTTP/2. [`keep_alive`] decides how long idle connections are reused.
+//! server chooses HTTP/2. [`keep_alive`] decides how long idle connections are reused, and
+//! [`logins`] keeps those that belong to one client. [`plain`] has the rules of plain HTTP routes.
 
 pub(super) mod credentials;
 pub(super) mod dial;
@@ -11,6 +12,8 @@ pub mod framing;
 pub(super) mod headers_command;
 mod http_2;
 mod keep_alive;
+mod logins;
+mod plain;
 mod pool;
 mod redirects;
 mod streaming;
@@ -32,14 +35,17 @@ use hyper::HeaderMap;
 use hyper::body::{Body, Frame};
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, StatusCode};
+use logins::{Logins, PrivateSlot};
+use plain::{ASTERISK, Relay};
 use pool::{Pool, SendFailure};
 use proto::id::UpstreamTag;
 use proto::wire::{Reason, Refusal};
 use redirects::RedirectCache;
-use ringway_config::{HttpServer, UpstreamUrl, redacted};
+use ringway_config::{HttpServer, HttpVersion, UpstreamUrl, redacted};
 use ringway_decisions::link::Address;
 use ringway_http::body;
 use ringway_http::body::{BodyError, BodyStream, IntoBodyStream};
+use ringway_http::client_link::has_connection_login;
 use ringway_http::headers::{FORWARDED_PROTO, Headers, name};
 use ringway_http::payload::RequestBody;
 use ringway_http::proxy;
@@ -51,7 +57,7 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Instant;
-use streaming::{PooledBody, Sender};
+use streaming::{Connections, PooledBody, Sender};
 
 /// The HTTP client for one replica, with its connection pools.
 #[derive(Debug)]
@@ -67,6 +73,7 @@ pub struct HttpClient {
     tunnel_forbidden_at: Mutex<Option<Instant>>,
     fast_pool: Arc<Pool<UpstreamSocket>>,
     hyper_pool: Arc<Pool<Sender>>,
+    logins: Logins,
     http_2: Arc<http_2::H2Client>,
     redirects: RedirectCache,
     reachability: Arc<Reachability>,
@@ -88,6 +95,7 @@ impl HttpClient {
             host: srv_host.clone().unwrap_or_else(|| upstream.url.host().clone()),
             fast_pool: Arc::new(Pool::new(dialer.clone())),
             hyper_pool: Arc::new(Pool::new(dialer.clone())),
+            logins: Logins::default(),
             http_2: Arc::new(http_2::H2Client::new(dialer.clone())),
             is_simple: credentials.has_static_headers() && forwarder.is_none(),
             forwarder,
@@ -104,15 +112,12 @@ impl HttpClient {
 
     /// Sends a request, replacing the route's path with the upstream URL's.
     pub async fn send(&self, request: UpstreamRequest<'_>) -> Result<Response, Refusal> {
-        let UpstreamRequest { route, method, target, mut headers, body, .. } = request;
-        let target = self.url.target(&route.path, target);
-        if route.speaks_mcp() {
-            return self.send_mcp(&target, method, headers, body).await;
+        if !request.route.speaks_mcp() {
+            return self.send_plain(request).await;
         }
-        let prefix = ringway_http::forwarded::stripped_prefix(&headers).to_owned();
-        let mut response = self.exchange(&target, method, &mut headers, body).await?;
-        self.rewrite_location(&prefix, &route.path, &mut response);
-        Ok(response)
+        let UpstreamRequest { route, method, target, headers, body, .. } = request;
+        let target = self.url.target(&route.path, target);
+        self.send_mcp(&target, method, headers, body).await
     }
 
     /// Sends an MCP request to `target` as given, following a redirect to the same server.
@@ -131,7 +136,8 @@ impl HttpClient {
         // Responses are parsed in flight, and without this header any coding is allowed (RFC 9110, 12.5.3).
         headers.insert(name::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         let target = self.redirects.apply(target);
-        let response = self.exchange(&target, method.clone(), &mut headers, payload).await?;
+        headers.remove(name::HOST); // an MCP server always gets its own
+        let response = self.exchange(&target, method.clone(), &mut headers, payload, None).await?;
         match response.status() {
             StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT => {
                 out_of_line(|| self.follow_redirect(response, &target, method, headers, payload)).await
@@ -158,7 +164,7 @@ impl HttpClient {
     /// Sends a GET that Ringway originates, and returns only the status.
     pub(super) async fn get(&self, target: &str) -> Result<StatusCode, Refusal> {
         let empty_body = RequestBody::Buffered(Bytes::new());
-        let result = self.exchange(target, Method::GET, &mut Headers::new(), &empty_body).await?;
+        let result = self.exchange(target, Method::GET, &mut Headers::new(), &empty_body, None).await?;
         Ok(result.status())
     }
 
@@ -183,7 +189,7 @@ impl HttpClient {
             return Err(refusal);
         };
 
-        let response = self.exchange(to, method, &mut headers, payload).await?;
+        let response = self.exchange(to, method, &mut headers, payload, None).await?;
         if response.status().is_redirection() {
             self.reachability.record_error("it redirects more than once");
             return Err(refusal);
@@ -192,30 +198,14 @@ impl HttpClient {
         Ok(response)
     }
 
-    /// Rewrites a `Location` that points at the upstream itself to the route's public path.
-    fn rewrite_location(&self, prefix: &str, route: &str, response: &mut Response) {
-        let Some(location) = response.headers().get(header::LOCATION) else { return };
-        let absolute_url = location.to_str().ok().filter(|location| location.contains("://"));
-        let client_path = absolute_url
-            .and_then(|absolute_url| self.url.to_client_path(route, self.url.location_target(absolute_url)?));
-        let Some(mut client_path) = client_path else { return };
-        // The server may have read the prefix itself.
-        if !client_path.starts_with(&format!("{prefix}/")) {
-            client_path.insert_str(0, prefix);
-        }
-        if let Ok(client_path) = HeaderValue::from_str(&client_path) {
-            response.headers_mut().insert(header::LOCATION, client_path);
-        }
-    }
-
     async fn exchange(
         &self,
         target: &str,
         method: Method,
         headers: &mut Headers,
         payload: &RequestBody,
+        relay: Option<Relay<'_>>,
     ) -> Result<Response, Refusal> {
-        headers.insert(name::HOST, &self.host);
         // A proxy that enforces TLS by this header would redirect to the same URL.
         if self.url.is_tls() && headers.get(FORWARDED_PROTO).is_some_and(|scheme| scheme == "http") {
             headers.remove(FORWARDED_PROTO);
@@ -229,7 +219,7 @@ impl HttpClient {
 
         let mut failed = None;
         if self.is_simple || account.is_some() {
-            let sent = self.transmit(target, method.clone(), headers, payload).await;
+            let sent = self.transmit(target, method.clone(), headers, payload, relay).await;
             let Some((holder, token)) = account else { return sent };
             match FailedAttempt::check(token, sent) {
                 ControlFlow::Break(sent) => return sent,
@@ -237,8 +227,10 @@ impl HttpClient {
             }
             holder.write_to(headers);
         }
-        out_of_line(|| self.send_with_credentials(target, method, headers, payload, failed.map(|it| *it)))
-            .await
+        out_of_line(|| {
+            self.send_with_credentials(target, method, headers, payload, relay, failed.map(|it| *it))
+        })
+        .await
     }
 
     async fn transmit(
@@ -247,40 +239,62 @@ impl HttpClient {
         method: Method,
         headers: &mut Headers,
         payload: &RequestBody,
+        relay: Option<Relay<'_>>,
     ) -> Result<Response, Refusal> {
+        // After the route's `headers`, whose `Host` may lack a value.
+        headers.insert_if_absent(name::HOST, &self.host);
         let is_upgrade = is_upgrade_request(headers);
-        if self.http_2.is_enabled() && !is_upgrade {
-            match out_of_line(|| self.send_by_http_2(target, &method, headers, payload)).await? {
-                Negotiated::Http2(mut response) => {
-                    strip_hop_by_hop(response.headers_mut());
-                    return Ok(response);
-                }
+        let private = self.private_slot(headers, relay, is_upgrade);
+        let needs_hyper = is_upgrade || private.is_some();
+
+        if self.http_2.is_enabled() && !needs_hyper {
+            match out_of_line(|| self.send_by_http_2(target, &method, headers, payload, relay)).await? {
+                Negotiated::Http2(response) => return Ok(without_hop_by_hop(response, relay)),
                 Negotiated::Http1(Some(stream)) => self.fast_pool.put_back(stream),
                 Negotiated::Http1(None) => {}
             }
         }
 
-        let mut response = match payload {
-            RequestBody::Buffered(body) if body.len() <= fast_path::BODY_LEN_MAX && !is_upgrade => {
+        let response = match payload {
+            RequestBody::Buffered(body) if body.len() <= fast_path::BODY_LEN_MAX && !needs_hyper => {
                 headers.remove(name::CONTENT_LENGTH);
                 let request = BufferedRequest { method: &method, target, headers, body };
-                if !fast_path::is_valid_target(target) && self.dialer.forwarding_proxy().is_none() {
+                let is_valid = fast_path::is_valid_target(target) || target == ASTERISK;
+                if !is_valid && self.dialer.forwarding_proxy().is_none() {
                     return Err(Refusal::not_run(Reason::UpstreamInvalid));
                 }
-                let result = fast_path::send(&self.fast_pool, request).await;
+                let result = fast_path::send(&self.fast_pool, request, relay).await;
                 result.map_err(|failure| self.handle_failure(failure).0)?
             }
             RequestBody::Buffered(_) | RequestBody::Streaming(_) => {
                 // Boxed like all rare paths, to keep every request's future small.
-                let response = out_of_line(|| self.send_by_hyper(target, method, headers, payload)).await?;
+                let response =
+                    out_of_line(|| self.send_by_hyper(target, method, headers, payload, private, relay))
+                        .await?;
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                     return Ok(response);
                 }
                 response
             }
         };
-        strip_hop_by_hop(response.headers_mut());
-        Ok(response)
+        Ok(without_hop_by_hop(response, relay))
+    }
+
+    /// Returns the place of the client's own connection, if the request must not share one.
+    #[inline]
+    fn private_slot(
+        &self,
+        headers: &Headers,
+        relay: Option<Relay<'_>>,
+        is_upgrade: bool,
+    ) -> Option<Arc<PrivateSlot>> {
+        let login = relay.and_then(|relay| relay.link.login.as_ref());
+        if login.is_none() && !has_connection_login(headers) {
+            return None;
+        }
+        // HTTP/2 has no logins for a whole connection, so HTTP/1.1 is used unless the route excludes it.
+        let uses_http_1 = is_upgrade || self.dialer.version() != HttpVersion::Http2;
+        uses_http_1.then(|| self.logins.slot(login))
     }
 
     async fn send_by_http_2(
@@ -289,8 +303,10 @@ impl HttpClient {
         method: &Method,
         headers: &Headers,
         payload: &RequestBody,
+        relay: Option<Relay<'_>>,
     ) -> Result<Negotiated<Response>, Refusal> {
-        let request = http_2::H2Request::new(method, self.dialer.scheme(), target, headers, payload);
+        let link = relay.map(|relay| &**relay.link);
+        let request = http_2::H2Request::new(method, self.dialer.scheme(), target, headers, payload, link);
         let request = request.ok_or(Refusal::not_run(Reason::UpstreamInvalid))?;
         self.http_2.send(&request).await.map_err(|failure| self.handle_failure(failure).0)
     }
@@ -301,6 +317,8 @@ impl HttpClient {
         method: Method,
         headers: &Headers,
         payload: &RequestBody,
+        private: Option<Arc<PrivateSlot>>,
+        relay: Option<Relay<'_>>,
     ) -> Result<Response, Refusal> {
         let uri = target.parse().map_err(|_| Refusal::not_run(Reason::UpstreamInvalid))?;
         let is_upgrade = is_upgrade_request(headers);
@@ -332,7 +350,9 @@ impl HttpClient {
         *request.method_mut() = method;
         *request.uri_mut() = uri;
         *request.headers_mut() = headers;
-        let result = streaming::send(&self.hyper_pool, request).await;
+        let connections =
+            private.map_or_else(|| Connections::Shared(self.hyper_pool.clone()), Connections::Private);
+        let result = streaming::send(&self.dialer, &connections, request, relay).await;
         let response = result.map_err(|failure| {
             let (refusal, unsent) = self.handle_failure(failure);
             if let Some(unsent) = unsent.filter(|_| !is_upgrade) {
@@ -383,8 +403,21 @@ impl HttpClient {
                     .record_error(format!("it closed the connection before responding: {error}"));
                 (Refusal::maybe_run(Reason::UpstreamBroke), None)
             }
+            SendFailure::IdleClosed => {
+                tracing::debug!(upstream = %url, "upstream closed an idle connection as a request arrived");
+                (Refusal::maybe_run(Reason::IdleClosed), None)
+            }
         }
     }
+}
+
+#[inline]
+fn without_hop_by_hop(mut response: Response, relay: Option<Relay<'_>>) -> Response {
+    strip_hop_by_hop(response.headers_mut());
+    if relay.is_none() {
+        response.headers_mut().remove(name::TRAILER);
+    }
+    response
 }
 
 /// Waits until `body` has data or has ended. An HTTP/2 client may end an empty body after its head, and some servers

@@ -45,6 +45,14 @@ pub(super) enum SendFailure<R = ()> {
     Refused(io::Error),
     /// Part or all of the request may have arrived.
     Broken(io::Error),
+    /// Like `Broken`, but the server closed a connection that had been idle. Only for [relayed](super::plain::Relay) requests.
+    IdleClosed,
+}
+
+/// Returns whether an error says that the server has closed the connection.
+pub(super) fn is_closed(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    [BrokenPipe, ConnectionReset, UnexpectedEof].contains(&error.kind())
 }
 
 impl<C: Reusable> Pool<C> {
@@ -59,6 +67,11 @@ impl<C: Reusable> Pool<C> {
             let (connection, age) = self.idle.iter().find_map(|idle| self.take_from(idle))?;
             Some((connection.move_to_this_core()?, age))
         })
+    }
+
+    /// Closes an idle connection before a new one is opened, so that new ones don't pile up at the server.
+    pub(super) fn make_room(&self) {
+        drop(self.take());
     }
 
     fn take_from(&self, idle: &Mutex<Vec<IdleConnection<C>>>) -> Option<(C, Ms)> {

@@ -273,7 +273,7 @@ async fn forwarded_proto_http_is_not_sent_over_tls() {
         let mut headers = own.clone_to_extend();
         let body = message();
         tokio::select! {
-            sent = http.exchange("/", Method::POST, &mut headers, &body) => panic!("{sent:?}"),
+            sent = http.exchange("/", Method::POST, &mut headers, &body, None) => panic!("{sent:?}"),
             _ = with_timeout(listener.accept()) => {}
         }
         assert_eq!(headers.get(FORWARDED_PROTO).is_some(), is_sent, "{scheme} {claim}");

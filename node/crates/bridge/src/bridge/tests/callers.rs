@@ -58,6 +58,7 @@ async fn post_as(
         state: None,
         merger: None,
         start: StartReason::Request,
+        client_link: None,
     };
 
     let open = ready(server.ok_or(Refusal::not_run(Reason::UpstreamUnreachable)));

@@ -164,6 +164,7 @@ impl TestClient {
             state: None,
             merger: None,
             start: StartReason::Request,
+            client_link: None,
         };
         let exchange = self.bridges.exchange(start, request);
         tokio::time::timeout(HANG_TIMEOUT, exchange).await.expect("an answer in time")

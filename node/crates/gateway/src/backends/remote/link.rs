@@ -50,6 +50,7 @@ impl RemoteRoute {
             wants_upstream: false,
             wants_translation: false,
             caller_values: None,
+            client_link: None,
         };
 
         let outcome = tokio::select! {

@@ -7,9 +7,11 @@
 mod output;
 mod writer;
 
+use super::CloseUnanswered;
 use super::long_lived::LongLived;
 use super::socket::Socket;
-use crate::timers::{CANCEL_TIMEOUT, CLOSE_CROSSING_TIME};
+use super::table::{ConnectionHandle, RequestGuard};
+use crate::timers::{CANCEL_TIMEOUT, CLOSE_CROSSING_TIME, HALF_CLOSE_TIMEOUT};
 use bytes::{Bytes, BytesMut};
 use hyper::http::Extensions;
 use hyper::{Method, Uri, Version};
@@ -29,7 +31,7 @@ use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
-use writer::write_response;
+use writer::{write_interim, write_response};
 
 /// Size limit of a request including its body, and of the read-ahead while a request is in flight.
 const LEN_MAX: usize = 64 * 1024;
@@ -51,18 +53,14 @@ pub(in crate::front) enum FastPathExit {
 }
 
 /// Serves requests in sequence until `shutdown` completes and the request in flight is finished. Waits at most
-/// `read_timeout` for the rest of a partial request. The handler returns a response, and a guard that is held until the
-/// response has been sent.
-pub(in crate::front) async fn serve<Fut, Guard>(
+/// `read_timeout` for the rest of a partial request.
+pub(in crate::front) async fn serve<Fut: Future<Output = Response>>(
     socket: &mut Socket,
-    handler: impl Fn(Request) -> Fut,
+    connection: &ConnectionHandle,
+    handler: impl Fn(RequestGuard, Request) -> Fut,
     read_timeout: Duration,
     mut shutdown: impl Future<Output = ()> + Unpin,
-) -> FastPathExit
-where
-    Fut: Future<Output = (Response, Guard)>,
-    Guard: Send + Unpin + 'static,
-{
+) -> FastPathExit {
     let mut buffer = BytesMut::new();
     loop {
         let mut partial_since = None;
@@ -85,7 +83,7 @@ where
                     biased;
                     read = read_more(socket, &mut buffer) => read,
                     () = &mut shutdown => {
-                        out_of_line(|| close_and_deliver(socket, &handler)).await;
+                        out_of_line(|| close_and_deliver(socket, connection, &handler)).await;
                         return FastPathExit::Closed;
                     }
                 }
@@ -104,20 +102,34 @@ where
                 Err(_) => return FastPathExit::Closed,
             }
         };
-        let (answered, guard) = {
-            let mut handling = pin!(handler(request));
-            tokio::select! {
-                biased;
-                response = &mut handling => response,
-                () = wait_for_disconnect(socket, &mut buffer) => return FastPathExit::Closed,
+        let guard = connection.begin_request();
+        let answered = {
+            let mut handling = pin!(handler(guard.clone(), request));
+            loop {
+                let interim = tokio::select! {
+                    biased;
+                    response = &mut handling => break response,
+                    interim = poll_fn(|cx| guard.poll_interim(cx)) => interim,
+                    () = wait_for_disconnect(socket, &mut buffer, &guard) => return FastPathExit::Closed,
+                };
+                out_of_line(|| write_interim(socket, interim)).await;
             }
         };
+        guard.mark_answered();
 
+        if let Some(link) = guard.link() {
+            while let Some(interim) = link.take_interim() {
+                out_of_line(|| write_interim(socket, interim)).await;
+            }
+            if answered.extensions().get::<CloseUnanswered>().is_some() {
+                return close(socket).await;
+            }
+        }
         if answered.extensions().get::<LongLived>().is_some() {
             return FastPathExit::LongLived(answered.map(|body| with_guard(body, guard)));
         }
         let is_shutting_down = poll_fn(|cx| Poll::Ready(Pin::new(&mut shutdown).poll(cx).is_ready())).await;
-        let written = write_response(socket, &mut buffer, answered, is_shutting_down).await;
+        let written = write_response(socket, &mut buffer, &guard, answered, is_shutting_down).await;
         drop(guard);
         match written {
             Ok(true) => {}
@@ -138,7 +150,11 @@ async fn close(socket: &mut Socket) -> FastPathExit {
 
 /// Closes an idle connection, and still delivers an answer or a notification that crosses the close. Clients don't
 /// resend those, and a running call may wait for one. A call is dropped, since its result could not be returned.
-async fn close_and_deliver<Fut: Future>(socket: &mut Socket, handler: &impl Fn(Request) -> Fut) {
+async fn close_and_deliver<Fut: Future>(
+    socket: &mut Socket,
+    connection: &ConnectionHandle,
+    handler: &impl Fn(RequestGuard, Request) -> Fut,
+) {
     close(socket).await;
     let Ok(Some(request)) = tokio::time::timeout(CLOSE_CROSSING_TIME, read_request(socket)).await else {
         return;
@@ -146,7 +162,7 @@ async fn close_and_deliver<Fut: Future>(socket: &mut Socket, handler: &impl Fn(R
     if let IncomingBody::Buffered(body) = &request.body
         && mcp::peek(body, true).is_ok_and(|message| matches!(message.calls, Calls::None))
     {
-        let _ = tokio::time::timeout(CANCEL_TIMEOUT, handler(request)).await;
+        let _ = tokio::time::timeout(CANCEL_TIMEOUT, handler(connection.begin_request(), request)).await;
     }
 }
 
@@ -235,12 +251,16 @@ async fn read_more(socket: &mut Socket, buffer: &mut BytesMut) -> io::Result<usi
 
 /// Completes when the client disconnects. Data that arrives meanwhile belongs to the next request and is buffered, up
 /// to [`LEN_MAX`].
-async fn wait_for_disconnect(socket: &mut Socket, buffer: &mut BytesMut) {
+async fn wait_for_disconnect(socket: &mut Socket, buffer: &mut BytesMut, guard: &RequestGuard) {
     while buffer.len() <= LEN_MAX {
         match read_more(socket, buffer).await {
             Ok(1..) => {}
             // A client that half-closes after pipelining still reads the response.
             Ok(0) if !buffer.is_empty() => break,
+            // Only a write tells a half-closed client from one that has left.
+            Ok(0) if guard.link().is_some_and(|link| link.may_half_close) => {
+                return out_of_line(|| tokio::time::sleep(HALF_CLOSE_TIMEOUT)).await;
+            }
             Ok(0) | Err(_) => return,
         }
     }

@@ -4,7 +4,9 @@
 //! HTTP/1.1 only, where a connection carries one response at a time. The connection is closed afterwards.
 
 use super::partial_head::HeadTracker;
+use super::plain_exchange::PlainExchange;
 use super::socket::Socket;
+use super::table::RequestGuard;
 use bytes::{Buf, Bytes};
 use http_body_util::BodyExt;
 use hyper::header::{self, HeaderValue};
@@ -14,6 +16,7 @@ use ringway_http::body::{BodyStream, Stage, StageEffect};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use ringway_runtime::MutexExt;
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -30,6 +33,7 @@ pub(in crate::front) struct LongLived;
 #[derive(Debug)]
 pub(in crate::front) struct LentSocket {
     socket: Mutex<Socket>,
+    exchange: Mutex<Option<PlainExchange>>,
     diverted: Mutex<Option<Response>>,
     found_long_lived: Notify,
 }
@@ -38,6 +42,7 @@ impl LentSocket {
     pub(in crate::front) fn new(socket: Socket) -> Arc<Self> {
         Arc::new(Self {
             socket: Mutex::new(socket),
+            exchange: Mutex::default(),
             diverted: Mutex::default(),
             found_long_lived: Notify::new(),
         })
@@ -45,6 +50,19 @@ impl LentSocket {
 
     pub(super) fn io(self: &Arc<Self>, heads: HeadTracker) -> TokioIo<LentIo> {
         TokioIo::new(LentIo { lent: self.clone(), heads })
+    }
+
+    /// Notes the HTTP/1 request that hyper has just passed to its handler.
+    pub(super) fn begin_request(&self, guard: &RequestGuard) {
+        *self.exchange.locked() = PlainExchange::new(guard);
+    }
+
+    /// Waits until the request's interim responses are written.
+    pub(super) async fn finish_interims(&self) {
+        poll_fn(|cx| {
+            self.exchange.locked().as_mut().map_or(Poll::Ready(()), |exchange| exchange.poll_answer(cx))
+        })
+        .await;
     }
 
     /// Returns the response for hyper to send, or diverts a long-lived one to the caller of
@@ -140,6 +158,12 @@ pub(super) struct LentIo {
     heads: HeadTracker,
 }
 
+impl LentIo {
+    fn intercept_write(&self, data: &[u8]) -> Option<usize> {
+        self.lent.exchange.locked().as_mut()?.intercept_write(data)
+    }
+}
+
 impl AsyncRead for LentIo {
     fn poll_read(
         mut self: Pin<&mut Self>,
@@ -148,6 +172,12 @@ impl AsyncRead for LentIo {
     ) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         ready!(Pin::new(&mut *self.lent.socket.locked()).poll_read(cx, buf))?;
+        if buf.filled().len() == before
+            && self.heads.is_body_complete()
+            && let Some(exchange) = &mut *self.lent.exchange.locked()
+        {
+            ready!(exchange.poll_half_closed(cx));
+        }
         self.heads.observe(&buf.filled()[before..]);
         Poll::Ready(Ok(()))
     }
@@ -155,6 +185,9 @@ impl AsyncRead for LentIo {
 
 impl AsyncWrite for LentIo {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        if let Some(len) = self.intercept_write(buf) {
+            return Poll::Ready(Ok(len));
+        }
         Pin::new(&mut *self.lent.socket.locked()).poll_write(cx, buf)
     }
 
@@ -163,6 +196,9 @@ impl AsyncWrite for LentIo {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        if let Some(len) = bufs.first().and_then(|first| self.intercept_write(first)) {
+            return Poll::Ready(Ok(len));
+        }
         Pin::new(&mut *self.lent.socket.locked()).poll_write_vectored(cx, bufs)
     }
 
@@ -171,7 +207,19 @@ impl AsyncWrite for LentIo {
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.lent.socket.locked()).poll_flush(cx)
+        // hyper flushes at each of its polls, once its own buffer is empty.
+        let mut socket = self.lent.socket.locked();
+        let mut exchange = self.lent.exchange.locked();
+        if let Some(exchange) = &mut *exchange {
+            ready!(exchange.poll_write_interims(&mut socket, cx))?;
+        }
+        ready!(Pin::new(&mut *socket).poll_flush(cx))?;
+
+        let ended = exchange.take_if(|exchange| exchange.has_ended());
+        if ended.is_some_and(|exchange| exchange.is_half_closed()) {
+            cx.waker().wake_by_ref(); // hyper has yet to read the end of the input
+        }
+        Poll::Ready(Ok(()))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

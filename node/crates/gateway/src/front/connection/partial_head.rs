@@ -17,7 +17,7 @@ const HEADERS_MAX: usize = 100;
 /// Follows the boundaries of requests in the bytes that hyper reads.
 #[derive(Debug)]
 pub(super) struct HeadTracker {
-    /// The framing of the last request's body. `None` once the input is not HTTP/1, as with HTTP/2 or after an upgrade.
+    /// The framing of the last request's body. `None` once the input is not HTTP/1, as after an upgrade.
     body: Option<Framing>,
     /// An incomplete head or chunk header. hyper stops reading before this exceeds its own buffer.
     buffer: BytesMut,
@@ -46,6 +46,11 @@ impl HeadTracker {
         if self.buffer.is_empty() {
             self.buffer = BytesMut::new(); // frees the memory
         }
+    }
+
+    /// Returns whether the last request has arrived in full.
+    pub(super) fn is_body_complete(&self) -> bool {
+        self.body.as_ref().is_some_and(Framing::has_ended)
     }
 
     fn advance(&mut self, mut data: &[u8]) -> Result<(), NotHttp1> {

@@ -7,14 +7,13 @@ use super::long_lived::LentSocket;
 use super::partial_head::HeadTracker;
 use super::socket::{SendTimeoutStream, Socket};
 use super::table::{ConnectionHandle, ConnectionPermit, ConnectionTable, RequestGuard};
-use super::{fast_path, long_lived};
+use super::{CloseUnanswered, fast_path, http_2, long_lived};
 use crate::failures::{Attempt, Failure, FailureReason};
-use crate::timers::{HTTP2_PING_TIME, PARTIAL_REQUEST_TIMEOUT, PORT_CLOSE_GRACE};
+use crate::timers::{PARTIAL_REQUEST_TIMEOUT, PORT_CLOSE_GRACE};
 use hyper::body::{Body, Incoming};
+use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{StatusCode, Version};
-use hyper_util::rt::{TokioExecutor, TokioTimer};
-use hyper_util::server::conn::auto;
 use ringway_http::body::with_guard;
 use ringway_http::request::Request;
 use ringway_http::response::Response;
@@ -23,7 +22,6 @@ use ringway_http::tls::server::ServerTls;
 use ringway_runtime::awake::{self, Instant};
 use ringway_runtime::cores::PerCore;
 use ringway_runtime::{PollOnWake, out_of_line};
-use std::convert::Infallible;
 use std::future::Future;
 use std::io;
 use std::net::IpAddr;
@@ -35,39 +33,20 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Head size at which hyper itself responds 431, without a body. Twice [`ringway_http::request::HEAD_LEN_MAX`], so that
+/// Head size at which hyper or h2 itself responds 431, without a body. Twice [`ringway_http::request::HEAD_LEN_MAX`], so that
 /// moderately oversized heads get a response that states the reason.
-const HEADERS_LEN_MAX: usize = 2 * ringway_http::request::HEAD_LEN_MAX;
-/// Concurrent requests per HTTP/2 connection.
-const STREAMS_MAX: u32 = 1_024;
-/// Limit on streams that an HTTP/2 client resets before they are accepted ("rapid reset", CVE-2023-44487). Leaving a
-/// web page resets a few dozen.
-const RESETS_MAX: usize = 64;
-/// Limit on protocol errors per HTTP/2 connection (CVE-2025-8671).
-const ERRORS_MAX: usize = 64;
-/// Send buffer per HTTP/2 response.
-const SEND_BUFFER_LEN: usize = 64 * 1024;
+pub(super) const HEADERS_LEN_MAX: usize = 2 * ringway_http::request::HEAD_LEN_MAX;
 
 /// Returns hyper's settings for all connections of a listener.
-fn http_builder() -> auto::Builder<TokioExecutor> {
-    let mut http_builder = auto::Builder::new(TokioExecutor::new());
-    http_builder.http1().header_read_timeout(None).max_buf_size(HEADERS_LEN_MAX);
-    http_builder
-        .http2()
-        .timer(TokioTimer::new())
-        .max_header_list_size(HEADERS_LEN_MAX as u32)
-        .max_concurrent_streams(STREAMS_MAX)
-        .max_pending_accept_reset_streams(RESETS_MAX)
-        .max_local_error_reset_streams(ERRORS_MAX)
-        .max_send_buf_size(SEND_BUFFER_LEN)
-        .keep_alive_interval(HTTP2_PING_TIME)
-        .keep_alive_timeout(HTTP2_PING_TIME);
+fn http_builder() -> http1::Builder {
+    let mut http_builder = http1::Builder::new();
+    http_builder.header_read_timeout(None).max_buf_size(HEADERS_LEN_MAX);
     http_builder
 }
 
 /// Serves the connections of one listener.
 pub(super) struct Server<F> {
-    http_builder: auto::Builder<TokioExecutor>,
+    http_builder: http1::Builder,
     handler: F,
     table: Arc<ConnectionTable>,
     tls: Option<ServerTls>,
@@ -195,7 +174,18 @@ where
             None => return,
         };
 
+        let is_http_2 = read.starts_with(http_2::PREFACE_START);
         socket.unread(read);
+        if is_http_2 {
+            tokio::select! {
+                biased;
+                () = out_of_line(|| self.serve_http_2(&mut socket, from, &handle)) => {}
+                () = &mut evicted => return,
+                () = &mut header_timeout => return,
+            }
+            return self.finish(socket, None, None, &handle).await;
+        }
+
         let lent = LentSocket::new(socket);
         let rejection = {
             let mut serving =
@@ -258,16 +248,13 @@ where
             }
         });
 
-        let handler = |request| async move {
-            let guard = handle.begin_request();
-            let response = match guard.mark_complete() {
-                Ok(()) => (self.handler)(from, guard.clone(), request).await,
+        let handler = |guard: RequestGuard, request| async move {
+            match guard.mark_complete() {
+                Ok(()) => (self.handler)(from, guard, request).await,
                 Err(limit) => EarlyReject::Full(limit).to_response(),
-            };
-            guard.mark_answered();
-            (response, guard)
+            }
         };
-        fast_path::serve(socket, handler, read_timeout, PollOnWake::new(shutdown)).await
+        fast_path::serve(socket, handle, handler, read_timeout, PollOnWake::new(shutdown)).await
     }
 
     async fn handshake_grace_over(&self) {
@@ -275,7 +262,42 @@ where
         tokio::time::sleep(PORT_CLOSE_GRACE).await;
     }
 
-    /// Serves one connection with hyper, starting with a request that began at `since`. Returns the rejection to send
+    async fn serve_http_2(&self, socket: &mut Socket, from: IpAddr, handle: &ConnectionHandle) {
+        let must_close = pin!(async {
+            tokio::select! {
+                () = self.wait_for_port_close(handle) => {}
+                () = handle.idle_for(|limits| limits.idle_time_max) => {}
+            }
+        });
+        let handler = |request: Request| {
+            let guard = handle.begin_request();
+            let handling = self.admit(from, &guard, request);
+            (guard.link().cloned(), async move { attach_guard(handling.await, guard) })
+        };
+        if let Err(error) = http_2::serve(socket, handler, PollOnWake::new(must_close)).await {
+            tracing::debug!(%error, "a client's connection ended in an error");
+        }
+    }
+
+    /// Passes a request whose body may still be arriving to the handler, unless its connection has lost its slot.
+    fn admit(
+        &self,
+        from: IpAddr,
+        guard: &RequestGuard,
+        request: Request,
+    ) -> impl Future<Output = Response> + use<F, Fut> {
+        // If a body follows, the code that reads it calls `mark_complete`.
+        let admitted = if request.body.is_end_stream() { guard.mark_complete() } else { Ok(()) };
+        let handling = admitted.map(|()| (self.handler)(from, guard.clone(), request));
+        async move {
+            match handling {
+                Ok(handling) => handling.await,
+                Err(limit) => EarlyReject::Full(limit).to_response(),
+            }
+        }
+    }
+
+    /// Serves one HTTP/1 connection with hyper, starting with a request that began at `since`. Returns the rejection to send
     /// if a head is too slow.
     async fn serve_hyper(
         self: Arc<Self>,
@@ -292,22 +314,22 @@ where
             let version = request.version();
             let socket = lent.clone();
             let guard = requests.begin_request();
-            // If a body follows, the code that reads it calls `mark_complete`.
-            let admitted = if request.body().is_end_stream() { guard.mark_complete() } else { Ok(()) };
-            let handling = admitted.map(|()| (server.handler)(from, guard.clone(), request.into()));
+            let handling = server.admit(from, &guard, request.into());
+            socket.begin_request(&guard);
             async move {
-                let response = match handling {
-                    Ok(handling) => handling.await,
-                    Err(limit) => EarlyReject::Full(limit).to_response(),
-                };
+                let response = handling.await;
+                socket.finish_interims().await;
                 let mut response = attach_guard(response, guard);
+                if response.extensions().get::<CloseUnanswered>().is_some() {
+                    return Err(io::Error::from(io::ErrorKind::ConnectionAborted));
+                }
                 if version == Version::HTTP_10 {
                     response = response.map(|body| socket.reset_on_error(body));
                 }
-                Ok::<hyper::Response<_>, Infallible>(socket.divert_long_lived(version, response).await.into())
+                Ok(hyper::Response::from(socket.divert_long_lived(version, response).await))
             }
         });
-        let mut connection = pin!(self.http_builder.serve_connection_with_upgrades(io, service).into_owned());
+        let mut connection = pin!(self.http_builder.serve_connection(io, service).with_upgrades());
         let must_close = pin!(async {
             tokio::select! {
                 () = self.wait_for_port_close(&handle) => {}

@@ -7,6 +7,7 @@ use crate::authenticator::{AuthenticatedCaller, Authenticator};
 use crate::front::connection::table::RequestGuard;
 use crate::front::response::errors;
 use crate::front::state::Front;
+use crate::routed_request::RoutedRequest;
 use crate::stream_credential::StreamCredential;
 use hyper::Method;
 use hyper::header::{self, HeaderValue};
@@ -78,15 +79,18 @@ impl Front {
         &self,
         parsed: &ParsedRequest,
     ) -> Option<Box<StreamCredential>> {
-        let ParsedRequest { request, api_key, upgrade_client, .. } = parsed;
-        if !request.route.rechecks_streams
-            || !(request.method == Method::GET
-                || request.kind == RequestKind::Listens
-                || upgrade_client.is_some())
-        {
-            return None;
-        }
-        Some(match api_key {
+        let ParsedRequest { request, api_key, .. } = parsed;
+        let may_be_endless = request.method == Method::GET || request.kind == RequestKind::Listens;
+        if may_be_endless { self.watch_credential(request, api_key.as_ref()) } else { None }
+    }
+
+    /// Returns the credential of a request, if its route ends streams with their credentials.
+    pub(in crate::front) fn watch_credential(
+        &self,
+        request: &RoutedRequest,
+        api_key: Option<&HeaderValue>,
+    ) -> Option<Box<StreamCredential>> {
+        request.route.rechecks_streams.then(|| match api_key {
             Some(key) => self.latest_auth.watch_authorization(&request.route, key.clone()),
             None => self.latest_auth.watch(&request.route, &request.headers),
         })

@@ -72,7 +72,7 @@ async fn collect(
 }
 
 /// Drops a rejected body. A client that is still sending would see a reset instead of the response.
-pub(super) async fn discard(headers: &Headers, body: IncomingBody) {
+pub(in crate::front) async fn discard(headers: &Headers, body: IncomingBody) {
     // A client that waits for 100 Continue sends nothing.
     if !headers.contains_key(name::EXPECT) {
         drain(body).await;

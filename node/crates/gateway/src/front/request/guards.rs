@@ -140,6 +140,7 @@ impl Front {
             headers,
             body: RequestBody::Buffered(body),
             is_valid_json,
+            client_link: None,
         };
         let parsed = ParsedRequest {
             request,
@@ -147,7 +148,6 @@ impl Front {
             lists_tools: intent.lists_tools,
             is_handshake,
             without_session,
-            upgrade_client: None,
             identity,
             api_key,
         };

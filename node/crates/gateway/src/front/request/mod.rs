@@ -11,5 +11,5 @@ pub mod read;
 pub(super) mod rejection;
 pub mod upgrade;
 
-pub(super) use authorize::request_origin;
+pub(super) use authorize::{AuthFailure, request_origin};
 pub(super) mod users;

@@ -5,27 +5,22 @@ use super::body::{discard, read_body};
 use super::guards::Incoming;
 use super::origin;
 use super::rejection::Rejection;
-use super::upgrade::{UpgradeClient, UpgradeRequest};
+use crate::authenticator::AuthenticatedCaller;
 use crate::front::calls::{CallTracker, RequestAudit};
 use crate::front::connection::table::RequestGuard;
 use crate::front::record::RequestRecord;
 use crate::front::state::Front;
-use crate::routed_request::{self, ForwardHistory, RoutedRequest};
+use crate::routed_request::{self, RoutedRequest};
 use crate::timers::DISCARDING_TIME_MAX;
-use bytes::Bytes;
-use http_body_util::BodyExt;
-use hyper::body::Body;
 use hyper::header::HeaderValue;
 use hyper::{Method, Uri, Version};
-use proto::wire::{Reason, RequestKind};
+use proto::wire::Reason;
 use ringway_auth::caller::CallerIdentity;
 use ringway_config::{AccountHolder, Endpoint, Route};
-use ringway_http::body::{BodyError, BodyStream, IntoBodyStream};
 use ringway_http::budget::BudgetPriority;
+use ringway_http::forwarded;
 use ringway_http::headers::{Headers, SESSION_ID, name};
-use ringway_http::payload::RequestBody;
-use ringway_http::request::{HEAD_LEN_MAX, IncomingBody, Request};
-use ringway_http::{forwarded, upgrade};
+use ringway_http::request::{HEAD_LEN_MAX, Request};
 use ringway_mcp as mcp;
 use ringway_mcp::Calls;
 use ringway_runtime::out_of_line;
@@ -50,8 +45,6 @@ pub(in crate::front) struct ParsedRequest {
     /// Whether the request is `initialize` or `server/discover`.
     pub(in crate::front) is_handshake: bool,
     pub(in crate::front) without_session: SessionlessPolicy,
-    /// The client's connection, if it requests a protocol upgrade.
-    pub(in crate::front) upgrade_client: Option<UpgradeClient>,
     /// The caller's identity, if the route authenticates callers.
     pub(in crate::front) identity: Option<Arc<CallerIdentity>>,
     /// The `Authorization` header, if it has been removed because it holds an API key.
@@ -69,8 +62,12 @@ pub(in crate::front) enum SessionlessPolicy {
     Unknown,
 }
 
+fn target_len(uri: &Uri) -> usize {
+    uri.path_and_query().map_or(0, |target| target.as_str().len())
+}
+
 fn check_len(request: &Request) -> Result<(), Rejection> {
-    let target = request.uri.path_and_query().map_or(0, |target| target.as_str().len());
+    let target = target_len(&request.uri);
     if target > TARGET_LEN_MAX {
         return Err(Rejection::LongTarget);
     }
@@ -136,6 +133,7 @@ pub(in crate::front) fn belongs_to_session(route: &Route, request: &Request) -> 
 }
 
 impl Front {
+    /// Reads a request to an MCP route.
     pub(in crate::front) async fn read_request(
         &self,
         route: &Arc<Route>,
@@ -144,109 +142,34 @@ impl Front {
         guard: &RequestGuard,
         record: &mut RequestRecord,
     ) -> Result<ParsedRequest, Rejection> {
-        let RequestRecord { client_ip, started, .. } = *record;
-        let is_mcp = route.speaks_mcp();
         let endpoint = route.endpoint(request.uri.path());
-        check_len(&request)?;
-        check_host(&request)?;
-        if self.via.is_loop(&request.headers) {
-            return Err(Rejection::Loop);
-        }
-        if (!is_mcp || route.covers_below) && has_dot_segment(request.uri.path()) {
+        self.check_head(&request)?;
+        if route.covers_below && has_dot_segment(request.uri.path()) {
             return Err(Rejection::DotSegment);
         }
         if route.covers_below && route.mcp_path(request.uri.path()).len() > PATH_BELOW_LEN_MAX {
             return Err(Rejection::LongPath);
         }
-        if is_mcp {
-            check_method(&request, endpoint.map_or(LOGIN_METHODS, allowed_methods))?;
-        } else if route.auth.is_some()
-            && request.method == Method::OPTIONS
-            && let Some(response) = origin::preflight(&request.headers, "*")
-        {
-            return Err(Rejection::Preflight(response));
-        }
+        check_method(&request, endpoint.map_or(LOGIN_METHODS, allowed_methods))?;
 
-        let proxied_client = || client_ip.filter(|client| route.auth.is_some() && *client != from);
         let authentication = match self.authenticate(route, guard, &request).await {
-            Ok(authenticated) => {
-                if let Some(client) = proxied_client() {
-                    self.user_addresses.insert(client);
-                }
-                Ok(authenticated)
-            }
+            Ok(authenticated) => Ok(authenticated),
             Err(AuthFailure::KeysUnavailable) => Err(Reason::KeysUnknown),
             Err(AuthFailure::Rejected(rejection, identity)) => {
-                record.is_refused_user = self.recognize_user(Some(route), &request)
-                    || (route.jwt().is_none()
-                        && proxied_client()
-                            .is_some_and(|client| self.has_lost_credentials(client, &request)));
-                // A login begins with a request without credentials.
-                record.is_background = route.jwt().is_some()
-                    && !record.is_refused_user
-                    && !request.headers.contains_key(name::AUTHORIZATION);
-                record.calls =
-                    out_of_line(|| self.read_rejected_body(route, identity, request, started)).await;
+                out_of_line(|| self.record_refused_caller(route, from, identity, request, record)).await;
                 return Err(rejection);
             }
         };
-
-        let upgrade_request = if is_mcp { None } else { UpgradeRequest::from_request(&mut request) };
-        let Request { method, uri, version, mut headers, body, .. } = request;
-        let api_key = self.auth.take_api_key(route, &mut headers);
-        let target = normalized_target(route, &uri);
-        strip_hop_by_hop(&mut headers);
-        forwarded::set_headers(&mut headers, &uri, guard.is_tls(), from);
-        self.via.add(&mut headers, version);
-
-        let identity = authentication.as_ref().ok().and_then(|authenticated| authenticated.identity.clone());
-        // The seal only limits where a client may use a token. Servers that get the token need the issuer's.
-        if let Some(value) = identity.as_ref().and_then(|identity| identity.unsealed_authorization.as_ref()) {
-            headers.insert(name::AUTHORIZATION, value);
-        }
-        if !route.caller_values.is_empty() {
-            let known = authentication.as_ref().ok().filter(|known| known.identity.is_some());
-            let holder =
-                known.map(|known| AccountHolder { caller: known.caller.principal(), tag: route.id.0.into() });
-            route.caller_values.attach(
-                &mut headers,
-                identity.as_deref().map(|identity| identity as _),
-                holder,
-            );
-            check_head_len(&headers, target.len())?;
-        }
+        let authenticated = authentication.as_ref().ok();
+        let api_key = self.prepare_headers(route, from, &mut request, guard, authenticated, record)?;
+        let identity = authenticated.and_then(|authenticated| authenticated.identity.clone());
         let caller = authentication.map(|authenticated| authenticated.caller);
-        if !is_mcp {
-            let caller = caller.map_err(|reason| Rejection::Undelivered(reason, Calls::None))?;
-            headers.remove(name::EXPECT);
-            guard.mark_complete().map_err(Rejection::ConnectionLimit)?; // the body is streamed
-            let affinity = routed_request::client_affinity(route, &target, &headers, caller, client_ip);
-            let (body, client) = plain_payload(upgrade_request, &mut headers, body);
-            return Ok(ParsedRequest {
-                request: RoutedRequest {
-                    route: route.clone(),
-                    affinity,
-                    kind: RequestKind::NotRepeatable,
-                    uid: self.cluster.next_uid(),
-                    sent: ForwardHistory::default(),
-                    directive: None,
-                    caller,
-                    client_ip,
-                    method,
-                    target,
-                    headers,
-                    body,
-                    is_valid_json: false,
-                },
-                calls: Calls::None,
-                lists_tools: false,
-                is_handshake: false,
-                without_session: SessionlessPolicy::Forward,
-                upgrade_client: client,
-                identity: None,
-                api_key,
-            });
-        }
+
+        let Request { uri, version, mut headers, body, .. } = request;
+        let target = normalized_target(route, &uri);
+        headers.remove(name::HOST); // each upstream gets its own
+        headers.remove(name::TRAILER);
+        self.via.add(&mut headers, version);
 
         let time_max = || guard.limits().body_time_max;
         let body =
@@ -266,6 +189,72 @@ impl Front {
         let counted_as =
             |headers: &Headers| routed_request::client_principal(headers, self.auth.client_ip(headers, from));
         self.admit(incoming, counted_as, record).await
+    }
+
+    /// Applies the checks that hold on every route.
+    #[inline]
+    pub(in crate::front) fn check_head(&self, request: &Request) -> Result<(), Rejection> {
+        check_len(request)?;
+        check_host(request)?;
+        if self.via.is_loop(&request.headers) { Err(Rejection::Loop) } else { Ok(()) }
+    }
+
+    /// Replaces the headers of the client's hop with those for the upstream, as on every route. Returns `Authorization` if
+    /// it has been removed because it holds an API key.
+    #[inline]
+    pub(in crate::front) fn prepare_headers(
+        &self,
+        route: &Route,
+        from: IpAddr,
+        request: &mut Request,
+        guard: &RequestGuard,
+        authenticated: Option<&AuthenticatedCaller>,
+        record: &RequestRecord,
+    ) -> Result<Option<HeaderValue>, Rejection> {
+        if authenticated.is_some()
+            && let Some(client) = proxied_client(route, from, record)
+        {
+            self.user_addresses.insert(client);
+        }
+
+        let Request { uri, headers, .. } = request;
+        let api_key = self.auth.take_api_key(route, headers);
+        strip_hop_by_hop(headers);
+        forwarded::set_headers(headers, uri, guard.is_tls(), from);
+
+        let identity = authenticated.and_then(|authenticated| authenticated.identity.as_deref());
+        // The seal only limits where a client may use a token. Servers that get the token need the issuer's.
+        if let Some(value) = identity.and_then(|identity| identity.unsealed_authorization.as_ref()) {
+            headers.insert(name::AUTHORIZATION, value);
+        }
+        if !route.caller_values.is_empty() {
+            let known = authenticated.filter(|known| known.identity.is_some());
+            let holder =
+                known.map(|known| AccountHolder { caller: known.caller.principal(), tag: route.id.0.into() });
+            route.caller_values.attach(headers, identity.map(|identity| identity as _), holder);
+            check_head_len(headers, target_len(uri))?;
+        }
+        Ok(api_key)
+    }
+
+    /// Records whether a refused caller looks like a user, and what it has called.
+    pub(in crate::front) async fn record_refused_caller(
+        &self,
+        route: &Arc<Route>,
+        from: IpAddr,
+        identity: Option<Arc<CallerIdentity>>,
+        request: Request,
+        record: &mut RequestRecord,
+    ) {
+        record.is_refused_user = self.recognize_user(Some(route), &request)
+            || (route.jwt().is_none()
+                && proxied_client(route, from, record)
+                    .is_some_and(|client| self.has_lost_credentials(client, &request)));
+        // A login begins with a request without credentials.
+        record.is_background = route.jwt().is_some()
+            && !record.is_refused_user
+            && !request.headers.contains_key(name::AUTHORIZATION);
+        record.calls = self.read_rejected_body(route, identity, request, record.started).await;
     }
 
     /// Consumes the body of a rejected caller, and returns its calls if there is an audit trail.
@@ -296,24 +285,9 @@ impl Front {
     }
 }
 
-/// Returns the body of a non-MCP request, and the client's connection if it requests an upgrade.
-fn plain_payload(
-    upgrade_request: Option<(UpgradeRequest, BodyStream)>,
-    headers: &mut Headers,
-    body: IncomingBody,
-) -> (RequestBody, Option<UpgradeClient>) {
-    match (upgrade_request, body) {
-        (Some((UpgradeRequest { protocol, client }, client_data)), _) => {
-            upgrade::set_headers(headers, protocol);
-            (RequestBody::streaming(client_data), Some(client))
-        }
-        // Unlike a stream, this body can go to another node if the first one declines the request.
-        (None, IncomingBody::Buffered(body)) => (RequestBody::Buffered(body), None),
-        (None, body) if body.is_end_stream() => (RequestBody::Buffered(Bytes::new()), None),
-        (None, body) => {
-            (RequestBody::streaming(body.map_err(|_| BodyError::Client).into_body_stream()), None)
-        }
-    }
+/// Returns the address of a client that reaches a route with `auth` through a proxy.
+fn proxied_client(route: &Route, from: IpAddr, record: &RequestRecord) -> Option<IpAddr> {
+    record.client_ip.filter(|client| route.auth.is_some() && *client != from)
 }
 
 /// Methods allowed on an upstream's own login endpoints.
@@ -331,12 +305,6 @@ fn allowed_methods(endpoint: Endpoint) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn small_plain_body_can_be_sent_again() {
-        let (body, _) = plain_payload(None, &mut Headers::new(), IncomingBody::Buffered("form".into()));
-        assert!(body.take().is_some() && body.take().is_some());
-    }
 
     #[test]
     fn detects_dot_segments_in_any_encoding() {

@@ -1,7 +1,7 @@
 //! The status codes and JSON-RPC errors that Ringway itself generates (docs/clients.md#errors). Details for operators
-//! go to the log only.
+//! go to the log only. A transparent route has the same messages as text.
 
-use crate::failures::Failure;
+use crate::failures::{Failure, FailureReason};
 use crate::front::connection::early_reject::EarlyReject;
 use crate::front::request::rejection::Rejection;
 use crate::router::RouteError;
@@ -9,6 +9,7 @@ use bytes::Bytes;
 use hyper::StatusCode;
 use hyper::header::{self, HeaderValue};
 use proto::wire::{GoneReason, Limit, NotHere, Reason, Refusal};
+use ringway_config::Route;
 use ringway_http::body::full;
 use ringway_http::response::Response;
 use ringway_mcp::json_with_status;
@@ -17,10 +18,69 @@ use ringway_mcp::{
     error_body, not_served_data,
 };
 use ringway_metrics::{Metrics, WhyLabels};
+use std::sync::Arc;
 
-/// Builds the response to a request that was rejected before routing.
+const LACKS_SCOPE: &str = "Forbidden: the token lacks a scope";
+
+/// The form of Ringway's own errors on a route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::front) enum ErrorFormat {
+    JsonRpc,
+    /// For people at a browser.
+    Text,
+}
+
+impl ErrorFormat {
+    pub(in crate::front) fn of(route: Option<&Arc<Route>>) -> Self {
+        if route.is_some_and(|route| route.is_transparent) { Self::Text } else { Self::JsonRpc }
+    }
+
+    /// Builds the response to a request that was rejected before routing.
+    pub(in crate::front) fn rejection(self, rejection: Rejection) -> Response {
+        explained(rejection.failure(), rejection_response(rejection, self))
+    }
+
+    /// Builds the response to a routed request that failed, and returns it with its outcome label for the metrics.
+    pub(in crate::front) fn failure(
+        self,
+        failure: &RouteError,
+        calls: &Calls,
+        metrics: &Metrics,
+    ) -> (Response, &'static str) {
+        match failure {
+            RouteError::Refused(Refusal::Gone(why)) => {
+                record_gone(*why, metrics);
+                (explained(Some((*why).into()), session_not_found(calls)), "gone")
+            }
+            RouteError::Refused(Refusal::Undelivered { reason, may_have_run }) => {
+                tracing::info!(%reason, may_have_run, "request not served");
+                (self.undelivered(calls, *reason, *may_have_run), "undelivered")
+            }
+            // Only exchanged between nodes; reaching a client would be a bug.
+            RouteError::NotHere(NotHere { .. }) => {
+                (self.undelivered(calls, Reason::OwnerUnreachable, false), "undelivered")
+            }
+        }
+    }
+
+    fn invalid(self, status: StatusCode, message: &str) -> Response {
+        match self {
+            Self::JsonRpc => json_rpc(status, &Calls::None, INVALID_REQUEST, message),
+            Self::Text => error_page(status, message),
+        }
+    }
+
+    fn undelivered(self, calls: &Calls, reason: Reason, may_have_run: bool) -> Response {
+        match self {
+            Self::JsonRpc => undelivered_response(calls, reason, may_have_run),
+            Self::Text => undelivered_page(reason, may_have_run),
+        }
+    }
+}
+
+/// [`ErrorFormat::rejection`] for MCP clients.
 pub(in crate::front) fn rejection(rejection: Rejection) -> Response {
-    explained(rejection.failure(), rejection_response(rejection))
+    ErrorFormat::JsonRpc.rejection(rejection)
 }
 
 /// Attaches the reason that the last stage records.
@@ -31,8 +91,8 @@ fn explained(failure: Option<Failure>, mut response: Response) -> Response {
     response
 }
 
-fn rejection_response(rejection: Rejection) -> Response {
-    let invalid = |status, message: &str| json_rpc(status, &Calls::None, INVALID_REQUEST, message);
+fn rejection_response(rejection: Rejection, format: ErrorFormat) -> Response {
+    let invalid = |status, message: &str| format.invalid(status, message);
     match rejection {
         Rejection::NoRoute => text_response(
             StatusCode::NOT_FOUND,
@@ -109,32 +169,23 @@ fn rejection_response(rejection: Rejection) -> Response {
             response
         }
         Rejection::Forbidden { why, .. } => invalid(StatusCode::FORBIDDEN, &format!("Forbidden: {why}")),
-        Rejection::InsufficientScope(challenge) => insufficient_scope(*challenge, &Calls::None),
+        Rejection::InsufficientScope(challenge) => {
+            let mut response = invalid(StatusCode::FORBIDDEN, LACKS_SCOPE);
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, *challenge);
+            response
+        }
         Rejection::ConnectionLimit(limit) => EarlyReject::Full(limit).to_response(),
-        Rejection::Undelivered(reason, calls) => undelivered_response(&calls, reason, false),
+        Rejection::Undelivered(reason, calls) => format.undelivered(&calls, reason, false),
     }
 }
 
-/// Builds the response to a routed request that failed, and returns it with its outcome label for the metrics.
+/// [`ErrorFormat::failure`] for MCP clients.
 pub(in crate::front) fn failure(
     failure: &RouteError,
     calls: &Calls,
     metrics: &Metrics,
 ) -> (Response, &'static str) {
-    match failure {
-        RouteError::Refused(Refusal::Gone(why)) => {
-            record_gone(*why, metrics);
-            (explained(Some((*why).into()), session_not_found(calls)), "gone")
-        }
-        RouteError::Refused(Refusal::Undelivered { reason, may_have_run }) => {
-            tracing::info!(%reason, may_have_run, "request not served");
-            (undelivered_response(calls, *reason, *may_have_run), "undelivered")
-        }
-        // Only exchanged between nodes; reaching a client would be a bug.
-        RouteError::NotHere(NotHere { .. }) => {
-            (undelivered_response(calls, Reason::OwnerUnreachable, false), "undelivered")
-        }
-    }
+    ErrorFormat::JsonRpc.failure(failure, calls, metrics)
 }
 
 /// Logs and counts why a session was not found; the client gets only a 404.
@@ -145,8 +196,7 @@ pub(in crate::front) fn record_gone(why: GoneReason, metrics: &Metrics) {
 
 /// Builds the 403 for a token that lacks a scope named in `challenge` (RFC 6750, 3.1).
 pub(in crate::front) fn insufficient_scope(challenge: HeaderValue, calls: &Calls) -> Response {
-    let mut response =
-        json_rpc(StatusCode::FORBIDDEN, calls, INVALID_REQUEST, "Forbidden: the token lacks a scope");
+    let mut response = json_rpc(StatusCode::FORBIDDEN, calls, INVALID_REQUEST, LACKS_SCOPE);
     response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
     response
 }
@@ -185,6 +235,11 @@ pub(in crate::front) fn accepted() -> Response {
 
 /// Builds the JSON-RPC error for calls that got no response.
 pub(in crate::front) fn undelivered_body(calls: &Calls, reason: Reason, may_have_run: bool) -> Bytes {
+    let message = undelivered_message(reason, may_have_run);
+    error_body(calls, NOT_SERVED, &message, Some(&not_served_data(reason, may_have_run)))
+}
+
+fn undelivered_message(reason: Reason, may_have_run: bool) -> String {
     let message = match (reason, may_have_run) {
         (Reason::KeysUnknown, _) => "The token issuer's keys can't be fetched; try again",
         (Reason::OwnerLost, true) => "The node that served this session died; the request may have run",
@@ -203,12 +258,10 @@ pub(in crate::front) fn undelivered_body(calls: &Calls, reason: Reason, may_have
         (_, true) => "The request got no usable answer; it may have run",
         (_, false) => "The request could not be delivered and has not run",
     };
-    let message = match describe_server_failure(reason) {
+    match describe_server_failure(reason) {
         Some(cause) => format!("{message}: {cause}"),
         None => message.to_owned(),
-    };
-
-    error_body(calls, NOT_SERVED, &message, Some(&not_served_data(reason, may_have_run)))
+    }
 }
 
 /// Builds the JSON-RPC error for a list of tools that is too large to apply tool rules to.
@@ -240,7 +293,7 @@ Reason::LongSessionId(len_max) => Some(format!("the server's session id is longe
         Reason::NoHeaders(cause) => Some(cause.to_string()),
         Reason::UpstreamUnreachable => Some("the server is unavailable".to_owned()),
         Reason::ServerLost => Some("the node that ran the server was lost".to_owned()),
-        Reason::UpstreamBroke => Some("the connection to the server broke".to_owned()),
+        Reason::UpstreamBroke | Reason::IdleClosed => Some("the connection to the server broke".to_owned()),
         Reason::UpstreamStatus(status) => Some(format!("the server answered with HTTP status {status}")),
         Reason::UpstreamInvalid
         | Reason::OwnerLost
@@ -263,6 +316,25 @@ fn undelivered_response(calls: &Calls, reason: Reason, may_have_run: bool) -> Re
     )
 }
 
+fn undelivered_page(reason: Reason, may_have_run: bool) -> Response {
+    let status = match (reason, may_have_run) {
+        (Reason::CallTimeout, _) => StatusCode::GATEWAY_TIMEOUT,
+        (_, true) => StatusCode::BAD_GATEWAY,
+        (_, false) => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    let message = undelivered_message(reason, may_have_run);
+    let mut response = error_page(status, &format!("{message} ({reason})"));
+    if status == StatusCode::SERVICE_UNAVAILABLE {
+        response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+    }
+    let reason = FailureReason::from_word(reason.word()).unwrap_or(FailureReason::NotServed);
+    explained(Some(Failure::new(reason, message)), response)
+}
+
+fn error_page(status: StatusCode, message: &str) -> Response {
+    text_response(status, format!("{status}\n\n{message}\n"))
+}
+
 fn not_served(calls: &Calls, error: Bytes) -> Response {
     // Clients handle a 200 with an error, but fail permanently on a 5xx to a POST that awaits a response.
     let status = if matches!(calls, Calls::None) { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
@@ -281,7 +353,7 @@ fn json_rpc(status: StatusCode, calls: &Calls, code: i64, message: &str) -> Resp
     json_with_status(status, error_body(calls, code, message, None))
 }
 
-fn text_response(status: StatusCode, text: &'static str) -> Response {
+fn text_response(status: StatusCode, text: impl Into<Bytes>) -> Response {
     let mut response = Response::new(full(text));
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));

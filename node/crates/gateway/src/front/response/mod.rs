@@ -9,7 +9,6 @@ pub mod events;
 mod failure_watch;
 pub(crate) mod keep_alive;
 mod list_check;
-mod plain;
 mod plain_outcome;
 pub(super) mod reattach;
 pub(super) mod rescue;

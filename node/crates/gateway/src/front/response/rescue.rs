@@ -42,9 +42,8 @@ pub(super) enum UsableResponse {
 }
 
 /// Returns whether a response is a complete document from an MCP server, which needs no rescue.
-pub(super) fn is_complete_success(response: &Response, request: &RoutedRequest) -> bool {
+pub(super) fn is_complete_success(response: &Response) -> bool {
     response.status().is_success()
-        && request.route.speaks_mcp()
         && response.body().as_full().is_some()
         && !mcp::is_event_stream(response.headers())
 }
@@ -110,7 +109,6 @@ impl Front {
                 let refusal = Refusal::maybe_run(Reason::UpstreamStatus(status.as_u16()));
                 out_of_line(|| salvage_response(response, calls)).await.ok_or(RouteError::Refused(refusal))?
             }
-            _ if !request.route.speaks_mcp() => self.plain_response(response, &request.method),
             _ if is_stream && !mcp::is_compressed(response.headers()) => {
                 return Ok(Some(UsableResponse::Events(response)));
             }

@@ -18,7 +18,7 @@ use ringway_mcp::{self as mcp, Calls};
 
 /// Returns the call that a request resumes, if its `Last-Event-ID` names one.
 pub(in crate::front) fn resumption(request: &RoutedRequest) -> Option<Resumption> {
-    if request.method != Method::GET || !request.route.speaks_mcp() {
+    if request.method != Method::GET {
         return None;
     }
     Resumption::parse(request.headers.get(LAST_EVENT_ID)?.as_bytes())

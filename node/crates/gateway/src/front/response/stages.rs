@@ -69,9 +69,7 @@ impl Front {
 
         let filter = ResponseKind::for_request(&parsed);
         let mut deadline = self.call_deadline(&parsed);
-        let ParsedRequest {
-            request, calls, without_session, upgrade_client: client, api_key, identity, ..
-        } = parsed;
+        let ParsedRequest { request, calls, without_session, api_key, identity, .. } = parsed;
 
         let tracker = record.calls.as_mut();
         // Pinned in place, because `select!` would move this large future.
@@ -92,7 +90,7 @@ impl Front {
                 // 1. Keep a subscription alive.
                 self.keep_subscribed(response, &request, api_key)
             };
-            if rescue::is_complete_success(&response, &request) {
+            if rescue::is_complete_success(&response) {
                 return Ok(match tracker.as_ref().and_then(|_| sole_message::take(&mut response)) {
                     Some(message) => Routed::read(response, &message, filter, tracker),
                     None => Routed::Unread(response),
@@ -102,15 +100,10 @@ impl Front {
                 response.headers_mut().remove(CONTENT_LENGTH); // the owner may have prefixed the event's id
                 return Ok(Routed::read(response, &answer, filter, tracker));
             }
-            // 2. Buffer a short response, so that a broken one can be replaced, or complete an upgrade.
+            // 2. Buffer a short response, so that a broken one can be replaced.
             Ok(Routed::Unread(
                 match out_of_line(|| self.rescue(response, &request, &calls, without_session)).await? {
-                    UsableResponse::Response(response) => match client {
-                        Some(client) if response.status() == StatusCode::SWITCHING_PROTOCOLS => {
-                            self.complete_upgrade(response, client, credential)
-                        }
-                        Some(_) | None => end_with_credential(response, credential),
-                    },
+                    UsableResponse::Response(response) => end_with_credential(response, credential),
                     // 3. Let an event stream outlive its owner.
                     UsableResponse::Events(response) => {
                         self.continue_events(response, request, &calls, credential)
@@ -245,7 +238,10 @@ impl Front {
 }
 
 /// Ends an event stream that this node does not parse when its credential ends.
-pub(super) fn end_with_credential(response: Response, credential: Option<Box<StreamCredential>>) -> Response {
+pub(in crate::front) fn end_with_credential(
+    response: Response,
+    credential: Option<Box<StreamCredential>>,
+) -> Response {
     match credential.filter(|_| ringway_mcp::is_event_stream(response.headers())) {
         Some(credential) => response.map(|body| until(body, credential.ended(), None)),
         None => response,

@@ -59,5 +59,6 @@ pub(super) fn get_request(
         headers,
         body: RequestBody::Buffered(Bytes::new()),
         is_valid_json: false,
+        client_link: None,
     }
 }

@@ -3,18 +3,22 @@
 use super::connection::{StreamPermit, StreamSlot};
 use super::upload::{REPLAY_LEN_MAX, Upload};
 use crate::http::framing::needs_length;
+use crate::http::plain::relay_interim;
 use crate::http::pool::SendFailure;
 use bytes::Bytes;
+use h2::client::ResponseFuture;
 use h2::{Reason, RecvStream};
 use hyper::body::{Body, Frame, SizeHint};
 use hyper::header;
 use hyper::http::uri::Scheme;
 use hyper::{HeaderMap, Method, Uri, Version};
 use ringway_http::body::{BodyError, IntoBodyStream};
+use ringway_http::client_link::ClientLink;
 use ringway_http::headers::{Headers, parse_length};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_runtime::MutexExt;
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -32,6 +36,8 @@ pub(in crate::http) struct H2Request<'a> {
     payload: &'a RequestBody,
     /// The length of the body, if it is known.
     len: Option<u64>,
+    /// Set if interim responses and trailers are passed on.
+    link: Option<&'a ClientLink>,
 }
 
 impl<'a> H2Request<'a> {
@@ -42,6 +48,7 @@ impl<'a> H2Request<'a> {
         target: &str,
         headers: &'a Headers,
         payload: &'a RequestBody,
+        link: Option<&'a ClientLink>,
     ) -> Option<Self> {
         let authority = headers.get(header::HOST)?.as_bytes();
         let uri = Uri::builder().scheme(scheme).authority(authority).path_and_query(target).build().ok()?;
@@ -52,7 +59,7 @@ impl<'a> H2Request<'a> {
                 exact.or_else(|| parse_length(headers.get(header::CONTENT_LENGTH)?.as_bytes()))
             }
         };
-        Some(Self { method, uri, headers, payload, len })
+        Some(Self { method, uri, headers, payload, len, link })
     }
 
     /// Whether the body may fill the server's connection window.
@@ -83,11 +90,12 @@ impl<'a> H2Request<'a> {
         let consumed = || SendFailure::Broken(io::Error::other("the body was sent before"));
         let body = self.payload.take().ok_or_else(consumed)?;
         let is_empty = body.is_end_stream();
-        let (response, mut stream) = match sender.send_request(self.head(), is_empty) {
+        let (mut response, mut stream) = match sender.send_request(self.head(), is_empty) {
             Ok(opened) => opened,
             Err(error) => return Err(refused(error, Some(body))), // no frame was queued
         };
 
+        let response = poll_fn(|cx| self.poll_response(&mut response, cx));
         let mut upload = None;
         let response = match self.payload {
             RequestBody::Buffered(_) if is_empty => response.await,
@@ -122,9 +130,26 @@ impl<'a> H2Request<'a> {
         } else {
             response.headers().get(header::CONTENT_LENGTH).and_then(|len| parse_length(len.as_bytes()))
         };
+        let keeps_trailers = self.link.is_some();
         Ok(response
-            .map(|stream| H2Body { stream, remaining, upload, _permit: permit }.into_body_stream())
+            .map(|stream| {
+                H2Body { stream, remaining, keeps_trailers, upload, _permit: permit }.into_body_stream()
+            })
             .into())
+    }
+
+    fn poll_response(
+        &self,
+        response: &mut ResponseFuture,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<hyper::Response<RecvStream>, h2::Error>> {
+        if let Some(link) = self.link {
+            while let Some(interim) = ready!(response.poll_informational(cx)?) {
+                let (head, ()) = interim.into_parts();
+                relay_interim(link, head.status, head.headers.into());
+            }
+        }
+        Pin::new(response).poll(cx)
     }
 
     fn head(&self) -> hyper::Request<()> {
@@ -157,6 +182,8 @@ struct H2Body {
     stream: RecvStream,
     /// The bytes still to come, if the server has declared a length.
     remaining: Option<u64>,
+    /// Whether trailers are yielded instead of dropped.
+    keeps_trailers: bool,
     /// The task that sends the rest of the request.
     upload: Option<AbortHandle>,
     _permit: Arc<StreamPermit>,
@@ -178,6 +205,10 @@ impl Body for H2Body {
             }
             // Includes resets with NO_ERROR, since h2 reports no reset after a complete response.
             Some(Err(_)) if self.remaining != Some(0) => Some(Err(BodyError::Upstream)),
+            None if self.keeps_trailers => {
+                let trailers = ready!(self.stream.poll_trailers(cx)).map_err(|_| BodyError::Upstream)?;
+                trailers.map(|trailers| Ok(Frame::trailers(trailers)))
+            }
             Some(Err(_)) | None => None,
         })
     }

@@ -12,7 +12,7 @@ mod tests;
 mod upload;
 
 use super::dial::{Dialer, UpstreamSocket};
-use super::pool::SendFailure;
+use super::pool::{SendFailure, is_closed};
 use crate::timers::{STREAM_BACKOFF_MAX, STREAM_BACKOFF_MIN};
 use connection::{H2Connection, StreamSlot};
 pub(super) use exchange::H2Request;
@@ -96,10 +96,9 @@ impl H2Client {
 
             let should_retry = match &failure {
                 SendFailure::Refused(_) => attempt < ATTEMPTS_MAX && request.has_body(),
-                SendFailure::Unreachable(error, ()) => {
-                    attempt <= SHARED_ATTEMPTS && is_closed_in_handshake(error)
-                }
-                SendFailure::Broken(_) => false,
+                // A reloading server closes connections during their handshake.
+                SendFailure::Unreachable(error, ()) => attempt <= SHARED_ATTEMPTS && is_closed(error),
+                SendFailure::Broken(_) | SendFailure::IdleClosed => false,
             };
             if !should_retry {
                 return Err(failure);
@@ -203,12 +202,6 @@ impl<T> Negotiated<T> {
             Self::Http1(stream) => Negotiated::Http1(stream),
         }
     }
-}
-
-/// Returns whether the server closed the connection during the handshake, as a reloading server does.
-fn is_closed_in_handshake(error: &io::Error) -> bool {
-    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
-    [BrokenPipe, ConnectionReset, UnexpectedEof].contains(&error.kind())
 }
 
 fn clone_error(error: &io::Error) -> io::Error {

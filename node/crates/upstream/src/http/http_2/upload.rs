@@ -52,7 +52,13 @@ impl Upload {
         while self.stream.poll_reset(cx).is_pending() {
             if self.unsent.is_empty() {
                 match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
-                    Some(Ok(frame)) => self.unsent = frame.into_data().unwrap_or_default(),
+                    Some(Ok(frame)) => match frame.into_trailers() {
+                        Ok(trailers) => {
+                            self.sent = None; // a replay would lack the trailers
+                            return Poll::Ready(self.stream.send_trailers(trailers));
+                        }
+                        Err(frame) => self.unsent = frame.into_data().unwrap_or_default(),
+                    },
                     Some(Err(_)) => {
                         self.sent = None;
                         self.stream.send_reset(Reason::CANCEL);

@@ -2,24 +2,24 @@
 
 use super::output::Output;
 use super::wait_for_disconnect;
+use crate::front::connection::date::with_date;
 use crate::front::connection::socket::Socket;
+use crate::front::connection::table::RequestGuard;
 use bytes::{Buf, Bytes, BytesMut};
-use hyper::StatusCode;
 use hyper::body::Body;
 use hyper::header::HeaderValue;
+use hyper::{HeaderMap, StatusCode};
 use ringway_http::body::BodyStream;
-use ringway_http::headers;
+use ringway_http::client_link::Interim;
 use ringway_http::headers::name;
 use ringway_http::join::{FIXED_LINES_LEN, split_small_body};
 use ringway_http::response::{Response, ResponseHead};
-use ringway_os::clock;
+use ringway_http::{headers, trailers};
 use ringway_runtime::out_of_line;
-use std::cell::RefCell;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::{Pin, pin};
 use std::task::Poll;
-use std::time::{Duration, SystemTime};
 use tokio::io::AsyncWriteExt;
 
 /// Data that is ready is gathered up to this size before a write.
@@ -27,10 +27,17 @@ const OUTPUT_LEN_MAX: usize = 128 * 1024;
 /// Room for the first data of a streamed body.
 const STREAMED_LEN_HINT: usize = 400;
 
+pub(super) async fn write_interim(socket: &mut Socket, interim: Interim) {
+    // The final response notices a broken connection.
+    let _ = socket.write_all(&interim.to_http_1()).await;
+    let _ = socket.flush().await;
+}
+
 /// Writes a response. Returns whether the connection stays open.
 pub(super) async fn write_response(
     socket: &mut Socket,
     buffer: &mut BytesMut,
+    guard: &RequestGuard,
     mut response: Response,
     is_last: bool,
 ) -> io::Result<bool> {
@@ -50,7 +57,7 @@ pub(super) async fn write_response(
     let mut output = write_head(head, len.filter(|_| has_body), has_body, joined_len);
     let Some(data) = body.as_full() else {
         let body = response.into_body(); // frees the head, since a stream may last for hours
-        out_of_line(|| stream_body(socket, buffer, Output::new(output), body, len)).await?;
+        out_of_line(|| stream_body(socket, buffer, guard, Output::new(output), body, len)).await?;
         return Ok(keep_alive);
     };
 
@@ -69,13 +76,14 @@ pub(super) async fn write_response(
 async fn stream_body(
     socket: &mut Socket,
     buffer: &mut BytesMut,
+    guard: &RequestGuard,
     mut output: Output,
     mut body: BodyStream,
     mut len: Option<u64>,
 ) -> io::Result<()> {
     let mut has_data = false;
     while !has_data || len != Some(0) {
-        let next = next_frame(socket, buffer, &mut body, output.len() > 0).await;
+        let next = next_frame(socket, buffer, guard, &mut body, output.len() > 0).await;
         if matches!(&next, Some(BodyEvent::Data(data)) if has_data && output.len() + data.len() > OUTPUT_LEN_MAX)
         {
             output.flush(socket).await?;
@@ -95,12 +103,17 @@ async fn stream_body(
                 output.flush(socket).await?;
                 continue;
             }
-            (BodyEvent::End, Some(0)) => break,
+            (BodyEvent::End | BodyEvent::Trailers(_), Some(0)) => break,
+            (BodyEvent::Trailers(fields), None) => {
+                output.framing().extend_from_slice(b"0\r\n");
+                trailers::write(*fields, output.framing());
+                break;
+            }
             (BodyEvent::End, None) => {
                 output.framing().extend_from_slice(b"0\r\n\r\n");
                 break;
             }
-            (BodyEvent::Data(_) | BodyEvent::End | BodyEvent::Failed, _) => {
+            (BodyEvent::Data(_) | BodyEvent::Trailers(_) | BodyEvent::End | BodyEvent::Failed, _) => {
                 if has_data {
                     output.flush(socket).await?;
                 }
@@ -119,6 +132,7 @@ fn write_chunk_size(len: usize, output: &mut Vec<u8>) {
 
 enum BodyEvent {
     Data(Bytes),
+    Trailers(Box<HeaderMap>),
     End,
     /// The body failed, so the connection must be closed.
     Failed,
@@ -130,17 +144,21 @@ enum BodyEvent {
 async fn next_frame(
     socket: &mut Socket,
     buffer: &mut BytesMut,
+    guard: &RequestGuard,
     body: &mut BodyStream,
     has_output: bool,
 ) -> Option<BodyEvent> {
-    let mut disconnected = pin!(wait_for_disconnect(socket, buffer));
+    let mut disconnected = pin!(wait_for_disconnect(socket, buffer, guard));
     poll_fn(|cx| {
         loop {
             match Pin::new(&mut *body).poll_frame(cx) {
                 Poll::Ready(Some(Ok(frame))) => match frame.into_data() {
                     Ok(data) if data.is_empty() => continue,
                     Ok(data) => return Poll::Ready(Some(BodyEvent::Data(data))),
-                    Err(_) => continue, // trailers are dropped
+                    Err(frame) => {
+                        let fields = frame.into_trailers().unwrap_or_default();
+                        return Poll::Ready(Some(BodyEvent::Trailers(fields.into())));
+                    }
                 },
                 Poll::Ready(Some(Err(_))) => return Poll::Ready(Some(BodyEvent::Failed)),
                 Poll::Ready(None) => return Poll::Ready(Some(BodyEvent::End)),
@@ -172,24 +190,10 @@ fn write_head(head: &mut ResponseHead, len: Option<u64>, has_body: bool, joined_
     }
 
     if !head.headers.contains_key(name::DATE) {
-        write_date(&mut written);
+        written.extend_from_slice(b"date: ");
+        with_date(|date| written.extend_from_slice(date.as_bytes()));
+        written.extend_from_slice(b"\r\n");
     }
     head.headers.write(&mut written);
     written
-}
-
-/// Writes the `Date` header, which is formatted once per second.
-fn write_date(head: &mut Vec<u8>) {
-    thread_local! {
-        static MADE: RefCell<(u64, String)> = const { RefCell::new((0, String::new())) };
-    }
-    let second = clock::unix_second();
-    MADE.with_borrow_mut(|(cached_second, text)| {
-        if *cached_second != second || text.is_empty() {
-            *cached_second = second;
-            let now = SystemTime::UNIX_EPOCH + Duration::from_secs(second);
-            *text = format!("date: {}\r\n", httpdate::fmt_http_date(now));
-        }
-        head.extend_from_slice(text.as_bytes());
-    });
 }

@@ -2,11 +2,15 @@
 
 use super::{ConnectionState, ConnectionTable, EVICTED, LimitReached};
 use crate::timers::LIMITS_REREAD_INTERVAL;
+use ringway_cluster::random_u64;
 use ringway_config::Limits;
+use ringway_http::client_link::{ClientLink, ConnectionLogin, Interim};
 use ringway_runtime::MutexExt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::task::{Context, Poll};
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// A connection's slot in the table; released on drop.
 #[derive(Debug)]
@@ -50,6 +54,7 @@ impl ConnectionPermit {
             id: *id,
             connection: connection.clone(),
             is_tls,
+            login: OnceLock::new(),
         }))
     }
 }
@@ -75,15 +80,23 @@ struct HandleInner {
     id: u64,
     connection: Arc<ConnectionState>,
     is_tls: bool,
+    /// The id of the connection's login, and the channel that closes with the connection.
+    login: OnceLock<(u64, watch::Sender<()>)>,
 }
 
 impl ConnectionHandle {
     /// Registers a request whose head has arrived.
     pub(in crate::front) fn begin_request(&self) -> RequestGuard {
+        let is_first = !self.has_been_used();
         self.0.connection.has_received_head.store(true, Ordering::Relaxed);
         self.0.connection.is_receiving_body.store(true, Ordering::Relaxed);
         self.0.connection.is_answered.store(false, Ordering::Relaxed);
-        RequestGuard(Arc::new(ActiveRequest { handle: self.clone(), is_complete: AtomicBool::new(false) }))
+        RequestGuard(Arc::new(ActiveRequest {
+            handle: self.clone(),
+            is_complete: AtomicBool::new(false),
+            is_first,
+            link: OnceLock::new(),
+        }))
     }
 
     /// Runs `last_io` on a closing connection, unless its capacity is needed first.
@@ -138,6 +151,19 @@ pub struct RequestGuard(Arc<ActiveRequest>);
 struct ActiveRequest {
     handle: ConnectionHandle,
     is_complete: AtomicBool,
+    is_first: bool,
+    /// Set on a plain HTTP route.
+    link: OnceLock<Arc<ClientLink>>,
+}
+
+/// Observes a request without keeping its connection busy.
+#[derive(Debug)]
+pub(in crate::front) struct RequestWatch(Weak<ActiveRequest>);
+
+impl RequestWatch {
+    pub(in crate::front) fn has_ended(&self) -> bool {
+        self.0.strong_count() == 0
+    }
 }
 
 impl RequestGuard {
@@ -176,6 +202,38 @@ impl RequestGuard {
 
     pub(in crate::front) fn limits(&self) -> Limits {
         self.0.handle.0.table.limits()
+    }
+
+    pub(in crate::front) fn is_first_on_connection(&self) -> bool {
+        self.0.is_first
+    }
+
+    /// Records that the connection carries a login, from this request on.
+    pub(in crate::front) fn mark_login(&self) {
+        self.0.handle.0.login.get_or_init(|| (random_u64(), watch::Sender::new(())));
+    }
+
+    pub(in crate::front) fn login(&self) -> Option<ConnectionLogin> {
+        let (id, open) = self.0.handle.0.login.get()?;
+        Some(ConnectionLogin { id: *id, closed: Some(open.subscribe()) })
+    }
+
+    pub(in crate::front) fn set_link(&self, link: ClientLink) {
+        self.0.link.get_or_init(|| Arc::new(link));
+    }
+
+    #[inline]
+    pub(in crate::front) fn link(&self) -> Option<&Arc<ClientLink>> {
+        self.0.link.get()
+    }
+
+    #[inline]
+    pub(in crate::front) fn poll_interim(&self, cx: &mut Context<'_>) -> Poll<Interim> {
+        self.link().map_or(Poll::Pending, |link| link.poll_interim(cx))
+    }
+
+    pub(in crate::front) fn watch(&self) -> RequestWatch {
+        RequestWatch(Arc::downgrade(&self.0))
     }
 }
 
