@@ -63,6 +63,7 @@ impl Router {
             wants_translation: encoded.wants_translation,
             caller_values: encoded.caller_values.as_ref(),
             replica,
+            client_link: request.extend_link_to(info),
         };
 
         // A call has no deadline. The probes notice if the peer dies meanwhile, which closes the connection.
