@@ -35,8 +35,6 @@ impl Route {
     pub fn personal(&self) -> Personal {
         let Self {
             covers_below: _,
-            sets_replica_cookie: _,
-            hashes_at_entry: _,
             account_texts: _,
             yields_to_specific: _,
             streams_slow_responses: _,
@@ -46,6 +44,7 @@ impl Route {
             is_transparent: _,
             key,
             sets_replica_cookie: _,
+            hashes_at_entry: _,
             upstreams,
             members: _,
             listens_to_all: _,

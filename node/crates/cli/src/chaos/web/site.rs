@@ -11,8 +11,7 @@ use ringway_text::join_list;
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// Ringway's own cookie changes its value only if the client has got another replica.
-pub(super) const REPLICA_COOKIE_PREFIX: &str = "ringway-";
+pub(super) const REPLICA_COOKIE_PREFIX: &str = "ringway-replica-";
 /// Enough for a visitor without affinity to meet another replica.
 const RETURN_VISITS: usize = 6;
 

@@ -1,7 +1,7 @@
 //! A web user, who gets a route's page from every node in turn.
 
 use super::binding::{self, Binding};
-use super::browser::{Browser, is_unsent};
+use super::browser::{Browser, CookieValues, is_unsent};
 use super::site::{self, REPLICA_COOKIE_PREFIX, SessionCheck, Site};
 use crate::chaos::tally::{Outcome, Seen};
 use crate::chaos::traffic::Traffic;
@@ -78,7 +78,8 @@ impl Visitor {
         // A response that breaks may have set cookies too.
         let after = self.browser.cookies();
         if let SessionCheck::Cookies(names) = &self.site.check
-            && let Some(name) = names.iter().find(|name| before.get(*name) != after.get(*name))
+            && let Some(name) =
+                names.iter().find(|name| lasting_part(&before, name) != lasting_part(&after, name))
         {
             let evidence = if name.starts_with(REPLICA_COOKIE_PREFIX) {
                 format!("{entry} has sent a visitor to another replica")
@@ -89,6 +90,12 @@ impl Visitor {
         }
         self.site.check_status(page?.status)
     }
+}
+
+/// Returns the part of a cookie that changes only with a loss. In Ringway's cookie, the rest follows the application's id.
+fn lasting_part<'a>(cookies: &'a CookieValues, name: &str) -> Option<&'a str> {
+    let value = cookies.get(name)?;
+    if name.starts_with(REPLICA_COOKIE_PREFIX) { value.split('.').next() } else { Some(value) }
 }
 
 /// Fails unless the visitor gets what the site's check needs.
