@@ -90,7 +90,7 @@ async fn ipv6_network_counts_as_one_client() {
     let table = ConnectionTable::new(limits(9, Some(9)));
     let address = |text: &str| text.parse::<IpAddr>().expect("an address");
     let _permits = ["2001:db8::1", "2001:db8::2", "2001:db8:0:1::1"].map(|from| table.admit(address(from)));
-    assert_eq!(table.state.locked().by_client.get(&address("2001:db8::")), 2);
+    assert_eq!(table.state.locked().by_client.get(&Some(address("2001:db8::"))), 2);
 }
 
 #[tokio::test(start_paused = true)]
