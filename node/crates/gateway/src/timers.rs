@@ -36,6 +36,9 @@ pub(crate) const TCP_PROBE_AFTER: Duration = Duration::from_secs(15);
 pub(crate) const TCP_PROBE_EVERY: Duration = Duration::from_secs(5);
 /// Time for a client that connected just before the port closed to send its request.
 pub(crate) const ACCEPT_GRACE: Duration = Duration::from_millis(100);
+/// Separates an HTTP/2 response from the reset of its unfinished request. curl 7 loses a response that it reads together
+/// with that reset.
+pub(crate) const REFUSED_UPLOAD_RESET_DELAY: Duration = Duration::from_millis(250);
 /// Interval and timeout of HTTP/2 pings, which detect clients that vanish without closing.
 pub(crate) const HTTP2_PING_TIME: Duration = Duration::from_secs(20);
 /// When the port closes, a connection that is in its TLS handshake or was just used gets this long to send a request.

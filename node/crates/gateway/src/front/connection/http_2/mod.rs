@@ -12,6 +12,7 @@ use crate::timers::HTTP2_PING_TIME;
 use bytes::Bytes;
 use h2::server::{Builder, Connection};
 use h2::{Ping, PingPong, Reason};
+use hyper::header::EXPECT;
 use ringway_http::client_link::ClientLink;
 use ringway_http::request::Request;
 use ringway_http::response::Response;
@@ -62,8 +63,9 @@ where
             accepted = connection.accept() => {
                 let Some((request, sender)) = accepted.transpose()? else { return Ok(()) };
                 *last_heard.locked() = Instant::now();
+                let has_expect = request.headers().contains_key(EXPECT);
                 let (link, response) = handler(receive::request(request, &last_heard));
-                tokio::spawn(respond::respond(sender, link, response));
+                tokio::spawn(respond::respond(sender, link, response, has_expect));
             }
             () = &mut must_close, if !is_closing => {
                 is_closing = true;

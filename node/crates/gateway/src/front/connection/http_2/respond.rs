@@ -1,6 +1,7 @@
 //! Sends the interim responses and the final one on an HTTP/2 stream. A reset of the stream cancels the request.
 
 use crate::front::connection::date::with_date;
+use crate::timers::REFUSED_UPLOAD_RESET_DELAY;
 use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{Reason, SendStream};
@@ -19,17 +20,21 @@ use std::sync::Arc;
 use std::task::Poll;
 
 pub(super) async fn respond(
-    sender: SendResponse<Bytes>,
+    mut sender: SendResponse<Bytes>,
     link: Option<Arc<ClientLink>>,
     response: impl Future<Output = Response>,
+    has_expect: bool,
 ) {
-    if let Err(error) = try_respond(sender, link, response).await {
-        tracing::debug!(%error, "a client's stream ended in an error");
+    match try_respond(&mut sender, link, response).await {
+        // The client may not have ended its request, and h2 resets such a stream once `sender` is dropped.
+        Ok(()) if has_expect => tokio::time::sleep(REFUSED_UPLOAD_RESET_DELAY).await,
+        Ok(()) => {}
+        Err(error) => tracing::debug!(%error, "a client's stream ended in an error"),
     }
 }
 
 async fn try_respond(
-    mut sender: SendResponse<Bytes>,
+    sender: &mut SendResponse<Bytes>,
     link: Option<Arc<ClientLink>>,
     response: impl Future<Output = Response>,
 ) -> Result<(), h2::Error> {
