@@ -59,9 +59,10 @@ impl Backend {
     }
 
     fn order_from(&self, turn: usize, now: Ms) -> Vec<Arc<Replica>> {
-        let (mut order, failing): (Vec<_>, Vec<_>) =
+        let (mut order, mut failing): (Vec<_>, Vec<_>) =
             self.rotated_from(0).into_iter().partition(|replica| !replica.is_excluded(now));
         rotate_within_priorities(&mut order, turn);
+        rotate_within_priorities(&mut failing, turn);
         order.extend(failing);
         order
     }
@@ -315,6 +316,10 @@ mod tests {
         };
         assert_eq!(shares(NOW), [0, 3, 3]);
         assert_eq!(shares(NOW + 3_600_000)[0], 1, "one trial");
+
+        all.iter().for_each(|replica| replica.record_unreachable(NOW));
+        let last_resorts = [(); 2].map(|()| backend.order_by_turn(NOW).remove(0));
+        assert!(!Arc::ptr_eq(&last_resorts[0], &last_resorts[1]));
     }
 
     #[test]
