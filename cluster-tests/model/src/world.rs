@@ -1,6 +1,8 @@
 //! The hosts and their network. Without a fault, the world is deterministic: in each round every process ticks, and
 //! then all packets arrive in order.
 
+#![expect(clippy::derived_hash_with_manual_eq, reason = "equality of worlds compares their hashes")]
+
 use crate::invariants::Invariant;
 use crate::process::{Answer, Gossip, Process};
 use crate::{Action, Bound};
@@ -53,7 +55,6 @@ pub(crate) enum Moment {
 }
 
 #[derive(Clone, Debug, Hash)]
-#[expect(clippy::derived_hash_with_manual_eq, reason = "equality compares these hashes")]
 pub(crate) struct World {
     pub(crate) now: Ms,
     pub(crate) hosts: Vec<Host>,
