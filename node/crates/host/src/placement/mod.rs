@@ -68,6 +68,8 @@ struct PeerLoad {
     load: Load,
     /// The routes of the servers that this node has sent to the peer since that report.
     sent: Vec<RouteId>,
+    /// Whether any report has had a route. Those of a joining node have none.
+    has_offered: bool,
 }
 
 impl Placement {
@@ -126,11 +128,8 @@ impl Placement {
         let (wanted, least) =
             if priority.is_urgent() { (Room::Free, Room::Evictable) } else { (Room::Ample, Room::Ample) };
         let (class, mut excluded, mut asked) = (self.class(route), tried.to_vec(), Vec::new());
-        if self.is_left_to_peers(route) && !self.has_room_elsewhere(route) {
-            // A new node may not have read any load yet.
-            for peer in self.states.network().others().into_iter().take(ATTEMPTS_MAX) {
-                self.refresh(peer.node).await;
-            }
+        for peer in self.peers_to_ask_first(route) {
+            self.refresh(peer).await;
         }
         loop {
             let (nodes, loads) = self.survey(key);
@@ -153,6 +152,15 @@ impl Placement {
                 excluded.push(node);
             }
         }
+    }
+
+    /// Returns the peers whose room gossip may not show yet, since they or this node have just joined.
+    fn peers_to_ask_first(&self, route: RouteId) -> Vec<NodeRef> {
+        let needs_any_peer = self.is_left_to_peers(route) && !self.has_room_elsewhere(route);
+        let has_offered = |node| self.peers.locked().get(&node).is_some_and(|peer| peer.has_offered);
+        let others = self.states.network().others().into_iter();
+        let wanted = others.filter(|peer| needs_any_peer || (peer.is_active && !has_offered(peer.node)));
+        wanted.map(|peer| peer.node).take(ATTEMPTS_MAX).collect()
     }
 
     /// Records that a state's server has started at this node. `overrun` is set if a limit ends the server.
@@ -291,6 +299,7 @@ impl Placement {
     fn observe(&self, node: NodeRef, load: Load) {
         let mut peers = self.peers.locked();
         let peer = peers.entry(node).or_default();
+        peer.has_offered |= !load.routes.is_empty();
         if load.version > peer.load.version {
             // Whatever the report doesn't show yet is still on its way.
             let mut accounted = std::mem::replace(&mut peer.load, load);
