@@ -270,7 +270,7 @@ impl Placement {
         let ring = self.neighbors.successors(key);
         let peers = self.peers.locked();
         let known = ring.into_iter().filter_map(|node| {
-            let PeerLoad { load, sent } = peers.get(&node)?;
+            let PeerLoad { load, sent, .. } = peers.get(&node)?;
             let mut load = load.clone();
             sent.iter().for_each(|route| load.add(*route, 1));
             Some((node, load))
