@@ -112,8 +112,13 @@ async fn connection_limit_counts_reported_addresses() {
     // A second connection of one address displaces its idle one, and no other.
     let mut idle = connect(cluster.listen("a"), b"PROXY TCP4 192.0.2.3 127.0.0.1 1 80\r\n").await;
     send(&mut idle, REQUEST).await;
-    let mut second = connect(cluster.listen("a"), b"PROXY TCP4 192.0.2.3 127.0.0.1 2 80\r\n").await;
-    send(&mut second, REQUEST).await;
+    // The first connection is busy until the node's write has returned, which can be after the client's read.
+    wait_until("the first connection is idle", TIMEOUT, async || {
+        let status = get(cluster.listen("a"), b"PROXY TCP4 192.0.2.3 127.0.0.1 2 80\r\n", None).await;
+        assert!(["HTTP/1.1 200 OK", "HTTP/1.1 429 Too Many Requests"].contains(&&*status), "{status}");
+        status == "HTTP/1.1 200 OK"
+    })
+    .await;
     assert!(timeout(TIMEOUT, idle.read_u8()).await.unwrap().is_err());
     for client in &mut clients {
         assert!(client.exchange(REQUEST).await.unwrap().head.starts_with("HTTP/1.1 200"));
