@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use cluster_tests::real::process::Ready;
-use cluster_tests::real::{Plan, Route, server, wait_until};
+use cluster_tests::real::{Cluster, Plan, Route, server, wait_until};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response};
@@ -116,25 +116,52 @@ async fn chaos_does_not_pass_sessions_that_it_cannot_check() {
     assert_mentions(&report["problems"], "/private: it answers 401");
 }
 
-#[tokio::test]
-async fn watch_fails_if_visitors_lose_their_sessions() {
-    let (user, application) = (User::new().await, Application::default());
-    let config = route(&application.start().await, "/strict", "{ cookie = 'sid' }");
+/// Watches three nodes with `config`, and runs `loss` between two faults. Returns the report, which must be a failure.
+async fn watch_loss(config: String, loss: impl AsyncFnOnce(&Cluster)) -> Value {
+    let user = User::new().await;
     let mut cluster = Plan::nodes(3).config(config).start().await.unwrap();
     let line = format!("chaos --admin {} --json --sessions 1", cluster.node("a").admin);
     let mut chaos = spawn(&user, &line, Ready::Stderr("chaos: watching")).await;
 
     cluster.kill("b").await.unwrap();
     wait_until("the kill is over", DEADLINE, async || chaos.log().contains("served after kill b")).await;
-    application.sessions.lock().unwrap().clear();
+    loss(&cluster).await;
     // The next fault is over only after each visitor has completed another round.
     cluster.drain("c", DEADLINE).await.unwrap();
     wait_until("the drain is over", DEADLINE, async || chaos.log().matches("served after").count() == 2)
         .await;
     chaos.signal(libc::SIGINT).unwrap();
+    report(&mut chaos, 1).await
+}
 
-    let report = report(&mut chaos, 1).await;
+fn lost_visitors(report: &Value) -> u64 {
+    report["faults"].as_array().unwrap().iter().map(|row| row["lost_visitors"].as_u64().unwrap()).sum()
+}
+
+#[tokio::test]
+async fn watch_fails_if_visitors_lose_their_sessions() {
+    let application = Application::default();
+    let config = route(&application.start().await, "/strict", "{ cookie = 'sid' }");
+    let report = watch_loss(config, async |_| application.sessions.lock().unwrap().clear()).await;
     assert_mentions(&report["problems"], "/strict: visitors lost their sessions");
-    let rows = report["faults"].as_array().unwrap();
-    assert!(rows.iter().map(|row| row["lost_visitors"].as_u64().unwrap()).sum::<u64>() >= 4, "{report}");
+    assert!(lost_visitors(&report) >= 4, "{report}");
+}
+
+#[tokio::test]
+async fn watch_sees_a_move_in_the_replica_cookie() {
+    let replicas = Application::default().start().await;
+    let config = |replica: &[String]| {
+        format!("edition = '2027.3'\n{}", Route::upstreams(replica).at("/").text("protocol", "http"))
+    };
+    let report = watch_loss(config(&replicas[..1]), async |cluster| {
+        cluster.write_config(&config(&replicas[1..])).unwrap();
+        wait_until("a has only the other replica", DEADLINE, async || {
+            let listed = cluster.admin_json("a", "/v1/upstreams").await.unwrap();
+            !listed.to_string().contains(&format!("{}/", replicas[0]))
+        })
+        .await;
+    })
+    .await;
+    assert_mentions(&report["problems"], "has sent a visitor to another replica");
+    assert!(lost_visitors(&report) >= 4, "{report}");
 }

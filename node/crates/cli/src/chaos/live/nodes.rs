@@ -2,14 +2,14 @@
 
 use super::node::{AdminPort, Service, WatchedNode, admin_address, connect, fault_of};
 use crate::admin::AdminClient;
-use crate::timers::WATCH_TIMEOUT;
+use crate::timers::{WATCH_EVERY, WATCH_TIMEOUT};
 use anyhow::{Context, ensure};
 use futures_util::future::{join_all, select_ok};
 use ringway_admin_api::{ListedNode, NodeList};
 use ringway_chaos::schedule::FaultKind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 pub(super) struct NodeWatch {
     given_admin: AdminClient,
@@ -30,7 +30,7 @@ struct Before {
 impl NodeWatch {
     /// Fails unless every living node serves, and accepts a connection.
     pub(super) async fn start(admin: AdminClient, url_template: &str) -> anyhow::Result<Self> {
-        let list = admin.node_list().await?;
+        let list = settled_list(&admin).await?;
         let url_template = url_template.trim_end_matches('/').to_owned();
         let mut watch = Self { given_admin: admin.clone(), admin, url_template, nodes: BTreeMap::new() };
         watch.apply(list);
@@ -151,6 +151,19 @@ impl Before {
         // A node that serves despite one fault can suffer another. A partition only closes the port late.
         let has_stopped = self.service == Service::Ready && node.service == Service::Down;
         node.fault.filter(|fault| has_stopped && *fault != FaultKind::Partition)
+    }
+}
+
+/// Returns the list of nodes. Peers list a node as active a little after it reports ready, so a joining node gets some time.
+async fn settled_list(admin: &AdminClient) -> anyhow::Result<NodeList> {
+    let deadline = Instant::now() + WATCH_TIMEOUT;
+    loop {
+        let list = admin.node_list().await?;
+        let is_settled = list.nodes.iter().all(|node| node.phase == "dead" || fault_of(node).is_none());
+        if is_settled || Instant::now() >= deadline {
+            return Ok(list);
+        }
+        sleep(WATCH_EVERY).await;
     }
 }
 
