@@ -117,7 +117,7 @@ impl Node {
             components.queries.clone(),
             has_secret,
         ));
-        peers.join_cluster(me, sockets.control, may_lack_state, &commands, &mut tasks);
+        peers.join_cluster(me, sockets.control, may_lack_state, &commands, &components, &mut tasks);
 
         if let Some(name_server) = sockets.name_server {
             tasks.spawn(name_server.run(cluster.clone(), components.backends.clone(), peers.gossip.clone()));

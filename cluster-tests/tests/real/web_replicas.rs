@@ -343,6 +343,22 @@ async fn retired_replica_keeps_and_counts_its_clients() {
 }
 
 #[tokio::test]
+async fn new_node_knows_retirements_when_it_is_ready() {
+    let replicas = replicas::<2>().await;
+    let cluster = start(1, &web_route(&replicas)).await;
+    cluster.run_cli("a", &["retire", &replicas[0].url(), "--yes"]).await;
+
+    let node = cluster.start_untracked("b", &[]).await.unwrap();
+    wait_until("b is ready", TIMEOUT, async || {
+        http::get(&node.admin_url("/readyz")).await.unwrap().status == 200
+    })
+    .await;
+    for _ in 0..4 {
+        assert_eq!(Visitor::default().visit(&node.url("/")).await, replicas[1].url());
+    }
+}
+
+#[tokio::test]
 async fn retire_waits_until_clients_are_idle() {
     let replicas = replicas::<2>().await;
     let cluster = start(1, &web_route(&replicas).text("idle_timeout", "1s")).await;

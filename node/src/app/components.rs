@@ -26,6 +26,7 @@ use ringway_gateway::stream_credential::LatestAuth;
 use ringway_gateway::timers::SWEEP_EVERY;
 use ringway_gateway::web::Web;
 use ringway_host::Host;
+use ringway_lifecycle::membership::retired_upstreams::RetiredUpstreams;
 use ringway_lifecycle::offsite;
 use ringway_merge::ListCache;
 use ringway_metrics::Metrics;
@@ -100,6 +101,7 @@ pub(super) struct Components {
     pub(super) host: Arc<Host>,
     pub(super) member_gateway: LateGateway,
     pub(super) backends: Arc<Backends>,
+    pub(super) retired: Arc<RetiredUpstreams>,
     pub(super) sessions: Arc<Sessions>,
     pub(super) web: Arc<Web>,
     pub(super) router: Arc<Router>,
@@ -201,6 +203,7 @@ impl Components {
             host,
             member_gateway,
             backends,
+            retired: Arc::default(),
             sessions,
             router: Arc::new(router),
             queries,

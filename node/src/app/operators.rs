@@ -11,7 +11,6 @@ use ringway_gateway::front::{Front, Listener};
 use ringway_gossip::Gossip;
 use ringway_lifecycle::drain::RunningListener;
 use ringway_lifecycle::membership::command_check::CommandCheck;
-use ringway_lifecycle::membership::retired_upstreams::RetiredUpstreams;
 use ringway_state::restoration::Restoration;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -38,9 +37,6 @@ impl AdminService {
         tasks: &mut Tasks,
     ) -> Self {
         let Components { cluster, backends, metrics, .. } = components;
-        let retired = Arc::<RetiredUpstreams>::default();
-        tasks.spawn(retired.clone().sync(gossip.clone(), backends.clone()));
-
         let sampled = metrics.clone();
         tasks.spawn_essential(
             "the call sampler stopped",
@@ -88,7 +84,7 @@ impl AdminService {
             offsite: components.offsite.clone(),
             drain_tx,
             guard,
-            retired,
+            retired: components.retired.clone(),
             listener_permits: Arc::new(Semaphore::new(LISTENERS_MAX)),
         };
         let handler = Arc::new(admin);

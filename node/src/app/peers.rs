@@ -6,7 +6,6 @@ use crate::timers::BROADCAST_PAUSE;
 use bytes::Bytes;
 use proto::protocol::is_large_cluster;
 use proto::wire::{EventNotice, NodeInfo, Phase};
-use ringway_accounts::Accounts;
 use ringway_cluster::Cluster;
 use ringway_cluster::queries::Responders;
 use ringway_cluster::version::Feature;
@@ -30,7 +29,6 @@ use ringway_peer::{
 };
 use ringway_runtime::priority::with_priority;
 use ringway_runtime::{awake, periodic};
-use ringway_state::States;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -51,8 +49,6 @@ pub(super) struct PeerService {
     pub(super) streams: CancellationToken,
     seeds: SeedResolver,
     local_only: Option<LocalOnly>,
-    accounts: Arc<Accounts>,
-    states: Arc<States>,
     departures: Arc<DepartureTracker>,
     gossip_tx: mpsc::Sender<(SocketAddr, Bytes)>,
 }
@@ -107,8 +103,6 @@ impl PeerService {
             streams,
             seeds,
             local_only: config.local_only,
-            accounts: components.accounts.clone(),
-            states: components.states.clone(),
             departures,
             gossip_tx,
         })
@@ -144,16 +138,31 @@ impl PeerService {
         control: ControlInbox,
         may_lack_state: bool,
         commands: &Arc<CommandCheck>,
+        components: &Components,
         tasks: &mut Tasks,
     ) {
         let Self { gossip, runner, seeds, .. } = self;
         let EffectRunner { cluster, peers, .. } = &**runner;
         let name_check = NameCheck { gossip: gossip.clone(), runner: runner.clone(), own_addr: me.peer };
-        tasks.spawn(run_membership(Arc::new(name_check), me, self.accounts.clone(), self.states.clone()));
+        tasks.spawn(run_membership(
+            Arc::new(name_check),
+            me,
+            components.accounts.clone(),
+            components.states.clone(),
+        ));
         tasks.spawn_essential("the command check stopped", commands.clone().run());
-        let former_peers = FormerPeers::new(self.states.former_cluster(), gossip.clone());
+        let former_peers = FormerPeers::new(components.states.former_cluster(), gossip.clone());
         let has_contacts = !seeds.snapshot().is_empty() || !former_peers.is_empty();
-        tasks.spawn(join(gossip.clone(), runner.clone(), has_contacts, may_lack_state));
+        let Components { retired, backends, .. } = components;
+        tasks.spawn(retired.clone().sync(gossip.clone(), backends.clone()));
+        tasks.spawn(join(
+            gossip.clone(),
+            runner.clone(),
+            retired.clone(),
+            backends.clone(),
+            has_contacts,
+            may_lack_state,
+        ));
 
         let endpoint = runner.endpoint.clone();
         let (lifelines, lifeline_events) = Lifelines::new(endpoint.clone());

@@ -23,5 +23,5 @@ pub use probe::ProbeResult;
 pub use reachability::LastError;
 pub use remote::{RemoteNode, RemoteRequest};
 pub use replica::{Replica, UNREACHABLE_ADDRESS};
-pub use replicas::Replicas;
+pub use replicas::{Replicas, RetiredUpstream};
 pub use visitors::{OpenResponseGuard, Visitors};

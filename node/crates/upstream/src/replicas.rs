@@ -12,6 +12,7 @@ use crate::timers::{FIRST_RESOLVE_TIMEOUT, RESOLVE_RETRY_DELAY};
 use proto::id::{ReplicaPlace, UpstreamTag};
 use ringway_config::{ServerAddress, Upstream, UpstreamUrl};
 use ringway_os::clock;
+use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,6 +24,21 @@ use tokio::time::timeout;
 
 /// Limit on removed replicas that are retained without sessions.
 const FORMER_MAX: usize = 64;
+
+/// An upstream that an operator has retired: all of its replicas, or only the one at `address`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RetiredUpstream {
+    /// The URL as displayed to operators.
+    pub url: Arc<str>,
+    pub address: Option<SocketAddr>,
+}
+
+impl RetiredUpstream {
+    fn covers(&self, replica: &Replica) -> bool {
+        self.url == replica.upstream.display_name()
+            && self.address.is_none_or(|address| replica.address == Some(address))
+    }
+}
 
 #[derive(Debug)]
 pub struct Replicas(Arc<ReplicasInner>);
@@ -50,6 +66,7 @@ struct ReplicaTable {
     former: Vec<Arc<Replica>>,
     /// The other nodes' replicas that are in use here.
     remote: Vec<Weak<Replica>>,
+    retired: Arc<BTreeSet<RetiredUpstream>>,
 }
 
 /// A configured upstream with its replicas and background tasks.
@@ -203,7 +220,6 @@ impl Replicas {
                 table.upstreams.push(configured);
             }
             for replica in previous.iter().flat_map(|configured| &configured.replicas) {
-                replica.set_retired(true);
                 replica.visitors.clear();
                 table.former.push(replica.clone());
             }
@@ -211,17 +227,9 @@ impl Replicas {
         });
     }
 
-    /// Retires the replicas that match, and returns all other configured ones to service. This includes replicas
-    /// removed from DNS, which may still need draining.
-    pub fn retire(&self, is_retired: impl Fn(&Replica) -> bool) {
-        self.0.read(|table| {
-            for replica in table.current.iter().cloned().chain(table.remote()) {
-                replica.set_retired(is_retired(&replica));
-            }
-            for replica in &table.former {
-                replica.set_retired(!table.is_configured(replica) || is_retired(replica));
-            }
-        });
+    /// Replaces the operators' retirements. They also apply to the replicas that appear later.
+    pub fn set_retired(&self, retired: Arc<BTreeSet<RetiredUpstream>>) {
+        self.0.write(|table| table.retired = retired);
     }
 
     /// Waits up to [`FIRST_RESOLVE_TIMEOUT`] until every name has been resolved once.
@@ -256,6 +264,7 @@ impl ReplicasInner {
     fn write<T>(&self, access: impl FnOnce(&mut ReplicaTable) -> T) -> T {
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
         let result = access(&mut table);
+        table.apply_retirements();
         self.has_unresolved
             .store(table.upstreams.iter().any(|configured| configured.is_unresolved), Ordering::Relaxed);
         result
@@ -351,6 +360,17 @@ impl ReplicaTable {
         self.upstreams.iter().any(|configured| configured.upstream == replica.upstream)
     }
 
+    /// Retires the replicas that an operator has named, or whose upstream has left the configuration.
+    fn apply_retirements(&self) {
+        let is_named = |replica: &Replica| self.retired.iter().any(|entry| entry.covers(replica));
+        for replica in self.current.iter().cloned().chain(self.remote()) {
+            replica.set_retired(is_named(&replica));
+        }
+        for replica in &self.former {
+            replica.set_retired(!self.is_configured(replica) || is_named(replica));
+        }
+    }
+
     fn remote(&self) -> impl Iterator<Item = Arc<Replica>> {
         self.remote.iter().filter_map(Weak::upgrade)
     }
@@ -391,9 +411,6 @@ impl ReplicaTable {
 
     /// Reactivates the retained replicas of an upstream that was added back to the configuration.
     fn restore_former_replicas(&mut self, configured: &mut ConfiguredUpstream) {
-        for replica in self.former.iter().filter(|replica| replica.upstream == configured.upstream) {
-            replica.set_retired(false);
-        }
         let is_unresolved =
             |replica: &mut Arc<Replica>| replica.upstream == configured.upstream && replica.address.is_none();
         if let Some(replica) = self.former.extract_if(.., is_unresolved).next() {
@@ -491,6 +508,24 @@ mod tests {
         last.iter().map(|last| ResolvedAddress { address: address(last), host: None }).collect()
     }
 
+    fn retirement_of(address: Option<SocketAddr>) -> Arc<BTreeSet<RetiredUpstream>> {
+        Arc::new([RetiredUpstream { url: "http://mcp.example/".into(), address }].into())
+    }
+
+    #[test]
+    fn retirement_applies_to_later_replicas() {
+        let name = upstream("http://mcp.example/");
+        let replicas = Replicas::new(&[], |_, _| unreachable!(), None);
+        let retired = || Vec::from_iter(replicas.current().iter().map(|replica| replica.is_retired()));
+        replicas.set_retired(retirement_of(None));
+        replicas.configure(std::slice::from_ref(&name));
+        assert_eq!(retired(), [true]);
+
+        replicas.set_retired(retirement_of(Some(addresses(&[2])[0].address)));
+        replicas.0.write(|table| table.set_addresses(&name, &addresses(&[1, 2])));
+        assert_eq!(retired(), [false, true]);
+    }
+
     #[test]
     fn reload_keeps_remaining_and_retires_removed_replicas() {
         let (a, b, c) =
@@ -502,7 +537,7 @@ mod tests {
 
         let now = replicas.current();
         assert!(Arc::ptr_eq(&now[1], &previous[1]) && !now[1].is_retired());
-        replicas.retire(|_| false); // no operator has retired anything
+        replicas.set_retired(Arc::default());
         assert!(previous[0].is_retired() && replicas.all().len() == 3, "kept for its session");
         replicas.configure(&[a]);
         assert!(
@@ -525,10 +560,10 @@ mod tests {
         replicas.0.write(|table| table.set_addresses(&name, &addresses(&[1, 3])));
         assert!(Arc::ptr_eq(&replicas.current()[0], one));
         assert!(!two.is_listed() && replicas.all().iter().any(|replica| Arc::ptr_eq(replica, two)));
-        replicas.retire(|replica| replica.address == two.address);
+        replicas.set_retired(retirement_of(two.address));
         assert!(two.is_retired() && !one.is_retired());
 
-        replicas.retire(|_| false);
+        replicas.set_retired(Arc::default());
         assert!(!two.is_retired());
         let gone = replicas.find("http://mcp.example/", Some(SocketAddr::from(([10, 0, 0, 9], 80))));
         assert!(gone.is_some_and(|gone| !gone.is_listed()));

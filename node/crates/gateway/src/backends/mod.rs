@@ -15,7 +15,6 @@ mod recheck;
 mod remote;
 mod requests;
 pub(crate) mod results;
-pub mod retirement;
 mod rewrite;
 mod routes;
 pub(crate) mod sidecar_work;
@@ -27,5 +26,6 @@ mod wrapped_ids;
 
 pub(crate) use proxy::Proxy;
 pub(crate) use requests::SessionToDelete;
+pub use ringway_upstream::RetiredUpstream;
 pub use routes::Backends;
 pub use upstreams::LateGateway;

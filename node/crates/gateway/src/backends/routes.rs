@@ -20,7 +20,8 @@ use ringway_mcp::open_work::OpenWork;
 use ringway_metrics::Metrics;
 use ringway_peer::Peers;
 use ringway_traces::Traces;
-use std::collections::HashMap;
+use ringway_upstream::RetiredUpstream;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use tokio::sync::{Notify, Semaphore, watch};
 
@@ -41,6 +42,7 @@ pub struct Backends {
     pub(super) sidecar_work: Arc<SidecarWork>,
     /// Replaced as a whole when the configuration changes.
     routes: ArcSwap<Routes>,
+    retired: ArcSwap<BTreeSet<RetiredUpstream>>,
     /// Notifies its receivers whenever a grant may have narrowed.
     pub(super) rights: watch::Sender<Rights>,
     /// Wakes its waiters after a configuration has been applied.
@@ -75,6 +77,7 @@ impl Backends {
             delete_permits: Semaphore::new(CONCURRENT_DELETES_MAX),
             sidecar_work: Arc::default(),
             routes: ArcSwap::default(),
+            retired: ArcSwap::default(),
             rights: watch::Sender::default(),
             configured: Notify::new(),
         })
@@ -101,7 +104,18 @@ impl Backends {
     }
 
     fn new_backend(&self, route: &Route) -> Arc<Backend> {
-        Arc::new(Backend::new(route, Some(self.accounts.clone())))
+        let backend = Backend::new(route, Some(self.accounts.clone()));
+        backend.replicas.set_retired(self.retired.load_full());
+        Arc::new(backend)
+    }
+
+    /// Replaces the cluster-wide set of retired upstreams. Replicas not in `retired` return to service.
+    pub fn set_retired(&self, retired: BTreeSet<RetiredUpstream>) {
+        let retired = Arc::new(retired);
+        self.retired.store(retired.clone());
+        for backend in self.all() {
+            backend.replicas.set_retired(retired.clone());
+        }
     }
 
     /// Removes the series that a route's requests have created. The periodic check of replicas misses a short-lived route.

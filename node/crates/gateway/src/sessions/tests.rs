@@ -4,7 +4,6 @@ mod node;
 mod server;
 mod standbys;
 
-use crate::backends::retirement::RetiredUpstream;
 use crate::routed_request::RoutedRequest;
 use http_body_util::BodyExt;
 use hyper::Method;
@@ -20,6 +19,7 @@ use ringway_http::response::DelayedByTakeover;
 use ringway_mcp::Message;
 use ringway_runtime::MutexExt;
 use ringway_runtime::test_util::use_fast_clock;
+use ringway_upstream::RetiredUpstream;
 use server::{Fault, Gateway, Server};
 use std::collections::BTreeSet;
 use std::task::{Context, Waker};
@@ -116,12 +116,12 @@ async fn retirement_can_be_undone_until_the_next_call() {
     node.reload(&[&first, &Server::default().gateway().await]).await;
     let retired = BTreeSet::from([RetiredUpstream { url: first.url.as_str().into(), address: None }]);
     let backends = &node.sessions.deps.backends;
-    backends.set_retired(&retired);
+    backends.set_retired(retired.clone());
     node.sessions.sweeper.sweep().await;
     assert!(backends.replicas().iter().all(|replica| replica.sessions == 0));
-    backends.set_retired(&BTreeSet::new());
+    backends.set_retired(BTreeSet::new());
     assert_eq!(node.count(&id).await, Count(2));
-    backends.set_retired(&retired);
+    backends.set_retired(retired);
     assert_eq!((node.count(&id).await, node.losses("retired")), (StateLost(1), 1));
 }
 

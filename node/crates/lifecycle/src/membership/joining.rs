@@ -6,11 +6,13 @@ use super::exits;
 use super::missed_changes::MissedChanges;
 use super::name_check::NameCheck;
 use super::past_verdicts;
+use super::retired_upstreams::RetiredUpstreams;
 use crate::timers::{CONTACT_TIMEOUT, GOSSIP_SYNC_INTERVAL};
 use proto::protocol::LEASE;
 use proto::wire::{NodeInfo, Phase};
 use ringway_accounts::Accounts;
 use ringway_cluster::Cluster;
+use ringway_gateway::backends::Backends;
 use ringway_gossip::Gossip;
 use ringway_os::clock;
 use ringway_runtime::periodic;
@@ -96,6 +98,8 @@ async fn exchange_state(
 pub async fn join(
     gossip: Arc<Gossip>,
     runner: Arc<EffectRunner>,
+    retired: Arc<RetiredUpstreams>,
+    backends: Arc<Backends>,
     has_contacts: bool,
     may_lack_state: bool,
 ) -> anyhow::Result<()> {
@@ -113,7 +117,10 @@ pub async fn join(
             () = tokio::time::sleep(CONTACT_TIMEOUT), if !has_contacts => {}
         }
     }
-    past_verdicts::learn_and_activate(&runner, &gossip).await;
+    past_verdicts::wait_for_sources(cluster, &gossip).await;
+    // An active node gets new clients, which must not reach a retired replica.
+    retired.exchange(&gossip, &backends).await;
+    past_verdicts::learn_and_activate(&runner).await;
     std::future::pending().await
 }
 

@@ -14,9 +14,8 @@ use tokio::time::timeout;
 /// Limit on the nodes that are asked, since each may take a request's timeout.
 const SOURCES_MAX: usize = 3;
 
-/// Activates a joining node, which becomes ready once it knows the verdicts of the nodes that it has found.
-pub(super) async fn learn_and_activate(runner: &EffectRunner, gossip: &Gossip) {
-    let cluster = &runner.cluster;
+/// Waits until gossip has shown a node that can tell the verdicts, if there is any, and until this node may ask it.
+pub(super) async fn wait_for_sources(cluster: &Cluster, gossip: &Gossip) {
     while sources(cluster).is_empty() && is_view_partial(cluster, gossip).await {
         let _ = periodic::timeout(periodic::STEP, cluster.changed()).await;
     }
@@ -24,7 +23,11 @@ pub(super) async fn learn_and_activate(runner: &EffectRunner, gossip: &Gossip) {
     while !is_my_turn(cluster) {
         periodic::sleep(JOIN_TURN).await;
     }
+}
 
+/// Activates a joining node, which becomes ready once it knows the verdicts of the nodes that it has found.
+pub(super) async fn learn_and_activate(runner: &EffectRunner) {
+    let cluster = &runner.cluster;
     cluster.apply_for_seat().await;
     let found = sources(cluster);
     if found.is_empty() {

@@ -2,8 +2,7 @@
 //! so it is lost only if all nodes stop at once.
 
 use crate::timers::GOSSIP_SYNC_INTERVAL;
-use ringway_gateway::backends::Backends;
-use ringway_gateway::backends::retirement::RetiredUpstream;
+use ringway_gateway::backends::{Backends, RetiredUpstream};
 use ringway_gateway::events::now_ms;
 use ringway_gossip::{Gossip, RETIRED_LEN_MAX, Retirements};
 use ringway_runtime::periodic;
@@ -61,14 +60,20 @@ impl RetiredUpstreams {
     pub async fn sync(self: Arc<Self>, gossip: Arc<Gossip>, backends: Arc<Backends>) -> anyhow::Result<()> {
         let mut changes = self.known.subscribe();
         loop {
-            let announced = gossip.retired(now_ms()).await;
-            self.known.send_if_modified(|known| known.merge(announced, now_ms()));
-            let known = changes.borrow_and_update().clone();
-            if known != Retirements::default() {
-                gossip.announce_retired(&known).await;
-            }
-            backends.set_retired(&retired_upstreams(&known));
+            changes.mark_unchanged();
+            self.exchange(&gossip, &backends).await;
             let _ = periodic::timeout(GOSSIP_SYNC_INTERVAL, changes.changed()).await;
+        }
+    }
+
+    /// One step of [`Self::sync`].
+    pub(super) async fn exchange(&self, gossip: &Gossip, backends: &Backends) {
+        let announced = gossip.retired(now_ms()).await;
+        self.known.send_if_modified(|known| known.merge(announced, now_ms()));
+        backends.set_retired(self.snapshot());
+        let known = self.known.borrow().clone();
+        if known != Retirements::default() {
+            gossip.announce_retired(&known).await;
         }
     }
 }
