@@ -106,6 +106,7 @@ fn outlasts_cut(history: &History, call: &Call, cut: &Event) -> bool {
     if !matches!(cut.kind, EventKind::Cut(_))
         || !is_open_at_end
         || (loses_node(cut) && call.entry == cut.node)
+        || must_await(history, call, cut)
     {
         return false;
     }
@@ -163,15 +164,18 @@ fn met_power_cut(history: &History, call: &Call) -> bool {
         Scope::Remote => return false,
     };
     let mut outages = history.events.iter().filter(|event| event.kind == outage);
-    outages.any(|event| event.span.overlaps(call.span) || follows_power_cut(history, event, call))
+    outages.any(|event| event.span.overlaps(call.span))
+        || history.events.iter().any(|loss| loss.span.overlaps(call.span) && must_await(history, call, loss))
 }
 
-/// Returned nodes need a moment to compare their copies. A node that is lost before then may have a newer version.
-fn follows_power_cut(history: &History, outage: &Event, call: &Call) -> bool {
-    let comparison = outage.span.end..outage.span.end + NOTICE_TIME;
-    let mut losses = history.events.iter().filter(|event| loses_node(event));
-    outage.kind == EventKind::PowerCut
-        && losses.any(|loss| comparison.contains(&loss.span.start) && loss.span.overlaps(call.span))
+/// After a power cut, the nodes need a moment to compare their copies. A node that is lost before then may have a newer
+/// version, so a saved state must wait for that node.
+fn must_await(history: &History, call: &Call, loss: &Event) -> bool {
+    let interrupts_comparison = |outage: &Event| {
+        outage.kind == EventKind::PowerCut
+            && (outage.span.end..outage.span.end + NOTICE_TIME).contains(&loss.span.start)
+    };
+    call.state.scope.is_saved() && loses_node(loss) && history.events.iter().any(interrupts_comparison)
 }
 
 fn kills(event: &Event, state: &StateId, process: &ServerProcess) -> bool {

@@ -215,6 +215,22 @@ fn saved_state_may_wait_for_a_node_lost_right_after_a_power_cut() {
 }
 
 #[test]
+fn only_saved_state_may_outlast_a_cut_right_after_a_power_cut() {
+    for (scope, cut, all_return, expected) in [
+        (Scope::Caller, Cut::Deaf, 29, &[][..]),
+        (Scope::Caller, Cut::Deaf, 26, &[OutlastedCut]),
+        (Scope::Caller, Cut::OneLink, 29, &[OutlastedCut]),
+        (Scope::Unsaved, Cut::Deaf, 29, &[OutlastedCut]),
+    ] {
+        let events = [(PowerCut, "", 20, all_return), (EventKind::Cut(cut), "a", 30, 60)];
+        let mut history = two_writes(result(1, 1, &[0, 1]), &events);
+        history.calls.iter_mut().for_each(|call| call.state.scope = scope);
+        history.calls[1].span = span(30, 61);
+        assert_eq!(violations(&history), expected, "{scope}, {cut:?}, {all_return} s");
+    }
+}
+
+#[test]
 fn power_cut_restarts_only_a_survivors_saved_servers() {
     let events = [(PowerCut, "", 15, 25), (NoQuorum, "", 15, 20), (Kill, "b", 15, 15), (Kill, "c", 15, 15)];
     let mut history = two_writes(result(1, 2, &[0, 1]), &events);
