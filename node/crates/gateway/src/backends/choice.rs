@@ -54,13 +54,16 @@ impl Backend {
     }
 
     /// Returns all replicas in service, such that those that take new work lead in turn. Failing ones come last.
-    pub(crate) fn order_by_turn(&self, now: Ms) -> Vec<Arc<Replica>> {
+    ///
+    /// Calls `now` only for a replica that has failed, so that most requests read no clock.
+    pub(crate) fn order_by_turn(&self, now: impl Fn() -> Ms) -> Vec<Arc<Replica>> {
         self.order_from(self.next_round_robin_index(), now)
     }
 
-    fn order_from(&self, turn: usize, now: Ms) -> Vec<Arc<Replica>> {
+    fn order_from(&self, turn: usize, now: impl Fn() -> Ms) -> Vec<Arc<Replica>> {
+        let takes_work = |replica: &Arc<Replica>| replica.is_healthy() || !replica.is_excluded(now());
         let (mut order, mut failing): (Vec<_>, Vec<_>) =
-            self.rotated_from(0).into_iter().partition(|replica| !replica.is_excluded(now));
+            self.rotated_from(0).into_iter().partition(takes_work);
         rotate_within_priorities(&mut order, turn);
         rotate_within_priorities(&mut failing, turn);
         order.extend(failing);
@@ -107,7 +110,7 @@ impl Backend {
         allow_failed: bool,
         now: Ms,
     ) -> Option<(Arc<Replica>, Choice)> {
-        let mut others = self.order_from(self.next_round_robin_index().wrapping_add(rank), now);
+        let mut others = self.order_from(self.next_round_robin_index().wrapping_add(rank), || now);
         others.retain(|replica| !tried.iter().any(|other| Arc::ptr_eq(other, replica)));
         if let Some(due) = others.iter().find(|replica| replica.try_claim_trial(now)) {
             return Some((due.clone(), Choice::Trial));
@@ -132,8 +135,8 @@ fn rotate_within_priorities(sorted: &mut [Arc<Replica>], first: usize) {
 
 /// Removes the first replica from `order` that takes new work: a healthy one, or a failed one that is due for a trial. The
 /// remaining replicas are a last resort.
-pub(crate) fn take_next(order: &mut Vec<Arc<Replica>>, now: Ms) -> Option<Arc<Replica>> {
-    let index = order.iter().position(|replica| replica.is_healthy() || replica.try_claim_trial(now))?;
+pub(crate) fn take_next(order: &mut Vec<Arc<Replica>>, now: impl Fn() -> Ms) -> Option<Arc<Replica>> {
+    let index = order.iter().position(|replica| replica.is_healthy() || replica.try_claim_trial(now()))?;
     Some(order.remove(index))
 }
 
@@ -311,15 +314,21 @@ mod tests {
         all[0].record_unreachable(NOW);
         let shares = |now| {
             let chosen: Vec<_> =
-                (0..6).filter_map(|_| take_next(&mut backend.order_by_turn(now), now)).collect();
+                (0..6).filter_map(|_| take_next(&mut backend.order_by_turn(|| now), || now)).collect();
             [0, 1, 2].map(|index| chosen.iter().filter(|replica| Arc::ptr_eq(replica, &all[index])).count())
         };
         assert_eq!(shares(NOW), [0, 3, 3]);
         assert_eq!(shares(NOW + 3_600_000)[0], 1, "one trial");
 
         all.iter().for_each(|replica| replica.record_unreachable(NOW));
-        let last_resorts = [(); 2].map(|()| backend.order_by_turn(NOW).remove(0));
+        let last_resorts = [(); 2].map(|()| backend.order_by_turn(|| NOW).remove(0));
         assert!(!Arc::ptr_eq(&last_resorts[0], &last_resorts[1]));
+    }
+
+    #[test]
+    fn choice_among_healthy_replicas_reads_no_clock() {
+        let now = || panic!("the clock was read");
+        assert!(take_next(&mut backend(3).order_by_turn(now), now).is_some());
     }
 
     #[test]

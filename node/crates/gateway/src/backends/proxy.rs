@@ -47,7 +47,7 @@ impl Proxy {
                 self.send_to_any(request, order).await?
             }
             Affinity::Open | Affinity::Session(_) | Affinity::Anyone => {
-                self.send_to_any(request, backend.order_by_turn(clock::now())).await?
+                self.send_to_any(request, backend.order_by_turn(clock::now)).await?
             }
         };
 
@@ -107,7 +107,7 @@ impl Proxy {
         let is_message =
             request.method == Method::POST && faults::is_endpoint(&request.route, &request.target);
         while !order.is_empty() {
-            let replica = take_next(&mut order, clock::now()).unwrap_or_else(|| order.remove(0));
+            let replica = take_next(&mut order, clock::now).unwrap_or_else(|| order.remove(0));
             let mut headers = request.headers.clone_to_extend();
             headers.remove(SESSION_ID); // any session id is meaningless to this upstream
             match self.backends.send(request, &replica, headers).await {

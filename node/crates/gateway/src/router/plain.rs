@@ -185,7 +185,7 @@ impl<'a> ReplicaSearch<'a> {
         let Self { router, request, .. } = *self;
         let mut order = match self.visit.key() {
             Some(key) => self.visit.backend.order_for_key(key, &router.cluster.topology().view),
-            None => self.visit.backend.order_by_turn(clock::now()),
+            None => self.visit.backend.order_by_turn(clock::now),
         };
 
         let mut served = None;
@@ -240,7 +240,7 @@ impl<'a> ReplicaSearch<'a> {
 
     /// Tries the replicas that take new clients, and removes those from `order`.
     async fn serve_at_healthy(&self, order: &mut Vec<Arc<Replica>>) -> NewAttempt {
-        while let Some(replica) = take_next(order, clock::now()) {
+        while let Some(replica) = take_next(order, clock::now) {
             if let Some(served) = self.send_new(&replica).await? {
                 return Ok(Some(served));
             }
