@@ -17,7 +17,7 @@ use super::cpu::{self, Reservation};
 use super::http::{self, HttpResponse};
 use super::process::{Process, Ready, STATE_HOME, wrapped_command};
 use super::route::Route;
-use super::{binaries, metrics, places, wait};
+use super::{binaries, metrics, places, takeover, wait};
 
 /// Time allowed for a node to bind its sockets and print its ready line.
 const READY_DEADLINE: Duration = Duration::from_secs(20);
@@ -32,6 +32,9 @@ const EXIT_GRACE: Duration = Duration::from_secs(10);
 const SECRET_FLAG: &str = "--secret-file";
 
 /// A builder for a test cluster.
+///
+/// Its nodes get a long `takeover_after`, so that a busy machine ends none of them. Tests of silence call
+/// [`Plan::default_takeover_after`]. A value in the config file or in a wrapper's environment also wins.
 #[derive(Debug, Clone, Default)]
 pub struct Plan {
     nodes: usize,
@@ -45,6 +48,8 @@ pub struct Plan {
     omits_secret: bool,
     /// Overrides `READY_DEADLINE`.
     ready_deadline: Option<Duration>,
+    /// Whether the harness leaves `takeover_after` to the test's config and the product's default.
+    omits_takeover_after: bool,
 }
 
 impl Plan {
@@ -108,8 +113,18 @@ impl Plan {
         self
     }
 
+    /// Keeps the product's default `takeover_after`, for tests of frozen or cut-off nodes and of a lost quorum.
+    pub fn default_takeover_after(mut self) -> Plan {
+        self.omits_takeover_after = true;
+        self
+    }
+
     /// Reserves [CPU](cpu) for the nodes, starts them and waits until membership has converged.
-    pub async fn start(self) -> anyhow::Result<Cluster> {
+    pub async fn start(mut self) -> anyhow::Result<Cluster> {
+        let has_own_value = self.config.as_ref().is_some_and(|toml| toml.contains(takeover::KEY));
+        let is_other_version = self.program.is_some();
+        self.omits_takeover_after |= has_own_value || is_other_version || takeover::caller_keeps_default();
+
         let reservation = cpu::reserve_nodes(self.nodes.max(1)).await;
         let dir = places::scratch("cluster")?;
         if let Some(config) = &self.config {
@@ -201,6 +216,9 @@ impl Cluster {
 
     /// Atomically replaces the shared config file. The plan must have one.
     pub fn write_config(&self, toml: &str) -> anyhow::Result<()> {
+        let is_overridden = !self.plan.omits_takeover_after && toml.contains(takeover::KEY);
+        ensure!(!is_overridden, "{} overrides the file; use `default_takeover_after`", takeover::VARIABLE);
+
         let next = self.dir.join("next.toml");
         std::fs::write(&next, toml).context("writing the config")?;
         std::fs::rename(next, self.dir.join("ringway.toml")).context("replacing the config")
@@ -404,6 +422,9 @@ impl Cluster {
         };
         let mut command = wrapped_command(self.plan.wrapper.get(name).map_or(&[], Vec::as_slice), &program);
         command.args(["node", "--name", name]).env(STATE_HOME, self.state_home(name));
+        if !self.plan.omits_takeover_after && !takeover::is_set_by_config_flag(flags) {
+            command.env(takeover::VARIABLE, takeover::LONG);
+        }
         // A repeated flag is an error, so default to port 0 only if the test gives no address.
         for flag in ["--listen", "--peer", "--admin"].iter().filter(|flag| !flags.contains(flag)) {
             command.args([flag, "127.0.0.1:0"]);

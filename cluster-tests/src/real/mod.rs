@@ -37,6 +37,7 @@ pub mod server;
 mod status;
 mod steps;
 pub mod system;
+mod takeover;
 pub mod tours;
 pub mod traefik;
 pub mod upstream;

@@ -68,7 +68,7 @@ async fn wait_for_node_list(cluster: &Cluster, name: &str, phases: &[[&str; 2]],
 #[tokio::test]
 async fn members_command_shows_zones_and_unhealthy_nodes() {
     let unused = ["http://127.0.0.1:1/mcp".to_owned()];
-    let mut cluster = Plan::nodes(0).upstreams(&unused).start().await.unwrap();
+    let mut cluster = Plan::nodes(0).upstreams(&unused).default_takeover_after().start().await.unwrap();
     for (name, zone) in [("a", "east"), ("b", "east"), ("c", "west")] {
         cluster.add(name, &["--zone", zone]).await.unwrap();
     }

@@ -15,7 +15,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::frozen_owner::{announce, announced};
-use super::prepare::{HttpSetup, counting_children, counting_cluster, open_owned_by};
+use super::prepare::{HttpSetup, cluster_for_silence, counting_children, counting_cluster, open_owned_by};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -66,7 +66,7 @@ async fn assert_resumes_to_error(session: &Session, url: &str, id: &str) {
 
 #[tokio::test]
 async fn node_closes_client_port_while_it_has_no_lease() {
-    let HttpSetup { cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
+    let HttpSetup { cluster, upstreams: _upstreams } = cluster_for_silence(3, 1).await;
     let url = cluster.url("a");
     let local = open_owned_by(&cluster, "a", "/mcp").await;
     let remote = open_owned_by(&cluster, "b", "/mcp").await;

@@ -7,14 +7,14 @@ use cluster_tests::real::mcp::{call, result_text};
 use cluster_tests::real::{Cluster, Gate, Session, Stream, wait_for};
 use serde_json::{Value, json};
 
-use super::prepare::{HttpSetup, counting_cluster};
+use super::prepare::{HttpSetup, cluster_for_silence};
 
 /// Gossip confirms a death in about 6 s, and a request waits up to 10 s. The rest is margin for a busy machine.
 pub(crate) const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::test]
 async fn stream_survives_frozen_owner_without_gaps() {
-    let HttpSetup { cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
+    let HttpSetup { cluster, upstreams: _upstreams } = cluster_for_silence(3, 1).await;
     let (session, owner, entry) = open_with_entry(&cluster).await;
     let mut stream = session.listen(&cluster.url(&entry)).await.unwrap();
     assert_eq!((stream.status, stream.header("ringway-hops")), (200, Some("1")));
@@ -37,7 +37,7 @@ async fn stream_survives_frozen_owner_without_gaps() {
 
 #[tokio::test]
 async fn call_completes_after_frozen_owner_is_replaced() {
-    let HttpSetup { cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
+    let HttpSetup { cluster, upstreams: _upstreams } = cluster_for_silence(3, 1).await;
     let (session, owner, entry) = open_with_entry(&cluster).await;
     let gate = Gate::closed().await;
     let mut answer = session.post_stream(&cluster.url(&entry), &gate.call(7)).await.unwrap();

@@ -12,7 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Starts three nodes, and waits until the disk of each has the others' addresses.
 async fn cluster_with_disks() -> Cluster {
     let route = Server::File.route(Scope::Session, &[]).await.unwrap();
-    let cluster = Plan::nodes(3).routes(&[route]).start().await.unwrap();
+    let cluster = Plan::nodes(3).routes(&[route]).default_takeover_after().start().await.unwrap();
     let client = Client::new(Server::File, None).open(cluster.listen("a")).await.unwrap();
     client.write(cluster.listen("a"), 1).await.unwrap();
     for name in cluster.names() {

@@ -8,7 +8,7 @@ use super::prepare::open_owned_by;
 /// Starts three nodes, and a session at `a` whose server has counted to one.
 async fn start() -> (Cluster, Session) {
     let route = Route::command(&upstream::fixture_stdio().await.unwrap());
-    let cluster = Plan::nodes(3).routes(&[route]).start().await.unwrap();
+    let cluster = Plan::nodes(3).routes(&[route]).default_takeover_after().start().await.unwrap();
     let session = open_owned_by(&cluster, "a", "/mcp").await;
     assert_eq!(session.count(&cluster.url("a"), 1).await.unwrap(), 1);
     (cluster, session)

@@ -10,7 +10,13 @@ use super::frozen_owner::{FAILOVER_TIMEOUT, announce, announced};
 use super::prepare::open_owned_by;
 
 async fn start(edition: &str, routes: &[Route]) -> Cluster {
-    Plan::nodes(3).routes(routes).flags(&["--edition", edition]).start().await.unwrap()
+    Plan::nodes(3)
+        .routes(routes)
+        .flags(&["--edition", edition])
+        .default_takeover_after()
+        .start()
+        .await
+        .unwrap()
 }
 
 async fn lose_quorum(cluster: &Cluster) {

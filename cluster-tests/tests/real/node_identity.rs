@@ -5,7 +5,7 @@ use std::time::Duration;
 use cluster_tests::real::{Session, places, wait_for};
 use tokio::process::Command;
 
-use super::prepare::{HttpSetup, counting_cluster};
+use super::prepare::{HttpSetup, cluster_for_silence, counting_cluster};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -34,7 +34,7 @@ async fn duplicate_node_name_is_rejected_harmlessly() {
 
 #[tokio::test]
 async fn replaced_node_exits_when_it_resumes() {
-    let HttpSetup { mut cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
+    let HttpSetup { mut cluster, upstreams: _upstreams } = cluster_for_silence(3, 1).await;
     let session = Session::open(&cluster.url("a")).await.unwrap();
     cluster.freeze("b").unwrap();
     let mut old = cluster.take("b");

@@ -25,6 +25,13 @@ pub(crate) async fn counting_cluster(nodes: usize, replicas: usize) -> HttpSetup
     HttpSetup { cluster, upstreams }
 }
 
+/// Like [`counting_cluster`], with the product's default `takeover_after`.
+pub(crate) async fn cluster_for_silence(nodes: usize, replicas: usize) -> HttpSetup {
+    let upstreams = Upstream::replicas(replicas, Upstream::fixture).await.unwrap();
+    let plan = Plan::nodes(nodes).upstreams(&upstream::urls(&upstreams)).default_takeover_after();
+    HttpSetup { cluster: plan.start().await.unwrap(), upstreams }
+}
+
 /// Starts `nodes` nodes in front of one fixture server that responds with JSON instead of event streams.
 pub(crate) async fn json_cluster(nodes: usize) -> HttpSetup {
     let upstreams = vec![Upstream::fixture_with_json().await.unwrap()];

@@ -9,7 +9,7 @@ use cluster_tests::real::cluster::names_in_phase;
 use cluster_tests::real::{Cluster, Cost, Session, http, wait_for};
 use serde_json::{Value, json};
 
-use super::prepare::{HttpSetup, counting_cluster};
+use super::prepare::{HttpSetup, cluster_for_silence, counting_cluster};
 
 /// A verdict normally takes under 2 s. The rest is margin for a busy machine.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -192,7 +192,7 @@ async fn check_lists_forever(addresses: &[String], known: &BTreeSet<String>, see
 #[ignore = "runs five faults in turn"]
 async fn list_stays_consistent_during_membership_changes() {
     let _cpu = Cost::Core.reserve().await;
-    let HttpSetup { mut cluster, upstreams: _upstreams } = counting_cluster(4, 2).await;
+    let HttpSetup { mut cluster, upstreams: _upstreams } = cluster_for_silence(4, 2).await;
     let sessions = cluster.open_sessions(40).await;
     let known: BTreeSet<String> = sessions.iter().map(|session| session.id.clone()).collect();
     wait_for_consistent_lists(&cluster, &known, "at first").await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cluster_tests::real::mcp::{self, PROTOCOL, call, result_text};
 use cluster_tests::real::system::{kill, signal};
-use cluster_tests::real::{Cluster, Plan, Route, Session, marked, wait_for, wait_until};
+use cluster_tests::real::{Cluster, Plan, Route, Session, marked, upstream, wait_for, wait_until};
 use serde_json::{Value, json};
 
 use super::frozen_owner::{FAILOVER_TIMEOUT, other_than};
@@ -71,7 +71,8 @@ async fn node_death_retries_streaming_call_only_if_safe() {
 
 #[tokio::test]
 async fn partitioned_owner_fails_call_with_pending_elicitation() {
-    let StdioSetup { cluster, .. } = counting_children(3).await;
+    let route = Route::command(&upstream::fixture_stdio().await.unwrap());
+    let cluster = Plan::nodes(3).routes(&[route]).default_takeover_after().start().await.unwrap();
     let session =
         Session::open_with_capabilities(&cluster.url("a"), json!({"elicitation": {}})).await.unwrap();
     let owner = cluster.owner("a", &session.id).await.unwrap();

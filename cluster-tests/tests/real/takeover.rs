@@ -8,7 +8,9 @@ use cluster_tests::real::{Cluster, Gate, HttpResponse, Plan, Route, Session, Ups
 use serde_json::{Value, json};
 
 use super::frozen_owner::{announced, other_than};
-use super::prepare::{HttpSetup, cluster_with_local_upstreams, counting_cluster, json_cluster};
+use super::prepare::{
+    HttpSetup, cluster_for_silence, cluster_with_local_upstreams, counting_cluster, json_cluster,
+};
 
 /// A death is detected in 50 ms and a hang in 2 s, and a request waits at most 10 s. The rest is margin for a busy
 /// machine.
@@ -153,7 +155,7 @@ async fn deleted_session_stays_deleted_after_owner_dies() {
 
 #[tokio::test]
 async fn frozen_owner_is_replaced_and_rejoins_as_new_incarnation() {
-    let HttpSetup { cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
+    let HttpSetup { cluster, upstreams: _upstreams } = cluster_for_silence(3, 1).await;
     let session = Session::open(&cluster.url("a")).await.unwrap();
     assert_eq!(session.count(&cluster.url("a"), 1).await.unwrap(), 1);
     let stopped = owner(&cluster, &session).await;

@@ -24,7 +24,7 @@ async fn add_behind_proxy(cluster: &mut Cluster, name: &str) {
 async fn nodes_behind_tcp_proxies_cluster_and_fail_over() {
     let upstreams = Upstream::replicas(2, Upstream::fixture).await.unwrap();
     let plan = Plan::nodes(0).upstreams(&upstream::urls(&upstreams)).config("peers_behind_proxy = true\n");
-    let mut cluster = plan.start().await.unwrap();
+    let mut cluster = plan.default_takeover_after().start().await.unwrap();
     for name in ["a", "b", "c"] {
         add_behind_proxy(&mut cluster, name).await;
     }

@@ -133,8 +133,12 @@ fn web_route(replicas: &[Replica]) -> Route {
     Route::upstreams(&Vec::from_iter(replicas.iter().map(Replica::url))).at("/").text("protocol", "http")
 }
 
+fn plan(nodes: usize, route: &Route) -> Plan {
+    Plan::nodes(nodes).config(format!("{EDITION}{route}"))
+}
+
 async fn start(nodes: usize, route: &Route) -> Cluster {
-    Plan::nodes(nodes).config(format!("{EDITION}{route}")).start().await.unwrap()
+    plan(nodes, route).start().await.unwrap()
 }
 
 /// Returns the replicas that a few new clients get at each node.
@@ -260,7 +264,7 @@ async fn node_without_the_replica_uses_a_peer() {
 #[tokio::test]
 async fn unknown_binding_is_not_guessed() {
     let route = web_route(&replicas::<2>().await).toml("affinity", NAMED_COOKIE);
-    let cluster = start(3, &route).await;
+    let cluster = plan(3, &route).default_takeover_after().start().await.unwrap();
     let url = cluster.node("a").url("/");
     let mut known = Visitor::default();
     let replica = known.visit(&format!("{url}?7")).await;

@@ -90,7 +90,7 @@ async fn records_follow_kills_and_joins() {
 #[ignore = "runs eight nodes"]
 async fn hung_node_is_removed_from_records_until_thawed() {
     let _cpu = Cost::TwoCores.reserve().await;
-    let cluster = plan(8).start().await.unwrap();
+    let cluster = plan(8).default_takeover_after().start().await.unwrap();
     wait_for_records(cluster.node("a"), "abcdefgh").await;
     cluster.freeze("h").unwrap();
     for node in &cluster.names()[..7] {
@@ -103,7 +103,7 @@ async fn hung_node_is_removed_from_records_until_thawed() {
 
 #[tokio::test]
 async fn node_returns_servfail_while_it_has_no_lease() {
-    let cluster = plan(3).start().await.unwrap();
+    let cluster = plan(3).default_takeover_after().start().await.unwrap();
     wait_for_records(cluster.node("a"), "abc").await;
     ["b", "c"].into_iter().for_each(|name| cluster.freeze(name).unwrap());
     wait_for_servfail(cluster.node("a")).await;

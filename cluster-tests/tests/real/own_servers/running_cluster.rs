@@ -48,7 +48,7 @@ async fn watch_passes_and_ends_its_sessions_after_an_interrupt() {
 async fn watch_uses_a_node_that_serves_without_a_quorum() {
     let (user, server) = (User::new().await, Upstream::fixture().await.unwrap());
     let plan = Plan::nodes(3).routes(&[Route::upstream(&server.url)]).flags(&["--edition", "2027.2"]);
-    let cluster = plan.start().await.unwrap();
+    let cluster = plan.default_takeover_after().start().await.unwrap();
     let mut chaos = watch(&user, &cluster, "").await;
     for name in ["b", "c"] {
         cluster.freeze(name).unwrap();

@@ -96,7 +96,8 @@ pub(super) async fn cluster(fault: Fault, links: &Links, upstream: &str) -> Clus
     let name = fault.name();
     let servers = fault.nodes().map(|node| server_name(&node));
     let config = format!("dns_name = '{name}'\ndns_servers = {servers:?}\ndns_listen = '0.0.0.0:53'");
-    let mut cluster = Plan::nodes(0).config(config).upstreams(&[upstream.to_owned()]).start().await.unwrap();
+    let plan = Plan::nodes(0).config(config).upstreams(&[upstream.to_owned()]).default_takeover_after();
+    let mut cluster = plan.start().await.unwrap();
     grow(&mut cluster, fault, links, 1).await;
     cluster
 }
