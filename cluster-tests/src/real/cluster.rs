@@ -28,6 +28,9 @@ pub const SETTLE_DEADLINE: Duration = Duration::from_secs(30);
 /// Time allowed for a process to exit after its drain deadline.
 const EXIT_GRACE: Duration = Duration::from_secs(10);
 
+/// The CPU that a plan without nodes reserves for those that its test adds.
+const USUAL_NODES: usize = 3;
+
 /// Added with a generated secret unless the plan provides one.
 const SECRET_FLAG: &str = "--secret-file";
 
@@ -125,7 +128,8 @@ impl Plan {
         let is_other_version = self.program.is_some();
         self.omits_takeover_after |= has_own_value || is_other_version || takeover::caller_keeps_default();
 
-        let reservation = cpu::reserve_nodes(self.nodes.max(1)).await;
+        let expected_nodes = if self.nodes == 0 { USUAL_NODES } else { self.nodes };
+        let reservation = cpu::reserve_nodes(expected_nodes).await;
         let dir = places::scratch("cluster")?;
         if let Some(config) = &self.config {
             std::fs::write(dir.join("ringway.toml"), config).context("writing the config")?;
@@ -152,14 +156,13 @@ pub struct Node {
     pub peer: SocketAddr,
     /// The admin API address.
     pub admin: SocketAddr,
-    _cpu: Reservation,
 }
 
 impl Node {
-    fn new(process: Process, ready_line: &str, reservation: Reservation) -> anyhow::Result<Node> {
+    fn new(process: Process, ready_line: &str) -> anyhow::Result<Node> {
         let (name, [listen, peer, admin]) = parse_ready_line(ready_line)?;
         ensure!(name == process.name(), "the ready line names another node: {ready_line}");
-        Ok(Node { process, listen, peer, admin, _cpu: reservation })
+        Ok(Node { process, listen, peer, admin })
     }
 
     /// Returns the URL of `path` on the client port.
@@ -450,9 +453,8 @@ impl Cluster {
         }
         let ready = Ready::Stdout("ringway ready ");
         let deadline = self.plan.ready_deadline.unwrap_or(READY_DEADLINE);
-        let reservation = cpu::count_running_node().await;
         let (process, line) = Process::spawn(name, command, &self.dir, ready, deadline).await?;
-        Node::new(process, &line, reservation)
+        Node::new(process, &line)
     }
 }
 
