@@ -17,6 +17,9 @@ use super::{places, system, wait};
 /// The variable from which a node derives its default `state_dir`.
 pub(super) const STATE_HOME: &str = "XDG_STATE_HOME";
 
+/// Variables with these prefixes configure a node, its traces or its backup.
+const SETTING_PREFIXES: [&str; 5] = ["RINGWAY_", "OTEL_", "AWS_", "AZURE_", "GOOGLE_"];
+
 /// Time allowed for SIGSTOP to take effect, normally a few scheduler time slices.
 const FREEZE_DEADLINE: Duration = Duration::from_secs(30);
 
@@ -228,12 +231,12 @@ impl Drop for Process {
     }
 }
 
-/// Removes inherited `RINGWAY_*` variables that the test did not set, and keeps node state out of the user's home.
+/// Removes inherited settings that the test did not set, and keeps node state out of the user's home.
 pub fn isolate_env(command: &mut Command) {
     let is_own = |name: &OsString| command.as_std().get_envs().any(|(own, _)| own == name);
     let inherited = std::env::vars_os().map(|(name, _)| name);
     let inherited = inherited
-        .filter(|name| ["RINGWAY_", "OTEL_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)));
+        .filter(|name| SETTING_PREFIXES.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)));
     let foreign: Vec<OsString> = inherited.filter(|name| !is_own(name) && name != system::VARIABLE).collect();
     if !is_own(&STATE_HOME.into()) {
         command.env(STATE_HOME, places::scratch_path("state").expect("the target directory is writable"));
