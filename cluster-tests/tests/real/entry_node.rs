@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_tests::real::mcp::{self, POST_HEADERS, PROTOCOL, call, result};
-use cluster_tests::real::{Cluster, Gate, Session, Stream, http, server, wait_for, wait_until};
+use cluster_tests::real::{Cluster, Gate, Session, Stream, http, server, system, wait_for, wait_until};
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::Incoming;
 use hyper::{Request, Response};
@@ -88,7 +88,7 @@ async fn node_closes_client_port_while_it_has_no_lease() {
     }
     wait_until("the client port is closed", TIMEOUT, async || is_port_closed(&cluster, "a").await).await;
     assert!(ends_with_retry(&mut notifications).await);
-    if cfg!(target_os = "linux") && std::env::var_os("RINGWAY_SYSTEM").is_none() {
+    if !system::is_portable() {
         assert!(TcpListener::bind(cluster.listen("a")).await.is_err(), "the port is not reserved");
     }
     assert!(ends_with_retry(&mut remote_call).await);
