@@ -1,6 +1,6 @@
 //! An encrypted bucket: checks access to it, and reads and writes commits.
 
-use crate::bucket::{Bucket, RemoteBucket};
+use crate::bucket::{Bucket, Environment, RemoteBucket};
 use crate::catalog::{Catalog, WholeCommits};
 use crate::error::{BackupError, Result};
 use crate::format::{Keys, ObjectId, STATES_FOLDER};
@@ -98,7 +98,7 @@ impl FolderSummary {
 impl Repository {
     /// Validates the settings, without any request.
     pub fn new(settings: &BackupSettings) -> Result<Self> {
-        let bucket = Arc::new(RemoteBucket::new(settings)?);
+        let bucket = Arc::new(RemoteBucket::new(settings, &Environment::of_process())?);
         let digest = settings.key.derive("backup id", &settings.target.to_string());
         let id = u64::from_le_bytes(*digest.first_chunk().expect("32 bytes"));
         Ok(Self { id, is_read_only: settings.is_read_only, ..Self::with_bucket(bucket, &settings.key) })

@@ -16,6 +16,7 @@ mod retry;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use options::Environment;
 pub(crate) use remote::RemoteBucket;
 
 use crate::error::Result;

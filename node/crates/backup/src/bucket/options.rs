@@ -14,6 +14,22 @@ use std::str::FromStr;
 const GOOGLE_THROUGH_S3: &str = "Google Cloud Storage ignores If-None-Match in writes through its S3 endpoint. \
                                  Use the url gs://BUCKET/PREFIX, with a service account instead of an HMAC key";
 
+/// The variable that names the server of a managed identity in Azure Container Apps and App Service.
+const IDENTITY_ENDPOINT: &str = "IDENTITY_ENDPOINT";
+
+/// The variables from which a store takes the defaults of its options.
+#[derive(Default)]
+pub(crate) struct Environment(pub(super) Vec<(String, String)>);
+
+impl Environment {
+    /// Leaves out variables that are not Unicode.
+    pub(crate) fn of_process() -> Self {
+        let variables = std::env::vars_os()
+            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+        Self(variables.collect())
+    }
+}
+
 pub(super) struct Stores {
     pub(super) preferred: Box<dyn ObjectStore>,
     /// The same S3 bucket, for a server that refuses the default checksum.
@@ -38,11 +54,11 @@ enum InvalidOption {
 }
 
 impl Stores {
-    pub(super) fn new(settings: &BackupSettings) -> Result<Self> {
+    pub(super) fn new(settings: &BackupSettings, environment: &Environment) -> Result<Self> {
         let preferred = match &settings.target {
-            BackupTarget::S3 { bucket, .. } => return s3(bucket, settings),
-            BackupTarget::Google { bucket, .. } => google(bucket, settings)?,
-            BackupTarget::Azure { container, .. } => azure(container, settings)?,
+            BackupTarget::S3 { bucket, .. } => return s3(bucket, settings, environment),
+            BackupTarget::Google { bucket, .. } => google(bucket, settings, environment)?,
+            BackupTarget::Azure { container, .. } => azure(container, settings, environment)?,
             BackupTarget::Folder(_) if settings.options.is_empty() => {
                 Box::new(LocalFileSystem::new().with_fsync(true))
             }
@@ -52,11 +68,11 @@ impl Stores {
     }
 }
 
-fn s3(bucket: &str, settings: &BackupSettings) -> Result<Stores> {
+fn s3(bucket: &str, settings: &BackupSettings, environment: &Environment) -> Result<Stores> {
     use AmazonS3ConfigKey::{AccessKeyId, Endpoint, Region, S3Endpoint, Token};
     // The library has no value for "no checksum", so `from_env` would leave no way to turn the checksum off.
     let (mut builder, mut checksum) = (AmazonS3Builder::new(), None);
-    for (key, value) in merge_options("AWS_", settings)? {
+    for (key, value) in merge_options("AWS_", settings, environment)? {
         if key == AmazonS3ConfigKey::Checksum {
             checksum = Some(value);
         } else {
@@ -84,11 +100,15 @@ fn s3(bucket: &str, settings: &BackupSettings) -> Result<Stores> {
     Ok(Stores { preferred: build(preferred)?, without_checksum: without_checksum.map(build).transpose()? })
 }
 
-fn google(bucket: &str, settings: &BackupSettings) -> Result<Box<dyn ObjectStore>> {
+fn google(
+    bucket: &str,
+    settings: &BackupSettings,
+    environment: &Environment,
+) -> Result<Box<dyn ObjectStore>> {
     use GoogleConfigKey::{ApplicationCredentials, BaseUrl, BearerToken, ServiceAccount, ServiceAccountKey};
     // `from_env` would also take `SERVICE_ACCOUNT` for a path, and many pods keep an account's name there.
     let mut builder = GoogleCloudStorageBuilder::new();
-    for (key, value) in merge_options("GOOGLE_", settings)? {
+    for (key, value) in merge_options("GOOGLE_", settings, environment)? {
         let value = if key == BaseUrl { value.trim_end_matches('/') } else { &value };
         builder = builder.with_config(key, value);
     }
@@ -108,9 +128,19 @@ fn google(bucket: &str, settings: &BackupSettings) -> Result<Box<dyn ObjectStore
     boxed(builder.with_http_connector(Transport::default()).build())
 }
 
-fn azure(container: &str, settings: &BackupSettings) -> Result<Box<dyn ObjectStore>> {
+fn azure(
+    container: &str,
+    settings: &BackupSettings,
+    environment: &Environment,
+) -> Result<Box<dyn ObjectStore>> {
     use AzureConfigKey::{AccountName, Endpoint, Token};
-    let mut builder = MicrosoftAzureBuilder::from_env();
+    let mut builder = MicrosoftAzureBuilder::new();
+    for (key, value) in known_variables::<AzureConfigKey>("AZURE_", environment) {
+        builder = builder.with_config(key, value);
+    }
+    if let Some((_, endpoint)) = environment.0.iter().find(|(name, _)| name == IDENTITY_ENDPOINT) {
+        builder = builder.with_msi_endpoint(endpoint);
+    }
     for (key, value) in &settings.options {
         builder = builder.with_config(key.parse().map_err(invalid)?, value);
     }
@@ -124,23 +154,32 @@ fn azure(container: &str, settings: &BackupSettings) -> Result<Box<dyn ObjectSto
 }
 
 /// Returns the known variables with `prefix`, followed by the options, which override them.
-fn merge_options<Key>(prefix: &str, settings: &BackupSettings) -> Result<Vec<(Key, String)>>
+fn merge_options<Key>(
+    prefix: &str,
+    settings: &BackupSettings,
+    environment: &Environment,
+) -> Result<Vec<(Key, String)>>
 where
     Key: FromStr<Err = object_store::Error>,
 {
-    let mut options = Vec::new();
-    for (name, value) in std::env::vars_os() {
-        if let (Some(name), Some(value)) = (name.to_str(), value.to_str())
-            && name.starts_with(prefix)
-            && let Ok(key) = name.to_ascii_lowercase().parse()
-        {
-            options.push((key, value.to_owned()));
-        }
-    }
+    let mut options = known_variables::<Key>(prefix, environment);
     for (name, value) in &settings.options {
         options.push((name.parse().map_err(invalid)?, value.clone()));
     }
     Ok(options)
+}
+
+/// Returns the variables with `prefix` that name an option.
+fn known_variables<Key: FromStr>(prefix: &str, environment: &Environment) -> Vec<(Key, String)> {
+    let mut options = Vec::new();
+    for (name, value) in &environment.0 {
+        if name.starts_with(prefix)
+            && let Ok(key) = name.to_ascii_lowercase().parse::<Key>()
+        {
+            options.push((key, value.clone()));
+        }
+    }
+    options
 }
 
 /// [`Transport`] does the retries.

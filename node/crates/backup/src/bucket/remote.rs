@@ -1,6 +1,6 @@
 //! A bucket in S3, in Google Cloud Storage, in Azure Blob or in a folder.
 
-use super::options::Stores;
+use super::options::{Environment, Stores};
 use super::refusal::{ReadOf, Refusal, redact};
 use super::{Bucket, Visitor};
 use crate::error::{BackupError, Result};
@@ -25,8 +25,8 @@ pub(crate) struct RemoteBucket {
 
 impl RemoteBucket {
     /// Validates the options, without any request.
-    pub(crate) fn new(settings: &BackupSettings) -> Result<Self> {
-        let stores = Stores::new(settings)?;
+    pub(crate) fn new(settings: &BackupSettings, environment: &Environment) -> Result<Self> {
+        let stores = Stores::new(settings, environment)?;
         Ok(Self { stores, refuses_checksum: AtomicBool::new(false), target: settings.target.clone() })
     }
 

@@ -1,7 +1,7 @@
 //! Google Cloud Storage.
 
 use super::mock::{Fault, Store, header, refuse, response};
-use super::{BackupError, check_operations, open};
+use super::{BackupError, Environment, check_operations, open, open_in};
 use bytes::Bytes;
 use data_encoding::{BASE64, BASE64URL_NOPAD};
 use hyper::{Method, Request};
@@ -64,7 +64,8 @@ async fn service_account_signs_its_token() {
 async fn workload_identity_asks_the_metadata_server() {
     if let Ok(address) = std::env::var(ADDRESS_VARIABLE) {
         let options = format!("options = {{ base_url = 'http://{address}' }}");
-        return check_operations(&open("gs://bucket/prefix", &options).expect("valid options")).await;
+        let bucket = open_in(&Environment::of_process(), "gs://bucket/prefix", &options);
+        return check_operations(&bucket.expect("valid options")).await;
     }
 
     let store = Store::start(|request| match header(request, "metadata-flavor") {

@@ -5,7 +5,7 @@ mod mock;
 mod refusals;
 mod transport;
 
-use super::{Bucket, RemoteBucket};
+use super::{Bucket, Environment, RemoteBucket};
 use crate::error::{BackupError, Result};
 use bytes::Bytes;
 use proto::id::ClusterSecret;
@@ -14,12 +14,16 @@ use std::path::Path;
 
 const DATA: Bytes = Bytes::from_static(b"0123456789");
 
-/// Opens the bucket of a `[backup]` table with these further lines.
+/// Opens the bucket of a `[backup]` table with these further lines, and without any variables.
 fn open(url: &str, lines: &str) -> Result<RemoteBucket> {
+    open_in(&Environment::default(), url, lines)
+}
+
+fn open_in(environment: &Environment, url: &str, lines: &str) -> Result<RemoteBucket> {
     let key = ClusterSecret::from_entropy([1; 32]).to_text();
     let text = format!("[backup]\nurl = {url:?}\nkey = {key:?}\n{lines}");
     let config = ringway_config::load(Some((Path::new("node.toml"), &text)), Flags::default());
-    RemoteBucket::new(&config.expect("a valid table").backup.expect("a backup"))
+    RemoteBucket::new(&config.expect("a valid table").backup.expect("a backup"), environment)
 }
 
 async fn list(bucket: &RemoteBucket) -> Result<Vec<String>> {
@@ -57,4 +61,19 @@ async fn folder_serves_each_operation() {
 #[tokio::test]
 async fn s3_serves_each_operation() {
     check_operations(&mock::Store::start(|_| None).await.s3("")).await;
+}
+
+#[test]
+fn variables_apply_unless_an_option_overrides_them() {
+    for (url, variable, options) in [
+        ("s3://bucket", "AWS_ENDPOINT", "endpoint = 'http://127.0.0.1:1'"),
+        ("gs://bucket", "GOOGLE_BASE_URL", "base_url = 'http://127.0.0.1:1', bearer_token = 'a'"),
+        ("az://bucket", "AZURE_ENDPOINT", "endpoint = 'http://127.0.0.1:1', account_name = 'a'"),
+    ] {
+        let environment = Environment(vec![(variable.to_owned(), "no-url".to_owned())]);
+        let error = open_in(&environment, url, "").err().expect(variable);
+        assert!(matches!(&error, BackupError::Options(text) if text.contains("must be a URL")), "{error}");
+
+        open_in(&environment, url, &format!("options = {{ {options} }}")).expect(variable);
+    }
 }

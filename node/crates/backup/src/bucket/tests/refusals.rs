@@ -110,10 +110,6 @@ async fn failing_metadata_server_is_no_missing_object() {
     let url = format!("http://{}", store.address);
     let bucket =
         open("s3://bucket", &format!("options = {{ endpoint = '{url}', metadata_endpoint = '{url}' }}"));
-    // Credentials in the environment would take the place of the metadata server, or name another server.
-    if std::env::vars_os().any(|(name, _)| name.to_string_lossy().starts_with("AWS_")) {
-        return;
-    }
     let error = bucket.expect("valid").get("a", None).await.expect_err("no credentials");
     assert!(matches!(&error, BackupError::Store(text) if text.contains("from 127.0.0.1")), "{error}");
 }
