@@ -1,4 +1,14 @@
-//! Says which nodes may be drained, and which losses would stop service. What is unknown allows no drain.
+//! Says which nodes may be drained, and which losses would stop service.
+//!
+//! Each active node reports its [`Links`]. [`compute`] takes nodes away from those reports, and asks whether the
+//! [`Remainder`] would still work. It answers two questions:
+//!
+//! - **May a node be drained and restarted?** It must be able to come back, no peer may depend on it because of a
+//!   problem, and the remaining nodes must reach each other. A drain needs no quorum, because the leaving node votes.
+//! - **Would the sudden loss of a node or a zone stop service?** Lost nodes don't vote, so the others also need a quorum.
+//!
+//! Operators act on the answers, so nothing is guessed. While a report is missing, no node may be drained, and the
+//! fatal losses are unknown.
 
 use super::problem::Kind;
 use crate::Admin;
@@ -28,12 +38,18 @@ const BLOCK_PEERS: [Kind; 7] = [
     Kind::NodeOverloaded,
     Kind::DiskDown,
 ];
+/// Problems that users don't notice as long as one node is free of them. That node must stay.
+const BLOCK_LAST_WORKING: [Kind; 5] =
+    [Kind::RouteDown, Kind::PortUnreachable, Kind::NoKeys, Kind::IssuerUnknown, Kind::CertificateExpired];
 
+/// The other nodes that one node depends on, as that node reports them.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Links {
     witnesses: WitnessSet,
+    /// `None` if the node needs only its witnesses.
     #[serde(default)]
     electorate: Option<Electorate>,
+    /// The peers that the node reaches only through a third node.
     relayed: Vec<NodeRef>,
 }
 
@@ -44,99 +60,154 @@ impl Links {
     }
 }
 
+/// Returns the active peers that this node reaches through a relay. A silent peer is not reached at all.
 pub(super) fn relayed_peers(admin: &Admin) -> Vec<NodeInfo> {
-    let is_relayed =
-        |info: &&NodeInfo| admin.peers.is_relayed(info.peer) && !admin.gossip.is_silent(info.node);
-    admin.cluster.topology().view.active().filter(is_relayed).cloned().collect()
+    let topology = admin.cluster.topology();
+    let mut relayed = Vec::new();
+    for info in topology.view.active() {
+        if admin.peers.is_relayed(info.peer) && !admin.gossip.is_silent(info.node) {
+            relayed.push(info.clone());
+        }
+    }
+    relayed
 }
 
-/// `problems` must name their nodes.
+/// Judges the drain and the loss of each active node. `problems` must name their nodes.
 pub(super) fn compute(
     nodes: &[NodeInfo],
-    mut links: BTreeMap<NodeName, Links>,
+    links: BTreeMap<NodeName, Links>,
     problems: &[Problem],
 ) -> Survival {
-    let active = Vec::from_iter(nodes.iter().filter(|info| info.phase == Phase::Active));
-    let mut facts = Facts { active: &active, serving: Vec::new(), unknown: Vec::new(), problems };
-    for info in &active {
-        match links.remove(&info.name) {
-            Some(Links { witnesses, electorate, relayed }) => {
-                facts.serving.push(ServingNode { node: info.node, witnesses, electorate, relayed })
-            }
-            None => facts.unknown.push(&info.name),
+    let reports = Reports::new(nodes, links, problems);
+
+    let mut may_drain = Vec::new();
+    let mut drain_risks = BTreeMap::new();
+    for info in &reports.active {
+        let name = info.name.to_string();
+        if let Some(risk) = reports.drain_risk(info) {
+            drain_risks.insert(name, risk);
+        } else {
+            may_drain.push(name);
         }
     }
 
-    let mut survival = Survival { fatal_losses: facts.fatal_losses(), ..Survival::default() };
-    for info in &active {
-        match facts.drain_risk(info) {
-            Some(risk) => _ = survival.drain_risks.insert(info.name.to_string(), risk),
-            None => survival.may_drain.push(info.name.to_string()),
-        }
-    }
-    survival
+    Survival { may_drain, drain_risks, fatal_losses: reports.fatal_losses() }
 }
 
-struct Facts<'a> {
-    active: &'a [&'a NodeInfo],
+/// What the nodes have reported. Each active node is in either `serving` or `unreported`.
+struct Reports<'a> {
+    active: Vec<&'a NodeInfo>,
+    /// The active nodes that have reported their links.
     serving: Vec<ServingNode>,
-    /// The active nodes that have not reported their links.
-    unknown: Vec<&'a NodeName>,
+    unreported: Vec<&'a NodeName>,
     problems: &'a [Problem],
 }
 
-impl Facts<'_> {
-    fn drain_risk(&self, leaving: &NodeInfo) -> Option<String> {
-        if let Some(risk) = self.problems.iter().find_map(|problem| self.risk_from(problem, leaving)) {
-            return Some(risk);
+impl<'a> Reports<'a> {
+    fn new(nodes: &'a [NodeInfo], mut links: BTreeMap<NodeName, Links>, problems: &'a [Problem]) -> Self {
+        let active: Vec<_> = nodes.iter().filter(|info| info.phase == Phase::Active).collect();
+
+        let mut serving = Vec::new();
+        let mut unreported = Vec::new();
+        for info in &active {
+            if let Some(Links { witnesses, electorate, relayed }) = links.remove(&info.name) {
+                serving.push(ServingNode { node: info.node, witnesses, electorate, relayed });
+            } else {
+                unreported.push(&info.name);
+            }
         }
-        if let Some(name) = self.unknown.first() {
+
+        Self { active, serving, unreported, problems }
+    }
+
+    /// Returns the first reason not to drain `leaving`, in words for the operator.
+    fn drain_risk(&self, leaving: &NodeInfo) -> Option<String> {
+        for problem in self.problems {
+            if let Some(risk) = self.risk_from_problem(problem, leaving) {
+                return Some(risk);
+            }
+        }
+        self.risk_from_links(leaving)
+    }
+
+    fn risk_from_problem(&self, problem: &Problem, leaving: &NodeInfo) -> Option<String> {
+        if affects(problem, leaving) && is_one_of(problem, &BLOCK_RESTART) {
+            return Some(format!("solve {} first", problem.kind));
+        }
+
+        // Any other problem matters only at a node that stays.
+        let peer = problem.nodes.iter().find(|name| *name != leaving.name.as_str())?;
+        let is_needed = is_one_of(problem, &BLOCK_LAST_WORKING) && self.is_last_working(leaving, problem);
+        if is_needed || is_one_of(problem, &BLOCK_PEERS) {
+            return Some(format!("{peer} has {}", problem.kind));
+        }
+        None
+    }
+
+    /// Returns whether `leaving` is the only active node without `problem`.
+    fn is_last_working(&self, leaving: &NodeInfo, problem: &Problem) -> bool {
+        if affects(problem, leaving) {
+            return false;
+        }
+        let mut others = self.active.iter().filter(|info| info.node != leaving.node);
+        others.all(|info| affects(problem, info))
+    }
+
+    fn risk_from_links(&self, leaving: &NodeInfo) -> Option<String> {
+        if let Some(name) = self.unreported.first() {
             return Some(format!("{name} has not reported its links, so the effect is unknown"));
         }
+
         let remainder = Remainder::without(&self.serving, &[leaving.node]);
         if remainder.is_empty() {
             return Some("no other node serves".to_owned());
         }
-        let pair = remainder.separated_pair()?;
-        let names =
-            self.active.iter().filter(|info| pair.contains(&info.node)).map(|info| info.name.as_str());
-        Some(format!("{} reach each other only through that node", Vec::from_iter(names).join(" and ")))
-    }
 
-    fn risk_from(&self, problem: &Problem, leaving: &NodeInfo) -> Option<String> {
-        let is_any = |kinds: &[Kind]| kinds.iter().any(|kind| kind.is(problem));
-        let affects = |info: &NodeInfo| problem.nodes.iter().any(|name| name == info.name.as_str());
-        if affects(leaving) && is_any(&BLOCK_RESTART) {
-            return Some(format!("solve {} first", problem.kind));
-        }
-
-        let peer = problem.nodes.iter().find(|name| *name != leaving.name.as_str())?;
-        let is_last_working = self.active.iter().all(|info| affects(info) != (info.node == leaving.node));
-        let needs_node = is_last_working
-            && is_any(&[
-                Kind::RouteDown,
-                Kind::PortUnreachable,
-                Kind::NoKeys,
-                Kind::IssuerUnknown,
-                Kind::CertificateExpired,
-            ]);
-        (needs_node || is_any(&BLOCK_PEERS)).then(|| format!("{peer} has {}", problem.kind))
-    }
-
-    fn fatal_losses(&self) -> Option<Vec<String>> {
-        if !self.unknown.is_empty() {
-            return None;
-        }
-        let mut losses = BTreeMap::<String, Vec<NodeRef>>::new();
-        for info in self.active {
-            losses.insert(info.name.to_string(), vec![info.node]);
-            if let Some(zone) = &info.zone {
-                losses.entry(format!("zone {zone}")).or_default().push(info.node);
+        let separated = remainder.separated_pair()?;
+        let mut names = Vec::new();
+        for info in &self.active {
+            if separated.contains(&info.node) {
+                names.push(info.name.as_str());
             }
         }
-        losses.retain(|_, lost| !Remainder::without(&self.serving, lost).survives_silence());
-        Some(losses.into_keys().collect())
+        Some(format!("{} reach each other only through that node", names.join(" and ")))
     }
+
+    /// Returns the nodes and zones whose sudden loss would stop service, or `None` if that is unknown.
+    fn fatal_losses(&self) -> Option<Vec<String>> {
+        if !self.unreported.is_empty() {
+            return None;
+        }
+
+        let mut fatal = Vec::new();
+        for (name, lost_nodes) in self.failure_domains() {
+            let remainder = Remainder::without(&self.serving, &lost_nodes);
+            if !remainder.survives_silence() {
+                fatal.push(name);
+            }
+        }
+        Some(fatal)
+    }
+
+    /// Returns the groups of nodes that can be lost at once, by name: each node alone, and each zone.
+    fn failure_domains(&self) -> BTreeMap<String, Vec<NodeRef>> {
+        let mut domains = BTreeMap::new();
+        for info in &self.active {
+            domains.insert(info.name.to_string(), vec![info.node]);
+            if let Some(zone) = &info.zone {
+                domains.entry(format!("zone {zone}")).or_default().push(info.node);
+            }
+        }
+        domains
+    }
+}
+
+fn affects(problem: &Problem, info: &NodeInfo) -> bool {
+    problem.nodes.iter().any(|name| name == info.name.as_str())
+}
+
+fn is_one_of(problem: &Problem, kinds: &[Kind]) -> bool {
+    kinds.iter().any(|kind| kind.is(problem))
 }
 
 #[cfg(test)]
