@@ -1,4 +1,20 @@
-//! Keeps the users' failures that no success has followed, for each step, feature and party of a route. Time alone closes none of them.
+//! Keeps the users' failures that no success has followed. The list of problems is derived from them.
+//!
+//! A route can be broken in one [`Place`] and work everywhere else, so a failure is filed under each place that may be
+//! at fault. It stays open there until a success shows that this place works:
+//!
+//! | place | closed by |
+//! |---|---|
+//! | its [`Step`] | a success that [proves](Step::is_proved_by) the step |
+//! | its [`Feature`] | a success of the same feature |
+//! | its caller, and its replica | a success of the same [party](super::parties) that proves the step |
+//!
+//! The open failures of one place are a [`Streak`]. Time alone closes none of them, since a broken route is still broken
+//! when its users have gone home. But a removed tool or a departed caller never succeeds again, so their failures also
+//! close once the route has [worked for long without them](is_abandoned).
+//!
+//! Successes are frequent and failures are rare. A success therefore only stores its time, and the times are compared
+//! when the streaks are listed.
 
 use super::parties::{Party, PartyFailures};
 use crate::timers::FEATURE_ABANDONED_MS;
@@ -35,20 +51,22 @@ impl Step {
     const ALL: [Self; 4] = [Self::Enter, Self::Open, Self::List, Self::Call];
 
     pub(crate) fn of(method: Option<&str>) -> Self {
-        let steps = [
-            (Method::Initialize, Self::Open),
-            (Method::ListTools, Self::List),
-            (Method::CallTool, Self::Call),
-        ];
-        steps
-            .into_iter()
-            .find(|(known, _)| method == Some(known.name()))
-            .map_or(Self::Enter, |(_, step)| step)
+        match method {
+            Some(name) if name == Method::Initialize.name() => Self::Open,
+            Some(name) if name == Method::ListTools.name() => Self::List,
+            Some(name) if name == Method::CallTool.name() => Self::Call,
+            Some(_) | None => Self::Enter,
+        }
     }
 
+    /// Returns whether a success at the step `success` shows that this step works.
     pub(super) fn is_proved_by(self, success: Self) -> bool {
-        // A merged route may never ask a working member for its list again.
-        self == success || self == Self::Enter || (self, success) == (Self::List, Self::Call)
+        match self {
+            Self::Enter => true,
+            // A merged route may never ask a working member for its list again.
+            Self::List => matches!(success, Self::List | Self::Call),
+            Self::Open | Self::Call => success == self,
+        }
     }
 }
 
@@ -62,6 +80,7 @@ pub enum Feature {
     BodyAbove(usize),
 }
 
+/// Where in a route the fault behind a failure may lie.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Place {
@@ -79,11 +98,13 @@ pub struct Streak {
     /// `None` for attempts that have reached no route.
     pub route: Option<RouteId>,
     pub place: Place,
+    /// The time since the last success, if one is known.
     pub success_age_ms: Option<Ms>,
     /// The failures since that success, with their ages.
     pub failures: Vec<(Ms, UserFailure)>,
 }
 
+/// One failed attempt of a user.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct UserFailure {
     pub caller: Option<Principal>,
@@ -102,27 +123,48 @@ pub struct UserFailure {
     pub since_success_ms: Option<Ms>,
 }
 
+/// The successes and open failures of all routes at this node.
 #[derive(Default)]
-pub(super) struct Streaks(ArcSwap<HashMap<Option<RouteId>, RouteRecord>>);
-
-#[derive(Clone, Default)]
-struct RouteRecord {
-    steps: Arc<[(LastSuccess, KeptFailures); Step::ALL.len()]>,
-    names: Arc<HashMap<Box<str>, Arc<LastSuccess>>>,
-    of_features: Arc<KeptFailures>,
-    of_parties: Arc<PartyFailures>,
+pub(super) struct Streaks {
+    /// Replaced by a copy for each new route or name, so that a success finds its record without a lock. No entry is
+    /// ever removed. The key `None` stands for the attempts that have reached no route.
+    routes: ArcSwap<HashMap<Option<RouteId>, RouteRecord>>,
 }
 
-/// 0 before the first success.
+/// Copies of a record share their times and failures, so nothing that is written to an older copy gets lost.
+#[derive(Clone, Default)]
+struct RouteRecord {
+    steps: Arc<[StepRecord; Step::ALL.len()]>,
+    /// The last success of each [`Feature::Named`].
+    names: Arc<HashMap<Box<str>, Arc<LastSuccess>>>,
+    /// One list for all features, because clients can make up any number of names.
+    feature_failures: Arc<KeptFailures>,
+    party_failures: Arc<PartyFailures>,
+}
+
+#[derive(Default)]
+struct StepRecord {
+    last_success: LastSuccess,
+    /// Includes closed failures, until newer ones displace them.
+    failures: KeptFailures,
+}
+
+/// A time that only advances. 0 before the first success.
 #[derive(Default)]
 struct LastSuccess(AtomicU64);
 
-/// Oldest first, with their times.
+/// The latest failures, oldest first.
 #[derive(Default)]
-struct KeptFailures(Mutex<Vec<(Ms, UserFailure)>>);
+struct KeptFailures(Mutex<Vec<KeptFailure>>);
+
+struct KeptFailure {
+    time: Ms,
+    failure: UserFailure,
+}
 
 impl Streaks {
-    /// Takes no lock, since every call does this. `name` is that of a [`Feature::Named`].
+    /// Takes no lock, since every call does this. `name` is that of a [`Feature::Named`]. `place_of` identifies the
+    /// request's caller or replica, and is called only if such a party has open failures.
     pub(super) fn add_success(
         &self,
         route: RouteId,
@@ -131,75 +173,78 @@ impl Streaks {
         place_of: impl Fn(Party) -> Option<Place>,
         now: Ms,
     ) {
-        if let Some(record) = self.0.load().get(&Some(route)) {
-            record.of_parties.add_success(step, place_of);
-            if record.add_success(step, name, now) {
+        let route = Some(route);
+        if let Some(record) = self.routes.load().get(&route) {
+            record.party_failures.add_success(step, place_of);
+            let is_stored = record.store_success(step, name, now);
+            if is_stored {
                 return;
             }
         }
-        self.insert(Some(route), name);
-        self.0.load()[&Some(route)].add_success(step, name, now);
+
+        // This is the first success of the route or of the name.
+        self.insert(route, name);
+        let routes = self.routes.load();
+        routes[&route].store_success(step, name, now);
     }
 
+    /// Files a failure under each of its places.
     pub(super) fn add_failure(&self, route: Option<RouteId>, step: Step, mut failure: UserFailure, now: Ms) {
-        if !self.0.load().contains_key(&route) {
+        if !self.routes.load().contains_key(&route) {
             self.insert(route, None);
         }
-        let record = &self.0.load()[&route];
-        failure.since_success_ms = record.last_proof(step).map(|time| now.saturating_sub(time));
+        let routes = self.routes.load();
+        let record = &routes[&route];
+
+        failure.since_success_ms = age(record.last_proof(step), now);
         if failure.feature.is_some() {
-            record.close_features();
-            record.of_features.add(failure.clone(), now);
+            // Closed failures must make room before an open one is displaced.
+            record.drop_closed_feature_failures();
+            record.feature_failures.add(failure.clone(), now);
         }
+        // Without a route, no success of the same party could ever close the failure.
         if route.is_some() {
-            record.of_parties.add(step, &failure, now);
+            record.party_failures.add(step, &failure, now);
         }
-        record.steps[step as usize].1.add(failure, now);
+        record.step(step).failures.add(failure, now);
     }
 
+    /// Returns a streak for each place that has a success or an open failure.
     pub(super) fn list(&self, now: Ms) -> Vec<Streak> {
-        let routes = self.0.load();
-        let any_success = routes.values().filter_map(|record| record.last_proof(Step::Enter)).max();
+        let routes = self.routes.load();
+        let last_success_of_node = routes.values().filter_map(RouteRecord::last_success).max();
+
         let mut streaks = Vec::new();
-        for (route, record) in routes.iter() {
-            let mut add = |place, succeeded_at: Option<Ms>, failures| {
-                let success_age_ms = succeeded_at.map(|time| now.saturating_sub(time));
-                streaks.push(Streak { route: *route, place, success_age_ms, failures });
-            };
+        for (&route, record) in routes.iter() {
             for step in Step::ALL {
-                let succeeded_at = if route.is_some() { record.last_proof(step) } else { any_success };
-                let failures = record.steps[step as usize].1.list(now, |time, _| Some(time) > succeeded_at);
-                add(Place::Step(step), succeeded_at, failures);
+                // A success at any route shows that clients get as far as the routes.
+                let proved_at = if route.is_some() { record.last_proof(step) } else { last_success_of_node };
+                let failures = record.step(step).failures.list(now, |kept| is_after(kept.time, proved_at));
+                let success_age_ms = age(proved_at, now);
+                streaks.push(Streak { route, place: Place::Step(step), success_age_ms, failures });
             }
-
-            record.close_features();
-            for feature in record.features() {
-                let failures =
-                    record.of_features.list(now, |_, failure| failure.feature.as_ref() == Some(&feature));
-                let succeeded_at = record.last_use(&feature);
-                add(Place::Feature(feature), succeeded_at, failures);
-            }
-
-            let any_success = record.last_proof(Step::Enter);
-            record.of_parties.retain(|time| Some(time + FEATURE_ABANDONED_MS) > any_success);
-            for (place, failures) in record.of_parties.list(now) {
-                add(place, None, failures);
-            }
+            streaks.extend(record.feature_streaks(route, now));
+            streaks.extend(record.party_streaks(route, now));
         }
+
         streaks.retain(|streak| streak.success_age_ms.is_some() || !streak.failures.is_empty());
         streaks
     }
 
+    /// Adds a record for `route`, and an entry for `name` if there is room.
     #[cold]
     fn insert(&self, route: Option<RouteId>, name: Option<&str>) {
-        self.0.rcu(|known| {
+        self.routes.rcu(|known| {
             let mut routes = HashMap::clone(known);
+            // This node's successes also close other nodes' failures without a route, so they are always listed.
             routes.entry(None).or_default();
+
             let record = routes.entry(route).or_default();
             if let Some(name) = name
                 && record.has_room_for(name)
             {
-                Arc::make_mut(&mut record.names).entry(name.into()).or_default();
+                let names = Arc::make_mut(&mut record.names);
+                names.entry(name.into()).or_default();
             }
             routes
         });
@@ -207,86 +252,180 @@ impl Streaks {
 }
 
 impl RouteRecord {
+    fn step(&self, step: Step) -> &StepRecord {
+        &self.steps[step as usize]
+    }
+
     /// Returns `false` if the name must be inserted first.
-    fn add_success(&self, step: Step, name: Option<&str>, now: Ms) -> bool {
-        self.steps[step as usize].0.set(now);
+    fn store_success(&self, step: Step, name: Option<&str>, now: Ms) -> bool {
+        self.step(step).last_success.advance_to(now);
+
         let Some(name) = name else { return true };
-        let Some(success) = self.names.get(name) else { return !self.has_room_for(name) };
-        success.set(now);
-        true
+        if let Some(last_success) = self.names.get(name) {
+            last_success.advance_to(now);
+            return true;
+        }
+        // A name without room never gets an entry, so there is nothing more to store.
+        !self.has_room_for(name)
     }
 
     fn has_room_for(&self, name: &str) -> bool {
         self.names.len() < NAMES_MAX && name.len() <= NAME_LEN_MAX
     }
 
-    fn last_proof(&self, step: Step) -> Option<Ms> {
-        let proofs = Step::ALL.into_iter().filter(|success| step.is_proved_by(*success));
-        proofs.filter_map(|success| self.steps[success as usize].0.get()).max()
+    /// Returns the time of the route's last success of any kind.
+    fn last_success(&self) -> Option<Ms> {
+        self.last_proof(Step::Enter)
     }
 
-    fn last_use(&self, feature: &Feature) -> Option<Ms> {
-        let Feature::Named(name) = feature else { return None };
-        match self.names.get(name.as_str()) {
-            Some(success) => success.get(),
-            None if self.has_room_for(name) => None,
-            None => self.last_proof(Step::Enter),
+    /// Returns the time of the last success that shows `step` to work.
+    fn last_proof(&self, step: Step) -> Option<Ms> {
+        let mut latest = None;
+        for success in Step::ALL {
+            if step.is_proved_by(success) {
+                latest = latest.max(self.step(success).last_success.get());
+            }
+        }
+        latest
+    }
+
+    fn last_success_of(&self, feature: &Feature) -> Option<Ms> {
+        let name = match feature {
+            Feature::Named(name) => name,
+            // A request above the limit never succeeds.
+            Feature::BodyAbove(_) => return None,
+        };
+
+        if let Some(last_success) = self.names.get(name.as_str()) {
+            last_success.get()
+        } else if self.has_room_for(name) {
+            // A success would have added the name.
+            None
+        } else {
+            // The name's own successes are unknown, and any of the route's may have been one.
+            self.last_success()
         }
     }
 
-    fn features(&self) -> BTreeSet<Feature> {
-        let mut features =
-            BTreeSet::from_iter(self.names.keys().map(|name| Feature::Named(name.to_string())));
-        features
-            .extend(self.of_features.0.locked().iter().filter_map(|(_, failure)| failure.feature.clone()));
-        features
+    /// Returns a streak for each feature that has succeeded or has open failures.
+    fn feature_streaks(&self, route: Option<RouteId>, now: Ms) -> Vec<Streak> {
+        self.drop_closed_feature_failures();
+
+        let mut features = BTreeSet::new();
+        for name in self.names.keys() {
+            features.insert(Feature::Named(name.to_string()));
+        }
+        for kept in self.feature_failures.0.locked().iter() {
+            if let Some(feature) = &kept.failure.feature {
+                features.insert(feature.clone());
+            }
+        }
+
+        let mut streaks = Vec::new();
+        for feature in features {
+            let failures =
+                self.feature_failures.list(now, |kept| kept.failure.feature.as_ref() == Some(&feature));
+            let success_age_ms = age(self.last_success_of(&feature), now);
+            streaks.push(Streak { route, place: Place::Feature(feature), success_age_ms, failures });
+        }
+        streaks
+    }
+
+    /// Returns a streak for each caller and each replica with open failures. The times of their successes are not kept.
+    fn party_streaks(&self, route: Option<RouteId>, now: Ms) -> Vec<Streak> {
+        let last_success = self.last_success();
+        self.party_failures.retain(|failed_at| !is_abandoned(failed_at, last_success));
+
+        let mut streaks = Vec::new();
+        for (place, failures) in self.party_failures.list(now) {
+            streaks.push(Streak { route, place, success_age_ms: None, failures });
+        }
+        streaks
     }
 
     /// Drops the failures of features that have worked since, or that users have given up.
-    fn close_features(&self) {
-        let any_success = self.last_proof(Step::Enter);
-        let mut kept = self.of_features.0.locked();
-        let recent = kept.iter().filter(|(time, _)| Some(time + FEATURE_ABANDONED_MS) > any_success);
-        let in_demand = BTreeSet::from_iter(recent.filter_map(|(_, failure)| failure.feature.clone()));
-        kept.retain(|(time, failure)| {
-            failure
-                .feature
-                .as_ref()
-                .is_some_and(|feature| in_demand.contains(feature) && Some(*time) > self.last_use(feature))
+    fn drop_closed_feature_failures(&self) {
+        let last_success = self.last_success();
+        let mut failures = self.feature_failures.0.locked();
+
+        // One recent failure shows that users still want a feature, and so keeps its older failures too.
+        let mut in_demand = BTreeSet::new();
+        for kept in failures.iter() {
+            if let Some(feature) = &kept.failure.feature
+                && !is_abandoned(kept.time, last_success)
+            {
+                in_demand.insert(feature.clone());
+            }
+        }
+
+        failures.retain(|kept| {
+            let Some(feature) = &kept.failure.feature else { return false };
+            in_demand.contains(feature) && is_after(kept.time, self.last_success_of(feature))
         });
     }
 }
 
 impl LastSuccess {
-    fn set(&self, now: Ms) {
+    fn advance_to(&self, now: Ms) {
+        // All cores share this value. Reading first limits the contended writes to about one per millisecond.
         if self.0.load(Relaxed) < now {
             self.0.fetch_max(now, Relaxed);
         }
     }
 
     fn get(&self) -> Option<Ms> {
-        Some(self.0.load(Relaxed)).filter(|time| *time > 0)
+        match self.0.load(Relaxed) {
+            0 => None,
+            time => Some(time),
+        }
     }
 }
 
 impl KeptFailures {
+    /// Adds a failure. A caller that has used up its share displaces only its own oldest failure.
     fn add(&self, failure: UserFailure, now: Ms) {
-        let mut kept = self.0.locked();
-        let own = Vec::from_iter((0..kept.len()).filter(|index| kept[*index].1.caller == failure.caller));
-        if own.len() == KEPT_PER_CALLER_MAX {
-            kept.remove(own[0]);
-        } else if kept.len() == KEPT_MAX {
-            kept.remove(0);
+        let mut failures = self.0.locked();
+
+        let mut own_indexes = Vec::new();
+        for (index, kept) in failures.iter().enumerate() {
+            if kept.failure.caller == failure.caller {
+                own_indexes.push(index);
+            }
         }
-        kept.push((now, failure));
+
+        if own_indexes.len() == KEPT_PER_CALLER_MAX {
+            failures.remove(own_indexes[0]);
+        } else if failures.len() == KEPT_MAX {
+            failures.remove(0);
+        }
+        failures.push(KeptFailure { time: now, failure });
     }
 
-    /// Returns the wanted failures with their ages.
-    fn list(&self, now: Ms, is_wanted: impl Fn(Ms, &UserFailure) -> bool) -> Vec<(Ms, UserFailure)> {
-        let kept = self.0.locked();
-        let wanted = kept.iter().filter(|(time, failure)| is_wanted(*time, failure));
-        wanted.map(|(time, failure)| (now.saturating_sub(*time), failure.clone())).collect()
+    /// Returns the wanted failures with their ages, as a [`Streak`] has them.
+    fn list(&self, now: Ms, is_wanted: impl Fn(&KeptFailure) -> bool) -> Vec<(Ms, UserFailure)> {
+        let mut listed = Vec::new();
+        for kept in self.0.locked().iter() {
+            if is_wanted(kept) {
+                let age_ms = now.saturating_sub(kept.time);
+                listed.push((age_ms, kept.failure.clone()));
+            }
+        }
+        listed
     }
+}
+
+/// Returns whether a failure is later than the last success, or there has been no success.
+fn is_after(failed_at: Ms, last_success: Option<Ms>) -> bool {
+    last_success.is_none_or(|succeeded_at| failed_at > succeeded_at)
+}
+
+/// Returns whether the route has had a success [`FEATURE_ABANDONED_MS`] or more after a failure.
+fn is_abandoned(failed_at: Ms, last_success: Option<Ms>) -> bool {
+    last_success.is_some_and(|succeeded_at| succeeded_at >= failed_at + FEATURE_ABANDONED_MS)
+}
+
+fn age(time: Option<Ms>, now: Ms) -> Option<Ms> {
+    time.map(|time| now.saturating_sub(time))
 }
 
 #[cfg(test)]
