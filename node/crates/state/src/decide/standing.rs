@@ -7,62 +7,30 @@
 //! that knew of this node's end have died since.
 //!
 //! In a new tenure, the node does not know which states exist. It is *informed* once it has compared its list with all
-//! peers, and either one of them was informed or no former peer is missing.
+//! peers, and either one of them was informed or no former peer is missing. Until then it *awaits* the nodes whose lists
+//! it has not read, and can't tell a new caller from one whose state it has not heard of.
+//!
+//! [`Standing`] does no IO and reads no clock. It learns of the cluster by comparing each [`Observation`] with the one
+//! before, and of exchanges with peers through the `record_` methods. The same observations show which peers are
+//! restarting and which have [drained](drains). The [`Roster`] carries this knowledge across a restart.
+
+mod drains;
+mod roster;
+
+pub(crate) use roster::{Place, Roster};
 
 use super::expected::ExpectedPeers;
 use super::rules::Rule;
 use crate::network::{Seeds, StatePeer};
-use crate::timers::{DRAINED_MEMORY, RESTART_GRACE};
+use crate::timers::RESTART_GRACE;
+use drains::Drains;
 use proto::id::{NodeName, NodeRef};
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::time::Duration;
 
+/// Numbers the tenures of one process, so that a comparison that began in an earlier one can be ignored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tenure(u64);
-
-/// The cluster membership that a node persists across restarts.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Roster {
-    #[serde(rename = "members")]
-    pub(crate) peers: Vec<(NodeName, NodeRef)>,
-    /// The openers of stored sessions, if those incarnations have ended or will end with this process.
-    pub(crate) ended: Vec<NodeRef>,
-    /// The other nodes that have neither drained nor been replaced.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) expected: Vec<NodeName>,
-    /// The last addresses of the expected nodes. Versions before 0.8.0 drop this field and the next three.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) addresses: Vec<(NodeName, SocketAddr)>,
-    /// The dead nodes that are expected again once this node has a peer.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) excused: Vec<NodeName>,
-    /// The nodes that are no longer expected, the earliest first.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) former: Vec<NodeName>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) place: Option<Place>,
-    /// The nodes that have drained recently.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) drained: Vec<NodeName>,
-    /// The nodes whose recent drain is not known to have finished.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) interrupted: Vec<NodeName>,
-    /// Whether the node had not reached its cluster yet.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_blank: bool,
-    /// See [`Standing::has_lost_peer`].
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) has_lost_peer: bool,
-}
-
-/// Where a node ran, and where it looked for its cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Place {
-    pub(crate) address: SocketAddr,
-    pub(crate) seeds: BTreeSet<String>,
-}
 
 /// The membership and the lease as a node sees them at one moment.
 #[derive(Debug)]
@@ -83,43 +51,69 @@ impl Observation {
         self.peer(node).is_some()
     }
 
-    fn peer(&self, node: NodeRef) -> Option<&StatePeer> {
-        self.others.binary_search_by_key(&node, |peer| peer.node).ok().map(|index| &self.others[index])
+    fn has_peer_named(&self, name: &NodeName) -> bool {
+        self.others.iter().any(|peer| peer.name == *name)
     }
+
+    fn peer(&self, node: NodeRef) -> Option<&StatePeer> {
+        let index = self.others.binary_search_by_key(&node, |peer| peer.node).ok()?;
+        Some(&self.others[index])
+    }
+
+    /// Returns the incarnations that `last` has, and this observation lacks.
+    fn peers_gone_since<'a>(&'a self, last: &'a Self) -> impl Iterator<Item = &'a StatePeer> {
+        last.others.iter().filter(|peer| !self.has_peer(peer.node))
+    }
+}
+
+/// What a peer's list of states was worth when this node read it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PeerList {
+    /// The peer was informed, so its list has every state.
+    Complete,
+    /// The peer was not informed itself.
+    Partial,
 }
 
 /// What this node knows about its peers, and whether its own list of states is complete.
 #[derive(Debug, Default)]
 pub(crate) struct Standing {
-    tenure: Tenure,
+    /// `None` until the first observation.
     last: Option<Observation>,
+
+    // Whether this node may have been skipped.
+    tenure: Tenure,
     /// The peers seen since this node last had its lease. Any of them may have skipped this node.
     peers_in_lapse: BTreeMap<NodeName, NodeRef>,
-    /// Whether this node started with saved state and a roster, or has reached all its seeds.
-    knows_cluster: bool,
+
+    // How far this node has caught up.
     is_informed: bool,
+    /// Whether this node started with saved state and a roster, or has reached all its seeds. Otherwise an empty
+    /// `awaited` proves nothing.
+    knows_cluster: bool,
     /// The nodes that may know states that this node does not.
     awaited: BTreeMap<NodeName, NodeRef>,
+    /// The peers whose lists this node has read in this tenure.
+    compared: BTreeMap<NodeRef, PeerList>,
+
+    // What this node has stopped waiting for.
     /// The awaited nodes that were forgotten before any node had read their lists.
     forgotten_unread: BTreeSet<NodeName>,
+    /// Whether an operator has forgotten the nodes of seeds that this node has not reached.
     has_skipped_seeds: bool,
+
+    // The peers that have gone.
     has_lost_peer: bool,
     /// The peers that have left since this node last had all its pointers on disk.
     departed: BTreeMap<NodeName, NodeRef>,
-    /// The peers whose lists this node has read in this tenure, and whether each was informed.
-    compared: BTreeMap<NodeRef, bool>,
     expected: ExpectedPeers,
     /// The peers that have stopped and not compared lists since, each with the time of its stop.
     restarting: BTreeMap<NodeName, Duration>,
-    /// The absent nodes that this node saw drain, each with the time of its exit.
-    drained: BTreeMap<NodeName, Duration>,
-    /// The peers that have reported the end of their handover.
-    handed_over: BTreeSet<NodeRef>,
-    /// The absent nodes that stopped in the middle of a drain. Drained nodes may have left their states there.
-    interrupted: BTreeMap<NodeName, Duration>,
+    drains: Drains,
 }
 
 impl Standing {
+    /// Starts uninformed, and awaits the peers of the previous process.
     pub(crate) fn new(has_states: bool, roster: &Roster) -> Self {
         // A new node can store a state before it has saved a roster. A saved roster has at least this node in `ended`.
         let has_saved_roster = !roster.ended.is_empty() && !roster.is_blank;
@@ -128,126 +122,160 @@ impl Standing {
             has_lost_peer: roster.has_lost_peer || !roster.peers.is_empty(),
             awaited: roster.peers.iter().cloned().collect(),
             expected: ExpectedPeers::new(roster),
-            drained: roster.drained.iter().map(|name| (name.clone(), Duration::ZERO)).collect(),
-            interrupted: roster.interrupted.iter().map(|name| (name.clone(), Duration::ZERO)).collect(),
+            drains: Drains::new(roster),
             ..Self::default()
         }
     }
 
+    /// Takes in the present membership and lease. `is_forgotten` names the nodes that need not be waited for.
     pub(crate) fn observe(&mut self, mut current: Observation, is_forgotten: impl Fn(&NodeName) -> bool) {
         current.others.sort_unstable_by_key(|peer| peer.node);
+
         if let Some(last) = self.last.take() {
+            // The tenure comes first, because its end voids the comparisons on which the later steps rely.
             self.update_tenure(&last, &current);
             self.track_restarts(&last, &current);
-            self.track_drains(&last, &current);
+            self.track_departures(&last, &current);
             self.reset_stale_comparisons(&last, &current);
         }
 
-        self.knows_cluster |=
-            current.is_leased && !(current.seeds == Seeds::Missing && Rule::AwaitSeeds.is_enabled());
-        self.has_skipped_seeds |= current.is_leased && current.seeds == Seeds::Forgotten;
+        self.track_seeds(&current);
         self.expected.observe(&current.others);
         self.expected.dismiss(|name| *name == current.me.name || is_forgotten(name));
+
         if !self.is_informed {
             self.update_awaited_peers(&current, is_forgotten);
+            if self.has_caught_up(&current) {
+                self.become_informed();
+            }
         }
         self.last = Some(current);
     }
 
     fn update_tenure(&mut self, last: &Observation, current: &Observation) {
+        let is_reborn = current.me.node != last.me.node;
         let is_rebuilt = current.lease_rebuilds != last.lease_rebuilds && Rule::LapseEndsTenure.is_enabled();
-        let has_ended = last.me.node != current.me.node || is_rebuilt;
+        let has_ended = is_reborn || is_rebuilt;
         if current.is_leased && !has_ended {
-            return self.peers_in_lapse.clear();
+            // The lease proves that no peer has skipped this node.
+            self.peers_in_lapse.clear();
+            return;
         }
-        self.peers_in_lapse.extend(last.others.iter().map(|peer| (peer.name.clone(), peer.node)));
+
+        // These peers may be gone by the time that the tenure turns out to have ended.
+        for peer in &last.others {
+            self.peers_in_lapse.insert(peer.name.clone(), peer.node);
+        }
         if has_ended {
-            self.tenure.0 += 1;
-            self.is_informed = false;
-            self.compared.clear();
-            self.awaited.append(&mut self.peers_in_lapse);
+            self.begin_tenure();
         }
     }
 
+    fn begin_tenure(&mut self) {
+        self.tenure.0 += 1;
+        self.is_informed = false;
+        self.compared.clear();
+        self.awaited.append(&mut self.peers_in_lapse);
+    }
+
+    /// Assumes for [`RESTART_GRACE`] that a peer that drains or has gone will come back.
     fn track_restarts(&mut self, last: &Observation, current: &Observation) {
-        let stays = |peer: &StatePeer| current.peer(peer.node).is_some_and(|other| !other.is_draining);
-        for peer in last.others.iter().filter(|peer| !stays(peer)) {
-            self.restarting.insert(peer.name.clone(), current.uptime);
-        }
-        self.restarting.retain(|_, since| current.uptime < *since + RESTART_GRACE);
-    }
-
-    fn track_drains(&mut self, last: &Observation, current: &Observation) {
-        let has_watched =
-            current.me.is_active && current.is_leased && current.lease_lapses == last.lease_lapses;
-        for peer in last.others.iter().filter(|peer| !current.has_peer(peer.node)) {
-            self.has_lost_peer = true;
-            self.departed.insert(peer.name.clone(), peer.node);
-            // A node resigns at the end of its drain, and exits as a later incarnation.
-            let has_finished =
-                self.handed_over.iter().any(|node| node.tag == peer.node.tag && self.has_compared(*node));
-            if has_finished && has_watched {
-                self.drained.insert(peer.name.clone(), current.uptime);
-            } else if peer.is_draining {
-                self.interrupted.insert(peer.name.clone(), current.uptime);
+        for peer in &last.others {
+            let is_stopping = current.peer(peer.node).is_none_or(|present| present.is_draining);
+            if is_stopping {
+                self.restarting.insert(peer.name.clone(), current.uptime);
             }
         }
+        self.restarting.retain(|_, stopped_at| current.uptime < *stopped_at + RESTART_GRACE);
+    }
 
-        let is_absent = |name: &NodeName| current.others.iter().all(|peer| peer.name != *name);
-        for departures in [&mut self.drained, &mut self.interrupted] {
-            departures.retain(|name, since| is_absent(name) && current.uptime < *since + DRAINED_MEMORY);
+    fn track_departures(&mut self, last: &Observation, current: &Observation) {
+        for peer in current.peers_gone_since(last) {
+            self.has_lost_peer = true;
+            self.departed.insert(peer.name.clone(), peer.node);
         }
-
-        // Forget a peer's finished handover once that peer has restarted, or may have restarted without this node
-        // noticing.
-        self.handed_over.retain(|node| match current.others.iter().find(|peer| peer.node.tag == node.tag) {
-            Some(peer) => has_watched && (peer.node == *node || peer.is_draining),
-            None => has_watched && !self.drained.is_empty(),
-        });
+        self.drains.observe(last, current, |node| self.compared.contains_key(&node));
     }
 
     /// Reads all lists again if a peer has stopped before its list was read. That peer may not have known this
     /// node, and may have created a state after the other lists were read.
     fn reset_stale_comparisons(&mut self, last: &Observation, current: &Observation) {
-        let has_left_unread =
-            |peer: &StatePeer| !current.has_peer(peer.node) && !self.has_compared(peer.node);
-        if !self.is_informed && last.others.iter().any(has_left_unread) {
+        if self.is_informed {
+            return;
+        }
+        let has_left_unread = current.peers_gone_since(last).any(|peer| !self.has_compared(peer.node));
+        if has_left_unread {
             self.compared.clear();
         }
     }
 
-    fn update_awaited_peers(&mut self, current: &Observation, is_forgotten: impl Fn(&NodeName) -> bool) {
-        let mut has_read_all = true;
-        for peer in &current.others {
-            if self.compared.contains_key(&peer.node) {
-                self.awaited.remove(&peer.name);
-            } else {
-                // A joining node creates no states, but may have some on its disk.
-                self.awaited.insert(peer.name.clone(), peer.node);
-                has_read_all &= !(peer.is_active || peer.is_draining);
-            }
+    fn track_seeds(&mut self, current: &Observation) {
+        if !current.is_leased {
+            return;
         }
 
-        self.forgotten_unread.extend(self.awaited.keys().filter(|name| is_forgotten(name)).cloned());
-        self.awaited.retain(|name, _| *name != current.me.name && !is_forgotten(name));
-        let is_complete = (self.knows_cluster && self.awaited.is_empty())
-            || self.compared.values().any(|was_informed| *was_informed);
-        if current.is_leased
-            && current.me.is_active
-            && (has_read_all && is_complete || !Rule::CompareLists.is_enabled())
-        {
-            // If an informed peer's list was read, rely on that peer to report whether states may be missing.
-            if self.compared.values().any(|was_informed| *was_informed) {
-                self.forgotten_unread.clear();
-                self.has_skipped_seeds = false;
-            }
-            self.is_informed = true;
+        // A seed that has not answered may belong to a part of the cluster that this node has never seen.
+        let awaits_seeds = current.seeds == Seeds::Missing && Rule::AwaitSeeds.is_enabled();
+        if !awaits_seeds {
             self.knows_cluster = true;
-            self.awaited.clear();
+        }
+        if current.seeds == Seeds::Forgotten {
+            self.has_skipped_seeds = true;
         }
     }
 
-    /// Records that this node has read a peer's whole list in `tenure`. `awaited` is `None` if the peer was informed.
+    fn update_awaited_peers(&mut self, current: &Observation, is_forgotten: impl Fn(&NodeName) -> bool) {
+        for peer in &current.others {
+            if self.has_compared(peer.node) {
+                self.awaited.remove(&peer.name);
+            } else {
+                // Even a joining node, which creates no states, may have some on its disk.
+                self.awaited.insert(peer.name.clone(), peer.node);
+            }
+        }
+
+        for name in self.awaited.keys() {
+            if is_forgotten(name) {
+                self.forgotten_unread.insert(name.clone());
+            }
+        }
+        self.awaited.retain(|name, _| *name != current.me.name && !is_forgotten(name));
+    }
+
+    /// Returns whether the lists that this node has read contain every state.
+    fn has_caught_up(&self, current: &Observation) -> bool {
+        if !current.is_leased || !current.me.is_active {
+            return false;
+        }
+
+        // A serving peer may have created a state that is in no other list.
+        let mut serving = current.others.iter().filter(|peer| peer.is_active || peer.is_draining);
+        let has_read_serving_peers = serving.all(|peer| self.has_compared(peer.node));
+
+        // The other nodes' states are known from their own lists, or from that of an informed peer.
+        let has_read_all_nodes = self.knows_cluster && self.awaited.is_empty();
+        let knows_other_states = has_read_all_nodes || self.has_read_complete_list();
+
+        (has_read_serving_peers && knows_other_states) || !Rule::CompareLists.is_enabled()
+    }
+
+    fn has_read_complete_list(&self) -> bool {
+        self.compared.values().any(|list| *list == PeerList::Complete)
+    }
+
+    fn become_informed(&mut self) {
+        // If an informed peer's list was read, rely on that peer to report whether states may be missing.
+        if self.has_read_complete_list() {
+            self.forgotten_unread.clear();
+            self.has_skipped_seeds = false;
+        }
+        self.is_informed = true;
+        self.knows_cluster = true;
+        self.awaited.clear();
+    }
+
+    /// Records that this node has read a peer's whole list in `tenure`. `awaited` has the nodes that the peer awaits, and
+    /// is `None` if the peer was informed.
     pub(crate) fn record_comparison(
         &mut self,
         tenure: Tenure,
@@ -257,24 +285,39 @@ impl Standing {
         if tenure != self.tenure {
             return;
         }
-        self.compared.insert(peer, awaited.is_none());
-        let read = BTreeSet::from_iter(self.compared.keys().map(|node| node.tag));
-        let is_unread = |(_, node): &(NodeName, NodeRef)| !read.contains(&node.tag);
-        self.awaited.extend(awaited.into_iter().flatten().filter(is_unread).filter(|_| !self.is_informed));
+
+        let Some(awaited_by_peer) = awaited else {
+            self.compared.insert(peer, PeerList::Complete);
+            return;
+        };
+        self.compared.insert(peer, PeerList::Partial);
+        if self.is_informed {
+            return;
+        }
+
+        // The peer may remember nodes that this node has never met.
+        for (name, node) in awaited_by_peer {
+            let is_read = self.compared.keys().any(|compared| compared.tag == node.tag);
+            if !is_read {
+                self.awaited.insert(name, node);
+            }
+        }
     }
 
     /// Records that a peer has read this node's list, which shows which copies that peer still has.
     pub(crate) fn record_return(&mut self, name: &NodeName) {
         self.forgotten_unread.remove(name);
-        // A peer that was not restarting can replace the stopped holders, so repairs need not wait.
-        if self.restarting.remove(name).is_none() {
+
+        let was_restarting = self.restarting.remove(name).is_some();
+        if !was_restarting {
+            // This peer can replace the stopped holders, so repairs need not wait.
             self.restarting.clear();
         }
     }
 
     /// Records that remaining nodes have confirmed all states of a draining peer.
     pub(crate) fn record_handover(&mut self, node: NodeRef) {
-        self.handed_over.insert(node);
+        self.drains.record_handover(node);
     }
 
     /// Records that all pointers are on disk. After a restart, this node then need not wait for the peers that have
@@ -302,6 +345,7 @@ impl Standing {
 
     /// Returns whether forgotten nodes may have had the last copies of a state that this node has never heard of.
     pub(crate) fn may_miss_states(&self) -> bool {
+        // A state has at least two copies, so one forgotten node can't have had them all.
         self.forgotten_unread.len() > 1 || self.has_skipped_seeds
     }
 
@@ -331,7 +375,8 @@ impl Standing {
     /// Returns the absent nodes that may have all copies of a session's state, to which other nodes have no pointer.
     /// Dead nodes count only if there are several, since a state has at least two copies.
     pub(crate) fn absent_holders(&self) -> Vec<NodeName> {
-        Some(self.dead_nodes()).filter(|dead| dead.len() > 1).unwrap_or_else(|| self.absent_nodes())
+        let dead = self.dead_nodes();
+        if dead.len() > 1 { dead } else { self.absent_nodes() }
     }
 
     /// Returns the nodes that have died and were not replaced by a new node.
@@ -340,7 +385,7 @@ impl Standing {
     }
 
     fn is_live_peer(&self, name: &NodeName) -> bool {
-        self.last.iter().flat_map(|last| &last.others).any(|peer| peer.name == *name)
+        self.last.as_ref().is_some_and(|last| last.has_peer_named(name))
     }
 
     /// Returns the nodes that have to drain, or be forgotten, before this node counts as a single-node cluster.
@@ -348,19 +393,24 @@ impl Standing {
         self.expected.names().cloned().collect()
     }
 
+    /// Returns the absent nodes that have recently drained. Empty while an interrupted drain casts doubt on them.
     pub(crate) fn drained_nodes(&self) -> Vec<NodeName> {
-        self.drained.keys().filter(|_| self.interrupted.is_empty()).cloned().collect()
+        self.drains.safely_drained()
     }
 
     /// Returns the part of the standing that is saved across restarts. The caller adds the present peers, the
     /// ended incarnations and the place.
     pub(crate) fn to_roster(&self) -> Roster {
+        // The next process must also await the departed peers, since the pointers to their states may not be on disk.
+        let mut peers = self.awaited_nodes();
+        peers.extend(self.departed.clone());
+
         Roster {
-            peers: self.awaited_nodes().into_iter().chain(self.departed.clone()).collect(),
+            peers,
             is_blank: self.has_never_joined(),
             has_lost_peer: self.has_lost_peer,
-            drained: self.drained.keys().cloned().collect(),
-            interrupted: self.interrupted.keys().cloned().collect(),
+            drained: self.drains.finished(),
+            interrupted: self.drains.interrupted(),
             ..self.expected.to_roster()
         }
     }
