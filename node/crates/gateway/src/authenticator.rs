@@ -20,7 +20,7 @@ use ringway_http::headers::{FieldName, Headers};
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use tokio::task::JoinSet;
 
 /// Authenticates the callers of all routes.
@@ -35,6 +35,8 @@ pub struct Authenticator {
     /// checks it.
     has_shared_clients: bool,
     trusted_proxies: Vec<IpNet>,
+    /// Any client can cause this warning, so a node logs it once. Later configurations share it.
+    prefix_warning: Arc<Once>,
     pub context: AuthContext,
 }
 
@@ -76,6 +78,7 @@ impl Authenticator {
             caller_headers: Vec::new(),
             has_shared_clients: false,
             trusted_proxies: Vec::new(),
+            prefix_warning: Arc::new(Once::new()),
             context,
         }
     }
@@ -131,8 +134,15 @@ impl Authenticator {
             method.token_verifier().is_some_and(|tokens| tokens.shared_client.is_some())
         };
         let has_shared_clients = by_route.values().any(has_shared_client);
-        let context = self.context.clone();
-        Ok(Self { routes: by_route, methods, caller_headers, has_shared_clients, trusted_proxies, context })
+        Ok(Self {
+            routes: by_route,
+            methods,
+            caller_headers,
+            has_shared_clients,
+            trusted_proxies,
+            prefix_warning: self.prefix_warning.clone(),
+            context: self.context.clone(),
+        })
     }
 
     /// Returns an authenticator for some of this one's routes.
@@ -153,10 +163,11 @@ impl Authenticator {
     /// Removes an `X-Forwarded-Prefix` that does not come from a trusted proxy.
     #[inline]
     pub(crate) fn strip_untrusted_prefix(&self, headers: &mut Headers, from: IpAddr) {
-        static WARNING: std::sync::Once = std::sync::Once::new();
         if headers.contains_key(FORWARDED_PREFIX) && !self.is_trusted_proxy(from) {
             headers.remove(FORWARDED_PREFIX);
-            WARNING.call_once(|| tracing::warn!(%from, "ignoring X-Forwarded-Prefix; if this address is your proxy, add it to trusted_proxies"));
+            self.prefix_warning.call_once(|| {
+                tracing::warn!(%from, "ignoring X-Forwarded-Prefix; if this address is your proxy, add it to trusted_proxies");
+            });
         }
     }
 
