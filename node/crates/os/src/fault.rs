@@ -1,4 +1,7 @@
 //! Lists the settings whose files are not in use, or only in part.
+//!
+//! The list belongs to the process, like the log that it extends. Certificates, keys and credentials are reloaded deep
+//! inside several crates, and a fault that was reported to any other list would be hidden from the operator.
 
 use std::fmt::Display;
 use std::sync::{Arc, Mutex, PoisonError, Weak};

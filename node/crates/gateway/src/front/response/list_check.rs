@@ -9,6 +9,8 @@ const REMEMBERED_MAX: usize = 64;
 
 thread_local! {
     /// The hashes of valid lists, since a server repeats its list for every client.
+    ///
+    /// This only caches a pure function, so no result depends on who shares it. Each core has its own, and needs no lock.
     static VALID: [Cell<u64>; REMEMBERED_MAX] = const { [const { Cell::new(0) }; REMEMBERED_MAX] };
 }
 
