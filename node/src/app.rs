@@ -21,6 +21,7 @@ use ringway_admin::{Admin, RestartCheck};
 use ringway_auth::caller_names::CallerNames;
 use ringway_cluster::queries::Responders;
 use ringway_config::Config;
+use ringway_gateway::failures::Failures;
 use ringway_http::budget::BUDGET;
 use ringway_lifecycle::drain::{Drain, DrainCause};
 use ringway_lifecycle::membership::command_check::CommandCheck;
@@ -83,12 +84,13 @@ impl Node {
             None => None,
         };
 
-        let mut sockets = Sockets::bind(&config).await?;
+        let failures = Arc::new(Failures::default());
+        let mut sockets = Sockets::bind(&config, &failures).await?;
         let me = own_node_info(&config, &sockets, &store);
         let ready_line = sockets.ready_line(&me.name);
 
         let mut tasks = Tasks::default();
-        let telemetry = Telemetry::start(&config, &mut sockets);
+        let telemetry = Telemetry::start(&config, &mut sockets, failures);
         let faults =
             publish_file_faults(Fault::subscribe(), telemetry.events.clone(), telemetry.metrics.clone());
         tasks.spawn_essential("the report of faulty files stopped", faults);

@@ -60,6 +60,7 @@ impl ClientService {
             latest_auth: components.latest_auth.clone(),
             audit: audit.clone(),
             metrics: metrics.clone(),
+            failures: components.failures.clone(),
             traces: components.traces.clone(),
             drain_signal: drain_signal.clone(),
             background_tasks: background_tasks.clone(),
@@ -148,6 +149,7 @@ fn connect_accounts(front: &Arc<ArcSwap<Front>>, components: &Components) -> Arc
         accounts: components.accounts.clone(),
         backends: components.backends.clone(),
         sessions: components.sessions.clone(),
+        failures: components.failures.clone(),
         front: front.clone(),
     });
     components.accounts.set_node(Arc::<AccountChanges>::downgrade(&changes));

@@ -15,11 +15,12 @@ use ringway_cluster::queries::AllNodes;
 use ringway_config::{Config, HiddenResources, ServedRoutes};
 use ringway_gateway::GatewayParts;
 use ringway_gateway::authenticator::{AuthContext, Authenticator};
-use ringway_gateway::backends::{Backends, LateGateway};
+use ringway_gateway::backends::{Backends, BackendsParts, LateGateway};
 use ringway_gateway::caller_directory::CallerDirectory;
 use ringway_gateway::cluster_queries::ClusterQueries;
 use ringway_gateway::drain_signal::DrainSignal;
 use ringway_gateway::events::{Events, OutgoingEvent, upstream_watch};
+use ringway_gateway::failures::Failures;
 use ringway_gateway::router::Router;
 use ringway_gateway::sessions::Sessions;
 use ringway_gateway::stream_credential::LatestAuth;
@@ -44,6 +45,7 @@ use tokio::sync::mpsc;
 pub(super) struct Telemetry {
     pub(super) metrics: Arc<Metrics>,
     pub(super) traces: Traces,
+    pub(super) failures: Arc<Failures>,
     pub(super) events: Arc<Events>,
     /// The events to send to the other nodes.
     pub(super) outgoing_events: mpsc::Receiver<OutgoingEvent>,
@@ -52,7 +54,7 @@ pub(super) struct Telemetry {
 
 impl Telemetry {
     /// Creates the metrics and the event bus, and starts exporting spans if a collector is configured.
-    pub(super) fn start(config: &Config, sockets: &mut Sockets) -> Self {
+    pub(super) fn start(config: &Config, sockets: &mut Sockets, failures: Arc<Failures>) -> Self {
         let (queue, span_export) =
             ringway_traces::span_export(config.otlp.clone(), config.name.as_str()).unzip();
         let mut metrics = Metrics::for_node(
@@ -79,7 +81,7 @@ impl Telemetry {
 
         let metrics = Arc::new(metrics);
         let (events, outgoing_events) = Events::new(config.name.clone(), metrics.clone());
-        Self { metrics, traces, events: Arc::new(events), outgoing_events, span_export }
+        Self { metrics, traces, failures, events: Arc::new(events), outgoing_events, span_export }
     }
 }
 
@@ -87,6 +89,7 @@ impl Telemetry {
 pub(super) struct Components {
     pub(super) metrics: Arc<Metrics>,
     pub(super) traces: Traces,
+    pub(super) failures: Arc<Failures>,
     pub(super) events: Arc<Events>,
     pub(super) routes: Arc<ServedRoutes>,
     pub(super) auth: Arc<Authenticator>,
@@ -123,7 +126,7 @@ impl Components {
         names: Arc<CallerNames>,
         telemetry: &Telemetry,
     ) -> anyhow::Result<Self> {
-        let Telemetry { metrics, traces, events, .. } = telemetry;
+        let Telemetry { metrics, traces, failures, events, .. } = telemetry;
         let routes = Arc::new(ServedRoutes::default().updated(&config.routes));
         let seal = SealKeys::new(&config.secrets, config.cluster.as_str());
         let cluster = Arc::new(Cluster::new(me, seal).isolated(config.isolated));
@@ -150,8 +153,16 @@ impl Components {
         let accounts = Accounts::new(states.clone(), cluster.seal.clone());
         let host = Host::new(cluster.clone(), states.clone(), accounts.clone(), translate_channel);
         let member_gateway = LateGateway::default();
-        let backends =
-            Backends::new(metrics, traces.clone(), &host, &accounts, &member_gateway, &cluster, &peers);
+        let backends = Backends::new(BackendsParts {
+            cluster: cluster.clone(),
+            peers: peers.clone(),
+            metrics: metrics.clone(),
+            traces: traces.clone(),
+            failures: failures.clone(),
+            host: host.clone(),
+            accounts: accounts.clone(),
+            member_gateway: member_gateway.clone(),
+        });
         backends.configure(&routes);
         let offsite = match config.backup.as_ref().zip(repository) {
             Some((settings, repository)) => {
@@ -189,6 +200,7 @@ impl Components {
         Ok(Self {
             metrics: metrics.clone(),
             traces: traces.clone(),
+            failures: failures.clone(),
             events: events.clone(),
             routes,
             auth,

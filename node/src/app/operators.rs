@@ -80,6 +80,7 @@ impl AdminService {
             peers: components.peers.clone(),
             metrics: metrics.clone(),
             events: components.events.clone(),
+            failures: components.failures.clone(),
             queries: components.queries.clone(),
             offsite: components.offsite.clone(),
             drain_tx,

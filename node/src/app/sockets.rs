@@ -4,6 +4,7 @@ use anyhow::Context;
 use proto::id::NodeName;
 use ringway_config::{Config, Limits, foreign_peer_remedy, is_own_ip, on_all_interfaces};
 use ringway_dns::NameServer;
+use ringway_gateway::failures::Failures;
 use ringway_gateway::front;
 use ringway_gateway::front::Listener;
 use ringway_gossip::client_address;
@@ -34,12 +35,12 @@ pub(super) struct Sockets {
 }
 
 impl Sockets {
-    pub(super) async fn bind(config: &Config) -> anyhow::Result<Self> {
+    pub(super) async fn bind(config: &Config, failures: &Arc<Failures>) -> anyhow::Result<Self> {
         // Comes first because it may wait for DNS, and connections should be refused meanwhile.
         let (peer, advertise) = own_address::find_own_address(config).await?;
         let (tls, cert_reloader) =
             config.tls.clone().map(ServerTls::open).transpose().context("tls")?.unzip();
-        let clients = front::bind(config.listen, config.limits, tls).await;
+        let clients = front::bind(config.listen, config.limits, tls, failures.clone()).await;
         let clients = clients.with_context(|| listen_context(config.listen))?;
         clients.proxy_senders.configure(config);
 
@@ -48,7 +49,7 @@ impl Sockets {
             connections_per_client_max: None,
             ..config.limits
         };
-        let operators = front::bind(config.admin, limits, None).await;
+        let operators = front::bind(config.admin, limits, None, failures.clone()).await;
         let mut operators =
             operators.with_context(|| format!("admin {} (change it with --admin)", config.admin))?;
         // Some balancers also send the PROXY protocol with their checks of `/readyz`.

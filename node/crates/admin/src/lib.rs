@@ -53,6 +53,7 @@ use ringway_gateway::caller_directory::CallerDirectory;
 use ringway_gateway::cluster_queries::ClusterQueries;
 use ringway_gateway::drain_signal::DrainSignal;
 use ringway_gateway::events::Events;
+use ringway_gateway::failures::Failures;
 use ringway_gateway::front::Front;
 use ringway_gateway::sessions::Sessions;
 use ringway_gateway::web::Web;
@@ -84,6 +85,7 @@ pub struct Admin {
     pub peers: Arc<Peers>,
     pub metrics: Arc<Metrics>,
     pub events: Arc<Events>,
+    pub failures: Arc<Failures>,
     pub gossip: Arc<Gossip>,
     pub front: Arc<ArcSwap<Front>>,
     pub commands: Arc<CommandCheck>,

@@ -1,7 +1,7 @@
 //! Tells all nodes that an account has changed, and applies the change to this node's sessions and processes.
 
 use crate::backends::Backends;
-use crate::failures::{Attempt, Failure, FailureReason};
+use crate::failures::{Attempt, Failure, FailureReason, Failures};
 use crate::front::Front;
 use crate::sessions::Sessions;
 use arc_swap::ArcSwap;
@@ -31,6 +31,7 @@ pub struct AccountChanges {
     pub accounts: Arc<Accounts>,
     pub backends: Arc<Backends>,
     pub sessions: Arc<Sessions>,
+    pub failures: Arc<Failures>,
     pub front: Arc<ArcSwap<Front>>,
 }
 
@@ -101,7 +102,7 @@ impl Node for AccountChanges {
         let route = label.account_route().unwrap_or_default();
         let user = label.readable_caller_name().unwrap_or("a user");
         let cause = format!("The account of {user} at {route} has lapsed: {cause}");
-        Failure::new(FailureReason::NotConnected, cause).record(Attempt::default());
+        self.failures.record(&Failure::new(FailureReason::NotConnected, cause), Attempt::default());
     }
 
     fn scope(&self, route: RouteId) -> Option<Arc<AccountScope>> {

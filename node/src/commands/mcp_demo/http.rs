@@ -25,7 +25,7 @@ const BODY_LEN_MAX: usize = 4 * 1024 * 1024;
 const SESSIONS_MAX: usize = 10_000;
 
 pub(super) async fn serve(addr: SocketAddr) -> anyhow::Result<()> {
-    let listener = front::bind(addr, Limits::default(), None).await?;
+    let listener = front::bind(addr, Limits::default(), None, Arc::default()).await?;
     println!("ringway mcp-demo ready http://{}{PATH}", listener.addr);
     let server = Arc::new(DemoServer::default());
     let response = move |_, _, request| {

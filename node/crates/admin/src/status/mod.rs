@@ -28,7 +28,7 @@ use ringway_admin_api::{BackupStatus, FailedRequest, NodeList, Problem, Status, 
 use ringway_config::Route;
 use ringway_config::on_all_interfaces;
 use ringway_gateway::backends::quorum::SharedRoutes;
-use ringway_gateway::failures::{self, Streak};
+use ringway_gateway::failures::Streak;
 use ringway_metrics::ProblemLabels;
 use ringway_text::join_list;
 use serde::{Deserialize, Serialize};
@@ -67,7 +67,7 @@ async fn run_slow_checks(admin: &Admin) -> Problems {
 
 /// Adds what the node's components know.
 async fn complete(admin: &Admin, mut problems: Problems) -> NodeStatus {
-    let streaks = failures::streaks();
+    let streaks = admin.failures.streaks();
     nodes::check(admin, &membership::node_list(admin).await, &mut problems);
     if streaks.iter().all(|streak| streak.success_age_ms.is_none()) {
         nodes::check_unused_client_port(admin, &mut problems);

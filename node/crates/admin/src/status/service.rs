@@ -6,7 +6,7 @@ use crate::Admin;
 use proto::wire::{ReplicaReport, ReplicaState};
 use ringway_admin_api::FailureTotal;
 use ringway_config::{Route, ServedRoutes, ShadowedRoute, redacted};
-use ringway_gateway::failures::{self, FailureCount, FailureReason};
+use ringway_gateway::failures::{FailureCount, FailureReason};
 use ringway_os::Fault;
 
 pub(super) fn check(admin: &Admin, problems: &mut Problems) {
@@ -57,7 +57,7 @@ pub(super) fn check(admin: &Admin, problems: &mut Problems) {
         }
         // One user's wrong token can make a process exit.
         let depends_on_token = route.command().is_some_and(|command| command.account.is_some());
-        if !route.is_merged() && (!depends_on_token || failures::refuses_several_users(route.id)) {
+        if !route.is_merged() && (!depends_on_token || admin.failures.refuses_several_users(route.id)) {
             check_replicas(
                 admin,
                 &Vec::from_iter(replicas.iter().filter(|it| *it.route == route.path)),
@@ -67,7 +67,7 @@ pub(super) fn check(admin: &Admin, problems: &mut Problems) {
         }
     }
 
-    check_failures(&failures::last_minute(), front.routes(), problems);
+    check_failures(&admin.failures.last_minute(), front.routes(), problems);
 }
 
 fn check_replicas(admin: &Admin, replicas: &[&ReplicaReport], route: &Route, problems: &mut Problems) {

@@ -27,5 +27,5 @@ mod wrapped_ids;
 pub(crate) use proxy::Proxy;
 pub(crate) use requests::SessionToDelete;
 pub use ringway_upstream::RetiredUpstream;
-pub use routes::Backends;
+pub use routes::{Backends, BackendsParts};
 pub use upstreams::LateGateway;

@@ -6,6 +6,7 @@ use super::listing::replica_labels;
 use super::sidecar_work::SidecarWork;
 use super::upstream_session::{UpstreamSession, recorded_place};
 use super::upstreams::{LateGateway, Upstreams};
+use crate::failures::Failures;
 use crate::timers::OPEN_WORK_POLL;
 use arc_swap::ArcSwap;
 use hyper::header::HeaderValue;
@@ -56,24 +57,30 @@ struct Routes {
     backends: HashMap<RouteId, Arc<Backend>>,
 }
 
+/// The components that [`Backends`] is built from.
+pub struct BackendsParts {
+    pub cluster: Arc<Cluster>,
+    pub peers: Arc<Peers>,
+    pub metrics: Arc<Metrics>,
+    pub traces: Traces,
+    pub failures: Arc<Failures>,
+    pub host: Arc<Host>,
+    pub accounts: Arc<Accounts>,
+    pub member_gateway: LateGateway,
+}
+
 impl Backends {
-    pub fn new(
-        metrics: &Arc<Metrics>,
-        traces: Traces,
-        host: &Arc<Host>,
-        accounts: &Arc<Accounts>,
-        members: &LateGateway,
-        cluster: &Arc<Cluster>,
-        peers: &Arc<Peers>,
-    ) -> Arc<Self> {
+    pub fn new(parts: BackendsParts) -> Arc<Self> {
+        let BackendsParts { cluster, peers, metrics, traces, failures, host, accounts, member_gateway } =
+            parts;
         Arc::new(Self {
-            cluster: cluster.clone(),
-            peers: peers.clone(),
-            metrics: metrics.clone(),
+            cluster,
+            peers,
+            metrics,
             traces,
-            upstreams: Upstreams::new(host.clone(), accounts.clone(), members.clone()),
-            host: host.clone(),
-            accounts: accounts.clone(),
+            upstreams: Upstreams::new(host.clone(), accounts.clone(), member_gateway, failures),
+            host,
+            accounts,
             delete_permits: Semaphore::new(CONCURRENT_DELETES_MAX),
             sidecar_work: Arc::default(),
             routes: ArcSwap::default(),

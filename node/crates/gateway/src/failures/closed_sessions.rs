@@ -5,21 +5,28 @@ use lru::LruCache;
 use ringway_log::RequestContext;
 use ringway_runtime::MutexExt;
 use std::num::NonZeroUsize;
-use std::sync::{LazyLock, Mutex};
+use std::sync::Mutex;
 
 /// An entry is needed only until the session's server has stopped.
 const ENTRIES_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
 
-static CLOSED: LazyLock<Mutex<LruCache<String, ()>>> =
-    LazyLock::new(|| Mutex::new(LruCache::new(ENTRIES_MAX)));
+/// The short ids of the sessions that were closed last.
+pub(super) struct ClosedSessions(Mutex<LruCache<String, ()>>);
 
-/// Must precede the forwarding of a DELETE, since the pending requests may break before its response.
-pub(crate) fn insert(context: &RequestContext) {
-    if let Some(session) = context.session() {
-        CLOSED.locked().put(session, ());
+impl Default for ClosedSessions {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::new(ENTRIES_MAX)))
     }
 }
 
-pub(super) fn contains(context: &RequestContext) -> bool {
-    context.session().is_some_and(|session| CLOSED.locked().contains(&session))
+impl ClosedSessions {
+    pub(super) fn insert(&self, context: &RequestContext) {
+        if let Some(session) = context.session() {
+            self.0.locked().put(session, ());
+        }
+    }
+
+    pub(super) fn contains(&self, context: &RequestContext) -> bool {
+        context.session().is_some_and(|session| self.0.locked().contains(&session))
+    }
 }

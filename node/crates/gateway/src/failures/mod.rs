@@ -1,7 +1,7 @@
 //! Records the requests that fail at their entry node: a line in the log and its history, and a count for the list of
 //! problems. Neither has a request's arguments, or a server's own words, which may quote them.
 
-pub(crate) mod closed_sessions;
+mod closed_sessions;
 pub(crate) mod gist;
 mod parties;
 mod reason;
@@ -12,6 +12,7 @@ pub use reason::{Blame, FailureReason, remedy_for_status};
 pub use recent::FailureCount;
 pub use streaks::{Feature, KEPT_PER_CALLER_MAX, Place, Step, Streak, UserFailure};
 
+use closed_sessions::ClosedSessions;
 use hyper::StatusCode;
 use parties::Party;
 use proto::id::RouteId;
@@ -23,7 +24,7 @@ use ringway_os::clock;
 use ringway_runtime::MutexExt;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 use streaks::Streaks;
 use tokio::time::Instant;
@@ -31,9 +32,14 @@ use tokio::time::Instant;
 /// Length limit of a tool's name and of a cause, which clients and servers influence.
 const TEXT_LEN_MAX: usize = 400;
 
-/// A static like the log's history, since connections fail before they reach any component.
-static RECENT: Mutex<RecentFailures> = Mutex::new(RecentFailures::new());
-static STREAKS: LazyLock<Streaks> = LazyLock::new(Streaks::default);
+/// The failures at one node. Its listeners and its request path record them, and the list of problems reads them.
+#[derive(Default, derive_more::Debug)]
+#[debug("Failures")]
+pub struct Failures {
+    recent: Mutex<RecentFailures>,
+    streaks: Streaks,
+    closed_sessions: ClosedSessions,
+}
 
 /// Why a request has failed.
 #[derive(Clone, Debug, PartialEq)]
@@ -53,6 +59,101 @@ pub(crate) struct Attempt<'a> {
     pub(crate) method: Option<&'a str>,
     pub(crate) tool: Option<&'a str>,
     pub(crate) took: Duration,
+}
+
+impl Failures {
+    /// Records a failure of the current request.
+    #[cold]
+    pub(crate) fn record(&self, failure: &Failure, attempt: Attempt<'_>) {
+        let context = request_context::current().unwrap_or_default();
+        if failure.reason == FailureReason::UpstreamBroke && self.closed_sessions.contains(&context) {
+            let client_left = Failure { feature: failure.feature.clone(), ..Failure::client_left() };
+            return self.record(&client_left, attempt);
+        }
+
+        if failure.is_from_user || context.caller().is_some() {
+            self.add_to_streaks(failure, attempt, &context);
+        }
+
+        let route = context.route().map(|route| route.path.clone());
+        let is_logged = self.recent.locked().add(route, context.caller(), failure, Instant::now());
+        if is_logged {
+            let method = attempt.method;
+            let tool = attempt.tool.map(|tool| format!("{tool:.TEXT_LEN_MAX$}"));
+            let ms = attempt.took.as_millis() as u64;
+            tracing::info!(target: FAILURE, method, tool, reason = failure.reason.word(), cause = failure.cause, ms, "a request has failed");
+        }
+    }
+
+    fn add_to_streaks(&self, failure: &Failure, attempt: Attempt<'_>, context: &RequestContext) {
+        let is_refusal = matches!(failure.reason, FailureReason::Unauthorized | FailureReason::Forbidden);
+        let step = if is_refusal { Step::Enter } else { Step::of(attempt.method) };
+
+        let route = context.route();
+        let is_at_http_server =
+            route.as_ref().is_some_and(|route| route.upstreams.iter().any(|it| it.server().is_some()));
+        let user_failure = UserFailure {
+            caller: context.caller(),
+            replica: if is_at_http_server { context.upstream() } else { None },
+            reason: failure.reason.word().to_owned(),
+            cause: failure.cause.clone(),
+            status: failure.status.map(u16::from),
+            feature: failure.feature.clone(),
+            gist: failure.gist.clone(),
+            unix_ms: UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64,
+            took_ms: attempt.took.as_millis() as u64,
+            since_success_ms: None,
+        };
+        self.streaks.add_failure(route.map(|route| route.id), step, user_failure, clock::now());
+    }
+
+    /// Closes the failures that this success disproves. `context` is called only if a caller or a replica has any.
+    pub(crate) fn record_success(
+        &self,
+        route: RouteId,
+        step: Step,
+        feature: Option<&str>,
+        context: impl Fn() -> Option<Arc<RequestContext>>,
+    ) {
+        let place_of = |party| match party {
+            Party::Caller => context()?.caller().map(Place::Caller),
+            Party::Replica => context()?.upstream().map(Place::Replica),
+        };
+        self.streaks.add_success(route, step, feature, place_of, clock::now());
+    }
+
+    /// Records that a client ends its session. Must precede the forwarding of the DELETE, since the session's pending
+    /// requests may break before its response.
+    pub(crate) fn record_session_end(&self, context: &RequestContext) {
+        self.closed_sessions.insert(context);
+    }
+
+    pub fn streaks(&self) -> Vec<Streak> {
+        self.streaks.list(clock::now())
+    }
+
+    /// Returns whether a route's server has refused several users, and served none since. One user's token can't cause that.
+    pub fn refuses_several_users(&self, route: RouteId) -> bool {
+        let mut refused_callers = BTreeSet::new();
+        for streak in self.streaks() {
+            if streak.route != Some(route) || !matches!(streak.place, Place::Step(_)) {
+                continue;
+            }
+            for (_, failure) in streak.failures {
+                if failure.reason == FailureReason::ServerRefused.word()
+                    && let Some(caller) = failure.caller
+                {
+                    refused_callers.insert(caller);
+                }
+            }
+        }
+        refused_callers.len() > 1
+    }
+
+    /// Returns the last minute's failures.
+    pub fn last_minute(&self) -> Vec<FailureCount> {
+        self.recent.locked().list(Instant::now())
+    }
 }
 
 impl Failure {
@@ -162,43 +263,6 @@ impl Failure {
     pub(crate) fn without_user(self) -> Self {
         Self { is_from_user: false, ..self }
     }
-
-    /// Records this failure for the current request.
-    #[cold]
-    pub(crate) fn record(&self, attempt: Attempt<'_>) {
-        let context = request_context::current().unwrap_or_default();
-        if self.reason == FailureReason::UpstreamBroke && closed_sessions::contains(&context) {
-            return Self { feature: self.feature.clone(), ..Self::client_left() }.record(attempt);
-        }
-
-        let Attempt { method, tool, took } = attempt;
-        if self.is_from_user || context.caller().is_some() {
-            let is_refusal = matches!(self.reason, FailureReason::Unauthorized | FailureReason::Forbidden);
-            let step = if is_refusal { Step::Enter } else { Step::of(method) };
-            let is_at_http_server =
-                context.route().is_some_and(|route| route.upstreams.iter().any(|it| it.server().is_some()));
-            let failure = UserFailure {
-                caller: context.caller(),
-                replica: context.upstream().filter(|_| is_at_http_server),
-                reason: self.reason.word().to_owned(),
-                cause: self.cause.clone(),
-                status: self.status.map(u16::from),
-                feature: self.feature.clone(),
-                gist: self.gist.clone(),
-                unix_ms: UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64,
-                took_ms: took.as_millis() as u64,
-                since_success_ms: None,
-            };
-            STREAKS.add_failure(context.route().map(|route| route.id), step, failure, clock::now());
-        }
-
-        let route = context.route().map(|route| route.path.clone());
-        let is_logged = RECENT.locked().add(route, context.caller(), self, Instant::now());
-        if is_logged {
-            let (tool, ms) = (tool.map(|tool| format!("{tool:.TEXT_LEN_MAX$}")), took.as_millis() as u64);
-            tracing::info!(target: FAILURE, method, tool, reason = self.reason.word(), cause = self.cause, ms, "a request has failed");
-        }
-    }
 }
 
 impl From<GoneReason> for Failure {
@@ -209,36 +273,6 @@ impl From<GoneReason> for Failure {
             format!("Session not found: {why}"),
         )
     }
-}
-
-pub(crate) fn record_success(
-    route: RouteId,
-    step: Step,
-    feature: Option<&str>,
-    context: impl Fn() -> Option<Arc<RequestContext>>,
-) {
-    let place_of = |party| match party {
-        Party::Caller => context()?.caller().map(Place::Caller),
-        Party::Replica => context()?.upstream().map(Place::Replica),
-    };
-    STREAKS.add_success(route, step, feature, place_of, clock::now());
-}
-
-pub fn streaks() -> Vec<Streak> {
-    STREAKS.list(clock::now())
-}
-
-/// Returns whether a route's server has refused several users, and served none since. One user's token can't cause that.
-pub fn refuses_several_users(route: RouteId) -> bool {
-    let is_step = |streak: &Streak| streak.route == Some(route) && matches!(streak.place, Place::Step(_));
-    let failures = streaks().into_iter().filter(is_step).flat_map(|streak| streak.failures);
-    let refused = failures.filter(|(_, failure)| failure.reason == FailureReason::ServerRefused.word());
-    BTreeSet::from_iter(refused.filter_map(|(_, failure)| failure.caller)).len() > 1
-}
-
-/// Returns the last minute's failures at this node.
-pub fn last_minute() -> Vec<FailureCount> {
-    RECENT.locked().list(Instant::now())
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ const LINES_MAX: u32 = 30;
 /// Further callers share the limit of the anonymous ones.
 const CALLERS_MAX: usize = 1_000;
 
+#[derive(Default)]
 pub(super) struct RecentFailures(BTreeMap<(Option<String>, FailureReason), Tally>);
 
 #[derive(Default)]
@@ -40,10 +41,6 @@ pub struct FailureCount {
 }
 
 impl RecentFailures {
-    pub(super) const fn new() -> Self {
-        Self(BTreeMap::new())
-    }
-
     /// Counts a failure, and returns whether it gets a log line.
     pub(super) fn add(
         &mut self,
@@ -109,7 +106,7 @@ mod tests {
 
     #[test]
     fn failures_count_for_a_minute() {
-        let (mut recent, start) = (RecentFailures::new(), Instant::now());
+        let (mut recent, start) = (RecentFailures::default(), Instant::now());
         add(&mut recent, ANN, start);
         add(&mut recent, BOB, start + FAILURE_WINDOW / 2);
         let mut after = |halves| {
@@ -122,7 +119,7 @@ mod tests {
 
     #[test]
     fn one_callers_flood_is_counted_but_not_logged() {
-        let (mut recent, start) = (RecentFailures::new(), Instant::now());
+        let (mut recent, start) = (RecentFailures::default(), Instant::now());
         assert_eq!((0..1_000).filter(|_| add(&mut recent, ANN, start)).count(), LINES_MAX as usize);
         assert!(add(&mut recent, BOB, start) && !add(&mut recent, ANN, start + FAILURE_WINDOW / 2));
         assert_eq!(recent.list(start)[0].count, 1_002);

@@ -71,7 +71,7 @@ impl Front {
             (PagePart::ClientMetadata, &Method::GET) => Ok(page.client_metadata()),
             _ => return (errors::rejection(Rejection::Method("GET")), "bad_request"),
         };
-        (result.unwrap_or_else(|error| report(&page, &error)), "answered")
+        (result.unwrap_or_else(|error| self.report_page_error(&page, &error)), "answered")
     }
 
     async fn submit_form(
@@ -93,7 +93,7 @@ impl Front {
                 let key = read_token(form.require("key")?)?;
                 let caller = self.verify_key(page.route, key).await?;
                 let key = caller.identity.issuer.is_none().then(|| key.to_owned());
-                Ok(sign_in(page, &caller, key))
+                Ok(self.sign_in(page, &caller, key))
             }
             Some("sign-out") => Ok(page.remember(None)),
             _ => match self.find_visitor(page, headers).await? {
@@ -135,22 +135,23 @@ impl Front {
         let identity = known.identity.ok_or(PageError::Forbidden("The route has no users"))?;
         Ok(VerifiedCaller { principal: known.caller.principal(), identity })
     }
-}
 
-pub(super) fn sign_in(page: &Page<'_>, caller: &VerifiedCaller, key: Option<String>) -> Response {
-    match page.admit(caller, key) {
-        Ok(visitor) => page.remember(Some(&visitor)),
-        Err(why) => report(page, &PageError::Forbidden(why)),
+    pub(super) fn sign_in(&self, page: &Page<'_>, caller: &VerifiedCaller, key: Option<String>) -> Response {
+        match page.admit(caller, key) {
+            Ok(visitor) => page.remember(Some(&visitor)),
+            Err(why) => self.report_page_error(page, &PageError::Forbidden(why)),
+        }
     }
-}
 
-fn report(page: &Page<'_>, error: &PageError) -> Response {
-    let reason = match error {
-        PageError::Request(_) | PageError::Declined(_) => FailureReason::InvalidRequest,
-        PageError::Forbidden(_) => FailureReason::Forbidden,
-        PageError::Vendor(_) => FailureReason::ConnectFailed,
-        PageError::State(_) => FailureReason::StateUnavailable,
-    };
-    Failure::new(reason, format!("On the page of accounts: {error}")).record(Attempt::default());
-    page.show_error(error)
+    fn report_page_error(&self, page: &Page<'_>, error: &PageError) -> Response {
+        let reason = match error {
+            PageError::Request(_) | PageError::Declined(_) => FailureReason::InvalidRequest,
+            PageError::Forbidden(_) => FailureReason::Forbidden,
+            PageError::Vendor(_) => FailureReason::ConnectFailed,
+            PageError::State(_) => FailureReason::StateUnavailable,
+        };
+        let failure = Failure::new(reason, format!("On the page of accounts: {error}"));
+        self.failures.record(&failure, Attempt::default());
+        page.show_error(error)
+    }
 }

@@ -6,7 +6,7 @@ mod outcomes;
 
 pub(super) use audit::RequestAudit;
 
-use crate::failures::{self, Attempt, Failure, FailureReason, Step};
+use crate::failures::{Attempt, Failure, FailureReason, Failures, Step};
 use crate::front::state::OpenStreamGuard;
 use bytes::Bytes;
 use hyper::StatusCode;
@@ -21,10 +21,18 @@ use ringway_metrics::{CallOutcome, Metrics};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+/// Where calls are reported. A tracker outlives its request, and with this it clones one `Arc` instead of two.
+#[derive(Debug)]
+pub(super) struct CallSinks {
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) failures: Arc<Failures>,
+}
+
 /// The calls of one request, reported to metrics and the audit trail on drop.
 pub(super) struct CallTracker {
-    /// `None` for a caller that was not authenticated.
-    metrics: Option<Arc<Metrics>>,
+    sinks: Arc<CallSinks>,
+    /// Whether the metrics count the calls.
+    is_counted: bool,
     audit: Option<Box<RequestAudit>>,
     route: Arc<Route>,
     /// A streamed response outlives the request's task.
@@ -40,7 +48,7 @@ pub(super) struct CallTracker {
 
 impl CallTracker {
     pub(super) fn new(
-        metrics: Option<Arc<Metrics>>,
+        sinks: Arc<CallSinks>,
         audit: Option<Box<RequestAudit>>,
         route: &Arc<Route>,
         parsed: ParsedCalls,
@@ -48,7 +56,8 @@ impl CallTracker {
     ) -> Self {
         let outcomes = Outcomes::new(parsed);
         Self {
-            metrics,
+            sinks,
+            is_counted: true,
             audit,
             route: route.clone(),
             context: request_context::current(),
@@ -58,6 +67,12 @@ impl CallTracker {
             is_event_stream: false,
             open: None,
         }
+    }
+
+    /// Leaves the calls out of the metrics, for a caller that was not authenticated.
+    pub(super) fn uncounted(mut self) -> Self {
+        self.is_counted = false;
+        self
     }
 
     pub(super) fn tools(&self) -> impl Iterator<Item = &str> {
@@ -153,9 +168,10 @@ impl Stage for CallTracker {
 
 impl Drop for CallTracker {
     fn drop(&mut self) {
+        let CallSinks { metrics, failures } = &*self.sinks;
         let took = self.took.unwrap_or_else(|| self.began.elapsed());
         for (call, outcome) in self.outcomes.calls_to_report() {
-            if let (Some(metrics), CallKind::Tool) = (&self.metrics, call.parsed.kind) {
+            if self.is_counted && call.parsed.kind == CallKind::Tool {
                 metrics.tool_calls.count(&self.route.path, &call.parsed.name, outcome, took);
             }
             let (step, feature) = if call.parsed.kind == CallKind::Tool {
@@ -173,14 +189,14 @@ impl Drop for CallTracker {
                 }
             });
             if failure.is_none() && outcome != CallOutcome::Unread {
-                failures::record_success(self.route.id, step, Some(feature), || self.context.clone());
+                failures.record_success(self.route.id, step, Some(feature), || self.context.clone());
             }
             if let Some((failure, context)) = failure.as_ref().zip(self.context.as_ref()) {
                 // A resource's URI counts as an argument, and a task's id as a credential.
                 let tool = matches!(call.parsed.kind, CallKind::Tool | CallKind::Prompt)
                     .then_some(&*call.parsed.name);
                 context.enter(|| {
-                    failure.record(Attempt { method: Some(call.parsed.kind.method()), tool, took })
+                    failures.record(failure, Attempt { method: Some(call.parsed.kind.method()), tool, took })
                 });
             }
             if let Some(audit) = &self.audit {

@@ -1,6 +1,5 @@
 //! Serves the endpoints of the [login proxy](ringway_auth::login).
 
-use super::accounts::sign_in;
 use super::request::body::read_body;
 use super::request::rejection::Rejection;
 use super::request::request_origin;
@@ -90,7 +89,8 @@ impl Front {
         let query = LoginForm::parse(if step == LoginStep::Callback { &input } else { &[] });
         if let Some(own) = proxy.find_own_login(&query) {
             let signed_in = proxy.finish_own_login(&own, &query, headers).await;
-            let response = signed_in.map(|caller| sign_in(&self.accounts_page(route, called), &caller, None));
+            let response =
+                signed_in.map(|caller| self.sign_in(&self.accounts_page(route, called), &caller, None));
             return (self.show_own_step(route, response), "answered");
         }
         let error = match proxy.serve(step, headers, &input).await {
@@ -168,7 +168,7 @@ impl Front {
             FailureReason::LoginFailed
         };
         ringway_log::request_context::set_route(route);
-        Failure::new(reason, failure).record(Attempt::default());
+        self.failures.record(&Failure::new(reason, failure), Attempt::default());
         let labels = ErrorLabels { route: route.path.clone(), reason: failure.reason() };
         self.metrics.login_errors.get_or_create(&labels).inc();
     }

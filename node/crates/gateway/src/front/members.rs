@@ -146,7 +146,7 @@ impl Gateway for MemberGateway {
                 FailureReason::ListSlow,
                 format!("A list of {route} lacks this server: {detail}"),
             );
-            Arc::new(context).enter(|| failure.record(Attempt::default()));
+            Arc::new(context).enter(|| self.front.load().failures.record(&failure, Attempt::default()));
         }
         if event == MemberEvent::Opened {
             tracing::debug!(route, member, "member opened");
@@ -167,6 +167,7 @@ impl Front {
 
     async fn serve_member(self: Arc<Self>, index: Option<usize>, request: MemberRequest) -> Response {
         let mut record = RequestRecord {
+            failures: &self.failures,
             route_index: index,
             client_ip: request.address,
             started: Instant::now(),

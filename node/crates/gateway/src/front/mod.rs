@@ -107,6 +107,7 @@ impl Front {
             checks_origin && !request::origin::is_allowed(&request, &self.allowed_origins, guard.is_tls());
         let origin = request.headers.get_owned(name::ORIGIN).filter(|_| checks_origin && !is_foreign);
         let mut record = RequestRecord {
+            failures: &self.failures,
             route_index: index,
             client_ip,
             started,

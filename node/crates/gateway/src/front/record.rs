@@ -1,7 +1,7 @@
 //! Information about a request that the last response stages need.
 
 use super::calls::CallTracker;
-use crate::failures::{Attempt, Failure};
+use crate::failures::{Attempt, Failure, Failures};
 use hyper::header::HeaderValue;
 use hyper::http::uri::PathAndQuery;
 use hyper::{Method, Version};
@@ -10,7 +10,8 @@ use ringway_traces::Span;
 use std::net::IpAddr;
 use std::time::Instant;
 
-pub(super) struct RequestRecord {
+pub(super) struct RequestRecord<'a> {
+    pub(super) failures: &'a Failures,
     pub(super) route_index: Option<usize>,
     pub(super) client_ip: Option<IpAddr>,
     pub(super) started: Instant,
@@ -34,7 +35,7 @@ pub(super) struct RequestRecord {
     pub(super) calls: Option<CallTracker>,
 }
 
-impl RequestRecord {
+impl RequestRecord<'_> {
     /// Returns whether a client still waits for its session or its tools.
     pub(super) fn blocks_client(&self) -> bool {
         self.is_awaited && matches!(self.rpc_method, Some(mcp::Method::Initialize | mcp::Method::ListTools))
@@ -42,11 +43,12 @@ impl RequestRecord {
 }
 
 /// Records a client that gives up. A call's tracker does so by itself.
-impl Drop for RequestRecord {
+impl Drop for RequestRecord<'_> {
     fn drop(&mut self) {
         if self.blocks_client() {
             let method = self.rpc_method.map(mcp::Method::name);
-            Failure::client_left().record(Attempt { method, tool: None, took: self.started.elapsed() });
+            let attempt = Attempt { method, tool: None, took: self.started.elapsed() };
+            self.failures.record(&Failure::client_left(), attempt);
         }
     }
 }

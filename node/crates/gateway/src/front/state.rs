@@ -1,5 +1,6 @@
 //! State shared by all client requests.
 
+use super::calls::CallSinks;
 use super::http_sse::replies::ReplyTracker;
 use super::last_edit::LastEdit;
 use super::request::users::UserAddresses;
@@ -7,6 +8,7 @@ use super::request_queue::RequestQueue;
 use crate::authenticator::Authenticator;
 use crate::backends::LateGateway;
 use crate::drain_signal::DrainSignal;
+use crate::failures::Failures;
 use crate::front::request::host::AllowedHosts;
 use crate::late_refusals::LateRefusals;
 use crate::router::Router;
@@ -41,6 +43,8 @@ pub struct Front {
     pub(super) allowed_origins: Vec<String>,
     pub(super) audit: Option<AuditTrail>,
     pub(super) metrics: Arc<Metrics>,
+    pub(super) failures: Arc<Failures>,
+    pub(super) call_sinks: Arc<CallSinks>,
     pub(super) traces: Traces,
     pub(super) requests: Arc<RequestCounters>,
     pub(super) drain_signal: Arc<DrainSignal>,
@@ -64,6 +68,7 @@ pub struct FrontParts {
     pub latest_auth: LatestAuth,
     pub audit: Option<AuditTrail>,
     pub metrics: Arc<Metrics>,
+    pub failures: Arc<Failures>,
     pub traces: Traces,
     pub drain_signal: Arc<DrainSignal>,
     pub background_tasks: TaskTracker,
@@ -78,6 +83,10 @@ impl Front {
             queue: Arc::default(),
             via: Arc::new(via(&parts.cluster)),
             requests: request_counters(&parts.metrics, &parts.routes),
+            call_sinks: Arc::new(CallSinks {
+                metrics: parts.metrics.clone(),
+                failures: parts.failures.clone(),
+            }),
             latest_routes: watch::Sender::new(parts.routes.clone()),
             hosts: AllowedHosts::new(listen, config.allowed_hosts.clone()),
             allowed_origins: config.allowed_origins.clone(),
@@ -89,6 +98,7 @@ impl Front {
             latest_auth: parts.latest_auth,
             audit: parts.audit,
             metrics: parts.metrics,
+            failures: parts.failures,
             traces: parts.traces,
             drain_signal: parts.drain_signal,
             background_tasks: parts.background_tasks,

@@ -12,7 +12,7 @@
 //! through [`Upstreams::send_with_account`].
 
 use super::Upstreams;
-use crate::failures::{self, Attempt, Failure, FailureReason};
+use crate::failures::{Attempt, Failure, FailureReason};
 use bytes::Bytes;
 use hyper::header::HeaderValue;
 use hyper::{Method, StatusCode};
@@ -196,13 +196,13 @@ impl Upstreams {
             FailureReason::ServerRefused,
             "The server has exited at its start, with the user's token",
         );
-        failure.record(Attempt { took: began.elapsed(), ..Attempt::default() });
+        self.failures.record(&failure, Attempt { took: began.elapsed(), ..Attempt::default() });
         Ok(BridgedStart::Blocked(self.explain_refusal(route)))
     }
 
     /// Decides whether a refusal is blamed on the user's token. A process also exits if it is broken, but then for everyone.
     fn explain_refusal(&self, route: &Route) -> Obstacle {
-        if route.command().is_some() && failures::refuses_several_users(route.id) {
+        if route.command().is_some() && self.failures.refuses_several_users(route.id) {
             Obstacle::Broken
         } else {
             Obstacle::Refused

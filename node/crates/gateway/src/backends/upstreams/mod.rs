@@ -6,6 +6,7 @@ mod translated;
 
 use super::Backends;
 use super::upstream_session::UpstreamSession;
+use crate::failures::Failures;
 use crate::timers::HTTP_START_TIMEOUT;
 use hyper::Method;
 use hyper::header::HeaderValue;
@@ -47,6 +48,7 @@ pub(crate) struct Upstreams {
     pub(super) callers: CallerServers,
     pub(super) host: Arc<Host>,
     gateway: LateGateway,
+    failures: Arc<Failures>,
 }
 
 /// Keeps a bridged session alive, and ends it on drop.
@@ -69,13 +71,19 @@ impl Drop for BridgedSessionGuard {
 }
 
 impl Upstreams {
-    pub(crate) fn new(host: Arc<Host>, accounts: Arc<Accounts>, gateway: LateGateway) -> Arc<Self> {
+    pub(crate) fn new(
+        host: Arc<Host>,
+        accounts: Arc<Accounts>,
+        gateway: LateGateway,
+        failures: Arc<Failures>,
+    ) -> Arc<Self> {
         let upstreams = Arc::new(Self {
             bridges: Arc::default(),
             accounts,
             callers: CallerServers::default(),
             host,
             gateway,
+            failures,
         });
         upstreams.host.permits().register(&upstreams);
         upstreams

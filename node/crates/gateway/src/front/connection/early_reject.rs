@@ -3,7 +3,7 @@
 
 use super::proxy_protocol;
 use super::table::LimitReached;
-use crate::failures::{Attempt, Failure, FailureReason};
+use crate::failures::{Attempt, Failure, FailureReason, Failures};
 use crate::timers::REJECT_TIMEOUT;
 use hyper::StatusCode;
 use hyper::header::{self, HeaderValue};
@@ -35,9 +35,13 @@ impl EarlyReject {
         Self::NotTls { is_mcp_client: String::from_utf8_lossy(&head).contains("text/event-stream") }
     }
 
-    /// Writes the rejection directly to a connection that no HTTP server is driving.
-    pub(in crate::front) async fn send(self, mut stream: impl AsyncRead + AsyncWrite + Unpin) {
-        self.record();
+    /// Records the rejection, and writes it directly to a connection that no HTTP server is driving.
+    pub(in crate::front) async fn send(
+        self,
+        mut stream: impl AsyncRead + AsyncWrite + Unpin,
+        failures: &Failures,
+    ) {
+        self.record(failures);
         let sending = async {
             let (status, text) = self.status_and_text();
             let code = status.as_str();
@@ -56,9 +60,8 @@ impl EarlyReject {
         }
     }
 
-    /// Returns the rejection as an HTTP response.
+    /// Returns the rejection as an HTTP response. The caller must also [record](Self::record) it.
     pub(in crate::front) fn to_response(self) -> Response {
-        self.record();
         let (status, text) = self.status_and_text();
         let mut response = Response::new(full(text));
         *response.status_mut() = status;
@@ -71,19 +74,21 @@ impl EarlyReject {
         response
     }
 
-    fn record(self) {
+    pub(in crate::front) fn record(self, failures: &Failures) {
         let reason = match self {
             Self::Full(_) => FailureReason::Overloaded,
             Self::NotTls { is_mcp_client: true } => FailureReason::NoRoute,
             Self::NotTls { is_mcp_client: false } => FailureReason::InvalidRequest,
-            Self::ProxyHeader(from) => return Failure::proxy_refused(from).record(Attempt::default()),
+            Self::ProxyHeader(from) => {
+                return failures.record(&Failure::proxy_refused(from), Attempt::default());
+            }
             Self::SlowHead => return,
         };
         let mut failure = Failure::new(reason, self.status_and_text().1.trim_end());
         if matches!(self, Self::NotTls { is_mcp_client: true }) {
             failure.attribute_to_user();
         }
-        failure.record(Attempt::default());
+        failures.record(&failure, Attempt::default());
     }
 
     /// Returns whether the client should retry soon.

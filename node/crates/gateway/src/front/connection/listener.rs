@@ -5,7 +5,7 @@ use super::accept_queue::{AcceptQueue, BACKLOG};
 use super::proxy_protocol::{self, ProxySenders};
 use super::server::Server;
 use super::table::{ConnectionPermit, ConnectionTable, RequestGuard};
-use crate::failures::{Attempt, Failure, FailureReason};
+use crate::failures::{Attempt, Failure, FailureReason, Failures};
 use crate::timers::{ACCEPT_GRACE, ACCEPT_RETRY, TCP_PROBE_AFTER, TCP_PROBE_EVERY};
 use ringway_config::Limits;
 use ringway_http::request::Request;
@@ -30,6 +30,7 @@ pub struct Listener {
     port: Port,
     table: Arc<ConnectionTable>,
     tls: Option<ServerTls>,
+    failures: Arc<Failures>,
     pub addr: SocketAddr,
     pub proxy_senders: Arc<ProxySenders>,
     /// Counts accepted connections.
@@ -46,7 +47,12 @@ enum Port {
     Closed,
 }
 
-pub async fn bind(address: SocketAddr, limits: Limits, tls: Option<ServerTls>) -> io::Result<Listener> {
+pub async fn bind(
+    address: SocketAddr,
+    limits: Limits,
+    tls: Option<ServerTls>,
+    failures: Arc<Failures>,
+) -> io::Result<Listener> {
     let listener = bound_socket(address)?.listen(BACKLOG)?;
     let addr = listener.local_addr()?;
     let table = ConnectionTable::new(limits);
@@ -54,6 +60,7 @@ pub async fn bind(address: SocketAddr, limits: Limits, tls: Option<ServerTls>) -
         port: Port::Open(listener),
         table,
         tls,
+        failures,
         addr,
         proxy_senders: Arc::default(),
         accepted: Counter::default(),
@@ -131,7 +138,13 @@ impl Listener {
         let tasks = TaskTracker::new();
         let table = &self.table;
         let least_loaded = CoreBalancer::new(Prefer::Last);
-        let server = Arc::new(Server::new(handler, table.clone(), self.tls.clone(), tasks.clone()));
+        let server = Arc::new(Server::new(
+            handler,
+            table.clone(),
+            self.tls.clone(),
+            self.failures.clone(),
+            tasks.clone(),
+        ));
         let keepalive =
             TcpKeepalive::new().with_time(TCP_PROBE_AFTER).with_interval(TCP_PROBE_EVERY).with_retries(3);
         let mut has_stopped = false;
@@ -155,8 +168,8 @@ impl Listener {
                 Err(error) => {
                     // Probably out of file descriptors, which may be freed shortly.
                     tracing::warn!(%error, "can't accept a connection");
-                    Failure::new(FailureReason::Overloaded, format!("Can't accept a connection: {error}"))
-                        .record(Attempt::default());
+                    let cause = format!("Can't accept a connection: {error}");
+                    self.failures.record(&Failure::new(FailureReason::Overloaded, cause), Attempt::default());
                     table.shed_connection();
                     tokio::time::sleep(ACCEPT_RETRY).await;
                     continue;
@@ -212,7 +225,7 @@ async fn serve_proxy<F, Fut>(
         let deadline = awake::Instant::now() + table.limits().header_time_max;
         tokio::select! {
             biased;
-            client = proxy_protocol::read_client(&mut stream, proxy) => client.ok(),
+            client = proxy_protocol::read_client(&mut stream, proxy, &server.failures) => client.ok(),
             () = proxy_permit.must_close() => None,
             () = awake::sleep_until(deadline) => None,
             () = server.handshake_grace_over() => None,
@@ -236,7 +249,7 @@ mod tests {
 
     /// Reads an HTTP/1.0 response of unknown length, whose body ends with `error` or else cleanly.
     async fn read_http_1_0(error: Option<BodyError>) -> io::Result<String> {
-        let listener = bind(([127, 0, 0, 1], 0).into(), limits(10, None), None).await?;
+        let listener = bind(([127, 0, 0, 1], 0).into(), limits(10, None), None, Arc::default()).await?;
         let mut client = TcpStream::connect(listener.addr).await?;
         let respond = move |_, _, _| async move {
             Response::new(with_prefix("start".into(), poll_body(move |_| Poll::Ready(error.map(Err)))))
@@ -251,7 +264,9 @@ mod tests {
     #[tokio::test]
     async fn http_1_0_upstream_does_not_change_version_or_framing() {
         for (error, is_complete) in [(None, true), (Some(BodyError::Upstream), false)] {
-            let listener = bind(([127, 0, 0, 1], 0).into(), limits(10, None), None).await.expect("a port");
+            let listener = bind(([127, 0, 0, 1], 0).into(), limits(10, None), None, Arc::default())
+                .await
+                .expect("a port");
             let mut client = TcpStream::connect(listener.addr).await.expect("a listening port");
             let respond = move |_, _, _| async move {
                 let mut has_paused = false;
@@ -281,7 +296,8 @@ mod tests {
 
     #[tokio::test]
     async fn stop_between_batches_still_accepts_queued_connections() {
-        let mut listener = bind(([127, 0, 0, 1], 0).into(), limits(200, None), None).await.expect("a port");
+        let mut listener =
+            bind(([127, 0, 0, 1], 0).into(), limits(200, None), None, Arc::default()).await.expect("a port");
         let connect = |_| std::net::TcpStream::connect(listener.addr).expect("a listening port");
         let _clients: Vec<_> = (0..100).map(connect).collect();
         let accepted = listener.accepted.clone();
@@ -292,7 +308,8 @@ mod tests {
 
     #[tokio::test]
     async fn served_client_frees_an_accept_slot() {
-        let listener = bind(([127, 0, 0, 1], 0).into(), limits(10, None), None).await.expect("a port");
+        let listener =
+            bind(([127, 0, 0, 1], 0).into(), limits(10, None), None, Arc::default()).await.expect("a port");
         let (addr, table) = (listener.addr, listener.table());
         tokio::spawn(listener.run(|_, _, _| async { Response::new(full("")) }, CancellationToken::new()));
         // The fast path, and hyper.

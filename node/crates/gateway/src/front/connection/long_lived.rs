@@ -241,7 +241,8 @@ mod tests {
     #[tokio::test]
     async fn long_lived_response_closes_its_connection() {
         let limits = crate::front::connection::table::tests::limits(10, None);
-        let listener = bind(([127, 0, 0, 1], 0).into(), limits, None).await.expect("a free port");
+        let listener =
+            bind(([127, 0, 0, 1], 0).into(), limits, None, Default::default()).await.expect("a free port");
         let addr = listener.addr;
         let response = |_, _: RequestGuard, _: Request| {
             let mut response = Response::new(full("."));

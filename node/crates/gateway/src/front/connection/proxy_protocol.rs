@@ -3,7 +3,7 @@
 //! The header is optional, so that nodes and balancers can be changed one at a time. That gives a trusted proxy no new
 //! power, since it may already name any client in `X-Forwarded-For`.
 
-use crate::failures::{Attempt, Failure, FailureReason};
+use crate::failures::{Attempt, Failure, FailureReason, Failures};
 use crate::timers::PROXY_HEADER_POLL;
 use arc_swap::ArcSwap;
 use ipnet::IpNet;
@@ -56,7 +56,11 @@ pub(super) fn has_signature(bytes: &[u8]) -> bool {
 
 /// Removes the header from a connection of `proxy`, and returns the client's address. That is the proxy's own, unless the
 /// header names another.
-pub(super) async fn read_client(stream: &mut TcpStream, proxy: IpAddr) -> io::Result<IpAddr> {
+pub(super) async fn read_client(
+    stream: &mut TcpStream,
+    proxy: IpAddr,
+    failures: &Failures,
+) -> io::Result<IpAddr> {
     let mut buffer = vec![0; HEADER_LEN_MAX];
     loop {
         // Peeking leaves what follows the header to TLS or HTTP.
@@ -75,7 +79,7 @@ pub(super) async fn read_client(stream: &mut TcpStream, proxy: IpAddr) -> io::Re
             Opening::Incomplete => tokio::time::sleep(PROXY_HEADER_POLL).await,
             Opening::Invalid => {
                 let cause = format!("{proxy} has sent an invalid header of the PROXY protocol");
-                Failure::new(FailureReason::InvalidRequest, &cause).record(Attempt::default());
+                failures.record(&Failure::new(FailureReason::InvalidRequest, &cause), Attempt::default());
                 return Err(io::Error::other(cause));
             }
         }

@@ -8,7 +8,7 @@ use super::partial_head::HeadTracker;
 use super::socket::{SendTimeoutStream, Socket};
 use super::table::{ConnectionHandle, ConnectionPermit, ConnectionTable, RequestGuard};
 use super::{CloseUnanswered, fast_path, http_2, long_lived, proxy_protocol};
-use crate::failures::{Attempt, Failure, FailureReason};
+use crate::failures::{Attempt, Failure, FailureReason, Failures};
 use crate::timers::{PARTIAL_REQUEST_TIMEOUT, PORT_CLOSE_GRACE};
 use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
@@ -50,6 +50,7 @@ pub(super) struct Server<F> {
     handler: F,
     pub(super) table: Arc<ConnectionTable>,
     tls: Option<ServerTls>,
+    pub(super) failures: Arc<Failures>,
     handshakes: HandshakeQueue,
     stop: CancellationToken,
     /// Tells connections to close after their requests in flight.
@@ -69,6 +70,7 @@ where
         handler: F,
         table: Arc<ConnectionTable>,
         tls: Option<ServerTls>,
+        failures: Arc<Failures>,
         tasks: TaskTracker,
     ) -> Self {
         let (handshakes, stop, closing, closing_since) = Default::default();
@@ -77,6 +79,7 @@ where
             handler,
             table,
             tls,
+            failures,
             handshakes,
             stop,
             closing,
@@ -132,7 +135,7 @@ where
             Some(tls) => {
                 let handshake = tokio::select! {
                     biased;
-                    handshake = out_of_line(|| tls_handshake(tls, &self.handshakes, timed_stream, from)) => handshake,
+                    handshake = out_of_line(|| tls_handshake(tls, &self.handshakes, timed_stream, from, &self.failures)) => handshake,
                     () = &mut evicted => return,
                     () = &mut header_timer => return,
                     () = self.handshake_grace_over() => return,
@@ -163,7 +166,7 @@ where
         };
         let (read, since) = match exit {
             Some(FastPathExit::Hyper { read, .. }) if proxy_protocol::has_signature(&read) => {
-                return out_of_line(|| handle.close_after(EarlyReject::ProxyHeader(from).send(socket))).await;
+                return out_of_line(|| self.reject(socket, EarlyReject::ProxyHeader(from), &handle)).await;
             }
             Some(FastPathExit::Hyper { read, since }) => (read, since),
             Some(FastPathExit::Closed) => return,
@@ -172,7 +175,7 @@ where
                 return drop(self.tasks.spawn(long_lived::serve(socket, response)));
             }
             None if socket.speaks_http_1() => {
-                return out_of_line(|| handle.close_after(EarlyReject::SlowHead.send(socket))).await;
+                return out_of_line(|| self.reject(socket, EarlyReject::SlowHead, &handle)).await;
             }
             None => return,
         };
@@ -221,7 +224,7 @@ where
         match (response, rejection) {
             (Some(response), _) => drop(self.tasks.spawn(long_lived::serve(socket, response))),
             (None, Some(rejection)) if socket.speaks_http_1() && !socket.is_write_blocked() => {
-                out_of_line(|| handle.close_after(rejection.send(socket))).await
+                out_of_line(|| self.reject(socket, rejection, handle)).await
             }
             (None, Some(_)) => {}
             // The last response may have been sent before its request was fully read.
@@ -232,6 +235,21 @@ where
                 }
             }
         }
+    }
+
+    /// Sends a rejection, and closes the connection.
+    async fn reject(&self, socket: Socket, rejection: EarlyReject, handle: &ConnectionHandle) {
+        handle.close_after(rejection.send(socket, &self.failures)).await;
+    }
+
+    /// Protects a request's connection from eviction. Fails if the connection has lost its slot already.
+    fn mark_complete(&self, guard: &RequestGuard) -> Result<(), EarlyReject> {
+        if let Err(limit) = guard.mark_complete() {
+            let rejection = EarlyReject::Full(limit);
+            rejection.record(&self.failures);
+            return Err(rejection);
+        }
+        Ok(())
     }
 
     /// Serves requests on the fast path until one needs hyper.
@@ -252,9 +270,9 @@ where
         });
 
         let handler = |guard: RequestGuard, request| async move {
-            match guard.mark_complete() {
+            match self.mark_complete(&guard) {
                 Ok(()) => (self.handler)(from, guard, request).await,
-                Err(limit) => EarlyReject::Full(limit).to_response(),
+                Err(rejection) => rejection.to_response(),
             }
         };
         fast_path::serve(socket, handle, handler, read_timeout, PollOnWake::new(shutdown)).await
@@ -290,12 +308,12 @@ where
         request: Request,
     ) -> impl Future<Output = Response> + use<F, Fut> {
         // If a body follows, the code that reads it calls `mark_complete`.
-        let admitted = if request.body.is_end_stream() { guard.mark_complete() } else { Ok(()) };
+        let admitted = if request.body.is_end_stream() { self.mark_complete(guard) } else { Ok(()) };
         let handling = admitted.map(|()| (self.handler)(from, guard.clone(), request));
         async move {
             match handling {
                 Ok(handling) => handling.await,
-                Err(limit) => EarlyReject::Full(limit).to_response(),
+                Err(rejection) => rejection.to_response(),
             }
         }
     }
@@ -419,10 +437,11 @@ async fn tls_handshake(
     queue: &HandshakeQueue,
     mut timed_stream: SendTimeoutStream,
     from: IpAddr,
+    failures: &Failures,
 ) -> io::Result<server::TlsStream<SendTimeoutStream>> {
     if timed_stream.first_byte().await? != server::HANDSHAKE_FIRST_BYTE {
         let rejection = EarlyReject::not_tls(&mut timed_stream, from).await;
-        rejection.send(&mut timed_stream).await;
+        rejection.send(&mut timed_stream, failures).await;
         return Err(io::Error::other("it does not speak TLS"));
     }
     queue.wait_for_turn().await;
@@ -433,7 +452,7 @@ async fn tls_handshake(
         let mut failure =
             Failure::new(FailureReason::TlsRefused, format!("The client ended the TLS handshake: {error}"));
         failure.attribute_to_user();
-        failure.record(Attempt::default());
+        failures.record(&failure, Attempt::default());
     }
     accepted
 }

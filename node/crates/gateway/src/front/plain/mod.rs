@@ -84,7 +84,7 @@ impl Front {
         from: IpAddr,
         request: Request,
         guard: &RequestGuard,
-        record: &mut RequestRecord,
+        record: &mut RequestRecord<'_>,
     ) -> (Response, &'static str) {
         let format = ErrorFormat::of(Some(route));
         let reject = |rejection| {

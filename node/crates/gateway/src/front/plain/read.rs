@@ -43,7 +43,7 @@ impl Front {
         from: IpAddr,
         mut request: Request,
         guard: &RequestGuard,
-        record: &mut RequestRecord,
+        record: &mut RequestRecord<'_>,
     ) -> Result<PlainRequest, Rejection> {
         self.check_plain_head(route, &request)?;
         let authenticated = match self.authenticate(route, guard, &request).await {
@@ -72,7 +72,7 @@ impl Front {
             headers.insert(name::TE, HeaderValue::from_static("trailers"));
         }
         self.apply_edition(route, version, &mut headers, guard);
-        guard.mark_complete().map_err(Rejection::ConnectionLimit)?; // the body is streamed
+        self.mark_complete(guard)?; // the body is streamed
 
         let target = uri.path_and_query().map_or("/", |target| target.as_str()).to_owned();
         let caller = authenticated.caller;

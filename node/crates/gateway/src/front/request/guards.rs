@@ -5,7 +5,6 @@ use super::ambiguity;
 use super::read::SessionlessPolicy::Forward;
 use super::read::{ParsedRequest, SessionlessPolicy};
 use super::rejection::Rejection;
-use crate::failures::closed_sessions;
 use crate::front::calls::{CallTracker, RequestAudit};
 use crate::front::record::RequestRecord;
 use crate::front::state::Front;
@@ -50,7 +49,7 @@ impl Front {
         &self,
         incoming: Incoming<'_>,
         counted_as: impl FnOnce(&Headers) -> Principal,
-        record: &mut RequestRecord,
+        record: &mut RequestRecord<'_>,
     ) -> Result<ParsedRequest, Rejection> {
         let Incoming { route, via, endpoint, target, mut headers, body, caller, identity, api_key } =
             incoming;
@@ -78,8 +77,7 @@ impl Front {
             let audit = self.audit.as_ref().map(|trail| {
                 RequestAudit::new(trail, identity.clone(), &headers, &body, route, &intent.calls).via(via)
             });
-            *tracker =
-                Some(CallTracker::new(Some(self.metrics.clone()), audit, route, intent.calls, *started));
+            *tracker = Some(CallTracker::new(self.call_sinks.clone(), audit, route, intent.calls, *started));
         }
 
         if let Some(Err(ambiguity)) = ambiguity_check {
@@ -113,7 +111,7 @@ impl Front {
             && matches!(affinity, Affinity::Session(_))
             && let Some(context) = request_context::current()
         {
-            closed_sessions::insert(&context);
+            self.failures.record_session_end(&context);
         }
 
         // GET and DELETE are idempotent.

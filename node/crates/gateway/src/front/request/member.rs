@@ -23,7 +23,7 @@ impl Front {
     pub(in crate::front) async fn read_member_request(
         &self,
         request: MemberRequest,
-        record: &mut RequestRecord,
+        record: &mut RequestRecord<'_>,
     ) -> Result<ParsedRequest, Rejection> {
         let index = record.route_index.filter(|index| is_valid_member_route(&self.routes[*index], &request));
         let index = index.ok_or_else(|| Rejection::denied("The route is not open to this session"))?;

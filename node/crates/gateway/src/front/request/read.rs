@@ -7,6 +7,7 @@ use super::origin;
 use super::rejection::Rejection;
 use crate::authenticator::AuthenticatedCaller;
 use crate::front::calls::{CallTracker, RequestAudit};
+use crate::front::connection::early_reject::EarlyReject;
 use crate::front::connection::table::RequestGuard;
 use crate::front::record::RequestRecord;
 use crate::front::state::Front;
@@ -140,7 +141,7 @@ impl Front {
         from: IpAddr,
         mut request: Request,
         guard: &RequestGuard,
-        record: &mut RequestRecord,
+        record: &mut RequestRecord<'_>,
     ) -> Result<ParsedRequest, Rejection> {
         let endpoint = route.endpoint(request.uri.path());
         self.check_head(&request)?;
@@ -183,12 +184,22 @@ impl Front {
 
         headers.remove(name::EXPECT);
         headers.remove(name::CONTENT_LENGTH); // the sender of a buffered body writes its length
-        guard.mark_complete().map_err(Rejection::ConnectionLimit)?;
+        self.mark_complete(guard)?;
         let incoming =
             Incoming { route, via: None, endpoint, target, headers, body, caller, identity, api_key };
         let counted_as =
             |headers: &Headers| routed_request::client_principal(headers, self.auth.client_ip(headers, from));
         self.admit(incoming, counted_as, record).await
+    }
+
+    /// Protects a request's connection from eviction. Rejects the request if the connection has lost its slot already.
+    #[inline]
+    pub(in crate::front) fn mark_complete(&self, guard: &RequestGuard) -> Result<(), Rejection> {
+        if let Err(limit) = guard.mark_complete() {
+            EarlyReject::Full(limit).record(&self.failures);
+            return Err(Rejection::ConnectionLimit(limit));
+        }
+        Ok(())
     }
 
     /// Applies the checks that hold on every route.
@@ -209,7 +220,7 @@ impl Front {
         request: &mut Request,
         guard: &RequestGuard,
         authenticated: Option<&AuthenticatedCaller>,
-        record: &RequestRecord,
+        record: &RequestRecord<'_>,
     ) -> Result<Option<HeaderValue>, Rejection> {
         if authenticated.is_some()
             && let Some(client) = proxied_client(route, from, record)
@@ -244,7 +255,7 @@ impl Front {
         from: IpAddr,
         identity: Option<Arc<CallerIdentity>>,
         request: Request,
-        record: &mut RequestRecord,
+        record: &mut RequestRecord<'_>,
     ) {
         record.is_refused_user = self.recognize_user(Some(route), &request)
             || (route.jwt().is_none()
@@ -281,12 +292,12 @@ impl Front {
             return None;
         }
         let audit = RequestAudit::new(trail, identity, &headers, &body, route, &calls);
-        Some(CallTracker::new(None, Some(audit), route, calls, started))
+        Some(CallTracker::new(self.call_sinks.clone(), Some(audit), route, calls, started).uncounted())
     }
 }
 
 /// Returns the address of a client that reaches a route with `auth` through a proxy.
-fn proxied_client(route: &Route, from: IpAddr, record: &RequestRecord) -> Option<IpAddr> {
+fn proxied_client(route: &Route, from: IpAddr, record: &RequestRecord<'_>) -> Option<IpAddr> {
     record.client_ip.filter(|client| route.auth.is_some() && *client != from)
 }
 

@@ -1,6 +1,6 @@
 //! Records the outcome of a request that has no [tracked calls](crate::front::calls), such as `initialize` or a list.
 
-use crate::failures::{self, Attempt, Failure, FailureReason, Step, gist};
+use crate::failures::{Attempt, Failure, FailureReason, Failures, Step, gist};
 use crate::front::record::RequestRecord;
 use bytes::Bytes;
 use hyper::{Method, StatusCode, header};
@@ -23,7 +23,8 @@ pub(super) fn watch(
     refusal: Option<Failure>,
     is_answered: bool,
     route: Option<&Route>,
-    record: &RequestRecord,
+    record: &RequestRecord<'_>,
+    failures: &Arc<Failures>,
 ) -> Response {
     if let Some((route, target)) = route.zip(record.plain_target.as_ref())
         && is_answered
@@ -70,23 +71,23 @@ pub(super) fn watch(
         Failure::from_status(status).with_gist(response.body().as_full().and_then(|it| gist::of_error(it)))
     };
     match refusal.or_else(|| (is_answered && is_refused).then(of_server)) {
-        Some(failure) if is_challenge => watch.record(&failure.without_user()),
-        Some(failure) => watch.record(&failure),
+        Some(failure) if is_challenge => watch.record(failures, &failure.without_user()),
+        Some(failure) => watch.record(failures, &failure),
         None if is_answered && record.rpc_method.is_none() => {
-            watch.record(&Failure::from_status(status).with_reason(FailureReason::ServerError));
+            watch.record(failures, &Failure::from_status(status).with_reason(FailureReason::ServerError));
         }
         None if status.is_client_error() => {}
         None if mcp::is_compressed(response.headers()) => {}
         None => {
             watch.is_awaited = status == StatusCode::OK && record.blocks_client();
             let Some(body) = response.body().as_full() else {
-                return response.map(|body| body.through(watch));
+                let stage = StreamWatch { watch, failures: failures.clone() };
+                return response.map(|body| body.through(stage));
             };
-            watch.read(body);
-            let lacks_reply = std::mem::take(&mut watch.is_awaited);
+            watch.read(failures, body);
             // A stream may be resumed.
-            if lacks_reply && !mcp::is_event_stream(response.headers()) {
-                watch.record(&Failure::invalid_response());
+            if watch.is_awaited && !mcp::is_event_stream(response.headers()) {
+                watch.record(failures, &Failure::invalid_response());
             }
         }
     }
@@ -106,7 +107,7 @@ struct FailureWatch {
 }
 
 impl FailureWatch {
-    fn read(&mut self, chunk: &[u8]) {
+    fn read(&mut self, failures: &Failures, chunk: &[u8]) {
         let is_unread_list = self.is_awaited && self.method == Some(mcp::Method::ListTools);
         let mut found = is_unread_list.then(|| super::list_check::check(chunk)).flatten();
         let chunk = &chunk[..chunk.len().min(self.len_left)];
@@ -124,9 +125,8 @@ impl FailureWatch {
             && found.is_none()
             && let Some(route) = self.proves.take()
         {
-            failures::record_success(route, Step::of(self.method.map(mcp::Method::name)), None, || {
-                Some(self.context.clone())
-            });
+            let step = Step::of(self.method.map(mcp::Method::name));
+            failures.record_success(route, step, None, || Some(self.context.clone()));
         }
         let Some(failure) = found else { return };
         self.proves = None;
@@ -138,39 +138,46 @@ impl FailureWatch {
             Some(method @ (mcp::Method::Initialize | mcp::Method::ListTools)),
         ) = (failure.reason, self.method)
         {
-            self.record(&failure.in_answer_to(method.name()));
+            self.record(failures, &failure.in_answer_to(method.name()));
         } else if failure.reason != FailureReason::InvalidRequest {
-            self.record(&failure);
+            self.record(failures, &failure);
         } else if self.method == Some(mcp::Method::Initialize) && self.context.caller().is_some() {
             let cause = "The server rejects initialize, or its protocol version";
-            self.record(&Failure::new(FailureReason::ServerRefused, cause).with_gist(gist));
+            self.record(failures, &Failure::new(FailureReason::ServerRefused, cause).with_gist(gist));
         }
     }
 
-    fn record(&self, failure: &Failure) {
+    fn record(&self, failures: &Failures, failure: &Failure) {
         let method = self.method.map(mcp::Method::name).filter(|name| !name.is_empty());
-        self.context.enter(|| failure.record(Attempt { method, tool: None, took: self.began.elapsed() }));
+        let attempt = Attempt { method, tool: None, took: self.began.elapsed() };
+        self.context.enter(|| failures.record(failure, attempt));
     }
 }
 
-impl Stage for FailureWatch {
+/// Watches a streamed body, which outlives its request.
+struct StreamWatch {
+    watch: FailureWatch,
+    failures: Arc<Failures>,
+}
+
+impl Stage for StreamWatch {
     const EFFECT: StageEffect = StageEffect::Observes;
 
     fn on_chunk(&mut self, chunk: Bytes, _: &mut BodyStream) -> Result<Bytes, BodyError> {
-        self.read(&chunk);
+        self.watch.read(&self.failures, &chunk);
         Ok(chunk)
     }
 
     fn on_end(&mut self) -> Option<Bytes> {
-        self.is_awaited = false;
+        self.watch.is_awaited = false;
         None
     }
 }
 
-impl Drop for FailureWatch {
+impl Drop for StreamWatch {
     fn drop(&mut self) {
-        if self.is_awaited {
-            self.record(&Failure::client_left());
+        if self.watch.is_awaited {
+            self.watch.record(&self.failures, &Failure::client_left());
         }
     }
 }

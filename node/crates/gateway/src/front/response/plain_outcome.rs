@@ -1,6 +1,6 @@
 //! Judges a server's response on a plain HTTP route, where one method or path can fail while the rest works.
 
-use crate::failures::{self, Attempt, Failure, FailureReason, Step};
+use crate::failures::{Attempt, Failure, FailureReason, Step};
 use crate::front::record::RequestRecord;
 use hyper::header::{LOCATION, SET_COOKIE};
 use hyper::http::uri::PathAndQuery;
@@ -9,7 +9,7 @@ use ringway_config::Route;
 use ringway_http::response::Response;
 use ringway_log::request_context;
 
-pub(super) fn record(response: &Response, route: &Route, target: &PathAndQuery, request: &RequestRecord) {
+pub(super) fn record(response: &Response, route: &Route, target: &PathAndQuery, request: &RequestRecord<'_>) {
     let feature = [request.method.as_str(), section(&route.path, target.path())].join(" ");
     let caller = || request_context::current()?.caller();
     let reason = match response.status().as_u16() {
@@ -21,11 +21,12 @@ pub(super) fn record(response: &Response, route: &Route, target: &PathAndQuery, 
             FailureReason::ServerError
         }
         _ => {
-            return failures::record_success(route.id, Step::Enter, Some(&feature), request_context::current);
+            request.failures.record_success(route.id, Step::Enter, Some(&feature), request_context::current);
+            return;
         }
     };
     let failure = Failure::from_status(response.status()).with_reason(reason).with_feature(&feature);
-    failure.record(Attempt { took: request.started.elapsed(), ..Attempt::default() });
+    request.failures.record(&failure, Attempt { took: request.started.elapsed(), ..Attempt::default() });
 }
 
 /// Returns the path up to its first segment below the route. Later segments often hold ids or secrets.

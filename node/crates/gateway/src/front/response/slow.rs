@@ -73,7 +73,7 @@ thread_local! {
 pub(in crate::front) fn allow_stream(
     front: &Arc<Front>,
     ParsedRequest { request, calls, .. }: &ParsedRequest,
-    record: &RequestRecord,
+    record: &RequestRecord<'_>,
 ) {
     ALLOWED.set(Some(StreamStart {
         front: front.clone(),

@@ -1,7 +1,7 @@
 //! The stages that a response passes through at its entry node, in order.
 
 use super::rescue::{self, UsableResponse};
-use super::{deadline, errors, resume};
+use super::{deadline, errors, failure_watch, resume};
 use crate::failures::Failure;
 use crate::front::calls::CallTracker;
 use crate::front::record::RequestRecord;
@@ -59,7 +59,7 @@ impl Front {
         &self,
         parsed: ParsedRequest,
         credential: Option<Box<StreamCredential>>,
-        record: &mut RequestRecord,
+        record: &mut RequestRecord<'_>,
     ) -> (Response, &'static str) {
         let endpoint = parsed.request.endpoint();
         if endpoint == Endpoint::Messages {
@@ -151,7 +151,7 @@ impl Front {
         &self,
         mut response: Response,
         outcome: &'static str,
-        record: &mut RequestRecord,
+        record: &mut RequestRecord<'_>,
     ) -> Response {
         // 6. Add headers.
         if let Some(origin) = record.origin.take() {
@@ -176,7 +176,9 @@ impl Front {
         match &mut record.calls {
             Some(calls) => calls.read_response(&response, refusal, took),
             None => {
-                response = super::failure_watch::watch(response, refusal, outcome == ANSWERED, route, record)
+                let is_answered = outcome == ANSWERED;
+                response =
+                    failure_watch::watch(response, refusal, is_answered, route, record, &self.failures);
             }
         }
         record.is_awaited = false;
@@ -207,7 +209,12 @@ impl Front {
     }
 
     /// Reports a request to the metrics, the log and its span. Returns the time until the response head.
-    fn report(&self, response: &mut Response, outcome: &'static str, record: &mut RequestRecord) -> Duration {
+    fn report(
+        &self,
+        response: &mut Response,
+        outcome: &'static str,
+        record: &mut RequestRecord<'_>,
+    ) -> Duration {
         let RequestRecord { route_index, started, method, span, trace, .. } = record;
         let was_forwarded = response.headers().get(HOPS).is_some_and(|hops| hops == "1");
         let way = match response.extensions_mut().remove::<DelayedByTakeover>() {

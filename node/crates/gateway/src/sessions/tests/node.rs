@@ -3,6 +3,7 @@
 use super::server::Gateway;
 use crate::authenticator::Authenticator;
 use crate::backends::Backends;
+use crate::backends::BackendsParts;
 use crate::backends::opening::Candidates;
 use crate::routed_request::RoutedRequest;
 use crate::sessions::Sessions;
@@ -75,8 +76,16 @@ impl Node {
         let accounts = ringway_accounts::Accounts::new(states.clone(), cluster.seal.clone());
         let translate = ringway_bridge::translator::translate_channel;
         let host = ringway_host::Host::new(cluster.clone(), states.clone(), accounts.clone(), translate);
-        let backends =
-            Backends::new(&metrics, Default::default(), &host, &accounts, &Arc::default(), &cluster, &peers);
+        let backends = Backends::new(BackendsParts {
+            cluster: cluster.clone(),
+            peers: peers.clone(),
+            metrics: metrics.clone(),
+            traces: Default::default(),
+            failures: Arc::default(),
+            host: host.clone(),
+            accounts: accounts.clone(),
+            member_gateway: Arc::default(),
+        });
         let parts = crate::GatewayParts {
             cluster,
             peers,

@@ -66,7 +66,8 @@ async fn echo(request: Request, cancelled: Arc<AtomicBool>) -> Response {
 /// Starts a listener and connects a client to it.
 async fn connect() -> (TestServer, TcpStream) {
     let limits = crate::front::connection::table::tests::limits(10, None);
-    let listener = bind(([127, 0, 0, 1], 0).into(), limits, None).await.expect("a free port");
+    let listener =
+        bind(([127, 0, 0, 1], 0).into(), limits, None, Default::default()).await.expect("a free port");
     let addr = listener.addr;
     let stop = CancellationToken::new();
     let cancelled = Arc::<AtomicBool>::default();

@@ -37,7 +37,7 @@ async fn connect_until(
     });
 
     let limits = Limits { idle_time_max, ..limits(10, None) };
-    let listener = bind(([127, 0, 0, 1], 0).into(), limits, None).await.expect("a port");
+    let listener = bind(([127, 0, 0, 1], 0).into(), limits, None, Default::default()).await.expect("a port");
     let client = std::net::TcpStream::connect(listener.addr).expect("a listening port");
     client.set_nonblocking(true).and_then(|()| client.set_nodelay(true)).expect("an open socket");
     let respond = move |_, _, request: Request| {
