@@ -38,6 +38,7 @@ use record::RequestRecord;
 use request::read::ParsedRequest;
 use request::rejection::Rejection;
 use response::errors::ErrorFormat;
+use response::slow::{self, StreamStart};
 use ringway_auth::login::LoginStep;
 use ringway_config::{Endpoint, find_route};
 use ringway_http::headers::name;
@@ -47,6 +48,7 @@ use ringway_mcp::Calls;
 use ringway_runtime::{out_of_line, pin_in_place};
 use ringway_traces::trace_id;
 use std::net::IpAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -69,8 +71,10 @@ impl Front {
         }
         let context = RequestContext::new(client_ip, self.audit.is_some());
         let context = context.with_request(index.map(|index| &self.routes[index]), &request.headers);
+        let may_stream = index.is_some_and(|index| self.routes[index].streams_slow_responses);
+        let stream_guard = may_stream.then(|| guard.clone());
         let handling = pin_in_place(|| self.handle_in_context(index, from, client_ip, guard, request));
-        context.scope(response::slow::respond_or_begin_stream(handling))
+        context.scope(slow::respond_or_begin_stream(handling, stream_guard))
     }
 
     async fn handle_in_context(
@@ -171,13 +175,15 @@ impl Front {
                         if !self.wait_for_turn().await {
                             self.reject_queued_request(&parsed)
                         } else {
-                            let credential = if response::slow::may_become_stream(&parsed) {
-                                response::slow::allow_stream(&self, &parsed, &record);
-                                None
+                            let mut stream_start = None;
+                            let mut credential = None;
+                            if slow::may_become_stream(&parsed) {
+                                stream_start = Some(StreamStart::new(&parsed, &record));
                             } else {
-                                self.stream_credential(&parsed)
-                            };
-                            self.respond(parsed, credential, &mut record).await
+                                credential = self.stream_credential(&parsed);
+                            }
+                            let responding = pin!(self.respond(parsed, credential, &mut record));
+                            slow::offer_stream_if_slow(responding, stream_start, &self, &guard).await
                         }
                     }
                 }

@@ -2,12 +2,18 @@
 //! with which it outlives this node.
 //!
 //! The response passes through all other stages first, so metrics, failures and the audit trail have its real status.
+//!
+//! A request is handled in one boxed future, which must move into the stream's body to go on. It can't move itself, so
+//! the work has two halves. Inside the future, [`offer_stream_if_slow`] watches the time, and leaves a [`StreamOffer`] in the
+//! request's guard. Outside, [`respond_or_begin_stream`] owns the future, and takes the offer up. A quick response thus
+//! needs no second boxed future and no lock.
 
 use super::bare_json::into_event_data;
 use super::call_ids::{ANSWERED_LINE, CallIds, IdMarking};
 use super::errors::undelivered_body;
 use super::reattach::COMMENT;
 use super::rescue::is_response_to;
+use crate::front::RequestGuard;
 use crate::front::record::RequestRecord;
 use crate::front::request::origin::add_cors_headers;
 use crate::front::request::read::ParsedRequest;
@@ -24,11 +30,12 @@ use ringway_http::headers::{EVENT_STREAM, KnownName};
 use ringway_http::response::Response;
 use ringway_log::request_context::with_current;
 use ringway_mcp::{self as mcp, Calls};
-use ringway_runtime::{BoxFuture, PooledSleep, boxed, out_of_line};
+use ringway_runtime::{BoxFuture, MutexExt, PooledSleep, boxed, out_of_line};
 use ringway_text::strip_bom;
-use std::cell::Cell;
 use std::future::poll_fn;
-use std::sync::Arc;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::time::{Instant, interval_at, timeout_at};
@@ -52,8 +59,7 @@ fn names_event_stream(types: &[u8]) -> bool {
 }
 
 /// What the head of a stream needs of its request.
-struct StreamStart {
-    front: Arc<Front>,
+pub(in crate::front) struct StreamStart {
     can_resume: bool,
     route: RouteId,
     route_index: Option<usize>,
@@ -63,62 +69,102 @@ struct StreamStart {
     started: Instant,
 }
 
-thread_local! {
-    /// Passes from a request's future to its poller, within one poll. The alternative is a second boxed future for each
-    /// call, with a copy of the request.
-    static ALLOWED: Cell<Option<StreamStart>> = const { Cell::new(None) };
+/// Passes a slow request from its future to that future's owner. Each request has one, in its [`RequestGuard`].
+#[derive(Default, derive_more::Debug)]
+#[debug("StreamOffer")]
+pub(in crate::front) struct StreamOffer {
+    /// Whether `request` is set. Spares the lock in all other polls. One task writes and reads both fields.
+    is_made: AtomicBool,
+    request: Mutex<Option<Box<SlowRequest>>>,
 }
 
-/// Call this only in the future that [`respond_or_begin_stream`] polls.
-pub(in crate::front) fn allow_stream(
+struct SlowRequest {
+    front: Arc<Front>,
+    start: StreamStart,
+}
+
+impl StreamOffer {
+    #[cold]
+    fn make(&self, front: &Arc<Front>, start: StreamStart) {
+        *self.request.locked() = Some(Box::new(SlowRequest { front: front.clone(), start }));
+        self.is_made.store(true, Ordering::Relaxed);
+    }
+
+    #[inline]
+    fn take(&self) -> Option<Box<SlowRequest>> {
+        if !self.is_made.load(Ordering::Relaxed) {
+            return None;
+        }
+        self.request.locked().take()
+    }
+}
+
+/// Waits for `responding`, and offers a stream if that takes longer than `start` allows. Without `start`, it only waits.
+#[inline]
+pub(in crate::front) fn offer_stream_if_slow<F: Future>(
+    mut responding: Pin<&mut F>,
+    mut start: Option<StreamStart>,
     front: &Arc<Front>,
-    ParsedRequest { request, calls, .. }: &ParsedRequest,
-    record: &RequestRecord<'_>,
-) {
-    ALLOWED.set(Some(StreamStart {
-        front: front.clone(),
-        can_resume: mcp::resumes_primed_streams(&request.headers),
-        route: request.route.id,
-        route_index: record.route_index,
-        version: record.version,
-        calls: calls.clone(),
-        origin: record.origin.clone(),
-        started: Instant::from_std(record.started),
-    }));
+    guard: &RequestGuard,
+) -> impl Future<Output = F::Output> {
+    let mut timer = start.as_ref().map(|start| PooledSleep::until(start.started + start.delay()));
+    poll_fn(move |cx| {
+        let polled = responding.as_mut().poll(cx);
+        let is_slow = polled.is_pending() && timer.as_mut().is_some_and(|timer| timer.poll(cx).is_ready());
+        if is_slow && let Some(start) = start.take() {
+            timer = None;
+            // This needs no wake-up, since the future's owner looks for an offer after each poll.
+            guard.stream_offer().make(front, start);
+        }
+        polled
+    })
 }
 
-/// Returns the response of `pending`, or a stream that will carry it if it is slow and has [allowed](allow_stream) that.
-pub(in crate::front) async fn respond_or_begin_stream(mut pending: BoxFuture<'static, Response>) -> Response {
-    let mut allowed = None;
+/// Returns the response of `pending`, or a stream that will carry it if `pending` [offers](offer_stream_if_slow) one.
+/// `guard` is that of the request, or `None` if its route never streams slow responses.
+pub(in crate::front) async fn respond_or_begin_stream(
+    mut pending: BoxFuture<'static, Response>,
+    guard: Option<RequestGuard>,
+) -> Response {
+    let mut slow = None;
     let quick = poll_fn(|cx| {
-        if allowed.is_none() {
-            ALLOWED.set(None); // left by a poll that has panicked
+        if let Poll::Ready(response) = pending.as_mut().poll(cx) {
+            return Poll::Ready(Some(response));
         }
-        let polled = pending.as_mut().poll(cx);
-        if allowed.is_none() {
-            allowed = ALLOWED.take().map(|start| (PooledSleep::until(start.started + start.delay()), start));
-        }
-        match (polled, &mut allowed) {
-            (Poll::Pending, Some((timer, _))) => timer.poll(cx).map(|()| None),
-            (polled, _) => polled.map(Some),
-        }
+        slow = guard.as_ref().and_then(|guard| guard.stream_offer().take());
+        if slow.is_some() { Poll::Ready(None) } else { Poll::Pending }
     });
     if let Some(response) = quick.await {
         return response;
     }
-    let (_, start) = allowed.expect("only its timer ends the wait");
-    out_of_line(|| start.begin(pending)).await
+
+    let slow = slow.expect("only an offer ends the wait");
+    out_of_line(move || slow.start.begin(slow.front, pending)).await
 }
 
 impl StreamStart {
+    #[inline]
+    pub(in crate::front) fn new(parsed: &ParsedRequest, record: &RequestRecord<'_>) -> Self {
+        let ParsedRequest { request, calls, .. } = parsed;
+        Self {
+            can_resume: mcp::resumes_primed_streams(&request.headers),
+            route: request.route.id,
+            route_index: record.route_index,
+            version: record.version,
+            calls: calls.clone(),
+            origin: record.origin.clone(),
+            started: Instant::from_std(record.started),
+        }
+    }
+
     fn delay(&self) -> Duration {
         // Without an event id, a stream only keeps the connection alive.
         if self.can_resume { STREAM_DELAY } else { KEEP_ALIVE_INTERVAL }
     }
 
-    async fn begin(self, mut pending: BoxFuture<'static, Response>) -> Response {
+    async fn begin(self, front: Arc<Front>, mut pending: BoxFuture<'static, Response>) -> Response {
         let mut delay = self.delay();
-        let Self { front, can_resume, route, route_index, version, calls, origin, started } = self;
+        let Self { can_resume, route, route_index, version, calls, origin, started } = self;
         while let Some(longer) = front.late_refusals.stream_delay(route).filter(|longer| *longer > delay) {
             delay = longer;
             if let Ok(response) = timeout_at(started + delay, &mut pending).await {

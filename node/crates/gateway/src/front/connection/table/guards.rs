@@ -1,6 +1,7 @@
 //! Guards by which a connection and its requests report to the [`ConnectionTable`].
 
 use super::{ConnectionState, ConnectionTable, EVICTED, LimitReached};
+use crate::front::response::slow::StreamOffer;
 use crate::timers::LIMITS_REREAD_INTERVAL;
 use ringway_cluster::random_u64;
 use ringway_config::Limits;
@@ -96,6 +97,7 @@ impl ConnectionHandle {
             is_complete: AtomicBool::new(false),
             is_first,
             link: OnceLock::new(),
+            stream_offer: StreamOffer::default(),
         }))
     }
 
@@ -154,6 +156,7 @@ struct ActiveRequest {
     is_first: bool,
     /// Set on a plain HTTP route.
     link: OnceLock<Arc<ClientLink>>,
+    stream_offer: StreamOffer,
 }
 
 /// Observes a request without keeping its connection busy.
@@ -230,6 +233,11 @@ impl RequestGuard {
     #[inline]
     pub(in crate::front) fn poll_interim(&self, cx: &mut Context<'_>) -> Poll<Interim> {
         self.link().map_or(Poll::Pending, |link| link.poll_interim(cx))
+    }
+
+    #[inline]
+    pub(in crate::front) fn stream_offer(&self) -> &StreamOffer {
+        &self.0.stream_offer
     }
 
     pub(in crate::front) fn watch(&self) -> RequestWatch {
