@@ -1,12 +1,13 @@
 //! Builds, binds and runs a node until it [drains](ringway_lifecycle::drain).
 //!
 //! The only module that constructs and connects components: first the [`sockets`] and the shared [`components`], then
-//! one service each for [`peers`], [`clients`] and [`operators`].
+//! one service each for [`peers`], [`clients`] and [`operators`]. [`services`] lists what the features offer to peers.
 
 mod clients;
 mod components;
 mod operators;
 mod peers;
+mod services;
 mod sockets;
 mod tasks;
 
@@ -19,8 +20,8 @@ use proto::id::{Incarnation, NodeRef, Tag};
 use proto::wire::{NodeInfo, Phase, WireVersion};
 use ringway_admin::{Admin, RestartCheck};
 use ringway_auth::caller_names::CallerNames;
-use ringway_cluster::queries::Responders;
 use ringway_config::Config;
+use ringway_dns::ClientAddresses;
 use ringway_gateway::failures::Failures;
 use ringway_http::budget::BUDGET;
 use ringway_lifecycle::drain::{Drain, DrainCause};
@@ -34,6 +35,7 @@ use ringway_peer::Greeting;
 use ringway_state::Store;
 use ringway_traces::SpanExport;
 use sockets::Sockets;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tasks::Tasks;
@@ -99,8 +101,8 @@ impl Node {
             Components::build(&config, &me, store, repository, sockets.endpoint, names, &telemetry)?;
         let cluster = &components.cluster;
 
-        let peers =
-            PeerService::start(&config, &me, &sockets.client_addresses, &components, &mut tasks).await?;
+        cluster.announce(&ClientAddresses(sockets.client_addresses.iter().map(SocketAddr::ip).collect()));
+        let peers = PeerService::start(&config, &me, &components, &mut tasks).await?;
         tasks.spawn(broadcast_events(telemetry.outgoing_events, cluster.clone(), components.peers.clone()));
         components.start_maintenance(&mut tasks);
         let host = components.host.clone();
@@ -122,7 +124,7 @@ impl Node {
         peers.join_cluster(me, sockets.control, may_lack_state, &commands, &components, &mut tasks);
 
         if let Some(name_server) = sockets.name_server {
-            tasks.spawn(name_server.run(cluster.clone(), components.backends.clone(), peers.gossip.clone()));
+            tasks.spawn(name_server.run(cluster.clone(), components.backends.clone()));
         }
         if let Some(cert_reloader) = sockets.cert_reloader {
             tasks.spawn(cert_reloader.run());
@@ -134,28 +136,22 @@ impl Node {
         let admin = AdminService::start(
             sockets.operators,
             guard,
-            clients.front,
+            clients.front.clone(),
             (commands, restart),
-            &peers.gossip,
             &components,
             &mut tasks,
         );
 
-        let responders = Responders::default()
-            .with(admin.handler.clone())
-            .with(clients.account_changes)
-            .with(clients.late_lists)
-            .with(clients.late_refusals)
-            .with(components.web.bindings.clone())
-            .with(components.web.clone());
-        peers.accept_requests(responders, &components, &mut tasks);
+        let services = Arc::new(services::of_node(&components, &clients, &admin.handler));
+        tasks.spawn_essential("the copying of tables stopped", services.clone().keep_copies());
+        peers.accept_requests(services.clone(), &components, &mut tasks);
 
         let drain = Drain {
             has_secret,
             runner: peers.runner,
             gossip: peers.gossip,
             backends: components.backends,
-            bindings: components.web.bindings.clone(),
+            services,
             host: components.host,
             states: components.states,
             accounts: components.accounts,

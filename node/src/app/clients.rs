@@ -6,12 +6,13 @@ use anyhow::Context;
 use arc_swap::ArcSwap;
 use ringway_admin::AdminGuard;
 use ringway_config::Config;
-use ringway_gateway::account_changes::AccountChanges;
+use ringway_gateway::callers::account_changes::AccountChanges;
 use ringway_gateway::front::client_port::ClientPort;
+use ringway_gateway::front::response::late_refusals::LateRefusals;
 use ringway_gateway::front::{ConnectionTable, Front, FrontParts, Listener, MemberGateway};
-use ringway_gateway::known_lists;
-use ringway_gateway::late_lists::LateListCarrier;
-use ringway_gateway::late_refusals::LateRefusals;
+use ringway_gateway::member_lists::copies::ListCopies;
+use ringway_gateway::member_lists::late::LateListCarrier;
+use ringway_gateway::member_lists::prefetch;
 use ringway_lifecycle::drain::RunningListener;
 use ringway_lifecycle::recipes::Recipes;
 use ringway_lifecycle::reload::{ConfigSource, Reloader};
@@ -30,6 +31,7 @@ pub(super) struct ClientService {
     pub(super) account_changes: Arc<AccountChanges>,
     pub(super) late_refusals: Arc<LateRefusals>,
     pub(super) late_lists: Arc<LateListCarrier>,
+    pub(super) list_copies: Arc<ListCopies>,
 }
 
 impl ClientService {
@@ -42,16 +44,17 @@ impl ClientService {
         components: &Components,
         tasks: &mut Tasks,
     ) -> anyhow::Result<Self> {
-        let Components { cluster, peers, metrics, drain_signal, .. } = components;
+        let Components { cluster, nodes, list_cache, metrics, drain_signal, .. } = components;
         let audit = config.audit.as_ref().map(|to| {
             AuditTrail::start(to, metrics.audit_lines_dropped.clone()).with_context(|| format!("audit {to}"))
         });
         let audit = audit.transpose()?;
 
         let background_tasks = TaskTracker::new();
-        let late_refusals = Arc::new(LateRefusals::new(components.nodes.clone()));
+        let late_refusals = Arc::new(LateRefusals::new(nodes.clone()));
         let parts = FrontParts {
             late_refusals: late_refusals.clone(),
+            call_limits: components.call_limits.clone(),
             accounts: components.accounts.clone(),
             router: components.router.clone(),
             cluster: cluster.clone(),
@@ -68,6 +71,8 @@ impl ClientService {
         };
         let front = Arc::new(ArcSwap::from_pointee(Front::new(config, listener.addr, parts)));
         let late_lists = connect_merged_routes(&front, components, tasks);
+        let list_copies = Arc::new(ListCopies { nodes: nodes.clone(), list_cache: list_cache.clone() });
+        tasks.spawn_essential("the known lists task stopped", list_copies.clone().run());
         let account_changes = connect_accounts(&front, components);
 
         let connections = listener.table();
@@ -78,7 +83,8 @@ impl ClientService {
             fixed: config.fixed_settings(),
             refusal: None,
             has_settings: config.file_has_settings,
-            peers: peers.clone(),
+            nodes: nodes.clone(),
+            own_ip: components.peers.own_address().ip(),
             front: front.clone(),
             cluster: cluster.clone(),
             sessions: components.sessions.clone(),
@@ -94,7 +100,7 @@ impl ClientService {
             listener,
             backends: components.backends.clone(),
             cluster: cluster.clone(),
-            peers: peers.clone(),
+            links: components.links.clone(),
             drain_signal: drain_signal.clone(),
         };
         let listener = RunningListener::spawn(|stop| port.serve(front.clone(), stop));
@@ -106,6 +112,7 @@ impl ClientService {
             audit,
             account_changes,
             late_lists,
+            list_copies,
             late_refusals,
         })
     }
@@ -117,7 +124,7 @@ fn connect_merged_routes(
     components: &Components,
     tasks: &mut Tasks,
 ) -> Arc<LateListCarrier> {
-    let Components { cluster, peers, nodes, backends, host, sessions, queries, list_cache, .. } = components;
+    let Components { cluster, nodes, backends, host, sessions, queries, list_cache, .. } = components;
     let late_lists = Arc::new(LateListCarrier { nodes: nodes.clone(), list_cache: list_cache.clone() });
     let gateway = Arc::new(MemberGateway {
         sessions: components.sessions.clone(),
@@ -129,14 +136,8 @@ fn connect_merged_routes(
     });
     components.member_gateway.get_or_init(|| gateway.clone());
 
-    let lists = known_lists::run(
-        gateway.clone(),
-        cluster.clone(),
-        peers.clone(),
-        backends.clone(),
-        host.probes.clone(),
-    );
-    tasks.spawn_essential("the known lists task stopped", lists);
+    let prefetching = prefetch::run(gateway.clone(), cluster.clone(), backends.clone(), host.probes.clone());
+    tasks.spawn_essential("the prefetching of lists stopped", prefetching);
     tasks.spawn_essential("the member cleanup task stopped", sessions.delete_ended_members(gateway));
     late_lists
 }

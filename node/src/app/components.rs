@@ -6,24 +6,26 @@ use anyhow::Context;
 use proto::id::SealKeys;
 use proto::wire::NodeInfo;
 use ringway_accounts::Accounts;
+use ringway_admin::config_drift::{self, Fingerprints};
 use ringway_admin::warn_of_orphans;
 use ringway_auth::caller_names::CallerNames;
 use ringway_backup::Repository;
 use ringway_bridge::translator::translate_channel;
-use ringway_cluster::Cluster;
-use ringway_cluster::queries::AllNodes;
+use ringway_cluster::queries::Nodes;
+use ringway_cluster::{Cluster, Links};
 use ringway_config::{Config, HiddenResources, ServedRoutes};
 use ringway_gateway::GatewayParts;
-use ringway_gateway::authenticator::{AuthContext, Authenticator};
-use ringway_gateway::backends::{Backends, BackendsParts, LateGateway};
-use ringway_gateway::caller_directory::CallerDirectory;
+use ringway_gateway::backends::{Backends, BackendsParts, LateGateway, RemoteLinks};
+use ringway_gateway::callers::authenticator::{AuthContext, Authenticator};
+use ringway_gateway::callers::directory::CallerDirectory;
+use ringway_gateway::callers::stream_credential::LatestAuth;
 use ringway_gateway::cluster_queries::ClusterQueries;
-use ringway_gateway::drain_signal::DrainSignal;
 use ringway_gateway::events::{Events, OutgoingEvent, upstream_watch};
 use ringway_gateway::failures::Failures;
+use ringway_gateway::front::call_limits::CallLimits;
+use ringway_gateway::front::drain_signal::DrainSignal;
 use ringway_gateway::router::Router;
 use ringway_gateway::sessions::Sessions;
-use ringway_gateway::stream_credential::LatestAuth;
 use ringway_gateway::timers::SWEEP_EVERY;
 use ringway_gateway::web::Web;
 use ringway_host::Host;
@@ -97,7 +99,9 @@ pub(super) struct Components {
     pub(super) cluster: Arc<Cluster>,
     pub(super) endpoint: Arc<PeerEndpoint>,
     pub(super) peers: Arc<Peers>,
-    pub(super) nodes: AllNodes,
+    pub(super) links: Links,
+    pub(super) nodes: Nodes,
+    pub(super) call_limits: Arc<CallLimits>,
     pub(super) callers: Arc<CallerDirectory>,
     pub(super) states: Arc<States>,
     pub(super) accounts: Arc<Accounts>,
@@ -112,7 +116,7 @@ pub(super) struct Components {
     pub(super) list_cache: Arc<ListCache>,
     pub(super) places: HiddenResources,
     pub(super) offsite: Option<Arc<Offsite>>,
-    pub(super) backup_fingerprint: ringway_gossip::Fingerprints,
+    pub(super) backup_fingerprint: Fingerprints,
     pub(super) drain_signal: Arc<DrainSignal>,
 }
 
@@ -131,6 +135,8 @@ impl Components {
         let seal = SealKeys::new(&config.secrets, config.cluster.as_str());
         let cluster = Arc::new(Cluster::new(me, seal).isolated(config.isolated));
         let peers = Peers::new(endpoint.clone());
+        let links = Links::new(cluster.clone(), peers.clone());
+        let nodes = Nodes::new(cluster.clone(), Arc::new(links.clone()));
 
         let state_dir = (!store.is_volatile).then(|| config.state_folders.parent.clone());
         let context = AuthContext { names: names.clone(), seal_keys: cluster.seal.clone(), state_dir };
@@ -139,23 +145,22 @@ impl Components {
 
         let network = StateNetwork {
             cluster: cluster.clone(),
-            peers: peers.clone(),
+            links: links.clone(),
             zone: me.zone.clone(),
             address: me.peer,
             seeds: config.seeds.iter().cloned().collect(),
         };
         let limits = StateLimits::from(&config.state_folders);
-        let nodes = AllNodes::new(cluster.clone(), peers.clone());
         let callers = Arc::new(CallerDirectory { names, nodes: nodes.clone(), auth: latest_auth.clone() });
         let states = States::new(store, limits, Arc::new(network), Some(callers.clone()), metrics)
             .context("state_dir")?;
 
         let accounts = Accounts::new(states.clone(), cluster.seal.clone());
-        let host = Host::new(cluster.clone(), states.clone(), accounts.clone(), translate_channel);
+        let host = Host::new(nodes.clone(), states.clone(), accounts.clone(), translate_channel);
         let member_gateway = LateGateway::default();
         let backends = Backends::new(BackendsParts {
-            cluster: cluster.clone(),
-            peers: peers.clone(),
+            nodes: nodes.clone(),
+            remote_links: RemoteLinks::new(cluster.clone(), peers.clone()),
             metrics: metrics.clone(),
             traces: traces.clone(),
             failures: failures.clone(),
@@ -172,7 +177,7 @@ impl Components {
         };
 
         let parts = GatewayParts {
-            cluster: cluster.clone(),
+            nodes: nodes.clone(),
             peers: peers.clone(),
             metrics: metrics.clone(),
             backends: backends.clone(),
@@ -181,13 +186,12 @@ impl Components {
             accounts: accounts.clone(),
         };
         let sessions = Arc::new(Sessions::new(parts.clone(), &config.new_sessions, latest_auth.clone()));
-        let web = Arc::new(Web::new(cluster.clone(), peers.clone(), backends.clone()));
+        let web = Arc::new(Web::new(nodes.clone(), backends.clone()));
         let router = Router::new(parts, sessions.clone(), web.clone(), traces.clone());
         let queries = Arc::new(ClusterQueries {
             cluster: cluster.clone(),
             directory: sessions.directory.clone(),
             backends: backends.clone(),
-            peers: peers.clone(),
             metrics: metrics.clone(),
             events: events.clone(),
             nodes: nodes.clone(),
@@ -208,6 +212,8 @@ impl Components {
             cluster,
             endpoint,
             peers,
+            links,
+            call_limits: Arc::new(CallLimits::new(nodes.clone())),
             nodes,
             callers,
             states,
@@ -222,18 +228,16 @@ impl Components {
             list_cache: Arc::default(),
             places: config.private.clone(),
             offsite,
-            backup_fingerprint: ringway_admin::config_drift::of_backup(config.backup.as_ref()),
+            backup_fingerprint: config_drift::of_backup(config.backup.as_ref()),
             drain_signal,
             web,
         })
     }
 
-    /// Starts the periodic work on sessions, rate limits, saved states and replicas.
+    /// Starts the periodic work on sessions, saved states and replicas.
     pub(super) fn start_maintenance(&self, tasks: &mut Tasks) {
-        let Self { sessions, router, backends, host, states, accounts, events, metrics, .. } = self;
+        let Self { sessions, backends, host, states, accounts, events, metrics, .. } = self;
         tasks.spawn(sessions.replicator.clone().send_copies());
-        tasks.spawn_essential("the rate-limit task stopped", router.clone().move_call_counts());
-        tasks.spawn_essential("the copying of bindings stopped", self.web.bindings.clone().keep_copies());
         let placement = host.placement().clone();
         tasks.spawn_essential("the balancer stopped", placement.run());
         tasks.spawn_essential("the record saver stopped", sessions.saver.clone().run());

@@ -8,7 +8,6 @@ use ringway_admin::{Admin, AdminGuard, BearerToken, LISTENERS_MAX, RestartCheck}
 use ringway_config::{AdminToken, Config};
 use ringway_gateway::events::Events;
 use ringway_gateway::front::{Front, Listener};
-use ringway_gossip::Gossip;
 use ringway_lifecycle::drain::RunningListener;
 use ringway_lifecycle::membership::command_check::CommandCheck;
 use ringway_state::restoration::Restoration;
@@ -32,7 +31,6 @@ impl AdminService {
         guard: Arc<AdminGuard>,
         front: Arc<ArcSwap<Front>>,
         (commands, restart): (Arc<CommandCheck>, Arc<RestartCheck>),
-        gossip: &Arc<Gossip>,
         components: &Components,
         tasks: &mut Tasks,
     ) -> Self {
@@ -48,7 +46,6 @@ impl AdminService {
         let comparing = config_drift::run(
             front.clone(),
             cluster.clone(),
-            gossip.clone(),
             metrics.clone(),
             components.host.clone(),
             backup,
@@ -66,7 +63,6 @@ impl AdminService {
             list_cache: components.list_cache.clone(),
             comparison,
             front,
-            gossip: gossip.clone(),
             restoration: Restoration::watch(&components.states),
             drain_signal: components.drain_signal.clone(),
             cluster: cluster.clone(),
@@ -77,7 +73,7 @@ impl AdminService {
             accounts: components.accounts.clone(),
             callers: components.callers.clone(),
             nodes: components.nodes.clone(),
-            peers: components.peers.clone(),
+            links: components.links.clone(),
             metrics: metrics.clone(),
             events: components.events.clone(),
             failures: components.failures.clone(),

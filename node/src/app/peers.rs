@@ -6,9 +6,8 @@ use crate::timers::BROADCAST_PAUSE;
 use bytes::Bytes;
 use proto::protocol::is_large_cluster;
 use proto::wire::{EventNotice, NodeInfo, Phase};
-use ringway_cluster::Cluster;
-use ringway_cluster::queries::Responders;
 use ringway_cluster::version::Feature;
+use ringway_cluster::{Cluster, Services};
 use ringway_config::{Config, LocalOnly};
 use ringway_gateway::events::OutgoingEvent;
 use ringway_gateway::events::departures::DepartureTracker;
@@ -58,7 +57,6 @@ impl PeerService {
     pub(super) async fn start(
         config: &Config,
         me: &NodeInfo,
-        client_addresses: &[SocketAddr],
         components: &Components,
         tasks: &mut Tasks,
     ) -> anyhow::Result<Self> {
@@ -70,8 +68,9 @@ impl PeerService {
         let channel = GossipChannel { sender: Arc::new(GossipLinks(peers.clone())), inbox };
         periodic::align(SystemTime::now());
         tasks.spawn_essential("the clock stopped", with_priority(awake::detect_stalls()));
-        let gossip = Arc::new(Gossip::start(me, &config.cluster, seeds.clone(), channel).await?);
-        gossip.announce_client_addresses(client_addresses).await;
+        let gossip = Arc::new(
+            Gossip::start(me, &config.cluster, seeds.clone(), channel, cluster.board().clone()).await?,
+        );
 
         let requests = TaskTracker::new();
         let streams = CancellationToken::new();
@@ -108,20 +107,22 @@ impl PeerService {
         })
     }
 
-    pub(super) fn accept_requests(&self, responders: Responders, components: &Components, tasks: &mut Tasks) {
+    pub(super) fn accept_requests(
+        &self,
+        services: Arc<Services>,
+        components: &Components,
+        tasks: &mut Tasks,
+    ) {
         let handler = PeerRequests {
             router: components.router.clone(),
             cluster: components.cluster.clone(),
             sessions: components.sessions.clone(),
             backends: components.backends.clone(),
             states: components.states.clone(),
-            callers: components.callers.clone(),
             traces: components.traces.clone(),
             events: components.events.clone(),
-            queries: components.queries.clone(),
-            list_cache: components.list_cache.clone(),
             hubs: components.host.hubs.clone(),
-            responders,
+            services,
             departures: self.departures.clone(),
             background_tasks: self.requests.clone(),
             draining: self.streams.clone(),
@@ -154,15 +155,8 @@ impl PeerService {
         let former_peers = FormerPeers::new(components.states.former_cluster(), gossip.clone());
         let has_contacts = !seeds.snapshot().is_empty() || !former_peers.is_empty();
         let Components { retired, backends, .. } = components;
-        tasks.spawn(retired.clone().sync(gossip.clone(), backends.clone()));
-        tasks.spawn(join(
-            gossip.clone(),
-            runner.clone(),
-            retired.clone(),
-            backends.clone(),
-            has_contacts,
-            may_lack_state,
-        ));
+        tasks.spawn(retired.clone().sync(cluster.clone(), backends.clone()));
+        tasks.spawn(join(runner.clone(), retired.clone(), backends.clone(), has_contacts, may_lack_state));
 
         let endpoint = runner.endpoint.clone();
         let (lifelines, lifeline_events) = Lifelines::new(endpoint.clone());
@@ -172,7 +166,7 @@ impl PeerService {
         tasks.spawn(maintain_lifelines(lifelines, runner.clone()));
 
         tasks.spawn(maintain_lease(runner.clone(), gossip.clone(), lifeline_events, control));
-        tasks.spawn(forgotten_machines::sync(gossip.clone(), runner.clone()));
+        tasks.spawn(forgotten_machines::sync(runner.clone()));
         let (endpoint, checking) = (
             runner.endpoint.clone(),
             check_seeds(cluster.clone(), peers.clone(), seeds.clone(), former_peers, self.local_only),

@@ -1,8 +1,10 @@
 //! Fuzz target for input from other Ringway processes that `codec` doesn't cover: tunnel frames, control datagrams,
 //! framed bodies, gossip values, and the guardian's spawn requests and reports.
 
-use ringway_gossip::{Retirements, forgotten};
+use ringway_cluster::announcements::{Announcement, Values};
+use ringway_cluster::forgotten::Declarations;
 use ringway_host::stdio::guardian::wire::{SpawnRequest, WardenReport};
+use ringway_lifecycle::membership::retirements::Retirements;
 
 pub(super) const TOKENS: &[&str] = &[
     "\0\0\0\0\x01",
@@ -39,8 +41,12 @@ fn check_guardian_messages(input: &[u8]) {
 }
 
 fn check_gossip_values(text: &str) {
-    let nodes: Vec<_> = forgotten::parse(text).collect();
-    assert!(forgotten::parse(&forgotten::encode(&nodes)).eq(nodes));
+    let mut values = Values::default();
+    values.set("forgotten", text);
+    let declarations = Declarations::read(&values).expect("the key is set");
+    declarations.write(&mut values);
+    assert_eq!(Declarations::read(&values), Some(declarations));
+
     let received = Retirements::parse(text);
     let mut known = Retirements::default();
     known.merge(received.clone(), 1);

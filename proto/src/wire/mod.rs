@@ -67,7 +67,7 @@ pub use listing::{
 pub use members::{ListsStored, MemberSession, StoreLists};
 pub use memory::{MemoryLoss, MemoryUse};
 pub use phase::Phase;
-pub use query::{JsonAnswer, JsonQuery};
+pub use query::{FramedQuery, JsonAnswer, JsonQuery};
 pub use record::{
     FetchRecord, HandOverSession, INITIALIZE_LEN_MAX, ON_RECORD_LEN_MAX, RECORDS_LEN_MAX,
     RECORDS_PER_MESSAGE, Record, RecordFetched, RecordUpdate, RecordsStored, SessionAccepted, StoreRecords,

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// Requests a route's replicas. Requires [`WireVersion::LISTED_REPLICAS`](super::WireVersion::LISTED_REPLICAS).
+/// Requests a route's replicas. Nodes before 0.3.0 do not respond.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListReplicas {
     pub route: RouteId,

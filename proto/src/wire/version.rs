@@ -20,8 +20,6 @@ impl WireVersion {
     pub const DURABLE_STATE: Self = Self(3);
     /// Since Ringway 0.3.0: event ids may name the call whose response their stream carries.
     pub const CALL_EVENT_IDS: Self = Self(3);
-    /// Since Ringway 0.3.0: a node lists the replicas of a route, and subscribes at the one that a request names.
-    pub const LISTED_REPLICAS: Self = Self(3);
     /// The highest version that this program reads.
     pub const NEWEST: Self = Self::WRAPPED_COOKIES;
 

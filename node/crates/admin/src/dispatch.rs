@@ -57,7 +57,7 @@ impl Admin {
             Resource::Accounts => ok_response(&boxed(accounts::handle(self, method, query)).await?),
             Resource::Users => ok_response(&boxed(users::list_users(self)).await),
             Resource::User => boxed(users::handle(self, method, rest)).await,
-            Resource::Members => ok_response(&json!(membership::node_list(self).await)),
+            Resource::Members => ok_response(&json!(membership::node_list(self))),
             Resource::Ring => ok_response(&membership::ring_json(self, query)),
             Resource::Lookup => ok_response(&lookup::look_up(self, &lookup::lookup_query(query)?).await),
             Resource::Sessions => {

@@ -5,7 +5,7 @@ use super::query::has_flag;
 use super::respond::{error_response, json_response, ok_response};
 use http_body_util::{BodyExt, Limited};
 use hyper::StatusCode;
-use ringway_gateway::drain_signal::DrainOutcome;
+use ringway_gateway::front::drain_signal::DrainOutcome;
 use ringway_http::request::IncomingBody;
 use ringway_http::response::Response;
 use serde::Deserialize;

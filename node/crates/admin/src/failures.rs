@@ -1,6 +1,6 @@
 //! `GET /v1/failures`: the failed requests in all nodes' histories, with their servers' stderr.
 
-use super::node_query::NodeQuery;
+use super::node_queries::{FindFailures, FindStderr};
 use super::query::QueryError;
 use super::stderr::plain_text;
 use super::{Admin, callers, users};
@@ -19,17 +19,17 @@ const LIMIT_DEFAULT: usize = 20;
 /// Enough for the end of a stack trace.
 const STDERR_LINES_MAX: usize = 15;
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct FailureFilter {
+pub(super) struct FailureFilter {
     callers: Option<Vec<Principal>>,
     route: Option<String>,
     limit: usize,
 }
 
 /// Asks for what a caller's servers have written during a request.
-#[derive(Serialize, Deserialize)]
-pub struct StderrSearch {
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct StderrSearch {
     route: RouteId,
     caller: Option<Principal>,
     period_ms: RangeInclusive<u64>,
@@ -89,7 +89,7 @@ pub(super) async fn list_failures(admin: &Admin, query: &str) -> Result<Value, Q
     }
     filter.limit = 2 * (limit + 1); // a merged route's failure has two lines
 
-    let (answers, unreachable) = admin.ask_all::<Vec<FailedRequest>>(NodeQuery::Failures(filter)).await;
+    let (answers, unreachable) = admin.ask_all(FindFailures(filter)).await.into_parts();
     let mut failures = Vec::new();
     for (node, found) in answers {
         failures.extend(found.into_iter().map(|failure| FailedRequest { node: node.to_string(), ..failure }));
@@ -162,7 +162,8 @@ pub(super) async fn add_stderr(admin: &Admin, failures: &mut [FailedRequest]) {
         if searches.is_empty() {
             continue;
         }
-        for (_, found) in admin.ask_all::<Vec<Vec<String>>>(NodeQuery::Stderr(searches)).await.0 {
+        let (answers, _silent) = admin.ask_all(FindStderr(searches)).await.into_parts();
+        for (_, found) in answers {
             explained.iter_mut().zip(found).for_each(|(failure, lines)| failure.stderr.extend(lines));
         }
     }

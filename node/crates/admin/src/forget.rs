@@ -5,7 +5,6 @@ use super::respond::{error_response, ok_response};
 use http_body_util::{BodyExt, Limited};
 use hyper::StatusCode;
 use proto::id::{NodeName, Tag};
-use ringway_cluster::PeerWait;
 use ringway_http::request::IncomingBody;
 use ringway_http::response::Response;
 use serde::Deserialize;
@@ -36,15 +35,14 @@ pub(super) async fn forget(admin: &Admin, body: IncomingBody) -> Response {
     let info = topology.view.nodes().iter().find(|info| info.name == name);
     // A heartbeat counts even if the lifeline has just closed.
     if let Some(info) = info
-        && (PeerWait { cluster, peers: &admin.peers, node: info.node }.confirm_alive().await
-            || cluster.is_responsive(info.node))
+        && (admin.links.peer(info.node).confirm_alive().await || cluster.is_responsive(info.node))
     {
         let message = format!("{name} still answers at {}: drain it instead", info.peer);
         return error_response(StatusCode::CONFLICT, &message);
     }
     let seat = cluster.seat_named(&name);
     let was_known = info.is_some() || seat.is_some() || admin.states.missed_nodes().contains(&name);
-    let tag = seat.unwrap_or_else(|| Tag::from_name(admin.peers.cluster_name().as_str(), &name));
+    let tag = seat.unwrap_or_else(|| Tag::from_name(admin.links.cluster_name().as_str(), &name));
     cluster.forgotten().declare_gone(tag);
     ok_response(&json!({ "forgotten": name, "was_known": was_known }))
 }

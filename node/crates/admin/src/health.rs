@@ -31,7 +31,7 @@ pub(super) fn explain_unready(admin: &Admin) -> Option<String> {
                 None if admin.front.load().is_preparing_lists() => {
                     "preparing: this node is fetching the lists of merged routes' members\n".to_owned()
                 }
-                None if admin.peers.has_successor() => {
+                None if admin.links.has_successor() => {
                     "replaced: a new process of this node waits at its address; stop this one\n".to_owned()
                 }
                 None => return None,

@@ -18,7 +18,7 @@ mod history;
 mod liveness;
 pub mod lookup;
 mod membership;
-mod node_query;
+pub mod node_queries;
 mod orphans;
 mod page;
 mod query;
@@ -45,26 +45,24 @@ pub use status::{RestartCheck, StatusProbes};
 use crate::config_drift::Comparison;
 use arc_swap::ArcSwap;
 use ringway_accounts::Accounts;
-use ringway_cluster::Cluster;
-use ringway_cluster::queries::AllNodes;
+use ringway_cluster::queries::Nodes;
+use ringway_cluster::{Cluster, Links};
 use ringway_config::HiddenResources;
 use ringway_gateway::backends::Backends;
-use ringway_gateway::caller_directory::CallerDirectory;
+use ringway_gateway::callers::directory::CallerDirectory;
 use ringway_gateway::cluster_queries::ClusterQueries;
-use ringway_gateway::drain_signal::DrainSignal;
 use ringway_gateway::events::Events;
 use ringway_gateway::failures::Failures;
 use ringway_gateway::front::Front;
+use ringway_gateway::front::drain_signal::DrainSignal;
 use ringway_gateway::sessions::Sessions;
 use ringway_gateway::web::Web;
-use ringway_gossip::Gossip;
 use ringway_host::Host;
 use ringway_lifecycle::membership::command_check::CommandCheck;
 use ringway_lifecycle::membership::retired_upstreams::RetiredUpstreams;
 use ringway_merge::ListCache;
 use ringway_metrics::Metrics;
 use ringway_offsite::Offsite;
-use ringway_peer::Peers;
 use ringway_state::States;
 use ringway_state::restoration::Restoration;
 use std::sync::Arc;
@@ -80,13 +78,12 @@ pub struct Admin {
     pub states: Arc<States>,
     pub accounts: Arc<Accounts>,
     pub callers: Arc<CallerDirectory>,
-    pub nodes: AllNodes,
+    pub nodes: Nodes,
     pub offsite: Option<Arc<Offsite>>,
-    pub peers: Arc<Peers>,
+    pub links: Links,
     pub metrics: Arc<Metrics>,
     pub events: Arc<Events>,
     pub failures: Arc<Failures>,
-    pub gossip: Arc<Gossip>,
     pub front: Arc<ArcSwap<Front>>,
     pub commands: Arc<CommandCheck>,
     pub restart: Arc<RestartCheck>,

@@ -12,7 +12,7 @@ const REVISION_VARIABLE: &str = "CONTAINER_APP_REVISION";
 
 pub(super) fn liveness_response(admin: &Admin, query: &str) -> Response {
     // A flag instead of a path, so that versions without turns pass the same probe.
-    if has_flag(query, "turn") && admin.peers.is_waiting_for_turn() {
+    if has_flag(query, "turn") && admin.links.is_waiting_for_turn() {
         let why = "waiting: an earlier process of this node may still serve at its address\n";
         return text_response(StatusCode::SERVICE_UNAVAILABLE, "text/plain", why);
     }

@@ -7,9 +7,12 @@ use super::Admin;
 use super::query::{QueryError, parameter};
 use proto::id::{NodeName, NodeRef, Nonce, OpenError, SessionId, short_id};
 use proto::protocol::{FORWARDS_MAX, OnLoss};
+use proto::wire::ExplainSession;
 use proto::wire::{
     FetchRecord, GoneReason, Phase, RecordUpdate, SessionExplained, SessionOrigin, SessionState,
 };
+use ringway_cluster::queries::Wait;
+use ringway_cluster::timers::NODE_QUERY_TIMEOUT;
 use ringway_config::Route;
 use ringway_decisions::ring::Position;
 use ringway_decisions::succession::SessionOwner;
@@ -146,14 +149,12 @@ pub(super) async fn by_session(admin: &Admin, text: &str, id: &SessionId) -> Val
 
 /// Describes the member sessions of a merged session, from its owner's record. Null if that is unavailable.
 async fn member_sessions_json(admin: &Admin, merged: &Route, nonce: Nonce, owner: NodeRef) -> Value {
-    let peer = admin.cluster.topology().view.get(owner).map(|info| info.peer);
-    let item = match peer.filter(|_| owner != admin.cluster.me()) {
-        Some(peer) => admin
-            .peers
-            .fetch_record(owner, peer, FetchRecord { nonce })
-            .await
-            .and_then(|fetched| fetched.item),
-        None => admin.sessions.takeover.find_record(nonce),
+    let is_peer = owner != admin.cluster.me() && admin.cluster.topology().view.get(owner).is_some();
+    let item = if is_peer {
+        let fetched = admin.nodes.ask(owner, &FetchRecord { nonce }, Wait::AtMost(NODE_QUERY_TIMEOUT)).await;
+        fetched.ok().and_then(|fetched| fetched.item)
+    } else {
+        admin.sessions.takeover.find_record(nonce)
     };
     let Some(RecordUpdate::Live(record)) = item else { return Value::Null };
     let sessions = record.members();
@@ -289,12 +290,15 @@ async fn query_status(admin: &Admin, id: &SessionId) -> SessionStatus {
     let me = admin.cluster.me();
     let topology = admin.cluster.topology();
     let mut owner = topology.succession.owner(id.birth.opener, Position::for_session(id.nonce));
-    let explain_at = async |node: NodeRef| match topology.view.get(node) {
-        _ if node == me => Some(admin.sessions.directory.explain(id.nonce)),
-        Some(info) if info.phase != Phase::Dead => {
-            admin.peers.explain_session(node, info.peer, id.nonce).await
+    let explain_at = async |node: NodeRef| {
+        if node == me {
+            return Some(admin.sessions.directory.explain(id.nonce));
         }
-        Some(_) | None => None,
+        admin
+            .nodes
+            .ask(node, &ExplainSession { nonce: id.nonce }, Wait::AtMost(NODE_QUERY_TIMEOUT))
+            .await
+            .ok()
     };
     let mut report = explain_at(owner.node).await;
     // Follow the handovers of draining nodes, so that all nodes return the same result.

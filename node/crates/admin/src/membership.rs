@@ -11,21 +11,22 @@ use ringway_state::handover::count_unconfirmed;
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering;
 
-pub(super) async fn node_list(admin: &Admin) -> NodeList {
-    let departed = admin.gossip.departed().await;
-    let parked = admin.gossip.parked_nodes().await;
-    let silent = admin.gossip.silent_nodes();
+pub(super) fn node_list(admin: &Admin) -> NodeList {
     let comparison = admin.comparison.borrow().clone();
     let cluster = &admin.cluster;
     let topology = cluster.topology();
     let is_parked = |info: &NodeInfo| {
         // Joining and draining nodes are expected to lack a lease, so only an active node counts as parked.
         info.phase == Phase::Active
-            && if info.name == *cluster.name() { cluster.is_parked() } else { parked.contains(&info.node) }
+            && if info.name == *cluster.name() {
+                cluster.is_parked()
+            } else {
+                cluster.has_announced_parking(info.node)
+            }
     };
 
     let is_silent = |info: &NodeInfo| {
-        info.phase != Phase::Dead && info.name != *cluster.name() && silent.contains(&info.node)
+        info.phase != Phase::Dead && info.name != *cluster.name() && cluster.is_silent(info.node)
     };
     let exposed = topology.view.nodes().iter().find(|info| cluster.has_lost_witness_in_drain(info.node));
     let nodes = topology.view.nodes().iter().enumerate().map(|(index, info)| {
@@ -36,7 +37,7 @@ pub(super) async fn node_list(admin: &Admin) -> NodeList {
             name: info.name.to_string(),
             incarnation: info.node.inc.0,
             phase: info.phase.to_string(),
-            left: info.phase == Phase::Dead && departed.contains(&info.node),
+            left: info.phase == Phase::Dead && cluster.has_departed(info.node),
             parked: is_parked(info),
             silent: is_silent(info),
             zone: info.zone.as_ref().map(ToString::to_string),
@@ -47,7 +48,7 @@ pub(super) async fn node_list(admin: &Admin) -> NodeList {
             version: info.version.clone(),
             wire: info.wire.0,
             differs: differs.map(|parts| parts.iter().map(ToString::to_string).collect()),
-            transport: (!is_self).then(|| admin.peers.transport(info.peer)).map(str::to_owned),
+            transport: (!is_self).then(|| admin.links.transport(info)).map(str::to_owned),
             is_self,
             kept: is_leaving.then(|| count_unconfirmed(&admin.states) as u64),
         }
@@ -58,7 +59,7 @@ pub(super) async fn node_list(admin: &Admin) -> NodeList {
         nodes: nodes.collect(),
         waits_for: cluster.missing_nodes(),
         wire: Some(topology.view.wire().0),
-        cluster: admin.peers.cluster_name().as_str().to_owned(),
+        cluster: admin.links.cluster_name().as_str().to_owned(),
         differences: Some(differences(&comparison)),
         seeds: seeds(cluster),
         zone_loss: zones::survival(&topology.view, exposed, cluster.electorate().as_ref(), |info| {

@@ -1,16 +1,15 @@
 //! `GET /v1/routes`: this node's routes with their auth and rules, and their recent calls on all nodes.
 
 use super::Admin;
-use super::node_query::NodeQuery;
+use super::node_queries::GetCallsByMinute;
 use super::query::has_flag;
 use proto::id::RouteId;
 use proto::wire::RouteCalls;
 use ringway_config::{Auth, Route, ToolRule, Upstream, redacted};
-use ringway_gateway::authenticator::Authenticator;
+use ringway_gateway::callers::authenticator::Authenticator;
 use ringway_metrics::{MINUTES_MAX, current_minute};
 use ringway_text::join_list;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 
 pub(super) async fn list_routes(admin: &Admin, query: &str) -> Value {
     let front = admin.front.load_full();
@@ -36,8 +35,7 @@ pub(super) async fn list_routes(admin: &Admin, query: &str) -> Value {
 
 /// Adds the figures of each minute of the last hour, oldest first. The last minute is still running.
 async fn add_history(admin: &Admin, routes: Vec<RouteId>, rows: &mut [Value]) {
-    let (answers, _) =
-        admin.ask_all::<Vec<BTreeMap<u32, RouteCalls>>>(NodeQuery::CallsByMinute(routes)).await;
+    let (answers, _silent) = admin.ask_all(GetCallsByMinute(routes)).await.into_parts();
     let now = current_minute();
     for (index, row) in rows.iter_mut().enumerate() {
         let minutes = (now.saturating_sub(MINUTES_MAX - 1)..=now).map(|minute| {

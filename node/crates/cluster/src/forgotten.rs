@@ -1,6 +1,7 @@
 //! The nodes that operators have declared permanently gone, with `ringway forget`.
 
 use super::{Lease, seconds_since_epoch};
+use crate::announcements::{Announcement, Values};
 use proto::id::{Incarnation, NodeRef, Tag};
 use ringway_runtime::MutexExt;
 use std::sync::{Arc, Mutex};
@@ -18,6 +19,26 @@ pub struct ForgottenNodes {
     all: Mutex<Vec<NodeRef>>,
     /// The lease state, used to look up each node's latest incarnation.
     lease: Arc<Mutex<Lease>>,
+}
+
+/// The nodes that operators have declared permanently gone through one node: `TAG.INCARNATION`, separated by spaces.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Declarations(pub Vec<NodeRef>);
+
+impl Announcement for Declarations {
+    fn write(&self, values: &mut Values) {
+        values.set("forgotten", Vec::from_iter(self.0.iter().map(NodeRef::to_string)).join(" "));
+    }
+
+    /// Skips malformed entries.
+    fn read(values: &Values) -> Option<Self> {
+        let parse = |word: &str| {
+            let (tag, inc) = word.split_once('.')?;
+            let tag = Tag(u32::from_str_radix(tag, 16).ok()?);
+            Some(NodeRef { tag, inc: Incarnation(inc.parse().ok()?) })
+        };
+        Some(Self(values.get("forgotten")?.split(' ').filter_map(parse).collect()))
+    }
 }
 
 impl ForgottenNodes {
@@ -67,4 +88,17 @@ impl ForgottenNodes {
         let tags: std::collections::BTreeSet<_> = self.all.locked().iter().map(|last| last.tag).collect();
         tags.into_iter().filter(|tag| self.contains(*tag)).count()
     }
+}
+
+#[test]
+fn declarations_round_trip_and_skip_malformed_entries() {
+    let node = |tag, inc| NodeRef { tag: Tag(tag), inc: Incarnation(inc) };
+    let mut values = Values::default();
+    for nodes in [vec![node(0, 0), node(7, 1_766_000_000_000), node(u32::MAX, u64::MAX)], vec![]] {
+        let declarations = Declarations(nodes);
+        declarations.write(&mut values);
+        assert_eq!(Declarations::read(&values), Some(declarations));
+    }
+    values.set("forgotten", "x 1.2.3 .5 00000007. 00000007.5 ffffffffff.1");
+    assert_eq!(Declarations::read(&values), Some(Declarations(vec![node(7, 5)])));
 }

@@ -1,21 +1,33 @@
 //! This node's cluster state: wraps the pure logic of `ringway_decisions` with clocks, locks and randomness.
 //!
 //! [`Topology`] is immutable and replaced as a whole when membership changes, so routing never blocks.
+//!
+//! Features reach the other nodes in three ways, and in no other: [`queries`], a replicated [`table`], and
+//! [`announcements`].
 
-mod forgotten;
+pub mod announcements;
+pub mod forgotten;
 pub mod join_status;
+mod links;
 mod peer_wait;
 pub mod placement;
+mod presence;
 pub mod queries;
 mod routing;
 mod seats;
+mod services;
+pub mod table;
+#[cfg(test)]
+mod test_network;
 pub mod timers;
 mod topology;
 pub mod verdicts;
 pub mod version;
 
+pub use links::Links;
 pub use peer_wait::PeerWait;
 pub use routing::RequestFacts;
+pub use services::{PendingAnswer, Services};
 pub use topology::Topology;
 
 use crate::timers::{TAKEOVER_MARGIN, UNKNOWN_IS_GONE_AFTER, VIEW_SETTLED_AFTER};
@@ -29,7 +41,7 @@ use proto::wire::{LeaseMessage, LeaseMessageBody, NodeInfo, Phase, WireVersion};
 use ringway_decisions::lease::{Effect, Lease, LeaseRules, idle};
 use ringway_decisions::succession::Succession;
 use ringway_decisions::view::View;
-use ringway_gossip::Rooms;
+use ringway_gossip::Board;
 use ringway_os::clock;
 use ringway_runtime::MutexExt;
 use std::collections::BTreeMap;
@@ -88,11 +100,8 @@ pub struct Cluster {
     join_status: watch::Sender<Arc<JoinStatus>>,
     /// The number of sessions that this node owns.
     sessions: Arc<AtomicU32>,
-    own_room: Mutex<Option<Arc<str>>>,
-    /// Kept apart from the topology, because rooms change far more often.
-    peer_rooms: ArcSwap<Rooms>,
-    /// The nodes that have announced that they hold no saved state.
-    empty_nodes: Mutex<Vec<NodeRef>>,
+    /// The announcements and absences that gossip spreads.
+    board: Arc<Board>,
     started: Instant,
     /// Whether unknown nodes can be treated as permanently gone.
     unknown_is_gone: AtomicBool,
@@ -135,9 +144,7 @@ impl Cluster {
             seeds_known: AtomicBool::new(false),
             join_status: watch::Sender::default(),
             sessions: Arc::default(),
-            own_room: Mutex::default(),
-            peer_rooms: ArcSwap::default(),
-            empty_nodes: Mutex::default(),
+            board: Arc::default(),
             started: Instant::now(),
             unknown_is_gone: AtomicBool::new(false),
             forgotten: ForgottenNodes::new(lease),
@@ -150,8 +157,7 @@ impl Cluster {
         Self { isolated, ..self }
     }
 
-    /// For tests of other crates.
-    #[doc(hidden)]
+    #[cfg(feature = "test-util")]
     pub fn with_endless_lease(self) -> Self {
         Self { serves_until: AtomicU64::new(u64::MAX), in_contact_until: AtomicU64::new(u64::MAX), ..self }
     }
@@ -296,30 +302,9 @@ impl Cluster {
         &self.sessions
     }
 
-    /// Sets the description of this node's room for servers, which gossip carries to the other nodes.
-    pub fn set_room(&self, room: String) {
-        *self.own_room.locked() = Some(room.into());
-    }
-
-    /// Returns the latest known room of a node, which may be this one. `None` if the node has announced none.
-    pub fn room(&self, node: NodeRef) -> Option<Arc<str>> {
-        if node.tag == self.tag {
-            return self.own_room.locked().clone();
-        }
-        self.peer_rooms.load().get(&node).cloned()
-    }
-
-    pub fn set_peer_rooms(&self, rooms: Arc<Rooms>) {
-        self.peer_rooms.store(rooms);
-    }
-
-    pub fn set_empty_nodes(&self, nodes: Vec<NodeRef>) {
-        *self.empty_nodes.locked() = nodes;
-    }
-
-    /// Returns whether `node` held no saved state at its last announcement.
-    pub fn is_empty_node(&self, node: NodeRef) -> bool {
-        self.empty_nodes.locked().contains(&node)
+    /// For the start of gossip.
+    pub fn board(&self) -> &Arc<Board> {
+        &self.board
     }
 
     pub fn topology(&self) -> Arc<Topology> {

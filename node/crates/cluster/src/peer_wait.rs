@@ -60,15 +60,7 @@ impl PeerWait<'_> {
         }
     }
 
-    /// For a query, which must not cause a silent peer's takeover.
-    pub(crate) async fn keep_testing_path(self) -> Infallible {
-        loop {
-            sleep(LIVENESS_EVERY).await;
-            self.test_path();
-        }
-    }
-
-    fn test_path(self) {
+    pub(crate) fn test_path(self) {
         let topology = self.cluster.topology();
         if let Some(info) = topology.view.get(self.node).filter(|info| Feature::ECHOES.is_on(info)) {
             self.peers.test_path(info.peer);

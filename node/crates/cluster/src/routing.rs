@@ -61,12 +61,6 @@ impl Cluster {
         self.is_unavailable(self.me())
     }
 
-    /// Sets the nodes that gossip shows as parked.
-    pub fn set_parked_nodes(&self, mut nodes: Vec<NodeRef>) {
-        nodes.retain(|node| node.tag != self.tag);
-        *self.parked_peers.locked() = nodes;
-    }
-
     pub(super) fn update_unavailable(&self, lease: &Lease) {
         let mut nodes = self.parked_peers.locked().clone();
         nodes.extend(lease.unavailable_nodes(clock::now()));

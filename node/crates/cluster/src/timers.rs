@@ -16,3 +16,7 @@ pub(crate) const VIEW_SETTLED_AFTER: Duration = Duration::from_secs(5);
 pub(crate) const UNKNOWN_IS_GONE_AFTER: Duration = Duration::from_millis(SILENT_SEED_TIMEOUT);
 /// Timeout for a node's answer to a query; several rounds fit into the command line's timeout.
 pub const NODE_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for a query that delays work which can do without the answer.
+pub const OPTIONAL_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause before a table's entries are sent or fetched again.
+pub(crate) const COPY_RETRY: Duration = Duration::from_secs(1);

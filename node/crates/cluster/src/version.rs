@@ -19,10 +19,6 @@ pub struct Feature {
 impl Feature {
     /// Waits for the `takeover_after` that a silent node has announced in gossip.
     pub(crate) const TAKEOVER_AFTER: Self = Self::since(0, 4);
-    /// Answers [`proto::wire::JsonQuery`].
-    pub const JSON_QUERIES: Self = Self::since(0, 6);
-    /// Answers [`proto::wire::FetchVerdicts`].
-    pub const FETCH_VERDICTS: Self = Self::since(0, 5);
     /// Reads events in control datagrams.
     pub const DATAGRAM_FRAMES: Self = Self::since(0, 7);
     /// Answers the echoes that test a path.
@@ -89,7 +85,7 @@ mod tests {
             NodeInfo::at("a".parse().expect("a name"), node, Phase::Active, ([127, 0, 0, 1], 0).into());
         for (version, expected) in [("", false), ("0.4.9", false), ("0.5.0", true), ("0.10.0", true)] {
             info.version = version.to_owned();
-            assert_eq!(Feature::FETCH_VERDICTS.is_on(&info), expected, "{version}");
+            assert_eq!(Feature::since(0, 5).is_on(&info), expected, "{version}");
         }
     }
 }

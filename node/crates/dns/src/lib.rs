@@ -8,11 +8,12 @@ mod timers;
 mod udp;
 mod zone;
 
+pub use roster::ClientAddresses;
+
 use anyhow::Context;
 use ringway_cluster::Cluster;
 use ringway_config::Dns;
 use ringway_gateway::backends::Backends;
-use ringway_gossip::Gossip;
 use roster::AddressBook;
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -42,19 +43,14 @@ impl NameServer {
     }
 
     /// Answers queries until the process ends.
-    pub async fn run(
-        self,
-        cluster: Arc<Cluster>,
-        backends: Arc<Backends>,
-        gossip: Arc<Gossip>,
-    ) -> anyhow::Result<()> {
+    pub async fn run(self, cluster: Arc<Cluster>, backends: Arc<Backends>) -> anyhow::Result<()> {
         let roster = Arc::new(AddressBook::new(cluster, backends));
         let (report, ended) = oneshot::channel();
         // On a thread of its own, so that a flood of queries can't delay the beats that renew the lease.
         let served = roster.clone();
         std::thread::Builder::new().name("dns".to_owned()).spawn(move || report.send(self.serve(served)))?;
         tokio::select! {
-            () = roster.run(&gossip) => {}
+            () = roster.run() => {}
             ended = ended => ended.context("the name server has panicked")?.context("name server")?,
         }
         anyhow::bail!("the name server has stopped")

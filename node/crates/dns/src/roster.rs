@@ -7,14 +7,36 @@
 use crate::timers::DNS_ROSTER_POLL;
 use arc_swap::ArcSwap;
 use proto::id::NodeRef;
-use proto::wire::Phase;
+use proto::wire::{NodeInfo, Phase};
 use ringway_cluster::Cluster;
+use ringway_cluster::announcements::{Announcement, Values};
 use ringway_gateway::backends::Backends;
-use ringway_gossip::{Gossip, NodeReachability};
 use ringway_text::join_list;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::time::MissedTickBehavior;
+
+/// The addresses at which clients reach a node, separated by spaces.
+pub struct ClientAddresses(pub Vec<IpAddr>);
+
+impl Announcement for ClientAddresses {
+    fn write(&self, values: &mut Values) {
+        values.set("client_addresses", Vec::from_iter(self.0.iter().map(IpAddr::to_string)).join(" "));
+    }
+
+    fn read(values: &Values) -> Option<Self> {
+        let words = values.get("client_addresses")?.split(' ');
+        let addresses = Vec::from_iter(words.filter_map(|address| address.parse().ok()));
+        (!addresses.is_empty()).then_some(Self(addresses))
+    }
+}
+
+/// The readiness and client addresses of one node.
+struct NodeReachability {
+    node: NodeRef,
+    is_parked: bool,
+    addresses: Vec<IpAddr>,
+}
 
 #[derive(Debug)]
 pub(super) struct AddressBook {
@@ -44,18 +66,14 @@ impl AddressBook {
     }
 
     /// Keeps the addresses up to date. Never returns.
-    pub(super) async fn run(&self, gossip: &Gossip) {
+    pub(super) async fn run(&self) {
         let mut polls = tokio::time::interval(DNS_ROSTER_POLL);
         polls.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
             polls.tick().await;
-            let mut live = gossip.reachability().await;
-            let heard = gossip.heard_nodes();
-            live.retain(|reach| heard.contains(&reach.node));
-            if let Some(own) = live.iter_mut().find(|reach| reach.node.tag == self.cluster.me().tag) {
-                own.is_parked &= !self.backends.is_ready_without_quorum();
-            }
             let topology = self.cluster.topology();
+            let heard = topology.view.nodes().iter().filter(|info| self.cluster.is_heard(info.node));
+            let live = Vec::from_iter(heard.map(|info| self.reachability(info)));
             // The view knows of killed nodes before gossip does.
             let is_active = |node| topology.view.get(node).is_some_and(|info| info.phase == Phase::Active);
             let ready = ready_addresses(&live, self.cluster.me(), is_active);
@@ -71,6 +89,18 @@ impl AddressBook {
                 self.ready.store(Arc::new(ready));
             }
         }
+    }
+
+    fn reachability(&self, info: &NodeInfo) -> NodeReachability {
+        let node = info.node;
+        let serves_without_quorum =
+            || node.tag == self.cluster.me().tag && self.backends.is_ready_without_quorum();
+        let is_parked = self.cluster.has_announced_parking(node) && !serves_without_quorum();
+        let addresses = match self.cluster.announced_by(node) {
+            Some(ClientAddresses(addresses)) => addresses,
+            None => vec![info.listen.ip()], // a node of 0.1.0
+        };
+        NodeReachability { node, is_parked, addresses }
     }
 }
 

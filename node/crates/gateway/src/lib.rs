@@ -7,27 +7,38 @@
 // Proving that a request's nested futures are `Send` can exceed the default depth of 128.
 #![recursion_limit = "256"]
 
-pub mod account_changes;
-pub mod authenticator;
 pub mod backends;
-pub mod caller_directory;
+pub mod callers;
 pub mod cluster_queries;
-pub mod drain_signal;
 pub mod events;
 pub mod failures;
-pub mod features;
 pub mod front;
-mod hop_encoding;
-pub mod known_lists;
-pub mod late_lists;
-pub mod late_refusals;
-mod parts;
+pub mod member_lists;
 pub mod peer_requests;
 pub mod routed_request;
 pub mod router;
 pub mod sessions;
-pub mod stream_credential;
 pub mod timers;
 pub mod web;
 
-pub use parts::GatewayParts;
+use backends::Backends;
+use ringway_accounts::Accounts;
+use ringway_cluster::queries::Nodes;
+use ringway_host::Host;
+use ringway_metrics::Metrics;
+use ringway_peer::Peers;
+use ringway_state::States;
+use std::sync::Arc;
+
+/// The arguments that the constructors of the sessions and the router have in common. Neither keeps this value.
+#[derive(Clone)]
+pub struct GatewayParts {
+    pub nodes: Nodes,
+    /// For forwarded requests and session records.
+    pub peers: Arc<Peers>,
+    pub metrics: Arc<Metrics>,
+    pub backends: Arc<Backends>,
+    pub host: Arc<Host>,
+    pub states: Arc<States>,
+    pub accounts: Arc<Accounts>,
+}

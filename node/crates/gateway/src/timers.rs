@@ -6,8 +6,6 @@ use std::time::Duration;
 
 /// How often gauges and status reports are updated; shorter than the usual scrape interval.
 pub const STATUS_INTERVAL: Duration = Duration::from_secs(1);
-/// Timeout for a query of other nodes that delays work which can do without the response.
-pub const OPTIONAL_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a failed request counts as a problem. A success can't end the problem, since only some calls may fail.
 pub const FAILURE_WINDOW: Duration = Duration::from_secs(60);
 
@@ -169,10 +167,6 @@ pub(crate) const HOST_ANSWER_WAIT: Duration = Duration::from_secs(2);
 pub(crate) const RESPONSE_RETENTION: Duration = Duration::from_secs(60);
 /// Timeout for another node to count a rate-limited call. After that this node counts it.
 pub(crate) const CALL_COUNT_TIMEOUT: Duration = Duration::from_millis(200);
-/// Timeout for copying call counts to their owner, and the delay before they are sent again.
-pub(crate) const COUNTS_TIMEOUT: Duration = Duration::from_secs(1);
-/// Minimum time between two scans of all counts.
-pub(crate) const COUNTS_SCAN_PAUSE: Duration = Duration::from_millis(20);
 
 // Opening sessions.
 

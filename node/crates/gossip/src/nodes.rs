@@ -1,5 +1,6 @@
 //! Converts between chitchat's key-value states and nodes.
 
+use crate::board::Values;
 use crate::table::NodeTable;
 use chitchat::{Chitchat, ChitchatId, NodeState};
 use proto::id::{ClusterName, Incarnation, NodeName, NodeRef, Tag};
@@ -23,6 +24,9 @@ const ZONE: &str = "zone";
 /// Key of [`NodeInfo::takeover_after`], in milliseconds.
 const TAKEOVER_AFTER: &str = "takeover_after";
 const SESSIONS: &str = "sessions";
+/// All other keys belong to a node's [`Values`].
+const NODE_KEYS: [&str; 10] =
+    [READS_SUMMARIES, INCARNATION, PHASE, LISTEN, ADMIN, VERSION, WIRE, ZONE, TAKEOVER_AFTER, SESSIONS];
 
 /// Sets all keys of a node that joins the cluster.
 pub(super) fn announce(state: &mut NodeState, own_state: &NodeInfo) {
@@ -60,15 +64,24 @@ pub(super) fn announce_sessions(own_state: &mut NodeState, sessions: u32) {
     own_state.set(SESSIONS, sessions);
 }
 
+pub(super) fn announce_values(own_state: &mut NodeState, values: &Values) {
+    for (key, value) in values.iter() {
+        debug_assert!(!NODE_KEYS.contains(&key), "the key {key} is taken");
+        own_state.set(key, value);
+    }
+}
+
+pub(super) fn parse_values(state: &NodeState) -> Values {
+    let mut values = Values::default();
+    for (key, value) in state.key_values().filter(|(key, _)| !NODE_KEYS.contains(key)) {
+        values.set(key, value);
+    }
+    values
+}
+
 pub(super) fn peer_addresses(chitchat: &Chitchat) -> Vec<SocketAddr> {
     let me = chitchat.self_chitchat_id();
     chitchat.node_states().keys().filter(|id| *id != me).map(|id| id.gossip_advertise_addr).collect()
-}
-
-/// Returns the nodes that have announced their own end, as a drain does.
-pub(super) fn departed(chitchat: &Chitchat, cluster: &ClusterName) -> Vec<NodeRef> {
-    let nodes = chitchat.node_states().iter().filter_map(|(id, state)| parse_node(cluster, id, state));
-    nodes.filter(|(info, _)| info.phase == Phase::Dead).map(|(info, _)| info.node).collect()
 }
 
 pub(super) fn nodes_named(
@@ -126,4 +139,40 @@ pub(super) fn parse_node(
 
 pub(super) fn takeover_after(state: &NodeState) -> Option<Duration> {
     state.get(TAKEOVER_AFTER)?.parse::<u32>().ok().map(|ms| Duration::from_millis(ms.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn address(address: &str) -> SocketAddr {
+        address.parse().expect("an address")
+    }
+
+    #[test]
+    fn wildcard_becomes_the_peer_address() {
+        for (listen, peer, expected) in [
+            ("0.0.0.0:8080", "10.0.0.1:7400", "10.0.0.1:8080"),
+            ("[::]:8080", "10.0.0.1:7400", "10.0.0.1:8080"),
+            ("[::]:8080", "[fd00::1]:7400", "[fd00::1]:8080"),
+            ("0.0.0.0:8080", "[fd00::1]:7400", "0.0.0.0:8080"),
+            ("192.0.2.1:8080", "10.0.0.1:7400", "192.0.2.1:8080"),
+        ] {
+            assert_eq!(client_address(address(listen), address(peer)), address(expected));
+        }
+    }
+
+    #[test]
+    fn v0_1_node_is_reached_at_its_peer_address() {
+        let mut state = NodeState::for_test();
+        let keys = [("incarnation", "1"), ("phase", "active"), ("version", "0.1.0")];
+        for (key, value) in keys.into_iter().chain([("listen", "0.0.0.0:8080"), ("admin", "127.0.0.1:9400")])
+        {
+            state.set(key, value);
+        }
+        let id = ChitchatId::new("a", 1, address("10.0.0.1:7400"));
+        let (info, _) = parse_node(&ClusterName::default(), &id, &state).expect("complete");
+        assert_eq!((info.listen, info.phase), (address("10.0.0.1:8080"), Phase::Active));
+        assert_eq!(parse_values(&state), Values::default());
+    }
 }

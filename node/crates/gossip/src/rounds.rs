@@ -1,10 +1,11 @@
 //! Runs the rounds of gossip. A node sends a [summary](crate::summary) to a few peers in each round, and chitchat
 //! exchanges digests and states only where views differ.
 
+use crate::board::{Board, Values};
 use crate::carrier::{Carrier, GossipSender};
 use crate::exchanges::{Exchanges, NODES_PER_ROUND};
 use crate::limit;
-use crate::nodes::Census;
+use crate::nodes::{self, Census};
 use crate::store::{Revision, Store};
 use crate::summary::Summary;
 use crate::table::NodeTable;
@@ -28,6 +29,7 @@ pub(super) struct Rounds {
     pub(super) store: Store,
     pub(super) state: Arc<Mutex<RoundState>>,
     pub(super) sender: Arc<dyn GossipSender>,
+    pub(super) board: Arc<Board>,
     /// Signals a change of this node's state that must not wait for the next round.
     pub(super) announced: Notify,
 }
@@ -37,11 +39,12 @@ pub(super) struct Rounds {
 struct LastRead {
     revision: Option<Revision>,
     own_version: u64,
+    own_values: Arc<Values>,
     is_near_limit: bool,
 }
 
 impl Rounds {
-    /// Publishes the census whenever it changes. Never returns.
+    /// Publishes the census whenever it changes, and keeps the board up to date. Never returns.
     pub(super) async fn run(&self, census: watch::Sender<Census>) {
         let mut ticks = ringway_runtime::periodic::interval(GOSSIP_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -49,10 +52,16 @@ impl Rounds {
         let mut is_round = true;
         loop {
             let own_version = last.own_version;
-            let mut has_changed = self.store.handle.with_chitchat(|it| self.read_states(it, &mut last)).await;
+            let visit = |chitchat: &mut Chitchat| {
+                self.write_own_values(chitchat, &mut last);
+                self.read_states(chitchat, &mut last)
+            };
+            let mut has_changed = self.store.handle.with_chitchat(visit).await;
             if is_round {
                 has_changed |= self.run_round();
             }
+            self.board.set_absences(self.state.locked().table.absences());
+
             // In a larger cluster, the peers ask when they see the next summary.
             if last.own_version != own_version
                 && (!is_round || self.state.locked().table.len() <= NODES_PER_ROUND)
@@ -94,6 +103,14 @@ impl Rounds {
         }
     }
 
+    fn write_own_values(&self, chitchat: &mut Chitchat, last: &mut LastRead) {
+        let values = self.board.own_values();
+        if !Arc::ptr_eq(&values, &last.own_values) {
+            nodes::announce_values(chitchat.self_node_state(), &values);
+            last.own_values = values;
+        }
+    }
+
     /// Returns whether any state has changed.
     fn read_states(&self, chitchat: &mut Chitchat, last: &mut LastRead) -> bool {
         let table = &mut self.state.locked().table;
@@ -102,6 +119,7 @@ impl Rounds {
             return false;
         }
         table.read_states(chitchat, &self.store.cluster);
+        self.board.set_peer_values(table.peer_values());
         last.revision = revision;
         last.own_version = chitchat.self_node_state().max_version();
         last.is_near_limit = limit::check(chitchat, last.is_near_limit);

@@ -69,7 +69,7 @@ impl Network {
         let channel =
             GossipChannel { sender: Arc::new(Sender { network: self.clone(), from: me.peer }), inbox };
         let seeds = SeedResolver::start([node_info(seed).peer.to_string()]);
-        let gossip = Gossip::start(&me, &ClusterName::default(), seeds, channel).await;
+        let gossip = Gossip::start(&me, &ClusterName::default(), seeds, channel, Arc::default()).await;
         let gossip = Arc::new(gossip.expect("the channel is unused"));
         self.0.locked().nodes.insert(me.peer, Receivers { gossip: Arc::downgrade(&gossip), inbox: inbox_tx });
         gossip.announce(&me).await;

@@ -1,13 +1,12 @@
-//! chitchat as the store of all nodes' keys, and the values that are derived from those keys.
+//! chitchat as the store of all nodes' keys.
 
 use crate::carrier::GossipTransport;
 use crate::nodes::READS_SUMMARIES;
 use crate::timers::{CHITCHAT_INTERVAL, DEAD_NODE_GRACE};
 use chitchat::{Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, spawn_chitchat};
 use proto::id::ClusterName;
-use ringway_runtime::MutexExt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 
 /// chitchat's failure detector only decides when a dead node is removed.
 const PHI_THRESHOLD: f64 = 3.0;
@@ -22,10 +21,6 @@ pub(super) struct Store {
 /// Differs after any change of a key or of the number of nodes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Revision(u64, usize);
-
-/// A value that is computed again only after a change.
-#[derive(Default)]
-pub(super) struct Derived<T>(Mutex<Option<(Revision, T)>>);
 
 impl Store {
     pub(super) async fn start(
@@ -69,19 +64,5 @@ impl Store {
 
     pub(super) async fn read<T>(&self, read: impl Fn(&Chitchat, &ClusterName) -> T) -> T {
         self.handle.with_chitchat(|chitchat| read(chitchat, &self.cluster)).await
-    }
-
-    pub(super) async fn derive<T: Clone>(
-        &self,
-        cache: &Derived<T>,
-        read: impl Fn(&Chitchat, &ClusterName) -> T,
-    ) -> T {
-        self.read(|chitchat, cluster| {
-            let revision = self.revision(chitchat);
-            let mut cached = cache.0.locked();
-            cached.take_if(|(known, _)| *known != revision);
-            cached.get_or_insert_with(|| (revision, read(chitchat, cluster))).1.clone()
-        })
-        .await
     }
 }

@@ -3,6 +3,7 @@
 //! An address stands for a node only while that node is *present*. The address of a node that has left or is *lost* may
 //! belong to another cluster with the same secret. One digest or summary sent there would merge the clusters.
 
+use crate::board::{Absences, PeerValues, Values};
 use crate::liveness::{Heartbeat, Liveness};
 use crate::nodes::{self, Census};
 use crate::summary::{LAGS_MAX, NO_LAG, Summary, ViewFingerprint};
@@ -10,6 +11,7 @@ use chitchat::{Chitchat, ChitchatId, Serializable};
 use proto::id::{ClusterName, NodeRef};
 use proto::wire::{NodeInfo, Phase};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
@@ -37,6 +39,7 @@ struct Entry {
     reads_summaries: bool,
     takeover_after: Duration,
     announced: Option<Box<(NodeInfo, u32)>>,
+    values: Arc<Values>,
     /// Whether the announced incarnation is known to have ended, whatever its heartbeat says.
     is_gone: bool,
 }
@@ -64,8 +67,25 @@ impl NodeTable {
         self.entries.iter().map(|entry| (&entry.id, &entry.heartbeat))
     }
 
-    pub(super) fn announced_heartbeats(&self) -> impl Iterator<Item = (NodeRef, &Heartbeat)> {
-        self.entries.iter().filter_map(|entry| Some((entry.announced.as_ref()?.0.node, &entry.heartbeat)))
+    pub(super) fn peer_values(&self) -> PeerValues {
+        self.peers().filter_map(|entry| Some((entry.info()?.node, entry.values.clone()))).collect()
+    }
+
+    pub(super) fn absences(&self) -> Absences {
+        let mut absences = Absences::default();
+        for entry in &self.entries {
+            let Some(&NodeInfo { node, .. }) = entry.info() else { continue };
+            if entry.heartbeat.is_silent() {
+                absences.silent.push(node);
+            }
+            if entry.heartbeat.is_silent() || entry.heartbeat.liveness() != Liveness::Alive {
+                absences.unheard.push(node);
+            }
+            if entry.has_left() {
+                absences.departed.push(node);
+            }
+        }
+        absences
     }
 
     /// Catching up with the clock adds no step of its own, so the clock runs no faster than the rounds.
@@ -85,6 +105,7 @@ impl NodeTable {
                 entry.reads_summaries = state.contains_key(nodes::READS_SUMMARIES);
                 entry.takeover_after = nodes::takeover_after(state).unwrap_or_default();
                 entry.announced = nodes::parse_node(cluster, id, state).map(Box::new);
+                entry.values = Arc::new(nodes::parse_values(state));
             }
         }
         if self.len() > chitchat.node_states().len() {
@@ -264,6 +285,7 @@ impl Entry {
             reads_summaries: false,
             takeover_after: Duration::ZERO,
             announced: None,
+            values: Arc::default(),
             is_gone: false,
         }
     }

@@ -13,6 +13,26 @@ fn active_counts(nodes: &[Arc<Gossip>]) -> Vec<usize> {
     nodes.iter().map(|node| count_in(Phase::Active, node)).collect()
 }
 
+fn absences(node: &Gossip) -> Absences {
+    node.rounds.board.read_absences(Absences::clone)
+}
+
+#[tokio::test(start_paused = true)]
+async fn values_reach_all_nodes_and_outlive_their_node() {
+    let mut nodes = Network::default().start_all(3).await;
+    let mut values = Values::default();
+    for value in ["first", "second"] {
+        values.set("key", value);
+        nodes[2].rounds.board.add_own_values(values.clone());
+        sleep(3 * SECOND).await;
+    }
+    nodes.pop();
+    sleep(MINUTE).await;
+    for node in nodes {
+        assert_eq!(*node.rounds.board.peer_values()[&node_info(3).node], values);
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn nodes_that_agree_send_only_summaries() {
     let network = Network::default();
@@ -34,11 +54,11 @@ async fn heartbeats_pass_through_other_nodes_until_the_node_vanishes() {
     let mut nodes = network.start_all(3).await;
     network.cut(|from, to| from != 1 && to != 1);
     sleep(DEAD_NODE_GRACE + MINUTE).await;
-    assert_eq!(nodes[1].heard_nodes().len(), 3);
+    assert_eq!((active_counts(&nodes)[1], absences(&nodes[1])), (3, Absences::default()));
 
     nodes.pop();
     sleep(3 * SECOND).await;
-    assert!(nodes.iter().all(|node| node.is_silent(node_info(3).node)));
+    assert!(nodes.iter().all(|node| absences(node).silent == [node_info(3).node]));
     sleep(4 * SECOND).await;
     assert_eq!(active_counts(&nodes), [3, 3]);
     sleep(2 * SECOND).await;
@@ -198,8 +218,14 @@ impl GossipSender for PanickingSender {
 /// Waits until the census channel closes, which shuts a node down.
 async fn wait_for_census_close(seeds: Vec<String>, inbox: mpsc::Receiver<(SocketAddr, Bytes)>) {
     let channel = GossipChannel { sender: Arc::new(PanickingSender), inbox };
-    let gossip =
-        Gossip::start(&node_info(1), &ClusterName::default(), SeedResolver::start(seeds), channel).await;
+    let gossip = Gossip::start(
+        &node_info(1),
+        &ClusterName::default(),
+        SeedResolver::start(seeds),
+        channel,
+        Arc::default(),
+    )
+    .await;
     let mut census = gossip.as_ref().expect("it starts").census();
     while census.changed().await.is_ok() {}
 }

@@ -2,17 +2,17 @@
 
 use crate::memory::homes::HomeWatch;
 use crate::memory::{CallerKey, MemoryWatch};
-use crate::remote::RemoteRequest;
 use crate::spares::Spares;
-use crate::stdio::probe::{Probes, SessionSupport};
+use crate::stdio::probe::{CheckCommand, Probes, SessionSupport};
 use crate::stdio::{Children, CommandHealth};
 use crate::stub::stub;
-use crate::timers::QUEUE_TIME_MAX;
+use crate::timers::{QUEUE_TIME_MAX, REPLY_TIMEOUT};
 use crate::{Hubs, LaunchSpec, Launcher, Permits, Priority, Server, ServerState, StartError, Translate};
 use crate::{Placement, remote};
 use proto::id::{NodeRef, Principal, RouteId};
 use proto::wire::{Reason, Refusal, StateContent, StateFailure, StateId, StateRef};
-use ringway_cluster::Cluster;
+use ringway_cluster::Services;
+use ringway_cluster::queries::{Nodes, Wait};
 use ringway_config::{AccountHolder, AffinityKey, ChildCommand, Route, ServedRoutes};
 use ringway_mcp as mcp;
 use ringway_mcp::memory::MemoryLink;
@@ -72,19 +72,26 @@ enum Source {
 
 impl Host {
     pub fn new(
-        cluster: Arc<Cluster>,
+        nodes: Nodes,
         states: Arc<States>,
         accounts: Arc<dyn AccountSource>,
         translate: Translate,
     ) -> Arc<Self> {
         let children = Arc::new(Children::new(Some(accounts)));
-        let launcher = Arc::new(Launcher::new(children.clone(), states, cluster));
+        let neighbors = nodes.cluster().clone();
+        let launcher = Arc::new(Launcher::new(children.clone(), states, nodes, neighbors));
         children.watch(&launcher.permits, launcher.states.store().root());
         let spares = Arc::<Spares>::default();
         launcher.permits.register(&spares);
         let probes = Arc::new(Probes::new(children.clone(), launcher.permits.clone()));
-        let hubs = Hubs::new(&launcher, Some(probes.clone()));
+        let hubs = Hubs::new(&launcher);
         Arc::new(Self { children, launcher, hubs, spares, probes, routes: Default::default(), translate })
+    }
+
+    /// Offers the host's queries and tables to the peers.
+    pub fn offer(&self, services: &mut Services) {
+        services.add::<CheckCommand>(&self.probes);
+        self.hubs.offer(services);
     }
 
     /// Keeps what is known of these routes besides the served ones, from the next [`Self::configure`] on.
@@ -97,8 +104,8 @@ impl Host {
 
     /// Asks a peer to check a route's command. `None` if the peer does not answer, as before 0.6.0.
     pub async fn starts_at(&self, node: NodeRef, route: &Route) -> Option<bool> {
-        let support: Option<SessionSupport> =
-            remote::ask(self.states(), node, &RemoteRequest::Check(route.id)).await?;
+        let support =
+            self.launcher.nodes.ask(node, &CheckCommand(route.id), Wait::AtMost(REPLY_TIMEOUT)).await.ok()?;
         if let Some(support) = support {
             self.probes.record_support(&route.path, route.command()?, support);
         }
@@ -139,7 +146,9 @@ impl Host {
     pub async fn keep_caller_memory(self: Arc<Self>, cluster: String) {
         let has_command = |routes: &RoutesInUse| routes.served.iter().any(|route| route.command().is_some());
         let _ = self.routes.subscribe().wait_for(has_command).await;
-        self.hubs.caller_memory.run(&cluster).await;
+        self.hubs.caller_memory.table.activate();
+        self.hubs.caller_memory.keep_on_disk(self.states().store(), &cluster).await;
+        std::future::pending().await
     }
 
     /// Ends the calls that removed callers have at shared servers, which keep running for the others.

@@ -11,10 +11,12 @@ use crate::placement::ATTEMPTS_MAX;
 use crate::process::{LaunchSpec, StartError};
 use crate::profile::Profile;
 use crate::remote;
-use crate::stdio::probe::Probes;
 use crate::timers::{DRAIN_POLL, QUEUE_TIME_MAX, REJOIN_TIME};
+use crate::{FindHome, GetServerLoad};
 use proto::id::{NodeName, Principal, RouteId};
-use proto::wire::{StateId, StateLabel};
+use proto::wire::{StateId, StateLabel, WireVersion};
+use ringway_cluster::Services;
+use ringway_cluster::queries::Channel;
 use ringway_config::ChildCommand;
 use ringway_runtime::{BoxFuture, MutexExt, awake, boxed};
 use ringway_state::{
@@ -43,23 +45,26 @@ struct SlotState {
 #[derive(Debug)]
 pub struct Hubs {
     pub(crate) launcher: Arc<Launcher>,
-    pub(crate) caller_memory: Arc<CallerMemory>,
-    /// Answers peers' requests for a check.
-    pub(crate) probes: Option<Arc<Probes>>,
+    pub(crate) caller_memory: CallerMemory,
     /// Each slot has the route of its latest session, which changes with a rename.
     slots: Mutex<HashMap<StateId, (RouteId, Weak<Slot>)>>,
 }
 
 impl Hubs {
-    pub fn new(launcher: &Arc<Launcher>, probes: Option<Arc<Probes>>) -> Arc<Self> {
+    pub fn new(launcher: &Arc<Launcher>) -> Arc<Self> {
         let hubs = Arc::new(Self {
             launcher: launcher.clone(),
-            caller_memory: CallerMemory::new(&launcher.states),
-            probes,
+            caller_memory: CallerMemory::new(launcher.nodes.clone()),
             slots: Mutex::default(),
         });
         launcher.permits.register(&hubs);
         hubs
+    }
+
+    pub(crate) fn offer(&self, services: &mut Services) {
+        services.add::<GetServerLoad>(&self.launcher.placement);
+        services.add::<FindHome>(&self.launcher);
+        services.add_table(&self.caller_memory.table);
     }
 
     /// Attaches to the hub at the owner of the caller's state. This node becomes the owner if there is none.
@@ -143,9 +148,24 @@ impl Hubs {
     }
 
     /// Serves another node's link to a server. `route` identifies a hub's state name, or else the route's path.
-    pub fn serve(self: Arc<Self>, route: RouteId, mut link: FrameLink) -> BoxFuture<'static, ()> {
+    ///
+    /// A link may also carry one query for `services`.
+    pub fn serve(
+        self: Arc<Self>,
+        route: RouteId,
+        mut link: FrameLink,
+        services: Arc<Services>,
+    ) -> BoxFuture<'static, ()> {
         boxed(async move {
-            let (join, is_shared) = match link.receive_json().await {
+            let Ok(first) = link.receive().await else { return };
+            if let Some(pending) = services.respond(Channel::Link, &first, WireVersion::NEWEST) {
+                if let Some(answer) = pending.await {
+                    let _ = link.send(answer).await; // the asker notices a lost answer
+                }
+                return;
+            }
+
+            let (join, is_shared) = match serde_json::from_slice(&first) {
                 Ok(Opening::Shared { shared }) => (shared, true),
                 Ok(Opening::PerCaller(join)) => (join, false),
                 Ok(Opening::Remote(request)) => {

@@ -10,6 +10,7 @@ use super::saver::SavedProcess;
 use crate::Neighbors;
 use proto::id::{Principal, RouteId};
 use proto::wire::{Limit, StateContent, StateId, StateRef};
+use ringway_cluster::queries::Nodes;
 use ringway_config::ChildCommand;
 use ringway_mcp::channel::{CallGate, Channel, ReadOnlyFlag};
 use ringway_runtime::{MutexExt, boxed};
@@ -95,6 +96,7 @@ struct RouteEntry {
 pub struct Launcher {
     pub(super) spawner: Arc<dyn Spawner>,
     pub states: Arc<States>,
+    pub(crate) nodes: Nodes,
     pub permits: Arc<Permits>,
     pub placement: Arc<Placement>,
     /// The current command of each route.
@@ -110,13 +112,25 @@ pub struct Launcher {
 }
 
 impl Launcher {
-    pub fn new(spawner: Arc<dyn Spawner>, states: Arc<States>, neighbors: Arc<dyn Neighbors>) -> Self {
+    pub fn new(
+        spawner: Arc<dyn Spawner>,
+        states: Arc<States>,
+        nodes: Nodes,
+        neighbors: Arc<dyn Neighbors>,
+    ) -> Self {
         let permits = Permits::new(spawner.cpu());
         Self {
-            placement: Arc::new(Placement::new(permits.clone(), spawner.clone(), states.clone(), neighbors)),
+            placement: Arc::new(Placement::new(
+                permits.clone(),
+                spawner.clone(),
+                states.clone(),
+                nodes.clone(),
+                neighbors,
+            )),
             permits,
             spawner,
             states,
+            nodes,
             commands: Mutex::default(),
             removed_routes: Mutex::default(),
             reconfigured: Notify::new(),

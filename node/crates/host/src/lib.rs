@@ -40,11 +40,13 @@ pub use disk_wait::outlast_hang;
 pub use host::{Host, ServerPlan};
 pub use hubs::Hubs;
 pub use launcher::{Launcher, Server, ServerState, StateOffer};
+pub use memory::CallerMemoryRequest;
+pub use memory::homes::FindHome;
 pub use permits::{
     Clients, Counters, Cpu, Durability, IdleServers, Memory, Meter, Need, Permit, Permits, Priority,
     QUEUE_TIME_MAX, ServerFacts,
 };
-pub use placement::{Neighbors, Placement, colocated_members};
+pub use placement::{GetServerLoad, Neighbors, Placement, colocated_members};
 pub use process::{ChildControl, LaunchSpec, Overrun, Spawner, StartError};
 pub use records::{delete_session, store_record};
 pub use restart_pace::RestartPace;

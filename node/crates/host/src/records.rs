@@ -110,5 +110,5 @@ async fn is_done_by(states: &States, name: &NodeName, request: &RemoteRequest) -
     let Some(peer) = states.network().others().into_iter().find(|peer| peer.name == *name) else {
         return false;
     };
-    remote::ask(states, peer.node, request).await.unwrap_or(false)
+    remote::change_state(states, peer.node, request).await.unwrap_or(false)
 }

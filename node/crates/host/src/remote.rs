@@ -1,4 +1,4 @@
-//! Runs the process of one session at another node than the session's owner, and serves peers' other requests.
+//! Runs the process of one session at another node than the session's owner, and changes a session's state for a peer.
 //!
 //! The other node opens the state, and runs the process until the link between the two nodes closes or the session's
 //! owner ends. A [stub](mod@crate::stub) at the owner lets that node stop the process between calls, like a hub.
@@ -10,7 +10,6 @@ use crate::hubs::Hubs;
 use crate::launcher::{Server, ServerState, Started, StateOffer};
 use crate::link;
 use crate::machine::Ending;
-use crate::memory::{self, homes};
 use crate::placement::ATTEMPTS_MAX;
 use crate::process::{LaunchSpec, StartError};
 use crate::records::{self, StoreRecord};
@@ -22,12 +21,9 @@ use ringway_runtime::awake::timeout;
 use ringway_runtime::boxed;
 use ringway_state::decide::placement;
 use ringway_state::{FrameLink, StateError, StatePeer, States, random_state_id};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::task::JoinSet;
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum RemoteRequest {
@@ -36,14 +32,6 @@ pub(super) enum RemoteRequest {
     DeleteSession(StateId),
     /// Answered with whether the record is stored. Since 0.5.0.
     StoreRecord(StoreRecord),
-    /// Answered with the node's [load](crate::placement::Load). Since 0.5.0.
-    Load,
-    /// Answered with the server's support for sessions if it starts, and otherwise with null. Since 0.6.0.
-    Check(RouteId),
-    /// Answered with a list of entries. Since 0.7.0.
-    CallerMemory(memory::Request),
-    /// Answered with the identity of the caller's home at this node, or null if that has no files. Since 0.7.0.
-    Home(RouteId, Principal),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -88,41 +76,13 @@ pub(super) fn candidates(states: &States, id: StateId) -> Vec<StatePeer> {
     peers
 }
 
-/// Sends a request that needs no route, and returns the answer.
-pub(crate) async fn ask<T: DeserializeOwned>(
-    states: &States,
-    node: NodeRef,
-    request: &RemoteRequest,
-) -> Option<T> {
+/// Lets a peer change a session's state. Returns `None` unless the peer reports the outcome.
+pub(crate) async fn change_state(states: &States, node: NodeRef, request: &RemoteRequest) -> Option<bool> {
     let network = states.network();
     let mut link = network.connect(node, StateStream::Server(RouteId::from_path("")));
     link.send_json(request).await.ok()?;
     let reply = timeout(REPLY_TIMEOUT + network.takeover_time_max(), network.reply(node, &mut link)).await;
     serde_json::from_slice(&reply.ok()??).ok()
-}
-
-/// Asks all peers, and returns the answers that arrive within `time_max`. The slower peers still get the request.
-pub(crate) async fn ask_all<T: DeserializeOwned + Send + 'static>(
-    states: &Arc<States>,
-    request: RemoteRequest,
-    time_max: Duration,
-) -> Vec<(StatePeer, T)> {
-    let request = Arc::new(request);
-    let mut asking = JoinSet::new();
-    for peer in states.network().others() {
-        let (states, request) = (states.clone(), request.clone());
-        asking.spawn(async move { ask(&states, peer.node, &request).await.map(|answer| (peer, answer)) });
-    }
-
-    let mut answers = Vec::new();
-    let collecting = async {
-        while let Some(answer) = asking.join_next().await {
-            answers.extend(answer.ok().flatten());
-        }
-    };
-    let _ = timeout(time_max, collecting).await;
-    asking.detach_all();
-    answers
 }
 
 /// Starts the process of a client that this node must keep serving, at a node that has room.
@@ -276,22 +236,6 @@ pub(super) async fn serve(hubs: &Arc<Hubs>, route: String, request: RemoteReques
     let states = &hubs.launcher.states;
     let changed = match request {
         RemoteRequest::Resume(request) => return run_server(hubs, route, request, link).await,
-        RemoteRequest::Load => {
-            return link.send_json(&hubs.launcher.placement.answer()).await.unwrap_or_default();
-        }
-        RemoteRequest::Check(route) => {
-            let Some(probes) = &hubs.probes else { return };
-            return link.send_json(&probes.check_for_peer(route).await).await.unwrap_or_default();
-        }
-        RemoteRequest::CallerMemory(request) => {
-            return link.send_json(&hubs.caller_memory.answer(request)).await.unwrap_or_default();
-        }
-        RemoteRequest::Home(route, caller) => {
-            return link
-                .send_json(&homes::identify_used(&hubs.launcher, route, caller).await)
-                .await
-                .unwrap_or_default();
-        }
         RemoteRequest::DeleteSession(id) => ringway_state::operations::delete_session(states, id).await,
         RemoteRequest::StoreRecord(request) => records::store_for_peer(states, request).await,
     };

@@ -14,12 +14,12 @@ use handovers::{HandoverStatus, hand_over_sessions};
 use progress::Progress;
 use proto::wire::Phase;
 use ringway_accounts::Accounts;
+use ringway_cluster::Services;
 use ringway_gateway::backends::Backends;
-use ringway_gateway::drain_signal::{DrainOutcome, DrainSchedule, DrainSignal};
 use ringway_gateway::events::{Event, Events};
 use ringway_gateway::front::ConnectionTable;
+use ringway_gateway::front::drain_signal::{DrainOutcome, DrainSchedule, DrainSignal};
 use ringway_gateway::sessions::LeftoverSessionCounts;
-use ringway_gateway::web::bindings::Bindings;
 use ringway_gossip::Gossip;
 use ringway_host::Host;
 use ringway_offsite::Offsite;
@@ -51,7 +51,7 @@ pub struct Drain {
     pub runner: Arc<EffectRunner>,
     pub gossip: Arc<Gossip>,
     pub backends: Arc<Backends>,
-    pub bindings: Arc<Bindings>,
+    pub services: Arc<Services>,
     pub host: Arc<Host>,
     pub states: Arc<States>,
     pub accounts: Arc<Accounts>,
@@ -139,7 +139,7 @@ impl Drain {
             tokio::time::sleep_until(began + DRAIN_NOTICE_TIME).await;
         }
 
-        let _ = tokio::time::timeout(schedule.step, self.bindings.hand_over()).await;
+        let _ = tokio::time::timeout(schedule.step, self.services.hand_over()).await;
         self.accounts.finish_writes().await;
         let states = &self.states;
         let _ = tokio::time::timeout(schedule.step, handover::finish(states)).await;

@@ -7,11 +7,12 @@ use super::removed_routes::wait_for_unused;
 use crate::timers::RELOAD_RETRY;
 use arc_swap::ArcSwap;
 use ringway_auth::NODE_KEY_FILE_CHECKS;
+use ringway_cluster::queries::Nodes;
 use ringway_cluster::{Cluster, seconds_since_epoch};
 use ringway_config::{self as config, Config, ConfigErrors, FixedSetting, Flags, Location, ServedRoutes};
-use ringway_gateway::authenticator::Authenticator;
-use ringway_gateway::drain_signal::DrainSignal;
+use ringway_gateway::callers::authenticator::Authenticator;
 use ringway_gateway::events::{Event, Events};
+use ringway_gateway::front::drain_signal::DrainSignal;
 use ringway_gateway::front::{ConnectionTable, Front, ProxySenders};
 use ringway_gateway::sessions::Sessions;
 use ringway_http::budget::BUDGET;
@@ -19,8 +20,8 @@ use ringway_metrics::Metrics;
 use ringway_os::Fault;
 use ringway_os::FaultReports;
 use ringway_os::file_watch::WatchedFiles;
-use ringway_peer::Peers;
 use std::fmt;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::signal::unix::Signal;
@@ -54,7 +55,9 @@ pub struct Reloader {
     pub has_settings: bool,
     /// Why the file is not in use.
     pub refusal: Option<Fault>,
-    pub peers: Arc<Peers>,
+    pub nodes: Nodes,
+    /// The address that other nodes dial.
+    pub own_ip: IpAddr,
     pub front: Arc<ArcSwap<Front>>,
     pub cluster: Arc<Cluster>,
     pub drain_signal: Arc<DrainSignal>,
@@ -93,7 +96,7 @@ impl Reloader {
                     key_refresh = Box::pin(self.front.load().auth().clone().refresh());
                     continue;
                 }
-                remaining = wait_for_unused(served, &self.cluster, &self.peers, &self.sessions) => {
+                remaining = wait_for_unused(served, &self.nodes, &self.sessions) => {
                     self.discard_routes(Arc::new(remaining))?;
                     key_refresh = Box::pin(self.front.load().auth().clone().refresh());
                     continue;
@@ -147,7 +150,7 @@ impl Reloader {
         ringway_log::change_logging(&config.log, config.log_format).map_err(|error| config_error(&error))?;
         self.connections.set_limits(config.limits);
         self.proxy_senders.configure(&config);
-        self.cluster.set_takeover_after(config.takeover_delay(self.peers.own_address().ip()));
+        self.cluster.set_takeover_after(config.takeover_delay(self.own_ip));
         self.drain_signal.set_timeout(config.drain_timeout);
         BUDGET.set_limit(config.buffered_len_max);
         self.has_settings = config.file_has_settings;

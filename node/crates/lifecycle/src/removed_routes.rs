@@ -4,19 +4,17 @@
 use crate::timers::{REMOVED_ROUTE_POLL_MAX, REMOVED_ROUTE_POLL_MIN};
 use proto::id::RouteId;
 use proto::wire::{FindUnusedRoutes, NodeInfo, Phase};
-use ringway_cluster::Cluster;
+use ringway_cluster::queries::{Nodes, Wait};
+use ringway_cluster::timers::NODE_QUERY_TIMEOUT;
 use ringway_config::{Route, ServedRoutes};
-use ringway_gateway::features;
 use ringway_gateway::sessions::Sessions;
-use ringway_peer::Peers;
 use ringway_runtime::Backoff;
 use std::sync::Arc;
 
 /// Waits until some former routes are unused, and returns the routes without them.
 pub(super) async fn wait_for_unused(
     served: Arc<ServedRoutes>,
-    cluster: &Cluster,
-    peers: &Arc<Peers>,
+    nodes: &Nodes,
     sessions: &Sessions,
 ) -> ServedRoutes {
     let former: Vec<_> = served[served.configured().len()..].iter().map(|route| route.id).collect();
@@ -26,10 +24,10 @@ pub(super) async fn wait_for_unused(
         sessions.prune_routes(); // a plain route has no sessions, so it is never a former route
 
         // An isolated node can't know the sessions of other nodes.
-        if former.is_empty() || cluster.is_isolated() {
+        if former.is_empty() || nodes.cluster().is_isolated() {
             return std::future::pending().await;
         }
-        let unused = find_unused(former.clone(), cluster, peers, sessions).await;
+        let unused = find_unused(former.clone(), nodes, sessions).await;
         let remaining = without(&served, &unused.unwrap_or_default());
         if remaining.len() < served.len() {
             return remaining;
@@ -38,31 +36,23 @@ pub(super) async fn wait_for_unused(
 }
 
 /// Returns the `routes` that no node uses. `None` if a node can't tell, or if sessions may be moving between nodes.
-async fn find_unused(
-    routes: Vec<RouteId>,
-    cluster: &Cluster,
-    peers: &Arc<Peers>,
-    sessions: &Sessions,
-) -> Option<Vec<RouteId>> {
+async fn find_unused(routes: Vec<RouteId>, nodes: &Nodes, sessions: &Sessions) -> Option<Vec<RouteId>> {
+    let cluster = nodes.cluster();
     let topology = cluster.topology();
     let is_at_rest = |info: &NodeInfo| match info.phase {
         Phase::Joining | Phase::Active => true,
         Phase::Draining => false,
         Phase::Dead => topology.owns_nothing(info.node),
     };
-    let nodes = topology.view.nodes();
-    if !(cluster.has_complete_view()
-        && nodes.iter().all(is_at_rest)
-        && features::FIND_UNUSED_ROUTES.is_on_all(&topology.view))
-    {
+    if !cluster.has_complete_view() || !topology.view.nodes().iter().all(is_at_rest) {
         return None;
     }
 
     let mut query = FindUnusedRoutes { routes, digest: topology.succession.digest() };
     query.routes = sessions.find_unused_routes(&query).routes;
-    for info in nodes {
+    for info in topology.view.nodes() {
         if info.phase != Phase::Dead && info.node != cluster.me() && !query.routes.is_empty() {
-            query.routes = peers.find_unused_routes(info.node, info.peer, &query).await?.routes;
+            query.routes = nodes.ask(info.node, &query, Wait::AtMost(NODE_QUERY_TIMEOUT)).await.ok()?.routes;
         }
     }
     Arc::ptr_eq(&topology, &cluster.topology()).then_some(query.routes)

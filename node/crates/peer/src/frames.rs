@@ -53,6 +53,12 @@ impl Frame {
         codec::decode_payload(self.kind, &self.payload).map_err(FrameError::Codec)
     }
 
+    /// Returns the frame as it was sent.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let head = FrameHead { kind: self.kind, len: self.payload.len() };
+        [&head.write()[..], &self.payload].concat()
+    }
+
     /// Returns the payload if this is a gossip message.
     pub(crate) fn into_gossip(self) -> Result<Bytes, FrameError> {
         if self.kind == FrameKind::Gossip {
@@ -95,6 +101,10 @@ pub struct FrameWriter {
 impl FrameWriter {
     pub fn new(send: SendStream, version: WireVersion, reset_code: StreamCode) -> Self {
         Self { send, version, reset_code, finished: false }
+    }
+
+    pub fn version(&self) -> WireVersion {
+        self.version
     }
 
     pub async fn write_message<M: WireMessage + Serialize>(&mut self, message: &M) -> Result<(), FrameError> {

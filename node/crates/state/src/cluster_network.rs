@@ -3,9 +3,9 @@
 use crate::{FrameLink, Network, Seeds, StatePeer};
 use proto::id::{NodeName, NodeRef, Tag, Zone};
 use proto::wire::{Phase, StateStream, WireVersion};
-use ringway_cluster::{Cluster, PeerWait};
-use ringway_peer::{OpenStream, Peers};
-use ringway_runtime::{BoxFuture, awake, boxed};
+use ringway_cluster::announcements::{Announcement, Values};
+use ringway_cluster::{Cluster, Links};
+use ringway_runtime::{BoxFuture, boxed};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -16,56 +16,23 @@ use tokio::sync::futures::Notified;
 #[derive(Clone, Debug)]
 pub struct StateNetwork {
     pub cluster: Arc<Cluster>,
-    pub peers: Arc<Peers>,
+    pub links: Links,
     pub zone: Option<Zone>,
     /// The address that other nodes dial.
     pub address: SocketAddr,
     pub seeds: BTreeSet<String>,
 }
 
-impl StateNetwork {
-    fn peer(&self, node: NodeRef) -> PeerWait<'_> {
-        PeerWait { cluster: &self.cluster, peers: &self.peers, node }
+/// Whether a node holds no saved state.
+pub struct HoldsNothing(pub bool);
+
+impl Announcement for HoldsNothing {
+    fn write(&self, values: &mut Values) {
+        values.set("empty", self.0);
     }
 
-    /// Carries a link's frames until either end closes the link, or the peer is lost.
-    async fn carry(&self, to: NodeRef, stream: StateStream, link: FrameLink) -> Option<()> {
-        let open = self.open(to, stream, &link).await?;
-        // A link to a store exists only while a request waits. A link to a process may be idle, so its user probes.
-        tokio::select! {
-            () = open.run(link.to, link.from) => Some(()),
-            never = self.peer(to).keep_probing(), if matches!(stream, StateStream::Store) => match never {},
-        }
-    }
-
-    /// Opens a stream. Waits for a silent peer until the peer responds or ends, or the link's user gives up.
-    async fn open(&self, to: NodeRef, stream: StateStream, link: &FrameLink) -> Option<OpenStream> {
-        let peer = self.peer(to);
-        let deadline = awake::Instant::now() + self.takeover_time_max();
-        // A node that is joining or has drained may serve links without answering probes.
-        let is_awaited = || {
-            let topology = self.cluster.topology();
-            let is_in_cluster = topology.view.get(to).is_some_and(|info| match info.phase {
-                Phase::Active => true,
-                Phase::Draining => !topology.owns_nothing(to),
-                Phase::Joining | Phase::Dead => false,
-            });
-            is_in_cluster && peer.can_probe()
-        };
-        loop {
-            if !peer.is_alive() && is_awaited() {
-                tokio::select! {
-                    alive = awake::timeout_at(deadline, peer.wait_alive()) => alive.ok()?,
-                    () = <dyn Network>::wait_until(self, || !is_awaited()) => return None,
-                    () = link.to.closed() => return None,
-                }
-            }
-            let addr = self.cluster.topology().view.get(to)?.peer;
-            let opened = self.peers.open_state_stream(to, addr, stream).await;
-            if opened.is_some() || peer.is_alive() || !is_awaited() {
-                return opened;
-            }
-        }
+    fn read(values: &Values) -> Option<Self> {
+        values.parse("empty").map(Self)
     }
 }
 
@@ -103,7 +70,7 @@ impl Network for StateNetwork {
     }
 
     fn was_empty(&self, node: NodeRef) -> bool {
-        self.cluster.is_empty_node(node)
+        matches!(self.cluster.announced_by(node), Some(HoldsNothing(true)))
     }
 
     fn is_forming(&self) -> bool {
@@ -147,7 +114,7 @@ impl Network for StateNetwork {
     fn is_forgotten(&self, name: &NodeName) -> bool {
         // Check for the usual empty list first: every poll of the store asks about each node, and a tag is a hash.
         let forgotten = self.cluster.forgotten();
-        !forgotten.is_empty() && forgotten.contains(Tag::from_name(self.peers.cluster_name().as_str(), name))
+        !forgotten.is_empty() && forgotten.contains(Tag::from_name(self.links.cluster_name().as_str(), name))
     }
 
     fn has_ended(&self, node: NodeRef) -> bool {
@@ -167,26 +134,26 @@ impl Network for StateNetwork {
     }
 
     fn is_alive(&self, node: NodeRef) -> bool {
-        let peer = self.peer(node);
+        let peer = self.links.peer(node);
         if peer.can_probe() { peer.is_alive() } else { !self.is_gone(node) }
     }
 
     fn wait_alive(&self, node: NodeRef) -> BoxFuture<'_, ()> {
         boxed(async move {
             if !self.is_alive(node) {
-                self.peer(node).wait_alive().await;
+                self.links.peer(node).wait_alive().await;
             }
         })
     }
 
     fn keep_probing(&self, node: NodeRef) -> BoxFuture<'_, Infallible> {
-        boxed(self.peer(node).keep_probing())
+        boxed(self.links.peer(node).keep_probing())
     }
 
     fn connect(&self, to: NodeRef, stream: StateStream) -> FrameLink {
         let (ours, theirs) = FrameLink::pair();
-        let network = self.clone();
-        ringway_runtime::spawn(async move { network.carry(to, stream, theirs).await });
+        let links = self.links.clone();
+        ringway_runtime::spawn(async move { links.carry(to, stream, theirs.to, theirs.from).await });
         ours
     }
 }

@@ -1,9 +1,9 @@
 //! Groups the nodes by their fingerprints, and tracks how long they have differed.
 
+use super::Fingerprints;
 use super::fingerprint::{BACKUPS, KEYS, PACKAGES, PARTS};
 use crate::timers::CONFIG_DRIFT_GRACE;
 use proto::id::NodeName;
-use ringway_gossip::Fingerprints;
 use ringway_text::join_list;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

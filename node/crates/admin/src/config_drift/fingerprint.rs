@@ -3,11 +3,11 @@
 
 use data_encoding::HEXLOWER;
 use ring::digest::{SHA256, digest};
+use ringway_cluster::announcements::{Announcement, Values};
 use ringway_config::{BackupSettings, BackupTarget, Route, SharedSettings};
-use ringway_gateway::authenticator::Authenticator;
-use ringway_gossip::Fingerprints;
+use ringway_gateway::callers::authenticator::Authenticator;
 use ringway_host::stdio::packages::Packages;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 const ROUTES: &str = "routes";
@@ -16,6 +16,34 @@ pub(super) const KEYS: &str = "keys";
 pub(super) const BACKUPS: &str = "backups";
 pub(super) const PACKAGES: &str = "packages";
 pub(super) const PARTS: [&str; 5] = [ROUTES, RULES, KEYS, BACKUPS, PACKAGES];
+
+/// A digest of each part of a node's configuration, by the part's name.
+pub type Fingerprints = BTreeMap<String, String>;
+
+/// Each part has a key of its own. Versions before 0.4.0 announce none.
+pub(super) struct AnnouncedFingerprints(pub(super) Fingerprints);
+
+impl AnnouncedFingerprints {
+    const PREFIX: &str = "fingerprint.";
+}
+
+impl Announcement for AnnouncedFingerprints {
+    fn write(&self, values: &mut Values) {
+        for (part, digest) in &self.0 {
+            values.set(&format!("{}{part}", Self::PREFIX), digest);
+        }
+    }
+
+    fn read(values: &Values) -> Option<Self> {
+        let mut parts = Fingerprints::new();
+        for (key, digest) in values.iter() {
+            if let Some(part) = key.strip_prefix(Self::PREFIX) {
+                parts.insert(part.to_owned(), digest.to_owned());
+            }
+        }
+        (!parts.is_empty()).then_some(Self(parts))
+    }
+}
 
 pub(super) fn of_settings(routes: &[Arc<Route>]) -> Fingerprints {
     let SharedSettings { routes, rules } = SharedSettings::new(routes);

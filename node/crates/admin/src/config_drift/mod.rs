@@ -6,17 +6,16 @@ mod fingerprint;
 mod shared_machine;
 
 pub(crate) use comparison::Comparison;
-pub use fingerprint::of_backup;
+pub use fingerprint::{Fingerprints, of_backup};
 
 use arc_swap::ArcSwap;
-use fingerprint::PARTS;
+use fingerprint::{AnnouncedFingerprints, PARTS};
 use proto::id::NodeName;
 use proto::wire::Phase;
 use ringway_cluster::Cluster;
 use ringway_decisions::view::View;
 use ringway_gateway::front::Front;
 use ringway_gateway::timers::STATUS_INTERVAL;
-use ringway_gossip::{Fingerprints, Gossip};
 use ringway_host::Host;
 use ringway_metrics::{Metrics, PartLabels};
 use ringway_runtime::periodic;
@@ -30,7 +29,6 @@ use tokio::sync::watch;
 pub async fn run(
     front: Arc<ArcSwap<Front>>,
     cluster: Arc<Cluster>,
-    gossip: Arc<Gossip>,
     metrics: Arc<Metrics>,
     host: Arc<Host>,
     backup: Fingerprints,
@@ -49,11 +47,11 @@ pub async fn run(
         own.extend(fingerprint::of_keys(routes.configured(), current.auth()));
         own.extend(fingerprint::of_packages(routes.configured(), &host.children.packages));
         own.extend(backup.clone());
-        gossip.announce_fingerprints(&own).await;
+        cluster.announce(&AnnouncedFingerprints(own.clone()));
 
         let topology = cluster.topology();
         shared_machine.check(routes.configured(), &topology.view, cluster.me());
-        let nodes = node_fingerprints(&gossip, &topology.view).await;
+        let nodes = node_fingerprints(&cluster, &topology.view);
         published.send_modify(|comparison| {
             let next = comparison.next(&nodes, Instant::now());
             report(comparison, &next, &metrics);
@@ -63,13 +61,14 @@ pub async fn run(
     }
 }
 
-async fn node_fingerprints(gossip: &Gossip, view: &View) -> BTreeMap<NodeName, Fingerprints> {
-    let announced = gossip.fingerprints().await;
-    let by_node = announced.iter().filter_map(|(node, fingerprints)| {
-        let info = view.get(*node).filter(|info| info.phase != Phase::Dead)?;
-        Some((info.name.clone(), fingerprints.clone()))
-    });
-    by_node.collect()
+fn node_fingerprints(cluster: &Cluster, view: &View) -> BTreeMap<NodeName, Fingerprints> {
+    let mut by_node = BTreeMap::new();
+    for info in view.nodes().iter().filter(|info| info.phase != Phase::Dead) {
+        if let Some(AnnouncedFingerprints(fingerprints)) = cluster.announced_by(info.node) {
+            by_node.insert(info.name.clone(), fingerprints);
+        }
+    }
+    by_node
 }
 
 fn report(before: &Comparison, current: &Comparison, metrics: &Metrics) {

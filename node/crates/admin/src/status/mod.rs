@@ -18,7 +18,7 @@ pub(super) use nodes::has_missing_seeds;
 pub use probes::StatusProbes;
 pub use restart::RestartCheck;
 
-use super::node_query::NodeQuery;
+use super::node_queries::GetStatus;
 use super::{Admin, callers, membership};
 use clues::Clues;
 use problem::{Kind, Problems};
@@ -38,7 +38,7 @@ use survival::Links;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct NodeStatus {
+pub struct NodeStatus {
     problems: Vec<Problem>,
     streaks: Vec<Streak>,
     links: Option<Links>,
@@ -68,7 +68,7 @@ async fn run_slow_checks(admin: &Admin) -> Problems {
 /// Adds what the node's components know.
 async fn complete(admin: &Admin, mut problems: Problems) -> NodeStatus {
     let streaks = admin.failures.streaks();
-    nodes::check(admin, &membership::node_list(admin).await, &mut problems);
+    nodes::check(admin, &membership::node_list(admin), &mut problems);
     if streaks.iter().all(|streak| streak.success_age_ms.is_none()) {
         nodes::check_unused_client_port(admin, &mut problems);
     }
@@ -89,8 +89,8 @@ async fn complete(admin: &Admin, mut problems: Problems) -> NodeStatus {
 }
 
 pub(super) async fn of_cluster(admin: &Admin) -> Status {
-    let (answers, unreachable) = admin.ask_heard::<NodeStatus>(NodeQuery::Status).await;
-    let list = membership::node_list(admin).await;
+    let (answers, unreachable) = admin.ask_all(GetStatus).await.into_parts();
+    let list = membership::node_list(admin);
     let mut reported = nodes::of_unreachable(admin, &unreachable).0;
     let mut backups = Vec::new();
     let mut all_clues = Vec::new();

@@ -2,11 +2,12 @@
 
 use super::problem::{Kind, Problems};
 use super::survival::relayed_peers;
+use crate::node_queries::GetStatus;
 use crate::{Admin, health};
 use proto::id::NodeName;
 use proto::wire::Phase;
 use ringway_admin_api::NodeList;
-use ringway_cluster::version::Feature;
+use ringway_cluster::queries::Query;
 use ringway_config::{closed_seed_remedy, on_all_interfaces};
 use ringway_decisions::seeds::SeedProbe;
 use ringway_text::join_list;
@@ -166,8 +167,7 @@ pub(crate) fn has_missing_seeds(admin: &Admin) -> bool {
 pub(super) fn of_unreachable(admin: &Admin, unreachable: &BTreeSet<NodeName>) -> Problems {
     let (mut problems, dead) = (Problems::default(), admin.states.missed_nodes());
     for info in admin.cluster.topology().view.nodes() {
-        if unreachable.contains(&info.name) && !dead.contains(&info.name) && Feature::JSON_QUERIES.is_on(info)
-        {
+        if unreachable.contains(&info.name) && !dead.contains(&info.name) && GetStatus::SINCE.is_on(info) {
             add_silent(info.name.as_str(), &mut problems);
         }
     }

@@ -5,7 +5,6 @@ use crate::Admin;
 use crate::timers::PROBE_TIMEOUT;
 use futures_util::future::join_all;
 use proto::wire::{NodeInfo, Phase};
-use ringway_peer::PeerProbeResult;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tokio::net::TcpStream;
@@ -40,7 +39,7 @@ impl StatusProbes {
         let own_index = peers.iter().position(|info| info.node == admin.cluster.me()).unwrap_or(0);
         peers.rotate_left(own_index);
         let is_probed = |info: &&NodeInfo| {
-            let has_link = !admin.gossip.is_silent(info.node) && !admin.peers.is_relayed(info.peer);
+            let has_link = !admin.cluster.is_silent(info.node) && !admin.links.is_relayed(info);
             has_link && info.node != admin.cluster.me() && !info.listen.ip().is_loopback()
         };
         let peers = Vec::from_iter(peers.into_iter().filter(is_probed).take(PROBED_PEERS));
@@ -66,13 +65,15 @@ impl StatusProbes {
 /// Finds departed nodes that run again, but can't join. Such a node is in no view, and so can't report itself.
 pub(super) async fn check_departed_nodes(admin: &Admin) -> Problems {
     let mut problems = Problems::default();
-    let Some(refused) = admin.peers.last_unauthenticated() else { return problems };
+    let Some(refused) = admin.links.last_unauthenticated() else { return problems };
     let topology = admin.cluster.topology();
     let departed = topology.view.nodes().iter().filter(|info| info.phase == Phase::Dead);
     let suspects = Vec::from_iter(departed.filter(|info| info.peer.ip() == refused.ip().to_canonical()));
-    let results =
-        join_all(suspects.iter().map(|info| timeout(PROBE_TIMEOUT, admin.peers.probe(info.peer)))).await;
-    for (info, _) in suspects.iter().zip(results).filter(|(_, it)| *it == Ok(PeerProbeResult::OtherCluster)) {
+    let results = join_all(
+        suspects.iter().map(|info| timeout(PROBE_TIMEOUT, admin.links.finds_other_cluster_at(info))),
+    )
+    .await;
+    for (info, _) in suspects.iter().zip(results).filter(|(_, it)| *it == Ok(true)) {
         let cause = format!("a node runs at {} again, but has another secret or cluster name", info.peer);
         let remedy = "give that node the others' cluster and secret_file; restart no other node meanwhile";
         problems.add(Kind::NodeUnready, cause, remedy).nodes = vec![info.name.to_string()];

@@ -65,7 +65,7 @@ pub(super) fn relayed_peers(admin: &Admin) -> Vec<NodeInfo> {
     let topology = admin.cluster.topology();
     let mut relayed = Vec::new();
     for info in topology.view.active() {
-        if admin.peers.is_relayed(info.peer) && !admin.gossip.is_silent(info.node) {
+        if admin.links.is_relayed(info) && !admin.cluster.is_silent(info.node) {
             relayed.push(info.clone());
         }
     }

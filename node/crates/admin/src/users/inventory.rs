@@ -1,6 +1,6 @@
 //! Collects what the cluster has of one user.
 
-use crate::node_query::NodeQuery;
+use crate::node_queries::GetBelongings;
 use crate::{Admin, callers};
 use proto::id::{Nonce, Principal};
 use proto::wire::{Phase, SessionReport, StateContent, StateId};
@@ -26,7 +26,7 @@ impl Inventory {
             states: Vec::new(),
         };
         let ((answers, silent), page, saved_subject, names) = tokio::join!(
-            admin.ask_all::<User>(NodeQuery::Belongings(caller)),
+            async { admin.ask_all(GetBelongings(caller)).await.into_parts() },
             admin.queries.query_sessions(Nonce([0; 12]), usize::MAX),
             this.add_states(admin),
             callers::find_names(admin, std::slice::from_ref(&caller)),

@@ -3,10 +3,11 @@
 mod inventory;
 pub(super) mod local;
 
-use super::node_query::NodeQuery;
+use super::node_queries::{DeleteHomes, FindCallersNamed, StopServers};
 use super::respond::{error_response, ok_response};
 use super::state::{deletion, names};
 use super::{Admin, callers};
+use crate::timers::REMOVAL_TIMEOUT;
 use futures_util::future::join_all;
 use hyper::{Method, StatusCode};
 use inventory::Inventory;
@@ -14,6 +15,7 @@ use proto::id::{Nonce, Principal};
 use ringway_accounts::{AccountKey, Actor, AtVendor};
 use ringway_admin_api::Removal;
 use ringway_auth::named::principals_for_name;
+use ringway_cluster::queries::Wait;
 use ringway_gateway::cluster_queries::groups::group_sessions;
 use ringway_http::response::Response;
 use ringway_state::{SHARED_CALLER, StateError, caller_state_id};
@@ -43,7 +45,7 @@ pub(super) async fn list_users(admin: &Admin) -> Value {
 
 /// Returns the callers that `name` can mean: a key's name, a token's subject or alias, or a caller's hash.
 pub(super) async fn candidates(admin: &Admin, name: &str) -> BTreeSet<Principal> {
-    let (answers, _) = admin.ask_all::<Vec<Principal>>(NodeQuery::CallersNamed(name.to_owned())).await;
+    let (answers, _silent) = admin.ask_all(FindCallersNamed(name.to_owned())).await.into_parts();
     let routes = admin.backends.served_routes();
     let derived = routes
         .iter()
@@ -128,8 +130,10 @@ async fn remove(admin: &Admin, Inventory { caller, user, sessions, states }: Inv
             Err(error) => removal.errors.push(format!("can't delete the state {id}: {error}")),
         }
     }
-    admin.ask_all::<()>(NodeQuery::StopServers(caller)).await;
-    admin.ask_all::<()>(NodeQuery::DeleteHomes(caller)).await;
+    // The inventory that follows shows what a silent node may still have.
+    let wait = Wait::AtMost(REMOVAL_TIMEOUT);
+    let _ = admin.nodes.ask_all(admin, StopServers(caller), wait).await;
+    let _ = admin.nodes.ask_all(admin, DeleteHomes(caller), wait).await;
 
     if let Some(coverage) = admin.offsite.as_ref().and_then(|offsite| offsite.coverage())
         && let Some(error) = join_all(ids.iter().map(|id| coverage.wait_for_deletion(*id)))

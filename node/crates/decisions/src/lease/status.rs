@@ -132,8 +132,8 @@ impl Lease {
         (self.has_shown_life(node, now) && !is_judged) || !self.rules.enforces(LeaseRule::SignOfLife)
     }
 
-    /// After a stall of this node, only an acknowledgement counts, because only its age is known.
-    pub(super) fn has_shown_life(&self, node: NodeRef, now: Ms) -> bool {
+    /// Like [`Self::probe_is_alive`], but without a probe. After a stall of this node, only an acknowledgement counts, because only its age is known.
+    pub fn has_shown_life(&self, node: NodeRef, now: Ms) -> bool {
         let contact = self.last_contact(node);
         let at =
             if self.silence.may_be_backlog(contact) { self.own.last_acknowledged(node) } else { contact };

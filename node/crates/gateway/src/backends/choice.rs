@@ -1,8 +1,8 @@
 //! Replica selection and load accounting for one route.
 
 use super::remote::Offers;
-use crate::features;
 use proto::wire::Ms;
+use ringway_cluster::version::Feature;
 use ringway_config::Route;
 use ringway_decisions::ring::Position;
 use ringway_decisions::view::View;
@@ -12,6 +12,9 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// A peer maps an affinity key to a replica by rendezvous hashing instead of modulo.
+const RENDEZVOUS_HASHING: Feature = Feature::since(0, 4);
 
 /// The replicas of one route.
 #[derive(Debug)]
@@ -79,7 +82,7 @@ impl Backend {
     /// that picks by modulo, the others do the same.
     pub(crate) fn order_for_key(&self, key: Position, view: &View) -> Vec<Arc<Replica>> {
         let mut order = self.rotated_from(key.0 as usize);
-        if order.len() > 1 && features::RENDEZVOUS_HASHING.is_on_all(view) {
+        if order.len() > 1 && RENDEZVOUS_HASHING.is_on_all(view) {
             order.sort_by_cached_key(|replica| {
                 (replica.priority(), Reverse(xxh3_64_with_seed(&replica.tag().0.to_be_bytes(), key.0)))
             });

@@ -5,6 +5,7 @@ use proto::id::{ReplicaPlace, RouteId};
 use proto::wire::{
     LISTED_LEN_MAX, ListUpstreams, ReplicaError, ReplicaKey, ReplicaReport, StderrLine, UpstreamsListed,
 };
+use ringway_cluster::queries::Responder;
 use ringway_config::Route;
 use ringway_metrics::UpstreamLabels;
 use ringway_text::is_unprintable;
@@ -87,4 +88,10 @@ fn sanitize_error(LastError { at, message: what }: LastError) -> ReplicaError {
         .take(LastError::LEN_MAX)
         .collect::<String>();
     ReplicaError { what: what.into(), age_s: u32::try_from(age).unwrap_or(u32::MAX) }
+}
+
+impl Responder<ListUpstreams> for Backends {
+    async fn respond(&self, query: ListUpstreams) -> Option<UpstreamsListed> {
+        Some(self.list_upstreams(query))
+    }
 }

@@ -25,6 +25,7 @@ mod upstreams;
 mod wrapped_ids;
 
 pub(crate) use proxy::Proxy;
+pub use remote::RemoteLinks;
 pub(crate) use requests::SessionToDelete;
 pub use ringway_upstream::RetiredUpstream;
 pub use routes::{Backends, BackendsParts};

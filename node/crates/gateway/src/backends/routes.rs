@@ -3,6 +3,7 @@
 use super::choice::Backend;
 use super::grants::Rights;
 use super::listing::replica_labels;
+use super::remote::RemoteLinks;
 use super::sidecar_work::SidecarWork;
 use super::upstream_session::{UpstreamSession, recorded_place};
 use super::upstreams::{LateGateway, Upstreams};
@@ -12,14 +13,15 @@ use arc_swap::ArcSwap;
 use hyper::header::HeaderValue;
 use proto::id::{RouteId, UpstreamPlace};
 use proto::wire::Record;
+use proto::wire::{ListReplicas, ListUpstreams, OfferReplicas};
 use ringway_accounts::Accounts;
-use ringway_cluster::Cluster;
+use ringway_cluster::queries::Nodes;
+use ringway_cluster::{Cluster, Services};
 use ringway_config::{Route, ServedRoutes};
 use ringway_host::Host;
 use ringway_http::cookies::Cookies;
 use ringway_mcp::open_work::OpenWork;
 use ringway_metrics::Metrics;
-use ringway_peer::Peers;
 use ringway_traces::Traces;
 use ringway_upstream::RetiredUpstream;
 use std::collections::{BTreeSet, HashMap};
@@ -32,7 +34,8 @@ const CONCURRENT_DELETES_MAX: usize = 16;
 #[derive(Debug)]
 pub struct Backends {
     pub(super) cluster: Arc<Cluster>,
-    pub(super) peers: Arc<Peers>,
+    pub(super) nodes: Nodes,
+    pub(super) remote_links: RemoteLinks,
     pub(super) metrics: Arc<Metrics>,
     pub(super) traces: Traces,
     pub(super) upstreams: Arc<Upstreams>,
@@ -59,8 +62,8 @@ struct Routes {
 
 /// The components that [`Backends`] is built from.
 pub struct BackendsParts {
-    pub cluster: Arc<Cluster>,
-    pub peers: Arc<Peers>,
+    pub nodes: Nodes,
+    pub remote_links: RemoteLinks,
     pub metrics: Arc<Metrics>,
     pub traces: Traces,
     pub failures: Arc<Failures>,
@@ -71,11 +74,12 @@ pub struct BackendsParts {
 
 impl Backends {
     pub fn new(parts: BackendsParts) -> Arc<Self> {
-        let BackendsParts { cluster, peers, metrics, traces, failures, host, accounts, member_gateway } =
+        let BackendsParts { nodes, remote_links, metrics, traces, failures, host, accounts, member_gateway } =
             parts;
         Arc::new(Self {
-            cluster,
-            peers,
+            cluster: nodes.cluster().clone(),
+            nodes,
+            remote_links,
             metrics,
             traces,
             upstreams: Upstreams::new(host.clone(), accounts.clone(), member_gateway, failures),
@@ -88,6 +92,12 @@ impl Backends {
             rights: watch::Sender::default(),
             configured: Notify::new(),
         })
+    }
+
+    pub fn offer(self: &Arc<Self>, services: &mut Services) {
+        services.add::<ListUpstreams>(self);
+        services.add::<ListReplicas>(self);
+        services.add::<OfferReplicas>(self);
     }
 
     /// Applies a configuration. Must precede the first request to one of its routes.

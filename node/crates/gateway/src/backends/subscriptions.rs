@@ -7,6 +7,7 @@ use crate::timers::REPLICA_CHECK_INTERVAL;
 use proto::id::UpstreamTag;
 use proto::wire::{ListReplicas, ListedReplica, ReplicasListed};
 use ringway_cluster::Cluster;
+use ringway_cluster::queries::Responder;
 use ringway_decisions::ring::Position;
 use ringway_decisions::view::View;
 use ringway_http::body::{BodyError, until};
@@ -80,6 +81,12 @@ fn wait_for_reroute(
         while target().is_none_or(stays) {
             tokio::time::sleep(REPLICA_CHECK_INTERVAL).await;
         }
+    }
+}
+
+impl Responder<ListReplicas> for Backends {
+    async fn respond(&self, query: ListReplicas) -> Option<ReplicasListed> {
+        Some(self.list_replicas(query))
     }
 }
 

@@ -1,15 +1,13 @@
 //! Collects the status of the upstream replicas from all nodes.
 
-use super::ClusterQueries;
-use crate::timers::OPTIONAL_QUERY_TIMEOUT;
-use crate::web::{VisitorSamples, WebQuery, census};
+use super::{ClusterQueries, WAIT};
+use crate::web::{SampleVisitors, VisitorSamples, census};
 use proto::id::{NodeName, NodeRef};
 use proto::wire::{ListUpstreams, NodeInfo, ReplicaKey, ReplicaReport};
-use ringway_peer::Peers;
+use ringway_cluster::queries::{NoAnswer, Wait};
+use ringway_cluster::timers::OPTIONAL_QUERY_TIMEOUT;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
-use std::sync::Arc;
 
 /// The status of one replica across the cluster.
 #[derive(Debug)]
@@ -28,17 +26,31 @@ impl ClusterQueries {
 
     /// Returns the replicas of another node, or none if it does not respond.
     pub async fn upstreams_at(&self, info: &NodeInfo) -> Vec<ReplicaReport> {
-        fetch_replicas(self.peers.clone(), info.node, info.peer).await.unwrap_or_default()
+        self.fetch_replicas(info.node).await.unwrap_or_default()
     }
 
     /// Returns the status of the replicas at all nodes, and the nodes that did not respond.
     pub async fn query_upstreams(&self) -> (Vec<UpstreamStatus>, BTreeSet<NodeName>) {
-        let (mut nodes, unreachable) = self.nodes.ask_peers(fetch_replicas).await;
-        nodes.push((self.cluster.name().clone(), self.backends.replicas()));
-        nodes.sort_by(|(one, _), (other, _)| one.cmp(other));
+        let mut answers = self.nodes.gather(|node| self.fetch_replicas(node)).await;
+        answers.add(self.cluster.name().clone(), Some(self.backends.replicas()));
+        let (nodes, unreachable) = answers.into_parts();
         let mut upstreams = merge_by_replica(nodes);
         self.count_web_clients_once(&mut upstreams).await;
         (upstreams, unreachable)
+    }
+
+    /// Fetches all replicas of a node, page by page.
+    async fn fetch_replicas(&self, node: NodeRef) -> Result<Vec<ReplicaReport>, NoAnswer> {
+        let mut all = Vec::new();
+        loop {
+            let skip = u32::try_from(all.len()).map_err(|_| NoAnswer::Failed)?;
+            let listed = self.nodes.ask(node, &ListUpstreams { skip }, WAIT).await?;
+            let is_complete = !listed.more || listed.replicas.is_empty();
+            all.extend(listed.replicas);
+            if is_complete {
+                return Ok(all);
+            }
+        }
     }
 
     /// Corrects the sums for web clients, which may use any number of nodes.
@@ -51,7 +63,11 @@ impl ClusterQueries {
             return;
         }
 
-        let (samples, _) = self.nodes.ask(&*self.web, WebQuery::SampleVisitors, OPTIONAL_QUERY_TIMEOUT).await;
+        let (samples, _silent) = self
+            .nodes
+            .ask_all(&*self.web, SampleVisitors, Wait::AtMost(OPTIONAL_QUERY_TIMEOUT))
+            .await
+            .into_parts();
         for upstream in &mut used {
             upstream.all.sessions = count_web_clients(upstream, &samples);
         }
@@ -71,20 +87,6 @@ fn count_web_clients(upstream: &UpstreamStatus, samples: &[(NodeName, VisitorSam
         }
     }
     census::count_distinct(sampled.into_iter()).saturating_add(unsampled)
-}
-
-/// Fetches all replicas of a node, page by page.
-async fn fetch_replicas(peers: Arc<Peers>, node: NodeRef, addr: SocketAddr) -> Option<Vec<ReplicaReport>> {
-    let mut all = Vec::new();
-    loop {
-        let skip = u32::try_from(all.len()).ok()?;
-        let listed = peers.list_upstreams(node, addr, ListUpstreams { skip }).await?;
-        let is_complete = !listed.more || listed.replicas.is_empty();
-        all.extend(listed.replicas);
-        if is_complete {
-            return Some(all);
-        }
-    }
 }
 
 fn merge_by_replica(nodes: Vec<(NodeName, Vec<ReplicaReport>)>) -> Vec<UpstreamStatus> {

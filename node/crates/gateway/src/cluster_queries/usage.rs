@@ -1,13 +1,12 @@
 //! Collects the nodes' memory and their largest stdio servers.
 
-use super::ClusterQueries;
+use super::{ClusterQueries, WAIT};
 use proto::id::{NodeName, RouteId};
 use proto::wire::{ChildUsage, GetUsage, MemoryUsage, NodeUsage, UsageOrder, UsageReport};
+use ringway_cluster::queries::Responder;
 use ringway_host::stdio::ServerUsage;
-use ringway_peer::Peers;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 #[derive(Debug, Default)]
 pub struct ClusterUsage {
@@ -23,7 +22,7 @@ impl ClusterQueries {
         Some(MemoryUsage { used_bytes: memory.used, limit_bytes: memory.limit, source: memory.source.into() })
     }
 
-    pub(crate) fn local_usage(&self, query: GetUsage) -> UsageReport {
+    fn local_usage(&self, query: GetUsage) -> UsageReport {
         let servers = self.host.children.usage().into_iter().map(child_usage).collect();
         summarize(self.local_memory(), servers, query)
     }
@@ -35,11 +34,14 @@ impl ClusterQueries {
 
     /// Returns the usage of all nodes, and the nodes that did not respond.
     pub async fn query_usage(&self, query: GetUsage) -> (ClusterUsage, BTreeSet<NodeName>) {
-        let fetch =
-            move |peers: Arc<Peers>, node, addr| async move { peers.fetch_usage(node, addr, query).await };
-        let (mut reports, unreachable) = self.nodes.ask_peers(fetch).await;
-        reports.push((self.cluster.name().clone(), self.local_usage(query)));
+        let (reports, unreachable) = self.nodes.ask_all(self, query, WAIT).await.into_parts();
         (merge(reports, query), unreachable)
+    }
+}
+
+impl Responder<GetUsage> for ClusterQueries {
+    async fn respond(&self, query: GetUsage) -> Option<UsageReport> {
+        Some(self.local_usage(query))
     }
 }
 

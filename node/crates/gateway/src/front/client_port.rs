@@ -5,14 +5,14 @@
 
 use crate::backends::Backends;
 use crate::backends::quorum::SharedRoutes;
-use crate::drain_signal::DrainSignal;
+use crate::front::drain_signal::DrainSignal;
 use crate::front::{Front, Listener};
 use crate::timers::{JOINING_PORT_MAX, OUTAGE_POLL, PARKED_PORT_MAX, REBIND_PAUSE_MAX, STREAMS_END_OVER};
 use arc_swap::ArcSwap;
 use proto::protocol::LEASE;
 use proto::wire::Phase;
 use ringway_cluster::Cluster;
-use ringway_peer::Peers;
+use ringway_cluster::Links;
 use ringway_runtime::{Backoff, BoxFuture, boxed, periodic};
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub struct ClientPort {
     pub listener: Listener,
     pub backends: Arc<Backends>,
     pub cluster: Arc<Cluster>,
-    pub peers: Arc<Peers>,
+    pub links: Links,
     pub drain_signal: Arc<DrainSignal>,
 }
 
@@ -38,7 +38,7 @@ impl ClientPort {
         let handler = move |from, guard, request| front.load_full().handle(from, guard, request);
         let closing = TaskTracker::new();
         while !stop.is_cancelled() {
-            let outage = wait_until_useless(&self.cluster, &self.backends, &self.peers);
+            let outage = wait_until_useless(&self.cluster, &self.backends, &self.links);
             let stranded = stop.run_until_cancelled(outage);
             closing.spawn(self.listener.accept_until(handler.clone(), stranded).await);
             if !stop.is_cancelled() {
@@ -73,12 +73,12 @@ impl ClientPort {
 }
 
 /// Strands the node in each long outage. Resolves once the node is stranded, and can serve no route.
-async fn wait_until_useless(cluster: &Cluster, backends: &Backends, peers: &Peers) {
+async fn wait_until_useless(cluster: &Cluster, backends: &Backends, links: &Links) {
     loop {
         wait_outage_limit(|| outage_limit(cluster), || can_serve(cluster)).await;
         // Fail the requests that wait for other nodes.
         cluster.set_stranded(true);
-        peers.disconnect(|node| !cluster.is_responsive(node), |_| false);
+        links.disconnect_unresponsive();
 
         stay_stranded(cluster, backends, || serves_shared_routes(cluster, backends)).await;
         if !can_serve(cluster) && !serves_shared_routes(cluster, backends) {

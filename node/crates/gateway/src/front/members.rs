@@ -7,8 +7,7 @@ use super::response::errors;
 use super::state::Front;
 use crate::cluster_queries::ClusterQueries;
 use crate::failures::{Attempt, Failure, FailureReason};
-use crate::features;
-use crate::late_lists::LateListCarrier;
+use crate::member_lists::late::LateListCarrier;
 use crate::sessions::Sessions;
 use arc_swap::ArcSwap;
 use hyper::{Method, Version};
@@ -16,6 +15,7 @@ use proto::id::{Principal, RouteId};
 use proto::wire::{MemberSession, Phase};
 use ringway_accounts::Enrollment;
 use ringway_auth::tool_access::{Access, decide_access};
+use ringway_cluster::version::Feature;
 use ringway_config::{AccountScope, Route, ServedRoutes};
 use ringway_host::colocated_members;
 use ringway_host::stdio::probe::Probes;
@@ -32,6 +32,9 @@ use ringway_text::escape_unprintable;
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::watch;
+
+/// A peer resumes a call to a merged route from its ticket.
+const CALL_TICKETS: Feature = Feature::since(0, 4);
 
 #[derive(derive_more::Debug)]
 // Omits the front, which refers back to this gateway and would recurse.
@@ -131,7 +134,7 @@ impl Gateway for MemberGateway {
     }
 
     fn all_nodes_support_tickets(&self) -> bool {
-        features::CALL_TICKETS.is_on_all(&self.front.load().cluster.topology().view)
+        CALL_TICKETS.is_on_all(&self.front.load().cluster.topology().view)
     }
 
     fn report(&self, merged: &Route, member: &str, event: MemberEvent, detail: &str) {

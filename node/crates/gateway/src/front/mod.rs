@@ -3,9 +3,11 @@
 //! HTTP+SSE (2024-11-05) clients. A plain HTTP route takes none of MCP's steps, but those of [`plain`].
 
 mod accounts;
+pub mod call_limits;
 mod calls;
 pub mod client_port;
 mod connection;
+pub mod drain_signal;
 mod http_sse;
 mod last_edit;
 mod login;

@@ -10,7 +10,7 @@
 //! Requests start in order, except during an overload: the newest request then starts first, because the clients of
 //! the oldest are about to give up.
 
-use crate::drain_signal::DrainSignal;
+use crate::front::drain_signal::DrainSignal;
 use crate::timers::OVERTAKEN_TIME_MAX;
 use ringway_runtime::MutexExt;
 use ringway_runtime::cores::PerCore;

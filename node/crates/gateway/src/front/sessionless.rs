@@ -2,16 +2,19 @@
 
 use super::request::read::SessionlessPolicy;
 use super::state::Front;
-use crate::features;
 use crate::routed_request::RoutedRequest;
 use crate::router::RouteError;
 use hyper::Method;
+use ringway_cluster::version::Feature;
 use ringway_decisions::routing::Hop;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
 use ringway_merge::Client;
 use std::sync::Arc;
+
+/// A peer serves sessionless requests to merged routes.
+const SESSIONLESS_MERGE: Feature = Feature::since(0, 4);
 
 impl Front {
     /// Serves a sessionless request to a merged route. A request that needs a session goes to the router, which rejects
@@ -23,7 +26,7 @@ impl Front {
     ) -> Result<Response, RouteError> {
         // Offer sessionless use only if all nodes support it, since the client's next request may reach any node.
         let is_offered = policy != SessionlessPolicy::Discover
-            || features::SESSIONLESS_MERGE.is_on_all(&self.cluster.topology().view);
+            || SESSIONLESS_MERGE.is_on_all(&self.cluster.topology().view);
         if is_offered
             && request.method == Method::POST
             && let RequestBody::Buffered(body) = &request.body

@@ -1,18 +1,19 @@
 //! State shared by all client requests.
 
+use super::call_limits::CallLimits;
 use super::calls::CallSinks;
 use super::http_sse::replies::ReplyTracker;
 use super::last_edit::LastEdit;
 use super::request::users::UserAddresses;
 use super::request_queue::RequestQueue;
-use crate::authenticator::Authenticator;
 use crate::backends::LateGateway;
-use crate::drain_signal::DrainSignal;
+use crate::callers::authenticator::Authenticator;
+use crate::callers::stream_credential::LatestAuth;
 use crate::failures::Failures;
+use crate::front::drain_signal::DrainSignal;
 use crate::front::request::host::AllowedHosts;
-use crate::late_refusals::LateRefusals;
+use crate::front::response::late_refusals::LateRefusals;
 use crate::router::Router;
-use crate::stream_credential::LatestAuth;
 use arc_swap::ArcSwap;
 use ringway_accounts::Accounts;
 use ringway_cluster::Cluster;
@@ -52,6 +53,7 @@ pub struct Front {
     pub(super) background_tasks: TaskTracker,
     /// Tracks the replies to HTTP+SSE clients' messages.
     pub(super) replies: Arc<ReplyTracker>,
+    pub(super) call_limits: Arc<CallLimits>,
     pub(super) late_refusals: Arc<LateRefusals>,
     pub(super) member_gateway: LateGateway,
     pub(super) user_addresses: Arc<UserAddresses>,
@@ -72,6 +74,7 @@ pub struct FrontParts {
     pub traces: Traces,
     pub drain_signal: Arc<DrainSignal>,
     pub background_tasks: TaskTracker,
+    pub call_limits: Arc<CallLimits>,
     pub late_refusals: Arc<LateRefusals>,
     pub member_gateway: LateGateway,
 }
@@ -103,6 +106,7 @@ impl Front {
             drain_signal: parts.drain_signal,
             background_tasks: parts.background_tasks,
             replies: Arc::default(),
+            call_limits: parts.call_limits,
             late_refusals: parts.late_refusals,
             member_gateway: parts.member_gateway,
             user_addresses: Arc::default(),

@@ -67,7 +67,7 @@ impl Front {
 
         for (tool, limit) in limited {
             let key = rate_limit_key(&parsed.request, tool);
-            let wait = out_of_line(|| self.router.acquire_call(&key, limit)).await;
+            let wait = out_of_line(|| self.call_limits.acquire(&key, limit)).await;
             if !wait.is_zero() {
                 tracing::info!(?wait, "call refused: calls_per_minute exceeded");
                 let seconds = wait.as_secs_f64().ceil();

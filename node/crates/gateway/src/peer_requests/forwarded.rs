@@ -2,8 +2,8 @@
 
 use super::calls::{CallGuard, CallStart, RETAINED_LEN_MAX, UndeliveredCall};
 use super::{PeerRequests, plain, write_failure};
-use crate::hop_encoding;
 use crate::routed_request;
+use crate::routed_request::hop_encoding;
 use crate::routed_request::{Affinity, AffinityError, ForwardHistory, RoutedRequest};
 use crate::router::RouteError;
 use bytes::Bytes;

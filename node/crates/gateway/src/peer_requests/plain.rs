@@ -2,8 +2,8 @@
 
 use super::forwarded::{log_stopped, write_body};
 use super::{PeerRequests, write_failure};
-use crate::hop_encoding;
 use crate::routed_request::RoutedRequest;
+use crate::routed_request::hop_encoding;
 use hyper::StatusCode;
 use hyper::body::Body;
 use proto::wire::{InterimResponse, PlainClient, StreamCode};

@@ -1,9 +1,9 @@
 //! A parsed and classified request: its route, its caller, and the affinity that ties it to a node.
 
+pub(crate) mod hop_encoding;
 pub mod key;
 mod session_id_cache;
 
-use crate::features;
 use bytes::Bytes;
 use hyper::header::HeaderValue;
 use hyper::{Method, StatusCode};
@@ -11,6 +11,7 @@ use key::{affinity_position, query_value};
 pub(crate) use key::{client_principal, network_principal};
 use proto::id::{NodeRef, Nonce, OpenError, Principal, SealKeys, SessionId, UpstreamTag, WrappedValue};
 use proto::wire::{self, Caller, GoneReason, NodeInfo, Reason, Refusal, RequestKind};
+use ringway_cluster::version::Feature;
 use ringway_config::{AffinityKey, Endpoint, Route};
 use ringway_decisions::ring::Position;
 use ringway_http::budget::LARGE_LEN;
@@ -22,6 +23,9 @@ use ringway_mcp::{MessageInfo, modern};
 use ringway_runtime::MutexExt;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, OnceLock};
+
+/// A peer reads [`proto::wire::PlainClient`] and framed bodies.
+const PLAIN_CLIENTS: Feature = Feature::since(0, 8);
 
 #[derive(Debug)]
 pub struct RoutedRequest {
@@ -161,7 +165,7 @@ impl RoutedRequest {
     #[inline]
     pub(crate) fn extend_link_to(&self, peer: &NodeInfo) -> Option<&ClientLink> {
         let link = self.client_link.as_deref()?;
-        if features::PLAIN_CLIENTS.is_on(peer) {
+        if PLAIN_CLIENTS.is_on(peer) {
             return Some(link);
         }
         if self.headers.contains_key(name::EXPECT) {

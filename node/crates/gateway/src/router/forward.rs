@@ -1,8 +1,8 @@
 //! Makes one attempt to forward a request to a peer, and records the outcome.
 
 use super::Router;
-use crate::hop_encoding;
 use crate::routed_request::RoutedRequest;
+use crate::routed_request::hop_encoding;
 use proto::id::{NodeRef, UpstreamTag};
 use proto::wire::NodeInfo;
 use ringway_cluster::PeerWait;

@@ -1,11 +1,11 @@
 //! Routes a request to the node that serves it, by the ring and session ownership. The entry node and the receiver of a
 //! forwarded request run the same code, but only the entry node forwards.
 
-mod call_counts;
-mod call_limits;
 mod forward;
 mod opening;
+mod placement;
 mod plain;
+mod refusals;
 mod replicas;
 mod search;
 mod subscriptions;
@@ -17,14 +17,13 @@ use crate::backends::{Backends, Proxy};
 use crate::routed_request::{Affinity, RoutedRequest};
 use crate::sessions::Sessions;
 use crate::web::Web;
-use call_limits::CallLimits;
 use hyper::header::HeaderValue;
 use plain::ReplicaSearch;
 use proto::wire::{NotHere, Refusal};
-use ringway_cluster::{Cluster, RequestFacts, placement};
+use ringway_cluster::queries::Nodes;
+use ringway_cluster::{Cluster, RequestFacts};
 use ringway_config::Route;
 use ringway_decisions::records::SessionHolding;
-use ringway_decisions::ring::Position;
 use ringway_decisions::routing::{Hop, RoutingDecision, RoutingTarget};
 use ringway_host::Placement;
 use ringway_http::headers::{HOPS, NODE};
@@ -64,13 +63,14 @@ pub struct Router {
     peers: Arc<Peers>,
     metrics: Arc<Metrics>,
     traces: Traces,
-    call_limits: CallLimits,
+    nodes: Nodes,
     replica_lists: Arc<replicas::ReplicaLists>,
 }
 
 impl Router {
     pub fn new(parts: GatewayParts, sessions: Arc<Sessions>, web: Arc<Web>, traces: Traces) -> Self {
-        let GatewayParts { cluster, peers, metrics, backends, host, states, .. } = parts;
+        let GatewayParts { nodes, peers, metrics, backends, host, states, .. } = parts;
+        let cluster = nodes.cluster().clone();
         let name =
             HeaderValue::from_str(cluster.name().as_str()).expect("node names are valid header values");
         Self {
@@ -85,7 +85,7 @@ impl Router {
             peers,
             metrics,
             traces,
-            call_limits: CallLimits::default(),
+            nodes,
             replica_lists: Arc::default(),
         }
     }
@@ -128,16 +128,8 @@ impl Router {
     fn decide(&self, request: &RoutedRequest, hop: Hop, round: &Round, is_shared: bool) -> RoutingDecision {
         let mut holding = SessionHolding::Unknown;
         let affinity = match &request.affinity {
-            Affinity::Open if request.route.has_caller_state() => {
-                // All sessions of a caller open at one node, beside the caller's server.
-                let position = Position::for_key(&request.caller.principal().0);
-                RoutingTarget::Open {
-                    chosen: placement::choose_opener_at(&self.cluster, position, &round.tried),
-                }
-            }
             Affinity::Open => {
-                let chosen = round.opener.or_else(|| placement::choose_opener(&self.cluster, &round.tried));
-                RoutingTarget::Open { chosen }
+                RoutingTarget::Open { chosen: self.opener(request, round.opener, &round.tried) }
             }
             Affinity::Session(id) => {
                 holding = self.sessions.takeover.holding(id.nonce);

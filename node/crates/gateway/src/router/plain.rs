@@ -6,9 +6,9 @@
 use super::search::{OwnerSearch, mark_forwarded};
 use super::{RouteError, Router};
 use crate::backends::choice::take_next;
-use crate::features;
 use crate::routed_request::{Directive, RoutedRequest};
 use crate::timers::{ROUTING_PAUSE_MAX, ROUTING_PAUSE_MIN, ROUTING_TIME};
+use crate::web::REPLICA_SURVEYS;
 use crate::web::bindings::Lookup;
 use crate::web::{Arrival, Reach, Visit};
 use proto::id::{NodeRef, ReplicaPlace, UpstreamTag};
@@ -254,7 +254,7 @@ impl<'a> ReplicaSearch<'a> {
         for replica in router.backends.remote_replicas(&request.route, seed).await {
             let topology = router.cluster.topology();
             let peer = replica.remote_node().and_then(|node| topology.view.by_tag(node));
-            if let Some(peer) = peer.filter(|peer| features::REPLICA_SURVEYS.is_on(peer))
+            if let Some(peer) = peer.filter(|peer| REPLICA_SURVEYS.is_on(peer))
                 && let Some(response) = self.send_by(peer.node, replica.tag()).await?
             {
                 return Ok(Some((router.web.place_of(&replica), response)));
@@ -287,7 +287,7 @@ impl<'a> ReplicaSearch<'a> {
             return Ok(None);
         }
 
-        let takes_directive = |info: &_| features::REPLICA_SURVEYS.is_on(info);
+        let takes_directive = |info: &_| REPLICA_SURVEYS.is_on(info);
         let replica = router.cluster.topology().view.get(node).is_some_and(takes_directive).then_some(tag);
         let refusal = match router.forward(node, request, replica, self.deadline()).await {
             ForwardOutcome::Response { response, .. } => return Ok(Some(mark_forwarded(response, false))),

@@ -1,17 +1,16 @@
 //! Discovers the distinct replicas of a route across the cluster.
 
 use crate::backends::Backends;
-use crate::timers::{OPTIONAL_QUERY_TIMEOUT, REPLICA_CHECK_INTERVAL, REPLICA_QUERY_PAUSE};
+use crate::timers::{REPLICA_CHECK_INTERVAL, REPLICA_QUERY_PAUSE};
 use proto::id::{NodeRef, RouteId, UpstreamTag};
-use proto::wire::{ListReplicas, ListedReplica, NodeInfo, Phase, WireVersion};
-use ringway_cluster::Cluster;
-use ringway_peer::Peers;
+use proto::wire::{ListReplicas, ListedReplica, NodeInfo, Phase};
+use ringway_cluster::queries::{Nodes, Wait};
+use ringway_cluster::timers::OPTIONAL_QUERY_TIMEOUT;
 use ringway_runtime::MutexExt;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 /// A replica, and the node through which this node reaches it.
@@ -28,9 +27,8 @@ pub(super) struct ReplicaLists(Mutex<HashMap<RouteId, watch::Sender<Vec<ReplicaL
 /// Keeps one route's replica list up to date.
 pub(super) struct ReplicaPoller {
     pub(super) route: RouteId,
-    pub(super) cluster: Arc<Cluster>,
+    pub(super) nodes: Nodes,
     pub(super) backends: Arc<Backends>,
-    pub(super) peers: Arc<Peers>,
 }
 
 type ReplicasByNode = BTreeMap<NodeRef, Vec<ListedReplica>>;
@@ -57,11 +55,11 @@ impl ReplicaLists {
 
 impl ReplicaPoller {
     async fn run(self, lists: Arc<ReplicaLists>, list: watch::Sender<Vec<ReplicaLocation>>) {
-        let mut topology_rx = self.cluster.watch_topology();
+        let mut topology_rx = self.nodes.cluster().watch_topology();
         let mut by_node = ReplicasByNode::new();
         while !lists.remove_unused(self.route) {
             let topology = topology_rx.borrow_and_update().clone();
-            let me = self.cluster.me();
+            let me = self.nodes.cluster().me();
             // Skip draining nodes, which would soon end the streams that they proxy.
             let is_other = |info: &&NodeInfo| info.node.tag != me.tag && info.phase == Phase::Active;
             let others: Vec<_> = topology.view.nodes().iter().filter(is_other).collect();
@@ -86,18 +84,19 @@ impl ReplicaPoller {
     }
 
     async fn query(&self, nodes: &[&NodeInfo]) -> ReplicasByNode {
-        let mut queries = JoinSet::new();
         let query = ListReplicas { route: self.route };
-        for info in nodes.iter().filter(|info| info.wire >= WireVersion::LISTED_REPLICAS) {
-            let peers = self.peers.clone();
-            let node = info.node;
-            let addr = info.peer;
-            queries.spawn(async move {
-                let listed = timeout(OPTIONAL_QUERY_TIMEOUT, peers.list_replicas(node, addr, query)).await;
-                Some((node, listed.ok()??.replicas))
-            });
+        let mut replies = self.nodes.ask_each(
+            nodes.iter().map(|info| info.node),
+            query,
+            Wait::AtMost(OPTIONAL_QUERY_TIMEOUT),
+        );
+        let mut by_node = ReplicasByNode::new();
+        while let Some((node, reply)) = replies.next().await {
+            if let Ok(listed) = reply {
+                by_node.insert(node, listed.replicas);
+            }
         }
-        queries.join_all().await.into_iter().flatten().collect()
+        by_node
     }
 }
 

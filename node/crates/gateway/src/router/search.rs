@@ -2,18 +2,17 @@
 //! is known yet.
 
 use super::opening::TriedNodes;
+use super::refusals::most_specific;
 use super::{RouteError, Router};
 use crate::backends::opening::Candidates;
-use crate::routed_request::{Affinity, Directive, RoutedRequest};
+use crate::routed_request::{Affinity, RoutedRequest};
 use crate::sessions::NEEDS_OWNER;
 use crate::timers::{LONG_FORWARD, ROUTING_PAUSE_MAX, ROUTING_PAUSE_MIN, ROUTING_TIME};
 use hyper::header::HeaderValue;
 use proto::id::NodeRef;
 use proto::protocol::FORWARDS_MAX;
-use proto::wire::{GoneReason, NotHere, NotHereReason, Reason, Refusal, StateFailure};
-use ringway_cluster::placement::choose_opener;
+use proto::wire::{NotHere, NotHereReason, Reason, Refusal};
 use ringway_decisions::routing::{Hop, RoutingDecision};
-use ringway_host::{Priority, colocated_members};
 use ringway_http::headers::HOPS;
 use ringway_http::response::{DelayedByTakeover, Response};
 use ringway_peer::ForwardOutcome;
@@ -73,7 +72,10 @@ impl<'a> OwnerSearch<'a> {
         let me = router.cluster.me();
         loop {
             if tried.is_some() {
-                out_of_line(|| self.place_process()).await?;
+                let opener =
+                    out_of_line(|| router.preferred_opener(request, &self.round.tried, self.last_refusal))
+                        .await;
+                self.round.opener = opener.map_err(RouteError::Refused)?;
             }
             let decision = router.decide(request, hop, &self.round, self.is_shared);
             match (tried, &decision) {
@@ -137,61 +139,7 @@ impl<'a> OwnerSearch<'a> {
         if hop == Hop::Entry && request.sent.may_have_run() && request.is_unsafe_to_repeat() {
             return Refusal::maybe_run(Reason::OwnerLost);
         }
-
-        // The owner may still come back with the session on its disk.
-        let has_lost_owner = refusal == Refusal::Gone(GoneReason::LostOwner);
-        if has_lost_owner && request.has_durable_state() && router.states.awaits_nodes() {
-            return Refusal::not_run(Reason::StateUnavailable(StateFailure::AbsentNodes));
-        }
-        refusal
-    }
-
-    /// Chooses the opener of a new session that has a process of its own, by processes rather than by sessions.
-    async fn place_process(&mut self) -> Result<(), RouteError> {
-        let route = &self.request.route;
-        let placement = &self.router.placement;
-        self.round.opener = self.colocated_opener().await;
-        if self.round.opener.is_some()
-            || route.command().is_none_or(|command| command.state.outlives_sessions())
-            || !placement.knows_all_peers()
-        {
-            return Ok(());
-        }
-        let key = ringway_os::random::<8>().unwrap_or_default();
-        self.round.opener = placement.choose(route.id, &key, Priority::Call, &self.round.tried).await;
-        // Each further node would wait for room before it refuses.
-        if self.round.opener.is_none()
-            && let Some(refusal @ Refusal::Undelivered { reason: Reason::Limited(limit), .. }) =
-                self.last_refusal
-            && limit.is_shortage()
-        {
-            return Err(RouteError::Refused(refusal));
-        }
-        Ok(())
-    }
-
-    /// Returns the opener of a merged session whose members share a host, or of such a member.
-    async fn colocated_opener(&self) -> Option<NodeRef> {
-        let Router { cluster, backends, placement, .. } = self.router;
-        let route = &self.request.route;
-        if let Some(Directive::OpenBeside(_)) = self.request.directive {
-            let has_room = placement.has_room_here(route.id);
-            let me = cluster.me();
-            let is_possible = has_room && !self.round.tried.contains(&me);
-            return is_possible.then_some(me);
-        }
-        if !route.is_merged() {
-            return None;
-        }
-        let members = colocated_members(route, &backends.served_routes());
-        if members.is_empty() {
-            return None;
-        }
-
-        // Members start at their first call, so the number of sessions predicts a node's load better than its processes.
-        let mut avoided = placement.fuller_nodes(&members).await;
-        avoided.extend(&self.round.tried);
-        choose_opener(cluster, &avoided)
+        router.doubt_loss(request, refusal)
     }
 
     fn deadline(&mut self) -> Instant {
@@ -236,7 +184,7 @@ impl<'a> OwnerSearch<'a> {
                 self.is_shared = false;
                 return Ok(());
             }
-            refusal = self.router.backends.add_start_failure_cause(&self.request.route, refusal).await;
+            refusal = self.router.explain_own_refusal(self.request, refusal).await;
         }
         if let Refusal::Undelivered { reason: Reason::Moved, .. } = refusal {
             return match self.hop {
@@ -247,18 +195,7 @@ impl<'a> OwnerSearch<'a> {
             };
         }
 
-        // Keep the earlier, more specific error. This attempt may have used a caller's server at the node that was
-        // tried before, and only that node knows why the server did not start.
-        if refusal == Refusal::not_run(Reason::UpstreamUnreachable)
-            && let Some(
-                earlier @ Refusal::Undelivered {
-                    reason: Reason::NotStarted { .. } | Reason::NoHeaders(_) | Reason::StateUnavailable(_),
-                    ..
-                },
-            ) = self.last_refusal
-        {
-            refusal = earlier;
-        }
+        let refusal = most_specific(self.last_refusal, refusal);
 
         // A session that certainly was not opened at one node may be opened at the next.
         let may_open_elsewhere = matches!(self.request.affinity, Affinity::Open)
@@ -312,7 +249,7 @@ pub(super) struct Round {
     pub(super) tried: Vec<NodeRef>,
     /// The owner suggested by the last tried node.
     pub(super) hint: Option<NodeRef>,
-    /// The node that has room for a new session's process.
+    /// See [`Router::preferred_opener`].
     pub(super) opener: Option<NodeRef>,
     forwards: usize,
 }

@@ -19,8 +19,11 @@ use tokio::time::sleep;
 impl Router {
     /// Subscribes to the route's replicas on all nodes. The list is empty until they are known.
     pub fn replicas(&self, route: RouteId) -> watch::Receiver<Vec<ReplicaLocation>> {
-        let (cluster, peers) = (self.cluster.clone(), self.peers.clone());
-        self.replica_lists.watch(ReplicaPoller { route, cluster, peers, backends: self.backends.clone() })
+        self.replica_lists.watch(ReplicaPoller {
+            route,
+            nodes: self.nodes.clone(),
+            backends: self.backends.clone(),
+        })
     }
 
     /// Sends a subscription to exactly this replica.

@@ -8,7 +8,12 @@ use proto::wire::{
     CLIENT_LEN_MAX, EndOutcome, GoneReason, LISTED_LEN_MAX, ListSessions, Record, ServerReport,
     SessionExplained, SessionReport, SessionRole, SessionState, SessionsListed,
 };
+use proto::wire::{
+    EndSession, EndSessionResponse, ExplainSession, FetchRecord, GetHistory, History, RecordFetched,
+};
+use ringway_cluster::queries::Responder;
 use ringway_decisions::ring::Position;
+use ringway_log::session_history;
 use ringway_mcp as mcp;
 use ringway_state::States;
 use ringway_text::is_unprintable;
@@ -146,6 +151,36 @@ fn client_label(info: &Value) -> Option<Arc<str>> {
     };
     let name = word("name")?;
     Some(word("version").map_or_else(|| name.clone(), |version| format!("{name}/{version}")).into())
+}
+
+impl Responder<ListSessions> for SessionDirectory {
+    async fn respond(&self, query: ListSessions) -> Option<SessionsListed> {
+        Some(self.list(query))
+    }
+}
+
+impl Responder<ExplainSession> for SessionDirectory {
+    async fn respond(&self, query: ExplainSession) -> Option<SessionExplained> {
+        Some(self.explain(query.nonce))
+    }
+}
+
+impl Responder<EndSession> for SessionDirectory {
+    async fn respond(&self, EndSession { nonce, birth }: EndSession) -> Option<EndSessionResponse> {
+        Some(EndSessionResponse { outcome: self.end_by_operator(nonce, birth).await })
+    }
+}
+
+impl Responder<GetHistory> for SessionDirectory {
+    async fn respond(&self, query: GetHistory) -> Option<History> {
+        Some(session_history(query.nonce))
+    }
+}
+
+impl Responder<FetchRecord> for SessionDirectory {
+    async fn respond(&self, query: FetchRecord) -> Option<RecordFetched> {
+        Some(RecordFetched { item: self.takeover.find_record(query.nonce) })
+    }
 }
 
 #[cfg(test)]

@@ -53,8 +53,8 @@ mod tests;
 use crate::GatewayParts;
 use crate::backends::Proxy;
 use crate::backends::opening::Candidates;
+use crate::callers::stream_credential::LatestAuth;
 use crate::routed_request::RoutedRequest;
-use crate::stream_credential::LatestAuth;
 use absences::Absences;
 use admission::Admission;
 use create::SessionCreator;
@@ -65,8 +65,11 @@ use http_sse::LegacySse;
 pub(crate) use http_sse::REVOKED_QUERY;
 pub(crate) use listing::SessionDirectory;
 use proto::id::SessionId;
-use proto::wire::{Reason, Refusal};
+use proto::wire::{
+    EndSession, ExplainSession, FetchRecord, FindUnusedRoutes, GetHistory, ListSessions, Reason, Refusal,
+};
 use replication::Replicator;
+use ringway_cluster::Services;
 use ringway_config::{Endpoint, ServedRoutes, SessionLimits};
 use ringway_http::response::Response;
 use ringway_merge::Gateway;
@@ -97,7 +100,8 @@ pub struct Sessions {
 
 impl Sessions {
     pub fn new(parts: GatewayParts, limits: &SessionLimits, auth: LatestAuth) -> Self {
-        let GatewayParts { cluster, ref peers, metrics, backends, host, states, accounts } = parts;
+        let GatewayParts { nodes, ref peers, metrics, backends, host, states, accounts } = parts;
+        let cluster = nodes.cluster().clone();
         let proxy = Proxy::new(&cluster, &backends);
         let table = Arc::new(SessionTable::new(cluster.me(), cluster.sessions(), &metrics));
         let admission = Admission::new(&backends, &host, limits);
@@ -152,6 +156,15 @@ impl Sessions {
             exchange,
             legacy_sse,
         }
+    }
+
+    pub fn offer(self: &Arc<Self>, services: &mut Services) {
+        services.add::<FindUnusedRoutes>(self);
+        services.add::<ListSessions>(&self.directory);
+        services.add::<ExplainSession>(&self.directory);
+        services.add::<EndSession>(&self.directory);
+        services.add::<FetchRecord>(&self.directory);
+        services.add::<GetHistory>(&self.directory);
     }
 
     /// Applies a new configuration. Must precede the first request to one of its routes.

@@ -5,7 +5,8 @@ use super::table::SessionTable;
 use crate::timers::{RECORD_BATCH_WINDOW, RECORD_RESEND_POLL, STANDBY_WAIT};
 use proto::id::{NodeRef, Nonce};
 use proto::wire::{
-    FetchRecord, GoneReason, HandOverSession, Phase, RecordFetched, RecordUpdate, StoreRecords,
+    FetchRecord, GoneReason, HandOverSession, Phase, RecordFetched, RecordUpdate, RecordsStored,
+    SessionAccepted, StoreRecords,
 };
 use ringway_cluster::Cluster;
 use ringway_decisions::records::RecordMessage;
@@ -61,7 +62,7 @@ impl Replicator {
             RecordMessage::Keep { to, items } => {
                 let Some(addr) = self.address(to) else { return };
                 let request = StoreRecords { from: me, to, items };
-                if self.peers.store_records(to, addr, &request).await {
+                if self.peers.call::<RecordsStored>(to, addr, &request).await.is_some() {
                     self.table.records(|records, now| records.on_standby_ack(to, &request.items, now));
                 }
             }
@@ -70,7 +71,7 @@ impl Replicator {
                 let nonce = record.nonce;
                 let idle_ms = self.table.idle_ms_at_handover(nonce, to);
                 let handover = HandOverSession { from: me, to, record, expected, idle_ms };
-                if self.peers.hand_over(to, addr, &handover).await {
+                if self.peers.call::<SessionAccepted>(to, addr, &handover).await.is_some() {
                     self.table.records(|records, _| records.on_handover_ack(to, nonce));
                 }
             }
@@ -119,7 +120,7 @@ impl Replicator {
             let request = StoreRecords { from: self.cluster.me(), to, items: vec![item.clone()] };
             let (peers, table) = (self.peers.clone(), self.table.clone());
             requests.spawn(async move {
-                peers.store_records(to, addr, &request).await
+                peers.call::<RecordsStored>(to, addr, &request).await.is_some()
                     && table.records(|records, now| {
                         records.on_standby_ack(to, &request.items, now);
                         !records.is_in_zone(to)
@@ -149,7 +150,7 @@ impl Replicator {
                 if is_dead && peers.identify(addr).await == ConnectResult::Refused {
                     return Some(RecordFetched { item: None });
                 }
-                peers.fetch_record(to, addr, FetchRecord { nonce }).await
+                peers.call(to, addr, &FetchRecord { nonce }).await
             };
             let is_reachable = !is_dead && !self.cluster.is_unavailable(to) && !self.cluster.lacks_quorum();
             search.ask(is_reachable, request);

@@ -4,6 +4,7 @@ use super::Sessions;
 use super::deps::SessionDeps;
 use proto::id::RouteId;
 use proto::wire::{FindUnusedRoutes, Phase, UnusedRoutes};
+use ringway_cluster::queries::Responder;
 use ringway_config::ServedRoutes;
 use ringway_decisions::records::SessionHolding;
 use ringway_state::names::known_labels;
@@ -46,5 +47,11 @@ impl Sessions {
         self.admission.retain_routes(is_served);
         self.exchange.recovery.retain_routes(is_served);
         self.exchange.record_updater.retain_routes(is_served);
+    }
+}
+
+impl Responder<FindUnusedRoutes> for Sessions {
+    async fn respond(&self, query: FindUnusedRoutes) -> Option<UnusedRoutes> {
+        Some(self.find_unused_routes(&query))
     }
 }

@@ -5,26 +5,24 @@
 
 pub mod bindings;
 pub(crate) mod census;
-mod peer_queries;
 mod replica_cookie;
 mod survey;
 mod visit;
 
 pub use replica_cookie::open_cookie_value;
-pub(crate) use survey::Reach;
+pub use survey::ProbeReplica;
+pub(crate) use survey::{REPLICA_SURVEYS, Reach};
 pub(crate) use visit::{Arrival, Visit};
 
 use crate::backends::Backends;
 use bindings::Bindings;
-use peer_queries::PeerQueries;
-use proto::id::{ReplicaPlace, RouteId, UpstreamTag};
+use proto::id::ReplicaPlace;
 use proto::wire::ReplicaKey;
-use ringway_cluster::Cluster;
-use ringway_cluster::queries::Responder;
+use ringway_cluster::queries::{Nodes, Query, Responder};
+use ringway_cluster::version::Feature;
+use ringway_cluster::{Cluster, Services};
 use ringway_config::Route;
 use ringway_os::clock;
-use ringway_peer::Peers;
-use ringway_runtime::{BoxFuture, boxed};
 use ringway_upstream::Replica;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -39,25 +37,32 @@ pub struct Web {
     surveys: Arc<Surveys>,
 }
 
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum WebQuery {
-    ProbeReplica { route: RouteId, replica: u64, server: u64 },
-    SampleVisitors,
-}
+/// Asks a node for a [sample](census) of each replica's clients.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct SampleVisitors;
 
-/// A node's answer to [`WebQuery::SampleVisitors`].
 pub(crate) type VisitorSamples = Vec<(ReplicaKey, Vec<u64>)>;
 
+impl Query for SampleVisitors {
+    type Answer = VisitorSamples;
+    const NAME: &'static str = "sample_visitors";
+    const SINCE: Feature = Feature::since(0, 8);
+}
+
 impl Web {
-    pub fn new(cluster: Arc<Cluster>, peers: Arc<Peers>, backends: Arc<Backends>) -> Self {
-        let queries = PeerQueries { cluster: cluster.clone(), peers };
+    pub fn new(nodes: Nodes, backends: Arc<Backends>) -> Self {
         Self {
-            cluster,
-            bindings: Arc::new(Bindings::new(queries.clone(), backends.clone())),
-            surveys: Arc::new(Surveys::new(queries, backends.clone())),
+            cluster: nodes.cluster().clone(),
+            bindings: Arc::new(Bindings::new(nodes.clone(), backends.clone())),
+            surveys: Arc::new(Surveys::new(nodes, backends.clone())),
             backends,
         }
+    }
+
+    pub fn offer(self: &Arc<Self>, services: &mut Services) {
+        services.add::<SampleVisitors>(self);
+        services.add::<ProbeReplica>(&self.surveys);
+        services.add_table(&self.bindings.table);
     }
 
     /// Returns the place of one of this node's replicas, or of a remote one.
@@ -96,8 +101,10 @@ impl Web {
         }
         route.idle_timeout.saturating_sub(self.cluster.topology().changed_at.elapsed())
     }
+}
 
-    fn sample_visitors(&self) -> VisitorSamples {
+impl Responder<SampleVisitors> for Web {
+    async fn respond(&self, _: SampleVisitors) -> Option<VisitorSamples> {
         let mut samples = Vec::new();
         for route in self.backends.served_routes().iter().filter(|route| !route.speaks_mcp()) {
             for replica in self.backends.backend(route).replicas.all() {
@@ -105,30 +112,6 @@ impl Web {
                 samples.push((key, census::sample(replica.visitors.ids(clock::coarse_now()))));
             }
         }
-        samples
-    }
-}
-
-impl Responder for Web {
-    type Query = WebQuery;
-
-    fn respond(&self, query: WebQuery) -> BoxFuture<'_, Option<Vec<u8>>> {
-        boxed(async move {
-            match query {
-                WebQuery::ProbeReplica { route, replica, server } => {
-                    let place = ReplicaPlace {
-                        replica: UpstreamTag(replica),
-                        server: UpstreamTag(server),
-                        node: None,
-                    };
-                    let finding = match self.backends.current_route(route) {
-                        Some(route) => self.surveys.probe(&route, place).await?,
-                        None => survey::Finding::NotConfigured,
-                    };
-                    serde_json::to_vec(&finding).ok()
-                }
-                WebQuery::SampleVisitors => serde_json::to_vec(&self.sample_visitors()).ok(),
-            }
-        })
+        Some(samples)
     }
 }

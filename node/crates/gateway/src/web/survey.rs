@@ -3,16 +3,13 @@
 //! A client that moves to another replica loses its session, so a failure at one node or at an earlier time decides nothing.
 //! All nodes probe the replica instead. The requests that wait for one replica share a survey.
 
-use super::WebQuery;
-use super::peer_queries::{PeerQueries, sees_cluster};
 use crate::backends::Backends;
-use crate::features;
 use crate::timers::REPLICA_CHECK_INTERVAL;
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use lru::LruCache;
 use proto::id::{NodeRef, ReplicaPlace, RouteId, UpstreamTag};
 use proto::wire::{NodeInfo, Phase};
+use ringway_cluster::queries::{NoAnswer, Nodes, Query, Responder, Wait};
+use ringway_cluster::version::Feature;
 use ringway_config::Route;
 use ringway_runtime::MutexExt;
 use ringway_upstream::ProbeResult;
@@ -22,6 +19,8 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+/// A peer probes its replicas for others, and sends a plain HTTP request to the replica that they name.
+pub(crate) const REPLICA_SURVEYS: Feature = Feature::since(0, 8);
 /// Limit on the replicas whose last survey is remembered.
 const REMEMBERED_MAX: usize = 1_024;
 
@@ -35,10 +34,24 @@ pub(crate) enum Reach {
     Unknown,
 }
 
+/// Asks a node to probe its replica at a place.
+#[derive(Serialize, Deserialize)]
+pub struct ProbeReplica {
+    route: RouteId,
+    replica: u64,
+    server: u64,
+}
+
+impl Query for ProbeReplica {
+    type Answer = Finding;
+    const NAME: &'static str = "probe_replica";
+    const SINCE: Feature = REPLICA_SURVEYS;
+}
+
 /// One node's answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Finding {
+pub enum Finding {
     /// Says how the node knows the replica.
     Answers {
         tag: u64,
@@ -52,7 +65,7 @@ pub(super) enum Finding {
 
 #[derive(Debug)]
 pub(super) struct Surveys {
-    queries: PeerQueries,
+    nodes: Nodes,
     backends: Arc<Backends>,
     by_place: Mutex<LruCache<(RouteId, ReplicaPlace), watch::Sender<SurveyState>>>,
 }
@@ -64,8 +77,8 @@ struct SurveyState {
 }
 
 impl Surveys {
-    pub(super) fn new(queries: PeerQueries, backends: Arc<Backends>) -> Self {
-        Self { queries, backends, by_place: Mutex::new(LruCache::unbounded()) }
+    pub(super) fn new(nodes: Nodes, backends: Arc<Backends>) -> Self {
+        Self { nodes, backends, by_place: Mutex::new(LruCache::unbounded()) }
     }
 
     /// Returns the result of a survey that ends after this call has begun.
@@ -85,7 +98,7 @@ impl Surveys {
     }
 
     /// Probes this node's own replica at `place`. Returns `None` if the probe shows nothing.
-    pub(super) async fn probe(&self, route: &Route, place: ReplicaPlace) -> Option<Finding> {
+    async fn probe(&self, route: &Route, place: ReplicaPlace) -> Option<Finding> {
         let backend = self.backends.backend(route);
         backend.replicas.wait_resolved().await;
         let Some(replica) = backend.replicas.at_place(place) else { return Some(Finding::NotConfigured) };
@@ -123,36 +136,29 @@ impl Surveys {
     }
 
     async fn survey(self: &Arc<Self>, route: &Arc<Route>, place: ReplicaPlace) -> Reach {
-        let cluster = &self.queries.cluster;
+        let cluster = self.nodes.cluster();
         let topology = cluster.topology();
-        let mut answers = FuturesUnordered::new();
         let me = cluster.me();
-        if place.node.is_none_or(|node| node == me.tag) {
-            let (surveys, route) = (self.clone(), route.clone());
-            // Spawned, so that this node learns of its own path even if a peer answers first.
-            answers.push(ringway_runtime::spawn(async move { (me, surveys.probe(&route, place).await) }));
-        }
-
         let may_reach = |info: &&NodeInfo| {
-            info.phase != Phase::Dead
-                && info.node.tag != me.tag
-                && place.node.is_none_or(|node| node == info.node.tag)
+            info.phase != Phase::Dead && place.node.is_none_or(|node| node == info.node.tag)
         };
-        let query =
-            WebQuery::ProbeReplica { route: route.id, replica: place.replica.0, server: place.server.0 };
-        for info in topology.view.nodes().iter().filter(may_reach) {
-            let node = info.node;
-            if features::REPLICA_SURVEYS.is_on(info) {
-                let answer = self.queries.ask(node, &query);
-                answers.push(ringway_runtime::spawn(async move { (node, answer.await) }));
-            } else if place.node.is_some() {
-                return Reach::By(node, place.replica); // that version chooses among its replicas itself
-            }
+        let asked = topology.view.nodes().iter().filter(may_reach).map(|info| info.node);
+        let query = ProbeReplica { route: route.id, replica: place.replica.0, server: place.server.0 };
+        let mut replies = self.nodes.ask_each(asked, query, Wait::UntilJudged);
+        if place.node.is_none_or(|node| node == me.tag) {
+            // This node learns of its own path even if a peer answers first.
+            let (surveys, route) = (self.clone(), route.clone());
+            replies.add(me, async move { surveys.probe(&route, place).await.ok_or(NoAnswer::Failed) });
         }
 
         let mut findings = Vec::new();
-        while let Some(answer) = answers.next().await {
-            let Ok((node, finding)) = answer else { return Reach::Unknown };
+        while let Some((node, reply)) = replies.next().await {
+            let finding = match reply {
+                // That version chooses among its replicas itself.
+                Err(NoAnswer::Older) if place.node.is_some() => return Reach::By(node, place.replica),
+                Err(NoAnswer::Older) => continue,
+                reply => reply.ok(),
+            };
             if let Some(Finding::Answers { tag, upstream, address }) = finding {
                 // The peer has watched an address since it left DNS. This node keeps it too, in case that peer stops.
                 if address.is_some_and(|address| !address.ip().is_loopback()) {
@@ -163,11 +169,11 @@ impl Surveys {
             findings.push(finding);
         }
         let is_own_sidecar = place.node == Some(me.tag);
-        judge_failure(&findings, is_own_sidecar || sees_cluster(cluster))
+        judge_failure(&findings, is_own_sidecar || cluster.sees_cluster())
     }
 
     fn record(&self, route: &Route, place: ReplicaPlace, reach: Reach) {
-        let me = self.queries.cluster.me();
+        let me = self.nodes.cluster().me();
         match reach {
             // The usual path works again, so later requests need no survey.
             Reach::By(node, _) if node == me || place.node.is_some() => {
@@ -180,6 +186,20 @@ impl Surveys {
             }
             Reach::By(..) | Reach::Gone | Reach::Unknown => {}
         }
+    }
+}
+
+impl Responder<ProbeReplica> for Surveys {
+    async fn respond(&self, query: ProbeReplica) -> Option<Finding> {
+        let Some(route) = self.backends.current_route(query.route) else {
+            return Some(Finding::NotConfigured);
+        };
+        let place = ReplicaPlace {
+            replica: UpstreamTag(query.replica),
+            server: UpstreamTag(query.server),
+            node: None,
+        };
+        self.probe(&route, place).await
     }
 }
 

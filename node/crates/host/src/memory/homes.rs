@@ -1,14 +1,16 @@
 //! Tells a user whose server runs at one node that the user's files are in a home at another node.
 
 use super::CallerKey;
-use crate::remote::{self, RemoteRequest};
-use crate::timers::{CALLER_RECORDS_WRITE_PAUSE, HOME_SEARCH_WAIT};
+use crate::timers::{CALLER_RECORDS_WRITE_PAUSE, HOME_SEARCH_WAIT, REPLY_TIMEOUT};
 use crate::{Hubs, LaunchSpec, Launcher};
 use proto::id::{Principal, RouteId, Tag};
 use proto::wire::{MemoryLoss, MemoryUse};
+use ringway_cluster::queries::{Channel, Query, Responder, Wait};
+use ringway_cluster::version::Feature;
 use ringway_config::ChildCommand;
 use ringway_mcp::{Message, loss};
 use ringway_runtime::awake::timeout;
+use serde::{Deserialize, Serialize};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,6 +30,24 @@ type HomeId = (u64, Option<SystemTime>);
 
 /// The nodes that have answered, each with the caller's home if that has files.
 type Homes = Vec<(Tag, Option<HomeId>)>;
+
+/// Asks a node for a caller's unsaved home.
+#[derive(Serialize, Deserialize)]
+pub struct FindHome(RouteId, Principal);
+
+impl Query for FindHome {
+    /// `None` if the home has no files.
+    type Answer = Option<HomeId>;
+    const NAME: &'static str = "Home";
+    const SINCE: Feature = Feature::since(0, 7);
+    const CHANNEL: Channel = Channel::Link;
+}
+
+impl Responder<FindHome> for Launcher {
+    async fn respond(&self, FindHome(route, caller): FindHome) -> Option<Option<HomeId>> {
+        Some(identify_used(self, route, caller).await)
+    }
+}
 
 /// Finds the nodes at which a caller's home has files, while the caller's server starts. Also records the node at which
 /// the caller writes files, because that node can't answer the next search if it is down.
@@ -82,13 +102,20 @@ impl CallerHome {
     }
 
     async fn search(self) -> Homes {
-        let states = &self.hubs.launcher.states;
-        let (mut answers, own) = tokio::join!(
-            remote::ask_all(states, RemoteRequest::Home(self.route, self.caller), HOME_SEARCH_WAIT),
-            timeout(HOME_SEARCH_WAIT, identify_used(&self.hubs.launcher, self.route, self.caller)),
-        );
-        answers.push((states.network().me(), own.ok().flatten()));
-        answers.into_iter().map(|(peer, home)| (peer.node.tag, home)).collect()
+        let launcher = &self.hubs.launcher;
+        let cluster = launcher.nodes.cluster();
+        let nodes = Vec::from_iter(cluster.topology().view.nodes().iter().map(|info| info.node));
+        let query = FindHome(self.route, self.caller);
+        let mut replies = launcher.nodes.ask_each(nodes, query, Wait::AtMost(HOME_SEARCH_WAIT));
+
+        let own = timeout(HOME_SEARCH_WAIT, identify_used(launcher, self.route, self.caller)).await;
+        let mut homes = vec![(cluster.me().tag, own.ok().flatten())];
+        while let Some((node, reply)) = replies.next().await {
+            if let Ok(home) = reply {
+                homes.push((node.tag, home));
+            }
+        }
+        homes
     }
 
     async fn record_first_file(self, mut results: watch::Receiver<Option<Tag>>) {
@@ -107,17 +134,22 @@ impl CallerHome {
     }
 
     async fn identify_at(&self, node: Tag) -> Option<HomeId> {
-        let states = &self.hubs.launcher.states;
-        if node == states.network().me().node.tag {
-            return identify_used(&self.hubs.launcher, self.route, self.caller).await;
+        let launcher = &self.hubs.launcher;
+        let cluster = launcher.nodes.cluster();
+        if node == cluster.me().tag {
+            return identify_used(launcher, self.route, self.caller).await;
         }
-        let peer = states.network().others().into_iter().find(|peer| peer.node.tag == node)?;
-        remote::ask(states, peer.node, &RemoteRequest::Home(self.route, self.caller)).await?
+        let peer = cluster.topology().view.by_tag(node)?.node;
+        launcher
+            .nodes
+            .ask(peer, &FindHome(self.route, self.caller), Wait::AtMost(REPLY_TIMEOUT))
+            .await
+            .ok()?
     }
 }
 
 /// Identifies a caller's unsaved home at this node, if the home has files.
-pub(crate) async fn identify_used(launcher: &Launcher, route: RouteId, caller: Principal) -> Option<HomeId> {
+async fn identify_used(launcher: &Launcher, route: RouteId, caller: Principal) -> Option<HomeId> {
     let route = launcher.route_path(route)?;
     let home = unsaved_home(&*launcher.command(&route)?, &route, caller)?;
     let identify = move || {

@@ -7,7 +7,8 @@
 mod callers;
 pub(crate) mod homes;
 
-pub(crate) use callers::{CallerKey, CallerMemory, Request};
+pub use callers::CallerMemoryRequest;
+pub(crate) use callers::{CallerKey, CallerMemory};
 
 use crate::link::JoinRequest;
 use crate::{Durability, Hubs};

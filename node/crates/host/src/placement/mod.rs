@@ -11,16 +11,17 @@ mod shares;
 #[cfg(test)]
 mod tests;
 
+pub use cluster::GetServerLoad;
 pub use colocated::colocated_members;
 pub(crate) use shares::Load;
 
 use crate::permits::{Permits, Priority, Room};
 use crate::process::{Overrun, Spawner};
-use crate::remote::{self, RemoteRequest};
 use crate::timers::LOAD_REPORT_TIMEOUT;
 use outgrown::OutgrownStates;
 use proto::id::{NodeRef, RouteId};
 use proto::wire::StateId;
+use ringway_cluster::queries::{Nodes, Wait};
 use ringway_config::ChildCommand;
 use ringway_runtime::MutexExt;
 use ringway_state::States;
@@ -29,7 +30,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt::Debug;
 use std::sync::{Arc, Mutex, OnceLock};
-use tokio::time::timeout;
 
 /// How many nodes one start is offered to, so that it can't circle among full nodes.
 pub(crate) const ATTEMPTS_MAX: usize = 4;
@@ -51,6 +51,7 @@ pub struct Placement {
     permits: Arc<Permits>,
     spawner: Arc<dyn Spawner>,
     states: Arc<States>,
+    nodes: Nodes,
     neighbors: Arc<dyn Neighbors>,
     routes: Mutex<BTreeMap<String, Arc<ChildCommand>>>,
     /// This node's latest report.
@@ -77,10 +78,23 @@ impl Placement {
         permits: Arc<Permits>,
         spawner: Arc<dyn Spawner>,
         states: Arc<States>,
+        nodes: Nodes,
         neighbors: Arc<dyn Neighbors>,
     ) -> Self {
         let (routes, reported, peers, outgrown, colocated, unproven) = Default::default();
-        Self { permits, spawner, states, neighbors, routes, reported, peers, outgrown, colocated, unproven }
+        Self {
+            permits,
+            spawner,
+            states,
+            nodes,
+            neighbors,
+            routes,
+            reported,
+            peers,
+            outgrown,
+            colocated,
+            unproven,
+        }
     }
 
     pub(crate) fn configure(&self, routes: BTreeMap<String, Arc<ChildCommand>>) {
@@ -293,7 +307,7 @@ impl Placement {
     }
 
     async fn ask(&self, node: NodeRef) -> Option<Load> {
-        timeout(LOAD_REPORT_TIMEOUT, remote::ask(&self.states, node, &RemoteRequest::Load)).await.ok()?
+        self.nodes.ask(node, &GetServerLoad, Wait::AtMost(LOAD_REPORT_TIMEOUT)).await.ok()
     }
 
     fn observe(&self, node: NodeRef, load: Load) {

@@ -17,7 +17,7 @@ enum Bound {
 
 /// What a node tells its peers about its servers. Its JSON is part of the wire format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Load {
+pub struct Load {
     /// Orders the reports of one node.
     pub(crate) version: u64,
     /// The memory limit in MiB, or 0 if it is unknown.

@@ -23,7 +23,7 @@ pub(super) async fn accept(world: Arc<World>, mut links: mpsc::UnboundedReceiver
 async fn carry(world: Arc<World>, ServerLink { nodes, route, link }: ServerLink) {
     let [from, to] = nodes.map(|name| world.node(name));
     let (far, served) = FrameLink::pair();
-    tokio::spawn(to.hubs.clone().serve(route, served));
+    tokio::spawn(to.hubs.clone().serve(route, served, to.services.clone()));
 
     let opening = OnceLock::new();
     let forward = |from, to| carry_frames(&world, &opening, from, to);

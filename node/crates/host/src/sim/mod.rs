@@ -9,6 +9,7 @@ mod faults;
 mod gossip;
 mod links;
 mod node;
+pub(crate) mod queries;
 mod recovery;
 mod scaling;
 mod server;

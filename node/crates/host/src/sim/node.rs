@@ -2,10 +2,12 @@
 
 use super::checker::Invariant;
 use super::gossip::Gossip;
+use super::queries;
 use super::spawner::FakeSpawner;
 use super::world::{ROUTES, SETTLE_TIMEOUT, World};
 use crate::{Hubs, LaunchSpec, Launcher, Memory};
 use proto::id::NodeRef;
+use ringway_cluster::Services;
 use ringway_state::handover;
 use ringway_state::maintenance::Maintenance;
 use std::sync::Arc;
@@ -28,6 +30,7 @@ pub(super) struct Node {
     pub(super) capacity: Capacity,
     pub(super) launcher: Arc<Launcher>,
     pub(super) hubs: Arc<Hubs>,
+    pub(super) services: Arc<Services>,
     /// The sessions that a drain waits for.
     pub(super) sessions: TaskTracker,
     /// Cancelled by a drain or by death.
@@ -42,7 +45,9 @@ impl Node {
         let (states, dead) = (world.cluster().node(name).clone(), CancellationToken::new());
         let id = states.network().me().node;
         let spawner = FakeSpawner { world: Arc::downgrade(world), node: name, capacity, dead: dead.clone() };
-        let launcher = Arc::new(Launcher::new(Arc::new(spawner), states, Arc::new(Gossip::new(world, id))));
+        let nodes = queries::nodes_of(&states);
+        let launcher =
+            Arc::new(Launcher::new(Arc::new(spawner), states, nodes, Arc::new(Gossip::new(world, id))));
 
         launcher.permits.set_node_limit(Some(capacity.permits));
         launcher.permits.set_memory(Memory { limit: capacity.budget << 20, budget: capacity.budget << 20 });
@@ -53,12 +58,16 @@ impl Node {
         let balancer = launcher.placement.clone().run();
         tokio::spawn(dead.clone().run_until_cancelled_owned(balancer));
 
-        let (hubs, leaving) = (Hubs::new(&launcher, None), dead.child_token());
-        let caller_memory = hubs.caller_memory.clone();
-        tokio::spawn(
-            dead.clone().run_until_cancelled_owned(async move { caller_memory.copy_from_peers().await }),
-        );
-        Self { name, id, capacity, launcher, hubs, sessions: TaskTracker::new(), leaving, dead }
+        let (hubs, leaving) = (Hubs::new(&launcher), dead.child_token());
+        let mut services = Services::default();
+        hubs.offer(&mut services);
+        hubs.caller_memory.table.activate();
+        let services = Arc::new(services);
+        let (followed, copies) = (launcher.clone(), services.clone().keep_copies());
+        tokio::spawn(dead.clone().run_until_cancelled_owned(async move {
+            tokio::join!(queries::follow_network(followed.nodes.cluster(), &followed.states), copies)
+        }));
+        Self { name, id, capacity, launcher, hubs, services, sessions: TaskTracker::new(), leaving, dead }
     }
 
     pub(super) async fn drain(&self, world: &World, time_max: Duration) {
@@ -92,5 +101,6 @@ impl Node {
     fn stop(&self, world: &World) {
         world.cluster().cut_off(self.name);
         self.dead.cancel();
+        self.launcher.nodes.cluster().update_view(Vec::new()); // ends the tasks that send entries
     }
 }

@@ -6,9 +6,6 @@ use crate::spares::Spares;
 use bytes::Bytes;
 use nix::sys::signal::{self, Signal};
 use nix::unistd::Pid;
-use proto::id::{DEVELOPMENT_SECRET, SealKeys};
-use proto::wire::{NodeInfo, Phase};
-use ringway_cluster::Cluster;
 use ringway_mcp::Message;
 use ringway_mcp::channel::Channel;
 use std::fs;
@@ -221,10 +218,9 @@ on_each_system!(spares_are_used_once_and_replaced);
 async fn spares_are_used_once_and_replaced(children: Children) {
     let children = &Arc::new(children);
     let states = ringway_state::test_util::dummy_states();
-    let me = states.network().me();
-    let me = NodeInfo::at(me.name, me.node, Phase::Active, ([127, 0, 0, 1], 0).into());
-    let cluster = Cluster::new(&me, SealKeys::new(&[DEVELOPMENT_SECRET], "ringway"));
-    let launcher = Arc::new(Launcher::new(children.clone(), states, Arc::new(cluster)));
+    let nodes = crate::sim::queries::nodes_of(&states);
+    let neighbors = nodes.cluster().clone();
+    let launcher = Arc::new(Launcher::new(children.clone(), states, nodes, neighbors));
     let spares = Spares::default();
     let wanted = |spare| Arc::new(ChildCommand { spare, ..sh("printf $RESULT $$; cat") });
     let wait_for_count =

@@ -2,7 +2,7 @@
 
 use crate::membership::effects::EffectRunner;
 use crate::timers::{HAND_OVER_EVERY, HANDOVER_STALL_TIME, HOLD_PERIOD, LAST_HOLD_MAX};
-use ringway_gateway::drain_signal::DrainSchedule;
+use ringway_gateway::front::drain_signal::DrainSchedule;
 use ringway_gateway::sessions::table::RemainingSessions;
 use std::time::Duration;
 use tokio::sync::watch;

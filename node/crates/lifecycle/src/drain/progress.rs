@@ -3,9 +3,9 @@
 use super::handovers::HandoverStatus;
 use crate::timers::DRAIN_LOG_EVERY;
 use ringway_gateway::backends::Backends;
-use ringway_gateway::drain_signal::{DrainBacklog, DrainSignal};
 use ringway_gateway::events::{Event, Events};
 use ringway_gateway::front::ConnectionTable;
+use ringway_gateway::front::drain_signal::{DrainBacklog, DrainSignal};
 use ringway_gateway::timers::STATUS_INTERVAL;
 use socket2::{Domain, SockAddr, Socket, Type};
 use std::io;

@@ -8,16 +8,21 @@ use futures_util::future::join_all;
 use proto::id::RouteId;
 use proto::wire::{NodeInfo, Phase, ReplicaState};
 use ringway_cluster::Cluster;
+use ringway_cluster::version::Feature;
 use ringway_config::Route;
 use ringway_gateway::backends::Backends;
 use ringway_gateway::cluster_queries::ClusterQueries;
-use ringway_gateway::features;
 use ringway_host::Host;
 use ringway_runtime::{Backoff, MutexExt};
 use ringway_text::escape_unprintable;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+/// A peer reports a command as `Up` only after starting it.
+const COMMAND_CHECK: Feature = Feature::since(0, 5);
+/// A peer joins whether or not its commands start.
+const JOINS_WITHOUT_COMMANDS: Feature = Feature::since(0, 6);
 
 pub struct CommandCheck {
     cluster: Arc<Cluster>,
@@ -172,7 +177,7 @@ impl CommandCheck {
             || reports.any(|(name, report)| {
                 *name == peer.name
                     && report.state == ReplicaState::Up
-                    && (features::COMMAND_CHECK.is_on(peer) || report.sessions > 0)
+                    && (COMMAND_CHECK.is_on(peer) || report.sessions > 0)
             })
     }
 
@@ -183,7 +188,7 @@ impl CommandCheck {
         loop {
             sleep(COMMAND_POLL).await;
             let mut newcomers = self.peers_in(Phase::Joining);
-            newcomers.retain(|peer| !features::JOINS_WITHOUT_COMMANDS.is_on(peer));
+            newcomers.retain(|peer| !JOINS_WITHOUT_COMMANDS.is_on(peer));
             if newcomers.is_empty() {
                 rechecked.clear();
                 let _ = topology.changed().await;

@@ -2,19 +2,24 @@
 
 use super::effects::EffectRunner;
 use crate::timers::FORGOTTEN_POLL;
-use ringway_gossip::Gossip;
+use ringway_cluster::forgotten::Declarations;
 use ringway_runtime::periodic;
 use std::sync::Arc;
 
 /// Announces the declarations made through this node, and applies those of all nodes.
-pub async fn sync(gossip: Arc<Gossip>, runner: Arc<EffectRunner>) -> anyhow::Result<()> {
+pub async fn sync(runner: Arc<EffectRunner>) -> anyhow::Result<()> {
     let mut own = runner.cluster.forgotten().watch_local_declarations();
     loop {
         let forgotten = own.borrow_and_update().clone();
         if !forgotten.is_empty() {
-            gossip.announce_forgotten(&forgotten).await;
+            runner.cluster.announce(&Declarations(forgotten));
         }
-        let all = gossip.forgotten().await;
+        let mut all = Vec::new();
+        for (_, Declarations(nodes)) in runner.cluster.announced() {
+            all.extend(nodes);
+        }
+        all.sort_unstable();
+        all.dedup();
         if !all.is_empty() {
             runner.execute(runner.cluster.forget(&all));
         }

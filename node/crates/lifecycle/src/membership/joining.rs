@@ -17,6 +17,7 @@ use ringway_gossip::Gossip;
 use ringway_os::clock;
 use ringway_runtime::periodic;
 use ringway_state::States;
+use ringway_state::cluster_network::HoldsNothing;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -58,7 +59,7 @@ async fn follow_gossip(name_check: &Arc<NameCheck>) -> anyhow::Result<()> {
     }
 }
 
-/// Announces this node's phase, incarnation, load and room, and reads the other nodes' rooms.
+/// Announces those of this node's values that change without an event, and reads the other nodes'.
 async fn exchange_state(
     gossip: &Gossip,
     cluster: &Cluster,
@@ -73,19 +74,13 @@ async fn exchange_state(
         // Don't announce a node as parked while it is still waiting for its first lease after joining.
         let is_lease_due =
             phase != Phase::Joining && *joined_at.get_or_insert_with(clock::now) + LEASE <= clock::now();
-        gossip.announce_parked(is_lease_due && cluster.is_parked()).await;
+        cluster.exchange_parking(is_lease_due && cluster.is_parked());
         gossip.announce_takeover_after(cluster.takeover_after()).await;
         gossip.announce_phase(phase).await;
         gossip.announce_incarnation(cluster.me().inc).await;
         gossip.announce_sessions(cluster.sessions().load(Ordering::Relaxed)).await;
-        if let Some(room) = cluster.room(cluster.me()) {
-            gossip.announce_room(&room).await;
-        }
-        gossip.announce_empty(states.holder().is_empty()).await;
-        cluster.set_empty_nodes(gossip.empty_nodes().await);
-        cluster.set_parked_nodes(gossip.parked_nodes().await);
-        cluster.set_peer_rooms(gossip.rooms().await);
-        missed_changes.sync(gossip, cluster, accounts).await;
+        cluster.announce(&HoldsNothing(states.holder().is_empty()));
+        missed_changes.sync(cluster, accounts);
         let _ = periodic::timeout(GOSSIP_SYNC_INTERVAL, phases.changed()).await;
     }
 }
@@ -96,7 +91,6 @@ async fn exchange_state(
 /// it `may_lack_state`. It may then be the seed of running nodes, and an empty state that it created before they find it
 /// would replace the real one.
 pub async fn join(
-    gossip: Arc<Gossip>,
     runner: Arc<EffectRunner>,
     retired: Arc<RetiredUpstreams>,
     backends: Arc<Backends>,
@@ -117,9 +111,9 @@ pub async fn join(
             () = tokio::time::sleep(CONTACT_TIMEOUT), if !has_contacts => {}
         }
     }
-    past_verdicts::wait_for_sources(cluster, &gossip).await;
+    past_verdicts::wait_for_sources(cluster).await;
     // An active node gets new clients, which must not reach a retired replica.
-    retired.exchange(&gossip, &backends).await;
+    retired.exchange(cluster, &backends);
     past_verdicts::learn_and_activate(&runner).await;
     std::future::pending().await
 }

@@ -14,4 +14,5 @@ pub mod name_check;
 pub mod own_address;
 pub(crate) mod past_verdicts;
 pub mod retired_upstreams;
+pub mod retirements;
 pub mod seed_check;

@@ -13,7 +13,7 @@ use proto::id::{Incarnation, NodeName};
 use proto::protocol::is_large_cluster;
 use proto::wire::{NodeInfo, Phase};
 use ringway_cluster::Cluster;
-use ringway_gateway::timers::OPTIONAL_QUERY_TIMEOUT;
+use ringway_cluster::timers::OPTIONAL_QUERY_TIMEOUT;
 use ringway_gossip::Gossip;
 use ringway_gossip::nodes::Census;
 use ringway_peer::PeerProbeResult;

@@ -6,8 +6,7 @@ use crate::timers::{JOIN_TURN, VERDICTS_TIMEOUT};
 use proto::protocol::{VERDICTS_MAX, is_large_cluster};
 use proto::wire::{FetchVerdicts, LeaseMessage, LeaseMessageBody, NodeInfo, Phase, Verdict, VerdictsFetched};
 use ringway_cluster::Cluster;
-use ringway_cluster::version::Feature;
-use ringway_gossip::Gossip;
+use ringway_cluster::queries::Query;
 use ringway_runtime::periodic;
 use tokio::time::timeout;
 
@@ -15,8 +14,8 @@ use tokio::time::timeout;
 const SOURCES_MAX: usize = 3;
 
 /// Waits until gossip has shown a node that can tell the verdicts, if there is any, and until this node may ask it.
-pub(super) async fn wait_for_sources(cluster: &Cluster, gossip: &Gossip) {
-    while sources(cluster).is_empty() && is_view_partial(cluster, gossip).await {
+pub(super) async fn wait_for_sources(cluster: &Cluster) {
+    while sources(cluster).is_empty() && cluster.is_view_partial() {
         let _ = periodic::timeout(periodic::STEP, cluster.changed()).await;
     }
 
@@ -72,21 +71,14 @@ fn sources(cluster: &Cluster) -> Vec<NodeInfo> {
     nodes
 }
 
-/// Returns whether the view has some other nodes, but lacks those that gossip can't call alive or dead yet.
-async fn is_view_partial(cluster: &Cluster, gossip: &Gossip) -> bool {
-    let announced = gossip.reachability().await;
-    let view = &cluster.topology().view;
-    view.nodes().len() > 1 && announced.iter().any(|other| view.by_tag(other.node.tag).is_none())
-}
-
 /// Returns whether one of the `sources` has sent all its verdicts.
 async fn fetch_from_any(runner: &EffectRunner, sources: &[NodeInfo]) -> bool {
     // The verdicts of an earlier era may be void, and only lease messages tell a node's era.
-    let is_able =
-        |info: &&NodeInfo| Feature::FETCH_VERDICTS.is_on(info) && runner.cluster.shares_era(info.node);
+    let is_able = |info: &&NodeInfo| FetchVerdicts::SINCE.is_on(info) && runner.cluster.shares_era(info.node);
     let able: Vec<_> = sources.iter().filter(is_able).collect();
     for info in able.into_iter().take(SOURCES_MAX) {
-        let request = |request| runner.peers.fetch_verdicts(info.node, info.peer, request);
+        let request =
+            |request: FetchVerdicts| async move { runner.peers.call(info.node, info.peer, &request).await };
         if let Some(verdicts) = fetch_pages(request).await {
             if !verdicts.is_empty() {
                 tracing::info!(from = %info.name, nodes = verdicts.len(), "fetched the heirs of ended nodes");

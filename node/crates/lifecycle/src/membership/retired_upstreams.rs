@@ -1,10 +1,11 @@
 //! The cluster-wide set of upstreams that operators have taken out of service. Every node re-announces the whole set,
 //! so it is lost only if all nodes stop at once.
 
+use super::retirements::{RETIRED_LEN_MAX, Retirements};
 use crate::timers::GOSSIP_SYNC_INTERVAL;
+use ringway_cluster::Cluster;
 use ringway_gateway::backends::{Backends, RetiredUpstream};
 use ringway_gateway::events::now_ms;
-use ringway_gossip::{Gossip, RETIRED_LEN_MAX, Retirements};
 use ringway_runtime::periodic;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -57,23 +58,26 @@ impl RetiredUpstreams {
     }
 
     /// Synchronizes the set with the other nodes, and applies it to this node's backends.
-    pub async fn sync(self: Arc<Self>, gossip: Arc<Gossip>, backends: Arc<Backends>) -> anyhow::Result<()> {
+    pub async fn sync(self: Arc<Self>, cluster: Arc<Cluster>, backends: Arc<Backends>) -> anyhow::Result<()> {
         let mut changes = self.known.subscribe();
         loop {
             changes.mark_unchanged();
-            self.exchange(&gossip, &backends).await;
+            self.exchange(&cluster, &backends);
             let _ = periodic::timeout(GOSSIP_SYNC_INTERVAL, changes.changed()).await;
         }
     }
 
     /// One step of [`Self::sync`].
-    pub(super) async fn exchange(&self, gossip: &Gossip, backends: &Backends) {
-        let announced = gossip.retired(now_ms()).await;
+    pub(super) fn exchange(&self, cluster: &Cluster, backends: &Backends) {
+        let mut announced = Retirements::default();
+        for (_, retirements) in cluster.announced() {
+            announced.merge(retirements, now_ms());
+        }
         self.known.send_if_modified(|known| known.merge(announced, now_ms()));
         backends.set_retired(self.snapshot());
         let known = self.known.borrow().clone();
         if known != Retirements::default() {
-            gossip.announce_retired(&known).await;
+            cluster.announce(&known);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Finds the callers whose last API key was removed.
 
 use super::Rights;
-use crate::stream_credential::LatestAuth;
+use crate::callers::stream_credential::LatestAuth;
 use foldhash::{HashMap, HashSet};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;

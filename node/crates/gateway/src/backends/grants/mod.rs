@@ -11,7 +11,7 @@ mod rights;
 pub(super) use rights::Rights;
 
 use super::Backends;
-use crate::stream_credential::LatestAuth;
+use crate::callers::stream_credential::LatestAuth;
 use futures_util::future::join_all;
 use ringway_host::stdio::GrantedProcess;
 use std::sync::Arc;

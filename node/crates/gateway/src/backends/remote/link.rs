@@ -1,8 +1,8 @@
 //! Sends a request to a remote replica, over the connection to that replica's node.
 
-use crate::features;
 use proto::id::{RouteId, Tag};
-use proto::wire::{Caller, ForwardAffinity, NodeInfo, Phase, Reason, Refusal, RequestKind};
+use proto::wire::{Caller, ForwardAffinity, NodeInfo, OfferReplicas, Phase, Reason, Refusal, RequestKind};
+use ringway_cluster::queries::Query;
 use ringway_cluster::{Cluster, PeerWait};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
@@ -16,13 +16,30 @@ use std::sync::Arc;
 
 const UNREACHABLE: Refusal = Refusal::not_run(Reason::UpstreamUnreachable);
 
+/// Lets the backends forward requests to other nodes' replicas, and do nothing else with the connections.
+#[derive(Clone, Debug)]
+pub struct RemoteLinks {
+    cluster: Arc<Cluster>,
+    peers: Arc<Peers>,
+}
+
+impl RemoteLinks {
+    pub fn new(cluster: Arc<Cluster>, peers: Arc<Peers>) -> Self {
+        Self { cluster, peers }
+    }
+
+    pub(super) fn to_route(&self, node: Tag, route: RouteId) -> Arc<dyn RemoteNode> {
+        Arc::new(RemoteRoute { cluster: self.cluster.clone(), peers: self.peers.clone(), node, route })
+    }
+}
+
 /// One route at another node. It names no incarnation, because a server can outlive its node's restart.
 #[derive(Debug)]
-pub(super) struct RemoteRoute {
-    pub(super) cluster: Arc<Cluster>,
-    pub(super) peers: Arc<Peers>,
-    pub(super) node: Tag,
-    pub(super) route: RouteId,
+struct RemoteRoute {
+    cluster: Arc<Cluster>,
+    peers: Arc<Peers>,
+    node: Tag,
+    route: RouteId,
 }
 
 impl RemoteRoute {
@@ -73,7 +90,7 @@ impl RemoteRoute {
         let Self { cluster, peers, .. } = self;
         while Instant::now() < deadline {
             let info = cluster.topology().view.by_tag(self.node)?.clone();
-            if info.phase == Phase::Dead || !features::REMOTE_REPLICAS.is_on(&info) {
+            if info.phase == Phase::Dead || !OfferReplicas::SINCE.is_on(&info) {
                 break;
             }
             let peer = PeerWait { cluster, peers, node: info.node };

@@ -6,14 +6,16 @@
 
 mod link;
 
+pub use link::RemoteLinks;
+
 use super::routes::Backends;
-use crate::features;
-use crate::timers::{OPTIONAL_QUERY_TIMEOUT, REPLICA_CHECK_INTERVAL};
-use link::RemoteRoute;
+use crate::timers::REPLICA_CHECK_INTERVAL;
 use proto::id::Tag;
 use proto::wire::{OfferReplicas, OfferedReplica, Reason, Refusal, ReplicasOffered};
 use ringway_bridge::translator::ReplicaSource;
+use ringway_cluster::queries::{Responder, Wait};
 use ringway_cluster::random_u64;
+use ringway_cluster::timers::{NODE_QUERY_TIMEOUT, OPTIONAL_QUERY_TIMEOUT};
 use ringway_config::Route;
 use ringway_decisions::link::Observation;
 use ringway_http::response::Response;
@@ -23,7 +25,6 @@ use ringway_upstream::{RemoteRequest, Replica};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::Mutex;
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -75,9 +76,7 @@ impl Backends {
         url: &str,
         address: Option<SocketAddr>,
     ) -> Option<Arc<Replica>> {
-        let link =
-            RemoteRoute { cluster: self.cluster.clone(), peers: self.peers.clone(), node, route: route.id };
-        self.backend(route).replicas.find_remote(Arc::new(link), url, address)
+        self.backend(route).replicas.find_remote(self.remote_links.to_route(node, route.id), url, address)
     }
 
     async fn choose_offered(
@@ -110,43 +109,24 @@ impl Backends {
     }
 
     async fn request_offers(&self, route: &Route) -> Vec<Arc<Replica>> {
-        let request = OfferReplicas { route: route.id };
-        let mut queries = JoinSet::new();
-        for info in self.cluster.topology().view.active() {
-            if info.node.tag == self.cluster.me().tag || !features::REMOTE_REPLICAS.is_on(info) {
-                continue;
-            }
-            let (peers, node, addr) = (self.peers.clone(), info.node, info.peer);
-            queries
-                .spawn(async move { Some((node.tag, peers.request_replicas(node, addr, request).await?)) });
-        }
+        let active = Vec::from_iter(self.cluster.topology().view.active().map(|info| info.node));
+        let mut replies =
+            self.nodes.ask_each(active, OfferReplicas { route: route.id }, Wait::AtMost(NODE_QUERY_TIMEOUT));
 
         let mut replicas = Vec::new();
         loop {
             // A slow peer's answer is optional only once another peer has offered a replica.
             let next = if replicas.is_empty() {
-                queries.join_next().await
+                replies.next().await
             } else {
-                awake::timeout(OPTIONAL_QUERY_TIMEOUT, queries.join_next()).await.ok().flatten()
+                awake::timeout(OPTIONAL_QUERY_TIMEOUT, replies.next()).await.ok().flatten()
             };
-            let Some(answer) = next else { return replicas };
-            let Ok(Some((node, offered))) = answer else { continue };
+            let Some((node, reply)) = next else { return replicas };
+            let Ok(offered) = reply else { continue };
             for OfferedReplica { url, address } in offered.replicas {
-                replicas.extend(self.find_remote(route, node, &url, address));
+                replicas.extend(self.find_remote(route, node.tag, &url, address));
             }
         }
-    }
-
-    // --- for other nodes ---
-
-    pub(crate) fn offer_replicas(&self, OfferReplicas { route }: OfferReplicas) -> ReplicasOffered {
-        let mut own = self.route(route).map(|route| self.backend(&route).rotated_from(0)).unwrap_or_default();
-        own.retain(|replica| replica.http().is_some() && !replica.is_excluded(clock::now()));
-        let offer = |replica: &Arc<Replica>| OfferedReplica {
-            url: replica.upstream.name(),
-            address: replica.address,
-        };
-        ReplicasOffered { replicas: own.iter().take(OFFERED_MAX).map(offer).collect() }
     }
 
     /// Passes another node's request to one of this node's own replicas.
@@ -165,6 +145,18 @@ impl Backends {
             Err(_) => {}
         }
         sent
+    }
+}
+
+impl Responder<OfferReplicas> for Backends {
+    async fn respond(&self, OfferReplicas { route }: OfferReplicas) -> Option<ReplicasOffered> {
+        let mut own = self.route(route).map(|route| self.backend(&route).rotated_from(0)).unwrap_or_default();
+        own.retain(|replica| replica.http().is_some() && !replica.is_excluded(clock::now()));
+        let offer = |replica: &Arc<Replica>| OfferedReplica {
+            url: replica.upstream.name(),
+            address: replica.address,
+        };
+        Some(ReplicasOffered { replicas: own.iter().take(OFFERED_MAX).map(offer).collect() })
     }
 }
 

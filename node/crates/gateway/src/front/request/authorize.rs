@@ -3,12 +3,12 @@
 use super::origin;
 use super::read::ParsedRequest;
 use super::rejection::Rejection;
-use crate::authenticator::{AuthenticatedCaller, Authenticator};
+use crate::callers::authenticator::{AuthenticatedCaller, Authenticator};
+use crate::callers::stream_credential::StreamCredential;
 use crate::front::connection::table::RequestGuard;
 use crate::front::response::errors;
 use crate::front::state::Front;
 use crate::routed_request::RoutedRequest;
-use crate::stream_credential::StreamCredential;
 use hyper::Method;
 use hyper::header::{self, HeaderValue};
 use proto::wire::{Caller, RequestKind};

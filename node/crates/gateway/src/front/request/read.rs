@@ -5,7 +5,7 @@ use super::body::{discard, read_body};
 use super::guards::Incoming;
 use super::origin;
 use super::rejection::Rejection;
-use crate::authenticator::AuthenticatedCaller;
+use crate::callers::authenticator::AuthenticatedCaller;
 use crate::front::calls::{CallTracker, RequestAudit};
 use crate::front::connection::early_reject::EarlyReject;
 use crate::front::connection::table::RequestGuard;

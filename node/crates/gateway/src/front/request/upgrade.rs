@@ -1,8 +1,8 @@
 //! HTTP/1.1 upgrades, mostly WebSocket. The request is forwarded, and if the upstream accepts, the two connections are
 //! spliced.
 
+use crate::callers::stream_credential::{StreamCredential, credential_ended};
 use crate::front::state::{Front, OpenStreamGuard};
-use crate::stream_credential::{StreamCredential, credential_ended};
 use crate::timers::HALF_CLOSE_TIMEOUT;
 use hyper::Version;
 use hyper::body::Body;

@@ -1,8 +1,8 @@
 //! Wakes an idle client stream when the node drains or the credential ends, and to send a comment before proxies or
 //! clients time out.
 
-use crate::drain_signal::{DrainSignal, StreamTurn};
-use crate::stream_credential::StreamCredential;
+use crate::callers::stream_credential::StreamCredential;
+use crate::front::drain_signal::{DrainSignal, StreamTurn};
 use crate::timers::KEEP_ALIVE_INTERVAL;
 use ringway_runtime::BoxFuture;
 use std::sync::Arc;

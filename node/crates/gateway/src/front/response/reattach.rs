@@ -4,10 +4,10 @@
 use super::bare_json::BareJsonDetector;
 use super::events::{EventTracker, ResumePoint};
 use super::keep_alive::{StreamAlarm, StreamKind, StreamTimer};
+use crate::callers::stream_credential::StreamCredential;
 use crate::front::state::Front;
 use crate::routed_request::{Affinity, ForwardHistory, RoutedRequest};
 use crate::router::{RouteError, Router};
-use crate::stream_credential::StreamCredential;
 use crate::timers::{
     CALL_OUTAGE_MAX, CALL_RETRY_WINDOW, DISPLACED_TIME, REATTACH_PAUSE_MAX, REATTACH_PAUSE_MIN,
     REPLAY_PAUSE_MAX, REPLAY_PAUSE_MIN, STANDALONE_OUTAGE_MAX, STREAM_STABLE_AFTER,

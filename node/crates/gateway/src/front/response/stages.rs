@@ -2,6 +2,7 @@
 
 use super::rescue::{self, UsableResponse};
 use super::{deadline, errors, failure_watch, resume};
+use crate::callers::stream_credential::StreamCredential;
 use crate::failures::Failure;
 use crate::front::calls::CallTracker;
 use crate::front::record::RequestRecord;
@@ -11,7 +12,6 @@ use crate::front::sessionless::is_sessionless_merged_request;
 use crate::front::state::{Front, OpenStreamGuard};
 use crate::front::tool_lists::{ResponseKind, ToolView};
 use crate::router::RouteError;
-use crate::stream_credential::StreamCredential;
 use hyper::header::{CONNECTION, CONTENT_LENGTH, HeaderValue};
 use hyper::{Method, StatusCode, Version};
 use proto::wire::{Reason, Refusal};

@@ -3,7 +3,7 @@
 //! Such a client can't resume its stream, which also carries the replies to its running calls. The stream therefore
 //! stays open when a token expires, and continues once a message of the client brings a new token.
 
-use crate::stream_credential::LatestAuth;
+use crate::callers::stream_credential::LatestAuth;
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use ringway_config::Route;
 use ringway_http::headers::Headers;
@@ -64,7 +64,7 @@ impl StreamAuthorization {
             tokio::select! {
                 _ = credential.changed() => {}
                 () = tokio::time::sleep(route.idle_timeout), if is_expired => return,
-                () = crate::stream_credential::credential_ended(watched) => self.0.send_modify(|credential| {
+                () = crate::callers::stream_credential::credential_ended(watched) => self.0.send_modify(|credential| {
                     if matches!(credential, Credential::Token(latest) if Some(&*latest) == token.as_ref()) {
                         *credential = Credential::Expired;
                     }

@@ -10,6 +10,7 @@ use proto::wire::{
     FetchFolder, FolderCopy, Phase, Record, RecordUpdate, SAVED_TEXT_LEN_MAX, SavedText, StateContent,
     StateRef, WireVersion,
 };
+use proto::wire::{FolderFetched, Lane};
 use ringway_decisions::ring::Position;
 use ringway_http::file_body::FileReader;
 use ringway_peer::Peers;
@@ -122,10 +123,9 @@ impl LegacyState {
         let topology = self.deps.cluster.topology();
         let me = self.deps.cluster.me();
         for info in topology.view.nodes().iter().filter(|info| info.phase != Phase::Dead && info.node != me) {
-            let Some((metadata, mut reader)) = self.peers.fetch_folder(info.node, info.peer, wanted).await
-            else {
-                continue;
-            };
+            // Avoid the calls lane, where the transfer would delay calls.
+            let fetched = self.peers.call_streaming(info.node, info.peer, Lane::Streams, &wanted).await;
+            let Some((FolderFetched { copy: Some(metadata) }, mut reader)) = fetched else { continue };
             let mut file = tokio::fs::File::from_std(self.states().store().scratch_file()?);
             while let Ok(Ok(Some(chunk))) = timeout(ARCHIVE_READ_TIMEOUT, reader.read_chunk()).await {
                 file.write_all(&chunk).await?;

@@ -1,13 +1,12 @@
 //! A single test node with one client.
 
 use super::server::Gateway;
-use crate::authenticator::Authenticator;
-use crate::backends::Backends;
-use crate::backends::BackendsParts;
 use crate::backends::opening::Candidates;
+use crate::backends::{Backends, BackendsParts, RemoteLinks};
+use crate::callers::authenticator::Authenticator;
+use crate::callers::stream_credential::LatestAuth;
 use crate::routed_request::RoutedRequest;
 use crate::sessions::Sessions;
-use crate::stream_credential::LatestAuth;
 use http_body_util::BodyExt;
 use hyper::header;
 use proto::id::{
@@ -16,6 +15,8 @@ use proto::id::{
 use proto::protocol::OnLoss;
 use proto::wire::{ListSessions, NodeInfo, Phase, Refusal};
 use ringway_cluster::Cluster;
+use ringway_cluster::Links;
+use ringway_cluster::queries::Nodes;
 use ringway_config::test_util::route;
 use ringway_config::{Protocol, Route, ServedRoutes, SessionLimits, Upstream, UpstreamUrl};
 use ringway_http::headers::{Headers, JSON, JSON_OR_EVENTS};
@@ -72,13 +73,14 @@ impl Node {
 
         let metrics = Arc::new(Metrics::new());
         let peers = Peers::new(Arc::new(endpoint));
+        let nodes = Nodes::new(cluster.clone(), Arc::new(Links::new(cluster.clone(), peers.clone())));
         let states = ringway_state::test_util::dummy_states();
         let accounts = ringway_accounts::Accounts::new(states.clone(), cluster.seal.clone());
         let translate = ringway_bridge::translator::translate_channel;
-        let host = ringway_host::Host::new(cluster.clone(), states.clone(), accounts.clone(), translate);
+        let host = ringway_host::Host::new(nodes.clone(), states.clone(), accounts.clone(), translate);
         let backends = Backends::new(BackendsParts {
-            cluster: cluster.clone(),
-            peers: peers.clone(),
+            nodes: nodes.clone(),
+            remote_links: RemoteLinks::new(cluster, peers.clone()),
             metrics: metrics.clone(),
             traces: Default::default(),
             failures: Arc::default(),
@@ -86,15 +88,8 @@ impl Node {
             accounts: accounts.clone(),
             member_gateway: Arc::default(),
         });
-        let parts = crate::GatewayParts {
-            cluster,
-            peers,
-            metrics: metrics.clone(),
-            backends,
-            host,
-            states,
-            accounts,
-        };
+        let parts =
+            crate::GatewayParts { nodes, peers, metrics: metrics.clone(), backends, host, states, accounts };
         let auth = LatestAuth::new(Arc::default(), Authenticator::for_test().into());
         let sessions = Sessions::new(parts, &SessionLimits::default(), auth);
         let mut node =

@@ -4,59 +4,42 @@
 //! [`Binding`] with the id's *holders*: the first nodes at its place on the ring. Any node asks them, and then reaches the
 //! replica itself. A key without a binding is hashed.
 
-mod copies;
-mod outbox;
-mod table;
+mod entry;
 
-pub use table::Binding;
+pub use entry::{Binding, BindingQuery};
 
-use super::peer_queries::{PeerQueries, sees_cluster};
 use crate::backends::Backends;
 use crate::events::now_ms;
-use crate::features;
 use crate::routed_request::RoutedRequest;
 use crate::routed_request::key::{affinity_position, issued_position};
-use crate::timers::{BINDING_CACHE_TIME, ISSUED_ID_LIFETIME, OPTIONAL_QUERY_TIMEOUT};
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
+use crate::timers::{BINDING_CACHE_TIME, ISSUED_ID_LIFETIME};
 use hyper::header::AUTHORIZATION;
 use lru::LruCache;
-use outbox::Outbox;
-use proto::id::{NodeRef, ReplicaPlace};
-use proto::wire::Phase;
-use ringway_cluster::queries::Responder;
-use ringway_cluster::{Cluster, Topology};
+use proto::id::ReplicaPlace;
+use ringway_cluster::queries::Nodes;
+use ringway_cluster::table::{self, Entry, Table};
 use ringway_config::{AffinityKey, Route};
 use ringway_decisions::ring::Position;
 use ringway_http::headers::Headers;
-use ringway_runtime::{BoxFuture, MutexExt, awake, boxed};
-use serde::{Deserialize, Serialize};
+use ringway_runtime::MutexExt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use table::{BindingTable, KEYS_MAX};
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
-
-const HOLDERS: usize = 3;
-/// A search also asks the next nodes, which were the holders if others have just joined.
-const SEARCHED: usize = 2 * HOLDERS;
 
 #[derive(Debug)]
 pub struct Bindings {
-    cluster: Arc<Cluster>,
     backends: Arc<Backends>,
-    queries: PeerQueries,
-    outbox: Arc<Outbox>,
-    table: Mutex<BindingTable>,
-    /// The results of recent searches, by position.
-    cache: Mutex<LruCache<u64, (Instant, Vec<Binding>)>>,
+    pub(super) table: Arc<Table<Binding>>,
+    /// The recent searches, by position.
+    cache: Mutex<LruCache<u64, Search>>,
 }
 
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum BindingQuery {
-    StoreBindings(Vec<Binding>),
-    FindBindings(u64),
+#[derive(Debug)]
+struct Search {
+    ended_at: Instant,
+    /// The [`Bindings::own_version`] at its start. A binding that arrives later outdates the result.
+    own_version: Option<u64>,
+    found: Vec<Binding>,
 }
 
 /// What the cluster knows about a key.
@@ -68,19 +51,9 @@ pub enum Lookup {
     Unknown,
 }
 
-/// Peers' answers, `None` for each that gave none. The queries continue when this is dropped.
-type PendingAnswers = FuturesUnordered<JoinHandle<Option<Vec<Binding>>>>;
-
 impl Bindings {
-    pub(super) fn new(queries: PeerQueries, backends: Arc<Backends>) -> Self {
-        Self {
-            cluster: queries.cluster.clone(),
-            backends,
-            outbox: Arc::new(Outbox::new(queries.clone())),
-            queries,
-            table: Mutex::new(BindingTable::new()),
-            cache: Mutex::new(LruCache::unbounded()),
-        }
+    pub(super) fn new(nodes: Nodes, backends: Arc<Backends>) -> Self {
+        Self { backends, table: Table::new(nodes), cache: Mutex::new(LruCache::unbounded()) }
     }
 
     /// Returns whether a route's keys can have bindings.
@@ -147,10 +120,7 @@ impl Bindings {
             used_ms: None,
             lifetime_ms: lifetime.as_millis().try_into().unwrap_or(u64::MAX),
         };
-        self.store(&[binding]);
-        let topology = self.cluster.topology();
-        let peers = holders(&topology, position).filter(|node| self.is_able_peer(&topology, *node));
-        self.outbox.send(binding, peers).await;
+        self.table.put(binding).first().await;
     }
 
     fn has_server(&self, route: &Route, place: ReplicaPlace) -> bool {
@@ -158,97 +128,40 @@ impl Bindings {
     }
 
     fn cached(&self, position: Position) -> Option<Vec<Binding>> {
+        let own_version = self.own_version(position);
         let cache = self.cache.locked();
-        let (found_at, bindings) = cache.peek(&position.0)?;
-        (found_at.elapsed() < BINDING_CACHE_TIME).then(|| bindings.clone())
+        let search = cache.peek(&position.0)?;
+        (search.is_recent() && search.own_version == own_version).then(|| search.found.clone())
     }
 
-    /// Returns the first bindings that any node has, or `None` if too few nodes answer. All asked nodes renew theirs.
+    /// Returns `None` if too few nodes answer.
     async fn search(&self, position: Position) -> Option<Vec<Binding>> {
-        let topology = self.cluster.topology();
-        let is_informed = sees_cluster(&self.cluster);
-        let draining =
-            topology.view.nodes().iter().filter(|info| info.phase == Phase::Draining).map(|info| info.node);
-        let nodes = topology.ring.successors(position).take(SEARCHED).chain(draining);
-        let mut answers = self.ask(nodes, &BindingQuery::FindBindings(position.0));
+        let own_version = self.own_version(position);
+        let found = match self.table.find(position.0).await {
+            table::Lookup::Found(found) => found,
+            table::Lookup::Absent => Vec::new(),
+            table::Lookup::Unconfirmed => return Some(Vec::new()), // the next request asks again
+            table::Lookup::Unknown => return None,
+        };
 
-        // Only a holder hears of a binding's replacement, so any other node's own copy is the last resort.
-        let own = self.table.locked().renew(position.0, now_ms());
-        let is_holder = holders(&topology, position).any(|node| node == self.cluster.me());
-        let mut found = if is_holder { own.clone() } else { Vec::new() };
-        let mut missing = answers.len();
-        while found.is_empty() {
-            // Two nodes have each binding, so a client's own key need not wait long for one silent node.
-            let answer = if missing == 1 {
-                awake::timeout(OPTIONAL_QUERY_TIMEOUT, answers.next()).await.ok().flatten()
-            } else {
-                answers.next().await
-            };
-            let Some(answer) = answer else { break };
-            if let Ok(Some(bindings)) = answer {
-                missing -= 1;
-                found = bindings;
-            }
-        }
-        if found.is_empty() {
-            found = own;
-        }
-        if found.is_empty() && (missing > 1 || !is_informed) {
-            return None;
-        }
-
-        if !found.is_empty() || missing == 0 {
-            self.remember(position, &found);
+        let mut cache = self.cache.locked();
+        cache.put(position.0, Search { ended_at: Instant::now(), own_version, found: found.clone() });
+        while cache.len() > Binding::LEN_MAX
+            || cache.peek_lru().is_some_and(|(_, oldest)| !oldest.is_recent())
+        {
+            cache.pop_lru();
         }
         Some(found)
     }
 
-    fn remember(&self, position: Position, found: &[Binding]) {
-        let mut cache = self.cache.locked();
-        cache.put(position.0, (Instant::now(), found.to_vec()));
-        while cache.len() > KEYS_MAX
-            || cache.peek_lru().is_some_and(|(_, (at, _))| at.elapsed() >= BINDING_CACHE_TIME)
-        {
-            cache.pop_lru();
-        }
-    }
-
-    fn store(&self, bindings: &[Binding]) {
-        let now = now_ms();
-        for binding in bindings {
-            self.table.locked().insert(*binding, now);
-            self.cache.locked().pop(&binding.position);
-        }
-    }
-
-    fn ask(&self, nodes: impl Iterator<Item = NodeRef>, query: &BindingQuery) -> PendingAnswers {
-        let topology = self.cluster.topology();
-        let peers = nodes.filter(|node| self.is_able_peer(&topology, *node));
-        peers.map(|node| ringway_runtime::spawn(self.queries.ask(node, query))).collect()
-    }
-
-    /// Returns whether `node` is another node, and knows bindings.
-    fn is_able_peer(&self, topology: &Topology, node: NodeRef) -> bool {
-        node.tag != self.cluster.me().tag
-            && topology.view.get(node).is_some_and(|info| features::BINDINGS.is_on(info))
+    /// Returns a number that changes whenever this node stores a new binding of a key.
+    fn own_version(&self, position: Position) -> Option<u64> {
+        self.table.get(position.0).iter().map(|binding| binding.created_ms).reduce(u64::wrapping_add)
     }
 }
 
-fn holders(topology: &Topology, position: Position) -> impl Iterator<Item = NodeRef> {
-    topology.ring.successors(position).take(HOLDERS)
-}
-
-impl Responder for Bindings {
-    type Query = BindingQuery;
-
-    fn respond(&self, query: BindingQuery) -> BoxFuture<'_, Option<Vec<u8>>> {
-        let found = match query {
-            BindingQuery::StoreBindings(bindings) => {
-                self.store(&bindings);
-                Vec::new()
-            }
-            BindingQuery::FindBindings(position) => self.table.locked().renew(position, now_ms()),
-        };
-        boxed(async move { serde_json::to_vec(&found).ok() })
+impl Search {
+    fn is_recent(&self) -> bool {
+        self.ended_at.elapsed() < BINDING_CACHE_TIME
     }
 }

@@ -14,6 +14,8 @@ use crate::timers::PROBE_TIME_MAX;
 use crate::{LaunchSpec, Permits, Priority, Spawner};
 use process::Outcome;
 use proto::id::RouteId;
+use ringway_cluster::queries::{Channel, Query, Responder};
+use ringway_cluster::version::Feature;
 use ringway_config::{ChildCommand, Route, ServedRoutes};
 use ringway_mcp::{self as mcp, METHOD_NOT_FOUND, Revision, UNSUPPORTED_VERSION};
 use ringway_runtime::MutexExt;
@@ -98,7 +100,7 @@ impl Probes {
     }
 
     /// Checks a route again for a new node that can't start its server. Returns `None` if this node can't either.
-    pub(crate) async fn check_for_peer(&self, id: RouteId) -> Option<SessionSupport> {
+    async fn check_for_peer(&self, id: RouteId) -> Option<SessionSupport> {
         let route = self.served.locked().configured_by_id(id).cloned()?;
         let findings = self.findings(&route.path, route.command()?);
         if findings.borrow().is_probing && !findings.borrow().has_passed {
@@ -264,4 +266,22 @@ pub fn lacks_sessions(response: &[u8]) -> bool {
         supported.and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default();
     matches!(mcp::error_code(response), Some(UNSUPPORTED_VERSION | METHOD_NOT_FOUND))
         && supported.iter().all(|version| Revision::from_name(version).is_none())
+}
+
+/// Asks a node whether it can start a route's server.
+#[derive(Serialize, Deserialize)]
+pub struct CheckCommand(pub(crate) RouteId);
+
+impl Query for CheckCommand {
+    /// `None` if the server does not start.
+    type Answer = Option<SessionSupport>;
+    const NAME: &'static str = "Check";
+    const SINCE: Feature = Feature::since(0, 6);
+    const CHANNEL: Channel = Channel::Link;
+}
+
+impl Responder<CheckCommand> for Probes {
+    async fn respond(&self, CheckCommand(route): CheckCommand) -> Option<Option<SessionSupport>> {
+        Some(self.check_for_peer(route).await)
+    }
 }

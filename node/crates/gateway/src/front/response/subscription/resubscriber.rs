@@ -2,7 +2,7 @@
 
 use super::reader::is_readable_stream;
 use super::source::{SourceTarget, SubscribeError, Subscriber};
-use crate::authenticator::Authenticator;
+use crate::callers::authenticator::Authenticator;
 use crate::front::state::Front;
 use crate::routed_request::{Affinity, RoutedRequest, keyed_affinity, pinned_affinity};
 use crate::router::{ReplicaLocation, Router};

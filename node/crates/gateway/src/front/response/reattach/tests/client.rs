@@ -1,6 +1,6 @@
 //! A test client of a stream, with a scripted cluster behind it.
 
-use crate::drain_signal::DrainSignal;
+use crate::front::drain_signal::DrainSignal;
 use crate::front::response::call_ids::{CallIds, IdMarking};
 use crate::front::response::events::StreamRole;
 use crate::front::response::keep_alive::StreamKind;

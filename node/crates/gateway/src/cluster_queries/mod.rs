@@ -11,25 +11,24 @@ use crate::events::{Event, Events};
 use crate::sessions::SessionDirectory;
 use crate::timers::RELIST_PAUSE;
 use crate::web::Web;
+use futures_util::future::join_all;
 use proto::id::{Birth, NodeName, NodeRef, Nonce, short_id};
 use proto::protocol::FORWARDS_MAX;
 use proto::wire::{
-    EndOutcome, EndSession, ForwardReport, HistoryLine, ListSessions, LoadReport, Phase, SessionReport,
-    SessionRole, SessionsListed,
+    EndOutcome, EndSession, ForwardReport, GetHistory, GetLoad, GetRouteCalls, GetStderr, GetUsage,
+    HistoryLine, ListSessions, LoadReport, Phase, SessionReport, SessionRole, SessionsListed,
 };
-use ringway_cluster::Cluster;
-use ringway_cluster::queries::AllNodes;
+use ringway_cluster::queries::{NoAnswer, Nodes, Responder, Wait};
+use ringway_cluster::timers::NODE_QUERY_TIMEOUT;
+use ringway_cluster::{Cluster, Services};
 use ringway_decisions::ring::Position;
 use ringway_host::Host;
-use ringway_log::session_history;
 use ringway_metrics::{ForwardStatus, Metrics};
-use ringway_peer::Peers;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::sync::Arc;
-use tokio::task::JoinSet;
 
+const WAIT: Wait = Wait::AtMost(NODE_QUERY_TIMEOUT);
 /// The maximum number of sessions per page.
 pub const PAGE_LEN_MAX: usize = 1_000;
 /// How many times the nodes are queried while a session is moving between owners, which takes milliseconds.
@@ -52,15 +51,21 @@ pub struct ClusterQueries {
     pub cluster: Arc<Cluster>,
     pub directory: Arc<SessionDirectory>,
     pub backends: Arc<Backends>,
-    pub peers: Arc<Peers>,
     pub metrics: Arc<Metrics>,
     pub events: Arc<Events>,
-    pub nodes: AllNodes,
+    pub nodes: Nodes,
     pub host: Arc<Host>,
     pub web: Arc<Web>,
 }
 
 impl ClusterQueries {
+    pub fn offer(self: &Arc<Self>, services: &mut Services) {
+        services.add::<GetLoad>(self);
+        services.add::<GetRouteCalls>(self);
+        services.add::<GetStderr>(self);
+        services.add::<GetUsage>(self);
+    }
+
     /// Lists the sessions that this node owns.
     pub fn own_sessions(&self, from: Nonce, limit: usize) -> SessionPage {
         let me = self.cluster.me();
@@ -107,10 +112,9 @@ impl ClusterQueries {
         let me = self.cluster.me();
         let topology = self.cluster.topology();
         let mut unreachable = BTreeSet::new();
-        let mut queries = JoinSet::new();
+        let mut asked = Vec::new();
         for (index, info) in topology.view.nodes().iter().enumerate().filter(|(_, info)| info.node != me) {
             let node = info.node;
-            let addr = info.peer;
             let is_gone = info.phase == Phase::Dead || self.cluster.is_gone(node);
             let owned_nothing = topology.owns_nothing(node) || topology.session_count(index) == 0;
             if owned_nothing && is_gone {
@@ -120,30 +124,45 @@ impl ClusterQueries {
                 unreachable.insert(info.name.clone());
                 continue;
             }
-            let peers = self.peers.clone();
-            let name = info.name.clone();
-            queries.spawn(async move { (node, name, fetch_sessions(&peers, node, addr, from, limit).await) });
+            asked.push(info);
         }
 
         let own = self.local_sessions(from, limit);
         let mut is_settled = own.digest == topology.succession.digest();
         let mut merged = MergedListing::default();
         merged.add(me, own);
-        while let Some(response) = queries.join_next().await {
-            match response {
-                Ok((node, _, Some(listed))) => {
+        let replies = join_all(asked.iter().map(|info| self.fetch_sessions(info.node, from, limit))).await;
+        for (info, reply) in asked.into_iter().zip(replies) {
+            match reply {
+                Ok(listed) => {
                     is_settled &= listed.digest == topology.succession.digest();
-                    merged.add(node, listed);
+                    merged.add(info.node, listed);
                 }
-                Ok((node, name, None)) => {
-                    silent.insert(node);
-                    unreachable.insert(name);
+                Err(_) => {
+                    silent.insert(info.node);
+                    unreachable.insert(info.name.clone());
                 }
-                Err(_) => is_settled = false, // the task was cancelled by runtime shutdown
             }
         }
         let (sessions, more, all_found) = merged.into_page(limit);
         (SessionPage { sessions, more, unreachable }, is_settled && all_found)
+    }
+
+    /// Fetches up to `limit` sessions of a node, page by page. Keeps the first page's digest: all pages include the
+    /// sessions that the node had inherited by then.
+    async fn fetch_sessions(
+        &self,
+        node: NodeRef,
+        from: Nonce,
+        limit: usize,
+    ) -> Result<SessionsListed, NoAnswer> {
+        let mut all = self.nodes.ask(node, &list_request(from, limit), WAIT).await?;
+        while let Some(from) = next_page_start(&all, limit) {
+            let next = self.nodes.ask(node, &list_request(from, limit - all.sessions.len()), WAIT).await?;
+            all.more = next.more;
+            all.sessions.extend(next.sessions);
+        }
+        Ok(all)
     }
 
     fn local_sessions(&self, from: Nonce, limit: usize) -> SessionsListed {
@@ -182,13 +201,11 @@ impl ClusterQueries {
         let mut owner = topology.succession.owner(birth.opener, Position::for_session(nonce)).node;
         let mut outcome = None;
         for _ in 0..END_HOPS_MAX {
-            let end = EndSession { nonce, birth: birth.clone() };
-            outcome = match topology.view.get(owner) {
-                _ if owner == me => Some(self.end_locally(end).await),
-                Some(info) if info.phase != Phase::Dead => {
-                    self.peers.end_session(owner, info.peer, &end).await
-                }
-                Some(_) | None => None,
+            outcome = if owner == me {
+                Some(self.directory.end_by_operator(nonce, birth.clone()).await)
+            } else {
+                let end = EndSession { nonce, birth: birth.clone() };
+                self.nodes.ask(owner, &end, WAIT).await.ok().map(|response| response.outcome)
             };
             let Some(EndOutcome::Elsewhere(Some(next))) = outcome else { break };
             if next == owner {
@@ -199,26 +216,15 @@ impl ClusterQueries {
         outcome
     }
 
-    /// Ends a session on this node, at the request of this or another node.
-    pub(crate) async fn end_locally(&self, EndSession { nonce, birth }: EndSession) -> EndOutcome {
-        self.directory.end_by_operator(nonce, birth).await
-    }
-
     /// Returns the load of every node, and the nodes that did not respond.
     pub async fn query_traffic(&self) -> (Vec<(NodeName, LoadReport)>, BTreeSet<NodeName>) {
-        let (mut nodes, unreachable) =
-            self.nodes.ask_peers(|peers, node, addr| async move { peers.fetch_load(node, addr).await }).await;
-        nodes.push((self.cluster.name().clone(), self.local_load()));
-        nodes.sort_by(|(one, _), (other, _)| one.cmp(other));
-        (nodes, unreachable)
+        self.nodes.ask_all(self, GetLoad {}, WAIT).await.into_parts()
     }
 
     /// Returns all nodes' log lines about a session, sorted by timestamp, and the nodes that did not respond.
     pub async fn query_history(&self, nonce: Nonce) -> (Vec<(NodeName, HistoryLine)>, BTreeSet<NodeName>) {
-        let query =
-            move |peers: Arc<Peers>, node, addr| async move { peers.fetch_history(node, addr, nonce).await };
-        let (mut histories, unreachable) = self.nodes.ask_peers(query).await;
-        histories.push((self.cluster.name().clone(), session_history(nonce)));
+        let (histories, unreachable) =
+            self.nodes.ask_all(&*self.directory, GetHistory { nonce }, WAIT).await.into_parts();
         let mut lines = Vec::new();
         for (name, history) in histories {
             lines.extend(history.lines.into_iter().map(|line| (name.clone(), line)));
@@ -226,15 +232,17 @@ impl ClusterQueries {
         lines.sort_by_key(|(_, line)| line.at_ms);
         (lines, unreachable)
     }
+}
 
-    /// Returns this node's load, from the counters of /metrics.
-    pub(crate) fn local_load(&self) -> LoadReport {
+impl Responder<GetLoad> for ClusterQueries {
+    /// Reads the counters of /metrics.
+    async fn respond(&self, _: GetLoad) -> Option<LoadReport> {
         let (live, idle) = self.directory.session_counts();
         let metrics = &self.metrics;
         let to_u32 = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let topology = self.cluster.topology();
         let others = topology.view.nodes().iter().filter(|info| info.node.tag != self.cluster.me().tag);
-        LoadReport {
+        Some(LoadReport {
             phase: self.cluster.phase(),
             is_leased: self.cluster.is_leased(),
             live: to_u32(live),
@@ -243,30 +251,12 @@ impl ClusterQueries {
             children: to_u32(self.host.children.count()),
             requests: metrics.all_requests(),
             forwards: others.map(|info| forward_counts(metrics, &info.name)).collect(),
-        }
+        })
     }
 }
 
 fn list_request(from: Nonce, limit: usize) -> ListSessions {
     ListSessions { from, limit: u16::try_from(limit).unwrap_or(u16::MAX) }
-}
-
-/// Fetches up to `limit` sessions of a node, page by page. Keeps the first page's digest: all pages include the
-/// sessions that the node had inherited by then.
-async fn fetch_sessions(
-    peers: &Arc<Peers>,
-    node: NodeRef,
-    addr: SocketAddr,
-    from: Nonce,
-    limit: usize,
-) -> Option<SessionsListed> {
-    let mut all = peers.list_sessions(node, addr, list_request(from, limit)).await?;
-    while let Some(from) = next_page_start(&all, limit) {
-        let next = peers.list_sessions(node, addr, list_request(from, limit - all.sessions.len())).await?;
-        all.more = next.more;
-        all.sessions.extend(next.sessions);
-    }
-    Some(all)
 }
 
 /// Returns the nonce at which the next page starts, if one is needed.

@@ -1,12 +1,11 @@
 //! Finds callers' names at any node, for operators and for the labels of saved states.
 
-use crate::stream_credential::LatestAuth;
-use crate::timers::OPTIONAL_QUERY_TIMEOUT;
+use crate::callers::stream_credential::LatestAuth;
 use proto::id::Principal;
 use proto::wire::{CallerName, CallerNamesListed, GetCallerNames};
 use ringway_auth::caller_names::CallerNames;
-use ringway_cluster::queries::AllNodes;
-use ringway_peer::Peers;
+use ringway_cluster::queries::{Nodes, Responder, Wait};
+use ringway_cluster::timers::OPTIONAL_QUERY_TIMEOUT;
 use ringway_runtime::{BoxFuture, boxed};
 use ringway_state::names::NameSource;
 use std::collections::{HashMap, HashSet};
@@ -16,15 +15,11 @@ use std::sync::Arc;
 pub struct CallerDirectory {
     /// The names that this node knows.
     pub names: Arc<CallerNames>,
-    pub nodes: AllNodes,
+    pub nodes: Nodes,
     pub auth: LatestAuth,
 }
 
 impl CallerDirectory {
-    pub(crate) fn local_names(&self, GetCallerNames { callers }: GetCallerNames) -> CallerNamesListed {
-        CallerNamesListed::new(self.names.find(&callers))
-    }
-
     /// Returns whether any route has a `caller_claim`.
     pub fn has_aliases(&self) -> bool {
         self.auth.routes().iter().any(|route| route.jwt().is_some_and(|jwt| jwt.caller_claim.is_some()))
@@ -39,21 +34,21 @@ impl CallerDirectory {
         let missing: HashSet<_> = callers.iter().copied().filter(is_missing).collect();
         let deadline = tokio::time::Instant::now() + OPTIONAL_QUERY_TIMEOUT;
         for chunk in Vec::from_iter(missing).chunks(GetCallerNames::CALLERS_MAX) {
-            let fetch = |peers: Arc<Peers>, node, address| {
-                let query = GetCallerNames { callers: chunk.to_vec() };
-                async move {
-                    tokio::time::timeout_at(deadline, peers.fetch_caller_names(node, address, &query))
-                        .await
-                        .ok()?
-                }
-            };
-            let (nodes, _) = self.nodes.ask_peers(fetch).await;
+            let query = GetCallerNames { callers: chunk.to_vec() };
+            let wait = Wait::AtMost(deadline - tokio::time::Instant::now());
+            let (nodes, _silent) = self.nodes.ask_peers(&query, wait).await.into_parts();
             for (caller, known) in nodes.into_iter().flat_map(|(_, listed)| listed.into_callers()) {
                 self.names.remember(caller, &known.name, known.alias.as_ref());
             }
             names.extend(self.names.find(chunk));
         }
         names
+    }
+}
+
+impl Responder<GetCallerNames> for CallerDirectory {
+    async fn respond(&self, query: GetCallerNames) -> Option<CallerNamesListed> {
+        Some(CallerNamesListed::new(self.names.find(&query.callers)))
     }
 }
 

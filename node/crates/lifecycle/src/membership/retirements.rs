@@ -1,7 +1,7 @@
-//! Gossip about upstreams that operators have taken out of service. Each node re-announces every entry that it knows,
+//! The announcement of upstreams that operators have taken out of service. Each node re-announces every entry that it knows,
 //! so that an entry outlives the node that created it. Uses a separate key, which 0.1.0 nodes ignore.
 
-use chitchat::{Chitchat, NodeState};
+use ringway_cluster::announcements::{Announcement, Values};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ const RETIRED: &str = "retired";
 const RESTORED_TTL_MS: u64 = 24 * 3_600 * 1_000;
 /// Size limit of the gossip value; enough for a few hundred upstreams. chitchat never sends a value that exceeds a 64
 /// KiB message, nor anything after it, and a new node receives this value from every peer.
-pub const RETIRED_LEN_MAX: usize = 8 * 1024;
+pub(super) const RETIRED_LEN_MAX: usize = 8 * 1024;
 
 /// An upstream's configured URL, and optionally one of the addresses that it resolves to.
 type UpstreamTarget = (Arc<str>, Option<SocketAddr>);
@@ -93,18 +93,14 @@ impl fmt::Display for Retirements {
     }
 }
 
-/// Announces the entries. Repeating a value is free: chitchat sends only changes.
-pub(super) fn announce(own_state: &mut NodeState, known: &Retirements) {
-    own_state.set(RETIRED, known);
-}
-
-/// Merges the entries announced by all nodes, including this one and recently ended ones.
-pub(super) fn collect_all(chitchat: &Chitchat, now_ms: u64) -> Retirements {
-    let mut all = Retirements::default();
-    for announced in chitchat.node_states().values().filter_map(|state| state.get(RETIRED)) {
-        all.merge(Retirements::parse(announced), now_ms);
+impl Announcement for Retirements {
+    fn write(&self, values: &mut Values) {
+        values.set(RETIRED, self);
     }
-    all
+
+    fn read(values: &Values) -> Option<Self> {
+        values.get(RETIRED).map(Self::parse)
+    }
 }
 
 #[cfg(test)]

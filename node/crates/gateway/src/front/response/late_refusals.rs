@@ -6,9 +6,10 @@
 use crate::timers::{LATE_REFUSAL_MEMORY, STREAM_DELAY_MAX};
 use foldhash::HashMap;
 use proto::id::RouteId;
-use ringway_cluster::queries::{AllNodes, Responder};
+use ringway_cluster::queries::{Nodes, Query, Responder, Wait};
 use ringway_cluster::timers::NODE_QUERY_TIMEOUT;
-use ringway_runtime::{BoxFuture, MutexExt, boxed};
+use ringway_cluster::version::Feature;
+use ringway_runtime::MutexExt;
 use serde::{Deserialize, Serialize};
 use std::sync::Mutex;
 use std::time::Duration;
@@ -16,19 +17,25 @@ use tokio::time::Instant;
 
 #[derive(Debug)]
 pub struct LateRefusals {
-    nodes: AllNodes,
+    nodes: Nodes,
     /// When each route's latest one came, and how long it took.
     latest: Mutex<HashMap<RouteId, (Instant, Duration)>>,
 }
 
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum RefusalNotice {
-    LateRefusal { route: RouteId, took: Duration },
+#[derive(Clone, Serialize, Deserialize)]
+pub struct LateRefusal {
+    route: RouteId,
+    took: Duration,
+}
+
+impl Query for LateRefusal {
+    type Answer = ();
+    const NAME: &'static str = "late_refusal";
+    const SINCE: Feature = Feature::since(0, 7);
 }
 
 impl LateRefusals {
-    pub fn new(nodes: AllNodes) -> Self {
+    pub fn new(nodes: Nodes) -> Self {
         Self { nodes, latest: Mutex::default() }
     }
 
@@ -37,7 +44,8 @@ impl LateRefusals {
             ?took,
             "the server refused a call after its stream had begun; the route's streams now begin later"
         );
-        self.nodes.ask::<_, ()>(self, RefusalNotice::LateRefusal { route, took }, NODE_QUERY_TIMEOUT).await;
+        // A silent node learns from its own first late refusal.
+        let _ = self.nodes.ask_all(self, LateRefusal { route, took }, Wait::AtMost(NODE_QUERY_TIMEOUT)).await;
     }
 
     pub(crate) fn stream_delay(&self, route: RouteId) -> Option<Duration> {
@@ -46,14 +54,9 @@ impl LateRefusals {
     }
 }
 
-impl Responder for LateRefusals {
-    type Query = RefusalNotice;
-
-    fn respond(
-        &self,
-        RefusalNotice::LateRefusal { route, took }: RefusalNotice,
-    ) -> BoxFuture<'_, Option<Vec<u8>>> {
+impl Responder<LateRefusal> for LateRefusals {
+    async fn respond(&self, LateRefusal { route, took }: LateRefusal) -> Option<()> {
         self.latest.locked().insert(route, (Instant::now(), took));
-        boxed(async { serde_json::to_vec(&()).ok() })
+        Some(())
     }
 }

@@ -9,8 +9,9 @@ use proto::id::{NodeName, RouteId};
 use proto::wire::StateLabel;
 use ringway_accounts::{AccountKey, Accounts, Actor, Change, Node};
 use ringway_auth::metadata::RequestOrigin;
-use ringway_cluster::queries::{AllNodes, Responder};
+use ringway_cluster::queries::{Nodes, Query, Responder, Wait};
 use ringway_cluster::timers::NODE_QUERY_TIMEOUT;
+use ringway_cluster::version::Feature;
 use ringway_config::AccountScope;
 use ringway_http::headers::Headers;
 use ringway_log::AuditLine;
@@ -19,15 +20,19 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum AccountQuery {
-    AccountChanged(AccountKey),
+/// Tells a node to read an account again.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct AccountChanged(AccountKey);
+
+impl Query for AccountChanged {
+    type Answer = ();
+    const NAME: &'static str = "account_changed";
+    const SINCE: Feature = Feature::since(0, 6);
 }
 
 pub struct AccountChanges {
     pub node_name: NodeName,
-    pub nodes: AllNodes,
+    pub nodes: Nodes,
     pub accounts: Arc<Accounts>,
     pub backends: Arc<Backends>,
     pub sessions: Arc<Sessions>,
@@ -51,23 +56,17 @@ impl AccountChanges {
     }
 }
 
-impl Responder for AccountChanges {
-    type Query = AccountQuery;
-
-    fn respond(&self, AccountQuery::AccountChanged(key): AccountQuery) -> BoxFuture<'_, Option<Vec<u8>>> {
-        boxed(async move {
-            self.apply(&key).await?;
-            serde_json::to_vec(&()).ok()
-        })
+impl Responder<AccountChanged> for AccountChanges {
+    async fn respond(&self, AccountChanged(key): AccountChanged) -> Option<()> {
+        self.apply(&key).await
     }
 }
 
 impl Node for AccountChanges {
     fn announce<'a>(&'a self, key: &'a AccountKey) -> BoxFuture<'a, bool> {
         boxed(async {
-            let query = AccountQuery::AccountChanged(key.clone());
-            let (_, silent) = self.nodes.ask::<_, ()>(self, query, NODE_QUERY_TIMEOUT).await;
-            silent.is_empty()
+            let query = AccountChanged(key.clone());
+            self.nodes.ask_all(self, query, Wait::AtMost(NODE_QUERY_TIMEOUT)).await.is_complete()
         })
     }
 

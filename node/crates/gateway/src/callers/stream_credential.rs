@@ -1,6 +1,6 @@
 //! Tells an open stream when a new request with the stream's credential would be refused.
 
-use crate::authenticator::Authenticator;
+use crate::callers::authenticator::Authenticator;
 use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue};
 use proto::id::RouteId;
 use ringway_auth::api_keys::ApiKeys;

@@ -1,0 +1,92 @@
+//! The results of queries. Each keeps a missing answer apart from an empty one.
+
+use proto::id::{NodeName, NodeRef};
+use std::collections::BTreeSet;
+use tokio::sync::mpsc;
+
+/// Why a node has given no answer. Only [`Older`](Self::Older) says anything about what the node has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoAnswer {
+    /// The node's version does not know the query.
+    Older,
+    /// The node is dead or out of reach.
+    Unavailable,
+    /// The time is over.
+    Silent,
+    /// The connection has failed, or the node can't answer.
+    Failed,
+}
+
+/// The answers of all nodes.
+#[derive(Debug)]
+#[must_use]
+pub struct Answers<A> {
+    given: Vec<(NodeName, A)>,
+    missing: BTreeSet<NodeName>,
+}
+
+impl<A> Answers<A> {
+    pub(super) fn new() -> Self {
+        Self { given: Vec::new(), missing: BTreeSet::new() }
+    }
+
+    /// Adds the answer of a node, or records that it has given none.
+    pub fn add(&mut self, node: NodeName, answer: Option<A>) {
+        match answer {
+            Some(answer) => self.given.push((node, answer)),
+            None => _ = self.missing.insert(node),
+        }
+    }
+
+    /// Returns whether every node has answered. Only then does a thing that no answer has not exist.
+    pub fn is_complete(&self) -> bool {
+        self.missing.is_empty()
+    }
+
+    /// Returns the answers sorted by node, and the nodes that have given none.
+    pub fn into_parts(mut self) -> (Vec<(NodeName, A)>, BTreeSet<NodeName>) {
+        self.given.sort_by(|(one, _), (other, _)| one.cmp(other));
+        (self.given, self.missing)
+    }
+}
+
+/// The replies of several nodes, in the order of their arrival. The queries continue when this is dropped.
+#[derive(Debug)]
+pub struct Replies<A> {
+    sender: mpsc::UnboundedSender<Reply<A>>,
+    receiver: mpsc::UnboundedReceiver<Reply<A>>,
+    pending: usize,
+}
+
+type Reply<A> = (NodeRef, Result<A, NoAnswer>);
+
+impl<A: Send + 'static> Replies<A> {
+    pub(super) fn new() -> Self {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        Self { sender, receiver, pending: 0 }
+    }
+
+    /// Runs one more query in a task. A caller adds this node's own answer like this.
+    pub fn add(&mut self, node: NodeRef, query: impl Future<Output = Result<A, NoAnswer>> + Send + 'static) {
+        let sender = self.sender.clone();
+        self.pending += 1;
+        ringway_runtime::spawn(async move {
+            let _ = sender.send((node, query.await)); // the caller may have heard enough
+        });
+    }
+
+    /// Returns the number of replies that [`Self::next`] has yet to return.
+    pub fn pending(&self) -> usize {
+        self.pending
+    }
+
+    /// Returns `None` after the last reply. Cancel-safe.
+    pub async fn next(&mut self) -> Option<Reply<A>> {
+        if self.pending == 0 {
+            return None;
+        }
+        let reply = self.receiver.recv().await;
+        self.pending -= 1;
+        reply
+    }
+}
