@@ -3,6 +3,8 @@
 //! Cargo builds a package's programs only if an integration test of that package is selected, so this target has the
 //! name of the target in `cluster-tests`.
 
+mod queries;
+
 use std::process::Command;
 
 #[test]
