@@ -5,8 +5,36 @@ use std::path::{Path, PathBuf};
 
 use cluster_tests::real::places;
 
-/// Libraries that only some modules of their crate may use.
-const WRAPPED: [(&str, &[&str]); 6] = [
+/// Libraries that only some modules may use.
+const WRAPPED: [(&str, &[&str]); 8] = [
+    // Features reach other nodes through the crate `cluster`. These are membership, forwarding and session records.
+    (
+        "ringway_gossip",
+        &[
+            "node/crates/cluster/",
+            "node/crates/lifecycle/src/membership/",
+            "node/crates/lifecycle/src/drain.rs",
+            "node/src/app/",
+        ],
+    ),
+    (
+        "ringway_peer",
+        &[
+            "node/crates/cluster/",
+            "node/crates/gateway/src/backends/remote/link.rs",
+            "node/crates/gateway/src/lib.rs",
+            "node/crates/gateway/src/peer_requests/",
+            "node/crates/gateway/src/router/",
+            "node/crates/gateway/src/sessions/replication.rs",
+            "node/crates/gateway/src/sessions/saving/",
+            "node/crates/gateway/src/sessions/stand_in.rs",
+            "node/crates/lifecycle/src/drain.rs",
+            "node/crates/lifecycle/src/membership/",
+            "node/crates/lifecycle/src/replacement.rs",
+            "node/crates/lifecycle/src/secret_rotation.rs",
+            "node/src/app",
+        ],
+    ),
     (
         "bincode",
         &[
@@ -22,13 +50,30 @@ const WRAPPED: [(&str, &[&str]); 6] = [
     ("tar", &["node/crates/state/src/folder/archive"]),
 ];
 
+/// The types of `proto::wire` that `peer` and `gossip` may name: those of connections, membership and forwarding.
+const CORE_WIRE_TYPES: &str = "Caller CallerValueMap CloseCode CodecError EventNotice ForwardAffinity ForwardHead \
+    ForwardResponseHead FrameHead FrameKind Headers Hello HelloAck InterimResponse Lane NodeInfo NotHere Phase PlainClient \
+    Reason Refusal RequestKind StreamCode WireMessage WireVersion";
+/// The keys that `gossip` knows. Any other is an `Announcement`.
+const GOSSIP_KEYS: [&str; 10] = [
+    "summaries",
+    "incarnation",
+    "phase",
+    "listen",
+    "admin",
+    "version",
+    "wire",
+    "zone",
+    "takeover_after",
+    "sessions",
+];
+
 #[test]
 fn wrapped_libraries_stay_in_their_modules() {
     let root = places::workspace();
     for file in ["node", "proto"].iter().flat_map(|folder| product_files(&root.join(folder))) {
         let path = file.strip_prefix(&root).unwrap().to_str().unwrap();
-        let source = fs::read_to_string(&file).unwrap();
-        let product = source.split("mod tests {").next().unwrap();
+        let product = product_code(&file);
 
         for (library, wrappers) in WRAPPED {
             let starts_path =
@@ -38,6 +83,42 @@ fn wrapped_libraries_stay_in_their_modules() {
             assert!(!uses || is_wrapper, "{path} uses {library}");
         }
     }
+}
+
+#[test]
+fn peer_and_gossip_name_no_feature() {
+    let root = places::workspace();
+    let wire_exports = fs::read_to_string(root.join("proto/src/wire/mod.rs")).unwrap();
+    let (_, wire_exports) = wire_exports.split_once("pub use").unwrap();
+    let is_type = |word: &&str| word.starts_with(char::is_uppercase) && word.contains(char::is_lowercase);
+    let core_types = Vec::from_iter(words(CORE_WIRE_TYPES));
+    let feature_types =
+        Vec::from_iter(words(wire_exports).filter(is_type).filter(|it| !core_types.contains(it)));
+    assert!(feature_types.contains(&"GetStderr"));
+
+    for file in ["peer", "gossip"].iter().flat_map(|name| product_files(&root.join("node/crates").join(name)))
+    {
+        let product = product_code(&file);
+        for line in product.lines().filter(|line| !line.trim_start().starts_with("//")) {
+            let named = words(line).find(|word| feature_types.contains(word));
+            assert_eq!(named, None, "{} names a feature's message", file.display());
+
+            let key = line.split_once(": &str = \"").map(|(_, rest)| rest.trim_end_matches("\";"));
+            if let Some(key) = key
+                && file.starts_with(root.join("node/crates/gossip"))
+            {
+                assert!(GOSSIP_KEYS.contains(&key), "{} names a feature's key: {key}", file.display());
+            }
+        }
+    }
+}
+
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| !word.is_empty())
+}
+
+fn product_code(file: &Path) -> String {
+    fs::read_to_string(file).unwrap().split("mod tests {").next().unwrap().to_owned()
 }
 
 fn product_files(folder: &Path) -> Vec<PathBuf> {
