@@ -1,8 +1,8 @@
 # shellcheck shell=bash
 # Runs, times and reports the steps of .ci/run and .ci/full.
 
-# A fresh checkout is built once and not debugged.
-export CARGO_INCREMENTAL=0 CARGO_PROFILE_TEST_DEBUG=false
+# A fresh checkout is built once.
+export CARGO_INCREMENTAL=0
 # The tests' build compiles every target, so it can replace `cargo clippy`, which would check all dependencies again.
 export RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/rustc-with-clippy
 
