@@ -389,6 +389,7 @@ impl World {
             unknown_is_gone: false,
             hop,
             tried,
+            without_route: &[],
             hint,
             holding,
             on_loss,

@@ -132,8 +132,7 @@ async fn nodes_with_different_paths_share_states() {
     let ([key], file) = api_keys(["ann"]).await;
     let old_config = places::scratch_file("old.toml", config("old", &file).await).unwrap();
     let new_config = places::scratch_file("new.toml", config("new", &file).await).unwrap();
-    // With a longer `takeover_after`, a request waits for its key's owner even if that node lacks the route.
-    let mut cluster = Plan::nodes(0).default_takeover_after().start().await.unwrap();
+    let mut cluster = Plan::nodes(0).start().await.unwrap();
     for name in ["a", "b"] {
         cluster.add(name, &["--config", old_config.to_str().unwrap()]).await.unwrap();
     }

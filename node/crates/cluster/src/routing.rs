@@ -17,6 +17,7 @@ use std::sync::atomic::Ordering;
 pub struct RequestFacts<'a> {
     pub hop: Hop,
     pub tried: &'a [NodeRef],
+    pub without_route: &'a [NodeRef],
     pub hint: Option<NodeRef>,
     pub holding: SessionHolding,
     pub on_loss: OnLoss,
@@ -28,7 +29,8 @@ pub struct RequestFacts<'a> {
 impl Cluster {
     /// Decides which node serves a request.
     pub fn decide_route(&self, target: RoutingTarget<'_>, request: RequestFacts<'_>) -> RoutingDecision {
-        let RequestFacts { hop, tried, hint, holding, on_loss, is_shared, may_have_run } = request;
+        let RequestFacts { hop, tried, without_route, hint, holding, on_loss, is_shared, may_have_run } =
+            request;
         let opens = matches!(target, RoutingTarget::Open { .. });
         let unavailable = self.unavailable.load();
         let topology = self.topology.borrow();
@@ -45,6 +47,7 @@ impl Cluster {
             unknown_is_gone: self.unknown_is_gone.load(Ordering::Relaxed),
             hop,
             tried,
+            without_route,
             hint,
             holding,
             on_loss,

@@ -54,6 +54,8 @@ pub struct RoutingContext<'a> {
     pub hop: Hop,
     /// Nodes that have failed to serve this request in this round.
     pub tried: &'a [NodeRef],
+    /// Those of the `tried` nodes that have answered that they lack the request's route.
+    pub without_route: &'a [NodeRef],
     /// The node that the last tried node redirected to.
     pub hint: Option<NodeRef>,
     /// This node's relationship to the session.
@@ -232,9 +234,12 @@ fn route_key(position: Position, context: &RoutingContext<'_>) -> RoutingDecisio
 
     let untried = |node: &NodeRef| !context.tried.contains(node);
     let hinted = context.hint.filter(|node| is_serving(*node, context.view));
-    // Wait for an owner with `takeover_after`, because another node would lack the state of its keys.
-    let is_patient =
-        |node: &NodeRef| context.view.get(*node).is_some_and(|info| info.takeover_after.is_some());
+    // Wait for an owner with `takeover_after`, because another node would lack the state of its keys. An owner without
+    // the route has no such state.
+    let is_patient = |node: &NodeRef| {
+        !context.without_route.contains(node)
+            && context.view.get(*node).is_some_and(|info| info.takeover_after.is_some())
+    };
     if hinted.is_none()
         && let Some(owner) = context.ring.owner(position).filter(|owner| !untried(owner) && is_patient(owner))
     {

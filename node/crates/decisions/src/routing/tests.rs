@@ -26,6 +26,7 @@ fn entry<'a>(view: &'a View, ring: &'a Ring, succession: &'a Succession) -> Rout
         unknown_is_gone: false,
         hop: Hop::Entry,
         tried: &[],
+        without_route: &[],
         hint: None,
         holding: SessionHolding::Unknown,
         on_loss: OnLoss::Expire,
@@ -278,7 +279,12 @@ fn key_waits_for_silent_owner_only_with_takeover_after() {
             .find(|position| ring.owner(*position) == Some(owner));
         let context = RoutingContext { tried: &[owner], ..entry(&view, &ring, &succession) };
         let expected = takeover_after.map_or(RoutingDecision::Here, |_| RoutingDecision::Wait(Some(owner)));
-        assert_eq!(decide(RoutingTarget::Key(key.expect("a key of b")), &context), expected);
+        let target = || RoutingTarget::Key(key.expect("a key of b"));
+        assert_eq!(decide(target(), &context), expected);
+        assert_eq!(
+            decide(target(), &RoutingContext { without_route: &[owner], ..context }),
+            RoutingDecision::Here
+        );
     }
 }
 

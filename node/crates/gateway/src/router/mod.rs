@@ -145,6 +145,7 @@ impl Router {
         let facts = RequestFacts {
             hop,
             tried: &round.tried,
+            without_route: &round.without_route,
             hint: round.hint,
             holding,
             on_loss: request.route.on_loss,

@@ -162,7 +162,12 @@ impl<'a> OwnerSearch<'a> {
                 self.round.skip(node, None);
             }
             ForwardOutcome::Refused(refusal) => return Some(Err(refusal)),
-            ForwardOutcome::NotHere(NotHere { hint, .. }) => self.round.skip(node, hint),
+            ForwardOutcome::NotHere(NotHere { hint, why }) => {
+                self.round.skip(node, hint);
+                if why == NotHereReason::NoRoute {
+                    self.round.without_route.push(node);
+                }
+            }
             ForwardOutcome::Unsent => {
                 self.round.skip(node, None);
                 return None;
@@ -247,6 +252,8 @@ impl<'a> OwnerSearch<'a> {
 pub(super) struct Round {
     /// Nodes that did not serve the request.
     pub(super) tried: Vec<NodeRef>,
+    /// Those of them that lack the route.
+    pub(super) without_route: Vec<NodeRef>,
     /// The owner suggested by the last tried node.
     pub(super) hint: Option<NodeRef>,
     /// See [`Router::preferred_opener`].
