@@ -3,6 +3,8 @@
 //! Cargo builds a package's programs only if an integration test of that package is selected, so this target has the
 //! name of the target in `cluster-tests`.
 
+#![allow(clippy::unwrap_used)] // test setup may panic
+
 mod queries;
 
 use std::process::Command;
