@@ -24,10 +24,10 @@ impl Announcement for ClientAddresses {
         values.set("client_addresses", Vec::from_iter(self.0.iter().map(IpAddr::to_string)).join(" "));
     }
 
+    /// The list of a node of 0.1.0 is empty.
     fn read(values: &Values) -> Option<Self> {
-        let words = values.get("client_addresses")?.split(' ');
-        let addresses = Vec::from_iter(words.filter_map(|address| address.parse().ok()));
-        (!addresses.is_empty()).then_some(Self(addresses))
+        let words = values.get("client_addresses").unwrap_or_default().split(' ');
+        Some(Self(words.filter_map(|address| address.parse().ok()).collect()))
     }
 }
 
@@ -73,7 +73,7 @@ impl AddressBook {
             polls.tick().await;
             let topology = self.cluster.topology();
             let heard = topology.view.nodes().iter().filter(|info| self.cluster.is_heard(info.node));
-            let live = Vec::from_iter(heard.map(|info| self.reachability(info)));
+            let live = Vec::from_iter(heard.filter_map(|info| self.reachability(info)));
             // The view knows of killed nodes before gossip does.
             let is_active = |node| topology.view.get(node).is_some_and(|info| info.phase == Phase::Active);
             let ready = ready_addresses(&live, self.cluster.me(), is_active);
@@ -91,16 +91,17 @@ impl AddressBook {
         }
     }
 
-    fn reachability(&self, info: &NodeInfo) -> NodeReachability {
+    /// Returns `None` if gossip no longer knows this incarnation.
+    fn reachability(&self, info: &NodeInfo) -> Option<NodeReachability> {
         let node = info.node;
         let serves_without_quorum =
             || node.tag == self.cluster.me().tag && self.backends.is_ready_without_quorum();
         let is_parked = self.cluster.has_announced_parking(node) && !serves_without_quorum();
-        let addresses = match self.cluster.announced_by(node) {
-            Some(ClientAddresses(addresses)) => addresses,
-            None => vec![info.listen.ip()], // a node of 0.1.0
-        };
-        NodeReachability { node, is_parked, addresses }
+        let ClientAddresses(mut addresses) = self.cluster.announced_by(node)?;
+        if addresses.is_empty() {
+            addresses.push(info.listen.ip());
+        }
+        Some(NodeReachability { node, is_parked, addresses })
     }
 }
 
