@@ -15,6 +15,7 @@ mod work;
 use std::collections::BTreeMap;
 
 use super::options::Upstreams;
+use crate::chaos::fault_kinds;
 use book::SessionHistory;
 pub(super) use impact::{ClientStats, DETECTION_TIME, FaultImpact, RecoveryGoal, TAKEOVER_LIMIT};
 pub(super) use observations::{
@@ -174,7 +175,8 @@ impl Ledger {
 
     pub(super) fn record_fault_start(&mut self, fault: Fault, at: RunTime) {
         let taken = |book: &SessionHistory| {
-            !fault.kind.keeps_owners() && book.owner().is_some_and(|owner| fault.nodes.contains(owner))
+            !fault_kinds::keeps_owners(fault.kind)
+                && book.owner().is_some_and(|owner| fault.nodes.contains(owner))
         };
         let sessions = self.in_use().filter(|(_, book)| taken(book)).map(|(no, _)| no).collect();
         self.books.iter_mut().for_each(|book| book.must_keep_state = fault.kind.is_glitch());

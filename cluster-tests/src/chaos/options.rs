@@ -56,7 +56,7 @@ pub struct Options {
     pub rate: u32,
     /// Faults to inject; each kind occurs once before any repeats
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = FaultKind::value_variants())]
-    #[arg(value_parser = FaultKind::parser())]
+    #[arg(value_parser = super::fault_kinds::parser())]
     pub faults: Vec<FaultKind>,
     /// How long to keep injecting faults; afterwards every session is checked once more
     #[arg(long = "for", value_name = "TIME", default_value = "60s", value_parser = time)]

@@ -19,6 +19,7 @@ use super::options::{Options, Upstreams};
 use super::settings;
 use super::state::{Scope, Server};
 use super::targets::Target;
+use crate::chaos::fault_kinds;
 use crate::real::cluster::{Cluster, Plan, SETTLE_DEADLINE};
 use crate::real::route::Route;
 use crate::real::upstream::Upstream;
@@ -138,7 +139,7 @@ impl Testbed {
 
     /// Injects a fault. If its nodes drain, returns once they have left.
     pub(super) async fn inject(&mut self, fault: &Fault, load: &Arc<Load>) -> anyhow::Result<()> {
-        if fault.kind.needs_links() {
+        if fault_kinds::needs_links(fault.kind) {
             self.links()?.take_down(&fault.links(&self.names)).await?;
         }
         let rollout = if self.options.drain_in.is_some() { DrainBy::AdminApi } else { DrainBy::Signal };
@@ -172,7 +173,7 @@ impl Testbed {
         if let (FaultKind::Upstream(fault), Some(backend)) = (fault.kind, &mut self.backend) {
             return backend.revert(fault).await;
         }
-        if fault.kind.needs_links() {
+        if fault_kinds::needs_links(fault.kind) {
             self.links()?.bring_up(&fault.links(&self.names)).await?;
         }
         nodes::revert(self, fault).await?;

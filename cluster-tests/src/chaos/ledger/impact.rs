@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::observations::{Call, CallKind, Outcome, RunTime, SessionNo};
+use crate::chaos::fault_kinds;
 use ringway_chaos::schedule::{Fault, FaultKind, UpstreamFault};
 
 /// The time that nodes get to notice a fault: for their leases to expire, or to find a way around a broken link.
@@ -150,7 +151,7 @@ impl FaultImpact {
     }
 
     pub(super) fn record_owner_change(&mut self, session: SessionNo) {
-        if self.ended.is_none() && self.fault.kind.keeps_owners() {
+        if self.ended.is_none() && fault_kinds::keeps_owners(self.fault.kind) {
             self.needless.insert(session);
         }
     }

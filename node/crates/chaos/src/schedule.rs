@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use clap::ValueEnum;
-use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 
 use crate::dice::SeededRng;
 
@@ -76,24 +75,6 @@ pub enum UpstreamFault {
 }
 
 impl FaultKind {
-    /// Parses the name of any fault, including those that are not injected by default.
-    pub fn parser() -> impl TypedValueParser<Value = FaultKind> {
-        let node_faults = FaultKind::value_variants().iter().filter_map(ValueEnum::to_possible_value);
-        let upstream_faults = UpstreamFault::value_variants().iter().filter_map(ValueEnum::to_possible_value);
-        let glitches = Glitch::value_variants().iter().filter_map(ValueEnum::to_possible_value);
-        let zone_loss = PossibleValue::new(FaultKind::ZoneLoss.name())
-            .help("Every host of one zone vanishes until all sessions are served; needs --zones");
-        let all = node_faults.chain(glitches).chain([zone_loss]).chain(upstream_faults);
-        PossibleValuesParser::new(all).try_map(|name| {
-            if name == FaultKind::ZoneLoss.name() {
-                return Ok(FaultKind::ZoneLoss);
-            }
-            FaultKind::from_str(&name, false)
-                .or_else(|_| Glitch::from_str(&name, false).map(FaultKind::Glitch))
-                .or_else(|_| UpstreamFault::from_str(&name, false).map(FaultKind::Upstream))
-        })
-    }
-
     pub fn name(self) -> &'static str {
         match self {
             FaultKind::Kill => "kill",
@@ -121,11 +102,6 @@ impl FaultKind {
             FaultKind::Upstream(UpstreamFault::AddressChange) => "address-change",
             FaultKind::Upstream(UpstreamFault::ConfigReload) => "config-reload",
         }
-    }
-
-    /// Returns whether every node keeps serving, so that no session needs a new owner.
-    pub fn keeps_owners(self) -> bool {
-        self.is_partial() || matches!(self, FaultKind::Loss | FaultKind::Busy | FaultKind::Upstream(_))
     }
 
     /// Returns whether the fault breaks the link between only two nodes.
@@ -160,11 +136,6 @@ impl FaultKind {
     /// Returns whether the fault stops the processes of its nodes.
     pub fn freezes(self) -> bool {
         matches!(self, FaultKind::Freeze | FaultKind::Glitch(Glitch::Pause))
-    }
-
-    /// Returns whether the fault needs controllable network links.
-    pub fn needs_links(self) -> bool {
-        (self == FaultKind::Loss || self.is_silent() || self.is_glitch()) && !self.freezes()
     }
 }
 
@@ -352,7 +323,6 @@ mod tests {
             let links = Fault { kind, nodes: names(nodes) }.links(&names("abc"));
             let links: Vec<String> = links.iter().map(|(from, to)| format!("{from}{to}")).collect();
             assert_eq!(links.join(" "), expected, "{kind:?}");
-            assert_eq!(kind.needs_links(), !links.is_empty(), "{kind:?}");
         }
     }
 

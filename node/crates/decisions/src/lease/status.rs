@@ -43,6 +43,7 @@ impl Lease {
     }
 
     /// Returns whether this node knows which nodes `node` hands its sessions to.
+    #[cfg(any(test, feature = "test-util"))]
     pub fn knows_heirs(&self, node: NodeRef) -> bool {
         let set = self.roster.peers.get(&node).and_then(|peer| peer.set.as_ref());
         node == self.me()
@@ -161,6 +162,7 @@ impl Lease {
     }
 
     /// Returns the nodes for which this node is proposing a verdict.
+    #[cfg(any(test, feature = "test-util"))]
     pub fn pending_verdicts(&self) -> impl Iterator<Item = NodeRef> {
         self.proposals.keys().copied()
     }
@@ -171,6 +173,7 @@ impl Lease {
     }
 
     /// Returns the numbers of tracked peers, proposals and verdicts.
+    #[cfg(any(test, feature = "test-util"))]
     pub fn table_sizes(&self) -> [usize; 3] {
         [self.roster.peers.len(), self.proposals.len(), self.roster.succession.len()]
     }

@@ -128,6 +128,7 @@ impl EndedSessions {
     }
 
     /// Returns the nodes that may have a copy and have not acknowledged the end.
+    #[cfg(any(test, feature = "test-util"))]
     pub(super) fn unacked(&self, nonce: Nonce) -> &[NodeRef] {
         self.notices.get(nonce).map_or(&[], |notice| &notice.unacked)
     }

@@ -138,6 +138,7 @@ impl RecordStore {
     }
 
     /// Returns how many standbys have the latest version of a session's record.
+    #[cfg(any(test, feature = "test-util"))]
     pub fn standby_count(&self, nonce: Nonce) -> usize {
         self.owned.get(&nonce).map_or(0, |owned| owned.standbys.acked_count())
     }

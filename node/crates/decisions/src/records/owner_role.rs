@@ -71,6 +71,7 @@ impl RecordStore {
     }
 
     /// Returns whether a live node that may have a copy has not acknowledged the session's end yet.
+    #[cfg(any(test, feature = "test-util"))]
     pub fn is_end_unacked(&self, nonce: Nonce) -> bool {
         self.ended.unacked(nonce).iter().any(|node| !self.succession.has_verdict(*node))
     }
