@@ -62,6 +62,7 @@ impl Nodes {
             return Err(NoAnswer::Older);
         }
         if peer.phase == Phase::Dead || self.cluster.is_out_of_reach(node) {
+            self.demand_judgement(node, wait);
             return Err(NoAnswer::Unavailable);
         }
 
@@ -145,13 +146,19 @@ impl Nodes {
     async fn wait_until_out_of_reach(&self, peer: &NodeInfo, wait: Wait) {
         loop {
             tokio::time::sleep(LIVENESS_EVERY).await;
-            if wait == Wait::UntilJudged {
-                self.cluster.request_probe(peer.node); // the cluster judges a silent node only on demand
-            }
-            if self.cluster.is_out_of_reach(peer.node) {
+            let is_out_of_reach = self.cluster.is_out_of_reach(peer.node);
+            self.demand_judgement(peer.node, wait);
+            if is_out_of_reach {
                 return;
             }
             self.transport.test_path(peer);
+        }
+    }
+
+    /// The cluster judges a silent node only on demand.
+    fn demand_judgement(&self, node: NodeRef, wait: Wait) {
+        if wait == Wait::UntilJudged {
+            self.cluster.request_probe(node);
         }
     }
 

@@ -61,24 +61,33 @@ async fn only_a_peer_that_may_answer_is_asked() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn silent_peer_is_awaited_until_it_is_out_of_reach() {
+async fn silent_peer_is_awaited_until_the_time_is_over() {
     let (network, nodes) = start();
     network.set_frozen(2, true);
-    let ask = async |wait| {
-        let began = Instant::now();
-        (nodes.ask(node(2), &Divide(60), wait).await, began.elapsed())
-    };
-    assert_eq!(ask(Wait::AtMost(3 * SECOND)).await, (Err(NoAnswer::Silent), 3 * SECOND));
-    let (reply, took) = ask(Wait::UntilJudged).await;
-    assert!(reply == Err(NoAnswer::Silent) && took > nodes.cluster().takeover_time_max());
+    let began = Instant::now();
+    assert_eq!(nodes.ask(node(2), &Divide(60), Wait::AtMost(3 * SECOND)).await, Err(NoAnswer::Silent));
+    assert_eq!(began.elapsed(), 3 * SECOND);
 
+    let began = Instant::now();
+    assert_eq!(nodes.ask(node(2), &Divide(60), Wait::UntilJudged).await, Err(NoAnswer::Silent));
+    assert!(began.elapsed() > nodes.cluster().takeover_time_max());
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_ends_when_the_peer_gets_out_of_reach() {
     for wait in [Wait::AtMost(60 * SECOND), Wait::UntilJudged] {
-        network.report_silent(&[]);
+        let (network, nodes) = start();
+        network.set_frozen(2, true);
         let reporting = async {
-            sleep(3 * SECOND / 2).await;
+            sleep(SECOND / 2).await;
             network.report_silent(&[2]);
         };
-        assert_eq!(tokio::join!(ask(wait), reporting).0, (Err(NoAnswer::Unavailable), 2 * SECOND));
+        let began = Instant::now();
+        let (reply, ()) = tokio::join!(nodes.ask(node(2), &Divide(60), wait), reporting);
+        assert_eq!((reply, began.elapsed()), (Err(NoAnswer::Unavailable), SECOND));
+
+        let is_probed = nodes.cluster().lifeline_targets().contains(&node(2));
+        assert_eq!(is_probed, wait == Wait::UntilJudged);
     }
 }
 
