@@ -37,9 +37,10 @@ fn faults_that_cut_links_need_them() {
     let glitches = Glitch::value_variants().iter().copied().map(FaultKind::Glitch);
     for kind in FaultKind::value_variants().iter().copied().chain(glitches).chain([FaultKind::ZoneLoss]) {
         let fault = ringway_chaos::schedule::Fault { kind, nodes: ["a", "c"].map(String::from).into() };
+        // `Loss` drops some packets of every link, and cuts none.
         assert_eq!(
             needs_links(kind),
-            !fault.links(&["a", "b", "c"].map(String::from)).is_empty(),
+            kind == FaultKind::Loss || !fault.links(&["a", "b", "c"].map(String::from)).is_empty(),
             "{kind:?}"
         );
     }

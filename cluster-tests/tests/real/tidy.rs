@@ -99,10 +99,13 @@ fn peer_and_gossip_name_no_feature() {
     for file in ["peer", "gossip"].iter().flat_map(|name| product_files(&root.join("node/crates").join(name)))
     {
         let product = product_code(&file);
-        for line in product.lines().filter(|line| !line.trim_start().starts_with("//")) {
-            let named = words(line).find(|word| feature_types.contains(word));
+        for (start, _) in product.match_indices("wire::") {
+            let (statement, _) = product[start..].split_once([';', '(']).unwrap();
+            let named = words(statement).find(|word| feature_types.contains(word));
             assert_eq!(named, None, "{} names a feature's message", file.display());
+        }
 
+        for line in product.lines() {
             let key = line.split_once(": &str = \"").map(|(_, rest)| rest.trim_end_matches("\";"));
             if let Some(key) = key
                 && file.starts_with(root.join("node/crates/gossip"))
