@@ -18,6 +18,7 @@ struct Member {
     cluster: Arc<Cluster>,
     services: Arc<Services>,
     is_frozen: bool,
+    is_delayed: bool,
     queries: usize,
 }
 
@@ -37,7 +38,10 @@ impl Network {
 
         let services = Arc::new(services);
         tokio::spawn(services.clone().keep_copies());
-        self.0.locked().insert(info.node, Member { info, cluster, services, is_frozen: false, queries: 0 });
+        self.0.locked().insert(
+            info.node,
+            Member { info, cluster, services, is_frozen: false, is_delayed: false, queries: 0 },
+        );
         self.update_views();
         offered
     }
@@ -58,6 +62,11 @@ impl Network {
     /// A frozen node never answers a query that it gets meanwhile.
     pub(crate) fn set_frozen(&self, number: u32, is_frozen: bool) {
         self.with(number, |member| member.is_frozen = is_frozen);
+    }
+
+    /// A delayed node answers after all others.
+    pub(crate) fn set_delayed(&self, number: u32, is_delayed: bool) {
+        self.with(number, |member| member.is_delayed = is_delayed);
     }
 
     /// Lets all nodes' gossip report these nodes as silent.
@@ -99,13 +108,16 @@ impl Transport for Network {
         channel: Channel,
         query: Vec<u8>,
     ) -> BoxFuture<'a, Option<Vec<u8>>> {
-        let (services, is_frozen) = self.with(to.node.tag.0, |member| {
+        let (services, is_frozen, is_delayed) = self.with(to.node.tag.0, |member| {
             member.queries += 1;
-            (member.services.clone(), member.is_frozen)
+            (member.services.clone(), member.is_frozen, member.is_delayed)
         });
         boxed(async move {
             if is_frozen {
                 std::future::pending::<()>().await;
+            }
+            if is_delayed {
+                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
             }
             services.respond(channel, &query, WireVersion::NEWEST)?.await
         })

@@ -34,14 +34,7 @@ impl Transport for Links {
 
 async fn exchange_json(mut stream: OpenStream, query: Vec<u8>) -> Option<Vec<u8>> {
     let json = String::from_utf8(query).ok()?;
-    let frame = match stream.writer.encode(&JsonQuery { json }) {
-        Ok(frame) => frame,
-        Err(error) => {
-            tracing::warn!(%error, "a query is too large to send");
-            return None;
-        }
-    };
-    stream.writer.write_chunk(frame.into()).await.ok()?;
+    stream.writer.write_message(&JsonQuery { json }).await.ok()?;
     stream.writer.finish();
 
     let mut answer = Vec::new();

@@ -15,6 +15,8 @@ pub enum NoAnswer {
     Silent,
     /// The connection has failed, or the node can't answer.
     Failed,
+    /// The query does not fit a frame, and was not sent.
+    TooLarge,
 }
 
 /// The answers of all nodes.

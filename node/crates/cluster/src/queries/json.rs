@@ -1,8 +1,11 @@
 //! Encodes a query as serde encodes an enum's variant: `{"NAME":FIELDS}`, or `"NAME"` for a query without fields.
 
+use proto::wire::codec::PAYLOAD_LEN_MAX;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+/// Leaves room in a frame for the length of the text.
+const LEN_MAX: usize = PAYLOAD_LEN_MAX - 16;
 const NO_FIELDS: &[u8] = b"null";
 
 pub(super) fn encode(name: &str, query: &impl Serialize) -> Option<Vec<u8>> {
@@ -10,7 +13,8 @@ pub(super) fn encode(name: &str, query: &impl Serialize) -> Option<Vec<u8>> {
     if fields == NO_FIELDS {
         return Some(format!("\"{name}\"").into());
     }
-    Some([b"{\"", name.as_bytes(), b"\":", &fields, b"}"].concat())
+    let json = [b"{\"", name.as_bytes(), b"\":", &fields, b"}"].concat();
+    (json.len() <= LEN_MAX).then_some(json)
 }
 
 pub(super) fn decode<Q: DeserializeOwned>(name: &str, json: &[u8]) -> Option<Q> {

@@ -116,7 +116,9 @@ impl<E: Entry> Table<E> {
                 match self.fetch_from(node).await {
                     Ok(()) => sources.push(node),
                     Err(NoAnswer::Older) => {}
-                    Err(NoAnswer::Unavailable | NoAnswer::Silent | NoAnswer::Failed) => has_failed = true,
+                    Err(NoAnswer::Unavailable | NoAnswer::Silent | NoAnswer::Failed | NoAnswer::TooLarge) => {
+                        has_failed = true
+                    }
                 }
             }
 

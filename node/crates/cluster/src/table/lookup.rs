@@ -13,6 +13,7 @@ use ringway_runtime::{MutexExt, awake};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Lookup<E> {
+    /// The key's entries. A holder that has just been out of reach may still have earlier ones.
     Found(Vec<E>),
     /// No node has an entry.
     Absent,
@@ -33,30 +34,35 @@ impl<E: Entry> Table<E> {
         let mut replies =
             self.nodes.ask_each(possible_holders::<E>(&topology, key), query, Wait::UntilJudged);
 
-        // Only a holder hears of an entry's replacement, so any other node's own copy is the last resort.
-        let own = self.entries.locked().renew(key);
-        if !own.is_empty() && holders::<E>(&topology, key).contains(&cluster.me()) {
-            return Lookup::Found(own);
+        // Only a holder hears of an entry's replacement, so the other nodes' copies are the last resort.
+        let holders = holders::<E>(&topology, key);
+        let mut last_resort = self.entries.locked().renew(key);
+        if !last_resort.is_empty() && holders.contains(&cluster.me()) {
+            return Lookup::Found(last_resort);
         }
 
         let mut missing = replies.pending();
         loop {
-            // The last answer can only confirm an absence, so the client does not wait long for it.
+            // Two nodes have each entry, so the client does not wait long for the last answer.
             let reply = if missing == 1 {
                 awake::timeout(OPTIONAL_QUERY_TIMEOUT, replies.next()).await.ok().flatten()
             } else {
                 replies.next().await
             };
-            let Some((_, reply)) = reply else { break };
+            let Some((node, reply)) = reply else { break };
             match reply.map(Answer::<E>::into_entries) {
-                Ok(found) if !found.is_empty() => return Lookup::Found(found),
-                Ok(_) | Err(NoAnswer::Older) => missing -= 1,
-                Err(NoAnswer::Unavailable | NoAnswer::Silent | NoAnswer::Failed) => {}
+                Ok(found) if !found.is_empty() && holders.contains(&node) => return Lookup::Found(found),
+                Ok(found) => {
+                    missing -= 1;
+                    keep_later(&mut last_resort, found);
+                }
+                Err(NoAnswer::Older) => missing -= 1,
+                Err(NoAnswer::Unavailable | NoAnswer::Silent | NoAnswer::Failed | NoAnswer::TooLarge) => {}
             }
         }
 
         match missing {
-            _ if !own.is_empty() => Lookup::Found(own),
+            _ if !last_resort.is_empty() => Lookup::Found(last_resort),
             0 if sees_cluster => Lookup::Absent,
             1 if sees_cluster => Lookup::Unconfirmed,
             _ => Lookup::Unknown,
@@ -72,6 +78,16 @@ impl<E: Entry> Table<E> {
             if let Ok(answer) = reply {
                 self.merge(answer.into_entries());
             }
+        }
+    }
+}
+
+fn keep_later<E: Entry>(kept: &mut Vec<E>, found: Vec<E>) {
+    for entry in found {
+        match kept.iter_mut().find(|known| known.qualifier() == entry.qualifier()) {
+            Some(known) if entry.replaces(known) => *known = entry,
+            Some(_) => {}
+            None => kept.push(entry),
         }
     }
 }

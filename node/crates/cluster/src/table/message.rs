@@ -21,6 +21,9 @@ pub enum Request<E> {
 
 /// The query that carries a table's requests.
 pub trait Message<E>: Query<Answer: Answer<E>> {
+    /// Limit on the entries in one [`Request::Store`]. The table sends fewer if they don't fit a frame.
+    const ENTRIES_MAX: usize = super::outbox::BATCH_LEN;
+
     /// Returns `None` if the table's encoding lacks such a request.
     fn from_request(request: Request<E>) -> Option<Self>;
 

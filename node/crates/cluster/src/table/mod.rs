@@ -31,7 +31,7 @@ use std::fmt::Debug;
 use std::sync::{Arc, Mutex, Weak};
 use tokio::sync::{Notify, watch};
 
-/// One row of a [`Table`]. A new table sets only the items that have no default.
+/// One row of a [`Table`], of less than 128 KiB. A new table sets only the items that have no default.
 pub trait Entry: Clone + Debug + Send + Sync + 'static {
     /// [`Request<Self>`], except for tables with a released encoding.
     type Message: Message<Self>;
@@ -42,13 +42,11 @@ pub trait Entry: Clone + Debug + Send + Sync + 'static {
     const PLACE: Place;
     /// Limit on a node's entries. A full table drops those with the earliest [`time`](Self::time).
     const LEN_MAX: usize;
-    /// The entries in one message, which must fit a frame of 128 KiB. The default allows 250 bytes of JSON for each.
-    const BATCH_LEN: usize = 500;
 
     /// A hash of what the entry is about. It is also the entry's position on the ring.
     fn key(&self) -> u64;
 
-    /// The time of the entry's last change or use, on a clock that the table's entries share.
+    /// The time of the entry's last change or use, such as Unix milliseconds. Nodes must be able to compare it.
     fn time(&self) -> u64;
 
     /// Tells entries with one key apart.

@@ -15,24 +15,25 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use tokio::sync::{Notify, mpsc};
 
-/// A table with shorter messages sends several at once, so that its writers don't wait for each other.
-const BATCH_LEN_MIN: usize = 64;
+/// At up to 250 bytes each, so many bindings fit one frame.
+pub(super) const BATCH_LEN: usize = 500;
 
 /// The entries that one holder lacks.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     /// New entries, whose writers may be waiting. These go first.
-    awaited: VecDeque<(Id, mpsc::UnboundedSender<()>)>,
+    awaited: VecDeque<Queued>,
     /// Copies for a new holder, and entries whose first attempt has failed.
     backlog: BTreeSet<Id>,
     /// Ends the pause after a failure.
     has_awaited: Arc<Notify>,
 }
 
-#[derive(Default)]
-struct Batch {
-    ids: Vec<Id>,
-    writers: Vec<mpsc::UnboundedSender<()>>,
+#[derive(Debug)]
+struct Queued {
+    id: Id,
+    /// Gets a message if the holder confirms the entry.
+    writer: Option<mpsc::UnboundedSender<()>>,
 }
 
 /// The outcome of the first attempt at each holder. The table keeps sending when this is dropped.
@@ -75,7 +76,7 @@ impl Confirmations {
 impl<E: Entry> Table<E> {
     pub(super) fn send_awaited(&self, holder: NodeRef, id: Id, confirmations: &mut Confirmations) {
         self.enqueue(holder, |queue| {
-            queue.awaited.push_back((id, confirmations.expect_one()));
+            queue.awaited.push_back(Queued { id, writer: Some(confirmations.expect_one()) });
             queue.has_awaited.notify_one();
         });
     }
@@ -96,59 +97,76 @@ impl<E: Entry> Table<E> {
 
     async fn empty_queue(self: Arc<Self>, holder: NodeRef) {
         let mut has_failed = false;
-        while let Some(Batch { ids, writers }) = self.next_batch(holder, has_failed) {
-            let is_awaited = writers.iter().any(|writer| !writer.is_closed());
+        while let Some(batch) = self.next_batch(holder, has_failed) {
+            let is_awaited = batch.iter().flat_map(|queued| &queued.writer).any(|writer| !writer.is_closed());
             let wait = if is_awaited { Wait::UntilJudged } else { Wait::AtMost(NODE_QUERY_TIMEOUT) };
-            has_failed = self.send(holder, &ids, wait).await.is_err();
+            let sending = batch.chunks(E::Message::ENTRIES_MAX).map(|part| self.send(holder, part, wait));
+            let failed = join_all(sending).await.concat();
+            drop(batch); // ends the writers' wait
+
+            has_failed = !failed.is_empty();
             if has_failed {
-                drop(writers);
-                self.retry_later(holder, ids).await;
-                continue;
-            }
-            for writer in writers {
-                let _ = writer.send(()); // another holder may have been faster
+                self.retry_later(holder, failed).await;
             }
         }
     }
 
     /// Returns `None` and removes the queue once it is empty, or its holder has ended.
-    fn next_batch(&self, holder: NodeRef, has_failed: bool) -> Option<Batch> {
+    fn next_batch(&self, holder: NodeRef, has_failed: bool) -> Option<Vec<Queued>> {
         let is_alive =
             self.nodes.cluster().topology().view.get(holder).is_some_and(|info| info.phase != Phase::Dead);
         let mut queues = self.queues.locked();
         let queue = queues.get_mut(&holder)?;
-        let len_max = E::BATCH_LEN.max(BATCH_LEN_MIN);
 
-        let mut batch = Batch::default();
-        for (id, writer) in queue.awaited.drain(..queue.awaited.len().min(len_max)) {
-            batch.ids.push(id);
-            batch.writers.push(writer);
-        }
+        let mut batch = Vec::from_iter(queue.awaited.drain(..queue.awaited.len().min(BATCH_LEN)));
         // Each new entry causes an attempt, which must stay cheap while the holder is down.
-        let takes_backlog = !has_failed || batch.ids.is_empty();
+        let takes_backlog = !has_failed || batch.is_empty();
         while takes_backlog
-            && batch.ids.len() < len_max
+            && batch.len() < BATCH_LEN
             && let Some(id) = queue.backlog.pop_first()
         {
-            batch.ids.push(id);
+            batch.push(Queued { id, writer: None });
         }
 
-        if batch.ids.is_empty() || !is_alive {
+        if batch.is_empty() || !is_alive {
             queues.remove(&holder);
             return None;
         }
         Some(batch)
     }
 
-    async fn send(&self, holder: NodeRef, ids: &[Id], wait: Wait) -> Result<(), NoAnswer> {
+    /// Sends entries in as few messages as their size allows. Returns the ids that need another attempt.
+    async fn send(&self, holder: NodeRef, batch: &[Queued], wait: Wait) -> Vec<Id> {
+        let mut failed = Vec::new();
+        let mut parts = vec![batch];
+        while let Some(part) = parts.pop() {
+            match self.store_at(holder, part, wait).await {
+                Ok(()) => {
+                    for writer in part.iter().flat_map(|queued| &queued.writer) {
+                        let _ = writer.send(()); // another holder may have been faster
+                    }
+                }
+                Err(NoAnswer::TooLarge) if part.len() > 1 => {
+                    parts.extend(part.chunks(part.len().div_ceil(2)))
+                }
+                Err(NoAnswer::TooLarge) => {
+                    tracing::warn!(table = E::NAME, "an entry is too large to be copied to other nodes");
+                }
+                Err(_) => failed.extend(part.iter().map(|queued| queued.id)),
+            }
+        }
+        failed
+    }
+
+    async fn store_at(&self, holder: NodeRef, part: &[Queued], wait: Wait) -> Result<(), NoAnswer> {
         let entries = {
             let known = self.entries.locked();
-            Vec::from_iter(ids.iter().filter_map(|id| known.get(*id)).cloned())
+            Vec::from_iter(part.iter().filter_map(|queued| known.get(queued.id)).cloned())
         };
-        let sending = entries
-            .chunks(E::BATCH_LEN)
-            .map(|part| self.request(holder, Request::Store(part.to_vec()), wait));
-        join_all(sending).await.into_iter().try_for_each(|reply| reply.map(drop))
+        if !entries.is_empty() {
+            self.request(holder, Request::Store(entries), wait).await?;
+        }
+        Ok(())
     }
 
     pub(super) async fn request(

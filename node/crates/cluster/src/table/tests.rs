@@ -18,6 +18,17 @@ struct Row<const HOLDERS: usize> {
     time: u64,
     is_unused: bool,
     is_expired: bool,
+    /// Travels as so many spaces.
+    #[serde(serialize_with = "write_padding", deserialize_with = "read_padding")]
+    padding: usize,
+}
+
+fn write_padding<S: serde::Serializer>(len: &usize, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&" ".repeat(*len))
+}
+
+fn read_padding<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<usize, D::Error> {
+    String::deserialize(deserializer).map(|padding| padding.len())
 }
 
 impl<const HOLDERS: usize> Entry for Row<HOLDERS> {
@@ -26,7 +37,6 @@ impl<const HOLDERS: usize> Entry for Row<HOLDERS> {
     const SINCE: Feature = Feature::since(0, 8);
     const PLACE: Place = if HOLDERS == EVERYWHERE { Place::Everywhere } else { Place::Ring(HOLDERS) };
     const LEN_MAX: usize = LEN_MAX;
-    const BATCH_LEN: usize = 10;
 
     fn key(&self) -> u64 {
         self.key
@@ -206,6 +216,40 @@ async fn search_prefers_the_holders_to_a_stale_copy() {
     assert_eq!(stranger.find(first.key).await, Lookup::Found(vec![later]));
     stranger.refresh(first.key).await;
     assert_eq!(stranger.get(first.key), [later]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn earlier_writer_answers_no_search_with_its_stale_copy() {
+    let nodes = Nodes::<2>::start(4).await;
+    for number in 1..20 {
+        let (first, later) = (row(number), Row { time: 99, ..row(number) });
+        let holders = nodes.holders(first.key);
+        let strangers = Vec::from_iter((0..4).filter(|number| !holders.contains(number)));
+        let [writer, reader] = [0, 1].map(|index| &nodes.tables[strangers[index] as usize]);
+        assert!(writer.put(first).all().await && nodes.tables[holders[0] as usize].put(later).all().await);
+
+        // The first holder's answer is late, and the second one's is lost.
+        nodes.network.set_delayed(holders[0], true);
+        nodes.network.set_frozen(holders[1], true);
+        assert_eq!(reader.find(first.key).await, Lookup::Found(vec![later]));
+        nodes.network.set_delayed(holders[0], false);
+        nodes.network.set_frozen(holders[1], false);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_entries_hold_back_no_others() {
+    let nodes = Nodes::<2>::start(2).await;
+    let rows = Vec::from_iter((1..600).map(|number| Row { padding: 1_000, ..row(number) }));
+    let oversized = nodes.tables[0].put(Row { padding: 200_000, ..row(0) });
+    let confirmations = Vec::from_iter(rows.iter().map(|row| nodes.tables[0].put(*row)));
+    assert!(!oversized.first().await);
+    for confirmations in confirmations {
+        assert!(confirmations.all().await);
+    }
+    nodes.assert_held(&rows);
+    sleep(SETTLE).await;
+    assert!(nodes.tables[0].queues.locked().is_empty());
 }
 
 #[test]

@@ -103,8 +103,6 @@ impl Entry for Count {
     const PLACE: Place = Place::Ring(1);
     /// A count takes about 100 bytes, and lasts at most a minute.
     const LEN_MAX: usize = 1_000_000;
-    /// At up to 14 bytes each.
-    const BATCH_LEN: usize = 2_048;
 
     fn key(&self) -> u64 {
         self.key

@@ -53,7 +53,6 @@ impl Entry for CallerUse {
     const PLACE: Place = Place::Everywhere;
     /// An entry takes about 150 bytes.
     const LEN_MAX: usize = 100_000;
-    const BATCH_LEN: usize = 1;
 
     fn key(&self) -> u64 {
         self.key.0
@@ -80,6 +79,8 @@ impl Query for CallerMemoryRequest {
 }
 
 impl Message<CallerUse> for CallerMemoryRequest {
+    const ENTRIES_MAX: usize = 1;
+
     fn from_request(request: Request<CallerUse>) -> Option<Self> {
         Some(match request {
             Request::Find(key) => Self::Get(key),
