@@ -40,7 +40,6 @@ impl StandbyList {
     }
 
     /// Returns how many nodes have acknowledged the latest version.
-    #[cfg(any(test, feature = "test-util"))]
     pub(super) fn acked_count(&self) -> usize {
         self.0.iter().filter(|standby| standby.latest == ReplicationStatus::Acked).count()
     }
