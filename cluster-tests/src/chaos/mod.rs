@@ -181,7 +181,7 @@ fn supported_faults(
 ) -> (Vec<FaultKind>, Vec<String>) {
     let mut can = Vec::new();
     for kind in kinds {
-        if fault_kinds::needs_links(kind) && links.is_none() {
+        if fault_kinds::needs_links(*kind) && links.is_none() {
             left_out.push(format!("{}: it needs links between the nodes that can be cut", kind.name()));
         } else if *kind == FaultKind::Loss && links.is_some_and(|links| !links.supports_loss()) {
             left_out.push("loss: `tc` is missing, or the kernel has neither netem nor cls_bpf".to_owned());
