@@ -37,6 +37,8 @@ struct RetireImpact {
     unserved_routes: BTreeSet<String>,
     /// Whether all nodes have retired them, so that none opens another session there.
     are_retired: bool,
+    /// See [`describe_uncounted`].
+    uncounted: Option<String>,
 }
 
 impl RetireImpact {
@@ -62,6 +64,7 @@ impl RetireImpact {
                 .unwrap_or(0),
             unserved_routes: routes.difference(&served).cloned().collect(),
             are_retired: targets().all(|row| row["state"] == "retired"),
+            uncounted: describe_uncounted(response),
             routes,
         }
     }
@@ -80,6 +83,9 @@ impl RetireImpact {
             let sessions = table::count(self.web_sessions, "web session");
             text += &format!("{name} has {sessions}, which stay there. New visitors go to other servers.\n");
         }
+        if let Some(warning) = &self.uncounted {
+            text += &format!("{warning}\n");
+        }
         for route in &self.unserved_routes {
             text +=
                 &format!("The route {route} has no other server in service: its clients will get errors.\n");
@@ -96,6 +102,9 @@ async fn retire(args: &RetireArgs, admin: &AdminClient) -> anyhow::Result<()> {
     } else {
         let sessions = table::count(response["sessions"].as_u64().unwrap_or_default(), "session");
         table::print_line(&format!("{} is out of service; it has {sessions}", target_name(args)));
+        if let Some(warning) = describe_uncounted(&response) {
+            table::print_line(&warning);
+        }
     }
     if args.wait { wait_until_unused(args, admin).await } else { Ok(()) }
 }
@@ -134,6 +143,14 @@ async fn wait_until_unused(args: &RetireArgs, admin: &AdminClient) -> anyhow::Re
             _ => tokio::time::sleep(RETIRE_POLL_EVERY).await,
         }
     }
+}
+
+/// Names the nodes whose sessions a response does not count.
+fn describe_uncounted(response: &Value) -> Option<String> {
+    let silent = table::cells(&response["unreachable"]);
+    (!silent.is_empty()).then(|| {
+        format!("These nodes don't answer, and may have further sessions there: {}", silent.join(", "))
+    })
 }
 
 /// Returns whether the upstream is retired, as a whole or at the given address.
@@ -183,6 +200,13 @@ mod tests {
             row("/two", "http://v/", None, "retired"),
         ] });
         RetireImpact::new(&args, &upstreams).prompt(&args)
+    }
+
+    #[test]
+    fn prompt_names_nodes_that_were_not_counted() {
+        let args = CommandLine::parse_from(["retire", "http://u/"]).args;
+        let prompt = RetireImpact::new(&args, &json!({ "unreachable": ["b", "c"] })).prompt(&args);
+        assert!(prompt.contains("don't answer, and may have further sessions there: b, c\n"), "{prompt}");
     }
 
     #[test]
