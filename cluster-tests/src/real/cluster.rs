@@ -17,7 +17,7 @@ use super::cpu::{self, Reservation};
 use super::http::{self, HttpResponse};
 use super::process::{Process, Ready, STATE_HOME, wrapped_command};
 use super::route::Route;
-use super::{binaries, metrics, places, takeover, wait};
+use super::{binaries, metrics, places, ports, takeover, wait};
 
 /// Time allowed for a node to bind its sockets and print its ready line.
 const READY_DEADLINE: Duration = Duration::from_secs(20);
@@ -53,6 +53,7 @@ pub struct Plan {
     ready_deadline: Option<Duration>,
     /// Whether the harness leaves `takeover_after` to the test's config and the product's default.
     omits_takeover_after: bool,
+    reserves_peer_ports: bool,
 }
 
 impl Plan {
@@ -119,6 +120,13 @@ impl Plan {
     /// Keeps the product's default `takeover_after`, for tests of frozen or cut-off nodes and of a lost quorum.
     pub fn default_takeover_after(mut self) -> Plan {
         self.omits_takeover_after = true;
+        self
+    }
+
+    /// Gives the nodes [reserved](ports) peer ports, for a test that binds such an address after its node's exit. Any
+    /// connection on the machine could take an ephemeral port by then.
+    pub fn reserved_peer_ports(mut self) -> Plan {
+        self.reserves_peer_ports = true;
         self
     }
 
@@ -430,7 +438,9 @@ impl Cluster {
         }
         // A repeated flag is an error, so default to port 0 only if the test gives no address.
         for flag in ["--listen", "--peer", "--admin"].iter().filter(|flag| !flags.contains(flag)) {
-            command.args([flag, "127.0.0.1:0"]);
+            let port =
+                if *flag == "--peer" && self.plan.reserves_peer_ports { ports::free_port()? } else { 0 };
+            command.args([flag.to_string(), format!("127.0.0.1:{port}")]);
         }
         if let Some(seed) = seed {
             command.args(["--seed", &seed.to_string()]);

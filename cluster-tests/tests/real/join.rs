@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_tests::real::{
-    Balancer, Cluster, Cost, DriverConfig, Plan, Route, Session, Tool, Upstream, upstream, wait_for,
+    Balancer, Cluster, Cost, DriverConfig, Plan, Route, Session, Tool, Upstream, ports, upstream, wait_for,
 };
 
 use super::prepare::{HttpSetup, counting_cluster, open_owned_by};
@@ -103,19 +103,9 @@ async fn session_counts(cluster: &Cluster) -> BTreeMap<String, u64> {
     all
 }
 
-/// Returns a free port below the ephemeral range (32,768 and up), so that it stays free until a node binds it.
-fn non_ephemeral_port() -> u16 {
-    let is_free = |port: &u16| {
-        let at = ("127.0.0.1", *port);
-        std::net::UdpSocket::bind(at).is_ok() && std::net::TcpListener::bind(at).is_ok()
-    };
-    let first = 20_000 + u16::try_from(std::process::id() % 10_000).unwrap();
-    (first..32_768).find(is_free).unwrap()
-}
-
 #[tokio::test]
 async fn separate_nodes_merge_through_seed_hostname() {
-    let port = non_ephemeral_port();
+    let port = ports::free_port().unwrap();
     let seed = format!("localhost:{port}");
     let upstreams = Upstream::replicas(1, Upstream::fixture).await.unwrap();
     let plan = Plan::nodes(1).upstreams(&upstream::urls(&upstreams)).flags(&["--seed", &seed]);

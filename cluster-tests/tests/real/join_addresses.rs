@@ -12,7 +12,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Starts three nodes, and waits until the disk of each has the others' addresses.
 async fn cluster_with_disks() -> Cluster {
     let route = Server::File.route(Scope::Session, &[]).await.unwrap();
-    let cluster = Plan::nodes(3).routes(&[route]).default_takeover_after().start().await.unwrap();
+    let cluster =
+        Plan::nodes(3).routes(&[route]).default_takeover_after().reserved_peer_ports().start().await.unwrap();
     let client = Client::new(Server::File, None).open(cluster.listen("a")).await.unwrap();
     client.write(cluster.listen("a"), 1).await.unwrap();
     for name in cluster.names() {
@@ -108,7 +109,7 @@ async fn wait_for_contact(address: SocketAddr) {
 async fn drained_nodes_address_is_left_alone() {
     // Behind a proxy, a refused connection does not prove the exit.
     let config = "peers_behind_proxy = true\nupstream = \"http://127.0.0.1:9/mcp\"\n";
-    let mut cluster = Plan::nodes(3).config(config).start().await.unwrap();
+    let mut cluster = Plan::nodes(3).config(config).reserved_peer_ports().start().await.unwrap();
     let address = cluster.node("c").peer;
     cluster.terminate("c", TIMEOUT).await.unwrap();
 

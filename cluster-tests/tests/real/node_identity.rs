@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_tests::real::{Session, places, wait_for};
+use cluster_tests::real::{Plan, Session, Upstream, places, wait_for};
 use tokio::process::Command;
 
 use super::prepare::{HttpSetup, cluster_for_silence, counting_cluster};
@@ -73,7 +73,9 @@ async fn hour_behind() -> anyhow::Result<Vec<String>> {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 async fn seed_node_rejoins_after_clock_is_set_back() {
     let behind = hour_behind().await.unwrap();
-    let HttpSetup { mut cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
+    let server = Upstream::fixture().await.unwrap();
+    let plan = Plan::nodes(3).upstreams(std::slice::from_ref(&server.url));
+    let mut cluster = plan.reserved_peer_ports().start().await.unwrap();
     let at = cluster.node("a").peer.to_string();
     cluster.kill("a").await.unwrap();
 
