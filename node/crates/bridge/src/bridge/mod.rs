@@ -255,7 +255,7 @@ impl Bridges {
             mcp::json_with_status(StatusCode::OK, message)
         };
         if let Some(version) = version {
-            started.session.set_version(version);
+            started.session.set_version(version, mcp::offers_priming_events(&initialize));
             let id = HeaderValue::from_str(&started.commit()).expect("hexadecimal digits");
             response.headers_mut().insert(SESSION_ID, id);
         }

@@ -119,8 +119,9 @@ impl BridgedSession {
         self.version.get().map(|version| &**version)
     }
 
-    pub(super) fn set_version(&self, version: String) {
-        self.state.locked().streams.set_version(&version);
+    /// `accepts_priming` is whether the client has offered a revision with priming events.
+    pub(super) fn set_version(&self, version: String, accepts_priming: bool) {
+        self.state.locked().streams.set_version(&version, accepts_priming);
         self.version.get_or_init(|| version.into());
     }
 

@@ -102,9 +102,9 @@ impl Streams {
         Self { session, streams: BTreeMap::from([(STANDALONE, standalone)]), ..Self::default() }
     }
 
-    /// Sets the negotiated MCP revision.
-    pub(super) fn set_version(&mut self, version: &str) {
-        self.sends_priming = version >= PRIMING_FROM;
+    /// Sets the negotiated MCP revision. A client that accepts priming events gets them from an older server too.
+    pub(super) fn set_version(&mut self, version: &str, accepts_priming: bool) {
+        self.sends_priming = accepts_priming || version >= PRIMING_FROM;
     }
 
     pub(super) fn take_effects(&mut self) -> StreamEffects {

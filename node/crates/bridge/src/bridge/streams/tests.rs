@@ -23,7 +23,7 @@ impl Harness {
     fn new() -> Self {
         let now = Instant::now();
         let mut streams = Streams::new(0xab, now);
-        streams.set_version("2025-11-25");
+        streams.set_version("2025-11-25", true);
         Self { streams, now }
     }
 
@@ -553,10 +553,15 @@ fn server_exit_breaks_only_streams_of_pending_calls() {
 }
 
 #[test]
-fn older_revisions_get_no_priming_events() {
-    for (version, primes) in [("2024-11-05", false), ("2025-06-18", false), ("2025-11-25", true)] {
+fn older_clients_get_no_priming_events() {
+    for (version, is_newer_client, primes) in [
+        ("2024-11-05", false, false),
+        ("2025-06-18", false, false),
+        ("2025-06-18", true, true),
+        ("2025-11-25", false, true),
+    ] {
         let mut harness = Harness::new();
-        harness.streams.set_version(version);
+        harness.streams.set_version(version, is_newer_client);
         let stream = harness.call("1", None, ResponseFormat::Events).stream;
         assert_eq!(harness.streams.priming_event(stream).is_some(), primes, "{version}");
     }
