@@ -63,6 +63,11 @@ impl Gate {
         assert!(have_arrived, "{} of {count} calls reached the server", *self.arrivals.borrow());
     }
 
+    /// Returns how many calls have reached the server.
+    pub fn arrivals(&self) -> usize {
+        *self.arrivals.borrow()
+    }
+
     /// Releases the waiting calls and all later ones.
     pub fn open(&self) {
         self.is_open.send_replace(true);

@@ -18,6 +18,7 @@ pub const POST_HEADERS: [(&str, &str); 2] =
 /// An MCP session that can be used through any node of the cluster.
 #[derive(Debug, Clone)]
 pub struct Session {
+    /// Empty for a server without sessions.
     pub id: String,
     pub protocol: String,
     pub client: Client,
@@ -131,7 +132,7 @@ impl Session {
     fn headers(&self) -> Vec<(&str, &str)> {
         let session =
             [("mcp-session-id", self.id.as_str()), ("mcp-protocol-version", self.protocol.as_str())];
-        POST_HEADERS.into_iter().chain(session).collect()
+        POST_HEADERS.into_iter().chain(session).filter(|(_, value)| !value.is_empty()).collect()
     }
 }
 

@@ -8,8 +8,8 @@ use tokio::sync::OnceCell;
 
 use super::prepare::{HttpSetup, counting_children, counting_cluster};
 
-/// Checks that no stdio bridge can pass: a stdio server cannot close a response stream early to make the client
-/// reconnect.
+/// The suite awards this check only if the response stream ends before the result. A stdio server can't end one, and a
+/// merged route resumes its member's stream by itself.
 const ONLY_OVER_HTTP: [&str; 1] = ["server-sse-polling/server-sse-disconnect-resume"];
 
 #[tokio::test]

@@ -54,6 +54,7 @@ mod join;
 mod join_addresses;
 mod join_names;
 mod join_refused;
+mod kept_calls;
 mod kubernetes;
 mod large_bodies;
 mod limits;

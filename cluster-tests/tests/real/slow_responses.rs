@@ -17,6 +17,7 @@ use tokio::process::Command;
 use super::logins::User;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const SDKS: [&str; 4] = ["python", "python-v2", "typescript-v1", "typescript-v2"];
 const EDITION: &str = "edition = '2027.2'\n";
 
 #[tokio::test]
@@ -96,18 +97,19 @@ async fn respond(server: Arc<Mutex<LateServer>>, request: Request<Incoming>) -> 
     response.body(body.to_string().into()).unwrap()
 }
 
-fn sdk_command(name: &str) -> Command {
+/// Runs a script of `clients/remote` with one of the [`SDKS`].
+pub(crate) fn sdk_command(name: &str, script: &str) -> Command {
     let sources = places::client_sources().join("remote");
     let Some(version) = name.strip_prefix("typescript-v") else {
         let mut python = Command::new(prepared::python(name).unwrap());
-        python.arg(sources.join("twice.py"));
+        python.arg(sources.join(format!("{script}.py")));
         return python;
     };
     let mut node = Command::new("node");
     node.args([
         "--input-type=module",
         "--eval",
-        &std::fs::read_to_string(sources.join("twice.mjs")).unwrap(),
+        &std::fs::read_to_string(sources.join(format!("{script}.mjs"))).unwrap(),
     ]);
     node.current_dir(prepared::npm("typescript").unwrap().dir).env("SDK", version);
     node
@@ -116,7 +118,6 @@ fn sdk_command(name: &str) -> Command {
 #[tokio::test]
 #[ignore = "needs Node.js and Python"]
 async fn all_sdks_act_on_a_late_refusal() {
-    const SDKS: [&str; 4] = ["python", "python-v2", "typescript-v1", "typescript-v2"];
     let _cpu = Cost::Core.reserve().await;
     let state = Arc::<Mutex<LateServer>>::default();
     let address = server::start(move |request| respond(state.clone(), request)).await;
@@ -128,7 +129,8 @@ async fn all_sdks_act_on_a_late_refusal() {
     let cluster = Plan::nodes(2).config(format!("{EDITION}{routes}")).start().await.unwrap();
     let balancer = Balancer::for_browsers(cluster.listen_addrs()).unwrap();
 
-    let users = SDKS.map(|sdk| User::start(sdk_command(sdk), &paths(sdk).map(|path| balancer.url(&path))));
+    let users =
+        SDKS.map(|sdk| User::start(sdk_command(sdk, "twice"), &paths(sdk).map(|path| balancer.url(&path))));
     for (sdk, mut user) in SDKS.into_iter().zip(users) {
         let seen = user.read_line().await;
         // The second call succeeds only with a new token.

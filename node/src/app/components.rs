@@ -24,6 +24,7 @@ use ringway_gateway::events::{Events, OutgoingEvent, upstream_watch};
 use ringway_gateway::failures::Failures;
 use ringway_gateway::front::call_limits::CallLimits;
 use ringway_gateway::front::drain_signal::DrainSignal;
+use ringway_gateway::kept_calls::KeptCalls;
 use ringway_gateway::router::Router;
 use ringway_gateway::sessions::Sessions;
 use ringway_gateway::timers::SWEEP_EVERY;
@@ -249,14 +250,15 @@ impl Components {
         tasks.spawn_essential("the check of grants stopped", grants);
         tasks.spawn_essential("the stand-in task stopped", sessions.stand_in.clone().run());
         tasks.spawn(warn_of_orphans(backends.clone(), states.clone()));
-        tasks.spawn(sweep_sessions(sessions.clone()));
+        tasks.spawn(sweep(sessions.clone(), self.router.kept_calls().clone()));
         tasks.spawn(upstream_watch::watch(backends.clone(), events.clone(), metrics.clone()));
     }
 }
 
-async fn sweep_sessions(sessions: Arc<Sessions>) -> anyhow::Result<()> {
+async fn sweep(sessions: Arc<Sessions>, kept_calls: Arc<KeptCalls>) -> anyhow::Result<()> {
     loop {
         sessions.sweeper.sweep().await;
+        kept_calls.sweep();
         periodic::sleep(SWEEP_EVERY).await;
     }
 }

@@ -126,7 +126,6 @@ impl PeerService {
             departures: self.departures.clone(),
             background_tasks: self.requests.clone(),
             draining: self.streams.clone(),
-            calls: Arc::default(),
         };
         let accepting = handler.accept(components.endpoint.clone(), self.gossip_tx.clone());
         tasks.spawn_essential("the peer endpoint is closed", accepting);

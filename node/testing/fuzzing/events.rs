@@ -56,8 +56,11 @@ pub fn events(input: &[u8]) {
         assert_eq!(EventId::parse(id.to_string().as_bytes()), Some(id));
     }
 
-    assert_call_ids_preserve_messages(&chunks, &whole);
-    if let Some(Resumption::Pending { calls, .. }) = Resumption::parse(text) {
+    for receipt in [None, Some("receipt")] {
+        assert_call_ids_preserve_messages(&chunks, &whole, receipt);
+    }
+    if let Some(Resumption::Pending { calls, .. } | Resumption::Kept { calls, .. }) = Resumption::parse(text)
+    {
         assert!(!calls.ids()[0].get().contains(['\n', '\r']), "an id can't end the event of its error");
     }
 
@@ -75,10 +78,18 @@ pub fn events(input: &[u8]) {
     }
 }
 
-fn assert_call_ids_preserve_messages(chunks: &[&[u8]], plain: &[reference::ReferenceEvent]) {
+fn assert_call_ids_preserve_messages(
+    chunks: &[&[u8]],
+    plain: &[reference::ReferenceEvent],
+    receipt: Option<&str>,
+) {
     let calls = Calls::One(serde_json::value::to_raw_value(&7).expect("a number"));
     let mut tracker = EventTracker::new(StreamRole::Response, calls.clone());
-    tracker.set_call_ids(CallIds::new(&calls, IdMarking { primes: false, wraps: true }));
+    let mut ids = CallIds::new(&calls, IdMarking { primes: false, wraps: true }).expect("a short id");
+    if let Some(receipt) = receipt {
+        ids.set_receipt(receipt);
+    }
+    tracker.set_call_ids(Some(ids));
     let relayed: Vec<u8> =
         chunks.iter().filter_map(|chunk| tracker.push(Bytes::copy_from_slice(chunk))).flatten().collect();
     let messages = |events: &[reference::ReferenceEvent]| -> Vec<_> {

@@ -10,6 +10,7 @@ use ringway_cluster::queries::{NoAnswer, Nodes, Query, Wait};
 use ringway_cluster::{Cluster, Links};
 use ringway_gateway::callers::account_changes::AccountChanged;
 use ringway_gateway::front::response::late_refusals::LateRefusal;
+use ringway_gateway::kept_calls::fetch::ReadCall;
 use ringway_gateway::member_lists::copies::StoreKnownLists;
 use ringway_gateway::member_lists::late::DeliverLateList;
 use ringway_gateway::web::bindings::BindingQuery;
@@ -92,6 +93,7 @@ async fn every_query_follows_the_rule_for_silence() {
         .check(from::<ProbeReplica>(json!({"route": route, "replica": 1, "server": 1})), Err(NoAnswer::Older))
         .await;
     peers.check(SampleVisitors, Err(NoAnswer::Older)).await;
+    peers.check(from::<ReadCall>(json!({"uid": 1, "offset": 0, "part": "Head"})), Err(NoAnswer::Older)).await;
 
     peers.check(GetServerLoad, ANSWERED).await;
     peers.check(from::<CheckCommand>(json!(route)), ANSWERED).await;

@@ -1,5 +1,6 @@
 //! Layer 0: names and ids, and the keys that seal them.
 
+mod call_receipt;
 mod cluster_name;
 mod fingerprint;
 mod node;
@@ -10,6 +11,7 @@ mod upstream_place;
 mod wrapped;
 mod zone;
 
+pub use call_receipt::{CallReceipt, ReceiptScope};
 pub use cluster_name::{BadClusterName, ClusterName};
 pub use fingerprint::Fingerprint;
 pub use node::{BadNodeName, Incarnation, NodeName, NodeRef, Tag};

@@ -24,6 +24,11 @@ pub struct NodeInfo {
     pub takeover_after: Option<Duration>,
 }
 
+/// Returns the leading numbers of a release, in the order in which releases compare.
+pub fn version_numbers(version: &str) -> impl Iterator<Item = u32> {
+    version.split(|c: char| !c.is_ascii_digit()).map_while(|number| number.parse().ok())
+}
+
 impl NodeInfo {
     /// Describes a node that serves clients, peers and operators at one address, as in tests and simulations.
     pub fn at(name: NodeName, node: NodeRef, phase: Phase, address: SocketAddr) -> Self {

@@ -47,7 +47,7 @@ mod verdicts;
 mod version;
 
 pub use crate::encoding::{ExtensionFields, Field};
-pub use announcement::NodeInfo;
+pub use announcement::{NodeInfo, version_numbers};
 pub use call_limit::{AcquireCall, AcquireCallResponse, CallCount, CallCountsStored, StoreCallCounts};
 pub use codec::{CodecError, FRAME_HEAD_LEN, FrameHead, WireMessage};
 pub use control::{Ballot, LeaseMessage, LeaseMessageBody, Ms, Verdict, VetoReason, WitnessSet};

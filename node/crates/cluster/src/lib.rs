@@ -17,8 +17,8 @@ mod routing;
 mod seats;
 mod services;
 pub mod table;
-#[cfg(test)]
-mod test_network;
+#[cfg(any(test, feature = "test-util"))]
+pub mod test_network;
 pub mod timers;
 mod topology;
 pub mod verdicts;
@@ -525,6 +525,16 @@ impl Cluster {
     /// Whether the node's process is known to have ended.
     pub fn is_gone(&self, node: NodeRef) -> bool {
         self.lease.locked().is_gone(node)
+    }
+
+    /// Returns whether the process of this name is proven dead. A verdict is no proof: the process may be cut off.
+    pub fn has_exited(&self, tag: Tag) -> bool {
+        self.lease.locked().has_exited(tag)
+    }
+
+    /// Returns how long the node has been silent, if this node has ever expected to hear from it.
+    pub fn silent_for(&self, tag: Tag) -> Option<Duration> {
+        self.lease.locked().silent_for(tag, clock::now()).map(Duration::from_millis)
     }
 
     /// Returns the later incarnation that has replaced `node`, if any.

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 #[derive(Debug, Default)]
-pub(crate) struct Network(Mutex<BTreeMap<NodeRef, Member>>);
+pub struct Network(Mutex<BTreeMap<NodeRef, Member>>);
 
 #[derive(Debug)]
 struct Member {
@@ -22,13 +22,13 @@ struct Member {
     queries: usize,
 }
 
-pub(crate) fn node(number: u32) -> NodeRef {
+pub fn node(number: u32) -> NodeRef {
     NodeRef { tag: Tag(number), inc: Incarnation(1) }
 }
 
 impl Network {
     /// Starts a node with the services that `offer` adds, and shows it to all nodes.
-    pub(crate) fn join<T>(self: &Arc<Self>, number: u32, offer: impl FnOnce(Nodes, &mut Services) -> T) -> T {
+    pub fn join<T>(self: &Arc<Self>, number: u32, offer: impl FnOnce(Nodes, &mut Services) -> T) -> T {
         let name = format!("n{number}").parse().expect("a plain name");
         let mut info = NodeInfo::at(name, node(number), Phase::Active, ([127, 0, 0, 1], 0).into());
         info.version = "0.8.0".to_owned();
@@ -46,7 +46,7 @@ impl Network {
         offered
     }
 
-    pub(crate) fn set_phase(&self, number: u32, phase: Phase) {
+    pub fn set_phase(&self, number: u32, phase: Phase) {
         self.with(number, |member| {
             member.info.phase = phase;
             member.cluster.set_phase(phase);
@@ -54,23 +54,23 @@ impl Network {
         self.update_views();
     }
 
-    pub(crate) fn set_version(&self, number: u32, version: &str) {
+    pub fn set_version(&self, number: u32, version: &str) {
         self.with(number, |member| member.info.version = version.to_owned());
         self.update_views();
     }
 
     /// A frozen node never answers a query that it gets meanwhile.
-    pub(crate) fn set_frozen(&self, number: u32, is_frozen: bool) {
+    pub fn set_frozen(&self, number: u32, is_frozen: bool) {
         self.with(number, |member| member.is_frozen = is_frozen);
     }
 
     /// A delayed node answers after all others.
-    pub(crate) fn set_delayed(&self, number: u32, is_delayed: bool) {
+    pub fn set_delayed(&self, number: u32, is_delayed: bool) {
         self.with(number, |member| member.is_delayed = is_delayed);
     }
 
     /// Lets all nodes' gossip report these nodes as silent.
-    pub(crate) fn report_silent(&self, numbers: &[u32]) {
+    pub fn report_silent(&self, numbers: &[u32]) {
         let absences =
             Absences { silent: numbers.iter().copied().map(node).collect(), ..Absences::default() };
         for member in self.0.locked().values() {
@@ -78,11 +78,11 @@ impl Network {
         }
     }
 
-    pub(crate) fn queries_to(&self, number: u32) -> usize {
+    pub fn queries_to(&self, number: u32) -> usize {
         self.with(number, |member| member.queries)
     }
 
-    pub(crate) fn services(&self, number: u32) -> Arc<Services> {
+    pub fn services(&self, number: u32) -> Arc<Services> {
         self.with(number, |member| member.services.clone())
     }
 

@@ -1,7 +1,7 @@
 //! Derives the nodes' features from their versions, and warns of data that only a later version of Ringway understands.
 
 use crate::Topology;
-use proto::wire::{NodeInfo, Phase};
+use proto::wire::{NodeInfo, Phase, version_numbers};
 use ringway_decisions::view::View;
 use ringway_os::clock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,7 +34,7 @@ impl Feature {
 
     /// Returns whether every living node has the feature.
     pub fn is_on_all(self, view: &View) -> bool {
-        view.nodes().iter().all(|info| info.phase == Phase::Dead || self.is_on(info))
+        view.oldest_node().is_none_or(|oldest| self.is_on(oldest))
     }
 }
 
@@ -60,10 +60,6 @@ fn newest_version(topology: &Topology) -> Option<&str> {
     let living = topology.view.nodes().iter().filter(|info| info.phase != Phase::Dead);
     let latest = living.max_by(|a, b| version_numbers(&a.version).cmp(version_numbers(&b.version)))?;
     version_numbers(&latest.version).gt(version_numbers(OWN_VERSION)).then_some(&latest.version)
-}
-
-fn version_numbers(version: &str) -> impl Iterator<Item = u32> {
-    version.split(|c: char| !c.is_ascii_digit()).map_while(|number| number.parse().ok())
 }
 
 #[cfg(test)]

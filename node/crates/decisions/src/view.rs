@@ -1,7 +1,7 @@
 //! The nodes of a cluster as one immutable, sorted, fingerprinted value. A membership change creates a new view.
 
 use proto::id::{Fingerprint, NodeRef, Tag};
-use proto::wire::{NodeInfo, Phase, WireVersion};
+use proto::wire::{NodeInfo, Phase, WireVersion, version_numbers};
 use std::time::Duration;
 
 /// All nodes, sorted by name, one per name.
@@ -12,6 +12,8 @@ pub struct View {
     by_tag: Vec<(Tag, u32)>,
     fingerprint: Fingerprint,
     wire: WireVersion,
+    /// The index of a live node with the earliest release.
+    oldest: Option<usize>,
     takeover_after_max: Duration,
 }
 
@@ -27,7 +29,16 @@ impl View {
         let takeover_after_max =
             living.clone().filter_map(|info| info.takeover_after).max().unwrap_or_default();
         let wire = living.map(|info| info.wire).min().unwrap_or(WireVersion::FIRST);
-        Self { nodes, by_tag, fingerprint, wire, takeover_after_max }
+        let release = |index: &usize| version_numbers(&nodes[*index].version);
+        let oldest = (0..nodes.len())
+            .filter(|index| nodes[*index].phase != Phase::Dead)
+            .min_by(|one, other| release(one).cmp(release(other)));
+        Self { nodes, by_tag, fingerprint, wire, oldest, takeover_after_max }
+    }
+
+    /// Returns a live node with the earliest release.
+    pub fn oldest_node(&self) -> Option<&NodeInfo> {
+        self.oldest.map(|index| &self.nodes[index])
     }
 
     /// Returns the highest wire version that all live nodes support. Data that may reach any of them, such as a

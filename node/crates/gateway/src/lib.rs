@@ -13,6 +13,7 @@ pub mod cluster_queries;
 pub mod events;
 pub mod failures;
 pub mod front;
+pub mod kept_calls;
 pub mod member_lists;
 pub mod peer_requests;
 pub mod routed_request;

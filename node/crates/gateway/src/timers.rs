@@ -163,10 +163,21 @@ pub(crate) const ROUTING_PAUSE_MAX: Duration = Duration::from_millis(250);
 pub(crate) const CANCEL_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a call that has timed out waits for the error of its stdio server's host, which answers at once if it can.
 pub(crate) const HOST_ANSWER_WAIT: Duration = Duration::from_secs(2);
-/// How long an undelivered response is retained. The entry node retries within 10 s.
-pub(crate) const RESPONSE_RETENTION: Duration = Duration::from_secs(60);
 /// Timeout for another node to count a rate-limited call. After that this node counts it.
 pub(crate) const CALL_COUNT_TIMEOUT: Duration = Duration::from_millis(200);
+
+// Kept calls.
+
+/// How long a call runs without a reader before it counts as abandoned, and how long its response is kept. Clients
+/// resume within seconds, and an entry node within [`CUT_TIME_MAX`].
+pub(crate) const CALL_RETENTION: Duration = Duration::from_secs(60);
+/// How long the silent node of a running call is awaited: a cut of 15 s, and the time for that node to rejoin.
+pub(crate) const CUT_TIME_MAX: Duration = Duration::from_secs(20);
+/// How long a node holds a query for the next part of a response. Below the shortest timeout of such a query.
+pub(crate) const CALL_POLL_TIME: Duration = Duration::from_secs(5);
+/// How long a drain waits for a client whose stream was cut short. Clients resume after 1 s. Shorter than the time for
+/// which a drain holds new calls, so that a session whose client drops every stream can still move.
+pub(crate) const RESUME_TIME: Duration = Duration::from_millis(2_500);
 
 // Opening sessions.
 

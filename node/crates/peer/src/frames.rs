@@ -166,13 +166,6 @@ impl FrameWriter {
         let _ = self.send.finish(); // fails only if the stream has failed already
     }
 
-    /// Finishes the stream, and returns whether the peer has acknowledged all data. `stopped` is the result of
-    /// [`Self::stopped`].
-    pub async fn finish_and_wait(mut self, stopped: impl Future<Output = StreamStopReason>) -> bool {
-        self.finished = true;
-        self.send.finish().is_ok() && stopped.await == StreamStopReason::Acknowledged
-    }
-
     /// Resolves when the other end stops reading or is gone.
     pub fn stopped(&self) -> impl Future<Output = StreamStopReason> + use<> {
         let stopped = self.send.stopped();

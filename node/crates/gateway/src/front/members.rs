@@ -192,7 +192,7 @@ impl Front {
             .then(|| self.latest_auth.watch(&request.merged, &request.client_headers));
         let merged = request.session.map(|_| request.merged.clone());
         let (mut response, outcome) = match self.read_member_request(request, &mut record).await {
-            Ok(parsed) => self.respond(parsed, credential, &mut record).await,
+            Ok(parsed) => self.respond(parsed, credential, None, &mut record).await,
             Err(refused) => {
                 let outcome = self.record_rejection(&refused);
                 let mut response = errors::rejection(refused);

@@ -184,7 +184,8 @@ impl Front {
                             } else {
                                 credential = self.stream_credential(&parsed);
                             }
-                            let responding = pin!(self.respond(parsed, credential, &mut record));
+                            let offer = Some(guard.stream_offer());
+                            let responding = pin!(self.respond(parsed, credential, offer, &mut record));
                             slow::offer_stream_if_slow(responding, stream_start, &self, &guard).await
                         }
                     }

@@ -12,6 +12,7 @@ use crate::callers::stream_credential::LatestAuth;
 use crate::failures::Failures;
 use crate::front::drain_signal::DrainSignal;
 use crate::front::request::host::AllowedHosts;
+use crate::front::response::kept::CallKeeper;
 use crate::front::response::late_refusals::LateRefusals;
 use crate::router::Router;
 use arc_swap::ArcSwap;
@@ -49,8 +50,10 @@ pub struct Front {
     pub(super) traces: Traces,
     pub(super) requests: Arc<RequestCounters>,
     pub(super) drain_signal: Arc<DrainSignal>,
-    /// Tasks that outlive their request and that a drain waits for: upgraded connections and HTTP+SSE messages.
+    /// Tasks that outlive their request and that a drain waits for: upgraded connections, HTTP+SSE messages and kept
+    /// calls.
     pub(super) background_tasks: TaskTracker,
+    pub(super) keeper: Arc<CallKeeper>,
     /// Tracks the replies to HTTP+SSE clients' messages.
     pub(super) replies: Arc<ReplyTracker>,
     pub(super) call_limits: Arc<CallLimits>,
@@ -89,6 +92,11 @@ impl Front {
             call_sinks: Arc::new(CallSinks {
                 metrics: parts.metrics.clone(),
                 failures: parts.failures.clone(),
+            }),
+            keeper: Arc::new(CallKeeper {
+                calls: parts.router.kept_calls().clone(),
+                cluster: parts.cluster.clone(),
+                tasks: parts.background_tasks.clone(),
             }),
             latest_routes: watch::Sender::new(parts.routes.clone()),
             hosts: AllowedHosts::new(listen, config.allowed_hosts.clone()),

@@ -1,197 +1,213 @@
-//! Deduplicates forwarded calls by the id that all their copies share, so that none runs twice and a lost response can
-//! be requested again.
+//! Serves a forwarded MCP call as a [kept call](crate::kept_calls). The call is cancelled if the entry node drops it. If
+//! the connection breaks instead, the call continues, since the entry node or the client will ask for the response.
 
-use crate::timers::RESPONSE_RETENTION;
+use super::forwarded::log_stopped;
+use super::{PeerRequests, write_failure};
+use crate::kept_calls::{CallStart, Head, LogReader, Recorder};
+use crate::routed_request::{RoutedRequest, hop_encoding};
+use crate::router::RouteError;
+use crate::timers::STREAM_DELAY;
 use bytes::Bytes;
-use foldhash::HashMap;
-use ringway_runtime::MutexExt;
-use std::collections::VecDeque;
-use std::collections::hash_map::Entry;
-use std::sync::{Arc, Mutex};
-use std::time::Instant;
-use tokio::sync::watch;
+use proto::wire::{CodecError, Reason, Refusal, StreamCode};
+use ringway_decisions::routing::Hop;
+use ringway_http::body::BodyStream;
+use ringway_http::headers::name;
+use ringway_http::join::split_small_body;
+use ringway_http::response::{Response, ResponseHead};
+use ringway_mcp as mcp;
+use ringway_os::clock;
+use ringway_peer::{FrameWriter, StreamStopReason};
+use ringway_runtime::out_of_line;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 
-/// Limit on retained responses: at 64 KiB each they take at most 64 MiB. Older entries only record that the call ran.
-const RETAINED_MAX: usize = 1_024;
-const ENTRIES_MAX: usize = 65_536;
-/// Larger responses are not retained.
-pub(super) const RETAINED_LEN_MAX: usize = 64 * 1024;
+/// From this duration on, in milliseconds, a call's client may have an event id. Leaves time for both transfers.
+const SLOW_CALL_MS: u64 = STREAM_DELAY.as_millis() as u64 / 2;
 
-/// The outcome of a call whose response was not delivered.
-#[derive(Debug)]
-pub(super) enum UndeliveredCall {
-    /// The response's first frame, and its body, if any.
-    Response { frame: Bytes, body: Vec<Bytes> },
-    /// The call ran, but its response was not retained.
-    Lost,
-}
-
-type SharedOutcome = Option<Arc<UndeliveredCall>>;
-
-/// The forwarded calls in flight, and undelivered responses.
-#[derive(Debug, Default)]
-pub struct CallDedup {
-    entries: Mutex<DedupEntries>,
-}
-
-#[derive(Debug, Default)]
-struct DedupEntries {
-    by_uid: HashMap<u64, OutcomeSlot>,
-    retained: VecDeque<RetainedCall>,
-    /// Number of oldest entries whose response has been dropped.
-    stripped: usize,
-}
-
-#[derive(Debug)]
-struct RetainedCall {
-    since: Instant,
-    uid: u64,
-}
-
-/// Shares a call's outcome with its duplicates. Few calls have any, so the channel is created on demand.
-#[derive(Debug, Default)]
-struct OutcomeSlot(Option<watch::Sender<SharedOutcome>>);
-
-impl OutcomeSlot {
-    fn sender(&mut self) -> &watch::Sender<SharedOutcome> {
-        self.0.get_or_insert_default()
+impl PeerRequests {
+    /// `copies` is the number of copies that the entry node has sent before this one.
+    pub(super) async fn serve_call(
+        &self,
+        request: &mut RoutedRequest,
+        hop: Hop,
+        copies: u8,
+        writer: FrameWriter,
+    ) {
+        let calls = self.router.kept_calls();
+        let start = if request.is_unsafe_to_repeat() {
+            calls.begin_once(request.uid, copies)
+        } else {
+            CallStart::New(calls.begin(request.uid))
+        };
+        match start {
+            CallStart::New(call) => self.run_call(request, hop, call, writer).await,
+            CallStart::Duplicate(reader) => out_of_line(|| self.replay(reader, writer)).await,
+            CallStart::Late => writer.reset(StreamCode::Malformed),
+        }
     }
-}
 
-pub(super) enum CallStart {
-    /// The first copy to arrive, which must run.
-    New(CallGuard),
-    /// Another copy has run or is running.
-    Duplicate(watch::Receiver<SharedOutcome>),
-    /// The original arrived after a retry, and must not run.
-    Late,
-}
-
-impl CallDedup {
-    /// Registers a copy of a call. `copies` is the number of copies sent before it.
-    pub(super) fn begin(self: &Arc<Self>, uid: u64, copies: u8) -> CallStart {
-        let mut entries = self.entries.locked();
-        entries.expire_old();
-        match entries.by_uid.entry(uid) {
-            Entry::Occupied(_) if copies == 0 => CallStart::Late,
-            Entry::Occupied(slot) => CallStart::Duplicate(slot.into_mut().sender().subscribe()),
-            Entry::Vacant(slot) => {
-                slot.insert(OutcomeSlot::default());
-                CallStart::New(CallGuard { calls: self.clone(), uid, is_retry: copies > 0, outcome: None })
+    async fn run_call(&self, request: &mut RoutedRequest, hop: Hop, mut call: Recorder, writer: FrameWriter) {
+        let began = clock::coarse_now();
+        let has_resumption = !mcp::is_modern(&request.headers);
+        let mut stopped = pin!(writer.stopped());
+        let mut running = pin!(self.run(request, hop));
+        let outcome = tokio::select! {
+            // Checked first: a request cancelled before it was read must not start.
+            biased;
+            reason = &mut stopped => {
+                return out_of_line(|| self.run_detached(running, reason, call, has_resumption)).await;
             }
+            outcome = &mut running => outcome,
+        };
+        let response = match outcome {
+            Ok(response) => response,
+            Err(failure) => {
+                // Comes first, since the entry node may retry at once.
+                record_failure(call, &failure);
+                return out_of_line(|| write_failure(writer, &failure)).await;
+            }
+        };
+        let Ok((frame, mut body)) = self.record_head(response, &mut call, has_resumption, &writer) else {
+            call.refuse(Refusal::maybe_run(Reason::AnswerLost));
+            return writer.reset(StreamCode::Malformed);
+        };
+
+        let reason = tokio::select! {
+            biased;
+            reason = &mut stopped => reason,
+            sent = send(frame, &mut body, &mut call, writer) => match sent {
+                Sent::UntilBodyFailed => return call.refuse(Refusal::maybe_run(Reason::UpstreamBroke)),
+                Sent::UntilEnd => stopped.await,
+            },
+        };
+
+        if reason == StreamStopReason::Acknowledged {
+            // The entry node may end before its client has the response.
+            if clock::coarse_now().saturating_sub(began) >= SLOW_CALL_MS {
+                call.keep_sent();
+            }
+        } else if outlives_hop(reason, &mut call) {
+            out_of_line(|| call.record_rest(body, None)).await;
+        }
+    }
+
+    /// Continues a call whose hop has ended before the response began.
+    async fn run_detached(
+        &self,
+        running: Pin<&mut impl Future<Output = Result<Response, RouteError>>>,
+        reason: StreamStopReason,
+        mut call: Recorder,
+        has_resumption: bool,
+    ) {
+        if !outlives_hop(reason, &mut call) {
+            return;
+        }
+        let outcome = tokio::select! {
+            biased;
+            outcome = running => outcome,
+            () = call.abandoned() => return,
+        };
+        match outcome {
+            Ok(response) => {
+                let (mut head, body) = response.into_parts();
+                hop_encoding::encode_response(&mut head);
+                let upstream = self.wire_head(&head, &body).upstream;
+                begin_log(&mut call, head, upstream, has_resumption);
+                call.record_rest(body, None).await;
+            }
+            Err(failure) => record_failure(call, &failure),
+        }
+    }
+
+    /// Begins the call's log. Returns the first frame, which includes a small body, and the rest of the body.
+    fn record_head(
+        &self,
+        response: Response,
+        call: &mut Recorder,
+        has_resumption: bool,
+        writer: &FrameWriter,
+    ) -> Result<(Bytes, BodyStream), CodecError> {
+        let (mut head, mut body) = response.into_parts();
+        let small_body = body.as_full().filter(|body| split_small_body(body).1.is_empty()).cloned();
+        if small_body.is_some() {
+            head.headers.remove(name::CONTENT_LENGTH); // the entry node needs it only to size a buffer
+        }
+        hop_encoding::encode_response(&mut head);
+        let wire_head = self.wire_head(&head, &body);
+        let frame = writer.encode_with_body(&wire_head, &mut body)?;
+
+        let upstream = wire_head.upstream;
+        begin_log(call, head, upstream, has_resumption);
+        if let Some(small_body) = small_body {
+            call.record_sent(&Some(Ok(small_body)));
+        }
+        Ok((frame, body))
+    }
+
+    /// Responds to another copy of a call that this node has run or is running.
+    async fn replay(&self, reader: LogReader, writer: FrameWriter) {
+        let head = tokio::select! {
+            biased;
+            _ = writer.stopped() => return,
+            head = reader.head() => head.filter(|_| reader.has(0)),
+        };
+        match head.unwrap_or(Err(Refusal::maybe_run(Reason::AnswerLost))) {
+            Ok(head) => self.write_response(head.into_response(reader.into_body(0)), false, writer).await,
+            Err(refusal) => write_failure(writer, &RouteError::Refused(refusal)).await,
         }
     }
 }
 
-impl DedupEntries {
-    fn set_outcome(&mut self, uid: u64, outcome: UndeliveredCall) {
-        if let Some(slot) = self.by_uid.get_mut(&uid) {
-            slot.sender().send_replace(Some(Arc::new(outcome)));
-        }
-    }
+fn begin_log(call: &mut Recorder, head: ResponseHead, upstream: Option<String>, has_resumption: bool) {
+    let ResponseHead { status, headers, .. } = head;
+    let may_have_ids = has_resumption && mcp::is_event_stream(&headers);
+    call.begin(Head { status, headers, upstream }, 0, may_have_ids);
+}
 
-    fn expire_old(&mut self) {
-        while self.retained.len() - self.stripped > RETAINED_MAX {
-            self.set_outcome(self.retained[self.stripped].uid, UndeliveredCall::Lost);
-            self.stripped += 1;
+fn record_failure(call: Recorder, failure: &RouteError) {
+    match failure {
+        // Passed on, this refusal would make the entry node send the call again.
+        RouteError::Refused(refusal) if refusal.is_outcome_unknown() => {
+            call.refuse(Refusal::maybe_run(Reason::AnswerLost));
         }
-        while let Some(oldest) = self.retained.front() {
-            if self.retained.len() <= ENTRIES_MAX && oldest.since.elapsed() < RESPONSE_RETENTION {
+        RouteError::Refused(refusal) if failure.may_have_run() => call.refuse(*refusal),
+        RouteError::Refused(_) | RouteError::NotHere(_) => call.forget(),
+    }
+}
+
+/// Returns whether a call continues after its hop has ended. An entry node may drop a call whose client has resumed
+/// at another node.
+fn outlives_hop(reason: StreamStopReason, call: &mut Recorder) -> bool {
+    log_stopped(reason);
+    if matches!(reason, StreamStopReason::ByCode(_)) && !call.has_had_reader() {
+        return false;
+    }
+    call.record_broken_hop();
+    true
+}
+
+/// How far a response was sent.
+enum Sent {
+    /// Until the end of the body or of the hop.
+    UntilEnd,
+    /// The stream has been reset.
+    UntilBodyFailed,
+}
+
+/// Sends a response to the entry node, and records its body. Cancel-safe for the log, which has all that left `body`.
+async fn send(frame: Bytes, body: &mut BodyStream, call: &mut Recorder, mut writer: FrameWriter) -> Sent {
+    let mut chunk = frame;
+    while writer.write_chunk(chunk).await.is_ok() {
+        let next = poll_fn(|cx| body.poll_chunk(cx)).await;
+        call.record_sent(&next);
+        match next {
+            Some(Ok(next)) => chunk = next,
+            Some(Err(_)) => return Sent::UntilBodyFailed,
+            None => {
+                writer.finish();
                 break;
             }
-            self.by_uid.remove(&oldest.uid);
-            self.retained.pop_front();
-            self.stripped = self.stripped.saturating_sub(1);
         }
     }
-}
-
-/// A forwarded call in flight. Dropping it without an outcome forgets it: it was responded to or cancelled.
-#[derive(Debug)]
-pub(super) struct CallGuard {
-    calls: Arc<CallDedup>,
-    uid: u64,
-    outcome: Option<UndeliveredCall>,
-    /// Whether this is a retry, so that an earlier copy may still arrive.
-    is_retry: bool,
-}
-
-impl CallGuard {
-    /// Retains an undelivered response until it is requested again.
-    pub(super) fn retain_undelivered(mut self, outcome: UndeliveredCall) {
-        self.outcome = Some(outcome);
-    }
-
-    /// Records that the call certainly did not run, so the next copy may.
-    pub(super) fn mark_not_run(mut self) {
-        self.is_retry = false;
-    }
-}
-
-impl Drop for CallGuard {
-    fn drop(&mut self) {
-        let mut entries = self.calls.entries.locked();
-        // A retry is remembered, so that an earlier copy does not run if it arrives later.
-        match self.outcome.take().or(self.is_retry.then_some(UndeliveredCall::Lost)) {
-            Some(outcome) => {
-                entries.set_outcome(self.uid, outcome);
-                entries.retained.push_back(RetainedCall { since: Instant::now(), uid: self.uid });
-            }
-            None => drop(entries.by_uid.remove(&self.uid)),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn duplicate_copies_do_not_run_again() {
-        let calls = Arc::new(CallDedup::default());
-        let CallStart::New(first) = calls.begin(1, 0) else { panic!("expected a new call") };
-        let CallStart::Duplicate(outcome) = calls.begin(1, 1) else { panic!("expected a duplicate") };
-        assert!(outcome.borrow().is_none());
-        assert!(matches!(calls.begin(1, 0), CallStart::Late));
-        first.retain_undelivered(UndeliveredCall::Lost);
-        assert!(matches!(outcome.borrow().as_deref(), Some(UndeliveredCall::Lost)));
-        assert!(matches!(calls.begin(1, 2), CallStart::Duplicate(_)));
-    }
-
-    #[test]
-    fn delivered_call_is_forgotten_unless_retried() {
-        let calls = Arc::new(CallDedup::default());
-        let CallStart::New(first) = calls.begin(1, 0) else { panic!("expected a new call") };
-        drop(first);
-        let CallStart::New(second) = calls.begin(2, 1) else { panic!("expected a new call") };
-        drop(second);
-        assert!(matches!(calls.begin(2, 0), CallStart::Late));
-        assert_eq!(calls.entries.locked().by_uid.len(), 1);
-    }
-
-    #[test]
-    fn rejected_call_may_be_retried() {
-        let calls = Arc::new(CallDedup::default());
-        for copies in 0..3 {
-            let CallStart::New(call) = calls.begin(1, copies) else { panic!("expected a new call") };
-            call.mark_not_run();
-        }
-    }
-
-    #[test]
-    fn dropped_responses_are_remembered_as_run() {
-        let calls = Arc::new(CallDedup::default());
-        for uid in 0..2 * RETAINED_MAX as u64 {
-            let CallStart::New(call) = calls.begin(uid, 0) else { panic!("expected a new call") };
-            call.retain_undelivered(UndeliveredCall::Response { frame: Bytes::new(), body: Vec::new() });
-        }
-        drop(calls.begin(u64::MAX, 0));
-        let has_answer = |uid| match calls.begin(uid, 1) {
-            CallStart::Duplicate(outcome) => {
-                matches!(outcome.borrow().as_deref(), Some(UndeliveredCall::Response { .. }))
-            }
-            CallStart::New(_) | CallStart::Late => panic!("{uid} would run again"),
-        };
-        assert!(!has_answer(0) && has_answer(2 * RETAINED_MAX as u64 - 1));
-    }
+    Sent::UntilEnd
 }

@@ -1,13 +1,11 @@
 //! Serves a client's request that another node has forwarded to this one as the session's owner.
 
-use super::calls::{CallGuard, CallStart, RETAINED_LEN_MAX, UndeliveredCall};
 use super::{PeerRequests, plain, write_failure};
 use crate::routed_request;
 use crate::routed_request::hop_encoding;
 use crate::routed_request::{Affinity, AffinityError, ForwardHistory, RoutedRequest};
 use crate::router::RouteError;
 use bytes::Bytes;
-use http_body_util::BodyExt;
 use hyper::{Method, StatusCode};
 use proto::wire::{self, CodecError, NotHere, NotHereReason, Reason, Refusal, RequestKind, StreamCode};
 use ringway_cluster::version;
@@ -15,7 +13,7 @@ use ringway_config::{Protocol, Route};
 use ringway_decisions::routing::Hop;
 use ringway_http::body::BodyStream;
 use ringway_http::budget::yield_if_large;
-use ringway_http::headers::{Headers, name};
+use ringway_http::headers::Headers;
 use ringway_http::join::split_small_body;
 use ringway_http::payload::RequestBody;
 use ringway_http::read_more::FIRST_READ_LEN;
@@ -28,10 +26,8 @@ use ringway_peer::{
 };
 use ringway_runtime::out_of_line;
 use ringway_traces::{SpanKind, TRACEPARENT};
-use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::pin::pin;
 use std::sync::atomic::Ordering;
-use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 impl PeerRequests {
@@ -197,14 +193,8 @@ impl PeerRequests {
     }
 
     async fn serve(&self, request: &mut RoutedRequest, hop: Hop, copies: u8, writer: FrameWriter) {
-        let needs_dedup =
-            matches!(request.affinity, Affinity::Session(_)) && request.kind == RequestKind::NotRepeatable;
-        if needs_dedup {
-            return match self.calls.begin(request.uid, copies) {
-                CallStart::New(call) => self.serve_once(request, hop, call, writer).await,
-                CallStart::Duplicate(outcome) => out_of_line(|| replay_response(outcome, writer)).await,
-                CallStart::Late => writer.reset(StreamCode::Malformed),
-            };
+        if request.is_kept() {
+            return self.serve_call(request, hop, copies, writer).await;
         }
         if let Some(link) = request.client_link.clone() {
             return out_of_line(|| self.serve_plain(request, &link, hop, writer)).await;
@@ -212,7 +202,7 @@ impl PeerRequests {
         out_of_line(|| self.serve_untracked(request, hop, writer)).await;
     }
 
-    /// Runs a request that needs no deduplication: it is safe to repeat, or the entry node never resends it.
+    /// Runs a request that ends with its hop.
     async fn serve_untracked(&self, request: &mut RoutedRequest, hop: Hop, writer: FrameWriter) {
         let outcome = tokio::select! {
             // Checked first: a request cancelled before it was read must not start.
@@ -231,102 +221,11 @@ impl PeerRequests {
     }
 
     /// Runs a request and frees its body, since only the entry node resends requests.
-    async fn run(&self, request: &mut RoutedRequest, hop: Hop) -> Result<Response, RouteError> {
+    pub(super) async fn run(&self, request: &mut RoutedRequest, hop: Hop) -> Result<Response, RouteError> {
         let outcome = self.router.run(request, hop).await;
         request.body.release();
         request_context::release_message();
         outcome
-    }
-
-    /// Runs a call that must not run twice. It continues if the connection to the entry node breaks, since that node
-    /// will request the response again. It is cancelled if the client disconnects.
-    async fn serve_once(&self, request: &mut RoutedRequest, hop: Hop, call: CallGuard, writer: FrameWriter) {
-        let mut entry = EntryNode::new(&writer);
-        let outcome = {
-            let mut running = pin!(self.run(request, hop));
-            loop {
-                match entry.wait_for(&mut running).await {
-                    WaitResult::Done(outcome) => break outcome,
-                    WaitResult::HopBroke => {}
-                    WaitResult::ClientGone => return,
-                }
-            }
-        };
-        match outcome {
-            Ok(response) => self.deliver_once(response, call, entry, writer).await,
-            Err(failure) => {
-                if failure.may_have_run() {
-                    call.retain_undelivered(UndeliveredCall::Lost);
-                } else {
-                    // Forgotten before the response is sent, since the entry node may retry at once.
-                    call.mark_not_run();
-                }
-                out_of_line(|| write_failure(writer, &failure)).await;
-            }
-        }
-    }
-
-    /// Sends the response, and retains it if delivery fails.
-    async fn deliver_once(
-        &self,
-        response: Response,
-        call: CallGuard,
-        mut entry: EntryNode,
-        mut writer: FrameWriter,
-    ) {
-        let is_resumable = mcp::is_event_stream(response.headers());
-        let (mut head, mut body) = response.into_parts();
-        if body.as_full().is_some_and(|body| split_small_body(body).1.is_empty()) {
-            head.headers.remove(name::CONTENT_LENGTH); // the entry node needs it only to size a buffer
-        }
-
-        let Ok(frame) = self.head_frame(head, &mut body, &writer) else {
-            call.retain_undelivered(UndeliveredCall::Lost);
-            return writer.reset(StreamCode::Malformed);
-        };
-        let written = writer.write_chunk(frame.clone()).await;
-        entry.is_lost |= written.is_err();
-
-        // The body is read to its end even without the entry node, which will ask for the response again.
-        let mut retained = Vec::new();
-        let mut retained_len = 0;
-        while body.as_full().is_none_or(|rest| !rest.is_empty()) {
-            if entry.is_lost && is_resumable && retained_len > 0 {
-                // The entry node resumes the stream after the last event id, and some upstreams would make the new
-                // reader wait for this one.
-                return call.retain_undelivered(UndeliveredCall::Lost);
-            }
-            match entry.wait_for(body.frame()).await {
-                WaitResult::HopBroke => {}
-                WaitResult::ClientGone => return,
-                WaitResult::Done(Some(Ok(piece))) => {
-                    let Ok(bytes) = piece.into_data() else { continue };
-                    retained_len += bytes.len();
-                    if retained_len <= RETAINED_LEN_MAX {
-                        retained.push(bytes.clone());
-                    }
-                    if !entry.is_lost {
-                        let written = writer.write_chunk(bytes).await;
-                        entry.is_lost = written.is_err();
-                    }
-                }
-                // Dropping the writer also reports this to the entry node.
-                WaitResult::Done(Some(Err(_))) => return call.retain_undelivered(UndeliveredCall::Lost),
-                WaitResult::Done(None) => break,
-            }
-        }
-
-        if !entry.is_lost {
-            let is_delivered = writer.finish_and_wait(entry.stopped).await;
-            if is_delivered {
-                return;
-            }
-        }
-        if retained_len <= RETAINED_LEN_MAX {
-            call.retain_undelivered(UndeliveredCall::Response { frame, body: retained });
-        } else {
-            call.retain_undelivered(UndeliveredCall::Lost);
-        }
     }
 
     /// Encodes a response head. A small `body` is moved behind it.
@@ -391,46 +290,6 @@ pub(super) fn is_standalone_stream(method: &Method, kind: RequestKind, response:
     (method == Method::GET || kind == RequestKind::Listens) && mcp::is_event_stream(response.headers())
 }
 
-/// The connection to the entry node of a running call.
-struct EntryNode {
-    stopped: Pin<Box<dyn Future<Output = StreamStopReason> + Send>>,
-    /// Whether the connection has broken. The call continues regardless.
-    is_lost: bool,
-}
-
-enum WaitResult<T> {
-    Done(T),
-    /// The connection to the entry node broke. Reported only once.
-    HopBroke,
-    /// The client has disconnected.
-    ClientGone,
-}
-
-impl EntryNode {
-    fn new(writer: &FrameWriter) -> Self {
-        Self { stopped: Box::pin(writer.stopped()), is_lost: false }
-    }
-
-    /// Waits for `work`, or until the entry node cancels or its connection breaks.
-    async fn wait_for<T>(&mut self, work: impl Future<Output = T>) -> WaitResult<T> {
-        tokio::select! {
-            biased;
-            stopped = &mut self.stopped, if !self.is_lost => match stopped {
-                StreamStopReason::ByCode(_) => {
-                    log_stopped(stopped);
-                    WaitResult::ClientGone
-                }
-                StreamStopReason::ConnectionLost | StreamStopReason::Acknowledged => {
-                    log_stopped(stopped);
-                    self.is_lost = true;
-                    WaitResult::HopBroke
-                }
-            },
-            done = work => WaitResult::Done(done),
-        }
-    }
-}
-
 /// Streams `body` to the entry node. `draining` cuts off an endless body.
 pub(super) async fn write_body(body: BodyStream, writer: FrameWriter, draining: Option<CancellationToken>) {
     let stopped = writer.stopped();
@@ -446,33 +305,5 @@ pub(super) fn log_stopped(stopped: StreamStopReason) {
         StreamStopReason::ByCode(code) => tracing::debug!(%code, "client disconnected"),
         StreamStopReason::ConnectionLost => tracing::debug!("the connection to the entry node broke"),
         StreamStopReason::Acknowledged => {}
-    }
-}
-
-/// Responds to a duplicate of a call that this node has run or is running.
-async fn replay_response(
-    mut outcome: watch::Receiver<Option<Arc<UndeliveredCall>>>,
-    mut writer: FrameWriter,
-) {
-    let stopped = writer.stopped();
-    let undelivered = tokio::select! {
-        biased;
-        _ = stopped => return,
-        undelivered = outcome.wait_for(Option::is_some) => undelivered.ok().and_then(|undelivered| undelivered.clone()),
-    };
-    match undelivered.as_deref() {
-        Some(UndeliveredCall::Response { frame, body }) => {
-            for bytes in std::iter::once(frame).chain(body) {
-                if writer.write_chunk(bytes.clone()).await.is_err() {
-                    return;
-                }
-            }
-            writer.finish();
-        }
-        // Another copy got the response, or it was not retained. Either way it is lost to the entry node.
-        Some(UndeliveredCall::Lost) | None => {
-            let lost = RouteError::Refused(Refusal::maybe_run(Reason::AnswerLost));
-            write_failure(writer, &lost).await;
-        }
     }
 }

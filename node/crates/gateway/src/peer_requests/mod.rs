@@ -1,4 +1,4 @@
-//! Handles requests from other nodes: forwarded client requests ([`forwarded`]), session records, links to
+//! Handles requests from other nodes: forwarded client requests ([`forwarded`], [`calls`]), session records, links to
 //! states and processes, and the queries that the node's [`Services`] answer.
 
 mod calls;
@@ -12,7 +12,6 @@ use crate::events::departures::DepartureTracker;
 use crate::router::{RouteError, Router};
 use crate::sessions::Sessions;
 use bytes::Bytes;
-use calls::CallDedup;
 use proto::id::Tag;
 use proto::wire::{
     CodecError, EventNotice, FetchFolder, FolderCopy, FolderFetched, FrameKind, HandOverSession,
@@ -51,7 +50,6 @@ pub struct PeerRequests {
     pub background_tasks: TaskTracker,
     /// Cancelled when the node drains, to end endless streams.
     pub draining: CancellationToken,
-    pub calls: Arc<CallDedup>,
 }
 
 impl PeerRequests {

@@ -9,14 +9,14 @@ use hyper::header::HeaderValue;
 use hyper::{Method, StatusCode};
 use key::{affinity_position, query_value};
 pub(crate) use key::{client_principal, network_principal};
-use proto::id::{NodeRef, Nonce, OpenError, Principal, SealKeys, SessionId, UpstreamTag, WrappedValue};
+use proto::id::{NodeRef, Nonce, OpenError, Principal, SealKeys, SessionId, Tag, UpstreamTag, WrappedValue};
 use proto::wire::{self, Caller, GoneReason, NodeInfo, Reason, Refusal, RequestKind};
 use ringway_cluster::version::Feature;
 use ringway_config::{AffinityKey, Endpoint, Route};
 use ringway_decisions::ring::Position;
 use ringway_http::budget::LARGE_LEN;
 use ringway_http::client_link::ClientLink;
-use ringway_http::headers::{Headers, LAST_EVENT_ID, SESSION_ID, name};
+use ringway_http::headers::{HOPS, Headers, LAST_EVENT_ID, SESSION_ID, name};
 use ringway_http::payload::RequestBody;
 use ringway_mcp as mcp;
 use ringway_mcp::{MessageInfo, modern};
@@ -174,6 +174,15 @@ impl RoutedRequest {
         None
     }
 
+    /// Returns whether a node [keeps](crate::kept_calls) this request if it is forwarded. A lost `initialize`, stream or
+    /// subscription is requested again instead.
+    pub(crate) fn is_kept(&self) -> bool {
+        self.route.speaks_mcp()
+            && self.method == Method::POST
+            && self.kind != RequestKind::Listens
+            && !matches!(self.affinity, Affinity::Open)
+    }
+
     pub(crate) fn is_unsafe_to_repeat(&self) -> bool {
         self.kind == RequestKind::NotRepeatable
     }
@@ -196,6 +205,10 @@ struct ForwardCounts {
     last: Option<NodeRef>,
     /// Whether a copy went to a node other than `last`.
     elsewhere: bool,
+    /// The first node whose connection has broken while a copy was on its way or running.
+    broken: Option<Tag>,
+    /// The node from which the latest response has come.
+    sender: Option<Tag>,
 }
 
 impl ForwardHistory {
@@ -217,6 +230,28 @@ impl ForwardHistory {
         copies.elsewhere |= copies.last.is_some_and(|last| last != node);
         copies.count = copies.count.saturating_add(1);
         copies.last = Some(node);
+        copies.sender = Some(node.tag);
+    }
+
+    /// Records that the connection to `node` broke before a response arrived.
+    pub(crate) fn record_broken_hop(&self, node: NodeRef) {
+        self.0.get_or_init(Mutex::default).locked().broken.get_or_insert(node.tag);
+    }
+
+    /// Returns the node that may still run a copy whose hop has broken.
+    pub(crate) fn broken_hop(&self) -> Option<Tag> {
+        self.copies().broken
+    }
+
+    /// Records that `node` has responded to an earlier copy.
+    pub(crate) fn record_sender(&self, node: Tag) {
+        self.0.get_or_init(Mutex::default).locked().sender = Some(node);
+    }
+
+    /// Returns the node that has sent `response`, unless that is this node.
+    pub(crate) fn sender_of(&self, response: &Headers) -> Option<Tag> {
+        let is_forwarded = response.get(HOPS).is_some_and(|hops| hops == "1");
+        if is_forwarded { self.copies().sender } else { None }
     }
 
     /// Returns whether a copy may have run at another node.

@@ -94,7 +94,12 @@ impl Router {
                 }
                 self.cluster.observe_load(peer.node, *sessions);
             }
-            ForwardOutcome::Refused(_) => request.sent.record(peer.node),
+            ForwardOutcome::Refused(refusal) => {
+                request.sent.record(peer.node);
+                if refusal.is_outcome_unknown() {
+                    request.sent.record_broken_hop(peer.node);
+                }
+            }
             ForwardOutcome::NotHere(response) => {
                 let hint = response.hint.map(|node| node.to_string());
                 tracing::debug!(peer = %peer.name, why = response.why.as_str(), hint, "the node did not accept the forwarded request");

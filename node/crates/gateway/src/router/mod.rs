@@ -1,6 +1,7 @@
 //! Routes a request to the node that serves it, by the ring and session ownership. The entry node and the receiver of a
 //! forwarded request run the same code, but only the entry node forwards.
 
+mod broken_hop;
 mod forward;
 mod opening;
 mod placement;
@@ -14,6 +15,7 @@ pub(crate) use replicas::ReplicaLocation;
 
 use crate::GatewayParts;
 use crate::backends::{Backends, Proxy};
+use crate::kept_calls::KeptCalls;
 use crate::routed_request::{Affinity, RoutedRequest};
 use crate::sessions::Sessions;
 use crate::web::Web;
@@ -64,6 +66,7 @@ pub struct Router {
     metrics: Arc<Metrics>,
     traces: Traces,
     nodes: Nodes,
+    kept_calls: Arc<KeptCalls>,
     replica_lists: Arc<replicas::ReplicaLists>,
 }
 
@@ -85,6 +88,7 @@ impl Router {
             peers,
             metrics,
             traces,
+            kept_calls: Arc::new(KeptCalls::new(nodes.clone())),
             nodes,
             replica_lists: Arc::default(),
         }
@@ -101,8 +105,18 @@ impl Router {
                 out_of_line(|| async { ReplicaSearch::new(self, request, hop).await.run().await }).await
             }
             (Affinity::Open, Hop::Entry) => out_of_line(|| self.open(request)).await,
-            _ => OwnerSearch::new(self, request, hop, &[]).run(None).await,
+            _ => match OwnerSearch::new(self, request, hop, &[]).run(None).await {
+                Ok(response) => Ok(response),
+                Err(failure) => match request.sent.broken_hop().filter(|_| request.is_kept()) {
+                    Some(node) => out_of_line(|| self.fetch_response(request, node, failure)).await,
+                    None => Err(failure),
+                },
+            },
         }
+    }
+
+    pub fn kept_calls(&self) -> &Arc<KeptCalls> {
+        &self.kept_calls
     }
 
     /// Returns whether this node has long lacked the lease that the request needs.

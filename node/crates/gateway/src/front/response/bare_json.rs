@@ -10,6 +10,7 @@ use ringway_text::BYTE_ORDER_MARK;
 #[derive(Default)]
 pub(super) struct BareJsonDetector {
     is_done: bool,
+    has_found_json: bool,
 }
 
 impl BareJsonDetector {
@@ -25,9 +26,14 @@ impl BareJsonDetector {
         if !matches!(chunk[start], b'{' | b'[') || memchr::memmem::find(&chunk, b"\ndata:").is_some() {
             return chunk;
         }
+        self.has_found_json = true;
         let json = with_prefix(chunk.slice(start..), std::mem::replace(rest, full("")));
         *rest = into_event_data(json);
         Bytes::from_static(b"\ndata: ") // leading white space may have started a line
+    }
+
+    pub(super) fn has_found_json(&self) -> bool {
+        self.has_found_json
     }
 }
 

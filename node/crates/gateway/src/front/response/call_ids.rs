@@ -6,20 +6,20 @@
 //! | id | meaning |
 //! |---|---|
 //! | `rwq<call>.<source id>` | the call is pending, and the stream can be resumed after the source's own id |
-//! | `rwq<call>.` | the call is pending, and the source has sent no id |
-//! | `rwq.` | the call is answered |
+//! | `rwq<call>:<receipt>.<offset>` | the call is pending and [kept](crate::kept_calls), and the client has its response up to that byte |
+//! | `rwq<call>.` | the call is pending, but its stream can't be resumed |
+//! | `rwq.<number>` | the call is answered. The number is that of the request, and only makes the id unique |
 //!
 //! `<call>` is the JSON-RPC id in base64url. It needs no seal: it only addresses an error to the client that sent it.
+//! Nodes before 0.8.0 read neither a receipt nor a number.
 
 use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
 use hyper::header::HeaderValue;
-use ringway_mcp::{Calls, IdPrefixer, priming_event};
+use ringway_mcp::{Calls, IdPrefixer, priming_event, split_events};
 use ringway_text::strip_bom;
 
 const TAG: &str = "rwq";
-/// Precedes a response that has no event id. The TypeScript SDK 1 resumes a stream even after an error response.
-pub(super) const ANSWERED_LINE: &[u8] = b"id: rwq.\n";
 /// Calls with a longer JSON-RPC id keep their source's event ids, because the id is sent back in a header.
 const CALL_ID_LEN_MAX: usize = 256;
 
@@ -31,6 +31,21 @@ pub(super) fn has_call_id(events: &[u8]) -> bool {
         let id = events[start..].strip_prefix(b"id:").unwrap_or_default();
         id.strip_prefix(b" ").unwrap_or(id).starts_with(TAG.as_bytes())
     })
+}
+
+/// The id of a response that has none. The TypeScript SDK 1 resumes a stream even after an error response.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct AnsweredId {
+    /// `None` if an older node may have to read the id.
+    pub(super) request: Option<u64>,
+}
+
+impl AnsweredId {
+    /// Returns the line that precedes the response.
+    pub(super) fn line(self) -> Vec<u8> {
+        let number = self.request.map(|uid| format!("{uid:x}")).unwrap_or_default();
+        format!("id: {TAG}.{number}\n").into()
+    }
 }
 
 /// Which events of a stream get an id that names the call.
@@ -46,6 +61,9 @@ pub struct IdMarking {
 #[derive(Debug)]
 pub struct CallIds {
     prefix: String,
+    /// Precedes the offset in the ids of a kept call.
+    kept_prefix: Option<String>,
+    answered: AnsweredId,
     wrapper: Option<IdPrefixer>,
     primes: bool,
     /// Whether the client's last event id marks the call as pending.
@@ -63,7 +81,32 @@ impl CallIds {
         BASE64URL_NOPAD.encode_append(id.get().as_bytes(), &mut prefix);
         prefix.push('.');
         let wrapper = marking.wraps.then(|| IdPrefixer::new(&prefix));
-        Some(Self { prefix, wrapper, primes: marking.primes, has_marked: false })
+        Some(Self {
+            prefix,
+            kept_prefix: None,
+            answered: AnsweredId::default(),
+            wrapper,
+            primes: marking.primes,
+            has_marked: false,
+        })
+    }
+
+    pub(super) fn answering_with(self, answered: AnsweredId) -> Self {
+        Self { answered, ..self }
+    }
+
+    /// Lets the ids name a kept call.
+    pub fn set_receipt(&mut self, receipt: &str) {
+        self.kept_prefix = Some(format!("{}:{receipt}.", self.prefix.trim_end_matches('.')));
+    }
+
+    pub(super) fn has_receipt(&self) -> bool {
+        self.kept_prefix.is_some()
+    }
+
+    /// Returns whether [`Self::take_priming_event`] would return an event for a source without ids.
+    pub(super) fn will_prime(&self) -> bool {
+        self.primes
     }
 
     /// Records that the client resumed the stream with one of these ids.
@@ -71,22 +114,34 @@ impl CallIds {
         self.has_marked = true;
     }
 
+    /// Records that the response has begun with one of these ids.
+    pub(super) fn mark_primed(&mut self) {
+        self.has_marked = true;
+        self.primes = false;
+    }
+
     pub(super) fn has_marked(&self) -> bool {
         self.has_marked
     }
 
     /// Returns a priming event unless this response has had an id. A resumed stream needs one too, because the
-    /// TypeScript SDK forgets the id with which it has resumed.
-    pub(super) fn take_priming_event(&mut self, source_id: &[u8]) -> Option<Bytes> {
+    /// TypeScript SDK forgets the id with which it has resumed. `offset` is the client's position in a kept response.
+    pub(super) fn take_priming_event(&mut self, source_id: &[u8], offset: Option<u64>) -> Option<Bytes> {
         if !std::mem::take(&mut self.primes) || (self.wrapper.is_none() && !source_id.is_empty()) {
             return None;
         }
         self.has_marked = true;
-        Some(priming_event(&self.prefix, source_id))
+        Some(match self.kept_prefix.as_ref().zip(offset) {
+            Some((prefix, offset)) => priming_event(prefix, offset.to_string().as_bytes()),
+            None => priming_event(&self.prefix, source_id),
+        })
     }
 
-    /// Rewrites the ids of complete events that leave the call pending.
-    pub(super) fn mark_pending(&mut self, events: Bytes) -> Bytes {
+    /// Writes the ids of complete events that leave the call pending. `offset` is their position in a kept response.
+    pub(super) fn mark_pending(&mut self, events: Bytes, offset: Option<u64>) -> Bytes {
+        if let Some((prefix, offset)) = self.kept_prefix.as_ref().zip(offset) {
+            return with_offset_ids(&events, prefix, offset);
+        }
         let Some(wrapper) = &mut self.wrapper else { return events };
         let len = events.len();
         let wrapped = wrapper.advance(events);
@@ -99,8 +154,23 @@ impl CallIds {
 
     /// Adds an event id to a response without one, if the client's last id marks the call as pending.
     pub(super) fn mark_response(&self, response: Bytes) -> Bytes {
-        if self.has_marked { [ANSWERED_LINE, strip_bom(&response)].concat().into() } else { response }
+        if self.has_marked { [&self.answered.line(), strip_bom(&response)].concat().into() } else { response }
     }
+}
+
+/// Gives each message the id of the offset at which it ends. `events` begins at `offset`.
+fn with_offset_ids(events: &[u8], prefix: &str, offset: u64) -> Bytes {
+    let mut marked = Vec::with_capacity(events.len());
+    let mut len = 0;
+    for event in split_events(events) {
+        len += event.text.len();
+        if !event.data.is_empty() {
+            marked.extend_from_slice(format!("id: {prefix}{}\n", offset + len as u64).as_bytes());
+        }
+        marked.extend_from_slice(strip_bom(event.text));
+    }
+    marked.extend_from_slice(&events[len..]);
+    marked.into()
 }
 
 /// The meaning of a `Last-Event-ID` that [`CallIds`] has written.
@@ -108,27 +178,44 @@ impl CallIds {
 pub enum Resumption {
     Answered,
     Pending { calls: Calls, source_id: Option<HeaderValue> },
+    Kept { calls: Calls, receipt: String, offset: u64 },
 }
 
 impl Resumption {
     /// Returns `None` for any other id.
     pub fn parse(id: &[u8]) -> Option<Self> {
         let marked = id.strip_prefix(TAG.as_bytes())?;
-        let (call, source_id) = marked.split_at(marked.iter().position(|byte| *byte == b'.')?);
-        let source_id = &source_id[1..];
+        let (call, position) = split_at_byte(marked, b'.')?;
         if call.is_empty() {
-            return source_id.is_empty().then_some(Self::Answered);
+            return position.iter().all(u8::is_ascii_hexdigit).then_some(Self::Answered);
         }
 
+        let (call, receipt) =
+            split_at_byte(call, b':').map_or((call, None), |(call, rest)| (call, Some(rest)));
         let call = BASE64URL_NOPAD.decode(call).ok()?;
         // The id goes into an event, so it must be a number or a string on one line.
         let call: Box<serde_json::value::RawValue> = serde_json::from_slice(&call).ok()?;
         if !call.get().starts_with(|first: char| first == '"' || first == '-' || first.is_ascii_digit()) {
             return None;
         }
-        let source_id = HeaderValue::from_bytes(source_id).ok().filter(|id| !id.is_empty());
-        Some(Self::Pending { calls: Calls::One(call), source_id })
+        let calls = Calls::One(call);
+        let Some(receipt) = receipt else {
+            let source_id = HeaderValue::from_bytes(position).ok().filter(|id| !id.is_empty());
+            return Some(Self::Pending { calls, source_id });
+        };
+
+        // The receipt goes into an event too.
+        let receipt =
+            str::from_utf8(receipt).ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_graphic()))?;
+        let offset = str::from_utf8(position).ok()?.parse().ok()?;
+        Some(Self::Kept { calls, receipt: receipt.to_owned(), offset })
     }
+}
+
+/// Splits at the first `separator`, and leaves it out.
+fn split_at_byte(bytes: &[u8], separator: u8) -> Option<(&[u8], &[u8])> {
+    let index = memchr::memchr(separator, bytes)?;
+    Some((&bytes[..index], &bytes[index + 1..]))
 }
 
 #[cfg(test)]
@@ -153,8 +240,8 @@ mod tests {
             for call in [json!(text), json!(number)] {
                 let calls = Calls::One(to_raw_value(&call).expect("JSON"));
                 let mut ids = CallIds::new(&calls, ALL).expect("a short id");
-                prop_assert_eq!(pending(&ids.take_priming_event(b"").expect("an event")), (call.clone(), None));
-                let event = ids.mark_pending(format!("id: {source_id}\ndata: {{}}\n\n").into());
+                prop_assert_eq!(pending(&ids.take_priming_event(b"", None).expect("an event")), (call.clone(), None));
+                let event = ids.mark_pending(format!("id: {source_id}\ndata: {{}}\n\n").into(), None);
                 prop_assert_eq!(pending(&event), (call, HeaderValue::from_str(&source_id).ok()));
             }
         }
@@ -164,15 +251,44 @@ mod tests {
     fn event_id_format_is_stable() {
         let calls = Calls::One(to_raw_value(&7).expect("JSON"));
         let mut ids = CallIds::new(&calls, ALL).expect("a short id");
-        assert_eq!(ids.take_priming_event(b"").expect("an event"), "id: rwqNw.\ndata: \n\n");
+        assert_eq!(ids.take_priming_event(b"", None).expect("an event"), "id: rwqNw.\ndata: \n\n");
         assert_eq!(ids.mark_response("data: {}\n\n".into()), "id: rwq.\ndata: {}\n\n");
         assert!(matches!(Resumption::parse(b"rwq."), Some(Resumption::Answered)));
     }
 
     #[test]
+    fn kept_call_ids_name_the_end_of_each_message() {
+        let calls = Calls::One(to_raw_value(&7).expect("JSON"));
+        let answered = AnsweredId { request: Some(31) };
+        let mut ids = CallIds::new(&calls, ALL).expect("a short id").answering_with(answered);
+        ids.set_receipt("r");
+        assert_eq!(ids.take_priming_event(b"", Some(5)).expect("an event"), "id: rwqNw:r.5\ndata: \n\n");
+        let events = ids.mark_pending("data: 1\n\n: ping\n\ndata: 2\n\n".into(), Some(5));
+        assert_eq!(events, "id: rwqNw:r.14\ndata: 1\n\n: ping\n\nid: rwqNw:r.31\ndata: 2\n\n");
+        assert_eq!(ids.mark_response("data: {}\n\n".into()), "id: rwq.1f\ndata: {}\n\n");
+
+        let resumption = Resumption::parse(b"rwqNw:r.14");
+        assert!(matches!(resumption, Some(Resumption::Kept { receipt, offset: 14, .. }) if receipt == "r"));
+        assert!(matches!(Resumption::parse(b"rwq.1f"), Some(Resumption::Answered)));
+    }
+
+    #[test]
     fn other_ids_are_not_parsed() {
         let object = format!("rwq{}.", BASE64URL_NOPAD.encode(b"{\n\n}"));
-        for id in ["", "7", "rw0c1f.7", "rwq", "rwqNw", "rwq.7", "rwq!.7", "rwqeA.7", &object] {
+        for id in [
+            "",
+            "7",
+            "rw0c1f.7",
+            "rwq",
+            "rwqNw",
+            "rwq.x",
+            "rwqNw:r.",
+            "rwqNw:r.x",
+            "rwqNw:r\n.0",
+            "rwq!.7",
+            "rwqeA.7",
+            &object,
+        ] {
             assert!(Resumption::parse(id.as_bytes()).is_none(), "{id}");
         }
     }

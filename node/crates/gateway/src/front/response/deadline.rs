@@ -3,7 +3,7 @@
 //! A call in a session is cancelled by a notification. Any other call is cancelled by dropping its response. The host
 //! of a stdio server is first given the chance to do both, because only the host knows whether the call has started.
 
-use super::call_ids::{ANSWERED_LINE, Resumption, has_call_id};
+use super::call_ids::{AnsweredId, Resumption, has_call_id};
 use super::errors::undelivered_body;
 use super::resume::resumption;
 use crate::front::request::read::ParsedRequest;
@@ -66,7 +66,7 @@ impl CallDeadline {
         router: &Arc<Router>,
     ) -> Option<Box<Self>> {
         let unanswered = match resumption(request) {
-            Some(Resumption::Pending { calls, .. }) => calls,
+            Some(Resumption::Pending { calls, .. } | Resumption::Kept { calls, .. }) => calls,
             Some(Resumption::Answered) | None => calls.clone(),
         };
 
@@ -111,8 +111,14 @@ impl CallDeadline {
         }
     }
 
-    /// Applies the deadline to the part of a response that has yet to arrive.
-    pub(super) fn watch(mut self, result: Result<Response, RouteError>) -> Result<Response, RouteError> {
+    /// Applies the deadline to the part of a response that has yet to arrive. `is_primed` is whether the client has an event
+    /// id for the call already.
+    pub(super) fn watch(
+        mut self,
+        result: Result<Response, RouteError>,
+        answered: AnsweredId,
+        is_primed: bool,
+    ) -> Result<Response, RouteError> {
         let headers = result.as_ref().map(Response::headers);
         if !headers.is_ok_and(|headers| mcp::is_event_stream(headers) && !mcp::is_compressed(headers)) {
             if result.as_ref().is_ok_and(|response| response.body().as_full().is_none()) {
@@ -129,7 +135,8 @@ impl CallDeadline {
             summarizer: Summarizer::new(BodyFormat::Events),
             boundary: EventBoundary::default(),
             is_in_event: false,
-            has_call_id: false,
+            has_call_id: is_primed,
+            answered,
         };
         Ok(result?.map(|body| body.through(stage)))
     }
@@ -221,6 +228,7 @@ struct DeadlineStage {
     boundary: EventBoundary,
     is_in_event: bool,
     has_call_id: bool,
+    answered: AnsweredId,
 }
 
 impl Stage for DeadlineStage {
@@ -243,7 +251,7 @@ impl Stage for DeadlineStage {
             events.extend(mcp::TRUNCATION);
         }
         if self.has_call_id {
-            events.extend(ANSWERED_LINE);
+            events.extend(self.answered.line());
         }
         for id in deadline.unanswered.ids() {
             let error = undelivered_body(&Calls::One(id.clone()), Reason::CallTimeout, true);

@@ -50,6 +50,8 @@ pub struct EventTracker {
     may_repeat_last: bool,
     is_resumed: bool,
     framer: EventFramer,
+    /// The offset in the call's response of the next chunk. `None` once the events are no longer that response's bytes.
+    next_offset: Option<u64>,
     /// The event that passes through unbuffered.
     oversized: Option<Box<OversizedEvent>>,
     /// Boxed, because long-lived streams have none.
@@ -75,7 +77,7 @@ pub(in crate::front) enum ResumePoint {
 
 impl EventTracker {
     pub fn new(role: StreamRole, calls: Calls) -> Self {
-        Self { role, unanswered: calls, ..Self::default() }
+        Self { role, unanswered: calls, next_offset: Some(0), ..Self::default() }
     }
 
     /// Sets the writer of event ids that name the client's call.
@@ -87,6 +89,7 @@ impl EventTracker {
     pub(in crate::front) fn resume_after(&mut self, source_id: Option<&HeaderValue>) {
         self.has_forwarded = true;
         self.is_resumed = true;
+        self.next_offset = None;
         if let Some(call_ids) = &mut self.call_ids {
             call_ids.mark_resumed();
         }
@@ -95,10 +98,63 @@ impl EventTracker {
         }
     }
 
+    /// Continues a kept response that the client has received up to `offset`.
+    pub(in crate::front) fn resume_at(&mut self, offset: u64) {
+        self.has_forwarded = true;
+        self.has_message = true;
+        self.next_offset = Some(offset);
+    }
+
+    pub(in crate::front) fn next_offset(&self) -> Option<u64> {
+        self.next_offset
+    }
+
+    /// Records that the next chunks are not those of the call's first response.
+    pub(in crate::front) fn lose_offset(&mut self) {
+        self.next_offset = None;
+    }
+
+    /// Returns the offset after the last complete event, if the source has no ids to resume with.
+    fn event_offset(&self) -> Option<u64> {
+        let next_offset = self.next_offset.filter(|_| self.last_event.id.is_empty())?;
+        Some(next_offset - self.framer.partial().len() as u64)
+    }
+
+    /// If the client is about to get an id that only a kept call can honor, returns that id's offset, and the bytes
+    /// that have been received after it.
+    pub(in crate::front) fn offset_to_keep(&self) -> Option<(u64, &[u8])> {
+        let will_prime = self.may_prime() && self.call_ids.as_ref().is_some_and(|ids| ids.will_prime());
+        Some((self.event_offset().filter(|_| will_prime)?, self.framer.partial()))
+    }
+
+    pub(in crate::front) fn set_receipt(&mut self, receipt: &str) {
+        if let Some(call_ids) = &mut self.call_ids {
+            call_ids.set_receipt(receipt);
+        }
+    }
+
+    /// Returns whether the client can resume the stream with the id of a kept call, and with no other.
+    pub(in crate::front) fn relies_on_receipt(&self) -> bool {
+        self.may_prime()
+            && self.last_event.id.is_empty()
+            && self.call_ids.as_ref().is_some_and(|ids| ids.has_receipt())
+    }
+
+    pub(in crate::front) fn awaits_answer(&self) -> bool {
+        !matches!(self.unanswered, Calls::None)
+    }
+
+    fn may_prime(&self) -> bool {
+        self.is_between_events() && self.awaits_answer()
+    }
+
     /// Returns an event with an id if the call is pending and the client has no id to resume with.
     pub(in crate::front) fn prime(&mut self) -> Option<Bytes> {
-        let is_needed = self.is_between_events() && !matches!(self.unanswered, Calls::None);
-        self.call_ids.as_mut().filter(|_| is_needed)?.take_priming_event(&self.last_event.id)
+        if !self.may_prime() {
+            return None;
+        }
+        let offset = self.event_offset();
+        self.call_ids.as_mut()?.take_priming_event(&self.last_event.id, offset)
     }
 
     /// Returns the error event for the pending calls.
@@ -116,7 +172,7 @@ impl EventTracker {
 
     /// Returns whether the client still listens, or waits for a response.
     fn expects_events(&self) -> bool {
-        self.is_standalone() || !matches!(self.unanswered, Calls::None)
+        self.is_standalone() || self.awaits_answer()
     }
 
     /// Returns whether the client has received only complete events.
@@ -133,6 +189,7 @@ impl EventTracker {
     pub fn push(&mut self, chunk: Bytes) -> Option<Bytes> {
         let follows_own_event =
             !self.has_forwarded && self.call_ids.as_ref().is_some_and(|call_ids| call_ids.has_marked());
+        self.next_offset = self.next_offset.map(|offset| offset + chunk.len() as u64);
         let output = self.split_complete(chunk)?;
         self.has_forwarded = true;
         // Clients accept a byte-order mark only at the start of a stream.
@@ -214,10 +271,11 @@ impl EventTracker {
             }
         }
 
+        let start = self.event_offset().filter(|_| skipped.is_empty()).map(|end| end - events.len() as u64);
         let mut events = without_ranges(events, &skipped);
         let Some(call_ids) = &mut self.call_ids else { return events };
-        let Some((rest_len, has_id)) = answer else { return call_ids.mark_pending(events) };
-        let pending = call_ids.mark_pending(events.split_to(events.len() - rest_len));
+        let Some((rest_len, has_id)) = answer else { return call_ids.mark_pending(events, start) };
+        let pending = call_ids.mark_pending(events.split_to(events.len() - rest_len), start);
         let rest = if has_id { events } else { call_ids.mark_response(events) };
         if pending.is_empty() { rest } else { [pending, rest].concat().into() }
     }
@@ -244,10 +302,12 @@ impl EventTracker {
     pub(in crate::front) fn restart(&mut self) {
         self.last_event = LastEvent::default();
         self.has_forwarded = false;
+        self.next_offset = None;
     }
 
     /// Drops the incomplete event, which the resumed stream sends again in full.
     pub(in crate::front) fn rewind(&mut self) {
+        self.next_offset = self.next_offset.map(|offset| offset - self.framer.partial().len() as u64);
         self.framer.discard_partial();
         self.may_repeat_last = true;
         self.is_resumed = true;
@@ -271,7 +331,7 @@ impl EventTracker {
         if self.is_between_events() && self.client_can_resume() {
             let event = Bytes::from([b"id: ", &*self.last_event.id, b"\n", &*RECONNECT_HINT].concat());
             return Some(Ok(match &mut self.call_ids {
-                Some(call_ids) => call_ids.mark_pending(event),
+                Some(call_ids) => call_ids.mark_pending(event, None),
                 None => event,
             }));
         }
@@ -284,7 +344,7 @@ impl EventTracker {
 
     /// Returns the final chunk for a client whose stream ended, cleanly or with the error `error`.
     pub(in crate::front) fn finish(&mut self, error: Option<BodyError>) -> NextChunk {
-        let is_answered = matches!(self.unanswered, Calls::None);
+        let is_answered = !self.awaits_answer();
         // If the upstream failed, the owner is still alive and the client can resume there.
         let client_resumes =
             self.client_can_resume() && error.is_none_or(|error| error == BodyError::Upstream);

@@ -8,6 +8,7 @@ pub(super) mod errors;
 pub mod events;
 mod failure_watch;
 pub(crate) mod keep_alive;
+pub(super) mod kept;
 pub mod late_refusals;
 mod list_check;
 mod plain_outcome;

@@ -1,26 +1,28 @@
 //! Keeps a client's event stream open when the session's owner dies or hands the session over, by requesting the rest
 //! from the last forwarded event. The client notices nothing, and no unsafe call runs twice.
+//!
+//! If the session's owner can't continue a call's stream, the rest comes from the node that has [kept](super::kept) it.
+
+use proto::id::Tag;
+use router_resumer::RouterResumer;
+mod router_resumer;
 
 use super::bare_json::BareJsonDetector;
-use super::events::{EventTracker, ResumePoint};
+use super::events::{EventTracker, RECONNECT_HINT, ResumePoint};
 use super::keep_alive::{StreamAlarm, StreamKind, StreamTimer};
+use super::kept::KeptStream;
 use crate::callers::stream_credential::StreamCredential;
 use crate::front::state::Front;
-use crate::routed_request::{Affinity, ForwardHistory, RoutedRequest};
-use crate::router::{RouteError, Router};
+use crate::routed_request::RoutedRequest;
+use crate::router::RouteError;
 use crate::timers::{
     CALL_OUTAGE_MAX, CALL_RETRY_WINDOW, DISPLACED_TIME, REATTACH_PAUSE_MAX, REATTACH_PAUSE_MIN,
     REPLAY_PAUSE_MAX, REPLAY_PAUSE_MIN, STANDALONE_OUTAGE_MAX, STREAM_STABLE_AFTER,
 };
 use bytes::Bytes;
-use hyper::header;
-use hyper::{Method, StatusCode};
-use proto::wire::{Reason, Refusal, RequestKind};
-use ringway_cluster::Cluster;
-use ringway_decisions::routing::Hop;
-use ringway_http::body::{BodyError, BodyStream, NextChunk, full, poll_body};
-use ringway_http::headers::{EVENT_STREAM, LAST_EVENT_ID};
-use ringway_http::payload::RequestBody;
+use hyper::StatusCode;
+use proto::wire::{Reason, Refusal};
+use ringway_http::body::{BodyError, BodyStream, NextChunk, poll_body};
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
 use ringway_metrics::{Metrics, OutcomeLabels};
@@ -50,6 +52,11 @@ pub(in crate::front) trait Resumer: Sized + Send + Unpin + 'static {
         false
     }
 
+    /// Returns the other node that has sent the `response` to the latest attempt.
+    fn sender_of(&self, _response: &Response) -> Option<Tag> {
+        None
+    }
+
     /// Returns how long the takeover of a silent owner can take.
     fn takeover_time_max(&self) -> Duration {
         Duration::ZERO
@@ -70,6 +77,8 @@ pub(in crate::front) struct ReattachingStream<A> {
     resumer: Option<A>,
     outage: Option<StreamOutage>,
     replay: Option<Box<ReplayTimer>>,
+    /// Boxed, because long-lived streams have none.
+    kept: Option<Box<KeptStream>>,
     timer: StreamTimer,
     metrics: Arc<Metrics>,
 }
@@ -123,9 +132,14 @@ impl<A: Resumer> ReattachingStream<A> {
             resumer,
             outage: None,
             replay: None,
+            kept: None,
             timer,
             metrics: metrics.clone(),
         }
+    }
+
+    pub(in crate::front) fn with_kept_call(self, kept: Option<KeptStream>) -> Self {
+        Self { kept: kept.map(Box::new), ..self }
     }
 
     /// Starts from the result of the client's own resume request, which is retried like any other attempt.
@@ -187,8 +201,11 @@ impl<A: Resumer> ReattachingStream<A> {
     /// Starts the next attempt, or gives up.
     fn start_attempt(&mut self) -> NextChunk {
         if !self.events.is_standalone() && self.resumer.as_ref().is_some_and(A::is_stranded) {
-            self.source = StreamSource::Ended;
-            return self.events.finish_for_handoff();
+            if !matches!(self.events.resume_point(), Some(ResumePoint::After(_))) && self.continue_from_kept()
+            {
+                return None;
+            }
+            return self.hand_off();
         }
 
         let Some((from, resumer)) = self.events.resume_point().zip(self.resumer.take()) else {
@@ -214,6 +231,7 @@ impl<A: Resumer> ReattachingStream<A> {
         let Some(((resumer, result), outage)) = attempted.zip(self.outage.as_mut()) else {
             return self.end(Some(BodyError::Hop));
         };
+        let sender = result.as_ref().ok().and_then(|response| resumer.sender_of(response));
         self.resumer = Some(resumer);
         let is_standalone = self.events.is_standalone();
         if !is_standalone {
@@ -232,6 +250,10 @@ impl<A: Resumer> ReattachingStream<A> {
                         .map_or(REPLAY_PAUSE_MIN, |last| REPLAY_PAUSE_MAX.min(last.pause * 2));
                     self.replay =
                         Some(Box::new(ReplayTimer { pause, due: Box::pin(tokio::time::sleep(pause)) }));
+                }
+                match (self.events.resume_point(), &mut self.kept) {
+                    (Some(ResumePoint::Resend), Some(kept)) => kept.set_sender(sender),
+                    _ => self.events.lose_offset(),
                 }
                 self.source = StreamSource::Open(body);
                 None
@@ -256,14 +278,39 @@ impl<A: Resumer> ReattachingStream<A> {
         self.start_attempt()
     }
 
-    /// Ends the client's stream, and returns its final chunk.
-    fn end(&mut self, error: Option<BodyError>) -> NextChunk {
+    /// Reads the rest of a call's response from the node that has kept it. Returns `false` if no node can have.
+    fn continue_from_kept(&mut self) -> bool {
+        let offset = self.events.next_offset().filter(|_| self.events.awaits_answer());
+        let Some(rest) = offset.and_then(|offset| self.kept.as_mut()?.take_rest(offset)) else {
+            return false;
+        };
+        self.source = StreamSource::Open(rest);
+        self.resumer = None;
+        self.replay = None;
+        true
+    }
+
+    /// Returns the final chunk for a client that must reconnect.
+    fn hand_off(&mut self) -> NextChunk {
         self.source = StreamSource::Ended;
-        let given_up = self.outage.take().map(|outage| outage.ends_with);
-        if given_up.is_some() {
+        if self.events.relies_on_receipt() && self.kept.as_ref().is_some_and(|kept| kept.is_kept_elsewhere())
+        {
+            return Some(Ok(RECONNECT_HINT));
+        }
+        self.events.finish_for_handoff()
+    }
+
+    /// Ends the client's stream, and returns its final chunk. A stream that has lost its hop may continue instead.
+    fn end(&mut self, error: Option<BodyError>) -> NextChunk {
+        let cause = self.outage.as_ref().map(|outage| outage.ends_with).or(error);
+        if cause == Some(BodyError::Hop) && self.continue_from_kept() {
+            return None;
+        }
+        self.source = StreamSource::Ended;
+        if self.outage.take().is_some() {
             self.record_outcome("given_up");
         }
-        self.events.finish(given_up.or(error))
+        self.events.finish(cause)
     }
 
     /// Records that an event was forwarded to the client.
@@ -273,6 +320,9 @@ impl<A: Resumer> ReattachingStream<A> {
         }
         if let Some(resumer) = &mut self.resumer {
             resumer.release_request();
+        }
+        if let Some(kept) = self.kept.as_mut().filter(|_| !self.events.awaits_answer()) {
+            kept.on_answer();
         }
         self.timer.record_send();
     }
@@ -297,11 +347,14 @@ impl<A: Resumer> ReattachingStream<A> {
 
     /// Returns the client's next chunk.
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<NextChunk> {
-        match self.poll_source(cx) {
-            // A call that doesn't complete at once needs an event id, in case this node is lost.
-            Poll::Pending => self.events.prime().map_or(Poll::Pending, |event| Poll::Ready(Some(Ok(event)))),
-            ready @ Poll::Ready(_) => ready,
+        if let ready @ Poll::Ready(_) = self.poll_source(cx) {
+            return ready;
         }
+        // A call that doesn't complete at once needs an event id, in case a connection or this node is lost.
+        if let (Some(kept), StreamSource::Open(source)) = (&mut self.kept, &mut self.source) {
+            kept.keep_if_primed(source, &mut self.events);
+        }
+        self.events.prime().map_or(Poll::Pending, |event| Poll::Ready(Some(Ok(event))))
     }
 
     fn poll_source(&mut self, cx: &mut Context<'_>) -> Poll<NextChunk> {
@@ -310,10 +363,7 @@ impl<A: Resumer> ReattachingStream<A> {
                 return Poll::Ready(None);
             }
             match self.timer.poll(cx) {
-                Poll::Ready(StreamAlarm::Reconnect) => {
-                    self.source = StreamSource::Ended;
-                    return Poll::Ready(self.events.finish_for_handoff());
-                }
+                Poll::Ready(StreamAlarm::Reconnect) => return Poll::Ready(self.hand_off()),
                 Poll::Ready(StreamAlarm::Idle) if self.events.is_between_events() => {
                     if let Some(resumer) = &mut self.resumer {
                         resumer.release_request();
@@ -328,7 +378,11 @@ impl<A: Resumer> ReattachingStream<A> {
                 StreamSource::Open(body) => match body.poll_chunk(cx) {
                     Poll::Pending => ready!(self.poll_replay(cx)),
                     Poll::Ready(Some(Ok(chunk))) => {
-                        let output = self.events.push(self.bare_json.check(chunk, body));
+                        let chunk = self.bare_json.check(chunk, body);
+                        if self.bare_json.has_found_json() {
+                            self.events.lose_offset();
+                        }
+                        let output = self.events.push(chunk);
                         if output.is_some() {
                             self.on_event_forwarded();
                         }
@@ -412,109 +466,6 @@ fn classify_attempt(result: Result<Response, RouteError>, is_standalone: bool) -
         Err(RouteError::Refused(Refusal::Undelivered { .. }) | RouteError::NotHere(_)) => {
             AttemptAction::Retry
         }
-    }
-}
-
-/// Resumes a stream by sending the session's request through the router again.
-pub(in crate::front) struct RouterResumer {
-    router: Arc<Router>,
-    cluster: Arc<Cluster>,
-    request: RoutedRequest,
-    /// The original call, while `request` is the GET that resumes its stream.
-    call: Option<Box<RoutedRequest>>,
-    is_released: bool,
-}
-
-impl RouterResumer {
-    /// Returns `None` unless the request belongs to a session, since only sessions get a new owner.
-    fn new(front: &Front, mut request: RoutedRequest) -> Option<Self> {
-        let Affinity::Session(_) = request.affinity else { return None };
-        if request.method == Method::GET {
-            request.headers.shrink_to_fit(); // copied only for requests that may wait long
-        }
-        let (router, cluster) = (front.router.clone(), front.cluster.clone());
-        Some(Self { router, cluster, request, call: None, is_released: false })
-    }
-}
-
-impl Resumer for RouterResumer {
-    async fn attempt(mut self, from: ResumePoint) -> (Self, Result<Response, RouteError>) {
-        if let (ResumePoint::After(_), Affinity::Session(id)) = (&from, &self.request.affinity)
-            && self.request.method == Method::POST
-            && !self.request.body.is_consumed()
-        {
-            self.call =
-                Some(Box::new(self.request.copy(Affinity::Session(id.clone()), self.cluster.next_uid())));
-        }
-
-        make_resume_request(&mut self.request, from, self.cluster.next_uid());
-        if self.request.body.is_consumed() {
-            return (self, Err(RouteError::Refused(Refusal::maybe_run(Reason::OwnerLost))));
-        }
-
-        let result = match self.router.run(&self.request, Hop::Entry).await {
-            Ok(response) => into_event_stream(response).await,
-            failure => failure,
-        };
-        (self, result)
-    }
-
-    fn release_request(&mut self) {
-        if !std::mem::replace(&mut self.is_released, true) {
-            self.request.body.release();
-        }
-    }
-
-    fn restore_call(&mut self) -> bool {
-        let Some(call) = self.call.take() else { return false };
-        self.request = RoutedRequest { sent: ForwardHistory::for_forwarded(true), ..*call };
-        true
-    }
-
-    fn takeover_time_max(&self) -> Duration {
-        self.cluster.takeover_time_max()
-    }
-
-    fn is_stranded(&self) -> bool {
-        self.router.is_stranded_for(&self.request)
-    }
-}
-
-/// Converts a single JSON response into the event that the client waits for.
-async fn into_event_stream(response: Response) -> Result<Response, RouteError> {
-    let is_message = response.headers().get(header::CONTENT_TYPE).is_some_and(|media_type| {
-        media_type.to_str().is_ok_and(|media_type| media_type.starts_with("application/json"))
-    });
-    if !is_message || !response.status().is_success() {
-        return Ok(response);
-    }
-    let (mut head, body) = response.into_parts();
-    let lost = |_| RouteError::Refused(Refusal::maybe_run(Reason::OwnerBroke));
-    let message = mcp::collect_response(body).await.map_err(lost)?;
-    head.headers.insert(header::CONTENT_TYPE, EVENT_STREAM);
-    Ok(Response::from_parts(head, full(mcp::format_event(&mcp::to_single_line(message)))))
-}
-
-/// Turns a request into the GET that resumes its event stream (2025-11-25, transports, "Resumability"). If nothing was
-/// received yet, the request is resent under its old `uid` instead, so that its owner does not run it twice.
-fn make_resume_request(request: &mut RoutedRequest, from: ResumePoint, uid: u64) {
-    if matches!(from, ResumePoint::Resend) {
-        return;
-    }
-    if request.method != Method::GET {
-        request.method = Method::GET;
-        request.body = RequestBody::Buffered(Bytes::new());
-        request.kind = RequestKind::Resumes;
-        request.headers.remove(header::CONTENT_TYPE);
-        request.headers.remove(header::CONTENT_LENGTH);
-        request.headers.insert(header::ACCEPT, EVENT_STREAM);
-    }
-
-    request.uid = uid;
-    request.sent = ForwardHistory::default();
-    match from {
-        ResumePoint::After(id) => request.headers.insert(LAST_EVENT_ID, id),
-        ResumePoint::Resend | ResumePoint::NewStream => {} // keeps the client's own Last-Event-ID, if any
     }
 }
 

@@ -4,13 +4,16 @@
 use super::errors;
 use super::events::{EventTracker, StreamRole};
 use super::keep_alive::StreamKind;
+use super::kept::{ClientCall, KeptStream};
 use super::resume::repeat_last_id;
+use super::slow::StreamOffer;
 use crate::callers::stream_credential::StreamCredential;
 use crate::front::connection::long_lived::LongLived;
 use crate::front::request::read::SessionlessPolicy;
 use crate::front::request::rejection::Rejection;
 use crate::front::response::events::{BUFFERED_LEN_MAX, error_reason};
 use crate::front::state::Front;
+use crate::kept_calls::fetch::Holder;
 use crate::routed_request::{Affinity, RoutedRequest};
 use crate::router::RouteError;
 use bytes::{Bytes, BytesMut};
@@ -113,20 +116,30 @@ impl Front {
                 return Ok(Some(UsableResponse::Events(response)));
             }
             _ if expects_reply && !is_stream && response.body().as_full().is_none() => {
-                return buffer_response(response, request).await;
+                return buffer_response(self.outlive_hop(response, request), request).await;
             }
-            // Includes compressed streams, whose events can't be parsed and must not be buffered.
+            // The events of a compressed stream can't be parsed, and must not be buffered.
+            _ if expects_reply && is_stream => self.outlive_hop(response, request),
             SessionlessPolicy::Forward | SessionlessPolicy::Discover | SessionlessPolicy::Unknown => response,
         })))
     }
 
-    /// Makes an event stream survive the loss of its owner, and names the pending call in its event ids.
+    /// Continues the body of a forwarded response if its hop breaks, with the bytes that its sender has kept.
+    fn outlive_hop(&self, response: Response, request: &RoutedRequest) -> Response {
+        let sender = request.sent.sender_of(response.headers()).filter(|_| request.is_kept());
+        let Some(sender) = sender else { return response };
+        response.map(|body| self.keeper.calls.continue_body(body, sender, request.uid))
+    }
+
+    /// Makes an event stream survive the loss of its owner, and names the pending call in its event ids. `client` is
+    /// `None` for a merged route's request to its member.
     pub(super) fn continue_events(
         &self,
         response: Response,
         request: RoutedRequest,
         calls: &Calls,
         credential: Option<Box<StreamCredential>>,
+        client: Option<(&StreamOffer, ClientCall)>,
     ) -> Response {
         let (mut head, mut body) = response.into_parts();
         head.headers.remove(name::CONTENT_LENGTH); // an error event may be added
@@ -151,9 +164,24 @@ impl Front {
                 head.extensions.insert(LongLived);
             }
         }
+        let offer = client.map(|(offer, _)| offer).filter(|offer| offer.is_primed());
+        let mut call_ids = self.call_ids(&request, &mut head, calls);
+        if let Some(call_ids) = call_ids.as_mut().filter(|_| offer.is_some()) {
+            call_ids.mark_primed();
+        }
         let mut events = EventTracker::new(role, calls.clone());
-        events.set_call_ids(self.call_ids(&request, &mut head, calls));
-        Response::from_parts(head, self.reattaching(body, request, events, kind, credential).into_body())
+        events.set_call_ids(call_ids);
+
+        let holder = request.sent.sender_of(&head.headers).map(Holder::Only);
+        let call = client.map(|(_, call)| call);
+        let mut kept = request.is_kept().then(|| KeptStream::new(&self.keeper, request.uid, call, holder));
+        if let Some(kept) = kept.as_mut().filter(|_| head.status == StatusCode::OK)
+            && let Some(call) = offer.and_then(StreamOffer::take_kept_call)
+        {
+            kept.record(call, &mut body, &mut events);
+        }
+        let stream = self.reattaching(body, request, events, kind, credential).with_kept_call(kept);
+        Response::from_parts(head, stream.into_body())
     }
 }
 
@@ -195,7 +223,7 @@ pub(super) fn is_response_to(body: &[u8], calls: &Calls) -> bool {
     !matches!(calls, Calls::None) && matches!(calls.clone().without_answered(body), Calls::None)
 }
 
-async fn read_small_body(body: BodyStream) -> Option<Bytes> {
+pub(super) async fn read_small_body(body: BodyStream) -> Option<Bytes> {
     Some(Limited::new(body, BUFFERED_LEN_MAX).collect().await.ok()?.to_bytes())
 }
 

@@ -4,17 +4,25 @@ use super::call_ids::{CallIds, IdMarking, Resumption};
 use super::errors;
 use super::events::{EventTracker, StreamRole};
 use super::keep_alive::StreamKind;
-use crate::callers::stream_credential::StreamCredential;
+use super::kept::{KeptStream, receipt_scope};
+use super::rescue::read_small_body;
+use super::slow::{into_events, keep_alive_until};
+use crate::callers::stream_credential::{StreamCredential, credential_ended};
 use crate::front::request::rejection::Rejection;
 use crate::front::state::Front;
+use crate::kept_calls::fetch::Holder;
 use crate::routed_request::{AcceptsPriming, Affinity, RoutedRequest};
+use crate::router::RouteError;
 use hyper::{Method, StatusCode, header};
-use proto::wire::{Reason, RequestKind, WireVersion};
+use proto::id::CallReceipt;
+use proto::wire::{Reason, Refusal, RequestKind, WireVersion};
 use ringway_decisions::routing::Hop;
-use ringway_http::body::{BodyStream, full, pending_body, with_prefix};
+use ringway_http::body::{BodyStream, full, pending_body, until, with_prefix};
 use ringway_http::headers::{EVENT_STREAM, LAST_EVENT_ID, name};
 use ringway_http::response::{Response, ResponseHead};
+use ringway_log::request_context::with_current;
 use ringway_mcp::{self as mcp, Calls};
+use ringway_runtime::boxed;
 
 /// Returns the call that a request resumes, if its `Last-Event-ID` names one.
 pub(in crate::front) fn resumption(request: &RoutedRequest) -> Option<Resumption> {
@@ -52,7 +60,11 @@ impl Front {
         }
         // An isolated node does not know the other nodes' versions, and an older node can't resume after a wrapped id.
         let wraps = matches!(request.affinity, Affinity::Session(_)) && !self.cluster.is_isolated();
-        CallIds::new(calls, IdMarking { primes, wraps })
+        self.new_call_ids(request, calls, IdMarking { primes, wraps })
+    }
+
+    fn new_call_ids(&self, request: &RoutedRequest, calls: &Calls, marking: IdMarking) -> Option<CallIds> {
+        Some(CallIds::new(calls, marking)?.answering_with(self.keeper.answered_id(request.uid)))
     }
 
     pub(in crate::front) async fn resume(
@@ -61,17 +73,21 @@ impl Front {
         from: Resumption,
         credential: Option<Box<StreamCredential>>,
     ) -> Response {
-        let Resumption::Pending { calls, source_id } = from else {
+        let (calls, source_id) = match from {
             // Clients take a 405 as the end of the stream.
-            return errors::rejection(Rejection::Method("POST"));
+            Resumption::Answered => return errors::rejection(Rejection::Method("POST")),
+            Resumption::Kept { calls, receipt, offset } => {
+                return self.resume_kept(request, calls, receipt, offset, credential);
+            }
+            Resumption::Pending { calls, source_id } => (calls, source_id),
         };
 
         let mut events = EventTracker::new(StreamRole::Response, calls.clone());
         let primes = mcp::has_priming_events(&request.headers);
-        events.set_call_ids(CallIds::new(&calls, IdMarking { primes, wraps: true }));
+        events.set_call_ids(self.new_call_ids(&request, &calls, IdMarking { primes, wraps: true }));
         events.resume_after(source_id.as_ref());
         let Some(source_id) = source_id else {
-            tracing::info!("can't resume a call: its server sends no event ids");
+            tracing::info!("can't resume a call: it was not kept, and its server sends no event ids");
             return event_stream(Response::new(full(events.error_event(Reason::OwnerBroke))));
         };
         request.headers.insert(LAST_EVENT_ID, source_id);
@@ -95,6 +111,76 @@ impl Front {
         };
         let stream = self.reattaching(pending_body(), request, events, StreamKind::Call, credential);
         event_stream(head.map(|_| stream.resumed_by_client(result).into_body()))
+    }
+
+    /// Responds at once with a stream, which continues when a node has the call's response.
+    fn resume_kept(
+        &self,
+        request: RoutedRequest,
+        calls: Calls,
+        receipt: String,
+        offset: u64,
+        credential: Option<Box<StreamCredential>>,
+    ) -> Response {
+        let wraps = matches!(request.affinity, Affinity::Session(_));
+        let Some(mut ids) = self.new_call_ids(&request, &calls, IdMarking { primes: true, wraps }) else {
+            return errors::rejection(Rejection::Method("POST"));
+        };
+        ids.set_receipt(&receipt);
+        let priming = ids.take_priming_event(b"", Some(offset)).unwrap_or_default();
+
+        let front = self.clone();
+        let events = async move { front.kept_events(request, calls, ids, &receipt, offset).await };
+        let events = with_prefix(priming, keep_alive_until(boxed(with_current(events))));
+        // The client then resumes again, at another node or with another credential.
+        let drain_signal = self.drain_signal.clone();
+        let must_reconnect = async move {
+            tokio::select! {
+                () = drain_signal.aborted() => {}
+                () = credential_ended(credential) => {}
+            }
+        };
+        mcp::event_stream_response(until(events, must_reconnect, None))
+    }
+
+    /// Waits for the response to a kept call, and returns its events from `offset`.
+    async fn kept_events(
+        &self,
+        mut request: RoutedRequest,
+        calls: Calls,
+        ids: CallIds,
+        receipt: &str,
+        offset: u64,
+    ) -> BodyStream {
+        let id_line = self.keeper.answered_id(request.uid).line();
+        let fail = |refusal| {
+            let (response, _) = errors::failure(&RouteError::Refused(refusal), &calls, &self.metrics);
+            into_events(response, &calls, &id_line)
+        };
+        let receipt = self.cluster.seal_keys().open_receipt(&receipt_scope(&request), receipt);
+        let Some(CallReceipt { entry, uid }) = receipt else {
+            return fail(Refusal::maybe_run(Reason::AnswerLost));
+        };
+        let holder = Holder::First(entry);
+        let (head, body) = match self.keeper.calls.open(holder, uid, offset).await {
+            Ok(response) => response.into_parts(),
+            Err(refusal) => return fail(refusal),
+        };
+
+        if head.status != StatusCode::OK {
+            let error = read_small_body(body).await.unwrap_or_default();
+            return into_events(Response::from_parts(head, full(error)), &calls, &id_line);
+        }
+        if !mcp::is_event_stream(&head.headers) || mcp::is_compressed(&head.headers) {
+            return into_events(Response::from_parts(head, body), &calls, &id_line);
+        }
+
+        let mut events = EventTracker::new(StreamRole::Response, calls);
+        events.set_call_ids(Some(ids));
+        events.resume_at(offset);
+        request.kind = RequestKind::Resumes;
+        let kept = KeptStream::new(&self.keeper, uid, None, Some(holder));
+        self.reattaching(body, request, events, StreamKind::Call, None).with_kept_call(Some(kept)).into_body()
     }
 }
 

@@ -1,5 +1,5 @@
 //! Begins an event stream for a response whose head is slow, so that proxies see traffic, and the client gets an event id
-//! with which it outlives this node.
+//! with which it outlives its connection and this node. The call is then [kept](super::kept).
 //!
 //! The response passes through all other stages first, so metrics, failures and the audit trail have its real status.
 //!
@@ -9,8 +9,9 @@
 //! needs no second boxed future and no lock.
 
 use super::bare_json::into_event_data;
-use super::call_ids::{ANSWERED_LINE, CallIds, IdMarking};
+use super::call_ids::{CallIds, IdMarking};
 use super::errors::undelivered_body;
+use super::kept::{ClientCall, KeptCall};
 use super::reattach::COMMENT;
 use super::rescue::is_response_to;
 use crate::front::RequestGuard;
@@ -38,7 +39,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, interval_at, timeout_at};
+use tokio_util::task::TaskTracker;
 
 /// A handshake is left out, because its client needs the response's head.
 #[inline]
@@ -61,6 +64,7 @@ fn names_event_stream(types: &[u8]) -> bool {
 /// What the head of a stream needs of its request.
 pub(in crate::front) struct StreamStart {
     can_resume: bool,
+    call: ClientCall,
     route: RouteId,
     route_index: Option<usize>,
     version: Version,
@@ -69,13 +73,18 @@ pub(in crate::front) struct StreamStart {
     started: Instant,
 }
 
-/// Passes a slow request from its future to that future's owner. Each request has one, in its [`RequestGuard`].
+/// Passes a slow request from its future to that future's owner, and the owner's decision back. Each request has one, in
+/// its [`RequestGuard`]. One task at a time uses it.
 #[derive(Default, derive_more::Debug)]
 #[debug("StreamOffer")]
 pub(in crate::front) struct StreamOffer {
-    /// Whether `request` is set. Spares the lock in all other polls. One task writes and reads both fields.
+    /// Whether `request` is set. Spares the lock in all other polls.
     is_made: AtomicBool,
     request: Mutex<Option<Box<SlowRequest>>>,
+    /// Whether the client has got an event id.
+    is_primed: AtomicBool,
+    /// The call that this id names, until its response is recorded.
+    kept_call: Mutex<Option<Box<KeptCall>>>,
 }
 
 struct SlowRequest {
@@ -96,6 +105,19 @@ impl StreamOffer {
             return None;
         }
         self.request.locked().take()
+    }
+
+    #[inline]
+    pub(super) fn is_primed(&self) -> bool {
+        self.is_primed.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn has_kept_call(&self) -> bool {
+        self.kept_call.locked().is_some()
+    }
+
+    pub(super) fn take_kept_call(&self) -> Option<KeptCall> {
+        self.kept_call.locked().take().map(|kept| *kept)
     }
 }
 
@@ -138,8 +160,8 @@ pub(in crate::front) async fn respond_or_begin_stream(
         return response;
     }
 
-    let slow = slow.expect("only an offer ends the wait");
-    out_of_line(move || slow.start.begin(slow.front, pending)).await
+    let (slow, guard) = slow.zip(guard).expect("only an offer ends the wait");
+    out_of_line(move || slow.start.begin(slow.front, pending, guard)).await
 }
 
 impl StreamStart {
@@ -148,6 +170,7 @@ impl StreamStart {
         let ParsedRequest { request, calls, .. } = parsed;
         Self {
             can_resume: mcp::resumes_primed_streams(&request.headers),
+            call: ClientCall::new(request, record.started),
             route: request.route.id,
             route_index: record.route_index,
             version: record.version,
@@ -162,9 +185,14 @@ impl StreamStart {
         if self.can_resume { STREAM_DELAY } else { KEEP_ALIVE_INTERVAL }
     }
 
-    async fn begin(self, front: Arc<Front>, mut pending: BoxFuture<'static, Response>) -> Response {
+    async fn begin(
+        self,
+        front: Arc<Front>,
+        mut pending: BoxFuture<'static, Response>,
+        guard: RequestGuard,
+    ) -> Response {
         let mut delay = self.delay();
-        let Self { can_resume, route, route_index, version, calls, origin, started } = self;
+        let Self { can_resume, call, route, route_index, version, calls, origin, started } = self;
         while let Some(longer) = front.late_refusals.stream_delay(route).filter(|longer| *longer > delay) {
             delay = longer;
             if let Ok(response) = timeout_at(started + delay, &mut pending).await {
@@ -173,17 +201,28 @@ impl StreamStart {
         }
 
         let primes = can_resume && front.cluster.topology().view.wire() >= WireVersion::CALL_EVENT_IDS;
-        let priming = CallIds::new(&calls, IdMarking { primes, wraps: false })
-            .and_then(|mut ids| ids.take_priming_event(b""));
-        let id_line = if priming.is_some() { ANSWERED_LINE } else { b"" };
+        let mut ids = CallIds::new(&calls, IdMarking { primes, wraps: false }).filter(|_| primes);
+        let kept = ids.as_mut().and_then(|ids| {
+            let kept = front.keeper.keep(&call)?;
+            ids.set_receipt(&kept.receipt);
+            Some(kept)
+        });
+        let priming = ids.and_then(|mut ids| ids.take_priming_event(b"", Some(0)));
+        guard.stream_offer().is_primed.store(priming.is_some(), Ordering::Relaxed);
+
+        let id_line = if priming.is_some() { front.keeper.answered_id(call.uid).line() } else { Vec::new() };
         let late_refusals = front.late_refusals.clone();
         let events = boxed(with_current(async move {
             let response = pending.await;
             if is_challenge(response.status()) {
                 late_refusals.announce(route, started.elapsed()).await;
             }
-            into_events(response, &calls, id_line)
+            into_events(response, &calls, &id_line)
         }));
+        let events = match kept {
+            Some(kept) => outlive_client(events, kept, guard, &front.keeper.tasks),
+            None => events,
+        };
 
         let mut response = Response::new(with_prefix(priming.unwrap_or(COMMENT), keep_alive_until(events)));
         let headers = response.headers_mut();
@@ -198,12 +237,48 @@ impl StreamStart {
     }
 }
 
+/// Runs a request in a task of its own, until its `events` begin or its call is abandoned.
+///
+/// The stage that parses an event stream takes `kept` from the request's offer, and records the server's own bytes. Any
+/// other response is recorded here, as the client gets it.
+fn outlive_client(
+    events: BoxFuture<'static, BodyStream>,
+    kept: KeptCall,
+    guard: RequestGuard,
+    tasks: &TaskTracker,
+) -> BoxFuture<'static, BodyStream> {
+    let reader = kept.recorder.reader();
+    let abandoned = kept.recorder.abandoned();
+    *guard.stream_offer().kept_call.locked() = Some(Box::new(kept));
+
+    let (sender, receiver) = oneshot::channel();
+    tasks.spawn(boxed(async move {
+        let events = tokio::select! {
+            biased;
+            events = events => Some(events),
+            () = abandoned => None,
+        };
+        let kept = guard.stream_offer().take_kept_call();
+        if let Some(events) = events {
+            let _ = sender.send(match kept {
+                Some(kept) => kept.record(events, 0, b""),
+                None => events,
+            });
+        }
+    }));
+    boxed(async move {
+        let events = receiver.await.unwrap_or_else(|_| full(""));
+        drop(reader);
+        events
+    })
+}
+
 fn is_challenge(status: StatusCode) -> bool {
     matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
 }
 
 /// Returns a body of comments that continues with `events`.
-fn keep_alive_until(mut events: BoxFuture<'static, BodyStream>) -> BodyStream {
+pub(super) fn keep_alive_until(mut events: BoxFuture<'static, BodyStream>) -> BodyStream {
     let mut ticks = interval_at(Instant::now() + KEEP_ALIVE_INTERVAL, KEEP_ALIVE_INTERVAL);
     let mut body: Option<BodyStream> = None;
     poll_body(move |cx| {
@@ -218,7 +293,7 @@ fn keep_alive_until(mut events: BoxFuture<'static, BodyStream>) -> BodyStream {
 }
 
 /// Converts a response of any format. `id_line` precedes the reply.
-fn into_events(response: Response, calls: &Calls, id_line: &[u8]) -> BodyStream {
+pub(super) fn into_events(response: Response, calls: &Calls, id_line: &[u8]) -> BodyStream {
     let (head, body) = response.into_parts();
     let is_readable = head.status == StatusCode::OK && !mcp::is_compressed(&head.headers);
     let is_stream = is_readable && mcp::is_event_stream(&head.headers);
@@ -288,7 +363,7 @@ mod tests {
             let mut response = Response::new(body);
             *response.status_mut() = status.try_into().expect("a status");
             let text =
-                into_events(response, &calls, ANSWERED_LINE).collect().await.expect("a body").to_bytes();
+                into_events(response, &calls, b"id: rwq.\n").collect().await.expect("a body").to_bytes();
             let [event] = &*Vec::from_iter(mcp::split_events(&text)) else { panic!("{text:?}") };
             let reply: Value = serde_json::from_slice(&event.data).expect("JSON");
             assert_eq!((&reply["id"], reply.pointer(pointer)), (&json!(7), Some(&expected)), "{reply}");

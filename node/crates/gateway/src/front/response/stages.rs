@@ -1,6 +1,9 @@
 //! The stages that a response passes through at its entry node, in order.
 
+use super::events::RECONNECT_HINT;
+use super::kept::ClientCall;
 use super::rescue::{self, UsableResponse};
+use super::slow::StreamOffer;
 use super::{deadline, errors, failure_watch, resume};
 use crate::callers::stream_credential::StreamCredential;
 use crate::failures::Failure;
@@ -17,11 +20,11 @@ use hyper::{Method, StatusCode, Version};
 use proto::wire::{Reason, Refusal};
 use ringway_config::Endpoint;
 use ringway_decisions::routing::Hop;
-use ringway_http::body::{full, until, with_guard};
+use ringway_http::body::{full, until, with_guard, with_prefix};
 use ringway_http::headers::HOPS;
 use ringway_http::response::{DelayedByTakeover, Response};
 use ringway_log::request_context;
-use ringway_mcp::{MessageSummary, sole_message};
+use ringway_mcp::{MessageSummary, event_stream_response, sole_message};
 use ringway_metrics::{ANSWERED, ServedBy};
 use ringway_runtime::out_of_line;
 use std::pin::pin;
@@ -54,11 +57,12 @@ impl Routed {
 
 impl Front {
     /// Gets the response to a request, and passes it through the first stages. Also returns the outcome label for the
-    /// metrics. An endless response ends with `credential`.
+    /// metrics. An endless response ends with `credential`. `offer` is `None` for a merged route's request to its member.
     pub(in crate::front) async fn respond(
         &self,
         parsed: ParsedRequest,
         credential: Option<Box<StreamCredential>>,
+        offer: Option<&StreamOffer>,
         record: &mut RequestRecord<'_>,
     ) -> (Response, &'static str) {
         let endpoint = parsed.request.endpoint();
@@ -71,6 +75,8 @@ impl Front {
         let mut deadline = self.call_deadline(&parsed);
         let ParsedRequest { request, calls, without_session, api_key, identity, .. } = parsed;
 
+        let uid = request.uid;
+        let started = record.started;
         let tracker = record.calls.as_mut();
         // Pinned in place, because `select!` would move this large future.
         let mut routed = pin!(async {
@@ -106,7 +112,8 @@ impl Front {
                     UsableResponse::Response(response) => end_with_credential(response, credential),
                     // 3. Let an event stream outlive its owner.
                     UsableResponse::Events(response) => {
-                        self.continue_events(response, request, &calls, credential)
+                        let client = offer.map(|offer| (offer, ClientCall::new(&request, started)));
+                        self.continue_events(response, request, &calls, credential, client)
                     }
                 },
             ))
@@ -117,7 +124,7 @@ impl Front {
             result = &mut routed => result,
             failure = deadline::expired(deadline.as_deref_mut()) => Err(failure),
             // Respond before the drain closes the connection.
-            () = self.drain_signal.aborted() => Err(RouteError::Refused(Refusal::maybe_run(Reason::OwnerBroke))),
+            () = self.drain_signal.aborted() => out_of_line(|| self.abort_request(uid, offer)).await,
         };
         let result = match result {
             Ok(Routed::Final(response)) => {
@@ -130,7 +137,10 @@ impl Front {
             Err(failure) => Err(failure),
         };
         let result = match deadline {
-            Some(deadline) => deadline.watch(result),
+            Some(deadline) => {
+                let is_primed = offer.is_some_and(StreamOffer::is_primed);
+                deadline.watch(result, self.keeper.answered_id(uid), is_primed)
+            }
             None => result,
         };
         // 4. Turn a failure into an error response.
@@ -144,6 +154,17 @@ impl Front {
         let route = &self.routes[record.route_index.expect("a parsed request has a route")];
         let view = || ToolView::new(route.clone(), identity, calls.clone(), kind);
         out_of_line(|| view().apply(response, &self.latest_routes, &self.metrics)).await
+    }
+
+    /// Ends a request at a drain's deadline. A client whose call runs at another node is sent there, if it can resume.
+    async fn abort_request(&self, uid: u64, offer: Option<&StreamOffer>) -> Result<Routed, RouteError> {
+        if let Some(offer) = offer.filter(|offer| offer.has_kept_call())
+            && self.keeper.calls.is_kept_elsewhere(uid).await
+        {
+            drop(offer.take_kept_call());
+            return Ok(Routed::Final(event_stream_response(with_prefix(RECONNECT_HINT, full("")))));
+        }
+        Err(RouteError::Refused(Refusal::maybe_run(Reason::OwnerBroke)))
     }
 
     /// Passes a response through the last stages, which also apply to this node's own responses.

@@ -6,6 +6,7 @@ use crate::sessions::admission::ClientPermit;
 use crate::sessions::http_sse::outbox::Outbox;
 use crate::sessions::recovery_state::RecoveryState;
 use crate::sessions::stream_readers::StreamReaders;
+use crate::timers::RESUME_TIME;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use hyper::header::HeaderValue;
@@ -23,10 +24,6 @@ use ringway_runtime::MutexExt;
 use ringway_upstream::Replica;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
-
-/// How long a call still counts as work after its event stream was cut short. Clients resume after 1 s. Shorter than
-/// the time for which a drain holds new calls, so that a session whose client drops every stream can still move.
-const RESUME_TIME: Ms = 2_500;
 
 /// The reading of [`now_ms`] at boot: ten years, since a session from another node may have been idle since before then.
 const CLOCK_START: Ms = 10 * 365 * 24 * 3_600 * 1_000;
@@ -338,7 +335,7 @@ impl Drop for SessionGuard {
     fn drop(&mut self) {
         let now = clock::coarse_now();
         if self.is_resumable {
-            self.live.recovery().resume_by.store(now + RESUME_TIME, Ordering::Relaxed);
+            self.live.recovery().resume_by.store(now + RESUME_TIME.as_millis() as Ms, Ordering::Relaxed);
         }
         self.live.last_used_ms.store(CLOCK_START + now, Ordering::Relaxed);
         if let Some(recovery) = self.live.recovery.get().filter(|_| !self.is_stream) {

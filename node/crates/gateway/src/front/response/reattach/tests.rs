@@ -3,14 +3,17 @@
 mod call_ids;
 mod client;
 
+use super::router_resumer::make_resume_request;
 use super::*;
 use crate::front::response::events::BUFFERED_LEN_MAX;
+use crate::routed_request::Affinity;
 use client::{Client, ScriptedResult, StreamEnd, scripted_body};
 use hyper::header::{HeaderName, HeaderValue};
+use hyper::{Method, header};
 use proto::wire::GoneReason;
 use ringway_config::Route;
 use ringway_config::test_util::route_without_upstreams;
-use ringway_http::headers::{Headers, SESSION_ID};
+use ringway_http::headers::{Headers, LAST_EVENT_ID, SESSION_ID};
 use ringway_mcp::Calls;
 use ringway_runtime::MutexExt;
 

@@ -5,7 +5,7 @@ use crate::front::response::call_ids::{CallIds, IdMarking};
 use crate::front::response::events::StreamRole;
 use crate::front::response::keep_alive::StreamKind;
 use crate::front::response::reattach::*;
-use hyper::header::HeaderValue;
+use hyper::header::{self, HeaderValue};
 use ringway_http::body::full;
 use ringway_mcp::Calls;
 use ringway_runtime::MutexExt;

@@ -1,0 +1,225 @@
+//! Breaks the connections of running calls. The client must get each message once, and the server must run the call once.
+
+mod sdks;
+mod server;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cluster_tests::real::{Cluster, Gate, Plan, Session, Stream, http, mcp};
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+
+use super::prepare::open_owned_by;
+use server::{EARLY_HEAD, EVENTS, JSON, LATE_EVENTS, STATELESS};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const EDITION: &str = "edition = '2027.2'\n";
+const WITH_SESSIONS: [&str; 4] = [JSON, EARLY_HEAD, EVENTS, LATE_EVENTS];
+/// More than a node keeps of one response.
+const LARGE_LEN: usize = 6 * 1024 * 1024;
+
+async fn start(plan: Plan) -> Cluster {
+    plan.config(format!("{EDITION}{}", server::start().await)).start().await.unwrap()
+}
+
+/// A call that waits at its own gate, with all that its client has received.
+struct Call {
+    session: Session,
+    path: &'static str,
+    gate: Gate,
+    request: Value,
+    stream: Option<Stream>,
+    ids: Vec<String>,
+    messages: Vec<Value>,
+}
+
+impl Call {
+    /// Sends a call through the node `entry`, in a session of the node `a`. Returns once the client has an event id.
+    async fn begin(cluster: &Cluster, entry: &str, path: &'static str, len: usize) -> Call {
+        let session = if path == STATELESS {
+            Session { id: String::new(), protocol: mcp::PROTOCOL.into(), client: http::Client::default() }
+        } else {
+            open_owned_by(cluster, "a", path).await
+        };
+        let gate = Gate::closed().await;
+        let request = mcp::call(7, "work", json!({"gate": gate.arguments()["gate"], "len": len}));
+        let stream = session.post_stream(&cluster.node(entry).url(path), &request).await.unwrap();
+        let mut call =
+            Call { session, path, gate, request, stream: Some(stream), ids: vec![], messages: vec![] };
+        while call.ids.is_empty() || (path == EVENTS && call.messages.is_empty()) {
+            assert!(call.read_event().await, "{path}: {:?}", call.messages);
+        }
+        call.gate.wait_for_calls(1).await;
+        call
+    }
+
+    async fn read_event(&mut self) -> bool {
+        let Some(event) = self.stream.as_mut().unwrap().event(TIMEOUT).await.unwrap() else { return false };
+        // A resumed stream begins with the id that its client has sent.
+        if !(event.data.is_empty() && event.id.as_ref() == self.ids.last()) {
+            self.ids.extend(event.id);
+        }
+        if !event.data.is_empty() {
+            self.messages.push(serde_json::from_str(&event.data).unwrap());
+        }
+        true
+    }
+
+    fn disconnect(&mut self) {
+        self.stream = None;
+    }
+
+    async fn resume(&mut self, cluster: &Cluster, name: &str) {
+        let url = cluster.node(name).url(self.path);
+        self.stream = Some(self.session.resume(&url, self.ids.last().unwrap()).await.unwrap());
+    }
+
+    async fn read_to_end(&mut self) {
+        while self.read_event().await {}
+    }
+
+    async fn assert_completes(&mut self) {
+        self.read_to_end().await;
+        let has_progress = [EVENTS, LATE_EVENTS].contains(&self.path);
+        let progress = [1, 2].map(server::progress).into_iter().filter(|_| has_progress);
+        let expected = Vec::from_iter(progress.chain([server::result(&self.request)]));
+        assert!(self.messages == expected, "{}: {:.500}", self.path, json!(self.messages).to_string());
+        assert_eq!(BTreeSet::from_iter(&self.ids).len(), self.ids.len(), "{:?}", self.ids);
+        assert_eq!(self.gate.arrivals(), 1, "{}", self.path);
+    }
+}
+
+#[tokio::test]
+async fn client_resumes_at_any_node() {
+    let cluster = start(Plan::nodes(3)).await;
+    let check = async |path, entry, resumed_at, len| {
+        let mut call = Call::begin(&cluster, entry, path, len).await;
+        call.disconnect();
+        call.resume(&cluster, "c").await;
+        call.disconnect();
+        call.gate.open();
+        call.resume(&cluster, resumed_at).await;
+        call.assert_completes().await;
+    };
+    let cases = [("a", "a", 1), ("a", "b", LARGE_LEN), ("b", "a", 1), ("b", "c", 1)];
+    let paths = WITH_SESSIONS.into_iter().chain([STATELESS]);
+    join_all(paths.flat_map(|path| cases.map(|(entry, other, len)| check(path, entry, other, len)))).await;
+}
+
+#[tokio::test]
+async fn result_that_was_lost_on_its_way_is_sent_again() {
+    let mut cluster = start(Plan::nodes(3)).await;
+    let mut calls = join_all(WITH_SESSIONS.map(|path| Call::begin(&cluster, "b", path, 1))).await;
+    let received = Vec::from_iter(calls.iter().map(|call| (call.ids.clone(), call.messages.clone())));
+    for call in &mut calls {
+        call.gate.open();
+        call.assert_completes().await;
+    }
+
+    let mut resume_all = async |cluster: &Cluster| {
+        for (call, (ids, messages)) in calls.iter_mut().zip(received.clone()) {
+            call.ids = ids;
+            call.messages = messages;
+            call.resume(cluster, "c").await;
+            call.assert_completes().await;
+        }
+    };
+    resume_all(&cluster).await;
+    cluster.kill("b").await.unwrap();
+    resume_all(&cluster).await;
+}
+
+#[tokio::test]
+async fn call_outlives_its_killed_entry_node() {
+    let mut cluster = start(Plan::nodes(3)).await;
+    let mut calls = join_all(WITH_SESSIONS.map(|path| Call::begin(&cluster, "b", path, 1))).await;
+    let mut resumed_early = join_all(WITH_SESSIONS.map(|path| Call::begin(&cluster, "b", path, 1))).await;
+    for call in &mut resumed_early {
+        call.disconnect();
+        call.resume(&cluster, "c").await;
+    }
+
+    cluster.kill("b").await.unwrap();
+    for call in &mut calls {
+        call.resume(&cluster, "c").await;
+    }
+    for call in calls.iter_mut().chain(&mut resumed_early) {
+        call.gate.open();
+        call.assert_completes().await;
+    }
+}
+
+#[tokio::test]
+async fn call_outlives_the_drain_of_its_entry_node() {
+    let mut cluster = start(Plan::nodes(3)).await;
+    let mut calls = join_all(WITH_SESSIONS.map(|path| Call::begin(&cluster, "b", path, 1))).await;
+    assert!(cluster.drain("b", Duration::from_secs(5)).await.unwrap().success());
+    for call in &mut calls {
+        call.read_to_end().await;
+        call.resume(&cluster, "c").await;
+        call.gate.open();
+        call.assert_completes().await;
+    }
+}
+
+/// To its peers, a frozen node is a node that is cut off.
+#[tokio::test]
+async fn call_outlives_the_takeover_of_its_silent_owner() {
+    let cluster = start(Plan::nodes(3).default_takeover_after()).await;
+    let begin = |len| WITH_SESSIONS.map(|path| Call::begin(&cluster, "b", path, len));
+    let mut calls = join_all([1, LARGE_LEN].into_iter().flat_map(begin)).await;
+
+    // Without event ids, only the entry node can fetch the response.
+    let mut old_client = open_owned_by(&cluster, "a", JSON).await;
+    old_client.protocol = "2025-06-18".into();
+    old_client.client = http::Client::with_timeout(TIMEOUT);
+    let gate = Gate::closed().await;
+    let request = mcp::call(8, "work", gate.arguments());
+    let url = cluster.node("b").url(JSON);
+    let silence = async {
+        gate.wait_for_calls(1).await;
+        cluster.freeze("a").unwrap();
+        gate.open();
+        for call in &calls {
+            call.gate.open();
+        }
+        cluster.wait_for_phase("b", "dead", &["a"]).await;
+        cluster.thaw("a").unwrap();
+    };
+    let (response, ()) = tokio::join!(old_client.post(&url, &request), silence);
+    assert_eq!(response.unwrap().reply().unwrap(), server::result(&request));
+    assert_eq!(gate.arrivals(), 1);
+    join_all(calls.iter_mut().map(Call::assert_completes)).await;
+}
+
+#[tokio::test]
+async fn call_of_a_crashed_owner_gets_an_error() {
+    let mut cluster = start(Plan::nodes(3)).await;
+    let mut connected = join_all(WITH_SESSIONS.map(|path| Call::begin(&cluster, "b", path, 1))).await;
+    let mut resumed = join_all(WITH_SESSIONS.map(|path| Call::begin(&cluster, "a", path, 1))).await;
+    cluster.kill("a").await.unwrap();
+    for call in &mut resumed {
+        call.resume(&cluster, "c").await;
+    }
+    for call in connected.iter_mut().chain(&mut resumed) {
+        call.read_to_end().await;
+        let error = call.messages.last().unwrap();
+        mcp::assert_error(error, 7, -31001);
+        assert_eq!(error["error"]["data"]["mayHaveRun"], true);
+        assert_eq!(call.gate.arrivals(), 1);
+    }
+}
+
+#[tokio::test]
+async fn event_id_fetches_nothing_in_another_session() {
+    let cluster = start(Plan::nodes(2)).await;
+    let mut call = Call::begin(&cluster, "a", JSON, 1).await;
+    call.gate.open();
+    let url = cluster.node("b").url(JSON);
+    let stranger = Session::open(&url).await.unwrap();
+    let mut stolen = stranger.resume(&url, &call.ids[0]).await.unwrap();
+    let reply = stolen.message(TIMEOUT).await.unwrap().unwrap();
+    assert_eq!(reply["error"]["data"]["reason"], "answer_lost", "{reply}");
+    call.assert_completes().await;
+}

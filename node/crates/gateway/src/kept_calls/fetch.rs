@@ -1,0 +1,304 @@
+//! Reads a kept call from any node.
+//!
+//! A reader asks the call's node for one part of the response after the other. If that node is out of reach, the reader
+//! asks through its other peers, and waits for a path until the node has exited or been silent for [`CUT_TIME_MAX`].
+
+use super::KeptCalls;
+use super::log::{Head, body_by_offset};
+use crate::timers::{CALL_POLL_TIME, CUT_TIME_MAX, ROUTING_PAUSE_MAX};
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use hyper::StatusCode;
+use proto::id::Tag;
+use proto::wire::{Reason, Refusal};
+use ringway_cluster::queries::{NoAnswer, Query, Responder, Wait};
+use ringway_cluster::version::Feature;
+use ringway_http::body::{BodyError, BodyStream, poll_body};
+use ringway_http::headers::Headers;
+use ringway_http::response::Response;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::task::{Poll, ready};
+use tokio::time::{Instant, sleep, timeout};
+
+/// A node keeps calls, and reads the event ids that name them.
+pub(crate) const KEPT_CALLS: Feature = Feature::since(0, 8);
+
+/// Where to look for a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Holder {
+    /// The node to which this node has forwarded the call.
+    Only(Tag),
+    /// The call's entry node, or else any node to which that one may have forwarded the call.
+    First(Tag),
+}
+
+/// Asks for a part of a kept response.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct ReadCall {
+    uid: u64,
+    /// The offset in the body from which the reader needs the response.
+    offset: u64,
+    part: Part,
+    /// The node that the receiver asks in turn.
+    relay_to: Option<Tag>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Part {
+    /// Nothing. The reply comes at once.
+    Presence,
+    Head,
+    Body,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum CallReply {
+    /// The node does not have the response from this offset.
+    Absent,
+    /// The node has the call, but not yet the part.
+    Pending,
+    Head {
+        status: u16,
+        headers: Vec<(Vec<u8>, Vec<u8>)>,
+        upstream: Option<String>,
+    },
+    Refused(Refusal),
+    Data(#[serde(with = "base64")] Bytes),
+    End,
+    /// The server has broken the body off.
+    Broken,
+}
+
+impl Query for ReadCall {
+    type Answer = CallReply;
+    const NAME: &'static str = "read_call";
+    const SINCE: Feature = KEPT_CALLS;
+}
+
+/// Why a node has not shown a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Miss {
+    /// The node is out of reach, but may return.
+    Unreachable,
+    NodeLost,
+    Absent,
+}
+
+impl Miss {
+    fn refusal(self) -> Refusal {
+        Refusal::maybe_run(if self == Self::Absent { Reason::AnswerLost } else { Reason::OwnerBroke })
+    }
+}
+
+impl KeptCalls {
+    /// Waits for the response to a call, and returns it with its body from `offset`.
+    pub(crate) async fn open(
+        self: &Arc<Self>,
+        holder: Holder,
+        uid: u64,
+        offset: u64,
+    ) -> Result<Response, Refusal> {
+        let query = ReadCall { uid, offset, part: Part::Head, relay_to: None };
+        match self.read(holder, query).await.map_err(Miss::refusal)? {
+            (node, CallReply::Head { status, headers, upstream }) => {
+                let status = StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY);
+                let pairs = Vec::from_iter(headers.iter().map(|(name, value)| (&name[..], &value[..])));
+                let head = Head { status, headers: Headers::from_unchecked(&pairs), upstream };
+                Ok(head.into_response(self.body(Holder::Only(node), uid, offset)))
+            }
+            (_, CallReply::Refused(refusal)) => Err(refusal),
+            (_, _) => Err(Miss::Absent.refusal()),
+        }
+    }
+
+    /// Returns the body of a response from `offset`. The body fails with [`BodyError::Hop`] where the rest is lost.
+    pub(crate) fn body(self: &Arc<Self>, holder: Holder, uid: u64, offset: u64) -> BodyStream {
+        let calls = self.clone();
+        body_by_offset(offset, move |offset| {
+            let calls = calls.clone();
+            async move {
+                match calls.read(holder, ReadCall { uid, offset, part: Part::Body, relay_to: None }).await {
+                    Ok((_, CallReply::Data(data))) => Ok(Some(data)),
+                    Ok((_, CallReply::End)) => Ok(None),
+                    Ok((_, CallReply::Broken)) => Err(BodyError::Upstream),
+                    Ok(_) | Err(_) => Err(BodyError::Hop),
+                }
+            }
+        })
+    }
+
+    /// Returns `body`, which `node` is sending. If the hop breaks, the rest comes from the response that `node` has kept.
+    pub(crate) fn continue_body(self: &Arc<Self>, mut body: BodyStream, node: Tag, uid: u64) -> BodyStream {
+        let mut calls = Some(self.clone());
+        let mut offset = 0;
+        poll_body(move |cx| {
+            loop {
+                let next = ready!(body.poll_chunk(cx));
+                if let Some(Ok(chunk)) = &next {
+                    offset += chunk.len() as u64;
+                }
+                match calls.take_if(|_| next == Some(Err(BodyError::Hop))) {
+                    Some(calls) => body = calls.body(Holder::Only(node), uid, offset),
+                    None => return Poll::Ready(next),
+                }
+            }
+        })
+    }
+
+    /// Returns whether `node` can be reached now, and has the call.
+    pub(crate) async fn is_kept_at(&self, node: Tag, uid: u64) -> bool {
+        self.ask(node, ReadCall { uid, offset: 0, part: Part::Presence, relay_to: None }).await.is_ok()
+    }
+
+    /// Returns whether another node has the call. That node then keeps the call even if its entry node drops it.
+    pub(crate) async fn is_kept_elsewhere(&self, uid: u64) -> bool {
+        let query = ReadCall { uid, offset: 0, part: Part::Presence, relay_to: None };
+        self.ask_all_except(self.nodes.cluster().me().tag, query).await.is_ok()
+    }
+
+    /// Waits for a part of the response, and returns it with the node that has sent it.
+    async fn read(&self, mut holder: Holder, query: ReadCall) -> Result<(Tag, CallReply), Miss> {
+        let mut last_contact = Instant::now();
+        loop {
+            match self.ask_once(holder, query).await {
+                Ok((node, CallReply::Pending)) => {
+                    last_contact = Instant::now();
+                    if let Holder::First(first) = &mut holder {
+                        *first = node;
+                    }
+                }
+                Err(Miss::Unreachable) if last_contact.elapsed() < CUT_TIME_MAX => {
+                    sleep(ROUTING_PAUSE_MAX).await
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn ask_once(&self, holder: Holder, query: ReadCall) -> Result<(Tag, CallReply), Miss> {
+        let (Holder::Only(node) | Holder::First(node)) = holder;
+        match (self.ask(node, query).await, holder) {
+            (Ok(reply), _) => Ok((node, reply)),
+            (Err(miss), Holder::Only(_)) => Err(miss),
+            (Err(miss), Holder::First(_)) => match self.ask_all_except(node, query).await {
+                Err(Miss::Absent | Miss::NodeLost) => Err(miss),
+                result => result,
+            },
+        }
+    }
+
+    /// Returns the first reply of a node that has the call. Fails as `Unreachable` while a silent node may have it.
+    async fn ask_all_except(&self, except: Tag, query: ReadCall) -> Result<(Tag, CallReply), Miss> {
+        let ask = async |node| (node, self.ask(node, query).await);
+        let mut replies = FuturesUnordered::from_iter(self.nodes_except(except).into_iter().map(ask));
+        let mut miss = Miss::Absent;
+        while let Some((node, reply)) = replies.next().await {
+            match reply {
+                Ok(reply) => return Ok((node, reply)),
+                Err(Miss::Unreachable) => miss = Miss::Unreachable,
+                Err(Miss::NodeLost | Miss::Absent) => {}
+            }
+        }
+        Err(miss)
+    }
+
+    /// Asks one node, by any path.
+    async fn ask(&self, node: Tag, query: ReadCall) -> Result<CallReply, Miss> {
+        let cluster = self.nodes.cluster();
+        if cluster.has_exited(node) {
+            return Err(Miss::NodeLost);
+        }
+
+        let mut reply = self.ask_directly(node, query).await;
+        if reply.as_ref().is_err_and(|why| *why == NoAnswer::Older) {
+            return Err(Miss::NodeLost);
+        }
+        for relay in self.nodes_except(node) {
+            if reply.is_err() && relay != cluster.me().tag {
+                reply = self.ask_directly(relay, ReadCall { relay_to: Some(node), ..query }).await;
+            }
+        }
+        match reply {
+            Ok(CallReply::Absent) => Err(Miss::Absent),
+            Ok(reply) => Ok(reply),
+            Err(_) if cluster.silent_for(node).is_some_and(|time| time >= CUT_TIME_MAX) => {
+                Err(Miss::NodeLost)
+            }
+            Err(_) => Err(Miss::Unreachable),
+        }
+    }
+
+    /// Asks the present incarnation of `node`. A node that was declared dead continues in the same process.
+    async fn ask_directly(&self, node: Tag, query: ReadCall) -> Result<CallReply, NoAnswer> {
+        let cluster = self.nodes.cluster();
+        if node == cluster.me().tag {
+            return Ok(self.read_here(query).await);
+        }
+        let node = cluster.topology().view.by_tag(node).ok_or(NoAnswer::Unavailable)?.node;
+        self.nodes.ask(node, &query, Wait::UntilJudged).await
+    }
+
+    fn nodes_except(&self, except: Tag) -> Vec<Tag> {
+        let topology = self.nodes.cluster().topology();
+        topology.view.nodes().iter().map(|info| info.node.tag).filter(|tag| *tag != except).collect()
+    }
+
+    async fn read_here(&self, ReadCall { uid, offset, part, .. }: ReadCall) -> CallReply {
+        let Some(reader) = self.reader(uid).filter(|reader| reader.has(offset)) else {
+            return CallReply::Absent;
+        };
+        let reading = async {
+            match part {
+                Part::Presence => CallReply::Pending,
+                Part::Head => match reader.head().await {
+                    Some(Ok(head)) => head.into(),
+                    Some(Err(refusal)) => CallReply::Refused(refusal),
+                    None => CallReply::Absent,
+                },
+                Part::Body => match reader.read(offset).await {
+                    Ok(Some(data)) => CallReply::Data(data),
+                    Ok(None) => CallReply::End,
+                    Err(BodyError::Upstream) => CallReply::Broken,
+                    Err(_) => CallReply::Absent,
+                },
+            }
+        };
+        timeout(CALL_POLL_TIME, reading).await.unwrap_or(CallReply::Pending)
+    }
+}
+
+impl Responder<ReadCall> for KeptCalls {
+    async fn respond(&self, query: ReadCall) -> Option<CallReply> {
+        match query.relay_to {
+            Some(node) => self.ask_directly(node, ReadCall { relay_to: None, ..query }).await.ok(),
+            None => Some(self.read_here(query).await),
+        }
+    }
+}
+
+impl From<Head> for CallReply {
+    fn from(Head { status, headers, upstream }: Head) -> Self {
+        let headers =
+            headers.iter().map(|(name, value)| (name.as_bytes().to_vec(), value.as_bytes().to_vec()));
+        Self::Head { status: status.as_u16(), headers: headers.collect(), upstream }
+    }
+}
+
+/// JSON has no type for bytes.
+mod base64 {
+    use bytes::Bytes;
+    use data_encoding::BASE64;
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(bytes: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&BASE64.encode(bytes))
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        BASE64.decode(text.as_bytes()).map(Bytes::from).map_err(D::Error::custom)
+    }
+}
