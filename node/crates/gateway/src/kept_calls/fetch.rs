@@ -1,7 +1,7 @@
 //! Reads a kept call from any node.
 //!
 //! A reader asks the call's node for one part of the response after the other. If that node is out of reach, the reader
-//! asks through its other peers, and waits for a path until the node has exited or been silent for [`CUT_TIME_MAX`].
+//! waits for a path until the node has exited or been silent for [`CUT_TIME_MAX`].
 
 use super::KeptCalls;
 use super::log::{Head, body_by_offset};
@@ -41,8 +41,6 @@ pub struct ReadCall {
     /// The offset in the body from which the reader needs the response.
     offset: u64,
     part: Part,
-    /// The node that the receiver asks in turn.
-    relay_to: Option<Tag>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,7 +98,7 @@ impl KeptCalls {
         uid: u64,
         offset: u64,
     ) -> Result<Response, Refusal> {
-        let query = ReadCall { uid, offset, part: Part::Head, relay_to: None };
+        let query = ReadCall { uid, offset, part: Part::Head };
         match self.read(holder, query).await.map_err(Miss::refusal)? {
             (node, CallReply::Head { status, headers, upstream }) => {
                 let status = StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY);
@@ -119,7 +117,7 @@ impl KeptCalls {
         body_by_offset(offset, move |offset| {
             let calls = calls.clone();
             async move {
-                match calls.read(holder, ReadCall { uid, offset, part: Part::Body, relay_to: None }).await {
+                match calls.read(holder, ReadCall { uid, offset, part: Part::Body }).await {
                     Ok((_, CallReply::Data(data))) => Ok(Some(data)),
                     Ok((_, CallReply::End)) => Ok(None),
                     Ok((_, CallReply::Broken)) => Err(BodyError::Upstream),
@@ -147,14 +145,9 @@ impl KeptCalls {
         })
     }
 
-    /// Returns whether `node` can be reached now, and has the call.
-    pub(crate) async fn is_kept_at(&self, node: Tag, uid: u64) -> bool {
-        self.ask(node, ReadCall { uid, offset: 0, part: Part::Presence, relay_to: None }).await.is_ok()
-    }
-
     /// Returns whether another node has the call. That node then keeps the call even if its entry node drops it.
     pub(crate) async fn is_kept_elsewhere(&self, uid: u64) -> bool {
-        let query = ReadCall { uid, offset: 0, part: Part::Presence, relay_to: None };
+        let query = ReadCall { uid, offset: 0, part: Part::Presence };
         self.ask_all_except(self.nodes.cluster().me().tag, query).await.is_ok()
     }
 
@@ -192,7 +185,9 @@ impl KeptCalls {
     /// Returns the first reply of a node that has the call. Fails as `Unreachable` while a silent node may have it.
     async fn ask_all_except(&self, except: Tag, query: ReadCall) -> Result<(Tag, CallReply), Miss> {
         let ask = async |node| (node, self.ask(node, query).await);
-        let mut replies = FuturesUnordered::from_iter(self.nodes_except(except).into_iter().map(ask));
+        let topology = self.nodes.cluster().topology();
+        let others = topology.view.nodes().iter().map(|info| info.node.tag).filter(|tag| *tag != except);
+        let mut replies = FuturesUnordered::from_iter(others.map(ask));
         let mut miss = Miss::Absent;
         while let Some((node, reply)) = replies.next().await {
             match reply {
@@ -204,25 +199,22 @@ impl KeptCalls {
         Err(miss)
     }
 
-    /// Asks one node, by any path.
+    /// Asks the present incarnation of `node`. A node that was declared dead continues in the same process.
     async fn ask(&self, node: Tag, query: ReadCall) -> Result<CallReply, Miss> {
         let cluster = self.nodes.cluster();
         if cluster.has_exited(node) {
             return Err(Miss::NodeLost);
         }
-
-        let mut reply = self.ask_directly(node, query).await;
-        if reply.as_ref().is_err_and(|why| *why == NoAnswer::Older) {
-            return Err(Miss::NodeLost);
-        }
-        for relay in self.nodes_except(node) {
-            if reply.is_err() && relay != cluster.me().tag {
-                reply = self.ask_directly(relay, ReadCall { relay_to: Some(node), ..query }).await;
-            }
-        }
+        let incarnation = cluster.topology().view.by_tag(node).map(|info| info.node);
+        let reply = match incarnation {
+            _ if node == cluster.me().tag => Ok(self.read_here(query).await),
+            Some(peer) => self.nodes.ask(peer, &query, Wait::UntilJudged).await,
+            None => Err(NoAnswer::Unavailable),
+        };
         match reply {
             Ok(CallReply::Absent) => Err(Miss::Absent),
             Ok(reply) => Ok(reply),
+            Err(NoAnswer::Older) => Err(Miss::NodeLost),
             Err(_) if cluster.silent_for(node).is_some_and(|time| time >= CUT_TIME_MAX) => {
                 Err(Miss::NodeLost)
             }
@@ -230,22 +222,7 @@ impl KeptCalls {
         }
     }
 
-    /// Asks the present incarnation of `node`. A node that was declared dead continues in the same process.
-    async fn ask_directly(&self, node: Tag, query: ReadCall) -> Result<CallReply, NoAnswer> {
-        let cluster = self.nodes.cluster();
-        if node == cluster.me().tag {
-            return Ok(self.read_here(query).await);
-        }
-        let node = cluster.topology().view.by_tag(node).ok_or(NoAnswer::Unavailable)?.node;
-        self.nodes.ask(node, &query, Wait::UntilJudged).await
-    }
-
-    fn nodes_except(&self, except: Tag) -> Vec<Tag> {
-        let topology = self.nodes.cluster().topology();
-        topology.view.nodes().iter().map(|info| info.node.tag).filter(|tag| *tag != except).collect()
-    }
-
-    async fn read_here(&self, ReadCall { uid, offset, part, .. }: ReadCall) -> CallReply {
+    async fn read_here(&self, ReadCall { uid, offset, part }: ReadCall) -> CallReply {
         let Some(reader) = self.reader(uid).filter(|reader| reader.has(offset)) else {
             return CallReply::Absent;
         };
@@ -271,10 +248,7 @@ impl KeptCalls {
 
 impl Responder<ReadCall> for KeptCalls {
     async fn respond(&self, query: ReadCall) -> Option<CallReply> {
-        match query.relay_to {
-            Some(node) => self.ask_directly(node, ReadCall { relay_to: None, ..query }).await.ok(),
-            None => Some(self.read_here(query).await),
-        }
+        Some(self.read_here(query).await)
     }
 }
 

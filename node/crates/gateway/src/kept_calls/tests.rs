@@ -8,11 +8,9 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use proptest::prelude::*;
 use proto::id::Tag;
-use proto::wire::{NodeInfo, Phase, Reason, Refusal};
-use ringway_cluster::queries::{Channel, Transport};
+use proto::wire::{Phase, Reason, Refusal};
 use ringway_cluster::test_network::{Network, node};
 use ringway_http::body::{BodyError, BodyStream, channel_body, full};
-use ringway_runtime::{BoxFuture, boxed};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -138,7 +136,7 @@ async fn call_is_abandoned_only_without_a_reader() {
     sleep(3 * CALL_RETENTION).await;
     drop(reader);
     sleep(CALL_RETENTION - SECOND).await;
-    assert!(calls.is_kept_at(Tag(0), UID).await);
+    drop(calls.reader(UID).expect("the call is kept"));
 
     let left_at = Instant::now();
     server.closed().await;
@@ -237,30 +235,6 @@ async fn call_is_found_at_its_owner_without_its_entry_node() {
     };
     let (fetched, ()) = tokio::join!(fetch(&resumed_at, Holder::First(Tag(1)), UID), finishing);
     assert_eq!(fetched.expect("a response"), "result");
-}
-
-/// The network as seen by a node whose link to node 1 is cut.
-#[derive(Debug)]
-struct CutLink(Arc<Network>);
-
-impl Transport for CutLink {
-    fn exchange<'a>(
-        &'a self,
-        to: &'a NodeInfo,
-        channel: Channel,
-        query: Vec<u8>,
-    ) -> BoxFuture<'a, Option<Vec<u8>>> {
-        if to.node == node(1) { boxed(async { None }) } else { self.0.exchange(to, channel, query) }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn third_node_relays_across_a_cut_link() {
-    let (network, [entry, owner, _]) = start();
-    let entry =
-        Arc::new(KeptCalls::new(Nodes::new(entry.nodes.cluster().clone(), Arc::new(CutLink(network)))));
-    complete(owner.begin(UID), "result").await;
-    assert_eq!(fetch(&entry, Holder::Only(Tag(1)), UID).await.expect("a response"), "result");
 }
 
 proptest! {

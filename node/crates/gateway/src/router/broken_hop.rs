@@ -30,12 +30,4 @@ impl Router {
             Err(refusal) => Err(RouteError::Refused(refusal)),
         }
     }
-
-    /// Returns whether a node still has the request after a broken hop, and can be reached through any path.
-    pub(super) async fn can_fetch_response(&self, request: &RoutedRequest) -> bool {
-        match request.sent.broken_hop().filter(|_| request.is_kept()) {
-            Some(node) => self.kept_calls.is_kept_at(node, request.uid).await,
-            None => false,
-        }
-    }
 }

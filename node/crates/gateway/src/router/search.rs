@@ -221,10 +221,6 @@ impl<'a> OwnerSearch<'a> {
         {
             return Err(RouteError::Refused(refusal));
         }
-        // Only the link to the owner may be cut, in which case no takeover comes.
-        if self.router.can_fetch_response(self.request).await {
-            return Err(RouteError::Refused(Refusal::maybe_run(Reason::OwnerBroke)));
-        }
         if let Some(owner) = owner {
             self.router.cluster.request_probe(owner);
             self.waited |= matches!(self.request.affinity, Affinity::Session(_));
