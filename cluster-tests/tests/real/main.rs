@@ -58,6 +58,7 @@ mod kubernetes;
 mod large_bodies;
 mod limits;
 mod logins;
+mod lost_sessions;
 mod majority;
 mod manual;
 mod many_nodes;

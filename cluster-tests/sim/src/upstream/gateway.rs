@@ -1,11 +1,11 @@
 //! Drives the state machines as the node's `sessions::exchange` and `sessions::recovery` do.
 
 use super::checker::Invariant;
-use super::plan::{Fault, Topology};
-use super::world::{Session, World};
+use super::plan::{Fault, Topology, any_error};
+use super::world::{Session, UNAUTHORIZED, UpstreamSession, World};
 use proto::wire::Ms;
 use ringway_decisions::link::{
-    AfterAttempt, AfterRepair, CallRetry, Evidence, LinkRules, Observation, Repair, RepairAction,
+    AfterAttempt, AfterRepair, CallRetry, Evidence, LinkRules, Observation, Rejection, Repair, RepairAction,
     RepairOutcome, RepairPolicy,
 };
 
@@ -14,29 +14,41 @@ const BRIEF_TIME_MAX: Ms = 2_000;
 const SYN_INTERVAL: Ms = 1_000;
 const LATENCY_MAX: Ms = 60;
 /// Limit on a repair's actions; several times what the longest needs.
-const ACTIONS_MAX: usize = 200;
+const ACTIONS_MAX: usize = 600;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reply {
+    Served,
+    Failed,
+    SessionEnded,
+}
 
 pub(super) struct Gateway<'a> {
     pub(super) world: &'a mut World,
     rules: LinkRules,
+    /// See [`Repair::rejection_of_unknown`].
+    rejection_of_unknown: Option<Rejection>,
 }
 
 impl<'a> Gateway<'a> {
     pub(super) fn new(world: &'a mut World, rules: LinkRules) -> Self {
-        Self { world, rules }
+        Self { world, rules, rejection_of_unknown: None }
     }
 
     /// Makes one call, in a new session if the client has none. Returns whether the call was served.
     pub(super) fn call(&mut self) -> bool {
-        if self.world.session.is_none() {
-            self.world.session = self.open(None).ok();
-        }
+        self.open_if_ended();
         if self.world.is_session_broken() {
             self.world.checker.check_broken(self.world.calm_time());
         }
         let is_safe = self.world.rng.percent(30);
         self.world.checker.record_call(is_safe);
-        let is_served = self.serve(is_safe);
+        let mut reply = self.serve(is_safe);
+        if reply == Reply::SessionEnded && self.world.deployment.is_merged {
+            self.open_if_ended();
+            reply = self.serve(is_safe);
+        }
+        let is_served = reply == Reply::Served;
         self.world.checker.count(if is_served { "served" } else { "failed" });
         is_served
     }
@@ -49,7 +61,13 @@ impl<'a> Gateway<'a> {
         }
     }
 
-    fn serve(&mut self, is_safe: bool) -> bool {
+    fn open_if_ended(&mut self) {
+        if self.world.session.is_none() {
+            self.world.session = self.open(None, None).ok();
+        }
+    }
+
+    fn serve(&mut self, is_safe: bool) -> Reply {
         let mut call = CallRetry::new(self.rules);
         while let Some(session) = self.world.session {
             let cause = match self.usable_way(session, &call) {
@@ -58,10 +76,10 @@ impl<'a> Gateway<'a> {
                     self.world.log(format_args!("  call at {way}: {observed:?}"));
                     if observed == Observation::Answered {
                         self.session().link.on_served_call();
-                        return true;
+                        return Reply::Served;
                     }
                     if call.on_attempt(&mut self.session().link, observed, is_safe) == AfterAttempt::PassOn {
-                        return false;
+                        return Reply::Failed;
                     }
                     observed
                 }
@@ -73,14 +91,14 @@ impl<'a> Gateway<'a> {
                 session.link.on_repair(outcome);
                 session.is_leaving = false;
             }
-            match call.on_repair(outcome) {
+            match call.on_repair(outcome, self.rejection_of_unknown) {
                 AfterRepair::Send => continue,
                 AfterRepair::Fail { may_have_run: false } => self.world.checker.check_not_run(),
-                AfterRepair::Fail { may_have_run: true } | AfterRepair::PassOn => {}
+                AfterRepair::Fail { may_have_run: true } | AfterRepair::PassOn => return Reply::Failed,
             }
-            break;
+            return if outcome == RepairOutcome::Ended { Reply::SessionEnded } else { Reply::Failed };
         }
-        false
+        Reply::Failed
     }
 
     fn usable_way(&self, session: Session, call: &CallRetry) -> Result<usize, Observation> {
@@ -98,24 +116,32 @@ impl<'a> Gateway<'a> {
     }
 
     fn attempt(&mut self, way: usize) -> Observation {
-        let (observed, _) = self.request(vec![way], CONNECT_TIME_MAX);
+        let upstream = self.session().upstream;
+        let (observed, _) = self.request(upstream, vec![way], CONNECT_TIME_MAX);
         if observed != Observation::Answered {
             return observed;
         }
-        let upstream = self.session().upstream;
         self.world.checker.record_run(upstream);
         match self.world.rng.below(100) {
             _ if self.world.is_healed() || self.world.deployment.topology == Topology::Child => observed,
             0..3 if self.world.deployment.has_balancer() => Observation::GatewayError, // the response is lost
             3..13 => Observation::Failed,                                              // the tool returns 500
+            13..23 => self.tool_error(),
             _ => observed,
         }
     }
 
+    /// Returns a status that a tool has got from a service, and passes on.
+    fn tool_error(&mut self) -> Observation {
+        let error = Observation::of_failure(Rejection::bare(any_error(&mut self.world.rng)));
+        let claims_loss = error == Observation::NotFound || error == self.world.loss_report();
+        if claims_loss { Observation::Failed } else { error }
+    }
+
     fn repair(&mut self, cause: Observation, is_last: bool) -> RepairOutcome {
         let epoch = self.world.epoch;
-        let own = self.session().way;
-        let is_forgetful = is_last && matches!(cause, Observation::SessionUnknown | Observation::NotFound);
+        let Session { upstream, way: own, .. } = *self.session();
+        let is_forgetful = is_last && cause.is_rejection();
         let policy = RepairPolicy {
             reinitializes: self.world.deployment.reinitializes && !is_forgetful,
             can_stay: matches!(cause, Observation::Retired | Observation::SettingsChanged) && own.is_some(),
@@ -125,6 +151,7 @@ impl<'a> Gateway<'a> {
         let mut found = None;
         let mut spare = None;
         for _ in 0..ACTIONS_MAX {
+            self.rejection_of_unknown = repair.rejection_of_unknown();
             if self.world.epoch != epoch || (own.is_none() && matches!(action, RepairAction::Probe { .. })) {
                 return RepairOutcome::Unavailable;
             }
@@ -132,20 +159,34 @@ impl<'a> Gateway<'a> {
             match action {
                 RepairAction::Probe { is_brief } => {
                     let limit = if is_brief { BRIEF_TIME_MAX } else { CONNECT_TIME_MAX };
-                    (observed, _) = self.request(Vec::from_iter(own), limit);
+                    (observed, _) = self.request(upstream, Vec::from_iter(own), limit);
+                    if observed == self.world.loss_report() && self.world.deployment.loss_status == 504 {
+                        observed = Observation::GatewayTimeout;
+                    }
+                }
+                RepairAction::ProbeMadeUp => {
+                    (observed, _) = self.request(upstream.made_up(), Vec::from_iter(own), CONNECT_TIME_MAX);
+                }
+                RepairAction::ProbeControl => {
+                    observed = self.probe_control(spare.expect("a session is held"))
                 }
                 RepairAction::TryOthers => {
                     let own = own.filter(|_| !self.session().is_renamed);
                     let others = self.world.in_service().filter(|way| Some(*way) != own).collect();
-                    (observed, found) = self.request(others, BRIEF_TIME_MAX);
+                    (observed, found) = self.request(upstream, others, BRIEF_TIME_MAX);
                 }
                 RepairAction::Open { at_own_address } => {
-                    let opened = self.open(own.filter(|_| at_own_address));
+                    let opened = self.open(own.filter(|_| at_own_address), None);
+                    observed = opened.err().unwrap_or(Observation::Answered);
+                    spare = opened.ok();
+                }
+                RepairAction::OpenAtSameServer => {
+                    let opened = self.open(own, Some(upstream));
                     observed = opened.err().unwrap_or(Observation::Answered);
                     spare = opened.ok();
                 }
                 RepairAction::OpenAndProbe => {
-                    let opened = self.open(None);
+                    let opened = self.open(None, None);
                     observed = opened.map_or_else(|failure| failure, |control| self.probe_control(control));
                     spare = opened.ok();
                 }
@@ -158,6 +199,12 @@ impl<'a> Gateway<'a> {
                 RepairAction::Move => {
                     let session = self.session();
                     *session = Session::new(session.upstream, found.expect("an address has answered"));
+                    return RepairOutcome::Restored;
+                }
+                // The replica is back in service.
+                RepairAction::Reinitialize(Evidence::Retired)
+                    if own.is_some_and(|way| !self.world.has_fault(Fault::Retired(way))) =>
+                {
                     return RepairOutcome::Restored;
                 }
                 RepairAction::Reinitialize(evidence) => {
@@ -191,10 +238,14 @@ impl<'a> Gateway<'a> {
         self.world.session = successor;
     }
 
-    /// Sends a request of the session to all these addresses at once. Returns the best result, and the address that
+    /// Sends a request of a session to all these addresses at once. Returns the best result, and the address that
     /// responded.
-    fn request(&mut self, mut ways: Vec<usize>, limit: Ms) -> (Observation, Option<usize>) {
-        let upstream = self.session().upstream;
+    fn request(
+        &mut self,
+        upstream: UpstreamSession,
+        mut ways: Vec<usize>,
+        limit: Ms,
+    ) -> (Observation, Option<usize>) {
         let began = self.simulate_latency();
         let mut failures = Vec::new();
         while let Some(way) = self.next_connection(&mut ways, began + limit) {
@@ -210,16 +261,20 @@ impl<'a> Gateway<'a> {
         (Observation::most_promising(failures), None)
     }
 
-    fn open(&mut self, only_at: Option<usize>) -> Result<Session, Observation> {
+    fn open(
+        &mut self,
+        only_at: Option<usize>,
+        beside: Option<UpstreamSession>,
+    ) -> Result<Session, Observation> {
         let began = self.simulate_latency();
         let mut ways = only_at.map_or_else(|| self.world.in_service().collect(), |way| vec![way]);
         let first = self.world.rng.index(ways.len());
         ways.rotate_left(first);
         let mut failure = Observation::Inconclusive;
         while let Some(way) = self.next_connection(&mut ways, began + CONNECT_TIME_MAX) {
-            match self.world.initialize(way, began) {
+            match self.world.initialize(way, beside, began) {
                 Ok(session) => return Ok(session),
-                Err(Observation::Unauthorized) => failure = Observation::Unauthorized,
+                Err(UNAUTHORIZED) => failure = Observation::Unauthorized,
                 Err(_) => {}
             }
         }

@@ -12,11 +12,12 @@
 //! - A balancer sends a session to another replica only if the session's replica is dead. Otherwise the other replica
 //!   disowns a living session. A balancer without cookies therefore has one replica.
 //! - A way that answers only 401, 429 or 500 is failing. It may lead to another server, and must not block recovery.
-//! - A request that got a 404 has not run.
+//! - A request has not run if it got a 404, a 410, or the response that its server gives in an unknown session.
+//! - A server that rejects one working session on purpose does not give it exactly that response.
+//! - A session that is bound to another token has no way but its own. Other servers may deny an unknown session alike.
 //! - An address is out of DNS and down for 2 s before a stranger gets it. Over plain HTTP nothing else shows the change.
 //!
-//! Calls of the session do not overlap. Other sessions appear only as connections that update an `Address`. As in
-//! the node, a repair that is moving a session off a retired replica continues if the replica returns to service.
+//! Calls of the session do not overlap. Other sessions appear only as connections that update an `Address`.
 
 mod checker;
 mod gateway;
@@ -64,17 +65,20 @@ mod tests {
 
     /// For each rule, a seed that fails without it; found by `cargo vopr --upstream --mutations`.
     const MUTANTS: [(LinkRule, u64, Invariant); LinkRule::ALL.len()] = [
-        (LinkRule::TryOthers, 0, Invariant::Proof),
-        (LinkRule::Wait, 11, Invariant::Proof),
-        (LinkRule::DoubtNotFound, 1, Invariant::Reporting),
-        (LinkRule::EndOnlyIfOpen, 1, Invariant::Proof),
-        (LinkRule::Recheck, 80, Invariant::Reporting),
-        (LinkRule::KeepUnauthorized, 86, Invariant::Rollout),
-        (LinkRule::ProbeAfterGatewayError, 135, Invariant::Progress),
+        (LinkRule::TryOthers, 1, Invariant::Identity),
+        (LinkRule::Wait, 17, Invariant::Proof),
+        (LinkRule::DoubtNotFound, 8, Invariant::Reporting),
+        (LinkRule::EndOnlyIfOpen, 8, Invariant::Proof),
+        (LinkRule::Recheck, 32, Invariant::Identity),
+        (LinkRule::KeepUnauthorized, 105, Invariant::Rollout),
+        (LinkRule::ProbeAfterGatewayError, 108, Invariant::Exit),
         (LinkRule::NeverTwice, 0, Invariant::AtMostOnce),
-        (LinkRule::Abandon, 11, Invariant::Credentials),
-        (LinkRule::CompareFailures, 3, Invariant::Exit),
-        (LinkRule::ReinitializeTwice, 1922, Invariant::Rollout),
+        (LinkRule::Abandon, 42, Invariant::Credentials),
+        (LinkRule::CompareFailures, 7, Invariant::Exit),
+        (LinkRule::ReinitializeTwice, 7382, Invariant::Rollout),
+        (LinkRule::CompareMadeUp, 3, Invariant::Reporting),
+        (LinkRule::RepeatPings, 541, Invariant::Reporting),
+        (LinkRule::MatchRejection, 163, Invariant::AtMostOnce),
     ];
 
     #[test]

@@ -8,6 +8,8 @@ use std::collections::VecDeque;
 const STABLE_PERIOD: Ms = 10_000;
 /// The minimum time that an address is out of DNS and down before another service reuses it.
 const REUSE_AFTER: Ms = 2_000;
+/// The statuses with which servers reject a working session on purpose.
+pub(super) const DELIBERATE: [u16; 8] = [401, 402, 403, 408, 409, 423, 425, 429];
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Deployment {
@@ -15,8 +17,10 @@ pub(super) struct Deployment {
     pub(super) replicas: usize,
     /// The number of addresses at the start.
     pub(super) addresses: usize,
-    /// Whether the servers' 404 says that the session is unknown.
-    pub(super) explains_404: bool,
+    /// The status with which the servers report an unknown session.
+    pub(super) loss_status: u16,
+    /// Whether the client is a merger, which sends a call once more if the member's session has ended.
+    pub(super) is_merged: bool,
     /// The route's `on_loss`.
     pub(super) reinitializes: bool,
 }
@@ -51,6 +55,10 @@ pub(super) enum Fault {
     /// The replica returns 500, and keeps its sessions.
     Erroring(usize),
     TokenExpired,
+    /// The client's upstream session gets this status on purpose: it has reached a limit, or is bound to another token.
+    Barred(u16),
+    /// A limit that all sessions share answers half of the requests with 429.
+    Throttled,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -77,12 +85,22 @@ impl Deployment {
             2..6 => (Topology::Cookies { fails_over: rng.percent(50) }, replicas, addresses),
             _ => (Topology::Direct, replicas, replicas * (1 + rng.index(2))),
         };
-        Self { topology, replicas, addresses, explains_404: rng.percent(50), reinitializes: rng.percent(60) }
+        let loss_status = match rng.below(4) {
+            0 => 404,
+            1 => DELIBERATE[rng.index(DELIBERATE.len())],
+            _ => any_error(rng),
+        };
+        let is_merged = rng.percent(30);
+        Self { topology, replicas, addresses, loss_status, is_merged, reinitializes: rng.percent(60) }
     }
 
     pub(super) fn has_balancer(&self) -> bool {
         matches!(self.topology, Topology::Cookies { .. } | Topology::Proxy)
     }
+}
+
+pub(super) fn any_error(rng: &mut Rng) -> u16 {
+    u16::try_from(rng.between(400, 599)).expect("a status")
 }
 
 /// Generates incidents of overlapping faults, ordered by time.
@@ -120,7 +138,7 @@ impl Plan<'_> {
         let slot = self.rng.index(self.addresses.len());
         let address = self.addresses[slot];
         let replica = self.rng.index(self.deployment.replicas);
-        let fault = match self.rng.below(16) {
+        let fault = match self.rng.below(20) {
             0 => return self.events.push((from, Event::Takeover)),
             _ if self.deployment.topology == Topology::Child => Fault::Dead(replica),
             1 => return self.events.push((from, Event::Rename)),
@@ -141,6 +159,9 @@ impl Plan<'_> {
             12 => Fault::Overloaded(replica),
             13 => Fault::Erroring(replica),
             14 => return self.events.push((from, Event::BreakSession)),
+            15 | 16 => Fault::Dead(replica),
+            17 => Fault::Barred(DELIBERATE[self.rng.index(DELIBERATE.len())]),
+            18 => Fault::Throttled,
             _ => Fault::TokenExpired,
         };
         self.schedule_fault(fault, from, peak);

@@ -1,20 +1,32 @@
 //! The simulated clock, the true state of the upstream, and the node state that events change.
 
 use super::checker::{Checker, Invariant, Reachability};
-use super::plan::{self, Deployment, Event, Fault, Topology};
+use super::plan::{self, DELIBERATE, Deployment, Event, Fault, Topology};
 use crate::rng::Rng;
 use proto::wire::Ms;
-use ringway_decisions::link::{Address, LinkRules, LinkState, Observation};
+use ringway_decisions::link::{Address, LinkRules, LinkState, Observation, Rejection};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
 /// How often the node connects to unlisted addresses, and other sessions to listed ones.
 const TICK: Ms = 500;
+/// The JSON-RPC code that tells a barred session from an unknown one if their statuses are equal.
+const BARRED_CODE: i64 = -32_000;
+
+pub(super) const UNAUTHORIZED: Observation = Observation::Rejected(Rejection::bare(401));
+const TOO_MANY_REQUESTS: Observation = Observation::Rejected(Rejection::bare(429));
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct UpstreamSession {
     id: u64,
     replica: usize,
+}
+
+impl UpstreamSession {
+    /// Returns a session that no server has, with this session's cookie.
+    pub(super) fn made_up(self) -> Self {
+        Self { id: 0, ..self }
+    }
 }
 
 /// The client's session at its owner.
@@ -60,6 +72,8 @@ pub(super) struct World {
     alive: Vec<UpstreamSession>,
     /// The sessions that only get 500.
     broken: Vec<UpstreamSession>,
+    /// The session that [`Fault::Barred`] affects.
+    barred: Option<UpstreamSession>,
     last_event_at: Ms,
     /// When each (address, replica) pair last worked.
     worked_at: BTreeMap<(usize, usize), Ms>,
@@ -85,6 +99,7 @@ impl World {
             hosts: Vec::new(),
             alive: Vec::new(),
             broken: Vec::new(),
+            barred: None,
             last_event_at: 0,
             worked_at: BTreeMap::new(),
             rules,
@@ -107,8 +122,10 @@ impl World {
         self.events.is_empty()
     }
 
+    /// Returns whether the client's upstream session is lost or only fails.
     pub(super) fn is_session_broken(&self) -> bool {
-        self.session.is_some_and(|session| self.broken.contains(&session.upstream))
+        self.deployment.topology != Topology::Child
+            && self.session.is_some_and(|session| !self.alive.contains(&session.upstream))
     }
 
     /// Returns for how long new sessions have certainly worked.
@@ -162,18 +179,28 @@ impl World {
             Ok(replica) if replica == session.replica && self.broken.contains(&session) => {
                 Observation::Failed
             }
-            Ok(replica) if is_alive && replica == session.replica => Observation::Answered,
-            Ok(_) if self.deployment.explains_404 => Observation::SessionUnknown,
-            Ok(_) => Observation::NotFound,
+            Ok(replica) if is_alive && replica == session.replica => {
+                self.bar(session).unwrap_or(Observation::Answered)
+            }
+            Ok(_) => self.loss_report(),
             Err(observed) => observed,
         }
     }
 
-    /// Completes a connection attempt, and delivers `initialize`.
-    pub(super) fn initialize(&mut self, way: usize, began: Ms) -> Result<Session, Observation> {
+    pub(super) fn loss_report(&self) -> Observation {
+        Observation::of_failure(Rejection::bare(self.deployment.loss_status))
+    }
+
+    /// Completes a connection attempt, and delivers `initialize`, with the cookie of the session that it is `beside`.
+    pub(super) fn initialize(
+        &mut self,
+        way: usize,
+        beside: Option<UpstreamSession>,
+        began: Ms,
+    ) -> Result<Session, Observation> {
         let up: Vec<_> =
             (0..self.deployment.replicas).filter(|replica| !self.has_fault(Fault::Dead(*replica))).collect();
-        let choice = self.rng.pick(&up).unwrap_or_default();
+        let choice = beside.map(|session| session.replica).or_else(|| self.rng.pick(&up)).unwrap_or_default();
         let session = UpstreamSession { replica: self.deliver(way, choice, began)?, id: self.rng.next() };
         self.alive.push(session);
         self.checker.record_open();
@@ -195,8 +222,10 @@ impl World {
         let replica = session.upstream.replica;
         let is_leaving = |way| session.is_renamed || self.has_fault(Fault::Retired(way));
         let own = session.way.filter(|way| !self.hosts[*way].is_forbidden && !is_leaving(*way));
-        let ways =
-            self.in_service().chain(own).filter(|way| !session.is_leaving || Some(*way) != session.way);
+        let is_foreign = self.barred == Some(session.upstream)
+            && (self.has_fault(Fault::Barred(401)) || self.has_fault(Fault::Barred(403)));
+        let others = self.in_service().filter(|_| !is_foreign);
+        let ways = others.chain(own).filter(|way| !session.is_leaving || Some(*way) != session.way);
         ways.filter(|way| self.deployment.has_balancer() || self.hosts[*way].replica == replica)
             .map(|way| {
                 if self.works(way, replica) {
@@ -214,6 +243,16 @@ impl World {
     fn works(&self, way: usize, replica: usize) -> bool {
         self.accepts(way).and_then(|()| self.route(way, replica)).and_then(|replica| self.admit(replica))
             == Ok(replica)
+            && !self.has_fault(Fault::Throttled)
+            && self.session.is_none_or(|session| self.bar(session.upstream).is_none())
+    }
+
+    /// Returns the rejection that the client's session gets on purpose.
+    fn bar(&self, session: UpstreamSession) -> Option<Observation> {
+        let status = DELIBERATE.into_iter().find(|status| self.has_fault(Fault::Barred(*status)));
+        let status = status.filter(|_| self.barred == Some(session))?;
+        let code = (status == self.deployment.loss_status).then_some(BARRED_CODE);
+        Some(Observation::Rejected(Rejection { code, ..Rejection::bare(status) }))
     }
 
     fn deliver(&mut self, way: usize, wanted: usize, began: Ms) -> Result<usize, Observation> {
@@ -222,13 +261,17 @@ impl World {
             self.checker
                 .fail(Invariant::Credentials, "a request went to an address that left DNS and failed");
         }
-        self.admit(self.route(way, wanted)?)
+        let replica = self.route(way, wanted)?;
+        if self.has_fault(Fault::Throttled) && self.rng.percent(50) {
+            return Err(TOO_MANY_REQUESTS);
+        }
+        self.admit(replica)
     }
 
     fn admit(&self, replica: usize) -> Result<usize, Observation> {
         match replica {
-            _ if self.has_fault(Fault::TokenExpired) => Err(Observation::Unauthorized),
-            replica if self.has_fault(Fault::Overloaded(replica)) => Err(Observation::Inconclusive),
+            _ if self.has_fault(Fault::TokenExpired) => Err(UNAUTHORIZED),
+            replica if self.has_fault(Fault::Overloaded(replica)) => Err(TOO_MANY_REQUESTS),
             replica if self.has_fault(Fault::Erroring(replica)) => Err(Observation::Failed),
             replica => Ok(replica),
         }
@@ -309,6 +352,9 @@ impl World {
         match event {
             Event::Begin(fault) => {
                 self.faults.push(fault);
+                if matches!(fault, Fault::Barred(_)) {
+                    self.barred = self.session.map(|session| session.upstream);
+                }
                 self.alive.retain(|session| fault != Fault::Dead(session.replica));
                 self.broken.retain(|session| fault != Fault::Dead(session.replica));
             }

@@ -1,6 +1,6 @@
 //! Decides whether to return a request's result, or to retry the request after its session has been repaired.
 
-use super::{LinkRule, LinkRules, LinkState, Observation, RepairOutcome};
+use super::{LinkRule, LinkRules, LinkState, Observation, Rejection, RepairOutcome};
 
 /// The most repairs that one request waits for: a probe before the request, two new sessions, and the session's end.
 const REPAIRS_MAX: u8 = 4;
@@ -26,7 +26,7 @@ pub enum AfterAttempt {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AfterRepair {
     Send,
-    /// The session is alive, so the last response concerned the request itself and is returned.
+    /// The last response concerned the request itself, and is returned.
     PassOn,
     Fail {
         may_have_run: bool,
@@ -63,6 +63,9 @@ impl CallRetry {
             *link = LinkState::Failing;
         } else if observed == Observation::Failed {
             link.on_failed_call();
+        } else if observed.is_deliberate() {
+            let is_tested = link.on_deliberate_rejection();
+            return if is_tested { AfterAttempt::Repair } else { AfterAttempt::PassOn };
         }
         if observed.is_unsent() || observed.is_rejection() || (is_suspect && self.is_safe) {
             AfterAttempt::Repair
@@ -71,11 +74,17 @@ impl CallRetry {
         }
     }
 
-    /// Records the outcome of a repair, whether or not an attempt preceded it.
-    pub fn on_repair(&mut self, outcome: RepairOutcome) -> AfterRepair {
+    /// Records the outcome of a repair, whether or not an attempt preceded it. `of_unknown` is the repair's
+    /// [`rejection_of_unknown`](super::Repair::rejection_of_unknown).
+    pub fn on_repair(&mut self, outcome: RepairOutcome, of_unknown: Option<Rejection>) -> AfterRepair {
         let result = self.result.take();
         self.repairs += 1;
         self.new_sessions += u8::from(outcome == RepairOutcome::Reinitialized);
+        if let Some(Observation::Rejected(rejection)) = result
+            && self.stands(rejection, outcome, of_unknown)
+        {
+            return AfterRepair::PassOn;
+        }
         match outcome {
             // A safe request gets a second chance, because a balancer may have recovered just before the probe.
             RepairOutcome::Intact if result.is_some() && !(self.is_safe && self.repairs == 1) => {
@@ -94,6 +103,22 @@ impl CallRetry {
             | RepairOutcome::Ended => {
                 AfterRepair::Fail { may_have_run: result == Some(Observation::GatewayError) }
             }
+        }
+    }
+
+    /// Returns whether the request's rejection is its final result.
+    fn stands(&self, rejection: Rejection, outcome: RepairOutcome, of_unknown: Option<Rejection>) -> bool {
+        // With any other rejection the request may have run, and have passed on the status of a service behind its server.
+        let is_for_session = of_unknown == Some(rejection) || !self.rules.enforces(LinkRule::MatchRejection);
+        match outcome {
+            RepairOutcome::Intact | RepairOutcome::Denied if rejection.is_deliberate() => true,
+            RepairOutcome::Unavailable if rejection.is_deliberate() => !is_for_session,
+            RepairOutcome::Intact
+            | RepairOutcome::Restored
+            | RepairOutcome::Reinitialized
+            | RepairOutcome::Denied
+            | RepairOutcome::Unavailable
+            | RepairOutcome::Ended => !is_for_session && !self.is_safe,
         }
     }
 }

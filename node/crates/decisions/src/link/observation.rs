@@ -1,5 +1,6 @@
 //! The possible results of contacting an upstream address.
 
+use super::Rejection;
 use proto::wire::Ms;
 
 /// How long every address of a server must fail before its sessions count as lost. Most servers restart within 3 s.
@@ -20,16 +21,18 @@ pub enum Observation {
     GatewayError,
     /// Status 504 for a probe. The server may be busy with an earlier call.
     GatewayTimeout,
-    /// Status 401 or 403.
+    /// Status 401 or 403 for `initialize`.
     Unauthorized,
-    /// The server responded that it does not know the session.
+    /// An experiment has shown that the server does not know the session. No single response shows that.
     SessionUnknown,
-    /// Status 404 or 410 without a reason, which a balancer that lacks the route also returns.
+    /// Status 404 or 410, with which MCP reports an unknown session, and a balancer a missing route.
     NotFound,
+    /// Any other client error. It may concern the request, its caller or its session.
+    Rejected(Rejection),
     /// An error that may concern the request, its session or the whole server, such as status 500. The request may
     /// have run.
     Failed,
-    /// A result that reveals nothing about the session, such as status 429.
+    /// A result that reveals nothing about the session, such as this node's own overload.
     Inconclusive,
     /// The server responded to `initialize`, but can't continue the session as the client knows it.
     Incompatible,
@@ -46,25 +49,42 @@ pub enum Observation {
 }
 
 impl Observation {
+    /// Classifies a response in a session that is not a success.
+    pub fn of_failure(response: Rejection) -> Self {
+        match response.status {
+            404 | 410 => Self::NotFound,
+            400..500 => Self::Rejected(response),
+            502..=504 => Self::GatewayError,
+            _ => Self::Failed,
+        }
+    }
+
     /// Whether a request with this result has certainly not been sent.
     pub(super) fn is_unsent(self) -> bool {
         matches!(self, Self::Refused | Self::Silent | Self::Down | Self::LeftDns | Self::Exited)
     }
 
     /// Whether the request was rejected, perhaps because of its session.
-    pub(super) fn is_rejection(self) -> bool {
-        matches!(self, Self::SessionUnknown | Self::NotFound)
+    pub fn is_rejection(self) -> bool {
+        matches!(self, Self::SessionUnknown | Self::NotFound | Self::Rejected(_))
     }
 
-    /// Whether this address may lead to the session a moment later.
+    /// Whether a server may give a working session this result [on purpose](Rejection::is_deliberate).
+    pub fn is_deliberate(self) -> bool {
+        matches!(self, Self::Rejected(rejection) if rejection.is_deliberate())
+    }
+
+    /// Whether this address may lead to the session a moment later, even while new sessions open.
     pub(super) fn is_temporary(self) -> bool {
+        if let Self::Rejected(rejection) = self {
+            return rejection.is_limit();
+        }
         matches!(
             self,
             Self::Refused
                 | Self::Silent
                 | Self::GatewayError
                 | Self::GatewayTimeout
-                | Self::NotFound
                 | Self::Failed
                 | Self::Inconclusive
         )

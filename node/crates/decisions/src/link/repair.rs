@@ -1,14 +1,16 @@
 //! Searches for a session whose upstream address has failed, and gives it up only with evidence.
 //!
-//! Each round probes the session's own address and then the others. Unless the server reports the session unknown, a
-//! failure counts only after a control experiment: a new session opens, and the old one is still unreachable
-//! afterwards. So an outage that affects new sessions too, such as a balancer's restart, loses no session however long
-//! it lasts.
+//! Each round probes the session's own address and then the others. A failure counts only after a control
+//! experiment: a new session opens, and the old one still fails afterwards. So an outage that affects new sessions too,
+//! such as a balancer's restart, loses no session however long it lasts.
 //!
 //! A server that answers pings with errors may do so in every session. The control session must then answer a ping.
+//! A rejected ping first leads to an [`Experiment`], which can prove a loss without waiting.
 
-use super::{LinkRule, LinkRules, OUTAGE_TIMEOUT, Observation};
+use super::experiment::{Experiment, Finding};
+use super::{Evidence, LinkRule, LinkRules, OUTAGE_TIMEOUT, Observation, Rejection};
 use proto::wire::Ms;
+use std::ops::ControlFlow;
 
 /// Bounds of the backoff between rounds, which otherwise equals the time waited so far.
 const BACKOFF_MIN: Ms = 100;
@@ -30,10 +32,16 @@ pub struct RepairPolicy {
 pub enum RepairAction {
     /// Ping the session at its own address. Wait as long as a busy server may need, unless the probe `is_brief`.
     Probe { is_brief: bool },
+    /// Ping a session id that no server has issued, at the session's own address and with its cookies.
+    ProbeMadeUp,
+    /// Ping the held session.
+    ProbeControl,
     /// Ping the session at the route's other addresses, and report [`Observation::most_promising`].
     TryOthers,
     /// Send `initialize` without the session's cookies, and hold the new session.
     Open { at_own_address: bool },
+    /// Send `initialize` to the session's own address with its cookies, and hold the new session.
+    OpenAtSameServer,
     /// Open and hold a new session at any address, and report the result of a ping in that session.
     OpenAndProbe,
     /// Close a held session, pause, and call [`Repair::resume`].
@@ -62,40 +70,6 @@ pub enum RepairOutcome {
     Ended,
 }
 
-/// Why an upstream session is given up.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Evidence {
-    /// The server does not know the session.
-    Disowned,
-    /// No address has served the session for [`OUTAGE_TIMEOUT`], while new sessions open.
-    Unreachable,
-    /// The address was removed from DNS and stopped responding, and no other address knows the session.
-    LeftDns,
-    /// No upstream of this node's configuration knows the session.
-    NotConfigured,
-    /// An operator retired the replica, and no other address knows the session.
-    Retired,
-    /// The server's process or connection has ended.
-    Exited,
-    /// Ringway stopped the idle server, as configured for the route.
-    Slept,
-}
-
-impl Evidence {
-    /// Returns the name used in logs and metrics.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Disowned => "disowned",
-            Self::Unreachable => "unreachable",
-            Self::LeftDns => "left_dns",
-            Self::NotConfigured => "not_configured",
-            Self::Retired => "retired",
-            Self::Exited => "exited",
-            Self::Slept => "slept",
-        }
-    }
-}
-
 #[derive(Debug)]
 pub struct Repair {
     rules: LinkRules,
@@ -111,6 +85,9 @@ pub struct Repair {
     /// Whether the control session of any round has answered a ping.
     has_compared: bool,
     has_running_call: bool,
+    /// A repair has at most one experiment, so that it ends however the server's responses change.
+    has_experimented: bool,
+    rejection_of_unknown: Option<Rejection>,
 }
 
 /// The action whose result is pending.
@@ -124,6 +101,7 @@ enum RepairStep {
     Opening(Evidence),
     /// Checks whether pings fail in a new session too.
     Comparing,
+    Experimenting(Experiment),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -151,13 +129,16 @@ impl Repair {
             if_reached: RepairOutcome::Intact,
             has_compared: false,
             has_running_call: false,
+            has_experimented: false,
+            rejection_of_unknown: None,
         };
         let action = if cause == Observation::Asleep {
             repair.give_up(Evidence::Slept)
         } else if cause == Observation::Exited {
             repair.give_up(Evidence::Exited)
         } else if cause.is_rejection() || cause == Observation::GatewayError {
-            RepairAction::Probe { is_brief: false } // the error may concern only the request
+            // The error may concern only the request. A busy server must not delay one that is likely to stand.
+            RepairAction::Probe { is_brief: cause.is_deliberate() }
         } else {
             repair.search()
         };
@@ -169,15 +150,32 @@ impl Repair {
         self.has_running_call = has_running_call;
     }
 
+    /// Returns the session's rejection, if that has turned out to be the server's report of an unknown session. A request
+    /// with this rejection has not run.
+    pub fn rejection_of_unknown(&self) -> Option<Rejection> {
+        self.rejection_of_unknown
+    }
+
     /// Handles the result of an action that contacts the upstream, and returns the next action.
     pub fn observe(&mut self, observed: Observation, now: Ms) -> RepairAction {
         match self.step {
+            // The server has just responded, so a probe without a response does not show an outage.
+            RepairStep::FirstProbe if self.own.is_deliberate() && !observed.is_rejection() => {
+                RepairAction::Keep(RepairOutcome::Intact)
+            }
             RepairStep::FirstProbe => self.on_probe(observed, RepairOutcome::Intact),
             RepairStep::Probing => self.on_probe(observed, RepairOutcome::Restored),
             RepairStep::Searching => self.on_search_result(observed, now),
             RepairStep::OpeningHere => self.on_open(observed, None, now),
             RepairStep::Opening(evidence) => self.on_open(observed, Some(evidence), now),
             RepairStep::Comparing => self.on_comparison(observed, now),
+            RepairStep::Experimenting(mut experiment) => match experiment.observe(observed) {
+                ControlFlow::Continue(action) => {
+                    self.step = RepairStep::Experimenting(experiment);
+                    action
+                }
+                ControlFlow::Break(finding) => self.on_finding(experiment.rejection, finding),
+            },
         }
     }
 
@@ -191,24 +189,81 @@ impl Repair {
     }
 
     fn on_probe(&mut self, observed: Observation, if_reached: RepairOutcome) -> RepairAction {
-        if observed == Observation::Unauthorized && self.own.is_rejection() {
-            return RepairAction::Keep(RepairOutcome::Denied);
-        }
-        if matches!(observed, Observation::Answered | Observation::Unauthorized | Observation::Inconclusive) {
+        self.if_reached = if_reached;
+        if matches!(observed, Observation::Answered | Observation::Inconclusive) {
             return RepairAction::Keep(if_reached);
+        }
+        if let Observation::Rejected(rejection) = observed {
+            return self.on_rejection(rejection);
         }
         if observed == Observation::Failed && !self.rules.enforces(LinkRule::CompareFailures) {
             return RepairAction::Keep(if_reached);
         }
-        self.if_reached = if_reached;
+        let has_endpoint = self.control.is_some_and(|control| control.at_own_address);
+        if observed == Observation::NotFound
+            && (has_endpoint || !self.rules.enforces(LinkRule::DoubtNotFound))
+        {
+            return self.on_disowned();
+        }
 
-        let trusts_not_found =
-            observed == Observation::NotFound && !self.rules.enforces(LinkRule::DoubtNotFound);
         // Keep the state `Down` if a brief probe times out: such a probe is too short to show that the address is still
         // down.
         if (self.own, observed) != (Observation::Down, Observation::Silent) {
-            self.own = if trusts_not_found { Observation::SessionUnknown } else { observed };
+            self.own = observed;
         }
+        self.search()
+    }
+
+    fn on_rejection(&mut self, rejection: Rejection) -> RepairAction {
+        if self.has_experimented {
+            return self.on_unexplained(rejection);
+        }
+        let (experiment, action) = Experiment::start(rejection, self.rules);
+        self.step = RepairStep::Experimenting(experiment);
+        action
+    }
+
+    fn on_finding(&mut self, rejection: Rejection, finding: Finding) -> RepairAction {
+        self.has_experimented = true;
+        self.control = None; // the experiment's session has taken its place
+        match finding {
+            Finding::Lost { is_compatible } => {
+                self.rejection_of_unknown = Some(rejection);
+                self.control =
+                    Some(ControlSession { at_own_address: true, is_compatible, has_answered_ping: true });
+                self.on_disowned()
+            }
+            Finding::Changed(observed) => self.on_probe(observed, self.if_reached),
+            Finding::Known => self.on_unexplained(rejection),
+            Finding::ControlFailed(_) if rejection.is_deliberate() => self.on_unexplained(rejection),
+            // The session seems lost, so the client should rather learn why it gets no other.
+            Finding::ControlFailed(control) => {
+                self.rejection_of_unknown = Some(rejection);
+                if control == Observation::Unauthorized {
+                    return RepairAction::Keep(RepairOutcome::Denied);
+                }
+                if control == Observation::Inconclusive {
+                    self.if_reached = RepairOutcome::Unavailable;
+                }
+                self.on_unexplained(rejection)
+            }
+        }
+    }
+
+    /// Handles a rejected ping that has not proved a loss.
+    fn on_unexplained(&mut self, rejection: Rejection) -> RepairAction {
+        if rejection.is_denial() && self.own.is_rejection() {
+            return RepairAction::Keep(RepairOutcome::Denied);
+        }
+        if rejection.is_deliberate() {
+            return RepairAction::Keep(self.if_reached);
+        }
+        self.on_probe(Observation::Failed, self.if_reached)
+    }
+
+    fn on_disowned(&mut self) -> RepairAction {
+        self.own = Observation::SessionUnknown;
+        self.control.take_if(|control| !control.is_compatible); // another replica may be able to continue the session
         self.search()
     }
 
@@ -239,10 +294,8 @@ impl Repair {
     fn evidence(&self, others: Observation, now: Ms) -> Option<Evidence> {
         let has_waited = self.has_timed_out(now);
         let no_other_way = has_waited || !others.is_temporary();
-        let has_endpoint = self.control.is_some_and(|control| control.at_own_address);
         match self.own {
             Observation::SessionUnknown => Some(Evidence::Disowned),
-            Observation::NotFound if has_endpoint => Some(Evidence::Disowned),
             Observation::Retired => no_other_way.then_some(Evidence::Retired),
             Observation::GatewayTimeout => {
                 (now.saturating_sub(self.began) >= BUSY_TIMEOUT).then_some(Evidence::Unreachable)
@@ -262,6 +315,7 @@ impl Repair {
             | Observation::NotFound => has_waited.then_some(Evidence::Unreachable),
             Observation::Answered
             | Observation::Unauthorized
+            | Observation::Rejected(_)
             | Observation::Inconclusive
             | Observation::Incompatible => None,
         }

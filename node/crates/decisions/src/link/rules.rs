@@ -6,7 +6,7 @@ pub enum LinkRule {
     TryOthers,
     /// A failing address gets [`OUTAGE_TIMEOUT`](super::OUTAGE_TIMEOUT) to recover.
     Wait,
-    /// A 404 without a reason is not assumed to come from the server.
+    /// A 404 is not assumed to come from the server.
     DoubtNotFound,
     /// A failure ends a session only if a new session can be opened.
     EndOnlyIfOpen,
@@ -24,10 +24,16 @@ pub enum LinkRule {
     CompareFailures,
     /// A request may lose one new session, whose replica may have been the next of a rollout.
     ReinitializeTwice,
+    /// A rejected session counts as unknown only if a made-up session id gets the same rejection.
+    CompareMadeUp,
+    /// A rejection that may come and go is tested with many pings.
+    RepeatPings,
+    /// A rejected call is sent again only if its rejection is the server's report of an unknown session.
+    MatchRejection,
 }
 
 impl LinkRule {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 14] = [
         Self::TryOthers,
         Self::Wait,
         Self::DoubtNotFound,
@@ -39,6 +45,9 @@ impl LinkRule {
         Self::Abandon,
         Self::CompareFailures,
         Self::ReinitializeTwice,
+        Self::CompareMadeUp,
+        Self::RepeatPings,
+        Self::MatchRejection,
     ];
 }
 

@@ -7,9 +7,16 @@ use proto::wire::Ms;
 
 const REINITIALIZE: RepairPolicy = RepairPolicy { reinitializes: true, can_stay: false };
 const FAILURES: &[Observation] = &[Refused, Silent, Down, GatewayError, NotFound, LeftDns];
+const BAD_REQUEST: Observation = rejected(400);
+const DENIED: Observation = rejected(401);
+const LIMITED: Observation = rejected(429);
 
 /// The results of probing the session's own address, probing the others, and sending `initialize`.
 type UpstreamResponses = (Observation, Observation, Observation);
+
+const fn rejected(status: u16) -> Observation {
+    Rejected(Rejection::bare(status))
+}
 
 fn failure_or(more: &[Observation]) -> impl Strategy<Value = Observation> + use<> {
     select([FAILURES, more].concat())
@@ -25,9 +32,12 @@ fn repair(cause: Observation, policy: RepairPolicy, states: &[UpstreamResponses]
     let (mut repair, mut action) = Repair::start(cause, policy, LinkRules::ALL, now);
     for &(own, others, opening) in states.iter().cycle().take(200) {
         action = match action {
-            RepairAction::Probe { .. } => repair.observe(own, now),
+            RepairAction::Probe { .. } | RepairAction::ProbeMadeUp => repair.observe(own, now),
             RepairAction::TryOthers => repair.observe(others, now),
-            RepairAction::Open { .. } | RepairAction::OpenAndProbe => repair.observe(opening, now),
+            RepairAction::Open { .. }
+            | RepairAction::OpenAtSameServer
+            | RepairAction::OpenAndProbe
+            | RepairAction::ProbeControl => repair.observe(opening, now),
             RepairAction::Wait(pause) => {
                 now += pause;
                 repair.resume()
@@ -46,11 +56,11 @@ fn repair(cause: Observation, policy: RepairPolicy, states: &[UpstreamResponses]
 proptest! {
     #[test]
     fn every_repair_terminates_within_timeout(
-        cause in failure_or(&[SessionUnknown, SettingsChanged, Retired, Exited, Asleep]),
+        cause in failure_or(&[BAD_REQUEST, DENIED, LIMITED, SettingsChanged, Retired, Exited, Asleep]),
         policy in policy(),
         states in vec((
-            failure_or(&[Answered, Unauthorized, Inconclusive, Failed, SessionUnknown, Exited]),
-            failure_or(&[Answered, Unauthorized, Inconclusive, SessionUnknown]),
+            failure_or(&[Answered, BAD_REQUEST, DENIED, LIMITED, Inconclusive, Failed, SessionUnknown, Exited]),
+            failure_or(&[Answered, DENIED, LIMITED, Inconclusive, SessionUnknown]),
             select(vec![Answered, Unauthorized, Inconclusive, Incompatible]),
         ), 1..8),
     ) {
@@ -62,7 +72,7 @@ proptest! {
         cause in failure_or(&[SettingsChanged, Retired]),
         policy in policy(),
         states in vec((
-            failure_or(&[Failed]),
+            failure_or(&[Failed, BAD_REQUEST, DENIED, LIMITED]),
             failure_or(&[SessionUnknown]),
             select(vec![Unauthorized, Inconclusive]),
         ), 1..8),
@@ -76,10 +86,14 @@ fn reinitializes_only_after_session_loss_is_proven() {
     for (own, others, evidence, after) in [
         (SessionUnknown, Refused, Evidence::Disowned, 0),
         (NotFound, NotFound, Evidence::Disowned, 0),
+        (BAD_REQUEST, BAD_REQUEST, Evidence::Disowned, 0),
+        (DENIED, DENIED, Evidence::Disowned, 0),
+        (LIMITED, LIMITED, Evidence::Disowned, 0),
         (Refused, SessionUnknown, Evidence::Unreachable, OUTAGE_TIMEOUT),
         (GatewayError, SessionUnknown, Evidence::Unreachable, OUTAGE_TIMEOUT),
         (Down, SessionUnknown, Evidence::Unreachable, 0),
-        (Down, NotFound, Evidence::Unreachable, OUTAGE_TIMEOUT),
+        (Down, NotFound, Evidence::Unreachable, 0),
+        (Down, LIMITED, Evidence::Unreachable, OUTAGE_TIMEOUT),
         (LeftDns, Silent, Evidence::LeftDns, OUTAGE_TIMEOUT),
         (Retired, SessionUnknown, Evidence::Retired, 0),
         (Retired, Refused, Evidence::Retired, OUTAGE_TIMEOUT),
@@ -98,7 +112,7 @@ fn failing_pings_count_only_if_new_session_answers() {
         (Failed, Failed, kept),
         (Failed, Incompatible, kept),
         (Inconclusive, Answered, kept),
-        (Unauthorized, Answered, kept),
+        (DENIED, Unauthorized, kept),
     ] {
         let ended = repair(GatewayError, REINITIALIZE, &[(own, SessionUnknown, control)]);
         assert_eq!(ended, expected, "{own:?}, {control:?}");
@@ -132,6 +146,68 @@ fn only_consecutive_failed_calls_need_a_probe() {
 }
 
 #[test]
+fn deliberate_rejection_of_a_known_session_opens_no_other() {
+    for status in [401, 402, 403, 408, 409, 423, 425, 429] {
+        let (mut repair, _) = Repair::start(rejected(status), REINITIALIZE, LinkRules::ALL, 0);
+        assert_eq!(repair.observe(rejected(status), 0), RepairAction::ProbeMadeUp);
+        assert!(matches!(repair.observe(NotFound, 0), RepairAction::Keep(_)), "{status}");
+    }
+}
+
+#[test]
+fn periodic_limit_does_not_look_like_a_loss() {
+    for period in 2..=32 {
+        for (admitted, phase) in
+            (1..period).flat_map(|admitted| (0..period).map(move |phase| (admitted, phase)))
+        {
+            let mut results =
+                (phase..).map(|number| if number % period < admitted { Answered } else { LIMITED });
+            let (mut repair, mut action) = Repair::start(LIMITED, REINITIALIZE, LinkRules::ALL, 0);
+            while !matches!(action, RepairAction::Keep(_)) {
+                assert_ne!(action, RepairAction::TryOthers, "{admitted} of {period}, from {phase}");
+                action = repair.observe(results.next().expect("an endless sequence"), 0);
+            }
+        }
+    }
+}
+
+#[test]
+fn flood_of_rejections_is_tested_sparsely() {
+    let mut link = LinkState::Serving;
+    let is_tested = |link: &mut LinkState| {
+        let is_tested =
+            CallRetry::new(LinkRules::ALL).on_attempt(link, DENIED, false) == AfterAttempt::Repair;
+        if is_tested {
+            link.on_repair(RepairOutcome::Denied);
+        }
+        is_tested
+    };
+    let tested = Vec::from_iter((1..=30).filter(|_| is_tested(&mut link)));
+    assert_eq!(tested, [1, 2, 3, 4, 8, 16, 24]);
+    link.on_served_call();
+    assert!(is_tested(&mut link));
+}
+
+#[test]
+fn rejected_call_is_sent_again_only_if_it_was_rejected_as_unknown() {
+    use AfterRepair::{PassOn, Send};
+    use RepairOutcome::{Ended, Intact, Reinitialized, Restored};
+    let of_unknown = Some(Rejection::bare(401));
+    for (result, is_safe, outcome, expected) in [
+        (DENIED, false, Reinitialized, Send),
+        (BAD_REQUEST, true, Reinitialized, Send),
+        (BAD_REQUEST, false, Reinitialized, PassOn),
+        (BAD_REQUEST, false, Restored, PassOn),
+        (BAD_REQUEST, false, Ended, PassOn), // a merger would send it again after a 404
+        (LIMITED, true, Intact, PassOn),
+    ] {
+        let mut call = CallRetry::new(LinkRules::ALL);
+        call.on_attempt(&mut LinkState::Serving, result, is_safe);
+        assert_eq!(call.on_repair(outcome, of_unknown), expected, "{result:?}, {outcome:?}");
+    }
+}
+
+#[test]
 fn probe_detects_exited_server() {
     let ended = repair(GatewayError, REINITIALIZE, &[(Exited, SessionUnknown, Answered)]);
     assert_eq!(ended, (RepairAction::Reinitialize(Evidence::Exited), 0));
@@ -149,9 +225,9 @@ fn gateway_error_retries_only_safe_calls() {
 #[test]
 fn call_waits_for_four_repairs_at_most() {
     let mut call = CallRetry::new(LinkRules::ALL);
-    let steps = [RepairOutcome::Restored; 3].map(|outcome| call.on_repair(outcome));
+    let steps = [RepairOutcome::Restored; 3].map(|outcome| call.on_repair(outcome, None));
     assert_eq!(steps, [AfterRepair::Send; 3]);
-    assert_eq!(call.on_repair(RepairOutcome::Restored), AfterRepair::Fail { may_have_run: false });
+    assert_eq!(call.on_repair(RepairOutcome::Restored, None), AfterRepair::Fail { may_have_run: false });
 }
 
 #[test]

@@ -412,7 +412,7 @@ impl Backends {
             let cookies = response_cookies(replica, response.headers());
             let upstream = UpstreamSession::new(replica.clone(), session, cookies, None);
             upstream.count_guard.release();
-            let credentials = [name::AUTHORIZATION, CALLER_VALUES]
+            let credentials = [name::AUTHORIZATION, name::COOKIE, CALLER_VALUES]
                 .into_iter()
                 .filter_map(|name| Some((name, headers.get_owned(name)?)));
             SessionToDelete {

@@ -19,7 +19,7 @@ use hyper::{Method, StatusCode};
 use proto::id::{Nonce, SessionId};
 use proto::wire::{GoneReason, Reason, Refusal, RequestKind, StateContent};
 use ringway_bridge::is_translated;
-use ringway_decisions::link::{AfterAttempt, AfterRepair, CallRetry, LinkRules, LinkState, Observation};
+use ringway_decisions::link::{AfterAttempt, AfterRepair, CallRetry, LinkRules, Observation};
 use ringway_http::body::{BodyError, full, until, with_guard};
 use ringway_http::headers::Headers;
 use ringway_http::response::{DelayedByTakeover, Response};
@@ -257,7 +257,7 @@ impl Exchange {
             Ok(response) if response.status().is_success() => response,
             failed => {
                 let (observation, sent) =
-                    out_of_line(|| observe(upstream, buffered_body(request), failed)).await;
+                    out_of_line(|| observe(upstream, &request.method, buffered_body(request), failed)).await;
                 let is_safe = self.may_repeat(request, id.nonce);
                 let next = call.on_attempt(&mut live.recovery().link.locked(), observation, is_safe);
                 match next {
@@ -270,7 +270,7 @@ impl Exchange {
         upstream.record_response();
         // On an error, a balancer may set the cookie of a replica that does not have the session.
         if response.status().is_success() {
-            if live.link() == LinkState::Suspect && is_call(request) {
+            if live.link().is_in_doubt() && is_call(request) {
                 live.recovery().link.locked().on_served_call();
             }
             if upstream.update_cookies(response.headers()) {
@@ -374,9 +374,10 @@ impl Exchange {
                 may_have_run,
             }));
         };
-        ControlFlow::Break(match (call.on_repair(repaired.outcome), response) {
+        let of_unknown = *live.recovery().rejection_of_unknown.locked();
+        ControlFlow::Break(match (call.on_repair(repaired.outcome, of_unknown), response) {
             (AfterRepair::Send, _) => return ControlFlow::Continue(()),
-            (AfterRepair::PassOn, Some(Ok(response))) => mask_not_found(request, cause, response).await,
+            (AfterRepair::PassOn, Some(Ok(response))) => mask_not_found(request, response).await,
             (AfterRepair::PassOn | AfterRepair::Fail { may_have_run: true }, Some(sent)) => sent,
             (AfterRepair::PassOn | AfterRepair::Fail { .. }, _) => repaired.failure,
         })

@@ -4,7 +4,7 @@ use crate::backends::sidecar_work::SidecarWork;
 use bytes::Bytes;
 use proto::wire::Refusal;
 use ringway_config::Upstream;
-use ringway_decisions::link::{LinkState, RepairOutcome};
+use ringway_decisions::link::{LinkState, Rejection, RepairOutcome};
 use ringway_host::RestartPace;
 use ringway_http::response::Response;
 use ringway_metrics::Gauge;
@@ -67,6 +67,8 @@ pub(super) struct RepairResult {
 pub(super) struct RecoveryState {
     pub(super) link: Mutex<LinkState>,
     pub(super) repairs: tokio::sync::Mutex<RepairState>,
+    /// How the server rejects unknown sessions, if the latest repair has seen this session rejected like that.
+    pub(super) rejection_of_unknown: Mutex<Option<Rejection>>,
     /// Whether the upstream has responded to this node.
     pub(super) confirmed: AtomicBool,
     asleep: OnceLock<SleepCause>,
@@ -157,6 +159,7 @@ impl RecoveryState {
         Self {
             link: Mutex::default(),
             repairs: tokio::sync::Mutex::default(),
+            rejection_of_unknown: Mutex::default(),
             confirmed: AtomicBool::new(false),
             asleep: OnceLock::new(),
             asleep_count: Mutex::default(),

@@ -7,7 +7,6 @@ use crate::routed_request::RoutedRequest;
 use bytes::Bytes;
 use hyper::{Method, StatusCode, header};
 use proto::wire::{Reason, Refusal};
-use ringway_decisions::link::Observation;
 use ringway_http::body::{full, with_prefix};
 use ringway_http::headers::SESSION_ID;
 use ringway_http::payload::RequestBody;
@@ -29,11 +28,7 @@ pub(super) fn with_client_session_id(request: &RoutedRequest, mut response: Resp
 }
 
 /// Forwards an error of a session that is still alive, rewriting a 404, which a client would take as the session's end.
-pub(super) async fn mask_not_found(
-    request: &RoutedRequest,
-    cause: Observation,
-    mut response: Response,
-) -> SendResult {
+pub(super) async fn mask_not_found(request: &RoutedRequest, mut response: Response) -> SendResult {
     if response.status() != StatusCode::NOT_FOUND {
         return Ok(response);
     }
@@ -42,7 +37,8 @@ pub(super) async fn mask_not_found(
         let (mut head, error) = response.into_parts();
         let error = mcp::collect_response(error).await.map_err(|_| unknown_outcome)?;
         let id = mcp::value_at(buffered_body(request), &["id"]);
-        if cause == Observation::SessionUnknown || id.is_none() || mcp::value_at(&error, &["id"]) != id {
+        let ends_session = mcp::error_code(&error) == Some(mcp::SESSION_NOT_FOUND);
+        if ends_session || id.is_none() || mcp::value_at(&error, &["id"]) != id {
             return Err(unknown_outcome);
         }
         head.status = StatusCode::OK;

@@ -7,6 +7,7 @@ mod standbys;
 use crate::routed_request::RoutedRequest;
 use http_body_util::BodyExt;
 use hyper::Method;
+use hyper::header::HeaderValue;
 use node::Node;
 use node::Reply::{Count, Failed, Gone, StateLost, Status};
 use proto::id::{Principal, SessionId};
@@ -14,13 +15,14 @@ use proto::protocol::OnLoss::{self, Expire, Reinitialize};
 use proto::wire::{Caller, Limit, Reason, Refusal};
 use ringway_config::{Protocol, Route, test_util::route};
 use ringway_http::body::BodyError;
+use ringway_http::headers::PROTOCOL_VERSION;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::DelayedByTakeover;
 use ringway_mcp::Message;
 use ringway_runtime::MutexExt;
 use ringway_runtime::test_util::use_fast_clock;
 use ringway_upstream::RetiredUpstream;
-use server::{Fault, Gateway, Server};
+use server::{Fault, Gateway, Server, UNSUPPORTED_VERSION};
 use std::collections::BTreeSet;
 use std::task::{Context, Waker};
 use std::time::Duration;
@@ -159,8 +161,10 @@ async fn call_that_may_have_run_is_not_sent_again() {
     assert_eq!(node.count(&id).await, Status(504));
     gateway.set(Fault::AfterCall(404));
     assert_eq!(node.count(&id).await, Failed { may_have_run: true });
+    gateway.set(Fault::AfterCall(401));
+    assert_eq!(node.count(&id).await, Status(401));
     gateway.set(None);
-    assert_eq!(node.count(&id).await, Count(4));
+    assert_eq!(node.count(&id).await, Count(5));
 }
 
 #[tokio::test]
@@ -176,6 +180,7 @@ async fn repair_outlasts_one_broken_handshake() {
 
 #[tokio::test]
 async fn rejected_initialize_keeps_the_session() {
+    use_fast_clock();
     let server = Server::default();
     let (gateway, node, id) = start(&server, Reinitialize).await;
     server.restart();
@@ -196,7 +201,7 @@ async fn rejected_initialize_keeps_the_session() {
 #[tokio::test]
 async fn session_that_alone_keeps_failing_is_lost() {
     use_fast_clock();
-    for (on_loss, status, reply) in [(Reinitialize, 500, StateLost(1)), (Expire, 400, Gone)] {
+    for (on_loss, status, reply) in [(Reinitialize, 500, StateLost(1)), (Expire, 501, Gone)] {
         let server = Server::default();
         let (gateway, node, id) = start(&server, on_loss).await;
         server.restart();
@@ -222,13 +227,83 @@ async fn errors_of_a_tool_or_of_all_sessions_lose_nothing() {
 }
 
 #[tokio::test]
-async fn rate_limited_session_is_kept() {
+async fn loss_is_found_with_any_client_error() {
+    let server = Server::default();
+    let (gateway, node, id) = start(&server, Reinitialize).await;
+    for status in 400..500 {
+        server.restart();
+        gateway.set(Fault::UnknownSessions(status));
+        assert_eq!(node.count(&id).await, StateLost(1), "{status}");
+        assert_eq!(server.sessions.locked().len(), 1, "the control session replaces the lost one");
+    }
+    assert_eq!(node.losses("disowned"), 100);
+}
+
+#[tokio::test]
+async fn concurrent_calls_share_the_test_of_a_lost_session() {
     let server = Server::default();
     let (gateway, node, id) = start(&server, Reinitialize).await;
     server.restart();
-    gateway.set(Fault::UnknownSessions(429));
-    for _ in 0..4 {
-        assert_eq!(node.count(&id).await, Status(429));
+    gateway.set(Fault::UnknownSessions(401));
+    let replies = futures_util::future::join_all((0..20).map(|_| node.count(&id))).await;
+    assert!(replies.iter().all(|reply| matches!(reply, Count(_) | StateLost(_))), "{replies:?}");
+    assert_eq!((node.count(&id).await, node.losses("disowned")), (Count(21), 1));
+}
+
+#[tokio::test]
+async fn unsupported_version_header_loses_no_session() {
+    let server = Server::default();
+    let (gateway, node, id) = start(&server, Reinitialize).await;
+    gateway.set(Fault::UnknownSessions(400));
+    let mut request = node.request("tools/call");
+    request.headers.insert(PROTOCOL_VERSION, HeaderValue::from_static(UNSUPPORTED_VERSION));
+    assert_eq!(node.sessions.serve_request(&request, &id).await.expect("a response").status(), 400);
+    assert_eq!(node.count(&id).await, Count(2));
+    assert!(node.sessions.deps.backends.replicas()[0].last_error.is_none());
+}
+
+#[tokio::test]
+async fn loss_is_found_at_a_server_without_ping() {
+    let server = Server::default();
+    let (gateway, node, id) = start(&server, Expire).await;
+    server.restart();
+    gateway.set(Fault::NoPing(401));
+    assert_eq!((node.count(&id).await, node.losses("disowned")), (Gone, 1));
+    while !server.sessions.locked().is_empty() {
+        sleep(Duration::from_millis(10)).await; // until the control session is deleted
+    }
+}
+
+#[tokio::test]
+async fn lost_session_ends_if_its_server_has_another_version() {
+    for status in [400, 404] {
+        let server = Server::default();
+        let (gateway, node, id) = start(&server, Reinitialize).await;
+        server.restart();
+        *server.version.locked() = Some("2025-06-18");
+        gateway.set(Fault::UnknownSessions(status));
+        let mut request = node.request("tools/call");
+        request.headers.insert(PROTOCOL_VERSION, HeaderValue::from_static("2025-11-25"));
+        assert!(
+            matches!(node.sessions.serve_request(&request, &id).await, Err(Refusal::Gone(_))),
+            "{status}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn deliberately_rejected_session_is_kept() {
+    for status in [401, 402, 403, 409, 429] {
+        for fault in [Fault::UsedSessions(status), Fault::Always(status)] {
+            let server = Server::default();
+            let (gateway, node, id) = start(&server, Reinitialize).await;
+            gateway.set(fault);
+            for _ in 0..10 {
+                assert_eq!(node.count(&id).await, Status(status), "{fault:?}");
+            }
+            gateway.set(None);
+            assert_eq!((node.count(&id).await, server.sessions.locked().len()), (Count(2), 1), "{fault:?}");
+        }
     }
 }
 
@@ -263,6 +338,15 @@ async fn upstream_that_keeps_losing_sessions_is_diagnosed() {
     let (gateway, node, id) = start(&Server::default(), Reinitialize).await;
     gateway.set(Fault::Disowns("POST"));
     assert_eq!(node.count(&id).await, Gone);
+    let error = node.sessions.deps.backends.replicas().remove(0).last_error.expect("a diagnosis");
+    assert!(error.what.contains("headless Service"), "{}", error.what);
+}
+
+#[tokio::test]
+async fn upstream_that_disowns_only_some_requests_is_diagnosed() {
+    let (gateway, node, id) = start(&Server::default(), Reinitialize).await;
+    gateway.set(Fault::DisownsCalls);
+    assert_eq!(node.count(&id).await, Failed { may_have_run: true });
     let error = node.sessions.deps.backends.replicas().remove(0).last_error.expect("a diagnosis");
     assert!(error.what.contains("headless Service"), "{}", error.what);
 }

@@ -1,16 +1,16 @@
 //! Classifies an upstream's responses as [`Observation`]s.
 //!
-//! Servers report an unknown session with 400, 404 or 410, each in its own words. Some use the same statuses for a
-//! single request, and balancers use them for a missing route.
+//! No response of an HTTP server proves that a session is lost, so none is searched for words. A repair tests that.
 
 use crate::backends::faults::is_server_error;
 use crate::backends::results::{read_error, reply_to};
 use crate::backends::upstream_session::UpstreamSession;
 use bytes::Bytes;
-use hyper::StatusCode;
+use hyper::{Method, StatusCode, header};
 use proto::wire::{Reason, Refusal};
-use ringway_decisions::link::Observation;
+use ringway_decisions::link::{Observation, Rejection};
 use ringway_http::response::Response;
+use ringway_mcp as mcp;
 use ringway_os::clock;
 use ringway_upstream::Replica;
 use serde_json::Value;
@@ -23,6 +23,7 @@ pub(in crate::sessions) type SendResult = Result<Response, Refusal>;
 /// Classifies what a request's result reveals about its session. `request` is the request's body.
 pub(in crate::sessions) async fn observe(
     upstream: &UpstreamSession,
+    method: &Method,
     request: &[u8],
     sent: SendResult,
 ) -> (Observation, SendResult) {
@@ -50,7 +51,7 @@ pub(in crate::sessions) async fn observe(
         return (if has_exited { Observation::Exited } else { Observation::Answered }, Ok(response));
     }
 
-    let (mut response, text) = if is_rejection(status) || status.is_server_error() {
+    let (mut response, text) = if status.is_client_error() || status.is_server_error() {
         match read_error(response).await {
             Ok(read) => read,
             Err(refusal) => return (Observation::Failed, Err(refusal)),
@@ -60,11 +61,10 @@ pub(in crate::sessions) async fn observe(
     };
     record_status(replica, request, status, &text);
 
-    let observation = classify(status, &text, request);
-    if observation == Observation::Answered && is_rejection(status) {
-        *response.status_mut() = StatusCode::OK; // clients take a 404 as the end of their session
+    if ends_session_for_clients(status) && reply_to(request, &text).is_some_and(is_about_request) {
+        *response.status_mut() = StatusCode::OK;
     }
-    (observation, Ok(response))
+    (classify(method, &response, &text), Ok(response))
 }
 
 /// Updates the replica's reported health. Only messages show a server's health, since a server need not support GET and DELETE.
@@ -78,76 +78,62 @@ fn record_status(replica: &Replica, request: &[u8], status: StatusCode, text: &[
     }
 }
 
-fn is_rejection(status: StatusCode) -> bool {
+/// Returns whether clients may take a status as the end of their session.
+fn ends_session_for_clients(status: StatusCode) -> bool {
     matches!(status.as_u16(), 400 | 404 | 410)
 }
 
-fn classify(status: StatusCode, text: &[u8], request: &[u8]) -> Observation {
-    match status.as_u16() {
-        _ if is_rejection(status) => classify_rejection(status, text, request),
-        200..300 => Observation::Answered,
-        401 | 403 => Observation::Unauthorized,
-        502..=504 => Observation::GatewayError,
-        // The session is busy or has reached a limit, which a new session must not evade.
-        402 | 408 | 409 | 423 | 425 | 429 => Observation::Inconclusive,
-        _ if request.is_empty() => Observation::Inconclusive, // a server need not support GET and DELETE
-        _ => Observation::Failed,
-    }
+fn is_about_request(reply: Value) -> bool {
+    reply.get("result").is_some()
+        || reply["error"]["code"].as_i64().is_some_and(|code| REQUEST_ERROR_CODES.contains(&code))
 }
 
-fn classify_rejection(status: StatusCode, text: &[u8], request: &[u8]) -> Observation {
-    let is_about_request = |reply: Value| {
-        reply.get("result").is_some()
-            || reply["error"]["code"].as_i64().is_some_and(|code| REQUEST_ERROR_CODES.contains(&code))
-    };
-    if reply_to(request, text).is_some_and(is_about_request) {
+fn classify(method: &Method, response: &Response, text: &[u8]) -> Observation {
+    let status = response.status();
+    if status.is_success() {
         return Observation::Answered;
     }
 
-    let text = String::from_utf8_lossy(text).to_ascii_lowercase();
-    let names_session = text.contains("session") || text.contains("initiali");
-    // Ignore the text of an HTML page, since a balancer's error page may contain any word.
-    let is_page = text.trim_start().starts_with('<');
-    let is_bad_request = status == StatusCode::BAD_REQUEST;
-    if names_session && !is_page {
-        Observation::SessionUnknown
-    } else if names_session || !is_bad_request || request.is_empty() {
-        Observation::NotFound // a 400 to a GET may have any cause
-    } else {
-        Observation::Failed
+    let observation = Observation::of_failure(Rejection {
+        status: status.as_u16(),
+        code: mcp::error_code(text),
+        has_retry_after: response.headers().contains_key(header::RETRY_AFTER),
+    });
+    // A server need not support GET and DELETE.
+    let may_be_unsupported = observation == Observation::Failed || status == StatusCode::METHOD_NOT_ALLOWED;
+    // Any other rejection of a DELETE stands, since the node would end the session without a test.
+    let is_refused_delete =
+        method == Method::DELETE && status.is_client_error() && !ends_session_for_clients(status);
+    if (method != Method::POST && may_be_unsupported) || is_refused_delete {
+        return Observation::Inconclusive;
     }
+    observation
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Observation::{Answered, Failed, Inconclusive, NotFound, SessionUnknown};
+    use Observation::{Failed, GatewayError, Inconclusive, NotFound, Rejected};
 
     #[test]
-    fn classifies_upstream_rejections() {
-        for (status, text, expected) in [
-            (404, r#"{"jsonrpc":"2.0","id":7,"error":{"code":-32601,"message":"invalid method"}}"#, Answered),
-            (400, r#"{"jsonrpc":"2.0","id":7,"result":{}}"#, Answered),
-            (
-                404,
-                r#"{"jsonrpc":"2.0","id":7,"error":{"code":-32001,"message":"Session gone"}}"#,
-                SessionUnknown,
-            ),
-            (404, r#"{"jsonrpc":"2.0","id":8,"error":{"code":-32601,"message":"invalid"}}"#, NotFound),
-            (400, "Bad Request: Unknown Mcp-Session-Id header", SessionUnknown),
-            (400, "Server not initialized", SessionUnknown),
-            (410, "session expired", SessionUnknown),
-            (410, "", NotFound),
-            (404, "404 page not found", NotFound),
-            (404, r#"{"message":"no Route matched with those values"}"#, NotFound),
-            (404, "<html><script>sessionStorage.clear()</script></html>", NotFound),
-            (400, "Bad Request: Unsupported protocol version", Failed),
-            (500, "", Failed),
-            (409, "", Inconclusive),
-            (429, "", Inconclusive),
+    fn classifies_errors_without_reading_their_words() {
+        let with_code = Rejection { code: Some(-32_000), ..Rejection::bare(401) };
+        for (method, status, text, expected) in [
+            (Method::POST, 404, "Session not found", NotFound),
+            (Method::POST, 410, "", NotFound),
+            (Method::POST, 400, "Unknown Mcp-Session-Id", Rejected(Rejection::bare(400))),
+            (Method::POST, 401, r#"{"id":7,"error":{"code":-32000}}"#, Rejected(with_code)),
+            (Method::POST, 500, "", Failed),
+            (Method::GET, 401, "", Rejected(Rejection::bare(401))),
+            (Method::GET, 405, "", Inconclusive),
+            (Method::GET, 500, "", Inconclusive),
+            (Method::GET, 503, "", GatewayError),
+            (Method::DELETE, 400, "", Rejected(Rejection::bare(400))),
+            (Method::DELETE, 401, "", Inconclusive),
+            (Method::DELETE, 404, "", NotFound),
         ] {
-            let status = StatusCode::from_u16(status).expect("a status");
-            assert_eq!(classify(status, text.as_bytes(), br#"{"id":7}"#), expected, "{status} {text}");
+            let response = mcp::empty_response(StatusCode::from_u16(status).expect("a status"));
+            assert_eq!(classify(&method, &response, text.as_bytes()), expected, "{method} {status}");
         }
     }
 }

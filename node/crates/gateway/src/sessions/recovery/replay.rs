@@ -7,7 +7,7 @@ use crate::backends::choice::OpeningGuard;
 use crate::backends::opening::{Candidates, InitializeRequest, OpenResponse, SessionCleanup};
 use crate::backends::results::read_result;
 use crate::backends::translation::Translation;
-use crate::backends::upstream_session::{UpstreamSession, response_cookies, was_translated};
+use crate::backends::upstream_session::{UpstreamSession, was_translated};
 use crate::timers::{MCP_HANDSHAKE_TIMEOUT, OPEN_TIMEOUT, SETTINGS_WAIT};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -16,6 +16,7 @@ use proto::wire::{Reason, Record, Refusal, StateRef};
 use ringway_bridge::MERGED_START_TIMEOUT;
 use ringway_config::{Route, Upstream};
 use ringway_decisions::link::Observation;
+use ringway_http::cookies::Cookies;
 use ringway_http::headers::FieldValue;
 use ringway_http::headers::{Headers, PROTOCOL_VERSION, SESSION_ID};
 use ringway_mcp::{self as mcp, Message};
@@ -46,6 +47,8 @@ pub(super) struct HandshakeReplay<'a> {
     handshake: Arc<InitializeRequest>,
     /// The protocol version that the client negotiated.
     negotiated: Option<HeaderValue>,
+    /// The cookies with which the new session begins.
+    cookies: Cookies,
 }
 
 /// A new upstream session, which ends when dropped.
@@ -54,6 +57,8 @@ pub(super) struct SpareSession {
     pub(super) cleanup: SessionCleanup,
     /// The client's headers for requests in this session.
     headers: Headers,
+    /// Whether the session has the protocol version that the client knows. Otherwise it only serves as a control.
+    pub(super) is_compatible: bool,
     /// Whether the server has received `notifications/initialized`.
     is_initialized: bool,
     /// `list_changed` notifications for the client.
@@ -65,8 +70,10 @@ impl<'a> HandshakeReplay<'a> {
         Prober { backends, route, target, client_ip, is_for_listener, .. }: &'a Prober,
         record: &Record,
         mut headers: Headers,
+        cookies: Cookies,
         state: Option<StateRef>,
     ) -> Self {
+        cookies.add_to_request(&mut headers);
         let negotiated = headers.take(PROTOCOL_VERSION);
         let body = match &*record.initialize {
             [] => substitute_initialize(negotiated.as_ref()),
@@ -80,9 +87,10 @@ impl<'a> HandshakeReplay<'a> {
         }
         handshake.merger =
             MergerStart { session: Some(record.nonce), members: record.members(), client_ip: *client_ip };
-        Self { backends, handshake: Arc::new(handshake), negotiated }
+        Self { backends, handshake: Arc::new(handshake), negotiated, cookies }
     }
 
+    /// Opens a session at one replica, even one that is not [compatible](SpareSession::is_compatible).
     pub(super) async fn open_at(&self, replica: &Arc<Replica>) -> Result<SpareSession, OpenFailure> {
         let opening = OpeningGuard::new(replica.clone());
         let opened = self.backends.clone().open_with_timeout(self.handshake.clone(), opening).await;
@@ -96,7 +104,7 @@ impl<'a> HandshakeReplay<'a> {
         let is_healthy =
             self.backends.backend(route).replicas.current().iter().any(|replica| replica.is_healthy());
         if !is_healthy && let Some(opened) = self.backends.open_remote(&self.handshake).await {
-            return self.accept(opened).await;
+            return self.accept_compatible(opened).await;
         }
 
         let failure = match self.open_at_own(rank).await {
@@ -107,7 +115,7 @@ impl<'a> HandshakeReplay<'a> {
             return self.open_at_own(rank).await; // the host now chooses another node
         }
         if is_healthy && let Some(opened) = self.backends.open_remote(&self.handshake).await {
-            return self.accept(opened).await;
+            return self.accept_compatible(opened).await;
         }
         Err(failure)
     }
@@ -119,7 +127,7 @@ impl<'a> HandshakeReplay<'a> {
         let mut rounds = 1..ROUNDS_MAX;
         loop {
             match self.backends.open_hedged(&self.handshake, &mut tried, Candidates::All, rank).await {
-                Ok(opened) => match self.accept(opened).await {
+                Ok(opened) => match self.accept_compatible(opened).await {
                     Ok(spare) => return Ok(spare),
                     Err(next) if matches!(failure, None | Some((Observation::Inconclusive, _))) => {
                         failure = Some(next)
@@ -139,6 +147,11 @@ impl<'a> HandshakeReplay<'a> {
         }
     }
 
+    async fn accept_compatible(&self, opened: OpenResponse) -> Result<SpareSession, OpenFailure> {
+        let spare = self.accept(opened).await?;
+        if spare.is_compatible { Ok(spare) } else { Err(INCOMPATIBLE) }
+    }
+
     async fn accept(&self, opened: OpenResponse) -> Result<SpareSession, OpenFailure> {
         let OpenResponse { response, opening, cleanup } = opened;
         match response.status().as_u16() {
@@ -149,7 +162,8 @@ impl<'a> HandshakeReplay<'a> {
             status => return Err(inconclusive_failure(Refusal::not_run(Reason::UpstreamStatus(status)))),
         }
 
-        let cookies = response_cookies(&opening.0, response.headers());
+        let mut cookies = self.cookies.clone();
+        opening.0.update_cookies(&mut cookies, response.headers());
         let session = response.headers().get(SESSION_ID).map(FieldValue::to_value);
         // Held from here on, so that a failed or cancelled handshake leaves no child process behind.
         let upstream =
@@ -175,7 +189,7 @@ impl<'a> HandshakeReplay<'a> {
         let is_same_version = self.negotiated.as_ref().is_none_or(|negotiated| negotiated == version);
         // The stand-in for an unconnected server had to choose the revision without knowing the server.
         let has_account = self.handshake.route.account().is_some();
-        let upstream = upstream.filter(|_| is_same_version || has_account).ok_or(INCOMPATIBLE)?;
+        let upstream = upstream.ok_or(INCOMPATIBLE)?;
         let mut headers = self.handshake.headers.clone();
         if let Ok(version) = HeaderValue::from_str(version) {
             headers.insert(PROTOCOL_VERSION, version);
@@ -184,6 +198,7 @@ impl<'a> HandshakeReplay<'a> {
             upstream,
             cleanup,
             headers,
+            is_compatible: is_same_version || has_account,
             is_initialized: false,
             list_changes: list_changes(&result["capabilities"], has_account),
         })
@@ -197,6 +212,15 @@ impl SpareSession {
             Ok(prober) => prober.ping(&self.upstream, false).await.0,
             Err(_) => Observation::Inconclusive,
         }
+    }
+
+    /// Returns `prober` with this session's protocol version.
+    pub(super) fn with_version(&self, prober: &Prober) -> Prober {
+        let mut prober = prober.clone();
+        if let Some(version) = self.headers.get(PROTOCOL_VERSION) {
+            prober.headers.insert(PROTOCOL_VERSION, version);
+        }
+        prober
     }
 
     /// Completes the handshake, and restores the client's log level and subscriptions. Counts in `fatal_replays` if a stdio

@@ -2,7 +2,7 @@
 
 use super::SessionRecovery;
 use super::observe::SendResult;
-use super::replay::{self, HandshakeReplay, OpenFailure, SpareSession, inconclusive_failure};
+use super::replay::{self, HandshakeReplay, INCOMPATIBLE, OpenFailure, SpareSession, inconclusive_failure};
 use super::search::Prober;
 use crate::backends::upstream_session::{UpstreamSession, was_translated};
 use crate::sessions::deps::NEEDS_OWNER;
@@ -17,9 +17,10 @@ use ringway_accounts::session_id::MarkedId;
 use ringway_cluster::placement;
 use ringway_config::Route;
 use ringway_decisions::link::{
-    Evidence, LinkRules, Observation, Repair, RepairAction, RepairOutcome, RepairPolicy,
+    Evidence, LinkRules, Observation, Rejection, Repair, RepairAction, RepairOutcome, RepairPolicy,
 };
 use ringway_host::Durability;
+use ringway_http::cookies::Cookies;
 use ringway_http::headers::AsFieldValue;
 use ringway_mcp::{Message, Method, format_event};
 use ringway_metrics::LossLabels;
@@ -37,6 +38,15 @@ const DELETED: Refusal = Refusal::Gone(GoneReason::Deleted);
 
 const NO_AFFINITY_REMEDY: &str = "if this address balances between replicas without session affinity, enable sticky \
     cookies there, or use a name with one address per replica (a headless Service)";
+
+/// Where a new session is opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Destination {
+    Anywhere,
+    /// The session's address, where a balancer chooses the server.
+    SameAddress,
+    SameServer,
+}
 
 pub(super) struct RepairRun {
     recovery: Arc<SessionRecovery>,
@@ -71,8 +81,7 @@ impl RepairRun {
         let is_inherited = self.live.recovery().sleep_cause() == Some(SleepCause::Inherited);
         let cause = if is_inherited { Observation::Exited } else { cause };
         let is_futile = is_last && !self.live.is_bridged();
-        let keeps_losing_sessions =
-            is_futile && matches!(cause, Observation::SessionUnknown | Observation::NotFound);
+        let keeps_losing_sessions = is_futile && cause.is_rejection();
         let policy = RepairPolicy {
             reinitializes: self.route().on_loss == OnLoss::Reinitialize
                 && !self.record.initialize.is_empty()
@@ -89,11 +98,10 @@ impl RepairRun {
             }
             Err(refusal) => (RepairOutcome::Unavailable, Err(refusal)),
         };
-        // Some servers restore a session on a POST, such as the ping, but not on a GET.
-        let is_inconsistent = cause == Observation::SessionUnknown
-            && !self.prober.is_for_stream
-            && outcome == RepairOutcome::Intact
-            && failure.as_ref().is_ok_and(|pong| pong.status().is_success());
+        let is_inconsistent = outcome == RepairOutcome::Intact
+            && self.spare.is_none() // the first ping has passed
+            && failure.as_ref().is_ok_and(|pong| pong.status().is_success())
+            && self.was_rejected_as_unknown(cause).await;
         if (is_inconsistent || (keeps_losing_sessions && outcome == RepairOutcome::Ended))
             && let Some(replica) = self.replica()
         {
@@ -126,6 +134,7 @@ impl RepairRun {
         // A process that exits in its handshake would do so again.
         let mut may_begin_again = !self.live.is_bridged() && self.route().command().is_none();
         loop {
+            *self.live.recovery().rejection_of_unknown.locked() = repair.rejection_of_unknown();
             if !self.recovery.deps.table.is_current(&self.live) || !self.recovery.deps.may_send(&self.live) {
                 return Err(MOVED);
             }
@@ -143,20 +152,24 @@ impl RepairRun {
                 RepairAction::Probe { .. } if self.is_id_reused() => {
                     observation = Observation::SessionUnknown
                 }
-                RepairAction::Probe { is_brief } => {
-                    (observation, last) =
-                        self.prober.ping(self.current_upstream().ok_or(MOVED)?, is_brief).await
+                RepairAction::Probe { is_brief } => (observation, last) = self.probe(is_brief).await?,
+                RepairAction::ProbeMadeUp => {
+                    observation = self.prober.ping_made_up(self.current_upstream().ok_or(MOVED)?).await
                 }
+                RepairAction::ProbeControl => observation = self.probe_control().await,
                 RepairAction::TryOthers => {
                     (observation, self.found) =
                         self.prober.try_others(&self.record, self.current_upstream()).await
                 }
                 RepairAction::Open { at_own_address } => {
-                    (observation, last) = self.open(at_own_address).await;
+                    let destination =
+                        if at_own_address { Destination::SameAddress } else { Destination::Anywhere };
+                    (observation, last) = self.open(destination).await;
                     if matches!(last, Err(DELETED)) {
                         return Err(DELETED); // the saved state records a DELETE that this node has missed
                     }
                 }
+                RepairAction::OpenAtSameServer => observation = self.open_control(&mut last).await,
                 RepairAction::OpenAndProbe => observation = self.open_and_probe().await,
                 RepairAction::Wait(pause) => {
                     self.spare = None;
@@ -194,6 +207,16 @@ impl RepairRun {
         }
     }
 
+    /// Returns whether the request that led to this repair was rejected as one in an unknown session is.
+    async fn was_rejected_as_unknown(&self, cause: Observation) -> bool {
+        // Some servers restore a session on a POST, such as a ping, but not on a GET.
+        if !cause.is_rejection() || cause.is_deliberate() || self.prober.is_for_stream {
+            return false;
+        }
+        let Some(upstream) = self.current_upstream() else { return false };
+        self.prober.ping_made_up(upstream).await == cause
+    }
+
     /// Determines why a session has no usable replica.
     fn detach_cause(&self) -> Observation {
         let upstreams = &self.route().upstreams;
@@ -211,30 +234,62 @@ impl RepairRun {
         }
     }
 
-    async fn open(&mut self, at_own_address: bool) -> (Observation, SendResult) {
+    async fn probe(&self, is_brief: bool) -> Result<(Observation, SendResult), Refusal> {
+        let upstream = self.current_upstream().ok_or(MOVED)?;
+        // The server may reject the client's version instead of its session, so both sessions get the same version.
+        let control = self.spare.as_ref().filter(|spare| !spare.is_compatible);
+        let adapted = control.map(|control| control.with_version(&self.prober));
+        Ok(adapted.as_ref().unwrap_or(&self.prober).ping(upstream, is_brief).await)
+    }
+
+    async fn open(&mut self, destination: Destination) -> (Observation, SendResult) {
         let recovery = self.recovery.clone();
         // Processes wait for their permits instead, where calls go first.
         let _permit =
             if self.route().command().is_none() { recovery.opening.acquire().await.ok() } else { None };
-        let opened = timeout(replay::open_timeout(self.route()), self.open_spare(at_own_address)).await;
+        let opened = timeout(replay::open_timeout(self.route()), self.open_spare(destination)).await;
         match opened.unwrap_or(Err(inconclusive_failure(UNREACHABLE))) {
             Ok(spare) => {
+                let opened = if spare.is_compatible {
+                    (Observation::Answered, Err(UNREACHABLE))
+                } else {
+                    INCOMPATIBLE
+                };
                 self.spare = Some(spare);
-                (Observation::Answered, Err(UNREACHABLE))
+                opened
             }
             Err(open_failure) => open_failure,
         }
     }
 
+    /// Opens a session at the same server. A denial replaces `last`, the response that the client may get.
+    async fn open_control(&mut self, last: &mut SendResult) -> Observation {
+        self.spare = None;
+        match self.open(Destination::SameServer).await {
+            (Observation::Unauthorized, denial) => {
+                *last = denial;
+                Observation::Unauthorized
+            }
+            (_, Err(Refusal::Undelivered { reason: Reason::UpstreamStatus(status @ 400..500), .. })) => {
+                Observation::Rejected(Rejection::bare(status))
+            }
+            (observation, _) => observation,
+        }
+    }
+
     async fn open_and_probe(&mut self) -> Observation {
         self.spare = None;
-        let (opened, _) = self.open(false).await;
-        let Some(spare) = &mut self.spare else { return opened };
+        let (opened, _) = self.open(Destination::Anywhere).await;
+        if opened == Observation::Answered { self.probe_control().await } else { opened }
+    }
+
+    async fn probe_control(&mut self) -> Observation {
+        let Some(spare) = &mut self.spare else { return Observation::Incompatible };
         timeout(MCP_HANDSHAKE_TIMEOUT, spare.ping(&self.prober)).await.unwrap_or(Observation::Silent)
     }
 
-    async fn open_spare(&self, at_own_address: bool) -> Result<SpareSession, OpenFailure> {
-        // The old session's cookie would lead a balancer to the server that has failed.
+    async fn open_spare(&self, destination: Destination) -> Result<SpareSession, OpenFailure> {
+        // The old session's cookies would lead a balancer to the server that has failed.
         let cookies = self.current_upstream().map(UpstreamSession::cookies).unwrap_or_default();
         let mut headers = self.prober.headers.clone();
         let client_cookies = headers.take(header::COOKIE);
@@ -250,8 +305,9 @@ impl RepairRun {
             state = saver.state_of(&self.live).await.map_err(inconclusive_failure)?;
         }
 
-        let replay = HandshakeReplay::new(&self.prober, &self.record, headers, state);
-        match self.replica().filter(|_| at_own_address) {
+        let cookies = if destination == Destination::SameServer { cookies } else { Cookies::default() };
+        let replay = HandshakeReplay::new(&self.prober, &self.record, headers, cookies, state);
+        match self.replica().filter(|_| destination != Destination::Anywhere) {
             Some(replica) => replay.open_at(replica).await,
             None => replay.open_anywhere(placement::rank(&deps.cluster)).await,
         }

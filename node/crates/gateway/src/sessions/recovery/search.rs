@@ -10,8 +10,9 @@ use bytes::Bytes;
 use hyper::header::HeaderValue;
 use hyper::{Method, StatusCode, header};
 use proto::wire::Record;
+use ringway_accounts::session_id::MarkedId;
 use ringway_config::Route;
-use ringway_decisions::link::Observation;
+use ringway_decisions::link::{Observation, Rejection};
 use ringway_http::cookies::Cookies;
 use ringway_http::headers::{Headers, JSON, JSON_OR_EVENTS, LAST_EVENT_ID};
 use ringway_mcp as mcp;
@@ -28,6 +29,9 @@ const OTHERS_MAX: usize = 16;
 /// Minimum length of a session id that counts as unique. A shorter id may be a counter, and match another client's
 /// session at another server.
 const UNIQUE_ID_LEN_MIN: usize = 16;
+/// The end of a made-up session id. It is as long as the last group of a UUID, and valid in decimal, hexadecimal, base32
+/// and base64, so that a server looks the id up instead of rejecting its form.
+const MADE_UP_END: &str = "777777777777";
 
 #[derive(Clone, Debug)]
 pub(in crate::sessions) struct Prober {
@@ -78,7 +82,7 @@ impl Prober {
         if let Some(response) = sent.as_ref().ok().filter(|response| response.status().is_success()) {
             upstream.update_cookies(response.headers());
         }
-        observe(upstream, &body, sent).await
+        observe(upstream, &Method::POST, &body, sent).await
     }
 
     pub(super) async fn ping(&self, upstream: &UpstreamSession, is_brief: bool) -> (Observation, SendResult) {
@@ -88,9 +92,17 @@ impl Prober {
         let ping = mcp::Message::request(json!(id), mcp::Method::Ping, "").into_bytes();
         let pinging = async {
             let (observation, sent) = self.post(upstream, ping).await;
-            let is_timeout =
-                sent.as_ref().is_ok_and(|response| response.status() == StatusCode::GATEWAY_TIMEOUT);
-            (if is_timeout { Observation::GatewayTimeout } else { observation }, sent)
+            let observation = match (observation, &sent) {
+                (_, Ok(response)) if response.status() == StatusCode::GATEWAY_TIMEOUT => {
+                    Observation::GatewayTimeout
+                }
+                // A server without `ping` has accepted the session, whatever status it gives to that error.
+                (Observation::Rejected(Rejection { code: Some(mcp::METHOD_NOT_FOUND), .. }), _) => {
+                    Observation::Answered
+                }
+                _ => observation,
+            };
+            (observation, sent)
         };
 
         // A server that stays silent for longer than a busy one would has hung, or ignores pings in all its sessions.
@@ -100,6 +112,14 @@ impl Prober {
             (PING_TIME_MAX, Observation::Failed)
         };
         timeout(limit, pinging).await.unwrap_or((on_timeout, Err(UNREACHABLE)))
+    }
+
+    /// Pings a session that the server of `upstream` does not have.
+    pub(super) async fn ping_made_up(&self, upstream: &UpstreamSession) -> Observation {
+        let Some(id) = made_up_id(&upstream.session) else { return Observation::Inconclusive };
+        let mut made_up = upstream.clone_without_load();
+        made_up.session = id;
+        self.ping(&made_up, false).await.0
     }
 
     /// Pings the record's upstream session at the replicas other than `own`. Returns the first one that has it.
@@ -185,5 +205,36 @@ impl Prober {
             UpstreamSession::new(replica, session.clone(), cookies.clone(), None).clone_without_load()
         };
         Some(replicas.into_iter().map(session_at).collect())
+    }
+}
+
+/// Returns an id of the same form as `real`, unless the server has issued none.
+fn made_up_id(real: &HeaderValue) -> Option<HeaderValue> {
+    let alter = |id: &str| format!("{}{MADE_UP_END}", &id[..id.len().saturating_sub(MADE_UP_END.len())]);
+    let text = real.to_str().ok()?; // ASCII, so it can be cut anywhere
+    let made_up = match MarkedId::parse(text.as_bytes()) {
+        Some(mark) if mark.is_stateless() => return None,
+        Some(mark) => MarkedId { own: &alter(mark.own), ..mark }.to_string(),
+        None => alter(text),
+    };
+    HeaderValue::try_from(made_up).ok().filter(|made_up| made_up != real)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn made_up_id_keeps_the_form_of_the_real_one() {
+        for (real, expected) in [
+            ("0b9e6f0e-5f0c-4c57-9d0e-3a1f6b2c8d4e", Some("0b9e6f0e-5f0c-4c57-9d0e-777777777777")),
+            ("7", Some("777777777777")),
+            ("777777777777", None),
+            ("abc~account~1f~2025-06-18", Some("777777777777~account~1f~2025-06-18")),
+            ("~account~1f~2025-06-18", None),
+        ] {
+            let made_up = made_up_id(&HeaderValue::from_static(real));
+            assert_eq!(made_up, expected.map(HeaderValue::from_static), "{real}");
+        }
     }
 }

@@ -16,11 +16,16 @@ use std::sync::{Arc, Mutex};
 use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, JoinSet};
 
+/// A version for whose header the server responds with 400.
+pub(super) const UNSUPPORTED_VERSION: &str = "2020-01-01";
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Server {
     pub(super) sessions: Arc<Mutex<HashMap<String, u64>>>,
     /// How many of the next handshakes end with a closed connection.
     pub(super) broken_handshakes: Arc<Mutex<u32>>,
+    /// The protocol version of new sessions, if it is not the client's.
+    pub(super) version: Arc<Mutex<Option<&'static str>>>,
     /// Whether a 404 has an empty body.
     pub(super) is_terse: bool,
     /// Whether the server speaks only 2026-07-28, so that the node translates its sessions.
@@ -33,6 +38,8 @@ pub(super) enum Fault {
     Always(u16),
     /// Only for sessions that the server does not have, as when a cookie names a dead replica.
     UnknownSessions(u16),
+    /// Only for sessions that have made a call, as with a limit for each session.
+    UsedSessions(u16),
     Initialize(u16),
     /// Replaces the response to a call that has run.
     AfterCall(u16),
@@ -40,6 +47,10 @@ pub(super) enum Fault {
     ErrorReply(u16),
     /// Status 404 for an unknown session, to all requests with this HTTP method but `initialize`.
     Disowns(&'static str),
+    /// Like [`Self::UnknownSessions`], at a server that lacks the method `ping`.
+    NoPing(u16),
+    /// Status 404 for calls but not for pings, as from a balancer that takes turns between two servers.
+    DisownsCalls,
     /// No response to any request.
     Hangs,
 }
@@ -111,6 +122,9 @@ impl Server {
                 (status, String::new())
             }
             _ if head.method == Method::POST && head.uri.query() != Some("key=1") => (401, String::new()),
+            _ if head.headers.get("mcp-protocol-version").is_some_and(|it| it == UNSUPPORTED_VERSION) => {
+                (400, String::new())
+            }
             (_, Some("initialize"), _) if self.is_sessionless => {
                 let error = json!({"code": ringway_mcp::INVALID_PARAMS, "message": "_meta is missing"});
                 (400, json!({"jsonrpc": "2.0", "id": message["id"], "error": error}).to_string())
@@ -121,7 +135,8 @@ impl Server {
             (_, Some("initialize"), _) => {
                 session = format!("{:032}", NEXT.fetch_add(1, Ordering::Relaxed));
                 sessions.insert(session.clone(), 0);
-                result(json!({"protocolVersion": "2025-11-25", "capabilities": {}}))
+                let version = self.version.locked().unwrap_or("2025-11-25");
+                result(json!({"protocolVersion": version, "capabilities": {}}))
             }
             (Some(Fault::ErrorReply(status)), ..) => {
                 let error = json!({"code": -32603, "message": "not supported"});
@@ -130,7 +145,13 @@ impl Server {
             (Some(Fault::Disowns(method)), ..) if head.method == method => {
                 (404, "no such session".to_owned())
             }
-            (Some(Fault::UnknownSessions(status)), _, None) => (status, String::new()),
+            (Some(Fault::UnknownSessions(status) | Fault::NoPing(status)), _, None)
+            | (Some(Fault::UsedSessions(status)), _, Some(1..)) => (status, String::new()),
+            (Some(Fault::NoPing(_)), Some("ping"), _) => {
+                let error = json!({"code": ringway_mcp::METHOD_NOT_FOUND, "message": "not supported"});
+                (422, json!({"jsonrpc": "2.0", "id": message["id"], "error": error}).to_string())
+            }
+            (Some(Fault::DisownsCalls), Some("tools/call"), _) => (404, "no such session".to_owned()),
             (_, _, None) => (404, if self.is_terse { "" } else { "no such session" }.to_owned()),
             (_, Some("tools/call"), Some(count)) => {
                 *count += 1;
