@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cluster_tests::real::http::Client;
 use cluster_tests::real::mcp::{call, result_text};
-use cluster_tests::real::{Cluster, Plan, Session, places, system, wait_for, wait_until};
+use cluster_tests::real::{Cluster, Plan, Session, places, wait_for, wait_until};
 use serde_json::{Value, json};
 
 use super::sandbox::SHELL;
@@ -76,23 +76,19 @@ async fn timeout_before_the_response_head_counts_as_undelivered() {
 }
 
 #[tokio::test]
-async fn loss_of_a_job_is_reported() {
-    let cluster = start(1, "state = 'session'\nsleep_after = '5s'").await;
-    if system::is_portable() {
-        cluster.wait_for_log("a", "background jobs without a notice").await;
-        return;
-    }
+async fn sleep_is_reported_whether_or_not_it_ends_a_job() {
+    let check = async |settings: &str, with_saved_state: bool| {
+        let cluster = start(1, &format!("{settings}\nsleep_after = '5s'")).await;
+        let url = cluster.url("a");
+        let sessions = [Session::open(&url).await.unwrap(), Session::open(&url).await.unwrap()];
+        run(&sessions[0], &url, 1, "sleep 600 >/dev/null &").await.unwrap();
+        run(&sessions[1], &url, 1, "true").await.unwrap();
+        cluster.wait_for_total("ringway_sessions_asleep", &[], |asleep| asleep == 2.0).await;
 
-    let url = cluster.url("a");
-    let sessions = [Session::open(&url).await.unwrap(), Session::open(&url).await.unwrap()];
-    run(&sessions[0], &url, 1, "sleep 600 >/dev/null &").await.unwrap();
-    run(&sessions[1], &url, 1, "true").await.unwrap();
-    wait_until("both sessions sleep", TIMEOUT, async || {
-        cluster.metric("a", "ringway_sessions_asleep", &[]).await.unwrap() == 2.0
-    })
-    .await;
-    for (session, is_told) in sessions.iter().zip([true, false]) {
-        let response = session.post(&url, &call(2, "true", json!({}))).await.unwrap();
-        assert_eq!(response.text().contains("ringway/stateLost"), is_told);
-    }
+        let marks = json!({ "ringway/restarted": { "withSavedState": with_saved_state } });
+        for session in &sessions {
+            assert_eq!(run(session, &url, 2, "true").await.unwrap()["result"]["_meta"], marks, "{settings}");
+        }
+    };
+    tokio::join!(check("state = 'session'", true), check("", false));
 }

@@ -21,8 +21,16 @@ async fn start(nodes: usize, routes: &[Route]) -> Cluster {
     Plan::nodes(nodes).config(format!("edition = '2027.1'\n{routes}")).start().await.unwrap()
 }
 
-/// Calls a read-only tool until it succeeds. Returns the server's process, and whether a loss was reported.
-async fn whoami(session: Option<&Session>, url: &str) -> (libc::pid_t, bool) {
+/// What a client hears about its server, in a log message or in a result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Told {
+    Nothing,
+    Restart,
+    Loss,
+}
+
+/// Calls a read-only tool until it succeeds. Returns the server's process, and what was reported.
+async fn whoami(session: Option<&Session>, url: &str) -> (libc::pid_t, Told) {
     let mut received = Vec::<Value>::new();
     wait_until("a call succeeds", TIMEOUT, async || {
         received.extend(match session {
@@ -36,10 +44,22 @@ async fn whoami(session: Option<&Session>, url: &str) -> (libc::pid_t, bool) {
     })
     .await;
     let name = received.last().and_then(result_text).unwrap();
-    let is_notice = |message: &Value| {
+    let is_loss = |message: &Value| {
         message["params"]["level"] == "warning" || message["result"]["_meta"]["ringway/stateLost"] == true
     };
-    (name.split(':').next().unwrap().parse().unwrap(), received.iter().any(is_notice))
+    let is_restart = |message: &Value| message["result"]["_meta"]["ringway/restarted"].is_object();
+    let told = match (received.iter().any(is_loss), received.iter().any(is_restart)) {
+        (false, false) => Told::Nothing,
+        (false, true) => Told::Restart,
+        (true, false) => Told::Loss,
+        (true, true) => panic!("two notices of one event: {received:?}"),
+    };
+    (name.split(':').next().unwrap().parse().unwrap(), told)
+}
+
+async fn kill_and_wait(process: libc::pid_t) {
+    kill(process);
+    wait_until("the process is gone", TIMEOUT, async || signal(process, 0).is_err()).await;
 }
 
 #[tokio::test]
@@ -49,12 +69,12 @@ async fn hung_server_is_replaced_within_its_session() {
     let session = Session::open(&url).await.unwrap();
     let (hung, _) = whoami(Some(&session), &url).await;
     signal(hung, libc::SIGSTOP).unwrap();
-    let (next, is_told) = whoami(Some(&session), &url).await;
-    assert!(next != hung && is_told);
+    let (next, told) = whoami(Some(&session), &url).await;
+    assert!(next != hung && told == Told::Loss);
 }
 
 #[tokio::test]
-async fn lost_memory_is_reported_once() {
+async fn crash_is_reported_once() {
     let mut routes = vec![fixture().await.at("/unsaved").principal_affinity()];
     for scope in ["session", "shared"] {
         let route = fixture().await.text("state", scope).principal_affinity();
@@ -69,26 +89,71 @@ async fn lost_memory_is_reported_once() {
         call_sessionless(&url, "Bearer a", "count").await;
         for client in [Some(&session), None] {
             let (process, _) = whoami(client, &url).await;
-            kill(process);
-            wait_until("the process is gone", TIMEOUT, async || signal(process, 0).is_err()).await;
+            kill_and_wait(process).await;
             let notices = [whoami(client, &url).await.1, whoami(client, &url).await.1];
-            let is_loss = !["/session", "/shared"].contains(&path);
-            assert_eq!(notices, [is_loss, false], "{path}, with a session: {}", client.is_some());
+            let expected = if ["/session", "/shared"].contains(&path) { Told::Restart } else { Told::Loss };
+            assert_eq!(notices, [expected, Told::Nothing], "{path}, with a session: {}", client.is_some());
         }
-        assert!(!whoami(Some(&Session::open(&url).await.unwrap()), &url).await.1, "{path}");
+        assert_eq!(whoami(Some(&Session::open(&url).await.unwrap()), &url).await.1, Told::Nothing, "{path}");
     }
 }
 
 #[tokio::test]
-async fn takeover_reports_a_loss_only_if_the_process_is_new() {
-    let mut cluster = start(3, &[fixture().await.text("state", "shared").toml("rebalance", "false")]).await;
-    for owner in ["a", "b"] {
-        let (session, url) = (open_owned_by(&cluster, owner, "/mcp").await, cluster.url("c"));
-        let (before, _) = whoami(Some(&session), &url).await;
-        cluster.drain(owner, TIMEOUT).await.unwrap();
-        let (after, is_told) = whoami(Some(&session), &url).await;
-        assert_eq!(is_told, after != before);
+async fn takeover_is_reported_only_if_the_process_is_new() {
+    let check = async |rebalance, if_new| {
+        let route = fixture().await.text("state", "shared").toml("rebalance", rebalance);
+        let mut cluster = start(3, &[route]).await;
+        for owner in ["a", "b"] {
+            let (session, url) = (open_owned_by(&cluster, owner, "/mcp").await, cluster.url("c"));
+            let (before, _) = whoami(Some(&session), &url).await;
+            cluster.drain(owner, TIMEOUT).await.unwrap();
+            let (after, told) = whoami(Some(&session), &url).await;
+            assert_eq!(told, if after == before { Told::Nothing } else { if_new });
+        }
+    };
+    check("false", Told::Loss).await;
+    check("true", Told::Restart).await;
+}
+
+#[tokio::test]
+async fn merged_session_is_told_once_of_a_members_restart() {
+    let check = async |scope| {
+        let routes = [fixture().await.text("state", scope), Route::merge(&[("/mcp", "")]).at("/all")];
+        let cluster = start(1, &routes).await;
+        let url = cluster.node("a").url("/all");
+        let session = Session::open(&url).await.unwrap();
+        kill_and_wait(whoami(Some(&session), &url).await.0).await;
+        for expected in [Told::Restart, Told::Nothing] {
+            assert_eq!(whoami(Some(&session), &url).await.1, expected, "{scope}");
+        }
+    };
+    tokio::join!(check("session"), check("shared"));
+}
+
+#[tokio::test]
+async fn saved_session_is_told_after_the_end_of_its_node() {
+    let mut cluster = start(3, &[fixture().await.text("state", "session")]).await;
+    let session = open_owned_by(&cluster, "a", "/mcp").await;
+    whoami(Some(&session), &cluster.url("b")).await;
+    cluster.kill_and_detect("a").await.unwrap();
+    for expected in [Told::Restart, Told::Nothing] {
+        assert_eq!(whoami(Some(&session), &cluster.url("b")).await.1, expected);
     }
+}
+
+#[tokio::test]
+async fn session_from_disk_is_told_of_the_restart() {
+    let check = async |scope| {
+        let mut cluster = start(1, &[fixture().await.text("state", scope)]).await;
+        let session = Session::open(&cluster.url("a")).await.unwrap();
+        whoami(Some(&session), &cluster.url("a")).await;
+        cluster.drain("a", TIMEOUT).await.unwrap();
+        cluster.join("a").await.unwrap();
+        for expected in [Told::Restart, Told::Nothing] {
+            assert_eq!(whoami(Some(&session), &cluster.url("a")).await.1, expected, "{scope}");
+        }
+    };
+    tokio::join!(check("session"), check("shared"));
 }
 
 #[tokio::test]
@@ -111,7 +176,9 @@ async fn only_a_reader_without_a_stream_gives_way() {
             wait_for("there is room", TIMEOUT, async || Session::open(&cluster.url("a")).await).await;
         newcomer.delete(&cluster.url("a")).await.unwrap();
         for ((session, process, _), is_kept) in clients.iter().zip([true, true, false]) {
-            assert_eq!(whoami(Some(session), &url).await.0 == *process, is_kept, "{path}");
+            let (present, told) = whoami(Some(session), &url).await;
+            assert_eq!(present == *process, is_kept, "{path}");
+            assert_eq!(told, if is_kept { Told::Nothing } else { Told::Restart }, "{path}");
         }
     };
     tokio::join!(check("/mcp"), check("/all"));
@@ -146,15 +213,16 @@ async fn only_a_session_that_has_called_a_tool_is_told() {
         (open_owned_by(&cluster, "a", "/mcp").await, open_owned_by(&cluster, "a", "/mcp").await);
     used.count(&url, 1).await.unwrap();
     cluster.kill_and_detect("a").await.unwrap();
-    assert_eq!([whoami(Some(&used), &url).await.1, whoami(Some(&unused), &url).await.1], [true, false]);
+    assert_eq!(whoami(Some(&used), &url).await.1, Told::Loss);
+    assert_eq!(whoami(Some(&unused), &url).await.1, Told::Nothing);
 }
 
 #[tokio::test]
 async fn caller_without_a_session_is_told_after_a_restart_of_all_nodes() {
     let mut cluster = start(1, &[fixture().await.principal_affinity()]).await;
-    assert!(!whoami(None, &cluster.url("a")).await.1);
+    assert_eq!(whoami(None, &cluster.url("a")).await.1, Told::Nothing);
     cluster.drain("a", TIMEOUT).await.unwrap();
     cluster.join("a").await.unwrap();
     let url = cluster.url("a");
-    assert_eq!([whoami(None, &url).await.1, whoami(None, &url).await.1], [true, false]);
+    assert_eq!([whoami(None, &url).await.1, whoami(None, &url).await.1], [Told::Loss, Told::Nothing]);
 }

@@ -4,16 +4,16 @@ use super::{Field, Record};
 use crate::id::Tag;
 use serde::{Deserialize, Serialize};
 
-/// A client's use of one process. The default stands for a client that has nothing to lose.
+/// A client's use of one process. The default stands for a client that has used none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryUse {
     /// A random number for each process, or 0 for a process that has not reported one.
     pub generation: u64,
     /// The node that runs the process.
     pub node: Option<Tag>,
-    /// What the client loses when the process ends.
+    /// What the client loses when the process ends, according to its route. `None` does not prove that nothing is lost.
     pub loss: Option<MemoryLoss>,
-    /// Whether the server runs further processes, such as a job or a browser.
+    /// Whether the server runs further processes, such as a job or a browser. Such a server is not stopped for room.
     pub has_helpers: bool,
 }
 
@@ -37,20 +37,27 @@ impl MemoryLoss {
 }
 
 impl MemoryUse {
-    /// Returns what the client has lost, now that another process may serve it.
-    pub fn lost_at(self, current: Self) -> Option<MemoryLoss> {
-        if self.generation == current.generation { None } else { self.loss }
+    /// The use of a process that has ended, and of which no report is left.
+    pub const UNKNOWN: Self = Self { generation: u64::MAX, node: None, loss: None, has_helpers: false };
+
+    /// Returns whether the client has used another process than the `current` one.
+    pub fn is_replaced_by(self, current: Self) -> bool {
+        self != Self::default() && self.generation != current.generation
     }
 
     /// Returns whether a record of this use need not change for `other`.
     pub fn is_equivalent(self, other: Self) -> bool {
-        self == other || (self.loss.is_none() && other.loss.is_none())
+        self == Self { has_helpers: self.has_helpers, ..other }
     }
 
-    /// Returns whether the stop of an idle server ends this use without a loss. A server without saved state is stopped
-    /// only if its annotations or its route declare that it keeps nothing, but that does not cover its helpers.
-    pub fn ends_with_idle_stop(self) -> bool {
-        self.loss == Some(MemoryLoss::Everything) && !self.has_helpers
+    pub fn has_saved_state(self) -> bool {
+        self.loss != Some(MemoryLoss::Everything)
+    }
+
+    /// Returns the use after the stop of an idle server, if that changes the use. A server without saved state is stopped
+    /// only if its annotations or its route declare that it keeps nothing, so its client is told of no loss.
+    pub fn after_idle_stop(self) -> Option<Self> {
+        (!self.has_saved_state()).then_some(Self { loss: None, ..self })
     }
 }
 

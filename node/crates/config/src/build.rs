@@ -70,7 +70,6 @@ fn build(file: Option<(&Path, &str)>, flags: Flags, checks: KeyFileChecks) -> Re
     config.warnings.extend(Vec::from_iter(warnings::find(&config)));
     config.warnings.extend(Vec::from_iter(sandbox::warnings(&config)));
     config.warnings.extend(warnings::unenforced_memory_limit(&config));
-    config.warnings.extend(warnings::unnoticed_jobs(&config));
     Ok(config)
 }
 

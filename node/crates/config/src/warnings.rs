@@ -41,14 +41,6 @@ pub(super) fn unenforced_memory_limit(config: &Config) -> Option<String> {
     })
 }
 
-pub(super) fn unnoticed_jobs(config: &Config) -> Option<String> {
-    let is_set = config.routes.iter().any(|route| route.sleep_after().is_some());
-    (is_set && ringway_os::sys::current().sample_process(nix::unistd::getpid()).is_none()).then(|| {
-        "sleep_after ends a server's background jobs without a notice, because Ringway can't see them on this system"
-            .to_owned()
-    })
-}
-
 /// Warns if only the last route has `auth`, as happens when the line is appended to the file.
 fn misplaced_auth_warning(routes: &[Arc<Route>]) -> Option<String> {
     let (last, others) = routes.split_last()?;

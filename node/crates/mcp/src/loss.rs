@@ -1,12 +1,17 @@
-//! Tells a client that its server has lost state.
+//! Tells a client that its server has lost state, or has been restarted.
+//!
+//! A notice is a log message with a mark in its `_meta`. A result repeats the mark, for clients that read no log.
 
 use crate::edit::{self, Document};
 use crate::{Message, Method, value_at};
 use bytes::Bytes;
 use ringway_http::budget::BUDGET;
-use serde_json::json;
+use serde_json::{Map, Value, json};
 
+/// The mark of a loss that follows from the route's settings.
 const FLAG: &str = "ringway/stateLost";
+/// The mark of any other replacement of a process. Only the server knows whether that has lost something.
+const RESTARTED: &str = "ringway/restarted";
 
 /// Builds the log message. `description` says what the new server lacks.
 pub fn notice(description: &str) -> Message {
@@ -21,6 +26,18 @@ pub fn warning(data: &str) -> Message {
     Message::notification(Method::Log, params)
 }
 
+/// Builds the log message for a restart without a known loss. Its level is lower, since a warning stands for a loss.
+pub fn restart_notice(with_saved_state: bool) -> Message {
+    let kept =
+        if with_saved_state { "with its saved state and files" } else { "and has no saved state or files" };
+    let data = format!(
+        "The server of this session was restarted, {kept}. If it had an open transaction or a running job, that has ended."
+    );
+    let meta = json!({ RESTARTED: { "withSavedState": with_saved_state } });
+    let params = json!({ "level": "notice", "logger": "ringway", "data": data, "_meta": meta });
+    Message::notification(Method::Log, params)
+}
+
 /// Returns whether a log message is a [`notice`].
 pub fn is_notice(log: &Message) -> bool {
     log.raw(&["params", "_meta", FLAG]).is_some()
@@ -28,20 +45,36 @@ pub fn is_notice(log: &Message) -> bool {
 
 /// Returns a response with the flag, or `None` if the response has no place for the flag.
 pub fn flagged(response: &Message) -> Option<Message> {
-    Some(response.with_text(BUDGET.count_replay_copy(with_lost_flag(response)?.into())))
+    with_mark(response, FLAG, &true.into())
+}
+
+/// Like [`flagged`], with the mark of any `notice`.
+pub fn with_mark_of(response: &Message, notice: &Message) -> Option<Message> {
+    let meta: Map<String, Value> = notice.get(&["params", "_meta"])?;
+    let (key, value) = meta.iter().next()?;
+    with_mark(response, key, value)
 }
 
 /// Adds the `ringway/stateLost` flag to a result, leaving all other bytes unchanged.
 pub fn with_lost_flag(json: &[u8]) -> Option<Vec<u8>> {
+    add_to_meta(json, FLAG, &true.into())
+}
+
+fn with_mark(response: &Message, key: &str, value: &Value) -> Option<Message> {
+    let text = add_to_meta(response, key, value)?;
+    Some(response.with_text(BUDGET.count_replay_copy(text.into())))
+}
+
+fn add_to_meta(json: &[u8], key: &str, value: &Value) -> Option<Vec<u8>> {
     let (path, field): (&[&str], _) = match value_at(json, &["result", "_meta"]) {
-        Some(meta) if value_at(meta.as_bytes(), &[FLAG]).is_some() => {
+        Some(meta) if value_at(meta.as_bytes(), &[key]).is_some() => {
             return Some(json.to_vec());
         }
-        Some(_) => (&["result", "_meta"], r#""ringway/stateLost":true"#),
-        None => (&["result"], r#""_meta":{"ringway/stateLost":true}"#),
+        Some(_) => (&["result", "_meta"], format!(r#""{key}":{value}"#)),
+        None => (&["result"], format!(r#""_meta":{{"{key}":{value}}}"#)),
     };
     let is_object = value_at(json, path)?.starts_with('{');
-    is_object.then(|| edit::add_fields(Bytes::copy_from_slice(json), path, field).into())
+    is_object.then(|| edit::add_fields(Bytes::copy_from_slice(json), path, &field).into())
 }
 
 #[cfg(test)]
@@ -62,5 +95,17 @@ mod tests {
                 expected.map(|text| text.replace("MARK", r#""ringway/stateLost":true"#).into_bytes());
             assert_eq!(with_lost_flag(json.as_bytes()), expected, "{json}");
         }
+    }
+
+    #[test]
+    fn result_repeats_the_mark_of_each_notice() {
+        let restart = restart_notice(true);
+        assert!(!is_notice(&restart));
+
+        let response = Message::result(Message::request(1, Method::CallTool, "{}").id(), "{}");
+        let response = with_mark_of(&response, &restart).expect("a result");
+        let response = with_mark_of(&response, &warning("lost")).expect("a result");
+        let marks = json!({ "ringway/restarted": { "withSavedState": true }, "ringway/stateLost": true });
+        assert_eq!(response.get(&["result", "_meta"]), Some(marks));
     }
 }

@@ -22,6 +22,6 @@ pub struct MemoryLink {
     pub record: OnceLock<Box<dyn MemoryRecord>>,
     /// From the process's latest report.
     pub has_helpers: AtomicBool,
-    /// Set before the channel is closed for an [idle stop](MemoryUse::ends_with_idle_stop).
+    /// Set before the channel is closed for an [idle stop](MemoryUse::after_idle_stop).
     pub is_idle_stop: AtomicBool,
 }

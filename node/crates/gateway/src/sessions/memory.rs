@@ -1,7 +1,7 @@
 //! Keeps in a session's record which memory of a stdio server the session has used.
 //!
 //! The host compares that with the process that answers a call. A session's own process has ended for certain when the
-//! session is reinitialized, so the owner reports that loss without waiting for a call.
+//! session is reinitialized, so the owner reports a known loss without waiting for a call.
 
 use super::deps::SessionDeps;
 use super::table::live::LiveSession;

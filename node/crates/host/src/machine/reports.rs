@@ -2,7 +2,7 @@
 
 use super::calls::{Call, Class};
 use super::{Machine, Saving, Scope, SessionNumber};
-use crate::permits::Durability;
+use crate::permits::{Durability, ServerFacts};
 use proto::wire::{MemoryUse, RequestKind};
 use ringway_mcp::Message;
 
@@ -11,12 +11,7 @@ impl Machine {
         let (generation, node) = self.policy.generation?;
         let has_helpers = *self.policy.has_helpers.borrow();
         let durability = Durability::when_changed(&self.policy.command, self.gate.saving != Saving::Off);
-        Some(MemoryUse {
-            generation,
-            node: Some(node),
-            loss: durability.with_helpers(has_helpers).loss(),
-            has_helpers,
-        })
+        Some(MemoryUse { generation, node: Some(node), loss: durability.loss(), has_helpers })
     }
 
     /// Sends a report if `response` acknowledges a call that may have changed the server's memory.
@@ -36,7 +31,7 @@ impl Machine {
         }
     }
 
-    /// Reports that helpers have started or ended. Those of a stopping process end with it, and are lost.
+    /// Reports that helpers have started or ended, since a session's owner also stops servers for room.
     pub(crate) fn report_helpers(&mut self) {
         if !self.life.is_ending()
             && let Some(used) = self.memory_use()
@@ -45,9 +40,11 @@ impl Machine {
         }
     }
 
-    /// Ends the sessions' uses if the stop of the process loses nothing.
+    /// Withdraws the reported loss if the server has nothing that its clients count on. Helpers are only a reason to keep a
+    /// server: the latest sample does not prove that they still run.
     pub(super) fn report_stop(&mut self) {
-        if self.durability().loss().is_none()
+        let server = ServerFacts { has_helpers: false, ..self.facts() };
+        if Durability::of(&self.policy.command, server).loss().is_none()
             && let Some(used) = self.memory_use()
         {
             self.update_reports(MemoryUse { loss: None, ..used });

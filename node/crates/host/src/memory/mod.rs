@@ -1,7 +1,8 @@
-//! Tells a client when the memory that it has used is gone.
+//! Tells a client when the process that it has used is replaced.
 //!
 //! Each process is one *generation* of its server's memory, and reports that generation ahead of a client's first tool
 //! result. The client's record names the generation that it has used last. If the two differ, the result carries a notice.
+//! Nobody outside a process knows what its memory held, so the notice claims a loss only if the route's settings imply one.
 //! A session has its own record, and [`CallerMemory`] has those of callers without sessions.
 
 mod callers;
@@ -30,12 +31,12 @@ pub(crate) fn new_generation() -> u64 {
 #[derive(Default)]
 pub(crate) struct MemoryWatch {
     link: Arc<MemoryLink>,
-    /// A client without a session gets only the flag, and no log message.
+    /// A client without a session gets only the mark, and no log message.
     is_sessionless: bool,
     homes: Option<HomeWatch>,
     current: MemoryUse,
-    /// The notices for the next result. Until then, the record keeps the lost generation.
-    loss_notice: Option<Message>,
+    /// The notices for the next result. Until then, the record keeps the former generation.
+    process_notice: Option<Message>,
     home_notice: Option<Message>,
 }
 
@@ -74,8 +75,10 @@ impl MemoryWatch {
         let link = self.link.clone();
         ringway_runtime::spawn(async move {
             self.forward(input, output).await;
-            if self.link.is_idle_stop.load(Relaxed) && self.current.ends_with_idle_stop() {
-                self.handle_report(MemoryUse { loss: None, ..self.current }).await;
+            if self.link.is_idle_stop.load(Relaxed)
+                && let Some(stopped) = self.current.after_idle_stop()
+            {
+                self.handle_report(stopped).await;
             }
         });
         link
@@ -102,9 +105,8 @@ impl MemoryWatch {
             {
                 homes.record_result(self.current.node);
             }
-            let has_notice = self.loss_notice.is_some() || self.home_notice.is_some();
-            if has_notice && let Some(flagged) = loss::flagged(&message) {
-                message = flagged;
+            if let Some(marked) = self.with_marks(&message) {
+                message = marked;
                 self.send_notices(&output).await?;
             }
             output.send(message).await.ok()?;
@@ -121,14 +123,25 @@ impl MemoryWatch {
         }
 
         let Some(record) = self.link.record.get() else { return };
-        match record.load(current).await.lost_at(current) {
-            Some(lost) => self.loss_notice = Some(loss::notice(lost.description())),
-            None => record.store(current).await,
+        let used = record.load(current).await;
+        if !used.is_replaced_by(current) {
+            return record.store(current).await;
         }
+        self.process_notice.get_or_insert_with(|| match used.loss {
+            Some(lost) => loss::notice(lost.description()),
+            None => loss::restart_notice(current.has_saved_state()),
+        });
+    }
+
+    /// Returns a result with the marks of the waiting notices. `None` if none waits, or `message` can't carry a mark.
+    fn with_marks(&self, message: &Message) -> Option<Message> {
+        let mut notices = self.process_notice.iter().chain(&self.home_notice);
+        let marked = loss::with_mark_of(message, notices.next()?)?;
+        notices.try_fold(marked, |marked, notice| loss::with_mark_of(&marked, notice))
     }
 
     async fn send_notices(&mut self, output: &mpsc::Sender<Message>) -> Option<()> {
-        for slot in [&mut self.loss_notice, &mut self.home_notice] {
+        for slot in [&mut self.process_notice, &mut self.home_notice] {
             if let Some(notice) = slot.take()
                 && !self.is_sessionless
             {

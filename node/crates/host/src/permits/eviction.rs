@@ -1,7 +1,7 @@
 //! The rule for stopping servers: what a stop loses, which servers may give way, and what their clients are told.
 //!
 //! A stop for a [`Need`] happens only if the rule allows it. `sleep_after`, a reload, a drain and a hang stop a server
-//! regardless, and the rule only decides on the notice.
+//! regardless, and the rule only decides whether the notice claims a loss.
 
 use crate::timers::IDLE_TIME_MIN;
 use proto::id::RouteId;
@@ -89,11 +89,11 @@ impl Durability {
         }
     }
 
-    pub(crate) fn with_helpers(self, has_helpers: bool) -> Self {
+    fn with_helpers(self, has_helpers: bool) -> Self {
         if self == Self::Saved && has_helpers { Self::PartlySaved } else { self }
     }
 
-    /// Returns `None` if a stop loses nothing.
+    /// Returns `None` if a stop loses nothing that is known.
     pub fn loss(self) -> Option<MemoryLoss> {
         match self {
             Self::Saved | Self::Unchanged => None,

@@ -28,7 +28,8 @@ pub(super) enum Invariant {
     Recovery,
     /// A server that lacks CPU, or works on an awaited call, keeps running.
     SlowIsNotHung,
-    /// A result reports a loss exactly if its client's previous result came from another process with unsaved memory.
+    /// A result has a mark exactly if its client's previous result came from another process. The mark claims a loss exactly
+    /// if the route declares unsaved memory.
     TrueNotice,
     /// No start takes a node's servers beyond its budget.
     Budget,

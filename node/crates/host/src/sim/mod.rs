@@ -86,11 +86,9 @@ fn scaling_keeps_the_invariants() {
 
 #[test]
 fn service_returns_after_each_fault() {
-    check_worlds(
-        recovery::run,
-        0..6,
-        &["Hang", "Starvation", "LongCall", "Crash", "BrokenLinks", "Rollout", "notice"],
-    );
+    let faults = ["Hang", "Starvation", "LongCall", "Crash", "BrokenLinks", "Rollout"];
+    let marks = ["ringway/stateLost", "ringway/restarted"];
+    check_worlds(recovery::run, 0..6, &[&faults[..], &marks].concat());
 }
 
 /// Runs the seeds' worlds, and further ones until everything `expected` has happened.

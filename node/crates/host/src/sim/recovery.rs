@@ -1,5 +1,5 @@
 //! A scenario in which service must return after each fault. Clients of every scope give up on a call, keep their
-//! sessions, and call again. Each result is checked for a true notice of lost memory.
+//! sessions, and call again. Each result is checked for a true notice of a replaced process.
 
 use super::checker::{Checker, Invariant, Stall};
 use super::client::{mark_sessionless, start_session, translate};
@@ -202,16 +202,20 @@ impl Client {
 
     fn check_notice(&mut self, result: &Value) {
         let previous = self.used.replace(result["process"].clone());
+        let is_replaced = previous.is_some_and(|process| process != result["process"]);
         let has_memory = self.world.settings.is_pinned || self.launch.command.state.scope.is_none();
-        let is_lost = has_memory && previous.is_some_and(|process| process != result["process"]);
-        let is_told = result["_meta"]["ringway/stateLost"] == true;
+        let expected = match (is_replaced, has_memory) {
+            (false, _) => json!({}),
+            (true, true) => json!({ "ringway/stateLost": true }),
+            (true, false) => json!({ "ringway/restarted": { "withSavedState": true } }),
+        };
+        let mut marks = result["_meta"].as_object().cloned().unwrap_or_default();
+        marks.retain(|key, _| key.starts_with("ringway/"));
+
         let mut checker = self.world.checker();
-        checker.check(
-            Invariant::TrueNotice,
-            is_told == is_lost,
-            format_args!("{}: {result}", self.launch.route),
-        );
-        checker.delivered.extend(is_told.then(|| "notice".to_owned()));
+        checker.delivered.extend(marks.keys().cloned());
+        let context = format_args!("{}: {result}", self.launch.route);
+        checker.check(Invariant::TrueNotice, Value::from(marks) == expected, context);
     }
 
     /// Returns `None` for an error, and for a closed channel, which a bridge turns into an error.

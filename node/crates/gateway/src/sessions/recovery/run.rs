@@ -291,8 +291,8 @@ impl RepairRun {
         }
         // The former server may have answered its last call since the repair began.
         let recorded = recovery.deps.table.record(live.nonce).and_then(|record| record.memory_use());
-        let used =
-            recorded.unwrap_or_else(|| MemoryUse { loss: self.possible_loss(), ..MemoryUse::default() });
+        let assumed = if record.has_state() { MemoryUse::UNKNOWN } else { MemoryUse::default() };
+        let used = recorded.unwrap_or_else(|| MemoryUse { loss: self.possible_loss(), ..assumed });
         // A hub may still run, which its next result shows.
         let has_hub = upstream.state().is_some_and(|state| state.content == StateContent::RecordOnly);
         let loss = if has_hub { None } else { used.loss };

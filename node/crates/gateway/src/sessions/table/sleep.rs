@@ -101,8 +101,8 @@ impl SessionTable {
         }
         let replaced = self.replace(entries, live, detached, |record| {
             record.current_upstream = None;
-            if record.memory_use().is_some_and(MemoryUse::ends_with_idle_stop) {
-                record.set_memory_use(MemoryUse::default());
+            if let Some(stopped) = record.memory_use().and_then(MemoryUse::after_idle_stop) {
+                record.set_memory_use(stopped);
             }
         });
         live.readers().end();
