@@ -98,6 +98,7 @@ mod setup_commands;
 mod slow_clients;
 mod slow_responses;
 mod stdio;
+mod stdio_expiry;
 mod stdio_lifetimes;
 mod stdio_limits;
 mod stdio_loss;

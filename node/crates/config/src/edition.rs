@@ -219,6 +219,11 @@ impl Defaults {
         self.edition >= Edition::E2027_3
     }
 
+    /// Returns whether `on_loss = "expire"` also covers the processes that a session could outlast.
+    pub(super) fn expires_with_any_process(&self) -> bool {
+        self.edition >= Edition::E2027_3
+    }
+
     /// Returns whether the edition has `default`, and records a warning if not. Call this only for a route that lacks
     /// the setting, and whose behaviour depends on the setting.
     pub(super) fn provide(&mut self, default: SafeDefault, route: &str) -> bool {

@@ -7,6 +7,7 @@ use super::raw::{ConfigErrors, ConfigTable, Located, Location};
 use super::template::STATE_PLACEHOLDER;
 use super::{AffinityKey, Auth, ChildCommand, Route, ServerSettings, Upstream};
 use hyper::header::AUTHORIZATION;
+use proto::protocol::OnLoss;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -85,6 +86,8 @@ impl SeparationSettings {
                     command.protects_memory = defaults.evicts_by_loss();
                     command.trusts_read_only =
                         defaults.evicts_by_loss() && route.trust_annotations && !command.is_pinned;
+                    command.ends_sessions =
+                        defaults.expires_with_any_process() && route.on_loss == OnLoss::Expire;
                     self.apply_to_command(command, &route.path, route.auth.is_some(), node, defaults);
                     self.check_copies(&command.home, errors);
                     self.apply_installing(command, defaults, errors);

@@ -240,6 +240,7 @@ fn command_json(command: &ChildCommand) -> Value {
     let list = |items: BTreeSet<String>| (!items.is_empty()).then(|| json!(items));
     let later = [
         ("affinity_per_caller", command.has_affinity_per_caller.then_some(json!(true))),
+        ("ends_sessions", command.ends_sessions.then_some(json!(true))),
         ("home", (command.home.mode == HomeMode::Private).then(|| json!("private"))),
         ("home_copies", list(sorted(command.home.copies.iter().map(|file| file.display())))),
         ("home_files", list(sorted(command.home.files.iter().map(|file| file.display())))),

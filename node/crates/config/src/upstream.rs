@@ -116,6 +116,8 @@ pub struct ChildCommand {
     pub trusts_read_only: bool,
     /// Whether `max_sessions` stops no server that keeps more in memory than in its saved state.
     pub protects_memory: bool,
+    /// Whether a session ends with a process that it has used, even if the process is a hub or runs at another node.
+    pub ends_sessions: bool,
 }
 
 /// The pair of tools that save and restore a server's state.

@@ -1,5 +1,6 @@
 //! A session's channel to its hub, or to its own process at another node. When the process sleeps, moves or restarts,
 //! the stub attaches to the next one, and replays the handshake, the subscriptions, and the requests that have not run.
+//! If the route ends sessions with their process, the stub ends instead, so that no call reaches the next process.
 
 mod inbox;
 mod peer;
@@ -175,7 +176,7 @@ struct Stub {
     signals: HashMap<Id, CallSignal>,
     /// The work begun since the latest reconnect, if there was one. Other work may have been lost with its server.
     successor_work: Option<WorkTracker>,
-    /// Whether the present process has reported its memory.
+    /// Whether the present process has reported its memory, which it does once the client has used it.
     has_report: bool,
     pace: RestartPace,
 }
@@ -210,6 +211,9 @@ impl Stub {
                 Ok(Ending::Broken) if self.has_calls() || matches!(self.target, Target::Session(_)) => {
                     return None;
                 }
+                Ok(Ending::Released | Ending::Moved | Ending::Broken) if self.ends_with_process() => {
+                    return self.refuse_remaining(ended_error).await;
+                }
                 Ok(Ending::Released | Ending::Moved | Ending::Broken) => {
                     let work = self.successor_work.insert(WorkTracker::default());
                     for (id, request) in &self.pending {
@@ -236,6 +240,23 @@ impl Stub {
 
     fn is_shared(&self) -> bool {
         self.hubs.launcher.current(&self.launch).command.state.is_shared()
+    }
+
+    /// Returns whether the client has used the present process, and its route allows it no other.
+    fn ends_with_process(&self) -> bool {
+        self.has_report && self.hubs.launcher.current(&self.launch).command.ends_sessions
+    }
+
+    /// Takes no more input, and answers all requests that are left. None of them has run.
+    async fn refuse_remaining(&mut self, error: impl Fn(&Message) -> Message) -> Option<()> {
+        self.input.close(); // before a client can react to its error
+        while let Some(message) = self.input.recv().await {
+            self.record_for_replay(&message);
+        }
+        for (_, request) in self.pending.iter().filter(|(_, request)| !request.method().is_streaming()) {
+            self.output.send(error(request)).await.ok()?;
+        }
+        Some(())
     }
 
     /// Waits until a request, a subscription or a move needs the server. Returns `None` if the session ends first.
@@ -596,4 +617,9 @@ impl Stub {
         }
         Some(())
     }
+}
+
+fn ended_error(request: &Message) -> Message {
+    let text = "The request has not run, because the server that this client has used has ended";
+    Message::not_served(request.id(), text, Reason::UpstreamBroke, false)
 }

@@ -97,6 +97,22 @@ fn only_new_edition_evicts_by_loss() {
 }
 
 #[test]
+fn only_new_edition_expires_sessions_with_a_hub() {
+    for (edition, setting, expected) in [
+        ("2027.2", "on_loss = 'expire'", false),
+        ("2027.3", "on_loss = 'expire'", true),
+        ("2027.3", "", false),
+    ] {
+        let config = config(&format!("edition = {edition}"), &[STDIO, "state = 'shared'", setting]);
+        assert_eq!(
+            config.routes[0].command().expect("a command").ends_sessions,
+            expected,
+            "{edition} {setting}"
+        );
+    }
+}
+
+#[test]
 fn released_edition_warns_of_a_missing_sandbox() {
     let released = config("edition = 2027", &[STDIO, PROXY, "state = true"]);
     assert!(!released.routes[0].is_sandboxed());

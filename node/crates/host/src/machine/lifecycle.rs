@@ -120,7 +120,9 @@ impl Machine {
         let is_over =
             |call: &Call| call.class == Class::Stream || call.is_cancelled() || call.owner().is_none();
         let is_idle = self.calls.iter().all(is_over) && !self.has_open_work(now);
-        (is_idle && !self.loses_state() && self.has_stubs() && self.gate.is_saved() && !self.life.is_ending())
+        let ends_sessions = self.policy.command.ends_sessions && self.has_sessions();
+        let stubs_continue = self.has_stubs() && !self.loses_state() && !ends_sessions;
+        (is_idle && stubs_continue && self.gate.is_saved() && !self.life.is_ending())
             .then(|| now - self.last_used)
     }
 

@@ -21,6 +21,7 @@ pub(super) fn run(seed: u64, planted: Option<PlantedFault>) -> Checker {
     let capacity = Capacity { permits: 1 + rng.below(2), cores: 1, budget: 1_000 };
     let settings = Settings {
         is_pinned: false,
+        ends_sessions: false,
         planted,
         server_eras: rng.pick(&[&Era::BOTH[..], &[Era::Sessions], &[Era::Sessionless]]).expect("eras"),
         is_serial: rng.percent(50),

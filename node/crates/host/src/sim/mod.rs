@@ -5,6 +5,7 @@
 
 mod checker;
 mod client;
+mod expiry;
 mod faults;
 mod gossip;
 mod links;

@@ -16,10 +16,13 @@ use tokio::time::{sleep, timeout};
 
 const SILENCE: Duration = Duration::from_secs(30);
 
-/// Runs `test` with a session of each kind of hub, and the other node that runs the hub.
 fn with_remote_hub(test: impl AsyncFn(&World, &mut Channel, &Node)) {
+    with_remote_hub_in(Settings { server_eras: &[Era::Sessions], ..Settings::default() }, test);
+}
+
+/// Runs `test` with a used session of each kind of hub, and the other node that runs the hub.
+pub(super) fn with_remote_hub_in(settings: Settings, test: impl AsyncFn(&World, &mut Channel, &Node)) {
     for scope in [StateScope::Caller, StateScope::Shared] {
-        let settings = Settings { server_eras: &[Era::Sessions], ..Settings::default() };
         let checker = World::run(1, settings, async |world| {
             world.set_phase(Phase::Steady);
             (0..3).for_each(|_| world.add_node(Capacity { permits: 2, cores: 1, budget: 1_000 }));
@@ -44,17 +47,17 @@ fn with_remote_hub(test: impl AsyncFn(&World, &mut Channel, &Node)) {
     }
 }
 
-fn params(world: &World) -> Value {
+pub(super) fn params(world: &World) -> Value {
     json!({ "caller": 1, "call": world.next_number() })
 }
 
 /// Returns the node that has run the call.
-async fn call(world: &World, channel: &mut Channel, method: &str) -> Result<char, Failure> {
+pub(super) async fn call(world: &World, channel: &mut Channel, method: &str) -> Result<char, Failure> {
     let mut result = request(channel, method, params(world)).await?;
     Ok(serde_json::from_value(result["node"].take()).expect("a name"))
 }
 
-fn set_silent(world: &World, nodes: impl Into<String>) {
+pub(super) fn set_silent(world: &World, nodes: impl Into<String>) {
     world.cluster().network_state().without_beats = nodes.into();
 }
 

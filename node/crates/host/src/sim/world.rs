@@ -55,6 +55,7 @@ pub(super) struct Settings {
     pub(super) is_serial: bool,
     /// Whether saved servers keep more in memory than in their folders.
     pub(super) is_pinned: bool,
+    pub(super) ends_sessions: bool,
     pub(super) refuses_unattributed: bool,
     pub(super) has_faults: bool,
     pub(super) sleep_after: Option<Duration>,
@@ -198,6 +199,7 @@ impl World {
             state: StatePolicy { scope, is_serial: self.settings.is_serial, ..StatePolicy::default() },
             refuses_unattributed: self.settings.refuses_unattributed,
             is_pinned: self.settings.is_pinned,
+            ends_sessions: self.settings.ends_sessions,
             start_timeout: Duration::from_secs(60),
             sleep_after: self.settings.sleep_after,
             ..ChildCommand::default()

@@ -114,9 +114,10 @@ impl Stub {
         }
 
         // The owner must learn that an established session has lost its own process.
-        let continues = matches!(self.target, Target::Hub(_))
+        let can_continue = matches!(self.target, Target::Hub(_))
             || self.is_pending(Method::Initialize)
             || (self.initialize.is_none() && !unsent.is_empty());
+        let continues = can_continue && !self.ends_with_process();
         if !continues {
             self.input.close(); // before a client can react to its error
         }
@@ -132,14 +133,7 @@ impl Stub {
             return Some(true);
         }
 
-        for (_, request) in unsent {
-            self.deliver(lost_error(&request, false)).await?;
-        }
-        while let Some(message) = self.input.recv().await {
-            if matches!(message.kind(), Kind::Request { .. }) {
-                self.output.send(lost_error(&message, false)).await.ok()?;
-            }
-        }
+        self.refuse_remaining(|request| lost_error(request, false)).await?;
         None
     }
 }
