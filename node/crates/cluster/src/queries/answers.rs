@@ -1,8 +1,10 @@
 //! The results of queries. Each keeps a missing answer apart from an empty one.
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use proto::id::{NodeName, NodeRef};
+use ringway_runtime::{BoxFuture, boxed};
 use std::collections::BTreeSet;
-use tokio::sync::mpsc;
 
 /// Why a node has given no answer. Only [`Older`](Self::Older) says anything about what the node has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,40 +57,56 @@ impl<A> Answers<A> {
 /// The replies of several nodes, in the order of their arrival. The queries continue when this is dropped.
 #[derive(Debug)]
 pub struct Replies<A> {
-    sender: mpsc::UnboundedSender<Reply<A>>,
-    receiver: mpsc::UnboundedReceiver<Reply<A>>,
-    pending: usize,
+    pending: FuturesUnordered<BoxFuture<'static, Reply<A>>>,
 }
 
 type Reply<A> = (NodeRef, Result<A, NoAnswer>);
 
 impl<A: Send + 'static> Replies<A> {
     pub(super) fn new() -> Self {
-        let (sender, receiver) = mpsc::unbounded_channel();
-        Self { sender, receiver, pending: 0 }
+        Self { pending: FuturesUnordered::new() }
     }
 
     /// Runs one more query in a task. A caller adds this node's own answer like this.
     pub fn add(&mut self, node: NodeRef, query: impl Future<Output = Result<A, NoAnswer>> + Send + 'static) {
-        let sender = self.sender.clone();
-        self.pending += 1;
-        ringway_runtime::spawn(async move {
-            let _ = sender.send((node, query.await)); // the caller may have heard enough
-        });
+        let task = ringway_runtime::spawn(query);
+        self.pending.push(boxed(async move { (node, task.await.unwrap_or(Err(NoAnswer::Failed))) }));
     }
 
     /// Returns the number of replies that [`Self::next`] has yet to return.
     pub fn pending(&self) -> usize {
-        self.pending
+        self.pending.len()
     }
 
     /// Returns `None` after the last reply. Cancel-safe.
     pub async fn next(&mut self) -> Option<Reply<A>> {
-        if self.pending == 0 {
-            return None;
-        }
-        let reply = self.receiver.recv().await;
-        self.pending -= 1;
-        reply
+        self.pending.next().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::id::{Incarnation, Tag};
+    use std::time::Duration;
+    use tokio::sync::oneshot;
+    use tokio::time::timeout;
+
+    const NODE: NodeRef = NodeRef { tag: Tag(1), inc: Incarnation(1) };
+
+    #[tokio::test(start_paused = true)]
+    async fn query_that_panics_has_failed() {
+        let mut replies = Replies::<()>::new();
+        replies.add(NODE, async { panic!("a fault in a query") });
+        let reply = timeout(Duration::from_secs(60), replies.next()).await;
+        assert_eq!(reply, Ok(Some((NODE, Err(NoAnswer::Failed)))));
+        assert_eq!(replies.next().await, None);
+    }
+
+    #[tokio::test]
+    async fn query_outlasts_its_replies() {
+        let (done, has_run) = oneshot::channel();
+        Replies::new().add(NODE, async { done.send(()).map_err(|()| NoAnswer::Failed) });
+        assert_eq!(has_run.await, Ok(()));
     }
 }
