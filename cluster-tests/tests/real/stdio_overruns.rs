@@ -263,6 +263,10 @@ async fn server_that_fills_the_disk_is_stopped() {
         assert_eq!(other.run("open(os.environ['HOME'] + '/note', 'a').write('x'); time.sleep(1)").await, pid);
     }
 
+    // Like a write that is still running, this takes space that the process's count of writes lacks.
+    let code = format!("file = {in_state}; os.posix_fallocate(file.fileno(), 0, 40 << 20); time.sleep(60)");
+    User::new(&cluster).await.assert_stopped(&code, "out_of_disk").await;
+
     // No server is to blame for a file outside its folders.
     other.run(&format!("os.system('head -c 100M /dev/zero > {dir}/foreign')")).await;
     cluster.wait_for_log("a", "the disk of state_dir is full").await;

@@ -35,10 +35,10 @@ struct Account {
     server: Arc<WatchedServer>,
     walked_at: Option<Instant>,
     /// The size above which the server counts as having grown.
-    baseline: Option<u64>,
+    baseline: u64,
     /// The server's total of writes when two reserves were last free.
     written: u64,
-    /// Measured only after writes, since a state may have many files.
+    /// Measured only after writes or in a shortage, since a state may have many files.
     state_size: u64,
 }
 
@@ -99,12 +99,9 @@ impl DiskWatch {
     fn follow(&mut self, watchdog: &Watchdog) {
         let mut known = std::mem::take(&mut self.accounts);
         for server in watchdog.servers().into_iter().filter(|server| !server.folders.is_empty()) {
-            let (name, account) = known.remove_entry(&server.name).unwrap_or_else(|| {
-                (
-                    server.name.clone(),
-                    Account { server, walked_at: None, baseline: None, written: 0, state_size: 0 },
-                )
-            });
+            let (name, account) = known
+                .remove_entry(&server.name)
+                .unwrap_or_else(|| (server.name.clone(), Account::new(server)));
             self.accounts.insert(name, account);
         }
     }
@@ -144,6 +141,10 @@ impl DiskWatch {
 }
 
 impl Account {
+    fn new(server: Arc<WatchedServer>) -> Self {
+        Self { baseline: server.folders.size_at_start(), server, walked_at: None, written: 0, state_size: 0 }
+    }
+
     /// Returns how much the server may add before its route's limit needs another check.
     fn route_room(&self) -> Option<u64> {
         let folders = &self.server.folders;
@@ -163,21 +164,23 @@ impl Account {
         let (reserve, (writes, may_be_more)) = (reserve(space), self.recent_writes());
         let (temporary, home) = folders.measure(processes);
         let size = temporary + home;
-        if writes > 0 || may_be_more || self.baseline.is_none() {
+        // The count of writes lacks a write that is still running, and space that is taken without one.
+        if writes > 0 || may_be_more || self.walked_at.is_none() || space.free < reserve {
             self.state_size = folders.measure_state();
         }
         // Read after the walk, or growth during the walk would count as harmless.
         let space = DiskSpace::of(state_dir).unwrap_or(space);
         let used = size + self.state_size;
-        let baseline = self.baseline.unwrap_or((home + self.state_size).saturating_sub(writes)).min(used);
-        (self.baseline, self.walked_at) = (Some(baseline), Some(Instant::now()));
+        self.baseline = self.baseline.min(used);
+        self.walked_at = Some(Instant::now());
 
         if let Some((max, _)) = folders.limit().filter(|(_, allowed)| size > *allowed) {
             let overrun = if home > max { Overrun::FullHome { max } } else { Overrun::RouteDisk { max } };
             watchdog.kill(&self.server, overrun, size);
         } else if space.free >= 2 * reserve {
-            (self.baseline, self.written) = (Some(used), self.written + writes);
-        } else if space.free < reserve && used - baseline > reserve / 4 {
+            self.baseline = used;
+            self.written += writes;
+        } else if space.free < reserve && used - self.baseline > reserve / 4 {
             if home > reserve / 4 && self.server.overrun.get().is_none() {
                 watchdog.full_homes.locked().count_kill(folders);
             }

@@ -28,8 +28,10 @@ pub(in crate::stdio) struct Folders {
     state: Option<PathBuf>,
     /// The route's `max_disk`.
     max: Option<u64>,
-    /// The size of `home` before the start. Measured only with `max`.
+    /// The size of `home` before the start.
     inherited: u64,
+    /// The size of `state` before the start.
+    restored: u64,
     last_size: AtomicU64,
 }
 
@@ -70,16 +72,15 @@ impl FullHomes {
 }
 
 impl Folders {
-    /// Lists the folders that may exist before the server starts.
+    /// Lists and measures the folders that may exist before the server starts.
     pub(in crate::stdio) async fn new(command: &ChildCommand, request: &SpawnRequest) -> Self {
         let is_saved = |home: &Path| request.folder.as_ref().is_some_and(|folder| home.starts_with(folder));
         let home = request.home.as_ref().and_then(|plan| plan.path.clone()).filter(|home| !is_saved(home));
-        let mut inherited = 0;
-        if let Some(home) = home.clone().filter(|_| command.disk_max.is_some()) {
-            inherited = run_blocking(move || Ok(total_size(walk(&home)))).await.unwrap_or(0);
-        }
-        let (state, last_size) = (request.folder.clone(), inherited.into());
-        Self { temporary: Vec::new(), home, state, max: command.disk_max, inherited, last_size }
+        let state = request.folder.clone();
+        let inherited = size_of(home.clone()).await;
+        let restored = size_of(state.clone()).await;
+        let last_size = inherited.into();
+        Self { temporary: Vec::new(), home, state, max: command.disk_max, inherited, restored, last_size }
     }
 
     /// Adds the temporary directories that the warden has reported.
@@ -90,6 +91,11 @@ impl Folders {
 
     pub(super) fn is_empty(&self) -> bool {
         self.temporary.is_empty() && self.state.is_none()
+    }
+
+    /// Returns the size of what the server has not written itself.
+    pub(super) fn size_at_start(&self) -> u64 {
+        self.inherited + self.restored
     }
 
     pub(super) fn last_size(&self) -> u64 {
@@ -117,6 +123,11 @@ impl Folders {
     pub(super) fn measure_state(&self) -> u64 {
         self.state.as_deref().map_or(0, |dir| total_size(walk(dir)))
     }
+}
+
+async fn size_of(dir: Option<PathBuf>) -> u64 {
+    let Some(dir) = dir else { return 0 };
+    run_blocking(move || Ok(total_size(walk(&dir)))).await.unwrap_or(0)
 }
 
 /// Follows no links, so the shared files and caches that a home links to are left out.
