@@ -47,7 +47,7 @@ async fn call_timeout_cancels_only_unanswered_calls() {
             response.reply().unwrap()["error"]["data"],
             json!({"reason": "call_timeout", "mayHaveRun": true})
         );
-        assert_eq!(response.text().contains("id: rwq.\n"), tool == "streams", "{}", response.text());
+        assert_eq!(response.text().contains("id: rwq."), tool == "streams", "{}", response.text());
     };
     tokio::join!(
         time_out("a", "silent"),

@@ -6,7 +6,7 @@ mod server;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cluster_tests::real::{Cluster, Gate, Plan, Session, Stream, http, mcp};
+use cluster_tests::real::{Cluster, Gate, Plan, Route, Session, Stream, Upstream, http, mcp, upstream};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
@@ -191,6 +191,39 @@ async fn call_outlives_the_takeover_of_its_silent_owner() {
     assert_eq!(response.unwrap().reply().unwrap(), server::result(&request));
     assert_eq!(gate.arrivals(), 1);
     join_all(calls.iter_mut().map(Call::assert_completes)).await;
+}
+
+/// The session's next owner can't resume these calls, because their stream ends at the former owner.
+#[tokio::test]
+async fn bridged_call_outlives_the_takeover_of_its_silent_owner() {
+    let server = Upstream::fixture_with_json().await.unwrap();
+    let routes = [
+        Route::command(&upstream::fixture_stdio().await.unwrap()).at("/stdio"),
+        Route::upstream(&server.url).at("/json"),
+        Route::merge(&[("/stdio", "")]).at("/merged-stdio"),
+        Route::merge(&[("/json", "")]).at("/merged-json"),
+    ];
+    let config =
+        format!("{EDITION}takeover_after = '1500ms'\n{}", routes.map(|route| route.to_string()).concat());
+    let cluster = Plan::nodes(3).config(config).start().await.unwrap();
+
+    let gate = Gate::closed().await;
+    let mut streams = Vec::new();
+    for path in ["/stdio", "/merged-stdio", "/merged-json"] {
+        let session = open_owned_by(&cluster, "a", path).await;
+        streams.push(session.post_stream(&cluster.node("b").url(path), &gate.call(7)).await.unwrap());
+    }
+    gate.wait_for_calls(streams.len()).await;
+    cluster.freeze("a").unwrap();
+    cluster.wait_for_phase("b", "dead", &["a"]).await;
+    cluster.thaw("a").unwrap();
+    cluster.settled().await.unwrap();
+
+    gate.open();
+    for stream in &mut streams {
+        Gate::assert_result(&stream.message(TIMEOUT).await.unwrap().unwrap(), 7);
+    }
+    assert_eq!(gate.arrivals(), streams.len());
 }
 
 #[tokio::test]

@@ -2,7 +2,6 @@
 
 use super::routes::Backends;
 use crate::routed_request::{Affinity, RoutedRequest};
-use ringway_bridge::is_translated;
 use ringway_config::{Endpoint, NeedsQuorum, Route};
 
 /// How many of a node's routes need no quorum.
@@ -27,11 +26,7 @@ impl Backends {
     pub(crate) fn is_shared_request(&self, request: &RoutedRequest) -> bool {
         self.is_shared(&request.route)
             && match &request.affinity {
-                Affinity::Session(id) => id
-                    .birth
-                    .upstream
-                    .as_ref()
-                    .is_some_and(|upstream| !is_translated(upstream.session.as_bytes())),
+                Affinity::Session(id) => id.birth.upstream.is_some() && !request.is_translated(),
                 Affinity::Open => request.endpoint() == Endpoint::Mcp,
                 Affinity::Key(_) | Affinity::Pinned(_) | Affinity::Anyone => true,
             }

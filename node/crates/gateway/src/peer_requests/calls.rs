@@ -48,7 +48,7 @@ impl PeerRequests {
 
     async fn run_call(&self, request: &mut RoutedRequest, hop: Hop, mut call: Recorder, writer: FrameWriter) {
         let began = clock::coarse_now();
-        let has_resumption = !mcp::is_modern(&request.headers);
+        let has_resumption = resumes_at_server(request);
         let mut stopped = pin!(writer.stopped());
         let mut running = pin!(self.run(request, hop));
         let outcome = tokio::select! {
@@ -156,6 +156,12 @@ impl PeerRequests {
             Err(refusal) => write_failure(writer, &RouteError::Refused(refusal)).await,
         }
     }
+}
+
+/// Returns whether a stream with event ids would be resumed at its server. A bridge's streams end with this node's
+/// session, so they are read on for an entry node that finds the session taken over.
+fn resumes_at_server(request: &RoutedRequest) -> bool {
+    !(request.route.is_bridged() || request.is_translated() || mcp::is_modern(&request.headers))
 }
 
 fn begin_log(call: &mut Recorder, head: ResponseHead, upstream: Option<String>, has_resumption: bool) {

@@ -11,6 +11,7 @@ use key::{affinity_position, query_value};
 pub(crate) use key::{client_principal, network_principal};
 use proto::id::{NodeRef, Nonce, OpenError, Principal, SealKeys, SessionId, Tag, UpstreamTag, WrappedValue};
 use proto::wire::{self, Caller, GoneReason, NodeInfo, Reason, Refusal, RequestKind};
+use ringway_bridge::is_translated;
 use ringway_cluster::version::Feature;
 use ringway_config::{AffinityKey, Endpoint, Route};
 use ringway_decisions::ring::Position;
@@ -181,6 +182,12 @@ impl RoutedRequest {
             && self.method == Method::POST
             && self.kind != RequestKind::Listens
             && !matches!(self.affinity, Affinity::Open)
+    }
+
+    /// Returns whether the request belongs to a session that a translator serves.
+    pub(crate) fn is_translated(&self) -> bool {
+        let Affinity::Session(id) = &self.affinity else { return false };
+        id.birth.upstream.as_ref().is_some_and(|upstream| is_translated(upstream.session.as_bytes()))
     }
 
     pub(crate) fn is_unsafe_to_repeat(&self) -> bool {

@@ -163,11 +163,14 @@ fn with_offset_ids(events: &[u8], prefix: &str, offset: u64) -> Bytes {
     let mut marked = Vec::with_capacity(events.len());
     let mut len = 0;
     for event in split_events(events) {
+        let is_first = offset == 0 && len == 0;
         len += event.text.len();
-        if !event.data.is_empty() {
-            marked.extend_from_slice(format!("id: {prefix}{}\n", offset + len as u64).as_bytes());
+        if event.data.is_empty() {
+            marked.extend_from_slice(event.text);
+            continue;
         }
-        marked.extend_from_slice(strip_bom(event.text));
+        marked.extend_from_slice(format!("id: {prefix}{}\n", offset + len as u64).as_bytes());
+        marked.extend_from_slice(if is_first { strip_bom(event.text) } else { event.text });
     }
     marked.extend_from_slice(&events[len..]);
     marked.into()

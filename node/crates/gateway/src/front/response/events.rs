@@ -302,7 +302,6 @@ impl EventTracker {
     pub(in crate::front) fn restart(&mut self) {
         self.last_event = LastEvent::default();
         self.has_forwarded = false;
-        self.next_offset = None;
     }
 
     /// Drops the incomplete event, which the resumed stream sends again in full.

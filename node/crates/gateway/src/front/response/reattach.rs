@@ -57,6 +57,11 @@ pub(in crate::front) trait Resumer: Sized + Send + Unpin + 'static {
         None
     }
 
+    /// Returns whether the session's next owner would accept the resumption of a call that it can't finish.
+    fn may_accept_lost_call(&self) -> bool {
+        false
+    }
+
     /// Returns how long the takeover of a silent owner can take.
     fn takeover_time_max(&self) -> Duration {
         Duration::ZERO
@@ -200,11 +205,15 @@ impl<A: Resumer> ReattachingStream<A> {
 
     /// Starts the next attempt, or gives up.
     fn start_attempt(&mut self) -> NextChunk {
-        if !self.events.is_standalone() && self.resumer.as_ref().is_some_and(A::is_stranded) {
-            if !matches!(self.events.resume_point(), Some(ResumePoint::After(_))) && self.continue_from_kept()
-            {
-                return None;
-            }
+        let is_stranded = !self.events.is_standalone() && self.resumer.as_ref().is_some_and(A::is_stranded);
+        let prefers_kept = match self.events.resume_point() {
+            Some(ResumePoint::After(_)) => self.resumer.as_ref().is_some_and(A::may_accept_lost_call),
+            Some(ResumePoint::Resend | ResumePoint::NewStream) | None => is_stranded,
+        };
+        if prefers_kept && self.continue_from_kept() {
+            return None;
+        }
+        if is_stranded {
             return self.hand_off();
         }
 
@@ -251,8 +260,9 @@ impl<A: Resumer> ReattachingStream<A> {
                     self.replay =
                         Some(Box::new(ReplayTimer { pause, due: Box::pin(tokio::time::sleep(pause)) }));
                 }
-                match (self.events.resume_point(), &mut self.kept) {
-                    (Some(ResumePoint::Resend), Some(kept)) => kept.set_sender(sender),
+                match (self.events.next_offset(), &mut self.kept) {
+                    // The call was sent again, and its response begins anew.
+                    (Some(0), Some(kept)) => kept.set_sender(sender),
                     _ => self.events.lose_offset(),
                 }
                 self.source = StreamSource::Open(body);
@@ -285,7 +295,6 @@ impl<A: Resumer> ReattachingStream<A> {
             return false;
         };
         self.source = StreamSource::Open(rest);
-        self.resumer = None;
         self.replay = None;
         true
     }
@@ -304,6 +313,7 @@ impl<A: Resumer> ReattachingStream<A> {
     fn end(&mut self, error: Option<BodyError>) -> NextChunk {
         let cause = self.outage.as_ref().map(|outage| outage.ends_with).or(error);
         if cause == Some(BodyError::Hop) && self.continue_from_kept() {
+            self.resumer = None;
             return None;
         }
         self.source = StreamSource::Ended;

@@ -79,6 +79,11 @@ impl Resumer for RouterResumer {
         self.request.sent.sender_of(response.headers())
     }
 
+    /// A merger takes any ticket, and only then learns whether its member still has the call.
+    fn may_accept_lost_call(&self) -> bool {
+        self.request.route.is_merged()
+    }
+
     fn takeover_time_max(&self) -> Duration {
         self.cluster.takeover_time_max()
     }
