@@ -111,6 +111,8 @@ async fn client_resumes_at_any_node() {
 async fn result_that_was_lost_on_its_way_is_sent_again() {
     let mut cluster = start(Plan::nodes(3)).await;
     let mut calls = join_all(WITH_SESSIONS.map(|path| Call::begin(&cluster, "b", path, 1))).await;
+    // The owner keeps a delivered response only if its call was slow. This call takes a second to begin.
+    Call::begin(&cluster, "b", JSON, 1).await;
     let received = Vec::from_iter(calls.iter().map(|call| (call.ids.clone(), call.messages.clone())));
     for call in &mut calls {
         call.gate.open();
@@ -156,7 +158,9 @@ async fn call_outlives_the_drain_of_its_entry_node() {
     let mut calls = join_all(WITH_SESSIONS.map(|path| Call::begin(&cluster, "b", path, 1))).await;
     assert!(cluster.drain("b", Duration::from_secs(5)).await.unwrap().success());
     for call in &mut calls {
-        call.read_to_end().await;
+        // The stream may end or break, but has no error.
+        let last = call.stream.as_mut().unwrap().message(TIMEOUT).await;
+        assert!(!matches!(last, Ok(Some(_))), "{last:?}");
         call.resume(&cluster, "c").await;
         call.gate.open();
         call.assert_completes().await;

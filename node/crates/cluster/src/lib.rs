@@ -532,11 +532,6 @@ impl Cluster {
         self.lease.locked().has_exited(tag)
     }
 
-    /// Returns how long the node has been silent, if this node has ever expected to hear from it.
-    pub fn silent_for(&self, tag: Tag) -> Option<Duration> {
-        self.lease.locked().silent_for(tag, clock::now()).map(Duration::from_millis)
-    }
-
     /// Returns the later incarnation that has replaced `node`, if any.
     pub fn later_incarnation(&self, node: NodeRef) -> Option<NodeRef> {
         self.lease.locked().later_incarnation(node)

@@ -230,12 +230,6 @@ impl Lease {
         self.roster.has_exited(tag)
     }
 
-    /// Returns the time since the latest known process of this name has last been heard, or has become known.
-    pub fn silent_for(&self, tag: Tag, now: Ms) -> Option<Ms> {
-        let latest = NodeRef { tag, inc: *self.roster.latest.get(&tag)? };
-        self.roster.peers.contains_key(&latest).then(|| now.saturating_sub(self.last_contact(latest)))
-    }
-
     /// Returns the known live later incarnation of `node`, which may still hold its records and votes. Gossip may not
     /// list it yet. A [forgotten](Self::forget) machine has none.
     pub fn later_incarnation(&self, node: NodeRef) -> Option<NodeRef> {

@@ -20,6 +20,7 @@ use ringway_http::response::Response;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::task::{Poll, ready};
+use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 /// A node keeps calls, and reads the event ids that name them.
@@ -75,13 +76,15 @@ impl Query for ReadCall {
     const SINCE: Feature = KEPT_CALLS;
 }
 
-/// Why a node has not shown a call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Why a node has not shown a call. Of several nodes' misses, the greatest counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Miss {
-    /// The node is out of reach, but may return.
-    Unreachable,
-    NodeLost,
     Absent,
+    NodeLost,
+    /// The node is out of reach, but may return within `patience`.
+    Unreachable {
+        patience: Duration,
+    },
 }
 
 impl Miss {
@@ -162,8 +165,8 @@ impl KeptCalls {
                         *first = node;
                     }
                 }
-                Err(Miss::Unreachable) if last_contact.elapsed() < CUT_TIME_MAX => {
-                    sleep(ROUTING_PAUSE_MAX).await
+                Err(Miss::Unreachable { patience }) if last_contact.elapsed() < patience => {
+                    sleep(ROUTING_PAUSE_MAX).await;
                 }
                 result => return result,
             }
@@ -175,10 +178,9 @@ impl KeptCalls {
         match (self.ask(node, query).await, holder) {
             (Ok(reply), _) => Ok((node, reply)),
             (Err(miss), Holder::Only(_)) => Err(miss),
-            (Err(miss), Holder::First(_)) => match self.ask_all_except(node, query).await {
-                Err(Miss::Absent | Miss::NodeLost) => Err(miss),
-                result => result,
-            },
+            (Err(miss), Holder::First(_)) => {
+                self.ask_all_except(node, query).await.map_err(|other| other.max(miss))
+            }
         }
     }
 
@@ -192,7 +194,7 @@ impl KeptCalls {
         while let Some((node, reply)) = replies.next().await {
             match reply {
                 Ok(reply) => return Ok((node, reply)),
-                Err(Miss::Unreachable) => miss = Miss::Unreachable,
+                Err(silent @ Miss::Unreachable { .. }) => miss = miss.max(silent),
                 Err(Miss::NodeLost | Miss::Absent) => {}
             }
         }
@@ -205,20 +207,25 @@ impl KeptCalls {
         if cluster.has_exited(node) {
             return Err(Miss::NodeLost);
         }
-        let incarnation = cluster.topology().view.by_tag(node).map(|info| info.node);
-        let reply = match incarnation {
-            _ if node == cluster.me().tag => Ok(self.read_here(query).await),
-            Some(peer) => self.nodes.ask(peer, &query, Wait::UntilJudged).await,
-            None => Err(NoAnswer::Unavailable),
+        let topology = cluster.topology();
+        let Some(info) = topology.view.by_tag(node) else {
+            return Err(Miss::Unreachable { patience: CUT_TIME_MAX }); // this node may still be joining
         };
+        let reply = if node == cluster.me().tag {
+            Ok(self.read_here(query).await)
+        } else {
+            self.nodes.ask(info.node, &query, Wait::UntilJudged).await
+        };
+
         match reply {
             Ok(CallReply::Absent) => Err(Miss::Absent),
             Ok(reply) => Ok(reply),
             Err(NoAnswer::Older) => Err(Miss::NodeLost),
-            Err(_) if cluster.silent_for(node).is_some_and(|time| time >= CUT_TIME_MAX) => {
-                Err(Miss::NodeLost)
+            Err(_) => {
+                // A verdict shows that the node has been silent for its `takeover_after` already.
+                let silence = info.takeover_after.filter(|_| topology.succession.has_verdict(info.node));
+                Err(Miss::Unreachable { patience: CUT_TIME_MAX.saturating_sub(silence.unwrap_or_default()) })
             }
-            Err(_) => Err(Miss::Unreachable),
         }
     }
 
