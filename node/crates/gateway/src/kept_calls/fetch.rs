@@ -68,6 +68,7 @@ pub enum CallReply {
     End,
     /// The server has broken the body off.
     Broken,
+    TimedOut,
 }
 
 impl Query for ReadCall {
@@ -124,6 +125,7 @@ impl KeptCalls {
                     Ok((_, CallReply::Data(data))) => Ok(Some(data)),
                     Ok((_, CallReply::End)) => Ok(None),
                     Ok((_, CallReply::Broken)) => Err(BodyError::Upstream),
+                    Ok((_, CallReply::TimedOut)) => Err(BodyError::CallTimeout),
                     Ok(_) | Err(_) => Err(BodyError::Hop),
                 }
             }
@@ -245,6 +247,7 @@ impl KeptCalls {
                     Ok(Some(data)) => CallReply::Data(data),
                     Ok(None) => CallReply::End,
                     Err(BodyError::Upstream) => CallReply::Broken,
+                    Err(BodyError::CallTimeout) => CallReply::TimedOut,
                     Err(_) => CallReply::Absent,
                 },
             }

@@ -54,8 +54,20 @@ pub(super) enum LogEnd {
     Refused(Refusal),
     /// The server has broken the response off.
     Broken,
+    /// The route's `call_timeout` has passed.
+    TimedOut,
     /// This node has no more of the response. Another node, or the server, may have.
     Lost,
+}
+
+/// Why a call is no longer read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Abandonment {
+    /// Its client has the answer, or resumes at the server.
+    Released,
+    /// No reader has come in time, or too many calls wait for one.
+    Unattended,
+    TimedOut,
 }
 
 #[derive(Debug, Default)]
@@ -214,7 +226,11 @@ impl ResponseLog {
 
     /// Completes when no reader is expected any more. A log holds one of the `permits` while it has no reader, and waits
     /// for one at most until `expires_at`.
-    pub(super) async fn wait_until_abandoned(&self, permits: &Semaphore, expires_at: Option<Instant>) {
+    pub(super) async fn wait_until_abandoned(
+        &self,
+        permits: &Semaphore,
+        expires_at: Option<Instant>,
+    ) -> Abandonment {
         loop {
             let left_at = self
                 .wait_for(|state| {
@@ -222,7 +238,8 @@ impl ResponseLog {
                 })
                 .await;
             let Ok(_permit) = permits.try_acquire() else {
-                return tracing::warn!("too many calls have lost their client; this one is not kept");
+                tracing::warn!("too many calls have lost their client; this one is not kept");
+                return Abandonment::Unattended;
             };
 
             let is_wanted = self.wait_for(|state| {
@@ -234,8 +251,11 @@ impl ResponseLog {
                 (state.is_answered || resumes_at_server).then_some(false)
             });
             let deadline = expires_at.into_iter().fold(left_at + CALL_RETENTION, Instant::min);
-            if timeout_at(deadline, is_wanted).await != Ok(true) {
-                return;
+            match timeout_at(deadline, is_wanted).await {
+                Ok(true) => {}
+                Ok(false) => return Abandonment::Released,
+                Err(_) if expires_at == Some(deadline) => return Abandonment::TimedOut,
+                Err(_) => return Abandonment::Unattended,
             }
         }
     }
@@ -309,6 +329,7 @@ impl LogReader {
             Some(match state.outcome? {
                 LogEnd::Complete => Ok(None),
                 LogEnd::Broken => Err(BodyError::Upstream),
+                LogEnd::TimedOut => Err(BodyError::CallTimeout),
                 LogEnd::Refused(_) | LogEnd::Lost => Err(BodyError::Hop),
             })
         });

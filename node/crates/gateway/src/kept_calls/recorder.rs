@@ -1,9 +1,10 @@
 //! Writes the response of a running call to its log.
 
-use super::log::{Head, LogEnd, LogReader, ResponseLog};
+use super::log::{Abandonment, Head, LogEnd, LogReader, ResponseLog};
 use super::{KeptCalls, Retention};
 use crate::timers::RESUME_TIME;
 use bytes::Bytes;
+use futures_util::FutureExt;
 use proto::wire::Refusal;
 use ringway_http::body::{BodyError, BodyStream, NextChunk};
 use ringway_http::budget::UNCOUNTED_LEN_MAX;
@@ -53,10 +54,10 @@ impl Recorder {
 
     /// Completes when the call has had no reader for too long.
     pub(crate) fn abandoned(&self) -> impl Future<Output = ()> + use<> {
-        self.abandoned_by(None)
+        self.abandoned_by(None).map(drop)
     }
 
-    fn abandoned_by(&self, expires_at: Option<Instant>) -> impl Future<Output = ()> + use<> {
+    fn abandoned_by(&self, expires_at: Option<Instant>) -> impl Future<Output = Abandonment> + use<> {
         let calls = self.calls.clone();
         let log = self.log.clone();
         async move { log.wait_until_abandoned(&calls.unattended, expires_at).await }
@@ -123,7 +124,11 @@ impl Recorder {
             tokio::select! {
                 biased;
                 next = reading => self.record(next, false),
-                () = &mut abandoned => log.finish(LogEnd::Lost),
+                why = &mut abandoned => match why {
+                    Abandonment::Released => log.finish(LogEnd::Lost),
+                    Abandonment::Unattended => log.clear(),
+                    Abandonment::TimedOut => log.finish(LogEnd::TimedOut),
+                },
             }
         }
         drop(body);

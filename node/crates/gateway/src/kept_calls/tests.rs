@@ -133,6 +133,7 @@ async fn call_is_abandoned_only_without_a_reader() {
     let call = calls.begin(UID);
     let reader = call.reader();
     let server = run(call, true);
+    server.send("data: progress\n\n".into()).await.expect("the call is kept");
     sleep(3 * CALL_RETENTION).await;
     drop(reader);
     sleep(CALL_RETENTION - SECOND).await;
@@ -141,6 +142,7 @@ async fn call_is_abandoned_only_without_a_reader() {
     let left_at = Instant::now();
     server.closed().await;
     assert_eq!(left_at.elapsed(), CALL_RETENTION);
+    assert_eq!(fetch(&calls, Holder::Only(Tag(0)), UID).await, Err(ANSWER_LOST));
 }
 
 #[tokio::test(start_paused = true)]
@@ -150,6 +152,7 @@ async fn call_without_a_reader_ends_at_its_timeout_or_answer() {
     let (server, chunks) = mpsc::channel(1);
     tokio::spawn(calls.begin(1).record_rest(channel_body(chunks), Some(began + SECOND)));
     server.closed().await;
+    assert_eq!(collect(calls.body(Holder::Only(Tag(0)), 1, 0)).await, Err(BodyError::CallTimeout));
 
     let call = calls.begin(2);
     call.answer_signal().send();
