@@ -163,14 +163,15 @@ fn with_offset_ids(events: &[u8], prefix: &str, offset: u64) -> Bytes {
     let mut marked = Vec::with_capacity(events.len());
     let mut len = 0;
     for event in split_events(events) {
-        let is_first = offset == 0 && len == 0;
         len += event.text.len();
-        if event.data.is_empty() {
-            marked.extend_from_slice(event.text);
-            continue;
+        // The id goes last, so that it precedes no byte-order mark.
+        let empty_line_len = if event.text.ends_with(b"\r\n") { 2 } else { 1 };
+        let (fields, empty_line) = event.text.split_at(event.text.len() - empty_line_len);
+        marked.extend_from_slice(fields);
+        if !event.data.is_empty() {
+            marked.extend_from_slice(format!("id: {prefix}{}\n", offset + len as u64).as_bytes());
         }
-        marked.extend_from_slice(format!("id: {prefix}{}\n", offset + len as u64).as_bytes());
-        marked.extend_from_slice(if is_first { strip_bom(event.text) } else { event.text });
+        marked.extend_from_slice(empty_line);
     }
     marked.extend_from_slice(&events[len..]);
     marked.into()
@@ -267,7 +268,7 @@ mod tests {
         ids.set_receipt("r");
         assert_eq!(ids.take_priming_event(b"", Some(5)).expect("an event"), "id: rwqNw:r.5\ndata: \n\n");
         let events = ids.mark_pending("data: 1\n\n: ping\n\ndata: 2\n\n".into(), Some(5));
-        assert_eq!(events, "id: rwqNw:r.14\ndata: 1\n\n: ping\n\nid: rwqNw:r.31\ndata: 2\n\n");
+        assert_eq!(events, "data: 1\nid: rwqNw:r.14\n\n: ping\n\ndata: 2\nid: rwqNw:r.31\n\n");
         assert_eq!(ids.mark_response("data: {}\n\n".into()), "id: rwq.1f\ndata: {}\n\n");
 
         let resumption = Resumption::parse(b"rwqNw:r.14");
