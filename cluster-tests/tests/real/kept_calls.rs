@@ -231,6 +231,50 @@ async fn bridged_call_outlives_the_takeover_of_its_silent_owner() {
 }
 
 #[tokio::test]
+async fn merged_call_is_resumed_after_the_takeover_of_its_silent_owner() {
+    let merged = Route::merge(&[(EVENTS, "")]).at("/merged");
+    let config = format!("{EDITION}{}{merged}", server::start().await);
+    let cluster = Plan::nodes(3).config(config).default_takeover_after().start().await.unwrap();
+    let mut call = Call::begin(&cluster, "b", "/merged", 1).await;
+    // The member's stream gets its first id after its first message.
+    while !call.ids.last().unwrap().contains('~') {
+        assert!(call.read_event().await);
+    }
+    call.disconnect();
+
+    cluster.freeze("a").unwrap();
+    cluster.wait_for_phase("c", "dead", &["a"]).await;
+    cluster.thaw("a").unwrap();
+    call.resume(&cluster, "c").await;
+    call.gate.open();
+    call.read_to_end().await;
+    assert_eq!(call.messages.last(), Some(&server::result(&call.request)));
+    assert_eq!(call.gate.arrivals(), 1);
+}
+
+/// The entry node's peers are silent for so long that it closes its client port.
+#[tokio::test]
+async fn stranded_entry_node_waits_for_its_clients_result() {
+    let route = Route::command(&upstream::fixture_stdio().await.unwrap());
+    let cluster =
+        Plan::nodes(3).config(format!("{EDITION}takeover_after = '1500ms'\n{route}")).start().await.unwrap();
+    let session = open_owned_by(&cluster, "a", "/mcp").await;
+    let gate = Gate::closed().await;
+    let mut stream = session.post_stream(&cluster.url("b"), &gate.call(7)).await.unwrap();
+    gate.wait_for_calls(1).await;
+
+    for name in ["a", "c"] {
+        cluster.freeze(name).unwrap();
+    }
+    cluster.wait_for_phase("b", "dead", &["a", "c"]).await;
+    for name in ["a", "c"] {
+        cluster.thaw(name).unwrap();
+    }
+    gate.open();
+    Gate::assert_result(&stream.message(TIMEOUT).await.unwrap().unwrap(), 7);
+}
+
+#[tokio::test]
 async fn call_of_a_crashed_owner_gets_an_error() {
     let mut cluster = start(Plan::nodes(3)).await;
     let mut connected = join_all(WITH_SESSIONS.map(|path| Call::begin(&cluster, "b", path, 1))).await;

@@ -56,7 +56,7 @@ async fn respond(sessions: Arc<AtomicU64>, request: Request<Incoming>) -> Respon
         }
         let result = json!({
             "protocolVersion": mcp::PROTOCOL, "capabilities": { "tools": {} },
-            "serverInfo": { "name": "plain", "version": "1" }, "tools": [],
+            "serverInfo": { "name": "plain", "version": "1" }, "tools": [{ "name": "work", "inputSchema": { "type": "object" } }],
         });
         send(mcp::result(&message["id"], result).to_string());
     } else if path == EVENTS || path == LATE_EVENTS {

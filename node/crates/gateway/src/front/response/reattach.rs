@@ -206,11 +206,10 @@ impl<A: Resumer> ReattachingStream<A> {
     /// Starts the next attempt, or gives up.
     fn start_attempt(&mut self) -> NextChunk {
         let is_stranded = !self.events.is_standalone() && self.resumer.as_ref().is_some_and(A::is_stranded);
-        let prefers_kept = match self.events.resume_point() {
-            Some(ResumePoint::After(_)) => self.resumer.as_ref().is_some_and(A::may_accept_lost_call),
-            Some(ResumePoint::Resend | ResumePoint::NewStream) | None => is_stranded,
-        };
-        if prefers_kept && self.continue_from_kept() {
+        let may_be_lost_elsewhere = matches!(self.events.resume_point(), Some(ResumePoint::After(_)))
+            && self.resumer.as_ref().is_some_and(A::may_accept_lost_call);
+        // A stranded node may be the only one that its client knows, so it first waits for a path.
+        if (is_stranded || may_be_lost_elsewhere) && self.continue_from_kept() {
             return None;
         }
         if is_stranded {

@@ -131,7 +131,7 @@ impl Front {
         response.map(|body| self.keeper.calls.continue_body(body, sender, request.uid))
     }
 
-    /// Makes an event stream survive the loss of its owner, and names the pending call in its event ids. `client` is
+    /// Makes an event stream survive the loss of its owner, and names the pending call in its event ids. `offer` is
     /// `None` for a merged route's request to its member.
     pub(super) fn continue_events(
         &self,
@@ -139,7 +139,8 @@ impl Front {
         request: RoutedRequest,
         calls: &Calls,
         credential: Option<Box<StreamCredential>>,
-        client: Option<(&StreamOffer, ClientCall)>,
+        call: ClientCall,
+        offer: Option<&StreamOffer>,
     ) -> Response {
         let (mut head, mut body) = response.into_parts();
         head.headers.remove(name::CONTENT_LENGTH); // an error event may be added
@@ -164,7 +165,7 @@ impl Front {
                 head.extensions.insert(LongLived);
             }
         }
-        let offer = client.map(|(offer, _)| offer).filter(|offer| offer.is_primed());
+        let offer = offer.filter(|offer| offer.is_primed());
         let mut call_ids = self.call_ids(&request, &mut head, calls);
         if let Some(call_ids) = call_ids.as_mut().filter(|_| offer.is_some()) {
             call_ids.mark_primed();
@@ -173,8 +174,8 @@ impl Front {
         events.set_call_ids(call_ids);
 
         let holder = request.sent.sender_of(&head.headers).map(Holder::Only);
-        let call = client.map(|(_, call)| call);
-        let mut kept = request.is_kept().then(|| KeptStream::new(&self.keeper, request.uid, call, holder));
+        let mut kept =
+            request.is_kept().then(|| KeptStream::new(&self.keeper, request.uid, Some(call), holder));
         if let Some(kept) = kept.as_mut().filter(|_| head.status == StatusCode::OK)
             && let Some(call) = offer.and_then(StreamOffer::take_kept_call)
         {

@@ -112,8 +112,8 @@ impl Front {
                     UsableResponse::Response(response) => end_with_credential(response, credential),
                     // 3. Let an event stream outlive its owner.
                     UsableResponse::Events(response) => {
-                        let client = offer.map(|offer| (offer, ClientCall::new(&request, started)));
-                        self.continue_events(response, request, &calls, credential, client)
+                        let call = ClientCall::new(&request, started);
+                        self.continue_events(response, request, &calls, credential, call, offer)
                     }
                 },
             ))
