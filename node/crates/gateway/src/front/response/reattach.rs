@@ -3,8 +3,6 @@
 //!
 //! If the session's owner can't continue a call's stream, the rest comes from the node that has [kept](super::kept) it.
 
-use proto::id::Tag;
-use router_resumer::RouterResumer;
 mod router_resumer;
 
 use super::bare_json::BareJsonDetector;
@@ -21,12 +19,14 @@ use crate::timers::{
 };
 use bytes::Bytes;
 use hyper::StatusCode;
+use proto::id::Tag;
 use proto::wire::{Reason, Refusal};
 use ringway_http::body::{BodyError, BodyStream, NextChunk, poll_body};
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
 use ringway_metrics::{Metrics, OutcomeLabels};
 use ringway_runtime::Backoff;
+use router_resumer::RouterResumer;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
