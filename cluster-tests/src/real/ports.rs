@@ -2,7 +2,7 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpStream, UdpSocket};
 use std::ops::Range;
 
 use anyhow::Context as _;
@@ -33,6 +33,8 @@ fn reserve(port: u16) -> io::Result<()> {
     listener.listen(1)?;
     let _client = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
     drop(listener.accept()?);
+    // A child that another thread has just forked holds a copy of the socket, which would go on listening.
+    let _ = listener.shutdown(Shutdown::Both); // fails on macOS
     Ok(())
 }
 
