@@ -85,6 +85,8 @@ struct LogState {
     end: u64,
     /// The highest offset that a reader has reached.
     read: u64,
+    /// The size beyond which received bytes are dropped.
+    window: usize,
     outcome: Option<LogEnd>,
     /// Set if the body is an event stream that its server may be able to resume.
     server_ids: Option<EventIdWatch>,
@@ -105,8 +107,9 @@ impl LogState {
         (self.start..=self.end).contains(&offset) && !is_lost
     }
 
-    /// `offset` must be below `end`, and not below `start`.
+    /// `offset` must be below `end`, and not below `start`. Only the bytes before it are known to have reached the reader.
     fn read_at(&mut self, offset: u64) -> Bytes {
+        self.trim(offset);
         let index = self.chunks.partition_point(|(start, _)| *start <= offset) - 1;
         let (start, first) = &self.chunks[index];
         let mut data = first.slice((offset - start) as usize..);
@@ -125,11 +128,11 @@ impl LogState {
         data
     }
 
-    /// Drops chunks that were read, until at most `size_max` remains.
-    fn trim(&mut self, size_max: usize) {
-        while self.size() > size_max
+    /// Drops chunks before the offset `received`, until the log fits its window.
+    fn trim(&mut self, received: u64) {
+        while self.size() > self.window
             && let Some((offset, chunk)) = self.chunks.front()
-            && offset + chunk.len() as u64 <= self.read
+            && offset + chunk.len() as u64 <= received
         {
             self.start += chunk.len() as u64;
             self.chunks.pop_front();
@@ -166,7 +169,7 @@ impl ResponseLog {
         });
     }
 
-    /// Adds a chunk, drops what was read beyond `window`, and returns the log's size. `is_sent` counts the chunk as read.
+    /// Adds a chunk, and returns the log's size. `is_sent` counts the chunk as received.
     pub(super) fn append(&self, chunk: Bytes, is_sent: bool, window: usize) -> usize {
         let chunk = if chunk.len() < COPIED_LEN_MAX { Bytes::copy_from_slice(&chunk) } else { chunk };
         self.update(|state| {
@@ -178,10 +181,11 @@ impl ResponseLog {
             if !chunk.is_empty() {
                 state.chunks.push_back((offset, chunk));
             }
+            state.window = window;
             if is_sent {
                 state.read = state.end;
+                state.trim(state.end);
             }
-            state.trim(window);
             state.size()
         })
     }

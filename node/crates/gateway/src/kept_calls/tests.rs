@@ -175,7 +175,7 @@ async fn stream_with_ids_is_left_to_its_server_between_events() {
 
 #[tokio::test(start_paused = true)]
 async fn response_larger_than_the_store_waits_for_its_reader() {
-    const CHUNK_LEN: usize = 1024 * 1024;
+    const CHUNK_LEN: usize = 64 * 1024;
     let (_, [calls]) = start();
     let server = run(calls.begin(UID), false);
     tokio::spawn(async move {
@@ -183,6 +183,8 @@ async fn response_larger_than_the_store_waits_for_its_reader() {
             server.send(vec![1; CHUNK_LEN].into()).await.expect("the call is kept");
         }
     });
+    // The answer to this read never reaches a client.
+    calls.reader(UID).expect("the call is kept").read(0).await.expect("the first bytes");
     sleep(SECOND).await;
     assert!(calls.running_size.load(Ordering::Relaxed) <= WINDOW_LEN + CHUNK_LEN);
 
