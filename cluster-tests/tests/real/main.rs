@@ -84,6 +84,7 @@ mod readiness;
 mod redaction;
 mod released;
 mod reload;
+mod remedies;
 mod remote_replicas;
 mod remote_servers;
 mod replicas;

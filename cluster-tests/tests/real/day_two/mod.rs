@@ -14,7 +14,7 @@ use cluster_tests::real::{Cluster, Plan, Route, Session, issuer, places};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A server with a tool for each way to fail. `note` counts its calls in the folder `$1`, or else in its home.
-const SERVER: &str = r#"
+pub(crate) const SERVER: &str = r#"
 while read -r line; do
   id=$(printf '%s' "$line" | sed -nE 's/.*"id":("[^"]*"|[0-9]+).*/\1/p')
   tool='"inputSchema":{"type":"object"},"name"'
@@ -30,22 +30,22 @@ while read -r line; do
   [ -z "$id" ] || echo "{\"jsonrpc\":\"2.0\",\"id\":$id,\"result\":$result}"
 done"#;
 
-fn server(path: &str, arguments: &[&str]) -> Route {
+pub(crate) fn server(path: &str, arguments: &[&str]) -> Route {
     let words = ["sh", "-c", SERVER, "sh"].iter().chain(arguments).map(ToString::to_string);
     Route::command(&words.collect::<Vec<_>>()).at(path).env(&[("TOKEN", "a-secret-token")])
 }
 
 /// A cluster whose users are ann and bob.
-struct Office {
-    cluster: Cluster,
-    config: String,
-    key_file: PathBuf,
+pub(crate) struct Office {
+    pub(crate) cluster: Cluster,
+    pub(crate) config: String,
+    pub(crate) key_file: PathBuf,
     /// Each user's key, and its line in the file.
-    keys: [(String, String); 2],
+    pub(crate) keys: [(String, String); 2],
 }
 
 impl Office {
-    async fn start(nodes: usize, settings: &str, routes: &[Route]) -> Self {
+    pub(crate) async fn start(nodes: usize, settings: &str, routes: &[Route]) -> Self {
         let keys = [issuer::api_key("ann").await.unwrap(), issuer::api_key("bob").await.unwrap()];
         let key_file = places::scratch_file("api-keys", format!("{}{}", keys[0].1, keys[1].1)).unwrap();
         let routes: String = routes.iter().map(Route::to_string).collect();
@@ -56,7 +56,7 @@ impl Office {
         Self { cluster, config, key_file, keys }
     }
 
-    async fn open(&self, user: &str, url: &str) -> anyhow::Result<Session> {
+    pub(crate) async fn open(&self, user: &str, url: &str) -> anyhow::Result<Session> {
         Session::open_as(Client::with_token(&self.keys[usize::from(user == "bob")].0), url).await
     }
 }

@@ -3,8 +3,10 @@
 //! The node may be older or newer than the command. So missing fields have defaults, unknown fields are ignored, and
 //! words such as a phase are strings. `--json` prints the response as it was received.
 
+mod problem_kind;
 mod service;
 
+pub use problem_kind::{CRITICAL, ProblemKind, WARNING};
 pub use service::*;
 
 use anyhow::Context;

@@ -4,6 +4,7 @@
 //! the other checks miss, [`outcomes`] reports by its effect: requests that fail.
 
 mod clues;
+mod files;
 mod merge;
 mod nodes;
 mod outcomes;
@@ -72,6 +73,7 @@ async fn complete(admin: &Admin, mut problems: Problems) -> NodeStatus {
     if streaks.iter().all(|streak| streak.success_age_ms.is_none()) {
         nodes::check_unused_client_port(admin, &mut problems);
     }
+    files::check(admin, &mut problems);
     service::check(admin, &mut problems);
     storage::check_states(admin, &mut problems);
     let backup =

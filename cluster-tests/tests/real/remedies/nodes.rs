@@ -1,0 +1,5 @@
+//! The remedies for nodes and the links between them.
+
+use super::trial::trials;
+
+trials! {}

@@ -1,0 +1,5 @@
+//! The remedies for routes that users can't use.
+
+use super::trial::trials;
+
+trials! {}
