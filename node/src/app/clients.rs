@@ -7,6 +7,7 @@ use arc_swap::ArcSwap;
 use ringway_admin::AdminGuard;
 use ringway_config::Config;
 use ringway_gateway::callers::account_changes::AccountChanges;
+use ringway_gateway::checks::RouteChecks;
 use ringway_gateway::front::client_port::ClientPort;
 use ringway_gateway::front::response::late_refusals::LateRefusals;
 use ringway_gateway::front::{ConnectionTable, Front, FrontParts, Listener, MemberGateway};
@@ -73,6 +74,14 @@ impl ClientService {
         let late_lists = connect_merged_routes(&front, components, tasks);
         let list_copies = Arc::new(ListCopies { nodes: nodes.clone(), list_cache: list_cache.clone() });
         tasks.spawn_essential("the known lists task stopped", list_copies.clone().run());
+        let checks = RouteChecks {
+            cluster: cluster.clone(),
+            backends: components.backends.clone(),
+            host: components.host.clone(),
+            failures: components.failures.clone(),
+            offers: front.load().offers().clone(),
+        };
+        tasks.spawn_essential("the checks of routes stopped", Arc::new(checks).run());
         let account_changes = connect_accounts(&front, components);
 
         let connections = listener.table();

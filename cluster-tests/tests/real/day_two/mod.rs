@@ -1,6 +1,7 @@
 //! Tests the commands of an operator on call: `status`, `failures` and `remove-user`.
 
 mod failures;
+mod harmless;
 mod remedies;
 mod removal;
 mod status;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use cluster_tests::real::http::Client;
 use cluster_tests::real::{Cluster, Plan, Route, Session, issuer, places};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A server with a tool for each way to fail. `note` counts its calls in the folder `$1`, or else in its home.
 pub(crate) const SERVER: &str = r#"

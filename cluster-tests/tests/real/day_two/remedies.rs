@@ -104,12 +104,9 @@ async fn each_fault_gives_one_problem_that_its_remedy_ends() {
 
     let settings = office.config.split_once("[[route]]").unwrap().0;
     office.cluster.write_config(&format!("{settings}{}", repaired.concat())).unwrap();
-    // Some failures are listed for another minute.
+    // No user returns, so some failures are listed for another minute.
     wait_for("all problems have ended", 3 * TIMEOUT, async || {
         let problems = office.cluster.problems("a").await?;
-        for problem in problems.iter().filter(|problem| problem["failures"]["ongoing"] == true) {
-            work(&office, problem["subject"].as_str().unwrap_or_default()).await;
-        }
         ensure!(problems.is_empty(), "{}", Value::from(problems));
         Ok(())
     })

@@ -33,10 +33,18 @@ pub struct ApiKeys {
     file: PathBuf,
     digests: ArcSwap<Digests>,
     /// The keys that reloads have removed, newest first.
-    removed: ArcSwap<Vec<([u8; 32], Principal)>>,
+    removed: ArcSwap<Vec<RemovedKey>>,
     holders: ArcSwap<Vec<Principal>>,
     fingerprint: ArcSwap<Fingerprint>,
     reloads: watch::Sender<()>,
+}
+
+#[derive(Clone, Debug)]
+struct RemovedKey {
+    digest: [u8; 32],
+    holder: Principal,
+    /// The holders that the file named before the removal.
+    former_holders: Arc<Vec<Principal>>,
 }
 
 /// The content of a key file. Each line stands alone, so that a mistake in one line can't delay a revocation.
@@ -165,7 +173,16 @@ impl ApiKeys {
         let digest =
             digest_of(bearer::extract_token(headers).ok().filter(|token| token.starts_with(PREFIX))?);
         let present = self.digests.load().get(&digest).map(|caller| caller.principal);
-        present.or_else(|| Some(self.removed.load().iter().find(|(removed, _)| *removed == digest)?.1))
+        present.or_else(|| Some(self.removed.load().iter().find(|key| key.digest == digest)?.holder))
+    }
+
+    /// Returns whether the operator has removed `caller` from the file, and has kept other holders. A file that has
+    /// lost all of its holders may have been overwritten by mistake. Only for reports.
+    pub fn has_dismissed(&self, caller: Principal) -> bool {
+        let (holders, removed) = (self.holders.load(), self.removed.load());
+        let key = removed.iter().find(|key| key.holder == caller);
+        !holders.contains(&caller)
+            && key.is_some_and(|key| key.former_holders.iter().any(|former| holders.contains(former)))
     }
 
     /// Finds a caller that another node has authenticated, unless its keys have been revoked since.
@@ -204,10 +221,13 @@ impl ApiKeys {
     }
 
     fn remember_removed(&self, remaining: &Digests) {
-        let mut removed =
-            Vec::from_iter(self.digests.load().iter().map(|(digest, caller)| (*digest, caller.principal)));
-        removed.extend(self.removed.load().iter());
-        removed.retain(|(digest, _)| !remaining.contains_key(digest));
+        let mut removed = Vec::from_iter(self.digests.load().iter().map(|(digest, caller)| RemovedKey {
+            digest: *digest,
+            holder: caller.principal,
+            former_holders: self.holders(),
+        }));
+        removed.extend_from_slice(&self.removed.load());
+        removed.retain(|key| !remaining.contains_key(&key.digest));
         removed.truncate(REMOVED_MAX);
         self.removed.store(removed.into());
     }

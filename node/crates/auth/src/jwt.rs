@@ -25,6 +25,9 @@ use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+/// The refusal that a client ends by itself, with a new token.
+pub const TOKEN_EXPIRED: &str = "The token has expired";
+
 /// Allowed clock skew.
 pub(crate) const LEEWAY_S: u64 = 60;
 /// Capacity of the token cache, which evicts the oldest token first. Entries take about 400 bytes: 4 MiB in all.
@@ -363,7 +366,7 @@ fn unknown_key_error(keys: &KeySnapshot) -> Denied {
 #[expect(clippy::wildcard_enum_match_arm, reason = "the library may add variants")]
 fn error_message(kind: &ErrorKind) -> &'static str {
     match kind {
-        ErrorKind::ExpiredSignature => "The token has expired",
+        ErrorKind::ExpiredSignature => TOKEN_EXPIRED,
         ErrorKind::ImmatureSignature => "The token is not valid yet",
         ErrorKind::MissingRequiredClaim(_) => "The token lacks one of exp, iss and sub",
         _ => "The token is malformed",

@@ -34,6 +34,12 @@ pub fn decide_access<'a>(rules: &'a [ToolRule], caller: Option<&CallerIdentity>,
     missing_scopes.unwrap_or(Access::Denied)
 }
 
+/// Returns whether the rules could give `tool` to any caller.
+pub fn may_be_granted(rules: &[ToolRule], tool: &str) -> bool {
+    let mut matching = rules.iter().filter(|rule| rule.names.iter().any(|name| name.matches(tool)));
+    matching.find(|rule| !rule.denies || !rule.is_conditional()).is_some_and(|rule| !rule.denies)
+}
+
 /// Returns whether the rule applies to this caller, ignoring scopes.
 fn applies_to(rule: &ToolRule, caller: Option<&CallerIdentity>) -> bool {
     let is_named = |names: &[WildMatch]| {

@@ -9,12 +9,14 @@
 
 pub mod backends;
 pub mod callers;
+pub mod checks;
 pub mod cluster_queries;
 pub mod events;
 pub mod failures;
 pub mod front;
 pub mod kept_calls;
 pub mod member_lists;
+pub mod offers;
 pub mod peer_requests;
 pub mod routed_request;
 pub mod router;

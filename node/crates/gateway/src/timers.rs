@@ -9,8 +9,13 @@ pub const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a failed request counts as a problem. A success can't end the problem, since only some calls may fail.
 pub const FAILURE_WINDOW: Duration = Duration::from_secs(60);
 
-/// A removed tool never succeeds again, so any success this long after its last failure closes its failures.
-pub(crate) const FEATURE_ABANDONED_MS: u64 = 15 * 60_000;
+/// How long a failure is compared with later attempts. A small team's attempts are minutes apart.
+pub const ATTEMPTS_KEPT_MS: u64 = 15 * 60_000;
+/// Backoff between the checks of a route. With [`CHECK_TIMEOUT`], a repair shows within [`FAILURE_WINDOW`].
+pub(crate) const CHECK_PAUSE_MIN: Duration = Duration::from_secs(5);
+pub(crate) const CHECK_PAUSE_MAX: Duration = REOPEN_PAUSE_MAX;
+/// Timeout for a check's session and list, besides a process's start. Allows for an HTTP server's cold start.
+pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 /// Backoff before a stream is requested again. The minimum is what servers usually ask clients to wait.
 pub(crate) const REOPEN_PAUSE_MIN: Duration = Duration::from_secs(1);
 pub(crate) const REOPEN_PAUSE_MAX: Duration = Duration::from_secs(30);

@@ -4,7 +4,7 @@
 use crate::AuditLine;
 use arrayvec::ArrayVec;
 use bytes::Bytes;
-use proto::id::{Principal, short_id};
+use proto::id::{Principal, Tag, short_id};
 use ringway_config::Route;
 use ringway_http::budget::UNCOUNTED_LEN_MAX;
 use ringway_http::headers::{Headers, SESSION_ID};
@@ -54,6 +54,16 @@ struct RequestFields {
     tool: OnceCell<Option<String>>,
     /// The upstream that the request was last sent to.
     upstream: Option<Arc<str>>,
+    /// The node that the request was last forwarded to.
+    peer: Option<Tag>,
+}
+
+/// Who has sent a request, and where it went.
+#[derive(Default)]
+pub struct Parties {
+    pub caller: Option<Principal>,
+    pub peer: Option<Tag>,
+    pub upstream: Option<Arc<str>>,
 }
 
 impl fmt::Debug for RequestContext {
@@ -109,6 +119,11 @@ impl RequestContext {
 
     pub fn upstream(&self) -> Option<String> {
         self.fields.locked().upstream.as_ref().map(ToString::to_string)
+    }
+
+    pub fn parties(&self) -> Parties {
+        let fields = self.fields.locked();
+        Parties { caller: fields.caller, peer: fields.peer, upstream: fields.upstream.clone() }
     }
 
     /// Adds the client, the session and the upstream, as far as they are known.
@@ -210,6 +225,12 @@ pub fn release_message() {
             fields.message = Bytes::new();
         }
     });
+}
+
+/// Records the node that the current request is forwarded to, or that no other node serves the request after all.
+#[inline]
+pub fn set_peer(peer: Option<Tag>) {
+    update(|fields| fields.peer = peer);
 }
 
 /// Records the upstream that the current request is sent to.

@@ -17,26 +17,16 @@ const CAUSES: [(Kind, FailureReason); 4] = [
 /// `is_member` tells whether the second route is a member of the first.
 pub(super) fn merge(all: Vec<Problem>, is_member: impl Fn(&str, &str) -> bool) -> Vec<Problem> {
     let mut merged = Vec::<Problem>::new();
-    let mut past = Vec::new();
     for problem in all {
         let Some(same) = merged.iter_mut().find(|other| identity(other) == identity(&problem)) else {
             merged.push(problem);
             continue;
         };
         if let Some((total, more)) = same.failures.as_mut().zip(problem.failures.as_ref()) {
-            // The last minute's failures include the ongoing ones, and others that a success has followed.
-            if total.ongoing != more.ongoing {
-                past.push(problem);
-                continue;
-            }
             total.count += more.count;
             unite(&mut total.callers, more.callers.clone());
         }
         unite(&mut same.nodes, problem.nodes);
-    }
-
-    for problem in &mut merged {
-        add_past_nodes(problem, &past);
     }
 
     let is_echo = |problem: &&Problem| {
@@ -60,16 +50,6 @@ pub(super) fn merge(all: Vec<Problem>, is_member: impl Fn(&str, &str) -> bool) -
     problems
 }
 
-/// Adds the nodes where requests have failed in the same way, but no longer do.
-fn add_past_nodes(problem: &mut Problem, past: &[Problem]) {
-    let same = past.iter().filter(|other| identity(other) == identity(problem));
-    let nodes = Vec::from_iter(same.flat_map(|other| other.nodes.clone()));
-    if nodes.iter().any(|node| !problem.nodes.contains(node)) {
-        problem.cause += &format!("; the failures continue only at {}", join_list(&problem.nodes));
-        unite(&mut problem.nodes, nodes);
-    }
-}
-
 /// Adds the number of failures and their callers to the cause.
 pub(super) fn describe_failures(problem: &mut Problem) {
     let Some(FailureTotal { reason, count, callers, ongoing }) = &mut problem.failures else { return };
@@ -81,14 +61,17 @@ pub(super) fn describe_failures(problem: &mut Problem) {
     };
     let noun = if *count == 1 { "request" } else { "requests" };
     let when = if *ongoing { ", and none has succeeded since" } else { " in the last minute" };
-    if *ongoing {
-        problem.remedy += ". A successful request at each of these nodes ends the problem";
-    }
     let more = if *ongoing && *count >= KEPT_PER_CALLER_MAX as u64 { " or more" } else { "" };
     problem.cause = format!("{count}{more} {noun}{whose} failed{when} ({reason}): {}", problem.cause);
 }
 
 fn explains(cause: &Problem, effect: &Problem) -> bool {
+    // Clients also get stuck where their requests fail.
+    if Kind::ClientsStuck.is(effect) {
+        return !Kind::ClientsStuck.is(cause)
+            && cause.subject == effect.subject
+            && (cause.severity == CRITICAL || cause.failures.is_some());
+    }
     let Some(reason) = effect.failures.as_ref().and_then(|total| FailureReason::from_word(&total.reason))
     else {
         return false;
@@ -98,11 +81,13 @@ fn explains(cause: &Problem, effect: &Problem) -> bool {
         || ((Kind::StateUnsaved.is(cause) || Kind::SandboxDenied.is(cause))
             && reason == FailureReason::ToolError)
         || (Kind::StateUnsaved.is(cause) && reason == FailureReason::StateUnavailable);
+    let is_of_offer = (Kind::NoTools.is(cause) || Kind::ToolsClash.is(cause))
+        && matches!(reason, FailureReason::ToolDenied | FailureReason::InvalidRequest);
     let is_listed = CAUSES.iter().any(|(kind, explained)| kind.is(cause) && *explained == reason);
     // The warning adds nothing if no client is served.
     let is_outage = Kind::RequestsFailing.is(cause)
         && cause.failures.as_ref().is_some_and(|total| total.reason == reason.word());
-    (is_of_server && cause.subject == effect.subject)
+    ((is_of_server || is_of_offer) && cause.subject == effect.subject)
         || (is_outage && Kind::ProxyRefused.is(effect))
         || (is_listed && effect.nodes.iter().all(|node| cause.nodes.contains(node)))
 }
@@ -142,19 +127,6 @@ mod tests {
             effect.failures = Some(FailureTotal { reason: reason.into(), ..FailureTotal::default() });
             assert_eq!(merge(all.0, |_, _| false).len(), count, "{reason} at {route}");
         }
-    }
-
-    #[test]
-    fn ongoing_failures_do_not_hide_those_of_other_nodes() {
-        let mut all = Problems::default();
-        for (node, ongoing) in [("a", true), ("a", false), ("c", false)] {
-            let problem = all.add(Kind::RequestsFailing, "502", "");
-            problem.nodes = vec![node.into()];
-            problem.failures = Some(FailureTotal { ongoing, ..FailureTotal::default() });
-        }
-        let [problem] = &merge(all.0, |_, _| false)[..] else { panic!("one cause") };
-        assert_eq!(problem.nodes, ["a", "c"]);
-        assert_eq!(problem.cause, "502; the failures continue only at a");
     }
 
     #[test]

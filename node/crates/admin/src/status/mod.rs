@@ -1,16 +1,19 @@
 //! `GET /v1/status`: the cluster's current problems, each with its cause and remedy.
 //!
-//! A node derives its list from its components' state whenever it is asked, so no code has to clear a problem. Whatever
-//! the other checks miss, [`outcomes`] reports by its effect: requests that fail.
+//! A node derives its list from its components' state whenever it is asked, so no code has to clear a problem. The
+//! gateway's [checks](ringway_gateway::checks) keep the state of routes current. What no check can see, [`outcomes`]
+//! finds by comparing attempts.
 
 mod clues;
 mod files;
 mod merge;
 mod nodes;
+mod offers;
 mod outcomes;
 mod probes;
 mod problem;
 mod restart;
+mod runs;
 mod service;
 mod storage;
 mod survival;
@@ -22,6 +25,7 @@ pub use restart::RestartCheck;
 use super::node_queries::GetStatus;
 use super::{Admin, callers, membership};
 use clues::Clues;
+use outcomes::{Findings, Outcomes};
 use problem::{Kind, Problems};
 use proto::id::{NodeName, Principal};
 use proto::wire::Phase;
@@ -29,7 +33,7 @@ use ringway_admin_api::{BackupStatus, FailedRequest, NodeList, Problem, Status, 
 use ringway_config::Route;
 use ringway_config::on_all_interfaces;
 use ringway_gateway::backends::quorum::SharedRoutes;
-use ringway_gateway::failures::Streak;
+use ringway_gateway::failures::RouteAttempts;
 use ringway_metrics::ProblemLabels;
 use ringway_text::join_list;
 use serde::{Deserialize, Serialize};
@@ -41,7 +45,7 @@ use survival::Links;
 #[serde(default)]
 pub struct NodeStatus {
     problems: Vec<Problem>,
-    streaks: Vec<Streak>,
+    attempts: Vec<RouteAttempts>,
     links: Option<Links>,
     backup: Option<BackupStatus>,
     clues: Clues,
@@ -51,8 +55,7 @@ pub struct NodeStatus {
 
 /// Returns this node's list. A problem without `nodes` is the node's own, and callers are hashes.
 pub(super) async fn of_node(admin: &Admin) -> NodeStatus {
-    let (problems, ()) = tokio::join!(run_slow_checks(admin), admin.probes.recheck_servers(admin));
-    complete(admin, problems).await
+    complete(admin, run_slow_checks(admin).await).await
 }
 
 async fn run_slow_checks(admin: &Admin) -> Problems {
@@ -68,19 +71,20 @@ async fn run_slow_checks(admin: &Admin) -> Problems {
 
 /// Adds what the node's components know.
 async fn complete(admin: &Admin, mut problems: Problems) -> NodeStatus {
-    let streaks = admin.failures.streaks();
+    let attempts = admin.failures.attempts();
     nodes::check(admin, &membership::node_list(admin), &mut problems);
-    if streaks.iter().all(|streak| streak.success_age_ms.is_none()) {
+    if attempts.iter().all(|route| route.successes.is_empty()) {
         nodes::check_unused_client_port(admin, &mut problems);
     }
     files::check(admin, &mut problems);
     service::check(admin, &mut problems);
+    offers::check(admin, &mut problems);
     storage::check_states(admin, &mut problems);
     let backup =
         admin.offsite.as_ref().map(|offsite| storage::check_backup(offsite, &admin.metrics, &mut problems));
     NodeStatus {
         problems: problems.0,
-        streaks,
+        attempts,
         links: Some(Links::of_node(admin)),
         backup,
         clues: Clues::of_node(admin),
@@ -96,10 +100,10 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
     let mut reported = nodes::of_unreachable(admin, &unreachable).0;
     let mut backups = Vec::new();
     let mut all_clues = Vec::new();
-    let mut all_streaks = Vec::new();
+    let mut all_attempts = Vec::new();
     let mut all_links = BTreeMap::new();
     let mut without_quorum = Vec::new();
-    for (node, NodeStatus { problems, streaks, links, backup, clues, serves_without_quorum }) in answers {
+    for (node, NodeStatus { problems, attempts, links, backup, clues, serves_without_quorum }) in answers {
         // 0.6.0 lists every ordinary failure as `many_errors`.
         for mut problem in problems.into_iter().filter(|problem| !Kind::ManyErrors.is(problem)) {
             if problem.nodes.is_empty() {
@@ -112,23 +116,29 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
         }
         backups.extend(backup);
         all_clues.push((node.to_string(), clues));
-        all_streaks.extend(streaks.into_iter().map(|streak| (node.to_string(), streak)));
+        all_attempts.extend(attempts.into_iter().map(|report| (node.to_string(), report)));
         all_links.extend(links.map(|links| (node, links)));
     }
 
-    // The outcomes come first, because a merged problem keeps its first description.
-    let routes = admin.backends.served_routes();
-    let (mut all, examples) = outcomes::check(&all_streaks, &routes, has_key(admin));
-    // A second query would wait for a silent node again.
-    if unreachable.is_empty() {
-        quote_stderr(admin, &mut all, examples).await;
-    }
+    let (routes, topology, is_dismissed) =
+        (admin.backends.served_routes(), admin.cluster.topology(), is_dismissed(admin));
+    let outcomes = Outcomes {
+        reports: all_attempts.iter().map(|(node, report)| (node.as_str(), report)).collect(),
+        routes: &routes,
+        node_names: topology.view.nodes().iter().map(|info| (info.node.tag, info.name.as_str())).collect(),
+        is_dismissed: &is_dismissed,
+    };
+    let Findings { problems: mut all, notes } = outcomes.check();
     all.0.extend(reported);
 
     let is_member = |merged: &str, member: &str| {
         routes.iter().any(|route| route.path == merged && route.members.iter().any(|it| it.route == member))
     };
     let mut problems = merge::merge(all.0, is_member);
+    // A second query would wait for a silent node again.
+    if unreachable.is_empty() {
+        quote_examples(admin, &mut problems, &outcomes).await;
+    }
     callers::replace_hashes(
         admin,
         problems.iter_mut().flat_map(|it| &mut it.failures).flat_map(|it| &mut it.callers).collect(),
@@ -141,18 +151,23 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
     let survival = survival::compute(admin.cluster.topology().view.nodes(), all_links, &problems);
     Status {
         health: problems.first().map_or("ok", |worst| &worst.severity).to_owned(),
-        summary: summarize(&list, &problems, &survival, &without_quorum),
+        summary: [vec![summarize(&list, &problems, &survival, &without_quorum)], notes].concat().join(" "),
         survival: Some(survival),
         problems,
         backup: backups.into_iter().max_by_key(|backup| (backup.failing, backup.lag_s)),
     }
 }
 
-/// Adds the last lines that a stdio server wrote during each problem's example.
-async fn quote_stderr(admin: &Admin, problems: &mut Problems, mut examples: Vec<FailedRequest>) {
+/// Adds the tool of each problem's latest request, and the last lines that a stdio server wrote meanwhile.
+async fn quote_examples(admin: &Admin, problems: &mut [Problem], outcomes: &Outcomes<'_>) {
     const LINES_MAX: usize = 3;
+    let (mut examples, problems): (Vec<_>, Vec<_>) =
+        problems.iter_mut().filter_map(|problem| Some((outcomes.example(problem)?, problem))).unzip();
     crate::failures::add_stderr(admin, &mut examples).await;
-    for (problem, FailedRequest { mut stderr, .. }) in problems.0.iter_mut().zip(examples) {
+    for (problem, FailedRequest { tool, mut stderr, .. }) in problems.into_iter().zip(examples) {
+        if let Some(tool) = tool.filter(|_| problem.failures.as_ref().is_some_and(|total| !total.ongoing)) {
+            problem.cause += &format!("; the latest request was {tool}");
+        }
         stderr.dedup();
         for line in &stderr[stderr.len().saturating_sub(LINES_MAX)..] {
             problem.cause += &format!("; stderr: {line:.200}");
@@ -160,16 +175,20 @@ async fn quote_stderr(admin: &Admin, problems: &mut Problems, mut examples: Vec<
     }
 }
 
-fn has_key(admin: &Admin) -> impl Fn(&Route, Principal) -> bool {
+fn is_dismissed(admin: &Admin) -> impl Fn(&Route, Principal) -> bool + use<> {
     let front = admin.front.load_full();
-    move |route, caller| front.auth().api_keys(route).is_some_and(|keys| keys.holders().contains(&caller))
+    move |route, caller| front.auth().api_keys(route).is_some_and(|keys| keys.has_dismissed(caller))
 }
 
 pub(super) async fn update_metric(admin: &Admin) {
-    let NodeStatus { mut problems, streaks, .. } = complete(admin, run_slow_checks(admin).await).await;
-    let streaks = Vec::from_iter(streaks.into_iter().map(|streak| (String::new(), streak)));
-    let (of_users, _) = outcomes::check(&streaks, &admin.backends.served_routes(), has_key(admin));
-    problems.extend(of_users.0.into_iter().map(|problem| Problem { nodes: Vec::new(), ..problem }));
+    let NodeStatus { mut problems, attempts, .. } = of_node(admin).await;
+    let outcomes = Outcomes {
+        reports: attempts.iter().map(|report| (admin.cluster.name().as_str(), report)).collect(),
+        routes: &admin.backends.served_routes(),
+        node_names: BTreeMap::new(),
+        is_dismissed: &is_dismissed(admin),
+    };
+    problems.extend(outcomes.check().problems.0);
     let problems = merge::merge(problems, |_, _| false);
     for kind in Kind::ALL {
         let count = problems.iter().filter(|problem| problem.kind == kind.word()).count();

@@ -1,14 +1,12 @@
-//! The checks that send something: to peers' ports, and to servers that have failed.
+//! The checks that connect to other nodes' ports.
 
 use super::problem::{Kind, Problems};
 use crate::Admin;
 use crate::timers::PROBE_TIMEOUT;
 use futures_util::future::join_all;
 use proto::wire::{NodeInfo, Phase};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tokio::net::TcpStream;
-use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 const PROBED_PEERS: usize = 2;
@@ -17,21 +15,9 @@ const PROBED_PEERS: usize = 2;
 pub struct StatusProbes {
     /// A network policy may keep all nodes from each other's client ports, so a failure alone proves nothing.
     has_reached_a_port: AtomicBool,
-    rechecking: Arc<Mutex<()>>,
 }
 
 impl StatusProbes {
-    /// A slow recheck continues after this returns, so that it can end its sessions.
-    pub(super) async fn recheck_servers(&self, admin: &Admin) {
-        let Ok(guard) = self.rechecking.clone().try_lock_owned() else { return };
-        let backends = admin.backends.clone();
-        let recheck = tokio::spawn(async move {
-            backends.recheck_replicas().await;
-            drop(guard);
-        });
-        let _ = timeout(PROBE_TIMEOUT, recheck).await;
-    }
-
     /// Connects to the next nodes of the view. No node sees the clients that a firewall drops.
     pub(super) async fn check_client_ports(&self, admin: &Admin) -> Problems {
         let topology = admin.cluster.topology();

@@ -73,13 +73,12 @@ pub(super) fn name_replica(ReplicaReport { upstream, address, .. }: &ReplicaRepo
     }
 }
 
-/// Lists the last minute's failures that a working service never has, since successes between them hide them from the
-/// [rule of outcomes](outcomes).
+/// Lists the last minute's failures that a working service never has, whatever has succeeded since.
 fn check_failures(counts: &[FailureCount], routes: &ServedRoutes, problems: &mut Problems) {
     for FailureCount { route, reason, count, callers, cause } in counts {
         let kind = if !reason.blame().is_ordinary() {
             Kind::RequestsFailing
-        } else if *reason == FailureReason::ProxyRefused && *count >= outcomes::REPEATS as u64 {
+        } else if *reason == FailureReason::ProxyRefused && *count >= super::runs::REPEATS as u64 {
             // The sender may be one of several balancers, or only a stranger.
             Kind::ProxyRefused
         } else {

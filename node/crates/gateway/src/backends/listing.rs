@@ -3,7 +3,8 @@
 use super::routes::Backends;
 use proto::id::{ReplicaPlace, RouteId};
 use proto::wire::{
-    LISTED_LEN_MAX, ListUpstreams, ReplicaError, ReplicaKey, ReplicaReport, StderrLine, UpstreamsListed,
+    LISTED_LEN_MAX, ListUpstreams, ReplicaError, ReplicaKey, ReplicaReport, ReplicaState, StderrLine,
+    UpstreamsListed,
 };
 use ringway_cluster::queries::Responder;
 use ringway_config::Route;
@@ -41,6 +42,14 @@ impl Backends {
             replica.address == report.address && replica.upstream.display_name() == report.upstream
         });
         listed?.remedy()
+    }
+
+    pub(crate) fn replica_status(
+        &self,
+        route: &Route,
+        replica: &Replica,
+    ) -> (ReplicaState, Option<LastError>) {
+        self.upstreams.status(route, replica)
     }
 
     pub fn replica_name(&self, route: &Route, place: ReplicaPlace) -> Option<String> {

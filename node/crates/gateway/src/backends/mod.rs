@@ -3,6 +3,7 @@
 //! [`Backends`] chooses a replica ([`choice`]), opens upstream sessions ([`opening`]) and sends requests
 //! ([`requests`]). [`Proxy`] serves requests without a session. A node without a working replica uses a [`remote`] one.
 
+pub(crate) mod check;
 pub(crate) mod choice;
 pub(crate) mod faults;
 mod grants;
@@ -11,7 +12,6 @@ mod logins;
 pub(crate) mod opening;
 mod proxy;
 pub mod quorum;
-mod recheck;
 mod remote;
 mod requests;
 pub(crate) mod results;

@@ -1,23 +1,26 @@
 //! Records the requests that fail at their entry node: a line in the log and its history, and a count for the list of
 //! problems. Neither has a request's arguments, or a server's own words, which may quote them.
 
+mod attempts;
 mod closed_sessions;
 pub(crate) mod gist;
-mod parties;
+pub(crate) mod list_check;
 mod reason;
 mod recent;
-mod streaks;
 
-pub use reason::{Blame, FailureReason, remedy_for_status};
+pub use attempts::{FailedAttempt, KEPT_PER_CALLER_MAX, Party, RouteAttempts, Scope, Step, Success};
+pub use reason::{Blame, FailureReason};
 pub use recent::FailureCount;
-pub use streaks::{Feature, KEPT_PER_CALLER_MAX, Place, Step, Streak, UserFailure};
 
+use attempts::Attempts;
 use closed_sessions::ClosedSessions;
 use hyper::StatusCode;
-use parties::Party;
 use proto::id::RouteId;
-use proto::wire::GoneReason;
+use proto::wire::{GoneReason, Ms};
+use reason::remedy_for_status;
 use recent::RecentFailures;
+use ringway_config::Route;
+use ringway_log::request_context::Parties;
 use ringway_log::{FAILURE, RequestContext, request_context};
 use ringway_mcp::{self as mcp, MessageSummary, ResponseOutcome};
 use ringway_os::clock;
@@ -26,7 +29,6 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
-use streaks::Streaks;
 use tokio::time::Instant;
 
 /// Length limit of a tool's name and of a cause, which clients and servers influence.
@@ -37,7 +39,7 @@ const TEXT_LEN_MAX: usize = 400;
 #[debug("Failures")]
 pub struct Failures {
     recent: Mutex<RecentFailures>,
-    streaks: Streaks,
+    attempts: Attempts,
     closed_sessions: ClosedSessions,
 }
 
@@ -45,10 +47,12 @@ pub struct Failures {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Failure {
     pub(crate) reason: FailureReason,
-    cause: String,
-    status: Option<StatusCode>,
-    feature: Option<Feature>,
-    gist: Option<Box<str>>,
+    pub(crate) cause: String,
+    pub(crate) status: Option<StatusCode>,
+    /// Replaces the remedy of the reason.
+    remedy: Option<&'static str>,
+    feature: Option<String>,
+    pub(crate) gist: Option<Box<str>>,
     /// Whether the client counts as a user even if its caller is unknown. Strangers get no further than a refusal.
     is_from_user: bool,
 }
@@ -71,9 +75,7 @@ impl Failures {
             return self.record(&client_left, attempt);
         }
 
-        if failure.is_from_user || context.caller().is_some() {
-            self.add_to_streaks(failure, attempt, &context);
-        }
+        self.add_to_attempts(failure, attempt, &context);
 
         let route = context.route().map(|route| route.path.clone());
         let is_logged = self.recent.locked().add(route, context.caller(), failure, Instant::now());
@@ -85,41 +87,47 @@ impl Failures {
         }
     }
 
-    fn add_to_streaks(&self, failure: &Failure, attempt: Attempt<'_>, context: &RequestContext) {
-        let is_refusal = matches!(failure.reason, FailureReason::Unauthorized | FailureReason::Forbidden);
-        let step = if is_refusal { Step::Enter } else { Step::of(attempt.method) };
+    /// Records the failure of a connection from `client`, before any request.
+    pub(crate) fn record_connection(&self, failure: &Failure, client: IpAddr) {
+        Arc::new(RequestContext::new(Some(client), false)).enter(|| self.record(failure, Attempt::default()));
+    }
 
-        let route = context.route();
-        let is_at_http_server =
-            route.as_ref().is_some_and(|route| route.upstreams.iter().any(|it| it.server().is_some()));
-        let user_failure = UserFailure {
-            caller: context.caller(),
-            replica: if is_at_http_server { context.upstream() } else { None },
+    fn add_to_attempts(&self, failure: &Failure, attempt: Attempt<'_>, context: &RequestContext) {
+        use FailureReason::{Forbidden, SessionNotFound, Unauthorized};
+        // These end a request before its method matters.
+        let has_entered = !matches!(failure.reason, Unauthorized | Forbidden | SessionNotFound);
+        let (route, Parties { caller, peer, upstream }) = (context.route(), context.parties());
+        let has_replicas =
+            route.as_ref().is_some_and(|route| !route.is_merged() && route.command().is_none());
+        let failed = FailedAttempt {
+            step: if has_entered { Step::of(attempt.method) } else { Step::Enter },
+            feature: if has_entered { failure.feature.clone() } else { None },
+            caller,
+            address: context.client,
+            is_from_stranger: !failure.is_from_user && caller.is_none(),
+            peer,
+            replica: if has_replicas { upstream.as_deref().map(str::to_owned) } else { None },
             reason: failure.reason.word().to_owned(),
             cause: failure.cause.clone(),
+            remedy: failure.remedy_for(route.as_deref()).to_owned(),
             status: failure.status.map(u16::from),
-            feature: failure.feature.clone(),
             gist: failure.gist.clone(),
             unix_ms: UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64,
             took_ms: attempt.took.as_millis() as u64,
-            since_success_ms: None,
         };
-        self.streaks.add_failure(route.map(|route| route.id), step, user_failure, clock::now());
+        self.attempts.add_failure(route.map(|route| route.id), failed, clock::now());
     }
 
-    /// Closes the failures that this success disproves. `context` is called only if a caller or a replica has any.
+    /// `context` is called only while the route has failures.
     pub(crate) fn record_success(
         &self,
         route: RouteId,
         step: Step,
         feature: Option<&str>,
-        context: impl Fn() -> Option<Arc<RequestContext>>,
+        context: impl FnOnce() -> Option<Arc<RequestContext>>,
     ) {
-        let place_of = |party| match party {
-            Party::Caller => context()?.caller().map(Place::Caller),
-            Party::Replica => context()?.upstream().map(Place::Replica),
-        };
-        self.streaks.add_success(route, step, feature, place_of, clock::now());
+        let parties = || context().map(|context| context.parties()).unwrap_or_default();
+        self.attempts.add_success(route, step, feature, parties, clock::now());
     }
 
     /// Records that a client ends its session. Must precede the forwarding of the DELETE, since the session's pending
@@ -128,26 +136,24 @@ impl Failures {
         self.closed_sessions.insert(context);
     }
 
-    pub fn streaks(&self) -> Vec<Streak> {
-        self.streaks.list(clock::now())
+    pub fn attempts(&self) -> Vec<RouteAttempts> {
+        self.attempts.list(clock::now())
+    }
+
+    /// Returns the route's failures that no success has followed, with their ages.
+    pub(crate) fn unresolved(&self, route: RouteId) -> Vec<(Ms, FailedAttempt)> {
+        self.attempts.unresolved(route, clock::now())
+    }
+
+    pub(crate) fn expire(&self) {
+        self.attempts.expire(clock::now());
     }
 
     /// Returns whether a route's server has refused several users, and served none since. One user's token can't cause that.
     pub fn refuses_several_users(&self, route: RouteId) -> bool {
-        let mut refused_callers = BTreeSet::new();
-        for streak in self.streaks() {
-            if streak.route != Some(route) || !matches!(streak.place, Place::Step(_)) {
-                continue;
-            }
-            for (_, failure) in streak.failures {
-                if failure.reason == FailureReason::ServerRefused.word()
-                    && let Some(caller) = failure.caller
-                {
-                    refused_callers.insert(caller);
-                }
-            }
-        }
-        refused_callers.len() > 1
+        let failures = self.unresolved(route).into_iter().map(|(_, failure)| failure);
+        let refusals = failures.filter(|failure| failure.reason == FailureReason::ServerRefused.word());
+        BTreeSet::from_iter(refusals.filter_map(|failure| failure.caller)).len() > 1
     }
 
     /// Returns the last minute's failures.
@@ -162,10 +168,18 @@ impl Failure {
             reason,
             cause: format!("{:.TEXT_LEN_MAX$}", cause.to_string()),
             status: None,
+            remedy: None,
             feature: None,
             gist: None,
             is_from_user: reason.blame() != Blame::Caller,
         }
+    }
+
+    /// Returns what the operator can do about this failure at `route`.
+    pub(crate) fn remedy_for(&self, route: Option<&Route>) -> &'static str {
+        let of_status =
+            self.status.zip(route).and_then(|(status, route)| remedy_for_status(status.into(), route));
+        self.remedy.or(of_status).unwrap_or_else(|| self.reason.remedy_for(route))
     }
 
     /// Returns the failure that a JSON-RPC error reports.
@@ -232,12 +246,18 @@ impl Failure {
 
     pub(crate) fn too_large(len_max: usize) -> Self {
         let cause = format!("The request is larger than max_body_bytes ({len_max})");
-        Self { feature: Some(Feature::BodyAbove(len_max)), ..Self::new(FailureReason::InvalidRequest, cause) }
+        Self::new(FailureReason::InvalidRequest, cause)
+            .with_feature("large requests")
+            .with_remedy("raise the route's max_body_bytes")
     }
 
     /// Names the tool or method that has failed.
     pub(crate) fn with_feature(self, name: &str) -> Self {
-        Self { feature: Some(Feature::Named(format!("{name:.TEXT_LEN_MAX$}"))), ..self }
+        Self { feature: Some(format!("{name:.TEXT_LEN_MAX$}")), ..self }
+    }
+
+    pub(crate) fn with_remedy(self, remedy: &'static str) -> Self {
+        Self { remedy: Some(remedy), ..self }
     }
 
     /// Adds the [`gist`] of the response, unless the cause has Ringway's own words for it.

@@ -88,7 +88,7 @@ reasons! {
     Unanswered = "unanswered", Call, "raise the timeout of the proxy or client if it gives up too early; if the server or its network hangs, repair that, and set call_timeout on the route";
     InvalidRequest = "invalid_request", Caller, "compare the clients' requests with `ringway tools` and the route's limits";
     TlsRefused = "tls_refused", Caller, "check that the certificate in tls has the name that clients use, and its whole chain";
-    ProxyRefused = "proxy_refused", Caller, "if that is your balancer, set proxy_protocol = true, and list its addresses in trusted_proxies";
+    ProxyRefused = "proxy_refused", Caller, "if that is your balancer, set `proxy_protocol = true`, and list its addresses in trusted_proxies";
     NoRoute = "no_route", Caller, "compare the URL that clients or their proxy use, and its scheme, with `ringway routes`";
     Unauthorized = "unauthorized", Caller, "compare the clients' credentials with the route's auth, and check that proxies pass Authorization on";
     Forbidden = "forbidden", Caller, "if these callers should have access, change the setting that refuses them";
@@ -140,7 +140,7 @@ impl FailureReason {
 }
 
 /// Returns the remedy for a status that tells why the server refuses requests.
-pub fn remedy_for_status(status: u16, route: &Route) -> Option<&'static str> {
+pub(super) fn remedy_for_status(status: u16, route: &Route) -> Option<&'static str> {
     Some(match status {
         300..=399 if !route.speaks_mcp() => {
             "give the application its public URL, or let it trust X-Forwarded-Proto and X-Forwarded-Host"

@@ -14,6 +14,7 @@ use crate::front::drain_signal::DrainSignal;
 use crate::front::request::host::AllowedHosts;
 use crate::front::response::kept::CallKeeper;
 use crate::front::response::late_refusals::LateRefusals;
+use crate::offers::Offers;
 use crate::router::Router;
 use arc_swap::ArcSwap;
 use ringway_accounts::Accounts;
@@ -60,6 +61,7 @@ pub struct Front {
     pub(super) late_refusals: Arc<LateRefusals>,
     pub(super) member_gateway: LateGateway,
     pub(super) user_addresses: Arc<UserAddresses>,
+    pub(super) offers: Arc<Offers>,
     last_edit: Arc<LastEdit>,
 }
 
@@ -118,12 +120,17 @@ impl Front {
             late_refusals: parts.late_refusals,
             member_gateway: parts.member_gateway,
             user_addresses: Arc::default(),
+            offers: Arc::default(),
             last_edit: LastEdit::none(&config.outline),
         }
     }
 
     pub fn routes(&self) -> &Arc<ServedRoutes> {
         &self.routes
+    }
+
+    pub fn offers(&self) -> &Arc<Offers> {
+        &self.offers
     }
 
     pub fn last_edit(&self) -> &LastEdit {

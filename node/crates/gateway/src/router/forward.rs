@@ -66,6 +66,7 @@ impl Router {
             client_link: request.extend_link_to(info),
         };
 
+        request_context::set_peer(Some(info.node.tag));
         // A call has no deadline. The probes notice if the peer dies meanwhile, which closes the connection.
         let began = Instant::now();
         let forward = pin!(self.peers.forward(&outgoing, deadline));
@@ -78,6 +79,9 @@ impl Router {
         self.metrics.peer(info).count(status_of(&outcome), began.elapsed().as_secs_f64());
         if let Some(span) = span {
             end_span(span, info, &mut outcome);
+        }
+        if !matches!(outcome, ForwardOutcome::Response { .. } | ForwardOutcome::Refused(_)) {
+            request_context::set_peer(None);
         }
         self.accept_outcome(request, info, &mut outcome);
         outcome

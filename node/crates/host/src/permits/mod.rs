@@ -220,6 +220,11 @@ impl Permits {
         !self.is_disk_full() && self.occupancy([route]).iter().all(|(.., room)| *room != Room::Full)
     }
 
+    /// Like [`Self::has_room`], without stopping an idle server.
+    pub fn has_free_room(&self, route: RouteId) -> bool {
+        !self.is_disk_full() && self.occupancy([route]).iter().all(|(.., room)| *room <= Room::Free)
+    }
+
     /// Returns the number of servers and the room of each route.
     pub(crate) fn occupancy(&self, routes: impl IntoIterator<Item = RouteId>) -> Vec<(RouteId, u32, Room)> {
         let (servers, has_queue, limits) = {

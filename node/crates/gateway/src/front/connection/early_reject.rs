@@ -12,13 +12,19 @@ use ringway_http::response::Response;
 use std::net::IpAddr;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
+pub(super) const CHECK_SCHEME: &str =
+    "compare the scheme and port that clients or their balancer use with the node's listen and tls";
+
 #[derive(Clone, Copy, Debug)]
 pub(in crate::front) enum EarlyReject {
     Full(LimitReached),
     /// Only an MCP client counts as a user.
     NotTls {
+        from: IpAddr,
         is_mcp_client: bool,
     },
+    /// This address has begun a TLS handshake, but the node has no certificate.
+    UnexpectedTls(IpAddr),
     /// This address sends the PROXY protocol, but may not.
     ProxyHeader(IpAddr),
     SlowHead,
@@ -32,7 +38,7 @@ impl EarlyReject {
         if proxy_protocol::has_signature(&head) {
             return Self::ProxyHeader(from);
         }
-        Self::NotTls { is_mcp_client: String::from_utf8_lossy(&head).contains("text/event-stream") }
+        Self::NotTls { from, is_mcp_client: String::from_utf8_lossy(&head).contains("text/event-stream") }
     }
 
     /// Records the rejection, and writes it directly to a connection that no HTTP server is driving.
@@ -75,20 +81,23 @@ impl EarlyReject {
     }
 
     pub(in crate::front) fn record(self, failures: &Failures) {
-        let reason = match self {
-            Self::Full(_) => FailureReason::Overloaded,
-            Self::NotTls { is_mcp_client: true } => FailureReason::NoRoute,
-            Self::NotTls { is_mcp_client: false } => FailureReason::InvalidRequest,
-            Self::ProxyHeader(from) => {
-                return failures.record(&Failure::proxy_refused(from), Attempt::default());
+        let failure = |reason| Failure::new(reason, self.status_and_text().1.trim_end());
+        match self {
+            Self::Full(_) => failures.record(&failure(FailureReason::Overloaded), Attempt::default()),
+            Self::NotTls { from, is_mcp_client: true } => {
+                let mut failure = failure(FailureReason::NoRoute);
+                failure.attribute_to_user();
+                failures.record_connection(&failure, from);
             }
-            Self::SlowHead => return,
-        };
-        let mut failure = Failure::new(reason, self.status_and_text().1.trim_end());
-        if matches!(self, Self::NotTls { is_mcp_client: true }) {
-            failure.attribute_to_user();
+            Self::NotTls { from, is_mcp_client: false } | Self::UnexpectedTls(from) => {
+                failures.record_connection(
+                    &failure(FailureReason::InvalidRequest).with_remedy(CHECK_SCHEME),
+                    from,
+                );
+            }
+            Self::ProxyHeader(from) => failures.record_connection(&Failure::proxy_refused(from), from),
+            Self::SlowHead => {}
         }
-        failures.record(&failure, Attempt::default());
     }
 
     /// Returns whether the client should retry soon.
@@ -106,6 +115,9 @@ impl EarlyReject {
                 "connection limit for this client reached (max_connections_per_client)\n",
             ),
             Self::NotTls { .. } => (StatusCode::BAD_REQUEST, "this port speaks TLS: use https://\n"),
+            Self::UnexpectedTls(_) => {
+                (StatusCode::BAD_REQUEST, "this port does not speak TLS: use http://\n")
+            }
             Self::ProxyHeader(_) => (
                 StatusCode::BAD_REQUEST,
                 "the PROXY protocol is not accepted from this address (proxy_protocol, trusted_proxies)\n",

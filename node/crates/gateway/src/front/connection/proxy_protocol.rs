@@ -3,7 +3,7 @@
 //! The header is optional, so that nodes and balancers can be changed one at a time. That gives a trusted proxy no new
 //! power, since it may already name any client in `X-Forwarded-For`.
 
-use crate::failures::{Attempt, Failure, FailureReason, Failures};
+use crate::failures::{Failure, FailureReason, Failures};
 use crate::timers::PROXY_HEADER_POLL;
 use arc_swap::ArcSwap;
 use ipnet::IpNet;
@@ -79,7 +79,7 @@ pub(super) async fn read_client(
             Opening::Incomplete => tokio::time::sleep(PROXY_HEADER_POLL).await,
             Opening::Invalid => {
                 let cause = format!("{proxy} has sent an invalid header of the PROXY protocol");
-                failures.record(&Failure::new(FailureReason::InvalidRequest, &cause), Attempt::default());
+                failures.record_connection(&Failure::new(FailureReason::InvalidRequest, &cause), proxy);
                 return Err(io::Error::other(cause));
             }
         }

@@ -1,6 +1,6 @@
 //! Serves HTTP/1.1 and HTTP/2 on an accepted connection, with TLS (by ALPN) or without (by prior knowledge).
 
-use super::early_reject::{EarlyReject, discard_input};
+use super::early_reject::{CHECK_SCHEME, EarlyReject, discard_input};
 use super::fast_path::FastPathExit;
 use super::handshakes::HandshakeQueue;
 use super::long_lived::LentSocket;
@@ -8,7 +8,7 @@ use super::partial_head::HeadTracker;
 use super::socket::{SendTimeoutStream, Socket};
 use super::table::{ConnectionHandle, ConnectionPermit, ConnectionTable, RequestGuard};
 use super::{CloseUnanswered, fast_path, http_2, long_lived, proxy_protocol};
-use crate::failures::{Attempt, Failure, FailureReason, Failures};
+use crate::failures::{Failure, FailureReason, Failures};
 use crate::timers::{PARTIAL_REQUEST_TIMEOUT, PORT_CLOSE_GRACE};
 use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
@@ -167,6 +167,9 @@ where
         let (read, since) = match exit {
             Some(FastPathExit::Hyper { read, .. }) if proxy_protocol::has_signature(&read) => {
                 return out_of_line(|| self.reject(socket, EarlyReject::ProxyHeader(from), &handle)).await;
+            }
+            Some(FastPathExit::Hyper { read, .. }) if read.first() == Some(&server::HANDSHAKE_FIRST_BYTE) => {
+                return out_of_line(|| self.reject(socket, EarlyReject::UnexpectedTls(from), &handle)).await;
             }
             Some(FastPathExit::Hyper { read, since }) => (read, since),
             Some(FastPathExit::Closed) => return,
@@ -376,6 +379,11 @@ where
         };
         if let Err(error) = served {
             tracing::debug!(%error, "a client's connection ended in an error");
+            if error.is_parse() {
+                let failure =
+                    Failure::new(FailureReason::InvalidRequest, format!("The request is not HTTP: {error}"));
+                self.failures.record_connection(&failure.with_remedy(CHECK_SCHEME), from);
+            }
         }
         None
     }
@@ -452,7 +460,7 @@ async fn tls_handshake(
         let mut failure =
             Failure::new(FailureReason::TlsRefused, format!("The client ended the TLS handshake: {error}"));
         failure.attribute_to_user();
-        failures.record(&failure, Attempt::default());
+        failures.record_connection(&failure, from);
     }
     accepted
 }

@@ -1,6 +1,6 @@
 //! Records the outcome of a request that has no [tracked calls](crate::front::calls), such as `initialize` or a list.
 
-use crate::failures::{Attempt, Failure, FailureReason, Failures, Step, gist};
+use crate::failures::{Attempt, Failure, FailureReason, Failures, Step, gist, list_check};
 use crate::front::record::RequestRecord;
 use bytes::Bytes;
 use hyper::{Method, StatusCode, header};
@@ -32,6 +32,14 @@ pub(super) fn watch(
     {
         super::plain_outcome::record(&response, route, target, record);
         return response;
+    }
+    // A notification shows that its client has got the session.
+    if let Some(route) = route
+        && is_answered
+        && !record.is_background
+        && response.status() == StatusCode::ACCEPTED
+    {
+        failures.record_success(route.id, Step::Enter, None, request_context::current);
     }
     // The response to a notification or to a GET has no outcome but its status.
     if record.is_background
@@ -109,7 +117,7 @@ struct FailureWatch {
 impl FailureWatch {
     fn read(&mut self, failures: &Failures, chunk: &[u8]) {
         let is_unread_list = self.is_awaited && self.method == Some(mcp::Method::ListTools);
-        let mut found = is_unread_list.then(|| super::list_check::check(chunk)).flatten();
+        let mut found = is_unread_list.then(|| list_check::check(chunk)).flatten();
         let chunk = &chunk[..chunk.len().min(self.len_left)];
         self.len_left -= chunk.len();
         let mut has_result = false;

@@ -10,7 +10,6 @@ mod failure_watch;
 pub(crate) mod keep_alive;
 pub(super) mod kept;
 pub mod late_refusals;
-mod list_check;
 mod plain_outcome;
 pub(super) mod reattach;
 pub(super) mod rescue;

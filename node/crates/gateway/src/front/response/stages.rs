@@ -22,6 +22,7 @@ use ringway_config::Endpoint;
 use ringway_decisions::routing::Hop;
 use ringway_http::body::{full, until, with_guard, with_prefix};
 use ringway_http::headers::HOPS;
+use ringway_http::payload::RequestBody;
 use ringway_http::response::{DelayedByTakeover, Response};
 use ringway_log::request_context;
 use ringway_mcp::{MessageSummary, event_stream_response, sole_message};
@@ -75,6 +76,12 @@ impl Front {
         let mut deadline = self.call_deadline(&parsed);
         let ParsedRequest { request, calls, without_session, api_key, identity, .. } = parsed;
 
+        let list_request = match &request.body {
+            RequestBody::Buffered(body) if record.rpc_method == Some(ringway_mcp::Method::ListTools) => {
+                Some((request.route.clone(), body.clone()))
+            }
+            _ => None,
+        };
         let uid = request.uid;
         let started = record.started;
         let tracker = record.calls.as_mut();
@@ -149,7 +156,11 @@ impl Front {
             Err(failure) => return errors::failure(&failure, &calls, &self.metrics),
         };
 
-        // 5. Hide tools in lists.
+        // 5. Note what the server offers, and hide tools in lists.
+        let response = match list_request {
+            Some((route, request)) => self.offers.watch(&route, &request, response),
+            None => response,
+        };
         let Some(kind) = filter else { return (response, ANSWERED) };
         let route = &self.routes[record.route_index.expect("a parsed request has a route")];
         let view = || ToolView::new(route.clone(), identity, calls.clone(), kind);

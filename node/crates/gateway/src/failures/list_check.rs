@@ -1,6 +1,6 @@
 //! Finds the tool lists that clients refuse. Their users fail without a request that fails.
 
-use crate::failures::{Failure, FailureReason};
+use super::{Failure, FailureReason};
 use ringway_mcp::{split_events, value_at};
 use std::cell::Cell;
 use xxhash_rust::xxh3::xxh3_64;
@@ -15,7 +15,7 @@ thread_local! {
 }
 
 /// Checks the complete messages in a chunk of a response to `tools/list`.
-pub(super) fn check(chunk: &[u8]) -> Option<Failure> {
+pub(crate) fn check(chunk: &[u8]) -> Option<Failure> {
     let invalid = if chunk.trim_ascii_start().starts_with(b"{") {
         find_invalid_tool(chunk)
     } else {
