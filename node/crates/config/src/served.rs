@@ -29,6 +29,11 @@ impl ServedRoutes {
         &self.all[..self.configured]
     }
 
+    /// Returns whether a merged route includes `route`.
+    pub fn is_member(&self, route: &Route) -> bool {
+        self.configured().iter().flat_map(|merged| &merged.members).any(|member| member.route == route.path)
+    }
+
     /// Returns whether the route at `index` was removed from the configuration.
     pub fn is_former(&self, index: usize) -> bool {
         index >= self.configured

@@ -14,6 +14,7 @@ use proto::wire::{Ms, Phase, ReplicaState};
 use ringway_cluster::Cluster;
 use ringway_config::Route;
 use ringway_host::Host;
+use ringway_http::headers::Headers;
 use ringway_os::clock;
 use ringway_runtime::{Backoff, periodic};
 use ringway_upstream::Replica;
@@ -38,7 +39,7 @@ type Symptom = (String, Option<u16>);
 pub fn allows_session(route: &Route) -> bool {
     let needs_user = route.account().is_some()
         || !route.caller_values.is_empty()
-        || route.lacks_caller_value(&ringway_http::headers::Headers::new())
+        || route.lacks_caller_value(&Headers::new())
         || route.command().is_some_and(|command| !command.request_keys.is_empty());
     let would_save = route.keeps_state() && !route.has_shared_state();
     route.speaks_mcp() && !route.is_merged() && !route.covers_below && !needs_user && !would_save
@@ -68,12 +69,11 @@ impl RouteChecks {
         let mut symptoms = Vec::new();
         let mut checked_at = 0;
         while let Some(route) = self.backends.current_route(id) {
-            let suspects = self.suspects(&route, checked_at);
-            let failures = self.failures.unresolved(id);
-            // This task remembers what it has checked, and so lasts as long as those failures.
-            if suspects.is_empty() && self.suspects(&route, 0).is_empty() {
+            // This task remembers which failures it has checked, and so lasts as long as they do.
+            if self.suspects(&route, 0).is_empty() {
                 return;
             }
+            let suspects = self.suspects(&route, checked_at);
             if suspects.is_empty() {
                 backoff = Backoff::new(CHECK_PAUSE_MIN, CHECK_PAUSE_MAX);
                 periodic::sleep(CHECK_PAUSE_MIN).await;
@@ -81,7 +81,8 @@ impl RouteChecks {
             }
 
             checked_at = clock::now();
-            symptoms.extend(failures.into_iter().map(|(_, failure)| (failure.reason, failure.status)));
+            let failures = self.failures.unresolved(id).into_iter();
+            symptoms.extend(failures.map(|(_, failure)| (failure.reason, failure.status)));
             let checks = suspects.iter().map(|replica| self.check(&route, replica, &symptoms));
             symptoms = join_all(checks).await.into_iter().flatten().collect();
             sleep(backoff.next_delay()).await;
@@ -127,9 +128,10 @@ impl RouteChecks {
         }
 
         let began = SystemTime::now();
+        let was_failing = replica.state(clock::now()) == ReplicaState::Failing;
         let time_max =
             CHECK_TIMEOUT + route.command().map_or(Duration::ZERO, |command| command.start_timeout);
-        let tried = timeout(time_max, self.try_session(route, replica)).await;
+        let tried = timeout(time_max, self.try_session(route, replica, was_failing)).await;
         let silence =
             || Failure::new(FailureReason::Unanswered, format!("It has not answered within {time_max:?}"));
         let Err(failure) = tried.unwrap_or_else(|_| Err(silence())) else {
@@ -142,7 +144,11 @@ impl RouteChecks {
             return None; // the opening has recorded a fault, and knows its cause best
         }
         let symptom = (failure.reason.word().to_owned(), failure.status.map(u16::from));
-        let is_fault = is_servers_fault(&failure, route, known.contains(&symptom));
+        let is_known = known.contains(&symptom);
+        if is_known && was_failing && state == ReplicaState::Failing && replica.remedy().is_some() {
+            return Some(symptom); // the diagnosis still holds
+        }
+        let is_fault = is_servers_fault(&failure, route, is_known);
         if is_fault {
             let gist =
                 failure.gist.as_ref().map(|gist| format!("; the server says \"{gist}\"")).unwrap_or_default();
@@ -155,8 +161,12 @@ impl RouteChecks {
         is_fault.then_some(symptom)
     }
 
-    async fn try_session(&self, route: &Arc<Route>, replica: &Arc<Replica>) -> Result<(), Failure> {
-        let was_failing = replica.state(clock::now()) == ReplicaState::Failing;
+    async fn try_session(
+        &self,
+        route: &Arc<Route>,
+        replica: &Arc<Replica>,
+        was_failing: bool,
+    ) -> Result<(), Failure> {
         let session = CheckSession::open(&self.backends, route, replica).await?;
         replica.set_faulty(was_failing); // the opening has cleared this, but the list may be what fails
 

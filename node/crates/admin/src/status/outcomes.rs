@@ -40,7 +40,10 @@ impl Outcomes<'_> {
             let reports =
                 Vec::from_iter(self.reports.iter().copied().filter(|(_, it)| it.route == Some(route.id)));
             self.check_runs(Some(route), &reports, &mut findings);
-            check_arrivals(route, &reports, &mut findings);
+            // A member's client is its merged route.
+            if !self.routes.is_member(route) {
+                check_arrivals(route, &reports, &mut findings);
+            }
         }
 
         let unrouted = self.unrouted();

@@ -2,7 +2,7 @@
 
 use super::Backends;
 use super::choice::OpeningGuard;
-use super::opening::{InitializeRequest, OpenResponse};
+use super::opening::{InitializeRequest, OpenResponse, SessionCleanup};
 use super::results::{read_error, read_result};
 use super::upstream_session::{UpstreamSession, response_cookies};
 use crate::failures::{Failure, FailureReason, gist, list_check};
@@ -33,7 +33,7 @@ pub(crate) struct CheckSession {
     route: Arc<Route>,
     replica: Arc<Replica>,
     headers: Headers,
-    _cleanup: super::opening::SessionCleanup,
+    _cleanup: SessionCleanup,
 }
 
 impl CheckSession {
@@ -46,10 +46,14 @@ impl CheckSession {
         let mut headers = Headers::from_iter([(CONTENT_TYPE, JSON), (ACCEPT, JSON_OR_EVENTS)]);
         let params = json!({ "protocolVersion": mcp::accepted_revision(b""), "capabilities": {}, "clientInfo": mcp::own_info() });
         let body = Message::request(1, Method::Initialize, params).into_bytes();
-        let request = InitializeRequest::new(route, &route.path, headers.clone(), body, Principal::ANYONE);
-        let opening =
-            backends.clone().open_with_timeout(Arc::new(request), OpeningGuard::new(replica.clone()));
-        let OpenResponse { response, cleanup, .. } = opening.await?;
+        let request =
+            Arc::new(InitializeRequest::new(route, &route.path, headers.clone(), body, Principal::ANYONE));
+        let guard = OpeningGuard::new(replica.clone());
+        let OpenResponse { response, cleanup, .. } = if replica.upstream.is_local() {
+            backends.clone().open_at(request, guard).await? // a process has its own timeout
+        } else {
+            backends.clone().open_with_timeout(request, guard).await?
+        };
 
         if let Some(id) = response.headers().get(SESSION_ID) {
             let cookies = response_cookies(replica, response.headers());

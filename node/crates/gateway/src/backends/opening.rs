@@ -294,7 +294,7 @@ impl Backends {
     }
 
     /// Opens a session at one replica: the server's own, or else a translated one.
-    async fn open_at(
+    pub(super) async fn open_at(
         self: Arc<Self>,
         handshake: Arc<InitializeRequest>,
         opening: OpeningGuard,

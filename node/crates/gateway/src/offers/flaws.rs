@@ -32,10 +32,8 @@ impl Offers {
         if offer.at.elapsed() < FAILURE_WINDOW {
             flaws.extend(offer.find_lack(route));
         }
-        let is_member =
-            routes.iter().flat_map(|merged| &merged.members).any(|member| member.route == route.path);
         let count = offer.names_for_everyone(route).count();
-        if count > TOOLS_MAX && !is_member {
+        if count > TOOLS_MAX && !routes.is_member(route) {
             flaws.push(OfferFlaw::TooMany(count));
         }
         flaws
