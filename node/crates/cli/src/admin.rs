@@ -200,11 +200,17 @@ async fn find_generated_token(admin: &Uri) -> Option<HeaderValue> {
     if !is_local || admin.scheme_str() != Some("http") {
         return None;
     }
+    let file = ask_for_token_file(&format!("http://{host}:{port}")).await?;
+    let token = generated_token::read(file.as_ref(), port).ok()?;
+    HeaderValue::try_from(format!("Bearer {token}")).ok()
+}
+
+/// Returns the file that the node at `origin` names as that of its [`generated_token`].
+pub(super) async fn ask_for_token_file(origin: &str) -> Option<String> {
     // A node checks the token before it looks for the resource.
-    let request = Request::get(format!("http://{host}:{port}/v1")).body(full("")).ok()?;
+    let request = Request::get(format!("{origin}/v1")).body(full("")).ok()?;
     let response =
         client::send(request, None).await.ok().filter(|it| it.status() == StatusCode::UNAUTHORIZED)?;
     let refusal: Value = serde_json::from_slice(&response.collect().await.ok()?.to_bytes()).ok()?;
-    let token = generated_token::read(refusal["token_file"].as_str()?.as_ref(), port).ok()?;
-    HeaderValue::try_from(format!("Bearer {token}")).ok()
+    refusal["token_file"].as_str().map(str::to_owned)
 }

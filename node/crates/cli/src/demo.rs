@@ -38,7 +38,7 @@ pub(super) fn run(mut args: DemoArgs) -> Result<(), CliError> {
         let mut demo = Demo { cluster: LocalCluster::new(&setup, Logs::Warnings)?, servers: Vec::new() };
         let running = async {
             demo.start(&args).await?;
-            guide::print(&demo.cluster, &setup.config.routes, &args.server);
+            guide::print(&demo.cluster, &setup.config.routes, &args.server).await;
             demo.keep_running().await
         };
         let result = tokio::select! {

@@ -1,12 +1,13 @@
 //! The text that the demo prints once its cluster has formed.
 
+use crate::admin::ask_for_token_file;
 use crate::client_settings::{self, KEY_VARIABLE, shell_quote};
 use crate::local::{LocalCluster, ServerArgs};
 use ringway_config::{Auth, Edition, Route};
 use ringway_text::join_list;
 use std::sync::Arc;
 
-pub(super) fn print(cluster: &LocalCluster, routes: &[Arc<Route>], server: &ServerArgs) {
+pub(super) async fn print(cluster: &LocalCluster, routes: &[Arc<Route>], server: &ServerArgs) {
     // The examples use a merged route if there is one.
     let route = routes.iter().min_by_key(|route| (!route.speaks_mcp(), !route.is_merged()));
     let path = route.map_or("/mcp", |route| &route.path);
@@ -16,6 +17,8 @@ pub(super) fn print(cluster: &LocalCluster, routes: &[Arc<Route>], server: &Serv
     else {
         return;
     };
+
+    let token_file = ask_for_token_file(&first.admin_url()).await;
 
     let servers = server
         .config
@@ -30,6 +33,12 @@ pub(super) fn print(cluster: &LocalCluster, routes: &[Arc<Route>], server: &Serv
         println!("  node {name}   MCP {}{path}   admin {}   pid {pid}", node.origin(), node.admin_url());
     }
     println!("\nOpen the dashboard in a browser, at any admin address: {}", first.admin_url());
+    if let Some(file) = token_file {
+        println!(
+            "The dashboard asks for an admin token. Each node has its own; this prints that of node {first_name}:\n\n  cat {}",
+            shell_quote(&file)
+        );
+    }
     if server.config.is_some() {
         println!(
             "\nRoutes: {}. Their saved state is deleted when the demo ends.",
