@@ -12,7 +12,7 @@ use super::prepare::{HttpSetup, counting_cluster};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-async fn start_demo(flags: &[&str], server: &[String]) -> Process {
+pub(crate) async fn start_demo(flags: &[&str], server: &[String]) -> Process {
     let mut command = Command::new(binaries::ringway().await.unwrap());
     command.args(["demo", "--any-ports"]).args(flags).arg("--").args(server);
     let dir = places::scratch("demo").unwrap();

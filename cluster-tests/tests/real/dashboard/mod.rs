@@ -1,6 +1,7 @@
 //! Tests in a real browser that the dashboard matches the admin API while nodes die and restart.
 
 mod figures;
+mod headline;
 mod pictures;
 mod service;
 mod status;
@@ -9,10 +10,11 @@ use std::time::Duration;
 
 use cluster_tests::real::browser::{Browser, Viewport};
 use cluster_tests::real::{
-    Cluster, Cost, Node, Plan, Route, Session, Stream, Upstream, http, places, wait_for,
+    Cluster, Cost, Node, Plan, Route, Session, Stream, Upstream, http, places, upstream, wait_for,
 };
 use serde_json::Value;
 
+use super::first_minute::start_demo;
 use super::prepare::{HttpSetup, counting_cluster};
 
 /// The page polls every 2 to 10 s, and a request may take 8 s. The rest is margin for a busy
@@ -67,6 +69,17 @@ async fn wait_for_text(browser: &mut Browser, selector: &str, words: &str) -> St
         Ok(text)
     })
     .await
+}
+
+/// Waits until the tab's title begins with `lead`.
+async fn wait_for_title(browser: &mut Browser, lead: &str) {
+    wait_for(&format!("the title says {lead:?}"), PAGE_TIMEOUT, async || {
+        let title = browser.evaluate("document.title").await?;
+        let found = title.as_str().and_then(|title| title.split_once(" · Ringway"));
+        anyhow::ensure!(found.is_some_and(|(found, _)| found == lead), "it says {title}");
+        Ok(())
+    })
+    .await;
 }
 
 /// Asserts that the page had no errors, cross-origin requests or CSP violations.
@@ -308,12 +321,14 @@ async fn reports_unreachable_node_and_recovers() {
     let warning = wait_for_text(&mut browser, "#silence", "This node has not answered since ").await;
     assert!(warning.contains("; trying again"), "{warning}");
     wait_for_text(&mut browser, "#banner[data-health=unknown]", "The status is unknown").await;
+    wait_for_title(&mut browser, "The status is unknown").await;
     wait_for_text(&mut browser, "#backup", "Unknown").await;
     cluster.add("a", &["--admin", &admin]).await.unwrap();
     cluster.settled().await.unwrap();
     wait_until_current(&mut browser, &cluster, "a").await;
     assert_eq!(browser.text("#silence").await.unwrap(), None, "the warning disappears");
     wait_for_text(&mut browser, "#banner[data-health=ok]", "No problems").await;
+    wait_for_title(&mut browser, "No problems").await;
     browser.click(CLUSTER_LINK).await.unwrap();
     wait_for("the events go on", PAGE_TIMEOUT, async || {
         let text = browser.text("#events-state").await?;
@@ -343,8 +358,12 @@ async fn prompts_for_admin_token_once_per_tab() {
     let token = "a-token-of-twenty-four-c";
     let (_cluster, node) = start_with_token(token).await;
     assert_eq!(http::get(&node.admin_url("/v1/members")).await.unwrap().status, 401);
-    browser.open(&node.admin_url("/"), Viewport::DESKTOP).await.unwrap();
+    browser.open(&node.admin_url("/#cluster"), Viewport::DESKTOP).await.unwrap();
     wait_for_text(&mut browser, "#token-form", "asks for its admin token").await;
+    wait_for_title(&mut browser, "Admin token needed").await;
+    wait_for_text(&mut browser, "#token-configured", "admin_token_file").await;
+    assert_eq!(browser.text("#token-generated").await.unwrap(), None);
+    assert_eq!(browser.evaluate("document.getElementById('token-file').textContent").await.unwrap(), "");
     assert_eq!(browser.text("#members").await.unwrap(), None, "nothing is shown without it");
     // Delay the rejection of the wrong token's event stream until the right token has been entered.
     let delay_rejection = "{
@@ -385,6 +404,31 @@ async fn prompts_for_admin_token_once_per_tab() {
 
 #[tokio::test]
 #[ignore = "needs Chromium"]
+async fn demo_and_prompt_name_the_generated_token() {
+    let _cpu = Cost::Core.reserve().await;
+    let mut browser = Browser::start().await.unwrap();
+    let route = Route::command(&upstream::fixture_stdio().await.unwrap());
+    let config = format!("edition = '2027.3'\nauth = {{ header = 'x-user' }}\n{route}");
+    let config = places::scratch_file("ringway.toml", config).unwrap();
+    let mut demo = start_demo(&["--nodes", "1", "--config", config.to_str().unwrap()], &[]).await;
+    let stdout = demo.stdout();
+    let printed = |start: &str| {
+        let line = stdout.iter().find(|line| line.starts_with(start));
+        line.and_then(|line| line.rsplit(' ').next()).unwrap_or_else(|| panic!("no {start:?} in {stdout:#?}"))
+    };
+    let file = printed("  cat ");
+
+    browser.open(printed("Open the dashboard"), Viewport::PHONE).await.unwrap();
+    wait_for_text(&mut browser, "#token-generated", file).await;
+    assert_eq!(browser.text("#token-configured").await.unwrap(), None);
+    browser.fill("#token", std::fs::read_to_string(file).unwrap().trim()).await.unwrap();
+    browser.press("Enter").await.unwrap();
+    wait_for_text(&mut browser, "#activity", "/mcp").await;
+    assert!(demo.terminate(PAGE_TIMEOUT).await.unwrap().success());
+}
+
+#[tokio::test]
+#[ignore = "needs Chromium"]
 async fn is_responsive_and_accessible_in_both_themes() {
     let _cpu = Cost::Core.reserve().await;
     let mut browser = Browser::start().await.unwrap();
@@ -393,7 +437,7 @@ async fn is_responsive_and_accessible_in_both_themes() {
     cluster.kill("c").await.unwrap();
     let phone_dark = Viewport { dark: true, ..Viewport::PHONE };
     for viewport in [Viewport::DESKTOP, Viewport::DESKTOP_DARK, Viewport::PHONE, phone_dark] {
-        browser.open(&cluster.node("a").admin_url("/"), viewport).await.unwrap();
+        browser.open(&cluster.node("a").admin_url("/#cluster"), viewport).await.unwrap();
         wait_for_text(&mut browser, "#problems", "node_dead at c").await;
         browser.fill("#look", &sessions[0].id).await.unwrap();
         browser.press("Enter").await.unwrap();

@@ -1,12 +1,12 @@
 //! Tests the service view, and the warning about nodes that differ.
 
 use cluster_tests::real::browser::{Browser, Viewport};
-use cluster_tests::real::{Cost, places};
+use cluster_tests::real::{Cost, places, wait_for};
 use serde_json::{Value, json};
 
 use super::{
-    CLUSTER_LINK, SERVICE_LINK, assert_fits_and_is_accessible, assert_no_page_errors, figures,
-    unfold_details, wait_for_text,
+    CLUSTER_LINK, PAGE_TIMEOUT, SERVICE_LINK, assert_fits_and_is_accessible, assert_no_page_errors, figures,
+    number, unfold_details, wait_for_page, wait_for_text,
 };
 use crate::service::{BOB, Team};
 
@@ -24,7 +24,7 @@ async fn shows_service_view_and_config_drift() {
         [("light", Viewport::DESKTOP), ("phone", Viewport { dark: true, ..Viewport::PHONE })]
     {
         let viewport = Viewport { height: 1_600, scale: 1, ..viewport };
-        browser.open(&team.cluster.node("c").admin_url("/"), viewport).await.unwrap();
+        browser.open(&team.cluster.node("c").admin_url("/#cluster"), viewport).await.unwrap();
         wait_for_text(&mut browser, "#banner[data-health=warning]", "keys differ").await;
         wait_for_text(&mut browser, "#problems", "[a, b] and [c]").await;
         assert_eq!(browser.text("#routes-title").await.unwrap(), None);
@@ -36,6 +36,9 @@ async fn shows_service_view_and_config_drift() {
 
         browser.click(CLUSTER_LINK).await.unwrap();
         wait_for_text(&mut browser, "[data-node=c]", "keys differ").await;
+        wait_for_text(&mut browser, ".overview", "further sessions at the route's members").await;
+        let sessions = |page: &Value| number(&page["totals"]["sessions"]) + number(&page["totals"]["idle"]);
+        wait_for_page(&mut browser, "two sessions and their four members", |page| sessions(page) == 6).await;
         assert_no_page_errors(&mut browser).await;
     }
 }
@@ -74,12 +77,29 @@ async fn texts(browser: &mut Browser, selector: &str) -> Value {
     browser.evaluate(&script).await.unwrap()
 }
 
+/// A call enters a route's history only with its node's next sample.
+async fn wait_for_sampled_calls(team: &Team) {
+    wait_for("the history has all calls", PAGE_TIMEOUT, async || {
+        let answer = team.cluster.admin_json("c", "/v1/routes?history=1").await?;
+        for route in answer["routes"].as_array().unwrap() {
+            for key in ["calls", "errors", "refused"] {
+                let minutes = route["history"].as_array().unwrap();
+                let sampled: u64 = minutes.iter().filter_map(|minute| minute[key].as_u64()).sum();
+                anyhow::ensure!(route["last_minute"][key] == sampled, "{key} of {}", route["path"]);
+            }
+        }
+        Ok(())
+    })
+    .await;
+}
+
 #[tokio::test]
 #[ignore = "needs Chromium"]
 async fn charts_show_each_routes_calls_errors_and_latency() {
     let _cpu = Cost::Core.reserve().await;
     let mut browser = Browser::start().await.unwrap();
     let team = Team::start().await;
+    wait_for_sampled_calls(&team).await;
     browser.open(&team.cluster.node("c").admin_url("/#service"), Viewport::DESKTOP).await.unwrap();
     wait_for_text(&mut browser, "#activity", "/web").await;
     // The calls may span two minutes, so this adds the bars up. A full bar is five calls.

@@ -11,7 +11,8 @@ use super::{PAGE_TIMEOUT, assert_fits_and_is_accessible, assert_no_page_errors, 
 
 const VISIBLE_BANNER: &str = "[
     document.getElementById('banner').dataset.health,
-    document.getElementById('health').textContent,
+    Array.from(document.querySelectorAll('#banner:not([data-health=critical]) #headline, #health'), (it) => it.textContent)
+        .join('. '),
     Array.from(document.querySelectorAll('#problems li:not([hidden])'), (item) =>
         Array.from(item.querySelectorAll('.severity, .kind, .subject, .cause, .remedy'), (it) => it.textContent)),
 ]";
@@ -19,8 +20,9 @@ const VISIBLE_BANNER: &str = "[
 /// Waits until node a reports `health`, and the banner equals that report.
 async fn wait_for_banner(browser: &mut Browser, cluster: &Cluster, health: &str) {
     let words = |problem: &Value| {
-        ["severity", "kind", "subject", "cause", "remedy"]
-            .map(|key| problem[key].as_str().unwrap_or_default().replace('`', ""))
+        let [severity, kind, subject, cause, remedy] = ["severity", "kind", "subject", "cause", "remedy"]
+            .map(|key| problem[key].as_str().unwrap_or_default().to_owned());
+        [severity, kind, subject, cause, remedy.replace('`', "")]
     };
     wait_for("the banner equals the status", PAGE_TIMEOUT, async || {
         let status = cluster.admin_json("a", "/v1/status").await?;
@@ -41,7 +43,7 @@ async fn banner_equals_the_status_and_clears() {
     let _cpu = Cost::Core.reserve().await;
     let mut browser = Browser::start().await.unwrap();
     let HttpSetup { mut cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
-    browser.open(&cluster.node("a").admin_url("/"), Viewport::DESKTOP).await.unwrap();
+    browser.open(&cluster.node("a").admin_url("/#cluster"), Viewport::DESKTOP).await.unwrap();
     wait_for_banner(&mut browser, &cluster, "ok").await;
     cluster.kill("c").await.unwrap();
     wait_for_banner(&mut browser, &cluster, "warning").await;

@@ -37,6 +37,7 @@ const FILES: &[(&str, &str, &str)] = &[
     file!(JAVASCRIPT, "filter.js"),
     file!(JAVASCRIPT, "fit.js"),
     file!(JAVASCRIPT, "forwards.js"),
+    file!(JAVASCRIPT, "headline.js"),
     file!(JAVASCRIPT, "lookup.js"),
     file!(JAVASCRIPT, "main.js"),
     file!(JAVASCRIPT, "members.js"),

@@ -49,9 +49,11 @@ const staleSince = {};
 const COSTLY_PAUSE_MS = 10_000;
 // For the service view, the node asks the other nodes up to four times, and each time waits for a silent one.
 const SERVICE_TIMEOUT_MS = 15_000;
+// A hidden tab still shows its title. It may stay open for days, and each status makes every node run its checks.
+const TITLE_PAUSE_MS = 15_000;
 
 const sources = {
-  status: new Source({ path: () => '/v1/status', show: showAll('status'), told: toldOfStatus }),
+  status: new Source({ path: () => '/v1/status', show: showAll('status'), told: toldOfStatus, hiddenPauseMs: TITLE_PAUSE_MS }),
   members: new Source({ path: () => '/v1/members', show: showAll('members'), told: toldOfNode }),
   // The ring only changes with the view.
   ring: new Source({
@@ -94,7 +96,8 @@ function showAll(name) {
     if (['status', 'routes', 'failures', 'user'].includes(name)) showActivity(parts('activity'), last);
     switch (name) {
       case 'status':
-        showStatus({ banner: at('banner'), summary: at('health'), problems: at('problems'), more: at('problems-more') }, json);
+        showStatus(statusParts(), json);
+        showTitle();
         showBackup(parts('backup'), json);
         break;
       case 'failures':
@@ -112,7 +115,7 @@ function showAll(name) {
         say(at('seen-by'), json.members.find((member) => member.self)?.name ?? 'this node');
         say(at('view'), json.view);
         say(at('wire'), String(json.wire));
-        document.title = `Ringway: ${at('seen-by').textContent}`;
+        showTitle();
         if (json.view !== last.ring?.view) sources.ring.now();
         at('main').classList.toggle('large', isLarge(json.members));
         at('cluster-view').classList.toggle('stacked', needsFullWidth(json.members));
@@ -164,6 +167,10 @@ function parts(name) {
   return { title: at(`${name}-title`), head: at(`${name}-head`), body: at(name), note: at(`${name}-note`), more: at(`${name}-more`) };
 }
 
+function statusParts() {
+  return { banner: at('banner'), headline: at('headline'), summary: at('health'), problems: at('problems'), more: at('problems-more') };
+}
+
 function stderrParts() {
   return { card: at('stderr-card'), routes: at('stderr-routes'), lines: at('stderr'), none: at('stderr-none') };
 }
@@ -173,6 +180,12 @@ function sessionsParts() {
     head: at('sessions-head'), body: at('sessions'), none: at('sessions-none'), page: at('sessions-page'),
     first: at('sessions-first'), back: at('sessions-back'), forward: at('sessions-next'),
   };
+}
+
+/** The headline comes first, since a tab has room for only a few words. */
+function showTitle() {
+  const lead = at('token-form').hidden ? at('headline').textContent : 'Admin token needed';
+  document.title = `${lead} · Ringway${last.members ? `: ${at('seen-by').textContent}` : ''}`;
 }
 
 /** Looks up the session that was clicked in the table. */
@@ -227,8 +240,12 @@ function toldOf(name) {
 /** An earlier status says nothing about the present, so a failed request clears it. */
 function toldOfStatus(outcome) {
   if (outcome === 'token') return askForToken();
-  if (outcome !== 'answered') showAll('status')(null);
+  if (outcome !== 'answered') forgetStatus();
   return undefined;
+}
+
+function forgetStatus() {
+  showAll('status')(null);
 }
 
 /** A refusal is an ordinary answer: the name is unknown or ambiguous. */
@@ -287,11 +304,14 @@ function askForToken() {
   Object.values(sources).forEach((source) => source.stop());
   const form = at('token-form');
   say(at('token-file'), tokenFile() ?? '');
-  at('token-source').hidden = !tokenFile();
+  at('token-generated').hidden = !tokenFile();
+  at('token-configured').hidden = Boolean(tokenFile());
   if (!form.hidden) return;
   say(form.querySelector('label'), hasToken() ? 'That is not this node\'s admin token' : 'This node asks for its admin token');
   form.hidden = false;
   at('main').hidden = true;
+  if (last.status) forgetStatus();
+  showTitle();
   say(at('pulse-text'), 'waiting for the token');
   at('token').focus();
 }
@@ -299,6 +319,7 @@ function askForToken() {
 function begin() {
   at('token-form').hidden = true;
   at('main').hidden = false;
+  showTitle();
   sources.members.now();
   everythingNow();
   events.start();
@@ -327,6 +348,8 @@ document.addEventListener('visibilitychange', () => {
   sources.members.now();
   everythingNow();
 });
+// A browser may suspend a hidden tab, whose title then can't follow the status.
+document.addEventListener('freeze', forgetStatus);
 keepTablesFitted(at('main'));
 applyFilter();
 begin();

@@ -17,10 +17,11 @@ export class Source {
 
   /**
    * `path()` gives the path, or null while there is nothing to request; `show(json)` draws the answer;
-   * `told(outcome, error)` is called after each attempt with 'answered', 'silent', 'refused' or 'token'.
+   * `told(outcome, error)` is called after each attempt with 'answered', 'silent', 'refused' or 'token'. Only a
+   * source with `hiddenPauseMs` keeps polling while the page is hidden.
    */
-  constructor({ path, show, told, pauseMs = PAUSE_MS, timeoutMs }) {
-    Object.assign(this, { path, show, told, pauseMs, timeoutMs });
+  constructor({ path, show, told, pauseMs = PAUSE_MS, hiddenPauseMs, timeoutMs }) {
+    Object.assign(this, { path, show, told, pauseMs, hiddenPauseMs, timeoutMs });
   }
 
   /** Polls now, or again right after the request in progress. */
@@ -34,7 +35,7 @@ export class Source {
 
   /** The same, but one request for a burst of calls. A resource with a longer pause is costly, and keeps its pace. */
   soon() {
-    if (this.pauseMs > PAUSE_MS) return;
+    if (this.#pauseMs() > PAUSE_MS) return;
     if (this.#asking) {
       this.#again = true;
     } else {
@@ -47,6 +48,10 @@ export class Source {
     this.#again = false;
   }
 
+  #pauseMs() {
+    return document.hidden ? this.hiddenPauseMs ?? this.pauseMs : this.pauseMs;
+  }
+
   #wait(ms) {
     clearTimeout(this.#timer);
     this.#timer = setTimeout(() => this.#ask(), ms);
@@ -54,7 +59,7 @@ export class Source {
 
   async #ask() {
     const path = this.path();
-    if (path === null || document.hidden) return;
+    if (path === null || (document.hidden && !this.hiddenPauseMs)) return;
     this.#asking = true;
     this.#again = false;
     const [outcome, error] = await this.#attempt(path);
@@ -70,7 +75,8 @@ export class Source {
     if (this.#again && outcome === 'answered') {
       this.#wait(BURST_MS);
     } else {
-      this.#wait(Math.min(this.pauseMs * 2 ** Math.max(0, this.#failures - 1), Math.max(this.pauseMs, PAUSE_MS_MAX)));
+      const pauseMs = this.#pauseMs();
+      this.#wait(Math.min(pauseMs * 2 ** Math.max(0, this.#failures - 1), Math.max(pauseMs, PAUSE_MS_MAX)));
     }
   }
 

@@ -2,6 +2,7 @@
 
 import { keyed, make, say } from './build.js';
 import { callerLink } from './filter.js';
+import { headline } from './headline.js';
 import { shorten } from './shorten.js';
 import { list } from './words.js';
 
@@ -11,7 +12,10 @@ const CALLERS_SHOWN = 4;
 /** `status` is null if the node has not answered. */
 export function showStatus(into, status) {
   into.banner.dataset.health = status?.health ?? 'unknown';
-  say(into.summary, status?.summary ?? 'The status is unknown, because this node does not report it. Trying again.');
+  const lead = headline(status);
+  say(into.headline, lead);
+  // Without an outage, the summary's first sentence would repeat the headline.
+  say(into.summary, status?.summary.replace(`${lead}. `, '') ?? 'This node does not report its status. Trying again.');
   const key = ({ kind, subject, failures }) => JSON.stringify([kind, subject, failures?.reason]);
   keyed(into.problems, status?.problems ?? [], key, entry, fill);
   shorten(into.problems, into.more, PROBLEMS_SHOWN, 'problems');
@@ -28,9 +32,10 @@ function entry() {
 function fill(item, problem) {
   const part = (name) => item.querySelector(`.${name}`);
   item.dataset.health = problem.severity;
-  for (const name of ['severity', 'kind', 'subject']) say(part(name), problem[name] ?? '');
+  // A cause may quote a user or a server, whose words must not look like a command to run.
+  for (const name of ['severity', 'kind', 'subject', 'cause']) say(part(name), problem[name] ?? '');
   say(part('nodes'), problem.nodes.length > 0 ? `at ${list(problem.nodes)}` : '');
-  for (const name of ['cause', 'remedy']) sayWithCommands(part(name), problem[name]);
+  sayWithCommands(part('remedy'), problem.remedy);
   const callers = problem.failures?.callers ?? [];
   keyed(part('callers'), callers.length > CALLERS_SHOWN ? [] : callers, String, (name) => callerLink({ caller_name: name }), () => {});
 }

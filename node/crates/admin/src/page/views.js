@@ -1,6 +1,7 @@
-// Switches between the cluster view and the service view. The URL's fragment names the view, so links and Back work.
+// Switches between the service view and the cluster view. The URL's fragment names the view, so links and Back work.
 
-const VIEWS = ['cluster', 'service'];
+/** The page opens on the first view. */
+const VIEWS = ['service', 'cluster'];
 
 let current = VIEWS[0];
 let parameters = new URLSearchParams();
