@@ -33,10 +33,10 @@ pub(crate) const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const FLUSH_SCAN_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a node checks that its earlier uploads have not vanished with their bucket.
 pub(crate) const IDENTITY_INTERVAL: Duration = Duration::from_secs(60);
-/// Backoff after a failure of the whole store, and of one state's upload.
+/// Backoff after a failure of the whole store, and of one state's upload. A repair must show within a minute.
 pub(crate) const UPLOAD_RETRY_MIN: Duration = Duration::from_millis(500);
 pub(crate) const STORE_RETRY_MAX: Duration = Duration::from_secs(4);
-pub(crate) const STATE_RETRY_MAX: Duration = Duration::from_secs(60);
+pub(crate) const STATE_RETRY_MAX: Duration = Duration::from_secs(45);
 /// How often a state is checked while an alert is due for it, since an operator may remove the cause elsewhere.
 pub(crate) const ALERT_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// How often a state's snapshots are checked for lost objects.

@@ -72,13 +72,18 @@ impl AdminClient {
 
     /// Returns `None` from a node before 0.7.0.
     pub(super) async fn survival(&self) -> anyhow::Result<Option<Survival>> {
+        Ok(self.status().await?.and_then(|status| status.survival))
+    }
+
+    /// Returns `None` from a node without a list of problems.
+    pub(super) async fn status(&self) -> anyhow::Result<Option<Status>> {
         let (status, body) = self.request(Method::GET, "/v1/status", String::new()).await?;
         if status == StatusCode::NOT_FOUND {
             return Ok(None);
         }
         let value = serde_json::from_slice(&body)?;
         self.check_status(status, &value)?;
-        Ok(api::decode::<Status>(value)?.survival)
+        api::decode(value).map(Some)
     }
 
     /// Like [`Self::fetch`], for a request that the node answers only when its work is done.

@@ -13,6 +13,7 @@ use anyhow::Context;
 use clap::Args;
 use futures_util::{StreamExt, stream};
 use hyper::Method;
+use ringway_admin_api::ProblemKind;
 use ringway_backup::{BackupError, ListedGeneration, ListedSnapshot, Listing, Repository, Role, Verified};
 use ringway_config::{Flags, Variables};
 use serde_json::json;
@@ -60,6 +61,18 @@ impl Access {
         }
     }
 
+    /// Returns why the cluster's changes don't reach the backup. A store may be readable and still refuse one node's uploads.
+    async fn upload_failures(&self) -> anyhow::Result<Vec<String>> {
+        let Self::Node(admin) = self else { return Ok(Vec::new()) };
+        let mut failures = Vec::new();
+        for problem in admin.status().await?.into_iter().flat_map(|status| status.problems) {
+            if ProblemKind::BackupFailing.is(&problem) || ProblemKind::BackupUnreadable.is(&problem) {
+                failures.push(format!("at {}, {}", problem.nodes.join(", "), problem.cause));
+            }
+        }
+        Ok(failures)
+    }
+
     /// Like [`Self::list`], but a node also reports the cluster's states that the backup lacks.
     async fn list_with_gaps(&self, state: Option<&str>) -> anyhow::Result<Listing> {
         let (Self::Node(admin), None) = (self, state) else { return self.list(state).await };
@@ -81,7 +94,12 @@ impl Access {
 }
 
 pub(super) async fn list(args: &InspectArgs) -> Result<(), CliError> {
-    let listing = Access::new(args)?.list(args.state.as_deref()).await?;
+    let access = Access::new(args)?;
+    let mut listing = access.list(args.state.as_deref()).await?;
+    // A cluster that is locked out gets the warning about its role instead.
+    if listing.role != Some(Role::LockedOut) {
+        listing.problems.extend(access.upload_failures().await?);
+    }
     if args.admin.json {
         print_json(&json!(listing))?;
         return report_problems(&listing.problems);
