@@ -104,7 +104,8 @@ impl Node {
         cluster.announce(&ClientAddresses(sockets.client_addresses.iter().map(SocketAddr::ip).collect()));
         let peers = PeerService::start(&config, &me, &components, &mut tasks).await?;
         tasks.spawn(broadcast_events(telemetry.outgoing_events, cluster.clone(), components.peers.clone()));
-        components.start_maintenance(&mut tasks);
+        let config_file = source.file.as_ref().and_then(|file| file.paths().next());
+        components.start_maintenance(config_file.map(Into::into), &mut tasks);
         let host = components.host.clone();
         tasks.spawn_essential(
             "the record of callers' memory stopped",

@@ -10,6 +10,8 @@ use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use ringway_metrics::{Metrics, MetricsFormat, PhaseLabels, StateLabels};
 use ringway_state::restoration::{self, Restoration};
+use ringway_text::join_list;
+use std::fmt::Display;
 
 pub(super) fn readiness_response(admin: &Admin) -> Response {
     match explain_unready(admin) {
@@ -37,23 +39,29 @@ pub(super) fn explain_unready(admin: &Admin) -> Option<String> {
                 None => return None,
             }
         }
-        Phase::Active => explain_parked(admin),
+        Phase::Active => explain_parked(admin, |missing| format!(" ({})", advise_forgetting(missing))),
         Phase::Joining => admin.cluster.join_status().borrow().explain(),
         Phase::Draining | Phase::Dead => "draining\n".to_owned(),
     })
 }
 
-/// Says which nodes a parked node waits for, and what it still serves.
-pub(super) fn explain_parked(admin: &Admin) -> String {
+/// Says which nodes a parked node waits for, and what it still serves. The `advice` follows the nodes' names.
+pub(super) fn explain_parked(admin: &Admin, advice: impl FnOnce(&[String]) -> String) -> String {
     let mut message = "parked: this node has no lease, because too few other nodes answer it".to_owned();
     let missed = admin.cluster.missing_nodes();
     if !missed.is_empty() {
-        message += &format!("; waiting for {} (gone for good? ringway forget NAME)", missed.join(", "));
+        message += &format!("; waiting for {}{}", missed.join(", "), advice(&missed));
     }
     if admin.backends.shared_routes() != SharedRoutes::None {
         message += "; it serves only Streamable HTTP sessions at servers that all nodes reach, and can't reinitialize them";
     }
     message + "\n"
+}
+
+/// Returns the remedy for absent nodes that will not return.
+pub(super) fn advise_forgetting(names: &[impl Display]) -> String {
+    let commands = join_list(names.iter().map(|name| format!("`ringway forget {name}`")));
+    format!("for a node that is gone for good, run {commands}")
 }
 
 /// Explains why a node that has just started is not ready yet. `None` if the node is ready.

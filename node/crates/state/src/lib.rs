@@ -12,6 +12,7 @@
 //! | [`replication`], [`volume`] | save versions as the owner |
 //! | [`states`], [`names`], [`operations`], [`offsite`], [`recovery`] | make this node the owner; name a state's caller; operators' commands; read and restore versions for the backup; ask it for what the cluster lacks |
 //! | [`checkout`], [`accounts`] | lend a state to one server; keep a user's account in a state |
+//! | [`projects`] | tell which configuration file a state belongs to |
 //! | [`listing`], [`versions`], [`orphans`], [`moving`] | list states; read earlier versions; give a state another route or caller |
 //! | [`relocation`], [`repair`], [`roster`], [`scrub`], [`disk_watch`], [`handover`], [`restoration`], [`maintenance`] | keep the copies in the background, through a drain, and after a return with an empty disk |
 //! | [`timers`] | the durations, with their reasons |
@@ -57,6 +58,7 @@ mod network;
 pub mod offsite;
 pub mod operations;
 pub mod orphans;
+pub mod projects;
 pub mod recovery;
 mod relocation;
 mod repair;

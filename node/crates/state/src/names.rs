@@ -63,7 +63,18 @@ pub async fn find_label(states: &States, id: StateId) -> Result<StateLabel> {
 
 /// Returns the labels of the states that this node knows.
 pub fn known_labels(states: &States) -> Vec<StateLabel> {
-    known_heads(states).filter_map(|head| live_label(&head).cloned()).collect()
+    known_states(states).into_iter().map(|(_, label)| label).collect()
+}
+
+/// Like [`known_labels`], with each state's id.
+pub fn known_states(states: &States) -> Vec<(StateId, StateLabel)> {
+    let mut known = Vec::new();
+    states.holder().visit_statuses(|id, status| {
+        if let Some(label) = status.known_head().and_then(live_label) {
+            known.push((id, label.clone()));
+        }
+    });
+    known
 }
 
 pub(crate) fn known_heads(states: &States) -> impl Iterator<Item = StateHead> {

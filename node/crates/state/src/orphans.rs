@@ -29,24 +29,31 @@ pub enum OrphanCause {
 impl OrphanCause {
     /// Returns the cause with its remedy.
     pub fn explain(self, route: &str) -> String {
+        format!("{}; {}", self.describe(route), self.remedy(route))
+    }
+
+    pub fn describe(self, route: &str) -> String {
+        let change = match self {
+            Self::RouteGone | Self::SessionRouteGone => "is gone or has no command",
+            Self::NameChanged => "has another `state_name` now",
+            Self::ScopeChanged => "has another `state` setting now",
+            Self::AuthChanged => "has another issuer or auth method now",
+        };
+        format!("the route {route} {change}")
+    }
+
+    /// Says how callers get their states back. No remedy deletes data, which may be another [project's](crate::projects).
+    pub fn remedy(self, route: &str) -> String {
         match self {
             Self::RouteGone => format!(
-                "the route {route} is gone or has no command; if it was renamed, set `state_name = {route:?}` on the new route, or run `ringway state move {route} NEW_PATH`"
+                "if it was renamed, set `state_name = {route:?}` on the new route, or move the states there with `ringway state move`"
             ),
-            Self::SessionRouteGone => {
-                format!(
-                    "the route {route} is gone or has no command; its sessions' states stay until `ringway state delete`"
-                )
+            Self::SessionRouteGone => "its sessions continue only if the route returns".to_owned(),
+            Self::NameChanged => format!("remove that setting, or run `ringway state move {route} {route}`"),
+            Self::ScopeChanged => "undo that change, or see `ringway state move`".to_owned(),
+            Self::AuthChanged => {
+                format!("if callers keep their names, run `ringway state move {route} {route} --by-name`")
             }
-            Self::NameChanged => format!(
-                "the route {route} has another `state_name` now; remove that setting, or run `ringway state move {route} {route}`"
-            ),
-            Self::ScopeChanged => {
-                format!("the route {route} has another `state` setting now; see `ringway state move`")
-            }
-            Self::AuthChanged => format!(
-                "the route {route} has another issuer or auth method now; if callers keep their names, run `ringway state move {route} {route} --by-name`"
-            ),
         }
     }
 }

@@ -2,14 +2,17 @@
 
 use super::problem::{Kind, Problems};
 use crate::Admin;
-use crate::orphans::orphan_check;
+use crate::health::advise_forgetting;
+use crate::orphans::{orphan_check, states_of_project};
 use crate::timers::SAVE_OVERDUE;
 use ringway_admin_api::BackupStatus;
 use ringway_backup::{BackupError, Role};
 use ringway_gateway::timers::FAILURE_WINDOW;
 use ringway_metrics::Metrics;
 use ringway_offsite::Offsite;
-use ringway_state::names::known_labels;
+use ringway_state::projects::{self, Project};
+use ringway_text::join_list;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 pub(super) fn check_states(admin: &Admin, problems: &mut Problems) {
@@ -33,10 +36,15 @@ pub(super) fn check_states(admin: &Admin, problems: &mut Problems) {
     ringway_state::maintenance::update_gauges(states);
     let lag_max = routes.iter().filter_map(|route| Some(route.command()?.state.lag)).max();
     if is_overdue(admin.metrics.state_unsaved.get(), lag_max.unwrap_or_default()) {
-        let remedy = if states.network().others().is_empty() && !states.missed_nodes().is_empty() {
-            "a save needs a second node: bring one back, or run `ringway forget NAME`"
+        let dead = states.missed_nodes();
+        let remedy = if states.network().others().is_empty() && !dead.is_empty() {
+            format!(
+                "a save needs a second node: start one of {}; {}",
+                join_list(&dead),
+                advise_forgetting(&dead)
+            )
         } else {
-            "find the state in `ringway state`; check max_state_bytes, and the space in state_dir at all nodes"
+            "find the state in `ringway state`; check max_state_bytes, and the space in state_dir at all nodes".to_owned()
         };
         problems.add(Kind::StateUnsaved, "the changes of a state can't be saved", remedy);
     }
@@ -48,8 +56,10 @@ pub(super) fn check_states(admin: &Admin, problems: &mut Problems) {
         }
     }
     for (route, cause) in admin.accounts.failing_revocations() {
-        let remedy =
-            "`ringway accounts` names the users; if the vendor keeps refusing, revoke their grants there";
+        let remedy = format!(
+            "wait until the vendor works, since the cluster keeps asking for three days; \
+             `ringway accounts --route {route}` names the users, whose grants you can also revoke at the vendor"
+        );
         problems.add(Kind::RevocationPending, cause, remedy).subject = Some(route);
     }
     if admin.accounts.count_unsettled() > 0 {
@@ -61,18 +71,40 @@ pub(super) fn check_states(admin: &Admin, problems: &mut Problems) {
         );
     }
 
+    check_orphans(admin, problems);
+}
+
+/// Adds one problem for each route. Nodes know different states, so the cause does not count them.
+fn check_orphans(admin: &Admin, problems: &mut Problems) {
+    let (states, routes) = (&admin.states, admin.backends.served_routes());
     // Another node may have the route.
     let topology = admin.cluster.topology();
     let peers = topology.view.active().map(|info| &info.name).filter(|name| *name != admin.cluster.name());
     if !admin.comparison.borrow().is_same_at(peers) || !states.missed_nodes().is_empty() {
         return;
     }
-    for warning in orphan_check(&routes).warnings(&known_labels(states)) {
-        problems.add(
-            Kind::StateOrphaned,
-            warning,
-            "move these states, or remove them with `ringway state delete`",
-        );
+
+    let mut examples = BTreeMap::new();
+    for (id, label) in states_of_project(states) {
+        if let Some(cause) = orphan_check(&routes).cause(&label) {
+            let example = examples.entry(label.route).or_insert((cause, id));
+            *example = (cause, id).min(*example);
+        }
+    }
+    for (route, (cause, id)) in examples {
+        let otherwise = match projects::of_route(states, &route) {
+            Project::Own => format!(
+                "if nobody needs them, delete each one that `ringway state` shows as orphaned, beginning with \
+                 `ringway state delete {id}`"
+            ),
+            Project::Other | Project::Unknown => format!(
+                "if they belong to another project that uses {}, start that project once",
+                states.store().root().display()
+            ),
+        };
+        let remedy = format!("{}; {otherwise}", cause.remedy(&route));
+        let cause = format!("no caller can reach some saved states, because {}", cause.describe(&route));
+        problems.add(Kind::StateOrphaned, cause, remedy).subject = Some(route);
     }
 }
 
@@ -110,7 +142,8 @@ pub(super) fn check_backup(offsite: &Offsite, metrics: &Metrics, problems: &mut 
     let failing = problems.0.len() > found_before;
 
     if metrics.backup_unrestored.get() > 0 {
-        let remedy = "compare the generations in `ringway backup`, and restore or delete the other data";
+        let remedy = "`ringway backup verify` names the states; keep the backup's data with `ringway backup restore --all`, \
+            or keep a state's present data by restoring the generation that `ringway backup` marks as aside";
         problems.add(Kind::BackupDiffers, "some states don't continue the data in the backup", remedy);
     }
     if metrics.backup_unerased.get() > 0 {
@@ -132,6 +165,6 @@ fn remedy(error: &BackupError) -> &'static str {
     if matches!(error, BackupError::WrongKey) {
         "restart the nodes with the key that made the backup, or with another url for a new backup"
     } else {
-        "repair the store, or correct [backup] and restart the nodes; `ringway backup` tests the access"
+        "repair the store, which the nodes keep trying, or correct [backup] and restart the nodes"
     }
 }

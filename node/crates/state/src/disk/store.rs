@@ -9,6 +9,7 @@ use super::reclaim::Reclaiming;
 use crate::clock::{Clock, SystemClock};
 use crate::decide::standing::Roster;
 use crate::error::Result;
+use crate::projects::{Project, ProjectRecord};
 use crate::timers::{LOCK_POLL, LOCK_TIMEOUT};
 use nix::fcntl::{Flock, FlockArg};
 use proto::id::{ClusterSecret, NodeName, Tag};
@@ -16,6 +17,7 @@ use proto::wire::{ClusterIdentity, StateId};
 use ringway_os::random;
 use ringway_runtime::MutexExt;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -45,6 +47,8 @@ struct StoreIdentity {
     /// The cluster's name in the backup, and a Unix time at which the cluster ran but could not reach the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cut_off: Option<(ClusterIdentity, u64)>,
+    #[serde(default, skip_serializing_if = "ProjectRecord::is_empty")]
+    projects: ProjectRecord,
 }
 
 impl StoreIdentity {
@@ -73,6 +77,8 @@ pub struct Store {
     identity: Mutex<StoreIdentity>,
     /// The drained nodes in the saved roster. A separate copy, because `identity` stays locked during disk writes.
     saved_drained: Mutex<Vec<NodeName>>,
+    /// Each recorded route's project. Separate from `identity` for the same reason.
+    pub(crate) projects: Mutex<BTreeMap<String, Project>>,
     /// Created when the first state is saved.
     dir: OnceLock<StoreDir>,
 }
@@ -148,6 +154,7 @@ impl Store {
             roster: Roster::default(),
             is_restoring: false,
             cut_off: None,
+            projects: ProjectRecord::default(),
         };
         Self {
             id: identity.id,
@@ -162,6 +169,7 @@ impl Store {
             former_roster: Roster::default(),
             identity: Mutex::new(identity),
             saved_drained: Mutex::default(),
+            projects: Mutex::default(),
             dir: OnceLock::new(),
         }
     }
@@ -250,6 +258,14 @@ impl Store {
 
     pub(crate) fn save_cut_off(&self, cut_off: Option<(ClusterIdentity, u64)>) -> io::Result<()> {
         self.update(|identity| identity.cut_off = cut_off)
+    }
+
+    pub(crate) fn project_record(&self) -> ProjectRecord {
+        self.identity.locked().projects.clone()
+    }
+
+    pub(crate) fn save_project_record(&self, record: ProjectRecord) -> io::Result<()> {
+        self.update(|identity| identity.projects = record)
     }
 
     fn update(&self, change: impl FnOnce(&mut StoreIdentity)) -> io::Result<()> {
