@@ -57,7 +57,9 @@ pub(super) fn print_nodes(args: &AdminArgs) -> Result<(), CliError> {
     if !waits_for.is_empty() {
         let names = waits_for.join(", ");
         table::print_line(&format!("this node has no lease until enough of these answer: {names}"));
-        table::print_line("if one of them is gone for good, run: ringway forget NAME");
+        for name in &waits_for {
+            table::print_line(&format!("if {name} is gone for good, run: ringway forget {name}"));
+        }
     }
     Ok(())
 }

@@ -2,11 +2,12 @@
 
 use super::problem::{Kind, Problems};
 use super::survival::relayed_peers;
+use crate::Admin;
+use crate::health::{self, advise_forgetting};
 use crate::node_queries::GetStatus;
-use crate::{Admin, health};
 use proto::id::NodeName;
-use proto::wire::Phase;
-use ringway_admin_api::NodeList;
+use proto::wire::{NodeInfo, Phase};
+use ringway_admin_api::{NodeList, Problem};
 use ringway_cluster::queries::Query;
 use ringway_config::{closed_seed_remedy, on_all_interfaces};
 use ringway_decisions::seeds::SeedProbe;
@@ -14,6 +15,25 @@ use ringway_text::join_list;
 use std::collections::BTreeSet;
 
 const ONE_AT_A_TIME: &str = "restart no other node meanwhile";
+
+/// A node's problems, each with the other problems that it causes at that node.
+const EFFECTS: [(Kind, &[Kind]); 6] = [
+    (Kind::NodeParked, &[Kind::PortUnreachable]),
+    (Kind::NodeSilent, &[Kind::PortUnreachable]),
+    (Kind::NodeOverloaded, &[Kind::PortUnreachable]),
+    (Kind::NodeDraining, &[Kind::PortUnreachable]),
+    // Peers give a node up at different times.
+    (Kind::NodeDead, &[Kind::PortUnreachable, Kind::NodeSilent]),
+    // A node that runs again, but can't join.
+    (Kind::NodeUnready, &[Kind::NodeDead]),
+];
+
+/// Returns whether `effect` is only how peers see the problem `cause`.
+pub(super) fn explains(cause: &Problem, effect: &Problem) -> bool {
+    let is_effect =
+        EFFECTS.iter().any(|(kind, effects)| kind.is(cause) && effects.iter().any(|it| it.is(effect)));
+    is_effect && effect.nodes.iter().all(|node| cause.nodes.contains(node))
+}
 
 /// For a node that has served no request yet.
 pub(super) fn check_unused_client_port(admin: &Admin, problems: &mut Problems) {
@@ -27,7 +47,7 @@ pub(super) fn check_unused_client_port(admin: &Admin, problems: &mut Problems) {
                 me.listen
             ),
             format!(
-                "set listen = \"{}\" and restart, or send a request through the local proxy",
+                "set `listen = \"{}\"` and restart, or send a request through the local proxy",
                 on_all_interfaces(me.listen)
             ),
         );
@@ -35,17 +55,32 @@ pub(super) fn check_unused_client_port(admin: &Admin, problems: &mut Problems) {
 }
 
 pub(super) fn check(admin: &Admin, list: &NodeList, problems: &mut Problems) {
-    let cluster = &admin.cluster;
-    match (health::explain_unready(admin), cluster.phase()) {
+    check_own_node(admin, problems);
+    check_links(admin, problems);
+
+    let mut dead = admin.states.missed_nodes();
+    dead.retain(|name| !admin.cluster.join_status().borrow().is_running(name));
+    check_absent_nodes(admin, list, &dead, problems);
+    if admin.cluster.phase() == Phase::Active {
+        check_seeds(list, dead.is_empty() && has_missing_seeds(admin), problems);
+    }
+    check_drained_seeds(admin, list, problems);
+    check_differences(list, problems);
+}
+
+fn check_own_node(admin: &Admin, problems: &mut Problems) {
+    match (health::explain_unready(admin), admin.cluster.phase()) {
         (Some(_), Phase::Draining | Phase::Dead) => {
-            problems.add(Kind::NodeDraining, "the node is handing over its sessions", ONE_AT_A_TIME);
+            let remedy = format!("wait until the node has exited; {ONE_AT_A_TIME}");
+            problems.add(Kind::NodeDraining, "the node is handing over its sessions", remedy);
         }
-        (_, Phase::Active) if !cluster.is_leased() => {
-            problems.add(
-                Kind::NodeParked,
-                health::explain_parked(admin),
-                "bring back the other nodes, or repair the network between them",
-            );
+        (_, Phase::Active) if !admin.cluster.is_leased() => {
+            let mut remedy = "bring back the other nodes, or repair the network between them".to_owned();
+            let awaited = awaited_nodes(admin);
+            if !awaited.is_empty() {
+                remedy = format!("{remedy}; {}", advise_forgetting(&awaited));
+            }
+            problems.add(Kind::NodeParked, health::explain_parked(admin, |_| String::new()), remedy);
         }
         (None, _) => {}
         (Some(why), Phase::Active | Phase::Joining) => {
@@ -59,9 +94,16 @@ pub(super) fn check(admin: &Admin, list: &NodeList, problems: &mut Problems) {
             "add nodes or cores",
         );
     }
+}
 
+/// Returns the nodes for which this node is parked. That problem names them, so they get none of their own.
+fn awaited_nodes(admin: &Admin) -> Vec<String> {
+    if admin.cluster.phase() == Phase::Active { admin.cluster.missing_nodes() } else { Vec::new() }
+}
+
+fn check_links(admin: &Admin, problems: &mut Problems) {
     for peer in relayed_peers(admin) {
-        let mut pair = [cluster.name().as_str(), peer.name.as_str()];
+        let mut pair = [admin.cluster.name().as_str(), peer.name.as_str()];
         pair.sort_unstable();
         let cause = format!("{} reach each other only through another node", pair.join(" and "));
         problems.add(
@@ -70,65 +112,65 @@ pub(super) fn check(admin: &Admin, list: &NodeList, problems: &mut Problems) {
             "let UDP and TCP pass between their peer ports, in both directions",
         );
     }
+}
 
-    let mut dead = admin.states.missed_nodes();
-    dead.retain(|name| !cluster.join_status().borrow().is_running(name));
-    for name in &dead {
-        let remedy = format!(
-            "start or replace the node, or run `ringway forget NAME` if it is gone for good; {ONE_AT_A_TIME}"
-        );
-        let topology = cluster.topology();
-        let silent =
-            topology.view.nodes().iter().find(|info| info.name == *name && !cluster.is_gone(info.node));
-        let remedy = match silent {
-            Some(info) => format!(
-                "if the node runs, let UDP and TCP pass to its peer port {}; or else {remedy}",
-                info.peer
-            ),
-            None => remedy,
-        };
-        problems
-            .add(Kind::NodeDead, "the node has stopped or is cut off, and no drain of it is known", remedy)
-            .nodes = vec![name.to_string()];
+fn check_absent_nodes(admin: &Admin, list: &NodeList, dead: &[NodeName], problems: &mut Problems) {
+    let awaited = awaited_nodes(admin);
+    let mut names = Vec::from_iter(dead.iter().map(NodeName::to_string));
+    names.retain(|name| !awaited.contains(name));
+    if !names.is_empty() {
+        let cause = "the node has stopped or is cut off, and no drain of it is known";
+        let remedy = remedy_for_dead(admin, &names);
+        problems.add(Kind::NodeDead, cause, remedy).nodes = names;
     }
-    for node in
-        list.nodes.iter().filter(|node| node.silent && !dead.iter().any(|name| name.as_str() == node.name))
-    {
-        add_silent(&node.name, problems);
-    }
-    if cluster.phase() == Phase::Active {
-        // The seed of a known node fails for that node's own reason.
-        let is_known =
-            |address: &Option<String>| list.nodes.iter().any(|node| Some(&node.peer) == address.as_ref());
-        let awaited = list.seeds.iter().filter(|seed| seed.problem.is_none() && !is_known(&seed.address));
-        for seed in awaited.filter(|seed| {
-            seed.found != SeedProbe::Joined.as_str() && dead.is_empty() && has_missing_seeds(admin)
-        }) {
-            let remedy = match seed.address.as_ref().and_then(|address| address.parse().ok()) {
-                Some(address) if seed.found == SeedProbe::Refused.as_str() => closed_seed_remedy(address),
-                _ => "wait until that node has joined".to_owned(),
-            };
-            let remedy =
-                format!("{remedy}; if it is gone for good, remove the seed, or run `ringway forget NAME`");
-            problems.add(
-                Kind::SeedUnusable,
-                format!("no node of this cluster answers at the seed {}", seed.seed),
-                remedy,
-            );
+
+    for node in list.nodes.iter().filter(|node| node.silent && !awaited.contains(&node.name)) {
+        if !dead.iter().any(|name| name.as_str() == node.name) {
+            add_silent(&node.name, problems);
         }
-        for problem in
-            list.seeds.iter().filter(|seed| !is_known(&seed.address)).filter_map(|seed| seed.problem.as_ref())
-        {
+    }
+}
+
+fn remedy_for_dead(admin: &Admin, names: &[String]) -> String {
+    let remedy = format!("start or replace the node; {}; {ONE_AT_A_TIME}", advise_forgetting(names));
+    let may_run =
+        |info: &&NodeInfo| names.contains(&info.name.to_string()) && !admin.cluster.is_gone(info.node);
+    let ports = join_list(admin.cluster.topology().view.nodes().iter().filter(may_run).map(|info| info.peer));
+    if ports.is_empty() {
+        return remedy;
+    }
+    format!("if the node runs, let UDP and TCP pass to its peer port {ports}; or else {remedy}")
+}
+
+/// `awaits_seeds` is whether states wait for the seeds at which no node has answered.
+fn check_seeds(list: &NodeList, awaits_seeds: bool, problems: &mut Problems) {
+    for seed in &list.seeds {
+        // The seed of a known node fails for that node's own reason.
+        if list.nodes.iter().any(|node| Some(&node.peer) == seed.address.as_ref()) {
+            continue;
+        }
+
+        if let Some(problem) = &seed.problem {
             problems.add(
                 Kind::SeedUnusable,
                 problem,
                 "correct this, or the nodes may form separate clusters",
             );
+        } else if awaits_seeds && seed.found != SeedProbe::Joined.as_str() {
+            let remedy = match seed.address.as_ref().and_then(|address| address.parse().ok()) {
+                Some(address) if seed.found == SeedProbe::Refused.as_str() => closed_seed_remedy(address),
+                _ => "wait until that node has joined".to_owned(),
+            };
+            problems.add(
+                Kind::SeedUnusable,
+                format!("no node of this cluster answers at the seed {}", seed.seed),
+                format!("{remedy}; if it is gone for good, remove the seed and restart, or give its name to `ringway forget`"),
+            );
         }
     }
+}
 
-    check_drained_seeds(admin, list, problems);
-
+fn check_differences(list: &NodeList, problems: &mut Problems) {
     for difference in list.differences.iter().flatten() {
         problems.add(Kind::NodesDiffer, &difference.why, &difference.remedy).subject =
             Some(difference.part.clone());
@@ -144,17 +186,19 @@ pub(super) fn check(admin: &Admin, list: &NodeList, problems: &mut Problems) {
 
 /// A drained node that the seeds still name was meant to return. Its clients fail, and no other node sees them.
 fn check_drained_seeds(admin: &Admin, list: &NodeList, problems: &mut Problems) {
+    let mut names = Vec::new();
     for node in list.nodes.iter().filter(|node| node.left) {
         let is_seed = list.seeds.iter().any(|seed| seed.address.as_ref() == Some(&node.peer));
         let is_replaced = list.nodes.iter().any(|other| other.peer == node.peer && !other.left);
         let is_forgotten = node.name.parse().is_ok_and(|name| admin.states.network().is_forgotten(&name));
         if is_seed && !is_replaced && !is_forgotten {
-            problems.add(
-                Kind::SeedUnusable,
-                "this seed has stopped after a drain and has not returned, so clients that use only this node fail",
-                "start the node, whose log says why if it can't; run `ringway forget NAME` if it is gone for good",
-            ).nodes = vec![node.name.clone()];
+            names.push(node.name.clone());
         }
+    }
+    if !names.is_empty() {
+        let cause = "this seed has stopped after a drain and has not returned, so clients that use only this node fail";
+        let remedy = format!("start the node, whose log says why if it can't; {}", advise_forgetting(&names));
+        problems.add(Kind::SeedUnusable, cause, remedy).nodes = names;
     }
 }
 
@@ -166,8 +210,10 @@ pub(crate) fn has_missing_seeds(admin: &Admin) -> bool {
 /// Reports the nodes whose lists are unknown, since they may have any problem.
 pub(super) fn of_unreachable(admin: &Admin, unreachable: &BTreeSet<NodeName>) -> Problems {
     let (mut problems, dead) = (Problems::default(), admin.states.missed_nodes());
+    let awaited = awaited_nodes(admin);
     for info in admin.cluster.topology().view.nodes() {
-        if unreachable.contains(&info.name) && !dead.contains(&info.name) && GetStatus::SINCE.is_on(info) {
+        let is_reported = dead.contains(&info.name) || awaited.contains(&info.name.to_string());
+        if unreachable.contains(&info.name) && !is_reported && GetStatus::SINCE.is_on(info) {
             add_silent(info.name.as_str(), &mut problems);
         }
     }

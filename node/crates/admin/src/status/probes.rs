@@ -40,7 +40,10 @@ impl StatusProbes {
         peers.rotate_left(own_index);
         let is_probed = |info: &&NodeInfo| {
             let has_link = !admin.cluster.is_silent(info.node) && !admin.links.is_relayed(info);
-            has_link && info.node != admin.cluster.me() && !info.listen.ip().is_loopback()
+            // A parked node closes its port itself.
+            let is_serving =
+                info.node != admin.cluster.me() && !admin.cluster.has_announced_parking(info.node);
+            has_link && is_serving && !info.listen.ip().is_loopback()
         };
         let peers = Vec::from_iter(peers.into_iter().filter(is_probed).take(PROBED_PEERS));
 
