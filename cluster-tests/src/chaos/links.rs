@@ -126,11 +126,11 @@ impl Links {
     }
 
     /// Drops all packets on these links.
-    pub(super) async fn take_down(&self, links: &BTreeSet<Link>) -> anyhow::Result<()> {
+    pub async fn take_down(&self, links: &BTreeSet<Link>) -> anyhow::Result<()> {
         self.set_neighbors(links, |_| mac(u8::MAX)).await
     }
 
-    pub(super) async fn bring_up(&self, links: &BTreeSet<Link>) -> anyhow::Result<()> {
+    pub async fn bring_up(&self, links: &BTreeSet<Link>) -> anyhow::Result<()> {
         self.set_neighbors(links, mac).await
     }
 

@@ -3,11 +3,11 @@
 mod browser;
 mod conformance;
 mod habits;
-mod oauth;
+pub(crate) mod oauth;
 mod refreshes;
 mod revocations;
 mod tokens;
-mod vendor;
+pub(crate) mod vendor;
 pub(crate) mod versions;
 mod withdrawals;
 
@@ -23,8 +23,8 @@ use vendor::Vendor;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-struct Team {
-    cluster: Cluster,
+pub(crate) struct Team {
+    pub(crate) cluster: Cluster,
     config: String,
     key_file: PathBuf,
     audit: PathBuf,
@@ -32,7 +32,7 @@ struct Team {
 
 /// A user with an API key and a browser.
 #[derive(Clone)]
-struct User {
+pub(crate) struct User {
     name: String,
     key: String,
     cookies: BTreeMap<String, String>,
@@ -40,7 +40,11 @@ struct User {
 
 impl Team {
     /// The users are `user0`, `user1` and so on, signed in at the page of `/mcp`.
-    async fn start<const N: usize>(nodes: usize, settings: &str, routes: &[Route]) -> (Self, [User; N]) {
+    pub(crate) async fn start<const N: usize>(
+        nodes: usize,
+        settings: &str,
+        routes: &[Route],
+    ) -> (Self, [User; N]) {
         Self::start_with(Plan::nodes(nodes), settings, routes).await
     }
 
@@ -130,14 +134,14 @@ impl User {
         Ok(response.header("location").with_context(|| response.text())?.to_owned())
     }
 
-    async fn log_in(&mut self, url: &str, server: &str, vendor: &Vendor) -> anyhow::Result<()> {
+    pub(crate) async fn log_in(&mut self, url: &str, server: &str, vendor: &Vendor) -> anyhow::Result<()> {
         let callback = vendor.approve(&self.begin_login(url, server).await?, &self.name);
         let response = self.browse("GET", &callback, String::new()).await?;
         ensure!(response.status == 303, "{}", response.text());
         Ok(())
     }
 
-    async fn open(&self, url: &str) -> Session {
+    pub(crate) async fn open(&self, url: &str) -> Session {
         Session::open_as(Client::with_token(&self.key), url).await.unwrap()
     }
 }

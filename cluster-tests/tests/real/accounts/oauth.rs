@@ -6,9 +6,9 @@ use cluster_tests::real::{Route, wait_until};
 
 use super::{TIMEOUT, Team, Vendor, assert_has, await_tools, call, tools};
 
-pub(super) const HOUR: Duration = Duration::from_secs(3_600);
+pub(crate) const HOUR: Duration = Duration::from_secs(3_600);
 
-pub(super) fn route(vendor: &Vendor, path: &str) -> Route {
+pub(crate) fn route(vendor: &Vendor, path: &str) -> Route {
     Route::upstream(&format!("{}{path}", vendor.url)).text("account", "oauth")
 }
 

@@ -11,26 +11,28 @@ use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
 use hyper::{Request, Response, body::Incoming};
 use serde_json::{Value, json};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, RwLock};
 
 /// Begins every token.
 pub(super) const MARK: &str = "vendorsecret";
 
 #[derive(Clone)]
-pub(super) struct Vendor {
+pub(crate) struct Vendor {
     pub(super) url: String,
     pub(super) refreshing: Arc<Notify>,
+    /// Responses wait while a test holds this lock for writing.
+    pub(crate) pause: Arc<RwLock<()>>,
     books: Arc<Mutex<Books>>,
 }
 
 #[derive(Default)]
-pub(super) struct Books {
+pub(crate) struct Books {
     pub(super) lifetime: Duration,
-    pub(super) grants: Vec<Grant>,
+    pub(crate) grants: Vec<Grant>,
     pub(super) refreshes: usize,
     pub(super) reuses: usize,
     /// The status with which the token and revocation endpoints fail.
-    pub(super) outage: Option<u16>,
+    pub(crate) outage: Option<u16>,
     pub(super) needed_scope: &'static str,
     /// Whether the issuer is a tenant with moved metadata, offers `offline_access`, and lets client secrets expire.
     pub(super) has_habits: bool,
@@ -38,9 +40,9 @@ pub(super) struct Books {
     pub(super) last_request: (HashMap<String, String>, Option<HeaderValue>),
 }
 
-pub(super) struct Grant {
+pub(crate) struct Grant {
     pub(super) user: String,
-    pub(super) is_revoked: bool,
+    pub(crate) is_revoked: bool,
     /// When each access token was issued.
     pub(super) issued: Vec<Instant>,
     /// The number of the newest access token that has reached the server.
@@ -50,12 +52,13 @@ pub(super) struct Grant {
 
 impl Vendor {
     /// `/mcp` has sessions, `/stateless` has none.
-    pub(super) async fn start(lifetime: Duration) -> Self {
+    pub(crate) async fn start(lifetime: Duration) -> Self {
         let (books, refreshing) =
             (Arc::new(Mutex::new(Books { lifetime, ..Books::default() })), Arc::new(Notify::new()));
-        let shared = (books.clone(), refreshing.clone());
+        let pause = Arc::new(RwLock::new(()));
+        let shared = (books.clone(), refreshing.clone(), pause.clone());
         let handler = move |request: Request<Incoming>| {
-            let (books, refreshing) = shared.clone();
+            let (books, refreshing, pause) = shared.clone();
             async move {
                 let (head, body) = request.into_parts();
                 let body = body.collect().await.map(|it| it.to_bytes()).unwrap_or_default();
@@ -64,13 +67,14 @@ impl Vendor {
                     refreshing.notify_waiters();
                     tokio::time::sleep(Duration::from_millis(100)).await; // the old token is spent, and the new one on its way
                 }
+                drop(pause.read().await);
                 response
             }
         };
-        Self { url: format!("http://{}", server::start(handler).await), refreshing, books }
+        Self { url: format!("http://{}", server::start(handler).await), refreshing, pause, books }
     }
 
-    pub(super) fn books(&self) -> MutexGuard<'_, Books> {
+    pub(crate) fn books(&self) -> MutexGuard<'_, Books> {
         self.books.lock().unwrap()
     }
 

@@ -1,7 +1,7 @@
 //! Tests `[backup]` and `ringway backup` with a folder. The backup crate's simulator covers races.
 
 mod destruction;
-mod recovery;
+pub(crate) mod recovery;
 mod store;
 mod versions;
 
@@ -37,7 +37,7 @@ pub(crate) fn backup_table(url: &str, key: u8) -> String {
 }
 
 /// Starts a cluster with a new secret and empty disks.
-async fn start_named(config: &str, names: &[&str]) -> Cluster {
+pub(crate) async fn start_named(config: &str, names: &[&str]) -> Cluster {
     let mut cluster = Plan::nodes(0).config(config).start().await.unwrap();
     for name in names {
         cluster.add(name, &[]).await.unwrap();
@@ -57,7 +57,7 @@ async fn verify_without_node(config: &str) -> CommandOutput {
 }
 
 /// Waits until the backup lists exactly these callers and generations.
-async fn wait_for_listing(cluster: &Cluster, expected: &[&str]) {
+pub(crate) async fn wait_for_listing(cluster: &Cluster, expected: &[&str]) {
     wait_for("the backup's list", TIMEOUT, async || {
         let listing = cluster.admin_json(&cluster.names()[0], "/v1/backup").await?;
         let rows = listing["states"].as_array().unwrap().iter();
@@ -71,7 +71,7 @@ async fn wait_for_listing(cluster: &Cluster, expected: &[&str]) {
 }
 
 /// Waits until the cluster is complete, and then makes the backup's folder unavailable. Returns its other name.
-async fn unmount(cluster: &Cluster, folder: &Path) -> PathBuf {
+pub(crate) async fn unmount(cluster: &Cluster, folder: &Path) -> PathBuf {
     let nodes = cluster.names().len() as f64;
     cluster.wait_for_total("ringway_backup_compared", &[], |count| count == nodes).await;
     let away = places::scratch("unmounted").unwrap().join("backup");
@@ -80,7 +80,7 @@ async fn unmount(cluster: &Cluster, folder: &Path) -> PathBuf {
 }
 
 /// Reads a restored state, after the one notice that its model gets.
-async fn read_restored(client: &Client, node: SocketAddr) -> Vec<u64> {
+pub(crate) async fn read_restored(client: &Client, node: SocketAddr) -> Vec<u64> {
     let notice = client.read(node).await.unwrap_err().to_string();
     assert!(notice.contains("operator"), "{notice}");
     client.read(node).await.unwrap()

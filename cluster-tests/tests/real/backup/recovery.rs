@@ -12,19 +12,19 @@ use super::{
 };
 
 /// Returns a configuration with a backup in `folder`, and the clients of ann and bob.
-async fn configure(folder: &std::path::Path) -> (String, [Client; 2]) {
+pub(crate) async fn configure(folder: &std::path::Path) -> (String, [Client; 2]) {
     let (routes, keys) = caller_routes(&[Server::File]).await;
     let config = format!("{routes}{}interval = '100ms'", backup_table(folder.to_str().unwrap(), 1));
     (config, keys.map(|key| Client::new(Server::File, Some(&key))))
 }
 
-async fn wait_for_snapshots(cluster: &Cluster) {
+pub(crate) async fn wait_for_snapshots(cluster: &Cluster) {
     cluster.wait_for_total("ringway_backup_uploaded_bytes_total", &[], |bytes| bytes > 0.0).await;
     command(cluster, "backup verify").await.assert_code(0);
 }
 
-#[tokio::test]
-async fn node_on_an_old_disk_forks_only_without_the_store() {
+/// Returns a node whose state of ann has forked from the backup's `[1, 2]`, and the clients of ann and bob.
+pub(crate) async fn fork() -> (Cluster, [Client; 2]) {
     let folder = places::scratch("backup").unwrap();
     let (config, [ann, bob]) = configure(&folder).await;
     let mut cluster = start_named(&config, &["a"]).await;
@@ -46,6 +46,12 @@ async fn node_on_an_old_disk_forks_only_without_the_store() {
     cluster.join("a").await.unwrap();
     ann.write(cluster.listen("a"), 7).await.unwrap();
     fs::rename(away, folder).unwrap();
+    (cluster, [ann, bob])
+}
+
+#[tokio::test]
+async fn node_on_an_old_disk_forks_only_without_the_store() {
+    let (cluster, [ann, bob]) = fork().await;
     cluster.wait_for_total("ringway_backup_unrestored_states", &[], |count| count == 1.0).await;
     cluster.wait_for_total("ringway_backup_restored_states_total", &[], |count| count == 1.0).await;
     assert_eq!(bob.read(cluster.listen("a")).await.unwrap(), [1, 2]);

@@ -14,7 +14,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs `test` on a new thread with its own network namespace, where it has the address 10.0.0.3.
 #[expect(unsafe_code, reason = "unshare(2) has no safe wrapper among the enabled features of nix")]
-pub(super) fn in_own_network(test: impl AsyncFnOnce() + Send + 'static) {
+pub(crate) fn in_own_network<T: Send + 'static>(test: impl AsyncFnOnce() -> T + Send + 'static) -> T {
     let thread = std::thread::spawn(|| {
         // SAFETY: the call takes only a number, and affects only this thread.
         assert_eq!(unsafe { libc::unshare(libc::CLONE_NEWNET) }, 0, "this test needs root");
@@ -22,10 +22,10 @@ pub(super) fn in_own_network(test: impl AsyncFnOnce() + Send + 'static) {
         runtime.block_on(async {
             ip("link add lan up type bridge").await;
             ip("address add 10.0.0.3/24 dev lan").await;
-            test().await;
-        });
+            test().await
+        })
     });
-    thread.join().unwrap();
+    thread.join().unwrap()
 }
 
 /// Returns the command's stdout, or an error with all its output.

@@ -1,6 +1,6 @@
 //! Installs the Debian package on two hosts with real systemd, and uses it as the manual describes.
 
-mod host;
+pub(crate) mod host;
 
 use std::fs;
 use std::path::PathBuf;
