@@ -67,6 +67,8 @@ struct Entry {
 struct Schedule {
     entries: BTreeMap<StateId, Entry>,
     scanned_at: Instant,
+    /// When one state repeats a refused deletion, to learn for all states whether the store allows deletions again.
+    next_sweep_probe: Instant,
     /// The states to upload next, the longest waiting one last.
     queue: Vec<StateId>,
 }
@@ -171,7 +173,12 @@ impl Uploader {
     /// Checks all states, and then follows their changes. Never returns.
     async fn upload_changes(&self) {
         let started = *self.complete_until.borrow();
-        let mut schedule = Schedule { entries: BTreeMap::new(), scanned_at: started, queue: Vec::new() };
+        let mut schedule = Schedule {
+            entries: BTreeMap::new(),
+            scanned_at: started,
+            next_sweep_probe: started,
+            queue: Vec::new(),
+        };
         let mut uploads = FuturesUnordered::new();
         // While the store fails, only this probe sends requests.
         let mut probe = Box::pin(self.wait_for_store());
@@ -230,6 +237,9 @@ impl Uploader {
     /// Records an upload's outcome. Returns whether it is a failure that other states may have too.
     fn record(&self, schedule: &mut Schedule, finished: Finished) -> bool {
         let Finished { id, writer, began, result } = finished;
+        if schedule.entries[&id].is_unerased && !writer.is_unerased {
+            schedule.unerased_writers().for_each(Writer::retry_sweep);
+        }
         let entry = schedule.entries.get_mut(&id).expect("an entry stays during its upload");
         if writer.is_unrestored && !entry.is_unrestored {
             tracing::warn!(state = %id, "a restore would use other data than this state has, because both have changed; see `ringway backup`");
@@ -294,6 +304,13 @@ impl Schedule {
     fn scan(&mut self, source: &dyn Source, is_flushing: bool) {
         let now = Instant::now();
         let previous_scan = std::mem::replace(&mut self.scanned_at, now);
+        if self.next_sweep_probe <= now {
+            self.next_sweep_probe = now + STATE_RETRY_MAX;
+            if let Some(writer) = self.unerased_writers().next() {
+                writer.retry_sweep();
+            }
+        }
+
         let mut due = Vec::new();
         let suspects: BTreeSet<_> = source.take_suspects().into_iter().collect();
         source.visit(&mut |id, head| {
@@ -330,6 +347,13 @@ impl Schedule {
         // After a takeover most states only need a check, so recently changed ones go first.
         due.sort_unstable_by_key(|(since, saved_s, _)| (std::cmp::Reverse(*since), *saved_s));
         self.queue = due.into_iter().map(|(_, _, id)| id).collect();
+    }
+
+    fn unerased_writers(&mut self) -> impl Iterator<Item = &mut Writer> {
+        self.entries
+            .values_mut()
+            .filter_map(|entry| entry.writer.as_mut())
+            .filter(|writer| writer.is_unerased)
     }
 
     fn take_next(&mut self, running: usize, interval: Duration) -> Option<(StateId, Writer)> {

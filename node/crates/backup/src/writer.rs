@@ -84,6 +84,15 @@ impl Writer {
         self.sweep.is_some()
     }
 
+    /// Makes a refused deletion due at once.
+    pub(crate) fn retry_sweep(&mut self) {
+        if self.is_unerased
+            && let Some((due_at, _)) = &mut self.sweep
+        {
+            *due_at = Instant::now();
+        }
+    }
+
     /// Has the next run read all snapshots.
     pub(crate) fn request_audit(&mut self) {
         self.next_audit = Some((Instant::now(), Audit::Full));
