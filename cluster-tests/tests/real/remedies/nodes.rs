@@ -12,6 +12,7 @@ use cluster_tests::real::process::wrapped_command;
 use cluster_tests::real::{
     Cluster, Gate, Plan, Route, Session, Upstream, places, ports, preload, run_ringway, wait_for,
 };
+use serde_json::json;
 use tokio::net::TcpStream;
 
 use super::trial::{Ended, Listed, Trial, trials};
@@ -21,6 +22,7 @@ use crate::systemd::host::in_own_network;
 trials! {
     NodeParked: parked_node_gets_its_peers_back,
     NodeParked: parked_node_forgets_its_peers,
+    NodeParked: parked_node_that_refuses_calls_gets_its_peers_back,
     #[ignore = "needs root"]
     NodeParked: parked_nodes_with_closed_ports_get_their_peers_back_as_root,
     NodeSilent: silent_node_resumes,
@@ -71,6 +73,28 @@ async fn parked_node_forgets_its_peers(trial: Trial) -> Ended {
     let (cluster, problem) = park(trial).await;
     forget(&cluster, "a", &problem, "b").await;
     forget(&cluster, "a", &problem, "c").await;
+    problem.ends(&cluster, "a").await
+}
+
+async fn parked_node_that_refuses_calls_gets_its_peers_back(trial: Trial) -> Ended {
+    // The shared route keeps the client port open.
+    let server = Upstream::fixture().await.unwrap();
+    let routes = [Route::upstream(&server.url).at("/web"), crate::day_two::server("/mcp", &[])];
+    let plan = Plan::nodes(3).routes(&routes).flags(&["--edition", "2027.2"]);
+    let cluster = plan.default_takeover_after().start().await.unwrap();
+    let url = cluster.url("a");
+    let session = Session::open(&url).await.unwrap();
+    cluster.freeze("b").unwrap();
+    cluster.freeze("c").unwrap();
+    cluster.wait_for_problem("a", "node_parked", "waiting for").await;
+    session.call(&url, 2, "note", json!({})).await.unwrap_err();
+    // The failure would expire while a longer wait lasts.
+    assert!(cluster.problems("a").await.unwrap().iter().all(|problem| problem["failures"].is_null()));
+    let problem = trial.find(&cluster, "a", "waiting for").await;
+
+    problem.advises("bring back the other nodes");
+    cluster.thaw("b").unwrap();
+    cluster.thaw("c").unwrap();
     problem.ends(&cluster, "a").await
 }
 
@@ -194,8 +218,10 @@ async fn returning_node_gets_the_secret(trial: Trial) -> Ended {
     cluster.add("b", &flags).await.unwrap();
     let problem = trial.find(&cluster, "a", "has another secret").await;
 
-    problem.advises("give that node the others' cluster and secret_file");
+    problem.advises("give that node the others' cluster and secret_file, and restart it");
     fs::copy(cluster.secret_flag()[1], &secret).unwrap();
+    cluster.terminate("b", TIMEOUT).await.unwrap();
+    cluster.add("b", &flags).await.unwrap();
     problem.ends(&cluster, "a").await
 }
 

@@ -20,7 +20,10 @@ trials! {
     BackupFailing: store_accepts_uploads_again,
     BackupFailing: locked_out_cluster_takes_over,
     BackupDiffers: forked_state_is_restored,
+    #[ignore = "needs a C compiler, and waits for a minute"]
+    BackupDiffers: store_allows_deletions,
     DiskDown: detached_disk_returns,
+    DiskDown: node_with_a_detached_disk_is_drained,
     #[ignore = "needs a C compiler"]
     DiskStrained: slow_disk_is_repaired,
     #[ignore = "needs user namespaces"]
@@ -43,6 +46,21 @@ const SLOW_SYNC: &str = r#"
 
 int fsync(int file) { return access(getenv("SLOW_WHILE"), F_OK) == 0 ? usleep(600000) : 0; }
 int fdatasync(int file) { return fsync(file); }"#;
+
+/// Refuses to delete the backup's commits and bundles while the file `$KEEP_WHILE` exists.
+const REFUSED_DELETIONS: &str = r#"
+#include <errno.h>
+#include <fcntl.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+int unlink(const char *path) {
+    int is_object = strstr(path, "/states/") && !strchr(path, '#');
+    if (!is_object || access(getenv("KEEP_WHILE"), F_OK) != 0) return unlinkat(AT_FDCWD, path, 0);
+    errno = EACCES;
+    return -1;
+}"#;
 
 async fn missing_store_is_created(trial: Trial) -> Ended {
     let folder = places::scratch("backup").unwrap().join("not yet mounted");
@@ -128,6 +146,27 @@ async fn forked_state_is_restored(trial: Trial) -> Ended {
     ended
 }
 
+async fn store_allows_deletions(trial: Trial) -> Ended {
+    let (config, users) = configure(&places::scratch("backup").unwrap()).await;
+    let marker = places::scratch_file("keep", "").unwrap();
+    let library = preload::compile(REFUSED_DELETIONS).unwrap();
+    let wrapper = vec!["env".into(), library, format!("KEEP_WHILE={}", marker.display())];
+    let cluster = Plan::nodes(1).config(config).wrapper("a", wrapper).start().await.unwrap();
+    for user in &users {
+        user.write(cluster.listen("a"), 1).await.unwrap();
+    }
+    wait_for_listing(&cluster, &["ann 1", "bob 1"]).await;
+    for state in ["/file-caller:ann", "/file-caller:bob"] {
+        cluster.run_cli("a", &["state", "delete", state, "--yes"]).await.assert_code(0);
+    }
+    let problem = trial.find(&cluster, "a", "deleted data stays").await;
+    cluster.wait_for_total("ringway_backup_unerased_states", &[], |count| count == 2.0).await;
+
+    problem.advises("give the nodes the right to delete objects");
+    fs::remove_file(marker).unwrap();
+    problem.ends(&cluster, "a").await
+}
+
 async fn detached_disk_returns(trial: Trial) -> Ended {
     let (cluster, client) = start_with_state(Plan::nodes(1)).await;
     let (disk, detached) = (cluster.state_home("a"), cluster.state_home("detached"));
@@ -137,6 +176,17 @@ async fn detached_disk_returns(trial: Trial) -> Ended {
 
     problem.advises("repair the volume");
     fs::rename(detached, disk).unwrap();
+    problem.ends(&cluster, "a").await
+}
+
+async fn node_with_a_detached_disk_is_drained(trial: Trial) -> Ended {
+    let (mut cluster, client) = start_with_state(Plan::nodes(3)).await;
+    fs::rename(cluster.state_home("c"), cluster.state_home("detached")).unwrap();
+    let work = async || drop(client.write(cluster.listen("a"), 2).await);
+    let problem = trial.find_while(&cluster, "a", "hangs or fails", work).await;
+
+    problem.advises("drain the node");
+    cluster.drain("c", TIMEOUT).await.unwrap();
     problem.ends(&cluster, "a").await
 }
 

@@ -11,6 +11,7 @@ use ringway_admin_api::{NodeList, Problem};
 use ringway_cluster::queries::Query;
 use ringway_config::{closed_seed_remedy, on_all_interfaces};
 use ringway_decisions::seeds::SeedProbe;
+use ringway_gateway::failures::FailureReason;
 use ringway_text::join_list;
 use std::collections::BTreeSet;
 
@@ -28,8 +29,14 @@ const EFFECTS: [(Kind, &[Kind]); 6] = [
     (Kind::NodeUnready, &[Kind::NodeDead]),
 ];
 
-/// Returns whether `effect` is only how peers see the problem `cause`.
+/// Returns whether `effect` is only how peers or users see a node's problem, `cause`.
 pub(super) fn explains(cause: &Problem, effect: &Problem) -> bool {
+    if let Some(failures) = &effect.failures {
+        // These requests fail at whichever node they have entered.
+        let lacks_owner = failures.reason == FailureReason::OwnerUnreachable.word();
+        return lacks_owner && (Kind::NodeParked.is(cause) || Kind::NodeSilent.is(cause));
+    }
+
     let is_effect =
         EFFECTS.iter().any(|(kind, effects)| kind.is(cause) && effects.iter().any(|it| it.is(effect)));
     is_effect && effect.nodes.iter().all(|node| cause.nodes.contains(node))

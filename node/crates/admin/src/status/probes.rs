@@ -78,7 +78,7 @@ pub(super) async fn check_departed_nodes(admin: &Admin) -> Problems {
     .await;
     for (info, _) in suspects.iter().zip(results).filter(|(_, it)| *it == Ok(true)) {
         let cause = format!("a node runs at {} again, but has another secret or cluster name", info.peer);
-        let remedy = "give that node the others' cluster and secret_file; restart no other node meanwhile";
+        let remedy = "give that node the others' cluster and secret_file, and restart it; restart no other node meanwhile";
         problems.add(Kind::NodeUnready, cause, remedy).nodes = vec![info.name.to_string()];
     }
     problems
