@@ -30,6 +30,8 @@ trials! {
     DiskStrained: full_disk_gets_space,
     #[ignore = "waits for a minute"]
     StateUnsaved: limit_of_a_state_is_raised,
+    #[ignore = "waits for a minute"]
+    StateUnsaved: second_node_is_forgotten,
     StateOrphaned: renamed_route_gets_its_state_name,
     StateOrphaned: unneeded_state_is_deleted,
     StateOrphaned: other_project_starts_once,
@@ -233,6 +235,23 @@ async fn limit_of_a_state_is_raised(trial: Trial) -> Ended {
     let ended = problem.ends(&cluster, "a").await;
     open(&cluster, "/notes").await.write(cluster.listen("a"), 2).await.unwrap();
     ended
+}
+
+async fn second_node_is_forgotten(trial: Trial) -> Ended {
+    let route = shared_route().await.text("max_state_lag", "1s");
+    let mut cluster = Plan::nodes(2).routes(&[route]).start().await.unwrap();
+    let client = open(&cluster, "/notes").await;
+    client.write(cluster.listen("a"), 1).await.unwrap();
+    // Whichever node runs the server must survive.
+    let listed = cluster.admin_json("a", "/v1/state").await.unwrap();
+    let (owner, other) = if listed["states"][0]["owner"] == "a" { ("a", "b") } else { ("b", "a") };
+    cluster.kill_and_detect(other).await.unwrap();
+    // The call may succeed within the lag, or be refused after it has run.
+    drop(client.write(cluster.listen(owner), 2).await);
+    let problem = trial.find(&cluster, owner, "can't be saved").await;
+
+    cluster.run_cli(owner, &[problem.command("forget"), vec!["--yes"]].concat()).await.assert_code(0);
+    problem.ends(&cluster, owner).await
 }
 
 async fn renamed_route_gets_its_state_name(trial: Trial) -> Ended {

@@ -38,6 +38,8 @@ pub(super) fn check_states(admin: &Admin, problems: &mut Problems) {
     if is_overdue(admin.metrics.state_unsaved.get(), lag_max.unwrap_or_default()) {
         let dead = states.missed_nodes();
         let remedy = if states.network().others().is_empty() && !dead.is_empty() {
+            // The dead nodes are the cause, and this remedy names them.
+            problems.0.retain(|problem| !Kind::NodeDead.is(problem));
             format!(
                 "a save needs a second node: start one of {}; {}",
                 join_list(&dead),
