@@ -35,6 +35,7 @@ trials! {
     #[ignore = "needs root"]
     NodeDead: cut_off_node_is_reconnected_as_root,
     NodeUnready: returning_node_gets_the_secret,
+    NodeUnready: new_nodes_command_is_repaired,
     NodeDraining: draining_node_exits,
     #[ignore = "needs root"]
     LinkRelayed: relayed_link_is_repaired_as_root,
@@ -222,6 +223,20 @@ async fn returning_node_gets_the_secret(trial: Trial) -> Ended {
     fs::copy(cluster.secret_flag()[1], &secret).unwrap();
     cluster.terminate("b", TIMEOUT).await.unwrap();
     cluster.add("b", &flags).await.unwrap();
+    problem.ends(&cluster, "a").await
+}
+
+async fn new_nodes_command_is_repaired(trial: Trial) -> Ended {
+    let broken = places::scratch_file("broken", "").unwrap();
+    let script = format!(r#"[ ! -e "$BROKEN" ] || exit 3{}"#, crate::day_two::SERVER);
+    let plan = Plan::nodes(1).routes(&[Route::command(&["sh".into(), "-c".into(), script])]);
+    let mut cluster = plan.start().await.unwrap();
+    cluster.set_wrapper("b", vec!["env".into(), format!("BROKEN={}", broken.display())]);
+    cluster.add("b", &[]).await.unwrap();
+    let problem = trial.find(&cluster, "a", "does not start: it exited with status 3").await;
+
+    problem.advises("repair the command at this node");
+    fs::remove_file(broken).unwrap();
     problem.ends(&cluster, "a").await
 }
 

@@ -39,7 +39,10 @@ pub(super) fn explains(cause: &Problem, effect: &Problem) -> bool {
 
     let is_effect =
         EFFECTS.iter().any(|(kind, effects)| kind.is(cause) && effects.iter().any(|it| it.is(effect)));
-    is_effect && effect.nodes.iter().all(|node| cause.nodes.contains(node))
+    // The node leaves that route's servers to its peers, so no user fails.
+    let is_left_to_peers =
+        Kind::NodeUnready.is(cause) && Kind::RouteDown.is(effect) && cause.subject == effect.subject;
+    (is_effect || is_left_to_peers) && effect.nodes.iter().all(|node| cause.nodes.contains(node))
 }
 
 /// For a node that has served no request yet.
@@ -76,6 +79,7 @@ pub(super) fn check(admin: &Admin, list: &NodeList, problems: &mut Problems) {
 }
 
 fn check_own_node(admin: &Admin, problems: &mut Problems) {
+    let unproven = admin.commands.unproven_routes();
     match (health::explain_unready(admin), admin.cluster.phase()) {
         (Some(_), Phase::Draining | Phase::Dead) => {
             let remedy = format!("wait until the node has exited; {ONE_AT_A_TIME}");
@@ -90,6 +94,12 @@ fn check_own_node(admin: &Admin, problems: &mut Problems) {
             problems.add(Kind::NodeParked, health::explain_parked(admin, |_| String::new()), remedy);
         }
         (None, _) => {}
+        (Some(_), Phase::Active) if !unproven.is_empty() => {
+            for (route, why) in unproven {
+                let remedy = format!("if this lasts, repair the command at this node; {ONE_AT_A_TIME}");
+                problems.add(Kind::NodeUnready, why, remedy).subject = Some(route);
+            }
+        }
         (Some(why), Phase::Active | Phase::Joining) => {
             problems.add(Kind::NodeUnready, why, format!("if this lasts, remove the cause; {ONE_AT_A_TIME}"));
         }

@@ -75,10 +75,16 @@ impl CommandCheck {
 
     /// Explains why the commands keep this node unready, if they do.
     pub fn explain(&self) -> Option<String> {
+        let lines: String =
+            self.unproven_routes().into_iter().map(|(_, why)| format!("starting: {why}\n")).collect();
+        (!lines.is_empty()).then_some(lines)
+    }
+
+    /// Returns the path of each route whose command keeps this node unready, with the reason.
+    pub fn unproven_routes(&self) -> Vec<(String, String)> {
         let routes =
             self.unproven.locked().clone().into_iter().filter_map(|id| self.backends.current_route(id));
-        let lines: String = routes.map(|route| format!("starting: {}\n", self.describe(&route))).collect();
-        (!lines.is_empty()).then_some(lines)
+        routes.map(|route| (route.path.clone(), self.describe(&route))).collect()
     }
 
     fn describe(&self, route: &Route) -> String {
