@@ -26,7 +26,10 @@ impl StatusProbes {
         peers.rotate_left(own_index);
         let is_probed = |info: &&NodeInfo| {
             let has_link = !admin.cluster.is_silent(info.node) && !admin.links.is_relayed(info);
-            has_link && info.node != admin.cluster.me() && !info.listen.ip().is_loopback()
+            // A parked node closes its port itself.
+            let is_serving =
+                info.node != admin.cluster.me() && !admin.cluster.has_announced_parking(info.node);
+            has_link && is_serving && !info.listen.ip().is_loopback()
         };
         let peers = Vec::from_iter(peers.into_iter().filter(is_probed).take(PROBED_PEERS));
 
@@ -61,7 +64,7 @@ pub(super) async fn check_departed_nodes(admin: &Admin) -> Problems {
     .await;
     for (info, _) in suspects.iter().zip(results).filter(|(_, it)| *it == Ok(true)) {
         let cause = format!("a node runs at {} again, but has another secret or cluster name", info.peer);
-        let remedy = "give that node the others' cluster and secret_file; restart no other node meanwhile";
+        let remedy = "give that node the others' cluster and secret_file, and restart it; restart no other node meanwhile";
         problems.add(Kind::NodeUnready, cause, remedy).nodes = vec![info.name.to_string()];
     }
     problems
