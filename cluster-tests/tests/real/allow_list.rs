@@ -188,7 +188,7 @@ async fn server_gets_what_the_remedy_names() {
             site.remedies().await.pop().ok_or(anyhow::anyhow!("none"))
         })
         .await;
-        let line = remedy.split_once("add ").unwrap().1.split_once(" to the route").unwrap().0;
+        let line = remedy.split('`').nth(1).unwrap();
 
         site.cluster.write_config(&format!("{}{line}", site.config)).unwrap();
         wait_until("the problem has ended", TIMEOUT, async || site.remedies().await.is_empty()).await;

@@ -47,7 +47,7 @@ pub(super) fn install(config: &Config) -> Result<(), CliError> {
     result
 }
 
-/// Starts one server at a time, because no node limits their memory.
+/// Starts one route's servers at a time, because no node limits their memory.
 pub(super) fn prove(config: &Config, previous: Option<&Config>) -> Result<(), CliError> {
     prepare(config)?;
     build_runtime()?.block_on(async {
@@ -65,7 +65,15 @@ pub(super) fn prove(config: &Config, previous: Option<&Config>) -> Result<(), Cl
                 continue;
             }
             let verdict = match probes.prove(route, old.map(|old| &**old)).await {
-                Proof::Passed => "starts".to_owned(),
+                // An upgrade's check has room for only one server.
+                Proof::Passed if previous.is_some() => "starts".to_owned(),
+                Proof::Passed => match probes.find_conflict(route).await {
+                    None => "starts".to_owned(),
+                    Some(conflict) => {
+                        result = Err(CliError::Reported);
+                        conflict
+                    }
+                },
                 Proof::Inconclusive(reason) => format!("only a client can show whether it starts: {reason}"),
                 Proof::Failed(cause) => {
                     result = Err(CliError::Reported);

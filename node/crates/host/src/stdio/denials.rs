@@ -19,8 +19,10 @@ impl ExplainedDenial {
     /// Explains denials that differ only in their paths.
     pub(super) fn new(paths: &[&str], access: Access, cause: DenialCause) -> Self {
         // A user chooses a path, which must stay text in the configuration. A JSON string is valid TOML.
-        let values =
-            Vec::from_iter(paths.iter().map(|path| json!(ringway_config::as_plain_text(path)).to_string()));
+        // A backtick would seem to end the line.
+        let quote =
+            |path: &&str| json!(ringway_config::as_plain_text(path)).to_string().replace('`', "\\u0060");
+        let values = Vec::from_iter(paths.iter().map(quote));
         let (verb, key) = match access {
             Access::Read => ("read", "readable"),
             Access::Write => ("write", "writable"),
@@ -28,14 +30,14 @@ impl ExplainedDenial {
         };
         let remedy = match cause {
             DenialCause::Unlisted => format!(
-                "if all users of the route may share it, add {key} = [{}] to the route, or name a directory above it",
+                "if all users of the route may share it, add `{key} = [{}]` to the route, or name a directory above it",
                 values.join(", ")
             ),
             DenialCause::Installed => {
-                "installed packages are read-only: point the server to {state} or its home, or set install = false".to_owned()
+                "installed packages are read-only: point the server to {state} or its home, or set `install = false`".to_owned()
             }
             DenialCause::Hidden => {
-                "the path belongs to the node or to another server; only sandbox = false allows it, and exposes all users' data"
+                "the path belongs to the node or to another server; only `sandbox = false` allows it, and exposes all users' data"
                     .to_owned()
             }
             DenialCause::BesideHidden => {
@@ -101,6 +103,7 @@ mod tests {
     #[test]
     fn path_stays_text_in_the_remedy() {
         assert!(denied("/a\"]\n${env:B}${c}").remedy.contains(r#"writable = ["/a\"]\n$${env:B}${c}"]"#));
+        assert!(denied("/`a").remedy.contains(r#"`writable = ["/\u0060a"]`"#));
     }
 
     #[test]

@@ -2,11 +2,12 @@
 //!
 //! Each child has a [`ChildMonitor`], which reports to its route's [`CommandHealth`].
 
+use super::copies;
 use super::denials::{ExplainedDenial, RecentDenials};
 use super::denied_writes::DeniedWrites;
 use super::recent_stderr::RecentStderr;
 use super::secrets::Secrets;
-use super::watchdog::Registration;
+use super::watchdog::{Registration, WatchedServer};
 use crate::process::lacks_pids;
 use crate::timers::{ABANDONED_START_MIN, CAUSE_AGE_MAX, CRASH_PERIOD, EXIT_STATUS_WAIT, START_COOLDOWN};
 use crate::{LaunchSpec, Overrun, Permit};
@@ -39,6 +40,8 @@ pub struct CommandHealth(watch::Sender<Status>);
 struct Status {
     /// The last failure, until a child starts successfully. The cause is `None` for a crash after the start.
     failure: Option<(Instant, Option<StartFailure>)>,
+    /// The number of the route's other servers that worked at that failure.
+    copies: usize,
     /// The last failed start of a shared server. It explains errors, but may concern another node's child.
     shared_failure: Option<(Instant, StartFailure)>,
     /// The last failed start without a value of its caller. It explains errors, but the command may work for others.
@@ -113,6 +116,12 @@ impl CommandHealth {
         env
     }
 
+    /// Returns the number of copies that ran when the last start failed, or 0 if that start has succeeded.
+    pub(super) fn copies_at_failed_start(&self) -> usize {
+        let status = self.0.borrow();
+        status.start_failure_since(None).map_or(0, |_| status.copies)
+    }
+
     /// Describes the last start, if it has failed.
     pub(super) fn start_error(&self) -> Option<String> {
         let status = self.0.borrow();
@@ -174,9 +183,22 @@ impl CommandHealth {
     }
 
     fn record_failure(&self, cause: Option<StartFailure>, what: String) {
+        self.record_failure_beside(&[], cause, what);
+    }
+
+    /// `servers` are those of the route. They are counted under the lock, so the last of several failures sees the others.
+    fn record_failure_beside(
+        &self,
+        servers: &[Arc<WatchedServer>],
+        cause: Option<StartFailure>,
+        what: String,
+    ) {
         self.0.send_modify(|status| {
             // An older child's crash must not hide that new children can't start.
             if cause.is_some() || status.start_failure_since(None).is_none() {
+                // A copy holds its port before its first response. But a silent copy may hang like the failed one.
+                let may_work = status.has_started && !matches!(cause, Some(StartFailure::Silent { .. }));
+                status.copies = copies::count_working(servers, may_work);
                 status.failure = Some((Instant::now(), cause));
                 status.last_error = Some(LastError { at: SystemTime::now(), message: what.into() });
             }
@@ -273,6 +295,7 @@ impl ChildMonitor {
                 let got_tool_call = self.got_tool_call.load(Relaxed);
                 let own_max = if got_tool_call { self.health.0.borrow().idle_processes } else { None };
                 let own = self.watched.server.finish_start(own_max);
+                self.watched.server.has_failed.store(false, Relaxed); // a late response
                 self.health.0.send_modify(|status| {
                     if !got_tool_call && own > 0 {
                         status.idle_processes = Some(own);
@@ -389,6 +412,7 @@ impl ChildMonitor {
     }
 
     fn record_failure(&self, cause: Option<StartFailure>, what: String) {
+        self.watched.server.has_failed.store(true, Relaxed);
         let StderrTail { last_line, error_line } = &*self.stderr.locked();
         let [last_line, error_line] = [last_line, error_line].map(|line| self.secrets.mask_all(line));
         let what = self.remedy.get().map_or(what.clone(), |remedy| format!("{what} ({remedy})"));
@@ -405,7 +429,7 @@ impl ChildMonitor {
                 if cause.is_some() {
                     self.health.0.send_modify(|status| status.failed_env.clone_from(&self.caller_env));
                 }
-                self.health.record_failure(cause, what);
+                self.health.record_failure_beside(&self.watched.servers_of_route(), cause, what);
             }
         }
     }

@@ -24,6 +24,7 @@
 
 mod by_command;
 mod child;
+mod copies;
 mod cpu_share;
 mod denials;
 mod denied_writes;
@@ -31,6 +32,7 @@ mod grant;
 mod guarded;
 pub mod guardian;
 mod health;
+mod limits;
 pub mod lines;
 mod log;
 pub mod output;
@@ -47,12 +49,14 @@ mod watchdog;
 use crate::actor::{INPUT_CAPACITY, OUTPUT_CAPACITY};
 use crate::{ChildControl, Cpu, LaunchSpec, Overrun, Permit, Permits, Priority, Spawner};
 use by_command::ByCommand;
+pub use copies::RunningCopies;
 pub use denials::ExplainedDenial;
 pub use grant::{Grant, GrantedProcess, Withdrawal};
 use guarded::{GuardedChild, GuardianHandle};
 use guardian::SpawnRequest;
 use health::ChildMonitor;
 pub use health::CommandHealth;
+use limits::{Limits, RouteLimits};
 use log::ChildLabel;
 use packages::{Installation, Packages};
 use processes::ProcessTree;
@@ -163,6 +167,11 @@ impl Children {
     /// Limits the memory of this process and its children together.
     pub fn set_memory_max(&self, max: Option<u64>) {
         self.watchdog.set_memory_max(max);
+    }
+
+    /// Applies the limits on each server of a route, also to the running ones.
+    pub(crate) fn set_limits(&self, route: &str, command: &ChildCommand) {
+        self.watchdog.set_limits(route, Limits::of(command));
     }
 
     /// Has the node's memory measured now, without waiting for the result.
@@ -277,7 +286,10 @@ impl Children {
             .await
             .inspect_err(|error| health.record_spawn_error(error))?;
         request.home = command.home_plan(route, *caller, request.folder.as_deref());
-        let folders = Folders::new(command, &request).await;
+        // A session may still have the command with which it was opened.
+        let limits = self.watchdog.limits(route).unwrap_or_else(|| RouteLimits::new(Limits::of(command)));
+        request.launch.memory_max = limits.get().memory_max;
+        let folders = Folders::new(limits, &request).await;
         if let Err(overrun) = self.watchdog.admit(route, &folders) {
             return Ok(self.refuse(overrun));
         }

@@ -193,6 +193,14 @@ pub trait System: Debug + Sync {
         Vec::new()
     }
 
+    /// Returns the TCP ports on which any of these processes listens, in ascending order. Reads the table of all sockets.
+    fn listening_ports(&self, _pids: &[Pid]) -> Vec<u16> {
+        Vec::new()
+    }
+
+    /// Changes a process's soft `RLIMIT_DATA`, unless the process has chosen another one than `former`.
+    fn replace_data_limit(&self, _pid: Pid, _former: u64, _limit: u64) {}
+
     /// Returns the directory of named shared memory, and the total size of its files.
     fn named_memory(&self) -> Option<(&'static str, u64)> {
         None

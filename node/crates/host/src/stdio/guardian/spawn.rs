@@ -5,6 +5,7 @@ use super::wire::{SpawnRequest, send_denial};
 use super::{downloads, home, private_places};
 use crate::stdio::cpu_share::STEPS_AT_START;
 use crate::stdio::guarded::SESSION_ENV_VAR;
+use crate::stdio::limits::data_limit;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::SigSet;
 use nix::unistd::Pid;
@@ -16,10 +17,6 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-
-/// What `RLIMIT_DATA` allows beyond twice the route's `max_memory`. The kernel counts address space that is never
-/// touched, such as 8 MiB for the stack of each of 500 threads.
-const UNTOUCHED_DATA_MAX: u64 = 4 << 30;
 
 /// Starts the child in its own process group, with an empty signal mask and a lower priority.
 #[expect(unsafe_code, reason = "what a child does between fork and exec can't be checked by the compiler")]
@@ -89,12 +86,9 @@ fn set_working_dir(command: &mut Command, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Bounds each process even while the node is stalled. The watchdog must normally act first, because the node can't
-/// see a failed allocation, and so could not name the cause.
 fn limit_data(memory_max: u64) -> nix::Result<()> {
-    let (soft, hard) = getrlimit(Resource::RLIMIT_DATA)?;
-    let limit = memory_max.saturating_mul(2).saturating_add(UNTOUCHED_DATA_MAX);
-    setrlimit(Resource::RLIMIT_DATA, limit.min(soft), hard)
+    let (_, hard) = getrlimit(Resource::RLIMIT_DATA)?;
+    setrlimit(Resource::RLIMIT_DATA, data_limit(Some(memory_max)), hard)
 }
 
 /// Runs the broker on its own thread, so that a hung file system can't keep the warden from ending the child.

@@ -221,7 +221,7 @@ impl Entry {
                 return Outcome::Failed;
             }
             let reads_offer = is_member && command.package.is_none() && !command.depends_on_caller();
-            let run = || process::run(&children, &permits, &launch, reads_offer);
+            let run = || process::run(&children, &permits, &launch, reads_offer, async {});
             let first = run().await;
             if matches!(first, Outcome::Started { .. }) && runs_npm(command) { run().await } else { first }
         };

@@ -22,12 +22,14 @@ pub(super) enum Outcome {
     NoRoom,
 }
 
-/// Returns once the probe's processes have exited, since they may hold a lock that the next child needs.
+/// Returns once the probe's processes have exited, since they may hold a lock that the next child needs. The server
+/// keeps running during `meanwhile`, which is skipped if the server does not respond.
 pub(super) async fn run(
     children: &Children,
     permits: &Arc<Permits>,
     launch: &LaunchSpec,
     reads_offer: bool,
+    meanwhile: impl Future<Output = ()>,
 ) -> Outcome {
     let Ok(permit) = permits.acquire(RouteId::from_path(&launch.route), Priority::Probe).await else {
         return Outcome::NoRoom;
@@ -51,6 +53,9 @@ pub(super) async fn run(
         }
         None => None,
     };
+    if response.is_some() {
+        meanwhile.await;
+    }
     drop(channel);
     control.ended.cancelled().await;
     let _ = spawn_blocking(|| drop(folder)).await;

@@ -1,6 +1,6 @@
 //! Decides whether a route's new recipe works, for reloads and for `ringway check --start`.
 
-use super::process::Outcome;
+use super::process::{self, Outcome};
 use super::{Probes, runs_only_once};
 use crate::{LaunchSpec, Priority};
 use ringway_config::Route;
@@ -44,6 +44,22 @@ impl Probes {
             None => !command.depends_on_caller(),
         };
         if is_conclusive { Proof::Failed(cause) } else { Proof::Inconclusive(cause) }
+    }
+
+    /// Runs two copies of a route's server together, as two users would. Explains why the second does not start.
+    pub async fn find_conflict(&self, route: &Route) -> Option<String> {
+        let command = route.command().filter(|_| !runs_only_once(route))?;
+        let Self { children, permits, .. } = self;
+        let launch = LaunchSpec::anonymous(&route.path, command.clone(), Priority::Probe);
+        let mut copies = None;
+        let second = async {
+            process::run(children, permits, &launch, false, async {}).await;
+            copies = children.copies_at_failed_start(route).await;
+        };
+        process::run(children, permits, &launch, false, second).await;
+
+        let copies = copies?;
+        Some(format!("{}: {}; {}", copies.describe(), self.failure(route)?, copies.remedy(command)?))
     }
 
     /// Waits until a start for a client decides, and returns the cause of a failure. A caller whose values also fail with

@@ -89,7 +89,7 @@ impl Account {
     }
 
     pub(super) fn exceeded_route_limit(&mut self) -> Option<u64> {
-        let max = self.server.memory_max.filter(|max| self.size() > *max)?;
+        let max = self.server.memory_max().filter(|max| self.size() > *max)?;
         if self.resident_min() <= max {
             self.measure_exactly();
         }
@@ -98,7 +98,7 @@ impl Account {
 
     /// Returns how much the server may gain before its route's limit needs another check.
     pub(super) fn route_room(&self) -> Option<u64> {
-        self.server.memory_max.map(|max| max.saturating_sub(self.size()).max(max / 16))
+        self.server.memory_max().map(|max| max.saturating_sub(self.size()).max(max / 16))
     }
 
     pub(super) fn pause(&mut self) {

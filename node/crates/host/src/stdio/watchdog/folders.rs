@@ -2,8 +2,8 @@
 
 use crate::Overrun;
 use crate::stdio::guardian::{SpawnRequest, temporary_path};
+use crate::stdio::limits::RouteLimits;
 use crate::stdio::processes::ProcessTree;
-use ringway_config::ChildCommand;
 use ringway_state::run_blocking;
 use std::collections::{HashMap, HashSet};
 use std::fs::Metadata;
@@ -26,8 +26,7 @@ pub(in crate::stdio) struct Folders {
     /// A caller's home, which is not saved, but outlasts the server.
     home: Option<PathBuf>,
     state: Option<PathBuf>,
-    /// The route's `max_disk`.
-    max: Option<u64>,
+    pub(super) limits: RouteLimits,
     /// The size of `home` before the start.
     inherited: u64,
     /// The size of `state` before the start.
@@ -52,7 +51,7 @@ impl FullHomes {
         if self.kills.get(home) >= Some(&KILLS_MAX) {
             return Err((home, Overrun::NoDiskForHome));
         }
-        let Some(max) = folders.max.filter(|max| size > *max) else {
+        let Some(max) = folders.limits.get().disk_max.filter(|max| size > *max) else {
             self.first_sizes.remove(home);
             return Ok(());
         };
@@ -73,14 +72,14 @@ impl FullHomes {
 
 impl Folders {
     /// Lists and measures the folders that may exist before the server starts.
-    pub(in crate::stdio) async fn new(command: &ChildCommand, request: &SpawnRequest) -> Self {
+    pub(in crate::stdio) async fn new(limits: RouteLimits, request: &SpawnRequest) -> Self {
         let is_saved = |home: &Path| request.folder.as_ref().is_some_and(|folder| home.starts_with(folder));
         let home = request.home.as_ref().and_then(|plan| plan.path.clone()).filter(|home| !is_saved(home));
         let state = request.folder.clone();
         let inherited = size_of(home.clone()).await;
         let restored = size_of(state.clone()).await;
         let last_size = inherited.into();
-        Self { temporary: Vec::new(), home, state, max: command.disk_max, inherited, restored, last_size }
+        Self { temporary: Vec::new(), home, state, limits, inherited, restored, last_size }
     }
 
     /// Adds the temporary directories that the warden has reported.
@@ -105,7 +104,7 @@ impl Folders {
     /// Returns the route's limit, and the size at which the server is stopped. A server whose home is full already gets
     /// some room, so that its user can delete files.
     pub(super) fn limit(&self) -> Option<(u64, u64)> {
-        self.max.map(|max| (max, max.max(self.inherited + max / 10)))
+        self.limits.get().disk_max.map(|max| (max, max.max(self.inherited + max / 10)))
     }
 
     /// Returns the sizes of the temporary files and of the lasting home.
@@ -145,13 +144,15 @@ fn total_size(files: impl Iterator<Item = Metadata>) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::stdio::limits::Limits;
     use std::fs;
 
     #[test]
     fn full_home_has_a_ceiling() {
         let mut homes = FullHomes::default();
         let mut admits = |name: &str, inherited| {
-            let folders = Folders { home: Some(name.into()), max: Some(20), inherited, ..Folders::default() };
+            let limits = RouteLimits::new(Limits { disk_max: Some(20), memory_max: None });
+            let folders = Folders { home: Some(name.into()), limits, inherited, ..Folders::default() };
             homes.admit(&folders).is_ok()
         };
         assert_eq!(

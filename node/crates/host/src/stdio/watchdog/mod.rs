@@ -24,6 +24,7 @@ pub(super) use folders::Folders;
 pub use server::ServerUsage;
 pub(super) use server::WatchedServer;
 
+use super::limits::{Limits, RouteLimits};
 use crate::timers::WATCHDOG_INTERVAL;
 use crate::{Overrun, Permits};
 use disk::DiskWatch;
@@ -71,6 +72,8 @@ pub(super) struct Watchdog {
     servers: Mutex<Vec<Arc<WatchedServer>>>,
     /// The node's `max_memory`.
     memory_max: Mutex<Option<u64>>,
+    /// By the route's path.
+    limits: Mutex<BTreeMap<String, RouteLimits>>,
     memory: Mutex<Option<NodeMemory>>,
     /// The kernel's count at the last two surveys, the older first.
     oom_kills: Mutex<[Option<u64>; 2]>,
@@ -135,6 +138,27 @@ impl Watchdog {
         self.wake();
     }
 
+    /// Applies a route's limits, also to its running servers.
+    pub(super) fn set_limits(&self, route: &str, limits: Limits) {
+        let former = self.limits.locked().entry(route.to_owned()).or_default().replace(limits);
+        if former == limits {
+            return;
+        }
+        for server in self.servers_of(route) {
+            server.update_data_limit(former.memory_max);
+        }
+        self.wake();
+    }
+
+    /// Returns `None` for a route that this node does not serve.
+    pub(super) fn limits(&self, route: &str) -> Option<RouteLimits> {
+        self.limits.locked().get(route).cloned()
+    }
+
+    pub(super) fn servers_of(&self, route: &str) -> Vec<Arc<WatchedServer>> {
+        self.servers.locked().iter().filter(|server| server.route == route).cloned().collect()
+    }
+
     pub(super) fn servers(&self) -> Vec<Arc<WatchedServer>> {
         self.servers.locked().clone()
     }
@@ -149,6 +173,7 @@ impl Watchdog {
 
     pub(super) fn retain_routes(&self, is_served: impl Fn(&str) -> bool) {
         self.overruns.locked().retain(|(route, _), _| is_served(route));
+        self.limits.locked().retain(|route, _| is_served(route));
     }
 
     pub(super) fn measure_memory(&self) {
@@ -221,6 +246,11 @@ impl Watchdog {
 }
 
 impl Registration {
+    /// Returns the route's servers at this node, including this one.
+    pub(super) fn servers_of_route(&self) -> Vec<Arc<WatchedServer>> {
+        self.watchdog.servers_of(&self.server.route)
+    }
+
     /// Returns whether the kernel has just killed some process for lack of memory, and the node has not killed this one.
     pub(super) fn may_be_oom_victim(&self) -> bool {
         let [earlier, _] = *self.watchdog.oom_kills.locked();

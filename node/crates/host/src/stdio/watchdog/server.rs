@@ -3,6 +3,7 @@
 use super::Folders;
 use super::estimate::Estimate;
 use crate::permits::Meter;
+use crate::stdio::limits::{RouteLimits, data_limit};
 use crate::stdio::processes::ProcessTree;
 use crate::stdio::{Grant, Withdrawal, cpu_share};
 use crate::timers::WATCHDOG_INTERVAL;
@@ -11,7 +12,7 @@ use nix::unistd::Pid;
 use proto::id::Principal;
 use ringway_os::sys::{MemoryFile, ProcessSample};
 use ringway_runtime::MutexExt;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 use tokio_util::sync::CancellationToken;
@@ -41,9 +42,9 @@ pub(in crate::stdio) struct WatchedServer {
     pub(super) name: String,
     pid: i32,
     spawned_at: Instant,
-    pub(super) processes: ProcessTree,
+    pub(in crate::stdio) processes: ProcessTree,
     pub(super) folders: Folders,
-    pub(super) memory_max: Option<u64>,
+    limits: RouteLimits,
     /// An estimate of the page tables, kernel stacks and sandbox rules.
     pub(super) kernel_memory: u64,
     pub(super) meter: Meter,
@@ -54,6 +55,8 @@ pub(in crate::stdio) struct WatchedServer {
     pub(super) ended: CancellationToken,
     /// The number of processes that are no helpers. Set at the first response.
     started_with: OnceLock<usize>,
+    /// Whether the server has crashed, or has failed to start.
+    pub(in crate::stdio) has_failed: AtomicBool,
     estimate: Mutex<Estimate>,
     /// Each file once.
     pub(super) memory_files: Mutex<Vec<MemoryFile>>,
@@ -93,14 +96,15 @@ impl WatchedServer {
             pid,
             spawned_at: Instant::now(),
             processes,
+            limits: folders.limits.clone(),
             folders,
-            memory_max: launch.command.memory_max,
             kernel_memory: if launch.command.is_sandboxed { 7 << 20 } else { 1 << 20 },
             meter,
             overrun: Arc::default(),
             grant,
             ended: CancellationToken::new(),
             started_with: OnceLock::new(),
+            has_failed: AtomicBool::new(false),
             estimate: Mutex::default(),
             memory_files: Mutex::default(),
             sandboxed_since: launch.command.is_sandboxed.then(SystemTime::now),
@@ -153,7 +157,19 @@ impl WatchedServer {
             .set_has_helpers(self.started_with.get().is_some_and(|count| estimate.live_processes() > *count));
     }
 
-    pub(super) fn is_starting(&self) -> bool {
+    pub(super) fn memory_max(&self) -> Option<u64> {
+        self.limits.get().memory_max
+    }
+
+    /// Adapts the kernel's limit on each process to a changed `max_memory`.
+    pub(super) fn update_data_limit(&self, former_max: Option<u64>) {
+        let (former, limit) = (data_limit(former_max), data_limit(self.memory_max()));
+        for pid in self.processes.list() {
+            self.processes.system.replace_data_limit(pid, former, limit);
+        }
+    }
+
+    pub(in crate::stdio) fn is_starting(&self) -> bool {
         self.started_with.get().is_none()
     }
 

@@ -6,6 +6,7 @@ mod environment;
 mod init;
 mod inotify;
 mod pids;
+mod ports;
 mod procfs;
 mod sandbox;
 mod usage;
@@ -219,6 +220,24 @@ impl System for Linux {
 
     fn memory_files(&self, pid: Pid) -> Vec<MemoryFile> {
         usage::memory_files(pid)
+    }
+
+    fn listening_ports(&self, pids: &[Pid]) -> Vec<u16> {
+        ports::listening(pids)
+    }
+
+    #[expect(unsafe_code, reason = "prlimit(2) has no safe wrapper")]
+    fn replace_data_limit(&self, pid: Pid, former: u64, limit: u64) {
+        let mut limits = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+        // SAFETY: the kernel writes one structure, which outlives the call.
+        let result =
+            unsafe { libc::prlimit(pid.as_raw(), libc::RLIMIT_DATA, std::ptr::null(), &raw mut limits) };
+        if result != 0 || limits.rlim_cur != former {
+            return;
+        }
+        limits.rlim_cur = limit.min(limits.rlim_max);
+        // SAFETY: the kernel reads one structure, which outlives the call.
+        unsafe { libc::prlimit(pid.as_raw(), libc::RLIMIT_DATA, &raw const limits, std::ptr::null_mut()) };
     }
 
     fn named_memory(&self) -> Option<(&'static str, u64)> {
