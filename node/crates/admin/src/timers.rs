@@ -20,6 +20,8 @@ pub(crate) const ORPHAN_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Timeout of a check for the status. Allows one lost SYN, and leaves half of `NODE_QUERY_TIMEOUT` for the answer.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Timeout for a ping through a peer. It follows the other checks, so it takes most of the time that those leave.
+pub(crate) const REMOTE_SERVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long before its end a certificate is reported. Automatic renewals come earlier, and a week spans any weekend.
 pub(crate) const CERTIFICATE_NOTICE: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// For how long problems mention the last change of the configuration.

@@ -1,12 +1,14 @@
 //! One replica of a route: its connections, load and health. Updated after each request, and read when a replica is
 //! chosen.
 
+use super::discovery::is_host_name;
 use super::http::HttpClient;
 use super::http::credentials::Credentials;
-use super::http::dial::{ResolvedAddress, is_proxied};
+use super::http::dial::{ResolvedAddress, is_proxied, proxy_hint};
 use super::reachability::{LastError, Reachability};
 use super::remote::RemoteNode;
 use super::visitors::Visitors;
+use crate::timers::SESSION_LOSS_WINDOW;
 use arc_swap::ArcSwapOption;
 use prometheus_client::metrics::histogram::Histogram;
 use proto::id::{Tag, UpstreamTag};
@@ -64,6 +66,10 @@ pub struct Replica {
     is_mute: AtomicBool,
     /// Whether the last conclusive response showed a broken or misconfigured server. This does not affect routing.
     is_faulty: AtomicBool,
+    /// When the server last did not know a session that it had just opened or served.
+    lost_session_at: AtomicU64,
+    /// Until when repeated losses make the replica failing. This does not affect routing.
+    loses_sessions_until: AtomicU64,
     /// Whether an operator took the replica out of service, or the configuration no longer lists it.
     is_retired: AtomicBool,
     /// Whether DNS lists the address. Always true without DNS.
@@ -127,6 +133,8 @@ impl Replica {
             fails_health_check: AtomicBool::new(false),
             is_mute: AtomicBool::new(false),
             is_faulty: AtomicBool::new(false),
+            lost_session_at: AtomicU64::new(0),
+            loses_sessions_until: AtomicU64::new(0),
             is_retired: AtomicBool::new(false),
             is_listed: AtomicBool::new(true),
             refuses_sessions: AtomicBool::new(false),
@@ -154,6 +162,9 @@ impl Replica {
         if server.settings.health_check.is_none() {
             self.set_mute(false);
             self.record_health_check(true);
+        }
+        if server.settings.account.is_some() {
+            self.set_faulty(false); // the server may have asked for a login, and gets no request until a user connects
         }
     }
 
@@ -196,11 +207,15 @@ impl Replica {
 
     /// Returns the state that operators see. A fault lasts until a success, not only for its cooldown.
     pub fn state(&self, now: Ms) -> ReplicaState {
-        if self.is_retired() || !self.is_listed() {
-            ReplicaState::Retired
-        } else if self.unreachable_since.load(Ordering::Relaxed) != 0 {
+        if self.is_retired() || !self.is_listed() { ReplicaState::Retired } else { self.health(now) }
+    }
+
+    /// Returns the state that the replica would have if it were neither retired nor missing from DNS.
+    pub fn health(&self, now: Ms) -> ReplicaState {
+        let loses_sessions = self.loses_sessions_until.load(Ordering::Relaxed) > now;
+        if !self.is_reachable() || self.is_abandoned() {
             ReplicaState::Unreachable
-        } else if self.is_excluded(now) || self.is_faulty.load(Ordering::Relaxed) {
+        } else if self.is_excluded(now) || self.is_faulty.load(Ordering::Relaxed) || loses_sessions {
             ReplicaState::Failing
         } else {
             ReplicaState::Up
@@ -231,6 +246,15 @@ impl Replica {
                 address.record_failure(now, now, false);
             }
         });
+    }
+
+    /// Returns whether the replica stands for a name that this node has never resolved. False if a proxy resolves the
+    /// name, or perhaps should.
+    pub fn lacks_address(&self) -> bool {
+        let Some(server) = self.upstream.server() else { return false };
+        let has_name =
+            matches!(server.url.server(), ServerAddress::Tcp { address, .. } if is_host_name(address));
+        has_name && self.address.is_none() && !is_proxied(&self.upstream) && proxy_hint(server).is_none()
     }
 
     /// Returns whether the address left DNS and then stopped responding.
@@ -384,6 +408,19 @@ impl Replica {
         }
     }
 
+    /// Records that the server does not know a session that it has just opened or served. A restart explains one such loss.
+    pub fn record_lost_session(&self, now: Ms) {
+        let previous = self.lost_session_at.swap(now, Ordering::Relaxed);
+        if previous != 0 && now < previous + SESSION_LOSS_WINDOW {
+            self.loses_sessions_until.store(now + SESSION_LOSS_WINDOW, Ordering::Relaxed);
+        }
+        self.diagnose(
+            "the server does not know sessions that it has just opened or served",
+            "it may have several worker processes: run one per address and list each in upstream, or make it stateless; \
+             behind a balancer, enable sticky cookies or use a headless Service",
+        );
+    }
+
     /// Records a failure to connect.
     pub fn record_unreachable(&self, now: Ms) {
         let _ = self.unreachable_since.compare_exchange(0, now, Ordering::Relaxed, Ordering::Relaxed);
@@ -504,6 +541,20 @@ pub(crate) mod tests {
         assert!(replica.is_healthy() && !replica.is_down(NOW + OUTAGE_TIMEOUT));
         replica.record_unreachable(NOW + 9 * OUTAGE_TIMEOUT);
         assert!(!replica.is_down(NOW + 9 * OUTAGE_TIMEOUT), "a response resets the outage");
+    }
+
+    #[test]
+    fn only_repeated_losses_of_sessions_are_a_fault() {
+        let replica = replica();
+        let later = NOW + SESSION_LOSS_WINDOW;
+        for (now, state) in
+            [(NOW, ReplicaState::Up), (later, ReplicaState::Up), (later + 1, ReplicaState::Failing)]
+        {
+            replica.record_lost_session(now);
+            replica.record_open();
+            assert_eq!(replica.state(now), state);
+        }
+        assert_eq!(replica.state(later + 1 + SESSION_LOSS_WINDOW), ReplicaState::Up);
     }
 
     #[test]

@@ -232,6 +232,11 @@ impl Replicas {
         self.0.write(|table| table.retired = retired);
     }
 
+    /// Returns an operator's retirement that applies to `replica`.
+    pub fn retirement_of(&self, replica: &Replica) -> Option<RetiredUpstream> {
+        self.0.read(|table| table.retired.iter().find(|entry| entry.covers(replica)).cloned())
+    }
+
     /// Waits up to [`FIRST_RESOLVE_TIMEOUT`] until every name has been resolved once.
     pub async fn wait_resolved(&self) {
         if !self.0.has_unresolved.load(Ordering::Relaxed) {

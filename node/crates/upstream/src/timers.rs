@@ -1,5 +1,6 @@
 //! The timers of this crate, with their reasons.
 
+use proto::wire::Ms;
 use socket2::TcpKeepalive;
 use std::time::Duration;
 
@@ -25,6 +26,9 @@ pub(crate) const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const UNLISTED_PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// Probe timeout, long enough for one lost SYN.
 pub(crate) const UNLISTED_PROBE_TIMEOUT: Duration = Duration::from_millis(1_250);
+/// A server that loses two new sessions within this time counts as failing for as long again. No success can clear it,
+/// because some requests reach the right worker process by chance.
+pub(crate) const SESSION_LOSS_WINDOW: Ms = 60_000;
 
 // Connections.
 

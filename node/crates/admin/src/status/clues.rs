@@ -36,7 +36,7 @@ struct Edit {
 impl Clues {
     pub(super) fn of_node(admin: &Admin) -> Self {
         let errors = admin.backends.replicas().into_iter().filter_map(|replica| {
-            let server = super::service::name_replica(&replica);
+            let server = super::servers::name_replica(&replica);
             let error =
                 replica.last_error.filter(|error| u64::from(error.age_s) < FAILURE_WINDOW.as_secs())?;
             Some(ServerError {

@@ -11,6 +11,7 @@ mod outcomes;
 mod probes;
 mod problem;
 mod restart;
+mod servers;
 mod service;
 mod storage;
 mod survival;
@@ -74,7 +75,7 @@ async fn complete(admin: &Admin, mut problems: Problems) -> NodeStatus {
         nodes::check_unused_client_port(admin, &mut problems);
     }
     files::check(admin, &mut problems);
-    service::check(admin, &mut problems);
+    service::check(admin, &mut problems).await;
     storage::check_states(admin, &mut problems);
     let backup =
         admin.offsite.as_ref().map(|offsite| storage::check_backup(offsite, &admin.metrics, &mut problems));
@@ -129,6 +130,7 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
         routes.iter().any(|route| route.path == merged && route.members.iter().any(|it| it.route == member))
     };
     let mut problems = merge::merge(all.0, is_member);
+    servers::explain_failed_starts(&mut problems, &routes);
     callers::replace_hashes(
         admin,
         problems.iter_mut().flat_map(|it| &mut it.failures).flat_map(|it| &mut it.callers).collect(),

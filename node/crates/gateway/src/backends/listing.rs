@@ -19,28 +19,23 @@ impl Backends {
         let mut all = BTreeMap::<ReplicaKey, ReplicaReport>::new();
         for route in self.served_routes().iter() {
             for replica in self.backend(route).replicas.all() {
-                let (state, error) = self.upstreams.status(route, &replica);
-                let report = ReplicaReport {
-                    route: route.path.as_str().into(),
-                    upstream: replica.upstream.display_name(),
-                    address: replica.address,
-                    state,
-                    sessions: u32::try_from(replica.users()).unwrap_or(u32::MAX),
-                    last_error: error.map(sanitize_error),
-                };
+                let report = self.report(route, &replica);
                 all.entry(report.key()).and_modify(|same| same.merge(&report)).or_insert(report);
             }
         }
         all.into_values().collect()
     }
 
-    /// Returns the remedy for the last error of a listed replica, if one is known.
-    pub fn diagnosed_remedy(&self, route: &Route, report: &ReplicaReport) -> Option<&'static str> {
-        let replicas = self.backend(route).replicas.all();
-        let listed = replicas.into_iter().find(|replica| {
-            replica.address == report.address && replica.upstream.display_name() == report.upstream
-        });
-        listed?.remedy()
+    pub(super) fn report(&self, route: &Route, replica: &Replica) -> ReplicaReport {
+        let (state, error) = self.upstreams.status(route, replica);
+        ReplicaReport {
+            route: route.path.as_str().into(),
+            upstream: replica.upstream.display_name(),
+            address: replica.address,
+            state,
+            sessions: u32::try_from(replica.users()).unwrap_or(u32::MAX),
+            last_error: error.map(sanitize_error),
+        }
     }
 
     pub fn replica_name(&self, route: &Route, place: ReplicaPlace) -> Option<String> {

@@ -3,10 +3,11 @@
 
 use super::choice::Backend;
 use super::proxy::Proxy;
+use super::routes::Backends;
 use crate::routed_request::RoutedRequest;
 use hyper::{Uri, header};
 use proto::wire::{Reason, Refusal};
-use ringway_config::{Route, Upstream, redacted};
+use ringway_config::{Auth, Route, Upstream, redacted};
 use ringway_http::body::full;
 use ringway_http::forwarded;
 use ringway_http::headers::Headers;
@@ -31,8 +32,8 @@ impl Backend {
         request: &Headers,
         rejected_by: &Arc<Replica>,
     ) -> Vec<Arc<Replica>> {
-        let scheme = request.get(header::AUTHORIZATION).and_then(|value| value.as_bytes().get(..7));
-        if route.auth.is_some() || !scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"bearer ")) {
+        let has_token = request.get(header::AUTHORIZATION).is_some_and(|value| is_bearer(value.as_bytes()));
+        if route.auth.is_some() || !has_token {
             return Vec::new();
         }
         let earlier =
@@ -80,6 +81,52 @@ impl Proxy {
             result => result,
         }
     }
+}
+
+impl Backends {
+    /// Records a fault if a server has answered `initialize` with a login challenge that no client can satisfy.
+    pub(super) fn check_need_for_account(
+        &self,
+        route: &Route,
+        replica: &Replica,
+        request: &Headers,
+        response: &Headers,
+    ) {
+        let Some(settings) = replica.upstream.server().map(|server| &server.settings) else { return };
+        let may_send_token = settings.requires_authorization
+            || settings.account.is_some()
+            || settings.headers_command.is_some()
+            || settings
+                .headers
+                .iter()
+                .any(|(name, value)| name == header::AUTHORIZATION || value.is_per_request())
+            || (settings.passes_authorization && request.contains_key(header::AUTHORIZATION));
+        let asks_for_login =
+            response.get_all(header::WWW_AUTHENTICATE).any(|value| is_bearer(value.as_bytes()));
+        if may_send_token || !asks_for_login {
+            return;
+        }
+
+        // Otherwise the challenge begins the client's own login.
+        let routes = self.served_routes();
+        let mut members = routes.configured().iter().flat_map(|merged| &merged.members);
+        let withholds_token = !settings.passes_authorization
+            || matches!(route.auth.as_deref(), Some(Auth::ApiKeys(_, None)))
+            || members.any(|member| member.route == route.path);
+        if withholds_token {
+            replica.diagnose(
+                "it asks for a login, but gets no user's token",
+                "set `account = \"oauth\"` on the route, or `account = \"token\"` if users paste a token; both need auth. \
+                 Or send one token for all users with the route's headers",
+            );
+            replica.set_faulty(true);
+        }
+    }
+}
+
+/// Returns whether a credential or a challenge has the scheme `Bearer`.
+fn is_bearer(value: &[u8]) -> bool {
+    value.split(|byte| *byte == b' ').next().is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"bearer"))
 }
 
 /// Warns if a `WWW-Authenticate` challenge points to another host's metadata.

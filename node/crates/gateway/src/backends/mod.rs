@@ -4,6 +4,7 @@
 //! ([`requests`]). [`Proxy`] serves requests without a session. A node without a working replica uses a [`remote`] one.
 
 pub(crate) mod choice;
+mod conditions;
 pub(crate) mod faults;
 mod grants;
 mod listing;
@@ -24,6 +25,7 @@ pub(crate) mod upstream_session;
 mod upstreams;
 mod wrapped_ids;
 
+pub use conditions::{Obstacle, ServerCondition};
 pub(crate) use proxy::Proxy;
 pub use remote::RemoteLinks;
 pub(crate) use requests::SessionToDelete;

@@ -244,6 +244,9 @@ impl Backends {
     ) -> OpenResponse {
         let InitializeRequest { route, headers, .. } = &**handshake;
         check_challenge(&refused.opening.0, headers, refused.response.headers());
+        if faults::is_endpoint(route, &handshake.target) {
+            self.check_need_for_account(route, &refused.opening.0, headers, refused.response.headers());
+        }
         for replica in self.backend(route).token_issuers(route, headers, &refused.opening.0) {
             let opening = self.clone().open_with_timeout(handshake.clone(), OpeningGuard::new(replica));
             match timeout_at(deadline, ringway_runtime::spawn(with_current(opening))).await {

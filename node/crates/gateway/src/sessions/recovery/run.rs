@@ -24,6 +24,7 @@ use ringway_http::cookies::Cookies;
 use ringway_http::headers::AsFieldValue;
 use ringway_mcp::{Message, Method, format_event};
 use ringway_metrics::LossLabels;
+use ringway_os::clock;
 use ringway_runtime::MutexExt;
 use ringway_upstream::{Replica, UNREACHABLE_ADDRESS};
 use serde_json::json;
@@ -35,9 +36,6 @@ use tokio::time::{Instant, sleep, timeout};
 pub(super) const UNREACHABLE: Refusal = Refusal::not_run(Reason::UpstreamUnreachable);
 const MOVED: Refusal = Refusal::not_run(Reason::Moved);
 const DELETED: Refusal = Refusal::Gone(GoneReason::Deleted);
-
-const NO_AFFINITY_REMEDY: &str = "if this address balances between replicas without session affinity, enable sticky \
-    cookies there, or use a name with one address per replica (a headless Service)";
 
 /// Where a new session is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,10 +103,7 @@ impl RepairRun {
         if (is_inconsistent || (keeps_losing_sessions && outcome == RepairOutcome::Ended))
             && let Some(replica) = self.replica()
         {
-            replica.diagnose(
-                "the server does not know sessions that it has just opened or served",
-                NO_AFFINITY_REMEDY,
-            );
+            replica.record_lost_session(clock::now());
         }
 
         self.live.recovery().link.locked().on_repair(outcome);

@@ -1,0 +1,96 @@
+//! The problems of servers that are not up at this node.
+
+use super::problem::{Kind, Problems};
+use crate::Admin;
+use crate::timers::REMOTE_SERVER_TIMEOUT;
+use futures_util::future::join_all;
+use proto::wire::ReplicaReport;
+use ringway_admin_api::Problem;
+use ringway_config::{Route, ServedRoutes};
+use ringway_gateway::backends::{Obstacle, RetiredUpstream, ServerCondition};
+use ringway_gateway::failures::FailureReason;
+use tokio::time::timeout;
+
+const REPAIR_COMMAND: &str =
+    "repair the route's command or its settings; a successful start ends this problem";
+const REPAIR_SERVER: &str =
+    "repair the server, or correct the route's upstream, upstream_tls or the outgoing_proxy";
+const REPAIR_NAME: &str = "repair the name's DNS record or these nodes' resolver, or correct the route's upstream; \
+    a headless Service needs a ready pod";
+
+pub(super) async fn check(admin: &Admin, routes: &[&Route], problems: &mut Problems) {
+    let found = join_all(routes.iter().map(|route| check_replicas(admin, route))).await;
+    problems.0.extend(found.into_iter().flat_map(|of_route| of_route.0));
+}
+
+/// Makes one problem of a command that fails beside its running copies, and of the requests that fail as a result. That
+/// problem is critical, and has the command's cause and remedy.
+pub(super) fn explain_failed_starts(problems: &mut Vec<Problem>, routes: &ServedRoutes) {
+    for route in routes.configured().iter().filter(|route| route.command().is_some()) {
+        let is_of_route = |problem: &Problem| problem.subject.as_ref() == Some(&route.path);
+        let is_cause = |problem: &Problem| is_of_route(problem) && Kind::ServerFailing.is(problem);
+        let is_effect = |problem: &Problem| {
+            let reason = problem.failures.as_ref().and_then(|total| FailureReason::from_word(&total.reason));
+            let lacks_server =
+                matches!(reason, Some(FailureReason::UpstreamUnreachable | FailureReason::UpstreamBroke));
+            is_of_route(problem) && Kind::RequestsFailing.is(problem) && lacks_server
+        };
+
+        let Some(cause) = problems.iter().find(|problem| is_cause(problem)).cloned() else { continue };
+        let Some(effect) = problems.iter_mut().find(|problem| is_effect(problem)) else { continue };
+        effect.cause = cause.cause;
+        effect.remedy = cause.remedy;
+        problems.retain(|problem| !is_cause(problem));
+    }
+}
+
+pub(super) fn name_replica(ReplicaReport { upstream, address, .. }: &ReplicaReport) -> String {
+    match address.filter(|address| !upstream.contains(&address.to_string())) {
+        Some(address) => format!("{upstream} at {address}"),
+        None => upstream.to_string(),
+    }
+}
+
+async fn check_replicas(admin: &Admin, route: &Route) -> Problems {
+    let servers = admin.backends.server_conditions(route);
+    let copies = admin.host.children.copies_at_failed_start(route).await;
+    let is_served = copies.is_some()
+        || servers.iter().any(|server| server.serves)
+        || timeout(REMOTE_SERVER_TIMEOUT, admin.backends.is_served_remotely(route)).await == Ok(true);
+    let kind = if is_served { Kind::ServerFailing } else { Kind::RouteDown };
+
+    let mut problems = Problems::default();
+    for ServerCondition { report, obstacle, .. } in servers {
+        let Some(obstacle) = obstacle else { continue };
+        let (name, state) = (name_replica(&report), report.state.as_str());
+        let error = report.last_error.map(|error| format!(": {}", error.what)).unwrap_or_default();
+        let problem = match (obstacle, route.command(), &copies) {
+            (Obstacle::Retired(_), ..) if is_served => continue,
+            (Obstacle::Retired(retired), ..) => {
+                problems.add(kind, format!("{name} is {state}"), undo(&retired))
+            }
+            (Obstacle::NameUnknown, ..) => {
+                problems.add(kind, format!("the name in {} does not resolve", report.upstream), REPAIR_NAME)
+            }
+            (Obstacle::Fault { .. }, Some(command), Some(copies)) => {
+                let remedy = copies.remedy(command).unwrap_or_else(|| REPAIR_COMMAND.to_owned());
+                problems.add(kind, format!("{name} {}{error}", copies.describe()), remedy)
+            }
+            (Obstacle::Fault { .. }, Some(_), None) => {
+                problems.add(kind, format!("{name} is {state}{error}"), REPAIR_COMMAND)
+            }
+            (Obstacle::Fault { remedy }, None, _) => {
+                let remedy = remedy.unwrap_or(REPAIR_SERVER);
+                let error = error.trim_end_matches(&format!("; {remedy}"));
+                problems.add(kind, format!("{name} is {state}{error}"), remedy)
+            }
+        };
+        problem.subject = Some(route.path.clone());
+    }
+    problems
+}
+
+fn undo(RetiredUpstream { url, address }: &RetiredUpstream) -> String {
+    let address = address.map(|address| format!(" --address {address}")).unwrap_or_default();
+    format!("run `ringway retire {url}{address} --undo`, or add a server to the route's upstream")
+}
