@@ -14,6 +14,7 @@ mod probes;
 mod problem;
 mod restart;
 mod runs;
+mod servers;
 mod service;
 mod storage;
 mod survival;
@@ -77,7 +78,7 @@ async fn complete(admin: &Admin, mut problems: Problems) -> NodeStatus {
         nodes::check_unused_client_port(admin, &mut problems);
     }
     files::check(admin, &mut problems);
-    service::check(admin, &mut problems);
+    service::check(admin, &mut problems).await;
     offers::check(admin, &mut problems);
     storage::check_states(admin, &mut problems);
     let backup =
@@ -135,6 +136,7 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
         routes.iter().any(|route| route.path == merged && route.members.iter().any(|it| it.route == member))
     };
     let mut problems = merge::merge(all.0, is_member);
+    servers::explain_failed_starts(&mut problems, &routes);
     // A second query would wait for a silent node again.
     if unreachable.is_empty() {
         quote_examples(admin, &mut problems, &outcomes).await;
