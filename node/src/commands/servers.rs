@@ -67,13 +67,8 @@ pub(super) fn prove(config: &Config, previous: Option<&Config>) -> Result<(), Cl
             let verdict = match probes.prove(route, old.map(|old| &**old)).await {
                 // An upgrade's check has room for only one server.
                 Proof::Passed if previous.is_some() => "starts".to_owned(),
-                Proof::Passed => match probes.find_conflict(route).await {
-                    None => "starts".to_owned(),
-                    Some(conflict) => {
-                        result = Err(CliError::Reported);
-                        conflict
-                    }
-                },
+                // One user may be all that the route needs to serve.
+                Proof::Passed => probes.find_conflict(route).await.unwrap_or_else(|| "starts".to_owned()),
                 Proof::Inconclusive(reason) => format!("only a client can show whether it starts: {reason}"),
                 Proof::Failed(cause) => {
                     result = Err(CliError::Reported);

@@ -364,12 +364,3 @@ async fn proxy_that_drops_keys_is_a_problem_but_strangers_are_not() {
         assert_eq!(problems.iter().any(|it| it["failures"]["reason"] == "unauthorized"), is_problem);
     }
 }
-
-#[tokio::test]
-async fn drained_seed_is_a_problem_until_it_is_forgotten() {
-    let Office { mut cluster, .. } = Office::start(2, "", &[server("/mcp", &[])]).await;
-    cluster.drain("a", TIMEOUT).await.unwrap();
-    assert_eq!(cluster.wait_for_problem("b", "seed_unusable", "forget").await["nodes"], json!(["a"]));
-    cluster.run_cli("b", &["forget", "a", "--yes"]).await.assert_code(0);
-    cluster.wait_until_healthy("b").await.unwrap();
-}

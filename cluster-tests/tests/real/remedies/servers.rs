@@ -90,11 +90,12 @@ async fn check_starts_two_copies() {
         run_ringway(&["check", "--start", file.to_str().unwrap()]).await.unwrap()
     };
     let route = locking_server();
-    let printed = check(route.to_string()).await.assert_code(1).stdout;
+    let printed = check(route.to_string()).await.assert_code(0).stdout;
     let (_, verdict) = printed.split_once("/mcp: starts once, but not").expect(&printed);
     let line = verdict.split('`').nth(1).expect(&printed);
-    check(format!("{route}{line}")).await.assert_code(0);
-    check(crate::day_two::server("/mcp", &[]).to_string()).await.assert_code(0);
+    for route in [format!("{route}{line}"), crate::day_two::server("/mcp", &[]).to_string()] {
+        assert!(!check(route).await.assert_code(0).stdout.contains("starts once"));
+    }
 }
 
 async fn one_of_two_replicas_is_dead(trial: Trial) -> Ended {

@@ -72,7 +72,8 @@ fn latest_error(problem: &Problem, clues: &[(String, Clues)]) -> Option<String> 
     let all = clues.iter().flat_map(|(node, clues)| clues.errors.iter().map(move |error| (node, error)));
     let of_route = all.filter(|(_, error)| Some(&error.route) == problem.subject.as_ref());
     let (node, ServerError { server, what, .. }) = of_route.min_by_key(|(_, error)| error.age_s)?;
-    Some(format!("the latest error is that of {server}, at {node}: {what}"))
+    (!problem.cause.contains(what))
+        .then(|| format!("the latest error is that of {server}, at {node}: {what}"))
 }
 
 fn latest_edit(

@@ -4,15 +4,16 @@ use super::problem::{Kind, Problems};
 use crate::Admin;
 use crate::timers::REMOTE_SERVER_TIMEOUT;
 use futures_util::future::join_all;
-use proto::wire::ReplicaReport;
+use proto::wire::{ReplicaReport, ReplicaState};
 use ringway_admin_api::Problem;
 use ringway_config::{Route, ServedRoutes};
 use ringway_gateway::backends::{Obstacle, RetiredUpstream, ServerCondition};
+use ringway_gateway::checks::allows_session;
 use ringway_gateway::failures::FailureReason;
+use ringway_gateway::timers::FAILURE_WINDOW;
 use tokio::time::timeout;
 
-const REPAIR_COMMAND: &str =
-    "repair the route's command or its settings; a successful start ends this problem";
+const REPAIR_COMMAND: &str = "repair the route's command or its settings";
 const REPAIR_SERVER: &str =
     "repair the server, or correct the route's upstream, upstream_tls or the outgoing_proxy";
 const REPAIR_NAME: &str = "repair the name's DNS record or these nodes' resolver, or correct the route's upstream; \
@@ -62,6 +63,9 @@ async fn check_replicas(admin: &Admin, route: &Route) -> Problems {
     let mut problems = Problems::default();
     for ServerCondition { report, obstacle, .. } in servers {
         let Some(obstacle) = obstacle else { continue };
+        if is_past(&report, route) {
+            continue;
+        }
         let (name, state) = (name_replica(&report), report.state.as_str());
         let error = report.last_error.map(|error| format!(": {}", error.what)).unwrap_or_default();
         let problem = match (obstacle, route.command(), &copies) {
@@ -88,6 +92,13 @@ async fn check_replicas(admin: &Admin, route: &Route) -> Problems {
         problem.subject = Some(route.path.clone());
     }
     problems
+}
+
+/// Returns whether only a user could tell if the server still fails, and none has tried lately.
+fn is_past(report: &ReplicaReport, route: &Route) -> bool {
+    let is_old =
+        report.last_error.as_ref().is_none_or(|error| u64::from(error.age_s) >= FAILURE_WINDOW.as_secs());
+    report.state == ReplicaState::Failing && !allows_session(route) && is_old
 }
 
 fn undo(RetiredUpstream { url, address }: &RetiredUpstream) -> String {

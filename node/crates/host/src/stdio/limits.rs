@@ -1,4 +1,4 @@
-//! The limits on each server of a route. Running servers share them with their route, and so follow a reload.
+//! The limits on each server of a route. A reload raises those of running servers, but lowers only those of new ones.
 
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
 use ringway_config::ChildCommand;
@@ -16,9 +16,9 @@ pub(super) struct Limits {
     pub(super) disk_max: Option<u64>,
 }
 
-/// A handle to a route's present limits.
+/// A handle to one server's present limits.
 #[derive(Clone, Debug, Default)]
-pub(super) struct RouteLimits(Arc<Mutex<Limits>>);
+pub(super) struct ServerLimits(Arc<Mutex<Limits>>);
 
 impl Limits {
     pub(super) fn of(command: &ChildCommand) -> Self {
@@ -26,7 +26,7 @@ impl Limits {
     }
 }
 
-impl RouteLimits {
+impl ServerLimits {
     pub(super) fn new(limits: Limits) -> Self {
         Self(Arc::new(Mutex::new(limits)))
     }
@@ -35,9 +35,12 @@ impl RouteLimits {
         *self.0.locked()
     }
 
-    /// Returns the former limits.
-    pub(super) fn replace(&self, limits: Limits) -> Limits {
-        std::mem::replace(&mut self.0.locked(), limits)
+    /// Keeps the higher of each limit.
+    pub(super) fn raise_to(&self, limits: Limits) {
+        let higher = |one: Option<u64>, other: Option<u64>| Some(one?.max(other?));
+        let mut own = self.0.locked();
+        own.memory_max = higher(own.memory_max, limits.memory_max);
+        own.disk_max = higher(own.disk_max, limits.disk_max);
     }
 }
 
@@ -47,4 +50,19 @@ pub(super) fn data_limit(memory_max: Option<u64>) -> u64 {
     let inherited = getrlimit(Resource::RLIMIT_DATA).map_or(RLIM_INFINITY, |(soft, _)| soft);
     memory_max
         .map_or(inherited, |max| max.saturating_mul(2).saturating_add(UNTOUCHED_DATA_MAX).min(inherited))
+}
+
+#[test]
+fn running_server_keeps_the_higher_limit() {
+    for (own, reloaded, expected) in [
+        (Some(2), Some(3), Some(3)),
+        (Some(2), Some(1), Some(2)),
+        (Some(2), None, None),
+        (None, Some(1), None),
+    ] {
+        let both = |max| Limits { memory_max: max, disk_max: max };
+        let limits = ServerLimits::new(both(own));
+        limits.raise_to(both(reloaded));
+        assert_eq!(limits.get(), both(expected));
+    }
 }

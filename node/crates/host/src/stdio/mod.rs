@@ -56,7 +56,7 @@ use guarded::{GuardedChild, GuardianHandle};
 use guardian::SpawnRequest;
 use health::ChildMonitor;
 pub use health::CommandHealth;
-use limits::{Limits, RouteLimits};
+use limits::{Limits, ServerLimits};
 use log::ChildLabel;
 use packages::{Installation, Packages};
 use processes::ProcessTree;
@@ -169,7 +169,7 @@ impl Children {
         self.watchdog.set_memory_max(max);
     }
 
-    /// Applies the limits on each server of a route, also to the running ones.
+    /// Sets the limits on each server of a route, and raises those of the running ones.
     pub(crate) fn set_limits(&self, route: &str, command: &ChildCommand) {
         self.watchdog.set_limits(route, Limits::of(command));
     }
@@ -287,7 +287,7 @@ impl Children {
             .inspect_err(|error| health.record_spawn_error(error))?;
         request.home = command.home_plan(route, *caller, request.folder.as_deref());
         // A session may still have the command with which it was opened.
-        let limits = self.watchdog.limits(route).unwrap_or_else(|| RouteLimits::new(Limits::of(command)));
+        let limits = ServerLimits::new(self.watchdog.limits(route).unwrap_or_else(|| Limits::of(command)));
         request.launch.memory_max = limits.get().memory_max;
         let folders = Folders::new(limits, &request).await;
         if let Err(overrun) = self.watchdog.admit(route, &folders) {

@@ -2,7 +2,7 @@
 
 use crate::Overrun;
 use crate::stdio::guardian::{SpawnRequest, temporary_path};
-use crate::stdio::limits::RouteLimits;
+use crate::stdio::limits::ServerLimits;
 use crate::stdio::processes::ProcessTree;
 use ringway_state::run_blocking;
 use std::collections::{HashMap, HashSet};
@@ -26,7 +26,7 @@ pub(in crate::stdio) struct Folders {
     /// A caller's home, which is not saved, but outlasts the server.
     home: Option<PathBuf>,
     state: Option<PathBuf>,
-    pub(super) limits: RouteLimits,
+    pub(super) limits: ServerLimits,
     /// The size of `home` before the start.
     inherited: u64,
     /// The size of `state` before the start.
@@ -72,7 +72,7 @@ impl FullHomes {
 
 impl Folders {
     /// Lists and measures the folders that may exist before the server starts.
-    pub(in crate::stdio) async fn new(limits: RouteLimits, request: &SpawnRequest) -> Self {
+    pub(in crate::stdio) async fn new(limits: ServerLimits, request: &SpawnRequest) -> Self {
         let is_saved = |home: &Path| request.folder.as_ref().is_some_and(|folder| home.starts_with(folder));
         let home = request.home.as_ref().and_then(|plan| plan.path.clone()).filter(|home| !is_saved(home));
         let state = request.folder.clone();
@@ -151,7 +151,7 @@ mod tests {
     fn full_home_has_a_ceiling() {
         let mut homes = FullHomes::default();
         let mut admits = |name: &str, inherited| {
-            let limits = RouteLimits::new(Limits { disk_max: Some(20), memory_max: None });
+            let limits = ServerLimits::new(Limits { disk_max: Some(20), memory_max: None });
             let folders = Folders { home: Some(name.into()), limits, inherited, ..Folders::default() };
             homes.admit(&folders).is_ok()
         };

@@ -24,7 +24,7 @@ pub(super) use folders::Folders;
 pub use server::ServerUsage;
 pub(super) use server::WatchedServer;
 
-use super::limits::{Limits, RouteLimits};
+use super::limits::Limits;
 use crate::timers::WATCHDOG_INTERVAL;
 use crate::{Overrun, Permits};
 use disk::DiskWatch;
@@ -73,7 +73,7 @@ pub(super) struct Watchdog {
     /// The node's `max_memory`.
     memory_max: Mutex<Option<u64>>,
     /// By the route's path.
-    limits: Mutex<BTreeMap<String, RouteLimits>>,
+    limits: Mutex<BTreeMap<String, Limits>>,
     memory: Mutex<Option<NodeMemory>>,
     /// The kernel's count at the last two surveys, the older first.
     oom_kills: Mutex<[Option<u64>; 2]>,
@@ -138,21 +138,20 @@ impl Watchdog {
         self.wake();
     }
 
-    /// Applies a route's limits, also to its running servers.
+    /// Sets a route's limits, and raises those of its running servers.
     pub(super) fn set_limits(&self, route: &str, limits: Limits) {
-        let former = self.limits.locked().entry(route.to_owned()).or_default().replace(limits);
-        if former == limits {
+        if self.limits.locked().insert(route.to_owned(), limits) == Some(limits) {
             return;
         }
         for server in self.servers_of(route) {
-            server.update_data_limit(former.memory_max);
+            server.raise_limits(limits);
         }
         self.wake();
     }
 
     /// Returns `None` for a route that this node does not serve.
-    pub(super) fn limits(&self, route: &str) -> Option<RouteLimits> {
-        self.limits.locked().get(route).cloned()
+    pub(super) fn limits(&self, route: &str) -> Option<Limits> {
+        self.limits.locked().get(route).copied()
     }
 
     pub(super) fn servers_of(&self, route: &str) -> Vec<Arc<WatchedServer>> {

@@ -3,7 +3,7 @@
 use super::Folders;
 use super::estimate::Estimate;
 use crate::permits::Meter;
-use crate::stdio::limits::{RouteLimits, data_limit};
+use crate::stdio::limits::{Limits, ServerLimits, data_limit};
 use crate::stdio::processes::ProcessTree;
 use crate::stdio::{Grant, Withdrawal, cpu_share};
 use crate::timers::WATCHDOG_INTERVAL;
@@ -44,7 +44,7 @@ pub(in crate::stdio) struct WatchedServer {
     spawned_at: Instant,
     pub(in crate::stdio) processes: ProcessTree,
     pub(super) folders: Folders,
-    limits: RouteLimits,
+    limits: ServerLimits,
     /// An estimate of the page tables, kernel stacks and sandbox rules.
     pub(super) kernel_memory: u64,
     pub(super) meter: Meter,
@@ -161,9 +161,11 @@ impl WatchedServer {
         self.limits.get().memory_max
     }
 
-    /// Adapts the kernel's limit on each process to a changed `max_memory`.
-    pub(super) fn update_data_limit(&self, former_max: Option<u64>) {
-        let (former, limit) = (data_limit(former_max), data_limit(self.memory_max()));
+    /// Also raises the kernel's limit on each process.
+    pub(super) fn raise_limits(&self, limits: Limits) {
+        let former = data_limit(self.memory_max());
+        self.limits.raise_to(limits);
+        let limit = data_limit(self.memory_max());
         for pid in self.processes.list() {
             self.processes.system.replace_data_limit(pid, former, limit);
         }
