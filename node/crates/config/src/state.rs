@@ -3,7 +3,9 @@
 use super::raw::{ConfigErrors, ConfigTable, Located, MOVE_ABOVE_ROUTES};
 use super::time::read_duration;
 use super::{ChildCommand, Route};
+use nix::unistd::{AccessFlags, access};
 use proto::wire::StateContent;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -162,17 +164,33 @@ pub(super) fn check_fallbacks(routes: &[Route], errors: &mut ConfigErrors) {
     }
 }
 
-/// Returns the default `state_dir`: the first writable one of systemd's `StateDirectory`, the user's state directory
-/// and `/var/lib/ringway`, or else a temporary directory.
+/// Returns the default `state_dir`: systemd's `StateDirectory`, the user's state directory or `/var/lib/ringway`, or else
+/// a temporary directory.
 pub(super) fn default_dir() -> PathBuf {
     let variable = |name| std::env::split_paths(&std::env::var_os(name)?).find(|path| path.is_absolute());
     let candidates = [
-        variable("STATE_DIRECTORY"),
-        variable("XDG_STATE_HOME").map(|dir| dir.join("ringway")),
-        variable("HOME").map(|home| home.join(".local/state/ringway")),
-        Some(PathBuf::from("/var/lib/ringway")),
+        variable("STATE_DIRECTORY").map(|dir| (dir, "")),
+        variable("XDG_STATE_HOME").map(|dir| (dir, "ringway")),
+        variable("HOME").map(|home| (home, ".local/state/ringway")),
+        Some((PathBuf::from("/var/lib"), "ringway")),
     ];
-    candidates.into_iter().flatten().find(|dir| check_dir(dir).is_ok()).unwrap_or_else(temporary_dir)
+    let found = candidates.into_iter().flatten().find_map(|(base, below)| candidate(&base, below));
+    found.unwrap_or_else(temporary_dir)
+}
+
+/// Returns the directory `below` `base` if it exists or can be created. An unusable directory is not skipped, because it
+/// may hold users' data.
+fn candidate(base: &Path, below: &str) -> Option<PathBuf> {
+    let dir = PathBuf::from_iter(base.join(below).components());
+    let may_exist = match dir.symlink_metadata() {
+        Ok(_) => true,
+        // A closed `base` is another user's, such as an inherited `HOME=/root`.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            access(base, AccessFlags::X_OK).is_ok()
+        }
+        Err(_) => false,
+    };
+    (may_exist || check_dir(&dir).is_ok()).then_some(dir)
 }
 
 pub fn temporary_dir() -> PathBuf {
@@ -192,7 +210,6 @@ pub enum StateDirError {
 
 /// Checks that this user can write to `dir`, or create it. Changes nothing.
 pub fn check_dir(dir: &Path) -> Result<(), StateDirError> {
-    use nix::unistd::{AccessFlags, access};
     let existing = dir.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(Path::new("."));
     let (dir, existing) = (dir.to_owned(), existing.to_owned());
     if dir.to_str().is_none() {
@@ -217,5 +234,21 @@ impl ChildCommand {
             .scope
             .map(|_| StateContent::Folder)
             .or(self.state_tools.as_ref().map(|_| StateContent::Text))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn default_directory_is_skipped_only_if_it_is_absent() -> io::Result<()> {
+        let base = tempfile::tempdir()?;
+        let (base, unusable) = (base.path(), base.path().join("file"));
+        std::fs::write(&unusable, "")?;
+        assert_eq!(candidate(base, "new/ringway"), Some(base.join("new/ringway")));
+        assert_eq!(candidate(&unusable, "ringway"), None);
+        assert_eq!(candidate(base, "file"), Some(unusable));
+        Ok(())
     }
 }
