@@ -31,6 +31,25 @@ async fn own_copy_runs_instead_of_the_registrys_namesake() {
 
 #[tokio::test]
 #[ignore = "needs npm, and Linux 6.7 with Landlock"]
+async fn registry_error_does_not_install_the_namesake() {
+    let mut operator = Operator::new().await;
+    let prefix = format!("prefix={}/global\n", operator.home.display());
+    fs::write(operator.home.join(".npmrc"), operator.registry.npmrc() + &prefix).unwrap();
+    let mut npm = process::wrapped_command(&operator.wrapper(), "npm".as_ref());
+    assert!(
+        npm.args(["install", "--no-audit", "--global", PACKAGE]).output().await.unwrap().status.success()
+    );
+    operator.registry.publish("2.0.0", "", "");
+
+    let file = places::scratch_file("node.toml", config(&["npx", "-y", "team-shell@>=1"])).unwrap();
+    operator.registry.fail_next_request();
+    operator.run(&["install"], &file, 1).await;
+    let output = operator.run(&["install"], &file, 0).await;
+    assert!(output.contains("own copy"), "{output}");
+}
+
+#[tokio::test]
+#[ignore = "needs npm, and Linux 6.7 with Landlock"]
 async fn test_commands_reuse_installations() {
     let ringway = binaries::ringway().await.unwrap();
     for first in [&["install"][..], &["tools", "--config"]] {

@@ -14,6 +14,7 @@ use crate::sandbox::SHELL;
 
 pub(super) const TOKEN: &str = "registry-4f9a27c1e8b3";
 pub(super) const PACKAGE: &str = "team-shell";
+const FAILS_ONCE: &str = "fails-once";
 
 pub(super) struct Registry {
     dir: PathBuf,
@@ -29,6 +30,7 @@ impl Registry {
             let has_token =
                 request.headers().get("authorization").is_some_and(|it| *it == format!("Bearer {TOKEN}"));
             let (status, body) = match fs::read(root.join(&request.uri().path()[1..])) {
+                _ if fs::remove_file(root.join(FAILS_ONCE)).is_ok() => (503, Vec::new()),
                 _ if !has_token => (401, Vec::new()),
                 Ok(body) => (200, body),
                 Err(_) => (404, Vec::new()),
@@ -55,6 +57,10 @@ impl Registry {
 
     pub(super) fn archive(&self, version: &str) -> PathBuf {
         self.dir.join(format!("{version}.tgz"))
+    }
+
+    pub(super) fn fail_next_request(&self) {
+        fs::write(self.dir.join(FAILS_ONCE), "").unwrap();
     }
 
     pub(super) fn clear(&self) {

@@ -4,7 +4,7 @@ use crate::runtime::{CliError, build_runtime};
 use crate::timers::LOOKUP_TIME;
 use anyhow::{Context, ensure};
 use futures_util::{StreamExt, stream};
-use ringway_config::{Manager, Package, Pin, Spec, WrittenPackage, without_login};
+use ringway_config::{Manager, OwnCopy, Package, Pin, Spec, WrittenPackage, without_login};
 use serde_json::Value;
 use std::io::Write;
 use std::path::PathBuf;
@@ -86,8 +86,14 @@ async fn find_own_copy(package: &Package) -> anyhow::Result<Option<PathBuf>> {
     let mut command = Command::new(program);
     command.args(arguments).envs(&package.variables).stdin(Stdio::null()).kill_on_drop(true);
     command.current_dir(package.project_dir.as_deref().unwrap_or("/".as_ref()));
-    let answer = output_of(&mut command, package.manager).await?.stdout;
-    Ok(package.own_copy(&String::from_utf8_lossy(&answer)).map(|copy| copy.program))
+    let output = output_of(&mut command, package.manager).await?;
+    ensure!(
+        output.status.code() != Some(OwnCopy::UNKNOWN),
+        "{} failed: {}",
+        package.manager,
+        cause_in(&output)
+    );
+    Ok(package.own_copy(&String::from_utf8_lossy(&output.stdout)).map(|copy| copy.program))
 }
 
 async fn look_up(package: &Package, spec: &Spec, exact: Exact) -> anyhow::Result<String> {
@@ -153,11 +159,13 @@ async fn output_of(command: &mut Command, manager: Manager) -> anyhow::Result<Ou
 
 async fn run(command: &mut Command, Package { manager, .. }: &Package) -> anyhow::Result<String> {
     let output = output_of(command, *manager).await?;
-    let stderr = without_login(&String::from_utf8_lossy(&output.stderr)).replace("npm error ", "");
-    let cause =
-        Vec::from_iter(stderr.lines().map(str::trim).filter(|line| !line.contains("warn")).take(3)).join(" ");
-    ensure!(output.status.success(), "{manager} failed: {cause}");
+    ensure!(output.status.success(), "{manager} failed: {}", cause_in(&output));
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+fn cause_in(output: &Output) -> String {
+    let stderr = without_login(&String::from_utf8_lossy(&output.stderr)).replace("npm error ", "");
+    Vec::from_iter(stderr.lines().map(str::trim).filter(|line| !line.contains("warn")).take(3)).join(" ")
 }
 
 #[cfg(test)]

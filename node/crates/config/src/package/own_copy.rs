@@ -5,6 +5,7 @@ use super::{Manager, Package, forms};
 use std::path::{Path, PathBuf};
 
 /// Gives `npm exec` a shell that prints the first directory of `PATH` and the program, instead of running the program.
+/// An error with a code, such as the registry's, leaves the question open. npm's refusal to download has no code.
 const ASK_NPM: &str = r#"shell=$(mktemp) || exit
 trap 'rm -f "$shell"' EXIT
 cat >"$shell" <<'END'
@@ -13,7 +14,11 @@ echo "${PATH%%:*}"
 command -v -- "$(printf %s "$2" | tr -d "\"'")"
 END
 chmod +x "$shell"
-"$0" exec --yes=false --ignore-scripts --fetch-retries=0 --logs-max=0 --no-update-notifier --script-shell="$shell" "$@"
+if answer=$("$0" exec --json --yes=false --ignore-scripts --fetch-retries=0 --logs-max=0 --no-update-notifier \
+    --script-shell="$shell" "$@")
+then printf '%s\n' "$answer"
+else case $answer in *'"code": "'*) exit 75 ;; *) exit 1 ;; esac
+fi
 "#;
 const ASK_PYTHON: [&str; 5] = ["python", "-I", "-S", "-c", "import sys; print(sys.executable)"];
 
@@ -22,6 +27,11 @@ pub struct OwnCopy {
     pub program: PathBuf,
     /// Has the program's code and dependencies.
     pub root: PathBuf,
+}
+
+impl OwnCopy {
+    /// The question's exit status if an error has kept npm from answering (`EX_TEMPFAIL`).
+    pub const UNKNOWN: i32 = 75;
 }
 
 impl Package {

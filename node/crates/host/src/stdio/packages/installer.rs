@@ -58,17 +58,16 @@ pub async fn install(
         Vec::from_iter([command.private.install_dir(), configured, Some(parent)].into_iter().flatten());
 
     let existing = installer.find(&places, &store::key(package)).await?;
-    if let Some(copy) = installer.find_own_copy(existing.is_none()).await? {
-        return Ok(Installation::of_own_copy(copy));
-    }
-    if let Some(installation) = existing {
-        return Ok(installation);
-    }
-    installer.on_disk(move |_| create_dir(&state_dir)).await?;
-    let error = match installer.find_or_install(installers).await {
-        Ok(installation) => return Ok(installation),
-        Err(error) => error,
+    let installed = match (installer.find_own_copy(existing.is_none()).await, existing) {
+        (Ok(Some(copy)), _) => return Ok(Installation::of_own_copy(copy)),
+        (Ok(None), Some(installation)) => return Ok(installation),
+        (Ok(None), None) => {
+            installer.on_disk(move |_| create_dir(&state_dir)).await?;
+            installer.find_or_install(installers).await
+        }
+        (Err(error), _) => Err(error),
     };
+    let Err(error) = installed else { return installed };
     // An offline host must survive its upgrade.
     match installer.find(&places, &store::key_in_0_6(package)).await {
         Ok(Some(former)) if !former.receipt.has_whole_key => {
@@ -119,15 +118,22 @@ impl Installer<'_> {
         let project = self.package.project_dir.as_deref().unwrap_or("/".as_ref());
         let launch = self.command.installer_launch(&program, arguments, project);
         let request = SpawnRequest { launch, ..SpawnRequest::default() };
-        let answer = match run_to_end(&request, OUTPUT_LEN_MAX, INSTALL_TIMEOUT, drop).await {
+        let mut stderr = Stderr::new(self.command);
+        let output =
+            run_to_end(&request, OUTPUT_LEN_MAX, INSTALL_TIMEOUT, |line| drop(stderr.add(&line))).await;
+        let tool = self.package.manager.to_string();
+        let answer = match output {
             Ok(answer) => String::from_utf8_lossy(&answer).into_owned(),
+            // An installation could succeed a moment later, and would then be of the copy's namesake.
+            Err(failure @ CommandFailure::Process(StartFailure::Exited(OwnCopy::UNKNOWN)))
+                if may_ask_registry =>
+            {
+                return Err(stderr.explain(tool, failure));
+            }
             Err(CommandFailure::Process(StartFailure::Exited(_) | StartFailure::NotFound)) => {
                 return Ok(None);
             }
-            Err(failure) => {
-                let tool = self.package.manager.to_string();
-                return Err(InstallError::Tool { tool, output: format!("it {failure}") });
-            }
+            Err(failure) => return Err(stderr.explain(tool, failure)),
         };
         let package = self.package.clone();
         Ok(self.on_disk(move |_| Ok(package.own_copy(&answer))).await?)
@@ -210,31 +216,52 @@ impl Installer<'_> {
     /// Returns a tool's stdout, and reports its stderr as progress.
     pub(super) async fn run(&self, launch: Launch) -> Result<Vec<u8>, InstallError> {
         let tool = launch.program.rsplit('/').next().unwrap_or_default().to_owned();
-        let secrets =
-            Secrets::new(self.command, &self.command.launch(None, &Default::default()).unwrap_or_default());
-        let mut quoted: Vec<String> = Vec::new();
-        let report = |line: String| {
-            let line = secrets.mask_referenced(&without_login(line.trim()));
-            (self.progress)(&line);
-            // Both tools name the cause first, after any progress.
-            if !quoted.first().is_some_and(|first| {
-                ["npm error", "npm ERR!", "error", "×"].iter().any(|it| first.starts_with(it))
-            }) {
-                quoted.clear();
-            }
-            quoted.extend(Some(secrets.mask_all(&line)).filter(|_| quoted.len() < QUOTED_LINES_MAX));
-        };
+        let mut stderr = Stderr::new(self.command);
         let request = SpawnRequest { launch, folder: Some(self.files()), ..SpawnRequest::default() };
-        run_to_end(&request, OUTPUT_LEN_MAX, INSTALL_TIMEOUT, report).await.map_err(|failure| match failure {
+        let report = |line: String| (self.progress)(&stderr.add(&line));
+        let output = run_to_end(&request, OUTPUT_LEN_MAX, INSTALL_TIMEOUT, report).await;
+        output.map_err(|failure| stderr.explain(tool, failure))
+    }
+}
+
+/// The lines of a tool's stderr that explain its failure.
+struct Stderr {
+    secrets: Secrets,
+    quoted: Vec<String>,
+}
+
+impl Stderr {
+    fn new(command: &ChildCommand) -> Self {
+        let launch = command.launch(None, &Default::default()).unwrap_or_default();
+        Self { secrets: Secrets::new(command, &launch), quoted: Vec::new() }
+    }
+
+    /// Returns the line as it may be logged.
+    fn add(&mut self, line: &str) -> String {
+        let line = self.secrets.mask_referenced(&without_login(line.trim()));
+        // Both tools name the cause first, after any progress.
+        let is_cause =
+            |first: &String| ["npm error", "npm ERR!", "error", "×"].iter().any(|it| first.starts_with(it));
+        if !self.quoted.first().is_some_and(is_cause) {
+            self.quoted.clear();
+        }
+        if self.quoted.len() < QUOTED_LINES_MAX {
+            self.quoted.push(self.secrets.mask_all(&line));
+        }
+        line
+    }
+
+    fn explain(self, tool: String, failure: CommandFailure) -> InstallError {
+        match failure {
             CommandFailure::Process(StartFailure::NotFound) => InstallError::NoTool(tool),
-            CommandFailure::Process(StartFailure::Exited(_)) if !quoted.is_empty() => {
-                InstallError::Tool { tool, output: quoted.join(" ").replace("npm error ", "") }
+            CommandFailure::Process(StartFailure::Exited(_)) if !self.quoted.is_empty() => {
+                InstallError::Tool { tool, output: self.quoted.join(" ").replace("npm error ", "") }
             }
             CommandFailure::TimedOut => InstallError::TimedOut,
             CommandFailure::Process(_) | CommandFailure::OutputTooLong | CommandFailure::InvalidOutput => {
                 InstallError::Tool { tool, output: format!("it {failure}") }
             }
-        })
+        }
     }
 }
 
