@@ -9,6 +9,7 @@ use hyper::StatusCode;
 use hyper::header::{self, HeaderValue};
 use ringway_http::body::full;
 use ringway_http::response::Response;
+use ringway_os::sys::open_files;
 use std::net::IpAddr;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
@@ -84,7 +85,14 @@ impl EarlyReject {
             }
             Self::SlowHead => return,
         };
-        let mut failure = Failure::new(reason, self.status_and_text().1.trim_end());
+        let mut cause = self.status_and_text().1.trim_end().to_owned();
+        if let (Self::Full(LimitReached::Node), Some(files)) = (self, open_files::max_limit()) {
+            cause += &format!(
+                "; without that setting, the limit is less than half of the process's {files} open files: \
+                 raise `ulimit -Hn` or systemd's LimitNOFILE, and restart the node"
+            );
+        }
+        let mut failure = Failure::new(reason, cause);
         if matches!(self, Self::NotTls { is_mcp_client: true }) {
             failure.attribute_to_user();
         }
