@@ -24,13 +24,14 @@ use ringway_config::Config;
 use ringway_dns::ClientAddresses;
 use ringway_gateway::failures::Failures;
 use ringway_http::budget::BUDGET;
+use ringway_lifecycle::crashes::CrashRecord;
 use ringway_lifecycle::drain::{Drain, DrainCause};
 use ringway_lifecycle::membership::command_check::CommandCheck;
 use ringway_lifecycle::reload::{ConfigSource, publish_file_faults};
 use ringway_lifecycle::replacement::{wait_for_successor_loss, wait_for_turn};
 use ringway_log::AuditTrail;
-use ringway_os::Fault;
 use ringway_os::sys::open_files;
+use ringway_os::{Condition, ConditionKind, Fault};
 use ringway_peer::Greeting;
 use ringway_state::Store;
 use ringway_traces::SpanExport;
@@ -47,6 +48,7 @@ pub(crate) struct Node {
     /// Drain requests from the admin endpoint, each with its timeout.
     drain_rx: mpsc::Receiver<Duration>,
     drain: Drain,
+    crashes: CrashRecord,
     admin: Arc<Admin>,
     tasks: Tasks,
     audit: Option<AuditTrail>,
@@ -89,6 +91,7 @@ impl Node {
         let failures = Arc::new(Failures::default());
         let mut sockets = Sockets::bind(&config, &failures).await?;
         let me = own_node_info(&config, &sockets, &store);
+        let crashes = CrashRecord::begin(&config, &store);
         let ready_line = sockets.ready_line(&me.name);
 
         let mut tasks = Tasks::default();
@@ -130,7 +133,7 @@ impl Node {
             tasks.spawn(cert_reloader.run());
         }
 
-        let restart = RestartCheck::new(&config, &source, sockets.peer_port);
+        let restart = RestartCheck::new(&config, &source, sockets.peer_port, components.host.clone());
         let clients =
             ClientService::start(&config, source, guard.clone(), sockets.clients, &components, &mut tasks)?;
         let admin = AdminService::start(
@@ -171,6 +174,7 @@ impl Node {
             drain_rx: admin.drain_rx,
             admin: admin.handler,
             drain,
+            crashes,
             tasks,
             audit: clients.audit,
             span_export: telemetry.span_export,
@@ -194,7 +198,7 @@ impl Node {
             result = self.tasks.join_next() => result.map(|()| DrainCause::Signal)?,
         };
 
-        let drained = self.drain.run(cause, &mut stop).await;
+        let (drained, ()) = tokio::join!(self.drain.run(cause, &mut stop), self.crashes.end());
         if let Some(audit) = self.audit {
             audit.flush();
         }
@@ -219,14 +223,25 @@ impl Node {
 }
 
 fn open_store(config: &Config) -> anyhow::Result<Store> {
+    let report = |cause: String, remedy: &str| {
+        Condition::begin(ConditionKind::Other, "state_dir", cause, remedy).keep_until_exit();
+    };
     if let Some(warning) = config.check_state_dir().map_err(anyhow::Error::msg)? {
-        tracing::warn!("{warning}");
+        report(
+            warning,
+            "drain the node, move any saved states to a lasting directory that its user can write, name that in state_dir, and start the node",
+        );
     }
     let root = &config.state_folders.parent;
     let is_needed = config.routes.iter().any(|route| route.needs_state_dir());
     let store = match Store::open(root, config.cluster.as_str(), &config.name) {
         Err(error) if !is_needed => {
-            tracing::warn!(%error, "can't use state_dir; continuing without it, since no route is configured to save state");
+            report(
+                format!(
+                    "can't use state_dir; continuing without it, since no route is configured to save state: {error}"
+                ),
+                "repair the directory or set another state_dir, and restart the node",
+            );
             Store::in_memory(root, config.cluster.as_str(), &config.name)
         }
         opened => opened.context("state_dir")?,

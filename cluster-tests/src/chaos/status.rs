@@ -33,7 +33,7 @@ pub(super) async fn check_fault_shows(cluster: &Cluster, fault: &Fault) -> anyho
     .await
 }
 
-/// After a fault, only failed calls may remain. They must show for each node in `failed_at`.
+/// After a fault, only failed calls and repeated kills may remain. The calls must show for each node in `failed_at`.
 pub(super) async fn check_recovery_shows(cluster: &Cluster, failed_at: &[String]) -> anyhow::Result<()> {
     for node in failed_at {
         let problems = cluster.problems(node).await?;
@@ -41,5 +41,13 @@ pub(super) async fn check_recovery_shows(cluster: &Cluster, failed_at: &[String]
             problems.iter().any(|problem| problem["kind"] == "requests_failing" && names(problem, node));
         ensure!(is_shown, "calls have failed at {node}, which lists {}", Value::from(problems));
     }
-    cluster.wait_until_healthy(&cluster.names()[0]).await
+    let observer = &cluster.names()[0];
+    try_wait_for(&format!("{observer} lists no present fault"), SETTLE_DEADLINE, async || {
+        let problems = cluster.problems(observer).await?;
+        let is_past =
+            |problem: &Value| problem["failures"].is_object() || problem["kind"] == "node_restarting";
+        ensure!(problems.iter().all(is_past), "{}", Value::from(problems));
+        Ok(())
+    })
+    .await
 }

@@ -97,7 +97,7 @@ async fn shadowed_route_is_reported_until_the_new_edition() {
         format!("{}{}", Route::plain("/", &url), Route::upstream(&url).toml("tools", "[{ name = 'other' }]"));
     let cluster = Plan::nodes(1).config(&routes).start().await.unwrap();
     let problem = cluster.wait_for_problem("a", "route_shadowed", "/mcp never matches").await;
-    let line = problem["remedy"].as_str().unwrap().split_once("or write ").unwrap().1;
+    let line = problem["remedy"].as_str().unwrap().split('`').nth(1).unwrap();
     cluster.write_config(&format!("{line}\n{routes}")).unwrap();
     cluster.wait_until_healthy("a").await.unwrap();
     let session = Session::open(&cluster.url("a")).await.unwrap();

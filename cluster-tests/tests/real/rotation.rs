@@ -387,11 +387,13 @@ async fn invalid_secret_file_is_rejected_and_logged() {
     cluster.wait_for_log("a", "can't be read").await;
     assert_eq!(cluster.metric("a", "ringway_config_refused_total", &[]).await.unwrap(), 4.0);
     cluster.wait_for_problem("a", "file_refused", "secret_file").await;
-    cluster.wait_for_problem("a", "restart_would_fail", "secret").await;
+    cluster.wait_for_problem("a", "file_refused", "a restart would fail").await;
     // A valid file is still loaded afterwards, with a warning about its permissions.
     files.write_text("a", &format!("{}\n{}\n", old.text, new.text), 0o644);
     cluster.wait_for_metric("a", "ringway_secrets", &[], |all| all == 2.0).await;
     cluster.wait_for_log("a", "chmod 600").await;
+    cluster.wait_for_problem("a", "secrets_exposed", "chmod 600").await;
+    files.write_text("a", &format!("{}\n{}\n", old.text, new.text), 0o600);
     cluster.wait_until_healthy("a").await.unwrap();
     let log = cluster.node("a").process.log();
     for why in ["holds no secret", "line 2", "no secret in common", "can't be read"] {

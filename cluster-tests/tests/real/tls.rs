@@ -201,7 +201,7 @@ async fn certificate_with_wrong_key_is_ignored_and_logged_once() {
 
     std::fs::remove_file(authority.dir.join("key.pem")).unwrap();
     cluster.wait_for_problem("a", "file_refused", "can't be read").await;
-    cluster.wait_for_problem("a", "restart_would_fail", "key.pem").await;
+    cluster.wait_for_problem("a", "file_refused", "a restart would fail").await;
     cluster.wait_for_log("a", "can't be read").await;
     assert_eq!(client.server_certificate(to).await, before, "the old certificate stays in use");
 

@@ -43,6 +43,7 @@ kinds! {
     NoTools = "no_tools", CRITICAL;
     RequestsFailing = "requests_failing", CRITICAL;
     NodeDead = "node_dead", WARNING;
+    NodeRestarting = "node_restarting", WARNING;
     NodeUnready = "node_unready", WARNING;
     NodeDraining = "node_draining", WARNING;
     LinkRelayed = "link_relayed", WARNING;
@@ -71,6 +72,7 @@ kinds! {
     ManyTools = "many_tools", WARNING;
     ClientsStuck = "clients_stuck", WARNING;
     ManyErrors = "many_errors", WARNING;
+    LastingWarning = "lasting_warning", WARNING;
 }
 
 impl ProblemKind {

@@ -115,7 +115,7 @@ pub use recipe::with_kept_recipes;
 pub use route::{Endpoint, LOGIN_PATHS, Route};
 pub use route_choice::{ShadowedRoute, find_route, stays_in_route};
 pub use sandbox::{describe_sandbox, describe_shared_paths};
-pub use secrets::{SecretsError, parse as parse_secrets, permission_warning};
+pub use secrets::{OpenFile, SecretsError, parse as parse_secrets, permission_warning};
 pub use served::ServedRoutes;
 pub use server_settings::{HeaderError, HeaderTemplate, HttpVersion, ServerSettings, is_reserved_header};
 pub use shared_settings::SharedSettings;

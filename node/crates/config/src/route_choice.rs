@@ -101,7 +101,7 @@ impl<'a> ShadowedRoute<'a> {
 
     pub fn remedy(&self) -> String {
         format!(
-            "move {} above {} in the file, or write edition = \"{}\"",
+            "move {} above {} in the file, or write `edition = \"{}\"`",
             self.path,
             self.by,
             Edition::LATEST

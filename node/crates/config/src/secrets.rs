@@ -46,28 +46,41 @@ pub fn parse(text: &[u8]) -> Result<Vec<ClusterSecret>, SecretsError> {
     }
 }
 
-/// Returns a warning with a remedy if the file's mode allows more than owner access and group read. Skipped for PID 1:
-/// a container has no other users, and its platform sets the modes of mounted secrets.
+/// Returns the warning about an [`OpenFile`].
 pub fn permission_warning(file: &Path) -> Option<String> {
-    if std::process::id() == 1 {
-        return None;
+    OpenFile::check(file).map(|OpenFile { cause, remedy }| format!("{cause}: {remedy}"))
+}
+
+/// A secret file whose mode allows more than owner access and group read.
+pub struct OpenFile {
+    pub cause: String,
+    pub remedy: String,
+}
+
+impl OpenFile {
+    /// Skipped for PID 1: a container has no other users, and its platform sets the modes of mounted secrets.
+    pub fn check(file: &Path) -> Option<Self> {
+        if std::process::id() == 1 {
+            return None;
+        }
+        let metadata = std::fs::metadata(file).ok()?;
+        let mode = metadata.permissions().mode() & 0o777;
+        let audience = match mode {
+            _ if mode & 0o007 != 0 => "every user of this machine",
+            _ if mode & 0o020 != 0 => "its whole group, to write,",
+            _ => return None,
+        };
+        let file = file.display();
+        let user = nix::unistd::geteuid();
+        let group = nix::unistd::getegid();
+        let remedy = if user.is_root() || user.as_raw() == metadata.uid() {
+            format!("chmod 600 {file}")
+        } else {
+            format!("chgrp {group} {file} && chmod 640 {file}") // this process must still be able to read it
+        };
+        let cause = format!("the secret file {file} is open to {audience} (mode {mode:04o})");
+        Some(Self { cause, remedy: format!("run `{remedy}`") })
     }
-    let metadata = std::fs::metadata(file).ok()?;
-    let mode = metadata.permissions().mode() & 0o777;
-    let audience = match mode {
-        _ if mode & 0o007 != 0 => "every user of this machine",
-        _ if mode & 0o020 != 0 => "its whole group, to write,",
-        _ => return None,
-    };
-    let file = file.display();
-    let user = nix::unistd::geteuid();
-    let group = nix::unistd::getegid();
-    let remedy = if user.is_root() || user.as_raw() == metadata.uid() {
-        format!("chmod 600 {file}")
-    } else {
-        format!("chgrp {group} {file} && chmod 640 {file}") // this process must still be able to read it
-    };
-    Some(format!("the secret file {file} is open to {audience} (mode {mode:04o}): run `{remedy}`"))
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 #![recursion_limit = "256"]
 
+pub mod crashes;
 pub mod drain;
 pub mod membership;
 pub mod offsite;

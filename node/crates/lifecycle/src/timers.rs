@@ -106,3 +106,9 @@ pub(crate) const REMOVED_ROUTE_POLL_MIN: Duration = Duration::from_millis(250);
 pub(crate) const REMOVED_ROUTE_POLL_MAX: Duration = Duration::from_secs(15);
 /// Minimum interval between warnings about unauthenticated peers.
 pub(crate) const PEER_WARN_EVERY: Duration = Duration::from_secs(60);
+/// Crashes within this time count together. It spans three of Kubernetes' longest pauses between restarts.
+pub(crate) const CRASH_WINDOW: Duration = Duration::from_secs(15 * 60);
+/// A node that has run for this long no longer counts as restarting.
+pub(crate) const STABLE_AFTER: Duration = Duration::from_secs(55);
+/// How long an exit waits for a disk to forget the crashes.
+pub(crate) const CRASH_RECORD_TIMEOUT: Duration = Duration::from_secs(1);

@@ -6,6 +6,7 @@ use super::logging::rfc3339;
 use crate::timers::{BATCH_WINDOW, ROTATION_POLL};
 use prometheus_client::metrics::counter::Counter;
 use ringway_config::AuditTarget;
+use ringway_os::{Condition, ConditionKind};
 use ringway_text::escape_unprintable_json;
 use serde_json::json;
 use std::cell::Cell;
@@ -138,6 +139,8 @@ struct RotatingFile {
     keep: u32,
     ends_with_line: bool,
     checked_at: Instant,
+    /// Why the full file could not be rotated.
+    overdue: Option<Condition>,
 }
 
 impl RotatingFile {
@@ -145,7 +148,16 @@ impl RotatingFile {
         let file = append_to(path)?;
         let len = file.metadata()?.len();
         let path = path.to_owned();
-        Ok(Self { path, file, len, len_max, keep, ends_with_line: true, checked_at: Instant::now() })
+        Ok(Self {
+            path,
+            file,
+            len,
+            len_max,
+            keep,
+            ends_with_line: true,
+            checked_at: Instant::now(),
+            overdue: None,
+        })
     }
 
     /// Returns whether another program has moved or removed the file.
@@ -160,13 +172,33 @@ impl RotatingFile {
         inode(fs::metadata(&self.path)) != inode(self.file.metadata())
     }
 
-    fn rotate(&self) -> io::Result<()> {
+    fn rotate(&mut self) {
+        match self.rename_files() {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                let file = self.path.display();
+                self.overdue.get_or_insert_with(|| {
+                    Condition::begin(
+                        ConditionKind::AuditFailing,
+                        "audit",
+                        format!("can't rotate the audit file {file}, which grows beyond max_bytes: {error}"),
+                        format!("let the node's user rename {file} to {file}.1"),
+                    )
+                });
+            }
+            Ok(()) | Err(_) => self.overdue = None,
+        }
+        self.reopen();
+    }
+
+    fn rename_files(&self) -> io::Result<()> {
         let numbered = |number: u32| {
             let mut path = self.path.clone().into_os_string();
             path.push(format!(".{number}"));
             PathBuf::from(path)
         };
-        for number in (1..self.keep).rev() {
+        // If a failed rotation has made room already, each retry would discard another old file.
+        let moved_end = if numbered(1).exists() { self.keep } else { 1 };
+        for number in (1..moved_end).rev() {
             match fs::rename(numbered(number), numbered(number + 1)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 Ok(()) | Err(_) => {}
@@ -199,10 +231,7 @@ impl Write for RotatingFile {
                 self.reopen();
             }
             if self.len > 0 && self.len + bytes.len() as u64 > self.len_max {
-                if let Err(error) = self.rotate() {
-                    tracing::error!(file = %self.path.display(), %error, "can't rotate the audit file");
-                }
-                self.reopen();
+                self.rotate();
             }
         }
         let written = self.file.write(bytes)?;
@@ -211,8 +240,12 @@ impl Write for RotatingFile {
         Ok(written)
     }
 
+    /// Retries a failed rotation, and fails until that succeeds.
     fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+        if self.overdue.is_some() && self.ends_with_line {
+            self.rotate();
+        }
+        if self.overdue.is_some() { Err(io::ErrorKind::Other.into()) } else { Ok(()) }
     }
 }
 

@@ -4,7 +4,7 @@
 //! Not `tracing-appender`: it limits lines instead of bytes (a child's line may have 8 KiB), does not report dropped
 //! lines, does not count failed writes, and reports a stuck log on stdout, which may be stuck too.
 
-use crate::timers::{DEVICE_POLL, FLUSH_TIME_MAX, STALL_TIMEOUT};
+use crate::timers::{DEVICE_POLL, FLUSH_TIME_MAX, OUTPUT_RETRY, STALL_TIMEOUT};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use prometheus_client::metrics::counter::Counter;
 use ringway_runtime::MutexExt;
@@ -130,8 +130,9 @@ impl Write for LogWriter {
 
 impl WriterShared {
     fn write_all(&self, mut output: LogOutput<impl Write + AsFd>) {
+        let mut needs_retry = false;
         loop {
-            let (lines, dropped) = self.next_batch();
+            let (lines, dropped) = self.next_batch(needs_retry);
             let mut rest = &lines[..];
             while !rest.is_empty() {
                 let (chunk, more) = rest.split_at(chunk_len(rest, self.options.chunk_len));
@@ -142,15 +143,23 @@ impl WriterShared {
             }
             output.report_dropped(dropped);
             self.state.locked().is_failing = output.missing > 0;
+            let flushed = output.to.flush();
+            needs_retry = output.missing > 0 || flushed.is_err();
         }
     }
 
-    /// Waits for a batch of lines. Returns it with the number of lines dropped after it.
-    fn next_batch(&self) -> (Vec<u8>, u64) {
+    /// Waits for a batch of lines. Returns it with the number of lines dropped after it. The batch for a retry may be
+    /// empty.
+    fn next_batch(&self, needs_retry: bool) -> (Vec<u8>, u64) {
         let mut state = self.state.locked();
         state.is_writing = false;
         self.progressed.notify_all();
         while state.pending.is_empty() {
+            if needs_retry {
+                state =
+                    self.filled.wait_timeout(state, OUTPUT_RETRY).unwrap_or_else(PoisonError::into_inner).0;
+                break;
+            }
             state = self.filled.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
 

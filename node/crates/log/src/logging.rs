@@ -6,6 +6,7 @@
 
 use super::history::{self, HistoryLayer};
 use super::log_writer::{LogWriter, PIPE_CHUNK_LEN, WriterOptions};
+use super::repeats::{self, RepeatsLayer};
 use super::request_context;
 use super::request_context::FindName;
 use crate::targets;
@@ -59,6 +60,7 @@ pub fn start_logging(filter: &str, format: LogFormat, find_name: Arc<FindName>) 
     tracing_subscriber::registry()
         .with(lines.with_filter(filter.and(without_library_traces)))
         .with(histories)
+        .with(RepeatsLayer.with_filter(filter_fn(repeats::is_node_warning)))
         .init();
     std::panic::set_hook(Box::new(log_panic));
     Ok(())

@@ -1,10 +1,8 @@
-//! Lists the settings whose files are not in use, or only in part.
-//!
-//! The list belongs to the process, like the log that it extends. Certificates, keys and credentials are reloaded deep
-//! inside several crates, and a fault that was reported to any other list would be hidden from the operator.
+//! The [condition](Condition) of a setting whose file is not in use, or only in part. It also becomes an event.
 
+use crate::{Condition, ConditionKind};
 use std::fmt::Display;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Mutex, PoisonError};
 use tokio::sync::mpsc;
 
 /// The setting and the reason of each new fault.
@@ -12,46 +10,28 @@ pub type FaultReports = mpsc::Receiver<(&'static str, String)>;
 
 /// Further reports go to the log.
 const UNREAD_REPORTS_MAX: usize = 256;
+const REMEDY: &str = "correct the file, which the node then reloads; don't restart the node before";
 
 static SUBSCRIBER: Mutex<Option<mpsc::Sender<(&'static str, String)>>> = Mutex::new(None);
-static REPORTED: Mutex<Vec<Weak<Description>>> = Mutex::new(Vec::new());
 
-/// Keeps a fault [listed](Self::current). Whoever applies the file holds this value until the file changes.
+/// Whoever applies the file holds this value until the file changes.
 #[derive(Clone, Debug)]
 #[must_use = "a fault ends when it is dropped"]
-pub struct Fault(Arc<Description>);
-
-#[derive(Debug)]
-struct Description {
-    setting: &'static str,
-    why: String,
+pub struct Fault {
+    _listed: Condition,
 }
 
 impl Fault {
     /// `why` names the file, the cause and the effect.
     pub fn report(setting: &'static str, why: impl Display) -> Self {
         let why = why.to_string();
+        let listed = Condition::list(ConditionKind::FileRefused, setting, why.clone(), REMEDY.to_owned());
         let subscriber = SUBSCRIBER.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let sent = subscriber.map(|subscriber| subscriber.try_send((setting, why.clone())));
         if !matches!(sent, Some(Ok(()))) {
             tracing::error!(setting, "{why}");
         }
-        let fault = Arc::new(Description { setting, why });
-        let mut reported = REPORTED.lock().unwrap_or_else(PoisonError::into_inner);
-        reported.retain(|other| other.strong_count() > 0);
-        reported.push(Arc::downgrade(&fault));
-        Self(fault)
-    }
-
-    /// Returns this process's faults, oldest first.
-    pub fn current() -> Vec<Self> {
-        REPORTED
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .iter()
-            .filter_map(Weak::upgrade)
-            .map(Self)
-            .collect()
+        Self { _listed: listed }
     }
 
     /// Sends each new fault to the returned receiver instead of the log, or of an earlier receiver.
@@ -59,13 +39,5 @@ impl Fault {
         let (sender, reports) = mpsc::channel(UNREAD_REPORTS_MAX);
         *SUBSCRIBER.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
         reports
-    }
-
-    pub fn setting(&self) -> &'static str {
-        self.0.setting
-    }
-
-    pub fn why(&self) -> &str {
-        &self.0.why
     }
 }

@@ -3,10 +3,12 @@
 //! [`sys`] holds everything that differs between systems.
 
 pub mod clock;
+mod condition;
 mod fault;
 pub mod file_watch;
 mod random;
 pub mod sys;
 
+pub use condition::{Condition, ConditionKind};
 pub use fault::{Fault, FaultReports};
 pub use random::random;

@@ -2,12 +2,13 @@
 //! counted; nothing waits for it. The SDK's batch processor is not used, because it does not expose these counts.
 
 use super::otlp_client::{collector_from_env, exporter};
-use crate::timers::FLUSH_TIMEOUT;
+use crate::timers::{EXPORT_RETRY, FLUSH_TIMEOUT};
 use opentelemetry_sdk::trace::{SpanData, SpanExporter};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use ringway_config::{Collector, otel_variable};
 use ringway_metrics::{Metrics, WhyLabels};
+use ringway_os::{Condition, ConditionKind};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -89,7 +90,12 @@ impl SpanExport {
 pub fn span_export(collector: Option<Collector>, node: &str) -> Option<(SpanQueue, SpanExport)> {
     let collector = collector.map(Ok).or_else(|| collector_from_env().transpose())?;
     let exporter = collector.and_then(|collector| exporter(collector, node));
-    let exporter = exporter.inspect_err(|error| tracing::warn!("traces are not exported: {error:#}")).ok()?;
+    let report = |error: &anyhow::Error| {
+        let remedy = "correct the OTEL_* variables or set OTEL_SDK_DISABLED=true, and restart the node";
+        Condition::begin(ConditionKind::Other, "otlp", format!("traces are not exported: {error:#}"), remedy)
+            .keep_until_exit();
+    };
+    let exporter = exporter.inspect_err(report).ok()?;
     let (queue, spans) = SpanQueue::new(batch_option("MAX_QUEUE_SIZE", QUEUE_LEN) as usize);
     let (running, stopped) = watch::channel(());
     let task = ringway_runtime::spawn(export(exporter, spans, queue.counts.clone(), stopped));
@@ -120,7 +126,16 @@ async fn export(
 ) {
     let len_max = batch_option("MAX_EXPORT_BATCH_SIZE", BATCH_LEN) as usize;
     let delay = Duration::from_millis(batch_option("SCHEDULE_DELAY", BATCH_DELAY_MS).into());
-    while let Some(first) = next_span(&mut spans, &mut stopped).await {
+    let mut is_failing = false;
+    loop {
+        let first = tokio::select! {
+            span = next_span(&mut spans, &mut stopped) => span,
+            () = tokio::time::sleep(EXPORT_RETRY), if is_failing => {
+                is_failing = exporter.export(Vec::new()).await.is_err();
+                continue;
+            }
+        };
+        let Some(first) = first else { return };
         let mut batch = vec![first];
         let deadline = Instant::now() + delay;
         while batch.len() < len_max
@@ -130,7 +145,8 @@ async fn export(
             batch.push(span);
         }
         let count = batch.len() as u64;
-        let counter = if exporter.export(batch).await.is_ok() { &counts.sent } else { &counts.refused };
+        is_failing = exporter.export(batch).await.is_err();
+        let counter = if is_failing { &counts.refused } else { &counts.sent };
         counter.inc_by(count);
     }
 }

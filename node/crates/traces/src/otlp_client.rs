@@ -1,7 +1,7 @@
 //! Builds the OTLP exporter from the `otlp` setting and the standard `OTEL_*` variables, on the node's HTTP client.
 //! The library itself reads the variable for headers.
 
-use crate::timers::{EXPORT_TIMEOUT_DEFAULT, WARN_EVERY};
+use crate::timers::EXPORT_TIMEOUT_DEFAULT;
 use anyhow::{Context, anyhow, ensure};
 use bytes::Bytes;
 use hyper::header::HeaderName;
@@ -19,9 +19,10 @@ use ringway_http::body::full;
 use ringway_http::client;
 use ringway_http::tls::client::{Authorities, ClientIdentity, Connector};
 use ringway_http::tls::server::TlsFiles;
+use ringway_os::{Condition, ConditionKind};
 use ringway_runtime::MutexExt;
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const RESPONSE_LEN_MAX: usize = 64 * 1024;
 
@@ -60,7 +61,7 @@ pub(super) fn exporter(collector: Collector, node: &str) -> anyhow::Result<SpanE
         collector,
         timeout: timeout.map_or(EXPORT_TIMEOUT_DEFAULT, Duration::from_millis),
         is_protobuf,
-        warned_at: Mutex::default(),
+        failure: Mutex::default(),
     };
     let mut exporter = builder
         .with_protocol(if is_protobuf { Protocol::HttpBinary } else { Protocol::HttpJson })
@@ -107,14 +108,14 @@ fn tls_connector() -> anyhow::Result<Connector> {
     Ok(Connector::new(&authorities, identity)?)
 }
 
-/// Posts exports to the collector. Logs failures itself, because the exporter discards their causes.
+/// Posts exports to the collector. Reports failures itself, because the exporter discards their causes.
 #[derive(Debug)]
 struct CollectorClient {
     collector: Collector,
     tls: Option<Connector>,
     timeout: Duration,
     is_protobuf: bool,
-    warned_at: Mutex<Option<Instant>>,
+    failure: Mutex<Option<Condition>>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -144,14 +145,18 @@ impl CollectorClient {
 #[async_trait::async_trait]
 impl HttpClient for CollectorClient {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
-        let body = self.post(request).await.inspect_err(|error| {
-            let mut warned_at = self.warned_at.locked();
-            if warned_at.is_none_or(|time| time.elapsed() >= WARN_EVERY) {
-                *warned_at = Some(Instant::now());
-                tracing::warn!(collector = %self.collector, %error, "span export failed; dropping spans");
+        let posted = self.post(request).await;
+        let mut failure = self.failure.locked();
+        match &posted {
+            Ok(_) => *failure = None,
+            Err(error) if failure.is_none() => {
+                let cause = format!("span export failed; dropping spans for {}: {error}", self.collector);
+                let remedy = "start the collector, or correct its URL in otlp and restart the node";
+                *failure = Some(Condition::begin(ConditionKind::Other, "otlp", cause, remedy));
             }
-        })?;
-        Ok(Response::new(body))
+            Err(_) => {}
+        }
+        Ok(Response::new(posted?))
     }
 }
 

@@ -4,17 +4,14 @@ use super::problem::{Kind, Problems};
 use crate::Admin;
 use ringway_config::{ShadowedRoute, redacted};
 use ringway_gateway::failures::FailureReason;
-use ringway_os::Fault;
+use std::path::Path;
 
 pub(super) fn check(admin: &Admin, problems: &mut Problems) {
-    for fault in Fault::current() {
-        let remedy = "correct the file, which the node then reloads; don't restart the node before";
-        problems.add(Kind::FileRefused, fault.why(), remedy).subject = Some(fault.setting().to_owned());
-    }
+    super::conditions::check(problems);
 
     let front = admin.front.load();
     if front.audit().is_some_and(|trail| trail.is_dropping()) {
-        let remedy = "free space for the audit trail, or repair its disk or reader; the next recorded call ends this problem";
+        let remedy = "free space for the audit trail, or repair its disk or reader";
         problems.add(
             Kind::AuditFailing,
             "calls are not recorded, because the audit trail can't be written",
@@ -42,8 +39,22 @@ pub(super) fn check(admin: &Admin, problems: &mut Problems) {
         if let Some(keys) =
             front.auth().api_keys(route).filter(|keys| keys.snapshot().is_empty() && route.jwt().is_none())
         {
-            let cause = format!("{} has no keys, so all callers are refused", keys.file().display());
-            problems.add(Kind::NoKeys, cause, "restore the file, or add a key with `ringway api-key`");
+            add_no_keys(keys.file(), problems);
         }
     }
+}
+
+/// Takes the place of the file's refusal, if there is one.
+fn add_no_keys(file: &Path, problems: &mut Problems) {
+    let file = file.display().to_string();
+    let mut cause = format!("{file} has no keys, so all callers are refused");
+    if problems.0.iter().any(|it| Kind::NoKeys.is(it) && it.cause.starts_with(&cause)) {
+        return; // routes may share the file
+    }
+    let prefix = format!("{file}: ");
+    for refusal in problems.0.extract_if(.., |it| Kind::FileRefused.is(it) && it.cause.starts_with(&prefix)) {
+        cause += &format!("; {}", &refusal.cause[prefix.len()..]);
+    }
+    let remedy = format!("restore the file, or add each user's key, as in `ringway api-key alice >> {file}`");
+    problems.add(Kind::NoKeys, cause, remedy);
 }

@@ -50,6 +50,7 @@ pub(super) fn merge(all: Vec<Problem>, is_member: impl Fn(&str, &str) -> bool) -
     };
     let mut problems: Vec<_> = merged.iter().filter(|problem| !is_echo(problem)).cloned().collect();
     problems.retain(|effect| !merged.iter().any(|cause| explains(cause, effect)));
+    super::conditions::drop_echoes(&mut problems);
     problems.sort_by_key(|it| {
         (
             it.severity != CRITICAL,

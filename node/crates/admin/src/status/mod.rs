@@ -4,6 +4,7 @@
 //! the other checks miss, [`outcomes`] reports by its effect: requests that fail.
 
 mod clues;
+mod conditions;
 mod files;
 mod merge;
 mod nodes;
@@ -76,6 +77,7 @@ async fn complete(admin: &Admin, mut problems: Problems) -> NodeStatus {
     files::check(admin, &mut problems);
     service::check(admin, &mut problems);
     storage::check_states(admin, &mut problems);
+    restart::join_with_cause(&mut problems);
     let backup =
         admin.offsite.as_ref().map(|offsite| storage::check_backup(offsite, &admin.metrics, &mut problems));
     NodeStatus {

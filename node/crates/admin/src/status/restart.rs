@@ -2,12 +2,14 @@
 
 use super::problem::{Kind, Problems};
 use crate::timers::{CERTIFICATE_NOTICE, PROBE_TIMEOUT};
-use anyhow::Context;
+use anyhow::{Context, anyhow};
+use ringway_admin_api::Problem;
 use ringway_auth::NODE_KEY_FILE_CHECKS;
 use ringway_config::{self as config, AuditTarget, Config, FixedSetting, Flags, OwnAddress};
 use ringway_gateway::timers::STATUS_INTERVAL;
+use ringway_host::Host;
 use ringway_lifecycle::reload::{self, ConfigSource};
-use ringway_os::Fault;
+use ringway_os::Condition;
 use ringway_runtime::{MutexExt, awake};
 use ringway_state::Store;
 use ringway_text::join_list;
@@ -18,7 +20,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
+const STATE_DIR: &str = "state_dir";
+
+/// The setting or route that would fail, and why.
+type Obstacle = (String, anyhow::Error);
+
 pub struct RestartCheck {
+    host: Arc<Host>,
     file: Option<PathBuf>,
     flags: Flags,
     fixed: Vec<FixedSetting>,
@@ -30,8 +38,9 @@ pub struct RestartCheck {
 }
 
 impl RestartCheck {
-    pub fn new(config: &Config, source: &ConfigSource, peer_port: u16) -> Arc<Self> {
+    pub fn new(config: &Config, source: &ConfigSource, peer_port: u16, host: Arc<Host>) -> Arc<Self> {
         Arc::new(Self {
+            host,
             file: source.file.as_ref().and_then(|file| file.paths().next()).map(Into::into),
             flags: source.flags.clone(),
             fixed: config.fixed_settings(),
@@ -69,21 +78,18 @@ impl RestartCheck {
 
     fn find_problems(&self) -> Problems {
         let mut problems = Problems::default();
-        let checked = self.load().and_then(|config| {
+        let checked = self.load().map_err(blame(reload::SUBJECT)).and_then(|config| {
             check_certificate(&config, &mut problems);
-            check_edition(&config, &mut problems);
+            check_secrets(&config, &mut problems);
             self.check_resources(&config).map(|()| config.fixed_settings())
         });
         match checked {
-            Err(error) => {
-                _ = problems.add(
-                    Kind::RestartWouldFail,
-                    format!("{error:#}"),
-                    "correct this before you restart the node",
-                )
+            Err((subject, error)) => {
+                let remedy = "correct this before you restart the node";
+                problems.add(Kind::RestartWouldFail, format!("{error:#}"), remedy).subject = Some(subject);
             }
             // A file that a reload refuses, such as an empty one, is no reason to restart.
-            Ok(_) if Fault::current().iter().any(|fault| fault.setting() == reload::SUBJECT) => {}
+            Ok(_) if has_condition(reload::SUBJECT) => {}
             Ok(wanted) => {
                 for ((setting, in_use), (_, in_file)) in
                     self.fixed.iter().zip(&wanted).filter(|(old, new)| old != new)
@@ -119,21 +125,24 @@ impl RestartCheck {
             .with_context(source)
     }
 
-    fn check_resources(&self, config: &Config) -> anyhow::Result<()> {
-        // The default `state_dir` is the first usable one, so a restart could leave the data behind.
-        let in_use = self.flags.private.state_dir();
-        if in_use != config.state_folders.parent && in_use.exists() {
-            config::check_dir(&in_use)?;
+    fn check_resources(&self, config: &Config) -> Result<(), Obstacle> {
+        check_state_dir(config).map_err(blame(STATE_DIR))?;
+        check_audit_file(config).map_err(blame("audit"))?;
+        self.check_addresses(config).map_err(blame("address"))?;
+        for route in &config.routes {
+            let Some(command) = route.command() else { continue };
+            let installed = self.host.children.packages.program_file(command);
+            if let Some(problem) = command.missing_file(installed.as_deref()) {
+                return Err((
+                    route.path.clone(),
+                    anyhow!("the command of {} would not start: {problem}", route.path),
+                ));
+            }
         }
-        if config.check_state_dir()?.is_none() && config.routes.iter().any(|route| route.needs_state_dir()) {
-            Store::check(&config.state_folders.parent).context("state_dir")?;
-        }
-        if let Some(AuditTarget::File { path, .. }) = &config.audit {
-            let existing =
-                if path.exists() { path.clone() } else { std::path::absolute(path)?.with_file_name("") };
-            nix::unistd::access(&existing, nix::unistd::AccessFlags::W_OK)
-                .with_context(|| format!("audit {}", path.display()))?;
-        }
+        Ok(())
+    }
+
+    fn check_addresses(&self, config: &Config) -> anyhow::Result<()> {
         for (setting, address) in addresses(config) {
             let port = if self.own_ports.contains(&address.port()) { 0 } else { address.port() };
             let (tried, name) = (SocketAddr::new(address.ip(), port), || format!("{setting} {address}"));
@@ -149,17 +158,65 @@ impl RestartCheck {
                 judge(UdpSocket::bind(tried).map(drop)).with_context(name)?;
             }
         }
-        for route in &config.routes {
-            if let Some(problem) = route
-                .command()
-                .filter(|command| command.package.is_none())
-                .and_then(|command| command.program_warning())
-            {
-                anyhow::bail!("the command of {} would not start: {problem}", route.path);
-            }
-        }
         Ok(())
     }
+}
+
+/// Makes one problem of a restart that would fail, and of a problem with the same cause.
+pub(super) fn join_with_cause(problems: &mut Problems) {
+    let Some(index) = problems.0.iter().position(|problem| Kind::RestartWouldFail.is(problem)) else {
+        return;
+    };
+    let restart = problems.0.remove(index);
+    match problems.0.iter_mut().find(|problem| explains(problem, &restart)) {
+        Some(problem) if problem.cause.contains(&restart.cause) || is_about(problem, reload::SUBJECT) => {
+            problem.cause += "; a restart would fail";
+        }
+        Some(problem) => problem.cause += &format!("; a restart would fail: {}", restart.cause),
+        None => problems.0.push(restart),
+    }
+}
+
+fn explains(problem: &Problem, restart: &Problem) -> bool {
+    match restart.subject.as_deref().unwrap_or_default() {
+        reload::SUBJECT => Kind::FileRefused.is(problem) || Kind::NoKeys.is(problem),
+        STATE_DIR => Kind::DiskDown.is(problem),
+        // A reload refuses a changed command that does not start.
+        route if route.starts_with('/') => {
+            (Kind::RouteDown.is(problem) && is_about(problem, route))
+                || (Kind::FileRefused.is(problem) && problem.cause.starts_with(&format!("{route}: ")))
+        }
+        _ => false,
+    }
+}
+
+fn is_about(problem: &Problem, subject: &str) -> bool {
+    problem.subject.as_deref() == Some(subject)
+}
+
+fn blame(subject: &str) -> impl FnOnce(anyhow::Error) -> Obstacle {
+    move |error| (subject.to_owned(), error)
+}
+
+fn has_condition(subject: &str) -> bool {
+    Condition::current().iter().any(|condition| condition.subject() == subject)
+}
+
+fn check_state_dir(config: &Config) -> anyhow::Result<()> {
+    config.check_state_dir()?;
+    // A node may start without the directory, and would then leave behind the states that this node has there.
+    if config.routes.iter().any(|route| route.needs_state_dir()) && !has_condition(STATE_DIR) {
+        config::check_dir(&config.state_folders.parent)?;
+        Store::check(&config.state_folders.parent).context(STATE_DIR)?;
+    }
+    Ok(())
+}
+
+fn check_audit_file(config: &Config) -> anyhow::Result<()> {
+    let Some(AuditTarget::File { path, .. }) = &config.audit else { return Ok(()) };
+    let existing = if path.exists() { path.clone() } else { std::path::absolute(path)?.with_file_name("") };
+    nix::unistd::access(&existing, nix::unistd::AccessFlags::W_OK)
+        .with_context(|| format!("audit {}", path.display()))
 }
 
 fn check_certificate(config: &Config, problems: &mut Problems) {
@@ -175,14 +232,17 @@ fn check_certificate(config: &Config, problems: &mut Problems) {
     problems.add(kind, cause, "renew the certificate; the node reloads the file by itself");
 }
 
-fn check_edition(config: &Config, problems: &mut Problems) {
+fn check_secrets(config: &Config, problems: &mut Problems) {
+    if let Some(file) = config.secret_file.as_deref().and_then(config::OpenFile::check) {
+        problems.add(Kind::SecretsExposed, file.cause, file.remedy);
+    }
     if !config.exposing_routes.is_empty() {
         let routes = join_list(&config.exposing_routes);
         let cause = format!(
             "users' servers at {routes} can read the node's secrets, because the file's edition has no sandbox"
         );
         let remedy = format!(
-            "write edition = \"{}\" at the top of the file, or sandbox = false to accept the risk",
+            "write `edition = \"{}\"` at the top of the file, or `sandbox = false` to accept the risk",
             config::Edition::LATEST
         );
         problems.add(Kind::SecretsExposed, cause, remedy);

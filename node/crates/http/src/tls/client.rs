@@ -9,6 +9,7 @@ use rustls::{CertificateError, ClientConfig, RootCertStore};
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
+use std::time::{Duration, UNIX_EPOCH};
 use tokio::net::TcpStream;
 
 pub use super::pinned::CaFileError;
@@ -122,8 +123,23 @@ impl Connector {
     ) -> io::Result<TlsStream<TcpStream>> {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let config = if offer_http_2 { &self.with_http_2 } else { &self.http_1 };
-        tokio_rustls::TlsConnector::from(config.clone()).connect(name, stream).await
+        tokio_rustls::TlsConnector::from(config.clone()).connect(name, stream).await.map_err(with_date)
     }
+}
+
+/// Replaces an error in which rustls gives a certificate's dates in Unix seconds.
+fn with_date(error: io::Error) -> io::Error {
+    let (fault, time) = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(TlsError::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
+            ("expired on", not_after)
+        }
+        Some(TlsError::InvalidCertificate(CertificateError::NotValidYetContext { not_before, .. })) => {
+            ("not valid before", not_before)
+        }
+        _ => return error,
+    };
+    let date = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(time.as_secs()));
+    io::Error::new(error.kind(), format!("invalid peer certificate: certificate {fault} {date}"))
 }
 
 /// Returns whether a handshake has failed because no trusted authority has signed the server's certificate.

@@ -15,6 +15,7 @@ pub(crate) use store::{User, remove_unused};
 use ringway_config::{ChildCommand, Package, Route};
 use ringway_os::sys;
 use ringway_runtime::MutexExt;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::task::AbortOnDropHandle;
@@ -69,6 +70,14 @@ impl Packages {
 
     pub fn installed(&self, command: &ChildCommand) -> Option<Arc<Installation>> {
         self.latest(command)?.ok()
+    }
+
+    /// Returns the file that runs in place of the command's launcher. A removed installation has none, since the next
+    /// start installs it again.
+    pub fn program_file(&self, command: &ChildCommand) -> Option<PathBuf> {
+        let installation = self.installed(command).filter(|installation| !installation.is_removed())?;
+        let program = installation.program(command.package.as_ref()?).ok()?;
+        Some(program.bin.join(program.name))
     }
 
     /// Returns whether the command has a package that is not installed yet.

@@ -1,0 +1,86 @@
+//! Notices that a node keeps crashing, although its supervisor restarts it too quickly for anyone to see.
+//!
+//! A running node has a file in `state_dir`, and removes it when it drains. A start that finds the file follows a crash,
+//! and adds its time there.
+
+use crate::timers::{CRASH_RECORD_TIMEOUT, CRASH_WINDOW, STABLE_AFTER};
+use ringway_config::Config;
+use ringway_os::{Condition, ConditionKind};
+use ringway_state::Store;
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+/// An operator may kill a node once or twice, for example to try a failover.
+const CRASHES_MIN: usize = 3;
+
+/// Marks this process as running. Has no file if the node has no disk.
+pub struct CrashRecord(Option<PathBuf>);
+
+impl CrashRecord {
+    /// Records this start. If it follows several crashes, the node is in a condition until it has run for a while.
+    pub fn begin(config: &Config, store: &Store) -> Self {
+        if store.is_volatile {
+            return Self(None);
+        }
+        let file = store.root().join(format!("running-{}-{}", config.cluster, config.name));
+        match add_start(&file, store.now_s()) {
+            Ok(crashes) if crashes >= CRASHES_MIN => report(crashes),
+            Ok(_) => {}
+            Err(error) => tracing::info!(%error, "can't count this node's crashes in state_dir"),
+        }
+        Self(Some(file))
+    }
+
+    /// Records that this process ends on purpose.
+    pub async fn end(self) {
+        if let Some(file) = self.0 {
+            let _ = tokio::time::timeout(CRASH_RECORD_TIMEOUT, tokio::fs::remove_file(file)).await;
+        }
+    }
+}
+
+/// Returns the number of recent crashes.
+fn add_start(file: &Path, now_s: u64) -> io::Result<usize> {
+    let mut restarts_s: Vec<u64> = match fs::read_to_string(file) {
+        Ok(text) => text.lines().filter_map(|line| line.parse().ok()).chain([now_s]).collect(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        Err(error) => return Err(error),
+    };
+    restarts_s.retain(|time_s| time_s.abs_diff(now_s) <= CRASH_WINDOW.as_secs());
+
+    DirBuilder::new().recursive(true).mode(0o700).create(file.with_file_name(""))?;
+    fs::write(file, Vec::from_iter(restarts_s.iter().map(u64::to_string)).join("\n"))?;
+    Ok(restarts_s.len())
+}
+
+fn report(crashes: usize) {
+    let minutes = CRASH_WINDOW.as_secs() / 60;
+    let condition = Condition::begin(
+        ConditionKind::Restarting,
+        "process",
+        format!("the node has crashed or was killed {crashes} times in {minutes} minutes"),
+        "find out what ends the process, such as a memory limit: the end of its previous log or its supervisor tells. \
+         A minute of running ends this problem",
+    );
+    ringway_runtime::spawn(async move {
+        tokio::time::sleep(STABLE_AFTER).await;
+        drop(condition);
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_only_recent_crashes() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let file = dir.path().join("state/running");
+        for (now_s, crashes) in [(0, 0), (5_000, 1), (5_300, 2), (5_600, 3), (6_300, 2), (9_000, 1)] {
+            assert_eq!(add_start(&file, now_s)?, crashes, "at {now_s}");
+        }
+        Ok(())
+    }
+}
