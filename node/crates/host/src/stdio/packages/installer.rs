@@ -58,6 +58,9 @@ pub async fn install(
         Vec::from_iter([command.private.install_dir(), configured, Some(parent)].into_iter().flatten());
 
     let existing = installer.find(&places, &store::key(package)).await?;
+    if existing.is_none() {
+        installer.create_caches().await;
+    }
     let installed = match (installer.find_own_copy(existing.is_none()).await, existing) {
         (Ok(Some(copy)), _) => return Ok(Installation::of_own_copy(copy)),
         (Ok(None), Some(installation)) => return Ok(installation),
@@ -161,11 +164,14 @@ impl Installer<'_> {
         }
     }
 
-    async fn run_manager(&self, former: &Receipt) -> Result<Receipt, InstallError> {
-        // A sandbox allows no new entries beside the node's own files.
+    /// A sandbox allows no new entries beside the node's own files. The tool reports a cache that it can't use.
+    async fn create_caches(&self) {
         for cache in self.command.chosen_caches() {
             let _ = self.on_disk(move |_| std::fs::create_dir_all(cache)).await;
         }
+    }
+
+    async fn run_manager(&self, former: &Receipt) -> Result<Receipt, InstallError> {
         (self.progress)(&format!("installing with {}", self.package.manager));
         let arguments = [self.package.options.clone(), vec!["--".to_owned()], self.specs(former)].concat();
         match self.package.manager {
