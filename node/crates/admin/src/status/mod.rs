@@ -5,6 +5,7 @@
 //! finds by comparing attempts.
 
 mod clues;
+mod conditions;
 mod files;
 mod merge;
 mod nodes;
@@ -81,6 +82,7 @@ async fn complete(admin: &Admin, mut problems: Problems) -> NodeStatus {
     service::check(admin, &mut problems).await;
     offers::check(admin, &mut problems);
     storage::check_states(admin, &mut problems);
+    restart::join_with_cause(&mut problems);
     let backup =
         admin.offsite.as_ref().map(|offsite| storage::check_backup(offsite, &admin.metrics, &mut problems));
     NodeStatus {

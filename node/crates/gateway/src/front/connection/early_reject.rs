@@ -9,6 +9,7 @@ use hyper::StatusCode;
 use hyper::header::{self, HeaderValue};
 use ringway_http::body::full;
 use ringway_http::response::Response;
+use ringway_os::sys::open_files;
 use std::net::IpAddr;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
@@ -83,7 +84,16 @@ impl EarlyReject {
     pub(in crate::front) fn record(self, failures: &Failures) {
         let failure = |reason| Failure::new(reason, self.status_and_text().1.trim_end());
         match self {
-            Self::Full(_) => failures.record(&failure(FailureReason::Overloaded), Attempt::default()),
+            Self::Full(limit) => {
+                let mut failure = failure(FailureReason::Overloaded);
+                if let (LimitReached::Node, Some(files)) = (limit, open_files::max_limit()) {
+                    failure.cause += &format!(
+                        "; without that setting, the limit is less than half of the process's {files} open files: \
+                         raise `ulimit -Hn` or systemd's LimitNOFILE, and restart the node"
+                    );
+                }
+                failures.record(&failure, Attempt::default());
+            }
             Self::NotTls { from, is_mcp_client: true } => {
                 let mut failure = failure(FailureReason::NoRoute);
                 failure.attribute_to_user();
