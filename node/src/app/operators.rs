@@ -10,7 +10,6 @@ use ringway_gateway::events::Events;
 use ringway_gateway::front::{Front, Listener};
 use ringway_lifecycle::drain::RunningListener;
 use ringway_lifecycle::membership::command_check::CommandCheck;
-use ringway_os::{Condition, ConditionKind};
 use ringway_state::restoration::Restoration;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -106,9 +105,7 @@ pub(super) fn build_admin_guard(
         }
         None if admin.ip().is_loopback() || config.has_admin_token() => None,
         None => {
-            let cause = format!("the admin address {admin} is open without authentication");
-            let remedy = "set admin_token_file or RINGWAY_ADMIN_TOKEN, and restart the node";
-            Condition::begin(ConditionKind::Other, "admin", cause, remedy).keep_until_exit();
+            tracing::warn!(%admin, "the admin address is open without authentication: set admin_token_file or RINGWAY_ADMIN_TOKEN");
             None
         }
     };

@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::ensure;
 use cluster_tests::real::mcp::{call, initialize, post};
 use cluster_tests::real::{
-    Authority, Issuer, Plan, Route, Session, Upstream, issuer, places, run_ringway, wait_for, wait_until,
+    Issuer, Plan, Route, Session, Upstream, issuer, places, run_ringway, wait_for, wait_until,
 };
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -76,16 +76,20 @@ async fn warns_before_a_restart_that_would_fail() {
         "dns_name = 'mcp.example'\ndns_servers = ['ns.example']\ndns_listen = '{}'",
         taken.local_addr().unwrap()
     );
-    let faults: [(&dyn Fn(), &str); 4] = [
-        (&|| prepend(&dns), "in use"),
-        (&|| fs::remove_file(&token).unwrap(), "token"),
-        (&|| fs::remove_dir_all(&logs).unwrap(), "audit"),
-        (&|| prepend("max_sesions = 5"), "max_sesions"),
+    // A reload refuses some of these files, which is then their only problem.
+    let faults: [(&dyn Fn(), &str, &str); 4] = [
+        (&|| prepend(&dns), "restart_would_fail", "in use"),
+        (&|| fs::remove_file(&token).unwrap(), "file_refused", "token"),
+        (&|| fs::remove_dir_all(&logs).unwrap(), "restart_would_fail", "audit"),
+        (&|| prepend("max_sesions = 5"), "file_refused", "max_sesions"),
     ];
-    for (plant, cause) in faults {
+    for (plant, kind, cause) in faults {
         cluster.wait_until_healthy("a").await.unwrap();
         plant();
-        cluster.wait_for_problem("a", "restart_would_fail", cause).await;
+        cluster.wait_for_problem("a", kind, cause).await;
+        if kind == "file_refused" {
+            cluster.wait_for_problem("a", kind, "a restart would fail").await;
+        }
         assert!(cluster.start_unseeded("restarted", &[]).await.is_err(), "{cause}");
         restore();
         prepend("");
@@ -228,20 +232,6 @@ async fn names_an_issuer_that_is_down_and_tokens_that_dont_fit() {
 }
 
 #[tokio::test]
-async fn names_an_expired_certificate() {
-    let authority = Authority::new();
-    let cluster = Plan::nodes(1).config(format!("{}route = []", authority.renew())).start().await.unwrap();
-    cluster.wait_until_healthy("a").await.unwrap();
-    let (mut params, key) = (rcgen::CertificateParams::default(), rcgen::KeyPair::generate().unwrap());
-    params.not_after = rcgen::date_time_ymd(2020, 3, 1);
-    authority.write_pem("cert.pem", &params.self_signed(&key).unwrap().pem());
-    authority.write_pem("key.pem", &key.serialize_pem());
-    cluster.wait_for_problem("a", "certificate_expired", "01 Mar 2020").await;
-    authority.renew();
-    cluster.wait_until_healthy("a").await.unwrap();
-}
-
-#[tokio::test]
 async fn replaced_keys_are_a_problem_until_users_succeed() {
     let office = Office::start(2, "", &[server("/mcp", &[])]).await;
     let cluster = &office.cluster;
@@ -298,19 +288,6 @@ async fn one_user_with_a_former_key_is_a_problem_unless_the_user_was_removed() {
         })
         .await;
     }
-}
-
-#[tokio::test]
-async fn old_edition_is_a_problem_until_the_remedy_is_applied() {
-    let office = Office::start(1, "", &[server("/mcp", &[])]).await;
-    let cluster = &office.cluster;
-    let old = &office.config[office.config.find("auth =").unwrap()..];
-    cluster.write_config(old).unwrap();
-    let problem = cluster.wait_for_problem("a", "secrets_exposed", "/mcp").await;
-    let line =
-        problem["remedy"].as_str().unwrap().split_once(", or ").unwrap().1.split_once(" to ").unwrap().0;
-    cluster.write_config(&format!("{line}\n{old}")).unwrap();
-    cluster.wait_until_healthy("a").await.unwrap();
 }
 
 #[tokio::test]

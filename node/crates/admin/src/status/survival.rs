@@ -20,7 +20,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Problems that keep a node from coming back as it is.
-const BLOCK_RESTART: [Kind; 6] = [
+const BLOCK_RESTART: [Kind; 7] = [
+    Kind::NoKeys,
     Kind::RestartWouldFail,
     Kind::CheckUnfinished,
     Kind::FileRefused,
