@@ -74,7 +74,7 @@ async fn renew_certificate(trial: Trial, hours_left: i64, cause: &str) -> Ended 
     let authority = Authority::new();
     let cluster = start(&format!("{}{NO_ROUTES}", authority.renew())).await;
     let (mut params, key) = (rcgen::CertificateParams::default(), rcgen::KeyPair::generate().unwrap());
-    let end_s = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs().strict_add_signed(hours_left * 3_600);
+    let end_s = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs().saturating_add_signed(hours_left * 3_600);
     params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(end_s);
     authority.write_pem("cert.pem", &params.self_signed(&key).unwrap().pem());
     authority.write_pem("key.pem", &key.serialize_pem());

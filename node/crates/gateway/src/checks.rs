@@ -213,8 +213,9 @@ fn is_servers_fault(failure: &Failure, route: &Route, is_known: bool) -> bool {
     let mut servers = route.upstreams.iter().filter_map(|upstream| upstream.server());
     let needs_users_token = matches!(failure.status.map(u16::from), Some(401 | 403))
         && servers.any(|server| server.settings.passes_authorization);
-    match failure.reason {
-        FailureReason::Unanswered | FailureReason::UpstreamUnreachable | FailureReason::UpstreamBroke => true,
-        reason => is_known && reason.blame().concerns_server() && !needs_users_token,
-    }
+    let is_silent = matches!(
+        failure.reason,
+        FailureReason::Unanswered | FailureReason::UpstreamUnreachable | FailureReason::UpstreamBroke
+    );
+    is_silent || (is_known && failure.reason.blame().concerns_server() && !needs_users_token)
 }

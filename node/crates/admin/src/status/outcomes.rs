@@ -134,7 +134,9 @@ impl Outcomes<'_> {
         let nodes = match run.place {
             Place::Owner(owner) => BTreeSet::from([owner]),
             Place::Link { entry, owner } => BTreeSet::from([entry, owner]),
-            _ => run.failures.iter().map(|seen| seen.node).collect(),
+            Place::Everywhere | Place::Entry(_) | Place::Replica { .. } | Place::Caller(_) => {
+                run.failures.iter().map(|seen| seen.node).collect()
+            }
         };
         problem.nodes = nodes.into_iter().map(str::to_owned).collect();
     }

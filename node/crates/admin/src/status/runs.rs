@@ -154,12 +154,15 @@ impl<'a> Run<'a> {
         use FailureReason as Reason;
         let FailedAttempt { step, status, .. } = self.latest().failure;
         let is_local = self.has_control && !matches!(self.place, Place::Everywhere | Place::Caller(_));
-        let is_imposed = match self.reason {
+        let is_imposed = match (self.reason, step) {
             // Clients choose their URL and what they trust, so one machine's attempts prove nothing.
-            Reason::NoRoute | Reason::TlsRefused => self.callers().len() > 1 || self.count_addresses() > 1,
-            Reason::ServerRefused | Reason::ListSlow | Reason::ProxyRefused | Reason::Unauthorized => true,
-            Reason::ServerError if matches!(step, Step::Open | Step::List) || status.is_some() => true,
-            Reason::ServerError | Reason::ToolError => is_local && self.failures.len() >= MISTAKES,
+            (Reason::NoRoute | Reason::TlsRefused, _) => {
+                self.callers().len() > 1 || self.count_addresses() > 1
+            }
+            (Reason::ServerRefused | Reason::ListSlow | Reason::ProxyRefused | Reason::Unauthorized, _)
+            | (Reason::ServerError, Step::Open | Step::List) => true,
+            (Reason::ServerError, _) if status.is_some() => true,
+            (Reason::ServerError | Reason::ToolError, _) => is_local && self.failures.len() >= MISTAKES,
             _ => false,
         };
         is_imposed && self.has_several_users() && !self.is_of_strangers()

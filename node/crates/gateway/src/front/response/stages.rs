@@ -80,7 +80,7 @@ impl Front {
             RequestBody::Buffered(body) if record.rpc_method == Some(ringway_mcp::Method::ListTools) => {
                 Some((request.route.clone(), body.clone()))
             }
-            _ => None,
+            RequestBody::Buffered(_) | RequestBody::Streaming(_) => None,
         };
         let uid = request.uid;
         let started = record.started;
