@@ -26,3 +26,5 @@ pub(crate) const REMOTE_SERVER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const CERTIFICATE_NOTICE: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// For how long problems mention the last change of the configuration.
 pub(crate) const EDIT_SHOWN_FOR: Duration = Duration::from_secs(3_600);
+/// Beyond this difference between clocks, nodes disagree on which tokens are valid.
+pub(crate) const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(60);

@@ -4,6 +4,7 @@
 //! gateway's [checks](ringway_gateway::checks) keep the state of routes current. What no check can see, [`outcomes`]
 //! finds by comparing attempts.
 
+mod clocks;
 mod clues;
 mod conditions;
 mod files;
@@ -51,6 +52,8 @@ pub struct NodeStatus {
     links: Option<Links>,
     backup: Option<BackupStatus>,
     clues: Clues,
+    /// Unix time.
+    now_s: Option<u64>,
     /// Whether the node is parked, and has routes that need no quorum.
     serves_without_quorum: bool,
 }
@@ -91,6 +94,7 @@ async fn complete(admin: &Admin, mut problems: Problems) -> NodeStatus {
         links: Some(Links::of_node(admin)),
         backup,
         clues: Clues::of_node(admin),
+        now_s: Some(clocks::now_s()),
         serves_without_quorum: admin.cluster.phase() == Phase::Active
             && admin.cluster.is_parked()
             && admin.backends.shared_routes() != SharedRoutes::None,
@@ -98,15 +102,22 @@ async fn complete(admin: &Admin, mut problems: Problems) -> NodeStatus {
 }
 
 pub(super) async fn of_cluster(admin: &Admin) -> Status {
+    let asked_at = clocks::now_s();
     let (answers, unreachable) = admin.ask_all(GetStatus).await.into_parts();
     let list = membership::node_list(admin);
-    let mut reported = nodes::of_unreachable(admin, &unreachable).0;
+    let mut of_peers = nodes::of_unreachable(admin, &unreachable);
+    let times = answers.iter().filter_map(|(node, status)| Some((status.now_s?, node.to_string())));
+    clocks::check(times.collect(), asked_at..=clocks::now_s(), &mut of_peers);
+
+    let mut reported = of_peers.0;
     let mut backups = Vec::new();
     let mut all_clues = Vec::new();
     let mut all_attempts = Vec::new();
     let mut all_links = BTreeMap::new();
     let mut without_quorum = Vec::new();
-    for (node, NodeStatus { problems, attempts, links, backup, clues, serves_without_quorum }) in answers {
+    for (node, NodeStatus { problems, attempts, links, backup, clues, now_s: _, serves_without_quorum }) in
+        answers
+    {
         // 0.6.0 lists every ordinary failure as `many_errors`.
         for mut problem in problems.into_iter().filter(|problem| !Kind::ManyErrors.is(problem)) {
             if problem.nodes.is_empty() {
