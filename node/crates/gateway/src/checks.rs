@@ -55,16 +55,23 @@ impl RouteChecks {
             running.retain(|_, task| !task.is_finished());
             for route in self.backends.served_routes().configured() {
                 if !running.contains_key(&route.id) && !self.suspects(route, 0).is_empty() {
-                    running.insert(
-                        route.id,
-                        ringway_runtime::spawn(self.clone().check_while_in_doubt(route.id)),
-                    );
+                    running
+                        .insert(route.id, ringway_runtime::spawn(self.clone().check_until_drain(route.id)));
                 }
             }
         }
     }
 
-    async fn check_while_in_doubt(self: Arc<Self>, id: RouteId) {
+    async fn check_until_drain(self: Arc<Self>, id: RouteId) {
+        let mut phase = self.cluster.watch_phase();
+        // A drain waits for all processes, including a check's.
+        tokio::select! {
+            () = self.check_while_in_doubt(id) => {}
+            _ = phase.wait_for(|phase| matches!(phase, Phase::Draining | Phase::Dead)) => {}
+        }
+    }
+
+    async fn check_while_in_doubt(&self, id: RouteId) {
         let mut backoff = Backoff::new(CHECK_PAUSE_MIN, CHECK_PAUSE_MAX);
         let mut symptoms = Vec::new();
         let mut checked_at = 0;

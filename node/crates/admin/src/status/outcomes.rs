@@ -80,7 +80,15 @@ impl Outcomes<'_> {
 
     fn check_runs(&self, route: Option<&Route>, reports: &[(&str, &RouteAttempts)], findings: &mut Findings) {
         let name_of = |tag| self.node_names.get(&tag).copied().unwrap_or("a former node");
-        for run in runs::find(reports, &name_of, |failure| self.is_unexpected(failure, route)) {
+        let of_members = route.map(|route| self.failures_of_members(route)).unwrap_or_default();
+        let counts = |failure: &FailedAttempt| {
+            let Some(reason) = FailureReason::from_word(&failure.reason) else { return false };
+            let is_echo = of_members
+                .iter()
+                .any(|(caller, own)| *caller == failure.caller && reason.may_result_from(*own));
+            self.is_unexpected(reason, failure.caller, route) && !is_echo
+        };
+        for run in runs::find(reports, &name_of, counts) {
             if is_recent(run.latest().age_ms) {
                 self.report(&run, route, &mut findings.problems);
             } else if !run.is_of_strangers() {
@@ -94,15 +102,24 @@ impl Outcomes<'_> {
         }
     }
 
+    /// Returns the callers and reasons of the failures at a merged route's members, where they are judged.
+    fn failures_of_members(&self, merged: &Route) -> BTreeSet<(Option<Principal>, FailureReason)> {
+        let members =
+            Vec::from_iter(merged.members.iter().map(|member| Some(RouteId::from_path(&member.route))));
+        let reports = self.reports.iter().filter(|(_, report)| members.contains(&report.route));
+        let failures = reports.flat_map(|(_, report)| &report.failures);
+        failures
+            .filter_map(|(_, failure)| Some((failure.caller, FailureReason::from_word(&failure.reason)?)))
+            .collect()
+    }
+
     /// Returns whether a failure is neither meant to happen, nor so serious that it is listed by itself.
-    fn is_unexpected(&self, failure: &FailedAttempt, route: Option<&Route>) -> bool {
-        match FailureReason::from_word(&failure.reason) {
-            None | Some(FailureReason::NotConnected | FailureReason::AccessWithdrawn) => false,
-            Some(FailureReason::Unauthorized) => {
-                route.zip(failure.caller).is_none_or(|(route, caller)| !(self.is_dismissed)(route, caller))
-            }
-            Some(reason) => reason.blame().is_ordinary(),
-        }
+    fn is_unexpected(&self, reason: FailureReason, caller: Option<Principal>, route: Option<&Route>) -> bool {
+        let is_dismissed =
+            || route.zip(caller).is_some_and(|(route, caller)| (self.is_dismissed)(route, caller));
+        let is_intended = matches!(reason, FailureReason::NotConnected | FailureReason::AccessWithdrawn)
+            || (reason == FailureReason::Unauthorized && is_dismissed());
+        reason.blame().is_ordinary() && !is_intended
     }
 
     fn report(&self, run: &Run<'_>, route: Option<&Route>, problems: &mut Problems) {
