@@ -3,14 +3,12 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use anyhow::ensure;
 
 use super::load::Load;
 use crate::real::balancer::Balancer;
-use crate::real::cluster::{Cluster, SETTLE_DEADLINE};
+use crate::real::cluster::Cluster;
 use crate::real::route::Route;
 use crate::real::upstream::Upstream;
-use crate::real::wait;
 use ringway_chaos::schedule::UpstreamFault;
 
 #[derive(Debug)]
@@ -86,15 +84,7 @@ impl Backend {
 
     /// Writes the route, and waits until every node has loaded it.
     async fn reconfigure(&self, cluster: &Cluster) -> anyhow::Result<()> {
-        let reloads = async || cluster.metric_total("ringway_events_total", &[("kind", "reloaded")]).await;
-        let expected = reloads().await? + cluster.names().len() as f64;
-        cluster.write_config(&self.route().to_string())?;
-        wait::try_wait_for("every node has reloaded", SETTLE_DEADLINE, async || {
-            let missing = expected - reloads().await?;
-            ensure!(missing <= 0.0, "{missing} nodes have not");
-            Ok(())
-        })
-        .await
+        cluster.reload(&self.route().to_string()).await
     }
 }
 

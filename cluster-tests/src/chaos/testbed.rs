@@ -78,10 +78,9 @@ impl Testbed {
                 replicas.push(Upstream::fixture_with(&[], &format!("{here}:0"), flags).await?);
             }
         }
-        let secret = binaries::run_ringway(&["secret"]).await?;
-        ensure!(secret.code == Some(0), "`ringway secret` failed: {}", secret.stderr);
         let file = places::scratch("secret")?.join("cluster.key");
-        std::fs::write(&file, secret.stdout).context("writing the secret")?;
+        let secret = binaries::run_ringway(&["secret", &file.to_string_lossy()]).await?;
+        ensure!(secret.code == Some(0), "`ringway secret` failed: {}", secret.stderr);
 
         let backend = options
             .has_upstream_faults()

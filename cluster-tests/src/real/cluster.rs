@@ -235,6 +235,19 @@ impl Cluster {
         std::fs::rename(next, self.dir.join("ringway.toml")).context("replacing the config")
     }
 
+    /// Replaces the configuration, and waits until every node has applied it.
+    pub async fn reload(&self, toml: &str) -> anyhow::Result<()> {
+        let reloads = async || self.metric_total("ringway_events_total", &[("kind", "reloaded")]).await;
+        let expected = reloads().await? + self.nodes.len() as f64;
+        self.write_config(toml)?;
+        super::wait::try_wait_for("every node has reloaded", SETTLE_DEADLINE, async || {
+            let missing = expected - reloads().await?;
+            ensure!(missing <= 0.0, "{missing} nodes have not");
+            Ok(())
+        })
+        .await
+    }
+
     /// Returns the sorted names of the running nodes.
     pub fn names(&self) -> Vec<String> {
         self.nodes.keys().cloned().collect()

@@ -69,7 +69,7 @@ async fn second_copy_needs_a_lock(trial: Trial) -> Ended {
     let fail = async || assert!(office.open("bob", &url).await.is_err());
 
     let listed = trial.find_while(cluster, "a", "starts once, but not while that copy runs", fail).await;
-    reload(cluster, &format!("{}{}\n", office.config, listed.quoted("state = "))).await;
+    cluster.reload(&format!("{}{}\n", office.config, listed.quoted("state = "))).await.unwrap();
     listed.advises("have the running copy's user reconnect");
     first.delete(&url).await.unwrap();
     wait_for("both users are served", TIMEOUT, async || {
@@ -157,7 +157,7 @@ async fn workers_lose_sessions(trial: Trial) -> Ended {
     let listed = trial.find_while(&cluster, "a", "does not know sessions", async || drop(work().await)).await;
     listed.advises("several worker processes: run one per address and list each in upstream");
     let workers = Vec::from_iter((0..WORKERS).map(|worker| format!("{server}/{worker}")));
-    reload(&cluster, &Route::upstreams(&workers).to_string()).await;
+    cluster.reload(&Route::upstreams(&workers).to_string()).await.unwrap();
     for _ in 0..WORKERS {
         work().await.unwrap();
     }
@@ -185,7 +185,7 @@ async fn member_asks_for_a_login(trial: Trial) -> Ended {
 
     let listed = trial.find_while(cluster, "a", "asks for a login", async || drop(list_tools().await)).await;
     assert_eq!(listed.0.subject.as_deref(), Some("/vendor"));
-    reload(cluster, &format!("{}{}\n", office.config, listed.quoted("account = "))).await;
+    cluster.reload(&format!("{}{}\n", office.config, listed.quoted("account = "))).await.unwrap();
     let tools = list_tools().await.unwrap();
     assert!(tools.contains("connect_vendor_account"), "{tools}");
     listed.ends(cluster, "a").await
@@ -212,7 +212,7 @@ async fn server_outgrows_max_memory(trial: Trial) -> Ended {
     let listed = trial.find_while(&cluster, "a", "max_memory", fail).await;
     let server = user.run("echo $$").await;
     listed.advises("raise max_memory");
-    reload(&cluster, &config("8GiB")).await;
+    cluster.reload(&config("8GiB")).await.unwrap();
     assert_eq!(user.run(GROW).await, "grown");
     assert_eq!(user.run("echo $$").await, server);
     assert_eq!(user.run("ulimit -d").await, (20 << 20).to_string(), "the kernel's limit, in KiB");
@@ -226,21 +226,9 @@ async fn server_writes_an_unlisted_file(trial: Trial) -> Ended {
     assert!(!Shell::open(&cluster, "/mcp").await.succeeds(&write).await);
 
     let listed = trial.find(&cluster, "a", "report").await;
-    reload(&cluster, &format!("{config}{}\n", listed.quoted("writable = "))).await;
+    cluster.reload(&format!("{config}{}\n", listed.quoted("writable = "))).await.unwrap();
     assert!(Shell::open(&cluster, "/mcp").await.succeeds(&write).await);
     listed.ends(&cluster, "a").await
-}
-
-/// Writes `config`, and waits until the node has applied it. An added route shows that.
-async fn reload(cluster: &Cluster, config: &str) {
-    let marker = Route::plain("/reloaded", &upstreams::server(async |_| json_response(200, "{}")).await);
-    cluster.write_config(&format!("{config}{marker}")).unwrap();
-    wait_for("the node has reloaded", TIMEOUT, async || {
-        let routes = cluster.admin_json("a", "/v1/routes").await?;
-        anyhow::ensure!(routes.to_string().contains("/reloaded"), "{routes}");
-        Ok(())
-    })
-    .await;
 }
 
 fn shell() -> Route {

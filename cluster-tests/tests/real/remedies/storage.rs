@@ -257,7 +257,7 @@ async fn second_node_is_forgotten(trial: Trial) -> Ended {
 async fn renamed_route_gets_its_state_name(trial: Trial) -> Ended {
     let (cluster, problem) = rename_route(trial).await;
     let renamed = shared_route().await.at("/tasks");
-    cluster.write_config(&format!("{renamed}{}\n", problem.quoted("state_name"))).unwrap();
+    cluster.reload(&format!("{renamed}{}\n", problem.quoted("state_name"))).await.unwrap();
     let ended = problem.ends(&cluster, "a").await;
     assert_eq!(open(&cluster, "/tasks").await.read(cluster.listen("a")).await.unwrap(), [1]);
     ended

@@ -96,8 +96,8 @@ pub(crate) const NODE: &[Key] = &[
         .restart(|config| config.otlp_sample.to_string()),
     key("state_dir", Text, "Where saved state is kept.")
         .default(
-            "the first writable of `$STATE_DIRECTORY`, `$XDG_STATE_HOME/ringway`, \
-             `~/.local/state/ringway`, `/var/lib/ringway` and a temporary directory",
+            "the first of `$STATE_DIRECTORY`, `$XDG_STATE_HOME/ringway`, `~/.local/state/ringway` and \
+             `/var/lib/ringway` that exists or can be created, or else a temporary directory",
         )
         .see("docs/state.md")
         .restart(|config| config.state_folders.parent.display().to_string()),
