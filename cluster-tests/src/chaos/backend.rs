@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-
 use super::load::Load;
 use crate::real::balancer::Balancer;
 use crate::real::cluster::Cluster;

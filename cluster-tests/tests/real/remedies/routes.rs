@@ -27,7 +27,7 @@ trials! {
     ToolsClash: members_with_equal_names,
     ManyTools: too_many_tools,
     RequestsFailing: overwritten_keys,
-    RequestsFailing: tool_that_fails_at_one_node,
+    ManyErrors: tool_that_fails_at_one_node,
     ManyErrors: rule_that_denies_a_wanted_tool,
     ClientsStuck: tls_at_a_plain_port,
     ClientsStuck: session_id_that_gets_lost,

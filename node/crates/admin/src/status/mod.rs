@@ -180,8 +180,11 @@ async fn quote_examples(admin: &Admin, problems: &mut [Problem], outcomes: &Outc
         problems.iter_mut().filter_map(|problem| Some((outcomes.example(problem)?, problem))).unzip();
     crate::failures::add_stderr(admin, &mut examples).await;
     for (problem, FailedRequest { tool, mut stderr, .. }) in problems.into_iter().zip(examples) {
-        if let Some(tool) = tool.filter(|_| problem.failures.as_ref().is_some_and(|total| !total.ongoing)) {
-            problem.cause += &format!("; the latest request was {tool}");
+        // A run's cause has these already.
+        if problem.failures.as_ref().is_some_and(|total| !total.ongoing) {
+            problem.cause.extend(tool.map(|tool| format!("; the latest request was {tool}")));
+            let owner = outcomes.sole_owner(problem);
+            problem.cause.extend(owner.map(|node| format!("; only requests that {node} serves have failed")));
         }
         stderr.dedup();
         for line in &stderr[stderr.len().saturating_sub(LINES_MAX)..] {

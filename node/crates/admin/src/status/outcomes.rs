@@ -8,7 +8,7 @@ use proto::wire::Ms;
 use ringway_admin_api::{FailedRequest, FailureTotal, Problem};
 use ringway_auth::jwt::TOKEN_EXPIRED;
 use ringway_config::{Route, ServedRoutes};
-use ringway_gateway::failures::{FailedAttempt, FailureReason, RouteAttempts, Scope, Step, Success};
+use ringway_gateway::failures::{Blame, FailedAttempt, FailureReason, RouteAttempts, Scope, Step, Success};
 use ringway_gateway::timers::FAILURE_WINDOW;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -165,6 +165,16 @@ impl Outcomes<'_> {
                 "compare {node} with the other nodes: its files, programs, environment and network; {advice}"
             );
         }
+        // A user's requests often reach only one node, so the place may be a coincidence.
+        if run.callers().len() == 1 && run.reason.blame() == Blame::Call {
+            let state = if route.is_some_and(Route::keeps_state) {
+                " and saved state, which `ringway state` lists"
+            } else {
+                ""
+            };
+            advice =
+                format!("only one user is concerned, so first check that user's requests{state}; {advice}");
+        }
         let Some(route) = route else { return advice };
         if matches!(run.reason, FailureReason::ToolError | FailureReason::InvalidRequest)
             && let Some(member) = restricted_member(route, self.routes)
@@ -184,13 +194,32 @@ impl Outcomes<'_> {
         advice
     }
 
+    /// Returns the kept failures with the route and reason of `problem`, with their entry nodes and ages.
+    fn failures_of(&self, problem: &Problem) -> Vec<(&str, Ms, &FailedAttempt)> {
+        let Some((path, total)) = problem.subject.as_ref().zip(problem.failures.as_ref()) else {
+            return Vec::new();
+        };
+        let reports =
+            self.reports.iter().filter(|(_, report)| report.route == Some(RouteId::from_path(path)));
+        let all = reports
+            .flat_map(|(node, report)| report.failures.iter().map(|(age_ms, it)| (*node, *age_ms, it)));
+        all.filter(|(.., failure)| failure.reason == total.reason).collect()
+    }
+
+    /// Returns the node that has served all of the problem's recent failures, if they have entered at several nodes.
+    pub(super) fn sole_owner(&self, problem: &Problem) -> Option<&str> {
+        let mut failures = self.failures_of(problem);
+        failures.retain(|(_, age_ms, _)| is_recent(*age_ms));
+        let owners = failures
+            .iter()
+            .map(|(entry, _, it)| it.peer.map_or(Some(*entry), |peer| self.node_names.get(&peer).copied()));
+        let mut owners = BTreeSet::from_iter(owners);
+        if owners.len() == 1 && problem.nodes.len() > 1 { owners.pop_first()? } else { None }
+    }
+
     /// Returns the latest of the failed requests that make up `problem`.
     pub(super) fn example(&self, problem: &Problem) -> Option<FailedRequest> {
-        let (route, total) = (RouteId::from_path(problem.subject.as_ref()?), problem.failures.as_ref()?);
-        let reports = self.reports.iter().filter(|(_, report)| report.route == Some(route));
-        let failures =
-            reports.flat_map(|(_, report)| &report.failures).filter(|(_, it)| it.reason == total.reason);
-        let (_, latest) = failures.min_by_key(|(age_ms, _)| age_ms)?;
+        let (.., latest) = self.failures_of(problem).into_iter().min_by_key(|(_, age_ms, _)| *age_ms)?;
         Some(FailedRequest {
             at: latest.unix_ms,
             ms: latest.took_ms,
@@ -213,13 +242,18 @@ fn describe(run: &Run<'_>) -> String {
         Place::Entry(node) => format!("only for the clients of the node {node}: "),
         Place::Replica { name, .. } => format!("only at the replica {name}: "),
     };
-    if let Some(name) =
-        feature.as_ref().filter(|_| run.failures.iter().all(|seen| seen.failure.feature == *feature))
-    {
-        text += &format!("{name}: ");
+    match feature {
+        Some(name) if run.failures.iter().all(|seen| seen.failure.feature == *feature) => {
+            text += &format!("{name}: ")
+        }
+        Some(name) => text += &format!("such as {name}: "),
+        None => {}
     }
     text += cause;
-    if run.reason == FailureReason::Unanswered {
+    // Failures that all take long suggest a timeout.
+    if run.reason == FailureReason::Unanswered
+        || run.failures.iter().all(|seen| seen.failure.took_ms >= 1_000)
+    {
         text += &format!(", after {:.1} s", *took_ms as f64 / 1e3);
     }
     // Terms that recur describe the fault rather than one request.

@@ -1,7 +1,7 @@
 //! Finds the failures that keep coming in one part of a route, although no check can see their cause.
 //!
 //! A working service has ordinary failures too, so one of them shows nothing. A *run* is the failures of one reason, in one
-//! part of a route, that no success there has followed. The rest of the route is the run's control.
+//! part of a route, that no success there has followed.
 
 use proto::id::{Principal, Tag};
 use proto::wire::Ms;
@@ -12,6 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) const REPEATS: usize = 3;
 /// The same for the failures that users often cause themselves.
 pub(super) const MISTAKES: usize = 2 * REPEATS;
+
+/// Stands for all pages that have not worked since they failed. Each visitor may ask for a page with another path. No
+/// feature has this name, and it sorts after those of pages.
+const UNPROVEN_PAGES: &str = "~pages";
 
 /// Where the failures of a run have happened. Of two places that explain the same failures, the earlier one is named.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,8 +53,6 @@ pub(super) struct Run<'a> {
     feature: Option<&'a str>,
     /// The latest first. Never empty.
     pub(super) failures: Vec<Seen<'a>>,
-    /// Whether the same has worked elsewhere meanwhile.
-    has_control: bool,
 }
 
 /// The ages of the successes in each part.
@@ -69,8 +71,18 @@ pub(super) fn find<'a>(
         for (age_ms, failure) in report.failures.iter().filter(|(_, failure)| counts(failure)) {
             let Some(reason) = FailureReason::from_word(&failure.reason) else { continue };
             let seen = Seen { node, age_ms: *age_ms, failure };
-            let parts = failure.scopes().flat_map(|scope| parts(node, scope.party, scope.feature, name_of));
-            for part in BTreeSet::from_iter(parts).into_iter().filter(|part| !successes.follow(*part, seen)) {
+            let mut parts = BTreeSet::from_iter(
+                failure.scopes().flat_map(|scope| parts(node, scope.party, scope.feature, name_of)),
+            );
+            // A link can lose an answer, but can't change it.
+            parts.retain(|(place, _)| {
+                reason == FailureReason::Unanswered || !matches!(place, Place::Link { .. })
+            });
+            parts.retain(|part| !successes.follow(*part, seen));
+            if is_error_page(failure) && parts.contains(&(Place::Everywhere, failure.feature.as_deref())) {
+                parts.insert((Place::Everywhere, Some(UNPROVEN_PAGES)));
+            }
+            for part in parts {
                 open.entry((reason, failure.is_from_stranger, part)).or_default().push(seen);
             }
         }
@@ -79,15 +91,16 @@ pub(super) fn find<'a>(
     let mut best = BTreeMap::<_, Run<'_>>::new();
     for ((reason, _, (place, feature)), mut failures) in open {
         failures.sort_by_key(|seen| seen.age_ms);
-        let has_control = failures
-            .iter()
-            .any(|seen| successes.follow((Place::Everywhere, seen.failure.feature.as_deref()), *seen));
-        let run = Run { reason, place, feature, failures, has_control };
+        let run = Run { reason, place, feature, failures };
         if run.is_convincing() && best.get(&reason).is_none_or(|other| run.weight() > other.weight()) {
             best.insert(reason, run);
         }
     }
     best.into_values().collect()
+}
+
+fn is_error_page(failure: &FailedAttempt) -> bool {
+    failure.reason == FailureReason::ServerError.word() && failure.status.is_some()
 }
 
 /// Returns the parts that a scope of the node `entry` belongs to.
@@ -148,21 +161,21 @@ impl<'a> Run<'a> {
         self.latest().failure.is_from_stranger
     }
 
-    /// Returns whether the users have not chosen to fail: several are turned away whatever they ask for, or a server
-    /// fails them only at one place.
+    /// Returns whether the users have not chosen to fail: several are turned away, whatever they ask for. A tool's error
+    /// never shows that, since a node's users may share a mistake.
     pub(super) fn is_imposed(&self) -> bool {
         use FailureReason as Reason;
-        let FailedAttempt { step, status, .. } = self.latest().failure;
-        let is_local = self.has_control && !matches!(self.place, Place::Everywhere | Place::Caller(_));
-        let is_imposed = match (self.reason, step) {
-            // Clients choose their URL and what they trust, so one machine's attempts prove nothing.
-            (Reason::NoRoute | Reason::TlsRefused, _) => {
-                self.callers().len() > 1 || self.count_addresses() > 1
-            }
+        let has_several_machines = self.callers().len() > 1 || self.count(|failure| failure.address) > 1;
+        let is_imposed = match (self.reason, self.latest().failure.step) {
             (Reason::ServerRefused | Reason::ListSlow | Reason::ProxyRefused | Reason::Unauthorized, _)
             | (Reason::ServerError, Step::Open | Step::List) => true,
-            (Reason::ServerError, _) if status.is_some() => true,
-            (Reason::ServerError | Reason::ToolError, _) => is_local && self.failures.len() >= MISTAKES,
+            // Clients choose their URL and what they trust, so one machine's attempts prove nothing.
+            (Reason::NoRoute | Reason::TlsRefused, _) => has_several_machines,
+            _ if is_error_page(self.latest().failure) => match self.feature {
+                None => has_several_machines || self.count(|failure| failure.feature.as_ref()) > 1,
+                Some(UNPROVEN_PAGES) => false,
+                Some(_) => has_several_machines,
+            },
             _ => false,
         };
         is_imposed && self.has_several_users() && !self.is_of_strangers()
@@ -195,8 +208,9 @@ impl<'a> Run<'a> {
         self.callers().len() > 1 || nameless.count() >= REPEATS
     }
 
-    fn count_addresses(&self) -> usize {
-        BTreeSet::from_iter(self.failures.iter().filter_map(|seen| seen.failure.address)).len()
+    /// Counts the different values in the run's failures.
+    fn count<T: Ord>(&self, value: impl Fn(&'a FailedAttempt) -> Option<T>) -> usize {
+        BTreeSet::from_iter(self.failures.iter().filter_map(|seen| value(seen.failure))).len()
     }
 
     fn weight(&self) -> impl Ord {
@@ -266,14 +280,48 @@ mod tests {
     }
 
     #[test]
+    fn error_pages_are_critical_only_for_several_visitors_or_a_whole_site() {
+        // Each letter is a page, and each digit the address of the visitor before it.
+        for (pages, has_success, expected) in [
+            ("a1a1a1", false, None),
+            ("a1a1a1a1a1a1", false, Some(false)),
+            ("a1a1a2", true, Some(true)),
+            ("a1b1c1", false, Some(true)),
+            ("a1b2c3", true, None),
+            ("a1b2c3d4e5f6", true, Some(false)),
+        ] {
+            let mut report = RouteAttempts::default();
+            for visit in pages.as_bytes().chunks(2) {
+                let failure = FailedAttempt {
+                    feature: Some(format!("GET /{}", char::from(visit[0]))),
+                    address: Some([192, 0, 2, visit[1]].into()),
+                    reason: "server_error".into(),
+                    status: Some(500),
+                    ..FailedAttempt::default()
+                };
+                report.failures.push((1, failure));
+            }
+            let home_page = FailedAttempt { feature: Some("GET /".into()), ..FailedAttempt::default() };
+            let successes = home_page.scopes().map(|scope| Success {
+                scope: scope.owned(),
+                step: Step::Enter,
+                age_ms: 0,
+            });
+            report.successes.extend(successes.take(if has_success { usize::MAX } else { 0 }));
+            let runs = find(&[("1", &report)], &|_| "peer", |_| true);
+            assert_eq!(runs.first().map(Run::is_imposed), expected, "{pages}");
+        }
+    }
+
+    #[test]
     fn tool_errors_are_compared_with_other_nodes_and_tools() {
         for (histories, expected) in [
             (["aaaaa", ""], ""),
             (["abc", "abc"], "warning Everywhere"),
             (["a-b-c-", "a-b-c-"], "warning Everywhere"),
             (["abc+abc", ""], ""),
-            (["abcabc", "......+"], r#"critical Owner("1")"#),
-            (["a-b-a-b-a-b-", "......+"], r#"critical Owner("1")"#),
+            (["abcabc", "......+"], r#"warning Owner("1")"#),
+            (["a-b-a-b-a-b-", "......+"], r#"warning Owner("1")"#),
             (["aaaaaa", "......+"], r#"warning Owner("1")"#),
         ] {
             assert_eq!(judge("tool_error", histories), expected, "{histories:?}");
