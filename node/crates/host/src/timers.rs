@@ -70,8 +70,8 @@ pub(crate) const CALLER_RECORD_WAIT: Duration = Duration::from_millis(400);
 pub(crate) const CALLER_RECORDS_WRITE_PAUSE: Duration = Duration::from_secs(1);
 /// How long the nodes may take to look for a caller's home. A server's start hides most of this time.
 pub(crate) const HOME_SEARCH_WAIT: Duration = Duration::from_secs(2);
-/// How long a sandbox's denial stays a problem: long enough for a user to ask the operator.
-pub(crate) const DENIAL_SHOWN_FOR: Duration = Duration::from_secs(15 * 60);
+/// How long a sandbox's denial stays a problem, like a failed request. The route's recent stderr keeps it longer.
+pub(crate) const DENIAL_SHOWN_FOR: Duration = Duration::from_secs(60);
 /// Reconnect interval for a session that only listens.
 pub(crate) const LISTENER_RETRY: Duration = Duration::from_secs(2);
 /// The pauses before a listener restarts a server that keeps exiting.

@@ -8,7 +8,9 @@ use proto::wire::Ms;
 use ringway_admin_api::{FailedRequest, FailureTotal, Problem};
 use ringway_auth::jwt::TOKEN_EXPIRED;
 use ringway_config::{Route, ServedRoutes};
-use ringway_gateway::failures::{Blame, FailedAttempt, FailureReason, RouteAttempts, Scope, Step, Success};
+use ringway_gateway::failures::{
+    Blame, FailedAttempt, FailureReason, PASS_SESSION_ID, RouteAttempts, Scope, Step, Success,
+};
 use ringway_gateway::timers::FAILURE_WINDOW;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -282,10 +284,7 @@ fn check_arrivals(route: &Route, reports: &[(&str, &RouteAttempts)], findings: &
         let problem = findings.problems.add(
             Kind::ClientsStuck,
             format!("{stuck} clients got as far as opening a session, and none has sent another request"),
-            remedy(
-                "let proxies pass the header Mcp-Session-Id in both directions, and not buffer responses",
-                Some(route),
-            ),
+            remedy(&format!("{PASS_SESSION_ID}, and not buffer responses"), Some(route)),
         );
         problem.subject = Some(route.path.clone());
         let nodes = arriving.iter().filter(|(_, report)| report.opened_since_request > 0);

@@ -9,7 +9,7 @@ mod reason;
 mod recent;
 
 pub use attempts::{FailedAttempt, KEPT_PER_CALLER_MAX, Party, RouteAttempts, Scope, Step, Success};
-pub use reason::{Blame, FailureReason};
+pub use reason::{Blame, FailureReason, PASS_SESSION_ID};
 pub use recent::FailureCount;
 
 use attempts::Attempts;
@@ -93,9 +93,9 @@ impl Failures {
     }
 
     fn add_to_attempts(&self, failure: &Failure, attempt: Attempt<'_>, context: &RequestContext) {
-        use FailureReason::{Forbidden, SessionNotFound, Unauthorized};
         // These end a request before its method matters.
-        let has_entered = !matches!(failure.reason, Unauthorized | Forbidden | SessionNotFound);
+        let has_entered =
+            !matches!(failure.reason, FailureReason::Unauthorized | FailureReason::SessionNotFound);
         let (route, Parties { caller, peer, upstream }) = (context.route(), context.parties());
         let has_replicas =
             route.as_ref().is_some_and(|route| !route.is_merged() && route.command().is_none());

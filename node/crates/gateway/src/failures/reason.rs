@@ -54,6 +54,7 @@ macro_rules! reasons {
     };
 }
 
+pub const PASS_SESSION_ID: &str = "let proxies pass the header Mcp-Session-Id in both directions";
 const CHECK_NODES: &str = "bring back any node that `ringway members` does not show as active";
 const CHECK_SERVER: &str = "repair the server, or its settings in the route";
 
@@ -106,6 +107,9 @@ impl FailureReason {
         match (self, route) {
             (Self::SessionLost, Some(route)) if route.on_loss == OnLoss::Reinitialize => {
                 "`ringway events` and `ringway upstreams` show what has ended the sessions; clients must open new ones"
+            }
+            (Self::Unanswered, Some(route)) if route.command().is_some() => {
+                "`ringway stderr` may show why the server gives no answer; if it is only slow, raise the timeout of the proxy or client"
             }
             (Self::Unanswered, Some(route)) if route.call_timeout.is_some() => {
                 "check whether the server hangs; clients or a proxy give up before the route's call_timeout"

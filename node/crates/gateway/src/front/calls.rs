@@ -6,7 +6,7 @@ mod outcomes;
 
 pub(super) use audit::RequestAudit;
 
-use crate::failures::{Attempt, Failure, FailureReason, Failures, Step};
+use crate::failures::{Attempt, Failure, FailureReason, Failures, PASS_SESSION_ID, Step};
 use crate::front::state::OpenStreamGuard;
 use bytes::Bytes;
 use hyper::StatusCode;
@@ -183,7 +183,7 @@ impl Drop for CallTracker {
                 let lacks_session = self.context.as_ref().is_some_and(|context| context.session().is_none());
                 let failure = failure.with_feature(feature).with_gist(self.outcomes.gist.clone());
                 if lacks_session && self.outcomes.status == Some(hyper::StatusCode::BAD_REQUEST) {
-                    failure.in_answer_to("a request without Mcp-Session-Id, which a proxy may have removed")
+                    failure.in_answer_to("a request without Mcp-Session-Id").with_remedy(PASS_SESSION_ID)
                 } else {
                     failure
                 }

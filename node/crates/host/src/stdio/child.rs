@@ -218,7 +218,7 @@ impl MessageSink<'_> {
         let messages = Message::from_server(&line.slice_ref(line.trim_ascii()), |_| is_invalid = true);
         if is_invalid {
             let problem = if messages.is_empty() {
-                "a line on stdout that is not JSON-RPC is dropped"
+                "a line on stdout that is not JSON-RPC is dropped: the server must print everything else to stderr"
             } else if mcp::to_text(&line).is_err() {
                 "a message is not UTF-8: replacing the invalid bytes"
             } else {

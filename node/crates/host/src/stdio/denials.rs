@@ -30,7 +30,8 @@ impl ExplainedDenial {
         };
         let remedy = match cause {
             DenialCause::Unlisted => format!(
-                "if all users of the route may share it, add `{key} = [{}]` to the route, or name a directory above it",
+                "if all users of the route may share it, add `{key} = [{}]` to the route, or name a directory above it; \
+                 the change applies to servers that start afterwards, so users open new sessions",
                 values.join(", ")
             ),
             DenialCause::Installed => {

@@ -1,7 +1,7 @@
 //! Reasons for rejecting a request before it is routed.
 
 use super::ambiguity::Ambiguity;
-use crate::failures::{Failure, FailureReason};
+use crate::failures::{Failure, FailureReason, PASS_SESSION_ID};
 use crate::front::connection::table::LimitReached;
 use hyper::header::HeaderValue;
 use proto::wire::{GoneReason, Reason};
@@ -72,10 +72,12 @@ impl Rejection {
             Self::Loop => {
                 Failure::new(FailureReason::Loop, "An upstream's URL points at a node of this cluster")
             }
-            Self::ForeignOrigin => {
-                Failure::new(FailureReason::Forbidden, "The Origin is not in allowed_origins")
-            }
-            Self::ForeignHost => Failure::new(FailureReason::Forbidden, "The Host is not in allowed_hosts"),
+            // The user's other requests succeed, and so must not hide these.
+            Self::ForeignOrigin => Failure::new(FailureReason::Forbidden, "The Origin is not in allowed_origins")
+                .with_feature("requests from web pages")
+                .with_remedy("if the page belongs to this route, let the proxy pass Host on; otherwise add its origin to allowed_origins"),
+            Self::ForeignHost => Failure::new(FailureReason::Forbidden, "The Host is not in allowed_hosts")
+                .with_remedy("add the name that clients or their proxy use to allowed_hosts"),
             Self::Forbidden { why, claim } => {
                 Failure::new(FailureReason::Forbidden, format!("{why} (require.{claim})"))
             }
@@ -91,7 +93,7 @@ impl Rejection {
             Self::SlowBody(_) => invalid("The request was not complete within body_timeout"),
             Self::NotRpc(_) => invalid("The request is not valid JSON-RPC"),
             Self::Ambiguous(..) => invalid("The request is ambiguous, and the route has tool rules"),
-            Self::NoSession(_) | Self::NoSessionId(_) => invalid("The request has no session id"),
+            Self::NoSession(_) | Self::NoSessionId(_) => invalid("The request has no session id").with_remedy(PASS_SESSION_ID),
             Self::BadHostCount | Self::DotSegment | Self::TooManyChunks { .. } | Self::IncompleteBody => {
                 invalid("The HTTP request is malformed")
             }
