@@ -28,6 +28,8 @@ trials! {
     NodeSilent: silent_node_resumes,
     #[ignore = "needs a C compiler, and floods a node for half a minute"]
     NodeOverloaded: overloaded_node_gets_peers,
+    #[ignore = "needs prlimit"]
+    NodeOverloaded: node_gets_more_open_files,
     #[ignore = "needs root and nftables"]
     PortUnreachable: firewall_opens_the_client_port_as_root,
     NodeDead: dead_node_starts,
@@ -130,6 +132,23 @@ async fn silent_node_resumes(trial: Trial) -> Ended {
 
     problem.advises("check the node's process");
     cluster.thaw("c").unwrap();
+    problem.ends(&cluster, "a").await
+}
+
+async fn node_gets_more_open_files(trial: Trial) -> Ended {
+    let mut cluster = Plan::nodes(3).config(NO_ROUTES).start().await.unwrap();
+    cluster.wait_until_healthy("a").await.unwrap();
+    let pid = format!("--pid={}", cluster.node("c").process.pid());
+    assert!(
+        tokio::process::Command::new("prlimit").args([&pid, "--nofile=8"]).status().await.unwrap().success()
+    );
+    let _client = TcpStream::connect(cluster.listen("c")).await.unwrap();
+    let problem = trial.find(&cluster, "a", "Too many open files").await;
+    assert_eq!(problem.0.nodes, ["c"]);
+
+    problem.advises("raise the node's limit on open files");
+    cluster.terminate("c", Duration::from_secs(90)).await.unwrap();
+    cluster.join("c").await.unwrap();
     problem.ends(&cluster, "a").await
 }
 

@@ -20,7 +20,7 @@ mod visitors;
 pub use http::headers_command::{CommandRunner, HeadersCommand};
 pub use http::{HttpClient, framing};
 pub use probe::ProbeResult;
-pub use reachability::LastError;
+pub use reachability::{LastError, is_local_resource_error};
 pub use remote::{RemoteNode, RemoteRequest};
 pub use replica::{Replica, UNREACHABLE_ADDRESS};
 pub use replicas::{Replicas, RetiredUpstream};

@@ -112,7 +112,7 @@ impl Reachability {
 }
 
 /// Returns whether this node ran out of descriptors, ports or memory, which is not the upstream's fault.
-pub(super) fn is_local_resource_error(error: &io::Error) -> bool {
+pub fn is_local_resource_error(error: &io::Error) -> bool {
     let exhaustion_codes = [libc::EMFILE, libc::ENFILE, libc::ENOBUFS, libc::ENOMEM, libc::EADDRNOTAVAIL];
     error.raw_os_error().is_some_and(|code| exhaustion_codes.contains(&code))
 }

@@ -7,7 +7,8 @@ use ringway_text::join_list;
 
 const NAMED_CALLERS_MAX: usize = 3;
 /// Problems that explain all failures of a reason at their nodes.
-const CAUSES: [(Kind, FailureReason); 4] = [
+const CAUSES: [(Kind, FailureReason); 5] = [
+    (Kind::NodeOverloaded, FailureReason::Overloaded),
     (Kind::DiskDown, FailureReason::StateUnavailable),
     (Kind::NoKeys, FailureReason::Unauthorized),
     (Kind::IssuerUnknown, FailureReason::KeysUnknown),

@@ -89,7 +89,7 @@ async fn complete(admin: &Admin, mut problems: Problems) -> NodeStatus {
     let backup =
         admin.offsite.as_ref().map(|offsite| storage::check_backup(offsite, &admin.metrics, &mut problems));
     NodeStatus {
-        problems: problems.0,
+        problems: probes::check_descriptors().unwrap_or(problems).0,
         attempts,
         links: Some(Links::of_node(admin)),
         backup,

@@ -5,6 +5,7 @@ use crate::Admin;
 use crate::timers::PROBE_TIMEOUT;
 use futures_util::future::join_all;
 use proto::wire::{NodeInfo, Phase};
+use ringway_upstream::is_local_resource_error;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -41,6 +42,7 @@ impl StatusProbes {
         for (info, result) in peers.iter().zip(results) {
             if self.has_reached_a_port.load(Relaxed)
                 && let Err(error) = result
+                && !is_local_resource_error(&error)
             {
                 let cause = format!("a peer can't connect to the client port {}: {error}", info.listen);
                 problems.add(Kind::PortUnreachable, cause, "open that port in the firewalls").nodes =
@@ -49,6 +51,18 @@ impl StatusProbes {
         }
         problems
     }
+}
+
+/// Returns the problem of a node that can't open a file or a socket. All of its other checks then fail for that reason.
+pub(super) fn check_descriptors() -> Option<Problems> {
+    let error = std::io::pipe().err()?;
+    let mut problems = Problems::default();
+    problems.add(
+        Kind::NodeOverloaded,
+        format!("the node can't open connections or files: {error}"),
+        "raise the node's limit on open files, with `ulimit -Hn` or systemd's LimitNOFILE, and restart the node",
+    );
+    Some(problems)
 }
 
 /// Finds departed nodes that run again, but can't join. Such a node is in no view, and so can't report itself.

@@ -81,6 +81,7 @@ impl RestartCheck {
         let checked = self.load().map_err(blame(reload::SUBJECT)).and_then(|config| {
             check_certificate(&config, &mut problems);
             check_secrets(&config, &mut problems);
+            check_inodes(&config, &mut problems);
             self.check_resources(&config).map(|()| config.fixed_settings())
         });
         match checked {
@@ -230,6 +231,15 @@ fn check_certificate(config: &Config, problems: &mut Problems) {
     };
     let cause = format!("{} {fault} {}", tls.cert.display(), httpdate::fmt_http_date(time));
     problems.add(kind, cause, "renew the certificate; the node reloads the file by itself");
+}
+
+fn check_inodes(config: &Config, problems: &mut Problems) {
+    let dir = &config.state_folders.parent;
+    // Some file systems have no fixed number of inodes, and report none.
+    if nix::sys::statvfs::statvfs(dir).is_ok_and(|disk| disk.files() > 0 && disk.files_available() == 0) {
+        let cause = format!("the disk of {} has no free inodes, so no file can be created", dir.display());
+        problems.add(Kind::DiskStrained, cause, "delete files on that disk, or add inodes");
+    }
 }
 
 fn check_secrets(config: &Config, problems: &mut Problems) {
