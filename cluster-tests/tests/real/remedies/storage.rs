@@ -28,6 +28,8 @@ trials! {
     DiskStrained: slow_disk_is_repaired,
     #[ignore = "needs user namespaces"]
     DiskStrained: full_disk_gets_space,
+    #[ignore = "needs user namespaces"]
+    DiskStrained: disk_without_inodes_loses_files,
     #[ignore = "waits for a minute"]
     StateUnsaved: limit_of_a_state_is_raised,
     #[ignore = "waits for a minute"]
@@ -206,14 +208,33 @@ async fn slow_disk_is_repaired(trial: Trial) -> Ended {
     problem.ends(&cluster, "a").await
 }
 
-async fn full_disk_gets_space(trial: Trial) -> Ended {
+/// Starts a node whose `state_dir` is a small disk, which `script` mounts at `$0`. Also returns a path to that disk.
+async fn start_on_own_disk(script: &str) -> (Cluster, PathBuf) {
     let dir = places::scratch("disk").unwrap().display().to_string();
-    let script =
-        r#"mount -t tmpfs -o size=20m tmpfs "$0" && head -c 19900K /dev/zero > "$0/large" && exec "$@""#;
-    let wrapper = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, &dir].map(String::from);
+    let script = format!(r#"{script} && exec "$@""#);
+    let wrapper = ["unshare", "--map-root-user", "--mount", "sh", "-c", &script, &dir].map(String::from);
     let config = format!("state_dir = {dir:?}\n{}", shared_route().await);
     let cluster = Plan::nodes(1).config(config).wrapper("a", wrapper.into()).start().await.unwrap();
     let disk = PathBuf::from(format!("/proc/{}/root{dir}", cluster.node("a").process.pid()));
+    (cluster, disk)
+}
+
+async fn disk_without_inodes_loses_files(trial: Trial) -> Ended {
+    let (cluster, disk) = start_on_own_disk(r#"mount -t tmpfs -o nr_inodes=100 tmpfs "$0""#).await;
+    cluster.wait_until_healthy("a").await.unwrap();
+    let junk = disk.join("junk");
+    fs::create_dir(&junk).unwrap();
+    assert!((0..100).any(|number| fs::write(junk.join(number.to_string()), "").is_err()));
+    let problem = trial.find(&cluster, "a", "no free inodes").await;
+
+    problem.advises("delete files");
+    fs::remove_dir_all(junk).unwrap();
+    problem.ends(&cluster, "a").await
+}
+
+async fn full_disk_gets_space(trial: Trial) -> Ended {
+    let script = r#"mount -t tmpfs -o size=20m tmpfs "$0" && head -c 19900K /dev/zero > "$0/large""#;
+    let (cluster, disk) = start_on_own_disk(script).await;
     fs::write(disk.join("rest"), vec![0; 1 << 20]).unwrap_err();
     let problem = trial.find(&cluster, "a", "is full").await;
 
