@@ -32,8 +32,18 @@ pub struct RouteChecks {
     pub offers: Arc<Offers>,
 }
 
-/// A failure without its texts: the reason's word, and the server's HTTP status.
-type Symptom = (String, Option<u16>);
+/// What makes two failures the same. An HTTP status means the same at any step, but an error in a message does not.
+#[derive(PartialEq, Eq)]
+enum Symptom {
+    Status(u16),
+    Reason(String, Step),
+}
+
+impl Symptom {
+    fn new(status: Option<u16>, reason: &str, step: Step) -> Self {
+        status.map_or_else(|| Self::Reason(reason.to_owned(), step), Self::Status)
+    }
+}
 
 /// Returns whether a session without a user gets the same server as users do, and leaves nothing behind.
 pub fn allows_session(route: &Route) -> bool {
@@ -89,7 +99,9 @@ impl RouteChecks {
 
             checked_at = clock::now();
             let failures = self.failures.unresolved(id).into_iter();
-            symptoms.extend(failures.map(|(_, failure)| (failure.reason, failure.status)));
+            symptoms.extend(
+                failures.map(|(_, failure)| Symptom::new(failure.status, &failure.reason, failure.step)),
+            );
             let checks = suspects.iter().map(|replica| self.check(&route, replica, &symptoms));
             symptoms = join_all(checks).await.into_iter().flatten().collect();
             sleep(backoff.next_delay()).await;
@@ -141,7 +153,7 @@ impl RouteChecks {
         let tried = timeout(time_max, self.try_session(route, replica, was_failing)).await;
         let silence =
             || Failure::new(FailureReason::Unanswered, format!("It has not answered within {time_max:?}"));
-        let Err(failure) = tried.unwrap_or_else(|_| Err(silence())) else {
+        let Err((step, failure)) = tried.unwrap_or_else(|_| Err((Step::Enter, silence()))) else {
             replica.set_faulty(false);
             return None;
         };
@@ -150,7 +162,7 @@ impl RouteChecks {
         if state != ReplicaState::Up && last_error.is_some_and(|error| error.at >= began) {
             return None; // the opening has recorded a fault, and knows its cause best
         }
-        let symptom = (failure.reason.word().to_owned(), failure.status.map(u16::from));
+        let symptom = Symptom::new(failure.status.map(u16::from), failure.reason.word(), step);
         let is_known = known.contains(&symptom);
         if is_known && was_failing && state == ReplicaState::Failing && replica.remedy().is_some() {
             return Some(symptom); // the diagnosis still holds
@@ -173,11 +185,13 @@ impl RouteChecks {
         route: &Arc<Route>,
         replica: &Arc<Replica>,
         was_failing: bool,
-    ) -> Result<(), Failure> {
-        let session = CheckSession::open(&self.backends, route, replica).await?;
+    ) -> Result<(), (Step, Failure)> {
+        let session = CheckSession::open(&self.backends, route, replica)
+            .await
+            .map_err(|failure| (Step::Open, failure))?;
         replica.set_faulty(was_failing); // the opening has cleared this, but the list may be what fails
 
-        let list = session.list_tools().await?;
+        let list = session.list_tools().await.map_err(|failure| (Step::List, failure))?;
         // A server may show a client without credentials fewer tools, so the check only follows up on a user's list.
         if self.offers.is_in_doubt(route) {
             let needs_tools = !list.is_empty() || !session.offers_more_than_tools().await;
