@@ -157,3 +157,11 @@ pub fn is_untrusted(error: &io::Error) -> bool {
 pub fn is_http_2(stream: &TlsStream<TcpStream>) -> bool {
     stream.get_ref().1.alpn_protocol() == Some(HTTP_2)
 }
+
+#[test]
+fn expired_certificate_has_a_date() {
+    let not_after = rustls::pki_types::UnixTime::since_unix_epoch(Duration::from_secs(1_583_020_800));
+    let expired = CertificateError::ExpiredContext { time: not_after, not_after };
+    let text = with_date(io::Error::other(TlsError::InvalidCertificate(expired))).to_string();
+    assert!(text.contains("expired on Sun, 01 Mar 2020"), "{text}");
+}

@@ -8,9 +8,8 @@ use hyper::http::uri::Scheme;
 use ringway_config::{HttpServer, HttpVersion, ServerAddress, Upstream};
 use ringway_http::proxy::{self, Proxy};
 use ringway_http::tls::client::{TlsStream, is_http_2, is_untrusted};
-use rustls::CertificateError::{ExpiredContext, NotValidForName, NotValidForNameContext, NotValidYetContext};
+use rustls::CertificateError::{NotValidForName, NotValidForNameContext};
 use rustls::Error::{InvalidCertificate, InvalidMessage};
-use rustls::pki_types::UnixTime;
 use socket2::SockRef;
 use std::io;
 use std::net::SocketAddr;
@@ -18,7 +17,6 @@ use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use std::time::{Duration, SystemTime};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream, lookup_host};
 
@@ -191,12 +189,6 @@ fn add_tls_remedy(error: io::Error) -> io::Error {
     const UNTRUSTED: &str =
         "its authority is not trusted on this machine: set upstream_tls = { ca = \"...\" }";
     let advice = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-        Some(InvalidCertificate(ExpiredContext { not_after, .. })) => {
-            return explain_date(&error, "expired on", *not_after);
-        }
-        Some(InvalidCertificate(NotValidYetContext { not_before, .. })) => {
-            return explain_date(&error, "is not valid before", *not_before);
-        }
         _ if is_untrusted(&error) => UNTRUSTED,
         Some(InvalidCertificate(NotValidForName | NotValidForNameContext { .. })) => {
             "the certificate is for another name: use that in the URL, or set upstream_tls = { name = \"...\" }"
@@ -207,13 +199,6 @@ fn add_tls_remedy(error: io::Error) -> io::Error {
         _ => return error,
     };
     io::Error::new(error.kind(), format!("{error}; {advice}"))
-}
-
-/// Replaces the text of rustls, which gives times in Unix seconds.
-fn explain_date(error: &io::Error, fault: &str, time: UnixTime) -> io::Error {
-    let date = httpdate::fmt_http_date(SystemTime::UNIX_EPOCH + Duration::from_secs(time.as_secs()));
-    let text = format!("its certificate {fault} {date}; renew the certificate, or correct this node's clock");
-    io::Error::new(error.kind(), text)
 }
 
 #[derive(Debug)]
@@ -329,14 +314,6 @@ impl AsyncWrite for UpstreamSocket {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn expired_certificate_has_a_date() {
-        let not_after = UnixTime::since_unix_epoch(Duration::from_secs(1_583_020_800));
-        let error = io::Error::other(InvalidCertificate(ExpiredContext { time: UnixTime::now(), not_after }));
-        let text = add_tls_remedy(error).to_string();
-        assert!(text.starts_with("its certificate expired on Sun, 01 Mar 2020"), "{text}");
-    }
 
     #[tokio::test]
     async fn failed_lookup_names_the_remedy() {
