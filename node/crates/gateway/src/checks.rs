@@ -46,13 +46,23 @@ impl Symptom {
 }
 
 /// Returns whether a session without a user gets the same server as users do, and leaves nothing behind.
-pub fn allows_session(route: &Route) -> bool {
+fn allows_session(route: &Route) -> bool {
     let needs_user = route.account().is_some()
         || !route.caller_values.is_empty()
         || route.lacks_caller_value(&Headers::new())
         || route.command().is_some_and(|command| !command.request_keys.is_empty());
     let would_save = route.keeps_state() && !route.has_shared_state();
     route.speaks_mcp() && !route.is_merged() && !route.covers_below && !needs_user && !would_save
+}
+
+/// A check displaces no user's server.
+fn has_room(route: &Route, host: &Host) -> bool {
+    route.command().is_none() || route.has_shared_state() || host.permits().has_free_room(route.id)
+}
+
+/// Returns whether checks would notice each repair of the route's servers.
+pub fn can_check(route: &Route, host: &Host) -> bool {
+    allows_session(route) && has_room(route, host)
 }
 
 impl RouteChecks {
@@ -132,11 +142,8 @@ impl RouteChecks {
 
     /// Returns the replica's symptom, if users or earlier checks have had the same.
     async fn check(&self, route: &Arc<Route>, replica: &Arc<Replica>, known: &[Symptom]) -> Option<Symptom> {
-        if route.command().is_some()
-            && !route.has_shared_state()
-            && !self.host.permits().has_free_room(route.id)
-        {
-            return None; // a check displaces no user's server
+        if !has_room(route, &self.host) {
+            return None;
         }
         if !allows_session(route) {
             self.probe(route, replica).await;

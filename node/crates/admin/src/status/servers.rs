@@ -8,7 +8,7 @@ use proto::wire::{ReplicaReport, ReplicaState};
 use ringway_admin_api::Problem;
 use ringway_config::{Route, ServedRoutes};
 use ringway_gateway::backends::{Obstacle, RetiredUpstream, ServerCondition};
-use ringway_gateway::checks::allows_session;
+use ringway_gateway::checks::can_check;
 use ringway_gateway::failures::FailureReason;
 use ringway_gateway::timers::FAILURE_WINDOW;
 use tokio::time::timeout;
@@ -63,7 +63,7 @@ async fn check_replicas(admin: &Admin, route: &Route) -> Problems {
     let mut problems = Problems::default();
     for ServerCondition { report, obstacle, .. } in servers {
         let Some(obstacle) = obstacle else { continue };
-        if is_past(&report, route) {
+        if is_past(admin, route, &report) {
             continue;
         }
         let (name, state) = (name_replica(&report), report.state.as_str());
@@ -95,10 +95,10 @@ async fn check_replicas(admin: &Admin, route: &Route) -> Problems {
 }
 
 /// Returns whether only a user could tell if the server still fails, and none has tried lately.
-fn is_past(report: &ReplicaReport, route: &Route) -> bool {
+fn is_past(admin: &Admin, route: &Route, report: &ReplicaReport) -> bool {
     let is_old =
         report.last_error.as_ref().is_none_or(|error| u64::from(error.age_s) >= FAILURE_WINDOW.as_secs());
-    report.state == ReplicaState::Failing && !allows_session(route) && is_old
+    report.state == ReplicaState::Failing && is_old && !can_check(route, &admin.host)
 }
 
 fn undo(RetiredUpstream { url, address }: &RetiredUpstream) -> String {
