@@ -19,6 +19,8 @@ trials! {
     RouteDown: missing_script,
     RouteDown: missing_script_of_callers_servers,
     RouteDown: missing_script_of_a_shared_server,
+    RouteDown: missing_script_of_a_single_server,
+    RouteDown: shared_state_is_left_alone,
     RouteDown: failing_list,
     #[ignore = "waits for a check's timeout"]
     RouteDown: hanging_server,
@@ -83,6 +85,26 @@ async fn missing_script_of_callers_servers(trial: Trial) -> Ended {
 
 async fn missing_script_of_a_shared_server(trial: Trial) -> Ended {
     restore_script(trial, |route| route.text("state", "shared")).await
+}
+
+async fn missing_script_of_a_single_server(trial: Trial) -> Ended {
+    restore_script(trial, |route| route.number("max_sessions", 1)).await
+}
+
+async fn shared_state_is_left_alone(trial: Trial) -> Ended {
+    let file = places::scratch_file("server.sh", "exit 3").unwrap();
+    let words = ["sh".into(), file.display().to_string(), "{state}".into()];
+    let office = Office::start(1, "", &[Route::command(&words).text("state", "shared")]).await;
+    let problem =
+        trial.find_while(&office.cluster, "a", "status 3", async || connect_users(&office).await).await;
+
+    fs::write(&file, format!("printf start >> \"$1/notes\"{SERVER}")).unwrap();
+    let ended = problem.ends(&office.cluster, "a").await;
+    let url = office.cluster.url("a");
+    let session = office.open("ann", &url).await.unwrap();
+    let notes = session.post(&url, &call(2, "note", json!({}))).await.unwrap().text();
+    assert!(notes.contains(r#""startx""#), "only the user's start has reached the state: {notes}");
+    ended
 }
 
 /// Starts a cluster whose HTTP server has a fault while the flag is set.

@@ -14,6 +14,7 @@ use proto::wire::{Ms, Phase, ReplicaState};
 use ringway_cluster::Cluster;
 use ringway_config::Route;
 use ringway_host::Host;
+use ringway_host::stdio::probe::runs_only_once;
 use ringway_http::headers::Headers;
 use ringway_os::clock;
 use ringway_runtime::{Backoff, periodic};
@@ -51,13 +52,13 @@ fn allows_session(route: &Route) -> bool {
         || !route.caller_values.is_empty()
         || route.lacks_caller_value(&Headers::new())
         || route.command().is_some_and(|command| !command.request_keys.is_empty());
-    let would_save = route.keeps_state() && !route.has_shared_state();
-    route.speaks_mcp() && !route.is_merged() && !route.covers_below && !needs_user && !would_save
+    let would_disturb = route.keeps_state() || (route.command().is_some() && runs_only_once(route));
+    route.speaks_mcp() && !route.is_merged() && !route.covers_below && !needs_user && !would_disturb
 }
 
 /// A check displaces no user's server.
 fn has_room(route: &Route, host: &Host) -> bool {
-    route.command().is_none() || route.has_shared_state() || host.permits().has_free_room(route.id)
+    route.command().is_none() || host.permits().has_free_room(route.id)
 }
 
 /// Returns whether checks would notice each repair of the route's servers.
@@ -145,11 +146,9 @@ impl RouteChecks {
         if !has_room(route, &self.host) {
             return None;
         }
-        if !allows_session(route) {
+        // A user's start waits for a probe's room, whereas a session could take the last place.
+        if !allows_session(route) || self.host.probes.failure(route).is_some() {
             self.probe(route, replica).await;
-            return None;
-        }
-        if route.has_shared_state() && !self.cluster.is_leased() {
             return None;
         }
 
@@ -216,7 +215,7 @@ impl RouteChecks {
         let probes = &self.host.probes;
         // A server that needs its saved files fails every probe.
         if probes.has_passed(route) || probes.failure(route).is_some() {
-            probes.check(route).await;
+            probes.recheck(route).await;
         }
         if !command.depends_on_caller() && probes.has_passed(route) && probes.failure(route).is_none() {
             replica.record_open();
@@ -229,8 +228,7 @@ impl RouteChecks {
 fn casts_doubt(failure: &FailedAttempt, route: &Route) -> bool {
     let Some(reason) = FailureReason::from_word(&failure.reason) else { return false };
     // One process's call says nothing about the next process.
-    let has_own_process = route.command().is_some() && !route.has_shared_state();
-    let is_about_new_sessions = matches!(failure.step, Step::Open | Step::List) || !has_own_process;
+    let is_about_new_sessions = matches!(failure.step, Step::Open | Step::List) || route.command().is_none();
     let has_answered = reason == FailureReason::ToolError;
     reason.blame().concerns_server() && is_about_new_sessions && !has_answered && !failure.is_from_stranger
 }

@@ -99,6 +99,17 @@ impl Probes {
         self.probe_route(route).await;
     }
 
+    /// Like [`Self::check`], but also probes a server that may run only once, if it has failed to start and none runs.
+    pub async fn recheck(&self, route: &Route) {
+        let is_absent =
+            self.failure(route).is_some() && self.children.watchdog.servers_of(&route.path).is_empty();
+        if is_absent && route.command().is_some_and(|command| !command.depends_on_caller()) {
+            self.probe_route(route).await;
+        } else {
+            self.check(route).await;
+        }
+    }
+
     /// Checks a route again for a new node that can't start its server. Returns `None` if this node can't either.
     async fn check_for_peer(&self, id: RouteId) -> Option<SessionSupport> {
         let route = self.served.locked().configured_by_id(id).cloned()?;
@@ -244,7 +255,8 @@ fn runs_npm(command: &ChildCommand) -> bool {
         && texts.flat_map(|text| text.split([' ', '/'])).any(|word| matches!(word, "npx" | "npm"))
 }
 
-fn runs_only_once(route: &Route) -> bool {
+/// Returns whether a second copy of the route's server might lock out the first.
+pub fn runs_only_once(route: &Route) -> bool {
     route.has_shared_state() || route.sessions_max <= 1
 }
 
