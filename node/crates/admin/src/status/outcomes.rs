@@ -7,7 +7,7 @@ use proto::id::{Principal, RouteId, Tag};
 use proto::wire::Ms;
 use ringway_admin_api::{FailedRequest, FailureTotal, Problem};
 use ringway_auth::jwt::TOKEN_EXPIRED;
-use ringway_config::{Route, ServedRoutes};
+use ringway_config::{Auth, Route, ServedRoutes};
 use ringway_gateway::failures::{
     Blame, FailedAttempt, FailureReason, PASS_SESSION_ID, RouteAttempts, Scope, Step, Success,
 };
@@ -129,13 +129,20 @@ impl Outcomes<'_> {
         let (count, cause) = (run.failures.len(), describe(run));
         let remedy = remedy(&self.advise(run, route), route);
         let problem = if run.is_of_strangers() {
-            let step = if route.is_some() { "authentication" } else { "connecting" };
+            let step = match (route, run.reason) {
+                (None, _) => "connecting",
+                (Some(_), FailureReason::Unauthorized) => "authentication",
+                (Some(_), _) => "their first request",
+            };
             let cause =
                 format!("{count} clients got only as far as {step}, and none has succeeded since: {cause}");
             problems.add(Kind::ClientsStuck, cause, remedy)
         } else {
-            // Editors that were left running keep sending their last token.
-            let is_critical = run.is_imposed() && latest.cause != TOKEN_EXPIRED;
+            // Editors that were left running keep sending their last token, and a proxy names no user for a monitor.
+            let may_be_monitor = run.reason == FailureReason::Unauthorized
+                && run.callers().is_empty()
+                && route.is_some_and(|route| matches!(route.auth.as_deref(), Some(Auth::Header(_))));
+            let is_critical = run.is_imposed() && latest.cause != TOKEN_EXPIRED && !may_be_monitor;
             let problem = problems.add(
                 if is_critical { Kind::RequestsFailing } else { Kind::ManyErrors },
                 cause,
@@ -162,7 +169,9 @@ impl Outcomes<'_> {
 
     fn advise(&self, run: &Run<'_>, route: Option<&Route>) -> String {
         let mut advice = run.latest().failure.remedy.clone();
-        if let Place::Owner(node) | Place::Entry(node) | Place::Link { owner: node, .. } = run.place {
+        if let Place::Owner(node) | Place::Entry(node) | Place::Link { owner: node, .. } = run.place
+            && run.reason.blame() == Blame::Call
+        {
             advice = format!(
                 "compare {node} with the other nodes: its files, programs, environment and network; {advice}"
             );

@@ -166,7 +166,10 @@ impl<'a> Run<'a> {
     pub(super) fn is_imposed(&self) -> bool {
         use FailureReason as Reason;
         let has_several_machines = self.callers().len() > 1 || self.count(|failure| failure.address) > 1;
-        let is_imposed = match (self.reason, self.latest().failure.step) {
+        let FailedAttempt { step, feature, status, .. } = self.latest().failure;
+        let is_imposed = match (self.reason, step) {
+            // A server may deny single calls, but no user chooses an invalid credential or a spent quota.
+            (Reason::ServerRefused, _) if feature.is_some() => matches!(status, Some(401 | 402 | 429)),
             (Reason::ServerRefused | Reason::ListSlow | Reason::ProxyRefused | Reason::Unauthorized, _)
             | (Reason::ServerError, Step::Open | Step::List) => true,
             // Clients choose their URL and what they trust, so one machine's attempts prove nothing.
@@ -273,7 +276,9 @@ mod tests {
             ("forbidden", ["abc", ""], "warning Everywhere"),
             ("no_route", ["??????", ""], "warning Everywhere"),
             ("no_route", ["a", "b"], "critical Everywhere"),
-            ("server_refused", ["??", "?"], "critical Everywhere"),
+            ("server_refused", ["a", "b"], ""),
+            ("server_refused", ["??", "?"], "warning Everywhere"),
+            ("proxy_refused", ["??", "?"], "critical Everywhere"),
         ] {
             assert_eq!(judge(reason, histories), expected, "{reason}: {histories:?}");
         }
