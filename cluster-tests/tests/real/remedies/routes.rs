@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use cluster_tests::real::mcp::{call, initialize, post};
-use cluster_tests::real::{Plan, Route, Session, issuer, places, wait_until};
+use cluster_tests::real::{Plan, Route, Session, http, issuer, places, wait_until};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -33,6 +33,7 @@ trials! {
     ManyErrors: rule_that_denies_a_wanted_tool,
     ClientsStuck: tls_at_a_plain_port,
     ClientsStuck: session_id_that_gets_lost,
+    ClientsStuck: site_that_keeps_redirecting_to_https,
     #[ignore = "waits for a minute"]
     ProxyRefused: one_balancer_with_the_proxy_protocol,
 }
@@ -308,6 +309,26 @@ async fn session_id_that_gets_lost(trial: Trial) -> Ended {
         .await;
     problem.advises("pass the header Mcp-Session-Id");
     Session::open(&url).await.unwrap();
+    problem.ends(&cluster, "a").await
+}
+
+async fn site_that_keeps_redirecting_to_https(trial: Trial) -> Ended {
+    let site = upstreams::server(async |request| {
+        let is_https = request.headers().get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
+        let mut response = json_response(if is_https { 200 } else { 301 }, "");
+        response.headers_mut().insert("location", "https://site.example/site".parse().unwrap());
+        response
+    })
+    .await;
+    let config = format!("trusted_proxies = ['127.0.0.1']\n{}", Route::plain("/site", &site));
+    let cluster = Plan::nodes(1).config(config).start().await.unwrap();
+    let url = cluster.node("a").url("/site");
+    let visit =
+        async |headers: &[(&str, &str)]| http::request("GET", &url, headers, "").await.unwrap().status;
+
+    let problem = trial.find_while(&cluster, "a", "301", async || assert_eq!(visit(&[]).await, 301)).await;
+    problem.advises("X-Forwarded-Proto");
+    assert_eq!(visit(&[("x-forwarded-proto", "https")]).await, 200);
     problem.ends(&cluster, "a").await
 }
 

@@ -92,6 +92,11 @@ impl Failures {
         Arc::new(RequestContext::new(Some(client), false)).enter(|| self.record(failure, Attempt::default()));
     }
 
+    /// Counts a response that healthy applications give to strangers too, without a line in the log.
+    pub(crate) fn record_stranger(&self, failure: &Failure) {
+        self.add_to_attempts(failure, Attempt::default(), &request_context::current().unwrap_or_default());
+    }
+
     fn add_to_attempts(&self, failure: &Failure, attempt: Attempt<'_>, context: &RequestContext) {
         // These end a request before its method matters.
         let has_entered =

@@ -149,6 +149,9 @@ pub(super) fn remedy_for_status(status: u16, route: &Route) -> Option<&'static s
         300..=399 if !route.speaks_mcp() => {
             "give the application its public URL, or let it trust X-Forwarded-Proto and X-Forwarded-Host"
         }
+        400 | 403 | 404 | 500 if !route.speaks_mcp() => {
+            "the application's log has the cause, such as missing or unreadable files; a proxy in front must pass Host and Upgrade on"
+        }
         300..=399 => "the server has moved, or wants a login: correct the route's upstream or headers",
         401 | 403 if route.account().is_some() => {
             "the vendor rejects the users' tokens: check the scopes of the route's account"

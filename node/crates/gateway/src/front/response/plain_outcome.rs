@@ -12,21 +12,29 @@ use ringway_log::request_context;
 pub(super) fn record(response: &Response, route: &Route, target: &PathAndQuery, request: &RequestRecord<'_>) {
     let feature = [request.method.as_str(), section(&route.path, target.path())].join(" ");
     let caller = || request_context::current()?.caller();
+    let failure = |reason| Failure::from_status(response.status()).with_reason(reason).with_feature(&feature);
+    let same_path = || redirect_to_same_path(response, target).filter(|_| request.method == Method::GET);
     let reason = match response.status().as_u16() {
         421 | 500.. => FailureReason::ServerError,
         400.. if caller().is_some() => FailureReason::InvalidRequest,
+        403 => return request.failures.record_stranger(&failure(FailureReason::Forbidden).without_user()),
         // Crawlers get these from a healthy application.
         400.. => return,
-        300.. if request.method == Method::GET && leads_to_itself(response, target, caller().is_some()) => {
+        300.. if same_path().is_some_and(|to| to.host().is_none() || caller().is_some()) => {
             FailureReason::ServerError
+        }
+        // A stranger may rightly be sent to the same path under another scheme or host, but not for ever.
+        300.. if same_path().is_some() => {
+            return request.failures.record_stranger(&failure(FailureReason::InvalidRequest).without_user());
         }
         _ => {
             request.failures.record_success(route.id, Step::Enter, Some(&feature), request_context::current);
             return;
         }
     };
-    let failure = Failure::from_status(response.status()).with_reason(reason).with_feature(&feature);
-    request.failures.record(&failure, Attempt { took: request.started.elapsed(), ..Attempt::default() });
+    request
+        .failures
+        .record(&failure(reason), Attempt { took: request.started.elapsed(), ..Attempt::default() });
 }
 
 /// Returns the path up to its first segment below the route. Later segments often hold ids or secrets.
@@ -35,13 +43,11 @@ fn section<'a>(route: &str, path: &'a str) -> &'a str {
     path.get(start..).and_then(|rest| rest.find('/')).map_or(path, |len| &path[..start + len])
 }
 
-/// A stranger may rightly be sent to the same path under another scheme or host.
-fn leads_to_itself(response: &Response, target: &PathAndQuery, is_of_user: bool) -> bool {
+/// Returns a redirect's location if it has the request's own path. A new cookie could change the next response.
+fn redirect_to_same_path(response: &Response, target: &PathAndQuery) -> Option<Uri> {
     let headers = response.headers();
-    let location = headers.get(LOCATION).and_then(|location| Uri::try_from(location.as_bytes()).ok());
-    !headers.contains_key(SET_COOKIE)
-        && location
-            .is_some_and(|to| to.path_and_query() == Some(target) && (is_of_user || to.host().is_none()))
+    let location = Uri::try_from(headers.get(LOCATION)?.as_bytes()).ok()?;
+    (location.path_and_query() == Some(target) && !headers.contains_key(SET_COOKIE)).then_some(location)
 }
 
 #[test]
