@@ -25,6 +25,16 @@ async fn start(route: &str) -> Shell {
 
         let nginx = format!("nginx -e stderr -p {} -c nginx.conf", dir.display());
         shell.run(&format!("on host{number} {nginx} &>host{number}/nginx.log &")).await;
+    }
+
+    // A node avoids a replica that has failed its first health check.
+    wait_for("the replicas listen", TIMEOUT, async || {
+        let answers = shell.run("on host1 curl -s http://10.0.0.{1,2,3}:3000; true").await;
+        ensure!(answers == "123", "{answers}");
+        Ok(())
+    })
+    .await;
+    for number in 1..=3 {
         start_node(&mut shell, number).await;
     }
     wait_for_cluster(&mut shell).await;
