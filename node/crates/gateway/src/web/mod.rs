@@ -9,6 +9,7 @@ mod replica_cookie;
 mod survey;
 mod visit;
 
+pub(crate) use replica_cookie::is_own_cookie;
 pub use replica_cookie::open_cookie_value;
 pub use survey::ProbeReplica;
 pub(crate) use survey::{REPLICA_SURVEYS, Reach};

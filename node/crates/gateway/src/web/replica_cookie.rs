@@ -117,6 +117,11 @@ pub fn open_cookie_value(value: &str, keys: &SealKeys) -> Option<ReplicaPlace> {
     Some(keys.open_replica_cookie(sealed.as_bytes())?.0.place)
 }
 
+/// Returns whether a `Set-Cookie` line is Ringway's, rather than the application's.
+pub(crate) fn is_own_cookie(line: &[u8]) -> bool {
+    line.starts_with(NAME_PREFIX.as_bytes())
+}
+
 fn name_number(name: &[u8]) -> Option<u32> {
     parse_hex(name.strip_prefix(NAME_PREFIX.as_bytes())?)
 }

@@ -2,6 +2,7 @@
 
 use crate::failures::{Attempt, Failure, FailureReason, Step};
 use crate::front::record::RequestRecord;
+use crate::web::is_own_cookie;
 use hyper::header::{LOCATION, SET_COOKIE};
 use hyper::http::uri::PathAndQuery;
 use hyper::{Method, Uri};
@@ -47,7 +48,8 @@ fn section<'a>(route: &str, path: &'a str) -> &'a str {
 fn redirect_to_same_path(response: &Response, target: &PathAndQuery) -> Option<Uri> {
     let headers = response.headers();
     let location = Uri::try_from(headers.get(LOCATION)?.as_bytes()).ok()?;
-    (location.path_and_query() == Some(target) && !headers.contains_key(SET_COOKIE)).then_some(location)
+    let sets_cookie = headers.get_all(SET_COOKIE).any(|line| !is_own_cookie(line.as_bytes()));
+    (location.path_and_query() == Some(target) && !sets_cookie).then_some(location)
 }
 
 #[test]
