@@ -267,6 +267,13 @@ async fn server_that_fills_the_disk_is_stopped() {
     let code = format!("file = {in_state}; os.posix_fallocate(file.fileno(), 0, 40 << 20); time.sleep(60)");
     User::new(&cluster).await.assert_stopped(&code, "out_of_disk").await;
 
+    // The stopped server's file is removed after its call has failed.
+    other
+        .run(&format!(
+            "while os.statvfs({dir:?}).f_bavail < os.statvfs({dir:?}).f_blocks / 4: time.sleep(0.05)"
+        ))
+        .await;
+
     // No server is to blame for a file outside its folders.
     other.run(&format!("os.system('head -c 100M /dev/zero > {dir}/foreign')")).await;
     cluster.wait_for_log("a", "the disk of state_dir is full").await;
