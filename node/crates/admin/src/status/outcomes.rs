@@ -1,4 +1,4 @@
-//! Reports what users meet where no check can see a fault: [runs](super::runs) of ordinary failures, and clients that
+//! Reports what users meet where no check can see a fault: [`runs`] of ordinary failures, and clients that
 //! arrive but never make a call.
 
 use super::problem::{Kind, Problems};
