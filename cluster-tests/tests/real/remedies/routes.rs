@@ -20,6 +20,7 @@ trials! {
     RouteDown: missing_script_of_callers_servers,
     RouteDown: missing_script_of_a_shared_server,
     RouteDown: missing_script_of_a_single_server,
+    RouteDown: missing_script_beside_a_running_copy,
     RouteDown: shared_state_is_left_alone,
     RouteDown: failing_list,
     #[ignore = "waits for a check's timeout"]
@@ -90,6 +91,21 @@ async fn missing_script_of_a_shared_server(trial: Trial) -> Ended {
 
 async fn missing_script_of_a_single_server(trial: Trial) -> Ended {
     restore_script(trial, |route| route.number("max_sessions", 1)).await
+}
+
+async fn missing_script_beside_a_running_copy(trial: Trial) -> Ended {
+    let (route, file) = script_route(SERVER);
+    let office = Office::start(1, "", &[route]).await;
+    let (cluster, url) = (&office.cluster, office.cluster.url("a"));
+    cluster.wait_until_healthy("a").await.unwrap();
+    office.open("ann", &url).await.unwrap().call(&url, 2, "note", json!({})).await.unwrap();
+    fs::remove_file(&file).unwrap();
+
+    let problem =
+        trial.find_while(cluster, "a", "was not found", async || connect_users(&office).await).await;
+    problem.advises("repair the route's command");
+    fs::write(&file, SERVER).unwrap();
+    problem.ends(cluster, "a").await
 }
 
 async fn shared_state_is_left_alone(trial: Trial) -> Ended {

@@ -20,7 +20,10 @@ const REPAIR_NAME: &str = "repair the name's DNS record or these nodes' resolver
     a headless Service needs a ready pod";
 
 pub(super) async fn check(admin: &Admin, routes: &[&Route], problems: &mut Problems) {
-    let found = join_all(routes.iter().map(|route| check_replicas(admin, route))).await;
+    let lacks_file = |route: &Route| {
+        problems.0.iter().any(|it| Kind::RestartWouldFail.is(it) && it.subject.as_ref() == Some(&route.path))
+    };
+    let found = join_all(routes.iter().map(|route| check_replicas(admin, route, lacks_file(route)))).await;
     problems.0.extend(found.into_iter().flat_map(|of_route| of_route.0));
 }
 
@@ -52,9 +55,10 @@ pub(super) fn name_replica(ReplicaReport { upstream, address, .. }: &ReplicaRepo
     }
 }
 
-async fn check_replicas(admin: &Admin, route: &Route) -> Problems {
+/// `lacks_file` is whether the command's program or script is missing, so that no copy is to blame for a failed start.
+async fn check_replicas(admin: &Admin, route: &Route, lacks_file: bool) -> Problems {
     let servers = admin.backends.server_conditions(route);
-    let copies = admin.host.children.copies_at_failed_start(route).await;
+    let copies = if lacks_file { None } else { admin.host.children.copies_at_failed_start(route).await };
     let is_served = copies.is_some()
         || servers.iter().any(|server| server.serves)
         || timeout(REMOTE_SERVER_TIMEOUT, admin.backends.is_served_remotely(route)).await == Ok(true);
