@@ -17,15 +17,15 @@ use cluster_tests::real::{Authority, places, run_ringway, system};
 
 use self::console::Step;
 
-/// Links in the messages, charts and packages of released versions, which users still follow.
+/// Links in the messages and the chart of the previous release, which users still follow.
 const RELEASED_LINKS: &[&str] = &[
     "docs/configuration.md",
-    "docs/deployment.md#azure-container-apps",
-    "docs/deployment.md#what-the-unit-allows",
-    "docs/dns.md",
     "docs/kubernetes.md#add-volumes-to-a-running-cluster",
+    "docs/kubernetes.md#edition",
+    "docs/kubernetes.md#memory",
+    "docs/kubernetes.md#rollbacks",
+    "docs/kubernetes.md#values-that-cant-change",
     "docs/kubernetes.md#zones",
-    "docs/performance.md",
 ];
 
 /// A Markdown page, split into prose and code blocks.
@@ -212,7 +212,7 @@ fn relative_links_and_anchors_resolve() {
 }
 
 #[test]
-fn doc_links_of_released_versions_still_resolve() {
+fn links_of_the_previous_release_resolve() {
     for link in RELEASED_LINKS {
         assert!(resolves(&places::workspace().join("README.md"), link), "{link}");
     }

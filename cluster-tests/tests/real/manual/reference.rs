@@ -32,7 +32,7 @@ macro_rules! pages {
 }
 
 pages! {
-    accounts, azure, backup, backup_stores, capacity, chaos, clients, commands, configuration, deployment, dns, editions,
+    accounts, azure, backup, backup_stores, capacity, chaos, clients, commands, configuration, deployment, dns, drains,
     failover, import, login, merging, operations, packages, plain_http, sandbox, security, servers,
     session_state, state, state_history, stdio, upgrades,
 }

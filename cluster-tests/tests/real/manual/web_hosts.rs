@@ -20,7 +20,7 @@ async fn start(route: &str) -> Shell {
         let main = "daemon off; master_process off; user root; pid nginx.pid; events {}";
         std::fs::write(dir.join("nginx.conf"), format!("{main} http {{ {} {server} }}", temporary.concat()))
             .unwrap();
-        std::fs::write(dir.join("node.toml"), format!("edition = '2027.3'\n[[route]]\npath = '/'\n{route}"))
+        std::fs::write(dir.join("node.toml"), format!("[[route]]\npath = '/'\n{route}"))
             .unwrap();
 
         let nginx = format!("nginx -e stderr -p {} -c nginx.conf", dir.display());
