@@ -5,8 +5,7 @@
 #       --from-literal=admin.token="$(openssl rand -hex 32)"
 #   kubectl apply -f deploy/kubernetes.yaml
 #
-# To update an installation and keep its defaults, keep the `edition` of its ConfigMap: 2027.2 in 0.7.0,
-# 2027.1 in 0.6.0, 2027 in 0.5.0, none in 0.4.0.
+# To update an installation of 0.8.0, first read docs/kubernetes.md#edition.
 #
 # Made from deploy/helm/ringway; a test compares the two.
 ---
@@ -18,7 +17,7 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
 spec:
   podSelector:
     matchLabels:
@@ -45,7 +44,7 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
 spec:
   maxUnavailable: 1
   selector:
@@ -58,16 +57,13 @@ spec:
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: ringway
+  name: ringway-node-toml
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.8.0"
-  annotations: { ringway/edition: "2027.3" }
+    app.kubernetes.io/version: "0.9.0"
 data:
-  node.toml: |-
-    edition = "2027.3"
-    upstream = ["http://ringway-servers:3001/mcp"]
+  node.toml: upstream = ["http://ringway-servers:3001/mcp"]
 
 ---
 # Source: ringway/templates/services.yaml
@@ -79,7 +75,7 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
 spec:
   type: ClusterIP
   selector:
@@ -97,7 +93,7 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -118,7 +114,7 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
 spec:
   clusterIP: None
   selector:
@@ -135,10 +131,9 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
   annotations:
-    checksum/pod: "8c16af5939d3e60d76934fe1b8cda319060fe1919e2413378884c90b6decd47c"
-    ringway/edition: "2027.3"
+    checksum/pod: "1b2c3312113ff16a0f7959ab827823d0a635b1a50734b3ea67f5b632d0226d71"
 spec:
   serviceName: ringway-peers
   replicas: 3
@@ -153,9 +148,9 @@ spec:
       labels:
         app.kubernetes.io/instance: ringway
         app.kubernetes.io/name: ringway
-        app.kubernetes.io/version: 0.8.0
+        app.kubernetes.io/version: 0.9.0
       annotations:
-        checksum/config: 918687d98d104b3ad11e3bbf576417276c8ea3fa65a3a064908b6baf958c11e4
+        checksum/config: 44136fa355b3678a1146ad16f7e8649e94fb4fc21fe77e8310c060f61caaff8a
         traffic.sidecar.istio.io/excludeInboundPorts: "7400"
         traffic.sidecar.istio.io/excludeOutboundPorts: "7400"
     spec:
@@ -200,7 +195,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: ringway
-          image: "ringway:0.8.0"
+          image: "ringway:0.9.0"
           imagePullPolicy: IfNotPresent
           args: [node]
           env:
@@ -282,5 +277,5 @@ spec:
             secretName: ringway
         - emptyDir: {}
           name: tmp
-        - { name: config, configMap: { name: ringway } }
+        - { name: config, configMap: { name: ringway-node-toml } }
         - { name: state, emptyDir: {} }

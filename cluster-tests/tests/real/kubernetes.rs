@@ -1,6 +1,7 @@
 //! Validates the Helm chart and the plain YAML rendered from it. `RINGWAY_WRITE_KUBERNETES=1` regenerates that file.
 
 mod api_server;
+mod edition;
 mod memory;
 mod state;
 mod upgrades;
@@ -21,8 +22,7 @@ const HEAD: &str = "\
 #       --from-literal=admin.token=\"$(openssl rand -hex 32)\"
 #   kubectl apply -f deploy/kubernetes.yaml
 #
-# To update an installation and keep its defaults, keep the `edition` of its ConfigMap: 2027.2 in 0.7.0,
-# 2027.1 in 0.6.0, 2027 in 0.5.0, none in 0.4.0.
+# To update an installation of 0.8.0, first read docs/kubernetes.md#edition.
 #
 # Made from deploy/helm/ringway; a test compares the two.
 ";
@@ -40,6 +40,18 @@ const STATE_ROUTE: &str = "[[route]]\npath = '/a'\ncommand = ['a']\nstate = true
 
 fn chart() -> PathBuf {
     places::workspace().join("deploy/helm/ringway")
+}
+
+/// Returns a copy of the chart of 0.8.0.
+async fn released_chart() -> PathBuf {
+    let mut releases = include_str!("../../released/commits").lines();
+    let commit = releases.find_map(|line| line.strip_prefix("0.8.0")).unwrap().trim();
+    let mut git = Command::new("git");
+    git.args(["archive", &format!("{commit}:deploy/helm/ringway")]).current_dir(places::workspace());
+    let archive = stdout_of(git.output().await.unwrap());
+    let dir = places::scratch("chart").unwrap();
+    tar::Archive::new(archive.as_bytes()).unpack(&dir).unwrap();
+    dir
 }
 
 /// A chart can't read files outside its directory.
@@ -65,7 +77,7 @@ async fn chart_is_valid_and_matches_plain_yaml() {
         template.args(["template", "ringway"]).arg(&chart).args(["--set", settings]);
         stdout_of(template.output().await.unwrap())
     };
-    let without_hooks = "edition=2027.3,secret.existing=ringway,check.config=false,servers.selector.app=mcp";
+    let without_hooks = "secret.existing=ringway,check.config=false,servers.selector.app=mcp";
     let plain = HEAD.to_owned() + &render(without_hooks).await;
     let everything = render(EVERYTHING).await;
     assert!(everything == render(EVERYTHING).await, "two renders differ");

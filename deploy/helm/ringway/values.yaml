@@ -13,9 +13,7 @@ upstream: http://mcp:3001/mcp
 # A whole configuration instead, as TOML: docs/configuration.md. Route changes apply without a restart.
 config: ""
 
-# The edition of the nodes' defaults: "2027.3", "2027.2", "2027.1", "2027" or "2026". If this is empty and `config`
-# names none, `helm install` chooses "2027.3", and upgrades keep what is installed. `helm template` and Argo CD choose
-# "2026", so set it there.
+# Empty, or "2027.3" for an upgrade from 0.8.0: docs/kubernetes.md#edition.
 edition: ""
 
 replicas: 3
@@ -61,7 +59,7 @@ backup:
   interval: 2s
   readOnly: false         # restore from the backup, but never change it
 
-# From edition 2027, a route with state needs `persistence` or `backup`. This accepts the risk of having neither.
+# A route with state needs `persistence` or `backup`. This accepts the risk of having neither.
 acceptEphemeralState: false
 
 # How long a node may take to finish its calls and hand over its sessions: the nodes' drain_timeout. The pods' grace
@@ -74,8 +72,8 @@ zone: ""
 # Nodes, and needs `serviceAccount.create` or `serviceAccount.name`.
 zoneLookup: false
 
-# `auto` allows 64Mi for each stdio server of `config`: docs/kubernetes.md#memory. Without stdio routes, or in edition
-# 2026, the `auto` request is 64Mi.
+# `auto` allows 64Mi for each stdio server of `config`: docs/kubernetes.md#memory. Without stdio routes, the `auto`
+# request is 64Mi.
 resources:
   requests: { cpu: 250m, memory: auto }
   limits: { memory: auto }

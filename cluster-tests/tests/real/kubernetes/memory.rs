@@ -21,17 +21,15 @@ async fn assert_memory(values: &Value, request: &str, limit: &str) {
 #[tokio::test]
 #[ignore = "needs Helm"]
 async fn memory_follows_stdio_routes() {
-    for (edition, config, request, limit) in [
-        ("2027", String::new(), "64Mi", "1024Mi"),
-        ("2027", stdio_route("max_sessions = 20\nspare = 5"), "1408Mi", "2304Mi"),
-        ("2026", stdio_route("max_sessions = 20"), "64Mi", "2304Mi"),
-        ("2026", stdio_route(""), "64Mi", "13824Mi"),
-        ("2027", stdio_route(""), "1024Mi", "16160Mi"),
-        ("2027", stdio_route("").repeat(2), "1024Mi", "32160Mi"),
-        ("2027", format!("max_sessions = 2\n{}", stdio_route("")), "256Mi", "1152Mi"),
-        ("2027", stdio_route("max_sessions = 20\nstate = 'shared'"), "192Mi", "2304Mi"),
+    for (config, request, limit) in [
+        (String::new(), "64Mi", "1024Mi"),
+        (stdio_route("max_sessions = 20\nspare = 5"), "1408Mi", "2304Mi"),
+        (stdio_route(""), "1024Mi", "16160Mi"),
+        (stdio_route("").repeat(2), "1024Mi", "32160Mi"),
+        (format!("max_sessions = 2\n{}", stdio_route("")), "256Mi", "1152Mi"),
+        (stdio_route("max_sessions = 20\nstate = 'shared'"), "192Mi", "2304Mi"),
     ] {
-        let values = json!({ "edition": edition, "config": config, "acceptEphemeralState": true });
+        let values = json!({ "config": config, "acceptEphemeralState": true });
         assert_memory(&values, request, limit).await;
     }
 }
@@ -47,7 +45,7 @@ async fn explicit_memory_takes_precedence() {
         (resources("auto", "1Gi"), "1Gi", "1Gi"),
         (resources("auto", "4Gi"), "1408Mi", "4Gi"),
     ] {
-        let values = json!({ "edition": "2027", "config": config, "resources": resources });
+        let values = json!({ "config": config, "resources": resources });
         assert_memory(&values, request, limit).await;
     }
 }

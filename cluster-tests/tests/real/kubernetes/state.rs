@@ -11,9 +11,8 @@ use super::{STATE_ROUTE, assert_refused, chart, helm, stateful_set, stdout_of};
 
 #[tokio::test]
 #[ignore = "needs Helm"]
-async fn edition_needs_durable_state_or_consent() {
-    let under_edition = |mut values: Value| {
-        values["edition"] = json!("2027");
+async fn state_needs_a_lasting_place_or_consent() {
+    let with_state = |mut values: Value| {
         values.as_object_mut().unwrap().entry("config").or_insert(json!(STATE_ROUTE));
         values
     };
@@ -25,7 +24,7 @@ async fn edition_needs_durable_state_or_consent() {
         json!({ "backup": { "url": "s3://a", "existingSecret": "a", "readOnly": true } }),
         json!({ "persistence": { "enabled": true }, "config": format!("state_dir = '/tmp/a'\n{STATE_ROUTE}") }),
     ] {
-        assert_refused(under_edition(values), "acceptEphemeralState=true").await;
+        assert_refused(with_state(values), "acceptEphemeralState=true").await;
     }
     for values in [
         json!({ "acceptEphemeralState": true }),
@@ -37,38 +36,7 @@ async fn edition_needs_durable_state_or_consent() {
             "volumeMounts": [{ "name": "a", "mountPath": "/var/lib/ringway" }],
         }),
     ] {
-        assert!(stateful_set(&under_edition(values)).await.contains("drain-in-turn"));
-    }
-
-    // A render without a cluster may be for an existing installation.
-    let rendered = stdout_of(helm(&["template"], &json!({ "config": STATE_ROUTE })).await);
-    assert!(!rendered.contains("edition"), "{rendered}");
-    assert_refused(json!({ "edition": "2026", "config": "edition = '2027'" }), "in one place only").await;
-}
-
-#[tokio::test]
-#[ignore = "needs Helm"]
-async fn edition_may_be_a_number_and_needs_its_image() {
-    for (arguments, values) in [
-        (&["template"][..], json!({ "edition": 2027.1 })),
-        (&["template"], json!({ "edition": 2027.1, "config": "edition = \"2027.1\"\n" })),
-        (&["template", "--set", "edition=2027.1"], json!({ "image": { "tag": "0.10.0" } })),
-    ] {
-        let rendered = stdout_of(helm(arguments, &values).await);
-        assert!(rendered.contains("  edition = \"2027.1\"\n"), "{rendered}");
-    }
-    assert_refused(json!({ "edition": 2026.5 }), "edition").await;
-    for (edition, tag, needed) in [
-        ("2027", "0.4.0", "0.5.0"),
-        ("2027.1", "v0.5.0", "0.6.0"),
-        ("2027.2", "0.6.0", "0.7.0"),
-        ("2027.3", "0.7.0", "0.8.0"),
-    ] {
-        assert_refused(
-            json!({ "edition": edition, "image": { "tag": tag } }),
-            &format!("needs Ringway {needed}"),
-        )
-        .await;
+        assert!(stateful_set(&with_state(values)).await.contains("drain-in-turn"));
     }
 }
 
@@ -115,7 +83,7 @@ async fn assert_keeps_graphs(config: &str, keys_path: &str) {
     let keys = places::scratch_file("api-keys", format!("{}{}", ann.stdout, bob.stdout)).unwrap();
     let [ann, bob] = [ann, bob].map(|key| Client::with_token(key.stderr.split_whitespace().last().unwrap()));
     let npx = r#""npx", "-y", "@modelcontextprotocol/server-memory""#;
-    assert!(config.contains(npx) && config.contains(r#"edition = "2027.3""#), "{config}");
+    assert!(config.contains(npx), "{config}");
     let server = json!(prepared::npm("typescript").unwrap().bin("mcp-server-memory")).to_string();
     let config = config.replace(npx, &server).replace(keys_path, keys.to_str().unwrap());
 
@@ -153,6 +121,6 @@ async fn stdio_example_for_compose_keeps_state() {
     let compose = std::fs::read_to_string(places::workspace().join("deploy/compose-state.yaml")).unwrap();
     let variables = &parse_yaml(&compose).await["services"]["ringway-a"]["environment"];
     let [auth, route] = ["RINGWAY_AUTH", "RINGWAY_ROUTE"].map(|name| variables[name].as_str().unwrap());
-    let config = format!("edition = {}\nauth = {auth}\nroute = {route}\n", variables["RINGWAY_EDITION"]);
+    let config = format!("auth = {auth}\nroute = {route}\n");
     assert_keeps_graphs(&config, "/run/secrets/api-keys").await;
 }

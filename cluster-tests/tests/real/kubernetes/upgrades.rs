@@ -1,28 +1,13 @@
 //! Upgrades and rolls back the chart on a real API server, which fills in and keeps fields that a render does not show.
 
-use std::path::{Path, PathBuf};
-
-use cluster_tests::real::places;
 use serde_json::{Value, json};
-use tokio::process::Command;
 
 use super::api_server::{ApiServer, Release};
-use super::{STATE_ROUTE, chart, helm, stdout_of};
+use super::{STATE_ROUTE, chart, helm, released_chart, stdout_of};
 
 /// The default of Helm 4, and the method of Helm 3.
 const APPLY_METHODS: [(&str, &str); 2] =
     [("server", "--server-side=true"), ("client", "--server-side=false")];
-
-async fn released_chart(version: &str) -> PathBuf {
-    let mut releases = include_str!("../../../released/commits").lines();
-    let commit = releases.find_map(|line| line.strip_prefix(version)).unwrap().trim();
-    let mut git = Command::new("git");
-    git.args(["archive", &format!("{commit}:deploy/helm/ringway")]).current_dir(places::workspace());
-    let archive = stdout_of(git.output().await.unwrap());
-    let dir = places::scratch("chart").unwrap();
-    tar::Archive::new(archive.as_bytes()).unpack(&dir).unwrap();
-    dir
-}
 
 /// Returns a setting other than the default for each value that an upgrade can change.
 fn changed_values() -> Value {
@@ -99,15 +84,9 @@ async fn each_value_turns_on_and_off_again() {
 #[ignore = "needs Helm and Kubernetes"]
 async fn rollbacks_restore_the_stateful_set() {
     let server = ApiServer::start().await;
-    let charts: [(&str, &Path); 5] = [
-        ("v4", &released_chart("0.4.0").await),
-        ("v5", &released_chart("0.5.0").await),
-        ("v6", &released_chart("0.6.0").await),
-        ("v7", &released_chart("0.7.0").await),
-        ("new", &chart()),
-    ];
+    let charts = [("released", released_chart().await), ("new", chart())];
     for (method, flag) in APPLY_METHODS {
-        for (age, first_chart) in charts {
+        for (age, first_chart) in &charts {
             let release = server.release(&format!("{method}-{age}")).await;
             stdout_of(release.try_upgrade(first_chart, flag, &json!({})).await);
             let off = release.spec().await;
@@ -140,8 +119,12 @@ async fn autoscaling_keeps_the_live_count() {
         release.upgrade("", autoscaling.clone()).await;
         assert_eq!(release.spec().await["replicas"], 7);
 
+        // A release whose manifest lacks the field `replicas`.
         let old = server.release(&format!("{method}-old")).await;
-        stdout_of(old.try_upgrade(&released_chart("0.4.0").await, flag, &autoscaling).await);
+        let released = released_chart().await;
+        stdout_of(old.try_upgrade(&released, flag, &autoscaling).await);
+        old.run("kubectl annotate hpa ringway ringway/replicas-").await;
+        stdout_of(old.try_upgrade(&released, flag, &autoscaling).await);
         old.run("kubectl scale statefulset ringway --replicas 4").await;
         old.upgrade("--reuse-values", json!({})).await;
         old.run("helm rollback ringway").await;
@@ -156,92 +139,6 @@ async fn autoscaling_keeps_the_live_count() {
         release.run_with_file(line, stdout_of(helm(&template, &autoscaling).await)).await;
     }
     assert_eq!(release.spec().await["replicas"], 3);
-}
-
-#[tokio::test]
-#[ignore = "needs Helm and Kubernetes"]
-async fn upgrades_keep_the_memory_request_of_0_4_0() {
-    let server = ApiServer::start().await;
-    let values = json!({ "config": "route = [{ path = '/a', command = ['a'] }]" });
-    for (age, first_chart, request) in
-        [("old", released_chart("0.4.0").await, "64Mi"), ("new", chart(), "1Gi")]
-    {
-        let release = server.release(age).await;
-        stdout_of(release.try_upgrade(&first_chart, "", &values).await);
-        for flag in ["--reuse-values", "--reset-values"] {
-            release.upgrade(flag, values.clone()).await;
-            let node = &release.spec().await["template"]["spec"]["containers"][0];
-            assert_eq!(node["resources"]["requests"]["memory"], request, "{age} {flag}");
-        }
-
-        let autoscaling = json!({ "autoscaling": { "enabled": true, "memoryPercent": 60 } });
-        release.upgrade("--reuse-values", autoscaling).await;
-        let metric = &release.get("hpa/ringway").await["spec"]["metrics"][1];
-        assert_eq!(metric["containerResource"]["target"]["averageUtilization"], 60);
-    }
-}
-
-async fn edition(release: &Release<'_>) -> String {
-    let maps = release.get("configmaps").await;
-    let config = maps["items"][0]["data"]["node.toml"].as_str().unwrap();
-    assert!(config.matches("edition").count() <= 1, "{config}");
-    config.strip_prefix("edition = \"").and_then(|rest| rest.split('"').next()).unwrap_or("2026").to_owned()
-}
-
-#[tokio::test]
-#[ignore = "needs Helm and Kubernetes"]
-async fn installations_keep_their_edition() {
-    let server = ApiServer::start().await;
-    let image = |tag| json!({ "image": { "tag": tag } });
-    for (name, first_chart, values, expected, change, changed) in [
-        ("new", chart(), json!({}), "2027.3", json!({ "edition": "2026" }), "2026"),
-        ("chart-4", released_chart("0.4.0").await, json!({}), "2026", json!({ "edition": 2027 }), "2027"),
-        ("chart-5", released_chart("0.5.0").await, json!({}), "2027", json!({ "edition": 2027.1 }), "2027.1"),
-        (
-            "chart-6",
-            released_chart("0.6.0").await,
-            json!({}),
-            "2027.1",
-            json!({ "edition": 2027.2 }),
-            "2027.2",
-        ),
-        (
-            "chart-7",
-            released_chart("0.7.0").await,
-            json!({}),
-            "2027.2",
-            json!({ "edition": 2027.3 }),
-            "2027.3",
-        ),
-        ("image-7", chart(), image("0.7.0"), "2027.2", json!({ "edition": "2027.3" }), "2027.3"),
-        ("image-6", chart(), image("0.6.0"), "2027.1", json!({ "edition": "2027.2" }), "2027.2"),
-        ("image-4", chart(), image("0.4.0"), "2026", json!({ "config": "edition = \"2027\"\n" }), "2027"),
-        ("image-5", chart(), image("0.5.0"), "2027", json!({ "edition": "2027.1" }), "2027.1"),
-    ] {
-        let release = server.release(name).await;
-        stdout_of(release.try_upgrade(&first_chart, "", &values).await);
-        if expected != "2026" {
-            release.assert_refused(image("0.4.0"), &format!("edition {expected} needs Ringway")).await;
-        }
-
-        for (flags, values, expected) in [
-            ("--reuse-values", json!({ "config": "log = 'debug'" }), expected),
-            ("--reset-values", json!({ "nameOverride": "renamed" }), expected),
-            ("--reset-values", change, changed),
-            ("--reset-values", json!({}), changed),
-        ] {
-            release.upgrade(flags, values.clone()).await;
-            assert_eq!(edition(&release).await, expected, "{flags} {values}");
-        }
-        release.run("helm rollback ringway 1").await;
-        release.upgrade("--reset-values", json!({})).await;
-        assert_eq!(edition(&release).await, expected);
-
-        // Adding volumes takes a new StatefulSet.
-        release.run("kubectl delete statefulset ringway").await;
-        release.upgrade("", json!({ "persistence": { "enabled": true } })).await;
-        assert_eq!(edition(&release).await, expected);
-    }
 }
 
 #[tokio::test]

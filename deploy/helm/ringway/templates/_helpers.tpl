@@ -1,12 +1,20 @@
 {{/*
-`helm upgrade --reuse-values` does not add the defaults of a newer chart. Templates therefore tolerate the absence of
-every value that was added after 0.2.0.
+`helm upgrade --reuse-values` does not add the defaults of a newer chart, so a release may still have only the values of
+the chart that first installed it. Templates therefore tolerate the absence of later values.
 */}}
 
 {{- define "ringway.name" -}}
 {{- $chart := .Values.nameOverride | default .Chart.Name }}
 {{- $name := eq .Release.Name $chart | ternary $chart (printf "%s-%s" .Release.Name $chart) }}
 {{- .Values.fullnameOverride | default $name | trunc 50 | trimSuffix "-" }}
+{{- end }}
+
+{{/*
+Chart 0.8.0 gives its ConfigMap the StatefulSet's name. Its pods must keep that file: they would reload one without an
+edition, and fall to unsafe defaults.
+*/}}
+{{- define "ringway.configMap" -}}
+{{ include "ringway.name" . }}-node-toml
 {{- end }}
 
 {{- define "ringway.selector" -}}

@@ -2,7 +2,7 @@
 The MiB of the `auto` memory `request` and `limit`, as JSON. The request is 0 without stdio routes.
 
 A node counts 128 MiB, and a stdio server 64 MiB: an idle Node.js server takes 42 MiB. The limit also holds a node's
-connections and buffers at their maximum, and from edition 2027 on the fifth that a node keeps free.
+connections and buffers at their maximum, and the fifth that a node keeps free.
 */}}
 {{- define "ringway.memoryMi" -}}
 {{- $settings := include "ringway.settings" . | fromJson }}
@@ -28,7 +28,7 @@ connections and buffers at their maximum, and from edition 2027 on the fifth tha
 {{- $expected = min $allowed (add $expected $unsized) }}
 
 {{- $withBuffers := add 512 (div ($settings.max_buffered_bytes | default $buffered) 262144) (mul 64 $allowed) }}
-{{- $withMargin := and (include "ringway.edition" .) (div (mul 5 (add 128 (mul 64 $allowed))) 4) | default 0 }}
+{{- $withMargin := div (mul 5 (add 128 (mul 64 $allowed))) 4 }}
 {{- dict "request" (and $expected (add 128 (mul 64 $expected))) "limit" (max $withBuffers $withMargin) | toJson }}
 {{- end }}
 
@@ -45,11 +45,7 @@ connections and buffers at their maximum, and from edition 2027 on the fifth tha
 {{- $hasAutoRequest := eq (toString ($resources.requests).memory) "auto" }}
 {{- $hasAutoLimit := eq (toString ($resources.limits).memory) "auto" }}
 
-{{- if $hasAutoRequest }}
-  {{- /* The pods of edition 2026 keep their small request, so that they still fit their machines after an upgrade. */}}
-  {{- $isDerived := or (include "ringway.edition" .) (and .Values.autoscaling.enabled .Values.autoscaling.memoryPercent) }}
-  {{- $_ := set $resources.requests "memory" (printf "%dMi" (and $isDerived $auto.request | default 64 | int)) }}
-{{- end }}
+{{- if $hasAutoRequest }}{{ $_ := set $resources.requests "memory" (printf "%dMi" ($auto.request | default 64 | int)) }}{{ end }}
 {{- if $hasAutoLimit }}{{ $_ := set $resources.limits "memory" (printf "%dMi" (int $auto.limit)) }}{{ end }}
 
 {{- /* Kubernetes refuses a request above the limit. */}}

@@ -84,6 +84,10 @@ imagePullPolicy: {{ .pullPolicy }}
 {{- include "ringway.zoneVariable" . }}
 - { name: RINGWAY_CONFIG, value: /etc/ringway/node.toml }
 - { name: STATE_DIRECTORY, value: /var/lib/ringway }
+{{- /* Not in the file, which a rollback would change under running pods. */}}
+{{- with include "ringway.edition" . }}
+- { name: RINGWAY_EDITION, value: {{ quote . }} }
+{{- end }}
 {{- if (.Values.backup).url }}
 - { name: RINGWAY_BACKUP, value: {{ include "ringway.backup" .Values.backup | quote }} }
 {{- end }}

@@ -116,7 +116,7 @@ before it are doing. The disruption budget applies to neither.
 
 {{- define "ringway.validateState" -}}
 {{- $after := include "ringway.newStorage" . | fromJson }}
-{{- if and $after.hasState (not (or $after.volume $after.hasBackup .Values.acceptEphemeralState)) (include "ringway.edition" .) }}
+{{- if and $after.hasState (not (or $after.volume $after.hasBackup .Values.acceptEphemeralState)) }}
   {{- fail "a route has state, which would be lost whenever all pods stop. Set persistence.enabled=true and keep state_dir on that volume, or set backup.url. To accept the risk, set acceptEphemeralState=true" }}
 {{- end }}
 

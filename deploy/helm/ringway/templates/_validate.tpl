@@ -112,8 +112,7 @@ does not block other changes.
   {{- include "ringway.validateAccount" (list $ .) }}
   {{- if dig "upstreams" true ($.Values.check | default dict) }}
     {{- if include "ringway.serversUrl" $ }}{{ include "ringway.validateServers" $ }}{{ end }}
-    {{- /* The 0.2.0 chart has the upstream in a variable. */}}
-    {{- $live := list .template.spec.containers (lookup "v1" "ConfigMap" $.Release.Namespace $name).data | toRawJson }}
+    {{- $live := (include "ringway.live" $ | fromJson).configMap.data | toRawJson }}
     {{- range include "ringway.upstreams" $ | fromJsonArray }}
       {{- if not (regexMatch (printf `%s[\\"', ]` (regexQuoteMeta .)) $live) }}{{ include "ringway.validateUpstream" (list $ .) }}{{ end }}
     {{- end }}

@@ -1,3 +1,4 @@
+{{- include "ringway.validateEdition" . }}
 {{- include "ringway.validate" . }}
 {{- include "ringway.validateState" . }}
 
@@ -9,7 +10,7 @@ metadata:
   annotations:
     linkerd.io/inject: disabled
     # The ConfigMap still has the running configuration.
-    ringway/config: {{ include "ringway.configFile" . | toRawJson }}
+    ringway/config: {{ include "ringway.config" . | toRawJson }}
 spec:
   {{- include "ringway.hookPodSettings" . | nindent 2 }}
   automountServiceAccountToken: {{ (.Values.serviceAccount).automount | default false }}
@@ -84,7 +85,7 @@ spec:
 {{- $pod := last . }}
 {{- $previous := dig "data" "node.toml" "" (include "ringway.live" $root | fromJson).configMap }}
 {{- $hasCommands := (include "ringway.memoryMi" $root | fromJson).request }}
-{{- if and $previous $hasCommands (ne $previous (include "ringway.configFile" $root)) (not $root.Values.sidecars) }}
+{{- if and $previous $hasCommands (ne $previous (include "ringway.config" $root)) (not $root.Values.sidecars) }}
   {{- $_ := set $pod.metadata.annotations "ringway/previous" $previous }}
   {{- $files := (last $pod.spec.volumes).downwardAPI }}
   {{- $file := dict "path" "previous.toml" "fieldRef" (dict "fieldPath" "metadata.annotations['ringway/previous']") }}
@@ -108,6 +109,11 @@ spec:
   {{- if and (eq $check.name "config") (dig "programs" true (.Values.check | default dict)) }}
     {{- $_ := set $check "env" (append $check.env (dict "name" "RINGWAY_REQUIRE_PROGRAMS" "value" "true")) }}
     {{- include "ringway.addProbes" (list . $upgrade) }}
+  {{- end }}
+  {{- if and (eq $check.name "config") (not (include "ringway.hasCluster" .)) (not (include "ringway.edition" .)) }}
+    {{- /* Without a lookup, only the ConfigMap of chart 0.8.0 shows that data may lie where earlier defaults have put it. */}}
+    {{- $earlier := dict "configMapKeyRef" (dict "name" (include "ringway.name" .) "key" "node.toml" "optional" true) }}
+    {{- $_ := set $check "env" (append $check.env (dict "name" "RINGWAY_EARLIER_CONFIG" "valueFrom" $earlier)) }}
   {{- end }}
   {{- if and (dig "config" true (.Values.check | default dict)) (include "ringway.hasCluster" .) }}
     {{- $_ := mergeOverwrite $check.resources.limits (include "ringway.raisedLimits" . | fromJson) }}

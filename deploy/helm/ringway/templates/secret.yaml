@@ -7,7 +7,7 @@ change it.
 {{- $annotations := ($live.metadata).annotations | default dict }}
 
 {{- if and (eq (get $annotations "meta.helm.sh/release-name") .Release.Name) (not (hasKey $annotations "helm.sh/resource-policy")) }}
-{{- /* The 0.2.0 chart had the Secret in its manifest. Replace it by a copy that Helm does not delete, after the checks. */}}
+{{- /* Helm would delete a Secret that is in the previous manifest. Replace it by a copy that Helm keeps, after the checks. */}}
 {{- $hook := dict "helm.sh/hook" "pre-upgrade" "helm.sh/hook-weight" "1" "helm.sh/resource-policy" "keep" }}
 apiVersion: v1
 kind: Secret

@@ -1,5 +1,4 @@
 {{- define "ringway.pod" -}}
-{{- $name := include "ringway.name" . }}
 {{- $drain := include "ringway.drain" . | fromJson }}
 {{- $hasNativeSidecars := semverCompare ">=1.29-0" .Capabilities.KubeVersion.Version }}
 {{- $initContainers := .Values.initContainers | default list }}
@@ -65,7 +64,7 @@ spec:
     {{- end }}
   volumes:
     {{- include "ringway.volumes" . | nindent 4 }}
-    - { name: config, configMap: { name: {{ $name }} } }
+    - { name: config, configMap: { name: {{ include "ringway.configMap" . }} } }
     {{- if not (.Values.persistence).enabled }}
     - { name: state, emptyDir: {} }
     {{- end }}
@@ -81,8 +80,9 @@ metadata:
   labels: {{- include "ringway.labels" . | nindent 4 }}
   annotations:
     checksum/pod: {{ fromYaml $pod | toJson | sha256sum | quote }}
-    {{- with include "ringway.edition" . }}
-    ringway/edition: {{ quote . }}
+    {{- /* Chart 0.8.0 would give a release without this annotation unsafe defaults. */}}
+    {{- if include "ringway.hasCluster" . }}
+    ringway/edition: "2027.3"
     {{- end }}
 spec:
   serviceName: {{ $name }}-peers
