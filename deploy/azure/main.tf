@@ -95,7 +95,7 @@ output "url" {
   value = module.gateway.url
 }
 
-# Deployments of 0.4.0 keep their app and their secrets.
+# A state that has these resources outside the module keeps its app and its secrets.
 moved {
   from = azurerm_container_app.ringway
   to   = module.gateway.azurerm_container_app.ringway

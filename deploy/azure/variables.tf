@@ -22,7 +22,7 @@ variable "registry" {
 
 variable "ringway_image" {
   type        = string
-  description = "The Ringway image, such as NAME.azurecr.io/ringway:0.8.0"
+  description = "The Ringway image, such as NAME.azurecr.io/ringway:0.9.0"
 }
 
 variable "server_image" {

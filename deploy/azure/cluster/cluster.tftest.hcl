@@ -22,6 +22,34 @@ run "backup_is_optional" {
   }
 }
 
+run "unknown_image_gets_the_edition" {
+  command = plan
+  assert {
+    condition     = local.apps.nodes.ringway-a.RINGWAY_EDITION == "2027.3"
+    error_message = "An image of 0.8.0 would run with unsafe defaults."
+  }
+}
+
+run "current_image_gets_no_edition" {
+  command = plan
+  variables {
+    image = "registry.example:5000/ringway-runtimes:0.9.0"
+  }
+  assert {
+    condition     = !can(local.apps.nodes.ringway-a.RINGWAY_EDITION)
+    error_message = "A node has an edition."
+  }
+}
+
+run "older_image_and_edition_are_refused" {
+  command = plan
+  variables {
+    image    = "registry.example/ringway:0.7.0"
+    settings = { RINGWAY_EDITION = "2027.1" }
+  }
+  expect_failures = [var.image, var.settings]
+}
+
 run "state_limit_fits_the_disk" {
   command = plan
   variables {

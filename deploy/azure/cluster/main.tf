@@ -25,6 +25,7 @@ module "layout" {
   source = "./layout"
 
   name          = var.name
+  image         = var.image
   upstream      = var.upstream
   drain_seconds = var.drain_seconds
   settings      = var.settings

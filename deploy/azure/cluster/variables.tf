@@ -31,8 +31,13 @@ variable "upstream" {
 }
 
 variable "image" {
-  description = "The image of Ringway 0.7.0 or later. Version 0.6.0 works with the limits in docs/azure.md"
+  description = "The image of Ringway 0.8.0 or later"
   type        = string
+
+  validation {
+    condition     = !can(regex("^ringway(-runtimes)?:v?0\\.[0-7]\\.", basename(var.image)))
+    error_message = "The image is older than 0.8.0. Upgrade to 0.8.0 first. See docs/azure.md#edition."
+  }
 }
 
 variable "balancer_image" {
@@ -73,6 +78,12 @@ variable "settings" {
   description = "More variables for the nodes, such as RINGWAY_ROUTE. They override the module's, except names and seeds"
   type        = map(string)
   default     = {}
+  nullable    = false
+
+  validation {
+    condition     = lookup(var.settings, "RINGWAY_EDITION", "2027.3") == "2027.3"
+    error_message = "That RINGWAY_EDITION was removed. With Ringway 0.8.0, move all nodes to edition 2027.3, then upgrade. See docs/azure.md#edition."
+  }
 }
 
 variable "drain_seconds" {

@@ -25,8 +25,11 @@ locals {
   # The format of `ringway secret`: base64url without padding.
   cluster_secret = "rwsec1.${replace(replace(trimsuffix(random_bytes.cluster_secret.base64, "="), "+", "-"), "/", "_")}"
 
+  # Ringway 0.8.0 has unsafe defaults without this edition. Only the name and tag of an image can rule out that version.
+  is_after_0_8 = can(regex("^ringway(-runtimes)?:v?(0\\.(9|\\d\\d+)|[1-9]\\d*\\.\\d+)\\.", basename(var.image)))
+  edition      = local.is_after_0_8 ? {} : { RINGWAY_EDITION = "2027.3" }
+
   settings = {
-    RINGWAY_EDITION = "2027.1"
     # The replicas of an app can't reach each other, so each node serves any session from its id.
     RINGWAY_ISOLATED = "true"
     RINGWAY_UPSTREAM = var.upstream
@@ -127,7 +130,7 @@ resource "azurerm_container_app" "ringway" {
         secret_name = "admin-token"
       }
       dynamic "env" {
-        for_each = merge(local.settings, var.settings)
+        for_each = merge(local.edition, local.settings, var.settings)
         content {
           name  = env.key
           value = env.value

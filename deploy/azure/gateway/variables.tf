@@ -32,7 +32,12 @@ variable "upstream" {
 
 variable "image" {
   type        = string
-  description = "The image of Ringway 0.5.0 or later"
+  description = "The image of Ringway 0.8.0 or later"
+
+  validation {
+    condition     = !can(regex("^ringway(-runtimes)?:v?0\\.[0-7]\\.", basename(var.image)))
+    error_message = "The image is older than 0.8.0. Upgrade to 0.8.0 first. See docs/azure.md#edition."
+  }
 }
 
 variable "registries" {
@@ -57,6 +62,11 @@ variable "settings" {
   description = "More RINGWAY_ variables, which take precedence over the module's"
   default     = {}
   nullable    = false
+
+  validation {
+    condition     = lookup(var.settings, "RINGWAY_EDITION", "2027.3") == "2027.3"
+    error_message = "That RINGWAY_EDITION was removed. With Ringway 0.8.0, move all nodes to edition 2027.3, then upgrade. See docs/azure.md#edition."
+  }
 }
 
 variable "api_keys" {

@@ -39,7 +39,8 @@ impl Layout {
             std::fs::copy(file.path(), dir.join(file.file_name())).unwrap();
         }
         std::fs::write(dir.join("terraform.tfvars.json"), variables.to_string()).unwrap();
-        terraform(&dir, &["apply", "-auto-approve", "-input=false"]).await;
+        let image = concat!("-var=image=ringway:", env!("CARGO_PKG_VERSION"));
+        terraform(&dir, &["apply", "-auto-approve", "-input=false", image]).await;
         serde_json::from_slice(&terraform(&dir, &["output", "-json", "apps"]).await).unwrap()
     }
 }

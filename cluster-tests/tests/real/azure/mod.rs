@@ -27,7 +27,7 @@ async fn sessions_survive_on_container_apps() {
     let notes =
         format!(r#"[{{ path = "/notes", state = true, command = {}, env = {env} }}]"#, json!([memory]));
     let variables = json!({
-        "name": "ringway", "upstream": app.traefik.url(), "drain_seconds": 30, "settings": {"RINGWAY_ROUTE": notes, "RINGWAY_EDITION": "2027.3"},
+        "name": "ringway", "upstream": app.traefik.url(), "drain_seconds": 30, "settings": {"RINGWAY_ROUTE": notes},
     });
     let azure = Environment::start(Layout::render(&variables).await).await;
     let mut nodes = azure.start_all(&[]).await;

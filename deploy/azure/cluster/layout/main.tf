@@ -2,6 +2,7 @@
 # ../variables.tf describes the variables.
 
 variable "name" { type = string }
+variable "image" { type = string }
 variable "upstream" { type = string }
 variable "drain_seconds" { type = number }
 variable "settings" { type = map(string) }
@@ -23,9 +24,11 @@ locals {
   disk_gib      = var.cpu <= 0.25 ? 1 : var.cpu <= 0.5 ? 2 : var.cpu <= 1 ? 4 : 8
   grace_seconds = var.drain_seconds + 10
 
+  # Ringway 0.8.0 has unsafe defaults without this edition. Only the name and tag of an image can rule out that version.
+  is_after_0_8 = can(regex("^ringway(-runtimes)?:v?(0\\.(9|\\d\\d+)|[1-9]\\d*\\.\\d+)\\.", basename(var.image)))
+  edition      = local.is_after_0_8 ? {} : { RINGWAY_EDITION = "2027.3" }
+
   shared = {
-    # The latest edition that every supported image knows. `settings` can choose a later one.
-    RINGWAY_EDITION            = "2027.1"
     RINGWAY_LISTEN             = "0.0.0.0:8080"
     RINGWAY_PEER               = "0.0.0.0:7400"
     RINGWAY_ADMIN              = "0.0.0.0:9400"
@@ -57,7 +60,7 @@ locals {
 
 output "apps" {
   value = {
-    nodes = { for node in local.nodes : node => merge(local.shared, local.backup, var.settings, {
+    nodes = { for node in local.nodes : node => merge(local.edition, local.shared, local.backup, var.settings, {
       RINGWAY_NAME      = node
       RINGWAY_ADVERTISE = "${node}:7400"
       RINGWAY_SEEDS     = join(",", [for other in local.nodes : "${other}:7400" if other != node])

@@ -96,8 +96,6 @@ resource "azurerm_container_app" "node" {
         path                    = var.cluster.apps.probe_path
         failure_count_threshold = 240
         interval_seconds        = ceil(var.cluster.apps.turn_seconds / 240)
-        # Version 0.6.0 takes no turns. The balancer takes such a revision out meanwhile.
-        initial_delay = 5
       }
       readiness_probe {
         transport        = "HTTP"
