@@ -1,8 +1,8 @@
 # Three nodes that run a stdio server at /memory, and keep a knowledge graph for each user. Build the image with
 # deploy/package, then run:
 #
-#   echo "RINGWAY_SECRET=$(docker run --rm ringway:0.8.0 secret)" > deploy/.env
-#   docker run --rm ringway:0.8.0 api-key ann >> deploy/api-keys      # shows Ann's key once
+#   echo "RINGWAY_SECRET=$(docker run --rm ringway:0.9.0 secret)" > deploy/.env
+#   docker run --rm ringway:0.9.0 api-key ann >> deploy/api-keys      # shows Ann's key once
 #   docker compose -f deploy/compose-state.yaml up
 #
 # The servers' sandbox needs Linux 6.7 or later with Landlock. compose.yaml explains the ports and DRAIN_MINUTES.
@@ -11,9 +11,8 @@
 # volume instead of using `--scale`. `docker compose down` keeps the state; `down --volumes` deletes it.
 
 x-node: &node
-  image: ringway-runtimes:0.8.0
+  image: ringway-runtimes:0.9.0
   environment:
-    RINGWAY_EDITION: "2027.3"
     RINGWAY_SECRET: ${RINGWAY_SECRET:?see the head of this file; use the same secret each time}
     RINGWAY_DRAIN_TIMEOUT: ${DRAIN_MINUTES:-1}m
     RINGWAY_SEEDS: ringway:7400

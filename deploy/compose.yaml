@@ -1,6 +1,6 @@
 # Three nodes in front of an MCP server. Build the image with deploy/package, then run:
 #
-#   export RINGWAY_SECRET=$(docker run --rm ringway:0.8.0 secret)
+#   export RINGWAY_SECRET=$(docker run --rm ringway:0.9.0 secret)
 #   docker compose -f deploy/compose.yaml up --scale ringway=3
 #
 # Other containers use http://ringway:8080/mcp, which resolves to all nodes. `docker compose ps` shows each node's port on
@@ -10,9 +10,8 @@
 
 services:
   ringway:
-    image: ringway:0.8.0
+    image: ringway:0.9.0
     environment:
-      RINGWAY_EDITION: "2027.3"
       RINGWAY_SECRET: ${RINGWAY_SECRET:?see the head of this file}
       RINGWAY_DRAIN_TIMEOUT: ${DRAIN_MINUTES:-1}m
       RINGWAY_SEEDS: ringway:7400
@@ -26,7 +25,7 @@ services:
 
   # Your MCP server in place of the demo's.
   mcp:
-    image: ringway:0.8.0
+    image: ringway:0.9.0
     command: ["mcp-demo", "--http", "0.0.0.0:3001"]
     healthcheck:
       disable: true
