@@ -18,7 +18,7 @@ const COMMON: [&str; 8] = [
     "x-accel-buffering",
 ];
 
-/// Probes `/mcp`, a route without session capacity (`/full`) and the recorder (`/plain`).
+/// Probes `/mcp`, a route without session capacity (`/full`) and the recorder (`/recorded` and `/plain`).
 pub(super) async fn interface(cluster: &Cluster, recorder: &Recorder) -> Vec<String> {
     let session = Session::open(&cluster.url("a")).await.unwrap();
     let mcp = cluster.url("b");
@@ -49,6 +49,7 @@ pub(super) async fn interface(cluster: &Cluster, recorder: &Recorder) -> Vec<Str
     interface.extend(answers.iter().flat_map(error));
 
     http::get(&cluster.node("b").url("/plain")).await.unwrap();
+    post(&cluster.node("b").url("/recorded"), &[], &hello).await;
     let requests = recorder.requests();
     let names = requests.iter().flat_map(|asked| asked.headers.keys()).map(|name| name.as_str());
     interface.extend(names.filter(is_special).map(|name| format!("header to servers {name}")));

@@ -1,4 +1,4 @@
-//! Collects the 0.3.0 interface from one node: durable state and merged routes.
+//! Collects the interface of durable state and merged routes from one node.
 
 use anyhow::Context as _;
 use cluster_tests::real::binaries::ringway;
@@ -14,13 +14,10 @@ pub(super) async fn interface() -> Vec<String> {
     let trail = places::scratch("audit").unwrap().join("audit.jsonl");
     let demo = [ringway().await.unwrap().display().to_string(), "mcp-demo".to_owned()];
     let per_session = Route::command(&demo).at("/session").text("state", "session");
-    let per_caller = Route::command(&demo)
-        .at("/caller")
-        .text("state", "caller")
-        .toml("sandbox", "false")
-        .table("auth", &[("header", "x-user")]);
+    let per_caller =
+        Route::command(&demo).at("/caller").text("state", "caller").table("auth", &[("header", "x-user")]);
     let merged = Route::merge(&[("/session", "demo_")]);
-    let config = format!("audit = {trail:?}\n{per_session}{per_caller}{merged}");
+    let config = format!("sandbox = false\naudit = {trail:?}\n{per_session}{per_caller}{merged}");
     let cluster = Plan::nodes(1).config(config).start().await.unwrap();
 
     let url = cluster.url("a");

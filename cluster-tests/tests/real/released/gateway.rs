@@ -1,4 +1,4 @@
-//! Collects the 0.2.0 interface from one node: audit trail, login metadata, saved state, session histories and upstream
+//! Collects a gateway's interface from one node: audit trail, login metadata, saved state, session histories and upstream
 //! administration.
 
 use std::path::Path;
@@ -29,7 +29,7 @@ pub(super) async fn interface() -> Vec<String> {
     let demo = [ringway().await.unwrap().display().to_string(), "mcp-demo".to_owned()];
     let stdio = Route::command(&demo).at("/stdio");
     let broken = Route::upstreams(&broken).at("/broken");
-    let config = format!("audit = {trail:?}\n{guarded}{stdio}{broken}");
+    let config = format!("sandbox = false\naudit = {trail:?}\n{guarded}{stdio}{broken}");
     let cluster = Plan::nodes(1).config(config).start().await.unwrap();
 
     let mut interface = audit_trail(&cluster, &issuer.token("alice"), &trail).await;

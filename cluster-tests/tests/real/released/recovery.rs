@@ -1,4 +1,4 @@
-//! Collects the additions of 0.4.0 and 0.5.0 from one node: the backup, the history and moves of states, routes,
+//! Collects the interface for recovery from one node: the backup, the history and moves of states, routes,
 //! servers, stderr and drains.
 
 use anyhow::ensure;
