@@ -40,7 +40,7 @@ pub fn python(set: &str) -> anyhow::Result<PathBuf> {
     Ok(installed(set, "requirements.txt")?.join("venv/bin/python"))
 }
 
-/// Returns the `ringway` binary of a release such as `0.1.0`, or of the synthetic `next`.
+/// Returns the `ringway` binary of a release such as `0.8.0`, or of the synthetic `next`.
 pub fn ringway(version: &str) -> anyhow::Result<PathBuf> {
     program(&format!("ringway-{version}"))
 }

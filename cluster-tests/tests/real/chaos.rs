@@ -138,24 +138,10 @@ async fn twenty_seeds_of_overlapping_faults_pass() {
 }
 
 #[tokio::test]
-#[ignore = "needs version 0.5.0 and Landlock, and takes two minutes"]
-async fn paused_upgrade_from_0_5_0_loses_no_write() {
+#[ignore = "needs version 0.8.0 and Landlock, and takes two minutes"]
+async fn paused_upgrade_from_0_8_0_loses_no_write() {
     let _cpu = Cost::HalfCore.reserve().await;
-    run("upgrade --seed 1 --from", &[prepared::ringway("0.5.0").unwrap().to_str().unwrap()]).await;
-}
-
-#[tokio::test]
-#[ignore = "needs version 0.6.0 and Landlock, and takes two minutes"]
-async fn paused_upgrade_from_0_6_0_loses_no_write() {
-    let _cpu = Cost::HalfCore.reserve().await;
-    run("upgrade --seed 1 --from", &[prepared::ringway("0.6.0").unwrap().to_str().unwrap()]).await;
-}
-
-#[tokio::test]
-#[ignore = "needs version 0.7.0 and Landlock, and takes two minutes"]
-async fn paused_upgrade_from_0_7_0_loses_no_write() {
-    let _cpu = Cost::HalfCore.reserve().await;
-    run("upgrade --seed 1 --from", &[prepared::ringway("0.7.0").unwrap().to_str().unwrap()]).await;
+    run("upgrade --seed 1 --from", &[prepared::ringway("0.8.0").unwrap().to_str().unwrap()]).await;
 }
 
 /// Injects each of the faults once, in a cluster whose links can be cut.

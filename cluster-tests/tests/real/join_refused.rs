@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use cluster_tests::real::mcp::call;
-use cluster_tests::real::{Node, Plan, Session, binaries, http, prepared, wait_for};
+use cluster_tests::real::{Node, Plan, Session, Upstream, binaries, http, prepared, run_ringway, wait_for};
 use serde_json::json;
-use tokio::net::TcpListener;
 
-use super::prepare::{HttpSetup, counting_cluster, relay_tcp};
+use super::prepare::{HttpSetup, counting_cluster};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// An upstream that is never called.
 const UNUSED: &str = "http://127.0.0.1:9/mcp";
+const REMEDY: &str = "upgrade that node to 0.8.0 first";
 
 /// Waits until `/readyz` and `/v1/members` report `why`, and the node has logged the failure exactly once.
 async fn assert_join_rejected(node: &Node, why: &str) {
@@ -57,22 +57,87 @@ async fn clusters_with_different_names_stay_separate() {
 
 #[tokio::test]
 #[ignore = "needs other versions of Ringway"]
-async fn tcp_only_path_to_0_1_node_is_diagnosed() {
-    let first = prepared::ringway("0.1.0").unwrap();
-    let mut cluster = Plan::nodes(1).program(first).upstreams(&[UNUSED.to_owned()]).start().await.unwrap();
-    cluster.set_program(binaries::ringway().await.unwrap());
-    // Through the relay, `a` is reachable over TCP but not over UDP.
-    let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let seed = relay.local_addr().unwrap();
-    tokio::spawn(relay_tcp(relay, cluster.node("a").peer));
-    let node = cluster.start_unseeded("b", &["--seed", &seed.to_string()]).await.unwrap();
-    assert_join_rejected(&node, &format!("answers over TCP and not over UDP: open UDP port {}", seed.port()))
-        .await;
+async fn node_waits_until_nodes_of_0_7_0_are_upgraded() {
+    let server = Upstream::fixture().await.unwrap();
+    let plan = Plan::nodes(1).upstreams(std::slice::from_ref(&server.url));
+    let mut cluster = plan.program(prepared::ringway("0.7.0").unwrap()).start().await.unwrap();
+    cluster.set_program(prepared::ringway("0.8.0").unwrap());
+    cluster.join("b").await.unwrap();
+    let session = Session::open(&cluster.url("a")).await.unwrap();
 
-    let open = cluster.start_unseeded("c", &["--seed", &cluster.node("a").peer.to_string()]).await.unwrap();
-    wait_for("a node that reaches it both ways is ready", TIMEOUT, async || {
-        let ready = http::get(&open.admin_url("/readyz")).await?;
-        anyhow::ensure!(ready.status == 200, "{}", ready.text());
+    // A seed of 0.8.0 is no way around the older node.
+    cluster.set_program(binaries::ringway().await.unwrap());
+    let mut newcomers = Vec::new();
+    for (name, seed) in [("c", "a"), ("d", "b")] {
+        let seed = cluster.node(seed).peer.to_string();
+        let node = cluster.start_unseeded(name, &["--seed", &seed]).await.unwrap();
+        assert_waits_for_upgrade(&node, "runs Ringway 0.7.0").await;
+        newcomers.push(node);
+    }
+    cluster.settled().await.unwrap();
+    session.assert_counts(&cluster.urls(), 1).await;
+
+    // The node `c` has lost its only seed by then, but knows `b` from gossip.
+    assert!(cluster.terminate("a", TIMEOUT).await.unwrap().success());
+    cluster.wait_for_phase("b", "active", &["b", "c", "d"]).await;
+    for (expected, node) in (3..).zip(&newcomers) {
+        let count = async || session.count(&node.url("/mcp"), expected).await;
+        assert_eq!(wait_for("the new node serves the session", TIMEOUT, count).await, expected);
+    }
+}
+
+/// This release shares no wire version with today's, so its name and version are unknown.
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn node_does_not_join_0_1_0() {
+    let plan = Plan::nodes(1).upstreams(&[UNUSED.to_owned()]);
+    let mut cluster = plan.program(prepared::ringway("0.1.0").unwrap()).start().await.unwrap();
+    cluster.set_program(binaries::ringway().await.unwrap());
+    let node = cluster.start_untracked("b", &[]).await.unwrap();
+    assert_waits_for_upgrade(&node, "runs a Ringway before 0.8.0").await;
+    cluster.settled().await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn cluster_refuses_a_node_of_0_7_0() {
+    let HttpSetup { mut cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
+    let sessions = cluster.open_sessions(6).await;
+    cluster.set_program(prepared::ringway("0.7.0").unwrap());
+    let mut old = cluster.start_untracked("old", &[]).await.unwrap();
+
+    let finding = format!("node old at {} runs Ringway 0.7.0", old.peer);
+    cluster.wait_for_log("a", &finding).await;
+    wait_for_remedy(cluster.node("a"), &finding).await;
+    cluster.settled().await.unwrap();
+    for session in &sessions {
+        session.assert_counts(&cluster.urls(), 1).await;
+    }
+
+    old.process.kill().await.unwrap();
+    cluster.wait_until_healthy("a").await.unwrap();
+}
+
+/// Waits until a joining node reports an old node in `/readyz`, its log and `ringway status`.
+async fn assert_waits_for_upgrade(node: &Node, finding: &str) {
+    wait_for(finding, TIMEOUT, async || {
+        let ready = http::get(&node.admin_url("/readyz")).await?;
+        assert_eq!(ready.status, 503, "{}", ready.text());
+        anyhow::ensure!(ready.text().contains(REMEDY), "{}", ready.text());
+        Ok(())
+    })
+    .await;
+    wait_for_remedy(node, finding).await;
+}
+
+async fn wait_for_remedy(node: &Node, finding: &str) {
+    wait_for("the log and the status have the remedy", TIMEOUT, async || {
+        let status = run_ringway(&["status", "--admin", &node.admin_url("")]).await?;
+        // The status wraps its lines.
+        let status = Vec::from_iter(status.stdout.split_whitespace()).join(" ");
+        for text in [status, node.process.log()] {
+            anyhow::ensure!(text.contains(finding) && text.contains(REMEDY), "{text}");
+        }
         Ok(())
     })
     .await;

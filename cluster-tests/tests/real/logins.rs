@@ -9,12 +9,12 @@ use std::time::Duration;
 use cluster_tests::real::browser::Browser;
 use cluster_tests::real::ports::free_port;
 use cluster_tests::real::process::{Process, Ready, die_with_parent};
-use cluster_tests::real::{
-    Balancer, Cluster, Cost, Plan, Route, Upstream, binaries, http, places, prepared, wait_until,
-};
+use cluster_tests::real::{Balancer, Cluster, Cost, Plan, Route, Upstream, binaries, http, places, prepared};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
+
+use super::released::full_stop::{self, Stop};
 
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -74,9 +74,9 @@ pub(super) fn auth_config(issuer_port: u16) -> String {
     // For a browser, this is another site than the gateway.
     let issuer = format!("http://localhost:{issuer_port}");
     format!(
-        "auth = {{ jwt = {{ issuer = {issuer:?}, audience = \"api-client-id\", jwks = \"{issuer}/jwks\", \
-         scopes = [\"openid\", \"offline_access\", \"mcp.read\"], required_scopes = [\"mcp.read\"], \
-         client_id = \"registered-by-hand\" }} }}\n"
+        "auth.jwt.issuer = {issuer:?}\nauth.jwt.audience = 'api-client-id'\nauth.jwt.jwks = '{issuer}/jwks'\n\
+         auth.jwt.scopes = ['openid', 'offline_access', 'mcp.read']\nauth.jwt.required_scopes = ['mcp.read']\n\
+         auth.jwt.client_id = 'registered-by-hand'\n"
     )
 }
 
@@ -106,24 +106,20 @@ struct Company {
     cluster: Cluster,
     balancer: Balancer,
     urls: [String; 2],
-    config: String,
     _processes: (Upstream, Process),
 }
 
-const EDITION: &str = "edition = '2027'\n";
-const BINDING_EDITION: &str = "edition = '2027.1'\n";
-
 impl Company {
-    async fn start(plan: Plan, edition: &str, kind: &str) -> Company {
+    async fn start(plan: Plan, settings: &str, kind: &str) -> Company {
         let server = Upstream::fixture().await.unwrap();
         let route = Route::upstream(&server.url);
-        Self::start_with_route(plan, edition, kind, free_port().unwrap(), server, route).await
+        Self::start_with_route(plan, settings, kind, free_port().unwrap(), server, route).await
     }
 
     /// The issuer listens on `port`.
     async fn start_with_route(
         plan: Plan,
-        edition: &str,
+        settings: &str,
         kind: &str,
         port: u16,
         server: Upstream,
@@ -131,11 +127,11 @@ impl Company {
     ) -> Company {
         let own = route.toml("tools", "[{ name = 'greet', scope = 'mcp.write' }, { name = 'count' }]");
         let config = format!("{}{own}{}", auth_config(port), Route::merge(&[("/mcp", "")]).at("/two"));
-        let cluster = plan.config(format!("{edition}{config}")).start().await.unwrap();
+        let cluster = plan.config(format!("{settings}{config}")).start().await.unwrap();
         let balancer = Balancer::for_browsers(cluster.listen_addrs()).unwrap();
         let urls = ["/mcp", "/two"].map(|path| balancer.url(path));
         let issuer = start_issuer(port, kind, &urls).await;
-        Company { cluster, balancer, urls, config, _processes: (server, issuer) }
+        Company { cluster, balancer, urls, _processes: (server, issuer) }
     }
 
     /// Logs in with both SDKs, and checks their first round.
@@ -160,8 +156,8 @@ impl Company {
 #[ignore = "needs Node.js and Python"]
 async fn login_works_without_dynamic_client_registration() {
     let _cpu = Cost::Core.reserve().await;
-    for (kind, edition) in [("entra", ""), ("okta", EDITION)] {
-        let mut company = Company::start(Plan::nodes(3), edition, kind).await;
+    for (kind, settings) in [("entra", "auth.jwt.consent = false\n"), ("okta", "")] {
+        let mut company = Company::start(Plan::nodes(3), settings, kind).await;
         assert_other_flows_rejected(&company.urls[0]).await;
         let mut users = company.log_in().await;
         let listed = company.cluster.admin_json("a", "/v1/sessions?scope=cluster").await.unwrap();
@@ -172,34 +168,70 @@ async fn login_works_without_dynamic_client_registration() {
 
 #[tokio::test]
 #[ignore = "needs other versions of Ringway, Node.js and Python"]
-async fn logins_survive_upgrade_from_0_5_0() {
+async fn logins_of_0_4_0_last() {
+    keep_logins("0.4.0").await;
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway, Node.js and Python"]
+async fn logins_of_0_5_0_last() {
+    keep_logins("0.5.0").await;
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway, Node.js and Python"]
+async fn logins_of_0_6_0_last() {
+    keep_logins("0.6.0").await;
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway, Node.js and Python"]
+async fn logins_of_0_7_0_last() {
+    keep_logins("0.7.0").await;
+}
+
+/// The clients keep their registrations and tokens, and fail if they would have to log in again.
+async fn keep_logins(version: &str) {
     let _cpu = Cost::Core.reserve().await;
-    let (company, mut users) = upgrade_with_logins("0.5.0", EDITION).await;
-    company.cluster.write_config(&format!("{BINDING_EDITION}{}", company.config)).unwrap();
-    for name in company.cluster.names() {
-        let url = company.cluster.node(&name).url("/.well-known/oauth-authorization-server/mcp");
-        let has_edition = async || {
-            http::get(&url).await.unwrap().json().unwrap()["client_id_metadata_document_supported"] == true
-        };
-        wait_until("the node has the new edition", START_TIMEOUT, has_edition).await;
+    let plan = Plan::nodes(3).program(prepared::ringway(version).unwrap());
+    let mut company = Company::start(plan, &full_stop::edition_line(version), "okta").await;
+    // The sessions of a merged route end with their cluster.
+    let mut users = sdk_commands().map(|command| User::start(command, &company.urls[..1]));
+    for user in &mut users {
+        assert_eq!(user.read_round().await, [[1, 2]]);
     }
-    // The first round trades the issuer's tokens for bound ones, and the second uses those.
-    company.check_round(&mut users, 5).await;
-    company.check_round(&mut users, 6).await;
+
+    full_stop::upgrade(&mut company.cluster, Stop::Kill).await;
+    company.balancer.set_targets(company.cluster.listen_addrs());
+    // The first round trades the release's tokens for today's, and the second uses those.
+    for counts in [[3, 4], [5, 6]] {
+        for user in &mut users {
+            user.start_round().await;
+            assert_eq!(user.read_round().await, [counts]);
+        }
+    }
 }
 
 #[tokio::test]
 #[ignore = "needs other versions of Ringway, Node.js and Python"]
-async fn bound_logins_survive_upgrade_from_0_6_0() {
+async fn logins_survive_upgrade_from_0_8_0_and_rollback() {
     let _cpu = Cost::Core.reserve().await;
-    upgrade_with_logins("0.6.0", BINDING_EDITION).await;
-}
+    let release = prepared::ringway("0.8.0").unwrap();
+    let mut company =
+        Company::start(Plan::nodes(3).program(release.clone()).name_edition(), "", "okta").await;
+    let mut users = company.log_in().await;
 
-#[tokio::test]
-#[ignore = "needs other versions of Ringway, Node.js and Python"]
-async fn bound_logins_survive_upgrade_from_0_7_0() {
-    let _cpu = Cost::Core.reserve().await;
-    upgrade_with_logins("0.7.0", BINDING_EDITION).await;
+    let mut round = 1;
+    for program in [binaries::ringway().await.unwrap(), release] {
+        company.cluster.set_program(program);
+        for name in company.cluster.names() {
+            company.cluster.terminate(&name, ROUND_TIMEOUT).await.unwrap();
+            company.cluster.join(&name).await.unwrap();
+            round += 1;
+            company.check_round(&mut users, round).await;
+            company.log_in().await; // its steps alternate between the versions
+        }
+    }
 }
 
 /// The server is another gateway, which has no `jwks` and finds the issuer's keys itself.
@@ -213,40 +245,7 @@ async fn server_gets_the_issuers_token_of_a_bound_login() {
     let checked = Route::upstream(&server.url).at("/checked").table("auth.jwt", &jwt);
     let checker = Plan::nodes(1).routes(&[checked]).start().await.unwrap();
     let route = Route::upstream(&checker.node("a").url("/checked")).text("authorization", "pass");
-    Company::start_with_route(Plan::nodes(3), BINDING_EDITION, "okta", port, server, route)
-        .await
-        .log_in()
-        .await;
-}
-
-async fn upgrade_with_logins(version: &str, edition: &str) -> (Company, [User; 2]) {
-    let plan = Plan::nodes(3).program(prepared::ringway(version).unwrap());
-    let mut company = Company::start(plan, edition, "okta").await;
-    let mut users = company.log_in().await;
-    company.cluster.set_program(binaries::ringway().await.unwrap());
-    for (round, name) in (2..).zip(company.cluster.names()) {
-        company.cluster.terminate(&name, ROUND_TIMEOUT).await.unwrap();
-        company.cluster.join(&name).await.unwrap();
-        company.check_round(&mut users, round).await;
-        company.log_in().await; // its steps alternate between the versions
-    }
-    (company, users)
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway, Node.js and Python"]
-async fn logins_survive_upgrade_from_0_4_0() {
-    let _cpu = Cost::Core.reserve().await;
-    let (company, mut users) = upgrade_with_logins("0.4.0", "").await;
-    company.cluster.write_config(&format!("{EDITION}{}", company.config)).unwrap();
-    for url in company.cluster.urls() {
-        let url = format!(
-            "{url}/authorize?client_id=registered-by-hand&code_challenge=c&redirect_uri=http://localhost"
-        );
-        let asks = async || http::get(&url).await.unwrap().text().contains("Allow access?");
-        wait_until("a client of 0.4.0 gets the consent page", START_TIMEOUT, asks).await;
-    }
-    company.check_round(&mut users, 5).await;
+    Company::start_with_route(Plan::nodes(3), "", "okta", port, server, route).await.log_in().await;
 }
 
 #[tokio::test]
@@ -273,7 +272,7 @@ async fn login_works_below_a_stripped_prefix() {
     let _cpu = Cost::Core.reserve().await;
     let server = Upstream::fixture().await.unwrap();
     let port = free_port().unwrap();
-    let config = format!("{BINDING_EDITION}{}{}", auth_config(port), Route::upstream(&server.url));
+    let config = format!("{}{}", auth_config(port), Route::upstream(&server.url));
     let cluster = Plan::nodes(1).config(config).start().await.unwrap();
     let (_nginx, base) = cluster_tests::real::nginx::Nginx::below_prefix(cluster.listen("a")).await.unwrap();
     let urls = [format!("{base}/mcp")];

@@ -1,6 +1,7 @@
 //! Tests that saved state follows its session across nodes and versions. `chaos` covers faults under load.
 
 mod callers;
+mod disks;
 mod history;
 mod outages;
 mod renames;
@@ -12,9 +13,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use cluster_tests::chaos::state::{Client, Scope, Server, Workload};
-use cluster_tests::real::issuer::api_key;
 use cluster_tests::real::{
-    Cluster, Cost, Plan, Route, binaries, chromium, http, marked, places, prepared, server, wait_for,
+    Cluster, Cost, Plan, Route, binaries, chromium, marked, places, prepared, server, wait_for,
 };
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response};
@@ -32,44 +32,15 @@ async fn start_cluster(route: Route) -> (Cluster, String) {
 
 #[tokio::test]
 #[ignore = "needs other versions of Ringway"]
-async fn state_survives_upgrade_from_0_2_0_and_rollback() {
-    upgrade_and_roll_back("0.2.0", &[]).await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn state_survives_upgrade_from_0_3_0_and_rollback() {
-    upgrade_and_roll_back("0.3.0", &[]).await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn state_survives_upgrade_from_0_4_0_and_rollback() {
-    upgrade_and_roll_back("0.4.0", &["caller", "shared"]).await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn state_survives_upgrade_from_0_5_0_and_rollback() {
-    upgrade_and_roll_back("0.5.0", &["caller", "shared"]).await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn state_survives_upgrade_from_0_6_0_and_rollback() {
-    upgrade_and_roll_back("0.6.0", &["caller", "shared"]).await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn state_survives_upgrade_from_0_7_0_and_rollback() {
-    upgrade_and_roll_back("0.7.0", &["caller", "shared"]).await;
+async fn state_survives_upgrade_from_0_8_0_and_rollback() {
+    upgrade_and_roll_back("0.8.0").await;
 }
 
 /// Replaces each node of a released version with the current one, and back, while some states are being written.
-/// Besides the states of sessions, there is one for each of `scopes`, with clients of both eras.
-async fn upgrade_and_roll_back(version: &str, scopes: &[&str]) {
+/// Besides the states of sessions, there is one of a caller and a shared one, with clients of both eras.
+async fn upgrade_and_roll_back(version: &str) {
     let _cpu = Cost::HalfCore.reserve().await;
+    let scopes = ["caller", "shared"];
     let servers = [Server::File, Server::Capability];
     let mut routes = Vec::new();
     for server in servers {
@@ -84,14 +55,14 @@ async fn upgrade_and_roll_back(version: &str, scopes: &[&str]) {
     }
 
     let release = prepared::ringway(version).unwrap();
-    let mut plan = Plan::nodes(3).routes(&routes).program(release.clone());
+    let mut plan = Plan::nodes(3).routes(&routes).program(release.clone()).name_edition();
     for name in ["a", "b", "c"] {
         let state_dir = format!("RINGWAY_STATE_DIR={}", places::scratch("state").unwrap().display());
         plan = plan.wrapper(name, vec!["env".to_owned(), state_dir]);
     }
     let mut cluster = plan.start().await.unwrap();
     let mut busy = Workload::new(cluster.listen_addrs(), 1);
-    for &scope in scopes {
+    for scope in scopes {
         let client = |key| Client::new(Server::File, Some(key)).at(&format!("/{scope}"));
         let first = client(&ann).open(cluster.listen("a")).await.unwrap();
         let second = client(if scope == "shared" { &bob } else { &ann });
@@ -127,91 +98,6 @@ async fn upgrade_and_roll_back(version: &str, scopes: &[&str]) {
         }
     }
     println!("{busy}");
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn reads_state_dirs_and_exports_of_0_3_0() {
-    read_state_dirs_and_exports("0.3.0").await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn reads_state_dirs_and_exports_of_0_4_0() {
-    read_state_dirs_and_exports("0.4.0").await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn reads_state_dirs_and_exports_of_0_5_0() {
-    read_state_dirs_and_exports("0.5.0").await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn reads_state_dirs_and_exports_of_0_6_0() {
-    read_state_dirs_and_exports("0.6.0").await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn reads_state_dirs_and_exports_of_0_7_0() {
-    read_state_dirs_and_exports("0.7.0").await;
-}
-
-async fn read_state_dirs_and_exports(version: &str) {
-    let _cpu = Cost::HalfCore.reserve().await;
-    let servers = [Server::File, Server::Tools, Server::Capability];
-    let (key, key_line) = api_key("ann").await.unwrap();
-    let auth = format!("{{ api_keys = {:?} }}", places::scratch_file("keys", key_line).unwrap());
-    let mut routes = Vec::new();
-    for server in servers {
-        routes.push(server.route(Scope::Session, &[]).await.unwrap());
-        routes.push(
-            server.route(Scope::Caller, &[]).await.unwrap().toml("sandbox", "false").toml("auth", &auth),
-        );
-    }
-    let release = prepared::ringway(version).unwrap();
-    let mut cluster = Plan::nodes(3).routes(&routes).program(release).start().await.unwrap();
-    let mut clients = Vec::new();
-    for server in servers {
-        for key in [None, Some(&*key)] {
-            let client = Client::new(server, key).open(cluster.listen("a")).await.unwrap();
-            client.write(cluster.listen("b"), 1).await.unwrap();
-            clients.push(client);
-        }
-    }
-    let mut archives = Vec::new();
-    for state in cluster.admin_json("a", "/v1/state").await.unwrap()["states"].as_array().unwrap() {
-        let path = format!("/v1/state/{}", state["id"].as_str().unwrap());
-        archives.push((cluster.admin("a", &path).await.unwrap().body, path));
-    }
-    assert_eq!(archives.len(), clients.len());
-
-    let names = cluster.names();
-    for name in &names {
-        cluster.kill(name).await.unwrap();
-    }
-    cluster.set_program(binaries::ringway().await.unwrap());
-    for name in &names {
-        cluster.add(name, &[]).await.unwrap();
-    }
-    cluster.settled().await.unwrap();
-    let node = cluster.listen("c");
-    let read =
-        async |client: &Client| wait_for(client.path(), TIMEOUT, async || client.read(node).await).await;
-    for client in &clients {
-        assert_eq!(read(client).await, [1], "{} from disk", client.path());
-        client.write(node, 2).await.unwrap();
-    }
-
-    for (archive, path) in archives {
-        let response = http::request("PUT", &cluster.node("b").admin_url(&path), &[], archive).await.unwrap();
-        assert_eq!(response.status, 200, "{}", response.text());
-    }
-    for client in &clients {
-        assert_eq!(read(client).await, [1], "{} from its archive", client.path());
-    }
 }
 
 #[tokio::test]

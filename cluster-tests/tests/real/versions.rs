@@ -22,73 +22,28 @@ const CURRENT_VERSION: &str = env!("CARGO_PKG_VERSION");
 
 #[tokio::test]
 #[ignore = "needs other versions of Ringway, Node.js and Python"]
-async fn upgrades_from_0_1_0_and_rolls_back() {
-    upgrade_three_nodes("0.1.0").await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway, Node.js and Python"]
-async fn upgrades_from_0_2_0_and_rolls_back() {
-    upgrade_three_nodes("0.2.0").await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway, Node.js and Python"]
-async fn upgrades_from_0_3_0_and_rolls_back() {
-    upgrade_three_nodes("0.3.0").await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway, Node.js and Python"]
-async fn upgrades_from_0_4_0_and_rolls_back() {
-    upgrade_three_nodes("0.4.0").await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway, Node.js and Python"]
-async fn upgrades_from_0_5_0_and_rolls_back() {
-    upgrade_three_nodes("0.5.0").await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway, Node.js and Python"]
-async fn upgrades_from_0_6_0_and_rolls_back() {
-    upgrade_three_nodes("0.6.0").await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway, Node.js and Python"]
-async fn upgrades_from_0_7_0_and_rolls_back() {
-    upgrade_three_nodes("0.7.0").await;
-}
-
-async fn upgrade_three_nodes(version: &str) {
+async fn upgrades_from_0_8_0_and_rolls_back() {
     let _cpu = Cost::HalfCore.reserve().await;
-    let release = prepared::ringway(version).unwrap();
-    let (cluster, _upstreams) = start_cluster(3, &release).await;
-    let names = cluster.names();
-    let rolling = RollingRestart::start(cluster, &names, 6, PACE).await;
-    let current = ringway().await.unwrap();
-    upgrade_and_roll_back(rolling, &names, (&release, &current), true).await;
+    upgrade_and_roll_back(&prepared::ringway("0.8.0").unwrap(), &ringway().await.unwrap()).await;
 }
 
-/// The node `b` is killed between an upgraded node and one of 0.7.0: once in each version. Clients enter at the other
+/// The node `b` is killed between an upgraded node and one of 0.8.0: once in each version. Clients enter at the other
 /// nodes, because no connection survives its entry node.
 #[tokio::test]
 #[ignore = "needs other versions of Ringway, Node.js and Python"]
-async fn upgrades_from_0_7_0_and_rolls_back_despite_kills() {
+async fn upgrades_from_0_8_0_and_rolls_back_despite_kills() {
     let _cpu = Cost::HalfCore.reserve().await;
-    let release = prepared::ringway("0.7.0").unwrap();
-    let (cluster, _upstreams) = start_cluster(3, &release).await;
+    let release = prepared::ringway("0.8.0").unwrap();
+    let (cluster, _upstreams) = start_cluster(&release).await;
     let mut rolling = RollingRestart::start(cluster, &["a", "c"].map(String::from), 8, PACE).await;
 
-    for (program, version) in [(ringway().await.unwrap(), CURRENT_VERSION), (release, "0.7.0")] {
+    for (program, version) in [(ringway().await.unwrap(), CURRENT_VERSION), (release, "0.8.0")] {
         rolling.cluster.set_program(program);
-        rolling.replace("a", true).await;
-        assert_eq!(versions(&rolling.cluster).await, ["0.7.0", CURRENT_VERSION]);
+        rolling.replace("a").await;
+        assert_eq!(versions(&rolling.cluster).await, ["0.8.0", CURRENT_VERSION]);
 
         rolling.kill_and_restart("b").await;
-        rolling.replace("c", true).await;
+        rolling.replace("c").await;
         assert_eq!(versions(&rolling.cluster).await, [version]);
     }
     rolling.finish().await;
@@ -99,154 +54,49 @@ async fn upgrades_from_0_7_0_and_rolls_back_despite_kills() {
 #[ignore = "needs other versions of Ringway, Node.js and Python"]
 async fn upgrades_to_synthetic_next_version_and_back() {
     let _cpu = Cost::HalfCore.reserve().await;
-    let current = ringway().await.unwrap();
-    let (cluster, _upstreams) = start_cluster(3, &current).await;
-    let names = cluster.names();
-    let rolling = RollingRestart::start(cluster, &names, 6, PACE).await;
-    let next = prepared::ringway("next").unwrap();
-    let cluster = upgrade_and_roll_back(rolling, &names, (&current, &next), true).await;
-    for name in names {
+    let cluster = upgrade_and_roll_back(&ringway().await.unwrap(), &prepared::ringway("next").unwrap()).await;
+    for name in cluster.names() {
         let log = cluster.node(&name).process.log();
         assert!(!log.contains("ERROR"), "{log}");
     }
 }
 
-/// With more than seven nodes, some 0.1.0 nodes cannot reach all sessions, so clients use only upgraded nodes.
-#[tokio::test]
-#[ignore = "needs other versions of Ringway, Node.js and Python"]
-async fn nine_nodes_upgrade_from_0_1_0_and_roll_back() {
-    let _cpu = Cost::TwoCores.reserve().await;
-    let first = prepared::ringway("0.1.0").unwrap();
-    let (mut cluster, _upstreams) = start_cluster(9, &first).await;
-    cluster.set_program(ringway().await.unwrap());
-    cluster.terminate("a", TIMEOUT).await.unwrap();
-    cluster.join("a").await.unwrap();
-    let names = cluster.names();
-    let (upgraded, others) = names.split_at(1);
-    let rolling = RollingRestart::start(cluster, upgraded, 4, 2 * PACE).await;
-    let current = ringway().await.unwrap();
-    upgrade_and_roll_back(rolling, others, (&first, &current), false).await;
-}
-
 #[tokio::test]
 #[ignore = "needs other versions of Ringway"]
-async fn current_nodes_take_over_from_0_1_0() {
+async fn takeovers_work_with_0_8_0() {
     let _cpu = Cost::HalfCore.reserve().await;
-    let first = prepared::ringway("0.1.0").unwrap();
-    assert_takeover("0.1.0", &first, &ringway().await.unwrap()).await;
+    let (release, current) = (prepared::ringway("0.8.0").unwrap(), ringway().await.unwrap());
+    assert_takeover("0.8.0", &release, &current).await;
+    assert_takeover("0.8.0", &current, &release).await;
 }
 
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn nodes_of_0_1_0_take_over_from_current() {
-    let _cpu = Cost::HalfCore.reserve().await;
-    let first = prepared::ringway("0.1.0").unwrap();
-    assert_takeover("0.1.0", &ringway().await.unwrap(), &first).await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn takeovers_work_with_0_2_0_and_0_3_0() {
-    take_over_both_ways(&["0.2.0", "0.3.0"]).await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn takeovers_work_with_0_4_0() {
-    take_over_both_ways(&["0.4.0"]).await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn takeovers_work_with_0_5_0() {
-    take_over_both_ways(&["0.5.0"]).await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn takeovers_work_with_0_6_0() {
-    take_over_both_ways(&["0.6.0"]).await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn takeovers_work_with_0_7_0() {
-    take_over_both_ways(&["0.7.0"]).await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn top_names_nodes_of_0_4_0() {
-    let mut cluster = Plan::nodes(1).start().await.unwrap();
-    cluster.set_program(prepared::ringway("0.4.0").unwrap());
-    cluster.add("b", &[]).await.unwrap();
-    cluster.settled().await.unwrap();
-
-    let top = cluster.run_cli("a", &["top"]).await.assert_code(1);
-    assert!(top.stdout.contains("\na ") && top.stderr.contains("did not answer: b"), "{top:?}");
-}
-
-async fn take_over_both_ways(releases: &[&str]) {
-    let _cpu = Cost::HalfCore.reserve().await;
-    let current = ringway().await.unwrap();
-    for version in releases {
-        let release = prepared::ringway(version).unwrap();
-        assert_takeover(version, &release, &current).await;
-        assert_takeover(version, &current, &release).await;
-    }
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn node_of_0_1_0_reaches_eight_current_nodes() {
-    let _cpu = Cost::Core.reserve().await;
-    let first = prepared::ringway("0.1.0").unwrap();
-    let upstreams = Upstream::replicas(1, Upstream::fixture).await.unwrap();
-    let plan = Plan::nodes(1).upstreams(&upstream::urls(&upstreams)).program(first);
-    let mut cluster = plan.start().await.unwrap();
-    cluster.set_program(ringway().await.unwrap());
-    for name in ["b", "c", "d", "e", "f", "g", "h", "i"] {
-        cluster.add(name, &[]).await.unwrap();
-    }
-    cluster.settled().await.unwrap();
-    for name in cluster.names() {
-        let session = open_owned_by(&cluster, &name, "/mcp").await;
-        assert_eq!(session.count(&cluster.url("a"), 1).await.unwrap(), 1, "a session of {name}");
-    }
-}
-
-async fn start_cluster(nodes: usize, program: &Path) -> (Cluster, Vec<Upstream>) {
+async fn start_cluster(program: &Path) -> (Cluster, Vec<Upstream>) {
     let upstreams = Upstream::replicas(2, Upstream::fixture).await.unwrap();
-    let plan = Plan::nodes(nodes).upstreams(&upstream::urls(&upstreams)).program(program.to_owned());
+    let plan =
+        Plan::nodes(3).upstreams(&upstream::urls(&upstreams)).program(program.to_owned()).name_edition();
     (plan.start().await.unwrap(), upstreams)
 }
 
-/// Replaces the nodes one by one with `later`, then with `earlier` again. `are_entries` selects whether clients use the
-/// rolled-back nodes.
-async fn upgrade_and_roll_back(
-    mut rolling: RollingRestart,
-    names: &[String],
-    (earlier, later): (&Path, &Path),
-    are_entries: bool,
-) -> Cluster {
-    let before = versions(&rolling.cluster).await;
+/// Starts a cluster with `earlier`, and replaces its nodes one by one with `later`, then with `earlier` again.
+async fn upgrade_and_roll_back(earlier: &Path, later: &Path) -> Cluster {
+    let (cluster, _upstreams) = start_cluster(earlier).await;
+    let names = cluster.names();
+    let mut rolling = RollingRestart::start(cluster, &names, 6, PACE).await;
     let url = rolling.balancer.url("/mcp");
-    let listening: Vec<_> = (0..3).map(|_| StreamChecker::start(url.clone())).collect();
-    rolling.cluster.set_program(later.to_owned());
-    for name in names {
-        // A draining 0.1.0 node stops reaching other nodes' sessions after half a second.
-        rolling.remove_entry(name);
-        rolling.replace(name, true).await;
+    let checkers: Vec<_> = (0..3).map(|_| StreamChecker::start(url.clone())).collect();
+
+    for program in [later, earlier] {
+        let before = versions(&rolling.cluster).await;
+        rolling.cluster.set_program(program.to_owned());
+        for name in &names {
+            rolling.replace(name).await;
+        }
+        let after = versions(&rolling.cluster).await;
+        assert!(after.len() == 1 && after != before, "{before:?}, then {after:?}");
     }
-    let after = versions(&rolling.cluster).await;
-    assert!(after.len() == 1 && after != before, "{before:?}, then {after:?}");
-    rolling.cluster.set_program(earlier.to_owned());
-    for name in names {
-        rolling.replace(name, are_entries).await;
-    }
-    for listening in listening {
-        // A stream has to reconnect only if its entry node was replaced.
-        assert_eq!(listening.finish().await > 0, names.len() == rolling.cluster.names().len());
+
+    for checker in checkers {
+        assert!(checker.finish().await > 0, "a stream outlasted its entry node");
     }
     rolling.finish().await
 }
@@ -320,7 +170,7 @@ impl StreamChecker {
 async fn assert_takeover(release: &str, killed: &Path, others: &Path) {
     let shared = Upstream::fixture().await.unwrap();
     let route = Route::upstream(&shared.url).at("/shared");
-    let mut cluster = Plan::nodes(0).routes(&[route]).start().await.unwrap();
+    let mut cluster = Plan::nodes(0).routes(&[route]).name_edition().start().await.unwrap();
     let mut own = BTreeMap::new();
     for (name, program) in [("a", killed), ("b", others), ("c", others)] {
         let server = Upstream::fixture().await.unwrap();

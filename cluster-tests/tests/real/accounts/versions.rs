@@ -1,33 +1,71 @@
-//! What releases since 0.6.0 have: stored accounts, and the admin API for accounts and their users.
+//! Tests that every release's accounts open, and collects the admin API for accounts and their users.
 
 use std::time::Duration;
 
 use cluster_tests::real::{Plan, Route, Session, binaries, http, prepared, wait_until};
 
 use super::{TIMEOUT, Team, Vendor, assert_has, call, oauth, tokens};
+use crate::released::full_stop::{self, Stop};
 use crate::released::shape::field_lines;
 use crate::upstreams::unreachable_url;
 
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn accounts_survive_upgrade_from_0_6_0_and_rollback() {
-    upgrade_and_roll_back("0.6.0").await;
+const TOKEN_LIFETIME: Duration = Duration::from_secs(2);
+/// The route of each account, and its tool that returns the user's name.
+const ACCOUNTS: [(&str, &str); 2] = [("/git", "token"), ("/wiki", "whoami")];
+
+fn routes(vendor: &Vendor) -> [Route; 3] {
+    let [_, git] = tokens::routes(None);
+    [Route::merge(&[("/git", ""), ("/wiki", "")]), git, oauth::route(vendor, "/mcp").at("/wiki")]
 }
 
 #[tokio::test]
 #[ignore = "needs other versions of Ringway"]
-async fn accounts_survive_upgrade_from_0_7_0_and_rollback() {
-    upgrade_and_roll_back("0.7.0").await;
+async fn accounts_of_0_6_0_open() {
+    open_accounts("0.6.0").await;
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn accounts_of_0_7_0_open() {
+    open_accounts("0.7.0").await;
+}
+
+async fn open_accounts(version: &str) {
+    let vendor = Vendor::start(TOKEN_LIFETIME).await;
+    let plan = Plan::nodes(3).program(prepared::ringway(version).unwrap());
+    let (mut team, [mut user]) =
+        Team::start_with(plan, &full_stop::edition_line(version), &routes(&vendor)).await;
+    let cluster = &mut team.cluster;
+    let name = user.name.clone();
+    user.paste(&cluster.url("a"), &name).await;
+    user.log_in(&cluster.url("a"), "/wiki", &vendor).await.unwrap();
+
+    full_stop::upgrade(cluster, Stop::Drain).await;
+    tokio::time::sleep(TOKEN_LIFETIME).await; // the next call needs the stored refresh token
+    for (path, tool) in ACCOUNTS {
+        for url in cluster.urls_at(path) {
+            assert_eq!(call(&user.open(&url).await, &url, tool).await, name);
+        }
+    }
+    assert_eq!(vendor.books().reuses, 0);
+
+    // The browser is still signed in.
+    user.paste(&cluster.url("b"), "next").await;
+    let url = cluster.node("b").url("/git");
+    assert_eq!(call(&user.open(&url).await, &url, "token").await, "next");
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn accounts_survive_upgrade_from_0_8_0_and_rollback() {
+    upgrade_and_roll_back("0.8.0").await;
 }
 
 async fn upgrade_and_roll_back(version: &str) {
     let release = prepared::ringway(version).unwrap();
-    let lifetime = Duration::from_secs(2);
-    let vendor = Vendor::start(lifetime).await;
-    let [_, git] = tokens::routes(None);
-    let routes =
-        [Route::merge(&[("/git", ""), ("/wiki", "")]), git, oauth::route(&vendor, "/mcp").at("/wiki")];
-    let (mut team, users) = Team::start_with::<2>(Plan::nodes(3).program(release.clone()), "", &routes).await;
+    let vendor = Vendor::start(TOKEN_LIFETIME).await;
+    let plan = Plan::nodes(3).program(release.clone()).name_edition();
+    let (mut team, users) = Team::start_with::<2>(plan, "", &routes(&vendor)).await;
     let cluster = &mut team.cluster;
 
     // Each version connects one user's accounts, and is then replaced by the other version.
@@ -36,7 +74,7 @@ async fn upgrade_and_roll_back(version: &str) {
         let name = user.name.clone();
         user.paste(&cluster.url("a"), &name).await;
         user.log_in(&cluster.url("a"), "/wiki", &vendor).await.unwrap();
-        for (path, tool) in [("/git", "token"), ("/wiki", "whoami")] {
+        for (path, tool) in ACCOUNTS {
             sessions.push((user.open(&cluster.node("a").url(path)).await, path, tool, name.clone()));
         }
 
@@ -44,7 +82,7 @@ async fn upgrade_and_roll_back(version: &str) {
         for node in cluster.names() {
             assert!(cluster.terminate(&node, TIMEOUT).await.unwrap().success());
             cluster.join(&node).await.unwrap();
-            tokio::time::sleep(lifetime).await; // the next call needs the stored refresh token
+            tokio::time::sleep(TOKEN_LIFETIME).await; // the next call needs the stored refresh token
             for (session, path, tool, name) in &sessions {
                 assert_eq!(call(session, &cluster.node(&node).url(path), tool).await, *name);
             }

@@ -1,32 +1,76 @@
-//! Tests that released and current nodes restore and continue each other's backups.
+//! Tests that this build restores and continues the backups of every release, and shares a backup with 0.8.0.
 
 use cluster_tests::chaos::state::{Client, Server};
 use cluster_tests::real::{Plan, binaries, places, prepared};
 
 use super::{TIMEOUT, backup_table, caller_routes, command, read_restored, start_named, wait_for_listing};
+use crate::prepare::api_keys;
+use crate::released::full_stop;
+use crate::released::tree::Tree;
 
 #[tokio::test]
 #[ignore = "needs other versions of Ringway"]
-async fn backup_survives_upgrade_from_0_4_0_and_rollback() {
-    upgrade_and_roll_back("0.4.0").await;
+async fn backup_of_0_4_0_restores() {
+    restore_and_continue("0.4.0").await;
 }
 
 #[tokio::test]
 #[ignore = "needs other versions of Ringway"]
-async fn backup_survives_upgrade_from_0_5_0_and_rollback() {
-    upgrade_and_roll_back("0.5.0").await;
+async fn backup_of_0_5_0_restores() {
+    restore_and_continue("0.5.0").await;
 }
 
 #[tokio::test]
 #[ignore = "needs other versions of Ringway"]
-async fn backup_survives_upgrade_from_0_6_0_and_rollback() {
-    upgrade_and_roll_back("0.6.0").await;
+async fn backup_of_0_6_0_restores() {
+    restore_and_continue("0.6.0").await;
 }
 
 #[tokio::test]
 #[ignore = "needs other versions of Ringway"]
-async fn backup_survives_upgrade_from_0_7_0_and_rollback() {
-    upgrade_and_roll_back("0.7.0").await;
+async fn backup_of_0_7_0_restores() {
+    restore_and_continue("0.7.0").await;
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn backup_of_0_8_0_restores() {
+    restore_and_continue("0.8.0").await;
+}
+
+async fn restore_and_continue(version: &str) {
+    let folder = places::scratch("backup").unwrap();
+    let (routes, [key, _]) = caller_routes(&[Server::File]).await;
+    let ([tree_key], key_file) = api_keys(["cy"]).await;
+    let tree_route = Tree::route().table("auth", &[("api_keys", &key_file)]);
+    let config = format!("{routes}{tree_route}{}", backup_table(folder.to_str().unwrap(), 1));
+    let ann = Client::new(Server::File, Some(&key));
+
+    let mut cluster = full_stop::with_release(Plan::nodes(1), version, &config).start().await.unwrap();
+    let tree = Tree::create(cluster.listen("a"), &tree_key).await;
+    ann.write(cluster.listen("a"), 1).await.unwrap();
+    assert!(cluster.terminate("a", TIMEOUT).await.unwrap().success());
+
+    // Each new cluster has empty disks. The second reads what the first has added to the release's backup.
+    let mut notes = vec![1];
+    for number in [2, 3] {
+        let mut new = start_named(&config, &["x"]).await;
+        let node = new.listen("x");
+        command(&new, "backup verify").await.assert_code(0);
+        command(&new, "backup restore --all --yes").await.assert_code(0);
+        assert_eq!(ann.read(node).await.unwrap(), notes);
+        tree.assert_whole(node).await;
+
+        ann.write(node, number).await.unwrap();
+        notes.push(number);
+        assert!(new.terminate("x", TIMEOUT).await.unwrap().success());
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn backup_survives_upgrade_from_0_8_0_and_rollback() {
+    upgrade_and_roll_back("0.8.0").await;
 }
 
 async fn upgrade_and_roll_back(version: &str) {
@@ -38,18 +82,12 @@ async fn upgrade_and_roll_back(version: &str) {
 
     let mut notes = Vec::new();
     for (number, program) in (1..).zip([release.clone(), binaries::ringway().await.unwrap(), release]) {
-        let mut cluster = Plan::nodes(1).config(&config).program(program).start().await.unwrap();
+        let mut cluster =
+            Plan::nodes(1).config(&config).program(program).name_edition().start().await.unwrap();
         if !notes.is_empty() {
             command(&cluster, "backup verify").await.assert_code(0);
             command(&cluster, "backup restore --all --yes").await.assert_code(0);
-            // Only 0.4.0 tells the model of a recovery.
-            let node = cluster.listen("a");
-            let read = if number == 2 || version != "0.4.0" {
-                ann.read(node).await.unwrap()
-            } else {
-                read_restored(&ann, node).await
-            };
-            assert_eq!(read, notes);
+            assert_eq!(ann.read(cluster.listen("a")).await.unwrap(), notes);
         }
         ann.write(cluster.listen("a"), number).await.unwrap();
         notes.push(number);
@@ -80,26 +118,8 @@ async fn all_generations_of_0_4_0_restore() {
 
 #[tokio::test]
 #[ignore = "needs other versions of Ringway"]
-async fn cluster_with_nodes_of_0_4_0_keeps_its_backup() {
-    back_up_in_mixed_cluster("0.4.0").await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn cluster_with_nodes_of_0_5_0_keeps_its_backup() {
-    back_up_in_mixed_cluster("0.5.0").await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn cluster_with_nodes_of_0_6_0_keeps_its_backup() {
-    back_up_in_mixed_cluster("0.6.0").await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn cluster_with_nodes_of_0_7_0_keeps_its_backup() {
-    back_up_in_mixed_cluster("0.7.0").await;
+async fn cluster_with_nodes_of_0_8_0_keeps_its_backup() {
+    back_up_in_mixed_cluster("0.8.0").await;
 }
 
 async fn back_up_in_mixed_cluster(version: &str) {
@@ -108,7 +128,7 @@ async fn back_up_in_mixed_cluster(version: &str) {
     let config = format!("{routes}{}interval = '100ms'", backup_table(folder.to_str().unwrap(), 1));
     let clients = keys.map(|key| Client::new(Server::File, Some(&key)));
     let plan = Plan::nodes(3).config(&config).program(prepared::ringway(version).unwrap());
-    let mut cluster = plan.start().await.unwrap();
+    let mut cluster = plan.name_edition().start().await.unwrap();
 
     let mut notes = Vec::new();
     for upgraded in ["a", "b", "c"] {

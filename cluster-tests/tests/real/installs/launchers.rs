@@ -22,7 +22,7 @@ async fn own_copy_runs_instead_of_the_registrys_namesake() {
         assert!(installed.await.unwrap().status.success());
         operator.registry.publish("2.0.0", "", "");
 
-        let text = config(&["npx", "-y", spec]).replace("2027.1", "2027.2") + &format!("cwd = {project:?}");
+        let text = config(&["npx", "-y", spec]) + &format!("cwd = {project:?}");
         let cluster = operator.plan(1, &text).start().await.unwrap();
         assert_eq!(version(&cluster).await, "1.0.0", "{scope}");
         let output = operator.run(&["update"], &cluster.dir().join("ringway.toml"), 0).await;

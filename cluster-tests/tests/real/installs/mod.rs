@@ -12,6 +12,7 @@ use registry::{PACKAGE, Registry, TOKEN};
 use serde_json::json;
 use tokio::process::Command;
 
+use crate::released::full_stop::{self, Stop};
 use crate::sandbox::{SHELL, Shell};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -59,7 +60,7 @@ impl Operator {
 }
 
 fn config(command: &[&str]) -> String {
-    format!("edition = '2027.1'\n[[route]]\npath = '/mcp'\nsandbox = true\ncommand = {command:?} # ours\n")
+    format!("[[route]]\npath = '/mcp'\nsandbox = true\ncommand = {command:?} # ours\n")
 }
 
 async fn version(cluster: &Cluster) -> String {
@@ -171,21 +172,37 @@ async fn node_reports_only_a_real_installation() {
 
 #[tokio::test]
 #[ignore = "needs other versions of Ringway, npm, and Linux 6.7 with Landlock"]
-async fn installations_survive_upgrade_from_0_6_0_and_rollback() {
-    upgrade_and_roll_back("0.6.0").await;
+async fn installations_of_0_6_0_run() {
+    run_installation("0.6.0").await;
 }
 
 #[tokio::test]
 #[ignore = "needs other versions of Ringway, npm, and Linux 6.7 with Landlock"]
-async fn installations_survive_upgrade_from_0_7_0_and_rollback() {
-    upgrade_and_roll_back("0.7.0").await;
+async fn installations_of_0_7_0_run() {
+    run_installation("0.7.0").await;
+}
+
+async fn run_installation(released: &str) {
+    let (operator, text) = (Operator::new().await, config(&["npx", PACKAGE]));
+    let mut cluster = full_stop::with_release(operator.plan(1, ""), released, &text).start().await.unwrap();
+    assert_eq!(version(&cluster).await, "1.0.0");
+
+    operator.registry.clear();
+    full_stop::upgrade(&mut cluster, Stop::Drain).await;
+    assert_eq!(version(&cluster).await, "1.0.0");
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway, npm, and Linux 6.7 with Landlock"]
+async fn installations_survive_upgrade_from_0_8_0_and_rollback() {
+    upgrade_and_roll_back("0.8.0").await;
 }
 
 async fn upgrade_and_roll_back(released: &str) {
     let (release, current) = (prepared::ringway(released).unwrap(), binaries::ringway().await.unwrap());
     for (installer, other) in [(&release, &current), (&current, &release)] {
         let operator = Operator::new().await;
-        let plan = operator.plan(1, &config(&["npx", PACKAGE])).program(installer.clone());
+        let plan = operator.plan(1, &config(&["npx", PACKAGE])).program(installer.clone()).name_edition();
         let mut cluster = plan.start().await.unwrap();
         assert_eq!(version(&cluster).await, "1.0.0");
 

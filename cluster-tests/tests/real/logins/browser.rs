@@ -7,7 +7,7 @@ use data_encoding::BASE64URL_NOPAD;
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 
-use super::{Company, EDITION, START_TIMEOUT, sign_in};
+use super::{Company, START_TIMEOUT, sign_in};
 
 const NAME: &str = "<script>document.title = 'run'</script> & Co";
 const VERIFIER: &str = "a-verifier-of-at-least-forty-three-characters";
@@ -68,7 +68,7 @@ async fn arrive(browser: &mut Browser, url: &str) -> Value {
 #[ignore = "needs Node.js and Chromium"]
 async fn only_the_approving_browser_gets_a_token() {
     let _cpu = Cost::Core.reserve().await;
-    let mut company = Company::start(Plan::nodes(5), EDITION, "okta").await;
+    let mut company = Company::start(Plan::nodes(5), "", "okta").await;
     let enter_at = |company: &Company, name| company.balancer.set_targets(vec![company.cluster.listen(name)]);
     let mut browser = Browser::start().await.unwrap();
     enter_at(&company, "a");

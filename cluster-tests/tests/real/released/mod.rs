@@ -1,20 +1,26 @@
-//! Tests that every released interface still exists. For each version, `cluster-tests/released/` has a list of its
-//! interface, one item per line, and configurations that use its settings.
+//! Tests that what was released still works: its interface, and what it has stored or handed to clients.
 //!
-//! `RINGWAY_WRITE_RELEASED=0.8.0 cargo test --workspace --test real released_interfaces` writes the list of a new
-//! version's additions (docs/internals/compatibility.md).
+//! `cluster-tests/released/` has lists of the interface, one item per line, and configurations that use its settings.
+//! Those of 0.8.0 are complete, and those of a later version have its additions.
+//! `RINGWAY_WRITE_RELEASED=0.9.0 cargo test --workspace --test real released_interfaces` writes such a list
+//! (docs/internals/compatibility.md).
 
 mod clients;
 mod cluster;
+mod cookies;
 mod durable;
 mod events;
+pub(crate) mod full_stop;
 mod gateway;
 mod help;
 mod homes;
 mod metrics;
 mod operators;
+mod projects;
 mod recovery;
+mod session_ids;
 pub(crate) mod shape;
+pub(crate) mod tree;
 mod words;
 
 use std::collections::BTreeSet;
@@ -62,18 +68,23 @@ async fn released_interfaces_still_exist() {
         write_list(&version.to_string_lossy(), offered);
         return;
     }
-    let changelog = std::fs::read_to_string(places::workspace().join("CHANGELOG.md")).unwrap();
-    let headings = changelog.lines().filter_map(|line| line.strip_prefix("## "));
-    let versions: Vec<_> = headings
-        .filter(|heading| !heading.contains("unreleased"))
-        .filter_map(|heading| heading.split(' ').next())
-        .collect();
-    assert!(!versions.is_empty(), "no version has been released");
-    for version in versions {
-        let path = places::workspace().join(format!("cluster-tests/released/{version}.txt"));
-        let list = std::fs::read_to_string(&path).expect("each release in the changelog has a list");
+    let lists = released("txt");
+    assert!(!lists.is_empty(), "no version has been released");
+    for path in lists {
+        let list = std::fs::read_to_string(&path).unwrap();
         let missing = missing(&list, &offered);
         assert!(missing.is_empty(), "{}: missing are {missing:#?}\n{RULE}.", path.display());
+    }
+}
+
+#[test]
+fn each_release_in_the_changelog_has_a_list() {
+    let changelog = std::fs::read_to_string(places::workspace().join("CHANGELOG.md")).unwrap();
+    let headings = changelog.lines().filter_map(|line| line.strip_prefix("## "));
+    for heading in headings.filter(|heading| !heading.contains("unreleased")) {
+        let version = heading.split(' ').next().unwrap();
+        let list = places::workspace().join(format!("cluster-tests/released/{version}.txt"));
+        assert!(list.is_file(), "{} is missing", list.display());
     }
 }
 
@@ -86,7 +97,9 @@ async fn released_configs_are_still_valid() {
     std::fs::copy(&issuer.file, dir.join("jwks.json")).unwrap();
     std::fs::write(dir.join("admin.token"), "0123456789abcdef").unwrap();
     std::fs::write(dir.join("server.env"), "MODE=test\n").unwrap();
-    std::fs::write(dir.join("cluster.key"), run_ringway(&["secret"]).await.unwrap().stdout).unwrap();
+    for file in ["cluster.key", "backup.key"] {
+        std::fs::write(dir.join(file), run_ringway(&["secret"]).await.unwrap().stdout).unwrap();
+    }
     std::fs::write(dir.join("api-keys"), api_key("alice").await.unwrap().1).unwrap();
     let files = released("toml");
     assert!(!files.is_empty(), "no version has been released");

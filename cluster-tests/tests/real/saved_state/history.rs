@@ -1,13 +1,14 @@
-//! Tests the commands that undo a change or move a state, and their effect on a rollback.
+//! Tests the commands that undo a change or move a state, and that a history outlasts an upgrade.
 
 use std::time::Duration;
 
 use cluster_tests::chaos::state::{Client, Scope, Server};
 use cluster_tests::real::mcp::{self, result_text};
-use cluster_tests::real::{Cluster, Cost, Plan, Route, binaries, places, prepared, run_ringway, wait_for};
+use cluster_tests::real::{Cluster, Plan, Route, binaries, places, prepared, run_ringway, wait_for};
 use serde_json::json;
 
 use crate::prepare::api_keys;
+use crate::released::full_stop::{self, Stop};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const NOTICE: &str = "An operator has replaced";
@@ -147,66 +148,60 @@ async fn states_follow_a_renamed_route_and_a_new_login() {
 
 #[tokio::test]
 #[ignore = "needs other versions of Ringway"]
-async fn rollback_to_0_3_0_loses_only_the_history() {
-    let _cpu = Cost::HalfCore.reserve().await;
+async fn history_of_0_4_0_opens() {
+    open_history("0.4.0").await;
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn history_of_0_5_0_opens() {
+    open_history("0.5.0").await;
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn history_of_0_6_0_opens() {
+    open_history("0.6.0").await;
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn history_of_0_7_0_opens() {
+    open_history("0.7.0").await;
+}
+
+async fn open_history(version: &str) {
     let (route, ann) = route_for_ann(Server::File).await;
-    let config = route.to_string();
-    let mut cluster = Plan::nodes(2).routes(&[route.text("state_history", "1d")]).start().await.unwrap();
-    let name = format!("{}:ann", ann.path());
-    for number in [1, 2] {
+    let config = route.text("state_history", "1d").to_string();
+    let mut cluster = full_stop::with_release(Plan::nodes(2), version, &config).start().await.unwrap();
+    // The state's own file names the previous version, so it takes three to need the history file.
+    for number in [1, 2, 3] {
         ann.write(cluster.listen("a"), number).await.unwrap();
     }
-    assert!(version_times(&cluster, &name).await.len() > 1);
-    let archive = cluster.dir().join("ann.tar").display().to_string();
-    run_state(&cluster, &["export", &name, &archive]).await;
 
-    cluster.write_config(&config).unwrap();
-    let mut notes = vec![1, 2];
-    for program in [prepared::ringway("0.3.0").unwrap(), binaries::ringway().await.unwrap()] {
-        cluster.set_program(program);
-        for node in ["a", "b"] {
-            assert!(cluster.terminate(node, TIMEOUT).await.unwrap().success());
-            cluster.join(node).await.unwrap();
-            let address = cluster.listen(node);
-            assert_eq!(wait_for("the state", TIMEOUT, async || ann.read(address).await).await, notes);
-            notes.push(notes.len() as u64 + 1);
-            ann.write(address, notes.len() as u64).await.unwrap();
-        }
-        let files = std::fs::read_dir(cluster.state_home("a").join("ringway/store-1")).unwrap();
-        assert!(files.flatten().all(|file| !file.file_name().to_string_lossy().contains("history")));
-        run_state(&cluster, &["import", &format!("{name}{}", notes.len()), &archive, "--yes"]).await;
+    full_stop::upgrade(&mut cluster, Stop::Drain).await;
+    let node = cluster.listen("a");
+    assert_eq!(wait_for("the state", TIMEOUT, async || ann.read(node).await).await, [1, 2, 3]);
+    let name = format!("{}:ann", ann.path());
+    let times = version_times(&cluster, &name).await;
+    for (time, notes) in times.last_chunk::<3>().unwrap().iter().zip([&[1][..], &[1, 2], &[1, 2, 3]]) {
+        run_state(&cluster, &["restore", &name, "--at", time, "--yes"]).await;
+        assert!(ann.read(node).await.unwrap_err().to_string().contains(NOTICE));
+        assert_eq!(ann.read(node).await.unwrap(), notes);
     }
 }
 
 #[tokio::test]
 #[ignore = "needs other versions of Ringway"]
-async fn history_survives_upgrade_from_0_4_0_and_rollback() {
-    upgrade_and_roll_back("0.4.0").await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn history_survives_upgrade_from_0_5_0_and_rollback() {
-    upgrade_and_roll_back("0.5.0").await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn history_survives_upgrade_from_0_6_0_and_rollback() {
-    upgrade_and_roll_back("0.6.0").await;
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn history_survives_upgrade_from_0_7_0_and_rollback() {
-    upgrade_and_roll_back("0.7.0").await;
+async fn history_survives_upgrade_from_0_8_0_and_rollback() {
+    upgrade_and_roll_back("0.8.0").await;
 }
 
 async fn upgrade_and_roll_back(version: &str) {
     let (route, ann) = route_for_ann(Server::File).await;
     let release = prepared::ringway(version).unwrap();
     let plan = Plan::nodes(2).routes(&[route.text("state_history", "1d")]).program(release.clone());
-    let mut cluster = plan.start().await.unwrap();
+    let mut cluster = plan.name_edition().start().await.unwrap();
     let name = format!("{}:ann", ann.path());
 
     let mut notes = Vec::new();
