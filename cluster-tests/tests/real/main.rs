@@ -11,6 +11,7 @@ mod allow_list;
 mod apart;
 mod api_keys;
 mod audit;
+mod auth_defaults;
 mod azure;
 mod backup;
 mod bad_input;
