@@ -77,9 +77,7 @@ impl Node {
             );
         }
 
-        for warning in
-            config.permission_warnings().iter().chain(&config.warnings).chain(&config.unsafe_defaults)
-        {
+        for warning in config.permission_warnings().iter().chain(&config.warnings) {
             tracing::warn!("{warning}");
         }
         BUDGET.set_limit(config.buffered_len_max);

@@ -105,12 +105,18 @@ fn configure(args: NodeArgs) -> Result<(Config, Option<WatchedFiles>, Flags), Cl
     Ok((config, file, flags))
 }
 
-/// Records that the project uses its `state_dir`. Refuses a new directory if an earlier one may have the project's data.
+/// Records that the project uses its `state_dir`. Refuses to start if the project would lose sight of its data.
 fn claim_state_dir(config: &mut Config) -> Result<Claim, CliError> {
     projects::check_not_moved(config)
         .map_err(|error| CliError::Usage(format!("ringway: {}", escape_unprintable(&error.to_string()))))?;
+    config.check_earlier_defaults().map_err(|error| CliError::Usage(format!("ringway: {error}")))?;
 
     let dir = config.project.path.display();
+    if let Err(error) = config.record_choice_of_defaults() {
+        config.warnings.push(format!(
+            "can't record in {dir} that this version has run, so the next start may take it for an earlier one: {error}"
+        ));
+    }
     if config.project.is_new() && config.routes.iter().any(|route| route.needs_state_dir()) {
         config.warnings.push(format!(
             "another configuration file has the default state_dir, so this file starts with empty states in {dir}"

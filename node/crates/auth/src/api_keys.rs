@@ -11,7 +11,7 @@ use ring::digest::{SHA256, digest};
 use ringway_http::headers::Headers;
 use ringway_os::file_watch::watch_file;
 use ringway_os::random;
-use ringway_text::{DecodeError, decode_text, is_unprintable, join_list, strip_bom};
+use ringway_text::{decode_lossy, is_unprintable, join_list};
 use std::collections::HashMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -57,8 +57,8 @@ pub struct KeyFile {
 /// A mistake in a file of API keys. The text never contains a line's content.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyFileError {
-    #[error(transparent)]
-    Decode(#[from] DecodeError),
+    #[error("line {line}: not text in UTF-8 or UTF-16: save the file as UTF-8")]
+    Encoding { line: usize },
     #[error("line {line}: this is a key itself: write the line that `ringway api-key NAME` prints")]
     PlainKey { line: usize },
     #[error("line {line}: invalid key name: use 1 to {NAME_LEN_MAX} bytes without spaces or a leading #")]
@@ -87,12 +87,8 @@ pub fn new_key(name: &str) -> anyhow::Result<(String, String)> {
 /// Parses a key file with one `NAME sha256:DIGEST` per line. Errors include the line number.
 pub fn parse(bytes: &[u8]) -> KeyFile {
     let mut file = KeyFile::default();
-    if let Err(error @ DecodeError::Utf16) = decode_text(bytes) {
-        file.errors.push(error.into());
-        return file;
-    }
-    for (number, line) in (1..).zip(strip_bom(bytes).split(|byte| *byte == b'\n')) {
-        match parse_line(number, line) {
+    for (number, line) in (1..).zip(decode_lossy(bytes).split('\n')) {
+        match parse_line(number, line.trim()) {
             Ok(key) => file.digests.extend(key),
             Err(error) => file.errors.push(error),
         }
@@ -100,14 +96,18 @@ pub fn parse(bytes: &[u8]) -> KeyFile {
     file
 }
 
-fn parse_line(line: usize, bytes: &[u8]) -> Result<Option<([u8; 32], VerifiedCaller)>, KeyFileError> {
-    let text = str::from_utf8(bytes).map_err(|_| DecodeError::InvalidUtf8 { line })?.trim();
+fn parse_line(line: usize, text: &str) -> Result<Option<([u8; 32], VerifiedCaller)>, KeyFileError> {
     // Before the test for a comment, which would hide all keys of such a file.
     if text.contains('\r') && text.contains(DIGEST_PREFIX) {
         return Err(KeyFileError::BareCarriageReturn { line });
     }
     if text.is_empty() || text.starts_with('#') {
         return Ok(None);
+    }
+
+    // Different names would otherwise become one caller.
+    if text.contains(char::REPLACEMENT_CHARACTER) {
+        return Err(KeyFileError::Encoding { line });
     }
 
     let (name, digest_text) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
@@ -128,14 +128,11 @@ fn principal_of(name: &[u8]) -> Principal {
     hash_identity("api key", [name, b""])
 }
 
-/// Returns the callers whose names begin a line, even a faulty one. `None` if the file's encoding hides the names.
-fn find_holders(bytes: &[u8]) -> Option<Vec<Principal>> {
-    if matches!(decode_text(bytes), Err(DecodeError::Utf16)) {
-        return None;
-    }
-    let text = String::from_utf8_lossy(strip_bom(bytes));
+/// Returns the callers whose names begin a line, even a faulty one.
+fn find_holders(bytes: &[u8]) -> Vec<Principal> {
+    let text = decode_lossy(bytes);
     let names = text.lines().filter_map(|line| line.split_whitespace().next());
-    Some(names.filter(|name| is_valid_name(name)).map(|name| principal_of(name.as_bytes())).collect())
+    names.filter(|name| is_valid_name(name)).map(|name| principal_of(name.as_bytes())).collect()
 }
 
 fn is_valid_name(name: &str) -> bool {
@@ -161,7 +158,7 @@ impl ApiKeys {
         let fingerprint = ArcSwap::from_pointee(fingerprint_of(&digests));
         Ok(Self {
             file: file.to_owned(),
-            holders: ArcSwap::from_pointee(find_holders(&content).unwrap_or_default()),
+            holders: ArcSwap::from_pointee(find_holders(&content)),
             removed: ArcSwap::default(),
             fingerprint,
             digests: ArcSwap::from_pointee(digests),
@@ -247,8 +244,8 @@ impl ApiKeys {
         self.fingerprint.store(fingerprint_of(&digests).into());
         self.remember_removed(&digests);
         self.digests.store(digests.into());
-        if let Some(holders) = content.as_deref().ok().and_then(find_holders) {
-            self.holders.store(holders.into());
+        if let Ok(content) = &content {
+            self.holders.store(find_holders(content).into());
         }
         self.reloads.send_replace(());
 
@@ -354,7 +351,7 @@ mod tests {
         for (content, stays) in [
             (Ok(new_key("ann")?.1.into_bytes()), true),
             (Ok(b"ann sha256:0".to_vec()), true),
-            (Ok(b"\xff\xfea\0".to_vec()), true),
+            (Ok(b"\xff\xfea\0n\0n\0".to_vec()), true),
             (Err(io::ErrorKind::PermissionDenied.into()), true),
             (Ok(format!("# {line}\nbob sha256:0").into_bytes()), false),
             (Ok(Vec::new()), false),
@@ -375,7 +372,8 @@ mod tests {
         for (content, admitted) in [
             (before_ann(b"dana sha256:0"), "ann"),
             (before_ann(b"# J\xf6rg"), "ann"),
-            (Ok(b"\xff\xfea\0".to_vec()), ""),
+            (before_ann(&[b"J\xf6rg", &bob.as_bytes()[3..]].concat()), "ann"),
+            (Ok(format!("\u{feff}{ann}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect()), "ann"),
             (Err(io::ErrorKind::PermissionDenied.into()), ""),
         ] {
             let keys = ApiKeys::read(file.path())?;

@@ -44,7 +44,7 @@ impl KeySet {
         struct RawKeySet {
             keys: Vec<serde_json::Value>,
         }
-        let raw: RawKeySet = serde_json::from_str(decode_text(bytes)?).map_err(KeySetError::Malformed)?;
+        let raw: RawKeySet = serde_json::from_str(&decode_text(bytes)?).map_err(KeySetError::Malformed)?;
         if raw.keys.len() > KEYS_MAX {
             return Err(KeySetError::TooManyKeys(raw.keys.len()));
         }

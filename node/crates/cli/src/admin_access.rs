@@ -4,8 +4,8 @@ use crate::args::AdminArgs;
 use crate::local::loopback;
 use crate::runtime::CliError;
 use hyper::header::HeaderValue;
-use ringway_config::{LocalAdmin, LocalListener, Variables, find_file, parse_admin_token, supplies_trials};
-use ringway_text::decode_text;
+use ringway_config::{LocalAdmin, LocalListener, Variables, find_file, parse_admin_token};
+use ringway_text::read_text;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
@@ -71,9 +71,8 @@ pub(super) fn local_listener() -> (SocketAddr, bool) {
     let variables = Variables::from_env();
     let mut settings = LocalListener::default();
     if let Some(file) = find_file(&variables) {
-        let read = || LocalListener::read(&file, &variables);
-        match supplies_trials(&file, &variables).and_then(|is_used| is_used.then(read).transpose()) {
-            Ok(configured) => settings = configured.unwrap_or_default(),
+        match LocalListener::read(&file, &variables) {
+            Ok(configured) => settings = configured,
             Err(error) => eprintln!("ringway: not using the address in {}: {error}", file.display()),
         }
     }
@@ -92,11 +91,9 @@ fn explicit_token(args: &AdminArgs) -> Result<Option<String>, CliError> {
     let Some(file) = &args.token_file else {
         return Ok(std::env::var(TOKEN_VARIABLE).ok().filter(|token| !token.is_empty()));
     };
-    let invalid =
-        |error: &dyn std::fmt::Display| CliError::usage(format!("--token-file {}: {error}", file.display()));
-    let bytes = std::fs::read(file).map_err(|error| invalid(&error))?;
-    let token = decode_text(&bytes).map_err(|error| invalid(&error))?;
-    Ok(Some(token.to_owned()))
+    read_text(file)
+        .map(Some)
+        .map_err(|error| CliError::usage(format!("--token-file {}: {error}", file.display())))
 }
 
 fn read_configured_token(file: &Path) -> anyhow::Result<String> {

@@ -13,7 +13,7 @@ pub struct NodeArgs {
     /// TOML configuration file; flags override it [default: ringway.toml, if it exists and nothing else gives routes]
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// The edition of the defaults; 2027.3 has the safe ones [default: 2026]
+    /// 2027.3 accepts today's defaults on a node that an earlier version has used
     #[arg(long, value_name = "YEAR")]
     pub edition: Option<String>,
     /// The cluster's name; only nodes with the same name can join each other [default: ringway]

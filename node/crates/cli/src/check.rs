@@ -19,6 +19,8 @@ use std::sync::Arc;
 const REQUIRE_PROGRAMS: &str = "RINGWAY_REQUIRE_PROGRAMS";
 /// Names the configuration that is in use before an upgrade. Implies `--start` for the routes that the upgrade changes.
 const PREVIOUS_CONFIG: &str = "RINGWAY_PREVIOUS_CONFIG";
+/// Not empty if an earlier version has had the configuration, for a check that runs without the node's disk.
+const EARLIER_CONFIG: &str = "RINGWAY_EARLIER_CONFIG";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ConfigFile {
@@ -42,7 +44,10 @@ pub(super) fn default_file() -> PathBuf {
 
 pub(super) fn run(file: &Path, starts: bool, servers: &Servers) -> Result<(), CliError> {
     let variables = Variables::from_env().without_admin_url();
-    for name in variables.unknown_names().filter(|name| name != REQUIRE_PROGRAMS && name != PREVIOUS_CONFIG) {
+    for name in variables
+        .unknown_names()
+        .filter(|name| ![REQUIRE_PROGRAMS, PREVIOUS_CONFIG, EARLIER_CONFIG].contains(&&name[..]))
+    {
         eprintln!("ringway: the environment variable {name} is not a Ringway setting");
     }
     let config = load(file, Flags::default(), KEY_FILE_CHECKS)?;
@@ -80,6 +85,10 @@ fn report(config: &Config, shown: &str) -> Result<(), CliError> {
     if has_state && state_warning.is_none() {
         Store::check(state_dir).map_err(|error| CliError::Usage(format!("{shown}: state_dir: {error}")))?;
     }
+    let follows_earlier_version = std::env::var_os(EARLIER_CONFIG).is_some_and(|value| !value.is_empty());
+    let defaults =
+        if follows_earlier_version { config.check_earlier_routes() } else { config.check_earlier_defaults() };
+    defaults.map_err(|error| CliError::Usage(format!("{shown}: {error}")))?;
     if let Some(Err(error)) = config.backup.as_ref().map(ringway_backup::Repository::new) {
         return Err(CliError::Usage(format!("{shown}: {error}")));
     }
@@ -129,7 +138,6 @@ fn report(config: &Config, shown: &str) -> Result<(), CliError> {
     for warning in config
         .warnings
         .iter()
-        .chain(&config.unsafe_defaults)
         .cloned()
         .chain(config.member_warnings())
         .chain(state_warning)

@@ -9,7 +9,6 @@ use super::runtime::{CliError, build_runtime};
 use crate::timers::EARLY_EXIT;
 use anyhow::{Context, ensure};
 use clap::Args;
-use ringway_config::Edition;
 use std::net::SocketAddr;
 use std::process::{ExitStatus, Stdio};
 use std::task::Poll;
@@ -67,9 +66,6 @@ impl Demo {
     async fn start(&mut self, args: &DemoArgs, first: [SocketAddr; 3]) -> anyhow::Result<()> {
         for index in 0..u16::from(args.nodes) {
             let mut flags = Vec::new();
-            if args.server.config.is_none() {
-                flags.push(format!("--edition={}", Edition::LATEST));
-            }
             if args.server.is_empty() {
                 let server = start_server("127.0.0.1:0").await?;
                 flags.push(format!("--upstream={}", server.last_word_of_ready_line()?));

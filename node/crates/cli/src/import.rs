@@ -9,7 +9,7 @@ use ringway_config::{
     Config, Flags, Imported, NodeSettings, Variables, WrittenPackage, load_file, rewrite_versions,
     written_packages,
 };
-use ringway_text::{decode_text, escape_unprintable, strip_bom};
+use ringway_text::{decode_lossy, decode_text, encode_edited, escape_unprintable};
 use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -64,7 +64,7 @@ impl ImportArgs {
         if let Some(path) = imported.duplicate_path(&fs::read_to_string("/dev/stdout").unwrap_or_default()) {
             return Err(CliError::usage(format!("the configuration has a route {path} already: {REMEDY}")));
         }
-        warn(&self.file, "added only routes, which follow the existing file's edition: run `ringway check`");
+        warn(&self.file, "added only routes: run `ringway check`");
         self.pinned(&imported.routes_toml)
     }
 
@@ -74,8 +74,8 @@ impl ImportArgs {
             read => Some(read.map_err(|error| invalid(target, error))?),
         };
         let mut changes = Vec::new();
-        // An empty file needs the edition too.
-        let new = match old.as_deref().filter(|old| !strip_bom(old).trim_ascii().is_empty()) {
+        // An empty file gets the advice of a new one.
+        let new = match old.as_deref().filter(|old| !decode_lossy(old).trim().is_empty()) {
             Some(old) => self.extended(target, old, imported, &mut changes)?,
             None => self.new_config(imported)?.into_bytes(),
         };
@@ -106,13 +106,11 @@ impl ImportArgs {
         changes: &mut Vec<String>,
     ) -> Result<Vec<u8>, CliError> {
         let old_text = decode_text(old).map_err(|error| invalid(target, error))?;
-        let routes = imported.missing_routes(old_text, changes).map_err(|error| invalid(target, error))?;
-        let mut text = Imported::without_empty_routes(old_text) + &self.pinned(&routes)?;
+        let routes = imported.missing_routes(&old_text, changes).map_err(|error| invalid(target, error))?;
+        let mut text = Imported::without_empty_routes(&old_text) + &self.pinned(&routes)?;
         imported.merge_in(&mut text, changes).map_err(|error| invalid(target, error))?;
         self.settings.add_to(&mut text, changes).map_err(|error| invalid(target, error))?;
-
-        let byte_order_mark = &old[..old.len() - old_text.len()];
-        Ok([byte_order_mark, text.as_bytes()].concat())
+        Ok(encode_edited(old, &text))
     }
 
     fn pinned(&self, toml: &str) -> Result<String, CliError> {
@@ -134,9 +132,7 @@ fn validate(target: &Path, content: &[u8]) -> Result<Config, CliError> {
         }
         invalid(target, "nothing was written, because the result would be invalid")
     })?;
-    for warning in
-        config.warnings.iter().chain(&config.unsafe_defaults).cloned().chain(config.member_warnings())
-    {
+    for warning in config.warnings.iter().cloned().chain(config.member_warnings()) {
         warn(target, &warning);
     }
     Ok(config)

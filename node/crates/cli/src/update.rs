@@ -9,7 +9,7 @@ use clap::Args;
 use ringway_config::{
     Pin, WrittenPackage, rewrite_versions, without_login, written_members, written_packages,
 };
-use ringway_text::{decode_text, escape_unprintable};
+use ringway_text::{decode_text, encode_edited, escape_unprintable};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -42,7 +42,7 @@ pub(super) fn run(args: &UpdateArgs) -> Result<(), CliError> {
     let (file, routes) = &args.file_and_routes();
     let invalid = |error: &dyn std::fmt::Display| CliError::usage(format!("{}: {error}", file.display()));
     let bytes = fs::read(file).map_err(|error| invalid(&error))?;
-    let text = decode_text(&bytes).map_err(|error| invalid(&error))?;
+    let text = &*decode_text(&bytes).map_err(|error| invalid(&error))?;
     let packages = written_packages(text, file.parent().unwrap_or(file))
         .map_err(|error| invalid(&format!("{}; `ringway check` shows the line", error.message())))?;
 
@@ -96,8 +96,7 @@ pub(super) fn run(args: &UpdateArgs) -> Result<(), CliError> {
     if changes.is_empty() || args.dry_run {
         print(&format!("{} is unchanged", file.display()));
     } else {
-        let byte_order_mark = &bytes[..bytes.len() - text.len()];
-        let content = [byte_order_mark, rewrite_versions(text, &changes).as_bytes()].concat();
+        let content = encode_edited(&bytes, &rewrite_versions(text, &changes));
         replace(file, &bytes, &content).with_context(|| format!("can't write {}", file.display()))?;
         print(&format!("wrote {} to {}", table::count(changes.len(), "version"), file.display()));
     }

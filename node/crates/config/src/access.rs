@@ -1,6 +1,5 @@
 //! The route settings that decide who may use a route, and for how long.
 
-use crate::edition::{self, Defaults};
 use crate::raw::{ConfigErrors, ConfigTable, Located, Location};
 use crate::{Auth, RequiredClaims, Route, claims};
 use hyper::Uri;
@@ -21,13 +20,7 @@ impl AccessSettings {
     }
 
     /// Completes a route whose `auth` and `tools` are set.
-    pub(super) fn apply(
-        self,
-        route: &mut Route,
-        location: Option<Location>,
-        defaults: &mut Defaults,
-        errors: &mut ConfigErrors,
-    ) {
+    pub(super) fn apply(self, route: &mut Route, location: Option<Location>, errors: &mut ConfigErrors) {
         let path = &route.path;
         let jwt = route.auth.as_deref().and_then(Auth::jwt);
         if let Some(Located { value, location }) = self.required_claims {
@@ -39,19 +32,11 @@ impl AccessSettings {
 
         route.rechecks_streams = match self.rechecks_streams {
             Some(setting) => setting.value,
-            None => {
-                route.speaks_mcp()
-                    || (route.has_credentials() && defaults.provide(edition::RECHECKS_PLAIN_STREAMS, path))
-            }
+            None => route.speaks_mcp() || route.has_credentials(),
         };
 
         let Some((jwt, client)) = jwt.and_then(|jwt| Some((jwt, jwt.client.as_ref()?))) else { return };
-        route.asks_consent = client
-            .consent
-            .unwrap_or_else(|| client.uses_id_token || defaults.provide(edition::ASKS_CONSENT, path));
-        if route.asks_consent && client.bind_tokens.is_none() {
-            defaults.provide(edition::BINDS_TOKENS, path);
-        }
+        route.asks_consent = client.asks_consent;
         if !route.asks_consent && !client.client_hosts.is_empty() {
             errors.add(location, format!("{path}: client_hosts needs consent = true"));
         }
@@ -84,7 +69,7 @@ pub(super) fn audience_warnings(routes: &[Arc<Route>]) -> impl Iterator<Item = S
         let mut urls = urls.filter(|url| matches!(url.scheme_str(), Some("http" | "https")));
         let first = urls.clone().next()?;
         let own = route.path.trim_end_matches('/');
-        let is_bound = route.jwt()?.client.as_ref().is_some_and(|client| client.binds_tokens());
+        let is_bound = route.jwt()?.client.as_ref().is_some_and(|client| client.binds_tokens);
         let is_covered = urls.any(|url| {
             let path = url.path().trim_end_matches('/');
             // A proxy in front may strip a prefix. Clients also accept a parent of their URL, but then log in at
@@ -102,9 +87,9 @@ pub(super) fn audience_warnings(routes: &[Arc<Route>]) -> impl Iterator<Item = S
 mod tests {
     use crate::{Config, ConfigErrors, Flags, SharedSettings, load};
 
-    fn config(top: &str, jwt: &str, route: &str) -> Result<Config, ConfigErrors> {
+    fn config(jwt: &str, route: &str) -> Result<Config, ConfigErrors> {
         let text = format!(
-            "{top}\n[auth.jwt]\nissuer = 'https://id.test'\naudience = 'https://gw.test/a'\njwks = 'https://id.test/k'\n\
+            "[auth.jwt]\nissuer = 'https://id.test'\naudience = 'https://gw.test/a'\njwks = 'https://id.test/k'\n\
              {jwt}\n[[route]]\npath = '/a'\nupstream = 'http://127.0.0.1:1'\nauthorization = 'drop'\n{route}"
         );
         load(Some(("node.toml".as_ref(), &text)), Flags::default())
@@ -112,30 +97,31 @@ mod tests {
 
     #[test]
     fn empty_redirects_drift_only_with_consent() {
-        for (consent, differs) in [("", false), ("consent = false", false), ("consent = true", true)] {
+        for (consent, differs) in [("", true), ("consent = false", false), ("consent = true", true)] {
             let [unset, empty] = ["", "redirects = []"].map(|redirects| {
                 let jwt = format!("client_id = 'c'\n{consent}\n{redirects}");
-                SharedSettings::new(&config("", &jwt, "").expect(&jwt).routes).routes
+                SharedSettings::new(&config(&jwt, "").expect(&jwt).routes).routes
             });
             assert_eq!(unset != empty, differs, "{consent}");
         }
     }
 
     #[test]
-    fn only_new_edition_binds_tokens_and_lists_client_hosts() {
-        for (edition, jwt, expected) in [
-            ("2027", "", (false, false, 1)),
-            ("2027", "bind_tokens = true\nclient_hosts = 'app.test'", (true, true, 0)),
-            ("2027.1", "", (true, true, 0)),
-            ("2027.1", "consent = false", (false, false, 0)),
-            ("2027.1", "bind_tokens = false\nclient_hosts = []", (false, false, 0)),
+    fn consent_is_the_default_and_brings_bound_tokens_and_client_hosts() {
+        for (jwt, expected) in [
+            ("", [true, true, true]),
+            ("consent = false", [false, false, false]),
+            ("consent = false\nbind_tokens = true", [false, true, false]),
+            ("bind_tokens = false\nclient_hosts = []", [true, false, false]),
         ] {
-            let config =
-                config(&format!("edition = {edition}"), &format!("client_id = 'c'\n{jwt}"), "").expect(jwt);
-            let client = config.routes[0].jwt().and_then(|jwt| jwt.client.as_ref()).expect("a client");
-            let found =
-                (client.binds_tokens(), !client.client_hosts.is_empty(), config.unsafe_defaults.len());
-            assert_eq!(found, expected, "{edition} {jwt}");
+            let config = config(&format!("client_id = 'c'\n{jwt}"), "").expect(jwt);
+            let route = &config.routes[0];
+            let client = route.jwt().and_then(|jwt| jwt.client.as_ref()).expect("a client");
+            assert_eq!(
+                [route.asks_consent, client.binds_tokens, !client.client_hosts.is_empty()],
+                expected,
+                "{jwt}"
+            );
         }
     }
 
@@ -143,26 +129,8 @@ mod tests {
     fn client_hosts_are_plain_and_need_consent() {
         for hosts in ["''", "'*.test'", "'https://a.test'", "'a@b.test'", "'/a'", "'a.test'\nconsent = false"]
         {
-            let errors = config("edition = 2027", &format!("client_id = 'c'\nclient_hosts = {hosts}"), "");
+            let errors = config(&format!("client_id = 'c'\nclient_hosts = {hosts}"), "");
             assert!(errors.expect_err(hosts).0[0].message.contains("client_hosts"), "{hosts}");
-        }
-    }
-
-    #[test]
-    fn consent_is_the_default_unless_a_released_file_would_change() {
-        for (top, jwt, asks, warnings) in [
-            ("", "", false, 1),
-            ("", "consent = true", true, 0),
-            ("", "use_id_token = true\nrequire.hd = 'corp.test'", true, 0),
-            ("edition = 2027", "", true, 0),
-            ("edition = 2027", "consent = false", false, 0),
-        ] {
-            let config = config(top, &format!("client_id = 'c'\nbind_tokens = true\n{jwt}"), "").expect(jwt);
-            assert_eq!(
-                (config.routes[0].asks_consent, config.unsafe_defaults.len()),
-                (asks, warnings),
-                "{top} {jwt}"
-            );
         }
     }
 
@@ -180,14 +148,14 @@ mod tests {
             ("", "require.email = '*@corp.test'", "no wildcard"),
             ("", "require.a = 1\nauth = 'none'", "require needs tokens"),
         ] {
-            let errors = config("", jwt, route).expect_err(cause).to_string();
+            let errors = config(jwt, route).expect_err(cause).to_string();
             assert!(errors.contains(cause), "{errors}");
         }
     }
 
     #[test]
     fn route_outside_the_audience_causes_a_warning() {
-        let config = config("", "", "[[route]]\npath = '/b'\nmerge = [{ route = '/a' }]").expect("valid");
+        let config = config("", "[[route]]\npath = '/b'\nmerge = [{ route = '/a' }]").expect("valid");
         let warnings = Vec::from_iter(super::audience_warnings(&config.routes));
         assert!(matches!(&warnings[..], [only] if only.contains("\"https://gw.test/b\"")), "{warnings:?}");
     }

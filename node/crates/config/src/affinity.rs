@@ -1,7 +1,6 @@
 //! The route settings `protocol`, `affinity` and `replica_cookie`. The last two tie requests to a node or a replica.
 
 use super::Route;
-use super::edition::Defaults;
 use super::raw::{ConfigErrors, ConfigTable, Located, StringOrPair};
 use hyper::header::HeaderName;
 
@@ -37,12 +36,7 @@ enum AffinitySetting {
     By(AffinityKey),
 }
 
-pub(super) fn read(
-    table: &mut ConfigTable<'_>,
-    route: &mut Route,
-    defaults: &Defaults,
-    errors: &mut ConfigErrors,
-) {
+pub(super) fn read(table: &mut ConfigTable<'_>, route: &mut Route, errors: &mut ConfigErrors) {
     let protocol = table.take_string("protocol", errors);
     let affinity = table.take_string_or_pair("affinity", errors);
     let location = affinity.as_ref().and_then(|setting| setting.location);
@@ -86,9 +80,8 @@ pub(super) fn read(
             false
         }
         Some(setting) => setting.value,
-        None => allows_cookie && defaults.sets_replica_cookie(),
+        None => allows_cookie,
     };
-    route.hashes_at_entry = defaults.hashes_at_entry();
     route.protocol = protocol;
     route.key = match affinity {
         Some(AffinitySetting::By(key)) => Some(key),

@@ -5,8 +5,8 @@
 
 use super::named_files::classify_files;
 use super::named_paths::{WrittenPath, contains_node_home, is_code};
+use super::node_home::node_home_dirs;
 use super::raw::{ConfigErrors, Located};
-use super::read_only_home::node_home_dirs;
 use super::{ChildCommand, HomeMode, in_node_home};
 use ringway_os::sys::{Access, AllowList, Sandbox, real_path};
 use std::path::{Path, PathBuf};
@@ -16,8 +16,6 @@ use std::path::{Path, PathBuf};
 pub struct AllowedPaths {
     pub readable: Vec<String>,
     pub writable: Vec<String>,
-    /// See [`AllowList::intercepts_writes`]. Every named file then has companions, instead of only a database.
-    pub intercepts_writes: bool,
     pub is_traced: bool,
 }
 
@@ -49,14 +47,14 @@ impl ChildCommand {
         valid
     }
 
-    pub(super) fn add_allow_list(&self, paths: &AllowedPaths, sandbox: &mut Sandbox) {
+    pub(super) fn add_allow_list(&self, sandbox: &mut Sandbox) {
+        let paths = &self.allowed_paths;
         let listed = |text: &String| WrittenPath::new(&self.expand_path(text, None).ok()?, "");
         let [readable, writable] =
             [&paths.readable, &paths.writable].map(|texts| Vec::from_iter(texts.iter().filter_map(listed)));
         let mut list = AllowList {
             readable: readable.iter().flat_map(|path| [path.real.clone(), path.link.clone()]).collect(),
             writable: writable.iter().map(|path| path.real.clone()).collect(),
-            intercepts_writes: paths.intercepts_writes,
             is_traced: paths.is_traced,
             ..AllowList::default()
         };
@@ -132,10 +130,9 @@ mod tests {
     use std::path::Path;
 
     fn writable(settings: &str) -> Result<Vec<String>, ConfigErrors> {
-        let text = format!("edition = '2027.2'\n[[route]]\npath = '/a'\n{settings}");
+        let text = format!("[[route]]\npath = '/a'\n{settings}");
         let config = load(Some((Path::new("/node.toml"), &text)), Flags::default())?;
         let mut command = (**config.routes[0].command().expect("a command")).clone();
-        command.allowed_paths.get_or_insert_default();
         command.has_read_only_home = true;
         let list = command.server_sandbox().allowed.expect("a list");
         Ok(list.writable.iter().map(|path| path.display().to_string()).collect())

@@ -5,7 +5,6 @@ use super::raw::{ConfigErrors, ConfigTable, Located, Location, StringOrTable, pa
 use super::url::redacted;
 use crate::addresses::is_loopback;
 use crate::auth_settings::{Auth, Jwks, Jwt};
-use crate::edition::Defaults;
 use crate::{claims, login};
 use hyper::Uri;
 use hyper::header::HeaderName;
@@ -43,7 +42,6 @@ pub(super) fn read(
     top_level: Option<&Arc<Auth>>,
     base_dir: Option<&Path>,
     checks: KeyFileChecks,
-    defaults: &Defaults,
     errors: &mut ConfigErrors,
 ) -> Option<AuthSetting> {
     let Located { value, location } = table.take_string_or_table("auth", "auth", errors)?;
@@ -80,7 +78,7 @@ pub(super) fn read(
 
     let jwt = match jwt {
         Some(Located { value: StringOrTable::Table(table), location }) => {
-            Some(read_jwt(table, location, base_dir, checks, defaults, errors)?)
+            Some(read_jwt(table, location, base_dir, checks, errors)?)
         }
         Some(Located { value: StringOrTable::Word(_), location }) => {
             errors.add(location, "jwt: expected { issuer = \"...\", audience = \"...\" }");
@@ -161,7 +159,6 @@ fn read_jwt(
     location: Option<Location>,
     base_dir: Option<&Path>,
     checks: KeyFileChecks,
-    defaults: &Defaults,
     errors: &mut ConfigErrors,
 ) -> Option<Jwt> {
     let issuer = table.take_string("issuer", errors);
@@ -174,7 +171,7 @@ fn read_jwt(
 
     let jwks = table.take_string("jwks", errors);
     let ca = table.take_string("ca", errors);
-    let client = login::read_client(&mut table, issuer.as_ref(), base_dir, checks, defaults, errors);
+    let client = login::read_client(&mut table, issuer.as_ref(), base_dir, checks, errors);
     if client.as_ref().is_some_and(|client| client.uses_id_token) {
         if !required_scopes.is_empty() {
             errors.add(

@@ -67,24 +67,16 @@ pub type RequiredClaims = BTreeMap<String, Vec<String>>;
 pub struct RegisteredClient {
     pub id: String,
     pub secret_file: Option<PathBuf>,
-    /// Allowed redirect URIs in addition to loopback, as patterns of `auth::redirects`. `None` selects the default
-    /// of the editions up to 2027.
-    pub redirects: Option<Vec<String>>,
-    /// The `consent` setting. [`Route::asks_consent`](crate::Route::asks_consent) has the effective value.
-    pub(crate) consent: Option<bool>,
+    /// Allowed redirect URIs in addition to loopback, as patterns of `auth::redirects`.
+    pub redirects: Vec<String>,
+    pub(crate) asks_consent: bool,
     /// Parameters of the issuer's login that override the client's. An empty value removes the parameter.
     pub login_params: BTreeMap<String, String>,
     pub uses_id_token: bool,
-    /// Whether clients get the issuer's tokens sealed to the route. `None` if neither the file nor its edition says so.
-    pub(crate) bind_tokens: Option<bool>,
+    /// Whether clients get the issuer's tokens sealed to the route.
+    pub binds_tokens: bool,
     /// The hosts whose client metadata documents are accepted, each with an optional port and path.
     pub client_hosts: Vec<String>,
-}
-
-impl RegisteredClient {
-    pub fn binds_tokens(&self) -> bool {
-        self.bind_tokens == Some(true)
-    }
 }
 
 /// The source of the issuer's keys.

@@ -4,16 +4,14 @@ use super::addresses::{AddressContext, AddressSettings, Addresses, is_own_ip};
 use super::auth::KeyFileChecks;
 use super::paths::resolve_path;
 use super::raw::{ConfigError, ConfigErrors, ConfigTable, Located, Location, parse_file};
-use super::route::Route;
-use super::routes::{RouteContext, RouteShorthand};
+use super::routes::{RouteContext, RouteShorthand, Routes};
 use super::{
     AdminToken, Collector, Config, Flags, LogFormat, ProjectDir, audit, auth, dns, isolated, limits,
     parse_secrets, routes, token, warnings,
 };
-use crate::edition::Defaults;
 use crate::literal_references::LiteralReferences;
 use crate::log_filter::parse_log_filter;
-use crate::sandbox::{self, AdminProtection};
+use crate::sandbox;
 use crate::template::Template;
 use crate::variables::Variables;
 use clap::ValueEnum;
@@ -35,7 +33,7 @@ pub fn load_file(
 ) -> Result<Config, ConfigErrors> {
     let Some((path, bytes)) = file else { return build(None, flags, checks) };
     match decode_text(bytes) {
-        Ok(text) => build(Some((path, text)), flags, checks),
+        Ok(text) => build(Some((path, &text)), flags, checks),
         Err(error) => Err(ConfigErrors(vec![ConfigError { location: None, message: error.to_string() }])),
     }
 }
@@ -123,11 +121,11 @@ fn read_config(
     let tls = read_tls(table, flags, config_file, errors);
     let admin_token = read_admin_token(table, addresses.as_ref(), config_file, errors);
 
-    let mut defaults = Defaults::read(table, flags.edition.as_deref(), errors);
+    let names_edition = crate::edition::read(table, flags.edition.as_deref(), errors);
     let (limits, new_sessions) = limits::read(table, errors);
     let drain_timeout = limits::drain_timeout(table, errors);
     let state_dir = table.take_string("state_dir", errors).map(|dir| resolve_setting_path(config_file, &dir));
-    let project = ProjectDir::choose(config_file, state_dir, defaults.separates_projects());
+    let project = ProjectDir::choose(config_file, state_dir);
     let state_folders = limits::state_folders(table, project.path.clone(), errors);
     let install_dir =
         table.take_string("install_dir", errors).map(|dir| resolve_setting_path(config_file, &dir));
@@ -149,15 +147,15 @@ fn read_config(
     let isolated = table.take_boolean("isolated", errors).filter(|setting| setting.value);
     let threads = limits::read_positive(table, "threads", errors);
 
-    let takeover_after = crate::takeover::TakeoverAfter::read(table, &defaults, errors);
-    let generates_admin_token = defaults.generates_admin_token() && admin_token.is_none();
-    let admin = if generates_admin_token {
-        AdminProtection::Token
-    } else {
-        admin_protection(admin_token.is_some(), flags)
-    };
-    let (mut routes, route_warnings) =
-        read_routes(table, flags, config_file, checks, admin, &mut defaults, errors);
+    let takeover_after = crate::takeover::read(table, errors);
+    // The token of a running node can't change. A trial has no other user than the operator.
+    let token_needs_restart =
+        admin_token.is_some() && flags.trial.is_none() && flags.private.snapshot().is_admin_open;
+    let (Routes { mut routes, mut earlier_defaults, .. }, route_warnings) =
+        read_routes(table, flags, config_file, checks, token_needs_restart, errors);
+    if names_edition {
+        earlier_defaults.clear();
+    }
     routes::attach_hidden_resources(&mut routes, &flags.private, &state_folders.parent, errors);
     crate::private_folders::check(&routes, &state_folders.parent, errors);
     let buffered_len_max = limits::buffered_len_max(table, &routes, errors);
@@ -190,7 +188,6 @@ fn read_config(
         secrets: secrets?,
         secret_file: secret_file?,
         admin_token,
-        generates_admin_token,
         routes: routes.into_iter().map(Arc::new).collect(),
         tls,
         limits,
@@ -198,8 +195,7 @@ fn read_config(
         file_has_settings,
         outline: crate::FileOutline::default(),
         warnings: [route_warnings, warnings].concat(),
-        exposing_routes: defaults.routes_without_sandbox(),
-        unsafe_defaults: defaults.into_warnings(config_file.is_some()),
+        earlier_defaults,
         new_sessions,
         drain_timeout,
         state_folders,
@@ -243,42 +239,38 @@ fn address_settings(
     }
 }
 
-fn admin_protection(has_token: bool, flags: &Flags) -> AdminProtection {
-    match has_token {
-        _ if flags.trial.is_some() => AdminProtection::Needless,
-        true if flags.private.snapshot().is_admin_open => AdminProtection::AfterRestart,
-        true => AdminProtection::Token,
-        false => AdminProtection::None,
-    }
-}
-
 /// Returns the routes, and the warnings about their references and their sandbox.
 fn read_routes(
     table: &mut ConfigTable<'_>,
     flags: &Flags,
     config_file: Option<&Path>,
     checks: KeyFileChecks,
-    admin: AdminProtection,
-    defaults: &mut Defaults,
+    token_needs_restart: bool,
     errors: &mut ConfigErrors,
-) -> (Vec<Route>, Vec<String>) {
+) -> (Routes, Vec<String>) {
     let base_dir = config_file.and_then(Path::parent);
     let shorthand = read_shorthand(read_string_list(table, "upstream", errors), flags, errors);
-    let auth = auth::read(table, None, base_dir, checks, defaults, errors).and_then(|setting| setting.auth);
+    let auth = auth::read(table, None, base_dir, checks, errors).and_then(|setting| setting.auth);
     let sandbox = table.take_boolean("sandbox", errors);
     let tables = table.take_tables("route", "a route", errors);
 
-    let mut literals = LiteralReferences::new(&flags.private);
-    let context = RouteContext { auth, sandbox, base_dir, checks, defaults, literals: &mut literals };
-    let (mut routes, sandbox_required_at) = routes::read(tables, shorthand, context, errors);
+    let mut literals = LiteralReferences::default();
+    let context = RouteContext { auth, sandbox, base_dir, checks, literals: &mut literals };
+    let mut read = routes::read(tables, shorthand, context, errors);
     if let Some(trial) = &flags.trial {
-        trial.replace_api_keys(&mut routes);
+        trial.replace_api_keys(&mut read.routes);
     }
 
-    let mut warnings = literals.finish(defaults.requires_values() && !flags.only_installs, errors);
+    let mut warnings = literals.finish(!flags.only_installs, errors);
     let support = || ringway_os::sys::current().check_sandbox();
-    warnings.extend(sandbox::check_system(&routes, sandbox_required_at, admin, support, errors));
-    (routes, warnings)
+    warnings.extend(sandbox::check_system(
+        &read.routes,
+        read.sandbox_required_at,
+        token_needs_restart,
+        support,
+        errors,
+    ));
+    (read, warnings)
 }
 
 /// Validates `allowed_hosts`: host names with an optional port.

@@ -32,12 +32,7 @@ impl Confinement {
         }
 
         let newly_hidden = command.private.files_except(&sandbox.files);
-        let has_more_paths = if command.allowed_paths.is_some() {
-            self.lists_more(sandbox, command)
-        } else {
-            self.writes_more(sandbox, command)
-        };
-        has_more_paths || newly_hidden.iter().any(|file| self.can_read(sandbox, file))
+        self.lists_more(sandbox, command) || newly_hidden.iter().any(|file| self.can_read(sandbox, file))
     }
 
     fn lists_more(&self, sandbox: &Sandbox, command: &ChildCommand) -> bool {
@@ -51,20 +46,6 @@ impl Confinement {
         // A process may finish with the script of its own recipe.
         held.writable.iter().any(|path| is_lost(path, Access::Write))
             || held.readable.iter().any(|path| !is_code(path) && is_lost(path, Access::Read))
-    }
-
-    fn writes_more(&self, sandbox: &Sandbox, command: &ChildCommand) -> bool {
-        if !command.has_read_only_home {
-            return false;
-        }
-        if !self.command.has_read_only_home {
-            return true;
-        }
-        if sandbox.writable.is_empty() || self.command.has_recipe_of(command) {
-            return false;
-        }
-        let present = command.server_sandbox();
-        sandbox.writable.iter().any(|path| path.exists() && present.is_read_only(path))
     }
 
     /// Beside a hidden file, a sandbox allows only the entries that existed at its start. A new route's new secret
@@ -119,7 +100,7 @@ mod tests {
             writable: writable.iter().map(ToString::to_string).collect(),
             ..Default::default()
         };
-        ChildCommand { allowed_paths: Some(paths), ..command(true, true, HomeMode::Private, &[]) }
+        ChildCommand { allowed_paths: paths, ..command(true, true, HomeMode::Private, &[]) }
     }
 
     fn start(command: &ChildCommand) -> Confinement {
@@ -136,7 +117,6 @@ mod tests {
             command(true, false, HomeMode::Private, &[".config"]),
             command(true, true, HomeMode::Private, &[".config"]),
             command(true, true, HomeMode::Private, &[".config/gh"]),
-            command(true, true, HomeMode::Private, &[]),
             with_list(&["/usr"]),
             with_list(&["/usr/lib"]),
             with_list(&[]),

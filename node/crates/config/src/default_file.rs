@@ -1,10 +1,10 @@
 //! The configuration file that commands use when nothing names another one.
 
 use crate::addresses::parse_http_address;
-use crate::edition::Defaults;
 use crate::paths::resolve_path;
 use crate::raw::{ConfigErrors, ConfigTable};
 use crate::{Variables, is_own_ip};
+use ringway_text::read_text;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -17,19 +17,6 @@ pub fn find_file(variables: &Variables) -> Option<PathBuf> {
     let exists = || Path::new(DEFAULT_FILE).symlink_metadata().is_ok();
     let in_directory = || (variables.get("route").is_none() && exists()).then(|| DEFAULT_FILE.into());
     variables.path("config").or_else(in_directory)
-}
-
-/// Returns whether the commands that start a temporary cluster use a [found](find_file) file. Its edition decides that.
-pub fn supplies_trials(file: &Path, variables: &Variables) -> io::Result<bool> {
-    let text = read_text(file)?;
-    let errors = &mut ConfigErrors::default();
-    let mut table = ConfigTable::parse(&text, crate::keys::NODE, variables, errors);
-    Ok(Defaults::read(&mut table, None, errors).supplies_trials())
-}
-
-fn read_text(file: &Path) -> io::Result<String> {
-    let bytes = std::fs::read(file)?;
-    ringway_text::decode_text(&bytes).map(str::to_owned).map_err(io::Error::other)
 }
 
 /// The admin endpoint of the node that runs with a file on this host.

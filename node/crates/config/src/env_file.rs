@@ -3,7 +3,6 @@
 //! Values are literal. Expanding `$NAME`, as dotenv libraries do, would corrupt passwords and reveal the node's
 //! withheld variables.
 
-use crate::pasted::{PasteHint, paste_hint};
 use crate::template::ExpandError;
 use ringway_text::{DecodeError, decode_text};
 use std::collections::BTreeMap;
@@ -20,8 +19,8 @@ pub enum EnvFileError {
     Decode(#[from] DecodeError),
     #[error("the file contains a NUL byte: save it as UTF-8")]
     NulByte,
-    #[error("line {line}: {problem}{hint}")]
-    Syntax { line: usize, problem: AssignmentError, hint: PasteHint },
+    #[error("line {line}: {problem}")]
+    Syntax { line: usize, problem: AssignmentError },
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +54,7 @@ fn parse(bytes: &[u8]) -> Result<BTreeMap<String, String>, EnvFileError> {
         }
         let (name, value, after) = parse_assignment(rest).map_err(|problem| {
             let number = text[..text.len() - rest.len()].matches('\n').count() + 1;
-            EnvFileError::Syntax { line: number, problem, hint: paste_hint(line) }
+            EnvFileError::Syntax { line: number, problem }
         })?;
         variables.insert(name.to_owned(), value);
         rest = after.trim_start();

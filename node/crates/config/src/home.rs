@@ -56,8 +56,6 @@ pub struct Home {
     pub required_copies: Vec<PathBuf>,
     /// Whether an unsaved home belongs to a caller, instead of to one process.
     pub is_per_caller: bool,
-    /// Whether a home with a long path gets a link, through which the server knows its home.
-    pub has_short_path: bool,
 }
 
 /// The separate home of one process.
@@ -68,7 +66,6 @@ pub struct HomePlan {
     /// The tree with all projects' states, which gets no link and no copy.
     pub state_dir: PathBuf,
     pub is_overlay: bool,
-    pub has_short_path: bool,
     pub files: Vec<PathBuf>,
     pub copies: Vec<PathBuf>,
     pub required_copies: Vec<PathBuf>,
@@ -84,7 +81,7 @@ impl ChildCommand {
         caller: Option<Principal>,
         folder: Option<&Path>,
     ) -> Option<HomePlan> {
-        let Home { mode, files, copies, required_copies, is_per_caller, has_short_path } = &self.home;
+        let Home { mode, files, copies, required_copies, is_per_caller } = &self.home;
         if !mode.is_separate() {
             return None;
         }
@@ -102,7 +99,6 @@ impl ChildCommand {
         Some(HomePlan {
             path,
             state_dir: hidden_tree(state_dir),
-            has_short_path: *has_short_path,
             is_overlay: *mode == HomeMode::Overlay,
             files: files.clone(),
             copies: copies.clone(),

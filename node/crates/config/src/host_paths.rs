@@ -11,7 +11,7 @@ impl ChildCommand {
     /// on hosts whose homes are in different places.
     pub fn host_paths(&self) -> BTreeMap<String, PathBuf> {
         let mut sandbox = Sandbox::default();
-        self.add_allow_list(&self.allowed_paths.clone().unwrap_or_default(), &mut sandbox);
+        self.add_allow_list(&mut sandbox);
         let mut writable = sandbox.allowed.unwrap_or_default().writable;
         writable.extend(self.folder_parents());
 

@@ -21,7 +21,6 @@ mod tests;
 mod toml_text;
 mod values;
 
-use crate::Edition;
 use crate::merge::MEMBERS_MAX;
 pub use error::ImportError;
 pub use node_settings::NodeSettings;
@@ -73,7 +72,7 @@ struct ServerRoute {
 /// # Errors
 /// If the file is neither JSON nor TOML, or has no server that can be converted.
 pub fn import(path: &Path, bytes: &[u8], merged_path: Option<&str>) -> Result<Imported, ImportError> {
-    let (file, dialect) = formats::parse(decode_text(bytes)?)?;
+    let (file, dialect) = formats::parse(&decode_text(bytes)?)?;
     let folder = path.parent().unwrap_or(path);
     // Claude Code keeps the settings of each project in the user's file.
     let projects = file["projects"].as_object().into_iter().flatten();
@@ -137,12 +136,8 @@ pub fn import(path: &Path, bytes: &[u8], merged_path: Option<&str>) -> Result<Im
         .chain(notices.iter().copied())
         .map(|warning| comment(&format!("Warning: {warning}")))
         .collect();
-    let edition = format!(
-        "edition = \"{}\"  # leave this line out if you add the routes to another file\n",
-        Edition::LATEST
-    );
     Ok(Imported {
-        toml: format!("{TITLE}{edition}{}\n{comments}{routes}", NodeSettings::default().advice()),
+        toml: format!("{TITLE}{}\n{comments}{routes}", NodeSettings::default().advice()),
         routes_toml: format!("\n{TITLE}{comments}{routes}"),
         warnings,
         notices,

@@ -28,7 +28,7 @@ pub(crate) struct Key {
     pub(crate) name: &'static str,
     pub(crate) shape: Shape,
     description: &'static str,
-    /// Describes the default of the latest edition to the reader. The parser does not use this text.
+    /// Describes the default to the reader. The parser does not use this text.
     default: Option<&'static str>,
     /// The page or section that explains the key, as a path from the repository's root.
     manual: Option<&'static str>,
@@ -49,7 +49,7 @@ pub(crate) enum Shape {
     Integer,
     Number,
     Boolean,
-    /// An edition, with or without quotes.
+    /// The edition, with or without quotes.
     Edition,
     /// A table of strings, under any keys.
     TextTable,

@@ -162,12 +162,9 @@ impl ChildCommand {
 
     pub(super) fn server_sandbox(&self) -> Sandbox {
         let mut sandbox = self.node_sandbox();
-        if let Some(paths) = &self.allowed_paths {
-            self.add_allow_list(paths, &mut sandbox);
-        } else if self.has_read_only_home {
-            self.protect_home(&mut sandbox);
-        }
-        self.hide_private_folders(&mut sandbox);
+        self.add_allow_list(&mut sandbox);
+        // The warden adds the caller's own folders.
+        sandbox.folder_parents = self.private.folder_parents();
         sandbox
     }
 

@@ -21,6 +21,7 @@ mod confidential;
 mod confinement;
 mod default_file;
 mod dns;
+mod earlier_defaults;
 mod edition;
 mod env_file;
 mod excluded_files;
@@ -38,10 +39,10 @@ mod login;
 mod merge;
 mod named_files;
 mod named_paths;
+mod node_home;
 mod outgoing_proxy;
 mod outline;
 mod package;
-mod pasted;
 mod paths;
 mod personal;
 mod private;
@@ -50,7 +51,6 @@ mod program;
 mod project_dir;
 mod quorum;
 mod raw;
-mod read_only_home;
 mod recipe;
 mod route;
 mod route_choice;
@@ -96,9 +96,9 @@ pub use caller_values::{CallerAttributes, CallerValues, decode_caller_values, en
 pub use collector::{Collector, otel_variable};
 pub use command::SAVED_PLACEHOLDER;
 pub use confinement::Confinement;
-pub use default_file::{DEFAULT_FILE, LocalAdmin, LocalListener, find_file, supplies_trials};
+pub use default_file::{DEFAULT_FILE, LocalAdmin, LocalListener, find_file};
 pub use dns::Dns;
-pub use edition::Edition;
+pub use earlier_defaults::ChoiceNeeded;
 pub use excluded_files::{ExcludedFiles, OWN_DOWNLOADS};
 pub use home::{HOME_VARIABLES, HOMES, Home, HomeMode, HomePlan, in_node_home};
 pub use import::{ImportError, Imported, LOCAL_FILES, NodeSettings, import};
@@ -106,7 +106,6 @@ pub use keys::{FixedSetting, json_schema};
 pub use launch::{Launch, LaunchError, WorkingDir};
 pub use limits::{Limits, SessionLimits, StateFolders};
 pub use log_filter::KEPT_STATES_TARGET;
-pub use login::POPULAR_REDIRECTS;
 pub use merge::written_members;
 pub use outline::FileOutline;
 pub use package::registry::without_login;
@@ -122,7 +121,7 @@ pub use quorum::NeedsQuorum;
 pub use raw::{ConfigErrors, Location};
 pub use recipe::with_kept_recipes;
 pub use route::{Endpoint, LOGIN_PATHS, Route};
-pub use route_choice::{ShadowedRoute, find_route, stays_in_route};
+pub use route_choice::{find_route, stays_in_route};
 pub use sandbox::{describe_interception, describe_sandbox, describe_shared_paths};
 pub use secrets::{OpenFile, SecretsError, parse as parse_secrets, permission_warning};
 pub use served::ServedRoutes;
@@ -137,9 +136,12 @@ pub use upstream::{ChildCommand, HttpServer, MergedMember, StateTools, ToolCall,
 pub use url::{ServerAddress, UpstreamUrl, UrlError, redacted};
 pub use variables::{Variables, is_confidential, is_setting};
 
+use earlier_defaults::EarlierDefaults;
+use edition::EDITION;
 use ipnet::IpNet;
-use proto::id::{ClusterName, ClusterSecret, NodeName, Zone};
+use proto::id::{ClusterName, ClusterSecret, NodeName, RouteId, Zone};
 use ringway_http::tls::server::TlsFiles;
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -180,8 +182,6 @@ pub struct Config {
     pub allowed_origins: Vec<String>,
     /// The token that the admin endpoint requires, if any.
     pub admin_token: Option<AdminToken>,
-    /// See [`Config::generated_token_file`].
-    generates_admin_token: bool,
     /// Certificate and key of the client port, if it uses TLS.
     pub tls: Option<TlsFiles>,
     pub limits: Limits,
@@ -206,7 +206,7 @@ pub struct Config {
     /// Whether this process asks an earlier one at its address on the proxy to leave.
     pub replace_in_turns: bool,
     /// The setting as written; see [`Config::takeover_delay`].
-    takeover_after: takeover::TakeoverAfter,
+    takeover_after: Option<Duration>,
     /// Whether nodes can't reach each other at all.
     pub isolated: bool,
     /// The maximum number of runtime threads. Without it, there is one per core.
@@ -227,10 +227,8 @@ pub struct Config {
     pub outline: FileOutline,
     /// Likely mistakes that don't make the configuration invalid. `ringway check` prints them, and a node logs them.
     pub warnings: Vec<String>,
-    /// A warning for each unsafe default of an earlier edition that a route relies on.
-    pub unsafe_defaults: Vec<String>,
-    /// The routes whose users' servers can read the node's secrets, only because the edition has no sandbox.
-    pub exposing_routes: Vec<String>,
+    /// Empty if the operator has named the edition. See [`Config::check_earlier_defaults`].
+    earlier_defaults: HashMap<RouteId, EarlierDefaults>,
 }
 
 impl Config {
@@ -267,7 +265,7 @@ impl Config {
 
     /// Returns where the node keeps the admin token that it creates, if it creates one.
     pub fn generated_token_file(&self) -> Option<PathBuf> {
-        let is_needed = self.generates_admin_token && self.routes.iter().any(|route| route.is_sandboxed());
+        let is_needed = self.admin_token.is_none() && self.routes.iter().any(|route| route.is_sandboxed());
         is_needed
             .then(|| self.private.state_dir().join(format!("admin-{}-{}.token", self.cluster, self.name)))
     }

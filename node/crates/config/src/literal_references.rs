@@ -1,27 +1,19 @@
-//! Finds references without a value in `command`, `env` and `upstream`. Older editions keep them as plain text, because
-//! version 0.2.0 had no references there, and passed such text on: a shell may expand `${env:NAME}` itself.
+//! Finds references without a value in `command`, `env` and `upstream`, and escapes them, so that the rest of the
+//! configuration can still be checked, and its packages installed.
 
-use super::private::HiddenResources;
 use super::private_folders::Setting;
 use super::raw::{ConfigErrors, Located, Location};
 use super::template::{self, ExpandError, Segment, ValueSource};
 use super::upstream::ChildCommand;
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+#[derive(Default)]
 pub(super) struct LiteralReferences {
-    /// Files that an earlier configuration of this node referred to. If such a file disappears, a reload must fail
-    /// instead of replacing a token with plain text.
-    known_files: BTreeSet<PathBuf>,
     problems: Vec<Located<String>>,
 }
 
 impl LiteralReferences {
-    pub(super) fn new(private: &HiddenResources) -> Self {
-        Self { known_files: private.snapshot().files, problems: Vec::new() }
-    }
-
-    /// Reports the escaped references as errors, or returns warnings if such references are allowed.
+    /// Reports the escaped references as errors, or returns warnings if a command only installs packages.
     pub(super) fn finish(mut self, requires_values: bool, errors: &mut ConfigErrors) -> Vec<String> {
         if requires_values {
             // An `upstream` that is no URL without its value has been reported already.
@@ -33,9 +25,7 @@ impl LiteralReferences {
         }
         let warning = |Located { value, location }: Located<String>| {
             let location = location.map(|location| format!("{location}: ")).unwrap_or_default();
-            format!(
-                "{location}{value}, so the reference is passed on as plain text; write $${{...}} if that is meant"
-            )
+            format!("{location}{value}, so a node needs the value at its start")
         };
         self.problems.into_iter().map(warning).collect()
     }
@@ -69,13 +59,13 @@ impl LiteralReferences {
                 self.problems
                     .push(Located { value: format!("{key}: a default can't contain a reference"), location });
             }
-            let Some(problem) = self.find_problem(key, reference) else { return false };
+            let Some(problem) = Self::find_problem(key, reference) else { return false };
             self.problems.push(Located { value: format!("{key}: {problem}"), location });
             true
         })
     }
 
-    fn find_problem(&self, key: &str, reference: &Segment) -> Option<String> {
+    fn find_problem(key: &str, reference: &Segment) -> Option<String> {
         match reference {
             Segment::Reference(source, _) if source.is_per_request() && key != "env" => {
                 Some(ExpandError::NeedsRequest { reference: source.to_string() }.to_string())
@@ -83,15 +73,10 @@ impl LiteralReferences {
             Segment::Reference(ValueSource::Env(name), None) if std::env::var_os(name).is_none() => {
                 Some(ExpandError::VariableUnset(name.clone()).to_string())
             }
-            Segment::Reference(ValueSource::File(path), None) if self.has_never_existed(path) => {
+            Segment::Reference(ValueSource::File(path), None) if matches!(path.try_exists(), Ok(false)) => {
                 Some(format!("the file {} does not exist", path.display()))
             }
             Segment::Reference(..) | Segment::Text(_) => None,
         }
-    }
-
-    fn has_never_existed(&self, path: &Path) -> bool {
-        matches!(path.try_exists(), Ok(false))
-            && !std::path::absolute(path).is_ok_and(|path| self.known_files.contains(&path))
     }
 }

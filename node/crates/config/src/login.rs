@@ -2,7 +2,6 @@
 
 use crate::auth::{KeyFileChecks, is_loopback_url};
 use crate::auth_settings::RegisteredClient;
-use crate::edition::{self, Defaults};
 use crate::paths::resolve_path;
 use crate::raw::{ConfigErrors, ConfigTable, Located};
 use hyper::Uri;
@@ -23,17 +22,17 @@ const RESERVED_PARAMS: [&str; 10] = [
     "state",
 ];
 
-/// The redirect URIs of VS Code, Cursor and Claude: the default `redirects` of a route that asks for consent.
-pub const POPULAR_REDIRECTS: [&str; 6] = [
+/// The redirect URIs of VS Code, Cursor, Claude and ChatGPT: the default `redirects` of a route that asks for consent.
+const POPULAR_REDIRECTS: [&str; 8] = [
     "https://vscode.dev/redirect",
     "https://insiders.vscode.dev/redirect",
     "cursor://anysphere.cursor-mcp/oauth/callback",
     "https://www.cursor.com/agents/mcp/oauth/callback",
     "https://claude.ai/api/mcp/auth_callback",
     "https://claude.com/api/mcp/auth_callback",
+    "https://chatgpt.com/connector_platform_oauth_redirect",
+    "https://chatgpt.com/connector/oauth/*",
 ];
-const CHATGPT_REDIRECTS: [&str; 2] =
-    ["https://chatgpt.com/connector_platform_oauth_redirect", "https://chatgpt.com/connector/oauth/*"];
 /// GitHub's other paths belong to its users.
 const POPULAR_CLIENT_HOSTS: [&str; 7] = [
     "chatgpt.com",
@@ -50,7 +49,6 @@ pub(super) fn read_client(
     issuer: Option<&Located<String>>,
     base_dir: Option<&Path>,
     checks: KeyFileChecks,
-    defaults: &Defaults,
     errors: &mut ConfigErrors,
 ) -> Option<RegisteredClient> {
     let id = table.take_string("client_id", errors);
@@ -90,25 +88,23 @@ pub(super) fn read_client(
         path
     });
 
-    let consent = consent.map(|setting| setting.value);
-    let binds_by_default = consent != Some(false) && defaults.has(&edition::BINDS_TOKENS);
-    let admits_more = consent != Some(false) && defaults.admits_more_clients();
+    let asks_consent = consent.is_none_or(|setting| setting.value);
     let redirects = match redirects {
-        Some(list) => Some(list.value.into_iter().map(|setting| setting.value).collect()),
-        None => admits_more
-            .then(|| POPULAR_REDIRECTS.into_iter().chain(CHATGPT_REDIRECTS).map(str::to_owned).collect()),
+        Some(list) => list.value.into_iter().map(|setting| setting.value).collect(),
+        None if asks_consent => POPULAR_REDIRECTS.map(str::to_owned).into(),
+        None => Vec::new(),
     };
     let client_hosts = match client_hosts {
         Some(list) => list.value.into_iter().map(|setting| check_host(setting, errors)).collect(),
-        None if admits_more => POPULAR_CLIENT_HOSTS.map(str::to_owned).into(),
+        None if asks_consent => POPULAR_CLIENT_HOSTS.map(str::to_owned).into(),
         None => Vec::new(),
     };
     Some(RegisteredClient {
         id: id.value,
         secret_file,
         redirects,
-        consent,
-        bind_tokens: bind_tokens.map(|setting| setting.value).or(binds_by_default.then_some(true)),
+        asks_consent,
+        binds_tokens: bind_tokens.map_or(asks_consent, |setting| setting.value),
         client_hosts,
         login_params: params.map(|table| check_params(table.value, errors)).unwrap_or_default(),
         uses_id_token: uses_id_token.is_some_and(|setting| setting.value),

@@ -4,33 +4,31 @@
 //! could change what the server does. Only the other files are served [by name](AllowList::by_name).
 
 use super::named_paths::WrittenPath;
-use super::read_only_home::DATABASES;
 use nix::unistd::{AccessFlags, access};
 use ringway_os::sys::AllowList;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
+pub(super) const DATABASES: [&str; 4] = ["db", "duckdb", "sqlite", "sqlite3"];
 /// The extensions of files that mean the same whether they are empty or missing. An empty JSON file is malformed.
 const LINE_FILES: [&str; 6] = ["jsonl", "log", "md", "ndjson", "out", "txt"];
 
-/// Where writes are intercepted anyway, every file is served like a database.
 pub(super) fn classify_files(list: &mut AllowList, written: &[WrittenPath]) {
     for path in &list.writable {
         let is_missing = !path.exists();
         if is_missing && has_extension(path, &LINE_FILES) {
             list.empty_files.insert(path.clone());
+            continue;
         }
 
         let Some(dir) = path.ancestors().skip(1).find(|dir| dir.exists()) else { continue };
         let is_called_file = written.iter().any(|written| written.real == *path && written.is_called_file);
-        let needs_directory = if list.empty_files.contains(path) {
-            list.intercepts_writes
-        } else if is_missing {
+        let needs_directory = if is_missing {
             // A new top-level path is as likely that of a URL, or a secret.
             path.extension().is_some() || is_called_file || dir.parent().is_none()
         } else {
-            path.is_file() && (list.intercepts_writes || is_database(path))
+            path.is_file() && is_database(path)
         };
         let is_dir_allowed = list.writable.iter().any(|tree| dir.starts_with(tree));
         if needs_directory && !is_dir_allowed && access(dir, AccessFlags::W_OK).is_ok() {
@@ -64,25 +62,21 @@ mod tests {
             fs::write(dir.path().join(file), text)?;
         }
 
-        // The expectations are for the editions 2027.2 and 2027.3.
         for (name, label, expected) in [
-            ("a.toml", "", [true, false]),
-            ("a.db", "", [true, true]),
-            ("store", "", [true, true]),
-            ("data/a.db", "", [false, false]),
-            ("new/dir", "--profile", [false, false]),
-            ("new/history", "HISTFILE", [true, true]),
-            ("new.json", "", [true, true]),
-            ("new.log", "--log-file", [true, false]),
+            ("a.toml", "", false),
+            ("a.db", "", true),
+            ("store", "", true),
+            ("data/a.db", "", false),
+            ("new/dir", "--profile", false),
+            ("new/history", "HISTFILE", true),
+            ("new.json", "", true),
+            ("new.log", "--log-file", false),
         ] {
             let written = [WrittenPath::new(&dir.path().join(name), label).expect("a path")];
-            let is_by_name = [true, false].map(|intercepts_writes| {
-                let writable = [written[0].real.clone(), dir.path().join("data")].into();
-                let mut list = AllowList { writable, intercepts_writes, ..AllowList::default() };
-                classify_files(&mut list, &written);
-                !list.by_name.is_empty()
-            });
-            assert_eq!(is_by_name, expected, "{name}");
+            let writable = [written[0].real.clone(), dir.path().join("data")].into();
+            let mut list = AllowList { writable, ..AllowList::default() };
+            classify_files(&mut list, &written);
+            assert_eq!(!list.by_name.is_empty(), expected, "{name}");
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Finds the paths that a route names in its arguments, variables and working directory.
 
 use super::ChildCommand;
-use super::read_only_home::{CODE, node_home_dirs};
+use super::node_home::node_home_dirs;
 use super::runtime_paths::is_runtime_variable;
 use super::template::{Segment, ValueSource};
 use ringway_os::sys::real_path;
@@ -9,6 +9,8 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+/// The extensions of code, which a server only reads.
+const CODE: [&str; 11] = ["cjs", "dll", "jar", "js", "mjs", "php", "pl", "py", "rb", "sh", "ts"];
 const EXCLUSIONS: [&str; 10] = [
     "blacklist",
     "blocked",
@@ -68,11 +70,11 @@ impl ChildCommand {
         written
     }
 
-    /// Returns `/data` for `/data/${header:x}`, and for `/data/${caller:name}` unless the callers' folders are private.
+    /// Returns `/data` for `/data/${header:x}`. `/data/${caller:name}` is a private folder instead.
     fn dir_of_callers(&self, text: &str) -> Option<PathBuf> {
         let mut start = String::new();
         for segment in self.template(text).expand_fixed().ok()?.0 {
-            if self.has_private_folders && matches!(segment, Segment::Reference(ValueSource::CallerName, _)) {
+            if matches!(segment, Segment::Reference(ValueSource::CallerName, _)) {
                 return None;
             }
             let Segment::Text(text) = segment else {
@@ -155,6 +157,5 @@ pub(super) fn is_code(path: &Path) -> bool {
 }
 
 pub(super) fn is_script(path: &Path) -> bool {
-    !path.is_dir()
-        && CODE.iter().chain(&["dll", "php", "pl", "rb"]).any(|kind| path.extension() == Some(kind.as_ref()))
+    !path.is_dir() && CODE.iter().any(|kind| path.extension() == Some(kind.as_ref()))
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 /// Resolves a path that is relative to `base_dir`, or else to the working directory.
 ///
-/// Up to 0.7.0, these paths took `~` as the name of a folder. A path that exists there may hold data, and stays in use.
+/// A path that exists below a folder named `~` may hold stored data, and stays in use.
 pub fn resolve_path(base_dir: Option<&Path>, path: impl AsRef<Path>) -> PathBuf {
     let literal = base_dir.unwrap_or(Path::new("")).join(&path);
     match expand_home(path.as_ref()) {

@@ -36,15 +36,11 @@ impl Route {
         let Self {
             covers_below: _,
             account_texts: _,
-            yields_to_specific: _,
-            streams_slow_responses: _,
             id: _,
             path: _,
             protocol: _,
-            is_transparent: _,
             key,
             sets_replica_cookie: _,
-            hashes_at_entry: _,
             upstreams,
             members: _,
             listens_to_all: _,
@@ -139,7 +135,6 @@ fn classify_command(command: &ChildCommand) -> Personal {
         is_sandboxed: _,
         has_read_only_home: _,
         allowed_paths: _,
-        has_private_folders: _,
         home,
         withholds_roots: _,
         refuses_unattributed: _,
@@ -157,10 +152,9 @@ fn classify_command(command: &ChildCommand) -> Personal {
         disk_max: _,
         is_pinned: _,
         trusts_read_only: _,
-        protects_memory: _,
         ends_sessions: _,
     } = command;
-    let Home { mode, is_per_caller, files: _, copies: _, required_copies: _, has_short_path: _ } = home;
+    let Home { mode, is_per_caller, files: _, copies: _, required_copies: _ } = home;
     let StatePolicy {
         scope,
         is_fallback: _,

@@ -60,11 +60,15 @@ impl ChildCommand {
         parents.into_iter().map(folder).collect()
     }
 
-    /// Hides the parents of all routes' folders. The warden adds the caller's own folders.
-    pub(super) fn hide_private_folders(&self, sandbox: &mut Sandbox) {
-        if sandbox.allowed.is_some() {
-            sandbox.folder_parents = self.private.folder_parents();
-        }
+    /// Returns the folders that are named after a caller without encoding, each with the path at which it is expected.
+    pub(super) fn unencoded_folders(&self) -> Vec<(PathBuf, PathBuf)> {
+        let entries = self.folder_parents().into_iter().flat_map(std::fs::read_dir).flatten().flatten();
+        let folders = entries.map(|entry| entry.path()).filter(|path| path.is_dir());
+        let renames = folders.filter_map(|path| {
+            let encoded = FolderName::of_unencoded(path.file_name()?.to_str()?)?;
+            Some((path.clone(), path.with_file_name(encoded.as_str())))
+        });
+        renames.collect()
     }
 
     /// Returns whether a server of this command, which started in `sandbox`, reaches a folder that `present` denies.

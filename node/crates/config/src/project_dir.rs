@@ -1,8 +1,8 @@
 //! Chooses a project's `state_dir`. A *project* is a configuration file.
 //!
 //! The user's directory goes to the first project, so that a host with one project has the same short paths as other
-//! hosts. From edition 2027.3, each later project gets a directory inside it. Each directory lists the files that have
-//! run with it, and a file keeps the directory that lists it, whatever its edition.
+//! hosts. Each later project gets a directory inside it. Each directory lists the files that have run with it, and a
+//! file keeps the directory that lists it.
 
 use crate::home::HOMES;
 use crate::state::{check_dir, default_dir, is_users_dir};
@@ -16,7 +16,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Component, Path, PathBuf};
 
 /// The list of a directory's projects, with one absolute path on each line.
-const LIST: &str = "projects";
+pub(crate) const LIST: &str = "projects";
 /// The line for the projects that have stored data before the list existed.
 const UNKNOWN: &str = "?";
 const DIR_PREFIX: &str = "project-";
@@ -36,7 +36,7 @@ pub struct ProjectDir {
 enum Origin {
     /// The operator or the platform has named the directory.
     Named,
-    /// The directory lists the file, or the edition has only one default.
+    /// The directory lists the file, or the node has no file.
     Established,
     /// The user's directory, which no project has yet.
     Vacant,
@@ -53,8 +53,8 @@ pub enum Claim {
 }
 
 impl ProjectDir {
-    /// Changes nothing on disk. `named` is the setting, and `separates` the edition's default.
-    pub(crate) fn choose(file: Option<&Path>, named: Option<PathBuf>, separates: bool) -> Self {
+    /// Changes nothing on disk. `named` is the setting.
+    pub(crate) fn choose(file: Option<&Path>, named: Option<PathBuf>) -> Self {
         let default = default_dir();
         let user_dir = is_users_dir(&default).then(|| default.clone());
         let file = file.and_then(identify);
@@ -62,7 +62,7 @@ impl ProjectDir {
             (Some(named), ..) => (named, Origin::Named),
             (None, None, _) => (default, Origin::Named),
             (None, Some(_), None) => (default, Origin::Established),
-            (None, Some(user_dir), Some(file)) => choose_default(user_dir, file, separates),
+            (None, Some(user_dir), Some(file)) => choose_default(user_dir, file),
         };
         Self { file, path, user_dir, origin }
     }
@@ -137,12 +137,10 @@ pub(crate) fn hidden_tree(state_dir: PathBuf) -> PathBuf {
     state_dir.parent().filter(is_nested).map(Path::to_owned).unwrap_or(state_dir)
 }
 
-fn choose_default(user_dir: &Path, file: &Path, separates: bool) -> (PathBuf, Origin) {
+fn choose_default(user_dir: &Path, file: &Path) -> (PathBuf, Origin) {
     let lists_file = |dir: &PathBuf| read_list(dir).iter().any(|other| is_same_file(file, other));
     if let Some(dir) = all_dirs(user_dir).into_iter().find(lists_file) {
         (dir, Origin::Established)
-    } else if !separates {
-        (user_dir.to_owned(), Origin::Established)
     } else if read_list(user_dir).is_empty() {
         (user_dir.to_owned(), Origin::Vacant)
     } else {
@@ -179,8 +177,11 @@ fn has_project_name(dir: &Path) -> bool {
 }
 
 /// An unreadable list counts as empty, and [`ProjectDir::claim`] reports it.
-fn read_list(dir: &Path) -> Vec<PathBuf> {
-    let bytes = fs::read(dir.join(LIST)).unwrap_or_default();
+pub(crate) fn read_list(dir: &Path) -> Vec<PathBuf> {
+    parse_list(&fs::read(dir.join(LIST)).unwrap_or_default())
+}
+
+pub(crate) fn parse_list(bytes: &[u8]) -> Vec<PathBuf> {
     let lines = bytes.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
     lines.map(|line| OsStr::from_bytes(line).into()).collect()
 }
@@ -201,43 +202,52 @@ mod tests {
             self.0.path().join("state")
         }
 
-        fn choose(&self, name: &str, separates: bool) -> io::Result<ProjectDir> {
+        fn choose(&self, name: &str) -> io::Result<ProjectDir> {
             let file = self.0.path().join(name);
             fs::write(&file, "")?;
-            let (path, origin) = choose_default(&self.dir(), &file, separates);
+            let (path, origin) = choose_default(&self.dir(), &file);
             Ok(ProjectDir { file: Some(file), path, user_dir: Some(self.dir()), origin })
         }
 
-        fn start(&self, name: &str, separates: bool) -> io::Result<PathBuf> {
-            let project = self.choose(name, separates)?;
+        fn start(&self, name: &str) -> io::Result<PathBuf> {
+            let project = self.choose(name)?;
             assert_eq!(project.claim()?, Claim::Settled);
             Ok(project.path)
         }
     }
 
     #[test]
-    fn file_keeps_its_directory_in_any_edition() -> io::Result<()> {
+    fn file_keeps_its_directory() -> io::Result<()> {
         let user = User(tempfile::tempdir()?);
-        assert_eq!(user.start("first", true)?, user.dir());
-        assert_eq!(user.start("old", false)?, user.dir());
-        let own = user.start("second", true)?;
+        assert_eq!(user.start("first")?, user.dir());
+        let own = user.start("second")?;
         assert_eq!(own.parent(), Some(&*user.dir()));
-        assert_ne!(user.start("third", true)?, own);
+        assert_ne!(user.start("third")?, own);
 
-        assert_eq!(user.start("old", true)?, user.dir());
-        assert_eq!(user.start("second", false)?, own);
+        assert_eq!(user.start("second")?, own);
         std::os::unix::fs::symlink("second", user.0.path().join("link"))?;
-        assert_eq!(user.start("link", true)?, own);
+        assert_eq!(user.start("link")?, own);
         assert_eq!([own, user.dir()].map(hidden_tree), [user.dir(), user.dir()]);
+        Ok(())
+    }
+
+    #[test]
+    fn reads_and_continues_a_released_list() -> io::Result<()> {
+        let user = User(tempfile::tempdir()?);
+        fs::create_dir(user.dir())?;
+        fs::write(user.dir().join("projects"), "?\n/srv/ringway/ringway.toml\n")?;
+        let dir_of = |file: &str| choose_default(&user.dir(), file.as_ref()).0;
+        assert_eq!(dir_of("/srv/ringway/ringway.toml"), user.dir());
+        assert_eq!(dir_of("/srv/ringway/other.toml"), user.dir().join("project-94b22a4c"));
         Ok(())
     }
 
     #[test]
     fn only_one_project_gets_the_vacant_directory() -> io::Result<()> {
         let user = User(tempfile::tempdir()?);
-        let (one, other) = (user.choose("one", true)?, user.choose("other", true)?);
+        let (one, other) = (user.choose("one")?, user.choose("other")?);
         assert_eq!([one.claim()?, other.claim()?], [Claim::Settled, Claim::Lost]);
-        assert!(user.choose("other", true)?.is_new());
+        assert!(user.choose("other")?.is_new());
         Ok(())
     }
 
@@ -245,17 +255,14 @@ mod tests {
     fn data_without_a_known_file_may_belong_to_a_new_project() -> io::Result<()> {
         let user = User(tempfile::tempdir()?);
         fs::create_dir_all(user.dir().join("store-1"))?;
-        assert_eq!(user.start("upgraded", true)?, user.dir());
-        let own = user.start("before", true)?;
-        assert_eq!(user.choose("after", true)?.possible_former_dirs(), [(user.dir(), None)]);
+        assert_eq!(user.start("upgraded")?, user.dir());
+        let own = user.start("before")?;
+        assert_eq!(user.choose("after")?.possible_former_dirs(), [(user.dir(), None)]);
 
         let gone = user.0.path().join("before");
         fs::remove_file(&gone)?;
-        assert_eq!(
-            user.choose("after", true)?.possible_former_dirs(),
-            [(own, Some(gone)), (user.dir(), None)]
-        );
-        assert!(user.choose("upgraded", true)?.possible_former_dirs().is_empty());
+        assert_eq!(user.choose("after")?.possible_former_dirs(), [(own, Some(gone)), (user.dir(), None)]);
+        assert!(user.choose("upgraded")?.possible_former_dirs().is_empty());
         Ok(())
     }
 }

@@ -1,6 +1,5 @@
 //! Decides which routes a node can serve without a quorum.
 
-use super::edition::Defaults;
 use super::{Route, Upstream};
 
 /// When a route needs its node's lease.
@@ -14,9 +13,9 @@ pub enum NeedsQuorum {
 }
 
 impl NeedsQuorum {
-    pub(super) fn of(route: &Route, defaults: &Defaults) -> Self {
+    pub(super) fn of(route: &Route) -> Self {
         // An account is saved state.
-        if !defaults.serves_without_quorum() || route.account().is_some() {
+        if route.account().is_some() {
             return Self::Always;
         }
         let needs = route.upstreams.iter().map(|upstream| match upstream {

@@ -2,7 +2,6 @@
 //! stopping at the first.
 
 use super::keys::{self, Key, Shape};
-use super::pasted::paste_hint;
 use super::variables::{Variables, variable_name};
 use ringway_text::{escape_unprintable, join_list};
 use serde_json::{Number, Value as Json};
@@ -156,13 +155,9 @@ impl<'a> ConfigTable<'a> {
     ) -> Self {
         let (table, syntax_errors) = DeTable::parse_recoverable(text);
         let source = ValueOrigin::File(memchr::memchr_iter(b'\n', text.as_bytes()).collect());
-        // Each line is taken out when it is first used, so that only its first error gets the paste hint.
-        let mut lines: Vec<_> = text.lines().collect();
         for error in syntax_errors {
             let location = error.span().and_then(|span| source.location(&span));
-            let line = location.and_then(Location::line).and_then(|number| lines.get_mut(number - 1));
-            let hint = paste_hint(line.map(std::mem::take).unwrap_or_default());
-            errors.add(location, format!("{}{hint}", error.message()));
+            errors.add(location, error.message());
         }
         Self {
             variables: Some(variables),

@@ -61,8 +61,7 @@ impl Route {
             // Only the new recipe was given a looser sandbox.
             is_sandboxed: new.is_sandboxed || old.is_sandboxed,
             has_read_only_home: new.has_read_only_home || old.has_read_only_home,
-            has_private_folders: new.has_private_folders || old.has_private_folders,
-            allowed_paths: new.allowed_paths.clone().or_else(|| old.allowed_paths.clone()),
+            allowed_paths: if new.is_sandboxed { &new.allowed_paths } else { &old.allowed_paths }.clone(),
             ..(**new).clone()
         };
         let upstreams = vec![Upstream::Stdio(command.into())];

@@ -20,19 +20,11 @@ pub struct Route {
     /// Whether this MCP route was written as `PATH/*`, and so has endpoints at all paths below `path` too.
     pub covers_below: bool,
     pub account_texts: crate::AccountTexts,
-    /// Whether a later route with a longer path takes precedence.
-    pub yields_to_specific: bool,
-    /// Whether a slow response becomes an event stream.
-    pub streams_slow_responses: bool,
     pub protocol: Protocol,
-    /// Whether this plain HTTP route passes `Host`, `Expect`, interim responses and the like on (docs/plain-http.md).
-    pub is_transparent: bool,
     /// The affinity key of requests without a session; without one, any node serves them.
     pub key: Option<AffinityKey>,
     /// Whether Ringway gives clients a cookie that names their replica.
     pub sets_replica_cookie: bool,
-    /// Whether the entry node chooses a key's replica, instead of the key's node on the ring.
-    pub hashes_at_entry: bool,
     pub upstreams: Vec<Upstream>,
     /// The members of a merged route, in order; empty for other routes.
     pub members: Vec<MergedMember>,

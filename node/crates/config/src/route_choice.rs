@@ -1,6 +1,5 @@
 //! Chooses the route that serves a path.
 
-use super::Edition;
 use super::route::{Route, is_within};
 use percent_encoding::percent_decode_str;
 use std::cmp::Reverse;
@@ -12,7 +11,8 @@ pub fn find_route(routes: &[Arc<Route>], path: &str, may_serve: impl Fn(usize) -
     let mut candidates = routes.iter().enumerate().filter(|(index, _)| may_serve(*index));
     let matches = candidates.clone().filter(|(_, route)| route.serves(path));
     let (mut index, mut route) = matches.clone().next()?;
-    if route.yields_to_specific && route.path != path {
+    let covers_subtree = route.covers_below || !route.speaks_mcp();
+    if covers_subtree && route.path != path {
         (index, route) = matches
             .min_by_key(|(_, route)| (Reverse(route.path_without_slash().len()), !route.speaks_mcp()))?;
         if candidates.clone().any(|(_, other)| evades(path, route, other)) {
@@ -76,37 +76,6 @@ fn normalize(path: &str) -> String {
     let decoded = percent_decode_str(path).decode_utf8_lossy().to_lowercase();
     let names = decoded.split(['/', '\\']).filter_map(|segment| segment.split(';').next());
     names.filter(|name| !name.is_empty()).flat_map(|name| ["/", name]).collect()
-}
-
-/// A route that gets no request, because an earlier one serves its paths.
-pub struct ShadowedRoute<'a> {
-    pub path: &'a str,
-    by: &'a str,
-}
-
-impl<'a> ShadowedRoute<'a> {
-    pub fn find_all(routes: &'a [Arc<Route>]) -> impl Iterator<Item = Self> {
-        routes.iter().filter_map(|route| {
-            let winner = &routes[find_route(routes, &route.path, |_| true)?];
-            (winner.path != route.path).then_some(Self { path: &route.path, by: &winner.path })
-        })
-    }
-
-    pub fn cause(&self) -> String {
-        format!(
-            "the route {} never matches, because the earlier route {} serves its path",
-            self.path, self.by
-        )
-    }
-
-    pub fn remedy(&self) -> String {
-        format!(
-            "move {} above {} in the file, or write `edition = \"{}\"`",
-            self.path,
-            self.by,
-            Edition::LATEST
-        )
-    }
 }
 
 #[cfg(test)]
@@ -184,9 +153,8 @@ mod tests {
         assert_eq!(matched_route(&below, "/mcp/sse").as_deref(), Some("/mcp"));
     }
 
-    fn nested_routes(yields_to_specific: bool) -> [Arc<Route>; 4] {
-        let at =
-            |path: &str, protocol| Route { path: path.into(), yields_to_specific, ..route(protocol, None) };
+    fn nested_routes() -> [Arc<Route>; 4] {
+        let at = |path: &str, protocol| Route { path: path.into(), ..route(protocol, None) };
         let guarded = |path| Route { tools: Some(Vec::new()), ..at(path, Protocol::Mcp) };
         [
             at("/", Protocol::Http),
@@ -220,14 +188,8 @@ mod tests {
             ),
         ] {
             for path in paths {
-                assert_eq!(find_route(&nested_routes(true), path, |_| true), expected, "{path}");
+                assert_eq!(find_route(&nested_routes(), path, |_| true), expected, "{path}");
             }
         }
-    }
-
-    #[test]
-    fn only_earlier_editions_have_shadowed_routes() {
-        let count = |yields| ShadowedRoute::find_all(&nested_routes(yields)).count();
-        assert_eq!((count(false), count(true)), (3, 0));
     }
 }

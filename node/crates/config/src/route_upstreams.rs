@@ -2,7 +2,6 @@
 
 use super::caller_values;
 use super::command::CommandSettings;
-use super::edition::Defaults;
 use super::launch::{LaunchError, WorkingDir};
 use super::literal_references::LiteralReferences;
 use super::raw::{ConfigErrors, ConfigTable, Located, Location};
@@ -24,7 +23,6 @@ pub(super) fn read_upstreams(
     location: Option<Location>,
     has_auth: bool,
     base_dir: Option<&Path>,
-    defaults: &Defaults,
     literals: &mut LiteralReferences,
     errors: &mut ConfigErrors,
 ) -> Vec<Upstream> {
@@ -68,7 +66,7 @@ pub(super) fn read_upstreams(
                 .add(command.location, "command: expected a program and its arguments, found an empty array");
         }
         return child
-            .map(|child| stdio_upstream(child, command.location, defaults, literals, errors))
+            .map(|child| stdio_upstream(child, command.location, literals, errors))
             .into_iter()
             .collect();
     }
@@ -164,7 +162,6 @@ pub(super) fn parse_upstreams(
 pub(super) fn stdio_upstream(
     mut command: ChildCommand,
     location: Option<Location>,
-    defaults: &Defaults,
     literals: &mut LiteralReferences,
     errors: &mut ConfigErrors,
 ) -> Upstream {
@@ -179,7 +176,6 @@ pub(super) fn stdio_upstream(
         }
     }
 
-    command.has_private_folders = defaults.has_private_folders();
     literals.escape_command(&mut command, location);
     command.request_keys = caller_values::keys(command.sources().iter()).collect();
     if let Err(error) = command.launch(None, &Default::default()) {

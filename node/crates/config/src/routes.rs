@@ -2,7 +2,7 @@
 
 use super::access::AccessSettings;
 use super::auth::KeyFileChecks;
-use super::edition::{self, Defaults};
+use super::earlier_defaults::EarlierDefaults;
 use super::literal_references::LiteralReferences;
 use super::quorum::NeedsQuorum;
 use super::raw::{ConfigErrors, ConfigTable, Located, Location, MOVE_ABOVE_ROUTES};
@@ -46,17 +46,22 @@ pub(super) struct RouteContext<'a> {
     /// Where relative paths start.
     pub(super) base_dir: Option<&'a Path>,
     pub(super) checks: KeyFileChecks,
-    pub(super) defaults: &'a mut Defaults,
     pub(super) literals: &'a mut LiteralReferences,
 }
 
-/// Returns the routes, and the location of the first `sandbox = true`.
+pub(super) struct Routes {
+    pub(super) routes: Vec<Route>,
+    /// The location of the first `sandbox = true`.
+    pub(super) sandbox_required_at: Option<Location>,
+    pub(super) earlier_defaults: HashMap<RouteId, EarlierDefaults>,
+}
+
 pub(super) fn read(
     tables: Vec<Located<ConfigTable<'_>>>,
     shorthand: Option<RouteShorthand>,
     mut context: RouteContext<'_>,
     errors: &mut ConfigErrors,
-) -> (Vec<Route>, Option<Location>) {
+) -> Routes {
     let mut routes: Vec<Route> = Vec::new();
     let mut separations = HashMap::new();
     for table in tables {
@@ -75,7 +80,7 @@ pub(super) fn read(
         routes.push(route);
     }
 
-    let RouteContext { auth, sandbox, base_dir, defaults, literals, .. } = context;
+    let RouteContext { auth, sandbox, base_dir, literals, .. } = context;
     if let Some(shorthand) = shorthand {
         let (location, upstreams) = match shorthand {
             RouteShorthand::Upstreams(listed) => (
@@ -85,14 +90,13 @@ pub(super) fn read(
             RouteShorthand::Command(words) => (
                 None,
                 child_command(words)
-                    .map(|child| stdio_upstream(child, None, defaults, literals, errors))
+                    .map(|child| stdio_upstream(child, None, literals, errors))
                     .into_iter()
                     .collect(),
             ),
         };
         let mut shorthand = Route { auth, ..mcp_route("/mcp".into(), upstreams) };
-        defaults.forget_route(&shorthand.path);
-        AccessSettings::default().apply(&mut shorthand, location, defaults, errors);
+        AccessSettings::default().apply(&mut shorthand, location, errors);
         separations.remove(&shorthand.id);
         let before = routes.len();
         routes.retain(|route| route.id != shorthand.id);
@@ -111,13 +115,12 @@ pub(super) fn read(
         has_users: routes.iter().any(|route| route.auth.is_some()),
         sandbox: sandbox.map(|setting| setting.value),
     };
+    let mut earlier_defaults = HashMap::new();
     for route in &mut routes {
-        separations.remove(&route.id).unwrap_or_default().apply(route, node, defaults, errors);
-        route.yields_to_specific =
-            route.covers_below || (!route.speaks_mcp() && defaults.prefers_specific_routes());
-        route.streams_slow_responses = defaults.streams_slow_responses();
-        route.is_transparent = !route.speaks_mcp() && defaults.has_transparent_routes();
-        route.needs_quorum = NeedsQuorum::of(route, defaults);
+        let separation = separations.remove(&route.id).unwrap_or_default();
+        earlier_defaults.insert(route.id, separation.earlier_defaults(route, node));
+        separation.apply(route, node, errors);
+        route.needs_quorum = NeedsQuorum::of(route);
         if let Err(error) = route.caller_values.check_auth(route.auth.as_deref()) {
             errors.add(None, format!("{}: {error}", route.path));
         }
@@ -126,7 +129,7 @@ pub(super) fn read(
     state_name::check_unique(&routes, errors);
     merge::resolve_members(&mut routes, errors);
     crate::account::allow_connect_tools(&mut routes);
-    (routes, sandbox_required_at)
+    Routes { routes, sandbox_required_at, earlier_defaults }
 }
 
 /// Gives each command the node's list of resources to hide from child processes.
@@ -184,30 +187,15 @@ fn read_route(
 ) -> Option<(Route, SeparationSettings)> {
     let path = read_path(&mut table, location, errors);
     let members = merge::read(&mut table, location, errors);
-    let own_auth = auth::read(
-        &mut table,
-        context.auth.as_ref(),
-        context.base_dir,
-        context.checks,
-        context.defaults,
-        errors,
-    );
+    let own_auth = auth::read(&mut table, context.auth.as_ref(), context.base_dir, context.checks, errors);
     let has_auth = own_auth.as_ref().map_or(&context.auth, |setting| &setting.auth).is_some();
     let upstreams = match members {
         Some(_) => vec![Upstream::Merged],
-        None => read_upstreams(
-            &mut table,
-            location,
-            has_auth,
-            context.base_dir,
-            context.defaults,
-            context.literals,
-            errors,
-        ),
+        None => read_upstreams(&mut table, location, has_auth, context.base_dir, context.literals, errors),
     };
     let mut route = mcp_route(path.clone().unwrap_or_default(), upstreams);
     route.members = members.unwrap_or_default();
-    affinity::read(&mut table, &mut route, context.defaults, errors);
+    affinity::read(&mut table, &mut route, errors);
     if !route.speaks_mcp() && route.upstreams.iter().any(Upstream::is_bridged) {
         errors.add(location, "the route's upstream is an MCP server, and its protocol is plain HTTP");
     }
@@ -215,9 +203,7 @@ fn read_route(
 
     route.auth = match own_auth {
         Some(setting) => setting.auth,
-        None => context.auth.clone().filter(|_| {
-            route.speaks_mcp() || context.defaults.provide(edition::PLAIN_ROUTE_INHERITS_AUTH, &route.path)
-        }),
+        None => context.auth.clone(),
     };
     crate::account::read(&mut table, &mut route, context.base_dir, context.checks, errors);
     apply_state_scope(&mut route, location, errors);
@@ -232,7 +218,7 @@ fn read_route(
     };
 
     read_options(&mut table, &mut route, errors);
-    AccessSettings::read(&mut table, errors).apply(&mut route, location, context.defaults, errors);
+    AccessSettings::read(&mut table, errors).apply(&mut route, location, errors);
     let separation = SeparationSettings::read(&mut table, errors);
     table.reject_node_keys(crate::keys::is_node_key, errors);
     table.finish(errors);
@@ -376,13 +362,9 @@ fn mcp_route(path: String, upstreams: Vec<Upstream>) -> Route {
         path,
         covers_below: false,
         account_texts: crate::AccountTexts::default(),
-        yields_to_specific: false,
-        streams_slow_responses: false,
-        is_transparent: false,
         protocol: Protocol::Mcp,
         key: None,
         sets_replica_cookie: false,
-        hashes_at_entry: false,
         caller_values: CallerValues(upstreams.iter().flat_map(Upstream::attached_sources).collect()),
         upstreams,
         members: Vec::new(),

@@ -1,28 +1,18 @@
 //! Checks that this system's sandbox gives the protection that a configuration relies on.
 
 use super::raw::{ConfigErrors, Location};
-use super::{Auth, Config, Edition, Route, WorkingDir, in_node_home};
+use super::{Auth, Config, Route, WorkingDir, in_node_home};
 use ringway_os::sys::{self, SandboxSupport, SandboxUnavailable};
 use ringway_text::{escape_unprintable, join_list};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 
-/// What keeps a server from using the admin port, apart from the sandbox.
-#[derive(Clone, Copy)]
-pub(super) enum AdminProtection {
-    None,
-    /// The configuration has a token, but the running node was started without one.
-    AfterRestart,
-    Token,
-    /// The node belongs to a trial, whose only user is the operator.
-    Needless,
-}
-
 /// Reports at most one error for all routes, or returns a warning. `required_at` is the first `sandbox = true`.
+/// `token_needs_restart` means that the configuration has an admin token, but the running node was started without one.
 pub(super) fn check_system(
     routes: &[Route],
     required_at: Option<Location>,
-    admin: AdminProtection,
+    token_needs_restart: bool,
     support: impl FnOnce() -> Result<SandboxSupport, SandboxUnavailable>,
     errors: &mut ConfigErrors,
 ) -> Option<String> {
@@ -41,17 +31,10 @@ pub(super) fn check_system(
     });
     let SandboxSupport { denies_ports, allows_moves, .. } = support.ok()?;
 
-    let remedy = match admin {
-        AdminProtection::None => {
-            Some("run `openssl rand -hex 32 > admin.token`, and set admin_token_file = \"admin.token\"")
-        }
-        AdminProtection::AfterRestart => Some("restart this node, so that its admin token applies"),
-        AdminProtection::Token | AdminProtection::Needless => None,
-    };
-    if let Some(remedy) = remedy.filter(|_| !denies_ports) {
+    if token_needs_restart && !denies_ports {
         let message = format!(
             "before Linux 6.7, the sandbox of {paths} can't block the admin port, which exports every user's \
-             state: {remedy}"
+             state: restart this node, so that its admin token applies"
         );
         errors.add(None, message);
     }
@@ -65,10 +48,10 @@ pub(super) fn check_system(
 
 /// Says what the sandboxed servers of different users still share on this kernel.
 pub fn describe_sandbox(config: &Config) -> Option<String> {
-    let commands =
-        config.routes.iter().filter_map(|route| route.command()).filter(|command| command.is_sandboxed);
-    let has_lists = commands.map(|command| command.allowed_paths.is_some()).min()?;
-    Some(describe_support(sys::current().check_sandbox().ok()?, has_lists))
+    if !config.routes.iter().any(|route| route.is_sandboxed()) {
+        return None;
+    }
+    sys::current().check_sandbox().ok().map(describe_support)
 }
 
 /// Lists the existing paths that all users' servers of a route may change. A missing one may be a secret
@@ -83,9 +66,7 @@ pub fn describe_shared_paths(route: &Route) -> Option<String> {
 /// Names a file for which a route's writes are intercepted. A missing one may be a secret that only looks like a path.
 pub fn describe_interception(route: &Route) -> Option<String> {
     let list = route.command().filter(|command| command.is_sandboxed)?.server_sandbox().allowed?;
-    // In earlier editions, the advice would not help.
-    let file =
-        list.by_name.iter().find(|file| !list.intercepts_writes && file.exists())?.display().to_string();
+    let file = list.by_name.iter().find(|file| file.exists())?.display().to_string();
     Some(format!(
         "the node intercepts the file operations of {}, so that its servers can replace {} or keep a journal beside \
          it; that is slower, and a signal can interrupt such a call; to avoid both, keep the file in a directory of its \
@@ -95,24 +76,21 @@ pub fn describe_interception(route: &Route) -> Option<String> {
     ))
 }
 
-fn describe_support(support: SandboxSupport, has_lists: bool) -> String {
-    let mut separated = vec!["homes and states"];
+fn describe_support(support: SandboxSupport) -> String {
+    let mut separated = vec!["homes and states", "temporary files"];
     let mut shared = vec![
         "loopback ports, command lines, file modes, names in /dev/shm, System V memory, terminals".to_owned(),
     ];
-    for (subject, needs_list, is_supported, kernel) in [
-        ("temporary files", true, true, ""),
-        ("truncation of files", false, support.denies_truncation, "Linux 6.2"),
-        ("signals", false, support.has_scopes, "Linux 6.12"),
-        ("abstract sockets", true, support.has_scopes, "Linux 6.12"),
-        ("named sockets", true, support.denies_named_sockets, "Linux 7.1"),
+    for (subject, is_supported, kernel) in [
+        ("truncation of files", support.denies_truncation, "Linux 6.2"),
+        ("signals", support.has_scopes, "Linux 6.12"),
+        ("abstract sockets", support.has_scopes, "Linux 6.12"),
+        ("named sockets", support.denies_named_sockets, "Linux 7.1"),
     ] {
-        if !is_supported {
-            shared.push(format!("{subject} (before {kernel})"));
-        } else if needs_list && !has_lists {
-            shared.push(format!("{subject} (before edition {})", Edition::E2027_2));
-        } else {
+        if is_supported {
             separated.push(subject);
+        } else {
+            shared.push(format!("{subject} (before {kernel})"));
         }
     }
     format!(
@@ -194,7 +172,7 @@ mod tests {
     /// Loads two routes with the same command, and sandboxes them on any system.
     fn sandboxed(top: &str, command: &str) -> Config {
         let routes = ["/a", "/b"].map(|path| format!("[[route]]\npath = '{path}'\n{command}\n"));
-        let text = format!("{top}\n{}", routes.concat());
+        let text = format!("sandbox = false\n{top}\n{}", routes.concat());
         let mut config = load(Some((Path::new("/usr/node.toml"), &text)), Flags::default()).expect("valid");
         for route in &mut config.routes {
             let upstreams = &mut Arc::get_mut(route).expect("one owner").upstreams;
@@ -212,21 +190,18 @@ mod tests {
         let support = |denies_ports, allows_moves| {
             Ok(SandboxSupport { denies_ports, allows_moves, ..Default::default() })
         };
-        for (support, admin, error, has_warning) in [
-            (support(true, true), AdminProtection::None, None, false),
-            (support(false, true), AdminProtection::None, Some("set admin_token_file"), false),
-            (support(false, true), AdminProtection::AfterRestart, Some("restart"), false),
-            (support(false, true), AdminProtection::Needless, None, false),
-            (support(false, false), AdminProtection::Token, None, true),
-            (
-                Err(SandboxUnavailable::NoLandlock),
-                AdminProtection::Token,
-                Some("sandbox = false at the top"),
-                false,
-            ),
+        for (support, needs_restart, error, has_warning) in [
+            (support(true, true), true, None, false),
+            (support(false, true), true, Some("restart"), false),
+            (support(false, true), false, None, false),
+            (support(false, false), false, None, true),
+            (Err(SandboxUnavailable::NoLandlock), false, Some("sandbox = false at the top"), false),
         ] {
             let mut errors = ConfigErrors::default();
-            assert_eq!(check_system(&routes, None, admin, || support, &mut errors).is_some(), has_warning);
+            assert_eq!(
+                check_system(&routes, None, needs_restart, || support, &mut errors).is_some(),
+                has_warning
+            );
             assert_eq!(errors.0.len(), usize::from(error.is_some()), "{errors}");
             assert!(errors.to_string().contains(error.unwrap_or_default()), "{errors}");
         }
@@ -235,9 +210,8 @@ mod tests {
     #[test]
     fn description_promises_only_what_applies() {
         let support = SandboxSupport { has_scopes: true, denies_truncation: true, ..Default::default() };
-        assert!(describe_support(support, true).ends_with("terminals, named sockets (before Linux 7.1)"));
-        assert!(describe_support(support, false).contains("abstract sockets (before edition 2027.2)"));
-        assert!(describe_support(SandboxSupport::default(), true).contains("signals (before Linux 6.12)"));
+        assert!(describe_support(support).ends_with("terminals, named sockets (before Linux 7.1)"));
+        assert!(describe_support(SandboxSupport::default()).contains("signals (before Linux 6.12)"));
     }
 
     #[test]
@@ -251,7 +225,7 @@ mod tests {
             let mut route = Arc::unwrap_or_clone(sandboxed("", command).routes.remove(0));
             let program = Arc::make_mut(route.upstreams[0].program_mut().expect("a command"));
             program.has_read_only_home = true;
-            program.allowed_paths.get_or_insert_default().readable.push(readable.to_owned());
+            program.allowed_paths.readable.push(readable.to_owned());
             assert_eq!(unprotected_path(&route).is_some(), is_unprotected, "{command}");
         }
     }
@@ -262,11 +236,7 @@ mod tests {
         for (name, is_named) in [("a.db", true), ("a.csv", false)] {
             let file = dir.path().join(name);
             std::fs::write(&file, "")?;
-            let mut route =
-                Arc::unwrap_or_clone(sandboxed("", &format!("command = ['sh', {file:?}]")).routes.remove(0));
-            Arc::make_mut(route.upstreams[0].program_mut().expect("a command"))
-                .allowed_paths
-                .get_or_insert_default();
+            let route = sandboxed("", &format!("command = ['sh', {file:?}]")).routes.remove(0);
             assert_eq!(
                 describe_interception(&route).is_some_and(|text| text.contains(name)),
                 is_named,

@@ -1,7 +1,7 @@
-//! The route settings that keep users apart. Their defaults depend on the [`edition`].
+//! The route settings that keep users apart, and their defaults.
 
 use super::allow_list::{AllowedPaths, PathList};
-use super::edition::{self, Defaults};
+use super::earlier_defaults::EarlierDefaults;
 use super::home::{self, HOME_PLACEHOLDER, Home, HomeMode};
 use super::raw::{ConfigErrors, ConfigTable, Located, Location};
 use super::template::{STATE_PLACEHOLDER, ValueSource};
@@ -60,24 +60,13 @@ impl SeparationSettings {
     }
 
     /// Applies the settings or their defaults to a route whose upstreams and `auth` are known.
-    pub(super) fn apply(
-        self,
-        route: &mut Route,
-        node: NodeSeparation,
-        defaults: &mut Defaults,
-        errors: &mut ConfigErrors,
-    ) {
+    pub(super) fn apply(self, route: &mut Route, node: NodeSeparation, errors: &mut ConfigErrors) {
         self.check(route, errors);
         let mut servers = route.upstreams.iter().filter_map(Upstream::server);
         let drops_token = route.auth.as_deref().is_some_and(Auth::accepts_tokens)
-            && servers.any(|server| passes_token_by_default(&server.settings))
-            && defaults.provide(edition::DROPS_VERIFIED_TOKEN, &route.path);
-        let has_affinity_per_caller = match &self.affinity_per_caller {
-            Some(setting) => setting.value,
-            None => {
-                callers_choose_process(route) && defaults.provide(edition::AFFINITY_PER_CALLER, &route.path)
-            }
-        };
+            && servers.any(|server| passes_token_by_default(&server.settings));
+        let has_affinity_per_caller =
+            value(&self.affinity_per_caller).unwrap_or(callers_choose_process(route));
 
         for upstream in &mut route.upstreams {
             match upstream {
@@ -87,15 +76,12 @@ impl SeparationSettings {
                 Upstream::Stdio(command) => {
                     let command = Arc::make_mut(command);
                     command.has_affinity_per_caller = has_affinity_per_caller;
-                    command.protects_memory = defaults.evicts_by_loss();
-                    command.trusts_read_only =
-                        defaults.evicts_by_loss() && route.trust_annotations && !command.is_pinned;
-                    command.ends_sessions =
-                        defaults.expires_with_any_process() && route.on_loss == OnLoss::Expire;
-                    self.apply_to_command(command, &route.path, route.auth.is_some(), node, defaults);
+                    command.trusts_read_only = route.trust_annotations && !command.is_pinned;
+                    command.ends_sessions = route.on_loss == OnLoss::Expire;
+                    self.apply_to_command(command, route.auth.is_some(), node);
                     self.check_copies(&command.home, errors);
-                    self.apply_installing(command, defaults, errors);
-                    self.apply_allow_list(command, defaults, errors);
+                    self.apply_installing(command, errors);
+                    self.apply_allow_list(command, errors);
                     // `readable` or `writable` may be the only setting that needs the name.
                     let key = ValueSource::CallerName.key();
                     if !command.request_keys.contains(&key) && !command.folder_parents().is_empty() {
@@ -105,6 +91,30 @@ impl SeparationSettings {
                 }
                 Upstream::Http(_) | Upstream::HttpSse(_) | Upstream::Merged => {}
             }
+        }
+    }
+
+    /// Returns the earlier defaults that would have put the route's data elsewhere. Must precede [`Self::apply`].
+    pub(super) fn earlier_defaults(&self, route: &Route, node: NodeSeparation) -> EarlierDefaults {
+        let Some(command) = route.command() else { return EarlierDefaults::default() };
+        let sandbox = value(&self.sandbox).or(node.sandbox);
+        let had_overlay = sandbox.unwrap_or(command.state.is_per_caller())
+            && route.auth.is_some()
+            && !command.state.is_shared();
+        let has_home = self.home.is_some() || command.written_variable("HOME").is_some();
+        let runs_launcher = self.install.is_none() && matches!(command.find_package(), Ok(Some(_)));
+        EarlierDefaults {
+            home: (!has_home).then_some(if had_overlay { "overlay" } else { "shared" }),
+            uses_node_cwd: command.cwd.is_none() && (command.state.scope.is_some() || node.has_users),
+            shares_affinity_keys: self.affinity_per_caller.is_none()
+                && callers_choose_process(route)
+                && route.keeps_state(),
+            runs_launcher,
+            // The launcher's cache is in the node's home, which only `home = "shared"` and "overlay" leave writable.
+            writes_node_home: runs_launcher
+                && has_home
+                && self.read_only_home.is_none()
+                && sandbox.unwrap_or(node.has_users),
         }
     }
 
@@ -122,28 +132,15 @@ impl SeparationSettings {
         }
     }
 
-    fn apply_to_command(
-        &self,
-        command: &mut ChildCommand,
-        path: &str,
-        has_auth: bool,
-        node: NodeSeparation,
-        defaults: &mut Defaults,
-    ) {
+    fn apply_to_command(&self, command: &mut ChildCommand, has_auth: bool, node: NodeSeparation) {
         let (has_folder, is_shared) = (command.state.scope.is_some(), command.state.is_shared());
-        command.is_sandboxed = match self.sandbox.as_ref().map(|setting| setting.value).or(node.sandbox) {
-            Some(setting) => setting,
-            None if command.state.is_per_caller() => true,
-            None => node.has_users && defaults.provide(edition::SANDBOXED, path),
-        };
+        command.is_sandboxed =
+            value(&self.sandbox).or(node.sandbox).unwrap_or(node.has_users || command.state.is_per_caller());
 
         let mode = match &self.home {
             Some(setting) => setting.value,
             None if command.written_variable("HOME").is_some() => HomeMode::FromEnv,
-            None if defaults.provide(edition::PRIVATE_HOME, path) => HomeMode::Private,
-            // The sandbox keeps callers apart in every edition.
-            None if command.is_sandboxed && has_auth && !is_shared => HomeMode::Overlay,
-            None => HomeMode::Shared,
+            None => HomeMode::Private,
         };
         // A spare process starts before its caller is known.
         let uses_spares = command.spare > 0 && !command.state.outlives_sessions();
@@ -151,58 +148,42 @@ impl SeparationSettings {
         let is_per_caller = mode.is_separate() && has_auth && !uses_spares;
         let copies = self.home_copies.iter().flat_map(|setting| setting.value.clone()).collect();
         let required_copies = self.required_copies.iter().flat_map(|setting| setting.value.clone()).collect();
-        let has_short_path = defaults.shortens_homes();
-        command.home = Home { mode, files, copies, required_copies, is_per_caller, has_short_path };
+        command.home = Home { mode, files, copies, required_copies, is_per_caller };
 
         if command.cwd.is_none() {
-            let placeholder = if has_folder {
-                defaults.provide(edition::WORKS_IN_STATE_FOLDER, path).then_some(STATE_PLACEHOLDER)
-            } else {
-                let has_own_home = node.has_users && mode != HomeMode::Shared;
-                (has_own_home && defaults.provide(edition::WORKS_IN_HOME, path)).then_some(HOME_PLACEHOLDER)
-            };
-            command.cwd = placeholder.map(str::to_owned);
+            if has_folder {
+                command.cwd = Some(STATE_PLACEHOLDER.to_owned());
+            } else if node.has_users && mode != HomeMode::Shared {
+                command.cwd = Some(HOME_PLACEHOLDER.to_owned());
+            }
         }
-        command.withholds_roots = match &self.withholds_roots {
-            Some(setting) => setting.value,
-            // In a session, a shared server is not offered roots in any edition.
-            None if is_shared && !command.is_sessionless => defaults.has(&edition::WITHHOLDS_ROOTS),
-            None if has_folder => defaults.provide(edition::WITHHOLDS_ROOTS, path),
-            None => node.has_users && defaults.provide(edition::WITHHOLDS_ROOTS_WITHOUT_STATE, path),
-        };
-        command.refuses_unattributed = match &self.refuses_unattributed {
-            Some(setting) => setting.value,
-            None => is_shared && defaults.provide(edition::REFUSES_UNATTRIBUTED_REQUESTS, path),
-        };
+        command.withholds_roots = value(&self.withholds_roots).unwrap_or(has_folder || node.has_users);
+        command.refuses_unattributed = value(&self.refuses_unattributed).unwrap_or(is_shared);
     }
 
     /// The command must have its sandbox, home and working directory.
-    fn apply_installing(&self, command: &mut ChildCommand, defaults: &Defaults, errors: &mut ConfigErrors) {
-        command.installs =
-            self.install.as_ref().map_or(defaults.separates_installing(), |setting| setting.value);
+    fn apply_installing(&self, command: &mut ChildCommand, errors: &mut ConfigErrors) {
+        command.installs = value(&self.install).unwrap_or(true);
         if command.installs {
             command.package = command.find_package().ok().flatten().map(Arc::new);
         }
 
         let has_own_home = matches!(command.home.mode, HomeMode::Private | HomeMode::FromEnv);
-        let by_default = defaults.separates_installing() && command.is_sandboxed && has_own_home;
-        command.has_read_only_home = self.read_only_home.as_ref().map_or(by_default, |setting| setting.value);
+        command.has_read_only_home =
+            value(&self.read_only_home).unwrap_or(command.is_sandboxed && has_own_home);
         if command.has_read_only_home && !command.is_sandboxed {
             errors.add(location(&self.read_only_home), "read_only_home needs sandbox = true");
         }
     }
 
-    fn apply_allow_list(&self, command: &mut ChildCommand, defaults: &Defaults, errors: &mut ConfigErrors) {
+    fn apply_allow_list(&self, command: &mut ChildCommand, errors: &mut ConfigErrors) {
         let readable = command.check_listed_paths("readable", self.readable.as_ref(), errors);
         let writable = command.check_listed_paths("writable", self.writable.as_ref(), errors);
-        let is_traced = self.trace_sandbox.as_ref().is_some_and(|setting| setting.value);
-        let has_list = defaults.lists_allowed_paths() || self.readable.is_some() || self.writable.is_some();
-        if command.is_sandboxed && has_list {
-            let intercepts_writes = defaults.intercepts_writes();
-            command.allowed_paths = Some(AllowedPaths { readable, writable, intercepts_writes, is_traced });
+        let is_traced = value(&self.trace_sandbox).unwrap_or(false);
+        if command.is_sandboxed {
+            command.allowed_paths = AllowedPaths { readable, writable, is_traced };
         } else if is_traced {
-            let expected = "a sandbox with `readable` or `writable`, or of edition 2027.2 or later";
-            errors.add(location(&self.trace_sandbox), format!("trace_sandbox needs {expected}"));
+            errors.add(location(&self.trace_sandbox), "trace_sandbox needs sandbox = true");
         }
     }
 
@@ -252,6 +233,10 @@ pub(super) fn callers_choose_process(route: &Route) -> bool {
 fn passes_token_by_default(settings: &ServerSettings) -> bool {
     let is_replaced = settings.headers.iter().any(|(name, _)| name == AUTHORIZATION);
     settings.passes_authorization && !settings.requires_authorization && !is_replaced
+}
+
+fn value<T: Copy>(setting: &Option<Located<T>>) -> Option<T> {
+    setting.as_ref().map(|setting| setting.value)
 }
 
 fn location<T>(setting: &Option<Located<T>>) -> Option<Location> {

@@ -62,7 +62,7 @@ fn route_json(route: &Route, all: &[Arc<Route>]) -> Value {
         .map(|member| json!([member.route, member.prefix, sorted(&member.passed_headers)]));
     // Key file paths may differ by host, so compare which routes share their `auth` instead.
     let first_with_same_auth = all.iter().position(|other| other.auth == route.auth);
-    let released = json!([
+    let positional = json!([
         route.path,
         route.speaks_mcp(),
         route.key.as_ref().map(key_json),
@@ -79,10 +79,10 @@ fn route_json(route: &Route, all: &[Arc<Route>]) -> Value {
     ]);
 
     // Only with consent does an empty `redirects` differ from the default.
-    let client = route.auth.as_deref().and_then(|auth| auth.jwt()?.client.as_ref());
-    let redirects = client.and_then(|client| client.redirects.as_ref()).filter(|_| route.asks_consent);
+    let client = route.jwt().and_then(|jwt| jwt.client.as_ref());
+    let lacks_redirects = route.asks_consent && client.is_some_and(|client| client.redirects.is_empty());
     with_settings(
-        released,
+        positional,
         [
             (
                 "account",
@@ -100,13 +100,13 @@ fn route_json(route: &Route, all: &[Arc<Route>]) -> Value {
             ),
             ("covers_below", route.covers_below.then_some(json!(true))),
             ("replica_cookie", route.sets_replica_cookie.then_some(json!(true))),
-            ("transparent", route.is_transparent.then_some(json!(true))),
+            ("transparent", (!route.speaks_mcp()).then_some(json!(true))),
             ("max_body_bytes", route.upload_len_max.map(Value::from)),
             ("call_timeout", route.call_timeout.map(|time| json!(time))),
             ("sessionless", route.sessionless.map(Value::from)),
             ("list_timeout", route.list_timeout.map(|time| json!(time))),
             ("consent", route.asks_consent.then_some(json!(true))),
-            ("redirects", redirects.is_some_and(Vec::is_empty).then(|| json!([]))),
+            ("redirects", lacks_redirects.then(|| json!([]))),
             (
                 "recheck_streams",
                 (route.rechecks_streams != route.speaks_mcp()).then(|| json!(route.rechecks_streams)),
@@ -148,8 +148,8 @@ fn jwt_json(jwt: &Jwt) -> Value {
     } = jwt;
     let params = client.as_ref().map(|client| &client.login_params).filter(|params| !params.is_empty());
     let hosts = client.as_ref().map(|client| sorted(&client.client_hosts)).filter(|hosts| !hosts.is_empty());
-    let binds_tokens = client.as_ref().is_some_and(|client| client.binds_tokens());
-    let client = client.as_ref().map(|client| json!([client.id, sorted(client.redirects.iter().flatten())]));
+    let binds_tokens = client.as_ref().is_some_and(|client| client.binds_tokens);
+    let client = client.as_ref().map(|client| json!([client.id, sorted(&client.redirects)]));
     let url = match jwks {
         Jwks::Url(url) | Jwks::Discovered(url) => Some(url.to_string()),
         Jwks::File(_) => None,
@@ -178,7 +178,7 @@ fn upstream_json(upstream: &Upstream) -> Value {
 
 fn server_json(HttpServer { url, settings }: &HttpServer) -> Value {
     let headers = settings.headers.iter().map(|(name, value)| json!([name.as_str(), literal_parts(value)]));
-    let released = json!([
+    let positional = json!([
         (!url.sources.is_empty() || !is_sidecar(url)).then(|| url.to_string()),
         sorted(headers),
         [settings.passes_authorization, settings.requires_authorization],
@@ -187,12 +187,12 @@ fn server_json(HttpServer { url, settings }: &HttpServer) -> Value {
         settings.tls_name,
         settings.health_check,
     ]);
-    with_settings(released, [("headers_command", settings.headers_command.as_deref().map(command_json))])
+    with_settings(positional, [("headers_command", settings.headers_command.as_deref().map(command_json))])
 }
 
-/// Adds those settings that earlier versions lack and that are set.
-fn with_settings<const N: usize>(released: Value, later: [(&str, Option<Value>); N]) -> Value {
-    later.into_iter().fold(released, |others, (key, value)| match value {
+/// Adds the named settings that are set.
+fn with_settings<const N: usize>(positional: Value, later: [(&str, Option<Value>); N]) -> Value {
+    later.into_iter().fold(positional, |others, (key, value)| match value {
         Some(value) => json!([others, key, value]),
         None => others,
     })
@@ -220,11 +220,10 @@ fn literal_parts(HeaderTemplate(template): &HeaderTemplate) -> Value {
 fn command_json(command: &ChildCommand) -> Value {
     let state = &command.state;
     let tools = command.state_tools.iter().flat_map(|tools| [&tools.save, &tools.load]);
-    // Versions since 0.4.0 compare this value, so the scopes that they know must stay encoded as a boolean.
     let scope = if state.is_shared() { json!("shared") } else { json!(state.is_per_caller()) };
     let mut limits = vec![json!(state.len_max), json!(state.lag), json!(state.retention)];
     limits.extend(state.history.map(|history| json!(history)));
-    let released = json!([
+    let positional = json!([
         command.program,
         command.arguments,
         command.env,
@@ -249,13 +248,13 @@ fn command_json(command: &ChildCommand) -> Value {
         ("install", command.package.as_ref().map(|_| json!(true))),
         ("private_folders", (!command.folder_parents().is_empty()).then_some(json!(true))),
         ("read_only_home", command.has_read_only_home.then_some(json!(true))),
-        ("readable", command.allowed_paths.as_ref().map(|paths| json!(sorted(&paths.readable)))),
+        ("readable", command.is_sandboxed.then(|| json!(sorted(&command.allowed_paths.readable)))),
         ("rebalance", command.is_pinned.then_some(json!(false))),
         ("roots", command.withholds_roots.then(|| json!("none"))),
         ("state_exclude", list(sorted(command.excluded_files.patterns()))),
         ("state_name", command.state_name.as_ref().map(|name| json!(name))),
         ("unattributed_requests", command.refuses_unattributed.then(|| json!("refuse"))),
-        ("writable", command.allowed_paths.as_ref().map(|paths| json!(sorted(&paths.writable)))),
+        ("writable", command.is_sandboxed.then(|| json!(sorted(&command.allowed_paths.writable)))),
     ];
-    with_settings(released, later)
+    with_settings(positional, later)
 }

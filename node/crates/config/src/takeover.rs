@@ -1,6 +1,5 @@
 //! The `takeover_after` setting: how long a node may be silent before other nodes take over its sessions.
 
-use super::edition::Defaults;
 use super::raw::{ConfigErrors, ConfigTable};
 use super::time::read_duration;
 use super::{Config, Route, Upstream};
@@ -15,32 +14,21 @@ const MIN: Duration = Duration::from_millis(SILENCE_TIMEOUT);
 /// The maximum `takeover_after`. Requests for a lost node's sessions wait this long.
 const MAX: Duration = Duration::from_secs(300);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct TakeoverAfter {
-    written: Option<Duration>,
-    waits_for_saved_servers: bool,
+pub(super) fn read(table: &mut ConfigTable<'_>, errors: &mut ConfigErrors) -> Option<Duration> {
+    let silence = read_duration("takeover_after", table.take_string("takeover_after", errors), errors)?;
+    if !(MIN..=MAX).contains(&silence.value) {
+        errors.add(silence.location, "takeover_after must be between \"1500ms\" and \"5min\"");
+    }
+    Some(silence.value)
 }
 
-impl TakeoverAfter {
-    pub(super) fn read(table: &mut ConfigTable<'_>, defaults: &Defaults, errors: &mut ConfigErrors) -> Self {
-        let setting = read_duration("takeover_after", table.take_string("takeover_after", errors), errors);
-        let written = setting.as_ref().map(|silence| silence.value);
-        if let Some(silence) = setting.filter(|silence| !(MIN..=MAX).contains(&silence.value)) {
-            errors.add(silence.location, "takeover_after must be between \"1500ms\" and \"5min\"");
-        }
-        Self { written, waits_for_saved_servers: defaults.waits_for_saved_servers() }
-    }
-
-    fn loses_state(self, route: &Route, has_own_host: bool) -> bool {
-        route.upstreams.iter().any(|upstream| match upstream {
-            Upstream::Stdio(command) => {
-                self.waits_for_saved_servers || !route.keeps_state() || !command.state.lag.is_zero()
-            }
-            Upstream::HttpSse(_) => true,
-            Upstream::Http(server) => has_own_host && server.url.server().is_local(),
-            Upstream::Merged => false, // its members are routes too
-        })
-    }
+/// Returns whether a takeover may lose something that the route's servers have only in memory.
+fn loses_state(route: &Route, has_own_host: bool) -> bool {
+    route.upstreams.iter().any(|upstream| match upstream {
+        Upstream::Stdio(_) | Upstream::HttpSse(_) => true,
+        Upstream::Http(server) => has_own_host && server.url.server().is_local(),
+        Upstream::Merged => false, // its members are routes too
+    })
 }
 
 impl Config {
@@ -49,8 +37,8 @@ impl Config {
     pub fn takeover_delay(&self, advertise: IpAddr) -> Option<Duration> {
         // Nodes with loopback peer addresses share one host, so all of them reach that host's servers.
         let has_own_host = !advertise.is_loopback();
-        let has_state = self.routes.iter().any(|route| self.takeover_after.loses_state(route, has_own_host));
-        let silence = self.takeover_after.written.or(has_state.then_some(WITH_STATE_DEFAULT));
+        let has_state = self.routes.iter().any(|route| loses_state(route, has_own_host));
+        let silence = self.takeover_after.or(has_state.then_some(WITH_STATE_DEFAULT));
         silence.filter(|silence| *silence > MIN)
     }
 }
@@ -75,8 +63,7 @@ mod tests {
     fn takeover_is_delayed_by_default_if_it_loses_state() {
         for (route, expected) in [
             ("command = ['cat']", Some(10)),
-            ("command = ['cat', '{state}']\nstate = true", None),
-            ("command = ['cat', '{state}']\nstate = true\nmax_state_lag = '2s'", Some(10)),
+            ("command = ['cat', '{state}']\nstate = true", Some(10)),
             ("upstream = 'http://mcp.example/sse'\ntransport = 'sse'", Some(10)),
             ("upstream = 'http://mcp.example/mcp'", None),
             ("upstream = 'http://localhost/mcp'", Some(10)),
@@ -85,14 +72,6 @@ mod tests {
             assert_eq!(takeover_after_s("", route, OWN_HOST), expected, "{route}");
         }
         assert_eq!(takeover_after_s("", "upstream = 'http://127.0.0.1:3000/mcp'", [127, 0, 0, 1]), None);
-    }
-
-    #[test]
-    fn edition_2027_1_waits_for_every_stdio_server() {
-        let saved = "command = ['cat', '{state}']\nstate = true";
-        assert_eq!(takeover_after_s("edition = '2027'", saved, OWN_HOST), None);
-        assert_eq!(takeover_after_s("edition = '2027.1'", saved, OWN_HOST), Some(10));
-        assert_eq!(takeover_after_s("edition = '2027.1'", "upstream = 'http://mcp.example'", OWN_HOST), None);
     }
 
     #[test]

@@ -64,7 +64,7 @@ pub enum ExpandError {
 }
 
 fn other_places(reference: &str) -> &'static str {
-    if reference == ValueSource::CallerName.key() { ", and in a path from edition 2027.3" } else { "" }
+    if reference == ValueSource::CallerName.key() { ", and in a path" } else { "" }
 }
 
 impl Template {
@@ -290,8 +290,8 @@ pub(super) fn escape_references(text: &str, base: &Path, mut select: impl FnMut(
 /// results from a failed token renewal.
 fn read_file(path: &Path) -> Result<String, ExpandError> {
     let text =
-        std::fs::read_to_string(path).map_err(|error| ExpandError::FileUnreadable(path.into(), error))?;
-    match text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}') {
+        ringway_text::read_text(path).map_err(|error| ExpandError::FileUnreadable(path.into(), error))?;
+    match text.trim() {
         "" => Err(ExpandError::FileEmpty(path.into())),
         content if content.contains('\0') => Err(ExpandError::FileHasNul(path.into())),
         content => Ok(content.to_owned()),

@@ -37,7 +37,8 @@ pub enum AdminTokenError {
 
 /// Parses the admin token: one line of visible ASCII characters.
 pub fn parse_admin_token(content: &[u8]) -> Result<String, AdminTokenError> {
-    let text = ringway_text::decode_text(content)?.trim();
+    let text = ringway_text::decode_text(content)?;
+    let text = text.trim();
     let is_plain = text.bytes().all(|b| b.is_ascii_graphic());
     match text.len() {
         TOKEN_LEN_MIN..=TOKEN_LEN_MAX if is_plain => Ok(text.to_owned()),

@@ -21,7 +21,7 @@ pub(super) fn read(
     let locations: Vec<_> = tables.iter().map(|table| table.location).collect();
     let rules: Vec<_> =
         tables.into_iter().map(|table| read_rule(table.value, table.location, auth, errors)).collect();
-    // Other conflicts are warnings, since released versions accept them.
+    // Other conflicts are warnings, since the released version accepts them.
     for conflict in find_conflicts(&rules) {
         if let Conflict::Shadowed { rule, .. } = conflict
             && rules[rule - 1].denies

@@ -55,8 +55,8 @@ impl TrialStores {
             |dir: &PathBuf| dir.metadata().is_ok_and(|it| it.uid() == nix::unistd::geteuid().as_raw());
         let configured = written.map(|dir| resolve_path(config_file.and_then(Path::parent), &dir));
         let own = StateFolders::default().parent;
-        let configured = configured
-            .or_else(|| Some(ProjectDir::choose(config_file, None, true).path).filter(|dir| *dir != own));
+        let configured =
+            configured.or_else(|| Some(ProjectDir::choose(config_file, None).path).filter(|dir| *dir != own));
         Self { configured: configured.and_then(|dir| dir.canonicalize().ok()).filter(is_own), own }
     }
 }

@@ -84,10 +84,8 @@ pub struct ChildCommand {
     pub is_sandboxed: bool,
     /// Whether the sandbox keeps the server from changing the node's home.
     pub has_read_only_home: bool,
-    /// Set if the sandbox allows only what the route names.
-    pub allowed_paths: Option<AllowedPaths>,
-    /// Whether a path with `${caller:name}` is private to that caller.
-    pub has_private_folders: bool,
+    /// Empty without a sandbox.
+    pub allowed_paths: AllowedPaths,
     pub home: Home,
     /// Whether the server never learns its clients' roots.
     pub withholds_roots: bool,
@@ -118,8 +116,6 @@ pub struct ChildCommand {
     pub is_pinned: bool,
     /// Whether a call of a tool with `readOnlyHint` leaves its server free to stop.
     pub trusts_read_only: bool,
-    /// Whether `max_sessions` stops no server that keeps more in memory than in its saved state.
-    pub protects_memory: bool,
     /// Whether a session ends with a process that it has used, even if the process is a hub or runs at another node.
     pub ends_sessions: bool,
 }

@@ -4,7 +4,7 @@ use super::home::HOME_PLACEHOLDER;
 use super::raw::MOVE_ABOVE_ROUTES;
 use super::rule_conflicts::find_conflicts;
 use super::template::{STATE_PLACEHOLDER, ValueSource};
-use super::{BackupSettings, Config, Route, ShadowedRoute, Upstream};
+use super::{BackupSettings, Config, Route, Upstream};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -23,7 +23,6 @@ pub(super) fn find(config: &Config) -> impl Iterator<Item = String> {
         .chain(routes.iter().flat_map(|route| home_warnings(route)))
         .chain(routes.iter().filter_map(|route| data_in_package_cache(route)))
         .chain(routes.iter().filter_map(|route| crate::package::as_written_warning(route)))
-        .chain(ShadowedRoute::find_all(routes).map(|route| format!("{}; {}", route.cause(), route.remedy())))
         .chain(routes.iter().filter_map(|route| literal_wildcard(route)))
         .chain(missing_programs(routes))
         .chain(withheld_variables(config))
@@ -170,9 +169,7 @@ mod tests {
     #[test]
     fn warns_of_files_outside_the_state_folder() {
         for (argument, warning) in [("bin/sh", "bin/sh is relative"), ("server-memory", "for all users")] {
-            let text = format!(
-                "edition = '2027'\n[[route]]\npath = '/a'\ncommand = ['sh', '{argument}']\nstate = true"
-            );
+            let text = format!("[[route]]\npath = '/a'\ncommand = ['sh', '{argument}']\nstate = true");
             let config = load(Some((Path::new("/node.toml"), &text)), Flags::default()).expect("valid");
             assert!(config.warnings[0].contains(warning));
         }

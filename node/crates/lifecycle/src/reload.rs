@@ -155,7 +155,7 @@ impl Reloader {
         BUDGET.set_limit(config.buffered_len_max);
         self.has_settings = config.file_has_settings;
 
-        for warning in config.warnings.iter().chain(&config.unsafe_defaults) {
+        for warning in &config.warnings {
             tracing::warn!("{warning}");
         }
         self.warn_needs_restart(&config.fixed_settings());

@@ -2,35 +2,43 @@
 //!
 //! Decodes text files, and escapes untrusted text for display.
 
+use encoding_rs::{Encoding, UTF_8};
 use std::borrow::Cow;
 use std::fmt::{Display, Write};
+use std::io;
+use std::path::Path;
 
 /// The UTF-8 byte-order mark, which some programs prepend to text.
 pub const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// A file is not UTF-8.
+/// A file has bytes that are no text.
 #[derive(Debug, PartialEq, thiserror::Error)]
-pub enum DecodeError {
-    #[error("it is saved as UTF-16 (\"Unicode\" on Windows): save it as UTF-8")]
-    Utf16,
-    #[error("line {line} is not text in UTF-8")]
-    InvalidUtf8 { line: usize },
+#[error("it is not text in UTF-8 or UTF-16: save it as UTF-8")]
+pub struct DecodeError;
+
+/// Decodes a file as UTF-8, or as its byte-order mark says.
+pub fn decode_text(bytes: &[u8]) -> Result<Cow<'_, str>, DecodeError> {
+    let (text, _, is_malformed) = UTF_8.decode(bytes);
+    if is_malformed { Err(DecodeError) } else { Ok(text) }
 }
 
-/// Decodes a file as UTF-8, dropping a leading byte-order mark.
-pub fn decode_text(bytes: &[u8]) -> Result<&str, DecodeError> {
-    if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
-        return Err(DecodeError::Utf16);
-    }
-
-    let bytes = strip_bom(bytes);
-    std::str::from_utf8(bytes).map_err(|error| {
-        let line = bytes[..error.valid_up_to()].iter().filter(|byte| **byte == b'\n').count() + 1;
-        DecodeError::InvalidUtf8 { line }
-    })
+/// Like [`decode_text`], but replaces malformed bytes with U+FFFD, for a file whose other lines must still apply.
+pub fn decode_lossy(bytes: &[u8]) -> Cow<'_, str> {
+    UTF_8.decode(bytes).0
 }
 
-/// Removes a leading byte-order mark, without validating the text.
+/// Reads a file with [`decode_text`].
+pub fn read_text(file: &Path) -> io::Result<String> {
+    decode_text(&std::fs::read(file)?).map(String::from).map_err(io::Error::other)
+}
+
+/// Encodes the edited text of a file as UTF-8. A byte-order mark stays, since Windows programs may need it.
+pub fn encode_edited(original: &[u8], text: &str) -> Vec<u8> {
+    let mark = if Encoding::for_bom(original).is_some() { BYTE_ORDER_MARK } else { b"" };
+    [mark, text.as_bytes()].concat()
+}
+
+/// Removes a leading byte-order mark from a message, which its protocol requires to be UTF-8.
 pub fn strip_bom(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes)
 }
@@ -101,12 +109,14 @@ mod tests {
     }
 
     #[test]
-    fn strips_bom_and_reports_other_encodings() {
-        assert_eq!(decode_text(b"\xef\xbb\xbfname = 1\r\n"), Ok("name = 1\r\n"));
-        assert_eq!(decode_text(b""), Ok(""));
-        for bytes in [b"\xff\xfen\0a\0".as_slice(), b"\xfe\xff\0n\0a"] {
-            assert!(decode_text(bytes).is_err_and(|error| error.to_string().contains("UTF-16")));
+    fn decodes_files_as_editors_and_powershell_save_them() {
+        for bytes in
+            [&b"\xc3\xa4\n"[..], b"\xef\xbb\xbf\xc3\xa4\n", b"\xff\xfe\xe4\0\n\0", b"\xfe\xff\0\xe4\0\n"]
+        {
+            assert_eq!(decode_text(bytes).as_deref(), Ok("\u{e4}\n"));
+            assert_eq!(decode_text(&encode_edited(bytes, "new")).as_deref(), Ok("new"));
         }
-        assert!(decode_text(b"one\ntwo \xe4").is_err_and(|error| error.to_string().contains("line 2")));
+        assert_eq!(decode_text(b"\xe4\n"), Err(DecodeError));
+        assert_eq!(decode_lossy(b"\xe4\n"), "\u{fffd}\n");
     }
 }

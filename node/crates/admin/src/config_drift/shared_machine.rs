@@ -14,11 +14,10 @@ pub(super) struct SharedMachineWarning {
 impl SharedMachineWarning {
     pub(super) fn check(&mut self, routes: &[Arc<Route>], view: &View, me: NodeRef) {
         // The nodes of a trial have no other user than the operator.
-        let sandboxed = || {
-            let commands = routes.iter().filter_map(|route| route.command());
-            commands.filter(|command| command.is_sandboxed && command.private.trial_stores().is_none())
-        };
-        if self.is_logged || sandboxed().next().is_none() {
+        let mut commands = routes.iter().filter_map(|route| route.command());
+        if self.is_logged
+            || !commands.any(|command| command.is_sandboxed && command.private.trial_stores().is_none())
+        {
             return;
         }
         let Some(own) = view.get(me) else { return };
@@ -30,17 +29,9 @@ impl SharedMachineWarning {
         };
 
         self.is_logged = true;
-        if sandboxed().all(|command| command.allowed_paths.is_some()) {
-            tracing::info!(
-                node = %other.name,
-                "another node runs on this machine; keep that node's files out of /etc and of the paths that routes name"
-            );
-        } else {
-            tracing::warn!(
-                node = %other.name,
-                "another node runs on this machine; the sandbox keeps users apart only if such nodes have an admin \
-                 token, and use the same state_dir and files"
-            );
-        }
+        tracing::info!(
+            node = %other.name,
+            "another node runs on this machine; keep that node's files out of /etc and of the paths that routes name"
+        );
     }
 }

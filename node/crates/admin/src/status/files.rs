@@ -2,7 +2,7 @@
 
 use super::problem::{Kind, Problems};
 use crate::Admin;
-use ringway_config::{ShadowedRoute, redacted};
+use ringway_config::redacted;
 use ringway_gateway::failures::FailureReason;
 use std::path::Path;
 
@@ -17,11 +17,6 @@ pub(super) fn check(admin: &Admin, problems: &mut Problems) {
             "calls are not recorded, because the audit trail can't be written",
             remedy,
         );
-    }
-
-    for route in ShadowedRoute::find_all(front.routes().configured()) {
-        problems.add(Kind::RouteShadowed, route.cause(), route.remedy()).subject =
-            Some(route.path.to_owned());
     }
 
     for route in front.routes().configured() {

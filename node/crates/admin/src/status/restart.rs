@@ -246,17 +246,6 @@ fn check_secrets(config: &Config, problems: &mut Problems) {
     if let Some(file) = config.secret_file.as_deref().and_then(config::OpenFile::check) {
         problems.add(Kind::SecretsExposed, file.cause, file.remedy);
     }
-    if !config.exposing_routes.is_empty() {
-        let routes = join_list(&config.exposing_routes);
-        let cause = format!(
-            "users' servers at {routes} can read the node's secrets, because the file's edition has no sandbox"
-        );
-        let remedy = format!(
-            "write `edition = \"{}\"` at the top of the file, or `sandbox = false` to accept the risk",
-            config::Edition::LATEST
-        );
-        problems.add(Kind::SecretsExposed, cause, remedy);
-    }
 }
 
 /// Returns the addresses that a node binds, with their settings.

@@ -10,7 +10,6 @@ use super::pages::ShownClient;
 use super::{LoginProxy, redirects, responses};
 use data_encoding::BASE64URL_NOPAD;
 use hyper::StatusCode;
-use ringway_config::POPULAR_REDIRECTS;
 use ringway_http::response::Response;
 use ringway_text::{escape_unprintable, join_list};
 use serde::{Deserialize, Serialize};
@@ -110,10 +109,7 @@ impl LoginProxy<'_> {
 
     /// Returns whether a login may redirect to `uri`. The receiver of the code can get a token in the user's name.
     fn allows_redirect(&self, uri: &str) -> bool {
-        match &self.client.settings.redirects {
-            Some(patterns) => redirects::is_allowed(patterns, uri),
-            None => redirects::is_loopback(uri) || (self.asks_consent && POPULAR_REDIRECTS.contains(&uri)),
-        }
+        redirects::is_allowed(&self.client.settings.redirects, uri)
     }
 }
 

@@ -117,7 +117,11 @@ async fn redirect_must_equal_a_registered_and_allowed_one() {
 #[tokio::test]
 async fn popular_clients_register_only_with_consent() {
     let (with, without) = (Site::new("").await, Site::new("consent = false").await);
-    for uri in ringway_config::POPULAR_REDIRECTS {
+    for uri in [
+        "https://vscode.dev/redirect",
+        "cursor://anysphere.cursor-mcp/oauth/callback",
+        "https://claude.ai/api/mcp/auth_callback",
+    ] {
         assert_eq!(with.register("a", &[uri]).await.status, 201);
         without.register("a", &[uri]).await.assert_refused(uri);
     }

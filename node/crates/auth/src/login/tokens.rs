@@ -118,7 +118,7 @@ impl LoginProxy<'_> {
         } else {
             let token = issued["access_token"].as_str().unwrap_or_default();
             self.diagnose(token).await;
-            if settings.binds_tokens() { self.seal_access_token(token, &issued) } else { issued.clone() }
+            if settings.binds_tokens { self.seal_access_token(token, &issued) } else { issued.clone() }
         };
         // An unchanged token is sent too, so that it moves to the current settings and the newest cluster secret.
         if let Some(token) = issued["refresh_token"].as_str().map(str::to_owned).or(used_refresh_token) {
@@ -144,7 +144,7 @@ impl LoginProxy<'_> {
     }
 
     fn seal_refresh_token(&self, token: String, client_digest: String) -> String {
-        if self.client.settings.binds_tokens() {
+        if self.client.settings.binds_tokens {
             self.seal.seal(&BoundRefreshToken { token, client_digest })
         } else if self.client.settings.uses_id_token {
             self.seal.seal(&RefreshToken(token))

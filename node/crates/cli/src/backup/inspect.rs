@@ -45,7 +45,7 @@ impl Access {
         let Some(file) = &args.config else { return AdminClient::new(&args.admin).map(Self::Node) };
         let open = || {
             let flags = Flags { variables: Variables::from_env().without_admin_url(), ..Flags::default() };
-            let config = ringway_config::load(Some((file, &std::fs::read_to_string(file)?)), flags)?;
+            let config = ringway_config::load(Some((file, &ringway_text::read_text(file)?)), flags)?;
             ringway_http::proxy::install(config.outgoing_proxy);
             anyhow::Ok(Self::Direct(
                 Repository::new(&config.backup.context("the file has no [backup]")?)?.into(),

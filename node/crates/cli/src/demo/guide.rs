@@ -3,7 +3,7 @@
 use crate::admin::ask_for_token_file;
 use crate::client_settings::{self, KEY_VARIABLE, shell_quote};
 use crate::local::{LocalCluster, ServerArgs};
-use ringway_config::{Auth, Edition, Route};
+use ringway_config::{Auth, Route};
 use ringway_text::join_list;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -90,13 +90,12 @@ List the tools:
 
 Let another node join, with an MCP server of your own:
 
-  {program} node --cluster {cluster} --seed {seed} --name new --edition {edition} --listen 127.0.0.1:0 --peer 127.0.0.1:0 --admin 127.0.0.1:0 --upstream URL
+  {program} node --cluster {cluster} --seed {seed} --name new --listen 127.0.0.1:0 --peer 127.0.0.1:0 --admin 127.0.0.1:0 --upstream URL
 
 Kill any of its processes, with -9 too: sessions go on, and it is started again.
 Ctrl-C ends the demo.
 "#,
         cluster = cluster.name,
-        edition = Edition::LATEST,
         seed = first.peer_address(),
         first_admin = first.admin_url(),
         last_admin = last.admin_url(),

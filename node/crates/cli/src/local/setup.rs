@@ -7,9 +7,7 @@ use clap::Args;
 use proto::id::ClusterSecret;
 use ringway_auth::KEY_FILE_CHECKS;
 use ringway_auth::api_keys::new_key;
-use ringway_config::{
-    Config, Flags, Route, TrialOverrides, Variables, find_file, load_file, supplies_trials,
-};
+use ringway_config::{Config, Flags, Route, TrialOverrides, Variables, find_file, load_file};
 use ringway_text::join_list;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -39,15 +37,11 @@ impl ServerArgs {
 
     /// Uses the default file if no argument names a server.
     pub(crate) fn default_to_file(&mut self) {
-        let variables = Variables::from_env();
-        let Some(file) = find_file(&variables).filter(|_| self.is_empty()) else { return };
-        match supplies_trials(&file, &variables) {
-            Ok(true) => {
-                eprintln!("ringway: using the routes of {}", file.display());
-                self.config = Some(file);
-            }
-            Ok(false) => {}
-            Err(error) => eprintln!("ringway: not using the routes of {}: {error}", file.display()),
+        if self.is_empty()
+            && let Some(file) = find_file(&Variables::from_env())
+        {
+            eprintln!("ringway: using the routes of {}", file.display());
+            self.config = Some(file);
         }
     }
 

@@ -6,6 +6,7 @@ use proto::protocol::OnLoss;
 use std::time::Duration;
 
 mod accounts;
+mod defaults;
 mod references;
 mod warnings;
 

@@ -1,7 +1,6 @@
 //! The errors of a conversion.
 
 use crate::merge::MEMBERS_MAX;
-use crate::pasted::PasteHint;
 use crate::raw::ConfigErrors;
 use crate::url::UrlError;
 use jsonc_parser::errors::ParseError;
@@ -12,10 +11,10 @@ use ringway_text::DecodeError;
 pub enum ImportError {
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    #[error("invalid JSON: {cause}{hint}")]
-    Json { cause: ParseError, hint: PasteHint },
-    #[error("invalid TOML on line {line}: {cause}{hint}")]
-    Toml { cause: String, line: usize, hint: PasteHint },
+    #[error("invalid JSON: {0}")]
+    Json(ParseError),
+    #[error("invalid TOML on line {line}: {cause}")]
+    Toml { cause: String, line: usize },
     #[error("this looks like {0}; the import reads a client's JSON file, or Codex's config.toml")]
     Format(&'static str),
     #[error("found no servers at the top level or under mcpServers, servers, mcp or context_servers")]

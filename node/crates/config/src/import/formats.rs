@@ -3,7 +3,6 @@
 use super::SERVER_LISTS;
 use super::error::ImportError;
 use super::values::Dialect;
-use crate::pasted::paste_hint;
 use jsonc_parser::ParseOptions;
 use serde_json::Value;
 
@@ -38,8 +37,7 @@ fn parse_toml(text: &str) -> Result<Value, ImportError> {
     let mut file: serde_json::Map<String, Value> = toml::from_str(text).map_err(|error| {
         let offset = error.span().map_or(0, |span| span.start);
         let index = text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
-        let hint = paste_hint(text.lines().nth(index).unwrap_or_default());
-        ImportError::Toml { cause: error.message().to_owned(), line: index + 1, hint }
+        ImportError::Toml { cause: error.message().to_owned(), line: index + 1 }
     })?;
     match file.remove("mcp_servers").filter(Value::is_object) {
         Some(servers) => _ = file.insert("mcpServers".to_owned(), servers),
@@ -53,10 +51,7 @@ fn parse_json(text: &str) -> Result<Value, ImportError> {
     // Disable the parser's extended string escapes, which would silently drop the backslashes of unescaped Windows
     // paths.
     let options = ParseOptions { allow_extended_string_escapes: false, ..ParseOptions::default() };
-    let file: Value = jsonc_parser::parse_to_serde_value(text, &options).map_err(|error| {
-        let line = text.lines().nth(error.line_display() - 1).unwrap_or_default();
-        ImportError::Json { cause: error, hint: paste_hint(line) }
-    })?;
+    let file: Value = jsonc_parser::parse_to_serde_value(text, &options).map_err(ImportError::Json)?;
 
     let is_server = |entry: &Value| {
         entry["command"].is_array()

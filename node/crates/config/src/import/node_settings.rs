@@ -3,7 +3,6 @@
 use super::ImportError;
 use super::existing::insert_below;
 use super::toml_text::toml_line;
-use toml::de::DeTable;
 use toml::{Table, Value};
 
 const INTRODUCTION: &str = "
@@ -66,11 +65,11 @@ impl NodeSettings {
             return Ok(());
         }
 
-        let edition_end = DeTable::parse(text)?.get_ref().get("edition").map(|edition| edition.span().end);
         // Editors look for `#:schema` on the first line.
-        match edition_end.or(text.starts_with("#:").then_some(0)) {
-            Some(offset) => insert_below(text, offset, &lines),
-            None => text.insert_str(0, &lines),
+        if text.starts_with("#:") {
+            insert_below(text, 0, &lines);
+        } else {
+            text.insert_str(0, &lines);
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use super::values::{Converter, Dialect};
 use super::{browsers, codex, home, known_servers, project};
 use crate::UpstreamUrl;
 use crate::server_settings::is_reserved_header;
-use crate::template::{STATE_PLACEHOLDER, Segment, Template};
+use crate::template::{Segment, Template};
 use hyper::header::{HeaderName, HeaderValue};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -104,7 +104,7 @@ fn has_windows_path(word: &str) -> bool {
 
 fn command(entry: &mut Entry, converter: &mut Converter<'_>) -> Result<String, SkipReason> {
     let mut command = read_command(entry, converter)?;
-    let mut state = known_servers::give_state(&mut command, &mut converter.warnings);
+    let state = known_servers::give_state(&mut command, &mut converter.warnings);
     if command.cwd.is_none() {
         choose_cwd(&mut command, state.is_some(), converter)?;
     }
@@ -118,11 +118,6 @@ fn command(entry: &mut Entry, converter: &mut Converter<'_>) -> Result<String, S
         converter.warnings.insert(format!(
             "Ringway can't keep callers apart behind {program}: they share all volumes and remote files"
         ));
-    }
-    if let Some(settings) = &mut state {
-        // Written out, because the route may be added to a file of an earlier edition.
-        command.cwd.get_or_insert_with(|| STATE_PLACEHOLDER.to_owned());
-        *settings += "roots = \"none\"\n";
     }
 
     converter.notices.extend((!home.is_empty()).then_some(super::PRIVATE_HOME));

@@ -293,8 +293,8 @@ fn errors_name_the_cause() {
         ("[[route]]\npath = '/a'", "configuration of Ringway"),
         ("model = 'm'", "TOML without [mcp_servers.NAME]"),
         ("[mcp_servers.a]\ncommand = x", "invalid TOML on line 2"),
-        ("```toml\n[mcp_servers.a]\n```", "Markdown fence"),
-        ("```json\n{}\n```", "Markdown fence"),
+        ("```toml\n[mcp_servers.a]\n```", "invalid TOML on line 1"),
+        ("```json\n{}\n```", "invalid JSON"),
         (r#"{ "statusLine": { "type": "command", "command": "x" } }"#, "no servers"),
         (r#"{ "servers": { "a": 1 } }"#, "not an object"),
     ] {

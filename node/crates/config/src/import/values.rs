@@ -2,7 +2,6 @@
 
 use super::error::SkipReason;
 use super::secrets::looks_secret;
-use crate::pasted::NO_BREAK_SPACES;
 use crate::template::{Segment, Template, ValueSource};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -108,9 +107,6 @@ impl<'a> Converter<'a> {
         value: &str,
     ) -> Result<(Template, String), SkipReason> {
         let (template, text) = self.convert_and_append(String::new(), value)?;
-        if value.contains(NO_BREAK_SPACES) {
-            self.warnings.insert(format!("{label} has a no-break space, which may be meant as a space"));
-        }
         if looks_secret(name, &template.fill("")) {
             self.note(format!(
                 "{label} was copied. If it holds a secret, use ${{env:NAME}} or ${{file:PATH}}."

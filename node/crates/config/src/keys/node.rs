@@ -6,9 +6,8 @@ use super::{Key, ROUTE, SIZE, key};
 use std::fmt::Display;
 
 pub(crate) const NODE: &[Key] = &[
-    key("edition", Edition, "The edition of the defaults. Write the latest one in new files.")
-        .default("`2026`")
-        .see("docs/editions.md"),
+    key("edition", Edition, "Accepts today's defaults on a node that an earlier version has used.")
+        .see("docs/upgrades.md#the-edition"),
     key("route", Tables(ROUTE), "The routes, each written as `[[route]]`.")
         .see("docs/configuration.md#routes")
         .confidential(),
@@ -97,10 +96,10 @@ pub(crate) const NODE: &[Key] = &[
     key("state_dir", Text, "Where saved state is kept.")
         .default(
             "the first of `$STATE_DIRECTORY`, `$XDG_STATE_HOME/ringway`, `~/.local/state/ringway` and \
-             `/var/lib/ringway` that exists or can be created, or else a temporary directory; from edition 2027.3, \
+             `/var/lib/ringway` that exists or can be created, or else a temporary directory; \
              a user's second configuration file gets a directory inside it",
         )
-        .see("docs/state.md")
+        .see("docs/configuration.md#the-state-directory")
         .restart(|config| config.state_folders.parent.display().to_string()),
     key("install_dir", Text, "Where `ringway install` prepares packages.")
         .see("docs/packages.md#images-and-offline-hosts")
@@ -150,7 +149,7 @@ pub(crate) const NODE: &[Key] = &[
     key("log_format", Words(&["text", "json"]), "The log's format: `text` or `json`.").default("`text`"),
     key("drain_timeout", Text, "The deadline of a drain after a signal; up to 24h.")
         .default("`30s`")
-        .see("docs/upgrades.md#what-draining-does"),
+        .see("docs/drains.md#what-draining-does"),
     key("max_connections", Integer, "The maximum number of client connections.")
         .default("about half the open-file limit")
         .see("docs/configuration.md#limits"),

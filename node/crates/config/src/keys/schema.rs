@@ -1,7 +1,7 @@
 //! Converts the declared keys to a JSON Schema.
 
 use super::{Key, NODE, Shape};
-use crate::Edition;
+use crate::EDITION;
 use serde_json::{Map, Value, json};
 
 /// Returns the schema of the configuration file, in draft 7, which editors support best.
@@ -25,8 +25,7 @@ fn table_schema(keys: &[Key]) -> Value {
 fn describe(key: &Key) -> String {
     let mut text = key.description.to_owned();
     if let Some(default) = key.default {
-        let scope = if matches!(key.shape, Shape::Edition) { "" } else { " in the latest edition" };
-        text += &format!(" Default{scope}: {default}.");
+        text += &format!(" Default: {default}.");
     }
     if let Some(link) = key.manual {
         text += &format!(" See {link}.");
@@ -45,11 +44,7 @@ fn value_schema(shape: &Shape) -> Value {
         Shape::Integer => json!({ "type": "integer", "minimum": 0 }),
         Shape::Number => json!({ "type": "number", "minimum": 0 }),
         Shape::Boolean => json!({ "type": "boolean" }),
-        Shape::Edition => {
-            let names = Edition::ALL.iter().rev().map(Edition::to_string);
-            let numbers = names.clone().filter_map(|name| name.parse::<Value>().ok());
-            json!({ "enum": Value::from_iter(names.map(Value::from).chain(numbers)) })
-        }
+        Shape::Edition => json!({ "enum": [EDITION, EDITION.parse::<Value>().ok()] }),
         Shape::TextTable => json!({ "type": "object", "additionalProperties": { "type": "string" } }),
         Shape::AnyTable => json!({ "type": "object" }),
         Shape::Table(keys) => table_schema(keys),

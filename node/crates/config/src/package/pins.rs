@@ -144,10 +144,10 @@ pub fn rewrite_versions(text: &str, pins: &[(&WrittenPackage, Pin)]) -> String {
     let mut edits = Vec::new();
     for (written, Pin { version, date }) in pins {
         edits.extend(written.place.clone().zip(written.package.pinned(&written.spec, version)));
-        let option = date.map(|date| written.package.manager.date_option(date));
+        let option = date.map(|date| written.package.manager.date_option(date)).map(toml::Value::from);
         edits.extend(written.date_place.clone().zip(option).map(|(place, option)| match place {
-            DatePlace::Written(range) => (range, format!("{option:?}")),
-            DatePlace::Vacant(start) => (start..start, format!("{option:?}, ")),
+            DatePlace::Written(range) => (range, option.to_string()),
+            DatePlace::Vacant(start) => (start..start, format!("{option}, ")),
         }));
     }
     edits.sort_by_key(|(range, _)| range.start);

@@ -69,15 +69,15 @@ fn identity_ignores_what_installs_nothing_else() {
 }
 
 #[test]
-fn edition_or_setting_decides() {
-    for (top, route, is_installed, warning) in [
-        ("", "command = ['/absent/npx', 'a']", false, false),
-        ("", "command = ['/absent/npx', 'a']\ninstall = true", true, false),
-        ("edition = '2027.1'", "command = ['/absent/uvx', 'a']", true, false),
-        ("edition = '2027.1'", "command = ['sh', '-c', 'exec npx a']", false, true),
-        ("edition = '2027.1'", "command = ['sh', '-c', 'exec npx a']\ninstall = false", false, false),
+fn launchers_are_installed_by_default() {
+    for (route, is_installed, warning) in [
+        ("command = ['/absent/npx', 'a']\ninstall = false", false, false),
+        ("command = ['/absent/npx', 'a']", true, false),
+        ("command = ['/absent/uvx', 'a']", true, false),
+        ("command = ['sh', '-c', 'exec npx a']", false, true),
+        ("command = ['sh', '-c', 'exec npx a']\ninstall = false", false, false),
     ] {
-        let text = format!("{top}\n[[route]]\npath = '/a'\n{route}");
+        let text = format!("[[route]]\npath = '/a'\n{route}");
         let config = load(Some((Path::new("node.toml"), &text)), Flags::default()).expect("valid");
         assert_eq!(config.routes[0].command().expect("a command").package.is_some(), is_installed, "{text}");
         assert_eq!(config.warnings.concat().contains("runs as written"), warning, "{text}");

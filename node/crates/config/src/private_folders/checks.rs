@@ -98,7 +98,7 @@ pub(crate) fn warnings(routes: &[Arc<Route>]) -> Vec<String> {
 
 /// Says why a route's servers reach other callers' folders.
 fn exposure(route: &Route) -> Option<String> {
-    route.command()?.allowed_paths.is_none().then(|| format!("the servers of {} have no sandbox", route.path))
+    (!route.command()?.is_sandboxed).then(|| format!("the servers of {} have no sandbox", route.path))
 }
 
 /// Warns of a named path above or inside `parent`, which the sandbox does not allow as a whole.

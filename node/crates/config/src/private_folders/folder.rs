@@ -23,7 +23,7 @@ impl PrivateFolder {
     /// Creates the folder and its directories, as far as they are missing. Fails if the folder is a link.
     pub fn create(&self) -> io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;
-        // With an earlier edition, any caller could have left a link here.
+        // Without a sandbox, any caller's server could have left a link here.
         if self.path.symlink_metadata()?.is_symlink() {
             return Err(Errno::ELOOP.into());
         }

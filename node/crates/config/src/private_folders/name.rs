@@ -26,6 +26,11 @@ impl FolderName {
         Self(format!("{ESCAPE}nobody"))
     }
 
+    /// Returns the name that a folder needs, unless it is encoded already or needs no encoding.
+    pub(super) fn of_unencoded(folder: &str) -> Option<Self> {
+        Some(Self::new(folder)).filter(|name| name.0 != folder && !folder.contains(ESCAPE))
+    }
+
     pub(crate) fn as_str(&self) -> &str {
         &self.0
     }

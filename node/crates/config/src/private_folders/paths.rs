@@ -48,10 +48,8 @@ impl ChildCommand {
         let mut texts = Vec::from_iter(self.arguments.iter().map(|text| (text, Setting::Argument)));
         texts.extend(self.env.values().map(|text| (text, Setting::Variable)));
         texts.extend(self.cwd.iter().map(|text| (text, Setting::Cwd)));
-        if let Some(listed) = &self.allowed_paths {
-            texts.extend(listed.readable.iter().map(|text| (text, Setting::Readable)));
-            texts.extend(listed.writable.iter().map(|text| (text, Setting::Writable)));
-        }
+        texts.extend(self.allowed_paths.readable.iter().map(|text| (text, Setting::Readable)));
+        texts.extend(self.allowed_paths.writable.iter().map(|text| (text, Setting::Writable)));
         texts.into_iter().flat_map(|(text, setting)| self.folder_paths_in(text, setting)).collect()
     }
 
@@ -75,7 +73,7 @@ impl ChildCommand {
     /// Returns the text with markers for a request's values, or `None` if the text can't name a folder.
     fn outline(&self, text: &str) -> Option<String> {
         let template = self.template(text);
-        if !self.has_private_folders || !template.sources().any(|source| *source == ValueSource::CallerName) {
+        if !template.sources().any(|source| *source == ValueSource::CallerName) {
             return None;
         }
         let template = template.expand_fixed().ok()?; // the launch reports this error

@@ -9,11 +9,9 @@ const IN_CWD: &str = "command = 'sh'\ncwd = '/d/${caller:name}'";
 const OTHER_ROUTE: &str = "[[route]]\npath = '/b'\ncommand = 'sh'";
 
 /// Loads a node's next file, and sandboxes its commands on any system. In `settings`, `NAME` is `${caller:name}`.
-fn reload(private: &HiddenResources, edition: &str, settings: &str) -> Result<Config, ConfigErrors> {
+fn reload(private: &HiddenResources, settings: &str) -> Result<Config, ConfigErrors> {
     let settings = settings.replace("NAME", "${caller:name}");
-    let top = format!(
-        "edition = '{edition}'\nsandbox = false\nstate_dir = '/tmp/no-such/state'\nauth.header = 'U'"
-    );
+    let top = "sandbox = false\nstate_dir = '/tmp/no-such/state'\nauth.header = 'U'";
     let text = format!("{top}\n[[route]]\npath = '/a'\n{settings}");
     let flags = Flags { private: private.clone(), ..Flags::default() };
     let mut config = load(Some((Path::new("/base/node.toml"), &text)), flags)?;
@@ -21,13 +19,12 @@ fn reload(private: &HiddenResources, edition: &str, settings: &str) -> Result<Co
         let command = Arc::make_mut(Arc::make_mut(route).upstreams[0].program_mut().expect("a command"));
         command.is_sandboxed = true;
         command.has_read_only_home = true;
-        command.allowed_paths.get_or_insert_default();
     }
     Ok(config)
 }
 
 fn config(settings: &str) -> Result<Config, ConfigErrors> {
-    reload(&HiddenResources::default(), "2027.3", settings)
+    reload(&HiddenResources::default(), settings)
 }
 
 fn command(config: &Config, index: usize) -> ChildCommand {
@@ -71,18 +68,11 @@ fn server_without_a_caller_gets_no_folder() {
 }
 
 #[test]
-fn only_new_edition_hides_the_parent_on_all_routes() {
-    for (edition, expected) in [("2027.2", [true; 2]), ("2027.3", [false; 2])] {
-        let settings = format!("command = 'sh'\nenv.A = '/d/NAME'\n{OTHER_ROUTE}");
-        let config = reload(&HiddenResources::default(), edition, &settings).expect("valid");
-        let permits = |(index, access)| {
-            let sandbox = command(&config, index).server_sandbox();
-            !sandbox.folder_parents.contains(Path::new("/d"))
-                && sandbox.allowed.expect("a list").permits("/d/bob".as_ref(), access)
-        };
-        assert_eq!([(0, Access::Write), (1, Access::Read)].map(permits), expected, "{edition}");
+fn parent_is_hidden_on_all_routes() {
+    let config = config(&format!("command = 'sh'\nenv.A = '/d/NAME'\n{OTHER_ROUTE}")).expect("valid");
+    for index in [0, 1] {
+        assert!(command(&config, index).server_sandbox().folder_parents.contains(Path::new("/d")));
     }
-    assert!(reload(&HiddenResources::default(), "2027.2", IN_CWD).is_err());
 }
 
 #[test]
@@ -141,10 +131,10 @@ fn reload_narrows_if_it_adds_a_parent_or_removes_a_folder() {
         (IN_CWD, &format!("{IN_CWD}\n{OTHER_ROUTE}\ncwd = '/d/NAME'"), false),
     ] {
         let private = HiddenResources::default();
-        let held = command(&reload(&private, "2027.3", before).expect(before), 0);
+        let held = command(&reload(&private, before).expect(before), 0);
         let sandbox = Some(held.server_sandbox());
         let confinement = Confinement { command: held.into(), sandbox, since: SystemTime::now() };
-        let present = command(&reload(&private, "2027.3", after).expect(after), 0);
+        let present = command(&reload(&private, after).expect(after), 0);
         assert_eq!(confinement.is_wider_than(&present), narrows, "{after}");
     }
 }

@@ -67,14 +67,14 @@ impl Front {
         self.auth.strip_proxy_headers(&mut request.headers, from);
         let client_ip = Some(self.auth.client_ip(&request.headers, from));
         let index = self.route_index(&request);
-        match index.map(|index| &self.routes[index]).filter(|route| !route.speaks_mcp()) {
-            Some(route) => plain::link_client(route, &request, &guard),
-            None => self.auth.strip_untrusted_prefix(&mut request.headers, from),
+        if index.is_some_and(|index| !self.routes[index].speaks_mcp()) {
+            plain::link_client(&request, &guard);
+        } else {
+            self.auth.strip_untrusted_prefix(&mut request.headers, from);
         }
         let context = RequestContext::new(client_ip, self.audit.is_some());
         let context = context.with_request(index.map(|index| &self.routes[index]), &request.headers);
-        let may_stream = index.is_some_and(|index| self.routes[index].streams_slow_responses);
-        let stream_guard = may_stream.then(|| guard.clone());
+        let stream_guard = index.is_some().then(|| guard.clone());
         let handling = pin_in_place(|| self.handle_in_context(index, from, client_ip, guard, request));
         context.scope(slow::respond_or_begin_stream(handling, stream_guard))
     }

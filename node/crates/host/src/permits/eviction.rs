@@ -118,7 +118,8 @@ impl Need {
             Self::Memory if durability == Durability::Saved => has_waited(IDLE_TIME_MIN),
             Self::Memory => durability.loss().is_none() && has_waited(EVICTABLE_AFTER),
             Self::Place => {
-                accepts_for_place(command, durability, server.clients) && has_waited(EVICTABLE_AFTER)
+                let accepts_loss = command.sleep_after.is_some();
+                (accepts_loss || durability.loss().is_none()) && has_waited(EVICTABLE_AFTER)
             }
             Self::Renewal => {
                 let ends_sessions = command.ends_sessions && server.clients != Clients::None;
@@ -127,17 +128,6 @@ impl Need {
             }
         }
     }
-}
-
-/// Returns whether a route accepts what a stop for `max_sessions` loses. Released editions accept more.
-fn accepts_for_place(command: &ChildCommand, durability: Durability, clients: Clients) -> bool {
-    command.sleep_after.is_some()
-        || match durability {
-            Durability::Saved | Durability::Unchanged => true,
-            Durability::Exported => !command.protects_memory && clients != Clients::Sessions,
-            Durability::PartlySaved => !command.protects_memory,
-            Durability::Unsaved => false,
-        }
 }
 
 #[cfg(test)]
@@ -153,8 +143,7 @@ mod tests {
             ends_sessions: has("expires"),
             state_tools: has("tools").then(|| StateTools { save: tool(), load: tool() }),
             sleep_after: has("sleeps").then_some(Duration::MAX),
-            trusts_read_only: !has("released"),
-            protects_memory: !has("released"),
+            trusts_read_only: !has("distrusts"),
             ..ChildCommand::default()
         };
         let usage = if has("read") { Usage::OnlyRead } else { Usage::Changed };
@@ -179,19 +168,16 @@ mod tests {
             ("unused stream", &[Place, Memory], false),
             ("read", &[Place, Memory], false),
             ("read stream", &[], true),
-            ("read released", &[], true),
+            ("read distrusts", &[], true),
             ("saved stream", &[Place, Memory, Balance], false),
             ("saved pinned", &[], true),
-            ("saved pinned released", &[Place], true),
             ("saved pinned unused", &[Place, Memory], false),
             ("saved pinned alone", &[Place, Memory], false),
             ("saved helpers", &[], true),
             ("saved helpers alone", &[], true),
             ("read helpers", &[], true),
-            ("saved helpers released", &[Place], true),
-            ("saved tools released", &[], true),
+            ("saved tools", &[], true),
             ("saved tools sessionless", &[], true),
-            ("saved tools sessionless released", &[Place], true),
         ] {
             let (command, server) = describe(words);
             assert_eq!(Durability::of(&command, server).loss().is_some(), is_loss, "{words}");

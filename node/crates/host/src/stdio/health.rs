@@ -4,7 +4,6 @@
 
 use super::copies;
 use super::denials::{ExplainedDenial, RecentDenials};
-use super::denied_writes::DeniedWrites;
 use super::guardian::SpawnRequest;
 use super::recent_stderr::RecentStderr;
 use super::refusals::Refusals;
@@ -23,7 +22,7 @@ use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -254,9 +253,6 @@ pub(super) struct ChildMonitor {
     got_request: CancellationToken,
     has_written: AtomicBool,
     got_tool_call: AtomicBool,
-    denied_writes: DeniedWrites,
-    /// Explains the first of the `denied_writes`.
-    remedy: OnceLock<&'static str>,
     refusals: Option<Arc<Refusals>>,
     stderr: Mutex<StderrTail>,
 }
@@ -278,7 +274,6 @@ impl ChildMonitor {
     ) -> Self {
         health.0.send_modify(|status| status.starting += 1);
         let secrets = Secrets::new(command, &request.launch);
-        let denied_writes = request.launch.sandbox.as_ref().map(DeniedWrites::new).unwrap_or_default();
         Self {
             refusals: Refusals::new(health.clone(), watched.server.clone(), secrets.clone(), request),
             health,
@@ -293,8 +288,6 @@ impl ChildMonitor {
             got_request: CancellationToken::new(),
             has_written: AtomicBool::new(false),
             got_tool_call: AtomicBool::new(false),
-            denied_writes,
-            remedy: OnceLock::new(),
             stderr: Mutex::default(),
         }
     }
@@ -322,7 +315,6 @@ impl ChildMonitor {
 
     /// Records a message from the child. The first response completes the start.
     pub(super) fn record_output(&self, message: &Message) {
-        self.explain_denied_write(message);
         if let Some(refusals) = &self.refusals
             && matches!(message.kind(), Kind::Response { .. })
         {
@@ -351,16 +343,6 @@ impl ChildMonitor {
         }
     }
 
-    fn explain_denied_write(&self, output: &[u8]) {
-        if let Some(remedy) = self.denied_writes.remedy(output)
-            && self.remedy.set(remedy).is_ok()
-        {
-            self.health.warn(&self.watched.server, remedy);
-            let error = LastError { at: SystemTime::now(), message: remedy.into() };
-            self.health.0.send_modify(|status| status.last_error = Some(error));
-        }
-    }
-
     pub(super) fn record_traced(&self, denial: Denial) {
         if let Some(refusals) = &self.refusals {
             refusals.record_traced(denial);
@@ -372,7 +354,6 @@ impl ChildMonitor {
     }
 
     pub(super) fn record_stderr(&self, line: &str) {
-        self.explain_denied_write(line.as_bytes());
         match &self.refusals {
             Some(refusals) if self.got_tool_call.load(Relaxed) => refusals.check_output(line.as_bytes()),
             Some(refusals) => refusals.hold_output(line.as_bytes()),
@@ -447,7 +428,6 @@ impl ChildMonitor {
         let [last_line, error_line] = [last_line, error_line].map(|line| self.secrets.mask_all(line));
         let refusals = cause.and(self.refusals.as_ref());
         let refusal = refusals.and_then(|it| it.explain_failed_start(&format!("{error_line}{last_line}")));
-        let what = self.remedy.get().map_or(what.clone(), |remedy| format!("{what} ({remedy})"));
         let what = if last_line.is_empty() {
             format!("it {what}")
         } else if error_line.is_empty() || mentions_error(&last_line) {

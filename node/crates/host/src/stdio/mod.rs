@@ -28,7 +28,6 @@ mod complaints;
 mod copies;
 mod cpu_share;
 mod denials;
-mod denied_writes;
 mod grant;
 mod guarded;
 pub mod guardian;

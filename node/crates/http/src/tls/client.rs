@@ -2,7 +2,7 @@
 
 use super::pinned::PinnedVerifier;
 use super::server::{KeyPairError, TlsFiles};
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{CertificateError, ClientConfig, RootCertStore};
 use std::io;
@@ -32,7 +32,7 @@ enum TrustSource {
 impl Authorities {
     /// Trusts only the certificates in a PEM file.
     pub fn read(path: &Path) -> Result<Self, CaFileError> {
-        let certificates = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
+        let certificates = read_pem(path).and_then(|pem| CertificateDer::pem_slice_iter(&pem).collect());
         let verifier = PinnedVerifier::new(certificates?)?;
         Ok(Self(TrustSource::File(Arc::new(verifier))))
     }
@@ -60,11 +60,18 @@ impl ClientIdentity {
     pub fn read(files: &TlsFiles) -> Result<Self, KeyPairError> {
         files.check()?;
 
-        let chain = CertificateDer::pem_file_iter(&files.cert).and_then(Iterator::collect::<Result<_, _>>);
+        let chain = read_pem(&files.cert).and_then(|pem| CertificateDer::pem_slice_iter(&pem).collect());
         let chain = chain.map_err(|error| files.cert_error(error))?;
-        let key = PrivateKeyDer::from_pem_file(&files.key).map_err(|error| files.key_error(error))?;
+        let key = read_pem(&files.key).and_then(|pem| PrivateKeyDer::from_pem_slice(&pem));
+        let key = key.map_err(|error| files.key_error(error))?;
         Ok(Self { chain, key })
     }
+}
+
+/// Text between the sections of a PEM file may have any encoding.
+fn read_pem(file: &Path) -> Result<Vec<u8>, pem::Error> {
+    let bytes = std::fs::read(file).map_err(pem::Error::Io)?;
+    Ok(ringway_text::decode_lossy(&bytes).into_owned().into_bytes())
 }
 
 /// Opens TLS connections that share one configuration and session cache.

@@ -1,7 +1,7 @@
 //! TLS for client connections: loads a certificate and its key, reloads them on change, and performs handshakes.
 
 use ringway_os::file_watch::WatchedFiles;
-use ringway_text::strip_bom;
+use ringway_text::decode_lossy;
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem};
@@ -71,7 +71,8 @@ impl TlsFiles {
 
     /// Returns the time that has ended the certificate's validity, or that will begin it, as seen `ahead` of now.
     pub fn violated_date(&self, ahead: Duration) -> Option<SystemTime> {
-        let cert = CertificateDer::from_pem_slice(strip_bom(&std::fs::read(&self.cert).ok()?)).ok()?;
+        let cert =
+            CertificateDer::from_pem_slice(decode_lossy(&std::fs::read(&self.cert).ok()?).as_bytes()).ok()?;
         // The dates are checked before the issuer, so no authority is needed.
         let (cert, roots) = (ParsedCertificate::try_from(&cert).ok()?, RootCertStore::empty());
         let time = UnixTime::since_unix_epoch(UNIX_EPOCH.elapsed().ok()? + ahead);
@@ -95,13 +96,14 @@ impl TlsFiles {
     }
 
     fn server_config(&self, cert: &[u8], key: &[u8]) -> Result<Arc<ServerConfig>, KeyPairError> {
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(strip_bom(cert)).collect();
+        let chain: Result<Vec<_>, _> =
+            CertificateDer::pem_slice_iter(decode_lossy(cert).as_bytes()).collect();
         let chain = chain.map_err(|error| self.cert_error(error))?;
         if chain.is_empty() {
             return Err(self.cert_error(PemFileError::NoCertificate));
         }
 
-        let key = match PrivateKeyDer::from_pem_slice(strip_bom(key)) {
+        let key = match PrivateKeyDer::from_pem_slice(decode_lossy(key).as_bytes()) {
             Ok(key) => key,
             Err(pem::Error::NoItemsFound) => return Err(self.key_error(PemFileError::NoKey)),
             Err(error) => return Err(self.key_error(error)),

@@ -18,15 +18,14 @@ pub struct Sandbox {
     pub admin_port: u16,
     /// Trees in `state_dir` that the child may read.
     pub readable: Vec<PathBuf>,
-    /// The real paths of trees that the child can't change, except for those in `writable`.
+    /// The real paths of trees that the child can't change.
     pub read_only: BTreeSet<PathBuf>,
-    pub writable: Vec<PathBuf>,
     /// The real paths of the directories that hold users' private folders. Like `state_dir`, they stay hidden whatever the
     /// list allows.
     pub folder_parents: BTreeSet<PathBuf>,
     /// The folders there that belong to the child's user, and that the list may allow.
     pub own_folders: Vec<PathBuf>,
-    /// Restricts the child further. The list can't reveal a hidden path.
+    /// Restricts a server further; an installer has no list. The list can't reveal a hidden path.
     pub allowed: Option<AllowList>,
 }
 
@@ -34,7 +33,7 @@ impl Sandbox {
     /// Returns whether the child can't change `path`, which need not exist.
     pub fn is_read_only(&self, path: &Path) -> bool {
         let real = real_path(path).unwrap_or_default();
-        (is_within(&real, &self.read_only) && !is_within(&real, &self.writable))
+        is_within(&real, &self.read_only)
             || self.allowed.as_ref().is_some_and(|list| !list.permits(&real, Access::Write))
     }
 }
@@ -58,8 +57,6 @@ pub struct AllowList {
     pub by_name: BTreeSet<PathBuf>,
     /// The child's own directory for named shared memory and for files without a name.
     pub scratch_dir: Option<PathBuf>,
-    /// Whether all of the child's writes wait for the broker, which then keeps the names of shared memory private too.
-    pub intercepts_writes: bool,
     /// Whether the broker sees every file operation, and reports the refused ones. That slows the child, and lets
     /// signals interrupt its calls.
     pub is_traced: bool,

@@ -92,7 +92,7 @@ impl HeadersCommand {
 
 /// Omits the headers that Ringway sets itself. The parser's errors are dropped, because they quote values.
 fn parse(output: &[u8]) -> Option<HeaderList> {
-    let texts: BTreeMap<String, String> = serde_json::from_str(decode_text(output).ok()?).ok()?;
+    let texts: BTreeMap<String, String> = serde_json::from_str(&decode_text(output).ok()?).ok()?;
     let mut headers = Vec::new();
     for (name, text) in texts {
         let (name, mut value) = (name.parse().ok()?, HeaderValue::from_bytes(text.trim().as_bytes()).ok()?);

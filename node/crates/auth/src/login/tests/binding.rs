@@ -19,7 +19,7 @@ async fn log_in(site: &Site) -> [String; 3] {
 #[tokio::test]
 async fn tokens_work_only_for_their_route_and_client() {
     for settings in ["", "use_id_token = true\nrequire.sub = 'id-1'"] {
-        let mut site = Site::latest(settings).await;
+        let mut site = Site::new(settings).await;
         let [_, access, refresh] = log_in(&site).await;
         assert!(site.authenticate(&access).await.is_ok() && site.authenticate(&refresh).await.is_err());
         assert_eq!(site.refresh(&refresh).await.status, 200);
@@ -36,7 +36,7 @@ async fn tokens_work_only_for_their_route_and_client() {
 
 #[tokio::test]
 async fn sealed_token_is_opened_once_and_yields_the_issuers() {
-    let site = Site::latest("").await;
+    let site = Site::new("").await;
     let [issued, access, _] = log_in(&site).await;
     let first = site.authenticate(&access).await.expect("valid");
     assert!(std::sync::Arc::ptr_eq(&first, &site.authenticate(&access).await.expect("cached")));
@@ -47,7 +47,7 @@ async fn sealed_token_is_opened_once_and_yields_the_issuers() {
 
 #[tokio::test]
 async fn refresh_follows_the_setting_in_both_directions() {
-    let (binding, plain) = (Site::latest("").await, Site::new("").await);
+    let (binding, plain) = (Site::new("").await, Site::new("bind_tokens = false").await);
     let bound = binding.refresh("lasting").await.field("refresh_token");
     plain.refresh_as("other", &bound).await.assert_refused("another client_id");
     assert_eq!(plain.refresh(&bound).await.field("refresh_token"), "lasting");
@@ -58,7 +58,7 @@ async fn refresh_follows_the_setting_in_both_directions() {
 
 #[tokio::test]
 async fn refresh_moves_a_login_to_the_new_cluster_secret() {
-    let site = Site::latest("").await;
+    let site = Site::new("").await;
     let [_, access, refresh] = log_in(&site).await;
     let new = || ClusterSecret::from_entropy([7; 32]);
     site.seal_keys.store(SealKeys::new(&[new(), DEVELOPMENT_SECRET], "ringway").into());

@@ -11,7 +11,7 @@ const FOREIGN: &str = "https://other.test/cb";
 
 /// Publishes a metadata document, and returns its URL.
 async fn publish(settings: &str) -> (Site, String) {
-    let site = Site::latest(settings).await;
+    let site = Site::new(settings).await;
     let id = format!("{}document", site.verifier.issuer);
     let uris = ["http://127.0.0.1/cb", FOREIGN];
     site.issuer.locked().document =
@@ -20,8 +20,11 @@ async fn publish(settings: &str) -> (Site, String) {
 }
 
 #[tokio::test]
-async fn new_edition_admits_chatgpt_and_documents() {
-    for (site, admits) in [(Site::latest("").await, true), (Site::new("").await, false)] {
+async fn admits_chatgpt_and_documents_by_default() {
+    for (site, admits) in [
+        (Site::new("").await, true),
+        (Site::new(&format!("redirects = '{HOSTED}'\nclient_hosts = []")).await, false),
+    ] {
         assert_eq!(site.register("a", &[HOSTED]).await.status, 201);
         for path in ["connector_platform_oauth_redirect", "connector/oauth/a1"] {
             assert_eq!(

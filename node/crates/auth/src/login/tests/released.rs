@@ -35,7 +35,7 @@ async fn continues_each_step_of_a_released_login() {
 #[tokio::test]
 async fn opens_released_tokens() {
     let settings = "use_id_token = true\nrequire.sub = 'id-1'";
-    for site in [Site::new(settings).await, Site::latest(settings).await] {
+    for site in [Site::new(&format!("{settings}\nbind_tokens = false")).await, Site::new(settings).await] {
         site.refresh(released("refresh_token")).await;
         assert_eq!(site.last_request()["refresh_token"], "lasting");
     }

@@ -135,16 +135,8 @@ async fn serve_issuer(listener: TcpListener, url: String, issuer: Arc<Mutex<Issu
 }
 
 impl Site {
-    pub(super) async fn new(settings: &str) -> Self {
-        Self::with_edition("2027", settings).await
-    }
-
-    pub(super) async fn latest(settings: &str) -> Self {
-        Self::with_edition("2027.1", settings).await
-    }
-
     /// `settings` are added to `auth.jwt`, with the issuer's address in place of `HOST`.
-    async fn with_edition(edition: &str, settings: &str) -> Self {
+    pub(super) async fn new(settings: &str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let host = listener.local_addr().expect("bound").to_string();
         let (url, settings) = (format!("http://{host}/"), &settings.replace("HOST", &host));
@@ -155,7 +147,7 @@ impl Site {
             std::fs::write(dir.path().join(name), text).expect("written");
         }
         let text = format!(
-            "edition = {edition}\nupstream = 'http://127.0.0.1:1'\n[auth.jwt]\nissuer = '{url}'\naudience = '{URL}'\n\
+            "upstream = 'http://127.0.0.1:1'\n[auth.jwt]\nissuer = '{url}'\naudience = '{URL}'\n\
              jwks = 'jwks'\nclient_id = 'gateway'\nclient_secret_file = 'secret'\n{settings}"
         );
         let config = ringway_config::load(Some((&dir.path().join("node.toml"), &text)), Default::default());

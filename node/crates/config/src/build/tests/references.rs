@@ -86,7 +86,8 @@ fn reference_errors_name_their_cause() {
 }
 
 #[test]
-fn reference_without_a_value_stays_text_with_a_warning() {
+fn reference_without_a_value_is_a_warning_while_installing() {
+    let flags = Flags { only_installs: true, ..Flags::default() };
     let home = std::env::var("HOME").expect("tests have a home");
     for (text, cause) in [
         ("${header:From}", "only in env"),
@@ -95,18 +96,15 @@ fn reference_without_a_value_stays_text_with_a_warning() {
         ("${file:absent}", "/absent does not exist"),
     ] {
         let settings = format!("command = ['sh', '{text} ${{env:HOME}} ${text}']");
-        assert_eq!(
-            launch(&settings, &Flags::default(), &Headers::new()).arguments,
-            [format!("{text} {home} {text}")]
-        );
+        assert_eq!(launch(&settings, &flags, &Headers::new()).arguments, [format!("{text} {home} {text}")]);
         let url = format!("upstream = 'http://a/?k={text}'");
-        let upstream = route(&url, &Flags::default()).expect("valid");
+        let upstream = route(&url, &flags).expect("valid");
         assert_eq!(*upstream.name(), format!("http://a/?k={text}"));
 
         for settings in [settings, url] {
             let text = format!("[[route]]\npath = '/mcp'\n{settings}");
             let warnings =
-                load(Some((Path::new("/node.toml"), &text)), Flags::default()).expect("valid").warnings;
+                load(Some((Path::new("/node.toml"), &text)), flags.clone()).expect("valid").warnings;
             let [warning] = &warnings[..] else { panic!("{warnings:?}") };
             assert!(
                 warning.starts_with("line 3") && warning.contains(cause) && !warning.contains("s3cret"),
@@ -115,8 +113,7 @@ fn reference_without_a_value_stays_text_with_a_warning() {
         }
     }
 
-    let launch =
-        launch("command = 'a'\nenv = { A = '${env:RINGWAY_UNSET}' }", &Flags::default(), &Headers::new());
+    let launch = launch("command = 'a'\nenv = { A = '${env:RINGWAY_UNSET}' }", &flags, &Headers::new());
     assert_eq!(launch.env["A"], "${env:RINGWAY_UNSET}");
 }
 

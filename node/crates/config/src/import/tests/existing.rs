@@ -45,7 +45,7 @@ fn merged_route_is_added_but_replaces_no_server() {
 #[test]
 fn settings_are_added_above_the_routes_and_replace_nothing() {
     let settings = NodeSettings { api_keys: Some("k".into()), ..Default::default() };
-    for top in ["", "#:schema s.json\n", "# a\nedition = 2027 # b\n"] {
+    for top in ["", "#:schema s.json\n"] {
         let mut text = format!("{top}{ROUTES}");
         for _ in 0..2 {
             settings.add_to(&mut text, &mut Vec::new()).expect(top);

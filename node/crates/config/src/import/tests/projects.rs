@@ -66,8 +66,6 @@ fn errors_in_appended_lines_name_a_remedy() {
         ("seeds = []", "move it above"),
         ("max_buffered_bytes = 1", "move it above"),
         ("seedz = []", "unknown key"),
-        ("```", "Markdown fence"),
-        ("spare\u{a0}= 1", "no-break space"),
     ] {
         let loaded = load(Some((Path::new("/node.toml"), &format!("{imported}{line}"))), Flags::default());
         let message = loaded.map_or_else(|errors| errors.to_string(), |config| config.warnings.concat());
@@ -76,18 +74,11 @@ fn errors_in_appended_lines_name_a_remedy() {
 }
 
 #[test]
-fn only_a_whole_configuration_has_the_edition() {
+fn routes_can_be_appended_to_a_file() {
     let imported = convert_server(&json!({ "command": "docker" }));
-    let edition = format!("edition = \"{}\"", Edition::LATEST);
-    assert!(
-        imported.toml.lines().find(|line| !line.starts_with('#')).expect("a setting").starts_with(&edition)
-    );
-
-    for start in ["", &edition] {
-        let text = format!("{start}\n[[route]]\npath = '/old'\ncommand = ['x']{}", imported.routes_toml);
-        let config = load(Some((Path::new("/node.toml"), &text)), Flags::default()).expect(&text);
-        assert_eq!(config.routes.len(), 3);
-    }
+    let text = format!("[[route]]\npath = '/old'\ncommand = ['x']{}", imported.routes_toml);
+    let config = load(Some((Path::new("/node.toml"), &text)), Flags::default()).expect(&text);
+    assert_eq!(config.routes.len(), 3);
 }
 
 #[test]
@@ -124,5 +115,5 @@ fn only_commands_that_need_the_project_run_in_it() {
 fn browser_finds_project_files_from_its_state_folder() {
     let file = json!({ "a": { "command": "npx @playwright/mcp@latest --config a.json" } });
     let route = &routes(&import_at("/p/.mcp.json", &file))[0];
-    assert_eq!([&route["command"][3], &route["cwd"]], ["/p/a.json", "{state}"]);
+    assert_eq!([&route["command"][3], &route["cwd"]], [&json!("/p/a.json"), &Value::Null]);
 }

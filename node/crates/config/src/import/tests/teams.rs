@@ -68,11 +68,7 @@ fn known_server_in_a_script_gets_a_state_unless_the_script_overrides_it() {
         let file = json!({ "a": { "command": "sh", "args": ["-c", script] } }).to_string();
         let Imported { toml, warnings, .. } =
             import(Path::new("/no-project/.mcp.json"), file.as_bytes(), None).expect("a server");
-        assert_eq!(
-            toml.contains("\nstate = \"caller\"") && toml.contains("cwd = \"{state}\""),
-            has_state,
-            "{toml}"
-        );
+        assert_eq!(toml.contains("\nstate = \"caller\""), has_state, "{toml}");
         assert_eq!(warnings.concat().contains("same browser logins"), !has_state, "{warnings:?}");
         assert!(warnings.concat().contains("its script chooses"), "{warnings:?}");
     }

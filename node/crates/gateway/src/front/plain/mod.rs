@@ -1,7 +1,7 @@
 //! Serves the requests of plain HTTP routes (docs/plain-http.md). These share authentication, the router and the last
 //! response stages with MCP routes, and none of MCP's rules for bodies, errors and streams.
 //!
-//! A *transparent* route changes nothing but hop-by-hop and forwarding headers. Earlier editions keep their exceptions.
+//! Such a route changes nothing but hop-by-hop and forwarding headers.
 
 mod read;
 mod upload;
@@ -43,25 +43,25 @@ pub(super) fn whole_server_route(routes: &[Arc<Route>], request: &Request) -> Op
 }
 
 /// Ties a request to its connection. This must precede the first await, since the connection may see a half-close then.
-pub(super) fn link_client(route: &Route, request: &Request, guard: &RequestGuard) {
+pub(super) fn link_client(request: &Request, guard: &RequestGuard) {
     if has_connection_login(&request.headers) {
         guard.mark_login();
     }
-    let mut link = ClientLink { login: guard.login(), ..ClientLink::default() };
-    if route.is_transparent {
-        let is_http_1 = request.version != Version::HTTP_2;
-        link.is_first_request = is_http_1 && guard.is_first_on_connection();
-        link.may_half_close = is_http_1;
+    let is_http_1 = request.version != Version::HTTP_2;
+    guard.set_link(ClientLink {
+        login: guard.login(),
+        is_first_request: is_http_1 && guard.is_first_on_connection(),
+        may_half_close: is_http_1,
         // HTTP/1.0 has no interim responses (RFC 9110, 15.2).
-        link.interims = (request.version != Version::HTTP_10).then(InterimQueue::default);
-    }
-    guard.set_link(link);
+        interims: (request.version != Version::HTTP_10).then(InterimQueue::default),
+        ..ClientLink::default()
+    });
 }
 
 /// Returns whether Ringway applies `allowed_origins` and CORS. A service has its own policy, but `auth` keeps the
 /// preflights of other sites from reaching it.
 pub(super) fn checks_origin(route: &Route, request: &Request, guard: &RequestGuard) -> bool {
-    route.auth.is_some() && !(route.is_transparent && is_from_own_page(request, guard))
+    route.auth.is_some() && !is_from_own_page(request, guard)
 }
 
 fn is_from_own_page(request: &Request, guard: &RequestGuard) -> bool {
@@ -107,7 +107,7 @@ impl Front {
                     return reject(Rejection::TooLarge { len_max });
                 }
                 let (mut response, outcome) = format.failure(&failure, &Calls::None, &self.metrics);
-                if is_left_to_client(&failure, route, record.version) {
+                if is_left_to_client(&failure, record.version) {
                     response.extensions_mut().insert(CloseUnanswered);
                     record.is_background = true; // if the server is broken, the repeated request shows that
                 }
@@ -161,9 +161,9 @@ impl Front {
 
 /// Returns whether the client should see what it would see without a proxy: a reused connection that closes without a
 /// response. Only the client knows whether it may repeat the request (RFC 9112, 9.3.1).
-fn is_left_to_client(failure: &RouteError, route: &Route, version: Version) -> bool {
+fn is_left_to_client(failure: &RouteError, version: Version) -> bool {
     let is_idle_close = *failure == RouteError::Refused(Refusal::maybe_run(Reason::IdleClosed));
-    is_idle_close && route.is_transparent && version != Version::HTTP_2
+    is_idle_close && version != Version::HTTP_2
 }
 
 /// Gives a body that streams from another node its declared length again, so that the client gets `Content-Length`.

@@ -10,9 +10,9 @@ use crate::front::request::{AuthFailure, origin};
 use crate::front::{Front, RequestGuard};
 use crate::routed_request::{self, ForwardHistory, RoutedRequest};
 use bytes::Bytes;
+use hyper::Method;
 use hyper::body::Body;
 use hyper::header::HeaderValue;
-use hyper::{Method, Version};
 use proto::wire::{Reason, RequestKind};
 use ringway_config::{Route, stays_in_route};
 use ringway_http::body::IntoBodyStream;
@@ -67,11 +67,12 @@ impl Front {
         let upgrade_request = UpgradeRequest::from_request(&mut request);
         let accepts_trailers = trailers::are_accepted(&request.headers);
         let api_key = self.prepare_headers(route, from, &mut request, guard, Some(&authenticated), record)?;
-        let Request { method, uri, version, mut headers, body, .. } = request;
+        let Request { method, uri, mut headers, body, .. } = request;
         if accepts_trailers {
             headers.insert(name::TE, HeaderValue::from_static("trailers"));
         }
-        self.apply_edition(route, version, &mut headers, guard);
+        self.via.add_cdn_loop(&mut headers);
+        pass_expect(&mut headers, guard);
         self.mark_complete(guard)?; // the body is streamed
 
         let target = uri.path_and_query().map_or("/", |target| target.as_str()).to_owned();
@@ -109,9 +110,7 @@ impl Front {
     fn check_plain_head(&self, route: &Route, request: &Request) -> Result<(), Rejection> {
         self.check_head(request)?;
         let path = request.uri.path();
-        if has_dot_segment(path)
-            && !(route.is_transparent && stays_in_route(self.routes.configured(), route, path))
-        {
+        if has_dot_segment(path) && !stays_in_route(self.routes.configured(), route, path) {
             return Err(Rejection::DotSegment);
         }
         // A preflight has no credentials.
@@ -123,21 +122,14 @@ impl Front {
         }
         Ok(())
     }
+}
 
-    /// Sets the headers that differ between a transparent route and one of an earlier edition.
-    fn apply_edition(&self, route: &Route, version: Version, headers: &mut Headers, guard: &RequestGuard) {
-        if route.is_transparent {
-            self.via.add_cdn_loop(headers);
-        } else {
-            self.via.add(headers, version);
-            headers.remove(name::HOST);
-        }
-
-        if headers.contains_key(name::EXPECT) {
-            match guard.link().filter(|link| link.interims.is_some()) {
-                Some(link) => link.has_passed_expect.store(true, Ordering::Relaxed),
-                None => drop(headers.remove(name::EXPECT)),
-            }
+/// Leaves `Expect` to the server if its interim response can reach the client.
+fn pass_expect(headers: &mut Headers, guard: &RequestGuard) {
+    if headers.contains_key(name::EXPECT) {
+        match guard.link().filter(|link| link.interims.is_some()) {
+            Some(link) => link.has_passed_expect.store(true, Ordering::Relaxed),
+            None => drop(headers.remove(name::EXPECT)),
         }
     }
 }

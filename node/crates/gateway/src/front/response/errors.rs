@@ -32,7 +32,7 @@ pub(in crate::front) enum ErrorFormat {
 
 impl ErrorFormat {
     pub(in crate::front) fn of(route: Option<&Arc<Route>>) -> Self {
-        if route.is_some_and(|route| route.is_transparent) { Self::Text } else { Self::JsonRpc }
+        if route.is_some_and(|route| !route.speaks_mcp()) { Self::Text } else { Self::JsonRpc }
     }
 
     /// Builds the response to a request that was rejected before routing.

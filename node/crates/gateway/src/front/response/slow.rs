@@ -48,8 +48,7 @@ use tokio_util::task::TaskTracker;
 pub(in crate::front) fn may_become_stream(parsed: &ParsedRequest) -> bool {
     const ACCEPT: KnownName = KnownName::new("accept");
     let ParsedRequest { request, calls, is_handshake, .. } = parsed;
-    request.route.streams_slow_responses
-        && !is_handshake
+    !is_handshake
         && !matches!(calls, Calls::None)
         && request.kind != RequestKind::Listens
         && request.endpoint() == Endpoint::Mcp

@@ -13,9 +13,8 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-/// The parent of the run directories, and that of the temporary directories up to 0.7.0.
-pub(super) const PARENTS: [&str; 2] = [PARENT, "child-tmp"];
-const PARENT: &str = "run";
+/// The parent of the run directories.
+pub(super) const PARENT: &str = "run";
 
 /// 14 characters have 70 bits, which keep users apart. `/var/lib/ringway/run/NAME/tmp` is still short enough.
 const NAME_LEN: usize = 14;
@@ -101,7 +100,7 @@ pub(super) fn digest(bytes: &[u8], len: usize) -> String {
 
 /// Removes the directories of wardens that were killed.
 fn remove_abandoned(state_dir: &Path) {
-    let entries = PARENTS.into_iter().flat_map(|parent| fs::read_dir(state_dir.join(parent)));
+    let entries = fs::read_dir(state_dir.join(PARENT)).into_iter();
     for entry in entries.flatten().flatten() {
         let modified = entry.metadata().and_then(|metadata| metadata.modified());
         let age = modified.ok().and_then(|time| time.elapsed().ok());
@@ -179,7 +178,7 @@ mod tests {
     fn files_of_killed_wardens_are_removed() -> io::Result<()> {
         let state_dir = tempfile::tempdir()?;
         let path = RunName::random()?.path(state_dir.path());
-        for left in [path.clone(), state_dir.path().join("child-tmp/0000002a")] {
+        for left in [path.clone(), state_dir.path().join("run/0000002a")] {
             fs::create_dir_all(left.join("tmp"))?;
             File::open(left)?.set_modified(SystemTime::UNIX_EPOCH)?;
         }
@@ -187,9 +186,7 @@ mod tests {
         let dir = RunDir::claim(path)?;
         assert_eq!(fs::read_dir(dir.path())?.count(), 0);
         drop(dir);
-        for parent in PARENTS {
-            assert_eq!(fs::read_dir(state_dir.path().join(parent))?.count(), 0);
-        }
+        assert_eq!(fs::read_dir(state_dir.path().join(PARENT))?.count(), 0);
         Ok(())
     }
 

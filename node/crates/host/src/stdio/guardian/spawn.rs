@@ -147,7 +147,7 @@ fn separate(
     if let Some(plan) = home {
         let path = plan.path.clone().map_or_else(|| run_dir.subdirectory("home"), Ok)?;
         prepare_home(plan, &path)?;
-        let short_home = if plan.has_short_path { short_paths.home(&path) } else { path.clone() };
+        let short_home = short_paths.home(&path);
         set_home(command, launch, &short_home);
         if let WorkingDir::Path(cwd) = &launch.cwd
             && let Ok(below) = cwd.strip_prefix(&path)

@@ -10,8 +10,6 @@ use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 pub(super) const LINK_DIRS: [&str; 2] = ["/tmp", "/var/tmp"];
-/// How the names of links begin, today and up to 0.7.0.
-const PREFIXES: [&str; 2] = [PREFIX, "ringway-"];
 const PREFIX: &str = "rw-";
 /// 40 bits suffice, because a collision only leads to the next of the [`LINK_DIRS`].
 const DIGEST_LEN: usize = 8;
@@ -39,12 +37,12 @@ pub(super) fn remove_links_to(target: &Path) {
 pub(super) fn remove_dangling(dir: &Path) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let name = entry.file_name();
-        if !PREFIXES.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes())) {
+        if !name.as_encoded_bytes().starts_with(PREFIX.as_bytes()) {
             continue;
         }
         let Some(target) = own_target(&entry.path()) else { continue };
         let is_in_state_dir = target.ends_with(ringway_config::HOMES)
-            || run_dir::PARENTS.iter().any(|name| target.parent().is_some_and(|dir| dir.ends_with(name)));
+            || target.parent().is_some_and(|dir| dir.ends_with(run_dir::PARENT));
         if is_in_state_dir && matches!(entry.path().try_exists(), Ok(false)) {
             let _ = fs::remove_file(entry.path());
         }
@@ -114,8 +112,7 @@ mod tests {
             ("rw-1", "run/used", true),
             ("rw-2", "run/gone", false),
             ("rw-3", "homes", false),
-            ("ringway-4", "child-tmp/gone", false),
-            ("ringway-5", "downloads/gone", true),
+            ("rw-5", "downloads/gone", true),
             ("other", "run/gone", true),
         ];
         for (name, target, _) in links {

@@ -234,8 +234,7 @@ impl Entry {
             let reads_offer = is_member && command.package.is_none() && !command.depends_on_caller();
             let run = || process::run(&children, &permits, &launch, reads_offer, async {});
             // After such a failure, the sandbox traces a probe's refusals.
-            let is_traced =
-                || command.allowed_paths.is_some() && children.health(route, command).may_lack_path();
+            let is_traced = || command.is_sandboxed && children.health(route, command).may_lack_path();
             let was_traced = is_traced();
             match run().await {
                 Outcome::Started { .. } if runs_npm(command) => run().await,

@@ -118,12 +118,13 @@ impl WatchedServer {
 impl Watchdog {
     /// Has those callers' servers renewed that need a change of the route's paths. A new session would join such a server.
     pub(in crate::stdio) fn offer_paths(&self, route: &str, command: &ChildCommand) {
-        let Some(paths) = command.allowed_paths.as_ref().filter(|_| command.state.is_per_caller()) else {
+        if !command.is_sandboxed || !command.state.is_per_caller() {
             return;
-        };
+        }
+        let paths = &command.allowed_paths;
         for server in self.servers_of(route) {
             let confinement = server.grant.as_ref().and_then(|grant| grant.confinement.as_ref());
-            let held = confinement.and_then(|confinement| confinement.command.allowed_paths.as_ref());
+            let held = confinement.map(|confinement| &confinement.command.allowed_paths);
             if let Some((watched, held)) = server.rules.get().zip(held) {
                 let is_needed = watched.was_refused.load(Relaxed) || held.is_traced != paths.is_traced;
                 watched.awaits_new_paths.store(is_needed && held != paths, Relaxed);

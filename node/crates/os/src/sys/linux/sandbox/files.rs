@@ -45,7 +45,7 @@ pub(super) fn build_write_ruleset(sandbox: &Sandbox, own: &[PathBuf]) -> io::Res
         Ruleset::default().handle_access(access).and_then(Ruleset::create).map_err(io::Error::other)?;
     let mut rules = RulesetBuilder::new(ruleset, &read_only, access);
     rules.allow(Path::new("/"))?;
-    rules.allow_each(own.iter().chain(&sandbox.writable))?;
+    rules.allow_each(own)?;
     Ok(rules.ruleset)
 }
 
@@ -67,10 +67,8 @@ pub(super) fn build_list_ruleset(list: &AllowList) -> io::Result<RulesetCreated>
     rules.allow_each(&list.writable)?;
 
     // The names of shared memory are links, which the C library renames and removes.
-    if !list.intercepts_writes {
-        rules.access = AccessFs::MakeSym | AccessFs::RemoveFile;
-        rules.allow_each(&Path::new(SHARED_MEMORY).canonicalize().ok())?;
-    }
+    rules.access = AccessFs::MakeSym | AccessFs::RemoveFile;
+    rules.allow_each(&Path::new(SHARED_MEMORY).canonicalize().ok())?;
     Ok(rules.ruleset)
 }
 

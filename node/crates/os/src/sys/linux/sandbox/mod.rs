@@ -11,7 +11,6 @@ mod needs;
 mod network;
 mod new_paths;
 mod operation;
-mod private_names;
 mod shared_memory;
 mod system_paths;
 

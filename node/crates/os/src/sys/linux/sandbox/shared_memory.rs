@@ -8,7 +8,6 @@ use super::by_name::{open_for_caller, open_real_dir};
 use super::interception::Interception;
 use super::listener::{Call, Reply};
 use super::operation::{Action, Operation};
-use super::private_names;
 use crate::sys::{Access, AllowList};
 use nix::fcntl::{OFlag, open};
 use nix::poll::PollTimeout;
@@ -22,7 +21,7 @@ use std::path::{Path, PathBuf};
 pub(super) const SHARED_MEMORY: &str = "/dev/shm";
 const TMP: &str = "/tmp";
 /// How the name of a segment's file begins.
-pub(super) const SEGMENT_PREFIX: &str = "ringway-shm-";
+const SEGMENT_PREFIX: &str = "ringway-shm-";
 /// How long the file behind a removed name may keep its space. No event tells the broker of the removal.
 const COLLECTION_INTERVAL_MS: u16 = 1_000;
 
@@ -31,7 +30,6 @@ pub(super) struct SharedMemory {
     /// Those of `/dev/shm` and `/tmp` that the server can't write to.
     replaced: Vec<PathBuf>,
     segments: Vec<Segment>,
-    has_private_names: bool,
     is_used: bool,
 }
 
@@ -47,20 +45,12 @@ impl SharedMemory {
         let dirs = [SHARED_MEMORY, TMP].into_iter().flat_map(fs::canonicalize);
         let replaced = Vec::from_iter(dirs.filter(|dir| !list.permits(dir, Access::Write)));
         let scratch_dir = list.scratch_dir.clone().filter(|_| !replaced.is_empty())?;
-        Some(Self {
-            scratch_dir,
-            replaced,
-            segments: Vec::new(),
-            has_private_names: list.intercepts_writes,
-            is_used: false,
-        })
+        Some(Self { scratch_dir, replaced, segments: Vec::new(), is_used: false })
     }
 
     pub(super) fn interception(&self) -> Interception {
         if self.replaced == [Path::new(TMP)] {
             Interception::NamelessFiles
-        } else if self.has_private_names {
-            Interception::Writes
         } else {
             Interception::SharedMemory
         }
@@ -77,9 +67,6 @@ impl SharedMemory {
         }
         if !is_nameless && !std::mem::replace(&mut self.is_used, true) {
             prepare();
-        }
-        if !is_nameless && self.has_private_names {
-            return private_names::perform(&self.scratch_dir, operation, call);
         }
 
         let Action::Open { flags, mode } = *action else { return None };
@@ -124,8 +111,7 @@ impl SharedMemory {
 impl Drop for SharedMemory {
     fn drop(&mut self) {
         if self.is_used {
-            let is_private = |file: &Path| self.has_private_names && file.parent() == Some(&self.scratch_dir);
-            remove_links(|file| is_private(file) || self.segments.iter().any(|segment| segment.file == file));
+            remove_links(|file| self.segments.iter().any(|segment| segment.file == file));
         }
     }
 }
