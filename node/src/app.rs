@@ -17,7 +17,7 @@ use components::{Components, Telemetry};
 use operators::{AdminService, build_admin_guard};
 use peers::{PeerService, broadcast_events};
 use proto::id::{Incarnation, NodeRef, Tag};
-use proto::wire::{NodeInfo, Phase, WireVersion};
+use proto::wire::{NodeInfo, Phase};
 use ringway_admin::{Admin, RestartCheck};
 use ringway_auth::caller_names::CallerNames;
 use ringway_config::Config;
@@ -287,7 +287,6 @@ fn own_node_info(config: &Config, sockets: &Sockets, store: &Store) -> NodeInfo 
         peer: advertise,
         admin: sockets.operators.addr,
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        wire: WireVersion::NEWEST,
         zone: config.zone.clone(),
         takeover_after: config.takeover_delay(advertise.ip()),
     }

@@ -1,8 +1,7 @@
 //! Protocol constants, on which all nodes of a cluster must agree regardless of their versions.
 //!
-//! **To change one**, keep the old value, and use the new one only while `View::wire` shows
-//! that every node supports it, as [`VERDICTS_MAX`] does. A node that uses a different value from its peers takes
-//! over sessions that it does not own.
+//! **To change one**, keep the old value, and use the new one only while every node's release supports it. A node that
+//! uses a different value from its peers takes over sessions that it does not own.
 
 pub use crate::wire::Ms;
 
@@ -27,9 +26,6 @@ pub const POINTS_PER_NODE: u32 = 128;
 /// The number of verdicts retained, at about 200 bytes each. Each restart adds one: 20 nodes deployed five times a day
 /// produce 10,000 in 100 days.
 pub const VERDICTS_MAX: usize = 10_000;
-/// The number of verdicts that 0.1.0 nodes retain. All nodes use this limit while one is in the cluster, or they would resend
-/// the surplus to it forever.
-pub const VERDICTS_MAX_0_1: usize = 1_000;
 
 /// Returns whether a cluster has more `nodes` than a witness set. Its nodes then keep in touch only with some of their
 /// peers, and pace the work that involves all.

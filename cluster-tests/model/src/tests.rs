@@ -6,12 +6,10 @@ use ringway_decisions::lease::LeaseRule;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const NEW: LeaseRules = LeaseRules::ALL;
-/// The protocol of 0.7.0.
-const OLD: LeaseRules = LeaseRules::without(LeaseRule::SeatMajority);
+const RULES: LeaseRules = LeaseRules::ALL;
 
 const THREE: Bound = Bound {
-    nodes: &[NEW; 3],
+    nodes: &[RULES; 3],
     newcomers: 0,
     is_formed: true,
     prelude: &[],
@@ -30,8 +28,6 @@ const SECOND_ERA: &[Action] = &[
     Action::Partition(0b001),
     Action::Continue,
 ];
-
-const SAFETY: &[Invariant] = &[OneOwner, OneVerdict];
 
 fn at_rest(faults: u8, kinds: &'static [FaultKind]) -> Bound {
     Bound { kinds, faults, interruptions: 0, ..THREE }
@@ -78,11 +74,6 @@ mod small_bound {
     #[test]
     fn three_faults_in_second_era() {
         assert_holds(Bound { prelude: SECOND_ERA, ..at_rest(3, &[Partition, PowerCut]) }, Invariant::ALL);
-    }
-
-    #[test]
-    fn mixed_versions_stay_safe() {
-        assert_holds(Bound { nodes: &[OLD, NEW, NEW], ..at_rest(3, &[Partition, PowerCut, Drain]) }, SAFETY);
     }
 }
 
@@ -131,7 +122,7 @@ mod large_bound {
     #[test]
     #[ignore = "takes a minute"]
     fn two_new_names() {
-        let bound = Bound { nodes: &[NEW; 5], newcomers: 2, ..at_rest(2, &[Partition, PowerCut]) };
+        let bound = Bound { nodes: &[RULES; 5], newcomers: 2, ..at_rest(2, &[Partition, PowerCut]) };
         assert_holds(bound, &[OneOwner, OneVerdict, OneSide]);
         assert_holds(Bound { faults: 1, interruptions: 1, ..bound }, &[OneOwner, OneVerdict, OneSide]);
     }
@@ -159,17 +150,12 @@ mod large_bound {
     #[ignore = "takes a minute"]
     fn four_and_five_nodes() {
         let kinds = &[Partition, PowerCut];
-        assert_holds(Bound { nodes: &[NEW; 4], ..at_rest(3, kinds) }, Invariant::ALL);
-        assert_holds(Bound { nodes: &[NEW; 5], ..at_rest(2, kinds) }, Invariant::ALL);
-        assert_holds(Bound { nodes: &[NEW; 5], is_formed: false, kinds, faults: 1, ..THREE }, Invariant::ALL);
-    }
-
-    #[test]
-    #[ignore = "takes a minute"]
-    fn mixed_versions_stay_safe() {
-        for nodes in [&[OLD, NEW, NEW], &[NEW, OLD, NEW], &[OLD, OLD, NEW], &[NEW, OLD, OLD]] {
-            assert_holds(Bound { nodes, ..at_rest(4, &[Partition, PowerCut]) }, SAFETY);
-        }
+        assert_holds(Bound { nodes: &[RULES; 4], ..at_rest(3, kinds) }, Invariant::ALL);
+        assert_holds(Bound { nodes: &[RULES; 5], ..at_rest(2, kinds) }, Invariant::ALL);
+        assert_holds(
+            Bound { nodes: &[RULES; 5], is_formed: false, kinds, faults: 1, ..THREE },
+            Invariant::ALL,
+        );
     }
 }
 
@@ -178,14 +164,23 @@ mod bugs {
     use super::*;
 
     #[test]
-    fn split_of_forming_cluster_in_0_7_0() {
-        let bound = Bound { nodes: &[OLD; 3], is_formed: false, kinds: &[Partition], faults: 1, ..THREE };
+    fn forming_cluster_splits_without_seats() {
+        let bound = Bound {
+            nodes: without!(SeatMajority),
+            is_formed: false,
+            kinds: &[Partition],
+            faults: 1,
+            ..THREE
+        };
         assert_violates(bound, &[OneSide]);
     }
 
     #[test]
-    fn parked_majority_in_0_7_0() {
-        assert_violates(Bound { nodes: &[OLD; 3], ..at_rest(3, &[PowerCut]) }, &[MajorityServes]);
+    fn majority_parks_without_seats() {
+        assert_violates(
+            Bound { nodes: without!(SeatMajority), ..at_rest(3, &[PowerCut]) },
+            &[MajorityServes],
+        );
     }
 
     #[test]

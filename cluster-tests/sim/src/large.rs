@@ -3,7 +3,7 @@
 
 use super::rng::Rng;
 use proto::id::{Incarnation, NodeRef, Tag};
-use proto::wire::{LeaseMessage, Phase, WireVersion, WitnessSet, codec};
+use proto::wire::{LeaseMessage, Phase, WitnessSet, codec};
 use ringway_decisions::lease::{Effect, Lease, LeaseRules, Ms};
 use ringway_decisions::witness::Quorum;
 use std::cmp::Reverse;
@@ -184,8 +184,7 @@ impl LargeCluster {
             self.sent_by[index] += 1;
             let Some(host) = self.index.get(&to.tag) else { continue };
             let message = LeaseMessage { seating, ..LeaseMessage::new(me, to, body) };
-            self.sent_bytes +=
-                codec::encode_frame(&message, WireVersion::FIELDS).expect("a short message").len();
+            self.sent_bytes += codec::encode_frame(&message).expect("a short message").len();
             self.waiting.insert(self.sent, message);
             self.deliveries.push(Reverse((now + self.rng.between(1, 6), self.sent, *host)));
         }

@@ -172,7 +172,7 @@ impl Components {
         backends.configure(&routes);
         let offsite = match config.backup.as_ref().zip(repository) {
             Some((settings, repository)) => {
-                Some(offsite::start(settings, repository, cluster.clone(), &states, metrics)?)
+                Some(offsite::start(settings, repository, &cluster, &states, metrics)?)
             }
             None => None,
         };

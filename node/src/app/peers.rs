@@ -6,7 +6,6 @@ use crate::timers::BROADCAST_PAUSE;
 use bytes::Bytes;
 use proto::protocol::is_large_cluster;
 use proto::wire::{EventNotice, NodeInfo, Phase};
-use ringway_cluster::version::Feature;
 use ringway_cluster::{Cluster, Services};
 use ringway_config::{Config, LocalOnly};
 use ringway_gateway::events::OutgoingEvent;
@@ -20,6 +19,7 @@ use ringway_lifecycle::membership::former_peers::FormerPeers;
 use ringway_lifecycle::membership::joining::{join, run_membership};
 use ringway_lifecycle::membership::lease_driver::{maintain_lease, maintain_lifelines};
 use ringway_lifecycle::membership::name_check::NameCheck;
+use ringway_lifecycle::membership::outdated_nodes;
 use ringway_lifecycle::membership::seed_check::check_seeds;
 use ringway_lifecycle::secret_rotation::SecretRotation;
 use ringway_peer::{
@@ -166,6 +166,10 @@ impl PeerService {
 
         tasks.spawn(maintain_lease(runner.clone(), gossip.clone(), lifeline_events, control));
         tasks.spawn(forgotten_machines::sync(runner.clone()));
+        tasks.spawn_essential(
+            "the version check stopped",
+            outdated_nodes::report(cluster.clone(), peers.clone()),
+        );
         let (endpoint, checking) = (
             runner.endpoint.clone(),
             check_seeds(cluster.clone(), peers.clone(), seeds.clone(), former_peers, self.local_only),
@@ -222,11 +226,7 @@ pub(super) async fn broadcast_events(
         let is_large =
             is_large_cluster(topology.view.nodes().iter().filter(|it| it.phase != Phase::Dead).count());
         for info in others.filter(|info| info.node.tag != me.tag && info.phase != Phase::Dead) {
-            peers.send_event(
-                info,
-                &EventNotice { by: by.clone(), at_ms, kind, facts: &facts },
-                is_large && Feature::DATAGRAM_FRAMES.is_on(info),
-            );
+            peers.send_event(info, &EventNotice { by: by.clone(), at_ms, kind, facts: &facts }, is_large);
         }
         tokio::time::sleep(BROADCAST_PAUSE).await;
     }

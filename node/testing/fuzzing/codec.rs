@@ -9,7 +9,7 @@ use proto::wire::{
     ListsStored, LoadReport, NotHere, OfferReplicas, RecordFetched, RecordsStored, Refusal, ReplicasListed,
     ReplicasOffered, RouteCallsListed, SessionAccepted, SessionExplained, SessionsListed, StateStream,
     StderrListed, StoreCallCounts, StoreLists, StoreRecords, UnusedRoutes, UpstreamsListed, UsageReport,
-    VerdictsFetched, WireMessage, WireVersion, codec,
+    VerdictsFetched, WireMessage, codec,
 };
 
 pub(super) const TOKENS: &[&str] = &[
@@ -46,11 +46,10 @@ pub fn codec(bytes: &[u8]) {
 macro_rules! check {
     ($message:ty, $payload:expr) => {
         if let Ok(read) = codec::decode_payload::<$message>(<$message>::KIND, $payload) {
-            let frame =
-                codec::encode_frame(&read, WireVersion::NEWEST).expect("a decoded message fits into a frame");
+            let frame = codec::encode_frame(&read).expect("a decoded message fits into a frame");
             let again: $message = codec::read(&frame).expect("its own frame");
             assert_eq!(again, read);
-            let encoded = codec::encode_frame(&again, WireVersion::NEWEST);
+            let encoded = codec::encode_frame(&again);
             assert_eq!(encoded.as_deref(), Ok(&*frame), "a message has one frame");
         }
     };

@@ -1,4 +1,4 @@
-//! Sends every query of the program to a silent peer, an unavailable one, and a real node of 0.7.0.
+//! Sends every query of the program to a silent peer, an unavailable one, and a real node of 0.8.0.
 
 use cluster_tests::real::{Plan, places, prepared};
 use proto::id::{
@@ -36,11 +36,11 @@ const CURRENT_VERSION: &str = env!("CARGO_PKG_VERSION");
 const ANSWERED: Result<(), NoAnswer> = Ok(());
 
 #[tokio::test]
-#[ignore = "needs Ringway 0.7.0"]
+#[ignore = "needs Ringway 0.8.0"]
 async fn every_query_follows_the_rule_for_silence() {
-    let release = prepared::ringway("0.7.0").unwrap();
+    let release = prepared::ringway("0.8.0").unwrap();
     let server = vec![release.display().to_string(), "mcp-demo".to_owned()];
-    let released = Plan::nodes(1).program(release).command(server).start().await.unwrap();
+    let released = Plan::nodes(1).program(release).name_edition().command(server).start().await.unwrap();
     let mut peers = ThreePeers::beside(&released).await;
 
     let (route, caller, nonce) = (RouteId::from_path("/mcp"), Principal([1; 16]), Nonce([2; 12]));
@@ -83,19 +83,17 @@ async fn every_query_follows_the_rule_for_silence() {
     let lists = json!({
         "audience": digest, "age_max": second, "age": second, "generation": 1, "start_time": second,
         "greeting": " ".repeat(wire::StoreLists::PART_LEN_MAX), "lists": [null, null, null, null],
-        "is_doubtful": [false, false, false, false],
+        "is_doubtful": [false, false, false, false], "digests": [null, null, null, null],
     });
     peers.check(from::<StoreKnownLists>(json!(lists.to_string().as_bytes())), ANSWERED).await;
 
     let binding = json!({"position": 1, "route": route, "replica": 1, "server": 1, "created_ms": 1, "lifetime_ms": u64::MAX});
     peers.check(from::<BindingQuery>(json!({"store_bindings": [binding]})), ANSWERED).await;
     peers.check(BindingQuery::FindBindings(1), ANSWERED).await;
-    peers
-        .check(from::<ProbeReplica>(json!({"route": route, "replica": 1, "server": 1})), Err(NoAnswer::Older))
-        .await;
-    peers.check(SampleVisitors, Err(NoAnswer::Older)).await;
-    peers.check(from::<SessionClosing>(json!(nonce)), Err(NoAnswer::Older)).await;
-    peers.check(from::<ReadCall>(json!({"uid": 1, "offset": 0, "part": "Head"})), Err(NoAnswer::Older)).await;
+    peers.check(from::<ProbeReplica>(json!({"route": route, "replica": 1, "server": 1})), ANSWERED).await;
+    peers.check(SampleVisitors, ANSWERED).await;
+    peers.check(from::<SessionClosing>(json!(nonce)), ANSWERED).await;
+    peers.check(from::<ReadCall>(json!({"uid": 1, "offset": 0, "part": "Head"})), ANSWERED).await;
 
     peers.check(GetServerLoad, ANSWERED).await;
     peers.check(from::<CheckCommand>(json!(route)), ANSWERED).await;
@@ -129,7 +127,7 @@ impl ThreePeers {
         let address = released.node("a").peer;
         let ConnectResult::Greeted(node, ()) = peers.identify(address).await else { panic!("no greeting") };
         let released = NodeInfo {
-            version: "0.7.0".into(),
+            version: "0.8.0".into(),
             ..NodeInfo::at("a".parse().unwrap(), node, Phase::Active, address)
         };
         let [silent, unavailable] = ["silent", "unavailable"].map(|name| MutePeer::start(name, &secret));
@@ -213,7 +211,7 @@ fn bind(name: &str, secret: &ClusterSecret) -> (NodeInfo, Arc<PeerEndpoint>) {
 fn queries_in_source() -> BTreeSet<String> {
     let root = places::workspace();
     let framed = std::fs::read_to_string(root.join("proto/src/wire/query.rs")).unwrap();
-    let declarations = framed.lines().filter(|line| line.contains(" since ["));
+    let declarations = framed.lines().filter(|line| line.contains(" -> ") && !line.contains(['$', '(']));
     let mut names = BTreeSet::from_iter(declarations.map(first_word));
     for folder in ["node/crates", "node/src"] {
         add_implementations(&root.join(folder), &mut names);

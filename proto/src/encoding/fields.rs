@@ -1,4 +1,4 @@
-//! Extension fields: numbered values appended to the 0.1.0 encoding of messages, records and session ids. A node skips
+//! Extension fields: numbered values appended to the base encoding of messages, records and session ids. A node skips
 //! unknown fields, and preserves them in records.
 //!
 //! A number in [`Field`] is never reused.
@@ -12,8 +12,8 @@ use std::sync::Arc;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub enum Field {
-    /// In any message: the complete message, if it has a variant unknown to 0.1.0. The base encoding then holds the
-    /// closest 0.1.0 equivalent.
+    /// In any message: the complete message, whose base encoding is only a substitute. Version 0.8.0 sends some refusals
+    /// in this form.
     Whole = 1,
     /// In `StoreRecords`, `HandOverSession` and `RecordFetched`: the extension fields of the records and their ids.
     OfRecords = 2,
@@ -24,9 +24,8 @@ pub enum Field {
     Entry = 4,
     /// In `ForwardResponseHead`: the upstream that responded.
     Upstream = 5,
-    /// In a record: the [state](crate::wire::SavedText) exported by the session's server.
+    /// Reserved, like `FolderCopy`. The record of a long-lived session may still have both.
     SavedText = 6,
-    /// In a record: the newest [copy](crate::wire::FolderCopy) of the session's state folder.
     FolderCopy = 7,
     /// In `SessionsListed`: the [status](crate::wire::ServerReport) of the sessions' servers.
     Servers = 8,
@@ -103,6 +102,17 @@ impl ExtensionFields {
     /// Sets a field; replaces an earlier value.
     pub fn set(&mut self, field: Field, value: &impl Serialize) {
         self.set_number(field as u32, value);
+    }
+
+    pub(crate) fn remove(&mut self, field: Field) {
+        if find(self.bytes(), field as u32).is_none() {
+            return;
+        }
+        let mut bytes = Vec::new();
+        for (number, value) in self.iter().filter(|(number, _)| *number != field as u32) {
+            encode_into(&mut bytes, &(number, RawBytes(value)));
+        }
+        self.0 = (!bytes.is_empty()).then(|| Arc::new(bytes));
     }
 
     pub(crate) fn set_number(&mut self, number: u32, value: &impl Serialize) {

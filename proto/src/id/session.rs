@@ -118,8 +118,7 @@ pub struct Birth {
     pub route: RouteId,
     pub principal: Principal,
     pub upstream: Option<UpstreamBirth>,
-    /// Extension fields, sealed after the rest. Only added if every node supports them
-    /// ([`WireVersion::FIELDS`](crate::wire::WireVersion::FIELDS)).
+    /// Extension fields, sealed after the rest.
     #[serde(skip)]
     pub fields: ExtensionFields,
 }

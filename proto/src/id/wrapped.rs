@@ -3,8 +3,7 @@
 //!
 //! The format is `rwt1.` or `rws1.` and base64url of `version and key id (1) | nonce (12) | sealed`, where the sealed
 //! part is `opener (4 + 8) | upstream (8) | the upstream's value`. The kind and the route are authenticated too, so a
-//! value is valid for no other kind or route. Cookies may follow the value, each after a byte 0xff; versions up to
-//! 0.2.0 can't open those.
+//! value is valid for no other kind or route. Cookies may follow the value, each after a byte 0xff.
 //!
 //! The nonce is a keyed digest of the content, so wrapping is deterministic and clients can compare the results. Nonces
 //! collide as rarely as random ones (NIST SP 800-38D, 8.3: less than once in 2^32 for 2^32 values), and the keys differ

@@ -1,9 +1,12 @@
 //! What a node announces about itself through gossip.
 
-use super::{Phase, WireVersion};
+use super::Phase;
 use crate::id::{NodeName, NodeRef, Zone};
 use std::net::SocketAddr;
 use std::time::Duration;
+
+/// The major and minor version of the earliest release that can be in one cluster with this one.
+pub const OLDEST_RELEASE: [u32; 2] = [0, 8];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeInfo {
@@ -17,8 +20,6 @@ pub struct NodeInfo {
     /// The address of the admin API.
     pub admin: SocketAddr,
     pub version: String,
-    /// The highest wire version that the node supports.
-    pub wire: WireVersion,
     pub zone: Option<Zone>,
     /// The silence after which the node may be taken over, if it asks for more than the protocol's timeout.
     pub takeover_after: Option<Duration>,
@@ -30,6 +31,11 @@ pub fn version_numbers(version: &str) -> impl Iterator<Item = u32> {
 }
 
 impl NodeInfo {
+    /// Returns whether the node's release precedes [`OLDEST_RELEASE`], or is unreadable.
+    pub fn is_outdated(&self) -> bool {
+        version_numbers(&self.version).lt(OLDEST_RELEASE)
+    }
+
     /// Describes a node that serves clients, peers and operators at one address, as in tests and simulations.
     pub fn at(name: NodeName, node: NodeRef, phase: Phase, address: SocketAddr) -> Self {
         Self {
@@ -39,8 +45,7 @@ impl NodeInfo {
             listen: address,
             peer: address,
             admin: address,
-            version: String::new(),
-            wire: WireVersion::NEWEST,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
             zone: None,
             takeover_after: None,
         }

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Requests permission for one call, and counts it if granted. A 0.1.0 node does not respond.
+/// Requests permission for one call, and counts it if granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcquireCall {
     /// The ring position that identifies the caller and the tool.
@@ -17,7 +17,7 @@ pub struct AcquireCallResponse {
     pub wait_ms: u32,
 }
 
-/// Copies counts to their new owner after a ring change. Nodes before 0.4.0 do not respond.
+/// Copies counts to their new owner after a ring change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreCallCounts {
     pub counts: Vec<CallCount>,

@@ -1,28 +1,24 @@
 //! Frames: a fixed header, then the [encoded](crate::encoding) message.
 //!
-//! A frame is `1 (1) | kind (1) | length (4, big endian) | payload`. The payload is the 0.1.0 encoding, followed by
-//! [extension fields](super::ExtensionFields) if the peer supports them. A length over [`PAYLOAD_LEN_MAX`] is rejected before
-//! memory is allocated.
+//! A frame is `1 (1) | kind (1) | length (4, big endian) | payload`. The payload is the base encoding, followed by
+//! [extension fields](super::ExtensionFields). A length over [`PAYLOAD_LEN_MAX`] is rejected before memory is allocated.
 
-use super::{ExtensionFields, Field, FrameKind, WireVersion};
+use super::{ExtensionFields, Field, FrameKind};
 use crate::encoding::{self, Malformed, decode, decode_prefix, encode_into, find};
 use serde::{Deserialize, Serialize};
 
-/// The version of the frame header, independent of the payload's [`WireVersion`].
+/// The version of the payloads, which nodes name in their handshakes and in gossip.
+pub const WIRE_VERSION: u8 = 3;
+/// The version of the frame header.
 pub const FRAME_VERSION: u8 = 1;
 pub const FRAME_HEAD_LEN: usize = 6;
 pub const PAYLOAD_LEN_MAX: usize = encoding::LEN_MAX;
 
 /// A message type with its own kind number on the wire.
 ///
-/// Its serialized form is the 0.1.0 encoding, and never changes. Later additions go through the trait's methods.
+/// Its serialized form is the base encoding, and never changes. Later additions go through the trait's methods.
 pub trait WireMessage: Sized {
     const KIND: FrameKind;
-
-    /// Returns the closest 0.1.0 equivalent if this message uses a newer variant, for nodes that do not know it.
-    fn fallback(&self) -> Option<Self> {
-        None
-    }
 
     fn fields(&self) -> ExtensionFields {
         ExtensionFields::default()
@@ -79,25 +75,15 @@ impl FrameHead {
     }
 }
 
-/// Encodes a complete frame for a peer with wire version `reader`.
+/// Encodes a complete frame.
 ///
 /// # Errors
 /// If the payload exceeds [`PAYLOAD_LEN_MAX`].
-pub fn encode_frame<M: WireMessage + Serialize>(
-    message: &M,
-    reader: WireVersion,
-) -> Result<Vec<u8>, CodecError> {
+pub fn encode_frame<M: WireMessage + Serialize>(message: &M) -> Result<Vec<u8>, CodecError> {
     let mut bytes = Vec::with_capacity(1024); // enough for most calls' heads
     bytes.extend_from_slice(&[0; FRAME_HEAD_LEN]);
-    let fallback = message.fallback();
-    encode_into(&mut bytes, fallback.as_ref().unwrap_or(message));
-    if reader.has_fields() {
-        let mut fields = message.fields();
-        if fallback.is_some() {
-            fields.set(Field::Whole, message);
-        }
-        bytes.extend_from_slice(fields.bytes());
-    }
+    encode_into(&mut bytes, message);
+    bytes.extend_from_slice(message.fields().bytes());
 
     let len = bytes.len() - FRAME_HEAD_LEN;
     if len > PAYLOAD_LEN_MAX {
@@ -125,7 +111,7 @@ pub fn decode_payload<'a, M: WireMessage + Deserialize<'a>>(
     let (mut message, rest): (M, _) = decode_prefix(bytes)?;
     if !rest.is_empty() {
         let fields = ExtensionFields::parse(rest)?;
-        // If the complete message has a variant unknown to this node, keep the fallback.
+        // If the complete message has a variant unknown to this node, keep its substitute.
         if let Some(Ok(whole)) = find(rest, Field::Whole as u32).map(decode) {
             message = whole;
         }
@@ -147,9 +133,9 @@ pub(crate) mod tests {
         M: WireMessage + Serialize + Deserialize<'static> + PartialEq + std::fmt::Debug,
     {
         // Leaked, because a decoded message may borrow from its frame.
-        let bytes: &[u8] = encode_frame(message, WireVersion::FIRST).expect("short enough").leak();
+        let bytes: &[u8] = encode_frame(message).expect("short enough").leak();
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(hex, golden, "{:?}: nodes of 0.1.0 read these bytes and no others", M::KIND);
+        assert_eq!(hex, golden, "{:?}: released nodes read these bytes", M::KIND);
         let (head, rest) = bytes.split_first_chunk().expect("a frame has a head");
         let head = FrameHead::read(*head).expect("own head");
         assert_eq!(head.len, rest.len());
@@ -169,8 +155,7 @@ pub(crate) mod tests {
     fn ignores_fields_of_later_versions() {
         let no_fields = WireMessage::fields(&SessionAccepted {});
         assert!(no_fields.is_empty());
-        let mut frame =
-            encode_frame(&FetchRecord { nonce: Nonce([9; 12]) }, WireVersion::FIELDS).expect("short enough");
+        let mut frame = encode_frame(&FetchRecord { nonce: Nonce([9; 12]) }).expect("short enough");
         let mut fields = ExtensionFields::default();
         fields.set_number(60_000, &"a field of a later version");
         fields.set(Field::Whole, &"no message that this version knows");
@@ -182,40 +167,6 @@ pub(crate) mod tests {
         frame.pop();
         frame[FRAME_HEAD_LEN - 1] -= 1;
         assert_eq!(read::<FetchRecord>(&frame), Err(CodecError::Malformed), "neither a message nor fields");
-    }
-
-    /// A message to which a later version has added a variant.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-    enum NewerMessage {
-        Old,
-        New(u8),
-    }
-
-    impl WireMessage for NewerMessage {
-        const KIND: FrameKind = FrameKind::Refusal;
-
-        fn fallback(&self) -> Option<Self> {
-            (*self != Self::Old).then_some(Self::Old)
-        }
-    }
-
-    /// The same message in the previous version.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-    enum OlderMessage {
-        Old,
-    }
-
-    impl WireMessage for OlderMessage {
-        const KIND: FrameKind = FrameKind::Refusal;
-    }
-
-    #[test]
-    fn older_versions_decode_new_variant_as_fallback() {
-        let frame = |version| encode_frame(&NewerMessage::New(7), version).expect("short enough");
-        assert_eq!(read::<NewerMessage>(&frame(WireVersion::FIELDS)), Ok(NewerMessage::New(7)));
-        assert_eq!(read::<OlderMessage>(&frame(WireVersion::FIELDS)), Ok(OlderMessage::Old));
-        assert_eq!(read::<NewerMessage>(&frame(WireVersion::FIRST)), Ok(NewerMessage::Old));
-        assert_eq!(frame(WireVersion::FIRST)[FRAME_HEAD_LEN..], [0], "0.1.0 refuses any byte more");
     }
 
     proptest! {

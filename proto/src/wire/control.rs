@@ -13,11 +13,10 @@ pub struct LeaseMessage {
     pub from: NodeRef,
     pub to: NodeRef,
     pub body: LeaseMessageBody,
-    /// Whether the sender is draining. The verdict on the sender may overtake its event and its gossip. `false` before
-    /// 0.7.0.
+    /// Whether the sender is draining. The verdict on the sender may overtake its event and its gossip.
     #[serde(skip)]
     pub is_draining: bool,
-    /// `None` before 0.8.0.
+    /// Every message from a peer has one. Verdicts that this node has fetched have none.
     #[serde(skip)]
     pub seating: Option<Seating>,
 }
@@ -40,7 +39,7 @@ pub enum LeaseMessageBody {
     Beat {
         sent: Ms,
         digest: u64,
-        /// The silence that the witness is asked to tolerate. `None` before 0.6.0.
+        /// The silence that the witness is asked to tolerate.
         #[serde(skip)]
         takeover_after: Option<Ms>,
     },
@@ -50,7 +49,7 @@ pub enum LeaseMessageBody {
         sent: Ms,
         stored: u32,
         digest: u64,
-        /// The silence that the witness promises to tolerate. `None` before 0.6.0.
+        /// The silence that the witness promises to tolerate.
         #[serde(skip)]
         takeover_after: Option<Ms>,
     },
@@ -173,9 +172,9 @@ impl WireMessage for LeaseMessage {
 mod tests {
     use super::*;
     use crate::id::{Fingerprint, Incarnation, Tag};
+    use crate::wire::EraId;
     use crate::wire::codec;
     use crate::wire::codec::tests::assert_golden;
-    use crate::wire::{EraId, WireVersion};
 
     fn node(tag: u32) -> NodeRef {
         NodeRef { tag: Tag(tag), inc: Incarnation(u64::from(tag) + 4) }
@@ -244,13 +243,11 @@ mod tests {
     }
 
     #[test]
-    fn drain_is_a_field_that_the_first_version_omits() {
+    fn drain_is_a_field() {
         let plain = LeaseMessage::new(node(1), node(2), LeaseMessageBody::Fenced);
         let draining = LeaseMessage { is_draining: true, ..plain.clone() };
         assert_eq!(draining.fields().bytes(), [25, 1, 1]);
         assert!(plain.fields().is_empty());
-        let encode = |message| codec::encode_frame(message, WireVersion::FIRST).expect("short enough");
-        assert_eq!(encode(&draining), encode(&plain));
     }
 
     #[test]
@@ -282,7 +279,7 @@ mod tests {
         ] {
             let (from, to, seating) = (large_node(1), large_node(2), Some(seating.clone()));
             let message = LeaseMessage { from, to, body, is_draining: true, seating };
-            let len = codec::encode_frame(&message, WireVersion::NEWEST).expect("short enough").len();
+            let len = codec::encode_frame(&message).expect("short enough").len();
             assert!(len <= 1_100, "{len} bytes");
         }
     }

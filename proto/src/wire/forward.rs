@@ -280,8 +280,8 @@ wire_messages!(NotHere);
 mod tests {
     use super::*;
     use crate::id::{Incarnation, Tag};
+    use crate::wire::codec;
     use crate::wire::codec::tests::assert_golden;
-    use crate::wire::{WireVersion, codec};
 
     fn forward_head() -> ForwardHead<'static> {
         ForwardHead {
@@ -355,7 +355,7 @@ mod tests {
         let forward = ForwardHead { caller_values: Some(Cow::Owned(values)), ..forward_head() };
         assert_eq!(forward.fields().bytes(), b"\x0f\x09\x02\x01a\x01\x011\x01b\x00");
 
-        let frame = codec::encode_frame(&forward, WireVersion::FIELDS).expect("short enough");
+        let frame = codec::encode_frame(&forward).expect("short enough");
         assert_eq!(codec::read::<ForwardHead<'_>>(&frame).expect("a message"), forward);
     }
 
@@ -369,7 +369,7 @@ mod tests {
         };
         let forward = ForwardHead { plain_client: Some(client), ..forward_head() };
         assert_eq!(forward.fields().bytes(), b"\x1b\x05\x01\x07\x00\x01\x01");
-        let frame = codec::encode_frame(&forward, WireVersion::FIELDS).expect("short enough");
+        let frame = codec::encode_frame(&forward).expect("short enough");
         assert_eq!(codec::read::<ForwardHead<'_>>(&frame).expect("a message"), forward);
 
         assert_golden(
@@ -393,13 +393,11 @@ mod tests {
             is_body_framed: false,
         };
 
-        for (version, has_fields) in [(WireVersion::FIRST, false), (WireVersion::FIELDS, true)] {
-            let frame = codec::encode_frame(&forward, version).expect("short enough");
-            let read = codec::read::<ForwardHead<'_>>(&frame).expect("a message");
-            assert_eq!((read.client, read.wants_upstream), (client.filter(|_| has_fields), has_fields));
-            let frame = codec::encode_frame(&response, version).expect("short enough");
-            let read = codec::read::<ForwardResponseHead<'_>>(&frame).expect("a message");
-            assert_eq!((read.upstream.is_some(), read.is_body_ready), (has_fields, has_fields));
-        }
+        let frame = codec::encode_frame(&forward).expect("short enough");
+        let read = codec::read::<ForwardHead<'_>>(&frame).expect("a message");
+        assert_eq!((read.client, read.wants_upstream), (client, true));
+        let frame = codec::encode_frame(&response).expect("short enough");
+        let read = codec::read::<ForwardResponseHead<'_>>(&frame).expect("a message");
+        assert_eq!((read.upstream, read.is_body_ready), (response.upstream, true));
     }
 }

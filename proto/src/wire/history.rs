@@ -4,7 +4,7 @@ use crate::id::Nonce;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// Requests a node's log lines about a session. A 0.1.0 node does not respond.
+/// Requests a node's log lines about a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetHistory {
     pub nonce: Nonce,

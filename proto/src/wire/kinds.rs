@@ -38,8 +38,7 @@ pub enum FrameKind {
     AcquireCallResponse = 29,
     GetHistory = 30,
     History = 31,
-    FetchFolder = 32,
-    FolderFetched = 33,
+    // 32 and 33 are removed: `StateStream` replaces them.
     StateStream = 34,
     ListReplicas = 35,
     ReplicasListed = 36,

@@ -16,7 +16,7 @@ pub struct ClusterIdentity {
     pub has_claimed: bool,
 }
 
-/// Each version of a state inherits these facts, also across a deletion. Nodes before 0.4.0 drop them.
+/// Each version of a state inherits these facts, also across a deletion. Heads stored before 0.4.0 lack them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lineage {
     /// The [`StateVersion::history`] with which the state began. Set only once the state has moved to another history.
@@ -116,8 +116,8 @@ impl StateHead {
         self.lineage.first_history.unwrap_or(self.version.history)
     }
 
-    /// Returns the first, the previous and the present history. The last two remain if a node before 0.4.0 has dropped
-    /// the lineage.
+    /// Returns the first, the previous and the present history. The last two remain if the head was stored before
+    /// 0.4.0, without its lineage.
     pub fn histories(&self) -> [u64; 3] {
         let previous = if self.origin.history == 0 { self.version.history } else { self.origin.history };
         [self.lineage_id(), previous, self.version.history]

@@ -43,10 +43,10 @@ pub struct SessionReport {
     pub client: Option<Arc<str>>,
     /// The MCP revision that the session uses.
     pub protocol: Option<Arc<str>>,
-    /// Sent in an extension field, which 0.1.0 does not read.
+    /// Sent in an extension field.
     #[serde(skip)]
     pub server: ServerReport,
-    /// The member sessions of a merged session. Sent in an extension field since 0.4.0.
+    /// The member sessions of a merged session. Sent in an extension field.
     #[serde(skip)]
     pub members: Vec<Nonce>,
 }
@@ -241,7 +241,6 @@ impl WireMessage for EventNotice<'_> {
 mod tests {
     use super::*;
     use crate::id::{Incarnation, RouteId, Tag, UpstreamBirth};
-    use crate::wire::WireVersion;
     use crate::wire::codec::tests::assert_golden;
     use crate::wire::codec::{self, PAYLOAD_LEN_MAX};
 
@@ -320,18 +319,12 @@ mod tests {
     ];
 
     #[test]
-    fn server_status_needs_extension_fields() {
+    fn server_status_travels_in_a_field() {
         let server = ServerReport { is_asleep: true, saved: Some((300, 7)) };
         let sessions = vec![report(None, "a"), SessionReport { server, ..report(None, "b") }];
         let listed = SessionsListed { digest: 7, sessions, more: false };
-        for (version, expected) in
-            [(WireVersion::FIRST, ServerReport::default()), (WireVersion::FIELDS, server)]
-        {
-            let frame = codec::encode_frame(&listed, version).expect("short enough");
-            let read = codec::read::<SessionsListed>(&frame).expect("a message");
-            let servers: Vec<_> = read.sessions.iter().map(|report| report.server).collect();
-            assert_eq!(servers, [ServerReport::default(), expected]);
-        }
+        let frame = codec::encode_frame(&listed).expect("short enough");
+        assert_eq!(codec::read(&frame), Ok(listed));
     }
 
     #[test]
@@ -340,7 +333,7 @@ mod tests {
         let one = report(Some(upstream), &"c".repeat(2 * CLIENT_LEN_MAX + 1));
         let count = LISTED_LEN_MAX / one.wire_len() + 1;
         let listed = SessionsListed { digest: u64::MAX, sessions: vec![one.clone(); count], more: true };
-        let len = codec::encode_frame(&listed, WireVersion::FIRST).expect("short enough").len();
+        let len = codec::encode_frame(&listed).expect("short enough").len();
         assert!(len < PAYLOAD_LEN_MAX && len <= count * one.wire_len() + 32, "{len} bytes");
     }
 }

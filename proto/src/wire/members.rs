@@ -42,7 +42,7 @@ impl Record {
         self.fields.set(Field::Members, &members);
     }
 
-    /// Returns the merged session whose host this member session shares. Since 0.8.0.
+    /// Returns the merged session whose host this member session shares.
     pub fn leader(&self) -> Option<Nonce> {
         self.fields.get(Field::Leader)
     }
@@ -52,7 +52,7 @@ impl Record {
     }
 }
 
-/// A part of one member's known lists, in the merge crate's encoding. Nodes before 0.4.0 do not respond.
+/// A part of one member's known lists, in the merge crate's encoding.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreLists {
     pub part: Vec<u8>,

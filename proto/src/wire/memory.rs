@@ -62,7 +62,7 @@ impl MemoryUse {
 }
 
 impl Record {
-    /// Returns `None` if the use is unknown: the record comes from disk, or an owner before 0.7.0 has started the server.
+    /// Returns `None` if the use is unknown, as for a record from disk.
     pub fn memory_use(&self) -> Option<MemoryUse> {
         let (renewals, used): (u32, MemoryUse) = self.fields.get(Field::MemoryUse)?;
         (renewals == self.renewals).then_some(used)

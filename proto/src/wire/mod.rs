@@ -3,8 +3,8 @@
 //! Every message is one frame ([`codec`]); its number is in [`FrameKind`]. A `ForwardHead` or `ForwardResponseHead` frame is followed by the
 //! raw body, until its stream ends.
 //!
-//! Nodes of all versions interoperate (docs/internals/compatibility.md): the 0.1.0 encoding of a message never changes, and later
-//! additions follow it as [`ExtensionFields`].
+//! Nodes of different releases interoperate (docs/internals/compatibility.md): the base encoding of a message never changes,
+//! and additions follow it as [`ExtensionFields`].
 
 /// Implements [`WireMessage`] for types that have the name of their [`FrameKind`], and no later additions.
 macro_rules! wire_messages {
@@ -37,19 +37,17 @@ mod refusal;
 mod released;
 mod replicas;
 mod routes;
-mod saved;
 mod seating;
 mod service;
 mod state;
 mod upstreams;
 mod usage;
 mod verdicts;
-mod version;
 
 pub use crate::encoding::{ExtensionFields, Field};
-pub use announcement::{NodeInfo, version_numbers};
+pub use announcement::{NodeInfo, OLDEST_RELEASE, version_numbers};
 pub use call_limit::{AcquireCall, AcquireCallResponse, CallCount, CallCountsStored, StoreCallCounts};
-pub use codec::{CodecError, FRAME_HEAD_LEN, FrameHead, WireMessage};
+pub use codec::{CodecError, FRAME_HEAD_LEN, FrameHead, WIRE_VERSION, WireMessage};
 pub use control::{Ballot, LeaseMessage, LeaseMessageBody, Ms, Verdict, VetoReason, WitnessSet};
 pub use forward::{
     Caller, CallerValueMap, ForwardAffinity, ForwardHead, ForwardResponseHead, Headers, InterimResponse,
@@ -77,17 +75,15 @@ pub use replicas::{
     ListReplicas, ListedReplica, OfferReplicas, OfferedReplica, ReplicasListed, ReplicasOffered,
 };
 pub use routes::{FindUnusedRoutes, UnusedRoutes};
-pub use saved::{CopyVersion, FetchFolder, FolderCopy, FolderFetched, SAVED_TEXT_LEN_MAX, SavedText};
 pub use seating::{Electorate, Era, EraId, ROLL_ENTRIES_MAX, ROLL_NODES_MAX, Roll, Seat, Seating};
 pub use service::{
     CallerAlias, CallerName, CallerNamesListed, GetCallerNames, GetRouteCalls, GetStderr, RouteCalls,
     RouteCallsListed, StderrLine, StderrListed,
 };
 pub use state::{
-    ChunkHash, PastVersion, ReplacementNotices, StateContent, StateHead, StateId, StateLabel, StateRef,
-    StateStream, StateTimeline, StateVersion, TimelineId,
+    ChunkHash, KeyDerivation, PastVersion, ReplacementNotices, StateContent, StateHead, StateId, StateLabel,
+    StateRef, StateStream, StateTimeline, StateVersion, TimelineId,
 };
 pub use upstreams::{ListUpstreams, ReplicaError, ReplicaKey, ReplicaReport, ReplicaState, UpstreamsListed};
 pub use usage::{ChildUsage, GetUsage, MemoryUsage, NodeUsage, UsageOrder, UsageReport};
 pub use verdicts::{FetchVerdicts, VerdictsFetched};
-pub use version::WireVersion;

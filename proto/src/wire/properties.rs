@@ -15,7 +15,7 @@ fn assert_round_trip<'a, M>(message: &M, frame: &'a mut Vec<u8>) -> Result<(), T
 where
     M: WireMessage + Serialize + Deserialize<'a> + PartialEq + fmt::Debug,
 {
-    *frame = codec::encode_frame(message, WireVersion::NEWEST).expect("far below the bound");
+    *frame = codec::encode_frame(message).expect("far below the bound");
     prop_assert_eq!(&codec::read::<M>(frame).expect("its own frame"), message);
     Ok(())
 }
@@ -220,7 +220,7 @@ proptest! {
     ) {
         let nonce = record.nonce;
         // The estimated length decides how many records fit into a message.
-        let len = codec::encode_frame(&HandOverSession { from, to, record: record.clone(), expected: Vec::new(), idle_ms: None }, WireVersion::NEWEST).expect("short").len();
+        let len = codec::encode_frame(&HandOverSession { from, to, record: record.clone(), expected: Vec::new(), idle_ms: None }).expect("short").len();
         prop_assert!(len <= record.wire_len() + 64, "{len} bytes, {} announced", record.wire_len());
         assert_round_trip(&StoreRecords { from, to, items }, &mut Vec::new())?;
         let expected = vec![Verdict { over: from, heirs: vec![to] }];

@@ -1,4 +1,4 @@
-//! Queries between nodes. Those since 0.6.0 mostly travel in JSON; the others have frames of their own.
+//! Queries between nodes. A new query travels in JSON; some released ones have frames of their own.
 
 use super::WireMessage;
 use serde::de::DeserializeOwned;
@@ -8,41 +8,38 @@ use serde::{Deserialize, Serialize};
 pub trait FramedQuery: WireMessage + Serialize + DeserializeOwned {
     type Answer: WireMessage + Serialize + DeserializeOwned;
     const NAME: &'static str;
-    /// The major and minor version of the first release that answers.
-    const SINCE: [u32; 2];
 }
 
 macro_rules! framed_queries {
-    ($($query:ident -> $answer:ident since $since:expr,)+) => {
+    ($($query:ident -> $answer:ident,)+) => {
         $(impl FramedQuery for super::$query {
             type Answer = super::$answer;
             const NAME: &'static str = stringify!($query);
-            const SINCE: [u32; 2] = $since;
         })+
     };
 }
 
 framed_queries! {
-    FetchRecord -> RecordFetched since [0, 1],
-    ListSessions -> SessionsListed since [0, 1],
-    ExplainSession -> SessionExplained since [0, 1],
-    EndSession -> EndSessionResponse since [0, 1],
-    GetLoad -> LoadReport since [0, 1],
-    ListUpstreams -> UpstreamsListed since [0, 2],
-    AcquireCall -> AcquireCallResponse since [0, 2],
-    GetHistory -> History since [0, 2],
-    ListReplicas -> ReplicasListed since [0, 3],
-    StoreCallCounts -> CallCountsStored since [0, 4],
-    GetRouteCalls -> RouteCallsListed since [0, 4],
-    GetStderr -> StderrListed since [0, 4],
-    GetCallerNames -> CallerNamesListed since [0, 4],
-    GetUsage -> UsageReport since [0, 5],
-    FetchVerdicts -> VerdictsFetched since [0, 5],
-    FindUnusedRoutes -> UnusedRoutes since [0, 5],
-    OfferReplicas -> ReplicasOffered since [0, 7],
+    FetchRecord -> RecordFetched,
+    ListSessions -> SessionsListed,
+    ExplainSession -> SessionExplained,
+    EndSession -> EndSessionResponse,
+    GetLoad -> LoadReport,
+    ListUpstreams -> UpstreamsListed,
+    AcquireCall -> AcquireCallResponse,
+    GetHistory -> History,
+    ListReplicas -> ReplicasListed,
+    StoreCallCounts -> CallCountsStored,
+    GetRouteCalls -> RouteCallsListed,
+    GetStderr -> StderrListed,
+    GetCallerNames -> CallerNamesListed,
+    GetUsage -> UsageReport,
+    FetchVerdicts -> VerdictsFetched,
+    FindUnusedRoutes -> UnusedRoutes,
+    OfferReplicas -> ReplicasOffered,
 }
 
-/// A query in JSON, so that later versions can add queries and fields. Nodes before 0.6.0 do not respond.
+/// A query in JSON, so that later versions can add queries and fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JsonQuery {
     pub json: String,

@@ -118,11 +118,10 @@ pub struct HandOverSession {
     /// Ignored if the receiver is another incarnation by now.
     pub to: NodeRef,
     pub record: Arc<Record>,
-    /// The verdicts expected at the end of the drains of the sender and of the nodes that drain before it. Empty if the
-    /// sender is older than 0.4.0.
+    /// The verdicts expected at the end of the drains of the sender and of the nodes that drain before it.
     #[serde(skip)]
     pub expected: Vec<Verdict>,
-    /// For how long the session has been unused. `None` if it may be in use, or if the sender is older than 0.5.0.
+    /// For how long the session has been unused. `None` if it may be in use.
     #[serde(skip)]
     pub idle_ms: Option<u64>,
 }

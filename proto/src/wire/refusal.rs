@@ -1,6 +1,5 @@
 //! The reasons why a request can't be served, as sent between nodes.
 
-use super::{FrameKind, WireMessage};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -87,36 +86,33 @@ pub enum Reason {
     Limited(Limit),
     /// The token issuer's keys are not known yet, so callers can't be authenticated.
     KeysUnknown,
-    /// A stdio server did not start. Refines `UpstreamBroke` if `is_broken`, and `UpstreamUnreachable` otherwise, which is
-    /// what nodes before 0.4.0 receive.
+    /// A stdio server did not start. Refines `UpstreamBroke` if `is_broken`, and `UpstreamUnreachable` otherwise.
     NotStarted {
         cause: StartFailure,
         is_broken: bool,
     },
-    /// The route's `headers_command` failed. Nodes before 0.4.0 receive `UpstreamUnreachable`.
+    /// The route's `headers_command` failed.
     NoHeaders(CommandFailure),
-    /// The server is to get the caller's name or a claim, which is unknown or unusable. Nodes before 0.4.0 receive
-    /// `UpstreamUnreachable`.
+    /// The server is to get the caller's name or a claim, which is unknown or unusable.
     CallerUnknown,
     /// The route's `call_timeout` has passed at the entry node; never sent between nodes.
     CallTimeout,
-    /// The session's saved state can't be opened or changed. Nodes before 0.4.0 receive `UpstreamUnreachable`.
+    /// The session's saved state can't be opened or changed.
     StateUnavailable(StateFailure),
-    /// A stdio server was stopped for its memory. Nodes before 0.5.0 receive `UpstreamInvalid`, and so don't retry.
+    /// A stdio server was stopped for its memory.
     OutOfMemory,
     /// The same for the size of its temporary and home folders.
     OutOfDisk,
-    /// The node that ran the stdio server, which is not the session's owner, was lost. Nodes before 0.6.0 receive
-    /// `UpstreamBroke`.
+    /// The node that ran the stdio server, which is not the session's owner, was lost.
     ServerLost,
-    /// A stdio server was stopped for its threads and processes. Nodes before 0.6.0 receive `UpstreamInvalid`.
+    /// A stdio server was stopped for its threads and processes.
     OutOfPids,
     /// A right that the request needed was taken away. Only in JSON-RPC errors; never sent between nodes.
     AccessWithdrawn,
-    /// The server's session id has more bytes than this. Nodes before 0.7.0 receive `UpstreamInvalid`.
+    /// The server's session id has more bytes than this.
     LongSessionId(u32),
     /// On a plain HTTP route, the server closed a reused connection instead of responding, as it does when its idle
-    /// timeout crosses a request. Nodes before 0.8.0 receive `UpstreamBroke`.
+    /// timeout crosses a request.
     IdleClosed,
 }
 
@@ -135,7 +131,6 @@ pub enum StateFailure {
     Disk,
     #[error("the node's log has the cause")]
     Other,
-    /// Since 0.5.0.
     #[error("the backup may have it, and can't be read; see `ringway backup`")]
     Backup,
 }
@@ -204,9 +199,9 @@ pub enum Limit {
     NewSessions {
         retry_after_ms: u32,
     },
-    /// The node has no memory for another stdio server or session. Nodes before 0.5.0 receive `NodeSessions`.
+    /// The node has no memory for another stdio server or session.
     Memory,
-    /// The node can't start the threads and processes of another stdio server. Nodes before 0.6.0 receive `NodeSessions`.
+    /// The node can't start the threads and processes of another stdio server.
     Pids,
 }
 
@@ -298,64 +293,19 @@ words!(Reason {
     Self::AccessWithdrawn => "access_withdrawn",
 });
 
-impl WireMessage for Refusal {
-    const KIND: FrameKind = FrameKind::Refusal;
-
-    fn fallback(&self) -> Option<Self> {
-        let Self::Undelivered { reason, may_have_run } = *self else { return None };
-        let reason = match reason {
-            Reason::NotStarted { is_broken: true, .. }
-            | Reason::ServerLost
-            | Reason::AccessWithdrawn
-            | Reason::IdleClosed => Reason::UpstreamBroke,
-            Reason::NotStarted { .. }
-            | Reason::NoHeaders(_)
-            | Reason::CallerUnknown
-            | Reason::StateUnavailable(_) => Reason::UpstreamUnreachable,
-            Reason::Limited(Limit::Memory | Limit::Pids) => Reason::Limited(Limit::NodeSessions),
-            Reason::OutOfMemory | Reason::OutOfDisk | Reason::OutOfPids | Reason::LongSessionId(_) => {
-                Reason::UpstreamInvalid
-            }
-            Reason::OwnerLost
-            | Reason::OwnerUnreachable
-            | Reason::OwnerBroke
-            | Reason::UpstreamUnreachable
-            | Reason::UpstreamBroke
-            | Reason::UpstreamStatus(_)
-            | Reason::UpstreamInvalid
-            | Reason::Overloaded
-            | Reason::Moved
-            | Reason::AnswerLost
-            | Reason::NoUpstream
-            | Reason::Limited(_)
-            | Reason::KeysUnknown
-            | Reason::CallTimeout => return None,
-        };
-        Some(Self::Undelivered { reason, may_have_run })
-    }
-}
+wire_messages!(Refusal);
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::codec;
     use crate::wire::codec::tests::assert_golden;
-    use crate::wire::{WireVersion, codec};
 
+    /// Version 0.8.0 sends a coarser reason, and the whole refusal in a field.
     #[test]
-    fn older_nodes_get_start_failure_without_its_cause() {
-        for reason in [
-            Reason::NotStarted { cause: StartFailure::Exited(3), is_broken: false },
-            Reason::NoHeaders(CommandFailure::TimedOut),
-        ] {
-            let read_by = |version| {
-                codec::read::<Refusal>(
-                    &codec::encode_frame(&Refusal::not_run(reason), version).expect("short"),
-                )
-            };
-            assert_eq!(read_by(WireVersion::FIRST), Ok(Refusal::not_run(Reason::UpstreamUnreachable)));
-            assert_eq!(read_by(WireVersion::NEWEST), Ok(Refusal::not_run(reason)));
-            assert_eq!(reason.word(), Reason::UpstreamUnreachable.word());
-        }
+    fn reads_reason_from_the_whole_refusal() {
+        let frame = [1, 7, 0, 0, 0, 8, 1, 4, 1, 1, 3, 1, 24, 1];
+        assert_eq!(codec::read(&frame), Ok(Refusal::maybe_run(Reason::IdleClosed)));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// Requests a route's replicas. Nodes before 0.3.0 do not respond.
+/// Requests a route's replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListReplicas {
     pub route: RouteId,
@@ -26,7 +26,7 @@ pub struct ListedReplica {
     pub is_local: bool,
 }
 
-/// Requests the replicas of a route that the sender may use through the receiver. Nodes before 0.7.0 do not respond.
+/// Requests the replicas of a route that the sender may use through the receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OfferReplicas {
     pub route: RouteId,

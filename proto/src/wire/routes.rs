@@ -1,4 +1,4 @@
-//! The messages with which a node finds out whether it can discard removed routes. Since 0.5.0.
+//! The messages with which a node finds out whether it can discard removed routes.
 
 use crate::id::RouteId;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! The part of a lease message that concerns the whole cluster: its seats and its era. Nodes before 0.8.0 send none.
+//! The part of a lease message that concerns the whole cluster: its seats and its era.
 
 use crate::id::{Fingerprint, Incarnation, NodeRef, Tag};
 use serde::{Deserialize, Serialize};
@@ -35,7 +35,7 @@ pub struct Roll {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Seat {
     pub tag: Tag,
-    /// The latest incarnation that has applied for the seat. Nodes before 0.8.0 don't apply.
+    /// The latest incarnation that has applied for the seat. Zero if the application is unknown.
     pub applied: Incarnation,
     /// The longest `takeover_after` of that incarnation, in milliseconds. Gossip may not list an absent node.
     pub takeover_after: u32,
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
     use crate::protocol::WITNESSES_MAX;
     use crate::wire::codec::{self, tests::assert_golden};
-    use crate::wire::{LeaseMessage, LeaseMessageBody, WireMessage, WireVersion};
+    use crate::wire::{LeaseMessage, LeaseMessageBody, WireMessage};
 
     fn message(node: NodeRef, number: u32, era_nodes: usize, seats: usize) -> LeaseMessage {
         let era = EraId { number, digest: Fingerprint(node.inc.0) };
@@ -120,7 +120,7 @@ mod tests {
     fn largest_roll_fits_datagram() {
         let node = NodeRef { tag: Tag(u32::MAX), inc: Incarnation(u64::MAX) };
         let message = message(node, u32::MAX, ROLL_NODES_MAX.max(WITNESSES_MAX), ROLL_ENTRIES_MAX);
-        let len = codec::encode_frame(&message, WireVersion::NEWEST).expect("short enough").len();
+        let len = codec::encode_frame(&message).expect("short enough").len();
         assert!(len <= 1_090, "{len} bytes leave no room for the other fields");
     }
 }

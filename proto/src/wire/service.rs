@@ -1,5 +1,5 @@
 //! Messages for operator queries about the service: the calls of routes, the stderr of servers, and callers' names.
-//! Nodes before 0.4.0 do not respond. The limits keep each response within one frame.
+//! The limits keep each response within one frame.
 
 use super::{FrameKind, WireMessage};
 use crate::encoding::{ExtensionFields, Field};
@@ -185,7 +185,6 @@ impl WireMessage for CallerNamesListed {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::WireVersion;
     use crate::wire::codec::encode_frame;
     use crate::wire::codec::tests::assert_golden;
 
@@ -213,7 +212,7 @@ mod tests {
             caller: Some(Principal([7; 16])),
         };
         let lines = vec![line; StderrListed::LINES_MAX];
-        assert!(encode_frame(&StderrListed { lines }, WireVersion::NEWEST).is_ok());
+        assert!(encode_frame(&StderrListed { lines }).is_ok());
 
         let name = text(CallerNamesListed::NAME_CHARS_MAX);
         let name = (
@@ -221,11 +220,11 @@ mod tests {
             CallerName { alias: Some(CallerAlias { as_of_s: u64::MAX, text: name.clone() }), name },
         );
         let names = vec![name; GetCallerNames::CALLERS_MAX];
-        assert!(encode_frame(&CallerNamesListed::new(names), WireVersion::NEWEST).is_ok());
+        assert!(encode_frame(&CallerNamesListed::new(names)).is_ok());
 
         let durations = (0..128).map(|bucket| (u32::MAX - bucket, u64::MAX)).collect();
         let routes = vec![RouteCalls { durations, ..RouteCalls::default() }; GetRouteCalls::ROUTES_MAX];
-        assert!(encode_frame(&RouteCallsListed { routes }, WireVersion::NEWEST).is_ok());
+        assert!(encode_frame(&RouteCallsListed { routes }).is_ok());
     }
 
     #[test]

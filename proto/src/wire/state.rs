@@ -1,6 +1,6 @@
 //! Durable state of stdio servers: its identifiers, and the head that describes one version (docs/state.md).
 
-use super::{Field, Lineage, Record, RecordFetched, RecordUpdate, Resumption, WireVersion, codec};
+use super::{Field, Lineage, Record, RecordFetched, RecordUpdate, Resumption, codec};
 use crate::id::{Fingerprint, NodeName, NodeRef, Nonce, Principal, RouteId};
 use data_encoding::HEXLOWER_PERMISSIVE as HEX;
 use serde::{Deserialize, Serialize};
@@ -41,15 +41,27 @@ pub struct StateVersion {
 pub struct StateLabel {
     pub route: String,
     pub caller: Option<Principal>,
-    /// The caller's name, for operators. Nodes before 0.4.0 drop this field.
+    /// The caller's name, for operators. Since 0.4.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub caller_name: Option<String>,
-    /// The value of the route's `caller_claim`. Nodes before 0.5.0 drop this field.
+    /// The value of the route's `caller_claim`. Since 0.5.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub caller_alias: Option<super::CallerAlias>,
     /// The session's nonce and opener. `None` for a caller's state.
     pub session: Option<(Nonce, NodeRef)>,
     pub content: StateContent,
+    /// `None` if `caller` is no affinity key, or if the state was last saved by 0.8.0 or earlier.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_derivation: Option<KeyDerivation>,
+}
+
+/// How a principal was derived from an affinity key. The principal is a hash, which does not show that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyDerivation {
+    /// Whether the caller was hashed together with the key.
+    pub is_per_caller: bool,
+    /// The principal of the same request under the opposite `affinity_per_caller`. `None` if the caller is anonymous.
+    pub counterpart: Option<Principal>,
 }
 
 impl StateLabel {
@@ -59,7 +71,7 @@ impl StateLabel {
     /// No route's path or `state_name` begins like this.
     const ACCOUNT_PREFIX: &str = "account:";
 
-    /// Labels a caller's account at a route. Its content is one that nodes of all versions keep out of lists and backups.
+    /// Labels a caller's account at a route. Its content is one that is kept out of lists and backups.
     pub fn of_account(route: &str, caller: Principal) -> Self {
         let route = format!("{}{route}", Self::ACCOUNT_PREFIX);
         Self { route, caller: Some(caller), content: StateContent::RecordOnly, ..Self::default() }
@@ -160,12 +172,12 @@ pub struct StateHead {
     /// A digest of the version that an operator has moved here, so that a repeated move changes nothing. Since 0.4.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moved_from: Option<u64>,
-    /// Nodes before 0.4.0 drop this field, which erases the earlier versions.
+    /// Since 0.4.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeline: Option<Arc<StateTimeline>>,
     /// A node other than the holders may have a copy.
     pub has_strays: bool,
-    /// All nodes were told that this caller's state exists. Nodes before 0.4.0 drop this field.
+    /// All nodes were told that this caller's state exists. Since 0.4.0.
     #[serde(default)]
     pub is_announced: bool,
     /// The client has deleted the session, unlike an operator who deletes only its state. Since 0.4.0.
@@ -263,9 +275,8 @@ pub struct StateRef {
     pub holder: NodeName,
     /// The [`Record::settings_digest`] of the record that is stored with the state.
     pub settings: u64,
-    /// The [`Record::legacy_digest`] of the 0.2.0 state that this state includes.
+    /// Reserved, like `mirrored`. Stored records have both numbers, and requests in JSON have both keys.
     pub legacy: u64,
-    /// The value of [`StateHead::changes`] when the state was last copied into the record's 0.2.0 fields.
     pub mirrored: u64,
 }
 
@@ -285,6 +296,7 @@ impl Record {
             caller_alias: None,
             session: Some((self.nonce, self.birth.opener)),
             content,
+            key_derivation: None,
         }
     }
 
@@ -299,12 +311,9 @@ impl Record {
             ..self.clone()
         };
         record.set_state(&StateRef::new(state.id, state.content, state.holder.clone()));
-        codec::encode_frame(
-            &RecordFetched { item: Some(RecordUpdate::Live(record.into())) },
-            WireVersion::DURABLE_STATE,
-        )
-        .ok()
-        .map(Arc::from)
+        codec::encode_frame(&RecordFetched { item: Some(RecordUpdate::Live(record.into())) })
+            .ok()
+            .map(Arc::from)
     }
 
     pub fn from_stored(frame: &[u8]) -> Option<Self> {
@@ -313,7 +322,7 @@ impl Record {
     }
 
     pub fn has_state(&self) -> bool {
-        !self.fields.is_empty() && (self.state().is_some() || self.has_legacy_state())
+        !self.fields.is_empty() && self.state().is_some()
     }
 
     pub fn state(&self) -> Option<StateRef> {
@@ -321,7 +330,10 @@ impl Record {
     }
 
     pub fn set_state(&mut self, state: &StateRef) {
-        self.fields.set(Field::State, state);
+        // Version 0.8.0 would replace the state with these fields, unless `legacy` is their hash.
+        self.fields.remove(Field::SavedText);
+        self.fields.remove(Field::FolderCopy);
+        self.fields.set(Field::State, &StateRef { legacy: 0, mirrored: 0, ..state.clone() });
     }
 
     /// Returns a hash of the client's log level and subscriptions, or 0 if it has set neither.
@@ -331,19 +343,6 @@ impl Record {
         } else {
             digest(&(&self.log_level, &self.subscriptions))
         }
-    }
-
-    /// Returns a hash of the state that 0.2.0 nodes store in a record, or 0 if there is none.
-    pub fn legacy_digest(&self) -> u64 {
-        match (self.folder_copy(), self.saved_text()) {
-            (None, None) => 0,
-            saved => digest(&saved),
-        }
-    }
-
-    /// Whether a node of 0.2.0 has saved the newest state.
-    pub fn has_legacy_state(&self) -> bool {
-        self.legacy_digest() != self.state().map_or(0, |state| state.legacy)
     }
 }
 
@@ -364,3 +363,38 @@ pub enum StateStream {
 }
 
 wire_messages!(StateStream);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::{Birth, Incarnation, Tag};
+
+    fn record() -> Record {
+        let opener = NodeRef { tag: Tag(1), inc: Incarnation(2) };
+        Record::new(Nonce([9; 12]), Birth::new(3, opener, RouteId(4)), b"{}".as_slice().into(), 60)
+    }
+
+    fn state() -> StateRef {
+        StateRef::new(StateId([7; 16]), StateContent::Text, "a".parse().expect("a plain name"))
+    }
+
+    #[test]
+    fn stored_record_matches_golden_bytes() {
+        const GOLDEN: &str = "GOLDENHEX";
+        assert_eq!(HEX.encode(&record().to_stored(&state()).expect("a short record")), GOLDEN);
+        let stored = Record::from_stored(&HEX.decode(GOLDEN.as_bytes()).expect("hex")).expect("a record");
+        assert_eq!((stored.birth.clone(), stored.state()), (record().birth, Some(state())));
+    }
+
+    #[test]
+    fn new_state_leaves_nothing_to_import() {
+        let mut inherited = record();
+        inherited.fields.set(Field::SavedText, &(5, "text"));
+        inherited.fields.set(Field::FolderCopy, &(1, 2, 3, 4));
+        inherited.set_state(&StateRef { legacy: 6, mirrored: 1, ..state() });
+
+        let mut expected = record();
+        expected.fields.set(Field::State, &state());
+        assert_eq!(inherited, expected);
+    }
+}

@@ -39,7 +39,7 @@ impl ReplicaState {
     }
 }
 
-/// Requests the replicas of all a node's routes, skipping the first `skip`. A 0.1.0 node does not respond.
+/// Requests the replicas of all a node's routes, skipping the first `skip`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListUpstreams {
     pub skip: u32,
@@ -105,9 +105,9 @@ wire_messages!(ListUpstreams, UpstreamsListed);
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::LISTED_LEN_MAX;
     use crate::wire::codec::tests::assert_golden;
     use crate::wire::codec::{self, PAYLOAD_LEN_MAX};
-    use crate::wire::{LISTED_LEN_MAX, WireVersion};
 
     fn report() -> ReplicaReport {
         ReplicaReport {
@@ -155,7 +155,7 @@ mod tests {
             ReplicaReport { address: Some(([u16::MAX; 8], u16::MAX).into()), sessions: u32::MAX, ..report() };
         let count = LISTED_LEN_MAX / one.wire_len() + 1;
         let listed = UpstreamsListed { replicas: vec![one.clone(); count], more: true };
-        let len = codec::encode_frame(&listed, WireVersion::FIRST).expect("short enough").len();
+        let len = codec::encode_frame(&listed).expect("short enough").len();
         assert!(len < PAYLOAD_LEN_MAX && len <= count * one.wire_len() + 32, "{len} bytes");
     }
 }

@@ -1,4 +1,4 @@
-//! Messages for the operator query about the resources that stdio servers use. Nodes before 0.5.0 do not respond.
+//! Messages for the operator query about the resources that stdio servers use.
 
 use crate::id::{Principal, RouteId};
 use serde::{Deserialize, Serialize};
@@ -67,7 +67,6 @@ wire_messages!(GetUsage, UsageReport);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::WireVersion;
     use crate::wire::codec::encode_frame;
     use crate::wire::codec::tests::assert_golden;
 
@@ -108,6 +107,6 @@ mod tests {
             age_s: u64::MAX,
         };
         let report = report(vec![server; GetUsage::LIMIT_MAX.into()]);
-        assert!(encode_frame(&report, WireVersion::NEWEST).is_ok());
+        assert!(encode_frame(&report).is_ok());
     }
 }

@@ -1,4 +1,4 @@
-//! The messages with which a new node fetches the cluster's verdicts. Since 0.5.0.
+//! The messages with which a new node fetches the cluster's verdicts.
 
 use super::Verdict;
 use crate::id::NodeRef;

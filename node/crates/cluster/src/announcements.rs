@@ -11,7 +11,7 @@ pub use ringway_gossip::Values;
 pub trait Announcement: Sized {
     fn write(&self, values: &mut Values);
 
-    /// Returns `None` if the node has announced no such value, like any node of an earlier version.
+    /// Returns `None` if the node has announced no such value.
     fn read(values: &Values) -> Option<Self>;
 }
 

@@ -1,5 +1,6 @@
 //! Describes the results of contacting the seeds: for the log, for `/readyz` while joining, and for `/v1/members`.
 
+use crate::version::OutdatedNode;
 use proto::id::NodeName;
 use proto::wire::Ms;
 use proto::wire::codec::FRAME_VERSION;
@@ -16,6 +17,8 @@ pub struct JoinStatus {
     pub seeds: Vec<SeedStatus>,
     /// Empty unless the node is joining.
     pub former_peers: Vec<FormerPeerStatus>,
+    /// The node does not join while any of these runs.
+    pub outdated: Vec<OutdatedNode>,
     pub missing_seeds: MissingSeeds,
     /// Whether too many seeds or former peers are silent for this node to start alone.
     pub is_minority: bool,
@@ -116,8 +119,12 @@ impl FormerPeerStatus {
 impl JoinStatus {
     /// Explains why this node has not joined yet.
     pub fn explain(&self) -> String {
-        let mut problems: Vec<_> = self.seeds.iter().filter_map(|seed| seed.problem.clone()).collect();
-        problems.extend(self.former_peers.iter().filter_map(FormerPeerStatus::problem));
+        let mut problems = Vec::from_iter(self.outdated.iter().map(OutdatedNode::problem));
+        // Seeds and former peers are not in the view meanwhile, through no fault of theirs.
+        if problems.is_empty() {
+            problems.extend(self.seeds.iter().filter_map(|seed| seed.problem.clone()));
+            problems.extend(self.former_peers.iter().filter_map(FormerPeerStatus::problem));
+        }
         problems.dedup();
         let more = problems.len().saturating_sub(PROBLEMS_SHOWN);
         problems.truncate(PROBLEMS_SHOWN);
@@ -177,6 +184,7 @@ fn describe_problem(
             "{seed_label} speaks version {version} of the protocol between nodes, and this node speaks version \
              {FRAME_VERSION}: run compatible releases"
         ),
+        SeedProbe::Outdated => OutdatedNode::at(seed_label).problem(),
         SeedProbe::NoUdp => format!(
             "{seed_label} answers over TCP and not over UDP: open UDP port {port}; behind a proxy, wait until this \
              node's earlier process has left"
@@ -221,6 +229,7 @@ mod tests {
         for (found, cause, remedy) in [
             (SeedProbe::OtherCluster, "another cluster or has another secret", "secret_file"),
             (SeedProbe::OtherVersion(2), "speaks version 2", "releases"),
+            (SeedProbe::Outdated, "a Ringway before 0.8.0", "upgrade that node to 0.8.0 first"),
             (SeedProbe::NoUdp, "over TCP and not over UDP", "open UDP port 7400"),
             (SeedProbe::OneWay, "does not reach this node at 10.0.0.3:7400", "advertise"),
             (SeedProbe::Silent, "does not answer", "take it off the seeds"),
@@ -242,6 +251,17 @@ mod tests {
         }
         let problem = seed_status("http://b:7400", None, SeedProbe::NoAddress).problem.expect("a problem");
         assert!(problem.contains("not a host with a port"), "{problem}");
+    }
+
+    #[test]
+    fn outdated_node_explains_the_wait_alone() {
+        let seeds = vec![seed_status("b:7400", None, SeedProbe::OneWay)];
+        let outdated = OutdatedNode::at("c:7400");
+        let expected = format!("joining: {}\n", outdated.problem());
+        assert_eq!(
+            JoinStatus { seeds, outdated: vec![outdated], ..JoinStatus::default() }.explain(),
+            expected
+        );
     }
 
     #[tokio::test]

@@ -31,13 +31,12 @@ pub use services::{PendingAnswer, Services};
 pub use topology::Topology;
 
 use crate::timers::{TAKEOVER_MARGIN, UNKNOWN_IS_GONE_AFTER, VIEW_SETTLED_AFTER};
-use crate::version::Feature;
 use arc_swap::{ArcSwap, Guard};
 use forgotten::ForgottenNodes;
 use join_status::JoinStatus;
 use proto::id::{Incarnation, NodeName, NodeRef, SealKeys, Tag};
-use proto::protocol::{VERDICTS_MAX, VERDICTS_MAX_0_1, is_large_cluster};
-use proto::wire::{LeaseMessage, LeaseMessageBody, NodeInfo, Phase, WireVersion};
+use proto::protocol::is_large_cluster;
+use proto::wire::{LeaseMessage, LeaseMessageBody, NodeInfo, Phase};
 use ringway_decisions::lease::{Effect, Lease, LeaseRules, idle};
 use ringway_decisions::succession::Succession;
 use ringway_decisions::view::View;
@@ -346,6 +345,17 @@ impl Cluster {
         self.is_settled() && !self.lease.locked().has_unlisted_peer()
     }
 
+    /// Returns whether a node runs that is [outdated](NodeInfo::is_outdated), and so is not in the view.
+    pub fn has_outdated_peer(&self) -> bool {
+        self.board.read_outdated(|outdated| !outdated.is_empty())
+    }
+
+    /// Returns whether `node` is an outdated process, in this or an earlier incarnation.
+    pub fn is_outdated(&self, node: NodeRef) -> bool {
+        let is_same_process = |info: &NodeInfo| info.node.tag == node.tag && node.inc <= info.node.inc;
+        self.board.read_outdated(|outdated| outdated.iter().any(is_same_process))
+    }
+
     /// Stores the results of contacting the seeds, and whether all of them are identified.
     pub fn set_join_status(&self, are_seeds_known: bool, join_status: JoinStatus) {
         self.seeds_known.store(are_seeds_known, Ordering::Relaxed);
@@ -370,8 +380,6 @@ impl Cluster {
             .store(view.nodes().iter().all(|info| info.peer.ip().is_loopback()), Ordering::Relaxed);
         lease.set_node_settings(&view);
         self.remember_names(&view, &lease);
-        let patient = view.nodes().iter().filter(|info| Feature::TAKEOVER_AFTER.is_on(info));
-        lease.set_patient_witnesses(patient.map(|info| info.node));
 
         // Updated atomically, since verdicts modify the same value.
         let has_changed = self.topology.send_if_modified(|topology| {
@@ -396,24 +404,14 @@ impl Cluster {
     pub fn sync_lease_nodes(&self) {
         let topology = self.topology();
         let settled = self.is_settled();
-        self.unknown_is_gone
-            .store(settled && self.started.elapsed() >= UNKNOWN_IS_GONE_AFTER, Ordering::Relaxed);
+        // An outdated node is not in the view, but may serve its sessions.
+        let is_unknown_gone =
+            settled && self.started.elapsed() >= UNKNOWN_IS_GONE_AFTER && !self.has_outdated_peer();
+        self.unknown_is_gone.store(is_unknown_gone, Ordering::Relaxed);
         // Until then, the view may still lack nodes.
         let others = topology.view.nodes().iter().map(|info| (info.node, info.phase));
         if self.has_begun_lease() {
-            let mut lease = self.lease.locked();
-            let now = clock::now();
-            let has_large_limit = topology.view.wire() >= WireVersion::FIELDS;
-            lease.set_verdict_limit(if has_large_limit { VERDICTS_MAX } else { VERDICTS_MAX_0_1 });
-            lease.set_nodes(others, settled, now);
-            // A 0.1.0 node sends nothing to a peer that has stopped sending it beats, even if the peer has only changed
-            // its witnesses. So keep sending it every beat.
-            let is_first_release =
-                |info: &&NodeInfo| info.wire == WireVersion::FIRST && info.phase != Phase::Dead;
-            let first_release = topology.view.nodes().iter().filter(is_first_release);
-            for info in first_release {
-                lease.probe(info.node, now);
-            }
+            self.lease.locked().set_nodes(others, settled, clock::now());
         }
     }
 
@@ -485,6 +483,7 @@ impl Cluster {
     pub fn forget_if_absent(&self, node: NodeRef) {
         let topology = self.topology();
         if self.is_settled()
+            && !self.has_outdated_peer()
             && topology.view.by_tag(node.tag).is_none()
             && !topology.succession.has_verdict(node)
         {

@@ -8,7 +8,6 @@
 
 use super::Cluster;
 use crate::timers::{LIVENESS_EVERY, LIVENESS_TIMEOUT};
-use crate::version::Feature;
 use proto::id::NodeRef;
 use proto::wire::Phase;
 use ringway_peer::Peers;
@@ -62,7 +61,7 @@ impl PeerWait<'_> {
 
     pub(crate) fn test_path(self) {
         let topology = self.cluster.topology();
-        if let Some(info) = topology.view.get(self.node).filter(|info| Feature::ECHOES.is_on(info)) {
+        if let Some(info) = topology.view.get(self.node) {
             self.peers.test_path(info.peer);
         }
     }

@@ -3,7 +3,7 @@
 use crate::queries::{Channel, Query, Responder};
 use crate::table::{AnyTable, Entry, Table};
 use futures_util::future::join_all;
-use proto::wire::{FrameKind, WireVersion};
+use proto::wire::FrameKind;
 use ringway_runtime::{BoxFuture, boxed};
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ struct AnyResponder {
 }
 
 /// Returns `None` for another query's bytes.
-type RespondFn = dyn Fn(&[u8], WireVersion) -> Option<PendingAnswer> + Send + Sync;
+type RespondFn = dyn Fn(&[u8]) -> Option<PendingAnswer> + Send + Sync;
 
 impl Services {
     /// Lets `responder` answer the peers' queries of type `Q`.
@@ -39,10 +39,10 @@ impl Services {
             Q::NAME
         );
         let responder = responder.clone();
-        let respond = move |bytes: &[u8], reader| -> Option<PendingAnswer> {
+        let respond = move |bytes: &[u8]| -> Option<PendingAnswer> {
             let query = Q::decode(bytes)?;
             let responder = responder.clone();
-            Some(boxed(async move { Q::encode_answer(&responder.respond(query).await?, reader) }))
+            Some(boxed(async move { Q::encode_answer(&responder.respond(query).await?) }))
         };
         self.responders.push(AnyResponder { name: Q::NAME, channel: Q::CHANNEL, respond: Box::new(respond) });
     }
@@ -54,9 +54,9 @@ impl Services {
     }
 
     /// Starts to answer a query. Returns `None` if no responder knows the query, which may be a later version's.
-    pub fn respond(&self, channel: Channel, query: &[u8], reader: WireVersion) -> Option<PendingAnswer> {
+    pub fn respond(&self, channel: Channel, query: &[u8]) -> Option<PendingAnswer> {
         let mut on_channel = self.responders.iter().filter(|responder| responder.channel == channel);
-        on_channel.find_map(|responder| (responder.respond)(query, reader))
+        on_channel.find_map(|responder| (responder.respond)(query))
     }
 
     /// Copies the tables' entries whenever the nodes change. Never returns if there is a table.

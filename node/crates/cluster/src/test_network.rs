@@ -3,7 +3,7 @@
 use crate::queries::{Channel, Nodes, Transport};
 use crate::{Cluster, Services};
 use proto::id::{DEVELOPMENT_SECRET, Incarnation, NodeRef, SealKeys, Tag};
-use proto::wire::{NodeInfo, Phase, WireVersion};
+use proto::wire::{NodeInfo, Phase};
 use ringway_gossip::Absences;
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
 use std::collections::BTreeMap;
@@ -30,8 +30,7 @@ impl Network {
     /// Starts a node with the services that `offer` adds, and shows it to all nodes.
     pub fn join<T>(self: &Arc<Self>, number: u32, offer: impl FnOnce(Nodes, &mut Services) -> T) -> T {
         let name = format!("n{number}").parse().expect("a plain name");
-        let mut info = NodeInfo::at(name, node(number), Phase::Active, ([127, 0, 0, 1], 0).into());
-        info.version = "0.8.0".to_owned();
+        let info = NodeInfo::at(name, node(number), Phase::Active, ([127, 0, 0, 1], 0).into());
         let cluster = Arc::new(Cluster::new(&info, SealKeys::new(&[DEVELOPMENT_SECRET], "ringway")));
         let mut services = Services::default();
         let offered = offer(Nodes::new(cluster.clone(), self.clone()), &mut services);
@@ -119,7 +118,7 @@ impl Transport for Network {
             if is_delayed {
                 tokio::time::sleep(std::time::Duration::from_millis(10)).await;
             }
-            services.respond(channel, &query, WireVersion::NEWEST)?.await
+            services.respond(channel, &query)?.await
         })
     }
 }

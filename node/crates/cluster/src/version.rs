@@ -1,9 +1,10 @@
-//! Derives the nodes' features from their versions, and warns of data that only a later version of Ringway understands.
+//! Derives the nodes' features from their versions, and describes nodes that are too old and data that is too new.
 
 use crate::Topology;
-use proto::wire::{NodeInfo, Phase, version_numbers};
+use proto::wire::{NodeInfo, OLDEST_RELEASE, Phase, version_numbers};
 use ringway_decisions::view::View;
 use ringway_os::clock;
+use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const OWN_VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -17,12 +18,8 @@ pub struct Feature {
 }
 
 impl Feature {
-    /// Waits for the `takeover_after` that a silent node has announced in gossip.
-    pub(crate) const TAKEOVER_AFTER: Self = Self::since(0, 4);
-    /// Reads events in control datagrams.
-    pub const DATAGRAM_FRAMES: Self = Self::since(0, 7);
-    /// Answers the echoes that test a path.
-    pub(crate) const ECHOES: Self = Self::since(0, 7);
+    /// What every node of a cluster has.
+    pub const BASELINE: Self = Self { first_version: OLDEST_RELEASE };
 
     pub const fn since(major: u32, minor: u32) -> Self {
         Self { first_version: [major, minor] }
@@ -35,6 +32,39 @@ impl Feature {
     /// Returns whether every living node has the feature.
     pub fn is_on_all(self, view: &View) -> bool {
         view.oldest_node().is_none_or(|oldest| self.is_on(oldest))
+    }
+}
+
+/// Describes a node that is [outdated](NodeInfo::is_outdated).
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct OutdatedNode {
+    /// A sentence about the node, without the remedy.
+    pub cause: String,
+}
+
+impl OutdatedNode {
+    pub fn announced(info: &NodeInfo) -> Self {
+        let NodeInfo { name, peer, version, .. } = info;
+        Self::new(format_args!("node {name} at {peer} runs Ringway {version}"))
+    }
+
+    /// For a node of which only the address is known.
+    pub fn at(address: impl Display) -> Self {
+        let [major, minor] = OLDEST_RELEASE;
+        Self::new(format_args!("{address} runs a Ringway before {major}.{minor}.0"))
+    }
+
+    fn new(fact: impl Display) -> Self {
+        Self { cause: format!("{fact}, which can't be in one cluster with this version") }
+    }
+
+    pub fn remedy() -> String {
+        let [major, minor] = OLDEST_RELEASE;
+        format!("upgrade that node to {major}.{minor}.0 first")
+    }
+
+    pub fn problem(&self) -> String {
+        format!("{}; {}", self.cause, Self::remedy())
     }
 }
 
@@ -79,9 +109,9 @@ mod tests {
         let node = NodeRef { tag: Tag(1), inc: Incarnation(1) };
         let mut info =
             NodeInfo::at("a".parse().expect("a name"), node, Phase::Active, ([127, 0, 0, 1], 0).into());
-        for (version, expected) in [("", false), ("0.4.9", false), ("0.5.0", true), ("0.10.0", true)] {
+        for (version, expected) in [("", false), ("0.8.9", false), ("0.9.0", true), ("0.10.0", true)] {
             info.version = version.to_owned();
-            assert_eq!(Feature::since(0, 5).is_on(&info), expected, "{version}");
+            assert_eq!(Feature::since(0, 9).is_on(&info), expected, "{version}");
         }
     }
 }

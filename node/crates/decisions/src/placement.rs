@@ -63,7 +63,7 @@ pub fn draw_nonce(ring: &Ring, opener: NodeRef, mut generate: impl FnMut() -> No
 }
 
 /// Derives a nonce from `random` that is next to `leader` on the ring. Two such sessions at one node have the same heirs,
-/// so they stay together through drains and takeovers, also among nodes of earlier versions.
+/// so they stay together through drains and takeovers.
 pub fn draw_nonce_beside(ring: &Ring, leader: Nonce, random: Nonce) -> Nonce {
     let (target, mut nonce) = (Position::for_session(leader), random);
     let [first, second, third, fourth, ..] = random.0;

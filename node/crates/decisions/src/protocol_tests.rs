@@ -4,16 +4,16 @@ use crate::ring::{Position, Ring};
 use proto::id::{Incarnation, NodeName, NodeRef, Nonce, RouteId, Tag};
 use proto::protocol::*;
 
-const RULE: &str = "0.1.0 nodes rely on this value: read the docs of proto::protocol before changing it";
+const RULE: &str = "released nodes rely on this value: read the docs of proto::protocol before changing it";
 
 #[test]
-fn constants_match_v0_1() {
+fn constants_are_unchanged() {
     assert_eq!((BEAT_INTERVAL, LEASE, SILENCE_TIMEOUT), (100, 1_200, 1_500), "{RULE}");
-    assert_eq!((WITNESSES_MAX, POINTS_PER_NODE, VERDICTS_MAX_0_1), (7, 128, 1_000), "{RULE}");
+    assert_eq!((WITNESSES_MAX, POINTS_PER_NODE, VERDICTS_MAX), (7, 128, 10_000), "{RULE}");
 }
 
 #[test]
-fn hashes_and_ring_positions_match_v0_1() {
+fn hashes_and_ring_positions_are_unchanged() {
     let name: NodeName = "a".parse().expect("a plain name");
     assert_eq!(Tag::from_name("ringway", &name), Tag(1_699_657_714), "{RULE}");
     assert_eq!(RouteId::from_path("/mcp"), RouteId(ROUTE), "{RULE}");

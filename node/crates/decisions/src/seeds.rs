@@ -34,6 +34,8 @@ pub enum SeedProbe {
     OtherCluster,
     /// A node that speaks another version of the protocol between nodes.
     OtherVersion(u8),
+    /// A node whose release is too old for this node's cluster.
+    Outdated,
     /// A node that responds over TCP but not over UDP.
     NoUdp,
     /// A node that responds, but can't reach this one.
@@ -62,7 +64,7 @@ impl SeedProbe {
             Self::Silent => "silent",
             Self::NotRingway => "no_node",
             Self::OtherCluster => "other_cluster",
-            Self::OtherVersion(_) => "other_version",
+            Self::OtherVersion(_) | Self::Outdated => "other_version",
             Self::NoUdp => "no_udp",
             Self::OneWay => "one_way",
         }
@@ -100,7 +102,11 @@ fn delay_for(probes: &[SeedProbe]) -> Option<Ms> {
             SeedProbe::NoAddress => UNRESOLVED_SEED_TIMEOUT,
             SeedProbe::Pending | SeedProbe::Silent | SeedProbe::NotRingway => SILENT_SEED_TIMEOUT,
             SeedProbe::NoNameServer => NAME_SERVER_TIMEOUT, // one name may stand for the whole cluster
-            SeedProbe::OtherCluster | SeedProbe::OtherVersion(_) | SeedProbe::NoUdp | SeedProbe::OneWay => {
+            SeedProbe::OtherCluster
+            | SeedProbe::OtherVersion(_)
+            | SeedProbe::Outdated
+            | SeedProbe::NoUdp
+            | SeedProbe::OneWay => {
                 return None;
             }
         };
@@ -166,8 +172,8 @@ mod tests {
 
     #[test]
     fn node_never_starts_alone_if_a_live_seed_is_unjoinable() {
-        use SeedProbe::{Joined, NoUdp, OneWay, OtherCluster, OtherVersion, Refused, Silent};
-        for living in [OtherCluster, OtherVersion(2), NoUdp, OneWay] {
+        use SeedProbe::{Joined, NoUdp, OneWay, OtherCluster, OtherVersion, Outdated, Refused, Silent};
+        for living in [OtherCluster, OtherVersion(2), Outdated, NoUdp, OneWay] {
             assert_eq!(start_alone_delay(&[Refused, living, Joined], &[]), None, "{living:?}");
             assert_eq!(start_alone_delay(&[living, Silent], &[]), None, "{living:?}");
         }

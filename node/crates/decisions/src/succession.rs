@@ -11,17 +11,10 @@ use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
 /// The verdicts known to a node. Adding one never changes a session's past owners; it can only append new ones.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Succession {
     verdicts: BTreeMap<NodeRef, Arc<Heirs>>,
     digest: u64,
-    limit: usize,
-}
-
-impl Default for Succession {
-    fn default() -> Self {
-        Self { verdicts: BTreeMap::new(), digest: 0, limit: VERDICTS_MAX }
-    }
 }
 
 impl Hash for Succession {
@@ -91,15 +84,9 @@ impl Succession {
         self.digest = 0;
     }
 
-    /// Sets the maximum number of verdicts retained.
-    pub fn set_limit(&mut self, count: usize) {
-        self.limit = count;
-        self.evict_oldest();
-    }
-
     /// Evicts the verdicts on the oldest incarnations, which are the same on all nodes.
     fn evict_oldest(&mut self) {
-        let surplus = self.verdicts.len().saturating_sub(self.limit);
+        let surplus = self.verdicts.len().saturating_sub(VERDICTS_MAX);
         if surplus == 0 {
             return;
         }
@@ -292,7 +279,6 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
     use proto::id::{Incarnation, Tag};
-    use proto::protocol::VERDICTS_MAX_0_1;
 
     fn node(tag: u32) -> NodeRef {
         NodeRef { tag: Tag(tag), inc: Incarnation(1) }
@@ -390,22 +376,6 @@ mod tests {
         assert!(all.iter().rev().all(|verdict| other.insert(verdict)));
         assert_eq!((one.len(), other.len()), (VERDICTS_MAX, VERDICTS_MAX));
         assert_eq!(one.digest(), other.digest());
-    }
-
-    #[test]
-    fn lowered_verdict_limit_gives_same_digest_as_v0_1_node() {
-        let mut succession = Succession::default();
-        for tag in 1..=1_500 {
-            assert!(succession.insert(&verdict(tag, &[9_999])));
-        }
-        let mut fewer = Succession::default();
-        fewer.set_limit(VERDICTS_MAX_0_1);
-        for tag in 1..=1_500 {
-            assert!(fewer.insert(&verdict(tag, &[9_999])));
-        }
-        assert_ne!(succession.digest(), fewer.digest());
-        succession.set_limit(VERDICTS_MAX_0_1);
-        assert_eq!((succession.len(), succession.digest()), (VERDICTS_MAX_0_1, fewer.digest()));
     }
 
     proptest! {

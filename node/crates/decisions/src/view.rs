@@ -1,7 +1,7 @@
 //! The nodes of a cluster as one immutable, sorted, fingerprinted value. A membership change creates a new view.
 
 use proto::id::{Fingerprint, NodeRef, Tag};
-use proto::wire::{NodeInfo, Phase, WireVersion, version_numbers};
+use proto::wire::{NodeInfo, Phase, version_numbers};
 use std::time::Duration;
 
 /// All nodes, sorted by name, one per name.
@@ -11,7 +11,6 @@ pub struct View {
     /// Indices of `nodes`, sorted by tag.
     by_tag: Vec<(Tag, u32)>,
     fingerprint: Fingerprint,
-    wire: WireVersion,
     /// The index of a live node with the earliest release.
     oldest: Option<usize>,
     takeover_after_max: Duration,
@@ -26,25 +25,17 @@ impl View {
         by_tag.sort_unstable();
         let fingerprint = fingerprint(&nodes);
         let living = nodes.iter().filter(|info| info.phase != Phase::Dead);
-        let takeover_after_max =
-            living.clone().filter_map(|info| info.takeover_after).max().unwrap_or_default();
-        let wire = living.map(|info| info.wire).min().unwrap_or(WireVersion::FIRST);
+        let takeover_after_max = living.filter_map(|info| info.takeover_after).max().unwrap_or_default();
         let release = |index: &usize| version_numbers(&nodes[*index].version);
         let oldest = (0..nodes.len())
             .filter(|index| nodes[*index].phase != Phase::Dead)
             .min_by(|one, other| release(one).cmp(release(other)));
-        Self { nodes, by_tag, fingerprint, wire, oldest, takeover_after_max }
+        Self { nodes, by_tag, fingerprint, oldest, takeover_after_max }
     }
 
     /// Returns a live node with the earliest release.
     pub fn oldest_node(&self) -> Option<&NodeInfo> {
         self.oldest.map(|index| &self.nodes[index])
-    }
-
-    /// Returns the highest wire version that all live nodes support. Data that may reach any of them, such as a
-    /// session id, uses it.
-    pub fn wire(&self) -> WireVersion {
-        self.wire
     }
 
     /// Returns the longest `takeover_after` of the live nodes, or zero. A request that waits for a silent node must
@@ -162,15 +153,6 @@ pub(crate) mod tests {
             let alive = View::new(one.nodes().iter().filter(|info| !dead(info)).cloned().collect());
             prop_assert_eq!(alive.fingerprint(), one.fingerprint());
         }
-    }
-
-    #[test]
-    fn wire_version_is_minimum_of_live_nodes() {
-        let mut old = NodeInfo { wire: WireVersion::FIRST, ..node_info("a", 1, Phase::Joining) };
-        let wire = |old: &NodeInfo| View::new(vec![old.clone(), node_info("b", 1, Phase::Active)]).wire();
-        assert_eq!(wire(&old), WireVersion::FIRST);
-        old.phase = Phase::Dead;
-        assert_eq!(wire(&old), WireVersion::NEWEST);
     }
 
     #[test]

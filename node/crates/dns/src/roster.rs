@@ -24,7 +24,6 @@ impl Announcement for ClientAddresses {
         values.set("client_addresses", Vec::from_iter(self.0.iter().map(IpAddr::to_string)).join(" "));
     }
 
-    /// The list of a node of 0.1.0 is empty.
     fn read(values: &Values) -> Option<Self> {
         let words = values.get("client_addresses").unwrap_or_default().split(' ');
         Some(Self(words.filter_map(|address| address.parse().ok()).collect()))

@@ -252,12 +252,6 @@ pub(crate) const STATE_END_RETRY_MAX: Duration = Duration::from_secs(30);
 pub(crate) const STATE_END_WAIT: Duration = Duration::from_secs(2);
 /// Timeout for a stopped server's state to close. The server has 5 s to exit.
 pub(crate) const STATE_CLOSE_WAIT: Duration = Duration::from_secs(8);
-/// Timeout for each chunk of an archive in the format of 0.2.0.
-pub(crate) const ARCHIVE_READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long one handover attempt waits for the archive. The sender retries.
-pub(crate) const ARCHIVE_WAIT: Duration = Duration::from_secs(2);
-/// An archive that no node has had for this long is lost: 0.2.0 persists nothing across restarts.
-pub(crate) const ARCHIVE_LOST_AFTER: Duration = Duration::from_secs(15);
 
 // Membership.
 

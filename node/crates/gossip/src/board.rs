@@ -3,13 +3,14 @@
 //! Gossip visits the board once in each round. It spreads this node's [`Values`] without knowing their meaning.
 
 use proto::id::NodeRef;
+use proto::wire::NodeInfo;
 use ringway_runtime::MutexExt;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::sync::{Arc, Mutex};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
-/// One node's keys and values, apart from those that make up its [`NodeInfo`](proto::wire::NodeInfo).
+/// One node's keys and values, apart from those that make up its [`NodeInfo`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Values(BTreeMap<String, String>);
 
@@ -33,6 +34,7 @@ pub struct Board {
     pub(super) own_changed: Notify,
     peers: Mutex<Arc<PeerValues>>,
     absences: Mutex<Absences>,
+    outdated: watch::Sender<Vec<NodeInfo>>,
 }
 
 impl Values {
@@ -81,6 +83,21 @@ impl Board {
 
     pub fn set_absences(&self, absences: Absences) {
         *self.absences.locked() = absences;
+    }
+
+    /// Reads the running nodes that are [outdated](NodeInfo::is_outdated). Gossip reports such a node in no other way.
+    pub fn read_outdated<T>(&self, read: impl FnOnce(&[NodeInfo]) -> T) -> T {
+        read(&self.outdated.borrow())
+    }
+
+    pub fn watch_outdated(&self) -> watch::Receiver<Vec<NodeInfo>> {
+        self.outdated.subscribe()
+    }
+
+    pub fn set_outdated(&self, nodes: Vec<NodeInfo>) {
+        if *self.outdated.borrow() != nodes {
+            self.outdated.send_replace(nodes);
+        }
     }
 
     pub(super) fn set_peer_values(&self, values: PeerValues) {

@@ -21,7 +21,7 @@ const BACKLOG_MAX: usize = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Carrier {
-    /// Needs no handshake. Nodes before 0.7.0 ignore such a message.
+    /// Needs no handshake.
     Datagrams,
     /// Looks for a tunnel or a relay if the peer does not answer.
     Connection,

@@ -2,7 +2,7 @@
 //!
 //! chitchat counts a node's silence from when it first hears of the node, so each newcomer would list the departed
 //! nodes for another full period, and pass them on to the next newcomer. A message therefore ends with the silence of
-//! each node in its digest. Versions before 0.5.0 ignore these bytes.
+//! each node in its digest.
 
 use crate::table::NodeTable;
 use crate::timers::LISTED_FOR;
@@ -16,10 +16,6 @@ pub(super) fn encode(mut message: ChitchatMessage, table: &mut NodeTable) -> any
     let (ChitchatMessage::Syn { digest, .. } | ChitchatMessage::SynAck { digest, .. }) = &mut message else {
         return Ok(message.serialize_to_vec());
     };
-    if table.has_older_node() {
-        // Older nodes tolerate a silence of 50 heartbeats, and expect one with each message.
-        table.advance_own_heartbeat();
-    }
     let now = Instant::now();
     let mut entries = read_digest(digest)?;
     let mut silences_s = Vec::with_capacity(entries.len());
@@ -40,7 +36,7 @@ pub(super) fn encode(mut message: ChitchatMessage, table: &mut NodeTable) -> any
     Ok(bytes)
 }
 
-/// Encodes a `Syn` that lists no node. Nodes of all versions answer it, and learn nothing of the sender's cluster.
+/// Encodes a `Syn` that lists no node. A node answers it, and learns nothing of the sender's cluster.
 pub(super) fn encode_anonymous(cluster_id: String) -> anyhow::Result<Vec<u8>> {
     Ok(ChitchatMessage::Syn { cluster_id, digest: write_digest(&BTreeMap::new())? }.serialize_to_vec())
 }
@@ -123,7 +119,7 @@ fn write_digest<D: Deserializable>(entries: &BTreeMap<ChitchatId, DigestEntry>) 
 
 #[cfg(test)]
 #[tokio::test(start_paused = true)]
-async fn older_peer_does_not_restart_the_silence() {
+async fn repeated_heartbeat_does_not_restart_the_silence() {
     let id = |port| ChitchatId::new("node", 1, ([127, 0, 0, 1], port).into());
     let syn = |heartbeat| {
         let entry = DigestEntry { heartbeat, last_gc_version: 0, max_version: 1 };

@@ -28,7 +28,7 @@ pub use nodes::client_address;
 pub use seeds::{SeedResolution, SeedResolver};
 
 use carrier::GossipTransport;
-use chitchat::{ChitchatId, NodeState};
+use chitchat::{Chitchat, ChitchatId, NodeState};
 use nodes::Census;
 use proto::id::{ClusterName, Incarnation, NodeName, NodeRef};
 use proto::wire::{NodeInfo, Phase};
@@ -51,7 +51,7 @@ pub struct Gossip {
 }
 
 impl Gossip {
-    /// Starts gossip. Other nodes, including 0.1.0, don't treat this node as a peer until it is
+    /// Starts gossip. Other nodes don't treat this node as a peer until it is
     /// [announced](Self::announce).
     pub async fn start(
         me: &NodeInfo,
@@ -135,6 +135,18 @@ impl Gossip {
         store
             .read(|chitchat, cluster| nodes::nodes_named(chitchat, cluster, &state.locked().table, name))
             .await
+    }
+
+    /// Returns whether an outdated node may be running. Unlike the [`Board`], this includes the states that have arrived
+    /// since the last round.
+    pub async fn has_outdated_node(&self) -> bool {
+        let Rounds { store, state, .. } = &*self.rounds;
+        let read = |chitchat: &Chitchat, cluster: &ClusterName| {
+            let table = &mut state.locked().table;
+            table.read_states(chitchat, cluster);
+            !table.outdated_nodes().is_empty()
+        };
+        store.read(read).await
     }
 
     pub fn census(&self) -> watch::Receiver<Census> {

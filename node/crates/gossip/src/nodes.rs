@@ -4,21 +4,21 @@ use crate::board::Values;
 use crate::table::NodeTable;
 use chitchat::{Chitchat, ChitchatId, NodeState};
 use proto::id::{ClusterName, Incarnation, NodeName, NodeRef, Tag};
-use proto::wire::{NodeInfo, Phase, WireVersion};
+use proto::wire::{NodeInfo, Phase, WIRE_VERSION};
 use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Nodes with the number of sessions that each owns.
 pub type Census = Vec<(NodeInfo, u32)>;
 
-/// The first key of every node since 0.7.0, so that any part of a state has it.
+/// Only announced, like [`WIRE`]. Version 0.8.0 sends no summaries while a node lacks this key, so it is the first key.
 pub(super) const READS_SUMMARIES: &str = "summaries";
 const INCARNATION: &str = "incarnation";
 const PHASE: &str = "phase";
 const LISTEN: &str = "listen";
 const ADMIN: &str = "admin";
 const VERSION: &str = "version";
-/// Key of the wire version; absent for the first version.
+/// Version 0.8.0 gives no state to a node that lacks this key.
 const WIRE: &str = "wire";
 const ZONE: &str = "zone";
 /// Key of [`NodeInfo::takeover_after`], in milliseconds.
@@ -31,7 +31,7 @@ const NODE_KEYS: [&str; 10] =
 /// Sets all keys of a node that joins the cluster.
 pub(super) fn announce(state: &mut NodeState, own_state: &NodeInfo) {
     // Optional keys are set first, so that they have arrived when a reader finds the required keys complete.
-    state.set(WIRE, own_state.wire);
+    state.set(WIRE, WIRE_VERSION);
     if let Some(zone) = &own_state.zone {
         state.set(ZONE, zone);
     }
@@ -94,7 +94,7 @@ pub(super) fn nodes_named(
     let tag = Tag::from_name(cluster.as_str(), name);
     let others = chitchat.node_states().iter().filter(|(id, _)| *id != me);
     let nodes = others.filter_map(|(id, state)| {
-        let (info, _) = parse_node(cluster, id, state)?;
+        let info = parse_node(cluster, id, state)?;
         Some((info, table.heartbeat(id)))
     });
     nodes.filter(|(info, _)| info.node.tag == tag).collect()
@@ -108,33 +108,29 @@ pub fn client_address(listen: SocketAddr, peer: SocketAddr) -> SocketAddr {
     if listen.ip().is_unspecified() && is_accepted { SocketAddr::new(peer, listen.port()) } else { listen }
 }
 
-/// Parses a node and its session count. Returns `None` while the node's keys are incomplete or invalid.
-pub(super) fn parse_node(
-    cluster: &ClusterName,
-    id: &ChitchatId,
-    state: &NodeState,
-) -> Option<(NodeInfo, u32)> {
+/// Parses a node. Returns `None` while the node's keys are incomplete or invalid.
+pub(super) fn parse_node(cluster: &ClusterName, id: &ChitchatId, state: &NodeState) -> Option<NodeInfo> {
     let name: NodeName = id.node_id.parse().ok()?;
     let address = |key| state.get(key)?.parse::<SocketAddr>().ok();
     // An unknown phase from a later version counts as draining: the node keeps its sessions and gets no new ones.
     let phase = Phase::from_word(state.get(PHASE)?).unwrap_or(Phase::Draining);
     // A reborn process has a different incarnation from the one in its chitchat id.
     let inc = Incarnation(state.get(INCARNATION)?.parse().ok()?);
-    let info = NodeInfo {
+    Some(NodeInfo {
         node: NodeRef { tag: Tag::from_name(cluster.as_str(), &name), inc },
         name,
         phase,
-        // 0.1.0 and 0.2.0 announce the address that they have bound.
-        listen: client_address(address(LISTEN)?, id.gossip_advertise_addr),
+        listen: address(LISTEN)?,
         peer: id.gossip_advertise_addr,
         admin: address(ADMIN)?,
         version: state.get(VERSION)?.to_owned(),
-        wire: state.get(WIRE).and_then(|wire| wire.parse().ok()).map_or(WireVersion::FIRST, WireVersion),
         zone: state.get(ZONE).and_then(|zone| zone.parse().ok()),
         takeover_after: takeover_after(state),
-    };
-    let sessions = state.get(SESSIONS).and_then(|count| count.parse().ok()).unwrap_or(0);
-    Some((info, sessions))
+    })
+}
+
+pub(super) fn sessions(state: &NodeState) -> u32 {
+    state.get(SESSIONS).and_then(|count| count.parse().ok()).unwrap_or(0)
 }
 
 pub(super) fn takeover_after(state: &NodeState) -> Option<Duration> {
@@ -160,19 +156,5 @@ mod tests {
         ] {
             assert_eq!(client_address(address(listen), address(peer)), address(expected));
         }
-    }
-
-    #[test]
-    fn v0_1_node_is_reached_at_its_peer_address() {
-        let mut state = NodeState::for_test();
-        let keys = [("incarnation", "1"), ("phase", "active"), ("version", "0.1.0")];
-        for (key, value) in keys.into_iter().chain([("listen", "0.0.0.0:8080"), ("admin", "127.0.0.1:9400")])
-        {
-            state.set(key, value);
-        }
-        let id = ChitchatId::new("a", 1, address("10.0.0.1:7400"));
-        let (info, _) = parse_node(&ClusterName::default(), &id, &state).expect("complete");
-        assert_eq!((info.listen, info.phase), (address("10.0.0.1:8080"), Phase::Active));
-        assert_eq!(parse_values(&state), Values::default());
     }
 }

@@ -61,6 +61,8 @@ impl Rounds {
                 has_changed |= self.run_round();
             }
             self.board.set_absences(self.state.locked().table.absences());
+            // Before the census, so that no node joins its peers without knowing of their outdated ones.
+            self.board.set_outdated(self.state.locked().table.outdated_nodes());
 
             // In a larger cluster, the peers ask when they see the next summary.
             if last.own_version != own_version
@@ -108,8 +110,7 @@ impl Rounds {
     fn exchange_with_some(&self) {
         let peers = self.state.locked().table.pick_peers(FANOUT);
         for peer in peers {
-            let is_older = self.state.locked().table.reads_summaries(peer) == Some(false);
-            self.exchange(peer, if is_older { Carrier::Connection } else { Carrier::Datagrams });
+            self.exchange(peer, Carrier::Datagrams);
         }
     }
 
@@ -150,15 +151,10 @@ impl Rounds {
             let _ = self.store.handle.gossip(peer);
         }
 
-        if state.table.has_older_node() {
-            drop(state);
-            self.exchange_with_some();
-        } else {
-            let summaries = state.table.summaries();
-            let silent = unheard.filter(|peer| state.table.has_present_node(*peer));
-            for peer in state.table.pick_peers(FANOUT).into_iter().chain(silent) {
-                summaries.iter().for_each(|summary| self.sender.send_datagram(peer, summary));
-            }
+        let summaries = state.table.summaries();
+        let silent = unheard.filter(|peer| state.table.has_present_node(*peer));
+        for peer in state.table.pick_peers(FANOUT).into_iter().chain(silent) {
+            summaries.iter().for_each(|summary| self.sender.send_datagram(peer, summary));
         }
         has_changed
     }

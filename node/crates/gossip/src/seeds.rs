@@ -154,12 +154,10 @@ pub(super) async fn contact_missing_seeds(
         };
         let mut missing = Vec::new();
         for seed in seeds.addresses().into_iter().filter(|seed| *seed != me) {
-            match rounds.state.locked().table.reads_summaries(seed) {
-                Some(true) => {} // the rounds have taken over
-                Some(false) if known.contains(&seed) => {}
-                None if spared.contains(&seed) => {}
-                None if began.elapsed() < DATAGRAMS_FIRST_FOR => missing.push((seed, Carrier::Datagrams)),
-                None | Some(false) => missing.push((seed, Carrier::Connection)),
+            // The rounds take over once a seed's state is known.
+            if !rounds.state.locked().table.has_state_at(seed) && !spared.contains(&seed) {
+                let is_early = began.elapsed() < DATAGRAMS_FIRST_FOR;
+                missing.push((seed, if is_early { Carrier::Datagrams } else { Carrier::Connection }));
             }
         }
         // One seed's answer names the others, so most nodes of a cluster that starts need only one.

@@ -36,9 +36,11 @@ struct Entry {
     liveness: Liveness,
     /// The version of the state from which the other fields were read.
     version: u64,
-    reads_summaries: bool,
     takeover_after: Duration,
-    announced: Option<Box<(NodeInfo, u32)>>,
+    announced: Option<Box<NodeInfo>>,
+    /// An outdated node takes part in gossip, which shows when it has stopped, but is no member.
+    is_outdated: bool,
+    sessions: u32,
     values: Arc<Values>,
     /// Whether the announced incarnation is known to have ended, whatever its heartbeat says.
     is_gone: bool,
@@ -68,13 +70,13 @@ impl NodeTable {
     }
 
     pub(super) fn peer_values(&self) -> PeerValues {
-        self.peers().filter_map(|entry| Some((entry.info()?.node, entry.values.clone()))).collect()
+        let peers = self.members().filter(|(entry, _)| entry.address() != self.me.gossip_advertise_addr);
+        peers.map(|(entry, info)| (info.node, entry.values.clone())).collect()
     }
 
     pub(super) fn absences(&self) -> Absences {
         let mut absences = Absences::default();
-        for entry in &self.entries {
-            let Some(&NodeInfo { node, .. }) = entry.info() else { continue };
+        for (entry, &NodeInfo { node, .. }) in self.members() {
             if entry.heartbeat.is_silent() {
                 absences.silent.push(node);
             }
@@ -102,9 +104,10 @@ impl NodeTable {
             let entry = self.entry(id, now);
             if entry.version != state.max_version() {
                 entry.version = state.max_version();
-                entry.reads_summaries = state.contains_key(nodes::READS_SUMMARIES);
                 entry.takeover_after = nodes::takeover_after(state).unwrap_or_default();
                 entry.announced = nodes::parse_node(cluster, id, state).map(Box::new);
+                entry.is_outdated = entry.info().is_some_and(NodeInfo::is_outdated);
+                entry.sessions = nodes::sessions(state);
                 entry.values = Arc::new(nodes::parse_values(state));
             }
         }
@@ -127,13 +130,12 @@ impl NodeTable {
         has_changed
     }
 
-    /// Returns the announced nodes that are known to be alive or dead, by name.
+    /// Returns the members that are known to be alive or dead, by name.
     pub(super) fn census(&self) -> Census {
         let mut census = Census::new();
-        for entry in self.entries.iter().filter(|entry| entry.liveness != Liveness::Unknown) {
-            let Some((info, sessions)) = entry.announced.as_deref() else { continue };
+        for (entry, info) in self.members().filter(|(entry, _)| entry.liveness != Liveness::Unknown) {
             let phase = if entry.liveness == Liveness::Dead { Phase::Dead } else { info.phase };
-            census.push((NodeInfo { phase, ..info.clone() }, *sessions));
+            census.push((NodeInfo { phase, ..info.clone() }, entry.sessions));
         }
         census.sort_by(|(a, _), (b, _)| (&a.name, a.node.inc).cmp(&(&b.name, b.node.inc)));
         census
@@ -147,8 +149,17 @@ impl NodeTable {
 
     /// Returns the nodes that have announced their own end, and whose heartbeats have ended since.
     pub(super) fn exited_nodes(&self) -> Vec<NodeRef> {
-        let exited = self.entries.iter().filter(|it| it.has_left() && it.liveness == Liveness::Dead);
-        exited.filter_map(Entry::info).map(|info| info.node).collect()
+        let exited = self.members().filter(|(entry, _)| entry.has_left() && entry.liveness == Liveness::Dead);
+        exited.map(|(_, info)| info.node).collect()
+    }
+
+    /// Returns the outdated nodes that may be running.
+    pub(super) fn outdated_nodes(&self) -> Vec<NodeInfo> {
+        let now = Instant::now();
+        let is_replaced = |entry: &Entry| self.entries.iter().any(|other| entry.is_succeeded_by(other));
+        let outdated = self.entries.iter().filter(|entry| entry.is_outdated);
+        let running = outdated.filter(|entry| entry.is_present(now) && !is_replaced(entry));
+        running.filter_map(Entry::info).cloned().collect()
     }
 
     /// Returns whether a digest that lists `processes` comes from this cluster.
@@ -173,15 +184,9 @@ impl NodeTable {
         self.present_addresses().any(|present| present == address)
     }
 
-    /// Returns whether a node from before 0.7.0 may be alive. Its heartbeats travel only in digests.
-    pub(super) fn has_older_node(&self) -> bool {
-        self.entries.iter().any(|it| it.version > 0 && !it.reads_summaries && it.liveness != Liveness::Dead)
-    }
-
-    /// Returns `None` if no process with a known state is present at `address`.
-    pub(super) fn reads_summaries(&self, address: SocketAddr) -> Option<bool> {
-        let known = self.present_peers().filter(|it| it.address() == address && it.version > 0);
-        known.map(|it| it.reads_summaries).min()
+    /// Returns whether a process with a known state is present at `address`.
+    pub(super) fn has_state_at(&self, address: SocketAddr) -> bool {
+        self.present_peers().any(|it| it.address() == address && it.version > 0)
     }
 
     pub(super) fn summaries(&self) -> Vec<Vec<u8>> {
@@ -239,6 +244,12 @@ impl NodeTable {
         (!self.entries.iter().any(makes_needless)).then_some(peer.address())
     }
 
+    /// Returns the announced nodes that may be in this node's cluster.
+    fn members(&self) -> impl Iterator<Item = (&Entry, &NodeInfo)> {
+        let supported = self.entries.iter().filter(|entry| !entry.is_outdated);
+        supported.filter_map(|entry| Some((entry, entry.info()?)))
+    }
+
     fn present_peers(&self) -> impl Iterator<Item = &Entry> {
         let now = Instant::now();
         self.peers().filter(move |entry| entry.is_present(now))
@@ -282,9 +293,10 @@ impl Entry {
             is_listed: false,
             liveness: Liveness::Unknown,
             version: 0,
-            reads_summaries: false,
             takeover_after: Duration::ZERO,
             announced: None,
+            is_outdated: false,
+            sessions: 0,
             values: Arc::default(),
             is_gone: false,
         }
@@ -295,7 +307,7 @@ impl Entry {
     }
 
     fn info(&self) -> Option<&NodeInfo> {
-        self.announced.as_deref().map(|(info, _)| info)
+        self.announced.as_deref()
     }
 
     /// Returns whether the node has announced its own end, as a drain does.

@@ -205,6 +205,51 @@ async fn new_node_at_a_seeds_address_is_accepted() {
     }
 }
 
+fn outdated(node: &Gossip) -> Vec<NodeInfo> {
+    node.rounds.board.read_outdated(<[_]>::to_vec)
+}
+
+#[tokio::test(start_paused = true)]
+async fn outdated_node_is_reported_apart_until_it_stops() {
+    let network = Network::default();
+    let member = network.start_as(NodeInfo { version: "0.8.0".into(), ..node_info(1) }, 1).await;
+    let refused = NodeInfo { version: "0.7.9".into(), ..node_info(2) };
+    let running = network.start_as(refused.clone(), 1).await;
+    let node = network.start(3, 1).await;
+    sleep(5 * SECOND).await;
+    assert!(node.has_outdated_node().await);
+    assert_eq!(outdated(&node), [refused]);
+    assert_eq!(count_in(Phase::Active, &node), 2);
+    assert_eq!(Vec::from_iter(node.rounds.board.peer_values().keys()), [&node_info(1).node]);
+
+    drop(running);
+    sleep(MINUTE).await;
+    assert!(!node.has_outdated_node().await);
+    assert_eq!((outdated(&node), outdated(&member)), (vec![], vec![]));
+    assert_eq!((count_in(Phase::Dead, &node), absences(&node)), (0, Absences::default()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn upgraded_node_becomes_a_member_at_once() {
+    let network = Network::default();
+    let node = network.start(1, 1).await;
+    let before = network.start_as(NodeInfo { version: "0.7.0".into(), ..node_info(2) }, 1).await;
+    sleep(5 * SECOND).await;
+    assert_eq!((outdated(&node).len(), count_in(Phase::Active, &node)), (1, 1));
+
+    drop(before);
+    let _after = network.start_as(later_process(2, 2), 1).await;
+    sleep(4 * SECOND).await;
+    assert_eq!((outdated(&node).len(), count_in(Phase::Active, &node)), (0, 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn announces_the_keys_that_released_nodes_require() {
+    let node = Network::default().start(1, 1).await;
+    let keys = node.update(|state| ["summaries", "wire"].map(|key| state.get(key).map(str::to_owned))).await;
+    assert_eq!(keys, [Some(String::new()), Some("3".to_owned())]);
+}
+
 struct PanickingSender;
 
 impl GossipSender for PanickingSender {

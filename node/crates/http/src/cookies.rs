@@ -123,7 +123,7 @@ impl Cookies {
         self.entries.iter().map(|entry| format!("{}={}", entry.name, entry.value)).collect()
     }
 
-    /// Parses the cookies of a record or an id. Ignores the attributes that 0.2.0 wrote.
+    /// Parses the cookies of a record or an id. Ignores the attributes in ids of 0.2.0.
     pub fn from_lines<L: AsRef<str>>(lines: impl IntoIterator<Item = L>) -> Self {
         let mut cookies = Self::default();
         for line in lines {

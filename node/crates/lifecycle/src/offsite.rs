@@ -5,15 +5,11 @@ use anyhow::Context;
 use proto::wire::Phase;
 use ringway_backup::{BackupError, Repository};
 use ringway_cluster::Cluster;
-use ringway_cluster::version::Feature;
 use ringway_config::BackupSettings;
 use ringway_metrics::Metrics;
 use ringway_offsite::Offsite;
 use ringway_state::States;
 use std::sync::Arc;
-
-/// A peer keeps the snapshots of an abridged catalog, and of a state that was deleted with `--keep-backup`.
-const KEPT_SNAPSHOTS: Feature = Feature::since(0, 5);
 
 /// Fails if the store says that it can't hold a backup. Any other failure may pass, so the node starts and keeps trying.
 pub async fn open_repository(settings: &BackupSettings) -> anyhow::Result<Arc<Repository>> {
@@ -26,23 +22,16 @@ pub async fn open_repository(settings: &BackupSettings) -> anyhow::Result<Arc<Re
     }
 }
 
-/// Returns whether a node would erase snapshots that this version keeps.
-pub fn has_older_peers(cluster: &Cluster) -> bool {
-    !KEPT_SNAPSHOTS.is_on_all(&cluster.topology().view)
-}
-
 /// Runs the backup on a thread of its own, so that hashing and encryption delay no call.
 pub fn start(
     settings: &BackupSettings,
     repository: Arc<Repository>,
-    cluster: Arc<Cluster>,
+    cluster: &Cluster,
     states: &Arc<States>,
     metrics: &Arc<Metrics>,
 ) -> anyhow::Result<Arc<Offsite>> {
     let mut phases = cluster.watch_phase();
-    let has_older_peers = move || has_older_peers(&cluster);
-    let offsite =
-        Offsite::new(repository, states, metrics, settings.interval, settings.history, has_older_peers);
+    let offsite = Offsite::new(repository, states, metrics, settings.interval, settings.history);
     let offsite = Arc::new(offsite);
     let (running, runtime) = (offsite.clone(), ringway_runtime::cores::build_runtime()?);
     // A replaced process outlives its membership, and must leave the backup to its successor.

@@ -11,7 +11,6 @@ use ringway_cluster::Cluster;
 use ringway_peer::{ConnectResult, PeerEndpoint, Peers, TurnStage};
 use ringway_runtime::periodic;
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -65,12 +64,7 @@ impl OtherNodes {
         for info in cluster.topology().view.nodes().iter().filter(|info| info.node.tag != cluster.me().tag) {
             let (endpoint, info) = (endpoint.clone(), info.clone());
             queries.spawn(async move {
-                let stage = match endpoint.query_stage(info.peer).await {
-                    Ok(stage) => stage,
-                    // An older version takes no turns, so its phase decides.
-                    Err(error) if error.kind() == io::ErrorKind::Unsupported => TurnStage::Ready,
-                    Err(_) => TurnStage::Unready,
-                };
+                let stage = endpoint.query_stage(info.peer).await.unwrap_or(TurnStage::Unready);
                 (info, stage)
             });
         }

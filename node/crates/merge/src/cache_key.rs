@@ -62,7 +62,7 @@ impl ListCacheKey {
     ) -> Option<Self> {
         let route = client.gateway.route(RouteId::from_path(member))?;
         let mut hasher = KeyHasher::with_settings(client, &route);
-        // Nodes before 0.6.0 have JSON in place of the label, so none of their keys equals this one.
+        // All nodes must derive the same key, so the label never changes.
         hasher.add("by caller").add(params).add_identity(client, &route, headers);
         let age_max = if route.command().is_some() { STDIO_AGE_MAX } else { AGE_MAX };
         Some(Self { digest: hasher.finish(), age_max, program: client.gateway.fingerprint(&route) })

@@ -1,4 +1,4 @@
-//! The released encodings of values that borrow a field of another meaning, so that older nodes pass them on.
+//! The released encodings of values that borrow a field of another meaning.
 
 use crate::interner::share_bytes;
 use crate::ledger::LedgerEntry;
@@ -7,8 +7,7 @@ use crate::sessionless::session_mode::SessionMode;
 use bytes::Bytes;
 use proto::wire::MemberSession;
 
-/// Precedes the path of an idle member in a session's record. A node of 0.3.0 treats the result as an unknown member,
-/// keeps the entry, and opens the real member.
+/// Precedes the path of an idle member in a session's record.
 const IDLE: &str = "idle ";
 
 pub(crate) fn encode_member(LedgerEntry { session, is_idle }: &LedgerEntry) -> MemberSession {

@@ -69,11 +69,6 @@ pub trait Gateway: Debug + Send + Sync {
         None
     }
 
-    /// Returns whether all nodes can resume a call from a ticket. Only then does a merger emit checkpoints.
-    fn all_nodes_support_tickets(&self) -> bool {
-        false
-    }
-
     /// Returns the enrollment of a caller's account once it differs from `seen`, or `None` if the account can't be read.
     fn enrollment(
         &self,

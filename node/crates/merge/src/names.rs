@@ -8,8 +8,7 @@ const FILTER_LEN: usize = 64;
 /// Only this many leading characters of a URI template are added to the filter.
 const START_LEN_MAX: usize = 32;
 
-/// Two Bloom filters: one for tools and prompts, then one for resources and templates. A node of 0.3.0 drops the
-/// second.
+/// Two Bloom filters: one for tools and prompts, then one for resources and templates.
 #[derive(Clone, Default)]
 pub(crate) struct NameFilter(pub(crate) Vec<u8>);
 

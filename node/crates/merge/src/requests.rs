@@ -165,9 +165,7 @@ impl Member {
     }
 
     async fn send_checkpoint(&self, checkpoint: Option<Checkpoint>) {
-        if let Some(checkpoint) =
-            checkpoint.filter(|_| self.context.client.gateway.all_nodes_support_tickets())
-        {
+        if let Some(checkpoint) = checkpoint {
             self.context.send(checkpoint.into()).await;
         }
     }

@@ -1,14 +1,15 @@
 //! Accepts QUIC connections from other nodes and passes their streams to a [`Handler`].
 
 use super::endpoint::{
-    self, CALLS_MAX, CONTROL_MAX, PeerEndpoint, STREAMS_MAX, close, peer_key, wait_for_revocation,
+    CALLS_MAX, CONTROL_MAX, PeerEndpoint, STREAMS_MAX, close, is_other_wire_version, peer_key,
+    wait_for_revocation,
 };
 use super::frames::{Frame, FrameError, FrameReader, FrameWriter};
 use super::gossip;
 use super::placement::{Placement, announced_lane};
 use super::unauthenticated::{ConnectionSlot, PeerChannel};
 use bytes::Bytes;
-use proto::id::{NodeName, Tag};
+use proto::id::{NodeName, NodeRef, Tag};
 use proto::wire::{CloseCode, EventNotice, FrameKind, Hello, HelloAck, Lane, StreamCode};
 use quinn::{Connection, ConnectionError, Incoming, VarInt};
 use quinn_proto::TransportErrorCode;
@@ -23,6 +24,11 @@ use tokio_util::task::TaskTracker;
 pub trait Handler: Send + Sync + 'static {
     /// Returns the highest incarnation that this node has seen for `tag`, or 0.
     fn known_incarnation(&self, tag: Tag) -> u64;
+
+    /// Returns whether to reject the requests of `node`. Its gossip still passes.
+    fn refuses(&self, _node: NodeRef) -> bool {
+        false
+    }
 
     /// Handles an operator-facing event from another node.
     fn handle_event(&self, news: &EventNotice<'_>);
@@ -78,6 +84,9 @@ impl<H: Handler> PeerAcceptor<H> {
                 if is_refusal(&error) {
                     self.endpoint.unauthenticated.record_failure(PeerChannel::Connection, from);
                 }
+                if is_other_wire_version(&error) {
+                    self.endpoint.unauthenticated.other_wire_version.send_replace(Some(from));
+                }
                 return tracing::debug!(%from, %error, "peer handshake failed");
             }
             Err(_) => return tracing::debug!(%from, "peer handshake timed out"),
@@ -105,7 +114,7 @@ impl<H: Handler> PeerAcceptor<H> {
         let peer = peer_key(&connection);
         let credentials = self.endpoint.watch_credentials();
         tokio::select! {
-            _ = async { tokio::join!(self.serve_requests(&connection), self.receive_messages(&connection, &hello)) } => {}
+            _ = async { tokio::join!(self.serve_requests(&connection, hello.node), self.receive_messages(&connection, &hello)) } => {}
             () = wait_for_revocation(credentials, &peer) => {
                 tracing::info!(%from, name = %hello.name, "connection closed: it was authenticated by a secret that has been removed");
                 close(&connection, CloseCode::OldSecret, "a removed secret");
@@ -118,16 +127,19 @@ impl<H: Handler> PeerAcceptor<H> {
         let hello = FrameReader::new(recv).read_frame().await?.read::<Hello>()?;
         let known_inc = self.handler.known_incarnation(hello.node.tag);
         let me = self.endpoint.greeting();
-        let mut writer = FrameWriter::new(send, endpoint::version_of(connection), StreamCode::Malformed);
+        let mut writer = FrameWriter::new(send, StreamCode::Malformed);
         writer.write_message(&HelloAck { name: me.name, node: me.node, known_inc }).await?;
         writer.finish();
         Ok(hello)
     }
 
-    async fn serve_requests(&self, connection: &Connection) {
-        let version = endpoint::version_of(connection);
+    async fn serve_requests(&self, connection: &Connection, from: NodeRef) {
         while let Ok((send, recv)) = connection.accept_bi().await {
-            let writer = FrameWriter::new(send, version, StreamCode::UpstreamBroke);
+            let writer = FrameWriter::new(send, StreamCode::UpstreamBroke);
+            if self.handler.refuses(from) {
+                writer.reset(StreamCode::Malformed);
+                continue;
+            }
             let handler = self.handler.clone();
             // Boxed, since a task's future is moved as a whole when it starts and ends.
             self.requests.spawn(pin_in_place(|| handler.handle_request(FrameReader::new(recv), writer)));
@@ -187,8 +199,10 @@ fn is_refusal(error: &ConnectionError) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Peers;
     use crate::identity::SERVER_NAME;
-    use crate::test_support::endpoint;
+    use crate::test_support::{REFUSED, endpoint, node};
+    use proto::wire::{GetLoad, LoadReport};
 
     /// Returns how a handshake fails at a node with secret 1, whose dialler has `secret`.
     async fn handshake_error(secret: u8, gives_up: bool) -> ConnectionError {
@@ -199,6 +213,18 @@ mod tests {
         let incoming = b.quic.accept().await.expect("an open endpoint");
         dialling.take_if(|_| gives_up);
         incoming.await.expect_err("a failed handshake")
+    }
+
+    #[tokio::test]
+    async fn only_gossip_of_a_refused_node_passes() {
+        let (refused, mut other) = (node(REFUSED, &[1]), node("other", &[1]));
+        let peers = Peers::new(refused.endpoint.clone());
+        let answer = peers.call::<LoadReport>(other.greeting().node, other.addr, &GetLoad {}).await;
+        assert_eq!(answer, None);
+        other.assert_untouched();
+
+        peers.send_gossip(other.addr, Bytes::from_static(b"a message"), false);
+        assert_eq!(other.gossip.recv().await.expect("a message").1, "a message");
     }
 
     #[tokio::test]

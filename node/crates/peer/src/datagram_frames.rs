@@ -1,7 +1,7 @@
 //! Carries gossip messages and events in control datagrams, so that a node needs no connection to each of its peers.
 //!
 //! A datagram is `0xfd | the sender's advertised address (18) | its process (8) | a piece of the frame`. Frames are
-//! numbered, so a replayed one is dropped. Nodes before 0.7.0 ignore these datagrams.
+//! numbered, so a replayed one is dropped.
 
 use crate::relay::{Piece, Reassembly, put_address, split, take, take_address};
 use crate::tunnels::canonical_address;

@@ -2,7 +2,7 @@
 //! and requests wait.
 //!
 //! An echo is a UDP probe with a head: `0 | kind | token (8) | the advertised address of the asking node`. Both ways, it
-//! has the size of QUIC's first packet. Nodes before 0.7.0 don't answer.
+//! has the size of QUIC's first packet.
 
 use crate::datagrams::PROBE_BYTE;
 use crate::relay::{put_address, take, take_address};

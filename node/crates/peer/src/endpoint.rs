@@ -19,12 +19,16 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use proto::id::{ClusterName, ClusterSecret, NodeName, NodeRef};
 use proto::protocol::is_large_cluster;
-use proto::wire::{CloseCode, Hello, HelloAck, Lane, StreamCode, WireVersion};
+use proto::wire::{CloseCode, Hello, HelloAck, Lane, StreamCode, WIRE_VERSION};
 use quinn::congestion::CubicConfig;
-use quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
-use quinn::{Connection, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
-use quinn_proto::HashedConnectionIdGenerator;
+use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
+use quinn::{
+    Connection, ConnectionError, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig,
+    VarInt,
+};
+use quinn_proto::{HashedConnectionIdGenerator, TransportErrorCode};
 use ringway_runtime::awake;
+use rustls::AlertDescription;
 use rustls::pki_types::CertificateDer;
 use std::convert::Infallible;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -107,7 +111,7 @@ impl PeerCredentials {
         idle_timeout: Duration,
     ) -> io::Result<(Self, quinn::ServerConfig)> {
         let cluster = cluster.as_str();
-        let protocols: Vec<_> = WireVersion::all().map(alpn).collect();
+        let protocols = [alpn(WIRE_VERSION)];
         let (server, client) =
             identity::tls_configs(secrets, cluster, &protocols).map_err(io::Error::other)?;
         let accepting = Arc::new(transport_config(CONTROL_MAX, MESSAGES_MAX, idle_timeout));
@@ -355,14 +359,15 @@ pub(super) fn close(connection: &Connection, code: CloseCode, why: &str) {
 }
 
 /// Returns the ALPN protocol name (RFC 7301) of a wire version.
-pub(super) fn alpn(version: WireVersion) -> Vec<u8> {
+pub(super) fn alpn(version: u8) -> Vec<u8> {
     format!("ringway/{version}").into_bytes()
 }
 
-/// Returns the wire version negotiated on a connection.
-pub(super) fn version_of(connection: &Connection) -> WireVersion {
-    let agreed = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok()?.protocol);
-    WireVersion::all().find(|version| agreed.as_ref() == Some(&alpn(*version))).unwrap_or(WireVersion::FIRST)
+/// Returns whether a handshake has failed, at either end, for lack of a common wire version.
+pub(super) fn is_other_wire_version(error: &ConnectionError) -> bool {
+    let no_protocol = TransportErrorCode::crypto(AlertDescription::NoApplicationProtocol.into());
+    matches!(error, ConnectionError::TransportError(error) if error.code == no_protocol)
+        || matches!(error, ConnectionError::ConnectionClosed(close) if close.error_code == no_protocol)
 }
 
 /// Returns the key that the peer authenticated with.
@@ -456,7 +461,6 @@ fn dialling_config(lane: Lane, idle_timeout: Duration, patience: Duration) -> Ar
 /// An outgoing connection that has completed the greeting.
 pub(super) struct OutgoingConnection {
     pub(super) connection: Connection,
-    pub(super) version: WireVersion,
     pub(super) ack: HelloAck,
     pub(super) presented_keys: PresentedKeys,
 }
@@ -482,8 +486,7 @@ pub(super) async fn dial(
         let connection = connected.map_err(DialError::Handshake)?;
         let (send, recv) = connection.open_bi().await.map_err(DialError::Handshake)?;
         let Greeting { name, node, advertise } = greeting.clone();
-        let version = version_of(&connection);
-        let mut writer = FrameWriter::new(send, version, StreamCode::Malformed);
+        let mut writer = FrameWriter::new(send, StreamCode::Malformed);
         let hello = Hello { lane, name, node, advertise };
         writer.write_message(&hello).await.map_err(|_| DialError::Greeting)?;
         writer.finish();
@@ -491,7 +494,7 @@ pub(super) async fn dial(
         let ack = frame.read::<HelloAck>().map_err(|_| DialError::Greeting)?;
         let presented_keys =
             PresentedKeys { own: credentials.keys.own().clone(), peer: peer_key(&connection) };
-        Ok(OutgoingConnection { connection, version, ack, presented_keys })
+        Ok(OutgoingConnection { connection, ack, presented_keys })
     };
     awake::timeout(endpoint.handshake_timeout(), dialled).await.map_err(|_| DialError::TimedOut)?
 }
@@ -502,7 +505,7 @@ pub(super) enum DialError {
     #[error(transparent)]
     Connect(quinn::ConnectError),
     #[error(transparent)]
-    Handshake(quinn::ConnectionError),
+    Handshake(ConnectionError),
     #[error("the node did not complete the greeting")]
     Greeting,
     #[error("the handshake timed out")]

@@ -2,9 +2,7 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 use http_body_util::BodyExt;
-use proto::wire::{
-    CodecError, FRAME_HEAD_LEN, FrameHead, FrameKind, StreamCode, WireMessage, WireVersion, codec,
-};
+use proto::wire::{CodecError, FRAME_HEAD_LEN, FrameHead, FrameKind, StreamCode, WireMessage, codec};
 use quinn::{ReadError, RecvStream, SendStream, VarInt, WriteError};
 use ringway_http::body::{BodyError, BodyStream, full, poll_body, with_guard};
 use ringway_http::budget::{BUDGET, BudgetPriority};
@@ -92,19 +90,13 @@ pub enum StreamStopReason {
 /// message never looks complete.
 pub struct FrameWriter {
     send: SendStream,
-    /// The wire version that the peer understands.
-    version: WireVersion,
     reset_code: StreamCode,
     finished: bool,
 }
 
 impl FrameWriter {
-    pub fn new(send: SendStream, version: WireVersion, reset_code: StreamCode) -> Self {
-        Self { send, version, reset_code, finished: false }
-    }
-
-    pub fn version(&self) -> WireVersion {
-        self.version
+    pub fn new(send: SendStream, reset_code: StreamCode) -> Self {
+        Self { send, reset_code, finished: false }
     }
 
     pub async fn write_message<M: WireMessage + Serialize>(&mut self, message: &M) -> Result<(), FrameError> {
@@ -112,9 +104,9 @@ impl FrameWriter {
         self.send.write_all(&frame).await.map_err(FrameError::Write)
     }
 
-    /// Encodes a message in the peer's wire version, without sending it.
+    /// Encodes a message without sending it.
     pub fn encode<M: WireMessage + Serialize>(&self, message: &M) -> Result<Vec<u8>, CodecError> {
-        codec::encode_frame(message, self.version)
+        codec::encode_frame(message)
     }
 
     /// Like [`encode`](Self::encode), but moves a small `body` behind the message, which saves a write.

@@ -28,7 +28,7 @@ impl Peers {
     pub fn send_event(self: &Arc<Self>, to: &NodeInfo, notice: &EventNotice<'_>, may_use_datagrams: bool) {
         // Nobody repeats an event, and only a connection finds out that its peer needs a tunnel too.
         let has_path = self.endpoint.tunnels.is_empty() || self.endpoint.tunnels.is_open(to.peer);
-        if let Ok(frame) = codec::encode_frame(notice, to.wire) {
+        if let Ok(frame) = codec::encode_frame(notice) {
             self.send_frame(to.peer, frame, may_use_datagrams && has_path);
         }
     }

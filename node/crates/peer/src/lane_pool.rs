@@ -4,7 +4,7 @@ use super::endpoint::{DialError, OutgoingConnection, close};
 use super::frames::FrameWriter;
 use super::identity::{KeyStatus, PeerKeys, PresentedKeys};
 use proto::id::NodeRef;
-use proto::wire::{CloseCode, StreamCode, WireVersion};
+use proto::wire::{CloseCode, StreamCode};
 use quinn::{Connection, SendStream};
 use ringway_runtime::MutexExt;
 use std::collections::VecDeque;
@@ -47,7 +47,6 @@ pub(super) struct LanePool {
 #[derive(Debug)]
 struct PooledConnection {
     connection: Connection,
-    version: WireVersion,
     node: NodeRef,
     presented_keys: PresentedKeys,
     in_flight: AtomicUsize,
@@ -83,7 +82,7 @@ impl PeerStreamPermit {
 
     /// Wraps a stream of this connection in a writer.
     pub(super) fn writer(&self, send: SendStream) -> FrameWriter {
-        FrameWriter::new(send, self.pooled.version, StreamCode::ClientGone)
+        FrameWriter::new(send, StreamCode::ClientGone)
     }
 
     /// The node at the other end.
@@ -237,19 +236,9 @@ impl LanePool {
 }
 
 impl PooledConnection {
-    fn new(
-        OutgoingConnection { connection, version, ack, presented_keys: proof }: OutgoingConnection,
-    ) -> Arc<Self> {
+    fn new(OutgoingConnection { connection, ack, presented_keys: proof }: OutgoingConnection) -> Arc<Self> {
         let (in_flight, peak, packets) = Default::default();
-        Arc::new(Self {
-            connection,
-            version,
-            node: ack.node,
-            presented_keys: proof,
-            in_flight,
-            peak,
-            packets,
-        })
+        Arc::new(Self { connection, node: ack.node, presented_keys: proof, in_flight, peak, packets })
     }
 
     /// Takes a stream permit. The caller holds the lock on the open connections, so that none is retired meanwhile.

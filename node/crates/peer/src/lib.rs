@@ -58,7 +58,7 @@ pub use forward::{ForwardOutcome, ForwardRequest};
 pub use frames::{Frame, FrameError, FrameReader, FrameWriter, StreamStopReason, encode_headers};
 pub use lifeline::{ConnectResult, LifelineEvent, Lifelines, notify_predecessor};
 pub use link::Peers;
-pub use probe::PeerProbeResult;
+pub use probe::{PeerProbeResult, QuicProbeResult};
 pub use rpc::OpenStream;
 pub use tunnel::manage_tunnels;
 pub use turns::{TurnStage, Turns, request_turn};

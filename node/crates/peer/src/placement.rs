@@ -40,7 +40,6 @@ pub(super) fn announce_lane(config: &mut ClientConfig, lane: Lane) {
     config.initial_dst_cid_provider(Arc::new(first_id));
 }
 
-/// A lane that an older node does not announce counts as [`Lane::Calls`].
 pub(super) fn announced_lane(incoming: &Incoming) -> Lane {
     let len = incoming.orig_dst_cid().len();
     [Lane::Control, Lane::Streams].into_iter().find(|lane| first_id_len(*lane) == len).unwrap_or(Lane::Calls)

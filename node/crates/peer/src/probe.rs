@@ -1,7 +1,7 @@
 //! Identifies what listens at an address, and why it can't be joined. Used for seeds and for other processes with this
 //! node's name.
 
-use super::endpoint::{DialError, close, dial};
+use super::endpoint::{DialError, close, dial, is_other_wire_version};
 use super::link::Peers;
 use super::tcp_port::{PeerTlsStream, TcpOpenError, TcpPurpose, open};
 use crate::ConnectResult;
@@ -14,6 +14,7 @@ use rustls::{CertificateError, Error as TlsError};
 use std::io;
 use std::net::SocketAddr;
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerProbeResult {
@@ -28,6 +29,13 @@ pub enum PeerProbeResult {
     /// A node that speaks another version of the protocol.
     OtherVersion(u8),
     Node(NodeRef),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QuicProbeResult {
+    Responds,
+    Silent,
+    OtherWireVersion,
 }
 
 impl Peers {
@@ -90,16 +98,26 @@ impl Peers {
         }
     }
 
-    /// Returns whether a node also responds to QUIC: over UDP, or through a tunnel, which 0.1.0 lacks.
-    pub async fn responds_to_quic(&self, addr: SocketAddr) -> bool {
+    /// Probes a node over QUIC: over UDP, or through a tunnel.
+    pub async fn probe_quic(&self, addr: SocketAddr) -> QuicProbeResult {
         match dial(&self.endpoint, &self.endpoint.greeting(), addr, Lane::Control).await {
             Ok(dialled) => {
                 close(&dialled.connection, CloseCode::Leaving, "");
-                true
+                QuicProbeResult::Responds
             }
-            Err(DialError::TimedOut | DialError::Handshake(ConnectionError::TimedOut)) => false,
-            Err(_) => true, // an error from the peer is a response too
+            Err(DialError::TimedOut | DialError::Handshake(ConnectionError::TimedOut)) => {
+                QuicProbeResult::Silent
+            }
+            Err(DialError::Handshake(error)) if is_other_wire_version(&error) => {
+                QuicProbeResult::OtherWireVersion
+            }
+            Err(_) => QuicProbeResult::Responds, // an error from the peer is a response too
         }
+    }
+
+    /// Watches the last address that has dialled this node with another wire version. It need not be a node's.
+    pub fn watch_other_wire_version(&self) -> watch::Receiver<Option<SocketAddr>> {
+        self.endpoint.unauthenticated.other_wire_version.subscribe()
     }
 }
 
@@ -124,8 +142,12 @@ fn downcast_source<E: std::error::Error + 'static>(error: &io::Error) -> Option<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_support::{Node, loopback, node, secrets, use_fast_clock};
+    use crate::endpoint::alpn;
+    use crate::identity::{SERVER_NAME, tls_configs};
+    use crate::test_support::{Node, TEST_TIMEOUT, loopback, node, secrets, use_fast_clock};
     use crate::{Greeting, PeerEndpoint, accept_tcp};
+    use proto::wire::WIRE_VERSION;
+    use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
     use std::net::TcpListener;
     use std::sync::Arc;
     use tokio::io::AsyncWriteExt;
@@ -139,14 +161,14 @@ mod tests {
         use_fast_clock();
         let (me, peer) = (node("me", &[1]), node("peer", &[1]));
         assert_eq!(peers(&me).probe(peer.addr).await, PeerProbeResult::Node(peer.endpoint.greeting().node));
-        assert!(peers(&me).responds_to_quic(peer.addr).await);
+        assert_eq!(peers(&me).probe_quic(peer.addr).await, QuicProbeResult::Responds);
 
         let closed = TcpListener::bind(loopback()).and_then(|port| port.local_addr()).expect("a free port");
         assert_eq!(peers(&me).probe(closed).await, PeerProbeResult::Refused);
         let mute = TcpListener::bind(loopback()).expect("a free port");
         let mute_at = mute.local_addr().expect("a bound socket");
         assert_eq!(peers(&me).probe(mute_at).await, PeerProbeResult::NotRingway);
-        assert!(!peers(&me).responds_to_quic(mute_at).await);
+        assert_eq!(peers(&me).probe_quic(mute_at).await, QuicProbeResult::Silent);
     }
 
     #[tokio::test]
@@ -177,6 +199,25 @@ mod tests {
                 "{cluster}"
             );
         }
+    }
+
+    #[tokio::test]
+    async fn other_wire_version_shows_in_both_directions() {
+        let (me, other) = (node("me", &[1]), node("other", &[1]));
+        let protocols = [alpn(WIRE_VERSION - 1)];
+        let (server, client) =
+            tls_configs(&secrets(&[1]), ClusterName::default().as_str(), &protocols).expect("keys");
+        let server = QuicServerConfig::try_from(server).expect("TLS 1.3");
+        other.endpoint.quic.set_server_config(Some(quinn::ServerConfig::with_crypto(Arc::new(server))));
+        assert_eq!(peers(&me).probe_quic(other.addr).await, QuicProbeResult::OtherWireVersion);
+
+        let mut dialler = peers(&me).watch_other_wire_version();
+        let client = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(client).expect("TLS 1.3")));
+        let dialling =
+            other.endpoint.quic.connect_with(client, me.addr, SERVER_NAME).expect("a good address");
+        dialling.await.expect_err("no common version");
+        let noticed = tokio::time::timeout(TEST_TIMEOUT, dialler.wait_for(Option::is_some)).await;
+        assert_eq!(*noticed.expect("in time").expect("an open endpoint"), Some(other.addr));
     }
 
     #[tokio::test]

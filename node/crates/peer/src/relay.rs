@@ -2,7 +2,7 @@
 //! and beats work unchanged, so open connections survive and stay encrypted from end to end.
 //!
 //! A report of silence starts a [search](path), which pings the peer directly and through other nodes. Only a path
-//! that answers is used, so a dead peer is never relayed to, and a node of 0.3.0 is neither relay nor target. A pinged
+//! that answers is used, so a dead peer is never relayed to. A pinged
 //! peer starts a search too, since under one-sided loss only one end hears silence.
 //!
 //! [Envelopes](envelope) are control datagrams, and so authenticated by the cluster secret. They are accepted only from the cluster's nodes and sent only to them, always directly: over UDP or through a tunnel.

@@ -39,24 +39,11 @@ impl Peers {
         addr: SocketAddr,
         request: &(impl WireMessage + Serialize),
     ) -> Option<A> {
-        let (response, _) = self.call_streaming(to, addr, Lane::Calls, request).await?;
-        Some(response)
-    }
-
-    /// Like [`Self::call`], and also returns a reader for the rest of the stream.
-    pub async fn call_streaming<A: WireMessage + DeserializeOwned>(
-        self: &Arc<Self>,
-        to: NodeRef,
-        addr: SocketAddr,
-        lane: Lane,
-        request: &(impl WireMessage + Serialize),
-    ) -> Option<(A, FrameReader)> {
         let exchange = async {
-            let mut stream = self.open_stream(to, addr, lane).await?;
+            let mut stream = self.open_stream(to, addr, Lane::Calls).await?;
             stream.writer.write_message(request).await.ok()?;
             stream.writer.finish();
-            let response = stream.reader.read_frame().await.ok()?.read().ok()?;
-            Some((response, stream.reader))
+            stream.reader.read_frame().await.ok()?.read().ok()
         };
         awake::timeout(RPC_TIMEOUT, exchange).await.ok()?
     }

@@ -5,7 +5,7 @@ use super::endpoint::{Greeting, PeerEndpoint};
 use super::identity::{self, PresentedKeys, PublicKey, SERVER_NAME};
 use crate::timers::{TCP_KEEPALIVE_IDLE, TCP_KEEPALIVE_INTERVAL};
 use proto::id::ClusterSecret;
-use proto::wire::{FRAME_HEAD_LEN, FrameHead, Hello, Lane, WireVersion, codec};
+use proto::wire::{FRAME_HEAD_LEN, FrameHead, Hello, Lane, codec};
 use rustls::CommonState;
 use rustls::pki_types::ServerName;
 use socket2::{SockRef, TcpKeepalive};
@@ -64,11 +64,8 @@ impl PeerTls {
             .map(|purpose| purpose.alpn().to_vec());
         let (server, client) = identity::tls_configs(secrets, cluster, &alpn).map_err(io::Error::other)?;
         let [turns, tunnels, lifelines] = alpn.map(|protocol| {
-            // Every client offers lifelines too: an older node would count a connection without a known protocol as
-            // unauthenticated.
             let mut client = client.clone();
-            client.alpn_protocols = vec![protocol, TcpPurpose::Lifeline.alpn().to_vec()];
-            client.alpn_protocols.dedup();
+            client.alpn_protocols = vec![protocol];
             Arc::new(client).into()
         });
         Ok(Self { acceptor: Arc::new(server).into(), lifelines, tunnels, turns })
@@ -115,9 +112,6 @@ pub(super) async fn open(
     let credentials = endpoint.credentials();
     let connecting = credentials.tls.connector(purpose).connect(name, tcp);
     let mut stream = connecting.await.map_err(TcpOpenError::Handshake)?;
-    if stream.get_ref().1.alpn_protocol() != Some(purpose.alpn()) {
-        return Err(TcpOpenError::Handshake(io::ErrorKind::Unsupported.into()));
-    }
     let hello = greet(&mut stream, &endpoint.greeting()).await.map_err(TcpOpenError::Greeting)?;
     let presented_keys =
         PresentedKeys { own: credentials.keys.own().clone(), peer: peer_key(stream.get_ref().1) };
@@ -135,7 +129,7 @@ pub(super) async fn greet(
     own: &Greeting,
 ) -> io::Result<Hello> {
     let Greeting { name, node, advertise } = own.clone();
-    let own = codec::encode_frame(&Hello { lane: Lane::Control, name, node, advertise }, WireVersion::FIRST);
+    let own = codec::encode_frame(&Hello { lane: Lane::Control, name, node, advertise });
     stream.write_all(&own.map_err(io::Error::other)?).await?;
     stream.flush().await?;
     let mut head = [0; FRAME_HEAD_LEN];

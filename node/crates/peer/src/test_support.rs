@@ -23,6 +23,9 @@ use tokio_util::task::TaskTracker;
 /// A generous timeout, so that tests pass on busy machines.
 pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The name of a node whose requests all others refuse.
+pub(super) const REFUSED: &str = "refused";
+
 /// A node that accepts peers and lifelines.
 pub(super) struct Node {
     pub(super) endpoint: Arc<PeerEndpoint>,
@@ -39,6 +42,10 @@ struct CountingHandler(AtomicUsize);
 impl Handler for CountingHandler {
     fn known_incarnation(&self, _: Tag) -> u64 {
         0
+    }
+
+    fn refuses(&self, node: NodeRef) -> bool {
+        node.tag == Tag::from_name(ClusterName::default().as_str(), &REFUSED.parse().expect("a plain name"))
     }
 
     fn handle_event(&self, _: &EventNotice<'_>) {

@@ -73,9 +73,6 @@ impl Turns {
 
 impl PeerEndpoint {
     /// Returns the stage of the process that new connections to `addr` reach.
-    ///
-    /// # Errors
-    /// Of the kind `Unsupported` if the process runs a version before 0.7.0.
     pub async fn query_stage(&self, addr: SocketAddr) -> io::Result<TurnStage> {
         let (_, stage) = connect(self, addr).await?;
         Ok(stage)
@@ -115,7 +112,6 @@ async fn wait_for_release(endpoint: &PeerEndpoint) -> Option<PeerTlsStream> {
                 }
                 failures = 0;
             }
-            Err(error) if error.kind() == io::ErrorKind::Unsupported => return None,
             Err(_) => failures += 1,
         }
         tokio::time::sleep(REDIAL_BACKOFF_MAX).await;

@@ -6,6 +6,7 @@ use ringway_runtime::MutexExt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use tokio::sync::watch;
 
 /// Limit on QUIC connections that have not greeted yet. Each lasts at most 2 s and takes about 50 KB, 13 MB in total.
 const PENDING_MAX: usize = 256;
@@ -40,6 +41,8 @@ impl PeerChannel {
 pub struct UnauthenticatedPeers {
     failures: [AtomicU64; PeerChannel::ALL.len()],
     last_source: Mutex<Option<SocketAddr>>,
+    /// The last address that has offered only other wire versions. Any program can do that.
+    pub(super) other_wire_version: watch::Sender<Option<SocketAddr>>,
     pending: Mutex<PendingHandshakes>,
 }
 

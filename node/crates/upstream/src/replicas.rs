@@ -179,7 +179,7 @@ impl Replicas {
         self.0.read(|table| {
             let mut all = table.current.iter().chain(&table.former);
             let exact_match = all.clone().find(|replica| replica.tag() == tag);
-            // Tags from older versions don't include the address.
+            // Ids from earlier releases have tags without the address.
             exact_match.or_else(|| all.find(|replica| replica.upstream.tag() == tag)).cloned()
         })
     }

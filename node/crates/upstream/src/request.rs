@@ -2,7 +2,7 @@
 
 use hyper::Method;
 use proto::id::{Nonce, Principal};
-use proto::wire::{MemberSession, StateRef};
+use proto::wire::{KeyDerivation, MemberSession, StateRef};
 use ringway_config::Route;
 use ringway_http::client_link::ClientLink;
 use ringway_http::headers::{Headers, NameSet, name};
@@ -54,12 +54,14 @@ pub struct UpstreamRequest<'a> {
     pub is_valid_json: bool,
     /// The caller, if each caller has its own server.
     pub caller: Option<Principal>,
+    /// Set if `caller` stands for an affinity key that selects a saved state.
+    pub key_derivation: Option<KeyDerivation>,
     /// The durable state from which a new server for the session continues.
     pub state: Option<&'a StateRef>,
     /// Set if the request may start a merger.
     pub merger: Option<&'a MergerStart>,
     pub start: StartReason,
-    /// Set on a plain HTTP route, unless the entry node is older than 0.8.0.
+    /// Set on a plain HTTP route.
     pub client_link: Option<&'a Arc<ClientLink>>,
 }
 

@@ -157,6 +157,7 @@ impl HttpLink {
                 body,
                 is_valid_json: false,
                 caller: None,
+                key_derivation: None,
                 state: None,
                 merger: None,
                 start: StartReason::Request,

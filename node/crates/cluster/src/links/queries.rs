@@ -85,7 +85,7 @@ impl Services {
             Channel::Link | Channel::Frame(_) => first.to_bytes(),
             Channel::Frames(_, len_max) => read_frames(first, reader, len_max).await?,
         };
-        let answer = self.respond(channel, &query, writer.version())?.await?;
+        let answer = self.respond(channel, &query)?.await?;
 
         if channel != Channel::Json {
             return writer.write_chunk(answer.into()).await.ok();

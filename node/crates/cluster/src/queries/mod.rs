@@ -13,7 +13,7 @@ pub use answers::{Answers, NoAnswer, Replies};
 pub use nodes::{Nodes, Transport, Wait};
 
 use crate::version::Feature;
-use proto::wire::{FrameKind, FramedQuery, WireVersion, codec};
+use proto::wire::{FrameKind, FramedQuery, codec};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -25,12 +25,12 @@ pub trait Query: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Unique among all queries.
     const NAME: &'static str;
     /// The first release that answers.
-    const SINCE: Feature;
+    const SINCE: Feature = Feature::BASELINE;
 
     const CHANNEL: Channel = Channel::Json;
 
     /// Returns `None` if the query is too large.
-    fn encode(&self, _reader: WireVersion) -> Option<Vec<u8>> {
+    fn encode(&self) -> Option<Vec<u8>> {
         json::encode(Self::NAME, self)
     }
 
@@ -39,7 +39,7 @@ pub trait Query: Serialize + DeserializeOwned + Send + Sync + 'static {
         json::decode(Self::NAME, bytes)
     }
 
-    fn encode_answer(answer: &Self::Answer, _reader: WireVersion) -> Option<Vec<u8>> {
+    fn encode_answer(answer: &Self::Answer) -> Option<Vec<u8>> {
         serde_json::to_vec(answer).ok()
     }
 
@@ -73,19 +73,18 @@ where
 {
     type Answer = <Q as FramedQuery>::Answer;
     const NAME: &'static str = <Q as FramedQuery>::NAME;
-    const SINCE: Feature = Feature::since(<Q as FramedQuery>::SINCE[0], <Q as FramedQuery>::SINCE[1]);
     const CHANNEL: Channel = Channel::Frame(Q::KIND);
 
-    fn encode(&self, reader: WireVersion) -> Option<Vec<u8>> {
-        codec::encode_frame(self, reader).ok()
+    fn encode(&self) -> Option<Vec<u8>> {
+        codec::encode_frame(self).ok()
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         codec::read(bytes).ok()
     }
 
-    fn encode_answer(answer: &Self::Answer, reader: WireVersion) -> Option<Vec<u8>> {
-        codec::encode_frame(answer, reader).ok()
+    fn encode_answer(answer: &Self::Answer) -> Option<Vec<u8>> {
+        codec::encode_frame(answer).ok()
     }
 
     fn decode_answer(bytes: &[u8]) -> Option<Self::Answer> {

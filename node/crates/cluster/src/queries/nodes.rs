@@ -66,7 +66,7 @@ impl Nodes {
             return Err(NoAnswer::Unavailable);
         }
 
-        let query = query.encode(peer.wire).ok_or(NoAnswer::TooLarge)?;
+        let query = query.encode().ok_or(NoAnswer::TooLarge)?;
         let answer = self.exchange(peer, Q::CHANNEL, query, wait).await?;
         Q::decode_answer(&answer).ok_or(NoAnswer::Failed)
     }

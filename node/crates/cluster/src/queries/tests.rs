@@ -15,7 +15,7 @@ struct Divide(u32);
 impl Query for Divide {
     type Answer = u32;
     const NAME: &'static str = "divide";
-    const SINCE: Feature = Feature::since(0, 8);
+    const SINCE: Feature = Feature::since(0, 9);
 }
 
 /// A node that is given zero can't answer.
@@ -42,7 +42,7 @@ fn start() -> (Arc<Network>, Nodes) {
 #[tokio::test(start_paused = true)]
 async fn only_a_peer_that_may_answer_is_asked() {
     let (network, nodes) = start();
-    network.set_version(3, "0.7.0");
+    network.set_version(3, "0.8.0");
     network.set_phase(4, Phase::Dead);
     network.report_silent(&[5]);
 
@@ -94,7 +94,7 @@ async fn wait_ends_when_the_peer_gets_out_of_reach() {
 #[tokio::test(start_paused = true)]
 async fn answers_name_the_nodes_that_gave_none() {
     let (network, nodes) = start();
-    network.set_version(3, "0.7.0");
+    network.set_version(3, "0.8.0");
     network.set_frozen(4, true);
 
     let answers = nodes.ask_all(&Divisor(1), Divide(60), Wait::AtMost(SECOND)).await;

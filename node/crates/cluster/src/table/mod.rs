@@ -38,7 +38,7 @@ pub trait Entry: Clone + Debug + Send + Sync + 'static {
     /// Unique among all tables and queries.
     const NAME: &'static str;
     /// The first release that has the table.
-    const SINCE: Feature;
+    const SINCE: Feature = Feature::BASELINE;
     const PLACE: Place;
     /// Limit on a node's entries. A full table drops those with the earliest [`time`](Self::time).
     const LEN_MAX: usize;

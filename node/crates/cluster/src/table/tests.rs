@@ -34,7 +34,7 @@ fn read_padding<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<usi
 impl<const HOLDERS: usize> Entry for Row<HOLDERS> {
     type Message = Request<Self>;
     const NAME: &'static str = "rows";
-    const SINCE: Feature = Feature::since(0, 8);
+    const SINCE: Feature = Feature::since(0, 9);
     const PLACE: Place = if HOLDERS == EVERYWHERE { Place::Everywhere } else { Place::Ring(HOLDERS) };
     const LEN_MAX: usize = LEN_MAX;
 
@@ -163,7 +163,7 @@ async fn silent_holder_gets_its_entries_when_it_returns() {
 #[tokio::test(start_paused = true)]
 async fn nothing_is_sent_to_an_older_or_a_dead_holder() {
     let nodes = Nodes::<3>::start(3).await;
-    nodes.network.set_version(1, "0.7.0");
+    nodes.network.set_version(1, "0.8.0");
     nodes.network.set_frozen(2, true);
     assert!(!nodes.tables[0].put(row(1)).first().await);
 

@@ -31,16 +31,15 @@ impl Lease {
         }
     }
 
-    /// Seats the active nodes whose application is unknown. Older versions don't apply, and any other such node has got
-    /// its seat elsewhere.
+    /// Seats the active nodes whose application is unknown. Such a node has got its seat elsewhere.
     fn seat_active_nodes(&mut self) {
-        let has_seat = self.majority.table.has_seat(self.me().tag);
+        if !self.majority.table.has_seat(self.me().tag) {
+            return;
+        }
         for (node, phase) in &self.roster.listed {
-            let report = self.majority.voter(node.tag).and_then(|voter| voter.report);
-            let is_older = report.is_some_and(|report| report.digest.is_none());
             let is_unknown =
                 !self.majority.table.is_member(node.tag) && !self.roster.has_verdict_or_is_gone(*node);
-            if *phase == Phase::Active && is_unknown && (has_seat || is_older) {
+            if *phase == Phase::Active && is_unknown {
                 self.majority.table.grant(*node);
             }
         }

@@ -29,7 +29,7 @@ impl Lease {
 
     /// Returns whether `message` belongs to this node's era, after this node has followed its sender to another one.
     pub(super) fn reconcile_era(&mut self, message: &LeaseMessage, now: Ms) -> bool {
-        // No era begins while a node has a version without eras. Such a node has thus joined this one.
+        // Fetched verdicts have no seating, and come from a node of this era.
         let Some(seating) = message.seating.as_ref().filter(|_| self.rules.enforces(LeaseRule::SeatMajority))
         else {
             return true;
@@ -74,7 +74,6 @@ impl Lease {
     /// with more heirs prevails, since it stems from the larger part of the cluster.
     pub(super) fn yield_to_rival(&mut self, rival: &Verdict, now: Ms) {
         let is_weaker = |own: Verdict| (own.heirs.len(), &own.heirs) < (rival.heirs.len(), &rival.heirs);
-        // An older node never discards a verdict, and would teach it to this node again.
         if self.succession().verdict(rival.over).is_some_and(is_weaker) && self.can_begin_era() {
             self.restart(now);
         }
@@ -95,7 +94,7 @@ impl Lease {
     }
 
     fn can_begin_era(&self) -> bool {
-        self.counts_seats && self.majority.table.holders().all(|tag| self.knows_eras(tag))
+        self.counts_seats && self.majority.table.holders().all(|tag| self.has_application(tag))
     }
 
     /// Returns who is present, if a decision waits for nodes that have been silent for their `takeover_after`.
@@ -121,9 +120,9 @@ impl Lease {
             self.own.set.is_decided(|node| present.contains(&node), |node| self.roster.is_gone(node), living);
         let has_voters = self.proposals.iter().all(|(over, it)| it.is_decided(*over, &present, &self.roster));
         let is_blocked = (needs_witnesses && !has_witnesses) || !has_voters;
-        let all_know_eras =
-            self.can_begin_era() && absent.iter().chain(&present).all(|node| self.knows_eras(node.tag));
-        (is_blocked && !absent.is_empty() && all_know_eras).then_some(Attendance { present, absent })
+        let have_all_applied =
+            self.can_begin_era() && absent.iter().chain(&present).all(|node| self.has_application(node.tag));
+        (is_blocked && !absent.is_empty() && have_all_applied).then_some(Attendance { present, absent })
     }
 
     /// Returns whether no process of this name has been heard for `delay` beyond its `takeover_after`. That time begins
@@ -136,8 +135,8 @@ impl Lease {
             && now > since + self.longest_lease(node.tag) + delay
     }
 
-    /// Returns whether the name's latest process has applied for a seat, which older versions don't.
-    fn knows_eras(&self, tag: Tag) -> bool {
+    /// Returns whether the table has the application of the name's latest process, and so its `takeover_after`.
+    fn has_application(&self, tag: Tag) -> bool {
         let applied = self.majority.table.get(tag).applied;
         let mut listed = self.roster.listed.keys().filter(|listed| listed.tag == tag);
         applied > Incarnation(0) && listed.all(|listed| listed.inc <= applied.reborn())

@@ -61,11 +61,6 @@ impl Lease {
         self.own.length.set_takeover_after(silence.unwrap_or(SILENCE_TIMEOUT), now);
     }
 
-    /// Sets the nodes whose version waits for the `takeover_after` in gossip, even if it promises nothing.
-    pub fn set_patient_witnesses(&mut self, nodes: impl IntoIterator<Item = NodeRef>) {
-        self.patient_witnesses = nodes.into_iter().collect();
-    }
-
     /// Records proof that the node's process has exited.
     pub fn record_exit(&mut self, node: NodeRef, now: Ms) {
         if node != self.me() {
@@ -133,10 +128,6 @@ impl Lease {
             self.observe_incarnation(next_incarnation(last), now);
         }
         is_new
-    }
-
-    pub fn set_verdict_limit(&mut self, count: usize) {
-        self.roster.succession.set_limit(count);
     }
 
     /// Starts draining. The witness set is frozen as soon as no witness is draining, and gets this node's

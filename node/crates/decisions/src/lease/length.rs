@@ -36,7 +36,7 @@ impl LeaseLength {
     }
 
     /// Returns the silence that a witness tolerates, whichever of this process's values it has received last.
-    pub(super) fn shortest_takeover_after(&self) -> Ms {
+    fn shortest_takeover_after(&self) -> Ms {
         self.shortest.unwrap_or(SILENCE_TIMEOUT)
     }
 

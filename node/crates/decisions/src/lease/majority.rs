@@ -41,8 +41,7 @@ pub(super) struct Voter {
 #[derive(Clone, Copy, Debug, Hash)]
 pub(super) struct Report {
     pub(super) node: NodeRef,
-    /// `None` from a version without seats.
-    pub(super) digest: Option<Fingerprint>,
+    digest: Fingerprint,
     pub(super) votes: bool,
 }
 
@@ -83,13 +82,11 @@ impl Majority {
     }
 
     /// Records a message of the present era, whose roll is already in the table.
-    pub(super) fn record_report(&mut self, from: NodeRef, seating: Option<&Seating>, now: Ms) {
+    pub(super) fn record_report(&mut self, from: NodeRef, seating: &Seating, now: Ms) {
         let Some(voter) = self.voters.get_mut(&from.tag) else { return };
-        let digest = seating.map(|seating| seating.digest);
         voter.heard_at = now;
-        voter.report =
-            Some(Report { node: from, digest, votes: seating.is_none_or(|seating| seating.votes) });
-        if self.confirms(from.tag) && seating.is_none_or(|seating| seating.accepts_tie_break) {
+        voter.report = Some(Report { node: from, digest: seating.digest, votes: seating.votes });
+        if self.confirms(from.tag) && seating.accepts_tie_break {
             self.tie_break_supporters.insert(from.tag);
         }
     }
@@ -124,11 +121,10 @@ impl Majority {
         self.tie_break_supporters.contains(&self.me)
     }
 
-    /// Returns whether the name's node has this node's table, or has a version that keeps none.
+    /// Returns whether the name's node has this node's table.
     pub(super) fn confirms(&self, tag: Tag) -> bool {
         let report = self.voters.get(&tag).and_then(|voter| voter.report);
-        tag == self.me
-            || report.is_some_and(|it| it.digest.is_none_or(|digest| digest == self.table.digest()))
+        tag == self.me || report.is_some_and(|it| it.digest == self.table.digest())
     }
 
     /// Returns whether the seats that may lack this node's table can't be a quorum, so that the table may change again.

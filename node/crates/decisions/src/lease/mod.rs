@@ -98,8 +98,6 @@ pub struct Lease {
     roster: Roster,
     silence: SilenceDetector,
     zones: BTreeMap<Tag, Zone>,
-    /// See [`Lease::set_patient_witnesses`].
-    patient_witnesses: BTreeSet<NodeRef>,
     own: OwnLease,
     desired: WitnessChoice,
     majority: Majority,
@@ -132,7 +130,6 @@ impl Lease {
             roster: Roster::new(me, now),
             silence: SilenceDetector::new(now, rules),
             zones: BTreeMap::new(),
-            patient_witnesses: BTreeSet::new(),
             own: OwnLease::new(rules),
             desired: WitnessChoice::alone(me),
             majority: Majority::new(me.tag, now),
@@ -218,7 +215,7 @@ impl Lease {
             }
             LeaseMessageBody::Acked { sent, stored, digest, takeover_after } => {
                 let sent = if self.rules.enforces(LeaseRule::LeaseFromSending) { *sent } else { now };
-                let promised = takeover_after.unwrap_or_else(|| self.implied_promise(from));
+                let promised = takeover_after.unwrap_or(SILENCE_TIMEOUT);
                 let was_repeated = self.own.unanswered.withholds_news(from);
                 let ack = Ack { sent, promised, arrived: now };
                 self.own.record_ack(from, ack, *stored);

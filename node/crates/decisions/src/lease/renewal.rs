@@ -1,6 +1,6 @@
 //! Keeps a node's own lease: chooses its witnesses, and sends its beats.
 
-use super::{BEAT_INTERVAL, Lease, LeaseRule, Ms, QUIET_PROBE_GAP, SILENCE_TIMEOUT, WitnessChoice, idle};
+use super::{BEAT_INTERVAL, Lease, LeaseRule, Ms, QUIET_PROBE_GAP, WitnessChoice, idle};
 use crate::witness;
 use proto::id::NodeRef;
 use proto::wire::Phase;
@@ -59,19 +59,6 @@ impl Lease {
             .chain(seated);
         let messages = self.own.due_messages(self.me(), digest, gone, living, probed, now);
         self.send_all(messages);
-    }
-
-    /// Returns the silence that a witness from before 0.6.0 is known to tolerate.
-    pub(super) fn implied_promise(&self, witness: NodeRef) -> Ms {
-        // A node chooses its witnesses from gossip. If it has chosen this node, it has this node's `takeover_after`.
-        let has_announcement = self.roster.peers.get(&witness).is_some_and(|peer| {
-            peer.has_connected && peer.set.as_ref().is_some_and(|set| set.witnesses.contains(&self.me()))
-        });
-        if has_announcement && self.patient_witnesses.contains(&witness) {
-            self.own.length.shortest_takeover_after()
-        } else {
-            SILENCE_TIMEOUT
-        }
     }
 
     /// Stops serving after being fenced, and proposes a verdict that names this node's next incarnation as its heir. If

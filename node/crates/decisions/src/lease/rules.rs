@@ -52,7 +52,7 @@ pub enum LeaseRule {
     BothDirections,
     /// A node that others have taken over chooses witnesses again only after a peer has answered.
     RejoinAfterAnswer,
-    /// A lease also needs a majority of the cluster's seats. Without this rule, a node behaves like version 0.7.0.
+    /// A lease also needs a majority of the cluster's seats.
     SeatMajority,
     /// A node gets a seat only once a quorum of the seats knows of its application.
     AdmitByQuorum,

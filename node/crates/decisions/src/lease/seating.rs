@@ -126,13 +126,12 @@ impl Lease {
 
     /// Reads the seating of a message of the present era.
     pub(super) fn receive_seating(&mut self, message: &LeaseMessage, now: Ms) {
-        let seating = message.seating.as_ref();
-        // Only a heartbeat without a seating shows an older version. Fetched verdicts have none either.
-        if !self.keeps_seats() || (seating.is_none() && !message.is_routine()) {
+        let Some(seating) = &message.seating else { return };
+        if !self.keeps_seats() {
             return;
         }
         let digest = self.majority.table.digest();
-        if let Some(roll) = seating.and_then(|seating| seating.roll.as_ref()) {
+        if let Some(roll) = &seating.roll {
             self.merge_roll(roll);
             self.review_seats(now);
         }

@@ -108,6 +108,7 @@ impl CheckSession {
             body: &RequestBody::Buffered(message.into_bytes()),
             is_valid_json: true,
             caller: None,
+            key_derivation: None,
             state: None,
             merger: None,
             start: StartReason::Request,

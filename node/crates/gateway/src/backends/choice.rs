@@ -2,7 +2,6 @@
 
 use super::remote::Offers;
 use proto::wire::Ms;
-use ringway_cluster::version::Feature;
 use ringway_config::Route;
 use ringway_decisions::ring::Position;
 use ringway_decisions::view::View;
@@ -12,9 +11,6 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
-
-/// A peer maps an affinity key to a replica by rendezvous hashing instead of modulo.
-const RENDEZVOUS_HASHING: Feature = Feature::since(0, 4);
 
 /// The replicas of one route.
 #[derive(Debug)]
@@ -78,11 +74,10 @@ impl Backend {
     /// This is rendezvous hashing: a replica's rank depends only on the key and on the replica's own URL and address.
     /// Adding or removing a replica therefore moves only the keys that rank it first.
     ///
-    /// A key can move between nodes at any time, so all nodes must agree on its replica. While the cluster has a node
-    /// that picks by modulo, the others do the same.
-    pub(crate) fn order_for_key(&self, key: Position, view: &View) -> Vec<Arc<Replica>> {
+    /// A key can move between nodes at any time, so all nodes must agree on its replica.
+    pub(crate) fn order_for_key(&self, key: Position) -> Vec<Arc<Replica>> {
         let mut order = self.rotated_from(key.0 as usize);
-        if order.len() > 1 && RENDEZVOUS_HASHING.is_on_all(view) {
+        if order.len() > 1 {
             order.sort_by_cached_key(|replica| {
                 (replica.priority(), Reverse(xxh3_64_with_seed(&replica.tag().0.to_be_bytes(), key.0)))
             });

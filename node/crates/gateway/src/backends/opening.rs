@@ -389,6 +389,7 @@ impl Backends {
             body: &RequestBody::Buffered(body.clone()),
             is_valid_json: false,
             caller: Some(*caller),
+            key_derivation: None,
             state: state.as_ref(),
             merger: Some(merger),
             start: handshake.start,

@@ -43,7 +43,7 @@ impl Proxy {
             }
             // A key sticks to one replica while that replica responds.
             Affinity::Key(position) => {
-                let order = backend.order_for_key(*position, &self.cluster.topology().view);
+                let order = backend.order_for_key(*position);
                 self.send_to_any(request, order).await?
             }
             Affinity::Open | Affinity::Session(_) | Affinity::Anyone => {
@@ -57,13 +57,7 @@ impl Proxy {
         }
         response.headers_mut().remove(SESSION_ID); // never expose the upstream's session id
         if request.kind == RequestKind::Listens {
-            response = abort_when_rerouted(
-                response,
-                backend,
-                self.cluster.clone(),
-                &request.affinity,
-                replica.tag(),
-            );
+            response = abort_when_rerouted(response, backend, &request.affinity, replica.tag());
         }
         self.wrap_response(request, &replica, response).await
     }

@@ -37,13 +37,8 @@ impl Backend {
 
     /// Returns the replica for a subscription now at `current`: the one that serves its key, or without a key any in
     /// service.
-    fn subscription_target(
-        &self,
-        key: Option<Position>,
-        current: UpstreamTag,
-        view: &View,
-    ) -> Option<UpstreamTag> {
-        let order = key.map_or_else(|| self.rotated_from(0), |key| self.order_for_key(key, view));
+    fn subscription_target(&self, key: Option<Position>, current: UpstreamTag) -> Option<UpstreamTag> {
+        let order = key.map_or_else(|| self.rotated_from(0), |key| self.order_for_key(key));
         if key.is_none() && order.iter().any(|replica| replica.tag() == current) {
             return Some(current);
         }
@@ -55,7 +50,6 @@ impl Backend {
 pub(super) fn abort_when_rerouted(
     response: Response,
     backend: Arc<Backend>,
-    cluster: Arc<Cluster>,
     affinity: &Affinity,
     current: UpstreamTag,
 ) -> Response {
@@ -65,7 +59,7 @@ pub(super) fn abort_when_rerouted(
         Affinity::Anyone => None,
         Affinity::Pinned(_) | Affinity::Open | Affinity::Session(_) => return response,
     };
-    let target = move || backend.subscription_target(key, current, &cluster.topology().view);
+    let target = move || backend.subscription_target(key, current);
     response.map(|body| until(body, wait_for_reroute(target, current), Some(BodyError::Moved)))
 }
 
@@ -112,7 +106,7 @@ mod tests {
     /// Returns the replicas in the order of the key at position 0.
     fn two_replicas() -> (Arc<Backend>, Vec<Arc<Replica>>) {
         let backend = Arc::new(Backend::for_route(&route(Protocol::Mcp, None)));
-        let replicas = backend.order_for_key(Position(0), &View::new(Vec::new()));
+        let replicas = backend.order_for_key(Position(0));
         (backend, replicas)
     }
 

@@ -111,7 +111,7 @@ impl UpstreamSession {
         let Some(state) = self.state().cloned() else { return };
         record.set_state(&match record.state().filter(|known| known.id == state.id) {
             Some(known) => StateRef { content: state.content, holder: state.holder, ..known },
-            None => StateRef { legacy: record.legacy_digest(), ..state },
+            None => state,
         });
     }
 

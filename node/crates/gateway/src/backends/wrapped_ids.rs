@@ -8,7 +8,7 @@ use crate::routed_request::{Affinity, RoutedRequest, StatePin as PinnedTo};
 use bytes::Bytes;
 use hyper::header;
 use proto::id::{NodeRef, Principal, RouteId, UpstreamTag, WrapKind, WrappedValue};
-use proto::wire::{Reason, Refusal, WireVersion};
+use proto::wire::{Reason, Refusal};
 use ringway_cluster::Cluster;
 use ringway_config::Route;
 use ringway_http::budget::yield_if_large;
@@ -132,11 +132,7 @@ impl Proxy {
             replica.update_cookies(&mut cookies, response);
         }
 
-        // An isolated node does not know the versions of the nodes that will read the id.
-        let can_be_read = || {
-            !self.cluster.is_isolated() && self.cluster.topology().view.wire() >= WireVersion::WRAPPED_COOKIES
-        };
-        if cookies.is_empty() || !can_be_read() {
+        if cookies.is_empty() {
             return Vec::new();
         }
 

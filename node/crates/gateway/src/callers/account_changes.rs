@@ -11,7 +11,6 @@ use ringway_accounts::{AccountKey, Accounts, Actor, Change, Node};
 use ringway_auth::metadata::RequestOrigin;
 use ringway_cluster::queries::{Nodes, Query, Responder, Wait};
 use ringway_cluster::timers::NODE_QUERY_TIMEOUT;
-use ringway_cluster::version::Feature;
 use ringway_config::AccountScope;
 use ringway_http::headers::Headers;
 use ringway_log::AuditLine;
@@ -27,7 +26,6 @@ pub struct AccountChanged(AccountKey);
 impl Query for AccountChanged {
     type Answer = ();
     const NAME: &'static str = "account_changed";
-    const SINCE: Feature = Feature::since(0, 6);
 }
 
 pub struct AccountChanges {

@@ -24,11 +24,6 @@ impl ClusterQueries {
         merge_by_replica(vec![(self.cluster.name().clone(), self.backends.replicas())])
     }
 
-    /// Returns the replicas of another node, or none if it does not respond.
-    pub async fn upstreams_at(&self, info: &NodeInfo) -> Vec<ReplicaReport> {
-        self.fetch_replicas(info.node).await.unwrap_or_default()
-    }
-
     /// Returns the status of the replicas at all nodes, and the nodes that did not respond.
     pub async fn query_upstreams(&self) -> (Vec<UpstreamStatus>, BTreeSet<NodeName>) {
         let mut answers = self.nodes.gather(|node| self.fetch_replicas(node)).await;

@@ -9,7 +9,6 @@ use lru::LruCache;
 use proto::id::Nonce;
 use ringway_cluster::queries::{Nodes, Query, Responder, Wait};
 use ringway_cluster::timers::NODE_QUERY_TIMEOUT;
-use ringway_cluster::version::Feature;
 use ringway_log::RequestContext;
 use ringway_runtime::MutexExt;
 use serde::{Deserialize, Serialize};
@@ -25,7 +24,6 @@ pub struct SessionClosing(Nonce);
 impl Query for SessionClosing {
     type Answer = ();
     const NAME: &'static str = "session_closing";
-    const SINCE: Feature = Feature::since(0, 8);
 }
 
 /// The sessions that were closed last.

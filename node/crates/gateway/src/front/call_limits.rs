@@ -6,7 +6,6 @@ use proto::wire::{AcquireCall, AcquireCallResponse, CallCount, CallCountsStored,
 use ringway_cluster::Services;
 use ringway_cluster::queries::{Nodes, Query, Responder, Wait};
 use ringway_cluster::table::{Answer, Entry, Message, Place, Request, Table};
-use ringway_cluster::version::Feature;
 use ringway_decisions::ring::Position;
 use ringway_os::clock;
 use std::sync::Arc;
@@ -99,7 +98,6 @@ impl Count {
 impl Entry for Count {
     type Message = StoreCallCounts;
     const NAME: &'static str = StoreCallCounts::NAME;
-    const SINCE: Feature = StoreCallCounts::SINCE;
     const PLACE: Place = Place::Ring(1);
     /// A count takes about 100 bytes, and lasts at most a minute.
     const LEN_MAX: usize = 1_000_000;

@@ -273,7 +273,7 @@ impl PendingPost {
         Err(RouteError::Refused(Refusal::maybe_run(Reason::OwnerBroke)))
     }
 
-    /// Waits for the owner's summary of the replies. Nodes of version 0.1.0 send an empty one.
+    /// Waits for the owner's summary of the replies.
     async fn read_summaries(&mut self, body: BodyStream) -> Result<Bytes, BodyError> {
         let mut reading = body.collect();
         let summaries = match tokio::time::timeout(KEEP_ALIVE_INTERVAL, &mut reading).await {

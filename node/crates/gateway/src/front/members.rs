@@ -16,7 +16,6 @@ use proto::id::{Principal, RouteId};
 use proto::wire::{MemberSession, Phase};
 use ringway_accounts::Enrollment;
 use ringway_auth::tool_access::{Access, decide_access};
-use ringway_cluster::version::Feature;
 use ringway_config::{AccountScope, Route, ServedRoutes};
 use ringway_host::colocated_members;
 use ringway_host::stdio::probe::Probes;
@@ -33,9 +32,6 @@ use ringway_text::escape_unprintable;
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::watch;
-
-/// A peer resumes a call to a merged route from its ticket.
-const CALL_TICKETS: Feature = Feature::since(0, 4);
 
 #[derive(derive_more::Debug)]
 // Omits the front, which refers back to this gateway and would recurse.
@@ -142,10 +138,6 @@ impl Gateway for MemberGateway {
 
     fn announce_late_list(&self, late: LateList) {
         ringway_runtime::spawn(self.late_lists.clone().announce(late));
-    }
-
-    fn all_nodes_support_tickets(&self) -> bool {
-        CALL_TICKETS.is_on_all(&self.front.load().cluster.topology().view)
     }
 
     fn report(&self, merged: &Route, member: &str, event: MemberEvent, detail: &str) {

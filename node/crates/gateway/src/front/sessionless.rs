@@ -1,11 +1,9 @@
 //! Serves requests without a session to a merged route, at their entry node.
 
-use super::request::read::SessionlessPolicy;
 use super::state::Front;
 use crate::routed_request::RoutedRequest;
 use crate::router::RouteError;
 use hyper::Method;
-use ringway_cluster::version::Feature;
 use ringway_decisions::routing::Hop;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
@@ -13,22 +11,11 @@ use ringway_mcp as mcp;
 use ringway_merge::Client;
 use std::sync::Arc;
 
-/// A peer serves sessionless requests to merged routes.
-const SESSIONLESS_MERGE: Feature = Feature::since(0, 4);
-
 impl Front {
     /// Serves a sessionless request to a merged route. A request that needs a session goes to the router, which rejects
     /// it with an error that says so.
-    pub(super) async fn serve_merged(
-        &self,
-        request: &RoutedRequest,
-        policy: SessionlessPolicy,
-    ) -> Result<Response, RouteError> {
-        // Offer sessionless use only if all nodes support it, since the client's next request may reach any node.
-        let is_offered = policy != SessionlessPolicy::Discover
-            || SESSIONLESS_MERGE.is_on_all(&self.cluster.topology().view);
-        if is_offered
-            && request.method == Method::POST
+    pub(super) async fn serve_merged(&self, request: &RoutedRequest) -> Result<Response, RouteError> {
+        if request.method == Method::POST
             && let RequestBody::Buffered(body) = &request.body
             && let Some(gateway) = self.member_gateway.get()
         {

@@ -12,7 +12,6 @@ use proto::id::RouteId;
 use proto::wire::Caller;
 use ringway_auth::metadata::RequestOrigin;
 use ringway_auth::tool_access::{Access, decide_access};
-use ringway_cluster::version::Feature;
 use ringway_config::{Endpoint, ToolRule};
 use ringway_http::client_network;
 use ringway_http::headers::Headers;
@@ -22,9 +21,6 @@ use ringway_merge::MemberRequest;
 use ringway_runtime::out_of_line;
 use std::net::IpAddr;
 use std::time::Duration;
-
-/// A peer's merger applies the merged route's rules to names without a prefix. An older merger would call a denied tool.
-const MERGER_APPLIES_RULES: Feature = Feature::since(0, 8);
 
 /// Length limit of a tool's name in errors, which repeat it for each call of a batch.
 const SHOWN_LEN_MAX: usize = 128;
@@ -102,7 +98,6 @@ impl Front {
         matches!(parsed.calls, Calls::One(_)) // a batch runs whole or not at all
             && !prefixes().any(|prefix| tool.starts_with(prefix.as_str()))
             && prefixes().any(|prefix| is_granted(format!("{prefix}{tool}")))
-            && MERGER_APPLIES_RULES.is_on_all(&self.cluster.topology().view)
     }
 
     /// Returns the rule of the request's merged route that gives `tool` to the caller.

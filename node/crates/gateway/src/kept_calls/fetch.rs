@@ -13,7 +13,6 @@ use hyper::StatusCode;
 use proto::id::Tag;
 use proto::wire::{Reason, Refusal};
 use ringway_cluster::queries::{NoAnswer, Query, Responder, Wait};
-use ringway_cluster::version::Feature;
 use ringway_http::body::{BodyError, BodyStream, poll_body};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
@@ -22,9 +21,6 @@ use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-
-/// A node keeps calls, and reads the event ids that name them.
-pub(crate) const KEPT_CALLS: Feature = Feature::since(0, 8);
 
 /// Where to look for a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,7 +70,6 @@ pub enum CallReply {
 impl Query for ReadCall {
     type Answer = CallReply;
     const NAME: &'static str = "read_call";
-    const SINCE: Feature = KEPT_CALLS;
 }
 
 /// Why a node has not shown a call. Of several nodes' misses, the greatest counts.
@@ -222,7 +217,6 @@ impl KeptCalls {
         match reply {
             Ok(CallReply::Absent) => Err(Miss::Absent),
             Ok(reply) => Ok(reply),
-            Err(NoAnswer::Older) => Err(Miss::NodeLost),
             Err(_) => {
                 // A verdict shows that the node has been silent for its `takeover_after` already.
                 let silence = info.takeover_after.filter(|_| topology.succession.has_verdict(info.node));

@@ -218,10 +218,9 @@ async fn silent_node_is_awaited_for_a_limited_time() {
 async fn loss_is_reported_at_once_if_it_is_certain() {
     let (network, [entry, _, _, _]) = start();
     entry.nodes.cluster().record_exit(node(1));
-    network.set_version(2, "0.7.0");
 
     let began = Instant::now();
-    for (number, expected) in [(1, OWNER_BROKE), (2, OWNER_BROKE), (3, ANSWER_LOST)] {
+    for (number, expected) in [(1, OWNER_BROKE), (3, ANSWER_LOST)] {
         assert_eq!(fetch(&entry, Holder::Only(Tag(number)), UID).await, Err(expected));
         assert_eq!(fetch(&entry, Holder::First(Tag(number)), UID).await, Err(expected));
     }

@@ -4,10 +4,9 @@
 
 use crate::timers::{LIST_BATCH_WINDOW, LIST_RESEND_MAX, LIST_RESEND_MIN};
 use proto::id::NodeRef;
-use proto::wire::{FRAME_HEAD_LEN, FrameHead, FrameKind, ListsStored, Phase, StoreLists, WireVersion, codec};
+use proto::wire::{FRAME_HEAD_LEN, FrameHead, FrameKind, ListsStored, Phase, StoreLists, codec};
 use ringway_cluster::queries::{Channel, Nodes, Query, Responder, Wait};
 use ringway_cluster::timers::NODE_QUERY_TIMEOUT;
-use ringway_cluster::version::Feature;
 use ringway_merge::ListCache;
 use ringway_runtime::Backoff;
 use serde::{Deserialize, Serialize};
@@ -26,15 +25,14 @@ pub struct StoreKnownLists(Vec<u8>);
 impl Query for StoreKnownLists {
     type Answer = ListsStored;
     const NAME: &'static str = "StoreLists";
-    const SINCE: Feature = Feature::since(0, 4);
     const CHANNEL: Channel = Channel::Frames(FrameKind::StoreLists, StoreLists::TOTAL_LEN_MAX);
 
-    fn encode(&self, reader: WireVersion) -> Option<Vec<u8>> {
+    fn encode(&self) -> Option<Vec<u8>> {
         let mut frames = Vec::new();
         let mut parts = self.0.chunks(StoreLists::PART_LEN_MAX).peekable();
         while let Some(part) = parts.next() {
             let message = StoreLists { part: part.to_vec(), has_more: parts.peek().is_some() };
-            frames.extend(codec::encode_frame(&message, reader).ok()?);
+            frames.extend(codec::encode_frame(&message).ok()?);
         }
         Some(frames)
     }
@@ -52,8 +50,8 @@ impl Query for StoreKnownLists {
         }
     }
 
-    fn encode_answer(answer: &ListsStored, reader: WireVersion) -> Option<Vec<u8>> {
-        codec::encode_frame(answer, reader).ok()
+    fn encode_answer(answer: &ListsStored) -> Option<Vec<u8>> {
+        codec::encode_frame(answer).ok()
     }
 
     fn decode_answer(bytes: &[u8]) -> Option<ListsStored> {
@@ -76,10 +74,7 @@ impl ListCopies {
             let topology = topologies.borrow_and_update().clone();
             let mut former = std::mem::take(&mut senders);
             for other in topology.view.nodes() {
-                if other.node == cluster.me()
-                    || other.phase == Phase::Dead
-                    || !StoreKnownLists::SINCE.is_on(other)
-                {
+                if other.node == cluster.me() || other.phase == Phase::Dead {
                     continue;
                 }
                 let sender = former.remove(&other.node).unwrap_or_else(|| {
@@ -134,7 +129,7 @@ impl Responder<StoreKnownLists> for ListCopies {
 #[test]
 fn long_entry_travels_in_parts() {
     let entry = Vec::from_iter((0..=u8::MAX).cycle().take(2 * StoreLists::PART_LEN_MAX + 1));
-    let frames = StoreKnownLists(entry.clone()).encode(WireVersion::NEWEST).expect("each part fits a frame");
+    let frames = StoreKnownLists(entry.clone()).encode().expect("each part fits a frame");
     assert_eq!(StoreKnownLists::decode(&frames).map(|query| query.0), Some(entry));
     assert!(StoreKnownLists::decode(&frames[..frames.len() - 1]).is_none());
 }

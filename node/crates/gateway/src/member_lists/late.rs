@@ -2,7 +2,6 @@
 
 use ringway_cluster::queries::{Nodes, Query, Responder, Wait};
 use ringway_cluster::timers::NODE_QUERY_TIMEOUT;
-use ringway_cluster::version::Feature;
 use ringway_merge::{LateList, ListCache};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -13,7 +12,6 @@ pub struct DeliverLateList(LateList);
 impl Query for DeliverLateList {
     type Answer = ();
     const NAME: &'static str = "late_list";
-    const SINCE: Feature = Feature::since(0, 6);
 }
 
 pub struct LateListCarrier {

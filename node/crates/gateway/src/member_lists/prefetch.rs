@@ -4,15 +4,11 @@ use crate::backends::Backends;
 use crate::timers::{PREFETCH_CHECK_INTERVAL, PREFETCH_DELAY, WARM_UP_MAX};
 use proto::wire::Phase;
 use ringway_cluster::Cluster;
-use ringway_cluster::version::Feature;
 use ringway_host::stdio::probe::Probes;
 use ringway_merge::{Gateway, ListPrefetches};
 use ringway_runtime::periodic;
 use std::sync::Arc;
 use tokio::time::{Instant, sleep};
-
-/// A peer stores members' lists by caller, and so prefetches them under the keys that this node reads.
-const LISTS_BY_CALLER: Feature = Feature::since(0, 6);
 
 /// Prefetches the members' lists while this node is the one chosen to do so, and marks the cache as warm when the
 /// first round is done or has timed out. Never returns.
@@ -64,8 +60,5 @@ pub async fn run(
 }
 
 fn is_preparing_node(cluster: &Cluster) -> bool {
-    let topology = cluster.topology();
-    let nodes = topology.view.nodes().iter();
-    let able = nodes.filter(|node| node.phase == Phase::Active && LISTS_BY_CALLER.is_on(node));
-    able.map(|node| node.node).min() == Some(cluster.me())
+    cluster.topology().view.active().map(|info| info.node).min() == Some(cluster.me())
 }

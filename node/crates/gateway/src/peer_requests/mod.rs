@@ -12,15 +12,14 @@ use crate::events::departures::DepartureTracker;
 use crate::router::{RouteError, Router};
 use crate::sessions::Sessions;
 use bytes::Bytes;
-use proto::id::Tag;
+use proto::id::{NodeRef, Tag};
 use proto::wire::{
-    CodecError, EventNotice, FetchFolder, FolderCopy, FolderFetched, FrameKind, HandOverSession,
-    RecordsStored, SessionAccepted, StateStream, StoreRecords, StreamCode, WireMessage,
+    CodecError, EventNotice, FrameKind, HandOverSession, RecordsStored, SessionAccepted, StateStream,
+    StoreRecords, StreamCode, WireMessage,
 };
 use ringway_cluster::version;
 use ringway_cluster::{Cluster, Services};
 use ringway_host::Hubs;
-use ringway_http::file_body::file_body;
 use ringway_peer::{
     Frame, FrameError, FrameReader, FrameWriter, Handler, PeerAcceptor, PeerEndpoint, copy_frames,
 };
@@ -65,15 +64,13 @@ impl PeerRequests {
 
     /// Serves any request that is no client's.
     async fn serve_node(&self, frame: Frame, reader: FrameReader, writer: FrameWriter) {
-        let Sessions { takeover, saver, .. } = &*self.sessions;
+        let takeover = &self.sessions.takeover;
         if let Ok(stream) = frame.read::<StateStream>() {
             self.serve_state_stream(stream, reader, writer);
         } else if let Ok(copies) = frame.read::<StoreRecords>() {
             confirm(writer, takeover.store_copies(&copies), &RecordsStored {}).await;
         } else if let Ok(handover) = frame.read::<HandOverSession>() {
-            confirm(writer, takeover.accept_handover(&handover).await, &SessionAccepted {}).await;
-        } else if let Ok(request) = frame.read::<FetchFolder>() {
-            send_folder(writer, saver.legacy.archive(request).await).await;
+            confirm(writer, takeover.accept_handover(&handover), &SessionAccepted {}).await;
         } else {
             self.services.serve(frame, reader, writer).await;
         }
@@ -105,6 +102,10 @@ impl Handler for PeerRequests {
         self.cluster.topology().view.by_tag(tag).map_or(0, |info| info.node.inc.0)
     }
 
+    fn refuses(&self, node: NodeRef) -> bool {
+        self.cluster.is_outdated(node)
+    }
+
     fn handle_event(&self, notice: &EventNotice<'_>) {
         self.departures.record_event(&self.cluster.topology().view, notice);
         self.events.handle_peer_event(notice);
@@ -129,16 +130,6 @@ async fn write_failure(writer: FrameWriter, failure: &RouteError) {
     match failure {
         RouteError::Refused(refusal) => respond(writer, refusal).await,
         RouteError::NotHere(not_here) => respond(writer, not_here).await,
-    }
-}
-
-/// Sends the archive of a session's folder. The requester detects a truncated transfer.
-async fn send_folder(mut writer: FrameWriter, archive: Option<(FolderCopy, Arc<std::fs::File>)>) {
-    let Some((metadata, file)) = archive else {
-        return respond(writer, &FolderFetched { copy: None }).await;
-    };
-    if writer.write_message(&FolderFetched { copy: Some(metadata) }).await.is_ok() {
-        writer.write_body(file_body(file), None).await;
     }
 }
 

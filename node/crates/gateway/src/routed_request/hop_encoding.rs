@@ -110,7 +110,7 @@ pub(crate) fn decode_response(head: &mut ResponseHead) {
 mod tests {
     use super::*;
     use proto::id::Fingerprint;
-    use proto::wire::{WireVersion, codec};
+    use proto::wire::codec;
     use ringway_config::{Protocol, test_util};
     use ringway_http::headers::EVENT_STREAM;
 
@@ -141,7 +141,7 @@ mod tests {
             plain_client: None,
             caller_values: encoded.caller_values.as_ref().map(Cow::Borrowed),
         };
-        let frame = codec::encode_frame(&sent, WireVersion::NEWEST).expect("a short head");
+        let frame = codec::encode_frame(&sent).expect("a short head");
 
         let received: ForwardHead<'_> = codec::read(&frame).expect("a valid frame");
         let mut method = received.method.parse().expect("a valid method");

@@ -2,7 +2,7 @@
 
 use hyper::header::AUTHORIZATION;
 use proto::id::Principal;
-use proto::wire::Caller;
+use proto::wire::{Caller, KeyDerivation};
 use ringway_config::{AffinityKey, Route, is_mirrored};
 use ringway_decisions::ring::Position;
 use ringway_http::headers::Headers;
@@ -32,11 +32,32 @@ pub(super) fn key_principal(
     let is_per_caller = || route.command().is_some_and(|command| command.has_affinity_per_caller);
     match (route.routing_key(), caller) {
         (Some(AffinityKey::Principal), Caller::Known(principal)) => Some(principal),
-        (_, Caller::Known(principal)) if is_per_caller() => {
-            Some(hash_principal(&[&principal.0[..], &key()?].concat()))
-        }
+        (_, Caller::Known(principal)) if is_per_caller() => Some(hash_per_caller(principal, &key()?)),
         _ => Some(hash_principal(&key()?)),
     }
+}
+
+/// Returns how [`key_principal`] is derived, if a key that the client chooses selects a saved state.
+pub(super) fn key_derivation(
+    route: &Route,
+    target: &str,
+    headers: &Headers,
+    caller: Caller,
+) -> Option<KeyDerivation> {
+    if !route.keeps_state() || *route.routing_key()? == AffinityKey::Principal {
+        return None;
+    }
+    let key = key_text(route, target, headers, caller)?;
+    let Caller::Known(principal) = caller else {
+        return Some(KeyDerivation { is_per_caller: false, counterpart: None });
+    };
+    let is_per_caller = route.command()?.has_affinity_per_caller;
+    let counterpart = if is_per_caller { hash_principal(&key) } else { hash_per_caller(principal, &key) };
+    Some(KeyDerivation { is_per_caller, counterpart: Some(counterpart) })
+}
+
+fn hash_per_caller(caller: Principal, key: &[u8]) -> Principal {
+    hash_principal(&[&caller.0[..], key].concat())
 }
 
 fn key_text(route: &Route, target: &str, headers: &Headers, caller: Caller) -> Option<Vec<u8>> {
@@ -114,6 +135,25 @@ mod tests {
 
     fn key_of(key_source: Option<AffinityKey>, target: &str, headers: &Headers) -> Option<Position> {
         affinity_position(&route(Protocol::Http, key_source), target, headers, Caller::Anyone)
+    }
+
+    #[test]
+    fn counterpart_is_the_principal_under_the_opposite_setting() {
+        let (headers, caller) = (headers([("k", "7")]), Caller::Known(Principal([1; 16])));
+        let derive = |is_per_caller: bool| {
+            let text = format!(
+                "[[route]]\ncommand = ['sh']\nstate = true\nauth = {{ header = 'user' }}\n\
+                 affinity = {{ header = 'k' }}\naffinity_per_caller = {is_per_caller}"
+            );
+            let config = ringway_config::load(Some(("ringway.toml".as_ref(), &text)), Default::default());
+            let route = &config.expect("valid").routes[0];
+            let derivation = key_derivation(route, "/mcp", &headers, caller).expect("a key");
+            assert_eq!(derivation.is_per_caller, is_per_caller);
+            (key_principal(route, "/mcp", &headers, caller), derivation.counterpart)
+        };
+        let (per_caller, common) = (derive(true), derive(false));
+        assert_eq!(per_caller, (common.1, common.0));
+        assert_ne!(per_caller.0, common.0);
     }
 
     fn header(name: &'static str) -> Option<AffinityKey> {

@@ -10,9 +10,8 @@ use hyper::{Method, StatusCode};
 use key::{affinity_position, query_value};
 pub(crate) use key::{client_principal, network_principal};
 use proto::id::{NodeRef, Nonce, OpenError, Principal, SealKeys, SessionId, Tag, UpstreamTag, WrappedValue};
-use proto::wire::{self, Caller, GoneReason, NodeInfo, Reason, Refusal, RequestKind};
+use proto::wire::{self, Caller, GoneReason, KeyDerivation, Reason, Refusal, RequestKind};
 use ringway_bridge::is_translated;
-use ringway_cluster::version::Feature;
 use ringway_config::{AffinityKey, Endpoint, Route};
 use ringway_decisions::ring::Position;
 use ringway_http::budget::LARGE_LEN;
@@ -24,9 +23,6 @@ use ringway_mcp::{MessageInfo, modern};
 use ringway_runtime::MutexExt;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, OnceLock};
-
-/// A peer reads [`proto::wire::PlainClient`] and framed bodies.
-const PLAIN_CLIENTS: Feature = Feature::since(0, 8);
 
 #[derive(Debug)]
 pub struct RoutedRequest {
@@ -48,7 +44,7 @@ pub struct RoutedRequest {
     pub(crate) body: RequestBody,
     /// Whether this node has validated the body as JSON.
     pub(crate) is_valid_json: bool,
-    /// Set on a plain HTTP route, unless the entry node is older than 0.8.0.
+    /// Set on a plain HTTP route.
     pub(crate) client_link: Option<Arc<ClientLink>>,
 }
 
@@ -88,6 +84,11 @@ impl RoutedRequest {
             }
             Affinity::Open | Affinity::Session(_) | Affinity::Anyone => None,
         }
+    }
+
+    /// Returns how [`Self::key_principal`] is derived, if a key that the client chooses selects a saved state.
+    pub(crate) fn key_derivation(&self) -> Option<KeyDerivation> {
+        key::key_derivation(&self.route, &self.target, &self.headers, self.caller)
     }
 
     /// Copies a buffered request to send it as a new one. The copy does not keep the connection's read buffer alive.
@@ -159,20 +160,6 @@ impl RoutedRequest {
             "can't pass the caller's name or claim to the server: the value is unusable, or the entry node's configuration differs"
         );
         Err(Refusal::not_run(Reason::CallerUnknown))
-    }
-
-    /// Returns the client's link for a forward to `peer`. An older peer waits for the body and never sends `100 Continue`,
-    /// so this sends it in that peer's place.
-    #[inline]
-    pub(crate) fn extend_link_to(&self, peer: &NodeInfo) -> Option<&ClientLink> {
-        let link = self.client_link.as_deref()?;
-        if PLAIN_CLIENTS.is_on(peer) {
-            return Some(link);
-        }
-        if self.headers.contains_key(name::EXPECT) {
-            link.send_interim(StatusCode::CONTINUE, Headers::new());
-        }
-        None
     }
 
     /// Returns whether a node [keeps](crate::kept_calls) this request if it is forwarded. A lost `initialize`, stream or

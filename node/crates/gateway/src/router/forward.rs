@@ -63,7 +63,7 @@ impl Router {
             wants_translation: encoded.wants_translation,
             caller_values: encoded.caller_values.as_ref(),
             replica,
-            client_link: request.extend_link_to(info),
+            client_link: request.client_link.as_deref(),
         };
 
         request_context::set_peer(Some(info.node.tag));

@@ -8,7 +8,6 @@ use super::{RouteError, Router};
 use crate::backends::choice::take_next;
 use crate::routed_request::{Directive, RoutedRequest};
 use crate::timers::{ROUTING_PAUSE_MAX, ROUTING_PAUSE_MIN, ROUTING_TIME};
-use crate::web::REPLICA_SURVEYS;
 use crate::web::bindings::Lookup;
 use crate::web::{Arrival, Reach, Visit};
 use proto::id::{NodeRef, ReplicaPlace, UpstreamTag};
@@ -177,14 +176,13 @@ impl<'a> ReplicaSearch<'a> {
 
     /// Returns whether all nodes have the same replicas, so that each of them can choose a key's replica.
     fn hashes_here(&self) -> bool {
-        self.request.route.hashes_at_entry
-            && self.visit.backend.replicas.current().iter().all(|replica| !replica.is_local)
+        self.visit.backend.replicas.current().iter().all(|replica| !replica.is_local)
     }
 
     async fn serve_new(&mut self, former: Lookup) -> Result<Response, Refusal> {
         let Self { router, request, .. } = *self;
         let mut order = match self.visit.key() {
-            Some(key) => self.visit.backend.order_for_key(key, &router.cluster.topology().view),
+            Some(key) => self.visit.backend.order_for_key(key),
             None => self.visit.backend.order_by_turn(clock::now),
         };
 
@@ -254,7 +252,7 @@ impl<'a> ReplicaSearch<'a> {
         for replica in router.backends.remote_replicas(&request.route, seed).await {
             let topology = router.cluster.topology();
             let peer = replica.remote_node().and_then(|node| topology.view.by_tag(node));
-            if let Some(peer) = peer.filter(|peer| REPLICA_SURVEYS.is_on(peer))
+            if let Some(peer) = peer
                 && let Some(response) = self.send_by(peer.node, replica.tag()).await?
             {
                 return Ok(Some((router.web.place_of(&replica), response)));
@@ -287,9 +285,7 @@ impl<'a> ReplicaSearch<'a> {
             return Ok(None);
         }
 
-        let takes_directive = |info: &_| REPLICA_SURVEYS.is_on(info);
-        let replica = router.cluster.topology().view.get(node).is_some_and(takes_directive).then_some(tag);
-        let refusal = match router.forward(node, request, replica, self.deadline()).await {
+        let refusal = match router.forward(node, request, Some(tag), self.deadline()).await {
             ForwardOutcome::Response { response, .. } => return Ok(Some(mark_forwarded(response, false))),
             ForwardOutcome::Refused(refusal) => refusal,
             ForwardOutcome::NotHere(_) | ForwardOutcome::Unsent => NO_REPLICA,

@@ -18,7 +18,7 @@ use hyper::header::HeaderValue;
 use proto::encoding::{ExtensionFields, Field};
 use proto::id::{Birth, COOKIES_IN_ID_LEN_MAX, Nonce, SessionId, UpstreamBirth, UpstreamPlace};
 use proto::protocol::OnLoss;
-use proto::wire::{GoneReason, INITIALIZE_LEN_MAX, Limit, Reason, Record, Refusal, WireVersion};
+use proto::wire::{GoneReason, INITIALIZE_LEN_MAX, Limit, Reason, Record, Refusal};
 use ringway_cluster::{placement, seconds_since_epoch};
 use ringway_config::Route;
 use ringway_decisions::records::SessionHolding;
@@ -242,11 +242,6 @@ impl SessionCreator {
                 route = route.path,
                 "the server's cookies are too long for a session id: other nodes may not reach the session"
             );
-        }
-
-        // Fields go into the id only if every node can read them.
-        if cluster.topology().view.wire() < WireVersion::FIELDS {
-            return ExtensionFields::default();
         }
 
         let mut fields = location.to_id_fields(upstream, cookies_max);

@@ -127,16 +127,8 @@ impl SessionDirectory {
 
 /// Returns the size of a session's saved state, and when it last changed.
 fn saved_state_size(states: &States, record: &Record) -> Option<(u64, u32)> {
-    if let Some(state) = record.state().filter(|_| !record.has_legacy_state()) {
-        return states
-            .holder()
-            .head(state.id)
-            .filter(|head| head.changes > 0)
-            .map(|head| (head.len, head.saved_s as u32));
-    }
-    let text = record.saved_text().map(|saved| (saved.text.len() as u64, saved.at_s));
-    let folder = record.folder_copy().map(|copy| (copy.len, copy.at_s));
-    text.into_iter().chain(folder).reduce(|one, other| (one.0 + other.0, one.1.max(other.1)))
+    let head = states.holder().head(record.state()?.id)?;
+    (head.changes > 0).then_some((head.len, head.saved_s as u32))
 }
 
 /// Returns the client's `name/version` from its `clientInfo`, sanitized and truncated.

@@ -123,7 +123,7 @@ impl Sessions {
             replicator: replicator.clone(),
         };
 
-        let saver = StateSaver::new(&deps, peers);
+        let saver = StateSaver::new(&deps);
         let exchange = Arc::new(Exchange::new(deps.clone(), &admission, &saver));
         let absences = Arc::new(Absences::default());
         let sweeper = Arc::new(Sweeper {

@@ -179,18 +179,10 @@ impl Takeover {
     fn store_items(&self, from: NodeRef, to: NodeRef, items: &[RecordUpdate]) {
         let ended: Vec<_> =
             items.iter().filter_map(|item| self.deps.table.store_item(from, to, item)).collect();
-        for item in items {
-            if let RecordUpdate::Live(record) = item {
-                drop(self.saver.legacy.prefetch(record));
-            }
-        }
         self.deps.backends.spawn_deletes(ended.iter().filter_map(|live| live.delete_request()));
     }
 
-    pub(crate) async fn accept_handover(&self, handover: &HandOverSession) -> bool {
-        if !self.saver.legacy.prefetch(&handover.record).await {
-            return false; // the sender retries
-        }
+    pub(crate) fn accept_handover(&self, handover: &HandOverSession) -> bool {
         let has_route = self.deps.backends.route(handover.record.birth.route).is_some();
         self.deps.table.records(|records, _| records.expect_verdicts(&handover.expected));
         self.deps

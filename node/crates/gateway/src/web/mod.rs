@@ -12,7 +12,7 @@ mod visit;
 pub(crate) use replica_cookie::is_own_cookie;
 pub use replica_cookie::open_cookie_value;
 pub use survey::ProbeReplica;
-pub(crate) use survey::{REPLICA_SURVEYS, Reach};
+pub(crate) use survey::Reach;
 pub(crate) use visit::{Arrival, Visit};
 
 use crate::backends::Backends;
@@ -20,7 +20,6 @@ use bindings::Bindings;
 use proto::id::ReplicaPlace;
 use proto::wire::ReplicaKey;
 use ringway_cluster::queries::{Nodes, Query, Responder};
-use ringway_cluster::version::Feature;
 use ringway_cluster::{Cluster, Services};
 use ringway_config::Route;
 use ringway_os::clock;
@@ -47,7 +46,6 @@ pub(crate) type VisitorSamples = Vec<(ReplicaKey, Vec<u64>)>;
 impl Query for SampleVisitors {
     type Answer = VisitorSamples;
     const NAME: &'static str = "sample_visitors";
-    const SINCE: Feature = Feature::since(0, 8);
 }
 
 impl Web {

@@ -9,7 +9,6 @@ use lru::LruCache;
 use proto::id::{NodeRef, ReplicaPlace, RouteId, UpstreamTag};
 use proto::wire::{NodeInfo, Phase};
 use ringway_cluster::queries::{NoAnswer, Nodes, Query, Responder, Wait};
-use ringway_cluster::version::Feature;
 use ringway_config::Route;
 use ringway_runtime::MutexExt;
 use ringway_upstream::ProbeResult;
@@ -19,8 +18,6 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// A peer probes its replicas for others, and sends a plain HTTP request to the replica that they name.
-pub(crate) const REPLICA_SURVEYS: Feature = Feature::since(0, 8);
 /// Limit on the replicas whose last survey is remembered.
 const REMEMBERED_MAX: usize = 1_024;
 
@@ -45,7 +42,6 @@ pub struct ProbeReplica {
 impl Query for ProbeReplica {
     type Answer = Finding;
     const NAME: &'static str = "probe_replica";
-    const SINCE: Feature = REPLICA_SURVEYS;
 }
 
 /// One node's answer.
@@ -153,12 +149,7 @@ impl Surveys {
 
         let mut findings = Vec::new();
         while let Some((node, reply)) = replies.next().await {
-            let finding = match reply {
-                // That version chooses among its replicas itself.
-                Err(NoAnswer::Older) if place.node.is_some() => return Reach::By(node, place.replica),
-                Err(NoAnswer::Older) => continue,
-                reply => reply.ok(),
-            };
+            let finding = reply.ok();
             if let Some(Finding::Answers { tag, upstream, address }) = finding {
                 // The peer has watched an address since it left DNS. This node keeps it too, in case that peer stops.
                 if address.is_some_and(|address| !address.ip().is_loopback()) {

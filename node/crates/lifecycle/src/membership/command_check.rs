@@ -8,21 +8,14 @@ use futures_util::future::join_all;
 use proto::id::RouteId;
 use proto::wire::{NodeInfo, Phase, ReplicaState};
 use ringway_cluster::Cluster;
-use ringway_cluster::version::Feature;
 use ringway_config::Route;
 use ringway_gateway::backends::Backends;
 use ringway_gateway::cluster_queries::ClusterQueries;
 use ringway_host::Host;
 use ringway_runtime::{Backoff, MutexExt};
 use ringway_text::escape_unprintable;
-use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
-
-/// A peer reports a command as `Up` only after starting it.
-const COMMAND_CHECK: Feature = Feature::since(0, 5);
-/// A peer joins whether or not its commands start.
-const JOINS_WITHOUT_COMMANDS: Feature = Feature::since(0, 6);
 
 pub struct CommandCheck {
     cluster: Arc<Cluster>,
@@ -67,7 +60,7 @@ impl CommandCheck {
         let mut phase = self.cluster.watch_phase();
         // A draining node must start nothing after it has stopped its children.
         tokio::select! {
-            _ = async { tokio::join!(checks, self.finish_startup(), self.recheck_for_old_newcomers()) } => {}
+            _ = async { tokio::join!(checks, self.finish_startup()) } => {}
             _ = phase.wait_for(|phase| matches!(phase, Phase::Draining | Phase::Dead)) => {}
         }
         std::future::pending().await
@@ -162,7 +155,7 @@ impl CommandCheck {
             timeout_at(self.contact_deadline, topology.wait_for(|topology| topology.view.nodes().len() > 1))
                 .await;
 
-        for peer in self.peers_in(Phase::Active) {
+        for peer in self.active_peers() {
             let starts = match self.host.starts_at(peer.node, route).await {
                 Some(starts) => starts,
                 None => self.has_started_at(&peer, route).await,
@@ -180,46 +173,11 @@ impl CommandCheck {
         let mut reports =
             upstreams.iter().filter(|it| *it.all.route == route.path).flat_map(|upstream| &upstream.nodes);
         unreachable.contains(&peer.name)
-            || reports.any(|(name, report)| {
-                *name == peer.name
-                    && report.state == ReplicaState::Up
-                    && (COMMAND_CHECK.is_on(peer) || report.sessions > 0)
-            })
+            || reports.any(|(name, report)| *name == peer.name && report.state == ReplicaState::Up)
     }
 
-    /// A node of 0.5.0 that can't start a command does not ask for a check, and joins only once its peers fail too.
-    async fn recheck_for_old_newcomers(&self) {
-        let mut topology = self.cluster.watch_topology();
-        let mut rechecked = BTreeSet::new();
-        loop {
-            sleep(COMMAND_POLL).await;
-            let mut newcomers = self.peers_in(Phase::Joining);
-            newcomers.retain(|peer| !JOINS_WITHOUT_COMMANDS.is_on(peer));
-            if newcomers.is_empty() {
-                rechecked.clear();
-                let _ = topology.changed().await;
-            }
-            for newcomer in newcomers {
-                for report in self.queries.upstreams_at(&newcomer).await {
-                    if let Some(route) = self.backends.current_route(RouteId::from_path(&report.route))
-                        && report.state == ReplicaState::Failing
-                        && rechecked.insert((newcomer.node, route.id))
-                    {
-                        self.host.probes.check(&route).await;
-                    }
-                }
-            }
-        }
-    }
-
-    fn peers_in(&self, phase: Phase) -> Vec<NodeInfo> {
+    fn active_peers(&self) -> Vec<NodeInfo> {
         let topology = self.cluster.topology();
-        topology
-            .view
-            .nodes()
-            .iter()
-            .filter(|info| info.phase == phase && info.name != *self.cluster.name())
-            .cloned()
-            .collect()
+        topology.view.active().filter(|info| info.name != *self.cluster.name()).cloned().collect()
     }
 }

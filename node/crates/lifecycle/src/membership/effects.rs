@@ -267,7 +267,6 @@ impl EffectRunner {
         // Messages for an ended incarnation go to the address of its successor.
         let info = topology.view.get(to).or_else(|| topology.view.by_tag(to.tag));
         let Some(addr) = info.map(|info| info.peer).or_else(known) else { return };
-        let wire_version = info.map_or_else(|| topology.view.wire(), |info| info.wire);
         if matches!(body, LeaseMessageBody::Beat { .. }) {
             let interval = self.interval.load(Ordering::Relaxed);
             let first = *self.unanswered.locked().entry(to.tag).or_insert(interval);
@@ -278,8 +277,7 @@ impl EffectRunner {
 
         let is_draining = self.cluster.phase() == Phase::Draining;
         let message = LeaseMessage { from: self.cluster.me(), to, body, is_draining, seating };
-        let sent =
-            codec::encode_frame(&message, wire_version).map(|frame| self.peers.send_control(addr, &frame));
+        let sent = codec::encode_frame(&message).map(|frame| self.peers.send_control(addr, &frame));
         if !matches!(sent, Ok(Ok(()))) {
             tracing::warn!(%to, "control message too large to send");
         }

@@ -5,6 +5,7 @@ use super::effects::EffectRunner;
 use super::exits;
 use super::missed_changes::MissedChanges;
 use super::name_check::NameCheck;
+use super::outdated_nodes;
 use super::past_verdicts;
 use super::retired_upstreams::RetiredUpstreams;
 use crate::timers::{CONTACT_TIMEOUT, GOSSIP_SYNC_INTERVAL};
@@ -31,7 +32,7 @@ pub async fn run_membership(
     accounts: Arc<Accounts>,
     states: Arc<States>,
 ) -> anyhow::Result<()> {
-    name_check.claim().await?;
+    outdated_nodes::claim_name(&name_check).await?;
     let cluster = &name_check.runner.cluster;
     name_check.gossip.announce(&NodeInfo { node: cluster.me(), phase: cluster.phase(), ..me }).await;
     tokio::try_join!(
@@ -100,22 +101,33 @@ pub async fn join(
     runner.endpoint.turns.wait_for_address().await;
 
     let cluster = &runner.cluster;
-    let mut topology_rx = cluster.watch_topology();
-    let is_alive = |info: &&NodeInfo| info.phase != Phase::Dead;
-    if has_contacts || may_lack_state {
-        tokio::select! {
-            _ = topology_rx.wait_for(|topology| topology.view.nodes().iter().filter(is_alive).count() > 1) => {}
-            () = seed_timeout(cluster), if has_contacts => {
-                tracing::warn!("no other node found; serving alone and retrying the seeds");
-            }
-            () = tokio::time::sleep(CONTACT_TIMEOUT), if !has_contacts => {}
+    loop {
+        if has_contacts || may_lack_state {
+            wait_for_contact(cluster, has_contacts).await;
         }
+        if !cluster.has_outdated_peer() {
+            break;
+        }
+        let _ = cluster.board().watch_outdated().wait_for(Vec::is_empty).await;
     }
     past_verdicts::wait_for_sources(cluster).await;
     // An active node gets new clients, which must not reach a retired replica.
     retired.exchange(cluster, &backends);
     past_verdicts::learn_and_activate(&runner).await;
     std::future::pending().await
+}
+
+/// Waits until the view has another node, or this node may start alone.
+async fn wait_for_contact(cluster: &Cluster, has_contacts: bool) {
+    let mut topology_rx = cluster.watch_topology();
+    let is_alive = |info: &&NodeInfo| info.phase != Phase::Dead;
+    tokio::select! {
+        _ = topology_rx.wait_for(|topology| topology.view.nodes().iter().filter(is_alive).count() > 1) => {}
+        () = seed_timeout(cluster), if has_contacts => {
+            tracing::warn!("no other node found; serving alone and retrying the seeds");
+        }
+        () = tokio::time::sleep(CONTACT_TIMEOUT), if !has_contacts => {}
+    }
 }
 
 /// Waits until the deadline for finding a seed or a former peer has passed.

@@ -97,7 +97,9 @@ fn handle_datagrams(
 ) -> bool {
     let mut messages = Vec::<LeaseMessage>::new();
     for (from, payload) in datagrams.filter(|(_, payload)| !gossip.receive_datagram(payload.as_ref())) {
-        match codec::read(payload.as_ref()) {
+        match codec::read::<LeaseMessage>(payload.as_ref()) {
+            // Shows an outdated node, even before gossip does.
+            Ok(message) if message.seating.is_none() => {}
             Ok(message) => match messages.iter_mut().find(|earlier| supersedes(&message, earlier)) {
                 Some(earlier) => *earlier = message,
                 None => messages.push(message),

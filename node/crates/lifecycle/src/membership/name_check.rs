@@ -1,5 +1,5 @@
 //! Ensures that live nodes have unique names. A process that starts under a name in use exits before it is announced,
-//! because a 0.1.0 node would exit on seeing a newer process with its name.
+//! because the running node would exit on seeing a newer process with its name.
 //!
 //! Duplicates can only arise if neither node could know of the other, such as in separately started parts of a cluster.
 //! Then the node that started first exits.

@@ -6,7 +6,6 @@ use crate::timers::{JOIN_TURN, VERDICTS_TIMEOUT};
 use proto::protocol::{VERDICTS_MAX, is_large_cluster};
 use proto::wire::{FetchVerdicts, LeaseMessage, LeaseMessageBody, NodeInfo, Phase, Verdict, VerdictsFetched};
 use ringway_cluster::Cluster;
-use ringway_cluster::queries::Query;
 use ringway_runtime::periodic;
 use tokio::time::timeout;
 
@@ -74,7 +73,7 @@ fn sources(cluster: &Cluster) -> Vec<NodeInfo> {
 /// Returns whether one of the `sources` has sent all its verdicts.
 async fn fetch_from_any(runner: &EffectRunner, sources: &[NodeInfo]) -> bool {
     // The verdicts of an earlier era may be void, and only lease messages tell a node's era.
-    let is_able = |info: &&NodeInfo| FetchVerdicts::SINCE.is_on(info) && runner.cluster.shares_era(info.node);
+    let is_able = |info: &&NodeInfo| runner.cluster.shares_era(info.node);
     let able: Vec<_> = sources.iter().filter(is_able).collect();
     for info in able.into_iter().take(SOURCES_MAX) {
         let request =
@@ -129,7 +128,7 @@ async fn wait_for_sync(cluster: &Cluster, sources: &[NodeInfo]) {
 mod tests {
     use super::*;
     use proto::id::{ClusterSecret, Incarnation, NodeRef, SealKeys, Tag};
-    use proto::wire::{WireVersion, codec};
+    use proto::wire::codec;
     use ringway_cluster::verdicts::{PAGE_LEN, page};
     use std::time::Duration;
 
@@ -182,7 +181,7 @@ mod tests {
             receive(&source, verdicts(count));
             let fetched = fetch_pages(|request| {
                 let page = page(&source, request);
-                std::future::ready(codec::encode_frame(&page, WireVersion::NEWEST).is_ok().then_some(page))
+                std::future::ready(codec::encode_frame(&page).is_ok().then_some(page))
             });
             let fetched = fetched.await.expect("every page arrives");
             assert_eq!(fetched.len(), count);
@@ -191,7 +190,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn waits_for_older_peers_while_verdicts_arrive() {
+    async fn waits_for_peers_while_verdicts_arrive() {
         let (cluster, sources) = (cluster(), [info(1)]);
         let mut waiting = std::pin::pin!(wait_for_sync(&cluster, &sources));
         for count in 1..10 {

@@ -1,5 +1,5 @@
 //! The announcement of upstreams that operators have taken out of service. Each node re-announces every entry that it knows,
-//! so that an entry outlives the node that created it. Uses a separate key, which 0.1.0 nodes ignore.
+//! so that an entry outlives the node that created it.
 
 use ringway_cluster::announcements::{Announcement, Values};
 use std::collections::BTreeMap;

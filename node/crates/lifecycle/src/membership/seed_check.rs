@@ -6,10 +6,11 @@ use crate::timers::{FIRST_PROBE_DELAY, JOIN_GRACE, JOINING_SEED_POLL, SEED_LOG_D
 use proto::wire::Phase;
 use ringway_cluster::Cluster;
 use ringway_cluster::join_status::{JoinStatus, SeedStatus};
+use ringway_cluster::version::OutdatedNode;
 use ringway_config::{LocalOnly, closed_seed_remedy, is_own_ip};
 use ringway_decisions::seeds::{self, SeedProbe};
 use ringway_gossip::{SeedResolution, SeedResolver};
-use ringway_peer::{PeerProbeResult, Peers};
+use ringway_peer::{PeerProbeResult, Peers, QuicProbeResult};
 use ringway_runtime::periodic;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -55,13 +56,17 @@ pub async fn check_seeds(
         let probes: Vec<_> = found.iter().map(|seed| seed.probe).collect();
         let elapsed_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         let former_probes: Vec<_> = former.iter().map(|peer| peer.probe).collect();
-        let alone_after = seeds::start_alone_delay(&probes, &former_probes);
+        let outdated =
+            cluster.board().read_outdated(|all| Vec::from_iter(all.iter().map(OutdatedNode::announced)));
+        let alone_after =
+            if outdated.is_empty() { seeds::start_alone_delay(&probes, &former_probes) } else { None };
         if alone_after.is_none() {
             last_found_at = Instant::now();
         }
         let are_seeds_known = seeds::SeedCounts::from_probes(&probes).is_complete(elapsed_ms);
         let alone_at = alone_after.map(|after| last_found_at + Duration::from_millis(after));
-        let mut status = JoinStatus { seeds: found, former_peers: former, alone_at, ..JoinStatus::default() };
+        let mut status =
+            JoinStatus { seeds: found, former_peers: former, outdated, alone_at, ..JoinStatus::default() };
         status.weigh_silent_nodes(cluster.forgotten().count(), elapsed_ms);
         cluster.set_join_status(are_seeds_known, status);
         let is_awaited = cluster.phase() == Phase::Joining || probes.contains(&SeedProbe::Pending);
@@ -158,8 +163,9 @@ impl SeedCheck {
                     let probe = classify(answer, &cluster);
                     let is_unchecked =
                         probe == SeedProbe::OneWay && known.is_none() && !peers.gossips_in_datagrams(address);
-                    let lacks_udp = is_unchecked && !peers.responds_to_quic(address).await;
-                    (address, answer, if lacks_udp { SeedProbe::NoUdp } else { probe })
+                    let probe =
+                        if is_unchecked { classify_quic(peers.probe_quic(address).await) } else { probe };
+                    (address, answer, probe)
                 });
             }
             while let Some(Ok((address, answer, found))) = tried.join_next().await {
@@ -280,10 +286,24 @@ fn classify(answer: PeerProbeResult, cluster: &Cluster) -> SeedProbe {
         PeerProbeResult::NotRingway => SeedProbe::NotRingway,
         PeerProbeResult::OtherCluster => SeedProbe::OtherCluster,
         PeerProbeResult::OtherVersion(version) => SeedProbe::OtherVersion(version),
+        PeerProbeResult::Node(node) if cluster.is_outdated(node) => SeedProbe::Outdated,
         PeerProbeResult::Node(node) if cluster.topology().view.by_tag(node.tag).is_some() => {
             SeedProbe::Joined
         }
+        // This node is not announced meanwhile, and so has no view.
+        PeerProbeResult::Node(_) if cluster.phase() == Phase::Joining && cluster.has_outdated_peer() => {
+            SeedProbe::Pending
+        }
         PeerProbeResult::Node(_) => SeedProbe::OneWay,
+    }
+}
+
+/// Classifies a node that responds over TCP, but is not in the view.
+fn classify_quic(answer: QuicProbeResult) -> SeedProbe {
+    match answer {
+        QuicProbeResult::Responds => SeedProbe::OneWay,
+        QuicProbeResult::Silent => SeedProbe::NoUdp,
+        QuicProbeResult::OtherWireVersion => SeedProbe::Outdated,
     }
 }
 
@@ -363,6 +383,21 @@ mod tests {
         assert_eq!(probe_seeds(&[answers_at], vec![other.clone()]).await, [SeedProbe::Joined]);
         other.peer.set_port(1);
         assert_eq!(probe_seeds(&[answers_at], vec![other]).await, [SeedProbe::Joined]);
+    }
+
+    #[tokio::test]
+    async fn blames_only_the_outdated_seed() {
+        let (endpoint, seed) = node("seed");
+        let _accepting = tokio::spawn(accept_tcp(endpoint));
+        let other = node("other").1;
+        for (outdated, expected) in [(seed.clone(), SeedProbe::Outdated), (other, SeedProbe::Pending)] {
+            let (endpoint, me) = node("me");
+            let cluster = cluster_of(NodeInfo { phase: Phase::Joining, ..me }, Vec::new());
+            cluster.board().set_outdated(vec![NodeInfo { version: "0.7.0".into(), ..outdated }]);
+            let seeds = SeedResolver::start([seed.peer.to_string()]);
+            let found = SeedCheck::default().probe_all(&cluster, &Peers::new(endpoint), &seeds).await;
+            assert_eq!(found[0].probe, expected);
+        }
     }
 
     #[tokio::test]

@@ -25,9 +25,8 @@ struct EntryCopy {
     greeting: String,
     lists: [Option<Vec<ItemCopy>>; 4],
     is_doubtful: [bool; 4],
-    /// The lists' digests, which stand for omitted `lists`. Nodes before 0.6.0 send none.
-    #[serde(default)]
-    digests: Option<[Option<[u8; 32]>; 4]>,
+    /// The lists' digests, which stand for omitted `lists`.
+    digests: [Option<[u8; 32]>; 4],
     #[serde(default, skip_serializing_if = "Option::is_none")]
     program: Option<u64>,
 }
@@ -71,13 +70,10 @@ impl ListCache {
     pub fn import(&self, json: &[u8]) -> Option<()> {
         let copy: EntryCopy = serde_json::from_slice(json).ok()?;
         let (initialize_response, session_mode) = encodings::decode_greeting(copy.greeting);
-        if copy.digests.is_none() && session_mode.is_none() {
-            return Some(()); // an older node may have stored one caller's lists for all, so they must not spread
-        }
 
         let mut lists = copy.lists.map(|items| items.map(decode_items));
         let mut entries = self.entries.locked();
-        for (list, digest) in lists.iter_mut().zip(copy.digests.unwrap_or_default()) {
+        for (list, digest) in lists.iter_mut().zip(copy.digests) {
             if let (None, Some(digest)) = (&list, digest) {
                 *list = Some(entries.by_digest.get(&blake3::Hash::from(digest))?.0.clone());
             }
@@ -122,7 +118,7 @@ fn encode(entry: &Entry, copy_list: impl Fn(&ListItems) -> Option<Vec<ItemCopy>>
         start_time: cached.start_time,
         greeting: encodings::encode_greeting(&cached),
         lists: cached.lists.each_ref().map(|items| copy_list(items.as_ref()?)),
-        digests: Some(cached.lists.each_ref().map(|items| Some(items.as_ref()?.digest().into()))),
+        digests: cached.lists.each_ref().map(|items| Some(items.as_ref()?.digest().into())),
         is_doubtful: cached.is_doubtful,
     };
     drop(cached);

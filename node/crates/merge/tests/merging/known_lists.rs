@@ -143,7 +143,7 @@ async fn first_call_waits_until_member_has_clients_roots() {
 async fn unopened_members_tools_are_routed_after_takeover() {
     let world = known([stdio("write"), stdio("write"), stdio("slow").delay("initialize", 15)]).await;
     world.connect_anew().await;
-    assert_eq!(world.record.locked()[0].route, "idle /a", "as in 0.4.0");
+    assert_eq!(world.record.locked()[0].route, "idle /a", "the released encoding");
     world.server("/a", |server| server.script = Some(Box::new(|_| Some(status(503)))));
     let mut session = world.new_node().connect().await;
     assert_eq!(session.call("slow").await["result"]["member"], "/c");

@@ -273,7 +273,7 @@ async fn copied_discovery_result_avoids_a_second_probe() {
         assert_eq!(
             serde_json::from_slice::<Value>(&entry).unwrap()["greeting"],
             "needs_session",
-            "as in 0.4.0"
+            "the released encoding"
         );
         second.world.list_cache.import(&entry).unwrap();
     }

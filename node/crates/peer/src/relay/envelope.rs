@@ -8,7 +8,7 @@ use bytes::{Buf, BufMut, Bytes};
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
-/// The first byte of an envelope. No other payload starts with it, and nodes up to 0.3.0 ignore such a payload.
+/// The first byte of an envelope. No other payload starts with it.
 pub(crate) const ENVELOPE_BYTE: u8 = 0xff;
 /// The most bytes of a datagram in one envelope.
 pub(super) const PIECE_LEN_MAX: usize = 1_024;

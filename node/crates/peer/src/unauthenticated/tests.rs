@@ -9,7 +9,7 @@ use crate::test_support::{Node, TEST_TIMEOUT, loopback, node, relay, secrets, us
 use crate::{LifelineEvent, Lifelines, PeerEndpoint, Peers, endpoint, identity};
 use bytes::Bytes;
 use proto::id::ClusterName;
-use proto::wire::{Lane, WireVersion, codec};
+use proto::wire::{Lane, WIRE_VERSION, codec};
 use quinn::crypto::rustls::QuicClientConfig;
 use rustls::pki_types::ServerName;
 use std::io;
@@ -50,7 +50,7 @@ fn unauthorized_clients(alpn: &[u8]) -> [(&'static str, rustls::ClientConfig); 4
 /// Sends a greeting on a new stream and returns the response.
 async fn greet(node: &Node, connection: &quinn::Connection) -> Option<Vec<u8>> {
     let (mut send, mut recv) = connection.open_bi().await.ok()?;
-    send.write_all(&codec::encode_frame(&node.greeting(), WireVersion::FIRST).expect("short")).await.ok()?;
+    send.write_all(&codec::encode_frame(&node.greeting()).expect("short")).await.ok()?;
     send.finish().ok()?;
     recv.read_to_end(1 << 20).await.ok()
 }
@@ -71,7 +71,7 @@ fn assert_no_plaintext_leak(sent: &[u8]) {
 async fn unauthorized_quic_client_gets_only_handshake() {
     use_fast_clock();
     let mut node = node_with_rotated_secret();
-    for (message, tls) in unauthorized_clients(&endpoint::alpn(WireVersion::FIRST)) {
+    for (message, tls) in unauthorized_clients(&endpoint::alpn(WIRE_VERSION)) {
         let before = node.endpoint.unauthenticated.failures(PeerChannel::Connection);
         let (tap, recorded) = relay::udp(node.addr).await;
         let client = QuicClientConfig::try_from(tls).expect("TLS 1.3");
@@ -111,7 +111,7 @@ async fn unauthorized_tcp_client_gets_only_handshake() {
         let mut tcp = TcpStream::connect(node.addr).await.expect("an open port");
         let name = ServerName::try_from(SERVER_NAME).expect("a plain name");
         let mut tls = rustls::ClientConnection::new(Arc::new(tls), name).expect("a good config");
-        let hello = codec::encode_frame(&node.greeting(), WireVersion::FIRST).expect("short");
+        let hello = codec::encode_frame(&node.greeting()).expect("short");
         let mut received = Vec::new();
         // Drive TLS manually, to see everything that the node sends before and after the handshake.
         let mut has_spoken = false;
@@ -369,7 +369,7 @@ async fn tls_sessions_are_never_resumed() {
     use_fast_clock();
     // The worst case: the client was a peer a moment ago, and stores all resumption data.
     let node = node(NAME, &[1, 2]);
-    let alpn = [endpoint::alpn(WireVersion::FIRST)];
+    let alpn = [endpoint::alpn(WIRE_VERSION)];
     let configs = identity::tls_configs(&secrets(&[1]), node.endpoint.cluster().as_str(), &alpn);
     let (_, mut tls) = configs.expect("good secrets");
     let tickets = Arc::<TicketCounter>::default();
@@ -432,10 +432,8 @@ impl rustls::client::ClientSessionStore for TicketCounter {
 /// Captures the Initial packets of `count` quinn connections.
 async fn first_packets(count: usize) -> Vec<Vec<u8>> {
     let sink = UdpSocket::bind(loopback()).await.expect("a free port");
-    let (_, tls) = unauthorized_clients(&endpoint::alpn(WireVersion::FIRST))
-        .into_iter()
-        .next()
-        .expect("a client config");
+    let (_, tls) =
+        unauthorized_clients(&endpoint::alpn(WIRE_VERSION)).into_iter().next().expect("a client config");
     let client = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).expect("TLS 1.3")));
     let to = sink.local_addr().expect("a bound socket");
     let mut initial_packets = Vec::new();

@@ -55,6 +55,7 @@ async fn post_as(
         body: &RequestBody::Buffered(Bytes::from(message.to_string())),
         is_valid_json: false,
         caller: Some(caller),
+        key_derivation: None,
         state: None,
         merger: None,
         start: StartReason::Request,

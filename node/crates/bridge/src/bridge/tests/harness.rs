@@ -167,6 +167,7 @@ impl TestClient {
             body: &RequestBody::Buffered(body),
             is_valid_json: false,
             caller: self.caller,
+            key_derivation: None,
             state: None,
             merger: None,
             start: StartReason::Request,

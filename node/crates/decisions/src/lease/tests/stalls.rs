@@ -9,17 +9,14 @@ const LONG_LEASE: Ms = 8_850;
 /// Node 2 and its only witness, node 1.
 struct Witnessed {
     pair: NodePair,
-    /// Whether the witness is of 0.4.0 or 0.5.0, and so learns `takeover_after` only from gossip.
-    is_old: bool,
 }
 
 impl Witnessed {
-    fn new(is_old: bool) -> Self {
+    fn new() -> Self {
         let mut pair = NodePair::new();
         pair.nodes[0].record_connect(node(2), pair.now);
         pair.nodes[1].record_connect(node(1), pair.now);
-        pair.nodes[1].set_patient_witnesses([node(1)]);
-        let mut witnessed = Self { pair, is_old };
+        let mut witnessed = Self { pair };
         witnessed.reload(TAKEOVER_AFTER);
         witnessed.gossip(TAKEOVER_AFTER);
         witnessed
@@ -35,13 +32,7 @@ impl Witnessed {
         self.pair.nodes[0].set_node_settings(&View::new(vec![info]));
     }
 
-    fn deliver(&mut self, mut message: LeaseMessage) {
-        if let LeaseMessageBody::Beat { takeover_after, .. } | LeaseMessageBody::Acked { takeover_after, .. } =
-            &mut message.body
-            && self.is_old
-        {
-            *takeover_after = None;
-        }
+    fn deliver(&mut self, message: LeaseMessage) {
         self.pair.nodes[usize::from(message.to == node(2))].handle_message(&message, self.pair.now);
         self.pair.advance(0, |_| false);
     }
@@ -57,20 +48,18 @@ impl Witnessed {
 
 #[test]
 fn lease_lasts_nearly_takeover_after() {
-    for is_old in [false, true] {
-        let mut nodes = Witnessed::new(is_old);
-        assert_eq!(nodes.renew(), LONG_LEASE);
-        assert_eq!(nodes.pair.nodes[1].in_contact_until(), nodes.pair.now + LEASE);
-        nodes.reload(SILENCE_TIMEOUT);
-        assert_eq!(nodes.pair.nodes[1].serves_until(), nodes.pair.now + LEASE);
-        nodes.reload(TAKEOVER_AFTER);
-        assert_eq!(nodes.renew(), if is_old { LEASE } else { LONG_LEASE });
-    }
+    let mut nodes = Witnessed::new();
+    assert_eq!(nodes.renew(), LONG_LEASE);
+    assert_eq!(nodes.pair.nodes[1].in_contact_until(), nodes.pair.now + LEASE);
+    nodes.reload(SILENCE_TIMEOUT);
+    assert_eq!(nodes.pair.nodes[1].serves_until(), nodes.pair.now + LEASE);
+    nodes.reload(TAKEOVER_AFTER);
+    assert_eq!(nodes.renew(), LONG_LEASE);
 }
 
 #[test]
 fn witness_that_responds_late_is_not_silent() {
-    let mut nodes = Witnessed::new(false);
+    let mut nodes = Witnessed::new();
     nodes.pair.advance(BEAT_INTERVAL, |message| is_beat(&message.body));
     nodes.pair.advance(2 * LEASE, |_| false);
     assert!(nodes.pair.nodes[1].is_quorum_silent(nodes.pair.now));
@@ -79,22 +68,15 @@ fn witness_that_responds_late_is_not_silent() {
 }
 
 #[test]
-fn witness_that_ignores_takeover_after_gives_the_shortest_lease() {
-    let mut nodes = Witnessed::new(true);
-    nodes.pair.nodes[1].set_patient_witnesses([]);
-    assert_eq!(nodes.renew(), LEASE);
-}
-
-#[test]
 fn witness_without_a_lifeline_gives_the_shortest_lease() {
-    let mut nodes = Witnessed { pair: NodePair::new(), is_old: false };
+    let mut nodes = Witnessed { pair: NodePair::new() };
     nodes.reload(TAKEOVER_AFTER);
     assert_eq!(nodes.renew(), LEASE);
 }
 
 #[test]
 fn own_stall_does_not_count_as_the_silence_of_others() {
-    let mut nodes = Witnessed::new(false);
+    let mut nodes = Witnessed::new();
     nodes.renew();
     let resumed = nodes.pair.now + 60_000;
     let witness = &mut nodes.pair.nodes[0];
@@ -126,10 +108,9 @@ proptest! {
     /// Reloads race with gossip, with refusals, and with beats that are lost, late or repeated.
     #[test]
     fn lease_ends_before_the_witness_would_vote(
-        is_old: bool,
         steps in prop::collection::vec((0..6_u8, any::<prop::sample::Index>()), 0..40),
     ) {
-        let mut nodes = Witnessed::new(is_old);
+        let mut nodes = Witnessed::new();
         let mut announced = vec![TAKEOVER_AFTER];
         nodes.pair.log.clear();
         nodes.renew();
@@ -149,11 +130,9 @@ proptest! {
             let [mut witness, owner] = nodes.pair.nodes.clone();
             let now = nodes.pair.now;
             let expiry_by_fast_clock = now + owner.serves_until().saturating_sub(now) * 11 / 10;
-            if !is_old {
                 witness.record_refusal(node(2), now);
                 witness.record_refusal(node(2), expiry_by_fast_clock);
                 witness.detect_deaths_from_refusals(expiry_by_fast_clock);
-            }
             prop_assert!(!owner.may_serve(now) || !witness.has_evidence_of_death(node(2), expiry_by_fast_clock));
         }
     }

@@ -2,8 +2,6 @@
 
 use super::*;
 use proptest::prelude::*;
-use proto::id::{Incarnation, NodeRef, Tag};
-use proto::wire::{NodeInfo, Phase};
 use ringway_config::{Upstream, UpstreamUrl};
 
 const KEYS: usize = 2_000;
@@ -18,24 +16,18 @@ fn backend(ports: &[u16]) -> Backend {
     }
 }
 
-fn view(version: &str, phase: Phase) -> View {
-    let node = NodeRef { tag: Tag(1), inc: Incarnation(1) };
-    let info = NodeInfo::at("a".parse().expect("a name"), node, phase, ([127, 0, 0, 1], 1).into());
-    View::new(vec![NodeInfo { version: version.to_owned(), ..info }])
-}
-
 fn keys() -> impl Iterator<Item = Position> {
     (0..KEYS).map(|number| Position::for_key(format!("key-{number}").as_bytes()))
 }
 
 /// Returns the ports in the order in which each key tries them.
-fn orders(ports: &[u16], view: &View) -> Vec<Vec<u16>> {
+fn orders(ports: &[u16]) -> Vec<Vec<u16>> {
     let backend = backend(ports);
     let all = backend.replicas.current();
     let port = |replica: &Arc<Replica>| {
         ports[all.iter().position(|other| Arc::ptr_eq(other, replica)).expect("listed")]
     };
-    keys().map(|key| backend.order_for_key(key, view).iter().map(port).collect()).collect()
+    keys().map(|key| backend.order_for_key(key).iter().map(port).collect()).collect()
 }
 
 /// Returns whether `count` is within six standard deviations of one of `parts` equal parts of `total`.
@@ -52,12 +44,11 @@ proptest! {
     fn removing_a_replica_spreads_only_its_keys(
         ports in proptest::collection::btree_set(1u16.., 2..8).prop_map(Vec::from_iter).prop_shuffle(),
     ) {
-        let view = view("0.4.0", Phase::Active);
         let removed = ports[0];
         let mut rest = ports[1..].to_vec();
         rest.sort_unstable();
         let mut heirs = Vec::new();
-        for (mut before, after) in orders(&ports, &view).into_iter().zip(orders(&rest, &view)) {
+        for (mut before, after) in orders(&ports).into_iter().zip(orders(&rest)) {
             if before[0] == removed {
                 heirs.push(before[1]);
             }
@@ -75,20 +66,8 @@ proptest! {
 
 #[test]
 fn replica_order_is_the_same_in_every_build() {
-    let first: Vec<_> =
-        orders(&[1, 2, 3], &view("0.4.0", Phase::Active)).iter().map(|order| order[0]).collect();
+    let first: Vec<_> = orders(&[1, 2, 3]).iter().map(|order| order[0]).collect();
     assert_eq!(first[..12], [3, 3, 1, 2, 1, 1, 2, 3, 3, 2, 2, 2], "golden: nodes must agree on it");
-}
-
-#[test]
-fn key_mapping_is_unchanged_while_old_version_nodes_remain() {
-    let modulo: Vec<_> = keys().map(|key| [0, 1, 2].map(|step| (key.0 % 3 + step) as u16 % 3 + 1)).collect();
-    for phase in [Phase::Joining, Phase::Active, Phase::Draining] {
-        assert_eq!(orders(&[1, 2, 3], &view("0.3.0", phase)), modulo);
-    }
-    let upgraded = orders(&[1, 2, 3], &view("0.30.0", Phase::Active));
-    assert_ne!(upgraded, modulo);
-    assert_eq!(orders(&[1, 2, 3], &view("0.3.0", Phase::Dead)), upgraded);
 }
 
 #[test]
@@ -98,7 +77,7 @@ fn affinity_key_tries_fallbacks_last_and_skips_retired_replicas() {
     all[0].set_priority(10);
     all[1].set_retired(true);
     for key in keys().take(20) {
-        let order = backend.order_for_key(key, &view("0.4.0", Phase::Active));
+        let order = backend.order_for_key(key);
         assert!(order.iter().map(|replica| replica.tag()).eq([all[2].tag(), all[0].tag()]));
     }
 }

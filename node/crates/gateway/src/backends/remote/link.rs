@@ -90,7 +90,7 @@ impl RemoteRoute {
         let Self { cluster, peers, .. } = self;
         while Instant::now() < deadline {
             let info = cluster.topology().view.by_tag(self.node)?.clone();
-            if info.phase == Phase::Dead || !OfferReplicas::SINCE.is_on(&info) {
+            if info.phase == Phase::Dead {
                 break;
             }
             let peer = PeerWait { cluster, peers, node: info.node };

@@ -11,7 +11,6 @@
 //! | `rwq.<number>` | the call is answered. The number is that of the request, and only makes the id unique |
 //!
 //! `<call>` is the JSON-RPC id in base64url. It needs no seal: it only addresses an error to the client that sent it.
-//! Nodes before 0.8.0 read neither a receipt nor a number.
 
 use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
@@ -36,7 +35,7 @@ pub(super) fn has_call_id(events: &[u8]) -> bool {
 /// The id of a response that has none. The TypeScript SDK 1 resumes a stream even after an error response.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AnsweredId {
-    /// `None` if an older node may have to read the id.
+    /// The request's number, if it is known.
     pub(super) request: Option<u64>,
 }
 

@@ -5,7 +5,7 @@
 
 use super::call_ids::AnsweredId;
 use super::events::EventTracker;
-use crate::kept_calls::fetch::{Holder, KEPT_CALLS};
+use crate::kept_calls::fetch::Holder;
 use crate::kept_calls::{AnswerSignal, Head, KeptCalls, Recorder};
 use crate::routed_request::{Affinity, RoutedRequest};
 use proto::id::{CallReceipt, ReceiptScope, Tag};
@@ -51,17 +51,13 @@ pub(in crate::front) struct CallKeeper {
 }
 
 impl CallKeeper {
-    /// Returns whether every node reads the ids of kept calls. An isolated node does not know the others' versions.
-    fn is_supported(&self) -> bool {
-        !self.cluster.is_isolated() && KEPT_CALLS.is_on_all(&self.cluster.topology().view)
-    }
-
     pub(super) fn answered_id(&self, uid: u64) -> AnsweredId {
-        AnsweredId { request: self.is_supported().then_some(uid) }
+        AnsweredId { request: Some(uid) }
     }
 
     pub(super) fn keep(&self, call: &ClientCall) -> Option<KeptCall> {
-        if !self.is_supported() {
+        // The client may resume at another node, which could not fetch the call.
+        if self.cluster.is_isolated() {
             return None;
         }
         let receipt = CallReceipt { entry: self.cluster.me().tag, uid: call.uid };

@@ -8,7 +8,6 @@ use foldhash::HashMap;
 use proto::id::RouteId;
 use ringway_cluster::queries::{Nodes, Query, Responder, Wait};
 use ringway_cluster::timers::NODE_QUERY_TIMEOUT;
-use ringway_cluster::version::Feature;
 use ringway_runtime::MutexExt;
 use serde::{Deserialize, Serialize};
 use std::sync::Mutex;
@@ -31,7 +30,6 @@ pub struct LateRefusal {
 impl Query for LateRefusal {
     type Answer = ();
     const NAME: &'static str = "late_refusal";
-    const SINCE: Feature = Feature::since(0, 7);
 }
 
 impl LateRefusals {

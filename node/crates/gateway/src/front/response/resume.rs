@@ -15,7 +15,7 @@ use crate::routed_request::{AcceptsPriming, Affinity, RoutedRequest};
 use crate::router::RouteError;
 use hyper::{Method, StatusCode, header};
 use proto::id::CallReceipt;
-use proto::wire::{Reason, Refusal, RequestKind, WireVersion};
+use proto::wire::{Reason, Refusal, RequestKind};
 use ringway_decisions::routing::Hop;
 use ringway_http::body::{BodyStream, full, pending_body, until, with_prefix};
 use ringway_http::headers::{EVENT_STREAM, LAST_EVENT_ID, name};
@@ -43,7 +43,7 @@ pub(super) fn repeat_last_id(request: &RoutedRequest, body: BodyStream) -> BodyS
 }
 
 impl Front {
-    /// Returns the writer of event ids for the response to `calls`, if every node can read these ids.
+    /// Returns the writer of event ids for the response to `calls`.
     pub(super) fn call_ids(
         &self,
         request: &RoutedRequest,
@@ -52,14 +52,10 @@ impl Front {
     ) -> Option<CallIds> {
         let primes =
             head.extensions.remove::<AcceptsPriming>().is_some() || mcp::has_priming_events(&request.headers);
-        if mcp::is_modern(&request.headers)
-            || matches!(request.affinity, Affinity::Open)
-            || self.cluster.topology().view.wire() < WireVersion::CALL_EVENT_IDS
-        {
+        if mcp::is_modern(&request.headers) || matches!(request.affinity, Affinity::Open) {
             return None;
         }
-        // An isolated node does not know the other nodes' versions, and an older node can't resume after a wrapped id.
-        let wraps = matches!(request.affinity, Affinity::Session(_)) && !self.cluster.is_isolated();
+        let wraps = matches!(request.affinity, Affinity::Session(_));
         self.new_call_ids(request, calls, IdMarking { primes, wraps })
     }
 

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{StatusCode, Version};
 use proto::id::RouteId;
-use proto::wire::{Reason, RequestKind, WireVersion};
+use proto::wire::{Reason, RequestKind};
 use ringway_config::Endpoint;
 use ringway_http::body::{BodyError, BodyStream, Stage, StageEffect, full, poll_body, with_prefix};
 use ringway_http::headers::{EVENT_STREAM, KnownName};
@@ -200,7 +200,7 @@ impl StreamStart {
             }
         }
 
-        let primes = can_resume && front.cluster.topology().view.wire() >= WireVersion::CALL_EVENT_IDS;
+        let primes = can_resume;
         let mut ids = CallIds::new(&calls, IdMarking { primes, wraps: false }).filter(|_| primes);
         let kept = ids.as_mut().and_then(|ids| {
             let kept = front.keeper.keep(&call)?;

@@ -91,7 +91,7 @@ impl Front {
                 return Ok(Routed::Unread(out_of_line(|| self.resume(request, from, credential)).await));
             }
             let mut response = if is_sessionless_merged_request(&request) && endpoint == Endpoint::Mcp {
-                out_of_line(|| self.serve_merged(&request, without_session)).await?
+                out_of_line(|| self.serve_merged(&request)).await?
             } else {
                 let response = self.router.run(&request, Hop::Entry).await?;
                 if endpoint == Endpoint::Sse {

@@ -50,7 +50,7 @@ use std::time::Duration;
 /// Limit on one client's messages in flight, each of up to 4 MiB. Nothing else limits them, since a POST returns before
 /// its message is handled.
 const CALLS_MAX: u32 = 128;
-/// Marks an entry node's DELETE that must not interrupt calls. An owner before 0.5.0 ends the session at once.
+/// Marks an entry node's DELETE that must not interrupt calls.
 pub(crate) const REVOKED_QUERY: &str = "?revoked";
 
 /// Serves HTTP+SSE clients by acting as a Streamable HTTP client for each.

@@ -1,6 +1,5 @@
 //! Stores a session's record with its state, so that the session survives a restart of all nodes.
 
-use super::legacy::LegacyState;
 use crate::backends::Backends;
 use crate::sessions::deps::SessionDeps;
 use crate::sessions::table::SessionTable;
@@ -9,7 +8,6 @@ use crate::timers::{STATE_CLOSE_WAIT, STATE_END_RETRY_MAX, STATE_END_WAIT, STATE
 use proto::id::Nonce;
 use proto::wire::{GoneReason, Reason, Record, Refusal, StateContent, StateLabel, StateRef};
 use ringway_host::Host;
-use ringway_peer::Peers;
 use ringway_runtime::periodic;
 use ringway_state::{Manifest, OpenMode, StateError, States, Volume, handover};
 use std::sync::Arc;
@@ -29,18 +27,16 @@ pub struct StateSaver {
     backends: Arc<Backends>,
     host: Arc<Host>,
     states: Arc<States>,
-    pub(crate) legacy: Arc<LegacyState>,
     permits: Semaphore,
 }
 
 impl StateSaver {
-    pub(in crate::sessions) fn new(deps: &SessionDeps, peers: &Arc<Peers>) -> Arc<Self> {
+    pub(in crate::sessions) fn new(deps: &SessionDeps) -> Arc<Self> {
         Arc::new(Self {
             table: deps.table.clone(),
             backends: deps.backends.clone(),
             host: deps.host.clone(),
             states: deps.states.clone(),
-            legacy: LegacyState::new(deps.clone(), peers.clone()),
             permits: Semaphore::new(CONCURRENT_MAX),
         })
     }
@@ -91,7 +87,7 @@ impl StateSaver {
         &self,
         live: &LiveSession,
     ) -> Result<Option<StateRef>, Refusal> {
-        let record = self.legacy.import(live.nonce).await.map_err(|error| state_unavailable(&error))?;
+        let record = self.table.record(live.nonce).ok_or_else(|| state_unavailable(&StateError::Fenced))?;
         match record.state() {
             // The former owner may have died before its standbys learnt of the state.
             None if live.is_unconfirmed() && (live.route().keeps_state() || record.birth.exports_state()) => {
@@ -134,15 +130,13 @@ impl StateSaver {
         if !self.backends.served_routes().iter().any(|route| route.command().is_some()) {
             return self.states.holder().set_in_use(Default::default());
         }
-        self.legacy.drop_unneeded();
 
         let records = self.table.records_with_state().await;
         self.states
             .holder()
             .set_in_use(records.iter().filter_map(|record| Some(record.state()?.id)).collect());
         let is_due = |record: &Arc<Record>| {
-            self.legacy.is_due(record)
-                || record.state().is_some_and(|state| state.settings != record.settings_digest())
+            record.state().is_some_and(|state| state.settings != record.settings_digest())
         };
         let due = records.into_iter().filter(is_due);
         let mut syncing: JoinSet<_> =
@@ -152,7 +146,7 @@ impl StateSaver {
 
     async fn sync_session_record(self: Arc<Self>, nonce: Nonce) -> Result<(), StateError> {
         let _permit = self.permits.acquire().await;
-        let record = self.legacy.import(nonce).await?;
+        let record = self.table.record(nonce).ok_or(StateError::Fenced)?;
         let settings = record.settings_digest();
         if let Some(state) = record.state().filter(|state| state.settings != settings) {
             match self.store_record(&record, &state, |_| OpenMode::Existing).await {
@@ -165,7 +159,7 @@ impl StateSaver {
                 }
             });
         }
-        self.legacy.mirror(nonce).await
+        Ok(())
     }
 
     /// Deletes the state of a session that has ended. After a failure, [`Self::finish_ended`] keeps trying.
@@ -221,14 +215,6 @@ impl StateSaver {
         }
         if let Some(state) = self.table.record(live.nonce).and_then(|record| record.state()) {
             let _ = timeout(STATE_CLOSE_WAIT, self.states.wait_closed(state.id)).await;
-        }
-        if self.legacy.has_heir_without_state(live.nonce) {
-            tracing::warn!(
-                route = live.route().path,
-                "ending a session because its heir runs 0.1.0 and can't load its state; the state is kept"
-            );
-            self.table.end(live.nonce, GoneReason::LostOwner);
-            return;
         }
         let _ = self.sync_session_record(live.nonce).await;
         detached.recovery().is_settled.store(true, Ordering::Relaxed);

@@ -2,10 +2,8 @@
 
 use crate::events::now_ms;
 use proto::id::{ReplicaPlace, RouteId, Tag, UpstreamTag};
-use proto::wire::WireVersion;
 use ringway_cluster::queries::Query;
 use ringway_cluster::table::{Entry, Loss, Message, Place, Request};
-use ringway_cluster::version::Feature;
 use serde::{Deserialize, Serialize};
 
 /// Ties an affinity key to the replica that has its session.
@@ -38,7 +36,6 @@ impl Binding {
 impl Entry for Binding {
     type Message = BindingQuery;
     const NAME: &'static str = "bindings";
-    const SINCE: Feature = Feature::since(0, 7);
     const PLACE: Place = Place::Ring(3);
     /// A binding takes about 200 bytes.
     const LEN_MAX: usize = 100_000;
@@ -86,7 +83,7 @@ impl Entry for Binding {
     }
 }
 
-/// The table's encoding in 0.7.0, which has a name for each request.
+/// The table's released encoding, which has a name for each request.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BindingQuery {
@@ -97,9 +94,8 @@ pub enum BindingQuery {
 impl Query for BindingQuery {
     type Answer = Vec<Binding>;
     const NAME: &'static str = Binding::NAME;
-    const SINCE: Feature = Binding::SINCE;
 
-    fn encode(&self, _: WireVersion) -> Option<Vec<u8>> {
+    fn encode(&self) -> Option<Vec<u8>> {
         serde_json::to_vec(self).ok()
     }
 
