@@ -113,13 +113,6 @@ impl Claims {
         next
     }
 
-    /// Removes and disowns all claims, in favour of a cluster that is too old to object.
-    pub(crate) fn with_resignation(&self) -> Self {
-        let mut disowned = self.disowned.clone();
-        disowned.extend(self.chain.iter().map(|claim| claim.cluster));
-        Self { chain: Vec::new(), disowned }
-    }
-
     /// Makes `cluster` the only writer. A former writer gets the usual wait to notice that.
     pub(crate) fn with_take_over(&self, cluster: u64, now_s: u64) -> Self {
         let is_writing = self.last().is_none_or(|last| last.cluster == cluster && last.is_writing);

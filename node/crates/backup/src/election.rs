@@ -178,7 +178,7 @@ impl Election {
         if self.role() == Role::ReadOnly {
             return Err(BackupError::ReadOnly);
         }
-        self.amend(Claims::with_take_over).await?;
+        self.impose_claim().await?;
         tracing::warn!("an operator has made this cluster the backup's only writer");
         match self.wait_for(|role| role != Role::Claiming).await {
             Role::Writer => Ok(()),
@@ -186,18 +186,13 @@ impl Election {
         }
     }
 
-    /// Leaves the repository to a cluster that writes without a claim.
-    pub(crate) async fn resign(&self) -> Result<()> {
-        self.amend(|claims, _, _| claims.with_resignation()).await
-    }
-
-    /// Applies `change` to the record, with this cluster's name and the store's time.
-    async fn amend(&self, change: fn(&Claims, u64, u64) -> Claims) -> Result<()> {
+    /// Replaces all claims in the record with this cluster's.
+    async fn impose_claim(&self) -> Result<()> {
         let candidate = &mut *self.candidate.lock().await;
         self.repository.prepare_for_writing().await?;
         for _ in 0..STEPS_MAX {
             let register = self.repository.read_register().await?;
-            let next = change(&register.claims, candidate.identity.id, self.repository.now_s());
+            let next = register.claims.with_take_over(candidate.identity.id, self.repository.now_s());
             self.source.announce(candidate.identity);
             match self.repository.write_register(&register, next).await {
                 Err(BackupError::Conflict) => {}

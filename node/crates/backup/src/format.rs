@@ -51,7 +51,6 @@ impl ObjectId {
     }
 
     /// Returns the empty object which marks a commit without snapshots, so that a listing need not read that commit.
-    /// Version 0.4.0 takes the marker for an unused bundle.
     pub(crate) fn marker_of(commit: u64) -> Self {
         Self { commit, bundle: Some(0) }
     }

@@ -21,9 +21,6 @@ pub trait Source: Send + Sync {
     /// Waits until this node has found its cluster, and asks the other nodes for their identities.
     async fn peers(&self) -> Peers;
 
-    /// Returns whether a node of the cluster is older than 0.5.0.
-    fn has_older_peers(&self) -> bool;
-
     /// Sets the identity that this node reports to others.
     fn announce(&self, identity: ClusterIdentity);
 

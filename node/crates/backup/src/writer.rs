@@ -3,14 +3,14 @@
 use crate::audit::{Audit, audit};
 use crate::bundler::{Basis, KnownBlocks, SMALL_CATALOG_LEN};
 use crate::carrier::carry;
-use crate::catalog::{Catalog, Comparison, Generation, Placement, Snapshot};
+use crate::catalog::{Comparison, Generation, Placement};
 use crate::claims::Claims;
 use crate::election::Election;
 use crate::error::{BackupError, Result};
 use crate::format::{ObjectId, encode, random};
 use crate::repository::{Repository, Tip};
 use crate::source::{Source, SourceVersion};
-use crate::timers::{ALERT_CHECK_INTERVAL, AUDIT_INTERVAL, COMMIT_LIFETIME_MIN, OBJECTION_TIME};
+use crate::timers::{ALERT_CHECK_INTERVAL, AUDIT_INTERVAL, COMMIT_LIFETIME_MIN};
 use proto::wire::{StateHead, StateId};
 use ringway_metrics::Metrics;
 use std::sync::Arc;
@@ -115,12 +115,11 @@ impl Writer {
         let sweep = self.sweep.filter(|(due_at, _)| *due_at <= now);
         let audit = self.next_audit.filter(|(due_at, _)| *due_at <= now).map(|(_, audit)| audit);
         let mut tip = match self.tip.take().filter(|_| sweep.is_none() && audit.is_none()) {
-            // The state is busy. A node of 0.4.0 would delete the snapshots that an abridged catalog leaves out.
+            // The state is busy.
             Some(mut tip) => {
                 tip.may_abridge = tip.abridged_commits() < ABRIDGED_MAX
                     && encode(&tip.catalog).len() > SMALL_CATALOG_LEN
-                    && !context.is_flushing.load(Relaxed)
-                    && !context.source.has_older_peers();
+                    && !context.is_flushing.load(Relaxed);
                 tip
             }
             None => Box::new(context.repository.read_tip(id).await?),
@@ -173,13 +172,6 @@ impl Writer {
         requested_audit: Option<Audit>,
     ) -> Result<()> {
         let head = version.head();
-        if has_older_writer(&tip.catalog, head, claims) {
-            tracing::error!(
-                "a cluster of version 0.4.0 still writes this backup; leaving the backup to that cluster"
-            );
-            return context.election.resign().await.and(Err(BackupError::NotWriter));
-        }
-
         // Use the earlier of the two clocks, so that one wrong clock can't expire snapshots.
         let now_s = context.repository.now_s().min(context.source.now_s());
         let mut catalog = tip.catalog.clone();
@@ -273,17 +265,4 @@ fn expire(context: &Context, generation: &mut Generation, has_changed: bool, now
             .prune(now_s.saturating_sub(context.history_s), |times_s| context.source.thin(times_s, now_s));
     }
     Some(expires_in_s(generation)? + (context.history_s / 8).clamp(1, EXPIRY_DELAY_MAX_S))
-}
-
-/// Returns whether a cluster that makes no claims has written the state since this cluster began to write.
-fn has_older_writer(catalog: &Catalog, head: &StateHead, claims: &Claims) -> bool {
-    let (Some(claim), Some(default)) = (claims.last(), catalog.default_generation(claims)) else {
-        return false;
-    };
-    let default = &catalog.generations[default];
-    let is_recent = |last: &Snapshot| last.time_s > claim.since_s + OBJECTION_TIME.as_secs();
-    default.label.writer.is_none()
-        && !default.has_any_of(head.histories())
-        && default.snapshots.last().is_some_and(is_recent)
-        && !claim.is_imposed
 }

@@ -69,22 +69,16 @@ pub struct Offsite {
 }
 
 impl Offsite {
-    /// Takes the settings `interval` and `history`. The states ask the backup from now on. `has_older_peers` tells
-    /// whether a node is older than 0.5.0.
+    /// Takes the settings `interval` and `history`. The states ask the backup from now on.
     pub fn new(
         repository: Arc<Repository>,
         states: &Arc<States>,
         metrics: &Arc<Metrics>,
         interval: Duration,
         history: Duration,
-        has_older_peers: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Self {
         let (report, outdated) = mpsc::unbounded_channel();
-        let source = Arc::new(LocalStates {
-            states: states.clone(),
-            outdated: report,
-            has_older_peers: Box::new(has_older_peers),
-        });
+        let source = Arc::new(LocalStates { states: states.clone(), outdated: report });
         let election = Arc::new(Election::new(repository.clone(), source.clone()));
         let advisor = Arc::new(Advisor::new(repository.clone(), election.clone()));
         offsite::set_last_resort(states, Arc::downgrade(&advisor) as _);

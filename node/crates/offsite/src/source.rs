@@ -14,7 +14,6 @@ use tokio::sync::mpsc;
 pub(crate) struct LocalStates {
     pub(crate) states: Arc<States>,
     pub(crate) outdated: mpsc::UnboundedSender<StateId>,
-    pub(crate) has_older_peers: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 struct LocalVersion(StoredVersion);
@@ -24,10 +23,6 @@ impl Source for LocalStates {
     async fn peers(&self) -> Peers {
         let (identities, is_whole) = offsite::peer_identities(&self.states).await;
         Peers { identities, has_silent: !is_whole, is_leaving: self.states.network().is_draining() }
-    }
-
-    fn has_older_peers(&self) -> bool {
-        (self.has_older_peers)()
     }
 
     fn announce(&self, identity: ClusterIdentity) {

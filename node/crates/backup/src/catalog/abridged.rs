@@ -1,7 +1,6 @@
 //! Shortens the catalogs of a busy state, so that an upload does not grow with the number of snapshots.
 //!
-//! An *abridged* catalog leaves out the main generation's snapshots up to the last *whole* catalog, its *base*. Version
-//! 0.4.0 takes an abridged catalog for a whole one, in which the latest snapshots are intact.
+//! An *abridged* catalog leaves out the main generation's snapshots up to the last *whole* catalog, its *base*.
 
 use super::{Catalog, Generation};
 use serde::{Deserialize, Serialize};

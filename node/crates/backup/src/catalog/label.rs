@@ -1,10 +1,10 @@
-//! A generation's label. It is stored as a JSON string, so that versions after 0.4.0 can add fields.
+//! A generation's label. It is stored as a JSON string, so that later versions can add fields.
 
 use super::WholeCommits;
 use proto::wire::{StateLabel, StateVersion};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A node of 0.4.0 replaces the label of each generation that it writes with the state's own label.
+/// In a generation that 0.4.0 wrote last, this is only the state's own label.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Label {
     /// The fields of the state's label, and those of later versions.

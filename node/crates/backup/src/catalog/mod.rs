@@ -69,7 +69,8 @@ pub(crate) struct Placement {
     pub(crate) base: Option<Snapshot>,
     /// The move whose snapshots the caller must add.
     pub(crate) moved: Option<MoveMark>,
-    /// Whether a node before 0.4.0 may have deleted the content of the generation's earlier snapshots.
+    /// Whether the content of the generation's earlier snapshots may have been deleted. A head from before 0.4.0 has no
+    /// lineage that would tell.
     pub(crate) may_follow_deletion: bool,
 }
 
@@ -80,8 +81,8 @@ impl Catalog {
 
     /// Returns the generation that a restore uses unless an operator chooses another.
     ///
-    /// That is the main one, unless its predecessor's cluster has turned out to be alive: by an objection, or, since 0.4.0
-    /// can't object, by another write.
+    /// That is the main one, unless its predecessor's cluster has turned out to be alive: by an objection, or, in a
+    /// generation without a writer, as 0.4.0 stored them, by a later version.
     pub(crate) fn default_generation(&self, claims: &Claims) -> Option<usize> {
         let main = self.generations.get(self.main)?;
         let is_valid = |generation: &Generation| !claims.disowns(generation.label.writer);

@@ -108,9 +108,10 @@ fn format_1_bundle_name_is_unchanged() {
     assert_eq!(ObjectId::parse(name), Some(bundle));
 }
 
-/// An operator has chosen cluster 2 after cluster 1 has resigned, and cluster 3 waits for an objection.
+/// An operator has chosen cluster 2 after its objection to cluster 1, and cluster 3 waits for an objection.
 fn released_claims() -> Claims {
-    Claims::default().with_claim(1, 100).with_resignation().with_take_over(2, 200).with_claim(3, 300)
+    let objected = Claims::default().with_claim(2, 0).with_claim(1, 100).with_writing().with_objection(2);
+    objected.with_take_over(2, 200).with_claim(3, 300)
 }
 
 #[tokio::test]

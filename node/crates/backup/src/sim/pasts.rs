@@ -1,4 +1,4 @@
-//! Tests of states that return from outdated disks, pass through a rollback, or are moved.
+//! Tests of states that return from outdated disks, have no lineage, or are moved.
 
 use super::tests::{CHUNK_LEN, ID, restorable_root, stored_len, uploaded};
 use super::world::{HISTORY, Node, Version, World, pass};
@@ -72,10 +72,10 @@ async fn old_disk_with_the_same_content_continues_its_generation() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn restore_does_not_undo_a_deletion_during_a_rollback() {
+async fn restore_does_not_undo_a_deletion_without_a_lineage() {
     for is_used_again in [false, true] {
         let (world, node, deleted) = uploaded(1).await;
-        // Version 0.3.0 begins a history without a lineage: for a new use, or to delete while a holder is absent.
+        // A head that 0.3.0 has stored has no lineage. Its history began with a new use, or with a deletion.
         let mut state = Version::new(2);
         state.head.origin = StateVersion { seq: 9, ..deleted.head.version };
         if is_used_again {

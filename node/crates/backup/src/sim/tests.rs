@@ -289,11 +289,10 @@ async fn bucket_grows_in_proportion_to_the_snapshots() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn catalog_is_abridged_only_while_the_state_is_busy_and_all_nodes_can_read_that() {
-    for (has_older_peers, is_flushed) in [(false, false), (false, true), (true, false)] {
+async fn catalog_is_abridged_only_while_the_state_is_busy() {
+    for is_flushed in [false, true] {
         let (world, node, mut state) = uploaded(1).await;
         add_pinned_snapshots(&world, &node, &mut state, 20).await;
-        node.disk.has_older_peers.store(has_older_peers, Relaxed);
         let abridged_commits =
             async || world.repository().read_tip(ID).await.expect("a tip").abridged_commits();
         let mut was_abridged = false;
@@ -305,7 +304,7 @@ async fn catalog_is_abridged_only_while_the_state_is_busy_and_all_nodes_can_read
                 break;
             }
         }
-        assert_eq!(was_abridged, !has_older_peers);
+        assert!(was_abridged);
         assert!(world.repository().verify(ID).await.expect("intact").snapshots > 20);
 
         if is_flushed {
@@ -341,7 +340,7 @@ async fn predecessors_snapshots_are_erased_after_the_grace_period() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn successor_resigns_when_a_cluster_without_claims_still_writes() {
+async fn restore_prefers_a_generation_that_was_continued_without_a_claim() {
     let (world, _, state) = uploaded(1).await;
     let write_as_0_4_0 = async || {
         let mut tip = world.repository().read_tip(ID).await.expect("a tip");
@@ -352,16 +351,9 @@ async fn successor_resigns_when_a_cluster_without_claims_still_writes() {
         world.repository().commit(&mut tip, catalog, Vec::new()).await.expect("no fault");
     };
     write_as_0_4_0().await;
-    let successor = succeed_and_delete(&world).await;
+    let _successor = succeed_and_delete(&world).await;
     write_as_0_4_0().await;
     assert_eq!(restorable_root(&world).await, state.head.root);
-
-    successor.disk.suspects.locked().push(ID);
-    pass(4).await;
-    assert_eq!(
-        (successor.election.role(), restorable_root(&world).await),
-        (Role::LockedOut, state.head.root)
-    );
 }
 
 #[tokio::test(start_paused = true)]

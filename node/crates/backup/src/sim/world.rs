@@ -38,7 +38,6 @@ pub(super) struct Node {
 pub(super) struct Disk {
     pub(super) states: Mutex<BTreeMap<StateId, Version>>,
     pub(super) suspects: Mutex<Vec<StateId>>,
-    pub(super) has_older_peers: AtomicBool,
     identities: Identities,
     clock: Arc<MemoryBucket>,
     skew_s: i64,
@@ -96,7 +95,6 @@ impl World {
         let disk = Arc::new(Disk {
             states: Mutex::default(),
             suspects: Mutex::default(),
-            has_older_peers: false.into(),
             identities,
             clock,
             skew_s,
@@ -195,10 +193,6 @@ impl SourceVersion for Version {
 impl Source for Disk {
     async fn peers(&self) -> Peers {
         Peers { identities: self.identities.locked().clone(), ..Peers::default() }
-    }
-
-    fn has_older_peers(&self) -> bool {
-        self.has_older_peers.load(Relaxed)
     }
 
     fn announce(&self, identity: ClusterIdentity) {

@@ -61,9 +61,7 @@ impl Site {
         for (name, repository) in names.chars().zip(repositories) {
             let states = self.cluster.node(name);
             let offsite =
-                Arc::new(Offsite::new(repository, states, &Metrics::new().into(), INTERVAL, HISTORY, || {
-                    false
-                }));
+                Arc::new(Offsite::new(repository, states, &Metrics::new().into(), INTERVAL, HISTORY));
             let (running, maintenance) = (offsite.clone(), Maintenance::run(states.clone()));
             let task = tokio::spawn(async move { tokio::join!(running.run(), maintenance).0 });
             self.nodes.insert(name, Node { offsite, task });
