@@ -24,10 +24,9 @@ pub struct NodeList {
     /// Empty unless this node is parked: it has no lease until enough of these nodes respond.
     pub waits_for: Vec<String>,
     /// The highest wire version that all nodes support.
-    pub wire: Option<u8>,
+    pub wire: u8,
     pub cluster: String,
-    /// `None` if the node is too old to compare configurations.
-    pub differences: Option<Vec<Difference>>,
+    pub differences: Vec<Difference>,
     pub seeds: Vec<Seed>,
     pub zone_loss: Option<ZoneSurvival>,
 }
@@ -190,10 +189,10 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn reads_older_and_newer_nodes() {
+    fn tolerates_missing_and_unknown_fields() {
         let node = json!({ "name": "a", "phase": "resting", "self": true, "later": [1] });
         let list: NodeList = decode(json!({ "members": [node], "later": {} })).expect("tolerated");
-        assert!(list.wire.is_none() && list.differences.is_none() && list.nodes[0].is_self);
+        assert!(list.differences.is_empty() && list.nodes[0].is_self);
         assert_eq!(list.nodes[0].phase, "resting");
     }
 }

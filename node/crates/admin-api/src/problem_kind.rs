@@ -65,7 +65,6 @@ kinds! {
     BackupDiffers = "backup_differs", WARNING;
     DiskStrained = "disk_strained", WARNING;
     StateOrphaned = "state_orphaned", WARNING;
-    RouteShadowed = "route_shadowed", WARNING;
     SourceMissing = "source_missing", WARNING;
     PathDiffers = "path_differs", WARNING;
     SandboxDenied = "sandbox_denied", WARNING;

@@ -13,8 +13,7 @@ pub struct Status {
     /// The worst first.
     pub problems: Vec<Problem>,
     pub backup: Option<BackupStatus>,
-    /// `None` from nodes before 0.7.0.
-    pub survival: Option<Survival>,
+    pub survival: Survival,
 }
 
 /// What the cluster can do without, one node or zone at a time.

@@ -58,9 +58,9 @@ pub(super) fn node_list(admin: &Admin) -> NodeList {
         view: topology.view.fingerprint().to_string(),
         nodes: nodes.collect(),
         waits_for: cluster.missing_nodes(),
-        wire: Some(topology.view.wire().0),
+        wire: topology.view.wire().0,
         cluster: admin.links.cluster_name().as_str().to_owned(),
-        differences: Some(differences(&comparison)),
+        differences: differences(&comparison),
         seeds: seeds(cluster),
         zone_loss: zones::survival(&topology.view, exposed, cluster.electorate().as_ref(), |info| {
             !is_parked(info) && !is_silent(info)

@@ -9,7 +9,6 @@ use ringway_admin_api::{FailedRequest, User};
 use ringway_cluster::Services;
 use ringway_cluster::queries::{Answers, Query, Responder, Wait};
 use ringway_cluster::timers::NODE_QUERY_TIMEOUT;
-use ringway_cluster::version::Feature;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,7 +40,6 @@ pub struct GetStatus;
 impl Query for GetStatus {
     type Answer = NodeStatus;
     const NAME: &'static str = "status";
-    const SINCE: Feature = Feature::since(0, 6);
 }
 
 impl Responder<GetStatus> for Admin {
@@ -56,7 +54,6 @@ pub struct FindFailures(pub(super) FailureFilter);
 impl Query for FindFailures {
     type Answer = Vec<FailedRequest>;
     const NAME: &'static str = "failures";
-    const SINCE: Feature = Feature::since(0, 6);
 }
 
 impl Responder<FindFailures> for Admin {
@@ -72,7 +69,6 @@ pub struct FindStderr(pub(super) Vec<StderrSearch>);
 impl Query for FindStderr {
     type Answer = Vec<Vec<String>>;
     const NAME: &'static str = "stderr";
-    const SINCE: Feature = Feature::since(0, 6);
 }
 
 impl Responder<FindStderr> for Admin {
@@ -88,7 +84,6 @@ pub struct GetCallsByMinute(pub(super) Vec<RouteId>);
 impl Query for GetCallsByMinute {
     type Answer = Vec<BTreeMap<u32, RouteCalls>>;
     const NAME: &'static str = "calls_by_minute";
-    const SINCE: Feature = Feature::since(0, 6);
 }
 
 impl Responder<GetCallsByMinute> for Admin {
@@ -106,7 +101,6 @@ pub struct FindCallersNamed(pub(super) String);
 impl Query for FindCallersNamed {
     type Answer = BTreeSet<Principal>;
     const NAME: &'static str = "callers_named";
-    const SINCE: Feature = Feature::since(0, 6);
 }
 
 impl Responder<FindCallersNamed> for Admin {
@@ -122,7 +116,6 @@ pub struct GetBelongings(pub(super) Principal);
 impl Query for GetBelongings {
     type Answer = User;
     const NAME: &'static str = "belongings";
-    const SINCE: Feature = Feature::since(0, 6);
 }
 
 impl Responder<GetBelongings> for Admin {
@@ -137,7 +130,6 @@ pub struct StopServers(pub(super) Principal);
 impl Query for StopServers {
     type Answer = ();
     const NAME: &'static str = "stop_servers";
-    const SINCE: Feature = Feature::since(0, 6);
 }
 
 impl Responder<StopServers> for Admin {
@@ -153,7 +145,6 @@ pub struct DeleteHomes(pub(super) Principal);
 impl Query for DeleteHomes {
     type Answer = ();
     const NAME: &'static str = "delete_homes";
-    const SINCE: Feature = Feature::since(0, 6);
 }
 
 impl Responder<DeleteHomes> for Admin {

@@ -11,7 +11,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode, Uri};
-use ringway_admin_api::{self as api, NodeList, Status, Survival};
+use ringway_admin_api::{self as api, NodeList, Status};
 use ringway_config::{generated_token, is_own_ip, redacted};
 use ringway_http::body::{BodyStream, full};
 use ringway_http::client;
@@ -19,11 +19,6 @@ use serde_json::Value;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
-
-/// A node's response with status 400.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(super) struct BadRequest(String);
 
 /// A client of a node's admin endpoint.
 #[derive(Clone, Debug)]
@@ -70,20 +65,8 @@ impl AdminClient {
         api::decode(self.fetch(Method::GET, "/v1/members", String::new()).await?)
     }
 
-    /// Returns `None` from a node before 0.7.0.
-    pub(super) async fn survival(&self) -> anyhow::Result<Option<Survival>> {
-        Ok(self.status().await?.and_then(|status| status.survival))
-    }
-
-    /// Returns `None` from a node without a list of problems.
-    pub(super) async fn status(&self) -> anyhow::Result<Option<Status>> {
-        let (status, body) = self.request(Method::GET, "/v1/status", String::new()).await?;
-        if status == StatusCode::NOT_FOUND {
-            return Ok(None);
-        }
-        let value = serde_json::from_slice(&body)?;
-        self.check_status(status, &value)?;
-        api::decode(value).map(Some)
+    pub(super) async fn status(&self) -> anyhow::Result<Status> {
+        api::decode(self.fetch(Method::GET, "/v1/status", String::new()).await?)
     }
 
     /// Like [`Self::fetch`], for a request that the node answers only when its work is done.
@@ -171,8 +154,7 @@ impl AdminClient {
             );
         }
         if !status.is_success() {
-            let text = format!("{} answered {status}: {}", self.redacted_url(), format_cell(&value["error"]));
-            if status == StatusCode::BAD_REQUEST { bail!(BadRequest(text)) } else { bail!(text) }
+            bail!("{} answered {status}: {}", self.redacted_url(), format_cell(&value["error"]));
         }
         Ok(())
     }

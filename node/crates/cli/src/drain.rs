@@ -22,8 +22,6 @@ const AWAITED: [(&str, &str); 5] = [
     ("tasks", "task"),
     ("questions", "unanswered question"),
 ];
-/// The default deadline of nodes before 0.4.0, which do not report theirs.
-const DEADLINE_S_DEFAULT: u64 = 60;
 
 /// Parses `--deadline` into whole seconds, rounding up.
 pub(super) fn parse_deadline(text: &str) -> Result<u64, TimeError> {
@@ -57,14 +55,18 @@ async fn drain(admin: &AdminClient, deadline_s: Option<u64>, style: ProgressStyl
     warn_of_harm(admin, name).await;
     let deadline_s = match deadline_s {
         Some(deadline_s) => deadline_s,
-        None => fetch_status(admin).await["default_deadline_s"].as_u64().unwrap_or(DEADLINE_S_DEFAULT),
+        None => {
+            let status = fetch_status(admin).await?;
+            status["default_deadline_s"]
+                .as_u64()
+                .with_context(|| format!("{name} has no default deadline"))?
+        }
     };
     let began = Instant::now();
-    let mut last_kept = 0;
     let draining = async {
         let body = json!({ "deadline_s": deadline_s }).to_string();
         let mut request = pin!(admin.fetch_without_timeout(Method::POST, "/v1/drain?wait=1", body));
-        let mut following = pin!(follow(admin, &node, style, &mut last_kept));
+        let mut following = pin!(follow(admin, &node, style));
         tokio::select! {
             response = &mut request => {
                 if response.is_ok() {
@@ -80,8 +82,8 @@ async fn drain(admin: &AdminClient, deadline_s: Option<u64>, style: ProgressStyl
     };
     let response = response.with_context(|| format!("{name} has not confirmed the end of its drain"))?;
 
-    // A node before 0.4.0 responds at once, without the outcome.
-    let kept = response["kept"].as_u64().unwrap_or(last_kept);
+    let kept =
+        response["kept"].as_u64().with_context(|| format!("{name} has not reported its drain's outcome"))?;
     let seconds = began.elapsed().as_secs_f64();
     print_progress(
         style,
@@ -97,11 +99,6 @@ async fn drain(admin: &AdminClient, deadline_s: Option<u64>, style: ProgressStyl
         eprintln!("ringway: keep its state_dir: {name} has no cluster, so its states are only there");
         return Ok(());
     }
-    if kept > 0 && response["kept"].is_null() {
-        bail!(
-            "{name} is too old to report the drain's outcome, and had {kept} states left at the last poll; keep its state_dir if its log says so"
-        );
-    }
     if kept > 0 {
         bail!("keep its state_dir: no remaining node has confirmed {kept} of its states");
     }
@@ -109,8 +106,8 @@ async fn drain(admin: &AdminClient, deadline_s: Option<u64>, style: ProgressStyl
 }
 
 async fn warn_of_harm(admin: &AdminClient, name: &str) {
-    let risk = match admin.survival().await {
-        Ok(survival) => survival.and_then(|mut survival| survival.drain_risks.remove(name)),
+    let risk = match admin.status().await {
+        Ok(mut status) => status.survival.drain_risks.remove(name),
         Err(error) => Some(format!("the cluster's status is unknown: {error:#}")),
     };
     if let Some(risk) = risk {
@@ -122,10 +119,11 @@ async fn warn_of_harm(admin: &AdminClient, name: &str) {
     }
 }
 
-/// Prints the progress until the node has left, and keeps `kept` at the node's last count of unconfirmed states.
-async fn follow(admin: &AdminClient, node: &ListedNode, style: ProgressStyle, kept: &mut u64) {
+/// Prints the progress until the node has left.
+async fn follow(admin: &AdminClient, node: &ListedNode, style: ProgressStyle) {
     let began = Instant::now();
     let mut printed = Value::Null;
+    let mut kept = 0;
     // A node that stops responding has left. An active node with another incarnation is its replacement.
     while let Ok(found) = fetch_own_entry(admin).await {
         let is_listed = found.is_some();
@@ -133,10 +131,10 @@ async fn follow(admin: &AdminClient, node: &ListedNode, style: ProgressStyle, ke
         if entry.incarnation != node.incarnation && matches!(&*entry.phase, "joining" | "active") {
             return;
         }
-        *kept = entry.kept.unwrap_or(*kept);
+        kept = entry.kept.unwrap_or(kept);
         let mut progress =
-            json!({ "name": node.name, "phase": "draining", "sessions": entry.sessions, "kept": *kept });
-        let status = fetch_status(admin).await;
+            json!({ "name": node.name, "phase": "draining", "sessions": entry.sessions, "kept": kept });
+        let status = fetch_status(admin).await.unwrap_or_default(); // the node may just have left
         for (key, _) in AWAITED {
             if let Some(count) = status["waits_for"].get(key) {
                 progress[key] = count.clone();
@@ -150,9 +148,8 @@ async fn follow(admin: &AdminClient, node: &ListedNode, style: ProgressStyle, ke
     }
 }
 
-/// Fetches the node's drain status. Nodes before 0.4.0 have none.
-async fn fetch_status(admin: &AdminClient) -> Value {
-    admin.fetch(Method::GET, "/v1/drain", String::new()).await.unwrap_or_default()
+async fn fetch_status(admin: &AdminClient) -> anyhow::Result<Value> {
+    admin.fetch(Method::GET, "/v1/drain", String::new()).await
 }
 
 /// Waits for the node's own entry, which is missing for a few hundred milliseconds while it becomes a new

@@ -37,7 +37,9 @@ pub(super) fn print_nodes(args: &AdminArgs) -> Result<(), CliError> {
     let is_absent = |node: &ListedNode| node.silent || node.parked || (node.phase == "dead" && !node.left);
     if response.nodes.iter().any(is_absent) {
         table::print_line("see `ringway status` before you drain a node");
-    } else if let Ok(Some(survival)) = build_runtime()?.block_on(AdminClient::new(args)?.survival()) {
+    } else if let Ok(api::Status { survival, .. }) =
+        build_runtime()?.block_on(AdminClient::new(args)?.status())
+    {
         if !survival.may_drain.is_empty() {
             table::print_line(&format!(
                 "may be drained, one at a time: {}",
@@ -91,22 +93,12 @@ fn zone_notes(response: &NodeList) -> Vec<String> {
     lines.map(|line| format!("zones: {}", format_cell(line))).collect()
 }
 
-/// Returns a line for each part of the configuration in which nodes differ, and one for nodes that can't be compared.
+/// Returns a line for each part of the configuration in which nodes differ.
 fn difference_notes(response: &NodeList) -> Vec<String> {
-    let Some(differences) = &response.differences else { return Vec::new() };
     let mut notes = Vec::new();
-    for difference in differences {
+    for difference in &response.differences {
         let [error, remedy] = [&difference.why, &difference.remedy].map(format_cell);
         notes.push(format!("{error} for {}: {remedy}", table::duration_cell(difference.age_s)));
-    }
-    let nodes = || response.nodes.iter();
-    let own_version = nodes().find(|node| node.is_self).map(|node| &node.version);
-    let is_too_old = |node: &&ListedNode| {
-        node.differs.is_none() && node.phase != "dead" && Some(&node.version) != own_version
-    };
-    let names: Vec<_> = nodes().filter(is_too_old).map(|node| format_cell(&node.name)).collect();
-    if !names.is_empty() {
-        notes.push(format!("routes, rules and keys are not compared with {}", names.join(", ")));
     }
     notes
 }
@@ -208,18 +200,6 @@ mod tests {
         let last: Vec<_> = node_rows(&response).into_iter().map(|row| row[8].clone()).collect();
         assert_eq!(last, ["ZONE", "-", "east"]);
         assert_eq!(zone_notes(&response), ["zones: no", "zones: add one"]);
-    }
-
-    #[test]
-    fn drift_note_names_nodes_too_old_to_compare() {
-        let nodes = json!([
-            { "name": "a", "version": "0.4.0", "differs": [], "self": true },
-            { "name": "b", "version": "0.3.0" },
-            { "name": "c", "version": "0.3.0", "phase": "dead" },
-        ]);
-        let notes =
-            difference_notes(&api::decode(json!({ "members": nodes, "differences": [] })).expect("valid"));
-        assert_eq!(notes, ["routes, rules and keys are not compared with b"]);
     }
 
     #[test]

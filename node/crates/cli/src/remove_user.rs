@@ -102,7 +102,7 @@ fn caveats(user: &User, name: &str) -> Vec<String> {
     let mut lines = Vec::new();
     if !user.absent.is_empty() {
         let absent = table::cells(&user.absent).join(", ");
-        lines.push(format!("Absent or not upgraded: {absent}. A node keeps its data of {name} until you run the command again with that node."));
+        lines.push(format!("Absent: {absent}. A node keeps its data of {name} until you run the command again with that node."));
     }
     if !user.keys.is_empty() {
         let (files, nodes) = (

@@ -1,6 +1,6 @@
 //! `ringway sessions`: lists the sessions of a node or of the whole cluster.
 
-use super::admin::{AdminClient, BadRequest};
+use super::admin::AdminClient;
 use super::args::{Scope, SessionsArgs};
 use super::query::{check_complete, print_json};
 use super::runtime::CliError;
@@ -46,11 +46,7 @@ fn fetch_page(admin: &AdminClient, args: &SessionsArgs, after: Option<&str>) -> 
     if args.admin.json {
         return admin.get(&path);
     }
-    match admin.get(&format!("{path}&group=1")) {
-        // Nodes before 0.4.0 can't group.
-        Err(CliError::Running(error)) if error.is::<BadRequest>() => admin.get(&path),
-        page => page,
-    }
+    admin.get(&format!("{path}&group=1"))
 }
 
 fn list_path(args: &SessionsArgs, after: Option<&str>) -> String {

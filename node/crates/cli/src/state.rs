@@ -249,13 +249,7 @@ fn apply(target: &Target, change: Change, yes: bool) -> Result<(), CliError> {
         let (body, query) = match change {
             Change::Import(file) => (file_body(file.into()), ""),
             Change::Delete { keep_backup: false } => (full(""), ""),
-            Change::Delete { keep_backup: true } => {
-                // An older node would ignore the flag, and erase the snapshots.
-                let listing =
-                    admin.fetch_without_timeout(Method::GET, "/v1/backup-role", String::new()).await;
-                listing.context("this node can't keep the snapshots")?;
-                (full(""), "?keep_backup=1")
-            }
+            Change::Delete { keep_backup: true } => (full(""), "?keep_backup=1"),
         };
         let response = admin.transfer(method, &(target.path("state") + query), body).await?.collect().await?;
         anyhow::Ok(serde_json::from_slice(&response.to_bytes())?)

@@ -20,7 +20,7 @@ pub(super) const PARTS: [&str; 5] = [ROUTES, RULES, KEYS, BACKUPS, PACKAGES];
 /// A digest of each part of a node's configuration, by the part's name.
 pub type Fingerprints = BTreeMap<String, String>;
 
-/// Each part has a key of its own. Versions before 0.4.0 announce none.
+/// Each part has a key of its own.
 pub(super) struct AnnouncedFingerprints(pub(super) Fingerprints);
 
 impl AnnouncedFingerprints {

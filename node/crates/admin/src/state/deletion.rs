@@ -3,7 +3,6 @@
 use super::{Admin, invalid, recover};
 use proto::wire::{RestoreMark, StateId};
 use ringway_backup::GRACE_S;
-use ringway_lifecycle::offsite::has_older_peers;
 use ringway_state::{Result, StateError, offsite, operations};
 use serde::Serialize;
 
@@ -42,9 +41,6 @@ pub(crate) async fn delete(admin: &Admin, id: StateId, keeps_backup: bool) -> Re
     let coverage = coverage
         .flatten()
         .ok_or_else(|| invalid("this cluster writes no backup that could keep the state"))?;
-    if has_older_peers(&admin.cluster) {
-        return Err(invalid("nodes older than 0.5.0 would erase the snapshots; upgrade those nodes first"));
-    }
     recovered?;
     let upload = coverage.wait_for_upload(id, "the state stays until the backup has its last version");
     operations::delete_keeping_backup(states, id, upload).await?;

@@ -59,7 +59,6 @@ pub struct NodeStatus {
     now_s: Option<u64>,
     /// Whether the node is parked, and has routes that need no quorum.
     serves_without_quorum: bool,
-    /// Empty before 0.8.0.
     host_files: HostFiles,
 }
 
@@ -143,8 +142,7 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
             serves_without_quorum,
             host_files,
         } = status;
-        // 0.6.0 lists every ordinary failure as `many_errors`.
-        for mut problem in problems.into_iter().filter(|problem| !Kind::ManyErrors.is(problem)) {
+        for mut problem in problems {
             if problem.nodes.is_empty() {
                 problem.nodes.push(node.to_string());
             }
@@ -194,7 +192,7 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
     Status {
         health: problems.first().map_or("ok", |worst| &worst.severity).to_owned(),
         summary: [vec![summarize(&list, &problems, &survival, &without_quorum)], notes].concat().join(" "),
-        survival: Some(survival),
+        survival,
         problems,
         backup: backups.into_iter().max_by_key(|backup| (backup.failing, backup.lag_s)),
     }

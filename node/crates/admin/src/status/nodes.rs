@@ -4,11 +4,9 @@ use super::problem::{Kind, Problems};
 use super::survival::relayed_peers;
 use crate::Admin;
 use crate::health::{self, advise_forgetting};
-use crate::node_queries::GetStatus;
 use proto::id::NodeName;
 use proto::wire::{NodeInfo, Phase};
 use ringway_admin_api::{NodeList, Problem};
-use ringway_cluster::queries::Query;
 use ringway_config::{closed_seed_remedy, on_all_interfaces};
 use ringway_decisions::seeds::SeedProbe;
 use ringway_gateway::failures::FailureReason;
@@ -188,7 +186,7 @@ fn check_seeds(list: &NodeList, awaits_seeds: bool, problems: &mut Problems) {
 }
 
 fn check_differences(list: &NodeList, problems: &mut Problems) {
-    for difference in list.differences.iter().flatten() {
+    for difference in &list.differences {
         problems.add(Kind::NodesDiffer, &difference.why, &difference.remedy).subject =
             Some(difference.part.clone());
     }
@@ -196,7 +194,7 @@ fn check_differences(list: &NodeList, problems: &mut Problems) {
         list.nodes.iter().filter(|node| node.phase != "dead").map(|node| &node.version).collect();
     if versions.len() > 1 {
         let cause = format!("nodes run the versions {}", join_list(versions));
-        let remedy = "finish the rolling restart; nodes before 0.7.0 can't confirm that a drain is safe";
+        let remedy = "finish the rolling restart";
         problems.add(Kind::NodesDiffer, cause, remedy).subject = Some("version".to_owned());
     }
 }
@@ -231,7 +229,7 @@ pub(super) fn of_unreachable(admin: &Admin, unreachable: &BTreeSet<NodeName>) ->
     for info in admin.cluster.topology().view.nodes() {
         let is_reported = dead.contains(&info.name) || awaited.contains(&info.name.to_string());
         let is_forgotten = admin.cluster.forgotten().contains(info.node.tag);
-        if unreachable.contains(&info.name) && !is_reported && !is_forgotten && GetStatus::SINCE.is_on(info) {
+        if unreachable.contains(&info.name) && !is_reported && !is_forgotten {
             add_silent(info.name.as_str(), &mut problems);
         }
     }

@@ -14,8 +14,7 @@ use serde::{Deserialize, Serialize};
 /// The time for the consent page, and again for the issuer's pages: enough for a user to find a second factor.
 pub(super) const STEP_TIME_MAX_S: u64 = 15 * 60;
 
-/// When a step began, and the client's redirect URI and `state`. This is the whole `state` of a login without consent,
-/// in the format of 0.4.0.
+/// When a step began, and the client's redirect URI and `state`. This is the whole `state` of a login without consent.
 #[derive(Deserialize, Serialize)]
 struct ReturnPath(u64, String, Option<String>);
 

@@ -65,7 +65,7 @@ impl Access {
     async fn upload_failures(&self) -> anyhow::Result<Vec<String>> {
         let Self::Node(admin) = self else { return Ok(Vec::new()) };
         let mut failures = Vec::new();
-        for problem in admin.status().await?.into_iter().flat_map(|status| status.problems) {
+        for problem in admin.status().await?.problems {
             if ProblemKind::BackupFailing.is(&problem) || ProblemKind::BackupUnreadable.is(&problem) {
                 failures.push(format!("at {}, {}", problem.nodes.join(", "), problem.cause));
             }

@@ -79,8 +79,7 @@ impl KnownRoute {
         if row["kind"] != "plain" {
             return Some(Self::Mcp(path));
         }
-        // Nodes up to 0.7.0 don't tell, so their routes may have sessions to lose.
-        Some(Self::Web(WebRoute { path, has_affinity: row["has_affinity"].as_bool().unwrap_or(true) }))
+        Some(Self::Web(WebRoute { path, has_affinity: row["has_affinity"].as_bool()? }))
     }
 
     fn path(&self) -> &str {

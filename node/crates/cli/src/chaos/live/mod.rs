@@ -76,7 +76,7 @@ async fn confirm_stops(watch: &NodeWatch, command: &[String]) -> Result<(), CliE
     for (_, node) in watch.serving() {
         print_progress(&format!("would run {:?}", stop::words_for(command, &node.listed)?));
     }
-    for warning in watch.admin.survival().await?.unwrap_or_default().warnings() {
+    for warning in watch.admin.status().await?.survival.warnings() {
         print_progress(&warning);
     }
     let names = join_list(watch.serving().map(|(name, _)| escape_unprintable(name)));

@@ -127,8 +127,7 @@ impl<'a> Watcher<'a> {
     async fn stop_node(&mut self, name: &str) -> Result<(), CliError> {
         let pause_end = Instant::now() + self.args.pause;
         self.wait_until(async |this| {
-            let survival =
-                this.watch.admin.survival().await?.context("--stop needs nodes of 0.7.0 or later")?;
+            let survival = this.watch.admin.status().await?.survival;
             let risk = survival.drain_risks.get(name).map_or("it does not serve", String::as_str);
             ensure!(survival.may_drain.iter().any(|node| node == name), "{name} was not stopped: {risk}");
             ensure!(Instant::now() >= pause_end, "--pause is longer than --recovery-timeout");
