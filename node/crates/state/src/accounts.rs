@@ -28,9 +28,7 @@ pub async fn read(states: &States, route: &str, caller: Principal) -> Result<Opt
             certain_head(states, survey).inspect(|head| used_s = head.used_s)
         };
         let found = match Box::pin(Export::read_chosen(states, id, choose)).await {
-            Ok(export) => {
-                Ok(export.metadata.and_then(|it| it.text).map(|text| SavedAccount { text, used_s }))
-            }
+            Ok(export) => Ok(export.metadata.text.map(|text| SavedAccount { text, used_s })),
             Err(StateError::NotFound) if is_doubtful => Box::pin(read_as_owner(states, route, caller)).await,
             Err(error) => Err(error),
         };

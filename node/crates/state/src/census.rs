@@ -54,7 +54,7 @@ pub(super) async fn find_suspects(client: &HolderClient) -> Option<BTreeSet<Stat
 }
 
 /// Returns the states whose data `peer` has, each with whether its copy counts. Returns `None` if the peer is still
-/// sharing history, is silent, or is older than 0.4.0.
+/// sharing history, or is silent.
 async fn list_copies(client: HolderClient, peer: StatePeer) -> Option<Vec<(StateId, bool)>> {
     let mut copies = Vec::new();
     let mut after = None;

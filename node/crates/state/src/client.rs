@@ -4,7 +4,7 @@ use super::copy::LocalCopy;
 use super::disk::chunks::{CompleteVersion, VersionLookup};
 use super::disk::health::DiskCondition;
 use super::error::{Result, StateError};
-use super::holder::{Holder, PAGE_SIZE};
+use super::holder::Holder;
 use super::network::{FrameLink, Network, StatePeer};
 use super::transfer::{self, BatchItem, Reply, StoreRequest};
 use crate::decide::survey::{HolderReport, StateSurvey};
@@ -82,7 +82,7 @@ impl HolderClient {
         matches!(reply, Ok(Reply::Disk(DiskCondition::Slow | DiskCondition::Hanging)))
     }
 
-    /// Sends a batch, and returns whether each step has succeeded. `None` if the peer is slow, or older than 0.4.0.
+    /// Sends a batch, and returns whether each step has succeeded. `None` if the peer is slow or fails.
     pub(super) async fn send_batch(&self, peer: &StatePeer, mut items: Vec<BatchItem>) -> Option<Vec<bool>> {
         let len = items.len();
         let chunks = items.iter_mut().flat_map(|item| std::mem::take(&mut item.chunks)).collect();
@@ -93,20 +93,6 @@ impl HolderClient {
             Some(outcomes).filter(|outcomes| outcomes.len() == len)
         };
         timeout(CLAIM_TIMEOUT, exchange).await.ok()?
-    }
-
-    /// Returns a node's reports on all its states.
-    pub(super) async fn list(&self, peer: &StatePeer) -> Result<Reports> {
-        let mut reports = Reports::new();
-        loop {
-            let after = reports.last().map(|(id, _)| *id);
-            let page = self.request_reports(peer, &StoreRequest::List { after }).await?;
-            let is_last = page.len() < PAGE_SIZE;
-            reports.extend(page);
-            if is_last {
-                return Ok(reports);
-            }
-        }
     }
 
     /// Sends `request` to each of `nodes`, and retries until that node has responded or is gone. Fails at the deadline.

@@ -2,7 +2,7 @@
 
 use crate::{FrameLink, Network, Seeds, StatePeer};
 use proto::id::{NodeName, NodeRef, Tag, Zone};
-use proto::wire::{Phase, StateStream, WireVersion};
+use proto::wire::{Phase, StateStream};
 use ringway_cluster::announcements::{Announcement, Values};
 use ringway_cluster::{Cluster, Links};
 use ringway_runtime::{BoxFuture, boxed};
@@ -53,9 +53,7 @@ impl Network for StateNetwork {
         // Don't rely on gossip alone: a node that was frozen considers all others dead.
         let has_ended = |node| topology.owns_nothing(node) || self.cluster.is_gone(node);
         let others = topology.view.nodes().iter().filter(|info| {
-            info.name != *self.cluster.name()
-                && (info.phase != Phase::Dead || !has_ended(info.node))
-                && info.wire >= WireVersion::DURABLE_STATE
+            info.name != *self.cluster.name() && (info.phase != Phase::Dead || !has_ended(info.node))
         });
         others
             .map(|info| StatePeer {

@@ -12,7 +12,7 @@ use super::network::StatePeer;
 use super::transfer::{Differences, ListEntry, ListPage, Reply, StoreRequest};
 use crate::timers::{COMPARISON_POLL, COMPARISON_SPACING};
 use proto::protocol::is_large_cluster;
-use proto::wire::{StateHead, StateId};
+use proto::wire::StateHead;
 use ringway_runtime::{Pacer, periodic};
 use std::collections::BTreeMap;
 use std::io;
@@ -71,11 +71,11 @@ async fn compare(client: &HolderClient, peer: &StatePeer, tenure: Tenure) -> Res
         let page =
             ListPage { by: me.node, after, is_last: copies.len() < PAGE_SIZE, entries: entries.clone() };
 
-        let reply = client.request(peer, &StoreRequest::Compare(page)).await?;
-        if let Reply::Failed(_) = reply {
-            return read_list(client, peer, tenure).await;
-        }
-        let Reply::Differences(differences) = reply else { return Err(StateError::Fenced) };
+        let differences = match client.request(peer, &StoreRequest::Compare(page)).await? {
+            Reply::Differences(differences) => differences,
+            Reply::Failed(cause) => return Err(io::Error::other(cause).into()),
+            _ => return Err(StateError::Fenced),
+        };
 
         holder.clocks.record(&peer.name, differences.now_s);
         for (id, head) in differences.newer {
@@ -99,25 +99,6 @@ async fn compare(client: &HolderClient, peer: &StatePeer, tenure: Tenure) -> Res
             return Ok(());
         }
     }
-}
-
-/// Reads the whole list of a peer older than 0.4.0, which does not support [`StoreRequest::Compare`].
-async fn read_list(client: &HolderClient, peer: &StatePeer, tenure: Tenure) -> Result<()> {
-    let nodes = client.live_nodes();
-    let reports = client.list(peer).await?;
-    // The list may be empty, so ask about an unused id to learn which nodes the peer awaits.
-    let probe = client.request_reports(peer, &StoreRequest::Look(StateId([0; 16]))).await?;
-    let is_informed = probe.iter().all(|(_, report)| report.awaited.is_empty() && !report.is_blank);
-    for (id, report) in reports {
-        if let Some(head) = report.stored.head.filter(needs_pointers) {
-            client.holder.copy(id).record_pointer(head);
-        }
-    }
-    if client.live_nodes() == nodes {
-        client.holder.standing().record_comparison(tenure, peer.node, (!is_informed).then(Vec::new));
-        client.holder.lists_compared.notify_waiters();
-    }
-    Ok(())
 }
 
 /// Returns whether every node keeps a pointer to the state. A per-session state needs none, since the session's record

@@ -5,7 +5,6 @@ use super::states::States;
 use super::transfer::{Reply, StoreRequest};
 use crate::timers::{RESPONSE_TIMEOUT, TICK};
 use proto::id::NodeName;
-use proto::wire::StateId;
 use ringway_runtime::periodic;
 use tokio::task::JoinSet;
 
@@ -75,15 +74,7 @@ async fn peers_that_sync(states: &States) -> Vec<NodeName> {
         let client = states.client.clone();
         checks.spawn(async move {
             let reply = client.request(&peer, &StoreRequest::SyncDisk).await;
-            // A node before 0.6.0 refuses the request, and reports only what it has noticed.
-            let works = match reply {
-                Ok(Reply::Disk(condition)) => !condition.is_down(),
-                Ok(_) => client
-                    .request_reports(&peer, &StoreRequest::Look(StateId([0; 16])))
-                    .await
-                    .is_ok_and(|reports| reports.iter().all(|(_, report)| !report.is_disk_down)),
-                Err(_) => false,
-            };
+            let works = matches!(reply, Ok(Reply::Disk(condition)) if !condition.is_down());
             works.then_some(peer.name)
         });
     }

@@ -109,8 +109,7 @@ pub async fn peer_identities(states: &States) -> (Vec<ClusterIdentity>, bool) {
     for peer in network.others() {
         match states.client.request(&peer, &StoreRequest::BackupIdentity).await {
             Ok(Reply::BackupIdentity(identity)) => identities.extend(identity),
-            Ok(_) => {} // older than 0.5.0
-            Err(_) => is_whole = false,
+            Ok(_) | Err(_) => is_whole = false,
         }
     }
     (identities, is_whole)

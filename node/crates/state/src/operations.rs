@@ -48,8 +48,7 @@ pub struct Export {
     pack: Pack,
     files: Arc<[Arc<FileEntry>]>,
     len: u64,
-    /// `None` omits the metadata file, which nodes of 0.2.0 don't know.
-    pub metadata: Option<ExportMetadata>,
+    pub metadata: ExportMetadata,
 }
 
 impl Export {
@@ -118,18 +117,17 @@ impl Export {
         }
 
         let saved_ms = head.saved_ms();
-        let metadata =
-            Some(ExportMetadata { saved_ms, label: Some(head.label), text: manifest.text.clone() });
+        let metadata = ExportMetadata { saved_ms, label: Some(head.label), text: manifest.text.clone() };
         Ok(Self { pack, files: manifest.files.clone(), len: head.len, metadata })
     }
 
     /// Returns the Unix time at which the version was saved.
     pub fn saved_ms(&self) -> u64 {
-        self.metadata.as_ref().map_or(0, |metadata| metadata.saved_ms)
+        self.metadata.saved_ms
     }
 
     pub(super) fn saved_at(self, saved_ms: u64) -> Self {
-        Self { metadata: self.metadata.map(|metadata| ExportMetadata { saved_ms, ..metadata }), ..self }
+        Self { metadata: ExportMetadata { saved_ms, ..self.metadata }, ..self }
     }
 
     /// Replaces the files and the text of a state. A version that was saved once is exempt from the size limit.
@@ -149,12 +147,12 @@ impl Export {
         let files = draft.copy.run(add_chunks).await?;
         draft.head.len = len;
         draft.touch();
-        draft.save(Manifest { files, text: metadata.and_then(|metadata| metadata.text), record }).await
+        draft.save(Manifest { files, text: metadata.text, record }).await
     }
 
     /// Writes the archive. Blocks on the disk and on `writer`.
     pub fn write_to(mut self, writer: impl Write) -> Result<()> {
-        archive::write(&self.files, self.metadata.as_ref(), writer, &mut |hash| self.pack.read(hash))
+        archive::write(&self.files, &self.metadata, writer, &mut |hash| self.pack.read(hash))
     }
 }
 
@@ -167,7 +165,7 @@ pub struct UnpackedArchive {
 
 impl UnpackedArchive {
     /// Unpacks `archive`, which is read on a blocking thread, up to a state of `len_max` bytes.
-    pub async fn new(states: &States, archive: impl Read + Send + 'static, len_max: u64) -> Result<Self> {
+    async fn new(states: &States, archive: impl Read + Send + 'static, len_max: u64) -> Result<Self> {
         let store = states.store().clone();
         run_blocking(move || {
             let folder = WorkingFolder::create(&store)?;
@@ -177,7 +175,7 @@ impl UnpackedArchive {
     }
 
     /// Replaces the files and the text of a state.
-    pub async fn save_as(self, draft: &mut Draft, len_max: u64, record: Option<Arc<[u8]>>) -> Result<()> {
+    async fn save_as(self, draft: &mut Draft, len_max: u64, record: Option<Arc<[u8]>>) -> Result<()> {
         let Self { folder, metadata: ExportMetadata { text, .. } } = self;
         let copy = draft.copy.clone();
         let scan = move |folder: WorkingFolder| {

@@ -334,7 +334,7 @@ impl States {
         let mut standbys = self.network().others();
         standbys.retain(|peer| current.contains(&&peer.name) || has_content(&peer.name));
 
-        let current = self.possibly_current_nodes(&survey, &head);
+        let current = self.possibly_current_nodes(&survey);
         let claim = AcceptedClaim { tenure, standbys, current, head: head.clone() };
         head.holders.retain(|name| *name != me.name);
         head.holders.insert(0, me.name);
@@ -349,14 +349,9 @@ impl States {
     }
 
     /// Returns the other nodes that may believe that their copy is current, whether they have responded or not.
-    fn possibly_current_nodes(&self, survey: &StateSurvey, head: &StateHead) -> Vec<NodeRef> {
-        let current = || survey.reports.iter().filter(|report| report.is_current);
-        // Match holders by name too, since nodes before 0.4.0 don't report the holders' incarnations.
-        let is_named = |name: &NodeName| {
-            current().any(|report| {
-                report.node == *name || report.holder_nodes.is_empty() && head.holders.contains(name)
-            })
-        };
+    fn possibly_current_nodes(&self, survey: &StateSurvey) -> Vec<NodeRef> {
+        let is_named =
+            |name: &NodeName| survey.reports.iter().any(|report| report.is_current && report.node == *name);
         let named =
             self.network().others().into_iter().filter(|peer| is_named(&peer.name)).map(|peer| peer.node);
 
@@ -493,7 +488,7 @@ impl States {
             }
         }
 
-        // An import from 0.2.0 gives the session a new state.
+        // A disk may hold several states of a session that was converted from 0.2.0. The latest one counts.
         match found.into_iter().max_by_key(|(_, head)| head.version.history) {
             Some((id, head)) => Ok(Some((id, head.label))),
             None if self.holder().standing().has_never_joined() => Err(StateError::MissingSeeds),

@@ -29,7 +29,7 @@ pub(super) enum StoreRequest {
     Find(Nonce),
     /// Requests one page of reports on all states.
     List { after: Option<StateId> },
-    /// Requests one page of the ids of all states with data. Since 0.4.0.
+    /// Requests one page of the ids of all states with data.
     Census { after: Option<StateId> },
     /// Claims a state, and requests a report on it.
     Claim {
@@ -44,19 +44,17 @@ pub(super) enum StoreRequest {
         id: StateId,
         head: StateHead,
         is_holder: bool,
-        /// The incarnations of the head's holders. Nodes before 0.4.0 don't send them.
-        #[serde(default)]
+        /// The incarnations of the head's holders. If empty, the receiver looks them up by name.
         holder_nodes: Vec<NodeRef>,
-        /// The receiver becomes current only with [`Self::Confirm`]. Nodes before 0.4.0 ignore this.
-        #[serde(default)]
+        /// The receiver becomes current only with [`Self::Confirm`].
         is_provisional: bool,
         chunks: usize,
     },
-    /// All holders have stored this version, and so know that the receiver is one of them. Since 0.4.0.
+    /// All holders have stored this version, and so know that the receiver is one of them.
     Confirm { id: StateId, version: StateVersion },
-    /// Compares a part of the sender's list of states with the receiver's. Since 0.4.0.
+    /// Compares a part of the sender's list of states with the receiver's.
     Compare(ListPage),
-    /// Applies one step to each of many states. The chunks of all [`Step::Fill`]s follow. Since 0.4.0.
+    /// Applies one step to each of many states. The chunks of all [`Step::Fill`]s follow.
     Batch(Vec<BatchItem>),
     /// Starts a download, which the requester drives with [`Reply::Need`].
     Fetch(StateId),
@@ -68,21 +66,21 @@ pub(super) enum StoreRequest {
     Evict(StateId),
     /// Notifies the owner that changes from an earlier history are lost.
     Lost(StateId),
-    /// Asks the owner to save again, because the sender's copy is no longer current. Since 0.4.0.
+    /// Asks the owner to save again, because the sender's copy is no longer current.
     Refresh(StateId),
-    /// Remaining nodes have confirmed all states of this draining node. Since 0.4.0.
+    /// Remaining nodes have confirmed all states of this draining node.
     HandedOver(NodeRef),
-    /// Concerns the earlier versions of a state. Since 0.4.0.
+    /// Concerns the earlier versions of a state.
     History { id: StateId, timeline: TimelineId, request: HistoryRequest },
     /// Incarnations that ended before the sender started.
     Ended(Vec<NodeRef>),
-    /// Requests the name under which the receiver's cluster claims the backup. Since 0.5.0.
+    /// Requests the name under which the receiver's cluster claims the backup.
     BackupIdentity,
-    /// The backup of this state is damaged or incomplete. Since 0.5.0.
+    /// The backup of this state is damaged or incomplete.
     CheckBackup(StateId),
-    /// Requests the momentary condition of the receiver's disk, without waiting for that disk. Since 0.6.0.
+    /// Requests the momentary condition of the receiver's disk, without waiting for that disk.
     CheckDisk,
-    /// Requests the condition of the receiver's disk after a sync. Since 0.6.0.
+    /// Requests the condition of the receiver's disk after a sync.
     SyncDisk,
 }
 

@@ -30,7 +30,7 @@ pub(crate) const LOST_STORE: u64 = u64::MAX;
 pub struct OwnershipClaim {
     pub term: u64,
     pub by: NodeName,
-    /// The id of the claimant's store. Set since 0.4.0, and cleared when the claimant's first version arrives.
+    /// The id of the claimant's store, until the claimant's first version arrives.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store_id: Option<u64>,
 }
@@ -94,13 +94,11 @@ pub struct HolderReport {
     pub unsaved_ms: u64,
     /// Nodes that may know states that this node does not.
     pub awaited: Vec<NodeName>,
-    /// The node is draining. Nodes before 0.4.0 don't report this.
-    #[serde(default)]
+    /// The node is draining.
     pub is_leaving: bool,
-    /// The node knows of every caller's state. Since 0.4.0, like the following fields.
-    #[serde(default)]
+    /// The node knows of every caller's state.
     pub is_informed: bool,
-    /// The node knows of every caller's state in the backup, too. See [`recovery`](crate::recovery). Since 0.5.0.
+    /// The node knows of every caller's state in the backup, too. See [`recovery`](crate::recovery).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub complete_for: Option<BackupTerm>,
     /// Forgotten nodes may have had states that the node has never heard of.
@@ -115,14 +113,13 @@ pub struct HolderReport {
     /// The head in `stored` is only in the node's memory so far.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unstored: bool,
-    /// The node has created the state, and none of its saves has succeeded. Since 0.7.0.
+    /// The node has created the state, and none of its saves has succeeded.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unacknowledged: bool,
     /// Nodes that have drained while this node ran. Empty if any other node is missing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub drained: Vec<NodeName>,
     /// The incarnations that may be current, as far as the node knows.
-    #[serde(default)]
     pub holder_nodes: Vec<NodeRef>,
     /// The node's wall clock.
     #[serde(default)]

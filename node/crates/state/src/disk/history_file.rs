@@ -20,8 +20,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use tokio::time::Instant;
 
-/// The suffix ends in `.tmp` so that version 0.3.0 removes these files when it starts. Otherwise a history would remain
-/// when its state is deleted after a rollback.
+/// These files are not temporary, but stored files have this name.
 pub(crate) const HISTORY_SUFFIX: &str = ".history.tmp";
 /// Comes before [`HISTORY_SUFFIX`] in the name of a file that was unreadable at a start.
 pub(crate) const UNREADABLE_SUFFIX: &str = ".unreadable";

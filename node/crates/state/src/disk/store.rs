@@ -428,13 +428,6 @@ impl Store {
         let file = self.disk.open(&path, Access::Create)?;
         self.disk.remove(&path).map(|()| file)
     }
-
-    /// Creates an unlinked temporary file.
-    pub fn scratch_file(&self) -> io::Result<File> {
-        let path = self.scratch_path()?;
-        let file = File::create_new(&path)?;
-        fs::remove_file(path).map(|()| file)
-    }
 }
 
 /// Returns a builder for directories that only this user can access.

@@ -1,4 +1,4 @@
-//! Converts states to and from tar archives, for operators and for 0.2.0 nodes.
+//! Converts states to and from tar archives, for operators.
 
 mod unpack;
 
@@ -23,14 +23,14 @@ const WRITE_LEN: usize = 64 * 1024;
 pub struct ExportMetadata {
     pub label: Option<StateLabel>,
     pub text: Option<Arc<str>>,
-    /// The Unix time at which the version was saved. Since 0.4.0.
+    /// The Unix time at which the version was saved. Zero in an archive from before 0.4.0.
     #[serde(default)]
     pub saved_ms: u64,
 }
 
 pub(crate) fn write(
     files: &[Arc<FileEntry>],
-    metadata: Option<&ExportMetadata>,
+    metadata: &ExportMetadata,
     writer: impl Write,
     source: ChunkSource<'_>,
 ) -> Result<()> {
@@ -67,11 +67,9 @@ pub(crate) fn write(
         }?;
     }
 
-    if let Some(metadata) = metadata {
-        let json = serde_json::to_vec(metadata).map_err(io::Error::from)?;
-        let mut header = header(EntryType::Regular, 0o600, 1, json.len() as u64);
-        archive.append_data(&mut header, METADATA_FILE, &json[..])?;
-    }
+    let json = serde_json::to_vec(metadata).map_err(io::Error::from)?;
+    let mut header = header(EntryType::Regular, 0o600, 1, json.len() as u64);
+    archive.append_data(&mut header, METADATA_FILE, &json[..])?;
     Ok(archive.into_inner()?.flush()?)
 }
 

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 pub(crate) type ChunkSource<'a> = &'a mut dyn FnMut(&ChunkHash) -> Result<Vec<u8>>;
 
-/// Removes the excluded entries that an import, an earlier setting or an older node has saved.
+/// Removes the excluded entries that an import or an earlier setting has saved.
 pub(crate) fn without_excluded(files: &[Arc<FileEntry>], excluded: &ExcludedFiles) -> Arc<[Arc<FileEntry>]> {
     // For each removed path, what the next hard link to it becomes: first the file itself, and then a link to that.
     let mut removed: HashMap<&[u8], FileKind> = HashMap::new();

@@ -76,10 +76,19 @@ fn rejects_truncated_archive() -> TestResult {
     fs::write(dir.path().join("a"), noise(2_048, 0))?;
     let pack = RefCell::new(Pack::create(None, Default::default())?);
     let mut bytes = Vec::new();
-    archive::write(&scan(dir.path(), &pack)?.files, None, &mut bytes, &mut |hash| {
+    archive::write(&scan(dir.path(), &pack)?.files, &Default::default(), &mut bytes, &mut |hash| {
         pack.borrow_mut().read(hash)
     })?;
-    for (len, is_whole) in [(3_584, true), (3_072, false), (2_560, false), (1_000, false), (0, false)] {
+    // The file ends at 2,560, and the metadata at 3,584. Two empty blocks follow.
+    for (len, is_whole) in [
+        (4_608, true),
+        (4_096, false),
+        (3_584, false),
+        (3_072, false),
+        (2_560, false),
+        (1_000, false),
+        (0, false),
+    ] {
         assert_eq!(unpack(&bytes[..len], tempfile::tempdir()?.path(), u64::MAX).is_ok(), is_whole, "{len}");
     }
     Ok(())

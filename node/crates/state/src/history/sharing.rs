@@ -20,8 +20,8 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// Nothing waits for a holder that has failed this often and for [`SHARING_WAIT_MAX`], because the holder may run
-/// 0.3.0 or have a full disk. Further attempts follow once per [`REVIEW_INTERVAL`].
+/// Nothing waits for a holder that has failed this often and for [`SHARING_WAIT_MAX`], because the holder may have
+/// a full disk. Further attempts follow once per [`REVIEW_INTERVAL`].
 const ATTEMPTS_AWAITED: u32 = 3;
 const CONCURRENT_MAX: usize = 16;
 

@@ -9,14 +9,7 @@ pub(super) const STATES: usize = 5;
 
 pub(super) fn label(state: usize) -> StateLabel {
     let caller = Some(Principal([state as u8 + 1; 16]));
-    StateLabel {
-        route: ROUTE.to_owned(),
-        caller,
-        caller_alias: None,
-        caller_name: None,
-        session: None,
-        content: StateContent::Text,
-    }
+    StateLabel { route: ROUTE.to_owned(), caller, content: StateContent::Text, ..StateLabel::default() }
 }
 
 pub(super) fn state_id(state: usize) -> StateId {

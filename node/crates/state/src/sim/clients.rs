@@ -149,7 +149,7 @@ pub(super) async fn operate(world: Arc<World>) {
 pub(super) async fn export(host: &Host, states: &States, state: usize) {
     let (world, machine, began) = (&host.world, host.machine, Instant::now());
     let numbers = match Export::from_cluster(states, state_id(state), false).await {
-        Ok(export) => parse(export.metadata.and_then(|metadata| metadata.text).as_deref()),
+        Ok(export) => parse(export.metadata.text.as_deref()),
         Err(StateError::NotFound) => Vec::new(),
         Err(_) => return,
     };

@@ -84,7 +84,7 @@ pub(super) async fn operate(host: &Host, states: &States) {
     let exported =
         versions::export_at(states, state_id(state), time_ms, false).await.map(|export| export.metadata);
     world.trace(format_args!("n{} exports s{state} at {time_ms}: {exported:?}", host.machine));
-    let Some(metadata) = exported.ok().flatten().filter(|_| host.mount.is_alive()) else { return };
+    let Some(metadata) = exported.ok().filter(|_| host.mount.is_alive()) else { return };
     let (numbers, saved_ms) = (parse(metadata.text.as_deref()), metadata.saved_ms);
     let is_unharmed = world.ledger.locked().is_unharmed(state);
     let violation = world.versions.locked().judge(state, &numbers, saved_ms, is_unharmed);

@@ -15,7 +15,7 @@ pub(crate) struct Roster {
     /// The other nodes that have neither drained nor been replaced.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) expected: Vec<NodeName>,
-    /// The last addresses of the expected nodes. Versions before 0.8.0 drop this field and the next three.
+    /// The last addresses of the expected nodes. A roster from before 0.8.0 lacks this field and the next three.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) addresses: Vec<(NodeName, SocketAddr)>,
     /// The dead nodes that are expected again once this node has a peer.

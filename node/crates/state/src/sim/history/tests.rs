@@ -86,7 +86,7 @@ impl Script {
             [versions.current.saved_ms()].into_iter().chain(versions.past.iter().map(|past| past.saved_ms))
         {
             let export = versions::export_at(&node, id, time_ms, false).await.expect("readable");
-            texts.push(export.metadata.expect("present").text.unwrap_or_default().to_string());
+            texts.push(export.metadata.text.unwrap_or_default().to_string());
         }
         texts
     }
