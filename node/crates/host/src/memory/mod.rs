@@ -7,14 +7,14 @@
 
 mod callers;
 pub(crate) mod homes;
+mod variables;
 
 pub use callers::CallerMemoryRequest;
 pub(crate) use callers::{CallerKey, CallerMemory};
+pub(crate) use variables::with_variables;
 
-use crate::link::JoinRequest;
-use crate::{Durability, Hubs};
+use crate::Hubs;
 use homes::HomeWatch;
-use proto::id::RouteId;
 use proto::wire::MemoryUse;
 use ringway_mcp::channel::{Channel, RenewableFlag};
 use ringway_mcp::memory::MemoryLink;
@@ -50,27 +50,8 @@ impl MemoryWatch {
         let link = Arc::new(MemoryLink { is_renewable, ..MemoryLink::default() });
         let watch = Self { link, is_sessionless: sessionless_caller.is_some(), homes, ..Self::default() };
         if let Some(key) = sessionless_caller {
-            watch.link.record.get_or_init(|| hubs.caller_memory.record(key, MemoryUse::default()));
+            watch.link.record.get_or_init(|| hubs.caller_memory.record(key));
         }
-        watch
-    }
-
-    /// Returns the watch that a hub's node keeps for a client at a node before 0.7.0.
-    pub(crate) fn for_older_node(
-        hubs: &Hubs,
-        state_name: RouteId,
-        is_shared: bool,
-        join: &JoinRequest,
-    ) -> Self {
-        let mut assumed = MemoryUse::default();
-        if join.visit.is_returning
-            && let Some((_, command)) = hubs.launcher.hub_route(state_name, is_shared)
-        {
-            assumed.loss = Durability::when_changed(&command, true).loss();
-        }
-        let key = CallerKey::new(state_name, join.caller, join.visit.session);
-        let watch = Self { is_sessionless: !join.profile.has_session(), ..Self::default() };
-        watch.link.record.get_or_init(|| hubs.caller_memory.record(key, assumed));
         watch
     }
 

@@ -15,7 +15,6 @@ use crate::{LaunchSpec, Permits, Priority, Spawner};
 use process::Outcome;
 use proto::id::RouteId;
 use ringway_cluster::queries::{Channel, Query, Responder};
-use ringway_cluster::version::Feature;
 use ringway_config::{ChildCommand, Route, ServedRoutes};
 use ringway_mcp::{self as mcp, METHOD_NOT_FOUND, Revision, UNSUPPORTED_VERSION};
 use ringway_runtime::MutexExt;
@@ -273,9 +272,15 @@ fn fingerprint(children: &Children, command: &ChildCommand, offer: Option<&str>)
     let text = installed.or(offer.map(str::to_owned)).unwrap_or_else(|| {
         let files =
             [&command.program].into_iter().chain(command.arguments.first()).flat_map(std::fs::metadata);
-        format!("{:?}", Vec::from_iter(files.filter(|file| file.is_file()).map(|file| file.len())))
+        describe_sizes(files.filter(|file| file.is_file()).map(|file| file.len()))
     });
     u64::from_le_bytes(*blake3::hash(text.as_bytes()).as_bytes().first_chunk().expect("32 bytes"))
+}
+
+/// Nodes compare their fingerprints, so this text must not change.
+fn describe_sizes(sizes: impl IntoIterator<Item = u64>) -> String {
+    let sizes: Vec<_> = sizes.into_iter().map(|size| size.to_string()).collect();
+    format!("[{}]", sizes.join(", "))
 }
 
 /// Whether a response to `initialize` says that the server supports no revision with sessions.
@@ -295,12 +300,24 @@ impl Query for CheckCommand {
     /// `None` if the server does not start.
     type Answer = Option<SessionSupport>;
     const NAME: &'static str = "Check";
-    const SINCE: Feature = Feature::since(0, 6);
     const CHANNEL: Channel = Channel::Link;
 }
 
 impl Responder<CheckCommand> for Probes {
     async fn respond(&self, CheckCommand(route): CheckCommand) -> Option<Option<SessionSupport>> {
         Some(self.check_for_peer(route).await)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::describe_sizes;
+
+    #[test]
+    fn sizes_keep_their_text() {
+        assert_eq!(
+            [describe_sizes([]), describe_sizes([7]), describe_sizes([1_200, 7])],
+            ["[]", "[7]", "[1200, 7]"]
+        );
     }
 }
