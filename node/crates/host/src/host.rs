@@ -1,7 +1,7 @@
 //! The node's interface to its stdio servers.
 
 use crate::memory::homes::HomeWatch;
-use crate::memory::{CallerKey, MemoryWatch};
+use crate::memory::{CallerKey, MemoryWatch, with_variables};
 use crate::spares::Spares;
 use crate::stdio::probe::{CheckCommand, Probes, SessionSupport};
 use crate::stdio::{Children, CommandHealth};
@@ -10,7 +10,7 @@ use crate::timers::{QUEUE_TIME_MAX, REPLY_TIMEOUT};
 use crate::{Hubs, LaunchSpec, Launcher, Permits, Priority, Server, ServerState, StartError, Translate};
 use crate::{Placement, remote};
 use proto::id::{NodeRef, Principal, RouteId};
-use proto::wire::{Reason, Refusal, StateContent, StateFailure, StateId, StateRef};
+use proto::wire::{KeyDerivation, Reason, Refusal, StateContent, StateFailure, StateId, StateRef};
 use ringway_cluster::Services;
 use ringway_cluster::queries::{Nodes, Wait};
 use ringway_config::{AccountHolder, AffinityKey, ChildCommand, Route, ServedRoutes};
@@ -19,7 +19,7 @@ use ringway_mcp::memory::MemoryLink;
 use ringway_state::{States, random_state_id};
 use ringway_upstream::account::AccountSource;
 use ringway_upstream::request::{StartReason, UpstreamRequest};
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -59,6 +59,7 @@ pub struct ServerPlan {
     /// Whether the client is tied to this node, so that a peer runs a new process if this node has no room.
     may_overflow: bool,
     sessionless_caller: Option<Principal>,
+    key_derivation: Option<KeyDerivation>,
 }
 
 enum Source {
@@ -102,7 +103,7 @@ impl Host {
         });
     }
 
-    /// Asks a peer to check a route's command. `None` if the peer does not answer, as before 0.6.0.
+    /// Asks a peer to check a route's command. `None` if the peer does not answer.
     pub async fn starts_at(&self, node: NodeRef, route: &Route) -> Option<bool> {
         let support =
             self.launcher.nodes.ask(node, &CheckCommand(route.id), Wait::AtMost(REPLY_TIMEOUT)).await.ok()?;
@@ -173,10 +174,10 @@ impl Host {
             return Ok(spare);
         }
 
-        let ServerPlan { launch, source, may_overflow, .. } = plan;
+        let ServerPlan { launch, source, may_overflow, key_derivation, .. } = plan;
         let started = match source {
             Source::Hub(caller, id) => {
-                let channel = stub(self.hubs.clone(), launch, caller, self.translate);
+                let channel = stub(self.hubs.clone(), launch, caller, key_derivation, self.translate);
                 return Ok(Server {
                     channel,
                     state: ServerState::Durable(id, StateContent::RecordOnly),
@@ -313,7 +314,7 @@ impl ServerPlan {
         let may_overflow =
             (is_modern || request.start != StartReason::Request) && command.state_content().is_none();
         let sessionless_caller = if is_modern { request.caller } else { None };
-        Self { launch, source, may_overflow, sessionless_caller }
+        Self { launch, source, may_overflow, sessionless_caller, key_derivation: request.key_derivation }
     }
 
     /// Identifies a client without a session. Without a hub, each set of variables has its own server, but a new token of
@@ -329,7 +330,7 @@ impl ServerPlan {
             }
             caller = with_variables(caller, &variables);
         }
-        Some(CallerKey::new(RouteId::from_path(self.launch.state_name()), caller, None))
+        Some(CallerKey::new(RouteId::from_path(self.launch.state_name()), caller))
     }
 
     /// Returns whether the server has no state or settings of one client, so that another client could use it.
@@ -348,12 +349,4 @@ impl ServerPlan {
     pub fn scoped_principal(&self, caller: Principal) -> Principal {
         with_variables(caller, &self.launch.env)
     }
-}
-
-fn with_variables(caller: Principal, variables: &BTreeMap<String, String>) -> Principal {
-    if variables.is_empty() {
-        return caller;
-    }
-    let hash = blake3::hash(format!("{caller} {variables:?}").as_bytes());
-    Principal(*hash.as_bytes().first_chunk().expect("32 bytes"))
 }

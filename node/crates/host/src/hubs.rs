@@ -5,7 +5,7 @@ use crate::disk_wait::outlast_hang;
 use crate::launcher::Launcher;
 use crate::link::{self, Cause, Explanation, JoinError, JoinRequest, Opening, RoomSearch};
 use crate::machine::{Ending, Leave, Machine, Policy, Scope};
-use crate::memory::{CallerMemory, MemoryWatch};
+use crate::memory::CallerMemory;
 use crate::permits::{IdleServers, Need, Permit, Priority};
 use crate::placement::ATTEMPTS_MAX;
 use crate::process::{LaunchSpec, StartError};
@@ -14,7 +14,7 @@ use crate::remote;
 use crate::timers::{DRAIN_POLL, QUEUE_TIME_MAX, REJOIN_TIME};
 use crate::{FindHome, GetServerLoad};
 use proto::id::{NodeName, Principal, RouteId};
-use proto::wire::{StateId, StateLabel, WireVersion};
+use proto::wire::{StateId, StateLabel};
 use ringway_cluster::Services;
 use ringway_cluster::queries::Channel;
 use ringway_config::ChildCommand;
@@ -158,7 +158,7 @@ impl Hubs {
     ) -> BoxFuture<'static, ()> {
         boxed(async move {
             let Ok(first) = link.receive().await else { return };
-            if let Some(pending) = services.respond(Channel::Link, &first, WireVersion::NEWEST) {
+            if let Some(pending) = services.respond(Channel::Link, &first) {
                 if let Some(answer) = pending.await {
                     let _ = link.send(answer).await; // the asker notices a lost answer
                 }
@@ -174,12 +174,7 @@ impl Hubs {
                 }
                 Err(_) => return,
             };
-            let watch =
-                (!join.records_memory).then(|| MemoryWatch::for_older_node(&self, route, is_shared, &join));
-            let mut joined = Box::pin(self.join(route, join, is_shared, link.to.closed())).await;
-            if let (Ok(attachment), Some(watch)) = (&mut joined, watch) {
-                watch.spawn(&mut attachment.channel);
-            }
+            let joined = Box::pin(self.join(route, join, is_shared, link.to.closed())).await;
             link::reply(link, joined).await;
         })
     }
@@ -257,6 +252,10 @@ impl Hubs {
                 volume.retire();
                 return Err(StartError::from(error).into());
             }
+            if let Some(derivation) = join.key_derivation {
+                // An existing state may lack this too, since 0.8.0 drops it.
+                volume.draft().await.head.label.key_derivation.get_or_insert(derivation);
+            }
             let permit = self.find_room(&launch, id, join.search.as_ref()).await;
             *refusal = permit.as_ref().err().map(|error| (Instant::now(), priority, error.clone()));
             permit
@@ -322,9 +321,9 @@ impl Hubs {
     }
 
     /// Takes charge of a session's own process, which the session's owner does not manage itself. A drain waits for its
-    /// calls. If the session has a stub, the process also makes room and moves as a hub does.
-    pub(crate) fn adopt(self: &Arc<Self>, launch: &LaunchSpec, actor: Arc<Actor>, has_stub: bool) {
-        actor.update(|machine| machine.policy.has_stub = has_stub);
+    /// calls. The session has a stub, so the process also makes room and moves as a hub does.
+    pub(crate) fn adopt(self: &Arc<Self>, launch: &LaunchSpec, actor: Arc<Actor>) {
+        actor.update(|machine| machine.policy.has_stub = true);
         let id = random_state_id(); // no other session joins
         let state = SlotState { latest: Some((actor.clone(), Instant::now())), refusal: None };
         let slot = self.slot(RouteId::from_path(&launch.route), id, state);
@@ -475,10 +474,9 @@ impl IdleServers for Hubs {
 
     fn stop_idlest(&self, route: RouteId, need: Need) {
         let Some((_, actor)) = self.find_idlest(route, need) else { return };
-        let is_moving = need == Need::Balance && self.launcher.placement.knows_all_peers();
         actor.update(|machine| {
             if evictable_for(machine, need).is_some() {
-                machine.life.is_moving = is_moving;
+                machine.life.is_moving = need == Need::Balance;
                 machine.sleep();
             }
         });

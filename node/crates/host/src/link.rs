@@ -8,13 +8,13 @@ use crate::remote::RemoteRequest;
 use crate::timers::CAUSE_TIMEOUT;
 use bytes::Bytes;
 use proto::id::{NodeName, NodeRef, Principal, RouteId};
-use proto::wire::{Limit, MemoryUse, StartFailure, StateFailure, StateId, StateStream};
+use proto::wire::{KeyDerivation, Limit, MemoryUse, StartFailure, StateFailure, StateStream};
 use ringway_mcp::Message;
 use ringway_mcp::channel::{Channel, ServerBoundMessage};
 use ringway_runtime::awake::timeout;
 use ringway_runtime::boxed;
 use ringway_state::{FrameLink, Network, StateError};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;
 use std::ops::Not;
 use tokio::sync::mpsc;
@@ -23,10 +23,10 @@ use tokio::sync::mpsc;
 const NOT_STARTED: &str = "not started: ";
 /// The last frame for [`Ending::Moved`].
 const MOVED: &str = "moved";
-/// Begins a report of used memory, which follows as JSON. Sent only to nodes that set `records_memory`.
+/// Begins a report of used memory, which follows as JSON.
 const MEMORY_USE: &str = "memory: ";
 
-/// The first frame of a link. Nodes before 0.4.0 can parse only `PerCaller`, and would not keep callers apart.
+/// The first frame of a link.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum Opening {
@@ -38,32 +38,31 @@ pub(crate) enum Opening {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct JoinRequest {
     pub(crate) caller: Principal,
+    /// How the session's node has derived `caller`. During a change of the route, the hub's node may do that otherwise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) key_derivation: Option<KeyDerivation>,
     pub(crate) profile: Profile,
     /// Whether the session only listens, and so must not displace a server with another profile.
     pub(crate) is_passive: bool,
     /// Whether the session wakes only for its stream, so that a start must leave room and CPU to calls.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) is_for_listener: bool,
-    /// Whether the session can use a caller's process that has no session. False for nodes before 0.5.0.
-    #[serde(default)]
-    pub(crate) can_translate: bool,
-    /// `None` if the session's node follows no (further) [`JoinError::StartAt`], as nodes before 0.5.0 don't.
-    #[serde(default)]
+    /// `None` if the session's node follows no further [`JoinError::StartAt`].
     pub(crate) search: Option<RoomSearch>,
-    /// Whether the session's node tells its client of lost memory. Before 0.7.0, the hub's node must.
-    #[serde(default)]
-    pub(crate) records_memory: bool,
-    #[serde(default)]
-    pub(crate) visit: Visit,
+    #[serde(skip_deserializing)]
+    pub(crate) can_translate: AlwaysTrue,
+    #[serde(skip_deserializing)]
+    pub(crate) records_memory: AlwaysTrue,
 }
 
-/// How a node of 0.6.0 identifies its client.
-#[derive(Clone, Copy, Default, Serialize, Deserialize)]
-pub(crate) struct Visit {
-    /// The id of the session's record. A caller's clients without sessions count as one.
-    pub(crate) session: Option<StateId>,
-    /// Whether the client has used this process or an earlier one.
-    pub(crate) is_returning: bool,
+/// A flag that is only written. A node of 0.8.0 withholds the flag's feature from a request without it.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct AlwaysTrue;
+
+impl Serialize for AlwaysTrue {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bool(true)
+    }
 }
 
 /// The progress of a session's search for a node that starts its server.
@@ -256,8 +255,22 @@ mod tests {
         }
     }
 
+    #[test]
+    fn join_keeps_the_flags_that_0_8_0_reads() {
+        let profile = json!({ "revision": null, "capabilities": null, "env": {} });
+        let expected = json!({
+            "caller": Principal::ANYONE, "profile": profile, "is_passive": false, "search": null,
+            "can_translate": true, "records_memory": true,
+        });
+        let mut released = expected.clone();
+        released["visit"] = json!({ "session": null, "is_returning": false });
+
+        let opening: Opening = serde_json::from_value(released).expect("an opening");
+        assert_eq!(json!(opening), expected);
+    }
+
     #[tokio::test]
-    async fn cause_follows_a_refusal_that_older_nodes_can_read() {
+    async fn cause_follows_a_refusal_in_its_own_frame() {
         let (mut link, owner) = FrameLink::pair();
         reply(owner, Err(StartError::from(StateError::DiskDown).into())).await;
         let refusal = serde_json::json!({ "Err": { "Failed": StateError::DiskDown.to_string() } });

@@ -8,8 +8,7 @@ use crate::actor::Attachment;
 use crate::disk_wait::outlast_hang;
 use crate::hubs::Hubs;
 use crate::launcher::{Server, ServerState, Started, StateOffer};
-use crate::link;
-use crate::machine::Ending;
+use crate::link::{self, AlwaysTrue};
 use crate::placement::ATTEMPTS_MAX;
 use crate::process::{LaunchSpec, StartError};
 use crate::records::{self, StoreRecord};
@@ -18,7 +17,6 @@ use crate::timers::{QUEUE_TIME_MAX, REPLY_TIMEOUT};
 use proto::id::{NodeRef, Principal, RouteId};
 use proto::wire::{Limit, StateContent, StateId, StateRef, StateStream};
 use ringway_runtime::awake::timeout;
-use ringway_runtime::boxed;
 use ringway_state::decide::placement;
 use ringway_state::{FrameLink, StateError, StatePeer, States, random_state_id};
 use serde::{Deserialize, Serialize};
@@ -30,35 +28,31 @@ pub(super) enum RemoteRequest {
     Resume(ResumeRequest),
     /// Answered with whether the deletion is stored.
     DeleteSession(StateId),
-    /// Answered with whether the record is stored. Since 0.5.0.
+    /// Answered with whether the record is stored.
     StoreRecord(StoreRecord),
 }
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct ResumeRequest {
-    /// Nodes before 0.5.0 need a state.
     state: Option<StateRef>,
     session_owner: NodeRef,
     env: BTreeMap<String, String>,
     caller: Option<Principal>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_for_listener: bool,
-    /// False for nodes before 0.5.0, which know no other ending than a closed link.
-    #[serde(default, rename = "has_relay")]
-    has_stub: bool,
-    /// The id for a state that the server may offer. Since 0.6.0.
+    /// The id for a state that the server may offer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     offer_id: Option<StateId>,
-    /// False for nodes before 0.7.0, which can't read a report of used memory.
-    #[serde(default)]
-    records_memory: bool,
+    #[serde(skip_deserializing)]
+    has_relay: AlwaysTrue,
+    #[serde(skip_deserializing)]
+    records_memory: AlwaysTrue,
 }
 
 #[derive(Serialize, Deserialize)]
 enum ResumeReply {
     Started(StateContent),
     Failed(String),
-    /// Nodes before 0.5.0 can't parse this, and so try another node.
     NoRoom(Limit),
 }
 
@@ -212,9 +206,9 @@ async fn start_at(
         env: launch.env.clone(),
         caller: launch.caller,
         is_for_listener: launch.priority == Priority::Listener,
-        has_stub: true,
         offer_id,
-        records_memory: true,
+        has_relay: AlwaysTrue,
+        records_memory: AlwaysTrue,
     };
     link.send_json(&RemoteRequest::Resume(request)).await.ok()?;
     let time_max = launch.command.start_timeout.saturating_add(QUEUE_TIME_MAX);
@@ -258,7 +252,7 @@ async fn run_server(hubs: &Arc<Hubs>, route: String, request: ResumeRequest, lin
 
     let priority = if request.is_for_listener { Priority::Listener } else { Priority::Call };
     let launch = LaunchSpec { route, command, env: request.env, caller: request.caller, priority };
-    let Started { actor, mut attachment, state, .. } =
+    let Started { actor, attachment, state, .. } =
         match launcher.start_session(&launch, request.state.as_ref()).await {
             Ok(started) => started,
             Err(StartError::NoRoom(limit)) => {
@@ -273,13 +267,7 @@ async fn run_server(hubs: &Arc<Hubs>, route: String, request: ResumeRequest, lin
         ServerState::IfOffered(_) => StateContent::Text,
     };
     actor.update(|machine| machine.gate.offer_id = request.offer_id);
-    if !request.records_memory {
-        actor.update(|machine| machine.policy.generation = None);
-    }
-    if !request.has_stub {
-        attachment.ending = boxed(async { Ending::Broken });
-    }
-    hubs.adopt(&launch, actor, request.has_stub);
+    hubs.adopt(&launch, actor);
 
     // The link to a dead node closes too late for the session's next owner.
     let network = launcher.states.network();
@@ -289,5 +277,23 @@ async fn run_server(hubs: &Arc<Hubs>, route: String, request: ResumeRequest, lin
             () = link::serve(link, attachment) => {}
             () = owner_ended => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::id::{Incarnation, Tag};
+    use serde_json::json;
+
+    #[test]
+    fn resume_keeps_the_flags_that_0_8_0_reads() {
+        let owner = NodeRef { tag: Tag(1), inc: Incarnation(2) };
+        let released = json!({ "Resume": {
+            "state": null, "session_owner": owner, "env": {}, "caller": null,
+            "has_relay": true, "records_memory": true,
+        } });
+        let request: RemoteRequest = serde_json::from_value(released.clone()).expect("a request");
+        assert_eq!(json!(request), released);
     }
 }

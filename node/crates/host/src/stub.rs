@@ -8,10 +8,9 @@ mod peer;
 use crate::RestartPace;
 use crate::actor::{Attachment, INPUT_CAPACITY, OUTPUT_CAPACITY};
 use crate::hubs::Hubs;
-use crate::link::{Cause, Explanation, JoinError, JoinRequest};
+use crate::link::{AlwaysTrue, Cause, Explanation, JoinError, JoinRequest};
 use crate::machine::Ending;
-use crate::memory::new_generation;
-use crate::permits::{Durability, Priority};
+use crate::permits::Priority;
 use crate::process::LaunchSpec;
 use crate::profile::{Profile, downgrade_response};
 use crate::remote::{self, Placed};
@@ -20,7 +19,7 @@ use bytes::Bytes;
 use inbox::Inbox;
 use peer::ServerNode;
 use proto::id::{NodeRef, Principal};
-use proto::wire::{MemoryUse, Reason, StartFailure, StateContent, StateFailure, StateId, StateRef};
+use proto::wire::{KeyDerivation, Reason, StartFailure, StateContent, StateFailure, StateId, StateRef};
 use ringway_mcp::call_signal::CallSignal;
 use ringway_mcp::channel::{CallGate, Channel};
 use ringway_mcp::open_work::WorkTracker;
@@ -46,8 +45,14 @@ const SETTING_LEN_MAX: usize = 8 * 1024;
 pub type Translate = fn(Bytes, Channel) -> BoxFuture<'static, Option<Channel>>;
 
 /// Returns a channel to the caller's server. The first request opens the connection.
-pub fn stub(hubs: Arc<Hubs>, launch: LaunchSpec, caller: Principal, translate: Translate) -> Channel {
-    spawn(hubs, launch, caller, Target::Hub(translate), None)
+pub fn stub(
+    hubs: Arc<Hubs>,
+    launch: LaunchSpec,
+    caller: Principal,
+    key_derivation: Option<KeyDerivation>,
+    translate: Translate,
+) -> Channel {
+    spawn(hubs, launch, caller, key_derivation, Target::Hub(translate), None)
 }
 
 /// Returns a channel to a session's own server, whose `first` process runs at another node.
@@ -65,6 +70,7 @@ pub(crate) fn session_stub(
             hubs,
             launch,
             Principal::ANYONE,
+            None,
             Target::Session(OwnProcess { state, offer_id, peer }),
             Some(first),
         ),
@@ -97,6 +103,7 @@ fn spawn(
     hubs: Arc<Hubs>,
     launch: LaunchSpec,
     caller: Principal,
+    key_derivation: Option<KeyDerivation>,
     target: Target,
     first: Option<Attachment>,
 ) -> Channel {
@@ -104,13 +111,13 @@ fn spawn(
     let (output, from) = mpsc::channel(OUTPUT_CAPACITY);
     let join = JoinRequest {
         caller,
+        key_derivation,
         profile: Profile::sessionless(launch.env.clone()),
         is_passive: false,
         is_for_listener: launch.priority == Priority::Listener,
-        can_translate: true,
         search: None,
-        records_memory: true,
-        visit: Default::default(),
+        can_translate: AlwaysTrue,
+        records_memory: AlwaysTrue,
     };
     let stub = Stub {
         hubs,
@@ -346,7 +353,7 @@ impl Stub {
             Placed::AtPeer(attachment, _) => attachment,
             Placed::Here(started) => {
                 started.actor.update(|machine| machine.gate.offer_id = *offer_id);
-                self.hubs.adopt(&launch, started.actor, true);
+                self.hubs.adopt(&launch, started.actor);
                 started.attachment
             }
         })
@@ -354,7 +361,13 @@ impl Stub {
 
     async fn open_translator(&self, initialize: &Bytes) -> Option<Channel> {
         let Target::Hub(translate) = self.target else { return None };
-        let server = stub(self.hubs.clone(), self.launch.clone(), self.join.caller, translate);
+        let server = stub(
+            self.hubs.clone(),
+            self.launch.clone(),
+            self.join.caller,
+            self.join.key_derivation,
+            translate,
+        );
         timeout(self.launch.command.start_timeout, translate(initialize.clone(), server)).await.ok()?
     }
 
@@ -365,7 +378,7 @@ impl Stub {
         initialize: &Message,
     ) -> Result<Option<Message>, ConnectError> {
         let _ = attachment.channel.to.send(initialize.clone().into()).await;
-        // The hub applies `start_timeout` and knows the cause. This timeout is for hubs before 0.5.0.
+        // The hub applies `start_timeout` and knows the cause. This timeout is for a hub that stays silent.
         let margin = LISTENER_RETRY + self.hubs.launcher.states.network().takeover_time_max();
         let time_max = self.launch.command.start_timeout.saturating_add(margin);
         let node = ServerNode::new(&self.hubs, attachment.peer);
@@ -471,9 +484,7 @@ impl Stub {
             message = lost;
         }
 
-        if let Some(used) = self.missing_report(&message) {
-            self.output.send(used.into()).await.ok()?;
-        }
+        self.has_report |= message.memory_use().is_some();
 
         let is_expected = match message.kind() {
             Kind::Response { id } => self.remove_pending(&Id::from_raw(id)),
@@ -486,20 +497,6 @@ impl Stub {
             self.output.send(message).await.ok()?;
         }
         Some(())
-    }
-
-    /// Reports for a process at a node before 0.7.0, ahead of its first tool result. Each attachment counts as a new process.
-    fn missing_report(&mut self, message: &Message) -> Option<MemoryUse> {
-        self.has_report |= message.memory_use().is_some();
-        let is_answered =
-            |(_, call): &(Id, Message)| call.method() == Method::CallTool && message.responds_to(call);
-        if self.has_report || message.is_error() || !self.pending.iter().any(is_answered) {
-            return None;
-        }
-        self.has_report = true;
-        let is_saved = !matches!(self.target, Target::Session(OwnProcess { state: None, .. }));
-        let loss = Durability::when_changed(&self.launch.command, is_saved).loss();
-        Some(MemoryUse { generation: new_generation(), loss, ..MemoryUse::default() })
     }
 
     fn remove_pending(&mut self, id: &Id) -> bool {

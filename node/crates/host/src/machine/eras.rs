@@ -127,7 +127,7 @@ impl Machine {
             && self.calls.iter().all(|call| call.class != Class::Stream);
         let prefers_session =
             (is_only_discovered || can_be_asked(client)) && !support.lacks_sessions.load(Relaxed);
-        let needs_session = client.has_session() && (prefers_session || !join.can_translate);
+        let needs_session = client.has_session() && prefers_session;
         let outgrown = self.era.is_outgrown.then_some(RequiredEra::Sessionless);
         next.required_era = needs_session.then_some(RequiredEra::Session).or(outgrown);
 

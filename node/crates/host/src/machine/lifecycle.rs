@@ -18,7 +18,7 @@ use tokio::time::Instant;
 pub(crate) enum Ending {
     /// The session's pending requests have not run, and can be sent to the next process.
     Released,
-    /// Like `Released`, and the next process should start now, at another node. Since 0.5.0.
+    /// Like `Released`, and the next process should start now, at another node.
     Moved,
     /// The session's pending requests may have run.
     Broken,

@@ -82,7 +82,7 @@ pub(crate) struct Policy {
     pub(crate) has_helpers: watch::Sender<bool>,
     pub(crate) has_only_read: ReadOnlyFlag,
     pub(crate) is_renewable: RenewableFlag,
-    /// The process's [generation](MemoryUse::generation) and node. `None` if its sessions take no reports.
+    /// The process's [generation](MemoryUse::generation) and node. `None` until the process has started.
     pub(crate) generation: Option<(u64, Tag)>,
     pub(crate) overrun: Arc<OnceLock<Overrun>>,
 }

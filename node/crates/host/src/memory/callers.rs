@@ -5,10 +5,9 @@
 
 use crate::timers::{CALLER_RECORD_WAIT, CALLER_RECORDS_WRITE_PAUSE};
 use proto::id::{Principal, RouteId, Tag};
-use proto::wire::{MemoryUse, StateId};
+use proto::wire::MemoryUse;
 use ringway_cluster::queries::{Channel, Nodes, Query};
 use ringway_cluster::table::{Entry, Message, Place, Request, Table};
-use ringway_cluster::version::Feature;
 use ringway_mcp::memory::MemoryRecord;
 use ringway_runtime::awake::timeout;
 use ringway_runtime::{BoxFuture, boxed};
@@ -26,15 +25,19 @@ use tokio::task::spawn_blocking;
 pub(crate) struct CallerKey(u64);
 
 impl CallerKey {
-    pub(crate) fn new(state_name: RouteId, caller: Principal, session: Option<StateId>) -> Self {
-        let session = session.map_or([0; 16], |id| id.0);
-        let hash = blake3::hash(&[&state_name.0.to_le_bytes()[..], &caller.0, &session].concat());
-        Self(u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("32 bytes")))
+    /// Returns the key of the entry that names the process that a caller has used.
+    pub(crate) fn new(state_name: RouteId, caller: Principal) -> Self {
+        Self::hash(state_name, caller, [0; 16])
     }
 
     /// Returns the key of the entry that names the node with a caller's unsaved home.
     pub(super) fn of_home(route: RouteId, caller: Principal) -> Self {
-        Self::new(route, caller, Some(StateId([0xff; 16])))
+        Self::hash(route, caller, [0xff; 16])
+    }
+
+    fn hash(route: RouteId, caller: Principal, kind: [u8; 16]) -> Self {
+        let hash = blake3::hash(&[&route.0.to_le_bytes()[..], &caller.0, &kind].concat());
+        Self(u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("32 bytes")))
     }
 }
 
@@ -49,7 +52,6 @@ pub struct CallerUse {
 impl Entry for CallerUse {
     type Message = CallerMemoryRequest;
     const NAME: &'static str = "CallerMemory";
-    const SINCE: Feature = Feature::since(0, 7);
     const PLACE: Place = Place::Everywhere;
     /// An entry takes about 150 bytes.
     const LEN_MAX: usize = 100_000;
@@ -63,7 +65,7 @@ impl Entry for CallerUse {
     }
 }
 
-/// The table's encoding in 0.7.0.
+/// The table's messages, as 0.8.0 sends and expects them.
 #[derive(Serialize, Deserialize)]
 pub enum CallerMemoryRequest {
     Get(u64),
@@ -74,7 +76,6 @@ pub enum CallerMemoryRequest {
 impl Query for CallerMemoryRequest {
     type Answer = Vec<CallerUse>;
     const NAME: &'static str = CallerUse::NAME;
-    const SINCE: Feature = CallerUse::SINCE;
     const CHANNEL: Channel = Channel::Link;
 }
 
@@ -109,9 +110,8 @@ impl CallerMemory {
         Self { table: Table::inactive(nodes) }
     }
 
-    /// Returns a caller's record, which holds `assumed` until a use is stored.
-    pub(super) fn record(&self, key: CallerKey, assumed: MemoryUse) -> Box<dyn MemoryRecord> {
-        Box::new(CallerRecord { table: self.table.clone(), key, assumed })
+    pub(super) fn record(&self, key: CallerKey) -> Box<dyn MemoryRecord> {
+        Box::new(CallerRecord { table: self.table.clone(), key })
     }
 
     pub(super) fn known_node(&self, key: CallerKey) -> Option<Tag> {
@@ -154,12 +154,11 @@ fn write(path: &Path, entries: &[CallerUse]) -> io::Result<()> {
 struct CallerRecord {
     table: Arc<Table<CallerUse>>,
     key: CallerKey,
-    assumed: MemoryUse,
 }
 
 impl CallerRecord {
     fn known(&self) -> MemoryUse {
-        self.table.get(self.key.0).first().map_or(self.assumed, |entry| entry.used)
+        self.table.get(self.key.0).first().map(|entry| entry.used).unwrap_or_default()
     }
 }
 
@@ -207,7 +206,7 @@ mod tests {
     fn file_and_keys_keep_their_names() {
         let (route, caller) = (RouteId(4), Principal([1; 16]));
         assert_eq!(file_name("ringway"), "caller-memory-8397ea79.json");
-        assert_eq!(CallerKey::new(route, caller, None), CallerKey(0x442f_548c_712a_16ae));
+        assert_eq!(CallerKey::new(route, caller), CallerKey(0x442f_548c_712a_16ae));
         assert_eq!(CallerKey::of_home(route, caller), CallerKey(0x6c29_3b0c_250a_acd1));
     }
 }

@@ -7,7 +7,6 @@ use crate::{Hubs, LaunchSpec, Launcher};
 use proto::id::{Principal, RouteId, Tag};
 use proto::wire::{MemoryLoss, MemoryUse};
 use ringway_cluster::queries::{Channel, Query, Responder, Wait};
-use ringway_cluster::version::Feature;
 use ringway_config::ChildCommand;
 use ringway_mcp::{Message, loss};
 use ringway_runtime::awake::timeout;
@@ -40,7 +39,6 @@ impl Query for FindHome {
     /// `None` if the home has no files.
     type Answer = Option<HomeId>;
     const NAME: &'static str = "Home";
-    const SINCE: Feature = Feature::since(0, 7);
     const CHANNEL: Channel = Channel::Link;
 }
 

@@ -5,7 +5,6 @@ use proto::id::NodeRef;
 use ringway_cluster::Cluster;
 use ringway_cluster::announcements::{Announcement, Values};
 use ringway_cluster::queries::{Channel, Query, Responder};
-use ringway_cluster::version::Feature;
 use ringway_decisions::ring::Position;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -17,7 +16,6 @@ pub struct GetServerLoad;
 impl Query for GetServerLoad {
     type Answer = Load;
     const NAME: &'static str = "Load";
-    const SINCE: Feature = Feature::since(0, 5);
     const CHANNEL: Channel = Channel::Link;
 }
 

@@ -39,7 +39,7 @@ pub trait Neighbors: Debug + Send + Sync {
     /// Gossips this node's load.
     fn announce(&self, load: String);
 
-    /// Returns what a peer has gossiped. Nodes before 0.5.0 gossip no load.
+    /// Returns what a peer has gossiped, if that has arrived yet.
     fn announced(&self, node: NodeRef) -> Option<Arc<str>>;
 
     /// Returns the nodes in ring order, from the position of `key`.
@@ -215,7 +215,7 @@ impl Placement {
     }
 
     /// Returns whether every peer reports its load.
-    pub fn knows_all_peers(&self) -> bool {
+    fn knows_all_peers(&self) -> bool {
         self.states.network().others().iter().all(|peer| self.knows(peer.node))
     }
 

@@ -27,7 +27,7 @@ pub struct Load {
     /// The free memory in MiB. Only in the answer to a peer, because each change would be gossiped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) free: Option<u64>,
-    /// Whether the disk with the servers' states and homes is slow or down. Since 0.6.0.
+    /// Whether the disk with the servers' states and homes is slow or down.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_slow_disk: bool,
 }

@@ -34,7 +34,7 @@ pub(super) async fn run(world: Arc<World>, rng: Rng, scope: StateScope, caller: 
             (server.channel, saved.as_ref().expect("a state").id)
         } else {
             let owner = if scope == StateScope::Shared { SHARED_CALLER } else { principal };
-            let channel = stub(node.hubs.clone(), launch.clone(), principal, translate);
+            let channel = stub(node.hubs.clone(), launch.clone(), principal, None, translate);
             (channel, caller_state_id(&launch.route, owner))
         };
 

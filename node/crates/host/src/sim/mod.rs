@@ -8,6 +8,7 @@ mod client;
 mod expiry;
 mod faults;
 mod gossip;
+mod labels;
 mod links;
 mod node;
 pub(crate) mod queries;

@@ -172,7 +172,7 @@ impl Client {
 
     async fn connect(&mut self) -> Option<()> {
         self.channel = Some(if self.launch.command.state.outlives_sessions() {
-            stub(self.node.hubs.clone(), self.launch.clone(), Principal([1; 16]), translate)
+            stub(self.node.hubs.clone(), self.launch.clone(), Principal([1; 16]), None, translate)
         } else {
             Box::pin(start_session(&self.node.hubs, &self.launch, &mut self.saved)).await.ok()?.channel
         });

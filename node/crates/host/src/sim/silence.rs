@@ -28,8 +28,13 @@ pub(super) fn with_remote_hub_in(settings: Settings, test: impl AsyncFn(&World, 
             (0..3).for_each(|_| world.add_node(Capacity { permits: 2, cores: 1, budget: 1_000 }));
             world.maintain_states().await;
             for owner in world.nodes() {
-                let mut channel =
-                    stub(owner.hubs.clone(), world.launch(Some(scope), 1), Principal([1; 16]), translate);
+                let mut channel = stub(
+                    owner.hubs.clone(),
+                    world.launch(Some(scope), 1),
+                    Principal([1; 16]),
+                    None,
+                    translate,
+                );
                 let capabilities = json!({ "elicitation": {}, "sampling": {}, "roots": {} });
                 let hello =
                     json!({ "protocolVersion": "2025-11-25", "capabilities": capabilities, "call": 0 });

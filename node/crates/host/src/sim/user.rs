@@ -134,7 +134,7 @@ impl User {
     async fn connect(&mut self, owner: &Node, priority: Priority) -> Result<(), Failure> {
         let launch = LaunchSpec { priority, ..self.launch.clone() };
         let (mut channel, has_stub) = if launch.command.state.outlives_sessions() {
-            (stub(owner.hubs.clone(), launch, Principal([self.caller; 16]), translate), true)
+            (stub(owner.hubs.clone(), launch, Principal([self.caller; 16]), None, translate), true)
         } else {
             match Box::pin(start_session(&owner.hubs, &launch, &mut self.saved)).await {
                 Ok(server) => (server.channel, server.has_stub),

@@ -24,7 +24,7 @@ async fn start_hub() -> ([FrameLink; 3], Arc<Actor>) {
 /// Returns whether the process suits a new session, and the policy of its successor.
 fn admit(hub: &Actor, capabilities: Value) -> (bool, Policy) {
     let profile = json!({ "revision": "2025-11-25", "capabilities": capabilities, "env": {} });
-    let join = json!({ "caller": Principal::ANYONE, "profile": profile, "is_passive": false, "can_translate": true });
+    let join = json!({ "caller": Principal::ANYONE, "profile": profile, "is_passive": false });
     let (join, mut next) = (serde_json::from_value(join).expect("valid"), policy(Scope::Caller, |_| {}));
     (hub.update(|machine| machine.admit(&mut next, &join)), next)
 }
