@@ -8,13 +8,13 @@ use ringway_gateway::backends::Backends;
 use ringway_os::{Condition, ConditionKind};
 use ringway_runtime::periodic;
 use ringway_state::States;
-use ringway_state::names::known_states;
+use ringway_state::names::{known_labels, known_states};
 use ringway_state::orphans::OrphanCheck;
 use ringway_state::projects::{self, Project, SHARING_REMEDY};
 use std::sync::Arc;
 
-pub(crate) fn orphan_check(served: &ServedRoutes) -> OrphanCheck<'_> {
-    OrphanCheck { routes: served.configured(), is_principal_of }
+pub(crate) fn orphan_check<'a>(served: &'a ServedRoutes, states: &States) -> OrphanCheck<'a> {
+    OrphanCheck::new(served.configured(), is_principal_of, &known_labels(states))
 }
 
 /// Returns the states that this node knows, except those of other projects in the same `state_dir`.
@@ -49,7 +49,7 @@ pub async fn warn_of_orphans(
         }
 
         let known = states_of_project(&states);
-        let warnings = orphan_check(&served).warnings(known.iter().map(|(_, label)| label));
+        let warnings = orphan_check(&served, &states).warnings(known.iter().map(|(_, label)| label));
         for warning in warnings.iter().filter(|warning| !logged.contains(*warning)) {
             tracing::warn!("{warning}");
         }

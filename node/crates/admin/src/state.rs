@@ -23,23 +23,28 @@ use ringway_state::decide::survey::{StartingPoint, StateSurvey};
 use ringway_state::listing::Listing;
 use ringway_state::names::{display_name, live_label};
 use ringway_state::operations::{Export, Replaced};
+use ringway_state::orphans::OrphanCheck;
 use ringway_state::recovery::{self, Occasion};
 use ringway_state::{Result, SHARED_CALLER, StateError, States, operations};
 use serde_json::{Value, json};
 use std::io;
 
 pub(super) async fn list_states(admin: &Admin, short_id: impl Fn(Nonce) -> String) -> Value {
+    let served = admin.backends.served_routes();
+    let orphans = orphan_check(&served, &admin.states);
     let mut listing = Listing::new(&admin.states);
     let mut rows = Vec::new();
     let mut labels = Vec::new();
     while let Some(page) = listing.next_page().await {
-        rows.extend(page.iter().filter_map(|(id, survey)| state_json(admin, *id, survey, &short_id)));
+        rows.extend(
+            page.iter().filter_map(|(id, survey)| state_json(admin, &orphans, *id, survey, &short_id)),
+        );
         labels.extend(page.values().filter_map(|survey| live_label(survey.newest()?).cloned()));
     }
 
     labels.retain(|label| !is_of_other_project(&admin.states, label));
     let problem = listing.problem().map(|problem| problem.to_string());
-    let warnings = orphan_check(&admin.backends.served_routes()).warnings(&labels);
+    let warnings = orphans.warnings(&labels);
     let mut list = json!({ "states": [], "warnings": warnings, "unreachable": listing.missing_nodes(), "problem": problem });
     list["states"] = rows.into(); // the macro would copy them
     list
@@ -47,6 +52,7 @@ pub(super) async fn list_states(admin: &Admin, short_id: impl Fn(Nonce) -> Strin
 
 fn state_json(
     admin: &Admin,
+    orphans: &OrphanCheck<'_>,
     id: StateId,
     survey: &StateSurvey,
     short_id: impl Fn(Nonce) -> String,
@@ -75,7 +81,7 @@ fn state_json(
     copies.sort();
     let is_shared = head.label.caller == Some(SHARED_CALLER);
     let caller_name = if is_shared { Some("shared") } else { head.label.readable_caller_name() };
-    let orphaned = orphan_check(&admin.backends.served_routes()).cause(&head.label);
+    let orphaned = orphans.cause(&head.label);
     let orphaned = orphaned.filter(|_| !is_of_other_project(&admin.states, &head.label));
     Some(json!(State {
         id: id.to_string(),
@@ -199,8 +205,7 @@ async fn recover(states: &States, id: StateId) -> Result<()> {
 }
 
 async fn archive_response(admin: &Admin, mut export: Export) -> Response {
-    names::complete(admin, export.metadata.iter_mut().flat_map(|metadata| &mut metadata.label).collect())
-        .await;
+    names::complete(admin, export.metadata.label.iter_mut().collect()).await;
     let archive = written_body(|body| export.write_to(body));
     text_response(StatusCode::OK, "application/x-tar", "").map(|_| archive)
 }

@@ -151,7 +151,7 @@ fn saved_state_warnings(config: &Config) -> Vec<String> {
         labels.retain(|label| projects.get(&label.route) != Some(&Project::Other));
     }
 
-    let mut warnings = OrphanCheck { routes: &config.routes, is_principal_of }.warnings(&labels);
+    let mut warnings = OrphanCheck::new(&config.routes, is_principal_of, &labels).warnings(&labels);
     if let Some(cause) = record.routes_in_common(&config.project, &config.routes) {
         warnings.push(format!("{cause}; {SHARING_REMEDY}"));
     }

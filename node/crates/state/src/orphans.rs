@@ -3,17 +3,23 @@
 use crate::SHARED_CALLER;
 use proto::id::Principal;
 use proto::wire::StateLabel;
-use ringway_config::{Auth, Route};
+use ringway_config::{AffinityKey, Auth, Route};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+const OR_EXPORT: &str = "or save each state by its id with `ringway state export`";
+
 /// Checks states against the configured routes.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub struct OrphanCheck<'a> {
-    pub routes: &'a [Arc<Route>],
-    /// Returns whether a route's `auth` gives a caller of this name this principal.
-    pub is_principal_of: fn(&Auth, &str, Principal) -> bool,
+    routes: &'a [Arc<Route>],
+    is_principal_of: PrincipalTest,
+    /// The principals that are known to stand for an affinity key, each with whether it includes the caller.
+    is_per_caller: BTreeMap<Principal, bool>,
 }
+
+/// Returns whether a route's `auth` gives a caller of this name this principal.
+pub type PrincipalTest = fn(&Auth, &str, Principal) -> bool;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OrphanCause {
@@ -24,6 +30,12 @@ pub enum OrphanCause {
     NameChanged,
     ScopeChanged,
     AuthChanged,
+    /// The state belongs to a caller and the route selects by a key, or the reverse.
+    AffinityChanged,
+    /// The state belongs to a key alone, and the route has `affinity_per_caller`.
+    KeysSeparated,
+    /// The state belongs to one caller's key, and the route lacks `affinity_per_caller`.
+    KeysJoined,
 }
 
 impl OrphanCause {
@@ -38,6 +50,9 @@ impl OrphanCause {
             Self::NameChanged => "has another `state_name` now",
             Self::ScopeChanged => "has another `state` setting now",
             Self::AuthChanged => "has another issuer or auth method now",
+            Self::AffinityChanged => "has another `affinity` now",
+            Self::KeysSeparated => "has `affinity_per_caller` on now",
+            Self::KeysJoined => "has `affinity_per_caller` off now",
         };
         format!("the route {route} {change}")
     }
@@ -54,11 +69,36 @@ impl OrphanCause {
             Self::AuthChanged => {
                 format!("if callers keep their names, run `ringway state move {route} {route} --by-name`")
             }
+            Self::AffinityChanged => format!("undo that change, {OR_EXPORT}"),
+            Self::KeysSeparated => format!(
+                "set `affinity_per_caller = false`, so that callers with the same key share a state, {OR_EXPORT}"
+            ),
+            Self::KeysJoined => {
+                format!("set `affinity_per_caller = true`, with the former `auth`, {OR_EXPORT}")
+            }
         }
     }
 }
 
-impl OrphanCheck<'_> {
+impl<'a> OrphanCheck<'a> {
+    /// Takes the labels of all known states. A label from 0.8.0 or earlier does not say how its principal was derived,
+    /// but the label of the state that has taken its place does.
+    pub fn new<'l>(
+        routes: &'a [Arc<Route>],
+        is_principal_of: PrincipalTest,
+        labels: impl IntoIterator<Item = &'l StateLabel>,
+    ) -> Self {
+        let mut is_per_caller = BTreeMap::new();
+        for label in labels {
+            let Some((caller, derivation)) = label.caller.zip(label.key_derivation) else { continue };
+            is_per_caller.insert(caller, derivation.is_per_caller);
+            if let Some(counterpart) = derivation.counterpart {
+                is_per_caller.insert(counterpart, !derivation.is_per_caller);
+            }
+        }
+        Self { routes, is_principal_of, is_per_caller }
+    }
+
     pub fn cause(&self, label: &StateLabel) -> Option<OrphanCause> {
         let route =
             self.routes.iter().find(|route| route.is_named(&label.route) && route.command().is_some());
@@ -75,12 +115,36 @@ impl OrphanCheck<'_> {
         if caller == SHARED_CALLER {
             return (!route.has_shared_state()).then_some(OrphanCause::ScopeChanged);
         }
-        if !route.has_caller_state() {
-            // Clients without sessions have a state per affinity key on other routes too.
-            return (route.key.is_none() || route.has_shared_state()).then_some(OrphanCause::ScopeChanged);
+        let recorded = label.key_derivation.map(|derivation| derivation.is_per_caller);
+        let is_per_caller = recorded.or_else(|| self.is_per_caller.get(&caller).copied());
+        if route.has_caller_state() {
+            // Without `auth`, a caller's principal may equal that of a key.
+            route.auth.as_ref()?;
+            if is_per_caller.is_some() {
+                return Some(OrphanCause::ScopeChanged);
+            }
+            return (!self.is_of_named_caller(route, label)?).then_some(OrphanCause::AuthChanged);
         }
-        let is_same = (self.is_principal_of)(route.auth.as_ref()?, label.whole_caller_name()?, caller);
-        (!is_same).then_some(OrphanCause::AuthChanged)
+
+        // Clients without sessions have a state per affinity key on other routes too.
+        let Some(key) = route.key.as_ref().filter(|_| !route.has_shared_state()) else {
+            return Some(OrphanCause::ScopeChanged);
+        };
+        if *key == AffinityKey::Principal {
+            return is_per_caller.map(|_| OrphanCause::AffinityChanged);
+        }
+        let separates_callers = route.auth.is_some() && route.command()?.has_affinity_per_caller;
+        match (is_per_caller, separates_callers) {
+            (Some(false), true) => Some(OrphanCause::KeysSeparated),
+            (Some(true), false) => Some(OrphanCause::KeysJoined),
+            (Some(false), false) | (Some(true), true) => None,
+            (None, _) => self.is_of_named_caller(route, label)?.then_some(OrphanCause::AffinityChanged),
+        }
+    }
+
+    /// Returns whether the route's `auth` gives the label's name the label's principal. `None` if that is unknown.
+    fn is_of_named_caller(&self, route: &Route, label: &StateLabel) -> Option<bool> {
+        Some((self.is_principal_of)(route.auth.as_ref()?, label.whole_caller_name()?, label.caller?))
     }
 
     /// Returns one warning for each route and cause.
@@ -98,3 +162,6 @@ impl OrphanCheck<'_> {
         warnings.collect()
     }
 }
+
+#[cfg(test)]
+mod tests;

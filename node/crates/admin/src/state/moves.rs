@@ -79,7 +79,8 @@ async fn find_source(admin: &Admin, labels: &[(StateId, StateLabel)], name: &str
         return Ok(Some(names::resolve(admin, name).await?.0));
     }
     let served = admin.backends.served_routes();
-    let orphans = labels.iter().filter(|(_, label)| orphan_check(&served).cause(label).is_some());
+    let check = orphan_check(&served, &admin.states);
+    let orphans = labels.iter().filter(|(_, label)| check.cause(label).is_some());
     let orphan = match names::find_named(orphans.clone(), name)? {
         None => names::find_named(orphans, &names::with_state_name(served.configured(), name))?,
         found => found,

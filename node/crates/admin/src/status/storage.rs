@@ -86,9 +86,10 @@ fn check_orphans(admin: &Admin, problems: &mut Problems) {
         return;
     }
 
+    let check = orphan_check(&routes, states);
     let mut examples = BTreeMap::new();
     for (id, label) in states_of_project(states) {
-        if let Some(cause) = orphan_check(&routes).cause(&label) {
+        if let Some(cause) = check.cause(&label) {
             let example = examples.entry(label.route).or_insert((cause, id));
             *example = (cause, id).min(*example);
         }

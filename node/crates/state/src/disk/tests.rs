@@ -142,6 +142,39 @@ fn reads_the_backup_claim_of_format_1() -> std::io::Result<()> {
 }
 
 #[test]
+fn keeps_every_field_of_the_identity_of_0_8_0() -> std::io::Result<()> {
+    let mut identity = serde_json::json!({
+        "format": 1, "id": 7, "cluster": "c", "name": "a", "former_names": ["z"], "secret": null,
+        "roster": {
+            "members": [], "ended": [], "expected": ["b"], "addresses": [["b", "127.0.0.1:2"]], "excused": ["c"],
+            "former": ["d"], "place": { "address": "127.0.0.1:1", "seeds": ["b:2"] }, "drained": ["e"],
+            "interrupted": ["f"], "is_blank": true, "has_lost_peer": true,
+        },
+        "is_restoring": true, "projects": { "/p/ringway.toml": ["/mcp"] },
+    });
+    let dir = tempfile::tempdir()?;
+    let path = dir.path().join("store-1/node.json");
+    fs::create_dir(dir.path().join("store-1"))?;
+    fs::write(&path, identity.to_string())?;
+
+    let store = Store::open(dir.path(), "c", &"a".parse().expect("a name")).expect("a store");
+    store.save_cut_off(Some((proto::wire::ClusterIdentity { id: 1, backup: 2, has_claimed: true }, 3)))?;
+    identity["cut_off"] = serde_json::json!([{ "id": 1, "backup": 2, "has_claimed": true }, 3]);
+    assert_eq!(serde_json::from_slice::<serde_json::Value>(&fs::read(path)?)?, identity);
+    Ok(())
+}
+
+#[test]
+fn head_keeps_its_replacement_notices_and_key_derivation() {
+    let mut stored = serde_json::json!(proto::wire::StateHead::default());
+    stored["replacement_notices"] = serde_json::json!({ "until_s": 1, "told": [2] });
+    stored["label"]["key_derivation"] =
+        serde_json::json!({ "is_per_caller": true, "counterpart": proto::id::Principal([3; 16]) });
+    let head: proto::wire::StateHead = serde_json::from_value(stored.clone()).expect("a head");
+    assert_eq!(serde_json::json!(head), stored);
+}
+
+#[test]
 fn nodes_find_own_stores_in_shared_state_dir() {
     let dir = tempfile::tempdir().expect("a directory");
     let open = |name: &str| {
