@@ -195,7 +195,7 @@ mod tests {
         assert_golden(&RouteCallsListed { routes: vec![calls] }, "012800000006010109040203");
         assert_golden(&GetStderr { route: RouteId(7) }, "01290000000107");
         let line = StderrLine { at_ms: 5, child: "a".into(), text: "b".into(), caller: None };
-        assert_golden(&StderrListed { lines: vec![line] }, "012a00000006010501610162");
+        assert_golden(&StderrListed { lines: vec![line] }, "012a0000000a01050161016214020100");
         let (caller, hex) = (Principal([7; 16]), "07".repeat(16));
         assert_golden(&GetCallerNames { callers: vec![caller] }, &format!("012b0000001101{hex}"));
         let names = vec![(caller, CallerName { name: "a".into(), alias: None })];

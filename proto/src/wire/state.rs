@@ -380,7 +380,7 @@ mod tests {
 
     #[test]
     fn stored_record_matches_golden_bytes() {
-        const GOLDEN: &str = "GOLDENHEX";
+        const GOLDEN: &str = "01100000004c010009090909090909090909090903010204000000000000000000000000000000000001000000027b7d0000003c021c01001809160707070707070707070707070707070701016100000000";
         assert_eq!(HEX.encode(&record().to_stored(&state()).expect("a short record")), GOLDEN);
         let stored = Record::from_stored(&HEX.decode(GOLDEN.as_bytes()).expect("hex")).expect("a record");
         assert_eq!((stored.birth.clone(), stored.state()), (record().birth, Some(state())));

@@ -4,7 +4,7 @@ use super::query::has_flag;
 use super::{Admin, zones};
 use crate::config_drift::Comparison;
 use proto::protocol::POINTS_PER_NODE;
-use proto::wire::{NodeInfo, Phase};
+use proto::wire::{NodeInfo, Phase, WIRE_VERSION};
 use ringway_admin_api::{Difference, ListedNode, NodeList, Seed};
 use ringway_cluster::{Cluster, Topology};
 use ringway_state::handover::count_unconfirmed;
@@ -46,7 +46,7 @@ pub(super) fn node_list(admin: &Admin) -> NodeList {
             admin: info.admin.to_string(),
             sessions: session_count(cluster, &topology, index),
             version: info.version.clone(),
-            wire: info.wire.0,
+            wire: WIRE_VERSION,
             differs: differs.map(|parts| parts.iter().map(ToString::to_string).collect()),
             transport: (!is_self).then(|| admin.links.transport(info)).map(str::to_owned),
             is_self,
@@ -58,7 +58,7 @@ pub(super) fn node_list(admin: &Admin) -> NodeList {
         view: topology.view.fingerprint().to_string(),
         nodes: nodes.collect(),
         waits_for: cluster.missing_nodes(),
-        wire: topology.view.wire().0,
+        wire: WIRE_VERSION,
         cluster: admin.links.cluster_name().as_str().to_owned(),
         differences: differences(&comparison),
         seeds: seeds(cluster),
