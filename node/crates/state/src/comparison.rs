@@ -71,11 +71,11 @@ async fn compare(client: &HolderClient, peer: &StatePeer, tenure: Tenure) -> Res
         let page =
             ListPage { by: me.node, after, is_last: copies.len() < PAGE_SIZE, entries: entries.clone() };
 
-        let differences = match client.request(peer, &StoreRequest::Compare(page)).await? {
-            Reply::Differences(differences) => differences,
-            Reply::Failed(cause) => return Err(io::Error::other(cause).into()),
-            _ => return Err(StateError::Fenced),
-        };
+        let reply = client.request(peer, &StoreRequest::Compare(page)).await?;
+        if let Reply::Failed(cause) = reply {
+            return Err(io::Error::other(cause).into());
+        }
+        let Reply::Differences(differences) = reply else { return Err(StateError::Fenced) };
 
         holder.clocks.record(&peer.name, differences.now_s);
         for (id, head) in differences.newer {

@@ -3,11 +3,10 @@
 use super::world::{HISTORY, Node, Version, World, pass};
 use crate::claims::GRACE_S;
 use crate::timers::{AUDIT_INTERVAL, CLAIM_POLL, IDENTITY_INTERVAL};
-use crate::{BackupError, Progress, Repository, Role};
+use crate::{BackupError, Progress, Repository};
 use proto::id::ClusterSecret;
 use proto::wire::StateId;
 use ringway_runtime::MutexExt;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 pub(super) const ID: StateId = StateId([1; 16]);

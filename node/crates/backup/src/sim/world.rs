@@ -10,7 +10,6 @@ use ringway_metrics::Metrics;
 use ringway_runtime::{MutexExt, boxed};
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::task::JoinHandle;

@@ -126,7 +126,7 @@ impl CallerHome {
                     loss: Some(MemoryLoss::Everything),
                     ..MemoryUse::default()
                 };
-                return self.hubs.caller_memory.record(self.key(), MemoryUse::default()).store(used).await;
+                return self.hubs.caller_memory.record(self.key()).store(used).await;
             }
             tokio::time::sleep(CALLER_RECORDS_WRITE_PAUSE).await;
         }

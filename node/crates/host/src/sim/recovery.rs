@@ -52,8 +52,7 @@ pub(super) fn run(seed: u64, planted: Option<PlantedFault>) -> Checker {
         let mut clients = Vec::new();
         for scope in ROUTES.repeat(2) {
             let (launch, node) = (world.launch(scope, 1), world.pick_node(rng));
-            let key =
-                CallerKey::new(RouteId::from_path(&launch.route), Principal([clients.len() as u8; 16]), None);
+            let key = CallerKey::new(RouteId::from_path(&launch.route), Principal([clients.len() as u8; 16]));
             let mut client = Client {
                 world: world.clone(),
                 node,
