@@ -2,8 +2,8 @@
 
 use proto::wire::{
     AcquireCall, AcquireCallResponse, CallCountsStored, CallerNamesListed, CodecError, EndSession,
-    EndSessionResponse, EventNotice, ExplainSession, FRAME_HEAD_LEN, FetchFolder, FetchRecord, FetchVerdicts,
-    FindUnusedRoutes, FolderFetched, ForwardHead, ForwardResponseHead, FrameHead, FrameKind, GetCallerNames,
+    EndSessionResponse, EventNotice, ExplainSession, FRAME_HEAD_LEN, FetchRecord, FetchVerdicts,
+    FindUnusedRoutes, ForwardHead, ForwardResponseHead, FrameHead, FrameKind, GetCallerNames,
     GetHistory, GetLoad, GetRouteCalls, GetStderr, GetUsage, HandOverSession, Hello, HelloAck, History,
     InterimResponse, JsonAnswer, JsonQuery, LeaseMessage, ListReplicas, ListSessions, ListUpstreams,
     ListsStored, LoadReport, NotHere, OfferReplicas, RecordFetched, RecordsStored, Refusal, ReplicasListed,
@@ -109,8 +109,6 @@ fn assert_round_trip(kind: FrameKind, payload: &[u8]) {
         FrameKind::ListsStored => check!(ListsStored, payload),
         FrameKind::ListUpstreams => check!(ListUpstreams, payload),
         FrameKind::UpstreamsListed => check!(UpstreamsListed, payload),
-        FrameKind::FetchFolder => check!(FetchFolder, payload),
         FrameKind::StateStream => check!(StateStream, payload),
-        FrameKind::FolderFetched => check!(FolderFetched, payload),
     }
 }

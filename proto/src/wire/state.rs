@@ -172,7 +172,7 @@ pub struct StateHead {
     /// A digest of the version that an operator has moved here, so that a repeated move changes nothing. Since 0.4.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moved_from: Option<u64>,
-    /// Since 0.4.0.
+    /// Links this version to the earlier ones. Since 0.4.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeline: Option<Arc<StateTimeline>>,
     /// A node other than the holders may have a copy.

@@ -1,8 +1,8 @@
 //! Tells the host of a stdio server what has happened to a call's client. Only the host knows whether the call has
 //! started, and whether other calls wait for it.
 //!
-//! A signal has the form of a cancellation of an unknown request, so it follows its call through every hop, and older
-//! nodes and their servers ignore it.
+//! A signal has the form of a cancellation of an unknown request, so it follows its call through every hop, and a
+//! server that gets it ignores it.
 
 use crate::{Message, Method, NOT_SERVED, error_code, value_at};
 use proto::wire::{Reason, Refusal};

@@ -184,7 +184,7 @@ mod tests {
     use crate::test_support::{
         TEST_TIMEOUT, assert_echoed, echo, loopback, node, relay, secrets, use_fast_clock, wait_until,
     };
-    use crate::{Greeting, Peers, accept_tcp, identity};
+    use crate::{Greeting, Peers, accept_tcp};
     use proto::id::{ClusterName, Incarnation, NodeRef, Tag};
     use proto::wire::Lane;
     use quinn::udp::RecvMeta;
@@ -192,7 +192,6 @@ mod tests {
     use std::task::{Context, Waker};
     use tokio::net::TcpListener;
     use tokio::time::timeout;
-    use tokio_rustls::TlsAcceptor;
 
     #[tokio::test]
     async fn falls_back_to_tcp_when_udp_is_blocked() {
@@ -306,22 +305,6 @@ mod tests {
         assert!(!a.endpoint.tunnels.is_open(stranger.addr) && !stranger.endpoint.tunnels.is_open(a.addr));
     }
 
-    #[tokio::test]
-    async fn tunnel_attempt_authenticates_at_v0_1_node() {
-        use_fast_clock();
-        let (a, old) = (node("a", &[1]), TcpListener::bind(loopback()).await.expect("a free port"));
-        let lifelines = [TcpPurpose::Lifeline.alpn().to_vec()];
-        let tls = identity::tls_configs(&secrets(&[1]), ClusterName::default().as_str(), &lifelines);
-        let (server, _) = tls.expect("a secret");
-        let addr = old.local_addr().expect("a bound socket");
-        a.endpoint.tunnels.request(addr);
-        let (tcp, _) = timeout(TEST_TIMEOUT, old.accept()).await.expect("in time").expect("an attempt");
-        let accepted = TlsAcceptor::from(Arc::new(server)).accept(tcp).await;
-        let mut stream = accepted.expect("an authenticated peer");
-        let read = timeout(TEST_TIMEOUT, stream.read(&mut [0; 1])).await.expect("it is closed");
-        assert!(matches!(read, Ok(0) | Err(_)), "nothing is sent to a node without tunnels: {read:?}");
-        assert!(!a.endpoint.tunnels.is_open(addr));
-    }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn large_stream_passes_tunnel_intact() {

@@ -45,7 +45,7 @@ use proto::wire::{Era, EraId, LeaseMessage, LeaseMessageBody, Seating, Verdict};
 use roster::{LeasePeer, Roster, TimeSpan, next_incarnation};
 use seating::Claim;
 use silence::SilenceDetector;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// Silence after which a node counts as unresponsive. Five consecutive beats are lost 1 % of the time at 40 % loss.
 const UNRESPONSIVE_AFTER: Ms = 5 * BEAT_INTERVAL;

@@ -14,6 +14,7 @@ use crate::view::View;
 use crate::view::tests::node_info;
 use crate::witness;
 use proto::wire::{Ballot, NodeInfo, Phase, VetoReason, WitnessSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 fn incarnation(tag: u32, inc: u64) -> NodeRef {

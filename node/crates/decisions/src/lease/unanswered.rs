@@ -1,7 +1,7 @@
 //! Counts the beats that each node has left unanswered, which tests a link in both directions.
 //!
 //! A node that can send but not receive must not look alive. Towards a peer that does not answer, a node therefore only
-//! repeats an old beat. Witnesses of every version acknowledge a repeated beat, but don't take it as a sign of life. A
+//! repeats an old beat. Witnesses acknowledge a repeated beat, but don't take it as a sign of life. A
 //! one-way link thus has the effect of a cut link, and the first acknowledgement ends that state.
 //!
 //! These are counts rather than times, so that a node's own stall is no evidence against its peers.
