@@ -4,7 +4,6 @@ use super::remote::Offers;
 use proto::wire::Ms;
 use ringway_config::Route;
 use ringway_decisions::ring::Position;
-use ringway_decisions::view::View;
 use ringway_upstream::account::AccountSource;
 use ringway_upstream::{Replica, Replicas};
 use std::cmp::Reverse;

@@ -6,10 +6,8 @@ use crate::routed_request::Affinity;
 use crate::timers::REPLICA_CHECK_INTERVAL;
 use proto::id::UpstreamTag;
 use proto::wire::{ListReplicas, ListedReplica, ReplicasListed};
-use ringway_cluster::Cluster;
 use ringway_cluster::queries::Responder;
 use ringway_decisions::ring::Position;
-use ringway_decisions::view::View;
 use ringway_http::body::{BodyError, until};
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
@@ -100,7 +98,7 @@ mod tests {
         key: Option<Position>,
         current: UpstreamTag,
     ) -> impl Future<Output = ()> {
-        wait_for_reroute(move || backend.subscription_target(key, current, &View::new(Vec::new())), current)
+        wait_for_reroute(move || backend.subscription_target(key, current), current)
     }
 
     /// Returns the replicas in the order of the key at position 0.
