@@ -3,7 +3,7 @@
 use super::{ClusterQueries, WAIT};
 use crate::web::{SampleVisitors, VisitorSamples, census};
 use proto::id::{NodeName, NodeRef};
-use proto::wire::{ListUpstreams, NodeInfo, ReplicaKey, ReplicaReport};
+use proto::wire::{ListUpstreams, ReplicaKey, ReplicaReport};
 use ringway_cluster::queries::{NoAnswer, Wait};
 use ringway_cluster::timers::OPTIONAL_QUERY_TIMEOUT;
 use std::collections::btree_map::Entry;

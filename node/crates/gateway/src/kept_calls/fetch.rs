@@ -12,7 +12,7 @@ use futures_util::stream::FuturesUnordered;
 use hyper::StatusCode;
 use proto::id::Tag;
 use proto::wire::{Reason, Refusal};
-use ringway_cluster::queries::{NoAnswer, Query, Responder, Wait};
+use ringway_cluster::queries::{Query, Responder, Wait};
 use ringway_http::body::{BodyError, BodyStream, poll_body};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;

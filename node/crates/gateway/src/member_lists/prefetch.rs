@@ -2,7 +2,6 @@
 
 use crate::backends::Backends;
 use crate::timers::{PREFETCH_CHECK_INTERVAL, PREFETCH_DELAY, WARM_UP_MAX};
-use proto::wire::Phase;
 use ringway_cluster::Cluster;
 use ringway_host::stdio::probe::Probes;
 use ringway_merge::{Gateway, ListPrefetches};

@@ -5,8 +5,8 @@ pub mod key;
 mod session_id_cache;
 
 use bytes::Bytes;
+use hyper::Method;
 use hyper::header::HeaderValue;
-use hyper::{Method, StatusCode};
 use key::{affinity_position, query_value};
 pub(crate) use key::{client_principal, network_principal};
 use proto::id::{NodeRef, Nonce, OpenError, Principal, SealKeys, SessionId, Tag, UpstreamTag, WrappedValue};
@@ -16,7 +16,7 @@ use ringway_config::{AffinityKey, Endpoint, Route};
 use ringway_decisions::ring::Position;
 use ringway_http::budget::LARGE_LEN;
 use ringway_http::client_link::ClientLink;
-use ringway_http::headers::{HOPS, Headers, LAST_EVENT_ID, SESSION_ID, name};
+use ringway_http::headers::{HOPS, Headers, LAST_EVENT_ID, SESSION_ID};
 use ringway_http::payload::RequestBody;
 use ringway_mcp as mcp;
 use ringway_mcp::{MessageInfo, modern};

@@ -1,8 +1,7 @@
 //! Sends a request to a remote replica, over the connection to that replica's node.
 
 use proto::id::{RouteId, Tag};
-use proto::wire::{Caller, ForwardAffinity, NodeInfo, OfferReplicas, Phase, Reason, Refusal, RequestKind};
-use ringway_cluster::queries::Query;
+use proto::wire::{Caller, ForwardAffinity, NodeInfo, Phase, Reason, Refusal, RequestKind};
 use ringway_cluster::{Cluster, PeerWait};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
