@@ -1,5 +1,5 @@
 //! Messages for operator queries about the service: the calls of routes, the stderr of servers, and callers' names.
-//! Nodes before 0.4.0 do not respond. The limits keep each response within one frame.
+//! The limits keep each response within one frame.
 
 use super::{FrameKind, WireMessage};
 use crate::encoding::{ExtensionFields, Field};
@@ -185,7 +185,6 @@ impl WireMessage for CallerNamesListed {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::WireVersion;
     use crate::wire::codec::encode_frame;
     use crate::wire::codec::tests::assert_golden;
 
@@ -196,7 +195,7 @@ mod tests {
         assert_golden(&RouteCallsListed { routes: vec![calls] }, "012800000006010109040203");
         assert_golden(&GetStderr { route: RouteId(7) }, "01290000000107");
         let line = StderrLine { at_ms: 5, child: "a".into(), text: "b".into(), caller: None };
-        assert_golden(&StderrListed { lines: vec![line] }, "012a00000006010501610162");
+        assert_golden(&StderrListed { lines: vec![line] }, "012a0000000a01050161016214020100");
         let (caller, hex) = (Principal([7; 16]), "07".repeat(16));
         assert_golden(&GetCallerNames { callers: vec![caller] }, &format!("012b0000001101{hex}"));
         let names = vec![(caller, CallerName { name: "a".into(), alias: None })];
@@ -213,7 +212,7 @@ mod tests {
             caller: Some(Principal([7; 16])),
         };
         let lines = vec![line; StderrListed::LINES_MAX];
-        assert!(encode_frame(&StderrListed { lines }, WireVersion::NEWEST).is_ok());
+        assert!(encode_frame(&StderrListed { lines }).is_ok());
 
         let name = text(CallerNamesListed::NAME_CHARS_MAX);
         let name = (
@@ -221,11 +220,11 @@ mod tests {
             CallerName { alias: Some(CallerAlias { as_of_s: u64::MAX, text: name.clone() }), name },
         );
         let names = vec![name; GetCallerNames::CALLERS_MAX];
-        assert!(encode_frame(&CallerNamesListed::new(names), WireVersion::NEWEST).is_ok());
+        assert!(encode_frame(&CallerNamesListed::new(names)).is_ok());
 
         let durations = (0..128).map(|bucket| (u32::MAX - bucket, u64::MAX)).collect();
         let routes = vec![RouteCalls { durations, ..RouteCalls::default() }; GetRouteCalls::ROUTES_MAX];
-        assert!(encode_frame(&RouteCallsListed { routes }, WireVersion::NEWEST).is_ok());
+        assert!(encode_frame(&RouteCallsListed { routes }).is_ok());
     }
 
     #[test]
