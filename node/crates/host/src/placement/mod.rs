@@ -215,7 +215,7 @@ impl Placement {
     }
 
     /// Returns whether every peer reports its load.
-    fn knows_all_peers(&self) -> bool {
+    pub fn knows_all_peers(&self) -> bool {
         self.states.network().others().iter().all(|peer| self.knows(peer.node))
     }
 
