@@ -2,6 +2,7 @@
 
 use super::run_dir::{RunDir, RunName};
 use nix::fcntl::{Flock, FlockArg};
+use ringway_os::sys::Sandbox;
 use std::fs::{DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -37,9 +38,15 @@ impl ChildDirectories {
     }
 }
 
-/// Creates the usual cache directories, which a sandboxed child can't do if its home contains a hidden path.
-pub(super) fn create_caches(home: &Path) -> impl Iterator<Item = PathBuf> {
-    CACHES.into_iter().map(|name| home.join(name)).filter(|dir| create(dir).is_ok())
+/// Returns the usual cache directories of `home`. Creates those that the child may write, which a sandboxed child can't
+/// do itself if its home contains a hidden path.
+pub(super) fn create_caches(home: &Path, sandbox: &Sandbox) -> Vec<PathBuf> {
+    let mut caches = Vec::from(CACHES.map(|name| home.join(name)));
+    for dir in caches.iter().filter(|dir| !sandbox.is_read_only(dir)) {
+        let _ = create(dir); // the child reports a cache that it can't use
+    }
+    caches.retain(|dir| dir.is_dir());
+    caches
 }
 
 pub(in super::super) fn create(dir: &Path) -> io::Result<()> {

@@ -11,7 +11,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::SigSet;
 use nix::unistd::Pid;
 use ringway_config::{HOME_VARIABLES, HomePlan, Launch, WorkingDir};
-use ringway_os::sys::{self, BrokerEvent, FileBroker};
+use ringway_os::sys::{self, BrokerEvent, FileBroker, Sandbox};
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
@@ -139,7 +139,7 @@ fn separate(
     let mut sandbox = launch.sandbox.clone();
     if let Some(sandbox) = &mut sandbox {
         launch.allow_private_folders(sandbox);
-        for path in create_shared_paths(request, state_dir, &own_dirs) {
+        for path in create_shared_paths(request, sandbox, state_dir, &own_dirs) {
             if sandbox.is_read_only(&path) { sandbox.readable.push(path) } else { own_dirs.push(path) }
         }
     }
@@ -184,12 +184,18 @@ fn given_home(launch: &Launch) -> Option<PathBuf> {
 
 /// Creates the caches of the shared home. Returns the shared paths that a sandbox must allow explicitly, because a
 /// service's home may be inside the hidden `state_dir`.
-fn create_shared_paths(request: &SpawnRequest, state_dir: &Path, own_dirs: &[PathBuf]) -> Vec<PathBuf> {
+fn create_shared_paths(
+    request: &SpawnRequest,
+    sandbox: &Sandbox,
+    state_dir: &Path,
+    own_dirs: &[PathBuf],
+) -> Vec<PathBuf> {
     let home = given_home(&request.launch);
     let is_shared = |home: &PathBuf| home.is_absolute() && !own_dirs.iter().any(|dir| home.starts_with(dir));
     let Some(home) = home.filter(is_shared) else { return Vec::new() };
     let files = request.home.iter().flat_map(|plan| &plan.files).map(|file| home.join(file));
-    directories::create_caches(&home).chain(files).filter(|path| path.starts_with(state_dir)).collect()
+    let caches = directories::create_caches(&home, sandbox);
+    caches.into_iter().chain(files).filter(|path| path.starts_with(state_dir)).collect()
 }
 
 fn prepare_home(plan: &HomePlan, path: &Path) -> io::Result<()> {
