@@ -95,7 +95,7 @@ impl IssuerKey {
         // A key that names its algorithm is used for no other.
         let is_declared = |algorithm: &&Algorithm| {
             let declared = jwk.common.key_algorithm;
-            declared.is_none_or(|declared| declared.to_string() == format!("{algorithm:?}"))
+            declared.is_none_or(|declared| declared.to_string().parse().ok() == Some(**algorithm))
         };
         let algorithms: Vec<_> = ALGORITHMS.iter().filter(fits).filter(is_declared).copied().collect();
         let key = DecodingKey::from_jwk(&jwk).ok().filter(|_| !algorithms.is_empty())?;
