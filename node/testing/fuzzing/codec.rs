@@ -3,13 +3,13 @@
 use proto::wire::{
     AcquireCall, AcquireCallResponse, CallCountsStored, CallerNamesListed, CodecError, EndSession,
     EndSessionResponse, EventNotice, ExplainSession, FRAME_HEAD_LEN, FetchRecord, FetchVerdicts,
-    FindUnusedRoutes, ForwardHead, ForwardResponseHead, FrameHead, FrameKind, GetCallerNames,
-    GetHistory, GetLoad, GetRouteCalls, GetStderr, GetUsage, HandOverSession, Hello, HelloAck, History,
-    InterimResponse, JsonAnswer, JsonQuery, LeaseMessage, ListReplicas, ListSessions, ListUpstreams,
-    ListsStored, LoadReport, NotHere, OfferReplicas, RecordFetched, RecordsStored, Refusal, ReplicasListed,
-    ReplicasOffered, RouteCallsListed, SessionAccepted, SessionExplained, SessionsListed, StateStream,
-    StderrListed, StoreCallCounts, StoreLists, StoreRecords, UnusedRoutes, UpstreamsListed, UsageReport,
-    VerdictsFetched, WireMessage, codec,
+    FindUnusedRoutes, ForwardHead, ForwardResponseHead, FrameHead, FrameKind, GetCallerNames, GetHistory,
+    GetLoad, GetRouteCalls, GetStderr, GetUsage, HandOverSession, Hello, HelloAck, History, InterimResponse,
+    JsonAnswer, JsonQuery, LeaseMessage, ListReplicas, ListSessions, ListUpstreams, ListsStored, LoadReport,
+    NotHere, OfferReplicas, RecordFetched, RecordsStored, Refusal, ReplicasListed, ReplicasOffered,
+    RouteCallsListed, SessionAccepted, SessionExplained, SessionsListed, StateStream, StderrListed,
+    StoreCallCounts, StoreLists, StoreRecords, UnusedRoutes, UpstreamsListed, UsageReport, VerdictsFetched,
+    WireMessage, codec,
 };
 
 pub(super) const TOKENS: &[&str] = &[

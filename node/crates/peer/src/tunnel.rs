@@ -305,7 +305,6 @@ mod tests {
         assert!(!a.endpoint.tunnels.is_open(stranger.addr) && !stranger.endpoint.tunnels.is_open(a.addr));
     }
 
-
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn large_stream_passes_tunnel_intact() {
         let bind = |name: &str, inc| {
