@@ -2,14 +2,14 @@
 
 use proto::wire::{
     AcquireCall, AcquireCallResponse, CallCountsStored, CallerNamesListed, CodecError, EndSession,
-    EndSessionResponse, EventNotice, ExplainSession, FRAME_HEAD_LEN, FetchFolder, FetchRecord, FetchVerdicts,
-    FindUnusedRoutes, FolderFetched, ForwardHead, ForwardResponseHead, FrameHead, FrameKind, GetCallerNames,
-    GetHistory, GetLoad, GetRouteCalls, GetStderr, GetUsage, HandOverSession, Hello, HelloAck, History,
-    InterimResponse, JsonAnswer, JsonQuery, LeaseMessage, ListReplicas, ListSessions, ListUpstreams,
-    ListsStored, LoadReport, NotHere, OfferReplicas, RecordFetched, RecordsStored, Refusal, ReplicasListed,
-    ReplicasOffered, RouteCallsListed, SessionAccepted, SessionExplained, SessionsListed, StateStream,
-    StderrListed, StoreCallCounts, StoreLists, StoreRecords, UnusedRoutes, UpstreamsListed, UsageReport,
-    VerdictsFetched, WireMessage, WireVersion, codec,
+    EndSessionResponse, EventNotice, ExplainSession, FRAME_HEAD_LEN, FetchRecord, FetchVerdicts,
+    FindUnusedRoutes, ForwardHead, ForwardResponseHead, FrameHead, FrameKind, GetCallerNames, GetHistory,
+    GetLoad, GetRouteCalls, GetStderr, GetUsage, HandOverSession, Hello, HelloAck, History, InterimResponse,
+    JsonAnswer, JsonQuery, LeaseMessage, ListReplicas, ListSessions, ListUpstreams, ListsStored, LoadReport,
+    NotHere, OfferReplicas, RecordFetched, RecordsStored, Refusal, ReplicasListed, ReplicasOffered,
+    RouteCallsListed, SessionAccepted, SessionExplained, SessionsListed, StateStream, StderrListed,
+    StoreCallCounts, StoreLists, StoreRecords, UnusedRoutes, UpstreamsListed, UsageReport, VerdictsFetched,
+    WireMessage, codec,
 };
 
 pub(super) const TOKENS: &[&str] = &[
@@ -46,11 +46,10 @@ pub fn codec(bytes: &[u8]) {
 macro_rules! check {
     ($message:ty, $payload:expr) => {
         if let Ok(read) = codec::decode_payload::<$message>(<$message>::KIND, $payload) {
-            let frame =
-                codec::encode_frame(&read, WireVersion::NEWEST).expect("a decoded message fits into a frame");
+            let frame = codec::encode_frame(&read).expect("a decoded message fits into a frame");
             let again: $message = codec::read(&frame).expect("its own frame");
             assert_eq!(again, read);
-            let encoded = codec::encode_frame(&again, WireVersion::NEWEST);
+            let encoded = codec::encode_frame(&again);
             assert_eq!(encoded.as_deref(), Ok(&*frame), "a message has one frame");
         }
     };
@@ -110,8 +109,6 @@ fn assert_round_trip(kind: FrameKind, payload: &[u8]) {
         FrameKind::ListsStored => check!(ListsStored, payload),
         FrameKind::ListUpstreams => check!(ListUpstreams, payload),
         FrameKind::UpstreamsListed => check!(UpstreamsListed, payload),
-        FrameKind::FetchFolder => check!(FetchFolder, payload),
         FrameKind::StateStream => check!(StateStream, payload),
-        FrameKind::FolderFetched => check!(FolderFetched, payload),
     }
 }

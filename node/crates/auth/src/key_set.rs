@@ -44,7 +44,7 @@ impl KeySet {
         struct RawKeySet {
             keys: Vec<serde_json::Value>,
         }
-        let raw: RawKeySet = serde_json::from_str(decode_text(bytes)?).map_err(KeySetError::Malformed)?;
+        let raw: RawKeySet = serde_json::from_str(&decode_text(bytes)?).map_err(KeySetError::Malformed)?;
         if raw.keys.len() > KEYS_MAX {
             return Err(KeySetError::TooManyKeys(raw.keys.len()));
         }
@@ -95,7 +95,7 @@ impl IssuerKey {
         // A key that names its algorithm is used for no other.
         let is_declared = |algorithm: &&Algorithm| {
             let declared = jwk.common.key_algorithm;
-            declared.is_none_or(|declared| declared.to_string() == format!("{algorithm:?}"))
+            declared.is_none_or(|declared| declared.to_string().parse().ok() == Some(**algorithm))
         };
         let algorithms: Vec<_> = ALGORITHMS.iter().filter(fits).filter(is_declared).copied().collect();
         let key = DecodingKey::from_jwk(&jwk).ok().filter(|_| !algorithms.is_empty())?;

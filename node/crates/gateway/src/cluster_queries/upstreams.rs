@@ -3,7 +3,7 @@
 use super::{ClusterQueries, WAIT};
 use crate::web::{SampleVisitors, VisitorSamples, census};
 use proto::id::{NodeName, NodeRef};
-use proto::wire::{ListUpstreams, NodeInfo, ReplicaKey, ReplicaReport};
+use proto::wire::{ListUpstreams, ReplicaKey, ReplicaReport};
 use ringway_cluster::queries::{NoAnswer, Wait};
 use ringway_cluster::timers::OPTIONAL_QUERY_TIMEOUT;
 use std::collections::btree_map::Entry;
@@ -22,11 +22,6 @@ impl ClusterQueries {
     /// Returns the status of the replicas at this node only.
     pub fn own_upstreams(&self) -> Vec<UpstreamStatus> {
         merge_by_replica(vec![(self.cluster.name().clone(), self.backends.replicas())])
-    }
-
-    /// Returns the replicas of another node, or none if it does not respond.
-    pub async fn upstreams_at(&self, info: &NodeInfo) -> Vec<ReplicaReport> {
-        self.fetch_replicas(info.node).await.unwrap_or_default()
     }
 
     /// Returns the status of the replicas at all nodes, and the nodes that did not respond.

@@ -39,7 +39,7 @@ pub trait Neighbors: Debug + Send + Sync {
     /// Gossips this node's load.
     fn announce(&self, load: String);
 
-    /// Returns what a peer has gossiped. Nodes before 0.5.0 gossip no load.
+    /// Returns what a peer has gossiped, if that has arrived yet.
     fn announced(&self, node: NodeRef) -> Option<Arc<str>>;
 
     /// Returns the nodes in ring order, from the position of `key`.
