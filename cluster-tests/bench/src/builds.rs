@@ -8,7 +8,7 @@ use ring::digest::{SHA256, digest};
 
 use super::context::Bench;
 use super::report::RINGWAY;
-use cluster_tests::real::{NEWEST_EDITION, Route, binaries, places};
+use cluster_tests::real::{binaries, places};
 
 /// Bytes of the digest to show, enough to tell builds apart.
 const DIGEST_LEN: usize = 8;
@@ -23,19 +23,6 @@ pub(super) async fn programs(bench: &Bench) -> anyhow::Result<Vec<String>> {
     all(bench).await?.iter().map(|(name, program)| describe(name, program)).collect()
 }
 
-/// Returns the newest edition that a build accepts. Early releases have no editions.
-pub(super) fn newest_edition(program: &Path) -> anyhow::Result<Option<&'static str>> {
-    for edition in [NEWEST_EDITION, "2027.2", "2027.1", "2027"] {
-        let config = format!("edition = {edition:?}\n{}", Route::upstream("http://127.0.0.1:1/mcp"));
-        let file = places::scratch_file("edition.toml", config)?;
-        let output = Command::new(program).arg("check").arg(file).output();
-        if output.with_context(|| format!("starting {}", program.display()))?.status.success() {
-            return Ok(Some(edition));
-        }
-    }
-    Ok(None)
-}
-
 /// Describes a build by version, path and digest, since the version alone does not identify it.
 fn describe(name: &str, program: &Path) -> anyhow::Result<String> {
     let output = Command::new(program).arg("--version").output();
@@ -44,10 +31,4 @@ fn describe(name: &str, program: &Path) -> anyhow::Result<String> {
     let digest = data_encoding::HEXLOWER.encode(&digest(&SHA256, &bytes).as_ref()[..DIGEST_LEN]);
     let place = program.strip_prefix(places::workspace()).unwrap_or(program).display();
     Ok(format!("{name}: {}, {place}, SHA-256 {digest}...", String::from_utf8_lossy(&output.stdout).trim()))
-}
-
-#[tokio::test]
-async fn current_build_has_the_newest_edition() {
-    let program = binaries::ringway().await.expect("a program");
-    assert_eq!(newest_edition(&program).expect("a check"), Some(NEWEST_EDITION));
 }

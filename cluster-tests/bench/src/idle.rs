@@ -16,7 +16,8 @@ const SETTLING_ROUNDS: u32 = 6;
 pub(super) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Result<()> {
     let backend = children::backend().await?;
     for (name, program) in builds::all(bench).await?.into_iter().rev() {
-        let plan = Plan::nodes(1).program(program).upstreams(std::slice::from_ref(&backend.url));
+        let plan =
+            Plan::nodes(1).program(program).name_edition().upstreams(std::slice::from_ref(&backend.url));
         let mut cluster = plan.start().await?;
         for nodes in CLUSTER_SIZES {
             for number in cluster.names().len()..nodes {

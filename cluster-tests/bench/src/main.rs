@@ -40,10 +40,10 @@ struct Arguments {
     /// Directory for bench.json and bench.md [default: target/bench]
     #[arg(long, value_name = "DIR")]
     save: Option<PathBuf>,
-    /// The ringway binary to measure [default: built from this workspace]
+    /// The ringway binary to measure, 0.9.0 or later [default: built from this workspace]
     #[arg(long, value_name = "FILE", global = true)]
     ringway: Option<PathBuf>,
-    /// Another ringway binary to compare in `company`, `bare`, `stdio` and `idle`; may be repeated
+    /// Another ringway binary, 0.8.0 or later, to compare in `company`, `bare`, `stdio` and `idle`; may be repeated
     #[arg(long, value_name = "NAME=FILE", value_parser = named_program)]
     compare: Vec<(String, PathBuf)>,
     #[command(subcommand)]

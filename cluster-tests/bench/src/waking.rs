@@ -17,7 +17,7 @@ use crate::crowd::users;
 use crate::report::{self, Figure, Goal, RINGWAY, Report, RunInfo, Spread};
 use crate::supergateway::{self, Supergateway};
 use cluster_tests::real::http::Client;
-use cluster_tests::real::{Cluster, NEWEST_EDITION, Plan, Route, Session, places, system};
+use cluster_tests::real::{Cluster, Plan, Route, Session, places, system};
 
 const CASE: &str = "waking";
 const BY_PATH: &str = "Ringway, installed path";
@@ -71,10 +71,7 @@ struct Site {
 impl Site {
     async fn start(nodes: usize, route: Route) -> anyhow::Result<Site> {
         let (keys, key) = (places::scratch_file("api-keys", users::key_file(1))?, users::first_key());
-        let config = format!(
-            "edition = {NEWEST_EDITION:?}\nauth.api_keys = {keys:?}\n{}",
-            route.text("sleep_after", "1s")
-        );
+        let config = format!("auth.api_keys = {keys:?}\n{}", route.text("sleep_after", "1s"));
         let cluster = Plan::nodes(nodes).config(config).start().await?;
         Ok(Site { session: Session::open_as(Client::with_token(&key), &cluster.url("a")).await?, cluster })
     }

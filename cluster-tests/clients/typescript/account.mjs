@@ -22,7 +22,6 @@ const node = await startNode(RINGWAY, {
   secret: ringway('secret').stdout,
   client_secret,
   'node.toml': `
-    edition = "2027.1"
     secret_file = "secret"
     state_dir = "state"
     auth.api_keys = "keys"

@@ -71,10 +71,10 @@ pub struct Options {
     /// Duration of pause, cut, mute, deaf and outage faults, and of the longest cut of a flap
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = time)]
     pub glitch: Duration,
-    /// The nodes' takeover_after setting, which 0.3.0 and earlier ignore [default: the nodes' default]
+    /// The nodes' takeover_after setting [default: the nodes' default]
     #[arg(long, value_name = "TIME", value_parser = time)]
     pub takeover_after: Option<Duration>,
-    /// The nodes' drain_timeout setting, the deadline of a SIGTERM, which 0.3.0 and earlier ignore [default: 30s]
+    /// The nodes' drain_timeout setting, the deadline of a SIGTERM [default: 30s]
     #[arg(long, value_name = "TIME", value_parser = time)]
     pub drain_timeout: Option<Duration>,
     /// How long a killed node stays down before it is restarted
@@ -137,7 +137,7 @@ pub enum Mode {
     },
     /// Upgrades the cluster of `overlap` node by node, and back, under pauses
     Upgrade {
-        /// The released ringway binary, 0.5.0 or later
+        /// The released ringway binary, 0.8.0 or later
         #[arg(long, value_name = "FILE")]
         from: PathBuf,
     },

@@ -17,7 +17,7 @@ use super::cpu::{self, Reservation};
 use super::http::{self, HttpResponse};
 use super::process::{Process, Ready, STATE_HOME, wrapped_command};
 use super::route::Route;
-use super::{binaries, metrics, places, ports, takeover, wait};
+use super::{EDITION, binaries, metrics, places, ports, takeover, wait};
 
 /// Time allowed for a node to bind its sockets and print its ready line.
 const READY_DEADLINE: Duration = Duration::from_secs(20);
@@ -48,6 +48,7 @@ pub struct Plan {
     wrapper: BTreeMap<String, Vec<String>>,
     /// Overrides the workspace's `ringway` binary.
     program: Option<PathBuf>,
+    names_edition: bool,
     omits_secret: bool,
     /// Overrides `READY_DEADLINE`.
     ready_deadline: Option<Duration>,
@@ -102,6 +103,12 @@ impl Plan {
     /// Uses another `ringway` binary, such as a released version.
     pub fn program(mut self, program: PathBuf) -> Plan {
         self.program = Some(program);
+        self
+    }
+
+    /// Gives all nodes the [`EDITION`], as an operator does who runs 0.8.0, upgrades from it or rolls back to it.
+    pub fn name_edition(mut self) -> Plan {
+        self.names_edition = true;
         self
     }
 
@@ -448,6 +455,9 @@ impl Cluster {
         command.args(["node", "--name", name]).env(STATE_HOME, self.state_home(name));
         if !self.plan.omits_takeover_after && !takeover::is_set_by_config_flag(flags) {
             command.env(takeover::VARIABLE, takeover::LONG);
+        }
+        if self.plan.names_edition {
+            command.env("RINGWAY_EDITION", EDITION);
         }
         // A repeated flag is an error, so default to port 0 only if the test gives no address.
         for flag in ["--listen", "--peer", "--admin"].iter().filter(|flag| !flags.contains(flag)) {

@@ -59,4 +59,5 @@ pub use route::Route;
 pub use upstream::Upstream;
 pub use wait::{wait_for, wait_until};
 
-pub const NEWEST_EDITION: &str = "2027.3";
+/// The `edition` that gives 0.8.0 the defaults of this build.
+pub const EDITION: &str = "2027.3";

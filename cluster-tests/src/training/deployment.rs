@@ -14,7 +14,7 @@ use crate::real::issuer::{AUDIENCE, ISSUER, Issuer, api_key};
 use crate::real::route::Route;
 use crate::real::server;
 use crate::real::upstream::{self, Upstream};
-use crate::real::{NEWEST_EDITION, places, system};
+use crate::real::{places, system};
 
 /// An unauthenticated route to two replicas that respond with event streams.
 pub(super) const TOOLS: &str = "/mcp";
@@ -90,7 +90,7 @@ impl Deployment {
             Route::upstream(&site).at(JOBS).toml("affinity", r#"{ header = "X-Job-Id" }"#),
         ];
         let routes: String = routes.iter().map(Route::to_string).collect();
-        let config = format!("edition = {NEWEST_EDITION:?}\naudit = {:?}\n{routes}", dir.join("audit.jsonl"));
+        let config = format!("audit = {:?}\n{routes}", dir.join("audit.jsonl"));
 
         // Pin one node to a single core, as in many containers, since it then uses a different runtime.
         let mut cluster = Plan::nodes(2).config(config).wrapper("b", on_one_core()?).start().await?;

@@ -20,7 +20,7 @@ use tokio::time::sleep;
 use crate::builds;
 use crate::context::{Bench, Size};
 use crate::report::{self, RunInfo};
-use cluster_tests::real::{NEWEST_EDITION, places};
+use cluster_tests::real::places;
 use fleet::{ADDED_NODES, BALANCE_TIME_MAX, FIRST_NODES, Fleet};
 use journal::{Journal, Timing};
 use server::Server;
@@ -69,8 +69,7 @@ async fn run_with(server: Server, options: &Options, dir: &Path) -> anyhow::Resu
     let mut run_info = RunInfo::capture(builds::programs(&bench).await?);
 
     let keys = places::scratch_file("api-keys", users::key_file(options.users))?;
-    let config =
-        format!("edition = {NEWEST_EDITION:?}\nauth = {{ api_keys = {keys:?} }}\n{}", server.route());
+    let config = format!("auth = {{ api_keys = {keys:?} }}\n{}", server.route());
     let mut fleet = Fleet::start(&config, options.node_mib).await?;
     let journal = Journal::default();
     let crowd = Crowd::new(options, fleet.balancer(), &journal);

@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use super::{Entry, Lineup};
-use crate::builds;
 use crate::children;
 use crate::context::{Bench, progress};
 use crate::cores::CoreSet;
@@ -79,13 +78,11 @@ impl<'a> Gateways<'a> {
         program: PathBuf,
         guards: Guards<'_>,
     ) -> anyhow::Result<()> {
-        let edition = builds::newest_edition(&program)?;
-        progress(&format!("starting {name} in edition {}", edition.unwrap_or("2026")));
+        progress(&format!("starting {name}"));
         let size = self.bench.size;
-        let mut config = edition.map(|edition| format!("edition = {edition:?}\n")).unwrap_or_default();
-        config += &guards.config(&self.backend.url)?;
+        let config = guards.config(&self.backend.url)?;
         let plan = nodes::plan(self.bench, CoreSet::AllCores, size.nodes_or(2), config);
-        let cluster = plan.program(program).start().await?;
+        let cluster = plan.program(program).name_edition().start().await?;
         guards.connect_accounts(cluster.listen("a")).await?;
         for (way, hops, nodes) in [(Way::Local, "0", &["a"][..]), (Way::Forwarded, "1", &["b", "a"])] {
             self.users = User::open_all(&cluster, nodes[0], guards, size.users).await?;

@@ -34,7 +34,7 @@ pub(super) async fn start(bench: &Bench) -> anyhow::Result<Lineup> {
         let merged = [Route::command(&server).at("/member"), Route::merge(&[("/member", "m_")])];
         for (routes, is_merged) in [(&[Route::command(&server)][..], false), (&merged, true)] {
             for (name, program) in instances(bench).await? {
-                let cluster = Plan::nodes(1).program(program).routes(routes).start().await?;
+                let cluster = Plan::nodes(1).program(program).name_edition().routes(routes).start().await?;
                 let (pid, at) = (cluster.node("a").process.pid(), cluster.listen("a"));
                 lineup.entries.push(open_sessions(name, pid, at, shape, is_merged).await?);
                 lineup.keep(cluster);

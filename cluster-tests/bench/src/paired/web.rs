@@ -9,7 +9,7 @@ use crate::cores::CoreSet;
 use crate::load::{self, Expect, Load, Order};
 use crate::peers::{self, POOL_SIZE, Product};
 use crate::report::{Goal, RINGWAY, Report};
-use crate::{builds, children, nodes, process};
+use crate::{children, nodes, process};
 use cluster_tests::real::Route;
 use cluster_tests::real::keep_alive::Client;
 
@@ -45,10 +45,8 @@ pub(super) async fn start(bench: &Bench) -> anyhow::Result<Lineup> {
     let urls = Vec::from_iter(replicas.iter().map(|address| format!("http://{address}")));
     let route = Route::upstreams(&urls).at("/").table("affinity", &[("cookie", SESSION_COOKIE)]);
     for (name, program) in instances(bench).await? {
-        let edition = builds::newest_edition(&program)?.map(|edition| format!("edition = {edition:?}\n"));
-        let config = format!("{}{route}", edition.unwrap_or_default());
-        let plan = nodes::plan(bench, CoreSet::AllCores, bench.size.nodes_or(3), config);
-        let cluster = plan.program(program).start().await?;
+        let plan = nodes::plan(bench, CoreSet::AllCores, bench.size.nodes_or(3), route.to_string());
+        let cluster = plan.program(program).name_edition().start().await?;
         // The other nodes store the records of new visitors.
         let pids = Vec::from_iter(cluster.names().iter().map(|name| cluster.node(name).process.pid()));
         lineup.entries.extend(entries(bench, &name, cluster.listen("a"), &pids).await?);

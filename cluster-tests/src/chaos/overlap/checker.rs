@@ -34,16 +34,6 @@ pub(super) enum Violation {
     OutlastedCut,
 }
 
-impl Violation {
-    /// Returns whether the violation only concerns the service while faults last.
-    pub(super) fn is_disruption(self) -> bool {
-        matches!(
-            self,
-            Self::Unanswered | Self::UnexplainedFailure | Self::UnexplainedRestart | Self::OutlastedCut
-        )
-    }
-}
-
 /// The offending calls or servers of each violation.
 pub(super) type Findings = BTreeMap<Violation, Vec<String>>;
 

@@ -54,7 +54,6 @@ pub(super) struct Config {
     pub(super) journal: PathBuf,
     pub(super) layout: Layout,
     remote_url: String,
-    edition: &'static str,
     fixture: PathBuf,
     api_keys: PathBuf,
     backup: PathBuf,
@@ -62,7 +61,6 @@ pub(super) struct Config {
 
 impl Config {
     pub(super) async fn create(
-        edition: &'static str,
         layout: Layout,
         api_keys: &str,
         journal: PathBuf,
@@ -72,7 +70,6 @@ impl Config {
             journal,
             layout,
             remote_url,
-            edition,
             fixture: binaries::fixture_mcp().await?,
             api_keys: places::scratch_file("api-keys", api_keys)?,
             backup: places::scratch("backup")?,
@@ -81,8 +78,8 @@ impl Config {
 
     /// Returns the file's text. Each `version` has other limits, and another environment for the shared server.
     pub(super) fn text(&self, version: usize) -> String {
-        let Config { edition, api_keys, backup, .. } = self;
-        let common = format!("edition = '{edition}'\nauth.api_keys = {api_keys:?}\ndrain_timeout = '60s'\n");
+        let Config { api_keys, backup, .. } = self;
+        let common = format!("auth.api_keys = {api_keys:?}\ndrain_timeout = '60s'\n");
         let remote = Route::upstream(&self.remote_url).at("/remote");
         if self.layout != Layout::Everything {
             return format!("{common}{remote}");

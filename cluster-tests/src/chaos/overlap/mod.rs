@@ -17,16 +17,13 @@ use std::path::Path;
 
 use super::progress::progress;
 use crate::fixture::journal;
-use crate::real::{NEWEST_EDITION, binaries};
-use checker::Violation;
+use crate::real::{Plan, binaries};
 use config::Layout;
 use history::Action;
 use schedule::{Schedule, Step, Victims};
 use site::{FIRST_NODES, Site, create_links};
 use workload::Pace;
 
-/// The newest edition that 0.5.0 knows.
-const RELEASED_EDITION: &str = "2027";
 /// How many offending calls of each violation are printed.
 const FINDINGS_SHOWN: usize = 8;
 
@@ -34,29 +31,26 @@ const FINDINGS_SHOWN: usize = 8;
 pub(super) async fn run(seed: u64, count: usize) -> anyhow::Result<bool> {
     let schedule = Schedule::overlapping(seed, count);
     let links = create_links(schedule.added_nodes()).await?;
-    let site =
-        Site::start(binaries::ringway().await?, NEWEST_EDITION, Layout::Everything, links, seed).await?;
+    let site = Site::start(Plan::nodes(0), Layout::Everything, links, seed).await?;
     let outcome = run_and_restore(&site, &schedule).await;
-    report(&site, seed, outcome, |_| true)
+    report(&site, seed, outcome)
 }
 
-/// Upgrades from `release` and rolls back under pauses. Pauses disrupt nodes of 0.5.0, but must lose no data.
+/// Upgrades from `release` and rolls back under pauses.
 pub(super) async fn upgrade(seed: u64, release: &Path) -> anyhow::Result<bool> {
     let release = binaries::find(release.to_owned())?;
     let schedule = Schedule::rollouts(seed, [&binaries::ringway().await?, &release]);
-    let site =
-        Site::start(release, RELEASED_EDITION, Layout::Everything, create_links(0).await?, seed).await?;
+    let plan = Plan::nodes(0).program(release).name_edition();
+    let site = Site::start(plan, Layout::Everything, create_links(0).await?, seed).await?;
     let outcome = run_and_restore(&site, &schedule).await;
-    report(&site, seed, outcome, |violation| !violation.is_disruption())
+    report(&site, seed, outcome)
 }
 
 /// Injects each fault into a cluster of its own, and prints what the users noticed.
 pub(super) async fn measure_impact(seed: u64) -> anyhow::Result<bool> {
     let (mut table, mut has_passed) = (vec![impact::TABLE_HEAD.to_owned()], true);
     let links = create_links(0).await?;
-    let start = async |layout| {
-        Site::start(binaries::ringway().await?, NEWEST_EDITION, layout, links.clone(), seed).await
-    };
+    let start = async |layout| Site::start(Plan::nodes(0), layout, links.clone(), seed).await;
     for (name, fault_at) in impact::FAULTS {
         progress(name);
         let site = start(Layout::Everything).await?;
@@ -88,7 +82,7 @@ pub(super) async fn measure_impact(seed: u64) -> anyhow::Result<bool> {
 async fn inject_alone(site: &Site, seed: u64, fault: Step) -> anyhow::Result<bool> {
     let schedule = Schedule { main: impact::steps(fault), ..Schedule::default() };
     let outcome = site.run(&schedule, Pace::Sequential).await;
-    report(site, seed, outcome, |_| true)
+    report(site, seed, outcome)
 }
 
 /// Returns the index of the node with the most servers that this kind of fault strikes.
@@ -105,13 +99,8 @@ async fn run_and_restore(site: &Site, schedule: &Schedule) -> anyhow::Result<()>
     site.restore_backup().await
 }
 
-/// Prints the timeline, the violations that count and the verdict. Returns whether the run has passed.
-fn report(
-    site: &Site,
-    seed: u64,
-    outcome: anyhow::Result<()>,
-    counts: fn(Violation) -> bool,
-) -> anyhow::Result<bool> {
+/// Prints the timeline, the violations and the verdict. Returns whether the run has passed.
+fn report(site: &Site, seed: u64, outcome: anyhow::Result<()>) -> anyhow::Result<bool> {
     let mut history = site.recording.history();
     history.journal = journal::read_numbers(&site.config.journal)?;
     let calls: String = history.calls.iter().map(|call| format!("{call}\n")).collect();
@@ -121,9 +110,7 @@ fn report(
     history.events.iter().for_each(|event| println!("{event}"));
 
     let mut failures = Vec::new();
-    for (violation, findings) in
-        checker::check(&history).into_iter().filter(|(violation, _)| counts(*violation))
-    {
+    for (violation, findings) in checker::check(&history) {
         println!("{violation:?}:");
         findings.iter().take(FINDINGS_SHOWN).for_each(|finding| println!("{finding}"));
         failures.push(format!("{} {violation:?}", findings.len()));

@@ -60,10 +60,9 @@ pub(super) struct Site {
 }
 
 impl Site {
-    /// Starts the first nodes, and the servers of all users but the newcomers.
+    /// Starts the first nodes, and the servers of all users but the newcomers. `plan` has no nodes.
     pub(super) async fn start(
-        program: PathBuf,
-        edition: &'static str,
+        plan: Plan,
         layout: Layout,
         links: Arc<Links>,
         seed: u64,
@@ -72,8 +71,8 @@ impl Site {
         let workload = Workload::create(layout, &targets, &recording).await?;
         let journal = places::scratch_file("journal", "")?;
         let remote = start_http_server(&[], &format!("{}:0", links.host_address()), &journal).await?;
-        let config = Config::create(edition, layout, &workload.key_file, journal, remote.url.clone()).await?;
-        let cluster = empty_plan(&config).program(program).start().await?;
+        let config = Config::create(layout, &workload.key_file, journal, remote.url.clone()).await?;
+        let cluster = configure(plan, &config).start().await?;
         let site = Site {
             recording,
             targets: targets.clone(),
@@ -140,7 +139,7 @@ impl Site {
             self.stop_node(name, EventKind::Kill).await?;
         }
 
-        *self.cluster.write().await = empty_plan(&self.config).start().await?;
+        *self.cluster.write().await = configure(Plan::nodes(0), &self.config).start().await?;
         self.start_node(RESTORED_NODE).await?;
         self.settle().await?;
         self.workload.write_everywhere(Phase::Restored).await;
@@ -380,8 +379,8 @@ fn added_name(number: usize) -> String {
     format!("n{number}")
 }
 
-fn empty_plan(config: &Config) -> Plan {
-    Plan::nodes(0).config(config.text(0)).ready_within(STEP_TIMEOUT)
+fn configure(plan: Plan, config: &Config) -> Plan {
+    plan.config(config.text(0)).ready_within(STEP_TIMEOUT)
 }
 
 fn increment(counter: &Cell<usize>) -> usize {
