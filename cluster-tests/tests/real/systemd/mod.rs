@@ -10,6 +10,9 @@ use host::{Host, TIMEOUT, output};
 use serde_json::json;
 use tokio::process::Command;
 
+const INSTALL_PACKAGE: &str = "dpkg --no-triggers --install /opt/packages/*.deb 2>&1";
+const MAIN_PID: &str = "systemctl show --value -p MainPID ringway";
+
 /// Replaces the `upstream` of the first cluster. The servers come from local packages, but through the usual caches.
 const ROUTES: &str = r#"
 [[route]]
@@ -76,6 +79,7 @@ fn package_runs_cluster_and_servers_as_root() {
             .run("dpkg --no-triggers --purge ringway; test ! -e /etc/ringway; test -d /var/lib/ringway-state")
             .await;
         assert_eq!(first.run("systemctl show --value -p ActiveState ringway").await, "inactive");
+        upgrade_warns_about_earlier_defaults(&first).await;
     });
 }
 
@@ -84,8 +88,13 @@ async fn boot_hosts() -> [Host; 2] {
     let npx = prepared::program("npx").unwrap();
     let node = npx.ancestors().nth(2).unwrap();
     let python = prepared::python("systemd").unwrap();
-    let mounts =
-        [(packages.as_path(), "/opt/packages"), (node, "/opt/node"), (python.parent().unwrap(), "/opt/uv")];
+    let released = prepared::ringway("0.8.0").unwrap();
+    let mounts = [
+        (packages.as_path(), "/opt/packages"),
+        (node, "/opt/node"),
+        (python.parent().unwrap(), "/opt/uv"),
+        (released.parent().unwrap(), "/opt/released"),
+    ];
     tokio::join!(Host::boot(1, &mounts), Host::boot(2, &mounts)).into()
 }
 
@@ -115,8 +124,7 @@ async fn install(host: &Host, file: &str, text: &str) {
 }
 
 async fn start_first_cluster(hosts: [&Host; 2]) {
-    let install_package = "dpkg --no-triggers --install /opt/packages/*.deb";
-    tokio::join!(hosts[0].run(install_package), hosts[1].run(install_package));
+    tokio::join!(hosts[0].run(INSTALL_PACKAGE), hosts[1].run(INSTALL_PACKAGE));
     install(hosts[1], "cluster.key", &hosts[0].run("cat /etc/ringway/cluster.key").await).await;
     for host in hosts {
         install(host, "node.toml", &first_cluster_config()).await;
@@ -129,13 +137,12 @@ async fn start_first_cluster(hosts: [&Host; 2]) {
 }
 
 async fn reload_with_routes(host: &Host) {
-    let main_pid = "systemctl show --value -p MainPID ringway";
-    let pid_before = host.run(main_pid).await;
+    let pid_before = host.run(MAIN_PID).await;
     let config = first_cluster_config();
     install(host, "node.toml", &format!("{}{ROUTES}", config.split_once("upstream =").unwrap().0)).await;
     host.run("systemctl reload ringway").await;
     host.wait_for("ringway upstreams | grep /uvx").await;
-    assert_eq!(host.run(main_pid).await, pid_before);
+    assert_eq!(host.run(MAIN_PID).await, pid_before);
 }
 
 async fn sandbox_follows_etc_and_hides_secret(host: &Host, plain: &Shell, sandboxed: &Shell) {
@@ -186,6 +193,31 @@ async fn state_survives_stop_and_start(first: &Host, second: &Host) {
     stop(second).await;
     let read = async || session.call(&first.url("/uvx"), 4, "read", json!({})).await;
     assert_eq!(wait_for("the state is back", TIMEOUT, read).await, "[7]");
+}
+
+/// Upgrades a node of 0.8.0 that has the package's file, which names no edition, and follows the warning.
+async fn upgrade_warns_about_earlier_defaults(host: &Host) {
+    host.run(&format!(
+        r#"rm -r /var/lib/ringway-state; {INSTALL_PACKAGE}
+           install /opt/released/ringway-0.8.0 /usr/bin/ringway
+           printf '[[route]]\npath = "/mcp"\ncommand = ["ringway", "mcp-demo"]\n' >>/etc/ringway/node.toml
+           systemctl start ringway"#
+    ))
+    .await;
+    host.wait_for("ringway ready").await;
+    let pid_before = host.run(MAIN_PID).await;
+
+    let warning = host.run(INSTALL_PACKAGE).await;
+    for expected in ["earlier defaults", r#"home = "shared""#, "WARNING"] {
+        assert!(warning.contains(expected), "{warning}");
+    }
+    assert_eq!(host.run(MAIN_PID).await, pid_before);
+
+    host.run(r#"echo 'home = "shared"' >>/etc/ringway/node.toml"#).await;
+    let advice = host.run("dpkg-reconfigure ringway 2>&1").await;
+    assert!(advice.contains("systemctl restart ringway"), "{advice}");
+    host.run("systemctl restart ringway").await;
+    host.wait_for("ringway ready").await;
 }
 
 async fn stop(host: &Host) {
