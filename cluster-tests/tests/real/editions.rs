@@ -9,6 +9,7 @@ use cluster_tests::real::binaries::CommandOutput;
 use cluster_tests::real::http::Client;
 use cluster_tests::real::mcp::{self, POST_HEADERS, SESSIONLESS};
 use cluster_tests::real::{Cluster, EDITION, Plan, Route, Session, binaries, places, prepared, process};
+use futures_util::future::join_all;
 use serde_json::json;
 
 use super::prepare::api_keys;
@@ -67,40 +68,65 @@ async fn earlier_editions_are_refused_with_the_step() {
 #[tokio::test]
 #[ignore = "needs other versions of Ringway, and Linux 6.7 with Landlock"]
 async fn guard_offers_lines_that_reach_the_data_of_0_8_0() {
-    let mut site = Site::after_release_without_edition("0.8.0").await;
+    follow_offered_lines(Site::after_release("0.8.0", "", &[JOBS, PLAIN, SAVED]).await).await;
+}
+
+/// Such a node creates no store, and a `state_dir` of the operator's choice has no list of projects either.
+#[tokio::test]
+#[ignore = "needs other versions of Ringway, and Linux 6.7 with Landlock"]
+async fn guard_notices_a_node_of_0_8_0_without_states() {
+    for settings in ["", "state_dir = 'state'\n"] {
+        follow_offered_lines(Site::after_release("0.8.0", settings, &[PLAIN]).await).await;
+    }
+}
+
+/// These releases know no edition, and all their servers use the node's home.
+#[tokio::test]
+#[ignore = "needs other versions of Ringway, and Linux 6.7 with Landlock"]
+async fn offered_lines_reach_the_data_of_0_3_0_and_0_4_0() {
+    for version in ["0.3.0", "0.4.0"] {
+        follow_offered_lines(Site::after_release(version, "", &[PLAIN, SAVED]).await).await;
+    }
+}
+
+async fn follow_offered_lines(mut site: Site) {
     let lines = site.assert_refused().await;
     site.configure("", &lines);
     site.start().await;
 
-    for path in SHELLS {
+    for &path in site.paths {
+        if path == JOBS {
+            assert_eq!(site.count_in_job().await, "2");
+            continue;
+        }
         let shell = site.shell(path).await;
-        assert_eq!(shell.run("cat ~/login").await, format!("login at {path}"));
-        assert_eq!(shell.run(&format!("cat .{path}-db")).await, "rows");
-        assert!(shell.succeeds(&format!("echo more >>~/login && echo more >>.{path}-db")).await, "{path}");
+        for file in files_of(path) {
+            assert_eq!(shell.run(&format!("cat {file}")).await, "earlier", "{file}");
+            assert!(shell.succeeds(&format!("echo later >>{file}")).await, "{file}");
+        }
     }
-    assert_eq!(site.count_in_job().await, "2");
 }
 
 #[tokio::test]
 #[ignore = "needs other versions of Ringway, and Linux 6.7 with Landlock"]
 async fn guard_lets_the_edition_leave_the_data_of_0_8_0() {
-    let mut site = Site::after_release_without_edition("0.8.0").await;
+    let mut site = Site::after_release("0.8.0", "", &[JOBS, PLAIN, SAVED]).await;
     site.assert_refused().await;
     site.configure(&format!("edition = {EDITION:?}\n"), &RouteLines::new());
     site.start().await;
 
-    for path in SHELLS {
+    for path in [PLAIN, SAVED] {
         let shell = site.shell(path).await;
-        assert_eq!(shell.run(&format!("cat ~/login .{path}-db; true")).await, "", "{path}");
-        assert_eq!(fs::read_to_string(site.cwd.join(format!(".{path}-db"))).unwrap(), "rows\n");
+        for file in files_of(path) {
+            assert!(shell.succeeds(&format!("test ! -e {file}")).await, "{file}");
+        }
     }
-    assert_eq!(fs::read_to_string(site.home.join("login")).unwrap(), "login at /plain\n");
+    for file in [site.home.join("plain-login"), site.cwd.join("plain-db"), site.cwd.join("saved-db")] {
+        assert_eq!(fs::read_to_string(file).unwrap(), "earlier\n");
+    }
     assert_eq!(site.count_in_job().await, "1");
     let listing = site.cluster.run_cli("a", &["state"]).await.assert_code(0);
-    assert!(
-        (listing.stdout + &listing.stderr).contains("orphaned"),
-        "the job's former state is not reported"
-    );
+    assert!(listing.stdout.contains("orphaned") || listing.stderr.contains("orphaned"), "{listing:?}");
 
     // The choice is made once.
     site.stop().await;
@@ -109,10 +135,34 @@ async fn guard_lets_the_edition_leave_the_data_of_0_8_0() {
     assert_eq!(site.count_in_job().await, "2");
 }
 
-/// The routes of shells: one with a state per caller, and one without a state.
-const SHELLS: [&str; 2] = ["/saved", "/plain"];
-/// The route with a state for each affinity key.
+/// A counter with a state for each affinity key.
 const JOBS: &str = "/jobs";
+/// A shell without a state.
+const PLAIN: &str = "/plain";
+/// A shell with a state for each caller.
+const SAVED: &str = "/saved";
+
+async fn route_at(path: &str) -> Route {
+    let shell = Route::command(&["bash", "-c", SHELL].map(String::from)).at(path);
+    match path {
+        JOBS => {
+            let fixture = binaries::fixture_mcp().await.unwrap().display().to_string();
+            let notes = Route::command(&[&fixture, "--notes", "folder", "{state}"].map(String::from));
+            notes
+                .at(path)
+                .toml("state", "true")
+                .text("protocol", "mcp")
+                .table("affinity", &[("header", "X-Job")])
+        }
+        SAVED => shell.text("state", "caller"),
+        _ => shell,
+    }
+}
+
+/// Returns a shell's file in its home, and its file with a relative path.
+fn files_of(path: &str) -> [String; 2] {
+    [format!("~{path}-login"), format!(".{path}-db")]
+}
 
 /// Additional settings, by the path of their route.
 type RouteLines = BTreeMap<String, String>;
@@ -124,14 +174,17 @@ struct Site {
     cwd: PathBuf,
     /// Gives a command the node's home, working directory and disk.
     wrapper: Vec<String>,
-    routes: Vec<(&'static str, Route)>,
-    key_file: String,
+    /// The top-level settings.
+    settings: String,
+    /// The routes' paths, sorted.
+    paths: &'static [&'static str],
+    routes: Vec<Route>,
     ann: Client,
 }
 
 impl Site {
-    /// Leaves data in each place that the earliest defaults have chosen, and stops the node.
-    async fn after_release_without_edition(version: &str) -> Site {
+    /// Runs a release without an edition, lets each route store data, and stops the node.
+    async fn after_release(version: &str, settings: &str, paths: &'static [&'static str]) -> Site {
         let [home, cwd, disk] = ["home", "cwd", "disk"].map(|name| places::scratch(name).unwrap());
         let variable = |name: &str, path: &Path| format!("{name}={}", path.display());
         let wrapper = vec![
@@ -144,23 +197,30 @@ impl Site {
         let cluster = plan.program(prepared::ringway(version).unwrap()).start().await.unwrap();
         let ([key], key_file) = api_keys(["ann"]).await;
         let ann = Client::with_token(&key);
-        let mut site = Site { cluster, home, cwd, wrapper, routes: routes().await, key_file, ann };
+        let settings = format!("{settings}auth.api_keys = {key_file:?}\n");
+        let routes = join_all(paths.iter().map(|path| route_at(path))).await;
+        let mut site = Site { cluster, home, cwd, wrapper, settings, paths, routes, ann };
 
         site.configure("", &RouteLines::new());
         site.cluster.join("a").await.unwrap();
-        for path in SHELLS {
-            let write = format!("echo login at {path} >~/login && echo rows >.{path}-db");
-            assert!(site.shell(path).await.succeeds(&write).await, "{path}");
+        for &path in paths {
+            if path == JOBS {
+                assert_eq!(site.count_in_job().await, "1");
+                continue;
+            }
+            let shell = site.shell(path).await;
+            for file in files_of(path) {
+                assert!(shell.succeeds(&format!("echo earlier >{file}")).await, "{file}");
+            }
         }
-        assert_eq!(site.count_in_job().await, "1");
         site.stop().await;
         site
     }
 
-    fn configure(&self, top: &str, lines: &RouteLines) {
-        let mut config = format!("{top}auth.api_keys = {:?}\n", self.key_file);
-        for (path, route) in &self.routes {
-            config += &route.clone().at(path).to_string();
+    fn configure(&self, edition_line: &str, lines: &RouteLines) {
+        let mut config = format!("{edition_line}{}", self.settings);
+        for (path, route) in self.paths.iter().zip(&self.routes) {
+            config += &route.to_string();
             config += lines.get(*path).map_or("", String::as_str);
         }
         self.cluster.write_config(&config).unwrap();
@@ -171,7 +231,7 @@ impl Site {
         let checked = self.run(&["check"]).await.assert_code(2).stderr;
         assert!(checked.contains("earlier defaults") && checked.contains(EDITION), "{checked}");
         let lines = offered_lines(&checked);
-        assert!(lines.keys().eq([JOBS, "/plain", "/saved"]), "{checked}");
+        assert!(lines.keys().eq(self.paths), "{checked}");
 
         // A refused start must not count as a choice.
         for _ in 0..2 {
@@ -215,14 +275,6 @@ impl Site {
             self.ann.request("POST", &url, &headers, request.to_string()).await.unwrap().reply().unwrap();
         mcp::result_text(&reply).unwrap_or_else(|| panic!("{reply}")).to_owned()
     }
-}
-
-async fn routes() -> Vec<(&'static str, Route)> {
-    let shell = Route::command(&["bash", "-c", SHELL].map(String::from));
-    let fixture = binaries::fixture_mcp().await.unwrap().display().to_string();
-    let notes = Route::command(&[&fixture, "--notes", "folder", "{state}"].map(String::from));
-    let jobs = notes.toml("state", "true").text("protocol", "mcp").table("affinity", &[("header", "X-Job")]);
-    vec![("/saved", shell.clone().text("state", "caller")), ("/plain", shell), (JOBS, jobs)]
 }
 
 /// Reads the indented lines below each `route /PATH:` of the guard's message.
