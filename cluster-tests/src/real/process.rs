@@ -17,6 +17,8 @@ use super::{places, system, wait};
 /// The variable from which a node derives its default `state_dir`.
 pub(super) const STATE_HOME: &str = "XDG_STATE_HOME";
 
+const SANDBOX: &str = "RINGWAY_SANDBOX";
+
 /// Variables with these prefixes configure a node, its traces or its backup.
 const SETTING_PREFIXES: [&str; 5] = ["RINGWAY_", "OTEL_", "AWS_", "AZURE_", "GOOGLE_"];
 
@@ -238,12 +240,17 @@ pub fn isolate_env(command: &mut Command) {
     let inherited = inherited
         .filter(|name| SETTING_PREFIXES.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)));
     let foreign: Vec<OsString> = inherited.filter(|name| !is_own(name) && name != system::VARIABLE).collect();
+    let chooses_sandbox = is_own(&SANDBOX.into());
     if !is_own(&STATE_HOME.into()) {
         command.env(STATE_HOME, places::scratch_path("state").expect("the target directory is writable"));
     }
     command.env_remove("STATE_DIRECTORY");
     for name in foreign {
         command.env_remove(name);
+    }
+    // The portable layer has no sandbox, and a node refuses a file with `auth` and a command until that is accepted.
+    if system::is_portable() && !chooses_sandbox {
+        command.env(SANDBOX, "false");
     }
 }
 
