@@ -40,20 +40,23 @@ async fn call_timeout_cancels_only_unanswered_calls() {
     session.post(&url, &call("answered", "count", json!({}))).await.unwrap();
     drop(session.post_stream(&url, &call("left", "streams", json!({}))).await.unwrap());
 
-    let time_out = async |node: &str, tool: &str| {
+    // A slow response becomes a stream after 1 s, but for this client only after 15 s.
+    let older = Session { protocol: "2025-06-18".to_owned(), ..session.clone() };
+    let time_out = async |session: &Session, node: &str, tool: &str| {
         let message = call(format!("{node} {tool}"), tool, json!({}));
         let response = session.post(&cluster.url(node), &message).await.unwrap();
         assert_eq!(
             response.reply().unwrap()["error"]["data"],
             json!({"reason": "call_timeout", "mayHaveRun": true})
         );
-        assert_eq!(response.text().contains("id: rwq."), tool == "streams", "{}", response.text());
+        let is_stream = response.header("content-type") == Some("text/event-stream");
+        assert_eq!(response.text().contains("id: rwq."), is_stream, "{}", response.text());
     };
     tokio::join!(
-        time_out("a", "silent"),
-        time_out("b", "silent"),
-        time_out("a", "streams"),
-        time_out("b", "streams")
+        time_out(&older, "a", "silent"),
+        time_out(&session, "b", "silent"),
+        time_out(&session, "a", "streams"),
+        time_out(&session, "b", "streams")
     );
     wait_until("all are cancelled", Duration::from_secs(30), async || CANCELLED.lock().unwrap().len() >= 5)
         .await;

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_tests::real::mcp::{self, POST_HEADERS, PROTOCOL, call, result};
-use cluster_tests::real::{Cluster, Gate, Session, Stream, http, server, system, wait_for, wait_until};
+use cluster_tests::real::{
+    Cluster, Gate, Plan, Route, Session, Stream, http, server, system, upstream, wait_for, wait_until,
+};
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::Incoming;
 use hyper::{Request, Response};
@@ -15,7 +17,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::frozen_owner::{announce, announced};
-use super::prepare::{HttpSetup, cluster_for_silence, counting_children, counting_cluster, open_owned_by};
+use super::prepare::{HttpSetup, counting_children, counting_cluster, open_owned_by};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -66,7 +68,9 @@ async fn assert_resumes_to_error(session: &Session, url: &str, id: &str) {
 
 #[tokio::test]
 async fn node_closes_client_port_while_it_has_no_lease() {
-    let HttpSetup { cluster, upstreams: _upstreams } = cluster_for_silence(3, 1).await;
+    // A route to an external server would need no lease.
+    let route = Route::command(&upstream::fixture_stdio().await.unwrap());
+    let cluster = Plan::nodes(3).config(format!("takeover_after = '1500ms'\n{route}")).start().await.unwrap();
     let url = cluster.url("a");
     let local = open_owned_by(&cluster, "a", "/mcp").await;
     let remote = open_owned_by(&cluster, "b", "/mcp").await;
@@ -104,7 +108,8 @@ async fn node_closes_client_port_while_it_has_no_lease() {
     remote_gate.open();
     Gate::assert_result(&resumed.message(TIMEOUT).await.unwrap().unwrap(), "x");
     let mut notifications = local.listen(&url).await.unwrap();
-    announce(&url, &local, 4).await;
+    // During the call, the message would go to the call's stream.
+    local.call(&url, 4, "announce", json!({"n": 4, "after_ms": 300})).await.unwrap();
     assert_eq!(announced(&mut notifications, 1).await, [4]);
 }
 

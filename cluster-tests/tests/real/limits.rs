@@ -191,14 +191,16 @@ async fn start_node(server: &CountingServer, more: &str, keys: impl Fn(Route) ->
     Plan::nodes(1).config(format!("{more}{route}{held}")).start().await.unwrap()
 }
 
-/// Starts a server that sends the start of a response and never finishes it.
+/// Starts a server that sends the start of an event stream and never finishes it. The node would keep any other
+/// response open after its client has closed, since that client might still read.
 async fn endless_upstream() -> SocketAddr {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         let mut open = Vec::new();
         while let Ok((mut stream, _)) = listener.accept().await {
-            let head = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nhi\r\n";
+            let head = b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\n\
+                         transfer-encoding: chunked\r\n\r\n2\r\nhi\r\n";
             let mut request = [0; 1_024];
             let _ = stream.read(&mut request).await; // responding before the request arrives would be an error
             let _ = stream.write_all(head).await;
