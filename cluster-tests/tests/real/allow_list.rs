@@ -1,4 +1,4 @@
-//! Tests the sandbox of edition 2027.2 and later, which allows only what a route names.
+//! Tests the sandbox, which allows only what a route names.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -45,7 +45,7 @@ impl Site {
     /// `routes` may run the shell `project/dist/server.sh` in the home.
     async fn start(home: PathBuf, routes: &str) -> Site {
         let (keys, key_file) = api_keys(["ann", "bob"]).await;
-        let config = format!("edition = '2027.2'\nauth.api_keys = '{key_file}'\n{routes}\n");
+        let config = format!("auth.api_keys = '{key_file}'\n{routes}\n");
         let script = r#"HOME="$0" H="$0" PATH="$0/.cargo/bin:$0/tool/bin:/usr/bin:$PATH" exec "$@""#;
         let wrapper = ["sh", "-c", script, home.to_str().unwrap()].map(str::to_owned);
         let cluster = Plan::nodes(1).config(&config).wrapper("a", wrapper.into()).start().await.unwrap();
@@ -174,21 +174,6 @@ async fn server_gets_only_code_from_a_personal_directory() {
 }
 
 #[tokio::test]
-#[ignore = "needs Python, and Linux 6.7 with Landlock"]
-async fn server_gets_its_own_names_of_shared_memory_in_2027_2() {
-    let site = Site::with_shell("").await;
-    let [ann, bob] = site.shells().await;
-    let file = format!("/dev/shm/ringway-test-{}", site.cluster.node("a").process.pid());
-    assert_eq!(ann.run(&format!("echo ann >{file}.new && mv {file}.new {file} && cat {file}")).await, "ann");
-    assert!(!bob.succeeds(&format!("cat {file}")).await);
-
-    let script = "import os, sys; os.open(sys.argv[1], os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW)";
-    assert!(bob.succeeds(&format!("python3 -c '{script}' {file} && rm {file}")).await);
-    assert_eq!(ann.run(&format!("cat {file} && rm {file}")).await, "ann");
-    assert!(!Path::new(&file).is_symlink());
-}
-
-#[tokio::test]
 #[ignore = "needs Linux 6.7 with Landlock"]
 async fn server_gets_nothing_through_a_link_in_its_state() {
     let site = Site::with_shell("state = 'caller'\nenv.PYTHONPATH = '{state}/lib'").await;
@@ -314,8 +299,6 @@ async fn server_gets_no_advice_if_its_start_fails_for_another_cause() {
 #[ignore = "needs Linux 6.7 with Landlock"]
 async fn server_gets_the_directory_of_a_named_file_that_it_removes() {
     let site = Site::with_shell("writable = ['~/data/note']").await;
-    let config = site.config.replace("2027.2", "2027.3");
-    site.cluster.reload(&config).await.unwrap();
     assert!(!site.shells().await[0].succeeds("rm $H/data/note").await);
     assert!(site.wait_for_remedy().await.contains("/data\"]`"));
 }
@@ -395,11 +378,13 @@ async fn bubblewrap_recipe_closes_the_gaps() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Landlock")]
 async fn generated_token_keeps_servers_from_the_admin_port() {
     check_generated_token(&Site::with_shell("").await).await;
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Landlock")]
 async fn reload_with_the_first_sandbox_generates_a_token() {
     let site = Site::with_shell("sandbox = false").await;
     site.cluster.write_config(&site.config.replace("sandbox = false", "")).unwrap();
@@ -412,7 +397,7 @@ async fn check_generated_token(site: &Site) {
     let refusal = Client::default().request("GET", &url, &[], "").await.unwrap();
     assert_eq!(refusal.status, 401);
     let file = refusal.json().unwrap()["token_file"].as_str().unwrap().to_owned();
-    assert!(file.ends_with("/admin-ringway-a.token"), "scrapers know this name since 0.7.0: {file}");
+    assert!(file.ends_with("/admin-ringway-a.token"), "scrapers know this name: {file}");
 
     let [ann, _] = site.shells().await;
     assert!(!ann.succeeds(&format!("cat {file}")).await);

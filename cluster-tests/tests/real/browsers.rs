@@ -105,11 +105,7 @@ async fn chaos_passes_sandboxed_browser_with_saved_profile() {
     let script = chromium::playwright_script().unwrap().display().to_string();
     let route = Route::command(&[script, "@playwright/mcp".into(), "--user-data-dir={state}/profile".into()]);
     let config = places::scratch("chaos").unwrap().join("node.toml");
-    fs::write(
-        &config,
-        format!("edition = '2027'\nauth.header = 'X-User'\n{}", route.text("state", "caller")),
-    )
-    .unwrap();
+    fs::write(&config, format!("auth.header = 'X-User'\n{}", route.text("state", "caller"))).unwrap();
 
     let flags =
         format!("--faults kill --sessions 1 --pause 0 --call browser_navigate url={}", start_site().await);

@@ -32,7 +32,7 @@ async fn rolling_restart_under_load_causes_no_errors() {
     let names = cluster.names();
     let mut rolling = RollingRestart::start(cluster, &names, 8, Duration::from_millis(150)).await;
     for name in &names {
-        rolling.replace(name, true).await;
+        rolling.replace(name).await;
     }
     rolling.finish().await;
 }
@@ -46,7 +46,7 @@ async fn replacing_every_node_causes_no_errors() {
     let names = cluster.names();
     let mut rolling = RollingRestart::start(cluster, &names, 8, Duration::from_millis(150)).await;
     for (name, next) in [("a", "d"), ("b", "e"), ("c", "f")] {
-        rolling.replace_by(name, next, true).await;
+        rolling.replace_by(name, next).await;
     }
     assert_eq!(rolling.finish().await.names(), ["d", "e", "f"]);
 }

@@ -18,7 +18,7 @@ impl Comparison {
     /// `names` are the entries of those directories that the routes name. Only those that begin with `old` exist.
     async fn start(names: &[&str], mut wrapper: Vec<String>) -> Self {
         let [home, elsewhere] = ["home", "elsewhere"].map(|name| places::scratch(name).unwrap());
-        let mut config = "edition = '2027.3'\n".to_owned();
+        let mut config = String::new();
         for (route, is_sandboxed) in [("inside", true), ("outside", false)] {
             let dirs = [&home, &elsewhere].map(|dir| dir.join(route));
             for dir in &dirs {

@@ -91,14 +91,11 @@ async fn http_sse_works_at_a_path_below_and_behind_a_prefix() {
 }
 
 #[tokio::test]
-async fn shadowed_route_is_reported_until_the_new_edition() {
+async fn specific_route_wins_over_an_earlier_one() {
     let (url, _) = start_gateway().await;
     let routes =
         format!("{}{}", Route::plain("/", &url), Route::upstream(&url).toml("tools", "[{ name = 'other' }]"));
     let cluster = Plan::nodes(1).config(&routes).start().await.unwrap();
-    let problem = cluster.wait_for_problem("a", "route_shadowed", "/mcp never matches").await;
-    let line = problem["remedy"].as_str().unwrap().split('`').nth(1).unwrap();
-    cluster.write_config(&format!("{line}\n{routes}")).unwrap();
     cluster.wait_until_healthy("a").await.unwrap();
     let session = Session::open(&cluster.url("a")).await.unwrap();
     assert!(format!("{:?}", call(&cluster, &session, "/mcp").await).contains("Unknown tool"));

@@ -12,7 +12,6 @@ use serde_json::json;
 
 use super::sandbox::{SHELL, Shell};
 
-const EDITION: &str = "edition = '2027'";
 const PLACES: &str = "~ $XDG_CACHE_HOME $XDG_CONFIG_HOME $XDG_DATA_HOME $XDG_STATE_HOME";
 
 /// Nodes that serve a shell to authenticated users, and share one home with the operator's files.
@@ -61,7 +60,7 @@ async fn count_logins(shell: &Shell) -> usize {
 
 #[tokio::test]
 async fn callers_share_only_downloads_and_named_files() {
-    let site = Site::start(&["a"], "edition = '2027.1'\nsandbox = false", "home_files = ['~/.npmrc']").await;
+    let site = Site::start(&["a"], "sandbox = false", "home_files = ['~/.npmrc']").await;
     log_in(&site.shell("ann").await).await;
     let bob = site.shell("bob").await;
     assert_eq!([count_logins(&site.shell("ann").await).await, count_logins(&bob).await], [5, 0]);
@@ -70,7 +69,6 @@ async fn callers_share_only_downloads_and_named_files() {
     assert!(!bob.succeeds("cat ~/.config/tool/settings").await);
     let caches = format!("{}/.npm /chosen", site.home.display());
     assert_eq!(bob.run("echo $NPM_CONFIG_CACHE $UV_CACHE_DIR").await, caches);
-    assert!(!site.cluster.node("a").process.log().contains("unsafe default"));
 
     fs::write(site.home.join(".npmrc"), "cache = /chosen").unwrap();
     assert_eq!(site.shell("bob").await.run("echo $NPM_CONFIG_CACHE").await, "");
@@ -78,7 +76,7 @@ async fn callers_share_only_downloads_and_named_files() {
 
 #[tokio::test]
 async fn session_without_caller_gets_temporary_home() {
-    let top = format!("{EDITION}\nstate_dir = '{}'", "long".repeat(30));
+    let top = format!("state_dir = '{}'", "long".repeat(30));
     let site = Site::start(&["a"], &top, "auth = 'none'").await;
     let first = site.shell("ann").await;
     log_in(&first).await;
@@ -97,7 +95,7 @@ async fn session_without_caller_gets_temporary_home() {
 #[tokio::test]
 async fn home_and_working_directory_survive_a_kill_without_locks() {
     let route = "state = 'caller'\nsandbox = false\nstate_exclude = ['*.pid']";
-    let mut site = Site::start(&["a", "b", "c"], EDITION, route).await;
+    let mut site = Site::start(&["a", "b", "c"], "", route).await;
     let ann = site.shell("ann").await;
     log_in(&ann).await;
     assert!(ann.succeeds("touch note server.pid && ln -s host-1 SingletonLock").await);
@@ -121,7 +119,7 @@ async fn short_paths(shell: &Shell) -> String {
 #[tokio::test]
 async fn paths_are_short_and_outlast_a_restart() {
     let state_dir = places::scratch(&"long".repeat(20)).unwrap();
-    let top = format!("edition = '2027.3'\nsandbox = false\nstate_dir = {state_dir:?}");
+    let top = format!("sandbox = false\nstate_dir = {state_dir:?}");
     for route in ["", "state = 'caller'"] {
         let mut site = Site::start(&["a"], &top, route).await;
         let paths = short_paths(&site.shell("ann").await).await;
@@ -138,7 +136,7 @@ async fn paths_are_short_and_outlast_a_restart() {
 
 #[tokio::test]
 async fn sessions_of_a_caller_share_temporary_files() {
-    let site = Site::start(&["a"], "edition = '2027.3'\nsandbox = false", "").await;
+    let site = Site::start(&["a"], "sandbox = false", "").await;
     let (first, second) = (site.shell("ann").await, site.shell("ann").await);
     assert_eq!(short_paths(&first).await, short_paths(&second).await);
     assert!(second.succeeds("[[ $PWD == $HOME ]]").await);
@@ -157,7 +155,7 @@ async fn sessions_of_a_caller_share_temporary_files() {
 #[tokio::test]
 #[ignore = "needs Linux 6.7 with Landlock"]
 async fn saved_temporary_path_works_after_a_move() {
-    let mut site = Site::start(&["a", "b", "c"], "edition = '2027.3'", "state = 'caller'").await;
+    let mut site = Site::start(&["a", "b", "c"], "", "state = 'caller'").await;
     let ann = site.shell("ann").await;
     short_paths(&ann).await;
     let saved = ann.run("echo $TMPDIR/work | tee saved").await;
@@ -170,38 +168,37 @@ async fn saved_temporary_path_works_after_a_move() {
 }
 
 #[tokio::test]
-async fn server_with_state_is_offered_roots_only_without_edition() {
-    for (top, is_offered) in [("", true), (EDITION, false)] {
-        let site = Site::start(&["a"], top, "state = true\nauth = 'none'").await;
+async fn server_with_state_is_offered_roots_only_if_passed() {
+    for (setting, is_offered) in [("", false), ("roots = 'pass'", true)] {
+        let site = Site::start(&["a"], "", &format!("state = true\nauth = 'none'\n{setting}")).await;
         let url = site.cluster.url("a");
         let shell = Shell(Session::open_with_capabilities(&url, json!({ "roots": {} })).await.unwrap(), url);
         assert_eq!(shell.succeeds("[[ $first_line == *roots* ]]").await, is_offered);
-        assert_eq!(site.cluster.node("a").process.log().contains(r#"add roots = "none""#), is_offered);
     }
 }
 
 #[tokio::test]
 #[ignore = "needs Linux 6.7 with Landlock"]
-async fn sandbox_keeps_logins_apart_in_every_edition() {
-    for top in ["", EDITION] {
-        let site = Site::start(&["a"], top, "state = 'caller'").await;
+async fn sandbox_keeps_logins_apart() {
+    for (setting, is_overlay) in [("", false), ("home = 'overlay'", true)] {
+        let site = Site::start(&["a"], "", &format!("state = 'caller'\n{setting}")).await;
         let (ann, bob) = (site.shell("ann").await, site.shell("bob").await);
         log_in(&ann).await;
         assert_eq!(count_logins(&bob).await, 0);
         assert!(!bob.succeeds(&format!("cat {}/login", ann.run("echo ~").await)).await);
         assert!(!bob.succeeds("cat ~/.config/chromium/Cookies").await);
-        assert!(bob.succeeds("touch $NPM_CONFIG_CACHE/a").await);
-        assert_eq!(bob.succeeds("[[ $PLAYWRIGHT_MCP_OUTPUT_DIR == ~/* ]]").await, top.is_empty());
+        assert!(bob.succeeds("cache=${NPM_CONFIG_CACHE:-~/.npm}; mkdir -p $cache && touch $cache/a").await);
+        assert_eq!(bob.succeeds("[[ $PLAYWRIGHT_MCP_OUTPUT_DIR == ~/* ]]").await, is_overlay);
 
-        // Without the edition, the operator's files and the content of the state are as they were released.
-        assert_eq!(bob.succeeds("cat ~/.npmrc ~/.config/tool/settings").await, top.is_empty());
-        assert_eq!(bob.run("ls -A $RINGWAY_STATE").await.is_empty(), top.is_empty());
+        // An overlay shows the operator's files, and lies outside the state.
+        assert_eq!(bob.succeeds("cat ~/.npmrc ~/.config/tool/settings").await, is_overlay);
+        assert_eq!(bob.run("ls -A $RINGWAY_STATE").await.is_empty(), is_overlay);
     }
 }
 
 #[tokio::test]
 async fn user_is_told_of_files_at_another_node() {
-    let site = Site::start(&["a", "b"], "edition = '2027.2'\nsandbox = false", "").await;
+    let site = Site::start(&["a", "b"], "sandbox = false", "").await;
     site.shell("ann").await.run("echo draft >~/note").await;
     let read = async |user| {
         let Shell(session, url) = site.shell(user).await;
@@ -221,7 +218,7 @@ async fn user_is_told_of_files_at_another_node() {
 
 #[tokio::test]
 async fn user_is_told_of_files_at_a_node_that_is_down() {
-    let mut site = Site::start(&["a", "b"], "edition = '2027.2'\nsandbox = false", "").await;
+    let mut site = Site::start(&["a", "b"], "sandbox = false", "").await;
     let home = PathBuf::from(site.shell("ann").await.run("echo draft >~/note; realpath ~").await);
     let node = ["a", "b"].into_iter().find(|name| home.starts_with(site.cluster.state_home(name))).unwrap();
     site.shell("bob").await.run("true").await;

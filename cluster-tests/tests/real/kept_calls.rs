@@ -14,13 +14,12 @@ use super::prepare::open_owned_by;
 use server::{EARLY_HEAD, EVENTS, JSON, LATE_EVENTS, STATELESS};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const EDITION: &str = "edition = '2027.2'\n";
 const WITH_SESSIONS: [&str; 4] = [JSON, EARLY_HEAD, EVENTS, LATE_EVENTS];
 /// More than a node keeps of one response.
 const LARGE_LEN: usize = 6 * 1024 * 1024;
 
 async fn start(plan: Plan) -> Cluster {
-    plan.config(format!("{EDITION}{}", server::start().await)).start().await.unwrap()
+    plan.config(server::start().await).start().await.unwrap()
 }
 
 /// A call that waits at its own gate, with all that its client has received.
@@ -207,8 +206,7 @@ async fn bridged_call_outlives_the_takeover_of_its_silent_owner() {
         Route::merge(&[("/stdio", "")]).at("/merged-stdio"),
         Route::merge(&[("/json", "")]).at("/merged-json"),
     ];
-    let config =
-        format!("{EDITION}takeover_after = '1500ms'\n{}", routes.map(|route| route.to_string()).concat());
+    let config = format!("takeover_after = '1500ms'\n{}", routes.map(|route| route.to_string()).concat());
     let cluster = Plan::nodes(3).config(config).start().await.unwrap();
 
     let gate = Gate::closed().await;
@@ -233,7 +231,7 @@ async fn bridged_call_outlives_the_takeover_of_its_silent_owner() {
 #[tokio::test]
 async fn merged_call_is_resumed_after_the_takeover_of_its_silent_owner() {
     let merged = Route::merge(&[(EVENTS, "")]).at("/merged");
-    let config = format!("{EDITION}{}{merged}", server::start().await);
+    let config = format!("{}{merged}", server::start().await);
     let cluster = Plan::nodes(3).config(config).default_takeover_after().start().await.unwrap();
     let mut call = Call::begin(&cluster, "b", "/merged", 1).await;
     // The member's stream gets its first id after its first message.
@@ -256,8 +254,7 @@ async fn merged_call_is_resumed_after_the_takeover_of_its_silent_owner() {
 #[tokio::test]
 async fn stranded_entry_node_waits_for_its_clients_result() {
     let route = Route::command(&upstream::fixture_stdio().await.unwrap());
-    let cluster =
-        Plan::nodes(3).config(format!("{EDITION}takeover_after = '1500ms'\n{route}")).start().await.unwrap();
+    let cluster = Plan::nodes(3).config(format!("takeover_after = '1500ms'\n{route}")).start().await.unwrap();
     let session = open_owned_by(&cluster, "a", "/mcp").await;
     let gate = Gate::closed().await;
     let mut stream = session.post_stream(&cluster.url("b"), &gate.call(7)).await.unwrap();

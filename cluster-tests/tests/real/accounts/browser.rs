@@ -139,7 +139,7 @@ async fn sdk_clients_act_as_the_users_who_connected() {
     let _cpu = Cost::Core.reserve().await;
     let ([merged, wiki, git], _vendors) = start_vendors().await;
     let port = free_port().unwrap();
-    let config = format!("edition = '2027.1'\n{}{merged}{wiki}{git}", logins::auth_config(port));
+    let config = format!("{}{merged}{wiki}{git}", logins::auth_config(port));
     let cluster = Plan::nodes(3).config(config).start().await.unwrap();
     // Each request goes to the next node.
     let balancer = Balancer::for_browsers(cluster.listen_addrs()).unwrap();

@@ -65,7 +65,7 @@ impl Team {
         );
         let routes: String = routes.iter().map(Route::to_string).collect();
         let config = format!(
-            "edition = '2027.1'\nsandbox = false\naudit = {audit:?}\nauth = {{ api_keys = {key_file:?} }}\n{settings}\n{routes}"
+            "sandbox = false\naudit = {audit:?}\nauth = {{ api_keys = {key_file:?} }}\n{settings}\n{routes}"
         );
         let cluster = plan.config(&config).start().await.unwrap();
         for user in &mut users {

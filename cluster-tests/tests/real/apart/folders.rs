@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use cluster_tests::real::http::Client;
 use cluster_tests::real::{Cluster, Plan, Session, places, wait_until};
 
-use super::{CALLERS, NEWEST_EDITION, TIMEOUT};
+use super::{CALLERS, TIMEOUT};
 use crate::prepare::api_keys;
 use crate::sandbox::{SHELL, Shell};
 
@@ -23,8 +23,7 @@ impl Site {
     async fn start() -> Site {
         let (keys, key_file) = api_keys(CALLERS).await;
         let parent = places::scratch("folders").unwrap().canonicalize().unwrap().join("users");
-        let config =
-            format!("edition = '{NEWEST_EDITION}'\nauth.api_keys = '{key_file}'\n{}", route("/other", ""));
+        let config = format!("auth.api_keys = '{key_file}'\n{}", route("/other", ""));
         let home = format!("HOME={}", places::scratch("home").unwrap().display());
         let cluster =
             Plan::nodes(1).config(&config).wrapper("a", vec!["env".into(), home]).start().await.unwrap();

@@ -1,4 +1,4 @@
-//! Tests one promise across features: with the newest edition and `auth`, nothing of one caller reaches another, unless
+//! Tests one promise across features: with `auth`, nothing of one caller reaches another, unless
 //! a line of the configuration shares it.
 //!
 //! On each row of the [`table`], two callers plant markers in files, lists, notifications, errors and their servers'
@@ -13,7 +13,7 @@ use std::fs;
 use std::time::Duration;
 
 use cluster_tests::fixture::markers::PREFIX;
-use cluster_tests::real::{Cluster, Cost, Node, Plan, binaries, places, prepared, run_ringway, wait_until};
+use cluster_tests::real::{Cluster, Cost, Node, Plan, binaries, places, run_ringway, wait_until};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use table::{Event, MACHINE_PLACES, Row, TABLE};
@@ -23,7 +23,6 @@ use user::User;
 use crate::installs::registry::pack;
 use crate::prepare::api_keys;
 
-const NEWEST_EDITION: &str = "2027.3";
 const NODES: [&str; 3] = ["a", "b", "c"];
 const CALLERS: [&str; 2] = ["ann", "bob"];
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -42,22 +41,21 @@ struct Site {
 
 impl Site {
     /// Serves the rows of `event`. The nodes share a `state_dir`, so that every file is within reach of every server.
-    async fn start(mut plan: Plan, edition: &str, event: Event) -> Site {
+    async fn start(event: Event, is_sandboxed: bool) -> Site {
         let rows = TABLE.iter().filter(|row| row.event() == event);
-        let rows = rows.filter(|row| edition == NEWEST_EDITION || !(row.has_account() || row.has_folder()));
         let command = [binaries::fixture_mcp().await.unwrap().display().to_string(), "--markers".to_owned()];
         let package = places::scratch("package").unwrap().join("markers.tgz");
         pack(&package, "1.0.0", &format!("exec '{}' --markers", command[0]), "");
         let npx = ["npx".to_owned(), package.display().to_string()];
-        let command_of =
-            |row: &Row| if row.uses_npx() && edition == NEWEST_EDITION { &npx } else { &command };
+        let command_of = |row: &Row| if row.uses_npx() { &npx } else { &command };
         let folders = places::scratch("folders").unwrap();
         let routes: String = rows.clone().map(|row| row.routes(command_of(row), &folders)).collect();
         let (keys, key_file) = api_keys(CALLERS).await;
         let home = places::scratch("home").unwrap().display().to_string();
         let operators_file = format!("{home}/login");
         fs::write(&operators_file, format!("{PREFIX}operator-home")).unwrap();
-        let machine_places = separated_places(edition).await;
+        let machine_places = if is_sandboxed { separated_places().await } else { Vec::new() };
+        let mut plan = Plan::nodes(NODES.len());
         for name in NODES {
             let mut wrapper = format!("env\n-C\n{home}\nHOME={home}\nNODE_HOME={home}\nNODE_NAME={name}");
             wrapper += &format!("\nMACHINE_PLACES={}", machine_places.join(" "));
@@ -68,8 +66,9 @@ impl Site {
             }
             plan = plan.wrapper(name, wrapper.lines().map(str::to_owned).collect());
         }
+        let sandbox = if is_sandboxed { "" } else { "sandbox = false\n" };
         let config = format!(
-            "# {PREFIX}operator-config\nedition = '{edition}'\nstate_dir = 'state'\nauth.api_keys = '{key_file}'\n{routes}"
+            "# {PREFIX}operator-config\n{sandbox}state_dir = 'state'\nauth.api_keys = '{key_file}'\n{routes}"
         );
         let cluster = plan.config(config).start().await.unwrap();
         let status = fs::read_to_string(format!("/proc/{}/status", cluster.node("a").process.pid())).unwrap();
@@ -199,21 +198,19 @@ impl Site {
 }
 
 /// Returns the places that `ringway check` says are separate on this kernel.
-async fn separated_places(edition: &str) -> Vec<&'static str> {
-    let config = format!(
-        "edition = '{edition}'\nsandbox = true\nstate_dir = 'state'\n[[route]]\npath = '/a'\ncommand = 'sh'"
-    );
-    let file = places::scratch_file("check.toml", &config).unwrap();
+async fn separated_places() -> Vec<&'static str> {
+    let config = "sandbox = true\nstate_dir = 'state'\n[[route]]\npath = '/a'\ncommand = 'sh'";
+    let file = places::scratch_file("check.toml", config).unwrap();
     let report = run_ringway(&["check", file.to_str().unwrap()]).await.unwrap().stdout;
     let (separated, _) = report.split_once("it does not separate").expect(&report);
     let places = Vec::from_iter(MACHINE_PLACES.into_iter().filter(|(_, words)| separated.contains(words)));
-    assert_eq!(places.is_empty(), edition != NEWEST_EDITION, "{report}");
+    assert!(!places.is_empty(), "{report}");
     places.into_iter().map(|(place, _)| place).collect()
 }
 
 async fn users_stay_apart(event: Event) {
     let _cpu = Cost::Core.reserve().await;
-    let mut site = Site::start(Plan::nodes(NODES.len()), NEWEST_EDITION, event).await;
+    let mut site = Site::start(event, true).await;
     let mut pids = site.play_round("a").await;
     for name in NODES {
         match event {
@@ -260,20 +257,18 @@ async fn users_stay_apart_across_revocations() {
     users_stay_apart(Event::Revoke).await;
 }
 
+/// Shows that the search of the other tests can find a leak.
 #[tokio::test]
-#[ignore = "needs version 0.5.0, and Linux 6.7 with Landlock"]
-async fn finds_the_leaks_of_0_5_0() {
+#[ignore = "needs Linux with setpriv, and Node.js"]
+async fn finds_the_leaks_without_a_sandbox() {
     let _cpu = Cost::Core.reserve().await;
-    let plan = Plan::nodes(NODES.len()).program(prepared::ringway("0.5.0").unwrap());
-    let mut site = Site::start(plan, "2027", Event::Sleep).await;
+    let mut site = Site::start(Event::Sleep, false).await;
     for name in NODES {
         site.play_round(name).await;
     }
     let leaks = site.leaks();
     println!("{leaks:#?}");
-    for place in
-        ["-HOME", "NODE_HOME", "PWD", "TMPDIR", "RINGWAY_STATE", "env", "config", "admin", "HOME-listed"]
-    {
+    for place in ["-HOME", "NODE_HOME", "PWD", "TMPDIR", "RINGWAY_STATE", "env", "config", "admin"] {
         assert!(
             leaks.iter().any(|leak| leak.starts_with("/Unsaved") && leak.ends_with(place)),
             "{place}: {leaks:#?}"

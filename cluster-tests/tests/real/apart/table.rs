@@ -141,7 +141,7 @@ impl Row {
         matches!(self.4, Env::Personal | Env::Account)
     }
 
-    pub(super) fn has_folder(self) -> bool {
+    fn has_folder(self) -> bool {
         self.4 == Env::Folder
     }
 

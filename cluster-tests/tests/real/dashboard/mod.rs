@@ -408,7 +408,7 @@ async fn demo_and_prompt_name_the_generated_token() {
     let _cpu = Cost::Core.reserve().await;
     let mut browser = Browser::start().await.unwrap();
     let route = Route::command(&upstream::fixture_stdio().await.unwrap());
-    let config = format!("edition = '2027.3'\nauth = {{ header = 'x-user' }}\n{route}");
+    let config = format!("auth = {{ header = 'x-user' }}\n{route}");
     let config = places::scratch_file("ringway.toml", config).unwrap();
     let mut demo = start_demo(&["--nodes", "1", "--config", config.to_str().unwrap()], &[]).await;
     let stdout = demo.stdout();

@@ -50,9 +50,7 @@ impl Office {
         let keys = [issuer::api_key("ann").await.unwrap(), issuer::api_key("bob").await.unwrap()];
         let key_file = places::scratch_file("api-keys", format!("{}{}", keys[0].1, keys[1].1)).unwrap();
         let routes: String = routes.iter().map(Route::to_string).collect();
-        let config = format!(
-            "edition = \"2027.1\"\nsandbox = false\nauth = {{ api_keys = {key_file:?} }}\n{settings}\n{routes}"
-        );
+        let config = format!("sandbox = false\nauth = {{ api_keys = {key_file:?} }}\n{settings}\n{routes}");
         let cluster = Plan::nodes(nodes).config(&config).start().await.unwrap();
         Self { cluster, config, key_file, keys }
     }

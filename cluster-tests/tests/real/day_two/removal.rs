@@ -98,10 +98,7 @@ async fn absent_node_is_named_and_cleaned_later() {
 
     let other = cluster.names().remove(0);
     let partial = cluster.run_cli(&other, &["remove-user", "bob", "--yes"]).await.assert_code(1).stdout;
-    assert!(
-        partial.contains(&format!("Absent or not upgraded: {absent}.")) && !partial.contains("still valid"),
-        "{partial}"
-    );
+    assert!(partial.contains(&format!("Absent: {absent}.")) && !partial.contains("still valid"), "{partial}");
     assert!(std::fs::exists(path).unwrap());
 
     cluster.join(absent).await.unwrap();
