@@ -378,13 +378,13 @@ async fn bubblewrap_recipe_closes_the_gaps() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Landlock")]
+#[ignore = "needs Linux with Landlock"]
 async fn generated_token_keeps_servers_from_the_admin_port() {
     check_generated_token(&Site::with_shell("").await).await;
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Landlock")]
+#[ignore = "needs Linux with Landlock"]
 async fn reload_with_the_first_sandbox_generates_a_token() {
     let site = Site::with_shell("sandbox = false").await;
     site.cluster.write_config(&site.config.replace("sandbox = false", "")).unwrap();

@@ -188,7 +188,7 @@ async fn sandbox_keeps_logins_apart() {
         assert!(!bob.succeeds(&format!("cat {}/login", ann.run("echo ~").await)).await);
         assert!(!bob.succeeds("cat ~/.config/chromium/Cookies").await);
         assert!(bob.succeeds("cache=${NPM_CONFIG_CACHE:-~/.npm}; mkdir -p $cache && touch $cache/a").await);
-        assert_eq!(bob.succeeds("[[ $PLAYWRIGHT_MCP_OUTPUT_DIR == ~/* ]]").await, is_overlay);
+        assert!(bob.succeeds("[[ . -ef $RINGWAY_STATE ]]").await);
 
         // An overlay shows the operator's files, and lies outside the state.
         assert_eq!(bob.succeeds("cat ~/.npmrc ~/.config/tool/settings").await, is_overlay);
