@@ -63,19 +63,13 @@ impl RollingRestart {
         rolling
     }
 
-    /// Removes a node from the balancer, whatever the node reports.
-    pub(crate) fn remove_entry(&mut self, name: &str) {
-        self.entries.remove(name);
-        set_entries(&self.balancer, &self.cluster, &self.entries);
-    }
-
-    /// Restarts a node. If `is_entry`, also waits until it receives requests.
-    pub(crate) async fn replace(&mut self, name: &str, is_entry: bool) {
-        self.replace_by(name, name, is_entry).await;
+    /// Restarts a node, and waits until it receives requests.
+    pub(crate) async fn replace(&mut self, name: &str) {
+        self.replace_by(name, name).await;
     }
 
     /// Drains the node `name` and starts the node `next` at a new address.
-    pub(crate) async fn replace_by(&mut self, name: &str, next: &str, is_entry: bool) {
+    pub(crate) async fn replace_by(&mut self, name: &str, next: &str) {
         let began = Instant::now();
         self.record_disruptions(name).await;
         // Alternate between SIGTERM and the admin API.
@@ -86,13 +80,13 @@ impl RollingRestart {
         self.replaced += 1;
         assert_eq!(status.code(), Some(0), "{name}");
         let left = began.elapsed();
-        self.remove_entry(name); // another process may get its ports
+        // Another process may get its ports.
+        self.entries.remove(name);
+        set_entries(&self.balancer, &self.cluster, &self.entries);
         self.cluster.join(next).await.unwrap();
-        if is_entry {
-            self.entries.insert(next.to_owned());
-            set_entries(&self.balancer, &self.cluster, &self.entries);
-            self.wait_for_traffic(next).await;
-        }
+        self.entries.insert(next.to_owned());
+        set_entries(&self.balancer, &self.cluster, &self.entries);
+        self.wait_for_traffic(next).await;
         let left = left.as_secs_f64();
         let back = began.elapsed().as_secs_f64();
         println!("{name} left after {left:.1} s, and {next} was there after {back:.1} s");
