@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use cluster_tests::real::http::{self, Client};
+use cluster_tests::real::http::Client;
 use cluster_tests::real::{Cluster, Plan, Session, preload};
 
 use crate::prepare::api_keys;
@@ -23,9 +23,12 @@ async fn prepare(version: u8) -> Cluster {
     cluster
 }
 
+fn config(top: &str) -> String {
+    format!("{top}\n[[route]]\npath = '/mcp'\ncommand = ['bash', '-c', '''{SHELL}''']")
+}
+
 fn configure(cluster: &Cluster, top: &str) {
-    let route = format!("[[route]]\npath = '/mcp'\ncommand = ['bash', '-c', '''{SHELL}''']");
-    cluster.write_config(&format!("edition = '2027.1'\n{top}\n{route}")).unwrap();
+    cluster.write_config(&config(top)).unwrap();
 }
 
 async fn shell(cluster: &Cluster, key: &str) -> Shell {
@@ -41,20 +44,24 @@ async fn older_kernel_hides_files_and_needs_an_admin_token() {
         let mut cluster = prepare(version).await;
         configure(&cluster, "");
         cluster.join("a").await.unwrap();
-        configure(&cluster, &format!("auth.api_keys = '{keys}'"));
-        cluster.wait_for_log("a", "set admin_token_file").await;
         configure(&cluster, &format!("auth.api_keys = '{keys}'\nadmin_token_file = 'token'"));
         cluster.wait_for_log("a", "restart this node, so that its admin token applies").await;
+        let (admin_url, anonymous) = (cluster.node("a").admin_url("/v1/state"), Client::default());
+        assert_eq!(anonymous.request("GET", &admin_url, &[], "").await.unwrap().status, 200);
+        // A token that the node creates needs no restart.
+        cluster.reload(&config(&format!("auth.api_keys = '{keys}'"))).await.unwrap();
+        let refusal = anonymous.request("GET", &admin_url, &[], "").await.unwrap();
+        assert_eq!(refusal.status, 401);
+        let token_file = refusal.json().unwrap()["token_file"].as_str().unwrap().to_owned();
 
         cluster.kill("a").await.unwrap();
         cluster.add("a", &[]).await.unwrap();
         let (ann, bob) = (shell(&cluster, &ann).await, shell(&cluster, &bob).await);
         let diary = ann.run("echo a >diary && echo ~/diary").await;
         assert!(ann.succeeds(&format!("cat {diary}")).await);
-        for file in [diary, keys.clone(), cluster.dir().join("token").display().to_string()] {
+        for file in [diary, keys.clone(), token_file] {
             assert!(bob.succeeds(&format!("test -f {file} && ! cat {file}")).await, "{file}");
         }
-        assert_eq!(http::get(&cluster.node("a").admin_url("/v1/state")).await.unwrap().status, 401);
         let is_warned = cluster.node("a").process.log().contains("can't move or link");
         assert_eq!(bob.succeeds("touch a && ln a .cache").await, !is_warned);
     }

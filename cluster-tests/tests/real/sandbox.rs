@@ -5,6 +5,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use cluster_tests::real::http::Client;
 use cluster_tests::real::mcp::call;
 use cluster_tests::real::{Cluster, Plan, Session, binaries, places, system, wait_for, wait_until};
 use serde_json::{Value, json};
@@ -50,7 +51,7 @@ impl Shell {
     }
 }
 
-/// Serves the shell at `/plain` and, with `settings`, at `/mcp`. Also returns the node's home directory.
+/// Serves the shell at `/plain` and, with `settings`, at `/mcp`. Also returns `$H`, the node's home.
 async fn start(settings: &str) -> (Cluster, PathBuf) {
     let dir = places::scratch("sandbox").unwrap();
     fs::write(dir.join("token"), "first-token\n").unwrap();
@@ -62,7 +63,8 @@ async fn start(settings: &str) -> (Cluster, PathBuf) {
          [[route]]\npath = '/plain'\n{shell}\nenv = {{ A = '${{env:TOKEN}}', B = '${{file:{home}/token}}' }}\n\
          [[route]]\npath = '/mcp'\n{shell}\n{settings}"
     );
-    let wrapper = ["env", "TOKEN=made-up", "OTHER=kept", &format!("HOME={home}")].map(str::to_owned);
+    let wrapper = ["env", "TOKEN=made-up", "OTHER=kept", &format!("HOME={home}"), &format!("H={home}")]
+        .map(str::to_owned);
     (Plan::nodes(1).config(config).wrapper("a", wrapper.into()).start().await.unwrap(), dir)
 }
 
@@ -90,7 +92,12 @@ async fn child_gets_only_its_own_secrets() {
 #[tokio::test]
 #[ignore = "needs Linux 6.7 with Landlock"]
 async fn sandbox_hides_folders_secrets_and_admin_port() {
-    let (cluster, home) = start("sandbox = true").await;
+    check_hidden_paths("private").await;
+    check_hidden_paths("shared").await;
+}
+
+async fn check_hidden_paths(home_mode: &str) {
+    let (cluster, home) = start(&format!("sandbox = true\nhome = '{home_mode}'")).await;
     fs::hard_link(home.join("token"), home.join("link")).unwrap();
     fs::write(home.join("ordinary"), "text").unwrap();
     let (ann, bob) = (Shell::open(&cluster, "/mcp").await, Shell::open(&cluster, "/mcp").await);
@@ -98,7 +105,9 @@ async fn sandbox_hides_folders_secrets_and_admin_port() {
     let (folder, temporary) = (ann.run("echo a >diary; pwd").await, ann.run("mktemp").await);
     let node = cluster.node("a");
     let secret = cluster.secret_flag()[1];
-    assert!(!bob.succeeds("cat ~/token").await);
+    let refusal = Client::default().request("GET", &node.admin_url("/v1/state"), &[], "").await.unwrap();
+    assert_eq!(refusal.status, 401);
+    assert!(!bob.succeeds("cat $H/token").await);
     fs::write(home.join("renewed"), "next-token").unwrap();
     fs::rename(home.join("renewed"), home.join("token")).unwrap();
     for denied in [
@@ -109,22 +118,22 @@ async fn sandbox_hides_folders_secrets_and_admin_port() {
         &format!("cat /proc/{}/environ", ann.run("echo $$").await),
         &format!("cat {secret}"),
         &format!("cat $(dirname {secret})/ringway.toml"),
-        &format!(": </dev/tcp/127.0.0.1/{}", node.admin.port()),
+        &format!("cat {}", refusal.json().unwrap()["token_file"].as_str().unwrap()),
         "ls $RINGWAY_STATE/..",
-        "cat ~/token",
-        "cat ~/link",
+        "cat $H/token",
+        "cat $H/link",
     ] {
-        assert!(plain.succeeds(denied).await && !bob.succeeds(denied).await, "{denied}");
+        assert!(plain.succeeds(denied).await && !bob.succeeds(denied).await, "{home_mode}: {denied}");
     }
     for allowed in [
         "mkdir a b && echo a >a/file && ln a/file b && ls b && rm -r a",
         "mv $(mktemp) .",
-        "echo a >~/.npm/a && echo a >~/.local/share/a",
-        "cat ~/ordinary",
+        "echo a >~/.cache/a && echo a >~/.local/share/a",
         &format!(": </dev/tcp/127.0.0.1/{}", node.listen.port()),
     ] {
-        assert!(bob.succeeds(allowed).await, "{allowed}");
+        assert!(bob.succeeds(allowed).await, "{home_mode}: {allowed}");
     }
+    assert_eq!(bob.succeeds("cat $H/ordinary").await, home_mode == "shared");
     ann.0.delete(&ann.1).await.unwrap();
     let is_gone = async || !fs::exists(&temporary).unwrap();
     wait_until("the temporary file is removed", Duration::from_secs(30), is_gone).await;
@@ -133,7 +142,8 @@ async fn sandbox_hides_folders_secrets_and_admin_port() {
 #[tokio::test]
 #[ignore = "needs Linux 6.7 with Landlock"]
 async fn reload_confines_running_servers() {
-    let (cluster, home) = start("").await;
+    // A private home would close the node's whole home at the first reload.
+    let (cluster, home) = start("home = 'shared'").await;
     fs::write(home.join("old"), "text").unwrap();
     let running = Shell::open(&cluster, "/mcp").await;
     assert!(running.succeeds("cat ~/token >saved").await);
@@ -170,15 +180,14 @@ fn replace(path: &Path, text: &str, mode: u32) {
 }
 
 /// Serves a sandboxed shell from a node with its own `/etc`, which has hidden files. Also returns that directory.
-async fn start_with_own_etc(edition: &str, wrapper: &[&str]) -> (Cluster, PathBuf) {
+async fn start_with_own_etc(wrapper: &[&str]) -> (Cluster, PathBuf) {
     let etc = places::scratch("etc").unwrap();
     for file in ["hosts", "passwd", "private.conf", "ringway/token", "ringway/ca.pem", "keys/v1/key"] {
         replace(&etc.join(file), "first", 0o644);
     }
     symlink("../keys/v1/key", etc.join("ringway/key")).unwrap();
     let config = format!(
-        "edition = '{edition}'\n\
-         [[route]]\npath = '/mcp'\ncommand = ['bash', '-c', '''{SHELL}''']\nsandbox = true\n\
+        "[[route]]\npath = '/mcp'\ncommand = ['bash', '-c', '''{SHELL}''']\nsandbox = true\n\
          env = {{ A = '${{file:/etc/ringway/token}}', B = '${{file:/etc/ringway/key}}' }}"
     );
     let mount = r#"mount --bind "$0" /etc && exec "$@""#;
@@ -190,7 +199,7 @@ async fn start_with_own_etc(edition: &str, wrapper: &[&str]) -> (Cluster, PathBu
 #[tokio::test]
 #[ignore = "needs root, and Linux 6.7 with Landlock"]
 async fn sandbox_reads_changed_files_of_etc_as_root() {
-    let (cluster, etc) = start_with_own_etc("2027.2", &[]).await;
+    let (cluster, etc) = start_with_own_etc(&[]).await;
     let shell = Shell::open(&cluster, "/mcp").await;
     // These files renew no server, but a renewed server can read them.
     let others = [("private.conf", 0o600), ("ringway/ca.pem", 0o640), ("ssl/certs/bundle.crt", 0o644)];
@@ -218,7 +227,7 @@ async fn sandbox_reads_changed_files_of_etc_as_root() {
 #[tokio::test]
 #[ignore = "needs root, and Linux 6.7 with Landlock"]
 async fn sandbox_hides_rotated_files_of_etc_as_root() {
-    let (cluster, etc) = start_with_own_etc("2027.1", &[]).await;
+    let (cluster, etc) = start_with_own_etc(&[]).await;
     let shell = Shell::open(&cluster, "/mcp").await;
     let assert_denied = async |files: &[&str]| {
         for file in files {
@@ -262,7 +271,7 @@ os.execvp(sys.argv[1], sys.argv[1:])";
 #[tokio::test]
 #[ignore = "needs root, Python, and Linux 6.7 with Landlock"]
 async fn sandbox_follows_etc_without_a_listener_as_root() {
-    let (cluster, etc) = start_with_own_etc("2027.1", &["python3", "-c", WITH_LISTENER]).await;
+    let (cluster, etc) = start_with_own_etc(&["python3", "-c", WITH_LISTENER]).await;
     let shell = Shell::open(&cluster, "/mcp").await;
     assert_eq!(shell.run("cat /etc/hosts").await, "first");
     replace(&etc.join("hosts"), "second", 0o644);
@@ -277,7 +286,7 @@ async fn start_with_named_paths(routes: &[&str]) -> (Cluster, PathBuf) {
     for file in ["notes", "data/file"] {
         replace(&home.join(file), "first", 0o644);
     }
-    let mut config = vec!["edition = '2027.2'".to_owned()];
+    let mut config = Vec::new();
     for (number, settings) in routes.iter().enumerate() {
         config.push(format!(
             "[[route]]\npath = '/{number}'\ncommand = ['bash', '-c', '''{SHELL}''']\nsandbox = true\n\
