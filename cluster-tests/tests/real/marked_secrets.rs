@@ -8,6 +8,8 @@ use cluster_tests::real::upstream::fixture_stdio;
 use cluster_tests::real::{
     Cluster, Issuer, Plan, Recorder, Route, Upstream, http, places, wait_for, wait_until,
 };
+use data_encoding::BASE64URL_NOPAD;
+use ring::digest::{SHA256, digest};
 use serde_json::json;
 
 use super::prepare::api_keys;
@@ -56,6 +58,40 @@ async fn post(url: &str, bearer: &str, session: Option<&str>, body: String) -> h
     let others = [("cookie", cookie.as_str()), ("x-api-key", &own), ("proxy-authorization", &own)];
     let headers: Vec<_> = headers(Some(bearer), session).into_iter().chain(others).collect();
     http::request("POST", &format!("{url}?token={}", marked("query")), &headers, body).await.unwrap()
+}
+
+/// Logs in at a route with a marked state, code and verifier. Returns the access token and the refresh token.
+async fn log_in(url: &str) -> [String; 2] {
+    let redirect = "http://127.0.0.1:1/done";
+    let metadata = json!({"client_name": "app", "redirect_uris": [redirect]}).to_string();
+    let registered = http::request("POST", &format!("{url}/register"), &[], metadata).await.unwrap();
+    let client = format!("client_id={}", registered.json().unwrap()["client_id"].as_str().unwrap());
+
+    let (state, verifier) = (marked("state"), marked("verifier"));
+    let challenge = BASE64URL_NOPAD.encode(digest(&SHA256, verifier.as_bytes()).as_ref());
+    let query = format!("{client}&redirect_uri={redirect}&code_challenge={challenge}&state={state}");
+    let page = http::get(&format!("{url}/authorize?{query}")).await.unwrap();
+    let html = page.text();
+    let request = html.split('"').find(|part| part.starts_with("rws1.")).expect(&html);
+    let cookie = [("cookie", page.header("set-cookie").unwrap())];
+    let form = format!("decision=allow&request={request}");
+    let approval = http::request("POST", &format!("{url}/consent"), &cookie, form).await.unwrap();
+
+    let callback = format!("{url}/callback?code={}&state={}", marked("code"), redirected(&approval, "state"));
+    let cookie = [("cookie", approval.header("set-cookie").unwrap())];
+    let result = http::request("GET", &callback, &cookie, "").await.unwrap();
+
+    let code = redirected(&result, "code");
+    let form = format!("grant_type=authorization_code&{client}&code={code}&code_verifier={verifier}");
+    let tokens = http::request("POST", &format!("{url}/token"), &[], form).await.unwrap();
+    assert_eq!(tokens.status, 200, "{}", tokens.text());
+    ["access_token", "refresh_token"].map(|name| tokens.json().unwrap()[name].as_str().unwrap().to_owned())
+}
+
+/// Returns a parameter of the URL to which `response` redirects.
+fn redirected<'a>(response: &'a http::HttpResponse, name: &str) -> &'a str {
+    let location = response.header("location").unwrap_or_else(|| panic!("{}", response.text()));
+    location.split(['?', '&']).find_map(|pair| pair.strip_prefix(name)?.strip_prefix('=')).expect(location)
 }
 
 /// Returns the concatenated responses of all of a node's admin endpoints.
@@ -143,12 +179,7 @@ async fn no_secret_reaches_logs_traces_audit_or_admin() {
     let read = json!({"jsonrpc": "2.0", "id": 3, "method": "resources/read",
         "params": {"uri": format!("notes://all?key={}", marked("uri"))}});
     post(&cluster.node("b").url("/child"), "Bearer x", Some(&sessions[1]), read.to_string()).await;
-    let form =
-        format!("grant_type=authorization_code&code={}&code_verifier={}", marked("code"), marked("verifier"));
-    let form_headers = [("content-type", "application/x-www-form-urlencoded")];
-    let tokens =
-        http::request("POST", &cluster.node("a").url("/login/token"), &form_headers, form).await.unwrap();
-    assert!(tokens.text().contains(&marked("access-token")), "{}", tokens.text());
+    let [access_token, refresh_token] = log_in(&cluster.node("a").url("/login")).await;
     let callback = format!("/login/callback?code={}&state={}", marked("code"), marked("state"));
     assert_eq!(http::get(&cluster.node("a").url(&callback)).await.unwrap().status, 400);
     let wrong = format!("Bearer {}", marked("wrong-admin-token"));
@@ -196,7 +227,7 @@ async fn no_secret_reaches_logs_traces_audit_or_admin() {
     output += &std::fs::read_to_string(&trail).unwrap();
     wait_until("spans are sent", TIMEOUT, async || collector.spans().len() > 4).await;
     output += &collector.spans().iter().map(|span| format!("{span}\n")).collect::<String>();
-    for hidden in [MARK, &api_key, &sessions[0], &sessions[1]] {
+    for hidden in [MARK, &api_key, &access_token, &refresh_token, &sessions[0], &sessions[1]] {
         let lines: Vec<_> = output.lines().filter(|line| line.contains(hidden)).take(5).collect();
         assert!(lines.is_empty(), "{hidden} was leaked: {lines:#?}");
     }

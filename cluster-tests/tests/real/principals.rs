@@ -353,7 +353,8 @@ async fn only_trusted_proxy_can_set_principal_header() {
     let counting = Upstream::fixture().await.unwrap();
     let shown = Route::upstreams(&[upstream.url("/mcp")]).at("/shown");
     let plain = Route::plain("/plain", &upstream.url(""));
-    let config = format!("{auth}{}{shown}{plain}", Route::upstream(&counting.url));
+    let public = plain.clone().at("/public").text("auth", "none");
+    let config = format!("{auth}{}{shown}{plain}{public}", Route::upstream(&counting.url));
     let cluster = Plan::nodes(3).config(config).start().await.unwrap();
     let (a, b) = (cluster.listen("a"), cluster.listen("b"));
     let hello = initialize(1).to_string();
@@ -380,11 +381,15 @@ async fn only_trusted_proxy_can_set_principal_header() {
             }
         }
     }
+    let refused = request_from("127.0.0.1", a, "POST /plain", &of("alice"), &count).await;
+    assert!(refused.starts_with("HTTP/1.1 401"), "{refused}");
+
     // On every route, the caller header reaches the upstream only from a trusted proxy.
     for (from, path, expected) in [
         ("127.0.0.2", "/shown", Some("alice")),
         ("127.0.0.2", "/plain", Some("alice")),
-        ("127.0.0.1", "/plain", None),
+        ("127.0.0.2", "/public", Some("alice")),
+        ("127.0.0.1", "/public", None),
     ] {
         let pending = tokio::spawn(async move {
             let line = format!("POST {path}");

@@ -52,13 +52,13 @@ async fn on_loss_expire_ends_the_sessions_of_a_dead_replica() {
         let count = call(2, "count", json!({}));
         let posting = tokio::time::timeout(FAILOVER_TIMEOUT, session.post(&url, &count));
         let response = posting.await.expect("in time").unwrap();
-        assert!([200, 404].contains(&response.status), "{}", response.text());
-        assert!(
-            response.status == 404 || response.reply().unwrap()["error"].is_null(),
-            "{}",
-            response.text()
-        );
-        ended += usize::from(response.status == 404);
+        let reply = response.reply().unwrap();
+        if !reply["error"].is_null() {
+            // The first call waits for the replica, so its error may come in a stream that has begun with status 200.
+            assert_eq!(reply["error"]["code"], -32001, "{reply}");
+            assert_eq!(session.post(&url, &count).await.unwrap().status, 404);
+            ended += 1;
+        }
     }
     assert!((1..4).contains(&ended), "{ended} of 4 lived at the replica that is gone");
 }

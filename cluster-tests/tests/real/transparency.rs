@@ -155,21 +155,25 @@ async fn upstream_oauth_resource_metadata_is_proxied() {
 #[tokio::test]
 async fn request_loop_is_rejected_with_508() {
     let recorder = Recorder::start().await.unwrap();
-    let route = [Route::plain("/x", &recorder.url())];
-    let cluster = Plan::nodes(2).routes(&route).start().await.unwrap();
-    let other = Plan::nodes(1).routes(&route).start().await.unwrap();
-    http::get(&cluster.node("a").url("/x")).await.unwrap();
-    let via = recorder.requests()[0].headers["via"].to_str().unwrap().to_owned();
-    assert!(via.starts_with("1.1 ringway-"), "{via}");
-    let again = [("via", via.as_str())];
-    for name in cluster.names() {
-        let refused = http::request("GET", &cluster.node(&name).url("/x"), &again, "").await.unwrap();
-        assert_eq!(refused.status, 508, "{}", refused.text());
-        assert!(refused.text().contains("the gateway itself"), "{}", refused.text());
+    let routes = [Route::plain("/x", &recorder.url()), Route::upstream(&recorder.url())];
+    let cluster = Plan::nodes(2).routes(&routes).start().await.unwrap();
+    let other = Plan::nodes(1).routes(&routes).start().await.unwrap();
+    let last_headers = || recorder.requests().pop().unwrap().headers;
+    for (path, header, start) in [("/x", "cdn-loop", "ringway-"), ("/mcp", "via", "1.1 ringway-")] {
+        post(&cluster.node("a").url(path), &initialize(1)).await;
+        let entry = last_headers()[header].to_str().unwrap().to_owned();
+        assert!(entry.starts_with(start), "{entry}");
+
+        let again = [(header, entry.as_str())];
+        for url in cluster.urls_at(path) {
+            let refused = mcp::post(&url, &again, initialize(1)).await;
+            assert_eq!(refused.status, 508, "{}", refused.text());
+            assert!(refused.text().contains("the gateway itself"), "{}", refused.text());
+        }
+        let passed = mcp::post(&other.node("a").url(path), &again, initialize(1)).await;
+        assert_eq!(passed.status, 200, "one cluster may proxy to another");
+        assert_eq!(last_headers().get_all(header).iter().count(), 2);
     }
-    let passed = http::request("GET", &other.node("a").url("/x"), &again, "").await.unwrap();
-    assert_eq!(passed.status, 200, "one cluster may proxy to another");
-    assert_eq!(recorder.requests().last().unwrap().headers.get_all("via").iter().count(), 2);
 }
 
 over_both_versions!(

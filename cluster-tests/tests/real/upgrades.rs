@@ -146,9 +146,11 @@ async fn unrequested_or_disallowed_upgrade_is_rejected() {
     let upgrade_headers = [("connection", "upgrade"), ("upgrade", "reverse/1")];
     let h2c = [("connection", "upgrade"), ("upgrade", "h2c")];
     // This server accepts every upgrade. An unrequested 101 counts as an upstream error.
-    for (url, headers) in [(&plain, [].as_slice()), (&plain, &h2c), (&mcp, &upgrade_headers)] {
+    for (url, headers, status) in
+        [(&plain, [].as_slice(), 502), (&plain, &h2c, 502), (&mcp, &upgrade_headers, 503)]
+    {
         let response = http::request("GET", url, headers, "").await.unwrap();
-        assert!(matches!(response.status, 400 | 503), "{url} {headers:?}: {}", response.status);
+        assert_eq!(response.status, status, "{url} {headers:?}");
     }
     assert_eq!(http::request("GET", &plain, &upgrade_headers, "").await.unwrap().status, 101);
 }

@@ -216,22 +216,23 @@ async fn upstream_503_fails_call_and_404_ends_session(version: &str) {
 }
 
 #[tokio::test]
-async fn upstream_gets_own_host_and_x_forwarded_host() {
+async fn only_mcp_upstream_gets_its_own_host() {
     let url = server(async |request: Request<Bytes>| {
         let header = |name| request.headers().get(name).map(|value| value.to_str().unwrap().to_owned());
         let seen = json!({"host": header("host"), "forwarded": header("x-forwarded-host"), "own": header("ringway-node")});
         json_response(200, seen.to_string())
     })
     .await;
-    let config = format!("trusted_proxies = []\n{}", Route::plain("/free", &url));
+    let config = format!("trusted_proxies = []\n{}{}", Route::plain("/free", &url), Route::upstream(&url));
     let cluster = Plan::nodes(1).config(config).start().await.unwrap();
-    let headers = [("x-forwarded-host", "evil.example"), ("connection", "x-private"), ("x-private", "1")];
-    let response = http::get(&cluster.node("a").url("/free")).await.unwrap();
-    let spoofed = http::request("GET", &cluster.node("a").url("/free"), &headers, "").await.unwrap();
-    for response in [response, spoofed] {
-        let seen = response.json().unwrap();
-        assert_eq!(seen["host"], url.strip_prefix("http://").unwrap());
-        assert_eq!(seen["forwarded"], cluster.listen("a").to_string());
+    let entry = cluster.listen("a").to_string();
+    let spoofed = [("x-forwarded-host", "evil.example"), ("connection", "x-private"), ("x-private", "1")];
+    for (path, host) in [("/free", &*entry), ("/mcp", url.strip_prefix("http://").unwrap())] {
+        for headers in [&[][..], &spoofed] {
+            let seen =
+                mcp::post(&cluster.node("a").url(path), headers, mcp::initialize(1)).await.json().unwrap();
+            assert_eq!([&seen["host"], &seen["forwarded"]], [host, &entry], "{path}");
+        }
     }
 }
 

@@ -5,6 +5,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(60);
+
 pub(crate) struct RawUpstream(TcpListener);
 
 impl RawUpstream {
@@ -18,7 +20,8 @@ impl RawUpstream {
 
     /// Accepts a connection and reads one complete request.
     pub(crate) async fn accept(&self) -> RawRequest {
-        let (mut stream, _) = self.0.accept().await.unwrap();
+        let accepted = tokio::time::timeout(ACCEPT_TIMEOUT, self.0.accept()).await;
+        let (mut stream, _) = accepted.expect("a request reaches the upstream").unwrap();
         let mut read = Vec::new();
         let end = loop {
             assert_ne!(stream.read_buf(&mut read).await.unwrap(), 0, "the request head is incomplete");
