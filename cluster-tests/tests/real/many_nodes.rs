@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_tests::real::cluster::names_in_phase;
-use cluster_tests::real::{Cluster, Cost, Session, wait_for, wait_until};
+use cluster_tests::real::{Cluster, Cost, Plan, Session, upstream, wait_for, wait_until};
 use serde_json::json;
 
-use super::prepare::{HttpSetup, cluster_for_silence, counting_cluster, open_owned_by};
+use super::prepare::{HttpSetup, counting_cluster, open_owned_by};
 
 /// Each step takes a few seconds at most. The rest is margin for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -75,7 +75,9 @@ async fn draining_node_forwards_requests_until_it_leaves() {
 
 #[tokio::test]
 async fn sessions_recover_after_operator_forgets_lost_majority() {
-    let HttpSetup { cluster, upstreams: _upstreams } = cluster_for_silence(3, 1).await;
+    // Sessions at an external server would need no quorum.
+    let plan = Plan::nodes(3).command(upstream::fixture_stdio().await.unwrap());
+    let cluster = plan.default_takeover_after().start().await.unwrap();
     let sessions = session_per_node(&cluster).await;
     // Frozen nodes cannot be proven dead: they might still be serving behind a partition.
     cluster.freeze("a").unwrap();

@@ -4,19 +4,12 @@
 use cluster_tests::real::mcp::call;
 use cluster_tests::real::{Cluster, Gate, Plan, Route, Session, Upstream, upstream, wait_for, wait_until};
 use serde_json::json;
-use tokio::net::TcpStream;
 
 use super::frozen_owner::{FAILOVER_TIMEOUT, announce, announced};
 use super::prepare::open_owned_by;
 
-async fn start(edition: &str, routes: &[Route]) -> Cluster {
-    Plan::nodes(3)
-        .routes(routes)
-        .flags(&["--edition", edition])
-        .default_takeover_after()
-        .start()
-        .await
-        .unwrap()
+async fn start(routes: &[Route]) -> Cluster {
+    Plan::nodes(3).routes(routes).default_takeover_after().start().await.unwrap()
 }
 
 async fn lose_quorum(cluster: &Cluster) {
@@ -49,7 +42,7 @@ async fn wait_for_one_owner(cluster: &Cluster, session: &Session) {
 #[tokio::test]
 async fn last_node_serves_old_and_new_sessions() {
     let server = Upstream::fixture().await.unwrap();
-    let cluster = start("2027.2", &[Route::upstream(&server.url)]).await;
+    let cluster = start(&[Route::upstream(&server.url)]).await;
     let url = cluster.url("a");
     let mut sessions =
         vec![open_owned_by(&cluster, "b", "/mcp").await, open_owned_by(&cluster, "a", "/mcp").await];
@@ -62,7 +55,7 @@ async fn last_node_serves_old_and_new_sessions() {
     }
     assert_eq!(deleted.delete(&url).await.unwrap().status, 200);
     let mut stream = sessions[0].listen(&url).await.unwrap();
-    // By now, a node of an earlier edition has closed its port.
+    // A node that had nothing to serve would have closed its port by now.
     cluster.wait_for_phase("a", "dead", &["b", "c"]).await;
     assert_eq!(cluster.admin("a", "/readyz").await.unwrap().status, 200);
     announce(&url, &sessions[0], 1).await;
@@ -82,21 +75,10 @@ async fn last_node_serves_old_and_new_sessions() {
 }
 
 #[tokio::test]
-async fn earlier_edition_closes_its_port() {
-    let server = Upstream::fixture().await.unwrap();
-    let cluster = start("2027.1", &[Route::upstream(&server.url)]).await;
-    lose_quorum(&cluster).await;
-    wait_until("the port closes", FAILOVER_TIMEOUT, async || {
-        TcpStream::connect(cluster.listen("a")).await.is_err()
-    })
-    .await;
-}
-
-#[tokio::test]
 async fn node_with_both_kinds_of_route_serves_only_http() {
     let server = Upstream::fixture().await.unwrap();
     let stdio = Route::command(&upstream::fixture_stdio().await.unwrap()).at("/stdio");
-    let cluster = start("2027.2", &[Route::upstream(&server.url), stdio]).await;
+    let cluster = start(&[Route::upstream(&server.url), stdio]).await;
     let shared = open_owned_by(&cluster, "b", "/mcp").await;
     let url = cluster.node("a").url("/stdio");
     let local = Session::open(&url).await.unwrap();
@@ -112,7 +94,7 @@ async fn node_with_both_kinds_of_route_serves_only_http() {
 #[tokio::test]
 async fn lost_session_waits_for_the_quorum() {
     let mut server = Upstream::fixture().await.unwrap();
-    let cluster = start("2027.2", &[Route::upstream(&server.url)]).await;
+    let cluster = start(&[Route::upstream(&server.url)]).await;
     let url = cluster.url("a");
     let sessions = [open_owned_by(&cluster, "a", "/mcp").await, open_owned_by(&cluster, "b", "/mcp").await];
     lose_quorum(&cluster).await;
@@ -134,7 +116,7 @@ async fn lost_session_waits_for_the_quorum() {
 #[tokio::test]
 async fn stand_in_repeats_no_call() {
     let server = Upstream::fixture_with_json().await.unwrap();
-    let cluster = start("2027.2", &[Route::upstream(&server.url)]).await;
+    let cluster = start(&[Route::upstream(&server.url)]).await;
     let session = open_owned_by(&cluster, "b", "/mcp").await;
     let gate = Gate::closed().await;
     let (url, call) = (cluster.url("a"), gate.call(1));
@@ -150,7 +132,7 @@ async fn stand_in_repeats_no_call() {
 #[tokio::test]
 async fn idle_session_stays_at_its_server_while_a_node_is_absent() {
     let server = Upstream::fixture().await.unwrap();
-    let cluster = start("2027.2", &[Route::upstream(&server.url).text("idle_timeout", "2s")]).await;
+    let cluster = start(&[Route::upstream(&server.url).text("idle_timeout", "2s")]).await;
     let url = cluster.url("a");
     cluster.freeze("c").unwrap();
     cluster.wait_for_phase("a", "dead", &["c"]).await;
@@ -167,7 +149,7 @@ async fn idle_session_stays_at_its_server_while_a_node_is_absent() {
 #[tokio::test]
 async fn node_that_restarts_during_the_outage_serves() {
     let server = Upstream::fixture().await.unwrap();
-    let mut cluster = start("2027.2", &[Route::upstream(&server.url)]).await;
+    let mut cluster = start(&[Route::upstream(&server.url)]).await;
     let old = open_owned_by(&cluster, "a", "/mcp").await;
     lose_quorum(&cluster).await;
     cluster.kill("a").await.unwrap();

@@ -5,9 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cluster_tests::real::http::Client;
-use cluster_tests::real::{
-    Cluster, Plan, Route, Session, binaries, places, prepared, process, wait_for, wait_until,
-};
+use cluster_tests::real::{Cluster, Plan, Route, Session, binaries, places, process, wait_for, wait_until};
 use futures_util::future::join_all;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -164,20 +162,6 @@ async fn commands_that_cannot_be_probed_need_only_their_program() {
     std::os::unix::fs::symlink("/bin/sh", markers.0.join("sh")).unwrap();
     cluster.settled().await.unwrap();
     assert!(!markers.0.join("started").exists());
-}
-
-#[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn peer_of_0_4_0_serves_a_route_while_it_has_sessions() {
-    let markers = Markers::new();
-    let plan = Plan::nodes(1).program(prepared::ringway("0.4.0").unwrap());
-    let mut cluster = plan.routes(&[markers.breakable().await]).start().await.unwrap();
-    let session = Session::open(&cluster.url("a")).await.unwrap();
-    markers.set("broken");
-    cluster.set_program(binaries::ringway().await.unwrap());
-    add_new(&mut cluster, "AGE=new").await;
-    session.delete(&cluster.url("a")).await.unwrap();
-    cluster.settled().await.unwrap();
 }
 
 #[tokio::test]

@@ -18,13 +18,11 @@ use super::logins::User;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const SDKS: [&str; 4] = ["python", "python-v2", "typescript-v1", "typescript-v2"];
-const EDITION: &str = "edition = '2027.2'\n";
 
 #[tokio::test]
 async fn slow_json_becomes_a_stream_that_outlives_its_node() {
     let server = Upstream::fixture_with_json().await.unwrap();
-    let mut cluster =
-        Plan::nodes(3).config(format!("{EDITION}{}", Route::upstream(&server.url))).start().await.unwrap();
+    let mut cluster = Plan::nodes(3).routes(&[Route::upstream(&server.url)]).start().await.unwrap();
     let session = Session::open(&cluster.url("a")).await.unwrap();
     let gate = Gate::closed().await;
     let mut stream = session.post_stream(&cluster.url("a"), &gate.call(2)).await.unwrap();
@@ -126,7 +124,7 @@ async fn all_sdks_act_on_a_late_refusal() {
         Route::upstream(&format!("http://{address}")).at(&path).text("on_loss", "expire").to_string()
     };
     let routes: String = SDKS.into_iter().flat_map(paths).map(route).collect();
-    let cluster = Plan::nodes(2).config(format!("{EDITION}{routes}")).start().await.unwrap();
+    let cluster = Plan::nodes(2).config(routes).start().await.unwrap();
     let balancer = Balancer::for_browsers(cluster.listen_addrs()).unwrap();
 
     let users =

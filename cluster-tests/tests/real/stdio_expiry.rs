@@ -27,11 +27,6 @@ fn shell(scope: &str) -> Route {
     Route::command(&command).text("state", scope).text("on_loss", "expire")
 }
 
-async fn start(nodes: usize, edition: &str, routes: &[Route]) -> Cluster {
-    let routes: String = routes.iter().map(Route::to_string).collect();
-    Plan::nodes(nodes).config(format!("edition = '{edition}'\n{routes}")).start().await.unwrap()
-}
-
 async fn run(session: &Session, url: &str, line: &str) -> String {
     session.call(url, 1, "run", json!({ "line": line })).await.unwrap()
 }
@@ -58,7 +53,7 @@ async fn assert_ends_before_next_call(cluster: &Cluster, session: &Session, url:
 async fn session_ends_with_its_server() {
     let check = async |scope| {
         let merged = Route::merge(&[("/mcp", "")]).at("/all").text("on_loss", "expire");
-        let cluster = start(1, "2027.3", &[shell(scope), merged]).await;
+        let cluster = Plan::nodes(1).routes(&[shell(scope), merged]).start().await.unwrap();
         for path in ["/mcp", "/all"] {
             let url = cluster.node("a").url(path);
             let session = Session::open(&url).await.unwrap();
@@ -69,36 +64,26 @@ async fn session_ends_with_its_server() {
     tokio::join!(check("session"), check("shared"));
 }
 
-/// Drains the node of a shared server, which a session of another node has used. Returns that session and its URL.
-async fn drain_used_server(edition: &str) -> (Cluster, Session, String) {
-    let mut cluster = start(3, edition, &[shell("shared")]).await;
+#[tokio::test]
+async fn session_ends_with_the_drain_of_its_server() {
+    let mut cluster = Plan::nodes(3).routes(&[shell("shared")]).start().await.unwrap();
     let url = cluster.url("a");
     let folder = run(&Session::open(&url).await.unwrap(), &url, "pwd -P").await;
     let is_host = |name: &String| folder.starts_with(cluster.state_home(name).to_str().unwrap());
     let (hosts, others): (Vec<_>, Vec<_>) = cluster.names().into_iter().partition(is_host);
 
+    // The session belongs to another node than the server.
     let (session, url) = (open_owned_by(&cluster, &others[0], "/mcp").await, cluster.url(&others[0]));
     run(&session, &url, "echo saved >file").await;
     cluster.drain(&hosts[0], TIMEOUT).await.unwrap();
-    (cluster, session, url)
-}
 
-#[tokio::test]
-async fn session_ends_with_the_drain_of_its_server() {
-    let (cluster, session, url) = drain_used_server("2027.3").await;
     assert_ends_before_next_call(&cluster, &session, &url).await;
     assert_eq!(run(&Session::open(&url).await.unwrap(), &url, "cat file").await, "saved");
 }
 
 #[tokio::test]
-async fn session_outlasts_that_drain_in_released_editions() {
-    let (_cluster, session, url) = drain_used_server("2027.2").await;
-    assert_eq!(run(&session, &url, "cat file").await, "saved");
-}
-
-#[tokio::test]
 async fn session_ends_with_a_restart_of_all_nodes() {
-    let mut cluster = start(1, "2027.3", &[shell("shared")]).await;
+    let mut cluster = Plan::nodes(1).routes(&[shell("shared")]).start().await.unwrap();
     let session = Session::open(&cluster.url("a")).await.unwrap();
     run(&session, &cluster.url("a"), "true").await;
     cluster.drain("a", TIMEOUT).await.unwrap();

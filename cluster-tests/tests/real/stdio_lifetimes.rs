@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 async fn start(nodes: usize, settings: &str) -> Cluster {
     let route = format!("[[route]]\npath = '/mcp'\ncommand = ['bash', '-c', '''{SHELL}''']\n{settings}");
-    Plan::nodes(nodes).config(format!("edition = '2027.2'\n{route}")).start().await.unwrap()
+    Plan::nodes(nodes).config(route).start().await.unwrap()
 }
 
 /// Sends a call that never ends, and returns its stream once the server works on it.

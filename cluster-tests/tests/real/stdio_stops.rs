@@ -17,8 +17,7 @@ async fn fixture() -> Route {
 }
 
 async fn start(nodes: usize, routes: &[Route]) -> Cluster {
-    let routes: String = routes.iter().map(Route::to_string).collect();
-    Plan::nodes(nodes).config(format!("edition = '2027.1'\n{routes}")).start().await.unwrap()
+    Plan::nodes(nodes).routes(routes).start().await.unwrap()
 }
 
 /// What a client hears about its server, in a log message or in a result.

@@ -53,7 +53,7 @@ const WRAPPED: [(&str, &[&str]); 8] = [
 /// The types of `proto::wire` that `peer` and `gossip` may name: those of connections, membership and forwarding.
 const CORE_WIRE_TYPES: &str = "Caller CallerValueMap CloseCode CodecError EventNotice ForwardAffinity ForwardHead \
     ForwardResponseHead FrameHead FrameKind Headers Hello HelloAck InterimResponse Lane NodeInfo NotHere Phase PlainClient \
-    Reason Refusal RequestKind StreamCode WireMessage WireVersion";
+    Reason Refusal RequestKind StreamCode WireMessage";
 /// The keys that `gossip` knows. Any other is an `Announcement`.
 const GOSSIP_KEYS: [&str; 10] = [
     "summaries",

@@ -87,9 +87,7 @@ async fn dead_upstream_shows_in_list_metrics_and_events() {
 #[tokio::test]
 async fn start_failure_is_reported_to_operators_and_clients() {
     let crashes = ["sh", "-c", "echo no such folder >&2; exit 3"].map(str::to_owned);
-    let per_caller = |route: Route| {
-        route.text("state", "caller").toml("sandbox", "false").table("auth", &[("header", "X-User")])
-    };
+    let per_caller = |route: Route| route.text("state", "caller").table("auth", &[("header", "X-User")]);
     let missing = Route::command(&["no-such-program".to_owned()]);
     let silent = Route::command(&["sleep", "600"].map(str::to_owned)).text("start_timeout", "2s");
     let cases = [
@@ -101,9 +99,9 @@ async fn start_failure_is_reported_to_operators_and_clients() {
         (silent, "did not answer its first request", "did not answer its first request"),
     ];
     let path = |number: usize| format!("/case{number}");
-    let routes: Vec<_> =
-        cases.iter().enumerate().map(|(number, case)| case.0.clone().at(&path(number))).collect();
-    let cluster = Plan::nodes(2).routes(&routes).start().await.unwrap();
+    let routes: String =
+        cases.iter().enumerate().map(|(number, case)| case.0.clone().at(&path(number)).to_string()).collect();
+    let cluster = Plan::nodes(2).config(format!("sandbox = false\n{routes}")).start().await.unwrap();
 
     for (number, (_, cause, error)) in cases.iter().enumerate() {
         let path = path(number);

@@ -17,7 +17,6 @@ use tokio::process::Command;
 use tokio::task::JoinHandle;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const EDITION: &str = "edition = '2027.3'\n";
 const NAMED_COOKIE: &str = "{ cookie = 'sid' }";
 
 #[derive(Clone, Copy, PartialEq)]
@@ -134,7 +133,7 @@ fn web_route(replicas: &[Replica]) -> Route {
 }
 
 fn plan(nodes: usize, route: &Route) -> Plan {
-    Plan::nodes(nodes).config(format!("{EDITION}{route}"))
+    Plan::nodes(nodes).config(route.to_string())
 }
 
 async fn start(nodes: usize, route: &Route) -> Cluster {
@@ -207,19 +206,18 @@ async fn cookie_is_hidden_from_the_application_and_from_caches() {
 }
 
 #[tokio::test]
-async fn earlier_edition_and_other_keys_get_no_cookie() {
+async fn affinity_and_setting_decide_on_the_cookie() {
     let route = web_route(&replicas::<1>().await);
-    for (edition, key, count) in [
-        ("2027.2", NAMED_COOKIE, 0),
-        ("2027.3", "'none'", 0),
-        ("2027.3", "{ header = 'X-Job' }", 0),
-        ("2027.3", "{ address = true }", 1),
+    for (route, count) in [
+        (route.clone().toml("affinity", NAMED_COOKIE).toml("replica_cookie", "false"), 0),
+        (route.clone().text("affinity", "none"), 0),
+        (route.clone().toml("affinity", "{ header = 'X-Job' }"), 0),
+        (route.toml("affinity", "{ address = true }"), 1),
     ] {
-        let config = format!("edition = '{edition}'\n{}", route.clone().toml("affinity", key));
-        let cluster = Plan::nodes(1).config(config).start().await.unwrap();
+        let cluster = start(1, &route).await;
         let mut visitor = Visitor::default();
         visitor.visit(&cluster.node("a").url("/")).await;
-        assert_eq!(visitor.0.len(), count, "{edition} {key}");
+        assert_eq!(visitor.0.len(), count, "{route}");
     }
 }
 
@@ -248,7 +246,7 @@ async fn node_without_the_replica_uses_a_peer() {
     let mut cluster = Plan::nodes(0).start().await.unwrap();
     for (name, own) in ["a", "b"].into_iter().zip(replicas.chunks(1)) {
         let config = cluster.dir().join(format!("{name}.toml"));
-        std::fs::write(&config, format!("{EDITION}{}", web_route(own))).unwrap();
+        std::fs::write(&config, web_route(own).to_string()).unwrap();
         cluster.add(name, &["--config", config.to_str().unwrap()]).await.unwrap();
     }
     cluster.settled().await.unwrap();

@@ -101,11 +101,16 @@ async fn cookie_keeps_its_replica_across_an_applications_routes() {
 
 #[tokio::test]
 #[ignore = "needs other versions of Ringway"]
-async fn keys_keep_their_replicas_through_upgrade_from_0_7_0() {
-    let (released, current) = (prepared::ringway("0.7.0").unwrap(), binaries::ringway().await.unwrap());
+async fn keys_keep_their_replicas_through_upgrade_from_0_8_0() {
+    let (released, current) = (prepared::ringway("0.8.0").unwrap(), binaries::ringway().await.unwrap());
     let replicas = [start_replica(0).await, start_replica(1).await];
-    let mut cluster =
-        Plan::nodes(3).program(released.clone()).config(routes(&replicas)).start().await.unwrap();
+    let mut cluster = Plan::nodes(3)
+        .program(released.clone())
+        .name_edition()
+        .config(routes(&replicas))
+        .start()
+        .await
+        .unwrap();
     let mut clients = Vec::new();
 
     for (program, name) in
@@ -141,11 +146,8 @@ async fn express_and_socket_io_keep_all_sessions() {
     let apps =
         Upstream::replicas(3, || Upstream::spawn_with_ready_url("web", script("app.mjs"))).await.unwrap();
     let route = |path, key| Route::upstreams(&upstream::urls(&apps)).at(path).toml("affinity", key);
-    let config = format!(
-        "edition = '2027.2'\n{}{}",
-        route("/", "{ cookie = 'connect.sid' }"),
-        route("/socket.io", "{ address = true }")
-    );
+    let config =
+        format!("{}{}", route("/", "{ cookie = 'connect.sid' }"), route("/socket.io", "{ address = true }"));
     let mut cluster = Plan::nodes(4).config(config).start().await.unwrap();
     // socket.io itself ends a session whose connection breaks, so its clients use the nodes that stay.
     let balancer = Balancer::start(vec![cluster.listen("a"), cluster.listen("b")]).await.unwrap();

@@ -9,14 +9,14 @@ mod server_requests;
 use std::time::Duration;
 
 use cluster_tests::chaos::state::{Scope, Server};
-use cluster_tests::real::binaries::{ringway, run_ringway};
+use cluster_tests::real::binaries::run_ringway;
 use cluster_tests::real::cluster::{Cluster, Plan};
 use cluster_tests::real::http_sse::SseClient;
 use cluster_tests::real::mcp::{Session, call, result_text};
 use cluster_tests::real::route::Route;
 use cluster_tests::real::upstream::{Upstream, fixture_stdio};
 use cluster_tests::real::wait::wait_until;
-use cluster_tests::real::{http, marked, ports, prepared};
+use cluster_tests::real::{http, marked, places, ports};
 use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -158,21 +158,24 @@ async fn clients_of_other_transports_get_a_merged_session() {
 }
 
 #[tokio::test]
-#[ignore = "needs other versions of Ringway"]
-async fn merged_session_survives_takeover_by_0_2_0_node() {
+async fn merged_session_survives_takeover_by_a_node_without_its_route() {
     let server = Upstream::fixture().await.unwrap();
     let member = Route::upstream(&server.url).at("/http");
     let config = format!("{}{member}", Route::merge(&[("/http", "a_")]));
-    let plan = Plan::nodes(1).routes(&[member]).program(prepared::ringway("0.2.0").unwrap());
-    let mut cluster = plan.start().await.unwrap();
-    cluster.write_config(&config).unwrap(); // `a` refuses it, and keeps its route
-    cluster.set_program(ringway().await.unwrap());
-    cluster.join("b").await.unwrap();
+    let mut cluster = Plan::nodes(0).start().await.unwrap();
+    let [with_merge, without_merge] =
+        [config, member.to_string()].map(|text| places::scratch_file("ringway.toml", text).unwrap());
+    for (name, file) in [("a", &without_merge), ("b", &with_merge)] {
+        cluster.add(name, &["--config", file.to_str().unwrap()]).await.unwrap();
+    }
+    cluster.settled().await.unwrap();
     let session = Session::open(&cluster.url("b")).await.unwrap();
     assert_eq!(session.call(&cluster.url("b"), 1, "a_count", json!({})).await.unwrap(), "1");
 
     // The only heir does not have the merged route.
     cluster.kill_and_detect("b").await.unwrap();
-    replace_node(&mut cluster, "a", true).await;
-    assert_eq!(session.call(&cluster.url("new-a"), 2, "a_count", json!({})).await.unwrap(), "2");
+    cluster.add("c", &["--config", with_merge.to_str().unwrap()]).await.unwrap();
+    cluster.settled().await.unwrap();
+    assert!(cluster.drain("a", TIMEOUT).await.unwrap().success());
+    assert_eq!(session.call(&cluster.url("c"), 2, "a_count", json!({})).await.unwrap(), "2");
 }

@@ -13,7 +13,7 @@ const ROUTE: &str = "[[route]]\npath = '/own'\ncommand = ['ringway', 'mcp-demo']
 /// Starts a node from `ringway.toml`, and then writes the node's ports there. Returns the admin address too.
 async fn start_node(user: &User) -> (Process, String) {
     let write_file = |listen: &str, admin: &str| {
-        let node = "edition = '2027.2'\nsandbox = false\npeer = '127.0.0.1:0'\nstate_dir = 'project'";
+        let node = "peer = '127.0.0.1:0'\nstate_dir = 'project'";
         let access = format!("listen = '{listen}'\nadmin = '{admin}'\nadmin_token_file = 'admin.token'");
         user.write("ringway.toml", &format!("{node}\n{access}\n{ROUTE}"));
     };
@@ -60,7 +60,7 @@ async fn commands_reach_the_demo_of_the_file() {
     let ip = if cfg!(target_os = "linux") { [127, high + 1, middle, low] } else { [127, 0, 0, 1] };
     let reserved = [(); 2].map(|()| TcpListener::bind((Ipv4Addr::from(ip), 0)).unwrap());
     let [listen, admin] = reserved.map(|listener| listener.local_addr().unwrap());
-    let node = format!("edition = '2027.2'\nsandbox = false\nlisten = '{listen}'\nadmin = '{admin}'");
+    let node = format!("listen = '{listen}'\nadmin = '{admin}'");
     user.write("admin.token", "a-token-that-the-demo-lacks");
     user.write("ringway.toml", &format!("{node}\nadmin_token_file = 'admin.token'\n{ROUTE}"));
 
@@ -121,7 +121,7 @@ async fn errors_name_the_file() {
         user.run("update /own", 2).await.stderr.contains("ringway.toml: /own is not a route with a package")
     );
 
-    user.write("ringway.toml", "edition = '2027.2'\ntls = { cert = 'cert.pem', key = 'key.pem' }");
+    user.write("ringway.toml", "tls = { cert = 'cert.pem', key = 'key.pem' }");
     assert!(user.run("call /own count", 2).await.stderr.contains("its certificate's name"));
 }
 

@@ -70,17 +70,11 @@ async fn tools_and_call_commands_accept_production_config() {
 }
 
 #[tokio::test]
-async fn test_commands_find_a_file_of_the_newest_edition() {
+async fn test_commands_find_the_default_file() {
     let user = User::new().await;
-    let file = |edition| {
-        format!(
-            "edition = '{edition}'\nsandbox = false\n[[route]]\npath = '/own'\ncommand = ['ringway', 'mcp-demo']"
-        )
-    };
-    user.write("ringway.toml", &file("2027.1"));
     assert!(user.run("chaos --route /other", 2).await.stderr.contains("the routes are /mcp"));
 
-    user.write("ringway.toml", &file("2027.2"));
+    user.write("ringway.toml", "[[route]]\npath = '/own'\ncommand = ['ringway', 'mcp-demo']");
     assert!(user.run("chaos --route /other", 2).await.stderr.contains("the routes are /own"));
     assert!(user.run("tools", 0).await.stdout.contains("/own: 2 tools"));
     assert!(user.run("chaos --caller ann --route /other", 2).await.stderr.contains("the routes are /own"));
@@ -91,9 +85,8 @@ async fn test_commands_find_a_file_of_the_newest_edition() {
 async fn test_commands_name_a_file_that_they_cannot_read() {
     let user = User::new().await;
     std::fs::create_dir(user.home.join("ringway.toml")).unwrap();
-    assert!(
-        user.run("chaos --route /other", 2).await.stderr.contains("not using the routes of ringway.toml")
-    );
+    let refusal = user.run("chaos --route /other", 2).await.stderr;
+    assert!(refusal.contains("ringway.toml") && refusal.contains("a regular file"), "{refusal}");
 }
 
 #[tokio::test]
@@ -149,7 +142,6 @@ async fn demo_enforces_api_keys_of_its_config_file() {
 #[ignore = "needs Linux with Landlock"]
 async fn demo_with_a_sandbox_has_admin_tokens() {
     let user = user_with_production_config().await;
-    user.write("project/node.toml", &format!("edition = '2027.2'{PRODUCTION}"));
     let mut demo = spawn(&user, "demo --any-ports --config project/node.toml", Ready::Stdout("Ctrl-C")).await;
     let lines = demo.stdout().into_iter().filter(|line| line.starts_with("  node "));
     let admins = Vec::from_iter(lines.map(|line| line.split_whitespace().nth(5).unwrap().to_owned()));
@@ -167,7 +159,7 @@ async fn demo_with_a_sandbox_has_admin_tokens() {
 async fn stopped_demo_does_not_ask_to_keep_its_disks() {
     let user = User::new().await;
     let route = "[[route]]\npath = '/own'\ncommand = ['ringway', 'mcp-demo']\nstate = 'shared'";
-    user.write("ringway.toml", &format!("edition = '2027.2'\nsandbox = false\n{route}"));
+    user.write("ringway.toml", route);
     let mut demo = spawn(&user, "demo --any-ports", Ready::Stdout("Ctrl-C")).await;
     let printed = demo.stdout().join("\n");
     let url = printed.split_whitespace().find(|word| word.ends_with("/own")).unwrap();
@@ -222,7 +214,7 @@ async fn chaos_fails_a_saved_lock_that_names_the_host() {
         "ln -sf $(uname -n)-1 SingletonLock; uname -n | tee a.lock b.lock >log; exec ringway mcp-demo";
     let route =
         format!("path = '/a'\ncommand = ['sh', '-c', '{script}']\nstate = true\nstate_exclude = 'a.lock'");
-    user.write("node.toml", &format!("edition = '2027'\n[[route]]\n{route}"));
+    user.write("node.toml", &format!("[[route]]\n{route}"));
     let report = user.json("chaos", "--config node.toml --faults kill --pause 0 --call count", 1).await;
     let [problem] = &report["problems"].as_array().unwrap()[..] else { panic!("{report}") };
     assert!(problem["setting"] == "state_exclude" && problem["message"].as_str().unwrap().contains("b.lock"));

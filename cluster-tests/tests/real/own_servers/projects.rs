@@ -13,7 +13,7 @@ fn write_project(user: &User, name: &str, top: &str, path: &str) {
     fs::create_dir_all(user.home.join(name)).unwrap();
     let addresses = "listen = '127.0.0.1:0'\npeer = '127.0.0.1:0'\nadmin = '127.0.0.1:0'";
     let route = format!("[[route]]\npath = '{path}'\ncommand = ['ringway', 'mcp-demo']\nstate = 'shared'");
-    user.write(&format!("{name}/ringway.toml"), &format!("{top}\nsandbox = false\n{addresses}\n{route}"));
+    user.write(&format!("{name}/ringway.toml"), &format!("{top}\n{addresses}\n{route}"));
 }
 
 struct Node<'a> {
@@ -75,12 +75,11 @@ async fn count_once(user: &User, project: &str) -> u32 {
 #[tokio::test]
 async fn projects_have_separate_states() {
     let user = User::new().await;
-    write_project(&user, "notes", "edition = '2027.2'", "/mcp");
+    for project in ["notes", "tasks"] {
+        write_project(&user, project, "", "/mcp");
+    }
     assert_eq!(count_once(&user, "notes").await, 1);
 
-    for project in ["notes", "tasks"] {
-        write_project(&user, project, "edition = '2027.3'", "/mcp");
-    }
     let (tasks, notes) = (Node::start(&user, "tasks").await, Node::start(&user, "notes").await);
     assert_eq!([tasks.count("/mcp").await, notes.count("/mcp").await], [1, 2]);
     let twin = run(&user, "node --config tasks/ringway.toml", &[], 3).await;
@@ -94,7 +93,7 @@ async fn projects_have_separate_states() {
 #[tokio::test]
 async fn moved_project_does_not_start_empty() {
     let user = User::new().await;
-    write_project(&user, "before", "edition = '2027.3'", "/mcp");
+    write_project(&user, "before", "", "/mcp");
     assert_eq!(count_once(&user, "before").await, 1);
 
     fs::rename(user.home.join("before"), user.home.join("after")).unwrap();
@@ -106,43 +105,46 @@ async fn moved_project_does_not_start_empty() {
     };
 
     for (project, dir, counts) in [("after", former_dir, [2, 3]), ("unrelated", new_dir, [1, 2])] {
-        write_project(&user, project, &format!("edition = '2027.3'\nstate_dir = '{dir}'"), "/mcp");
+        write_project(&user, project, &format!("state_dir = '{dir}'"), "/mcp");
         assert_eq!(count_once(&user, project).await, counts[0]);
         // The directory now lists the file.
-        write_project(&user, project, "edition = '2027.3'", "/mcp");
+        write_project(&user, project, "", "/mcp");
         assert_eq!(count_once(&user, project).await, counts[1]);
     }
 }
 
 #[tokio::test]
-async fn earlier_edition_reports_only_the_states_that_it_shares() {
+async fn projects_in_one_directory_report_only_the_states_that_they_share() {
     let user = User::new().await;
-    write_project(&user, "notes", "edition = '2027.2'", "/mcp");
+    write_project(&user, "notes", "", "/mcp");
     assert_eq!(count_once(&user, "notes").await, 1);
 
-    write_project(&user, "tasks", "edition = '2027.2'", "/tasks");
+    // After one start in the directory, the file keeps it without the setting.
+    write_project(&user, "tasks", "state_dir = '~/.local/state/ringway'", "/tasks");
+    Node::start(&user, "tasks").await.stop().await;
+    write_project(&user, "tasks", "", "/tasks");
     let checked = run(&user, "check tasks/ringway.toml", &[], 0).await.stdout;
     assert!(!checked.contains("orphaned"), "{checked}");
     let tasks = Node::start(&user, "tasks").await;
     tasks.wait_for_output("state --json", |text| text.contains("/mcp") && !text.contains("is gone")).await;
 
-    write_project(&user, "tasks", "edition = '2027.2'", "/mcp");
+    write_project(&user, "tasks", "", "/mcp");
     let sharing = "notes/ringway.toml also uses the states of /mcp";
     tasks.wait_for_output("status", |text| text.contains(sharing)).await;
     assert!(run(&user, "check tasks/ringway.toml", &[], 0).await.stdout.contains(sharing));
     tasks.stop().await;
 
-    write_project(&user, "tasks", "edition = '2027.2'\nstate_dir = '~/own'", "/mcp");
+    write_project(&user, "tasks", "state_dir = '~/own'", "/mcp");
     assert!(!run(&user, "check tasks/ringway.toml", &[], 0).await.stdout.contains("also uses"));
 }
 
 #[tokio::test]
 async fn state_dir_is_in_the_home_unless_a_folder_named_tilde_has_it() {
     let user = User::new().await;
-    write_project(&user, "project", "edition = '2027.3'\nstate_dir = '~/st'", "/mcp");
+    write_project(&user, "project", "state_dir = '~/st'", "/mcp");
     assert_eq!(count_once(&user, "project").await, 1);
 
-    // Where 0.7.0 has kept the states.
+    // A stored `state_dir` may be in a folder of that name.
     let literal = user.home.join("project/~");
     fs::create_dir(&literal).unwrap();
     fs::rename(user.home.join("st"), literal.join("st")).unwrap();

@@ -47,7 +47,7 @@ async fn watch_passes_and_ends_its_sessions_after_an_interrupt() {
 #[tokio::test]
 async fn watch_uses_a_node_that_serves_without_a_quorum() {
     let (user, server) = (User::new().await, Upstream::fixture().await.unwrap());
-    let plan = Plan::nodes(3).routes(&[Route::upstream(&server.url)]).flags(&["--edition", "2027.2"]);
+    let plan = Plan::nodes(3).routes(&[Route::upstream(&server.url)]);
     let cluster = plan.default_takeover_after().start().await.unwrap();
     let mut chaos = watch(&user, &cluster, "").await;
     for name in ["b", "c"] {

@@ -54,6 +54,10 @@ impl User {
             .env(marked::VARIABLE, &self.mark);
         command.env("PATH", format!("{}:/usr/bin:/bin", self.home.display()));
         command.envs(std::env::var_os(system::VARIABLE).map(|value| (system::VARIABLE, value)));
+        if system::is_portable() {
+            // That system has no sandbox, so a file with `auth` needs this setting.
+            command.env("RINGWAY_SANDBOX", "false");
+        }
         if let Some(id) = self.id {
             command.uid(id).gid(id);
         }

@@ -60,9 +60,9 @@ impl Application {
     }
 }
 
-fn route(replicas: &[String], path: &str, affinity: &str) -> String {
+fn route(replicas: &[String], path: &str, affinity: &str) -> Route {
     let urls = Vec::from_iter(replicas.iter().map(|url| format!("{url}{path}")));
-    Route::upstreams(&urls).at(path).toml("affinity", affinity).to_string()
+    Route::upstreams(&urls).at(path).toml("affinity", affinity)
 }
 
 fn assert_mentions(findings: &Value, text: &str) {
@@ -74,20 +74,20 @@ async fn chaos_visits_web_routes_and_names_untested_ones() {
     let (user, application) = (User::new().await, Application::default());
     let replicas = application.start().await;
     let routes = [
-        ("/strict", "{ cookie = 'sid' }"),
-        ("/adopting", "{ cookie = 'sid' }"),
-        ("/sockets", "{ address = true }"),
-        ("/assets", "'none'"),
-        ("/private", "'none'"),
-        ("/other", "'none'"),
+        route(&replicas, "/strict", "{ cookie = 'sid' }"),
+        route(&replicas, "/adopting", "{ cookie = 'sid' }").toml("replica_cookie", "false"),
+        route(&replicas, "/sockets", "{ address = true }").toml("replica_cookie", "false"),
+        route(&replicas, "/assets", "'none'"),
+        route(&replicas, "/private", "'none'"),
+        route(&replicas, "/other", "'none'"),
     ];
-    user.write("node.toml", &routes.map(|(path, affinity)| route(&replicas, path, affinity)).concat());
-    let wanted = String::from_iter(routes[..5].iter().map(|(path, _)| format!(" --route {path}")));
-    let flags = format!("--json --config node.toml --faults kill --pause 0 --sessions 1{wanted}");
+    user.write("node.toml", &routes.map(|route| route.to_string()).concat());
+    let wanted = "--route /strict --route /adopting --route /sockets --route /assets --route /private";
+    let flags = format!("--json --config node.toml --faults kill --pause 0 --sessions 1 {wanted}");
     let output = user.run(&format!("chaos {flags}"), 0).await;
 
     for check in [
-        "/strict: a web route, which answers 200 OK; visitors must keep their cookies (sid)",
+        "/strict: a web route, which answers 200 OK; visitors must keep their cookies (sid, ringway-replica-",
         "/adopting: a web route, which answers 200 OK; visitors must stay bound",
         "/sockets: a web route, which answers 200 OK; visitors must stay bound",
     ] {
@@ -108,7 +108,7 @@ async fn chaos_does_not_pass_sessions_that_it_cannot_check() {
     let user = User::new().await;
     let replicas = Application::default().start().await;
     let routes = [route(&replicas, "/jobs", "{ header = 'job' }"), route(&replicas, "/private", "'none'")];
-    user.write("node.toml", &routes.concat());
+    user.write("node.toml", &routes.map(|route| route.to_string()).concat());
     let report = user.run("chaos --config node.toml --faults drain --pause 0 --sessions 1", 1).await.stdout;
     assert!(report.contains("unknown: /jobs: can't tell") && report.contains("verdict: INCONCLUSIVE"));
 
@@ -141,7 +141,7 @@ fn lost_visitors(report: &Value) -> u64 {
 #[tokio::test]
 async fn watch_fails_if_visitors_lose_their_sessions() {
     let application = Application::default();
-    let config = route(&application.start().await, "/strict", "{ cookie = 'sid' }");
+    let config = route(&application.start().await, "/strict", "{ cookie = 'sid' }").to_string();
     let report = watch_loss(config, async |_| application.sessions.lock().unwrap().clear()).await;
     assert_mentions(&report["problems"], "/strict: visitors lost their sessions");
     assert!(lost_visitors(&report) >= 4, "{report}");
@@ -150,9 +150,7 @@ async fn watch_fails_if_visitors_lose_their_sessions() {
 #[tokio::test]
 async fn watch_sees_a_move_in_the_replica_cookie() {
     let replicas = Application::default().start().await;
-    let config = |replica: &[String]| {
-        format!("edition = '2027.3'\n{}", Route::upstreams(replica).at("/").text("protocol", "http"))
-    };
+    let config = |replica: &[String]| Route::upstreams(replica).at("/").text("protocol", "http").to_string();
     let report = watch_loss(config(&replicas[..1]), async |cluster| {
         cluster.write_config(&config(&replicas[1..])).unwrap();
         wait_until("a has only the other replica", DEADLINE, async || {

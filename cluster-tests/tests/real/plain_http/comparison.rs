@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex};
 use cluster_tests::real::haproxy::Haproxy;
 use cluster_tests::real::ports;
 
+use super::Site;
 use super::exchanges::{BROKEN_RESPONSES, Exchange, MALFORMED_REQUESTS, WELL_FORMED};
 use super::wire::{End, Message, ask_by_http_2, listen, read_responses, with_crlf};
-use super::{LATEST, Site};
 
 /// These may differ on each hop.
 const HOP_BY_HOP: [&str; 2] = ["connection", "transfer-encoding"];
@@ -106,7 +106,7 @@ impl Server {
 /// Returns how Ringway is worse than the proxy at `control`, which has an address for each version of HTTP. Without a
 /// control, every fact of the direct exchange counts.
 async fn differences(server: &Server, control: Option<[SocketAddr; 2]>) -> Vec<String> {
-    let site = Site::start(LATEST, server.address, "").await;
+    let site = Site::start(server.address, "").await;
     let mut found = Vec::new();
     for by_http_2 in [false, true] {
         let control = control.map(|addresses| addresses[usize::from(by_http_2)]);

@@ -9,7 +9,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::sync::Semaphore;
 
 use super::wire::{End, listen};
-use super::{EARLIER, LATEST, Site, ok, request};
+use super::{Site, ok, request};
 
 /// Like NTLM: after two steps, the server takes every request on the connection for that user's.
 async fn serve_with_login(mut end: End) -> Option<()> {
@@ -28,28 +28,25 @@ async fn serve_with_login(mut end: End) -> Option<()> {
 
 #[tokio::test]
 async fn login_serves_only_its_own_client() {
-    let server = listen(serve_with_login).await;
-    for edition in [EARLIER, LATEST] {
-        let site = Site::start(edition, server, "").await;
-        for (way, entry) in site.ways() {
-            let mut clients = Vec::new();
-            for (scheme, name) in [("NTLM", "Ann"), ("Negotiate", "Bob")] {
-                let mut client = End::connect(entry).await;
-                for step in ["hello", name] {
-                    client
-                        .ask(&request("GET /", &format!("Authorization: {scheme} {step}\n"), ""))
-                        .await
-                        .unwrap();
-                }
-                clients.push((name, client));
+    let site = Site::start(listen(serve_with_login).await, "").await;
+    for (way, entry) in site.ways() {
+        let mut clients = Vec::new();
+        for (scheme, name) in [("NTLM", "Ann"), ("Negotiate", "Bob")] {
+            let mut client = End::connect(entry).await;
+            for step in ["hello", name] {
+                client
+                    .ask(&request("GET /", &format!("Authorization: {scheme} {step}\n"), ""))
+                    .await
+                    .unwrap();
             }
-            clients.push(("nobody", End::connect(entry).await));
+            clients.push((name, client));
+        }
+        clients.push(("nobody", End::connect(entry).await));
 
-            let upload = request("PUT /", "Transfer-Encoding: chunked\n", "1\na\n0\n\n");
-            for text in [request("GET /", "", ""), upload] {
-                for (name, client) in &mut clients {
-                    assert_eq!(client.ask(&text).await.unwrap().body, *name, "{edition}, {way}: {text}");
-                }
+        let upload = request("PUT /", "Transfer-Encoding: chunked\n", "1\na\n0\n\n");
+        for text in [request("GET /", "", ""), upload] {
+            for (name, client) in &mut clients {
+                assert_eq!(client.ask(&text).await.unwrap().body, *name, "{way}: {text}");
             }
         }
     }
@@ -69,7 +66,7 @@ async fn login_connection_closes_with_its_client() {
             None
         }
     });
-    let site = Site::start(LATEST, server.await, "").await;
+    let site = Site::start(server.await, "").await;
     End::connect(site.local).await.ask(&request("GET /", "Authorization: NTLM hello\n", "")).await.unwrap();
     wait_until("the server's connection closes", SETTLE_DEADLINE, async || {
         closed.load(Ordering::Relaxed) == 1
@@ -85,7 +82,7 @@ async fn closed_idle_connection_causes_no_error() {
         end.send(&ok("")).await;
         end.request().await.map(drop)
     });
-    let site = Site::start(LATEST, server.await, "").await;
+    let site = Site::start(server.await, "").await;
     for (way, entry) in site.ways() {
         let mut client = End::connect(entry).await;
         for _ in 0..5 {
@@ -118,7 +115,7 @@ async fn server_decides_on_expect() {
         }
         end.request().await.map(drop)
     });
-    let site = Site::start(LATEST, server.await, "").await;
+    let site = Site::start(server.await, "").await;
     for (way, entry) in site.ways() {
         for (start, first_status) in [("PUT /refused", "401"), ("PUT /accepted", "100")] {
             let mut client = End::connect(entry).await;
@@ -146,7 +143,7 @@ async fn half_closed_client_gets_its_response() {
             }
         }
     });
-    let site = Site::start(LATEST, server.await, "").await;
+    let site = Site::start(server.await, "").await;
     for (way, entry) in site.ways() {
         // The node has one parser for each of these methods.
         for start in ["GET /", "PUT /"] {

@@ -22,9 +22,6 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use wire::{End, listen};
 
-const LATEST: &str = "2027.3";
-const EARLIER: &str = "2027.2";
-
 /// Two nodes with a route at `/` to a sidecar.
 struct Site {
     /// The node that serves the key `k`.
@@ -34,9 +31,9 @@ struct Site {
 }
 
 impl Site {
-    async fn start(edition: &str, server: SocketAddr, settings: &str) -> Site {
+    async fn start(server: SocketAddr, settings: &str) -> Site {
         let config = format!(
-            "edition = '{edition}'\ntrusted_proxies = ['127.0.0.1']\n[[route]]\npath = '/'\n\
+            "trusted_proxies = ['127.0.0.1']\n[[route]]\npath = '/'\n\
              upstream = 'http://{server}'\naffinity.header = 'X-Key'\n{settings}"
         );
         let cluster = Plan::nodes(2).config(config).start().await.unwrap();
@@ -68,20 +65,19 @@ async fn echo_header(mut end: End) -> Option<()> {
 }
 
 #[tokio::test]
-async fn edition_and_headers_choose_the_host() {
+async fn headers_choose_the_host() {
     let server = listen(echo_header).await;
     let own = server.to_string();
-    for (edition, settings, expected) in [
-        (LATEST, "", "shop.test"),
-        (LATEST, "headers.Host = 'fixed.test'", "fixed.test"),
-        (EARLIER, "", &own),
-        (EARLIER, "headers.Host = '${header:Host}'", "shop.test"),
-        (EARLIER, "headers.Host = '${header:X-Absent}'", &own),
+    for (settings, expected) in [
+        ("", "shop.test"),
+        ("headers.Host = 'fixed.test'", "fixed.test"),
+        ("headers.Host = '${header:Host}'", "shop.test"),
+        ("headers.Host = '${header:X-Absent}'", &own),
     ] {
-        let site = Site::start(edition, server, settings).await;
+        let site = Site::start(server, settings).await;
         for ((way, entry), hops) in site.ways().into_iter().zip(["0", "1"]) {
             let response = End::connect(entry).await.ask(&request("GET /host", "", "")).await.unwrap();
-            assert_eq!(response.body, expected, "{edition}, {way}: {settings}");
+            assert_eq!(response.body, expected, "{way}: {settings}");
             assert_eq!(response.field("ringway-hops"), Some(hops));
         }
     }
@@ -89,7 +85,7 @@ async fn edition_and_headers_choose_the_host() {
 
 #[tokio::test]
 async fn loop_is_detected_without_via() {
-    let site = Site::start(LATEST, listen(echo_header).await, "").await;
+    let site = Site::start(listen(echo_header).await, "").await;
     let mut client = End::connect(site.local).await;
     assert_eq!(client.ask(&request("GET /via", "", "")).await.unwrap().body, "none");
     let entry = client.ask(&request("GET /cdn-loop", "", "")).await.unwrap().body;
@@ -99,7 +95,7 @@ async fn loop_is_detected_without_via() {
 
 #[tokio::test]
 async fn own_page_may_post_despite_auth() {
-    let site = Site::start(LATEST, listen(echo_header).await, "auth.header = 'X-User'").await;
+    let site = Site::start(listen(echo_header).await, "auth.header = 'X-User'").await;
     for (origin, status) in
         [("https://shop.test", "200"), ("http://shop.test", "403"), ("https://a.test", "403")]
     {
@@ -124,7 +120,7 @@ async fn limits_and_failures_give_readable_errors() {
         }
         None
     });
-    let site = Site::start(LATEST, server.await, "call_timeout = '3s'\nmax_body_bytes = 4").await;
+    let site = Site::start(server.await, "call_timeout = '3s'\nmax_body_bytes = 4").await;
     let chunked = "Transfer-Encoding: chunked\n";
     for (way, entry) in site.ways() {
         for (text, status, words) in [
@@ -158,7 +154,7 @@ async fn grpc_streams_and_errors_pass() {
         }
         .map(|body| body.map_err(std::io::Error::other))
     });
-    let site = Site::start(EARLIER, server.await, "http_version = '2'").await;
+    let site = Site::start(server.await, "http_version = '2'").await;
     for (way, entry) in site.ways() {
         let stream = TokioIo::new(TcpStream::connect(entry).await.unwrap());
         let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();

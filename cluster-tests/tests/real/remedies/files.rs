@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster_tests::real::http::Client;
 use cluster_tests::real::{
-    Authority, Cluster, Issuer, Plan, Route, Session, Upstream, issuer, places, run_ringway, wait_until,
+    Authority, Cluster, Issuer, Plan, Route, Session, issuer, places, run_ringway, wait_until,
 };
 use http_body_util::Full;
 use hyper::Response;
@@ -35,12 +35,10 @@ trials! {
     RestartWouldFail: missing_interpreter,
     RestartWouldFail: missing_script,
     CheckUnfinished: hanging_file,
-    SecretsExposed: edition_without_sandbox,
     SecretsExposed: readable_secret_file,
     AuditFailing: audit_reader_gone,
     AuditFailing: audit_file_not_rotated,
     RestartNeeded: changed_zone,
-    RouteShadowed: route_behind_catch_all,
     #[ignore = "waits for a minute"]
     NodeRestarting: crash_loop,
     LastingWarning: states_in_memory,
@@ -206,16 +204,6 @@ async fn hanging_file(trial: Trial) -> Ended {
     problem.ends(&cluster, "a").await
 }
 
-async fn edition_without_sandbox(trial: Trial) -> Ended {
-    let Office { cluster, config, .. } = Office::start(1, "", &[server("/mcp", &[])]).await;
-    let old = &config[config.find("auth =").unwrap()..];
-    cluster.write_config(old).unwrap();
-
-    let problem = trial.find(&cluster, "a", "/mcp").await;
-    cluster.write_config(&format!("{}\n{old}", problem.quoted("sandbox"))).unwrap();
-    problem.ends(&cluster, "a").await
-}
-
 async fn readable_secret_file(trial: Trial) -> Ended {
     let cluster = start(NO_ROUTES).await;
     fs::set_permissions(cluster.secret_flag()[1], Permissions::from_mode(0o644)).unwrap();
@@ -274,18 +262,6 @@ async fn changed_zone(trial: Trial) -> Ended {
     problem.ends(&cluster, "a").await
 }
 
-async fn route_behind_catch_all(trial: Trial) -> Ended {
-    let web = Upstream::fixture().await.unwrap();
-    let catch_all = Route::plain("/", web.url.trim_end_matches("/mcp"));
-    let route = Route::upstream(&web.url).toml("tools", "[{ name = 'count' }]");
-    let cluster = start(&format!("{catch_all}{route}")).await;
-
-    let problem = trial.find(&cluster, "a", "/mcp never matches").await;
-    problem.advises("move /mcp above / in the file");
-    cluster.write_config(&format!("{route}{catch_all}")).unwrap();
-    problem.ends(&cluster, "a").await
-}
-
 async fn crash_loop(trial: Trial) -> Ended {
     let mut cluster = start(NO_ROUTES).await;
     for _ in 0..3 {
@@ -309,7 +285,7 @@ async fn orderly_restarts_are_no_problem() {
     assert!(problems.iter().all(|problem| problem["kind"] != "node_restarting"), "{problems:?}");
 }
 
-/// The default `state_dir` exists, but is not usable.
+/// The default `state_dir` exists, but is not usable. With a private home, the node would not start.
 async fn states_in_memory(trial: Trial) -> Ended {
     let mut cluster = start(NO_ROUTES).await;
     cluster.drain("a", TIMEOUT).await.unwrap();
@@ -317,6 +293,7 @@ async fn states_in_memory(trial: Trial) -> Ended {
     fs::remove_dir_all(&default_dir).unwrap();
     fs::write(&default_dir, "").unwrap();
     let route = server("/mcp", &[])
+        .text("home", "shared")
         .text("save_state", "limited")
         .toml("load_state", "{ tool = 'denied', arguments = { text = '{saved}' } }");
     cluster.write_config(&route.to_string()).unwrap();

@@ -38,7 +38,7 @@ impl Hosts {
     async fn start(settings: &str, prepare: impl Fn(&str, &Path)) -> Self {
         let ([key], key_file) = api_keys(["ann"]).await;
         let config = format!(
-            "edition = '2027.3'\nsandbox = false\nauth.api_keys = '{key_file}'\n\
+            "sandbox = false\nauth.api_keys = '{key_file}'\n\
              [[route]]\npath = '/mcp'\ncommand = ['bash', '-c', '''{SHELL}''']\n"
         );
         let mut plan = Plan::nodes(2).config(format!("{config}{settings}"));

@@ -84,7 +84,7 @@ async fn parked_node_that_refuses_calls_gets_its_peers_back(trial: Trial) -> End
     // The route to an external server keeps the client port open.
     let server = Upstream::fixture().await.unwrap();
     let routes = [Route::upstream(&server.url).at("/web"), crate::day_two::server("/mcp", &[])];
-    let plan = Plan::nodes(3).routes(&routes).flags(&["--edition", "2027.2"]);
+    let plan = Plan::nodes(3).routes(&routes);
     let cluster = plan.default_takeover_after().start().await.unwrap();
     let url = cluster.url("a");
     let session = Session::open(&url).await.unwrap();

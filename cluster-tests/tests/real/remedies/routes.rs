@@ -336,8 +336,7 @@ async fn site_that_keeps_redirecting_to_https(trial: Trial) -> Ended {
         response
     })
     .await;
-    let config =
-        format!("edition = '2027.3'\ntrusted_proxies = ['127.0.0.1']\n{}", Route::plain("/site", &site));
+    let config = format!("trusted_proxies = ['127.0.0.1']\n{}", Route::plain("/site", &site));
     let cluster = Plan::nodes(1).config(config).start().await.unwrap();
     let url = cluster.node("a").url("/site");
     let visit =

@@ -221,7 +221,7 @@ async fn server_outgrows_max_memory(trial: Trial) -> Ended {
 
 async fn server_writes_an_unlisted_file(trial: Trial) -> Ended {
     let write = format!("echo >{}", places::scratch_file("report", "text").unwrap().display());
-    let config = format!("edition = '2027.3'\n{}", shell().toml("sandbox", "true"));
+    let config = shell().toml("sandbox", "true").to_string();
     let cluster = Plan::nodes(1).config(&config).start().await.unwrap();
     assert!(!Shell::open(&cluster, "/mcp").await.succeeds(&write).await);
 

@@ -292,8 +292,12 @@ async fn unneeded_state_is_deleted(trial: Trial) -> Ended {
 }
 
 async fn other_project_starts_once(trial: Trial) -> Ended {
-    let notes = places::scratch_file("ringway.toml", shared_route().await.to_string()).unwrap();
-    let tasks = places::scratch_file("ringway.toml", shared_route().await.at("/tasks").to_string()).unwrap();
+    let state_dir = places::scratch("common").unwrap();
+    let write_project = |route: Route| {
+        places::scratch_file("ringway.toml", format!("state_dir = {state_dir:?}\n{route}")).unwrap()
+    };
+    let notes = write_project(shared_route().await);
+    let tasks = write_project(shared_route().await.at("/tasks"));
     let moved_notes = notes.with_file_name("moved.toml");
     let mut cluster = Plan::nodes(0).start().await.unwrap();
     let switch_to = async |cluster: &mut Cluster, file: &PathBuf| {
