@@ -240,8 +240,13 @@ async fn scripts_get_no_secrets_and_servers_no_credentials() {
 
     let (shell, home) = (Shell::open(&cluster, "/mcp").await, operator.home.display());
     assert_eq!(shell.run("echo $(cat $CODE/seen) $TEAM_LOGIN").await, "ran");
-    assert!(shell.succeeds(&format!("ls {home}/.npm && touch ~/own")).await);
-    for denied in [&format!("cat {home}/.npmrc"), &format!("touch {home}/.npm/new"), "touch $CODE/new"] {
+    assert!(operator.home.join(".npm").is_dir() && shell.succeeds("touch ~/own").await);
+    for denied in [
+        &format!("cat {home}/.npmrc"),
+        &format!("ls {home}/.npm"),
+        &format!("touch {home}/.npm/new"),
+        "touch $CODE/new",
+    ] {
         assert!(!shell.succeeds(denied).await, "{denied}");
     }
     cluster.wait_for_log("a", "point the server to {state}").await;
