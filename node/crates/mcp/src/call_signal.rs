@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signal_cancels_nothing_at_an_older_node() {
+    fn signal_cancels_nothing() {
         let message = CallSignal::ClientLeft.to_message(r#""a""#);
         let params = r#"{"requestId":"ringway/signal","_meta":{"ringway/signal":["client_left","a"]}}"#;
         assert_eq!(message.raw(&["params"]), Some(params));

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn connection_of_an_older_node_counts_as_calls() {
+    async fn unannounced_lane_counts_as_calls() {
         let (dialler, peer) = (endpoint("a", &[1]), endpoint("b", &[1]));
         let addr = peer.local_addr().expect("a bound socket");
         let config = dialler.credentials().client.clone();

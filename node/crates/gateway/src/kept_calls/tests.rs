@@ -216,7 +216,7 @@ async fn silent_node_is_awaited_for_a_limited_time() {
 
 #[tokio::test(start_paused = true)]
 async fn loss_is_reported_at_once_if_it_is_certain() {
-    let (network, [entry, _, _, _]) = start();
+    let (_network, [entry, _, _, _]) = start();
     entry.nodes.cluster().record_exit(node(1));
 
     let began = Instant::now();

@@ -180,7 +180,7 @@ impl<'a> ReplicaSearch<'a> {
     }
 
     async fn serve_new(&mut self, former: Lookup) -> Result<Response, Refusal> {
-        let Self { router, request, .. } = *self;
+        let request = self.request;
         let mut order = match self.visit.key() {
             Some(key) => self.visit.backend.order_for_key(key),
             None => self.visit.backend.order_by_turn(clock::now),

@@ -8,7 +8,7 @@ use ringway_http::body::full;
 use ringway_http::response::Response;
 use ringway_merge::{Gateway, ListPrefetches};
 use ringway_runtime::MutexExt;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::sync::Arc;
 use tokio::time::sleep;
 
@@ -157,18 +157,4 @@ async fn idle_client_restarts_its_own_server_only_after_a_fault_of_the_cluster()
         session.messages_after(600).await;
         assert_eq!(world.received("/a", "notifications/initialized").len(), 1, "{header}: {reason}");
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn older_nodes_lists_are_neither_served_nor_passed_on() {
-    let first = World::new([stdio("foreign")]);
-    first.connect().await;
-    let mut entry: Value =
-        serde_json::from_slice(&first.list_cache.export(None).next().unwrap().whole()).unwrap();
-    entry.as_object_mut().unwrap().remove("digests");
-    let second = first.new_node();
-    second.list_cache.import(entry.to_string().as_bytes()).unwrap();
-    assert_eq!(second.list_cache.export(None).count(), 0);
-    set_tool(&second, "own");
-    assert_eq!(second.connect_anew().await.tools().await, ["own"]);
 }

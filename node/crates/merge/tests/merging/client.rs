@@ -53,12 +53,22 @@ impl Session {
         self.last_id += 1;
         self.send(json!({ "id": self.last_id, "method": method, "params": params }));
         loop {
-            let message = timeout(Duration::from_secs(600), self.output.recv()).await.unwrap().unwrap();
+            let message = timeout(Duration::from_secs(600), self.next_message()).await.unwrap().unwrap();
             let message: Value = serde_json::from_slice(&message).unwrap();
             if message["id"] == self.last_id {
                 return message;
             }
             self.inbox.push(message);
+        }
+    }
+
+    /// Skips checkpoints, which a bridge does not pass on to its client.
+    async fn next_message(&mut self) -> Option<Message> {
+        loop {
+            let message = self.output.recv().await?;
+            if message.checkpoint().is_none() {
+                return Some(message);
+            }
         }
     }
 
@@ -80,7 +90,7 @@ impl Session {
     /// Waits, and returns the messages that have arrived outside of requests.
     pub(crate) async fn messages_after(&mut self, seconds: u64) -> Vec<Value> {
         let end = Instant::now() + Duration::from_secs(seconds);
-        while let Ok(Some(message)) = timeout_at(end, self.output.recv()).await {
+        while let Ok(Some(message)) = timeout_at(end, self.next_message()).await {
             self.inbox.push(serde_json::from_slice(&message).unwrap());
         }
         std::mem::take(&mut self.inbox)
