@@ -20,8 +20,7 @@ async fn start(route: &str) -> Shell {
         let main = "daemon off; master_process off; user root; pid nginx.pid; events {}";
         std::fs::write(dir.join("nginx.conf"), format!("{main} http {{ {} {server} }}", temporary.concat()))
             .unwrap();
-        std::fs::write(dir.join("node.toml"), format!("[[route]]\npath = '/'\n{route}"))
-            .unwrap();
+        std::fs::write(dir.join("node.toml"), format!("[[route]]\npath = '/'\n{route}")).unwrap();
 
         let nginx = format!("nginx -e stderr -p {} -c nginx.conf", dir.display());
         shell.run(&format!("on host{number} {nginx} &>host{number}/nginx.log &")).await;

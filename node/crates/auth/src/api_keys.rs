@@ -364,6 +364,17 @@ mod tests {
     }
 
     #[test]
+    fn encoding_matters_only_where_it_changes_a_name() -> anyhow::Result<()> {
+        let line = new_key("ann")?.1;
+        let utf_16 = format!("\u{feff}{line}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for content in [utf_16, [b"# J\xf6rg\n", line.as_bytes()].concat()] {
+            let KeyFile { digests, errors } = parse(&content);
+            assert_eq!((digests.len(), errors.len()), (1, 0));
+        }
+        Ok(())
+    }
+
+    #[test]
     fn removed_key_ends_despite_other_faults() -> anyhow::Result<()> {
         let (ann, bob) = (new_key("ann")?.1, new_key("bob")?.1);
         let file = tempfile::NamedTempFile::new()?;
@@ -371,9 +382,7 @@ mod tests {
         let before_ann = |line: &[u8]| Ok([line, b"\n", ann.as_bytes()].concat());
         for (content, admitted) in [
             (before_ann(b"dana sha256:0"), "ann"),
-            (before_ann(b"# J\xf6rg"), "ann"),
             (before_ann(&[b"J\xf6rg", &bob.as_bytes()[3..]].concat()), "ann"),
-            (Ok(format!("\u{feff}{ann}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect()), "ann"),
             (Err(io::ErrorKind::PermissionDenied.into()), ""),
         ] {
             let keys = ApiKeys::read(file.path())?;

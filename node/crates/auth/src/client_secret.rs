@@ -93,7 +93,7 @@ mod tests {
         let secret = ClientSecret::read(&file).expect("a secret");
         write(b"\xef\xbb\xbfnew\r\n");
         assert_eq!(secret.current().await, "new");
-        for unusable in [&b""[..], b" \n", b"\xef\xbb\xbf\r\n", b"\xff\xfex\0"] {
+        for unusable in [&b""[..], b" \n", b"\xef\xbb\xbf\r\n", b"\xe4x"] {
             write(unusable);
             assert_eq!(secret.current().await, "new");
             assert!(ClientSecret::read(&file).is_err());

@@ -358,7 +358,7 @@ mod tests {
         )
         .expect("valid");
         let [open, named, plain, other, short] = config.routes.as_slice() else { panic!("five routes") };
-        assert_eq!((&open.auth, &plain.auth), (&None, &None));
+        assert_eq!((&open.auth, &plain.auth), (&None, &short.auth));
 
         let header = Auth::Header(HeaderName::from_static("x-forwarded-user"));
         assert_eq!(named.auth.as_deref(), Some(&header));

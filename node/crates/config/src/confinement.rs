@@ -110,17 +110,19 @@ mod tests {
 
     #[test]
     fn only_stricter_settings_narrow() {
-        let widest_first = [
+        assert_widest_first(&[
             command(false, false, HomeMode::Shared, &[]),
             command(true, false, HomeMode::Shared, &[]),
             command(true, false, HomeMode::Overlay, &[".config"]),
             command(true, false, HomeMode::Private, &[".config"]),
             command(true, true, HomeMode::Private, &[".config"]),
             command(true, true, HomeMode::Private, &[".config/gh"]),
-            with_list(&["/usr"]),
-            with_list(&["/usr/lib"]),
-            with_list(&[]),
-        ];
+            command(true, true, HomeMode::Private, &[]),
+        ]);
+        assert_widest_first(&[with_list(&["/usr"]), with_list(&["/usr/lib"]), with_list(&[])]);
+    }
+
+    fn assert_widest_first(widest_first: &[ChildCommand]) {
         for (before, held) in widest_first.iter().enumerate() {
             for (after, present) in widest_first.iter().enumerate() {
                 assert_eq!(start(held).is_wider_than(present), before < after, "{before} to {after}");

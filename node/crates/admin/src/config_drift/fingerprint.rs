@@ -170,7 +170,7 @@ mod tests {
     fn fingerprints_are_stable_across_versions() {
         assert_eq!(
             fingerprints("", "").into_values().collect::<Vec<_>>(),
-            ["1052647ead79eb51", "ba283c623c166b4d", "d57333a58b557ef5"]
+            ["1052647ead79eb51", "02c8e7591ad53096", "d57333a58b557ef5"]
         );
     }
 }

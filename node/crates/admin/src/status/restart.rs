@@ -12,7 +12,6 @@ use ringway_lifecycle::reload::{self, ConfigSource};
 use ringway_os::Condition;
 use ringway_runtime::{MutexExt, awake};
 use ringway_state::Store;
-use ringway_text::join_list;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::PathBuf;
