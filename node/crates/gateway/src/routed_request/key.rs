@@ -142,7 +142,8 @@ mod tests {
         let (headers, caller) = (headers([("k", "7")]), Caller::Known(Principal([1; 16])));
         let derive = |is_per_caller: bool| {
             let text = format!(
-                "[[route]]\ncommand = ['sh']\nstate = true\nauth = {{ header = 'user' }}\n\
+                "[[route]]\npath = '/mcp'\nprotocol = 'mcp'\nsandbox = false\n\
+                 command = ['sh']\nstate = true\nauth = {{ header = 'user' }}\n\
                  affinity = {{ header = 'k' }}\naffinity_per_caller = {is_per_caller}"
             );
             let config = ringway_config::load(Some(("ringway.toml".as_ref(), &text)), Default::default());
