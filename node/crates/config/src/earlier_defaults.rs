@@ -43,7 +43,7 @@ impl fmt::Display for ChoiceNeeded {
         };
         write!(
             f,
-            "A route's users then go on sharing those files.\n\
+            "With a shared home or cwd, the route's users go on sharing those files.\n\
              If that version had edition 2027.1 or later, or if the servers may start without their earlier files, {accept} \
              instead.\nNeither choice deletes anything (docs/upgrades.md)."
         )
