@@ -10,7 +10,7 @@ const KEY: Principal = Principal([2; 16]);
 const ANNS_KEY: Principal = Principal([3; 16]);
 
 const AUTH: &str = "auth = { header = 'user' }";
-const BY_KEY: &str = "state = true\naffinity = { header = 'key' }";
+const BY_KEY: &str = "state = true\naffinity = { header = 'Mcp-Param-Key' }";
 const SEPARATED: &[&str] = &[AUTH, BY_KEY, "affinity_per_caller = true"];
 const JOINED: &[&str] = &[AUTH, BY_KEY, "affinity_per_caller = false"];
 const BY_PRINCIPAL: &[&str] = &[AUTH, "state = true\naffinity = { principal = true }"];
@@ -27,7 +27,8 @@ fn derived(is_per_caller: bool) -> StateLabel {
 }
 
 fn causes<const N: usize>(settings: &[&str], labels: &[StateLabel; N]) -> [Option<OrphanCause>; N] {
-    let text = format!("[[route]]\npath = '/mcp'\ncommand = ['sh']\n{}", settings.join("\n"));
+    let text =
+        format!("sandbox = false\n[[route]]\npath = '/mcp'\ncommand = ['sh']\n{}", settings.join("\n"));
     let routes = load(Some((Path::new("ringway.toml"), &text)), Flags::default()).expect("valid").routes;
     let check = OrphanCheck::new(&routes, |_, name, principal| (name, principal) == ("ann", ANN), labels);
     labels.each_ref().map(|label| check.cause(label))
