@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn callers_home_follows_the_state_name() {
         let home = |path, name| {
-            let settings = "command = 'sh'\nstate = true\nhome = 'overlay'\nauth = { header = 'X-User' }";
+            let settings = "command = 'sh'\nstate = true\nhome = 'overlay'\nsandbox = false\nauth = { header = 'X-User' }";
             let routes = config(&[(path, settings, name)]).expect("valid").routes;
             let mut command = (**routes[0].command().expect("a command")).clone();
             command.home.is_per_caller = true;

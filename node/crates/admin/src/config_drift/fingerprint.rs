@@ -91,11 +91,12 @@ fn entry(part: &str, canonical: &str) -> (String, String) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringway_config::{Flags, load};
+    use ringway_config::{Flags, Upstream, load};
     use std::fs;
 
     const CONFIG: &str = r#"
         name = "one"
+        sandbox = false
         auth = { api_keys = "keys", jwt = { issuer = "i", audience = "a", jwks = "jwks" } }
         [[route]]
         path = "/notes"
@@ -122,7 +123,13 @@ mod tests {
             fs::write(folder.join(name), text.replace(old, new)).expect("written");
         }
         let config = load(Some((&folder.join("node.toml"), &CONFIG.replace(old, new))), Flags::default());
-        let routes = config.expect("valid").routes;
+        let mut routes = config.expect("valid").routes;
+        // Like the default, but on any system.
+        if let Upstream::Stdio(command) = &mut Arc::make_mut(&mut routes[0]).upstreams[0] {
+            let command = Arc::make_mut(command);
+            command.is_sandboxed = true;
+            command.has_read_only_home = true;
+        }
         let auth = Authenticator::for_test().updated(&routes, Vec::new()).expect("readable keys");
         fs::remove_dir_all(&folder).expect("removed");
         of_settings(&routes).into_iter().chain(of_keys(&routes, &auth)).collect()

@@ -9,7 +9,7 @@ const TOKEN_ENV: &str = "env.TOKEN = '${account:token}'";
 
 fn file(top: &str, route: &str) -> String {
     let state_dir = std::env::temp_dir().join("ringway-unused-state");
-    format!("state_dir = {state_dir:?}\n{AUTH}\n{top}\n[[route]]\npath = '/a'\n{route}")
+    format!("sandbox = false\nstate_dir = {state_dir:?}\n{AUTH}\n{top}\n[[route]]\npath = '/a'\n{route}")
 }
 
 fn read_with_secret(top: &str, route: &str) -> Result<Config, ConfigErrors> {

@@ -59,7 +59,7 @@ fn env_file_is_reread_and_env_overrides_it() {
 
 #[test]
 fn errors_in_appended_lines_name_a_remedy() {
-    let imported = convert_server(&json!({ "command": "x" })).toml;
+    let imported = format!("sandbox = false\n{}", convert_server(&json!({ "command": "x" })).toml);
     for (line, remedy) in [
         ("auth = { header = 'X-User' }", "move it above"),
         ("listen = '0.0.0.0:8080'", "move it above"),
