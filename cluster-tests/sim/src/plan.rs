@@ -244,9 +244,9 @@ pub(super) struct Plan {
     pub(super) faults: Vec<(Ms, Fault)>,
     /// The settings of each host.
     pub(super) settings: Vec<Settings>,
-    /// Whether nodes relay for each other. Released nodes may not.
+    /// Whether nodes relay for each other.
     pub(super) relays: bool,
-    /// Whether nodes serve sessions at external servers without a quorum, as in edition 2027.2.
+    /// Whether nodes serve sessions without a quorum, as at external servers.
     pub(super) stands_in: bool,
     /// A rolling restart, which starts at the end of `fault_phase` and postpones the healing.
     pub(super) rollout: Option<Rollout>,

@@ -15,7 +15,7 @@ const CHUNKS_MAX: usize = 4;
 /// Streams the whole file, regardless of its cursor.
 pub fn file_body(file: Arc<File>) -> BodyStream {
     written_body(|body| {
-        io::copy(&mut BufReader::with_capacity(CHUNK_LEN, FileReader::new(file)), body).map(drop)
+        io::copy(&mut BufReader::with_capacity(CHUNK_LEN, FileReader { file, offset: 0 }), body).map(drop)
     })
 }
 
@@ -72,15 +72,9 @@ impl Read for ChunkReader {
 
 /// Reads a shared file from its start, without moving its cursor.
 #[derive(Debug)]
-pub struct FileReader {
+struct FileReader {
     file: Arc<File>,
     offset: u64,
-}
-
-impl FileReader {
-    pub fn new(file: Arc<File>) -> Self {
-        Self { file, offset: 0 }
-    }
 }
 
 impl Read for FileReader {
