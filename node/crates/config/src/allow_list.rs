@@ -87,7 +87,7 @@ impl ChildCommand {
                 self.registry_credential_files().filter(|file| real_path(file).is_none_or(is_exposed)),
             );
         }
-        classify_files(&mut list, &written);
+        classify_files(&mut list, &written, sandbox);
         sandbox.allowed = Some(list);
     }
 

@@ -4,8 +4,9 @@
 //! could change what the server does. Only the other files are served [by name](AllowList::by_name).
 
 use super::named_paths::WrittenPath;
+use super::sandbox::hidden_path_below;
 use nix::unistd::{AccessFlags, access};
-use ringway_os::sys::AllowList;
+use ringway_os::sys::{AllowList, Sandbox};
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
@@ -14,7 +15,7 @@ pub(super) const DATABASES: [&str; 4] = ["db", "duckdb", "sqlite", "sqlite3"];
 /// The extensions of files that mean the same whether they are empty or missing. An empty JSON file is malformed.
 const LINE_FILES: [&str; 6] = ["jsonl", "log", "md", "ndjson", "out", "txt"];
 
-pub(super) fn classify_files(list: &mut AllowList, written: &[WrittenPath]) {
+pub(super) fn classify_files(list: &mut AllowList, written: &[WrittenPath], sandbox: &Sandbox) {
     for path in &list.writable {
         let is_missing = !path.exists();
         if is_missing && has_extension(path, &LINE_FILES) {
@@ -30,7 +31,8 @@ pub(super) fn classify_files(list: &mut AllowList, written: &[WrittenPath]) {
         } else {
             path.is_file() && is_database(path)
         };
-        let is_dir_allowed = list.writable.iter().any(|tree| dir.starts_with(tree));
+        let is_dir_allowed = list.writable.iter().any(|tree| dir.starts_with(tree))
+            && hidden_path_below(sandbox, dir).is_none();
         if needs_directory && !is_dir_allowed && access(dir, AccessFlags::W_OK).is_ok() {
             list.by_name.insert(path.clone());
         }
@@ -56,8 +58,13 @@ mod tests {
     #[test]
     fn only_files_that_need_their_directory_are_served_by_name() -> std::io::Result<()> {
         let dir = tempfile::tempdir()?;
-        for (file, text) in [("a.toml", ""), ("a.db", ""), ("store", "SQLite format 3\0"), ("data/a.db", "")]
-        {
+        for (file, text) in [
+            ("a.toml", ""),
+            ("a.db", ""),
+            ("store", "SQLite format 3\0"),
+            ("data/own/a.db", ""),
+            ("data/node/a.db", ""),
+        ] {
             fs::create_dir_all(dir.path().join(file).with_file_name(""))?;
             fs::write(dir.path().join(file), text)?;
         }
@@ -66,7 +73,8 @@ mod tests {
             ("a.toml", "", false),
             ("a.db", "", true),
             ("store", "", true),
-            ("data/a.db", "", false),
+            ("data/own/a.db", "", false),
+            ("data/node/a.db", "", true),
             ("new/dir", "--profile", false),
             ("new/history", "HISTFILE", true),
             ("new.json", "", true),
@@ -75,7 +83,8 @@ mod tests {
             let written = [WrittenPath::new(&dir.path().join(name), label).expect("a path")];
             let writable = [written[0].real.clone(), dir.path().join("data")].into();
             let mut list = AllowList { writable, ..AllowList::default() };
-            classify_files(&mut list, &written);
+            let files = [dir.path().join("data/node/node.toml")].into();
+            classify_files(&mut list, &written, &Sandbox { files, ..Sandbox::default() });
             assert_eq!(!list.by_name.is_empty(), expected, "{name}");
         }
         Ok(())

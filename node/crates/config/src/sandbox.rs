@@ -2,7 +2,7 @@
 
 use super::raw::{ConfigErrors, Location};
 use super::{Auth, Config, Route, WorkingDir, in_node_home};
-use ringway_os::sys::{self, SandboxSupport, SandboxUnavailable};
+use ringway_os::sys::{self, Sandbox, SandboxSupport, SandboxUnavailable, real_path};
 use ringway_text::{escape_unprintable, join_list};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
@@ -137,10 +137,8 @@ fn restricted_directory(route: &Route) -> Option<String> {
         }
     };
 
-    let hidden = sandbox.files.iter().chain([&sandbox.state_dir]);
-    let hidden: Vec<_> = hidden.map(|path| path.canonicalize().unwrap_or_else(|_| path.clone())).collect();
     launch.arguments.iter().filter_map(resolve).flat_map(|path| path.canonicalize()).find_map(|dir| {
-        let path = hidden.iter().find(|path| **path != dir && path.starts_with(&dir))?;
+        let path = hidden_path_below(&sandbox, &dir)?;
         Some(format!(
             "command of {}: the server can't add or remove entries directly in {}, because the sandbox hides {}; \
              keep the node's files and state_dir outside that directory",
@@ -149,6 +147,12 @@ fn restricted_directory(route: &Route) -> Option<String> {
             path.display()
         ))
     })
+}
+
+/// Returns a hidden path below the real directory `dir`. A server can't add or remove entries directly in such a directory.
+pub(super) fn hidden_path_below(sandbox: &Sandbox, dir: &Path) -> Option<PathBuf> {
+    let hidden = sandbox.files.iter().chain([&sandbox.state_dir]);
+    hidden.filter_map(|path| real_path(path)).find(|path| path != dir && path.starts_with(dir))
 }
 
 fn servers_are_trusted_proxies(config: &Config) -> Option<String> {
