@@ -24,7 +24,7 @@ pub(super) fn install(config: &Config) -> Result<(), CliError> {
             let reason = command.find_package().err().map(|reason| reason.to_string());
             report(&format!(
                 "runs as written, because {}",
-                reason.as_deref().unwrap_or("the route lacks install = true")
+                reason.as_deref().unwrap_or("the route has install = false")
             ));
             continue;
         };
@@ -90,7 +90,8 @@ fn prepare(config: &Config) -> Result<(), CliError> {
             "{} belongs to the user with id {owner}; run this command as that user",
             dir.display()
         ))),
-        _ => Ok(()),
+        _ => ringway_config::preserve_earlier_traces(dir)
+            .map_err(|error| CliError::usage(format!("state_dir {}: {error}", dir.display()))),
     }
 }
 

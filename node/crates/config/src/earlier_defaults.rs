@@ -6,6 +6,7 @@
 mod record;
 mod steps;
 
+pub use record::preserve_earlier_traces;
 pub(super) use steps::EarlierDefaults;
 
 use super::{Config, EDITION};
@@ -22,12 +23,17 @@ pub struct ChoiceNeeded {
 
 impl fmt::Display for ChoiceNeeded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let place = if self.has_file { "these routes" } else { "these routes in a configuration file" };
+        let (accept, place) = if self.has_file {
+            (format!("write edition = \"{EDITION}\" at the top of the file"), "these routes")
+        } else {
+            (format!("pass --edition {EDITION}"), "these routes, in a configuration file")
+        };
         writeln!(
             f,
-            "an earlier version may have run here, and its servers' data would be out of sight, because the earlier \
-             defaults put it elsewhere.\n\
-             If that version ran without an edition, keep the data in its place by adding these lines to {place}:"
+            "an earlier version may have run here, and the earlier defaults kept servers' data in other places.\n\
+             If that version had edition 2027.1 or later, or if the servers may start without their earlier files, \
+             {accept}.\n\
+             If it had no edition, keep the data in its place with these changes to {place}:"
         )?;
         for RouteSteps { path, lines } in &self.routes {
             writeln!(f, "  route {}:", escape_unprintable(path))?;
@@ -35,17 +41,10 @@ impl fmt::Display for ChoiceNeeded {
                 writeln!(f, "    {line}")?;
             }
         }
-
-        let accept = if self.has_file {
-            format!("write edition = \"{EDITION}\" at the top of the file")
-        } else {
-            format!("pass --edition {EDITION}")
-        };
         write!(
             f,
             "With a shared home or cwd, the route's users go on sharing those files.\n\
-             If that version had edition 2027.1 or later, or if the servers may start without their earlier files, {accept} \
-             instead.\nNeither choice deletes anything (docs/upgrades.md)."
+             Neither choice deletes anything. For the other editions, see docs/upgrades.md."
         )
     }
 }

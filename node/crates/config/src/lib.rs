@@ -98,7 +98,7 @@ pub use command::SAVED_PLACEHOLDER;
 pub use confinement::Confinement;
 pub use default_file::{DEFAULT_FILE, LocalAdmin, LocalListener, find_file};
 pub use dns::Dns;
-pub use earlier_defaults::ChoiceNeeded;
+pub use earlier_defaults::{ChoiceNeeded, preserve_earlier_traces};
 pub use excluded_files::{ExcludedFiles, OWN_DOWNLOADS};
 pub use home::{HOME_VARIABLES, HOMES, Home, HomeMode, HomePlan, in_node_home};
 pub use import::{ImportError, Imported, LOCAL_FILES, NodeSettings, import};

@@ -16,16 +16,17 @@ use std::path::{Path, PathBuf};
 const RECORD: &str = ".undecided-projects";
 /// The line for the nodes that run from flags.
 const WITHOUT_FILE: &str = "-";
+/// The line for all projects, until a node lists them.
+const ALL: &str = "*";
 /// How the names begin that only a node creates. Other commands use `state_dir` too, as for packages.
 const NODE_ENTRIES: [&str; 5] = [HOMES, "issuer-keys-", project_dir::LIST, "running-", "store-"];
 
 pub(super) fn is_undecided(project: &ProjectDir) -> bool {
-    // In this order, because a node that starts meanwhile writes the record before anything else.
-    let was_used = has_traces_of_node(&project.path);
-    match read(&project.path) {
-        Some(undecided) => undecided.iter().any(|line| names(line, project)),
-        None => was_used,
+    if project.is_new() {
+        return possible_former_files(project).next().is_some();
     }
+    let undecided = undecided_in(&project.path);
+    undecided.iter().any(|line| line == Path::new(ALL) || names(line, project))
 }
 
 pub(super) fn save_choice(project: &ProjectDir) -> io::Result<()> {
@@ -34,15 +35,43 @@ pub(super) fn save_choice(project: &ProjectDir) -> io::Result<()> {
         return Ok(()); // the node reports that, and leaves no traces either
     }
 
+    for (former_dir, gone) in possible_former_files(project) {
+        remove(&former_dir, |line| line == gone)?;
+    }
+    remove(dir, |line| names(line, project))
+}
+
+/// Records the traces of an earlier node, before a command other than a node adds files that would cover them.
+pub fn preserve_earlier_traces(state_dir: &Path) -> io::Result<()> {
+    if has_traces_of_node(state_dir) && read(state_dir).is_none() {
+        write(state_dir, &[ALL.into()])
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns the undecided files that are gone, with their directories. A project that seems new may be one of them.
+fn possible_former_files(project: &ProjectDir) -> impl Iterator<Item = (PathBuf, PathBuf)> {
+    let gone_files = project.possible_former_dirs().into_iter().filter_map(|(dir, gone)| Some((dir, gone?)));
+    gone_files.filter(|(dir, gone)| undecided_in(dir).contains(gone))
+}
+
+fn remove(dir: &Path, is_decided: impl Fn(&Path) -> bool) -> io::Result<()> {
+    let mut undecided = undecided_in(dir);
+    undecided.retain(|line| line != Path::new(ALL) && !is_decided(line));
+    if read(dir).as_ref() == Some(&undecided) { Ok(()) } else { write(dir, &undecided) }
+}
+
+/// Returns the lines of the record, with the known projects after [`ALL`].
+fn undecided_in(dir: &Path) -> Vec<PathBuf> {
+    // In this order, because a node that starts meanwhile writes the record before anything else.
     let was_used = has_traces_of_node(dir);
-    let mut undecided = match read(dir) {
-        Some(undecided) if !undecided.iter().any(|line| names(line, project)) => return Ok(()),
-        Some(undecided) => undecided,
-        None if was_used => [project_dir::read_list(dir), vec![WITHOUT_FILE.into()]].concat(),
-        None => Vec::new(),
-    };
-    undecided.retain(|line| !names(line, project));
-    write(dir, &undecided)
+    let mut lines = read(dir).unwrap_or_else(|| if was_used { vec![ALL.into()] } else { Vec::new() });
+    if lines == [Path::new(ALL)] {
+        lines.extend(project_dir::read_list(dir));
+        lines.push(WITHOUT_FILE.into());
+    }
+    lines
 }
 
 fn names(line: &Path, project: &ProjectDir) -> bool {
@@ -96,7 +125,7 @@ mod tests {
     #[test]
     fn only_traces_of_a_node_make_a_project_undecided() -> io::Result<()> {
         for (entry, expected) in
-            [("lost+found", false), ("packages", false), ("store-1", true), ("running-c-a", true)]
+            [("lost+found", false), ("installed", false), ("store-1", true), ("running-c-a", true)]
         {
             let dir = tempfile::tempdir()?;
             let shop = project(dir.path(), Some("shop"))?;
@@ -117,7 +146,11 @@ mod tests {
         assert!(!is_undecided(&shop));
 
         File::open(&shop.path)?.set_modified(SystemTime::now() + Duration::from_secs(1))?;
+        preserve_earlier_traces(&shop.path)?;
+        fs::create_dir(shop.path.join("installed"))?;
         assert_eq!(is_undecided(&shop), shop.path.metadata()?.created().is_ok());
+        save_choice(&shop)?;
+        assert!(!is_undecided(&shop));
         Ok(())
     }
 

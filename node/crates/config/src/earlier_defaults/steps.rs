@@ -1,8 +1,10 @@
 //! Tells which settings lead a route back to the places that the earlier defaults have given its data.
 
+use crate::sandbox::hidden_path_below;
 use crate::{Config, Route};
 use ringway_text::escape_unprintable;
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
 /// The earlier defaults that differ from today's for one route, because the route lacks their settings.
 #[derive(Clone, Debug, Default)]
@@ -29,7 +31,9 @@ impl Config {
     /// the node's working directory.
     pub(super) fn steps_to_earlier_data(&self, node_cwd: &Path) -> Vec<RouteSteps> {
         let steps = self.routes.iter().filter_map(|route| {
-            let mut lines = self.earlier_defaults.get(&route.id)?.settings(node_cwd);
+            let defaults = self.earlier_defaults.get(&route.id)?;
+            let mut lines = defaults.settings(node_cwd);
+            lines.extend(defaults.restrictions(route, node_cwd));
             lines.extend(folder_renames(route));
             (!lines.is_empty()).then(|| RouteSteps { path: route.path.clone(), lines })
         });
@@ -45,7 +49,7 @@ impl EarlierDefaults {
         }
         if self.uses_node_cwd {
             let path = toml::Value::from(crate::as_plain_text(&node_cwd.to_string_lossy()));
-            lines.push(format!("cwd = {path}  # the directory in which the node has run"));
+            lines.push(format!("cwd = {path}  # if the node has run in this directory"));
         }
         if self.shares_affinity_keys {
             lines.push("affinity_per_caller = false".to_owned());
@@ -58,13 +62,38 @@ impl EarlierDefaults {
         }
         lines
     }
+
+    /// Names the earlier places that the route's sandbox would restrict.
+    fn restrictions(&self, route: &Route, node_cwd: &Path) -> Vec<String> {
+        let Some(command) = route.command().filter(|command| command.is_sandboxed) else { return Vec::new() };
+        let mut places = BTreeSet::new();
+        if self.home == Some("shared") {
+            places.extend(std::env::home_dir().and_then(|home| home.canonicalize().ok()));
+        }
+        if self.uses_node_cwd {
+            places.insert(node_cwd.to_owned());
+        }
+
+        let sandbox = command.server_sandbox();
+        let describe = |dir: &PathBuf| {
+            let (hidden, dir) = (hidden_path_below(&sandbox, dir)?, dir.display());
+            Some(comment(&format!(
+                "if the server creates files directly in {dir}, move the node's files, such as {}, out of there",
+                hidden.display()
+            )))
+        };
+        places.iter().filter_map(describe).collect()
+    }
 }
 
 fn folder_renames(route: &Route) -> impl Iterator<Item = String> {
-    route.command().into_iter().flat_map(|command| command.unencoded_folders()).map(|(present, encoded)| {
-        let step = format!("# rename {} to {}", present.display(), encoded.display());
-        escape_unprintable(&step).into_owned()
-    })
+    let renames = route.command().into_iter().flat_map(|command| command.unencoded_folders());
+    renames
+        .map(|(present, encoded)| comment(&format!("rename {} to {}", present.display(), encoded.display())))
+}
+
+fn comment(step: &str) -> String {
+    format!("# {}", escape_unprintable(step))
 }
 
 #[cfg(test)]
@@ -73,7 +102,7 @@ mod tests {
 
     const USERS: &str = "auth.header = 'U'\nsandbox = false";
     const HOME: &str = r#"home = "shared""#;
-    const CWD: &str = r#"cwd = "/usr"  # the directory in which the node has run"#;
+    const CWD: &str = r#"cwd = "/usr"  # if the node has run in this directory"#;
 
     fn lines(top: &str, route: &str) -> Vec<String> {
         let text = format!("{top}\n[[route]]\npath = '/a'\n{route}");

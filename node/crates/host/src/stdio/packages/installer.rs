@@ -64,6 +64,9 @@ pub async fn install(
         })
         .await?;
     if existing.is_none() {
+        // `ringway tools` may install into the directory of a node that has yet to be upgraded.
+        let state_dir = state_dir.clone();
+        installer.on_disk(move |_| ringway_config::preserve_earlier_traces(&state_dir)).await?;
         installer.create_caches().await;
     }
     let installed = match (installer.find_own_copy(existing.is_none()).await, existing) {
