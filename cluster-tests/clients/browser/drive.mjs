@@ -46,8 +46,8 @@ function figures() {
 }
 
 const commands = {
-  /** Opens `url` in a fresh context (no storage, no cache) of that size and colour scheme. */
-  async open({ url, width, height, scheme, scale }) {
+  /** Opens `url` in a fresh context (no storage, no cache) of that size and colour scheme, as if `token` had been entered. */
+  async open({ url, width, height, scheme, scale, token }) {
     await context?.close();
     context = await browser.newContext({
       viewport: { width, height }, colorScheme: scheme, reducedMotion: 'reduce', deviceScaleFactor: scale,
@@ -66,6 +66,7 @@ const commands = {
         window.reportViolation(`${event.violatedDirective} ${event.blockedURI}`);
       });
     });
+    if (token) await page.addInitScript((token) => sessionStorage.setItem('ringway-admin-token', token), token);
     const answer = await page.goto(url);
     return answer.status();
   },

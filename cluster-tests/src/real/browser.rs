@@ -54,10 +54,22 @@ impl Browser {
 
     /// Replaces the open page with `url` in a fresh browser context.
     pub async fn open(&mut self, url: &str, viewport: Viewport) -> anyhow::Result<()> {
+        self.open_with_token(url, viewport, None).await
+    }
+
+    /// Like [`Self::open`], for a dashboard whose admin token has been entered already.
+    pub async fn open_with_token(
+        &mut self,
+        url: &str,
+        viewport: Viewport,
+        token: Option<&str>,
+    ) -> anyhow::Result<()> {
         let scheme = if viewport.dark { "dark" } else { "light" };
         let Viewport { width, height, scale, .. } = viewport;
-        let size = json!({"url": url, "width": width, "height": height, "scheme": scheme, "scale": scale});
-        let status = self.send_command("open", size).await?;
+        let page = json!({
+            "url": url, "width": width, "height": height, "scheme": scheme, "scale": scale, "token": token,
+        });
+        let status = self.send_command("open", page).await?;
         ensure!(status == 200, "{url} answered {status}");
         Ok(())
     }

@@ -24,7 +24,7 @@ async fn shows_service_view_and_config_drift() {
         [("light", Viewport::DESKTOP), ("phone", Viewport { dark: true, ..Viewport::PHONE })]
     {
         let viewport = Viewport { height: 1_600, scale: 1, ..viewport };
-        browser.open(&team.cluster.node("c").admin_url("/#cluster"), viewport).await.unwrap();
+        open_page(&mut browser, &team, "/#cluster", viewport).await;
         wait_for_text(&mut browser, "#banner[data-health=warning]", "keys differ").await;
         wait_for_text(&mut browser, "#problems", "[a, b] and [c]").await;
         assert_eq!(browser.text("#routes-title").await.unwrap(), None);
@@ -41,6 +41,14 @@ async fn shows_service_view_and_config_drift() {
         wait_for_page(&mut browser, "two sessions and their four members", |page| sessions(page) == 6).await;
         assert_no_page_errors(&mut browser).await;
     }
+}
+
+/// Opens the dashboard of node c, with the admin token that its sandbox has made it generate.
+async fn open_page(browser: &mut Browser, team: &Team, path: &str, viewport: Viewport) {
+    let file = team.cluster.state_home("c").join("ringway/admin-ringway-c.token");
+    let token = std::fs::read_to_string(file).unwrap();
+    let url = team.cluster.node("c").admin_url(path);
+    browser.open_with_token(&url, viewport, Some(token.trim())).await.unwrap();
 }
 
 async fn assert_service_view(browser: &mut Browser) {
@@ -100,7 +108,7 @@ async fn charts_show_each_routes_calls_errors_and_latency() {
     let mut browser = Browser::start().await.unwrap();
     let team = Team::start().await;
     wait_for_sampled_calls(&team).await;
-    browser.open(&team.cluster.node("c").admin_url("/#service"), Viewport::DESKTOP).await.unwrap();
+    open_page(&mut browser, &team, "/#service", Viewport::DESKTOP).await;
     wait_for_text(&mut browser, "#activity", "/web").await;
     // The calls may span two minutes, so this adds the bars up. A full bar is five calls.
     let measure = "(row) => ({
@@ -127,7 +135,7 @@ async fn filter_narrows_the_view_to_one_caller() {
     let _cpu = Cost::Core.reserve().await;
     let mut browser = Browser::start().await.unwrap();
     let team = Team::start().await;
-    browser.open(&team.cluster.node("c").admin_url("/#service"), Viewport::DESKTOP).await.unwrap();
+    open_page(&mut browser, &team, "/#service", Viewport::DESKTOP).await;
     wait_for_text(&mut browser, "#users-total", "2 users").await;
     wait_for_text(&mut browser, "#activity", "/sso").await;
     wait_for_text(&mut browser, "#failures", "unauthorized").await;
