@@ -156,7 +156,9 @@ async fn sessions_of_a_caller_share_temporary_files() {
 #[ignore = "needs Linux 6.7 with Landlock"]
 async fn saved_temporary_path_works_after_a_move() {
     let mut site = Site::start(&["a", "b", "c"], "", "state = 'caller'").await;
-    let ann = site.shell("ann").await;
+    // The link in /tmp is named after the route and the caller, so no other cluster on this machine may have both.
+    let name = format!("ann-{}", std::process::id());
+    let ann = site.shell(&name).await;
     short_paths(&ann).await;
     let saved = ann.run("echo $TMPDIR/work | tee saved").await;
     assert!(!site.shell("bob").await.succeeds(&format!("mkdir {saved}")).await);
@@ -164,7 +166,7 @@ async fn saved_temporary_path_works_after_a_move() {
     let home = PathBuf::from(ann.run("realpath ~").await);
     let node = ["a", "b", "c"].into_iter().find(|name| home.starts_with(site.cluster.state_home(name)));
     site.cluster.drain(node.unwrap(), Duration::from_secs(60)).await.unwrap();
-    assert!(site.shell("ann").await.succeeds("mkdir $(cat saved)").await);
+    assert!(site.shell(&name).await.succeeds("mkdir $(cat saved)").await);
 }
 
 #[tokio::test]

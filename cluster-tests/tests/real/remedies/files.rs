@@ -327,7 +327,7 @@ async fn failing_collector(trial: Trial) -> Ended {
 
 /// Each reload warns of the same likely mistake.
 async fn repeated_warning(trial: Trial) -> Ended {
-    let cluster = start(&server("/mcp", &["${header:From}"]).to_string()).await;
+    let cluster = start(&server("/mcp", &["{state}"]).to_string()).await;
     let reload = async || cluster.node("a").process.signal(libc::SIGHUP).unwrap();
 
     let problem = trial.find_while(&cluster, "a", "the log keeps warning", reload).await;

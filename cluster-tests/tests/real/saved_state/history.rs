@@ -181,9 +181,10 @@ async fn open_history(version: &str) {
 
     full_stop::upgrade(&mut cluster, Stop::Drain).await;
     let node = cluster.listen("a");
-    assert_eq!(wait_for("the state", TIMEOUT, async || ann.read(node).await).await, [1, 2, 3]);
     let name = format!("{}:ann", ann.path());
+    // Before a server starts, since its new private home makes another version.
     let times = version_times(&cluster, &name).await;
+    assert_eq!(wait_for("the state", TIMEOUT, async || ann.read(node).await).await, [1, 2, 3]);
     for (time, notes) in times.last_chunk::<3>().unwrap().iter().zip([&[1][..], &[1, 2], &[1, 2, 3]]) {
         run_state(&cluster, &["restore", &name, "--at", time, "--yes"]).await;
         assert!(ann.read(node).await.unwrap_err().to_string().contains(NOTICE));
