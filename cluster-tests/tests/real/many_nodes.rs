@@ -79,6 +79,8 @@ async fn sessions_recover_after_operator_forgets_lost_majority() {
     let plan = Plan::nodes(3).command(upstream::fixture_stdio().await.unwrap());
     let cluster = plan.default_takeover_after().start().await.unwrap();
     let sessions = session_per_node(&cluster).await;
+    // A node that has just joined may get its copies later, and a stdio session ends without its record.
+    cluster.wait_for_metric("b", "ringway_session_backups", &[], |backups| backups >= 2.0).await;
     // Frozen nodes cannot be proven dead: they might still be serving behind a partition.
     cluster.freeze("a").unwrap();
     cluster.freeze("c").unwrap();
