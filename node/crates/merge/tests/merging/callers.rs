@@ -13,6 +13,8 @@ use std::sync::Arc;
 use tokio::time::sleep;
 
 const AUTH: &str = "auth = { header = 'X-User' }";
+/// The default, a private home, makes a server personal.
+const IMPERSONAL: &str = "home = 'shared'";
 const PATHS: [&str; 3] = ["/a", "/b", "/c"];
 
 /// Returns three stdio members with `auth` and `setting`, after the prefetch.
@@ -34,7 +36,7 @@ fn starts(world: &World) -> [usize; 3] {
 
 #[tokio::test(start_paused = true)]
 async fn no_setting_shares_a_sessions_lists_or_instructions() {
-    for setting in ["", "home = 'private'", "state = true", "state = 'shared'"] {
+    for setting in [IMPERSONAL, "", "state = true", "state = 'shared'"] {
         let world = team(setting).await;
         // Not even a client that looks like a probe writes the prefetched lists.
         world.caller.locked().initialize = world
@@ -48,7 +50,7 @@ async fn no_setting_shares_a_sessions_lists_or_instructions() {
             let mut session = world.connect_anew().await;
             assert!(!session.initialize_response.to_string().contains(foreign), "{setting}");
             let tool = session.tools().await.remove(0);
-            assert!(tool == own || (tool == "a" && setting.is_empty()), "{setting}: {tool}");
+            assert!(tool == own || (tool == "a" && setting == IMPERSONAL), "{setting}: {tool}");
             session.call(&tool).await;
         }
     }
@@ -56,7 +58,7 @@ async fn no_setting_shares_a_sessions_lists_or_instructions() {
 
 #[tokio::test(start_paused = true)]
 async fn new_callers_start_no_impersonal_member() {
-    let world = team("").await;
+    let world = team(IMPERSONAL).await;
     for principal in [1, 2] {
         world.caller.locked().principal = principal;
         assert_eq!(world.connect_anew().await.tools().await, ["a", "b", "c"]);
