@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn protocol_of_0_7_0_violates_both_majority_invariants() {
+    fn lease_without_seats_violates_both_majority_invariants() {
         for (seed, invariant) in [(19, "I30"), (1_219, "I31")] {
             let report = run(seed, Rules::without(Rule::Lease(LeaseRule::SeatMajority)), TraceMode::Silent);
             assert_eq!(report.violation.map(|violation| violation.invariant), Some(invariant));
