@@ -102,7 +102,7 @@ pub fn with_retry_after(mut response: Response, reason: Option<Reason>) -> Respo
     response
 }
 
-fn respond_to_all(calls: &Calls, key: &str, outcome: &serde_json::Value) -> Bytes {
+pub(crate) fn respond_to_all(calls: &Calls, key: &str, outcome: &serde_json::Value) -> Bytes {
     let response = |id: &RawValue| crate::message::format_response(id, key, outcome);
     Bytes::from(match calls {
         Calls::None => response(RawValue::NULL),

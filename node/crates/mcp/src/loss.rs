@@ -3,15 +3,39 @@
 //! A notice is a log message with a mark in its `_meta`. A result repeats the mark, for clients that read no log.
 
 use crate::edit::{self, Document};
-use crate::{Message, Method, value_at};
+use crate::errors::respond_to_all;
+use crate::{Calls, Message, Method, value_at};
 use bytes::Bytes;
 use ringway_http::budget::BUDGET;
 use serde_json::{Map, Value, json};
+
+pub use crate::timers::REFUSAL_HOLD;
 
 /// The mark of a loss that follows from the route's settings.
 const FLAG: &str = "ringway/stateLost";
 /// The mark of any other replacement of a process. Only the server knows whether that has lost something.
 const RESTARTED: &str = "ringway/restarted";
+
+/// What a client's new server lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// All that the former server kept for the client.
+    Everything,
+}
+
+impl Loss {
+    /// Builds the tool results with which `calls` are refused. `is_modern` is whether they are of MCP 2026-07-28.
+    pub fn refusal(self, calls: &Calls, is_modern: bool) -> Bytes {
+        let text = "This call was not run. The server was restarted or replaced, and what it kept from your earlier calls \
+                    is lost. Check what is there, then call again.";
+        let mut result = json!({ "content": [{ "type": "text", "text": text }], "isError": true });
+        result["_meta"] = json!({ FLAG: true });
+        if is_modern {
+            result["resultType"] = "complete".into();
+        }
+        respond_to_all(calls, "result", &result)
+    }
+}
 
 /// Builds the log message. `description` says what the new server lacks.
 pub fn notice(description: &str) -> Message {

@@ -10,3 +10,6 @@ pub(crate) const CANCELLED_LINGER: Duration = Duration::from_secs(5);
 pub(crate) const RESUBSCRIBE_PAUSE_MIN: Duration = Duration::from_millis(100);
 /// A subscription's stream that lasts this long, and as long as the longest pause, resets the backoff.
 pub const STABLE_AFTER: Duration = Duration::from_secs(5);
+/// How long the first refusal after a loss is held back, so that the calls that the client has sent beside it arrive and
+/// are refused too. Such calls may each need a new connection: three round trips of 80 ms.
+pub const REFUSAL_HOLD: Duration = Duration::from_millis(250);
