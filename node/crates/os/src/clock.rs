@@ -29,6 +29,11 @@ pub fn unix_second() -> u64 {
     to_seconds(&read(Clock::CoarseDate))
 }
 
+/// Returns the Unix time in milliseconds, up to 10 ms behind.
+pub fn coarse_unix_ms() -> u64 {
+    to_millis(&read(Clock::CoarseDate))
+}
+
 fn to_millis(time: &libc::timespec) -> Ms {
     to_seconds(time) * 1_000 + u64::try_from(time.tv_nsec).unwrap_or(0) / 1_000_000
 }

@@ -72,6 +72,8 @@ pub struct Replica {
     loses_sessions_until: AtomicU64,
     /// Whether an operator took the replica out of service, or the configuration no longer lists it.
     is_retired: AtomicBool,
+    /// The Unix time in milliseconds at which an operator wants the replica's users moved.
+    deadline_ms: AtomicU64,
     /// Whether DNS lists the address. Always true without DNS.
     is_listed: AtomicBool,
     /// Whether a child process has refused `initialize` because it has no sessions.
@@ -136,6 +138,7 @@ impl Replica {
             lost_session_at: AtomicU64::new(0),
             loses_sessions_until: AtomicU64::new(0),
             is_retired: AtomicBool::new(false),
+            deadline_ms: AtomicU64::new(0),
             is_listed: AtomicBool::new(true),
             refuses_sessions: AtomicBool::new(false),
             priority: AtomicU16::new(0),
@@ -229,6 +232,24 @@ impl Replica {
 
     pub fn set_retired(&self, is_retired: bool) {
         self.is_retired.store(is_retired, Ordering::Relaxed);
+    }
+
+    /// Returns whether the sessions and callers that use the replica may stay. They may also if it is retired, or has left
+    /// DNS or the configuration, but not after its deadline, or through a node that is about to stop.
+    #[inline]
+    pub fn keeps_users(&self) -> bool {
+        self.passed_deadline_ms().is_none() && !self.node.as_ref().is_some_and(|node| node.is_draining())
+    }
+
+    /// Returns the deadline of the replica's retirement in Unix milliseconds, once it has passed.
+    #[inline]
+    pub fn passed_deadline_ms(&self) -> Option<u64> {
+        let deadline_ms = self.deadline_ms.load(Ordering::Relaxed);
+        (deadline_ms != 0 && deadline_ms <= clock::coarse_unix_ms()).then_some(deadline_ms)
+    }
+
+    pub fn set_deadline_ms(&self, deadline_ms: Option<u64>) {
+        self.deadline_ms.store(deadline_ms.unwrap_or(0), Ordering::Relaxed);
     }
 
     pub(crate) fn is_listed(&self) -> bool {
