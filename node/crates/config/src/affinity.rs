@@ -55,8 +55,8 @@ pub(super) fn read(table: &mut ConfigTable<'_>, route: &mut Route, errors: &mut 
     };
     let contradiction = match (protocol, &affinity) {
         (Protocol::Mcp, Some(AffinitySetting::None)) => Some(
-            "affinity \"none\" is for routes that are not MCP; leave it out for MCP routes: their sessions \
-             always stay together",
+            "affinity \"none\" is for routes that are not MCP; to spread the calls of clients without a session, \
+             write stateless = true",
         ),
         (Protocol::Mcp, Some(AffinitySetting::By(AffinityKey::Address))) => {
             Some("{ address = true } is for routes that are not MCP; use { principal = true }")

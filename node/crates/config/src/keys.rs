@@ -53,6 +53,8 @@ pub(crate) enum Shape {
     Edition,
     /// A table of strings, under any keys.
     TextTable,
+    /// A table of whole numbers, under any keys.
+    IntegerTable,
     AnyTable,
     Table(&'static [Key]),
     Tables(&'static [Key]),

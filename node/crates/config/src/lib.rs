@@ -79,6 +79,7 @@ mod upstream;
 mod url;
 mod variables;
 mod warnings;
+mod weights;
 
 pub use account::{ACCOUNT_KEY, AccountHolder, AccountScope, AccountTexts, OAuthSettings};
 pub use addresses::{
@@ -135,6 +136,7 @@ pub use trial::{TrialOverrides, TrialStores};
 pub use upstream::{ChildCommand, HttpServer, MergedMember, StateTools, ToolCall, Upstream};
 pub use url::{ServerAddress, UpstreamUrl, UrlError, redacted};
 pub use variables::{Variables, is_confidential, is_setting};
+pub use weights::WEIGHT_DEFAULT;
 
 use earlier_defaults::EarlierDefaults;
 use edition::EDITION;

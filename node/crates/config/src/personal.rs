@@ -55,6 +55,7 @@ impl Route {
             body_len_max: _,
             upload_len_max: _,
             trust_annotations: _,
+            is_stateless: _,
             auth,
             required_claims,
             asks_consent: _,
@@ -153,6 +154,7 @@ fn classify_command(command: &ChildCommand) -> Personal {
         is_pinned: _,
         trusts_read_only: _,
         ends_sessions: _,
+        is_stateless: _,
     } = command;
     let Home { mode, is_per_caller, files: _, copies: _, required_copies: _ } = home;
     let StatePolicy {
@@ -191,6 +193,7 @@ fn lacks_header_value(HttpServer { url: _, settings }: &HttpServer, request: &He
         health_check: _,
         http_version: _,
         idle_time_max: _,
+        weight: _,
     } = &**settings;
 
     let lacks_token = *requires_authorization && !request.contains_key(AUTHORIZATION);

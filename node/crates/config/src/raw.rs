@@ -184,8 +184,19 @@ impl<'a> ConfigTable<'a> {
         key: &'static str,
         errors: &mut ConfigErrors,
     ) -> Option<Located<usize>> {
-        self.take(key, "a whole number, zero or more", errors, |value| {
-            value.as_integer().and_then(|integer| usize::from_str(integer.as_str()).ok())
+        self.take(key, "a whole number, zero or more", errors, as_whole_number)
+    }
+
+    pub(crate) fn take_integer_table(
+        &mut self,
+        key: &'static str,
+        errors: &mut ConfigErrors,
+    ) -> Option<Located<BTreeMap<String, usize>>> {
+        self.take(key, "a table of whole numbers, without quotes", errors, |value| {
+            let entries = value.as_table()?.iter();
+            entries
+                .map(|(key, value)| Some((key.get_ref().to_string(), as_whole_number(value.get_ref())?)))
+                .collect()
         })
     }
 
@@ -511,6 +522,10 @@ pub(crate) fn parse_file<T, E: Into<Box<dyn Error>>>(
     parse: impl FnOnce(&[u8]) -> Result<T, E>,
 ) -> Result<T, Box<dyn Error>> {
     parse(&std::fs::read(path)?).map_err(Into::into)
+}
+
+fn as_whole_number(value: &DeValue<'_>) -> Option<usize> {
+    usize::from_str(value.as_integer()?.as_str()).ok()
 }
 
 fn report_wrong_type<T>(

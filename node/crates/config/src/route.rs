@@ -49,6 +49,8 @@ pub struct Route {
     pub upload_len_max: Option<usize>,
     /// Whether to trust tools' read-only and idempotent annotations.
     pub trust_annotations: bool,
+    /// Whether the server keeps nothing in memory between calls, so that any replica or process can serve any call.
+    pub is_stateless: bool,
     /// How callers are authenticated, if they are.
     pub auth: Option<Arc<Auth>>,
     /// The claims that a caller needs for this route, in addition to those that `auth` requires.
@@ -206,6 +208,12 @@ impl Route {
             Upstream::Stdio(command) => Some(command),
             Upstream::Http(_) | Upstream::HttpSse(_) | Upstream::Merged => None,
         })
+    }
+
+    /// Returns whether callers without a session are bound to replicas.
+    #[inline]
+    pub fn binds_callers(&self) -> bool {
+        self.speaks_mcp() && !self.is_stateless && matches!(self.upstreams.first(), Some(Upstream::Http(_)))
     }
 
     /// Returns the key that routes requests without a session. For authenticated callers of a stdio server it defaults

@@ -7,7 +7,7 @@ use super::literal_references::LiteralReferences;
 use super::raw::{ConfigErrors, ConfigTable, Located, Location};
 use super::template::ValueSource;
 use super::time::read_duration;
-use super::{ChildCommand, HttpServer, ServerSettings, Upstream, UpstreamUrl, server_settings};
+use super::{ChildCommand, HttpServer, ServerSettings, Upstream, UpstreamUrl, server_settings, weights};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,6 +55,9 @@ pub(super) fn read_upstreams(
                 "headers, headers_command, authorization, upstream_tls, http_version, \
                  upstream_keep_alive_timeout and health_check are for upstreams; a command has env",
             );
+        }
+        if let Some(weights) = table.take_integer_table("weights", errors) {
+            errors.add(weights.location, "weights is for upstreams");
         }
         if let Some(transport) = transport {
             errors.add(transport.location, "transport is for upstreams; a command speaks stdio");
@@ -105,14 +108,11 @@ pub(super) fn read_upstreams(
             Upstream::Http
         }
     };
-    parse_upstreams(
-        urls.map(|setting| setting.value).unwrap_or_default(),
-        kind,
-        &Arc::new(settings),
-        base_dir,
-        literals,
-        errors,
-    )
+    let urls = urls.map(|setting| setting.value).unwrap_or_default();
+    let written: Vec<_> = urls.iter().map(|url| url.value.clone()).collect();
+    let mut upstreams = parse_upstreams(urls, kind, &Arc::new(settings), base_dir, literals, errors);
+    weights::read(table, &written, &mut upstreams, errors);
+    upstreams
 }
 
 #[derive(Debug, thiserror::Error)]

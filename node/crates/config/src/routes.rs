@@ -301,6 +301,14 @@ fn read_options(table: &mut ConfigTable<'_>, route: &mut Route, errors: &mut Con
     if let Some(setting) = table.take_boolean("trust_annotations", errors) {
         route.trust_annotations = setting.value;
     }
+    if let Some(setting) = table.take_boolean("stateless", errors) {
+        if route.is_merged() {
+            errors.add(setting.location, "stateless belongs to the members of a merged route");
+        } else if !route.speaks_mcp() {
+            errors.add(setting.location, "stateless is for MCP routes; use affinity = \"none\"");
+        }
+        route.is_stateless = setting.value;
+    }
     if let Some(setting) = table.take_integer("max_sessions", errors) {
         route.sessions_max = setting.value;
     }
@@ -379,6 +387,7 @@ fn mcp_route(path: String, upstreams: Vec<Upstream>) -> Route {
         body_len_max: BODY_LEN_MAX_DEFAULT,
         upload_len_max: None,
         trust_annotations: true,
+        is_stateless: false,
         needs_quorum: NeedsQuorum::Always,
         auth: None,
         required_claims: Default::default(),

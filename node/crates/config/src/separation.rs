@@ -78,6 +78,7 @@ impl SeparationSettings {
                     command.has_affinity_per_caller = has_affinity_per_caller;
                     command.trusts_read_only = route.trust_annotations && !command.is_pinned;
                     command.ends_sessions = route.on_loss == OnLoss::Expire;
+                    command.is_stateless = route.is_stateless;
                     self.apply_to_command(command, route.auth.is_some(), node);
                     self.check_copies(&command.home, errors);
                     self.apply_installing(command, errors);

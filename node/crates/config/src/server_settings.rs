@@ -21,7 +21,7 @@ use std::time::Duration;
 const KEEP_ALIVE_DEFAULT: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_MAX_HOURS: u64 = 1;
 
-/// Connection settings shared by all servers of a route.
+/// The settings of a route's server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerSettings {
     /// Headers sent with every request, replacing the client's headers of the same name.
@@ -44,6 +44,8 @@ pub struct ServerSettings {
     pub http_version: HttpVersion,
     /// Idle time after which a connection is not reused, however long the server keeps it open.
     pub idle_time_max: Duration,
+    /// The share of new sessions and callers for each of the server's addresses. Only this differs within a route.
+    pub weight: u16,
 }
 
 /// The HTTP version of requests to a route's servers.
@@ -81,6 +83,7 @@ impl Default for ServerSettings {
             health_check: None,
             http_version: HttpVersion::Auto,
             idle_time_max: KEEP_ALIVE_DEFAULT,
+            weight: crate::WEIGHT_DEFAULT,
         }
     }
 }

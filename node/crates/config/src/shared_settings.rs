@@ -104,6 +104,7 @@ fn route_json(route: &Route, all: &[Arc<Route>]) -> Value {
             ("max_body_bytes", route.upload_len_max.map(Value::from)),
             ("call_timeout", route.call_timeout.map(|time| json!(time))),
             ("sessionless", route.sessionless.map(Value::from)),
+            ("stateless", route.is_stateless.then_some(json!(true))),
             ("list_timeout", route.list_timeout.map(|time| json!(time))),
             ("consent", route.asks_consent.then_some(json!(true))),
             ("redirects", lacks_redirects.then(|| json!([]))),
@@ -187,7 +188,13 @@ fn server_json(HttpServer { url, settings }: &HttpServer) -> Value {
         settings.tls_name,
         settings.health_check,
     ]);
-    with_settings(positional, [("headers_command", settings.headers_command.as_deref().map(command_json))])
+    with_settings(
+        positional,
+        [
+            ("headers_command", settings.headers_command.as_deref().map(command_json)),
+            ("weight", (settings.weight != crate::WEIGHT_DEFAULT).then(|| json!(settings.weight))),
+        ],
+    )
 }
 
 /// Adds the named settings that are set.

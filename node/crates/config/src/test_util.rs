@@ -28,6 +28,7 @@ pub fn route(protocol: Protocol, key: Option<AffinityKey>) -> Route {
         body_len_max: BODY_LEN_MAX_DEFAULT,
         upload_len_max: None,
         trust_annotations: true,
+        is_stateless: false,
         needs_quorum: crate::NeedsQuorum::Always,
         call_timeout: None,
         list_timeout: None,

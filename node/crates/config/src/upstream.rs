@@ -118,6 +118,8 @@ pub struct ChildCommand {
     pub trusts_read_only: bool,
     /// Whether a session ends with a process that it has used, even if the process is a hub or runs at another node.
     pub ends_sessions: bool,
+    /// Whether the route declares that the server keeps nothing in memory between calls.
+    pub is_stateless: bool,
 }
 
 /// The pair of tools that save and restore a server's state.

@@ -13,7 +13,7 @@ use arc_swap::ArcSwapOption;
 use prometheus_client::metrics::histogram::Histogram;
 use proto::id::{Tag, UpstreamTag};
 use proto::wire::{Ms, ReplicaState};
-use ringway_config::{ServerAddress, Upstream};
+use ringway_config::{ServerAddress, Upstream, WEIGHT_DEFAULT};
 use ringway_decisions::link::{OUTAGE_TIMEOUT, Observation};
 use ringway_http::cookies::Cookies;
 use ringway_http::headers::Headers;
@@ -79,6 +79,7 @@ pub struct Replica {
     /// Whether a child process has refused `initialize` because it has no sessions.
     refuses_sessions: AtomicBool,
     priority: AtomicU16,
+    weight: AtomicU16,
     pub(super) reachability: Arc<Reachability>,
     /// The histogram of response times, in seconds.
     pub latency: OnceLock<Histogram>,
@@ -142,6 +143,7 @@ impl Replica {
             is_listed: AtomicBool::new(true),
             refuses_sessions: AtomicBool::new(false),
             priority: AtomicU16::new(0),
+            weight: AtomicU16::new(WEIGHT_DEFAULT),
             reachability: Arc::default(),
             latency: OnceLock::new(),
         };
@@ -161,6 +163,7 @@ impl Replica {
             HttpClient::new(server, credentials.clone(), self.resolved.as_ref(), self.reachability.clone());
         http.remote = self.node.clone().map(|node| (node, self.tag));
         self.http.store(Some(Arc::new(http)));
+        self.weight.store(server.settings.weight, Ordering::Relaxed);
         self.health_path.store(server.settings.health_check.clone().map(Arc::new));
         if server.settings.health_check.is_none() {
             self.set_mute(false);
@@ -340,6 +343,11 @@ impl Replica {
 
     pub fn set_priority(&self, priority: u16) {
         self.priority.store(priority, Ordering::Relaxed);
+    }
+
+    /// Returns the replica's share of new sessions and callers, relative to the other replicas' weights.
+    pub fn weight(&self) -> u16 {
+        self.weight.load(Ordering::Relaxed)
     }
 
     pub fn sessions(&self) -> usize {

@@ -1,12 +1,20 @@
 //! The keys of a route.
 
-use super::Shape::{AnyTable, Boolean, Either, Integer, Table, Tables, Text, TextTable, Texts, Words};
+use super::Shape::{
+    AnyTable, Boolean, Either, Integer, IntegerTable, Table, Tables, Text, TextTable, Texts, Words,
+};
 use super::auth::AUTH;
 use super::{Key, SIZE, key};
 
 pub(crate) const ROUTE: &[Key] = &[
     key("path", Text, "The path that clients request; required.").see("docs/configuration.md#paths"),
     key("upstream", Texts, "The server's URL, or a list of replicas.").see("docs/servers.md#urls"),
+    key("weights", IntegerTable, "Each upstream's share of the new sessions and callers, by URL.")
+        .default("100 each")
+        .see("docs/servers.md#weights"),
+    key("stateless", Boolean, "Declares that the server keeps nothing in memory between calls.")
+        .default("`false`")
+        .see("docs/servers.md#stateless-servers"),
     key("headers", TextTable, "Headers for the server, such as a token.")
         .see("docs/servers.md#https-and-tokens"),
     key("headers_command", Texts, "A command that prints headers for the server.")

@@ -46,6 +46,9 @@ fn value_schema(shape: &Shape) -> Value {
         Shape::Boolean => json!({ "type": "boolean" }),
         Shape::Edition => json!({ "enum": [EDITION, EDITION.parse::<Value>().ok()] }),
         Shape::TextTable => json!({ "type": "object", "additionalProperties": { "type": "string" } }),
+        Shape::IntegerTable => {
+            json!({ "type": "object", "additionalProperties": value_schema(&Shape::Integer) })
+        }
         Shape::AnyTable => json!({ "type": "object" }),
         Shape::Table(keys) => table_schema(keys),
         Shape::Tables(keys) => json!({ "type": "array", "items": table_schema(keys) }),

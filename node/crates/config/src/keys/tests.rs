@@ -78,6 +78,7 @@ fn samples(shape: &Shape) -> Vec<&'static str> {
         Shape::Boolean => vec!["true"],
         Shape::Edition => vec![TEXT, "1", "0.5"],
         Shape::TextTable | Shape::AnyTable | Shape::Table(_) => vec![TABLE],
+        Shape::IntegerTable => vec!["{ a = 1 }"],
         Shape::Tables(_) => vec![TABLES],
         Shape::Either(shapes) => shapes.iter().flat_map(samples).collect(),
     }
