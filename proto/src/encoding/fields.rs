@@ -73,6 +73,10 @@ pub enum Field {
     UnreportedLoss = 29,
     /// In a record: the nonce of the merged session whose host this member session shares.
     Leader = 30,
+    /// In a session id: the fingerprint of the secret that has sealed it.
+    SealedWith = 31,
+    /// In a session id: the lists that the session's HTTP server has declared as changing, one bit for each.
+    ChangingLists = 32,
 }
 
 /// A set of encoded extension fields, known or not. An empty set, the usual case, takes one word.

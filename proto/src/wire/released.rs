@@ -100,6 +100,8 @@ fn format_fields(tracer: &mut Tracer) -> String {
         BodyIsFramed => bool,
         UnreportedLoss => Option<MemoryLoss>,
         Leader => Nonce,
+        SealedWith => u32,
+        ChangingLists => u8,
     )
 }
 
