@@ -3,6 +3,7 @@
 use anyhow::Context as _;
 use serde_json::{Value, json};
 
+use super::Refusal;
 use super::http::{self, Client, HttpResponse, Stream};
 
 /// The protocol version that `open` requests: the last one with sessions.
@@ -93,12 +94,13 @@ impl Session {
         self.client.open_stream("POST", url, &self.headers(), message.to_string()).await
     }
 
-    /// Calls a tool and returns its result text. Fails on HTTP and JSON-RPC errors.
+    /// Calls a tool and returns its result text. Fails on HTTP and JSON-RPC errors, and on a [`Refusal`].
     pub async fn call(&self, url: &str, id: u64, tool: &str, arguments: Value) -> anyhow::Result<String> {
         let response = self.post(url, &call(id, tool, arguments)).await?;
         anyhow::ensure!(response.status == 200, "{tool} answered {}: {}", response.status, response.text());
         let reply = response.reply()?;
         anyhow::ensure!(reply["id"] == id, "the reply is for another request: {reply}");
+        Refusal::check(&reply)?;
         Ok(result_text(&reply).with_context(|| format!("{tool} gave {reply}"))?.to_owned())
     }
 

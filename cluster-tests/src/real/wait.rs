@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::Refusal;
+
 /// Short relative to gossip and process startup, but long relative to the cost of a poll.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -16,7 +18,8 @@ pub async fn wait_until(what: &str, deadline: Duration, mut condition: impl Asyn
     .await;
 }
 
-/// Polls until `poll` returns a value. Panics with `what` and the last error after `deadline`.
+/// Polls until `poll` returns a value. Panics with `what` and the last error after `deadline`, and at once if
+/// the error is a [`Refusal`].
 pub async fn wait_for<T>(what: &str, deadline: Duration, poll: impl AsyncFnMut() -> anyhow::Result<T>) -> T {
     match try_wait_for(what, deadline, poll).await {
         Ok(value) => value,
@@ -36,6 +39,9 @@ pub async fn try_wait_for<T>(
         // A poll that hangs must also stop at the deadline.
         match tokio::time::timeout_at(end, poll()).await {
             Ok(Ok(value)) => return Ok(value),
+            Ok(Err(reason)) if reason.is::<Refusal>() => {
+                anyhow::bail!("a call was refused while waiting until {what}: {reason:#}")
+            }
             Ok(Err(reason)) => last = reason,
             Err(_) => {}
         }
@@ -68,6 +74,13 @@ mod tests {
             try_wait_for("the sun shines", Duration::from_millis(60), poll).await.expect_err("it rains");
         let message = format!("{error:#}");
         assert!(message.contains("the sun shines") && message.contains("it rains"), "{message}");
+    }
+
+    #[tokio::test]
+    async fn refusal_is_not_polled_away() {
+        let mut outcomes = vec![Ok(()), Err(anyhow::Error::new(Refusal::Restarted).context("its text"))];
+        let poll = async || outcomes.pop().expect("two polls at most");
+        assert!(try_wait_for("a call succeeds", Duration::from_secs(10), poll).await.is_err());
     }
 
     #[tokio::test]

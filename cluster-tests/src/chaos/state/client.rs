@@ -9,10 +9,11 @@ use serde_json::{Value, json};
 
 use super::ledger::Violation;
 use super::servers::{Scope, Server};
+use crate::real::Refusal;
 use crate::real::http::{self, HttpResponse};
 use crate::real::mcp::{self, SESSIONLESS, Session};
 
-/// Phrases of Ringway's notices that state was lost.
+/// Phrases of the refusals that report lost writes.
 const LOSS_PHRASES: [&str; 2] = ["is lost", "may be missing"];
 
 /// An MCP client of one state. Its calls fail with a [`Violation`] if no fault could excuse the error.
@@ -81,6 +82,25 @@ impl Client {
         Ok(self.server.parse(&text).map_err(|error| Violation::Corrupt(error.to_string()))?)
     }
 
+    /// Asserts that the next read gets `refusal` instead of running.
+    pub async fn expect_refusal(&self, node: SocketAddr, refusal: Refusal) {
+        refusal.assert(&self.reply_to_read(node).await.expect("a reply"));
+    }
+
+    /// Like [`Client::expect_refusal`], but first waits until the state is served.
+    pub async fn wait_for_refusal(&self, node: SocketAddr, refusal: Refusal) {
+        refusal.wait_for(async || self.reply_to_read(node).await).await;
+    }
+
+    /// Like [`Client::read`], but accepts one [`Refusal::Restarted`] first. Only for a test that can't know whether the
+    /// server was replaced, or whether the node of an earlier release has served the client.
+    pub async fn read_across_restart(&self, node: SocketAddr) -> anyhow::Result<Vec<u64>> {
+        match self.read(node).await {
+            Err(error) if error.downcast_ref() == Some(&Refusal::Restarted) => self.read(node).await,
+            outcome => outcome,
+        }
+    }
+
     /// Calls a tool once, and returns the text of a successful result.
     pub async fn call(&self, node: SocketAddr, tool: &str, arguments: Value) -> anyhow::Result<String> {
         parse_result(&self.send(node, tool, arguments).await?)
@@ -102,6 +122,13 @@ impl Client {
         self.http.request("POST", &url, &headers, request.to_string()).await
     }
 
+    async fn reply_to_read(&self, node: SocketAddr) -> anyhow::Result<Value> {
+        let (tool, arguments) = self.server.read();
+        let response = self.send(node, tool, arguments).await?;
+        assert_ne!(response.status, 404, "{}", response.text());
+        response.reply()
+    }
+
     fn url(&self, node: SocketAddr) -> String {
         format!("http://{node}{}", self.path)
     }
@@ -114,6 +141,7 @@ fn parse_result(response: &HttpResponse) -> anyhow::Result<String> {
         ensure!(!LOSS_PHRASES.iter().any(|phrase| text.contains(phrase)), Violation::LossNotice(text.into()));
     }
     let reply = response.reply()?;
+    Refusal::check(&reply)?;
     match mcp::result_text(&reply) {
         Some(text) if reply["result"]["isError"] != true => Ok(text.to_owned()),
         // server-memory returns the error of its JSON parser.
