@@ -188,7 +188,7 @@ pub(crate) async fn explain(error: &Error, path: &str, admin: Option<&AdminClien
         Error::Timeout(_) => Some("--timeout allows more time".to_owned()),
         Error::Transport(_) => Some("check the URL, or start the route with --config FILE".to_owned()),
         Error::Status { .. } | Error::Rpc(_) | Error::Invalid(_) => last_error(path, admin).await,
-        Error::Tool(_) | Error::RateLimited(_) => None,
+        Error::Tool(_) | Error::RateLimited(_) | Error::Refused(_) => None,
     };
     let text = error.to_string();
     match detail {

@@ -23,6 +23,8 @@ pub enum Error {
     Tool(String),
     /// Like `Tool`, for a call that Ringway has refused because of `calls_per_minute`.
     RateLimited(String),
+    /// Like `Tool`, for a call that Ringway has [refused](crate::is_refusal) because its server was replaced.
+    Refused(String),
     /// A response that this client can't use.
     Invalid(String),
     Timeout(Duration),
@@ -53,6 +55,7 @@ impl fmt::Display for Error {
                 write!(f, "{} (error {})", abridge(message), error["code"])
             }
             Self::RateLimited(text) => write!(f, "refused by `calls_per_minute`: {}", abridge(text)),
+            Self::Refused(text) => write!(f, "refused by Ringway: {}", abridge(text)),
             Self::Tool(text) => {
                 write!(f, "the tool reported an error: {}", abridge(text))
             }

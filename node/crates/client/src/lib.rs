@@ -17,5 +17,5 @@ pub use error::Error;
 pub use events::EventStream;
 pub use http::HttpTransport;
 pub use ringway_mcp::format_message;
-pub use tools::{Tool, result_text};
+pub use tools::{Tool, is_refusal, result_text};
 pub use transport::{Body, Header, RequestKind, Response, Transport};

@@ -31,6 +31,15 @@ pub fn result_text(result: &Value) -> String {
     }
 }
 
+/// Returns whether a tool result is Ringway's report that the server was replaced, in place of the call.
+///
+/// The mark alone is not enough, because a node of 0.8.0 adds it to the result of a call that has run.
+pub fn is_refusal(result: &Value) -> bool {
+    let has_mark =
+        ["ringway/stateLost", "ringway/restarted"].iter().any(|mark| !result["_meta"][mark].is_null());
+    has_mark && result["isError"] == true && result_text(result).starts_with("This call was not run.")
+}
+
 /// Adds a header for each argument that the schema marks with `x-mcp-header` (SEP-2243).
 pub(crate) fn mirror_arguments(schema: &Value, arguments: &Value, headers: &mut Vec<Header>) {
     for (key, property) in schema["properties"].as_object().into_iter().flatten() {
@@ -46,4 +55,25 @@ pub(crate) fn mirror_arguments(schema: &Value, arguments: &Value, headers: &mut 
 pub(crate) fn header_text(value: &Value) -> String {
     let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     String::from_utf8_lossy(encode_value(&text).as_bytes()).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn mark_on_a_call_that_has_run_is_no_refusal() {
+        for (is_error, text, mark, expected) in [
+            (true, "This call was not run. The server was replaced.", "ringway/stateLost", true),
+            (true, "This call was not run. The server was replaced.", "ringway/restarted", true),
+            (true, "This call was not run. Try later.", "vendor/mark", false),
+            (false, "1", "ringway/stateLost", false),
+            (true, "no such cart", "ringway/stateLost", false),
+        ] {
+            let result =
+                json!({ "isError": is_error, "content": [{ "text": text }], "_meta": { mark: true } });
+            assert_eq!(is_refusal(&result), expected, "{result}");
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! Tries the routes and the user's calls on the healthy cluster.
 
 use super::expectation::Expectation;
-use super::workload::{Workload, invoke, new_id, sample, try_read};
+use super::workload::{Workload, new_id, sample, try_call, try_read};
 use crate::connector::{McpClient, close, with_timeout};
 use crate::local::LocalCluster;
 use crate::runtime::CliError;
@@ -73,7 +73,7 @@ impl Preflight<'_> {
         let server_path = self.listing.providers(&write.tool).pop().unwrap_or(&self.listing.path).to_owned();
         let mut workload = Workload { listing: self.listing.clone(), write: None, read: None };
         let Some(read) = read else {
-            self.explain_failure(with_timeout(timeout, invoke(client, &write, &new_id())).await).await?;
+            self.explain_failure(with_timeout(timeout, try_call(client, &write, &new_id())).await).await?;
             workload.write = Some(write);
             return Ok(Trial { workload, server_path, is_host_bound: false });
         };

@@ -31,9 +31,12 @@ struct FaultRow {
     recovery_s: Option<f64>,
     calls: usize,
     interrupted: usize,
+    told: usize,
     failed: usize,
     /// `None` if state was not read during the fault.
     lost_state: Option<usize>,
+    /// The part of `lost_state` that no refusal has reported.
+    silent_resets: Option<usize>,
     /// `None` if no web route can show a loss.
     lost_visitors: Option<usize>,
 }
@@ -51,8 +54,10 @@ impl Report {
                 recovery_s: period.has_recovered.then_some(period.longest_wait.as_secs_f64()),
                 calls: period.calls,
                 interrupted: period.interrupted,
+                told: period.told,
                 failed: period.failed,
                 lost_state: is_read.then_some(period.lost_state.len()),
+                silent_resets: is_read.then_some(period.silent_resets.len()),
                 lost_visitors: checks_visitors.then_some(period.lost_visitors.len()),
             })
         });
@@ -66,7 +71,7 @@ impl Report {
     pub(super) fn print(&self) {
         if let Some(first) = self.faults.first() {
             let mut headings =
-                vec!["FAULT", "SESSIONS", "RECOVERY", "CALLS", "INTERRUPTED", "FAILED", "LOST STATE"];
+                vec!["FAULT", "SESSIONS", "RECOVERY", "CALLS", "INTERRUPTED", "TOLD", "FAILED", "LOST STATE"];
             if first.lost_visitors.is_some() {
                 headings.push("LOST VISITORS");
             }
@@ -105,6 +110,7 @@ impl FaultRow {
             self.recovery_s.map_or_else(|| "never".to_owned(), |seconds| format!("{seconds:.1} s")),
             self.calls.to_string(),
             self.interrupted.to_string(),
+            self.told.to_string(),
             self.failed.to_string(),
             self.lost_state.map_or_else(|| "not read".to_owned(), |count| count.to_string()),
         ];

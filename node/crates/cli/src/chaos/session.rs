@@ -16,11 +16,16 @@ use tokio::time::Instant;
 /// Among more nodes, sessions keep their entry nodes and pause longer, so that the test's load does not grow with the cluster.
 pub(super) const FULL_LOAD_NODES_MAX: usize = 12;
 
+/// A replacement causes one refusal, and a call can meet a few replacements in a rollout. A further refusal is a failure.
+const REFUSALS_MAX: usize = 3;
+
 pub(super) struct Session {
     index: usize,
     client: McpClient,
     workload: Arc<Workload>,
     expected: Option<Expectation>,
+    /// Whether a call was refused since the last check of the state.
+    is_told: bool,
     traffic: Arc<Traffic>,
     rng: SeededRng,
     tools: ToolWatch,
@@ -62,7 +67,7 @@ impl Session {
         // sessions of their own.
         let tools = if workload.listing.members.is_empty() { ToolWatch::NoneYet } else { ToolWatch::Off };
         let entry = client.node().unwrap_or_default().to_owned();
-        Self { tools, index, client, workload, expected, traffic, rng, entry }
+        Self { tools, index, client, workload, expected, is_told: false, traffic, rng, entry }
     }
 
     pub(super) async fn run_round(&mut self) -> Outcome {
@@ -134,19 +139,42 @@ impl Session {
 
         let Some(expected) = &mut self.expected else { return Ok(()) };
         let before = expected.clone();
+        let is_told = std::mem::take(&mut self.is_told);
         if !expected.check(&text) {
-            self.observe(Instant::now(), Seen::Loss { mismatch: before.describe_mismatch(&text) });
+            self.observe(Instant::now(), Seen::Loss { mismatch: before.describe_mismatch(&text), is_told });
         }
         Ok(())
     }
 
-    /// Sends a request, and records the outcome.
+    /// Sends a request, and records the outcome. Repeats a refused call, as a model does.
     async fn send(&mut self, request: Request<'_>) -> Result<String, Failed> {
+        let mut refusals = 0;
+        loop {
+            let began = Instant::now();
+            match self.send_once(request).await {
+                Ok(text) => {
+                    self.observe(began, Seen::Result { owner: self.client.node().map(str::to_owned) });
+                    return Ok(text);
+                }
+                Err(Error::Refused(_)) if refusals < REFUSALS_MAX => {
+                    refusals += 1;
+                    self.is_told = true;
+                    self.observe(began, Seen::Refusal);
+                }
+                Err(error) => {
+                    let is_from_server = is_from_server(&error);
+                    let outcome = self.observe(began, Seen::Error { entry: self.entry.clone(), error });
+                    return Err(Failed { outcome, is_from_server });
+                }
+            }
+        }
+    }
+
+    async fn send_once(&mut self, request: Request<'_>) -> Result<String, Error> {
         let entry = self.pick_entry(match request {
             Request::Ping(node) => Some(node),
             Request::List | Request::Call(..) => None,
         });
-        let began = Instant::now();
         let response = Box::pin(async {
             match request {
                 Request::Ping(_) => self.client.ping().await.map(|()| String::new()),
@@ -156,18 +184,7 @@ impl Session {
                 Request::Call(call, id) => invoke(&mut self.client, call, id).await,
             }
         });
-
-        match self.traffic.await_response(&entry, response).await {
-            Ok(text) => {
-                self.observe(began, Seen::Result { owner: self.client.node().map(str::to_owned) });
-                Ok(text)
-            }
-            Err(error) => {
-                let is_from_server = is_from_server(&error);
-                let outcome = self.observe(began, Seen::Error { entry, error });
-                Err(Failed { outcome, is_from_server })
-            }
-        }
+        self.traffic.await_response(&entry, response).await
     }
 
     fn observe(&self, began: Instant, seen: Seen) -> Outcome {

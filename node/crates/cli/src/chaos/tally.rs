@@ -17,6 +17,8 @@ pub(super) struct Period {
     pub(super) calls: usize,
     /// Calls that failed because a node was killed or frozen while they ran.
     pub(super) interrupted: usize,
+    /// Calls that Ringway refused, to tell the session that its server was replaced.
+    pub(super) told: usize,
     /// All other failed calls.
     pub(super) failed: usize,
     /// The first of these failures on each route.
@@ -25,6 +27,8 @@ pub(super) struct Period {
     pub(super) rate_limited: BTreeSet<String>,
     pub(super) has_timeouts: bool,
     pub(super) lost_state: BTreeSet<usize>,
+    /// The sessions in `lost_state` whose calls ran on without a refusal.
+    pub(super) silent_resets: BTreeSet<usize>,
     pub(super) lost_sessions: BTreeSet<usize>,
     /// The web visitors that have lost their session or replica, with the first evidence of that.
     pub(super) lost_visitors: BTreeMap<usize, String>,
@@ -96,7 +100,8 @@ pub(super) struct Observation {
 pub(super) enum Seen {
     Result { owner: Option<String> },
     Error { entry: String, error: Error },
-    Loss { mismatch: String },
+    Refusal,
+    Loss { mismatch: String, is_told: bool },
     VisitorLost { evidence: String },
 }
 
@@ -162,7 +167,9 @@ impl Tally {
         let outcome = match &observation.seen {
             Seen::Error { error: Error::Status { status: 404, .. }, .. } => Outcome::SessionLost,
             Seen::Error { .. } => Outcome::Failed,
-            Seen::Result { .. } | Seen::Loss { .. } | Seen::VisitorLost { .. } => Outcome::Served,
+            Seen::Result { .. } | Seen::Refusal | Seen::Loss { .. } | Seen::VisitorLost { .. } => {
+                Outcome::Served
+            }
         };
         held.push(observation);
         outcome
@@ -187,8 +194,19 @@ impl Tally {
         match seen {
             Seen::Result { owner } => self.record_result(session, began, ended, owner),
             Seen::Error { entry, error } => return self.record_error(session, began, &entry, &error),
-            Seen::Loss { mismatch } => {
-                self.period_that_hit(session).lost_state.insert(session);
+            Seen::Refusal => {
+                // The session waits on for a result.
+                self.sessions[session].failing_since.get_or_insert(began);
+                let period = self.period_that_hit(session);
+                period.calls += 1;
+                period.told += 1;
+            }
+            Seen::Loss { mismatch, is_told } => {
+                let period = self.period_that_hit(session);
+                period.lost_state.insert(session);
+                if !is_told {
+                    period.silent_resets.insert(session);
+                }
                 self.first_loss.get_or_insert(mismatch);
             }
             Seen::VisitorLost { evidence } => {
@@ -280,7 +298,9 @@ mod tests {
         let mut tally = Tally { held: Some(Vec::new()), ..Tally::default() };
         let session = tally.add_session("/mcp", Some("a"));
         let now = Instant::now();
-        for seen in [Seen::Result { owner: Some("b".into()) }, Seen::Loss { mismatch: String::new() }] {
+        for seen in
+            [Seen::Result { owner: Some("b".into()) }, Seen::Loss { mismatch: String::new(), is_told: true }]
+        {
             tally.observe(Observation { session, began: now, ended: now + NOTICE_TIME, seen });
         }
         tally.release_until(now);
@@ -319,7 +339,7 @@ mod tests {
             session,
             began: now,
             ended: now,
-            seen: Seen::Loss { mismatch: String::new() },
+            seen: Seen::Loss { mismatch: String::new(), is_told: true },
         });
         let periods =
             tally.periods().map(|period| (period.interrupted, period.failed, period.lost_state.len()));

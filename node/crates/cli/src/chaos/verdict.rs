@@ -38,6 +38,10 @@ const EXCLUDE_LOCK: Advice =
     ("state_exclude", "name the file in the route's `state_exclude`, so that it is not saved");
 const NO_LAG: Advice =
     ("max_state_lag", "remove `max_state_lag`, which acknowledges writes before they are saved");
+const NOT_STATELESS: Advice = (
+    "stateless",
+    "remove `stateless` from the route, which declares that the server keeps nothing in memory",
+);
 const RATE_LIMIT: Advice =
     ("calls_per_minute", "raise --interval, so that the test stays below the rule's `calls_per_minute`");
 const SPARE: Advice = ("spare", "set `spare = 2` on the route to start its processes in advance");
@@ -93,6 +97,7 @@ impl Evidence<'_> {
         let errors = failures.iter().chain(&self.tally.errors);
         let mut problems: Vec<_> = errors.map(|error| Finding::new(error.clone(), None)).collect();
         problems.extend(self.find_state_loss());
+        problems.extend(self.find_silent_reset());
         problems.extend(self.baseline.sites.iter().filter_map(|site| self.find_lost_visitors(site)));
         problems.extend(self.find_overlong_call());
         for (path, lock) in &self.tally.host_locks {
@@ -214,6 +219,10 @@ impl Evidence<'_> {
         self.config?.routes.iter().find(|route| route.path == path).map(AsRef::as_ref)
     }
 
+    fn lacks_writes_without_fault(&self) -> bool {
+        self.tally.periods().any(|period| period.fault.is_none() && !period.lost_state.is_empty())
+    }
+
     fn find_state_loss(&self) -> Option<Finding> {
         let path = self.baseline.checked_path.as_ref()?;
         let losses: Vec<_> = self
@@ -222,7 +231,7 @@ impl Evidence<'_> {
             .filter(|period| !period.lost_state.is_empty())
             .map(describe_period)
             .collect();
-        if self.tally.periods().any(|period| period.fault.is_none() && !period.lost_state.is_empty()) {
+        if self.lacks_writes_without_fault() {
             return Some(Finding::new(
                 format!("{path}: the read lacks writes even before any fault"),
                 Some(WHOLE_READ),
@@ -245,6 +254,23 @@ impl Evidence<'_> {
             None => ADD_STATE,
         });
         Some(Finding::new(message, advice))
+    }
+
+    /// Reports the losses that a model would not have learned of before its next call ran.
+    fn find_silent_reset(&self) -> Option<Finding> {
+        let path = self.baseline.checked_path.as_ref()?;
+        if self.lacks_writes_without_fault() {
+            return None;
+        }
+        let silent = self.tally.periods().filter(|period| !period.silent_resets.is_empty());
+        let resets = Vec::from_iter(silent.map(describe_period));
+        if resets.is_empty() {
+            return None;
+        }
+
+        let message = format!("{path}: state was reset silently {}: no call was refused", join_list(resets));
+        let is_stateless = self.route(path).is_some_and(|route| route.is_stateless);
+        Some(Finding::new(message, is_stateless.then_some(NOT_STATELESS)))
     }
 
     fn find_lost_visitors(&self, site: &Site) -> Option<Finding> {
@@ -317,6 +343,7 @@ fn describe_period(period: &Period) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::super::tally::{Observation, Seen};
     use super::*;
     use ringway_chaos::schedule::Fault;
     use ringway_client::Error;
@@ -335,6 +362,31 @@ mod tests {
         let problems =
             Evidence { config: Some(&config), baseline: &Baseline::default(), tally: &tally }.problems();
         assert_eq!(problems[0].setting, Some("drain_timeout"));
+    }
+
+    #[test]
+    fn refusal_passes_and_silent_reset_fails() {
+        let loss = |is_told| Seen::Loss { mismatch: String::new(), is_told };
+        let lost = "/mcp: state was lost after kill a";
+        let silent = "/mcp: state was reset silently after kill a: no call was refused";
+        for (observations, told, expected) in [
+            (vec![Seen::Refusal], 1, &[][..]),
+            (vec![Seen::Refusal, loss(true)], 1, &[lost]),
+            (vec![loss(false)], 0, &[lost, silent]),
+        ] {
+            let mut tally = Tally::default();
+            let (session, now) = (tally.add_session("/mcp", Some("a")), Instant::now());
+            tally.begin(&Fault { kind: FaultKind::Kill, nodes: vec!["a".to_owned()] });
+            for seen in observations {
+                tally.observe(Observation { session, began: now, ended: now, seen });
+            }
+            tally.mark_recovered();
+
+            let baseline = Baseline { checked_path: Some("/mcp".to_owned()), ..Baseline::default() };
+            let problems = Evidence { config: None, baseline: &baseline, tally: &tally }.problems();
+            assert_eq!(Vec::from_iter(problems.iter().map(|problem| &problem.message)), expected);
+            assert_eq!((tally.current.told, tally.current.failed), (told, 0));
+        }
     }
 
     #[test]

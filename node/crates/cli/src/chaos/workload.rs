@@ -5,7 +5,7 @@ use crate::connector::{McpClient, with_timeout};
 use crate::runtime::random_hex;
 use crate::survey::Listing;
 use crate::tool_call::ToolCall;
-use ringway_client::{Error, result_text};
+use ringway_client::{Error, is_refusal, result_text};
 use ringway_mcp::RETRY_AFTER_META;
 use serde_json::Value;
 use std::time::Duration;
@@ -35,19 +35,29 @@ pub(super) async fn invoke(client: &mut McpClient, call: &ToolCall, id: &str) ->
     let text = result_text(&result);
     match result.get("structuredContent") {
         _ if result["_meta"][RETRY_AFTER_META].is_number() => Err(Error::RateLimited(text)),
+        _ if is_refusal(&result) => Err(Error::Refused(text)),
         _ if result["isError"] == true => Err(Error::Tool(text)),
         Some(structured) if text.trim().parse::<i64>().is_err() => Ok(format!("{text}\n{structured}")),
         _ => Ok(text),
     }
 }
 
-/// Like [`invoke`], but returns `None` if the server reports an error, as many do for missing data.
+/// Like [`invoke`], but repeats a refused call. In a running cluster, the caller's server may have been replaced before
+/// the test began.
+pub(super) async fn try_call(client: &mut McpClient, call: &ToolCall, id: &str) -> Result<String, Error> {
+    match invoke(client, call, id).await {
+        Err(Error::Refused(_)) => invoke(client, call, id).await,
+        result => result,
+    }
+}
+
+/// Like [`try_call`], but returns `None` if the server reports an error, as many do for missing data.
 pub(super) async fn try_read(
     client: &mut McpClient,
     read: &ToolCall,
     id: &str,
 ) -> Result<Option<String>, Error> {
-    match invoke(client, read, id).await {
+    match try_call(client, read, id).await {
         Err(error) if is_from_server(&error) => Ok(None),
         result => result.map(Some),
     }

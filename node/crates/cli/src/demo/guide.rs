@@ -93,6 +93,7 @@ Let another node join, with an MCP server of your own:
   {program} node --cluster {cluster} --seed {seed} --name new --listen 127.0.0.1:0 --peer 127.0.0.1:0 --admin 127.0.0.1:0 --upstream URL
 
 Kill any of its processes, with -9 too: sessions go on, and it is started again.
+If a session loses its server's memory, its next tool call is refused with an error that says so.
 Ctrl-C ends the demo.
 "#,
         cluster = cluster.name,

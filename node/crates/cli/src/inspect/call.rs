@@ -8,7 +8,7 @@ use crate::survey::{Gateway, Listing, route_with_tool};
 use crate::table::print_line;
 use crate::tool_call::UnresolvedCall;
 use clap::Args;
-use ringway_client::result_text;
+use ringway_client::{is_refusal, result_text};
 use ringway_text::escape_unprintable;
 use serde_json::Value;
 use std::io::{self, IsTerminal};
@@ -71,6 +71,13 @@ fn print(result: &Value, is_json: bool) -> Result<(), CliError> {
         }
     } else {
         print_line(&result_text(result));
+    }
+
+    // The command does not repeat a refused call, since the call may rely on what the former server held.
+    if is_refusal(result) {
+        return Err(CliError::failure(
+            "the call was not run, because the server was replaced; the next call will run",
+        ));
     }
     if result["isError"] == true { Err(CliError::failure("the tool reported an error")) } else { Ok(()) }
 }
