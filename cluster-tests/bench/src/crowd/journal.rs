@@ -1,4 +1,4 @@
-//! Records the failures and timings of a run, phase by phase.
+//! Records the failures, refusals and timings of a run, phase by phase.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -9,6 +9,7 @@ use crate::context::progress;
 use crate::report::{Figure, Goal, RINGWAY, Report, Spread};
 
 const WAKE_ADDED_MS_MAX: f64 = 100.0;
+const REFUSALS: &str = "calls refused after a restart";
 /// Limit on the failures that a report quotes. All are printed as they happen.
 const QUOTED_MAX: usize = 20;
 
@@ -48,6 +49,8 @@ struct Entries {
     is_killing: bool,
     killed_at: Option<Instant>,
     requests: usize,
+    phase_refusals: usize,
+    all_refusals: usize,
     excused_failures: usize,
     unexcused_failures: usize,
     lost_writes: usize,
@@ -94,6 +97,11 @@ impl Journal {
         outcome.inspect_err(|error| entries.record_failure(began, error)).ok()
     }
 
+    /// Counts a call that was refused because its server was replaced.
+    pub(super) fn record_refusal(&self) {
+        self.0.borrow_mut().phase_refusals += 1;
+    }
+
     pub(super) fn record_loss(&self, user: &str, write: u64) {
         progress(&format!("{CASE}: {user} has lost write {write}"));
         self.0.borrow_mut().lost_writes += 1;
@@ -112,6 +120,7 @@ impl Journal {
         let mut entries = self.0.take();
         entries.begin_phase("whole run");
         entries.row("requests", "count", [entries.requests as f64]);
+        entries.row(REFUSALS, "count", [entries.all_refusals as f64]);
         entries.row("failed requests in flight at the kill", "count", [entries.excused_failures as f64]);
 
         let times = std::mem::take(&mut entries.all_times);
@@ -132,6 +141,12 @@ impl Entries {
         if let Some(began) = self.phase_began.replace(Instant::now()) {
             self.row("duration", "s", [began.elapsed().as_secs_f64()]);
         }
+        let refusals = std::mem::take(&mut self.phase_refusals);
+        if refusals > 0 {
+            self.row(REFUSALS, "count", [refusals as f64]);
+        }
+        self.all_refusals += refusals;
+
         let times = std::mem::take(&mut self.phase_times);
         self.add_time_rows(&times);
         for (timing, times) in times {

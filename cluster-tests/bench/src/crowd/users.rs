@@ -1,4 +1,4 @@
-//! The users. In a *visit*, a user reads its state, checks it, and writes twice. No request is retried.
+//! The users. In a *visit*, a user reads its state, checks it, and writes twice. Only a refused call is repeated.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -20,6 +20,7 @@ use super::{CASE, Options};
 use crate::context::progress;
 use crate::state::import::import_files;
 use cluster_tests::dice::SeededRng;
+use cluster_tests::real::Refusal;
 use cluster_tests::real::cluster::Node;
 use cluster_tests::real::http;
 use cluster_tests::real::mcp::{self, Session};
@@ -37,6 +38,8 @@ const LATE_VISITS: usize = 5;
 const RETURNS_SOON: usize = 10;
 /// After this many other visits, a user's server counts as stopped: six nodes have room for half as many.
 const ASLEEP_AFTER_VISITS: usize = 200;
+/// A call can meet two replacements of its server in a rolling restart.
+const ATTEMPTS_MAX: usize = 3;
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns the `api_keys` file for `count` users.
@@ -59,7 +62,7 @@ pub(crate) fn first_key() -> String {
 struct User {
     number: usize,
     session: Option<Session>,
-    /// The id of the last call. A write stores its id.
+    /// The id of the last call. A write stores the id of its first attempt.
     last_id: u64,
     acknowledged: Vec<u64>,
     /// The crowd's count of visits when this user last left.
@@ -174,6 +177,7 @@ impl<'a> Crowd<'a> {
         try_join_all(users.chunks_mut(self.options.users / self.options.active).map(lane)).await?;
 
         let writes: usize = users.iter().map(|user| user.acknowledged.len()).sum();
+        self.journal.row("visits", "count", self.visits.get() as f64);
         self.journal.row("states checked", "count", users.len() as f64);
         self.journal.row("acknowledged writes found", "count", writes as f64);
         Ok(())
@@ -263,16 +267,26 @@ impl<'a> Crowd<'a> {
         }
     }
 
-    /// Calls a tool, and returns the JSON in its result.
+    /// Calls a tool, and returns the JSON in its result. A call that is refused too often has failed.
     async fn call(&self, user: &mut User, tool: &str, arguments: Value) -> Option<Value> {
-        user.last_id += 1;
-        let session = user.session.as_ref().expect("a visit begins with a session");
-        let send = async |url: &str| {
-            let reply = session.post(url, &mcp::call(user.last_id, tool, arguments)).await?.reply()?;
-            let text = mcp::result_text(&reply).filter(|_| reply["result"]["isError"] != true);
-            text.and_then(|text| text.parse().ok()).with_context(|| reply.to_string())
-        };
-        self.request(user, tool, send).await
+        let session = user.session.clone().expect("a visit begins with a session");
+        for attempt in 1..=ATTEMPTS_MAX {
+            user.last_id += 1;
+            let call = mcp::call(user.last_id, tool, arguments.clone());
+            let send = async |url: &str| {
+                let reply = session.post(url, &call).await?.reply()?;
+                if Refusal::of(&reply).is_some() && attempt < ATTEMPTS_MAX {
+                    return Ok(None);
+                }
+                let text = mcp::result_text(&reply).filter(|_| reply["result"]["isError"] != true);
+                text.and_then(|text| text.parse().ok()).map(Some).with_context(|| reply.to_string())
+            };
+            match self.request(user, tool, send).await? {
+                Some(result) => return Some(result),
+                None => self.journal.record_refusal(),
+            }
+        }
+        None
     }
 
     async fn request<T>(
