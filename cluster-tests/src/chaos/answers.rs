@@ -5,6 +5,7 @@ use std::io;
 use serde_json::Value;
 
 use super::ledger::{CallKind, Outcome};
+use crate::real::Refusal;
 use crate::real::http::HttpResponse;
 
 /// Ringway's error code for requests that were not served (docs/clients.md#error--31001).
@@ -23,6 +24,9 @@ pub(super) fn outcome(kind: CallKind, id: u64, response: &HttpResponse) -> Outco
     };
     if reply["id"] != id {
         return Outcome::Unexpected("the reply to another request".to_owned());
+    }
+    if Refusal::of(&reply).is_some() {
+        return Outcome::Refused;
     }
     let error = &reply["error"];
     if error.is_null() {

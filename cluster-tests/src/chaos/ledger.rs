@@ -73,6 +73,12 @@ impl Ledger {
         if matches!(call.outcome, Outcome::NotServed { .. }) {
             self.refused_at.insert(call.entry.clone(), call.done);
         }
+        if call.outcome == Outcome::Refused {
+            self.tally.told += 1;
+            let needless = self.books[call.session].check_refusal(self.upstreams);
+            self.record_violation(call.session, call.done, needless);
+            return FollowUp::Nothing;
+        }
         if !call.outcome.is_success() {
             self.record_failure(call);
             return FollowUp::Nothing;
@@ -110,6 +116,7 @@ impl Ledger {
                 }
             },
             Outcome::Read
+            | Outcome::Refused
             | Outcome::NotServed { .. }
             | Outcome::NotFound
             | Outcome::BadGateway
@@ -155,6 +162,11 @@ impl Ledger {
             fault: fault.map(|impact| impact.fault.to_string()),
             reason,
         });
+    }
+
+    /// Records that an agent's call was refused because its server was replaced.
+    pub(super) fn record_agents_refusal(&mut self) {
+        self.tally.told += 1;
     }
 
     pub(super) fn record_drain(&mut self, drain: Drain) {
@@ -301,6 +313,9 @@ impl Ledger {
         }
         if call.kind == CallKind::Count && call.outcome.is_unknown() {
             self.books[call.session].record_unknown_outcome();
+        }
+        if call.kind != CallKind::Read && matches!(call.outcome, Outcome::Broken | Outcome::TimedOut) {
+            self.books[call.session].record_missed_response();
         }
         if self.impacts.iter().any(|impact| impact.excuses(call)) {
             *self.tally.excused.entry(call.outcome.kind()).or_default() += 1;

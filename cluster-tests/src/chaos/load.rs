@@ -417,6 +417,7 @@ fn is_session_gone(outcome: &Outcome) -> bool {
         Outcome::Counted(_)
         | Outcome::Named(_)
         | Outcome::Read
+        | Outcome::Refused
         | Outcome::BadGateway
         | Outcome::Broken
         | Outcome::TimedOut

@@ -97,7 +97,12 @@ impl Report<'_> {
         }
         write_remainder(&mut text, lost);
         let failed = tally.failed();
-        write_row(&mut text, "calls", &format!("{}: {} ok, {failed} failed", tally.ok + failed, tally.ok));
+        let (ok, told) = (tally.ok, tally.told);
+        write_row(
+            &mut text,
+            "calls",
+            &format!("{}: {ok} ok, {told} told, {failed} failed", ok + told + failed),
+        );
         write_counts_by_reason(
             &mut text,
             "failed at a node that a fault had hit, or were in progress there",
@@ -241,7 +246,7 @@ impl Report<'_> {
             "clean": ledger.is_clean(),
             "sessions": {"opened": ledger.sessions(), "lost": ledger.losses().count()},
             "calls": {
-                "ok": tally.ok, "failed": tally.failed(),
+                "ok": tally.ok, "told": tally.told, "failed": tally.failed(),
                 "failed_unavoidably": tally.excused, "failed_otherwise": tally.by_reason(),
             },
             "work_done": tally.work,

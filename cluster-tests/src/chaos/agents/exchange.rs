@@ -1,5 +1,5 @@
 //! Sends an agent's requests as an SDK behind a balancer does: through any node, resuming streams that have event ids,
-//! and answering elicitations. It repeats no request that was sent.
+//! and answering elicitations. It repeats only a call that Ringway has refused.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use tokio::time::sleep;
 
 use super::super::answers;
 use super::super::context::RunContext;
+use crate::real::Refusal;
 use crate::real::http::{self, EventParser};
 use crate::real::mcp::{self, SESSIONLESS, Session};
 
@@ -46,11 +47,22 @@ impl Exchange {
             mcp::add_sessionless_meta(&mut request, capabilities);
             headers.extend(mcp::mirrored_headers(&request));
         }
-        let mut response = self.send("POST", &headers, request.to_string()).await?;
+        loop {
+            let reply = self.post(&headers, &request).await?;
+            if Refusal::of(&reply).is_none() {
+                return into_result(reply, &request["id"]);
+            }
+            self.context.ledger().record_agents_refusal();
+        }
+    }
+
+    /// Sends a request once, and returns its reply.
+    async fn post(&mut self, headers: &[(&str, &str)], request: &Value) -> anyhow::Result<Value> {
+        let mut response = self.send("POST", headers, request.to_string()).await?;
         let mut last_event = None;
         loop {
             let error = match self.read_reply(response, &mut last_event).await {
-                Ok(reply) => return into_result(reply, &request["id"]),
+                Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
             let Some(last) = last_event.as_deref().filter(|_| self.session.is_some()) else {

@@ -2,7 +2,8 @@
 //!
 //! Each call with an unknown outcome excuses one missing number, now or later. An upstream that dies with its node may
 //! restart at 1, but only in a later epoch, which lets its client detect that. A session whose replica was killed may
-//! restart once. Saved state may never restart, and no state may because of a glitch.
+//! restart once. Saved state may never restart, and no state may because of a glitch. A refusal must precede each
+//! restart of the counter.
 
 use std::collections::BTreeMap;
 
@@ -24,6 +25,8 @@ pub(super) struct SessionHistory {
     may_restart: bool,
     /// The upstream session's server was killed.
     is_orphaned: bool,
+    /// The last number that a call has returned, unless Ringway has tried to report a replacement since.
+    relied_on: Option<u64>,
     owner: Option<String>,
     /// The owner in each epoch.
     owners: BTreeMap<u64, String>,
@@ -61,7 +64,27 @@ impl SessionHistory {
         self.unknown += 1;
     }
 
+    /// Records a tool call whose response did not arrive, and so may have been a refusal.
+    pub(super) fn record_missed_response(&mut self) {
+        self.relied_on = None;
+    }
+
+    pub(super) fn check_refusal(&mut self, upstreams: Upstreams) -> Option<SessionViolation> {
+        self.relied_on = None;
+        let has_survived = upstreams == Upstreams::Http && !self.is_orphaned;
+        has_survived.then(|| (ViolationKind::NeedlessRefusal, "its server was not killed".to_owned()))
+    }
+
     pub(super) fn check_number(&mut self, upstreams: Upstreams, number: u64) -> Option<SessionViolation> {
+        let relied_on = self.relied_on.replace(number);
+        if let Some(violation) = self.check_sequence(upstreams, number) {
+            return Some(violation);
+        }
+        let last = relied_on.filter(|last| number <= *last)?;
+        Some((ViolationKind::SilentReset, format!("{number} after {last}, without a refusal")))
+    }
+
+    fn check_sequence(&mut self, upstreams: Upstreams, number: u64) -> Option<SessionViolation> {
         let last = self.last;
         let unknown = self.unknown;
         // Continue from this number in any case, so that one error is reported once.

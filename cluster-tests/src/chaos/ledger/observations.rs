@@ -23,6 +23,8 @@ pub(in super::super) enum Outcome {
     Counted(u64),
     Named(String),
     Read,
+    /// The tool error that tells the client that its server was replaced.
+    Refused,
     /// A valid error -31001 (docs/clients.md#error--31001).
     NotServed {
         reason: String,
@@ -54,7 +56,11 @@ impl Outcome {
         match self {
             Outcome::NotServed { may_have_run, .. } => *may_have_run,
             Outcome::BadGateway | Outcome::Broken | Outcome::TimedOut | Outcome::Unexpected(_) => true,
-            Outcome::Counted(_) | Outcome::Named(_) | Outcome::Read | Outcome::NotFound => false,
+            Outcome::Counted(_)
+            | Outcome::Named(_)
+            | Outcome::Read
+            | Outcome::Refused
+            | Outcome::NotFound => false,
         }
     }
 
@@ -64,6 +70,7 @@ impl Outcome {
             Outcome::Counted(_) | Outcome::Named(_) | Outcome::Read => "ok".to_owned(),
             Outcome::NotServed { reason, may_have_run: true } => format!("-31001 {reason}, may have run"),
             Outcome::NotServed { reason, may_have_run: false } => format!("-31001 {reason}, has not run"),
+            Outcome::Refused => "refused".to_owned(),
             Outcome::NotFound => "404 session not found".to_owned(),
             Outcome::BadGateway => "HTTP 502".to_owned(),
             Outcome::Broken => "connection broke".to_owned(),
@@ -123,18 +130,24 @@ pub(in super::super) enum ViolationKind {
     TwoOwners,
     /// A glitch destroyed the session's in-memory state.
     StateLost,
+    /// The counter started over, and no call was refused before.
+    SilentReset,
+    /// A call was refused, although the session's server has survived.
+    NeedlessRefusal,
     /// The session was not served in time after the loss of a zone or of one link.
     Unserved,
 }
 
 impl ViolationKind {
-    pub(in super::super) const ALL: [ViolationKind; 7] = [
+    pub(in super::super) const ALL: [ViolationKind; 9] = [
         ViolationKind::Repeated,
         ViolationKind::Backwards,
         ViolationKind::Skipped,
         ViolationKind::OtherSession,
         ViolationKind::TwoOwners,
         ViolationKind::StateLost,
+        ViolationKind::SilentReset,
+        ViolationKind::NeedlessRefusal,
         ViolationKind::Unserved,
     ];
 
@@ -146,6 +159,8 @@ impl ViolationKind {
             ViolationKind::OtherSession => "another session answered",
             ViolationKind::TwoOwners => "two owners",
             ViolationKind::StateLost => "state lost",
+            ViolationKind::SilentReset => "silent reset",
+            ViolationKind::NeedlessRefusal => "needless refusal",
             ViolationKind::Unserved => "not served in time",
         }
     }

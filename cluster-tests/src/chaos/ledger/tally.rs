@@ -24,6 +24,8 @@ pub(in super::super) struct Failure {
 #[derive(Debug, Clone, Default)]
 pub(in super::super) struct CallTally {
     pub(in super::super) ok: u64,
+    /// Calls that were refused because their server was replaced. They count as neither `ok` nor failed.
+    pub(in super::super) told: u64,
     pub(in super::super) excused: BTreeMap<String, u64>,
     pub(in super::super) failures: Vec<Failure>,
     /// The agents' successful work, by kind. It is also part of `ok`.

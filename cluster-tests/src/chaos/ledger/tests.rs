@@ -46,6 +46,10 @@ fn counted(at: u64, number: u64) -> Call {
     call(at, CallKind::Count, Outcome::Counted(number))
 }
 
+fn refused(at: u64) -> Call {
+    call(at, CallKind::Count, Outcome::Refused)
+}
+
 fn served_by(owner: &str, epoch: u64, call: Call) -> Call {
     Call { owner: Some(owner.to_owned()), epoch: Some(epoch), ..call }
 }
@@ -177,9 +181,11 @@ fn new_owner_without_epoch_triggers_lookup() {
 fn local_upstream_may_restart_only_in_later_epoch() {
     let mut ledger = two_sessions(Upstreams::Local);
     numbers(&mut ledger, &[1, 2, 3]);
+    ledger.record_call(&refused(400));
     assert_eq!(ledger.record_call(&served_by("b", 2, counted(500, 1))), FollowUp::Nothing);
     assert_eq!(ledger.record_call(&served_by("b", 2, counted(600, 2))), FollowUp::Nothing);
     assert!(ledger.is_clean());
+    ledger.record_call(&refused(650));
     ledger.record_call(&served_by("b", 2, counted(700, 1)));
     assert_eq!(violations(&ledger), [ViolationKind::Backwards]);
 
@@ -190,9 +196,33 @@ fn local_upstream_may_restart_only_in_later_epoch() {
 }
 
 #[test]
+fn counter_may_restart_only_after_a_refusal() {
+    for (outcome, expected) in [
+        (Outcome::Refused, &[][..]),
+        (Outcome::Broken, &[]),
+        (not_served(true), &[ViolationKind::SilentReset]),
+    ] {
+        let mut ledger = two_sessions(Upstreams::Local);
+        numbers(&mut ledger, &[1, 2, 3]);
+        ledger.record_call(&call(400, CallKind::Count, outcome.clone()));
+        ledger.record_call(&served_by("b", 2, counted(500, 1)));
+        assert_eq!(violations(&ledger), expected, "{outcome:?}");
+    }
+}
+
+#[test]
+fn refusal_for_a_surviving_server_is_a_violation() {
+    let mut ledger = two_sessions(Upstreams::Http);
+    ledger.record_call(&refused(100));
+    assert_eq!(violations(&ledger), [ViolationKind::NeedlessRefusal]);
+    assert_eq!((ledger.tally().told, ledger.tally().failed()), (1, 0));
+}
+
+#[test]
 fn restart_is_excused_once_lookup_shows_later_epoch() {
     let mut ledger = two_sessions(Upstreams::Local);
     numbers(&mut ledger, &[1, 2, 3]);
+    ledger.record_call(&refused(400));
     assert_eq!(ledger.record_call(&counted(500, 1)), FollowUp::LookUp);
     assert_eq!(violations(&ledger), [ViolationKind::Backwards]);
     ledger.record_owner(&ownership(0, "b", 2, 600));
@@ -206,6 +236,7 @@ fn new_upstream_session_and_counter_reset_are_one_restart() {
         let mut ledger = two_sessions(Upstreams::Local);
         ledger.record_call(&call(1, CallKind::WhoAmI, Outcome::Named("7:1".to_owned())));
         numbers(&mut ledger, &[1, 2, 3]);
+        ledger.record_call(&refused(400));
         let restart = served_by("b", 2, counted(500, 1));
         let seen = if name_first { [named("8:1"), restart] } else { [restart, named("8:1")] };
         for call in &seen {
@@ -404,7 +435,9 @@ fn state_may_be_lost_once_when_its_server_is_killed() {
         let mut ledger = two_sessions(Upstreams::Http);
         ledger.record_call(&call(0, CallKind::WhoAmI, Outcome::Named("71:1".to_owned())));
         ledger.expect_server_kill(killed);
-        numbers(&mut ledger, &counts);
+        numbers(&mut ledger, &counts[..2]);
+        ledger.record_call(&refused(250));
+        numbers(&mut ledger, &counts[2..]);
         assert_eq!(ledger.is_clean(), is_clean, "{killed}, {counts:?}");
     }
 }

@@ -31,6 +31,10 @@ pub(super) enum Violation {
     Unanswered,
     UnexplainedFailure,
     UnexplainedRestart,
+    /// A client's call ran in a new process, and the client had got no refusal since its write in the former one.
+    SilentRestart,
+    /// A call was refused, although its server was not replaced.
+    NeedlessRefusal,
     OutlastedCut,
 }
 
@@ -52,6 +56,9 @@ pub(super) fn check(history: &History) -> Findings {
         if let Some(write) = find_lost_write(history, call, snapshot) {
             report(Violation::LostWrite, format!("{call} lacks {write}"));
         }
+        if let Some(write) = find_unreported_write(history, call, snapshot) {
+            report(Violation::SilentRestart, format!("{call} follows {write}"));
+        }
         let is_own = |number: usize| history.calls.get(number).is_some_and(|write| write.state == call.state);
         if let Some(number) = snapshot.writes.iter().find(|number| !is_own(**number)) {
             report(Violation::ForeignData, format!("{call} shows call {number}"));
@@ -68,6 +75,7 @@ fn check_outcome(history: &History, call: &Call) -> Option<Violation> {
         Outcome::Opened => None,
         Outcome::Result(snapshot) => (snapshot.call != call.number).then_some(Violation::WrongAnswer),
         Outcome::Wrong(_) => Some(Violation::WrongAnswer),
+        Outcome::Refused => (!follows_replacement(history, call)).then_some(Violation::NeedlessRefusal),
         _ if call.phase != Phase::Faults => Some(Violation::NotServed),
         Outcome::Unanswered => Some(Violation::Unanswered),
         Outcome::Failed { .. } => {
@@ -85,7 +93,9 @@ fn check_runs(history: &History, call: &Call) -> Option<Violation> {
         (0, Outcome::Result(_)) => Some(Violation::WrongAnswer),
         _ if call.action == Action::Read => None,
         (2.., _) => Some(Violation::RanTwice),
-        (1, Outcome::Failed { may_have_run: false, .. }) => Some(Violation::RanDespiteRefusal),
+        (1, Outcome::Refused | Outcome::Failed { may_have_run: false, .. }) => {
+            Some(Violation::RanDespiteRefusal)
+        }
         _ => None,
     }
 }
@@ -122,6 +132,37 @@ fn find_lost_write<'a>(history: &'a History, call: &Call, snapshot: &Snapshot) -
         .max_by_key(|(_, shown)| shown.writes.len())
         .and_then(|(_, shown)| shown.writes.iter().find(|number| !present.contains(number)))
         .and_then(|number| history.calls.get(*number))
+}
+
+/// Returns the client's last write, if another process ran it and the client has not been told of that.
+///
+/// Ringway can't tell a caller's clients without a session apart, so a refusal of any of the caller's clients counts.
+fn find_unreported_write<'a>(history: &'a History, call: &Call, snapshot: &Snapshot) -> Option<&'a Call> {
+    let is_own = |other: &Call| other.client == call.client && other.state == call.state;
+    let (write, written) = history
+        .results()
+        .filter(|(write, _)| {
+            is_own(write) && write.action == Action::Write && write.span.end < call.span.start
+        })
+        .max_by_key(|(_, written)| &written.process)?;
+    if written.process >= snapshot.process || call.phase == Phase::Restored {
+        return None;
+    }
+
+    // A refusal may have been lost with its connection.
+    let may_have_told = |other: &Call| {
+        (is_own(other) || (other.state == call.state && call.state.scope == Scope::Caller))
+            && matches!(other.outcome, Outcome::Refused | Outcome::Failed { may_have_run: true, .. })
+            && other.span.overlaps(Span { start: write.span.start, end: call.span.start })
+    };
+    (!history.calls.iter().any(may_have_told)).then_some(write)
+}
+
+/// Returns whether the state's server was replaced before a call ended. A new cluster has replaced all servers.
+fn follows_replacement(history: &History, call: &Call) -> bool {
+    let is_earlier =
+        |restart: &Restart<'_>| *restart.state == call.state && restart.span.start <= call.span.end;
+    call.phase == Phase::Restored || history.restarts().iter().any(is_earlier)
 }
 
 /// A call may fail if it met the loss of a node before the others could know, or entered through that node.

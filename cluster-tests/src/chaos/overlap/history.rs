@@ -44,12 +44,14 @@ pub(super) enum Action {
 pub(super) enum Outcome {
     Opened,
     Result(Snapshot),
+    /// The tool error that tells the client that its server was replaced.
+    Refused,
     /// Error -31001, a failed save, or a broken connection.
     Failed {
         error: String,
         may_have_run: bool,
     },
-    /// A response that no fault explains, such as a 404 or a notice of lost writes.
+    /// A response that no fault explains, such as a 404.
     Wrong(String),
     Unanswered,
 }
@@ -228,6 +230,7 @@ impl Display for Call {
             Outcome::Opened => write!(f, "opened"),
             Outcome::Result(Snapshot { process, .. }) => write!(f, "pid {} at {}", process.pid, process.node),
             Outcome::Failed { error, .. } | Outcome::Wrong(error) => write!(f, "{error}"),
+            Outcome::Refused => write!(f, "refused"),
             Outcome::Unanswered => write!(f, "no answer"),
         }
     }

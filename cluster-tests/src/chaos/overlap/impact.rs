@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::config::Scope;
-use super::history::{Action, Call, History, Phase, StateId};
+use super::history::{Action, Call, History, Outcome, Phase, StateId};
 use super::schedule::Victims::{All, AllBut, One};
 use super::schedule::{CUT_TIME, Cut, SLOW_SYNC, Step};
 
@@ -89,7 +89,9 @@ fn cells(history: &History, includes_node: impl Fn(&str) -> bool) -> String {
     let calls = Vec::from_iter(history.calls.iter().filter(is_measured));
 
     let slowest = calls.iter().map(|call| call.span.length()).max().unwrap_or_default().as_secs_f64();
-    let failed = calls.iter().filter(|call| !call.has_succeeded()).count();
+    // The column of restarted servers accounts for the refusals.
+    let has_failed = |call: &Call| !call.has_succeeded() && !matches!(call.outcome, Outcome::Refused);
+    let failed = calls.iter().filter(|call| has_failed(call)).count();
     let restarts = history.restarts();
     let restarted =
         servers.keys().filter(|state| restarts.iter().any(|restart| restart.state == **state)).count();

@@ -18,6 +18,7 @@ use std::path::Path;
 use super::progress::progress;
 use crate::fixture::journal;
 use crate::real::{Plan, binaries};
+use checker::Violation;
 use config::Layout;
 use history::Action;
 use schedule::{Schedule, Step, Victims};
@@ -33,7 +34,7 @@ pub(super) async fn run(seed: u64, count: usize) -> anyhow::Result<bool> {
     let links = create_links(schedule.added_nodes()).await?;
     let site = Site::start(Plan::nodes(0), Layout::Everything, links, seed).await?;
     let outcome = run_and_restore(&site, &schedule).await;
-    report(&site, seed, outcome)
+    report(&site, seed, outcome, &[])
 }
 
 /// Upgrades from `release` and rolls back under pauses.
@@ -43,7 +44,8 @@ pub(super) async fn upgrade(seed: u64, release: &Path) -> anyhow::Result<bool> {
     let plan = Plan::nodes(0).program(release).name_edition();
     let site = Site::start(plan, Layout::Everything, create_links(0).await?, seed).await?;
     let outcome = run_and_restore(&site, &schedule).await;
-    report(&site, seed, outcome)
+    // A node of 0.8.0 runs the first call after a restart.
+    report(&site, seed, outcome, &[Violation::SilentRestart])
 }
 
 /// Injects each fault into a cluster of its own, and prints what the users noticed.
@@ -82,7 +84,7 @@ pub(super) async fn measure_impact(seed: u64) -> anyhow::Result<bool> {
 async fn inject_alone(site: &Site, seed: u64, fault: Step) -> anyhow::Result<bool> {
     let schedule = Schedule { main: impact::steps(fault), ..Schedule::default() };
     let outcome = site.run(&schedule, Pace::Sequential).await;
-    report(site, seed, outcome)
+    report(site, seed, outcome, &[])
 }
 
 /// Returns the index of the node with the most servers that this kind of fault strikes.
@@ -100,7 +102,12 @@ async fn run_and_restore(site: &Site, schedule: &Schedule) -> anyhow::Result<()>
 }
 
 /// Prints the timeline, the violations and the verdict. Returns whether the run has passed.
-fn report(site: &Site, seed: u64, outcome: anyhow::Result<()>) -> anyhow::Result<bool> {
+fn report(
+    site: &Site,
+    seed: u64,
+    outcome: anyhow::Result<()>,
+    allowed: &[Violation],
+) -> anyhow::Result<bool> {
     let mut history = site.recording.history();
     history.journal = journal::read_numbers(&site.config.journal)?;
     let calls: String = history.calls.iter().map(|call| format!("{call}\n")).collect();
@@ -109,8 +116,10 @@ fn report(site: &Site, seed: u64, outcome: anyhow::Result<()>) -> anyhow::Result
     println!("times count from {origin}; logs and calls.txt are in {}", site.logs.display());
     history.events.iter().for_each(|event| println!("{event}"));
 
+    let mut violations = checker::check(&history);
+    violations.retain(|violation, _| !allowed.contains(violation));
     let mut failures = Vec::new();
-    for (violation, findings) in checker::check(&history) {
+    for (violation, findings) in violations {
         println!("{violation:?}:");
         findings.iter().take(FINDINGS_SHOWN).for_each(|finding| println!("{finding}"));
         failures.push(format!("{} {violation:?}", findings.len()));
@@ -120,7 +129,7 @@ fn report(site: &Site, seed: u64, outcome: anyhow::Result<()>) -> anyhow::Result
     let verdict =
         if failures.is_empty() { "passed".to_owned() } else { format!("FAILED: {}", failures.join(", ")) };
     println!(
-        "seed {seed} {verdict} ({} calls, {} failed, {} acknowledged writes, {} restarts of servers)",
+        "seed {seed} {verdict} ({} calls, {} failed or refused, {} acknowledged writes, {} restarts of servers)",
         history.calls.len(),
         history.calls.iter().filter(|call| !call.has_succeeded()).count(),
         history.results().filter(|(call, _)| call.action == Action::Write).count(),

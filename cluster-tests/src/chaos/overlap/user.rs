@@ -1,4 +1,4 @@
-//! One MCP client of a caller, which records each of its calls and repeats none.
+//! One MCP client of a caller, which records each of its calls, and repeats only a refused one.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,10 +11,12 @@ use super::config::{MERGED_PATH, Scope};
 use super::history::{Action, Call, Outcome, Recording, StateId};
 use crate::chaos::state::{Client, Server};
 use crate::chaos::targets::Targets;
-use crate::real::{HttpResponse, mcp};
+use crate::real::{HttpResponse, Refusal, mcp};
 
 /// Only catches hangs: several times the longest fault, and less than the routes' `call_timeout`.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(90);
+/// A call can meet a few replacements in a row. The checker judges each of its refusals.
+const ATTEMPTS_MAX: usize = 4;
 /// Begins the tool error that replaces a result whose save has failed.
 const NOT_SAVED: &str = "The call has run, but";
 
@@ -71,16 +73,21 @@ impl User {
         is_connected()
     }
 
-    /// Returns whether the call has succeeded.
+    /// Returns whether the call has succeeded. Each attempt is a call of its own in the history.
     pub(super) async fn call(&self, scope: Scope, action: Action) -> bool {
-        let number = self.record_start(scope, action);
-        let delivery = Box::pin(self.deliver(number, scope, action));
-        let outcome = tokio::time::timeout(ANSWER_TIMEOUT, delivery).await;
+        for _ in 0..ATTEMPTS_MAX {
+            let number = self.record_start(scope, action);
+            let delivery = Box::pin(self.deliver(number, scope, action));
+            let outcome = tokio::time::timeout(ANSWER_TIMEOUT, delivery).await;
 
-        let call = &mut self.recording.history().calls[number];
-        call.outcome = outcome.unwrap_or(Outcome::Unanswered);
-        call.span.end = self.recording.now().end;
-        call.has_succeeded()
+            let call = &mut self.recording.history().calls[number];
+            call.outcome = outcome.unwrap_or(Outcome::Unanswered);
+            call.span.end = self.recording.now().end;
+            if !matches!(call.outcome, Outcome::Refused) {
+                return call.has_succeeded();
+            }
+        }
+        false
     }
 
     fn record_start(&self, scope: Scope, action: Action) -> usize {
@@ -151,6 +158,9 @@ fn classify(response: &HttpResponse) -> Outcome {
         }
         Err(_) => return Outcome::Unanswered,
     };
+    if Refusal::of(&reply).is_some() {
+        return Outcome::Refused;
+    }
     let error = &reply["error"];
     if error["code"] == -31001 {
         return Outcome::Failed {

@@ -18,7 +18,8 @@ fn failure(may_have_run: bool) -> Outcome {
     Outcome::Failed { error: String::new(), may_have_run }
 }
 
-/// Returns two writes through the node `b`: a successful one from 10 to 11 s, and one from 30 to 31 s.
+/// Returns two writes through the node `b`: a successful one from 10 to 11 s, and one from 30 to 31 s. If another
+/// process runs the second write, a refusal precedes it.
 fn two_writes(second: Outcome, events: &[(EventKind, &str, u64, u64)]) -> History {
     let write = |number, start, outcome| Call {
         number,
@@ -35,7 +36,9 @@ fn two_writes(second: Outcome, events: &[(EventKind, &str, u64, u64)]) -> Histor
         node: node.into(),
         span: span(start, end),
     });
-    let calls = vec![write(0, 10, result(0, 1, &[0])), write(1, 30, second)];
+    let is_restarted = matches!(&second, Outcome::Result(snapshot) if snapshot.process.pid != 1);
+    let mut calls = vec![write(0, 10, result(0, 1, &[0])), write(1, 30, second)];
+    calls.extend(is_restarted.then(|| write(2, 28, Outcome::Refused)));
     History { events: events.collect(), calls, journal: vec![0, 1], ..History::default() }
 }
 
@@ -79,7 +82,7 @@ fn result_may_lack_a_concurrent_write() {
 #[test]
 fn restored_state_needs_all_writes() {
     let mut history = two_writes(result(1, 2, &[1]), &[]);
-    history.calls[1].phase = Phase::Restored;
+    history.calls[1..].iter_mut().for_each(|call| call.phase = Phase::Restored);
     assert_eq!(violations(&history), [LostWrite]);
 }
 
@@ -101,8 +104,20 @@ fn refused_call_must_not_run() {
 }
 
 #[test]
+fn restart_needs_a_refusal_and_refusal_a_restart() {
+    let mut history = two_writes(result(1, 2, &[0, 1]), &[(Kill, "a", 20, 20)]);
+    assert_eq!(violations(&history), []);
+    history.calls[2].span = span(32, 33);
+    assert_eq!(violations(&history), [SilentRestart]);
+
+    let history = two_writes(Outcome::Refused, &[(Kill, "a", 20, 20)]);
+    assert_eq!(violations(&history), [RanDespiteRefusal, NeedlessRefusal]);
+}
+
+#[test]
 fn finds_another_callers_write() {
     let mut history = two_writes(result(1, 2, &[0, 1]), &[]);
+    history.calls.truncate(2);
     history.calls[1].state.owner = "bob".into();
     assert_eq!(violations(&history), [ForeignData]);
 }
