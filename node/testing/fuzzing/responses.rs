@@ -54,7 +54,7 @@ pub fn responses(input: &[u8]) {
         assert_eq!(mcp::error_code(&error), Some(mcp::NOT_SERVED));
     }
 
-    mcp::repeatable_tools(text, true);
+    mcp::tool_effects(text, true);
     let filter = ListFilter { is_visible: |name: &str| name != "b", is_private: false, may_be_call: false };
     let filtered = |json: &[u8]| Some(filter.apply(json).ok()?.unwrap_or_else(|| json.to_vec()));
     let passed = filtered(text);

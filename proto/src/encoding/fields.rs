@@ -69,7 +69,7 @@ pub enum Field {
     PlainClient = 27,
     /// In `ForwardResponseHead`: `true` if the body is framed, so that it can end with trailers.
     BodyIsFramed = 28,
-    /// In a record: the [loss](crate::wire::MemoryLoss) that no result has reported to the client yet.
+    /// In a record: the [loss](crate::wire::MemoryLoss) that the client has not been told of.
     UnreportedLoss = 29,
     /// In a record: the nonce of the merged session whose host this member session shares.
     Leader = 30,
@@ -77,6 +77,8 @@ pub enum Field {
     SealedWith = 31,
     /// In a session id: the lists that the session's HTTP server has declared as changing, one bit for each.
     ChangingLists = 32,
+    /// In a record: the latest epoch in which the session had left nothing at its HTTP server.
+    UnusedInEpoch = 33,
 }
 
 /// A set of encoded extension fields, known or not. An empty set, the usual case, takes one word.

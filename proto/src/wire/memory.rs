@@ -1,4 +1,4 @@
-//! Which process's memory a client of a stdio server relies on.
+//! Which server's memory a client relies on.
 
 use super::{Field, Record};
 use crate::id::Tag;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// A client's use of one process. The default stands for a client that has used none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryUse {
-    /// A random number for each process, or 0 for a process that has not reported one.
+    /// A random number for each process, or 0 if the client relies on nothing in the process's memory.
     pub generation: u64,
     /// The node that runs the process.
     pub node: Option<Tag>,
@@ -25,24 +25,22 @@ pub enum MemoryLoss {
     Unsaved,
 }
 
-impl MemoryLoss {
-    /// Completes the sentence "The server was restarted, ...".
-    pub fn description(self) -> &'static str {
-        match self {
-            Self::Everything => "and its state for this session is lost",
-            Self::Unexported => "with only the state that its save tool exported",
-            Self::Unsaved => "with its saved state, but without what it kept only in memory",
-        }
-    }
-}
-
 impl MemoryUse {
     /// The use of a process that has ended, and of which no report is left.
     pub const UNKNOWN: Self = Self { generation: u64::MAX, node: None, loss: None, has_helpers: false };
 
+    pub fn is_used(self) -> bool {
+        self.generation != 0
+    }
+
+    /// Returns the use of the same process by a client that would not miss it.
+    pub fn unused(self) -> Self {
+        Self { generation: 0, ..self }
+    }
+
     /// Returns whether the client has used another process than the `current` one.
     pub fn is_replaced_by(self, current: Self) -> bool {
-        self != Self::default() && self.generation != current.generation
+        self.is_used() && self.generation != current.generation
     }
 
     /// Returns whether a record of this use need not change for `other`.
@@ -52,12 +50,6 @@ impl MemoryUse {
 
     pub fn has_saved_state(self) -> bool {
         self.loss != Some(MemoryLoss::Everything)
-    }
-
-    /// Returns the use after the stop of an idle server, if that changes the use. A server without saved state is stopped
-    /// only if its annotations or its route declare that it keeps nothing, so its client is told of no loss.
-    pub fn after_idle_stop(self) -> Option<Self> {
-        (!self.has_saved_state()).then_some(Self { loss: None, ..self })
     }
 }
 
@@ -72,7 +64,7 @@ impl Record {
         self.fields.set(Field::MemoryUse, &(self.renewals, used));
     }
 
-    /// Returns the loss that the session's next result must report, whichever node owns the session by then.
+    /// Returns the loss that the session's next tool call is refused for, whichever node owns the session by then.
     pub fn unreported_loss(&self) -> Option<MemoryLoss> {
         self.fields.get(Field::UnreportedLoss)?
     }
@@ -81,5 +73,19 @@ impl Record {
         if self.unreported_loss() != loss {
             self.fields.set(Field::UnreportedLoss, &loss);
         }
+    }
+
+    /// Returns whether the session has left nothing at its HTTP server. Each owner must confirm that, since a node of 0.8.0
+    /// passes the field on without updating it.
+    pub fn is_unused(&self) -> bool {
+        self.fields.get::<u32>(Field::UnusedInEpoch).is_some_and(|epoch| self.epoch <= epoch + 1)
+    }
+
+    pub fn set_unused(&mut self) {
+        self.fields.set(Field::UnusedInEpoch, &self.epoch);
+    }
+
+    pub fn set_used(&mut self) {
+        self.fields.remove(Field::UnusedInEpoch);
     }
 }

@@ -102,6 +102,7 @@ fn format_fields(tracer: &mut Tracer) -> String {
         Leader => Nonce,
         SealedWith => u32,
         ChangingLists => u8,
+        UnusedInEpoch => u32,
     )
 }
 

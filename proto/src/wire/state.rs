@@ -229,10 +229,16 @@ impl ReplacementNotices {
         now_s >= self.until_s || self.told.len() >= Self::USERS_MAX
     }
 
-    /// Records that `user` is told. Returns false if the user already knows.
-    pub fn tell(&mut self, user: Principal) -> bool {
-        let [a, b, c, d, ..] = user.0;
-        self.told.insert(u32::from_le_bytes([a, b, c, d]))
+    pub fn has_told(&self, user: Principal) -> bool {
+        self.told.contains(&Self::abbreviate(user))
+    }
+
+    pub fn tell(&mut self, user: Principal) {
+        self.told.insert(Self::abbreviate(user));
+    }
+
+    fn abbreviate(Principal([a, b, c, d, ..]): Principal) -> u32 {
+        u32::from_le_bytes([a, b, c, d])
     }
 }
 

@@ -69,6 +69,11 @@ pub enum CwdError {
 }
 
 impl ChildCommand {
+    /// Returns whether the route declares that a client loses nothing with the server's process.
+    pub fn keeps_nothing_in_memory(&self) -> bool {
+        self.is_stateless || self.sleep_after.is_some()
+    }
+
     /// Returns the request's values that the command refers to.
     pub fn caller_env(&self, headers: &Headers) -> BTreeMap<String, String> {
         caller_values::read(self.request_keys.iter().cloned(), headers)

@@ -141,7 +141,7 @@ impl Actor {
         let mut changes = self.read(|machine| machine.policy.has_helpers.subscribe());
         let ending = self.0.locked().ending.clone();
         while let Some(Ok(())) = ending.run_until_cancelled(changes.changed()).await {
-            self.update(Machine::report_helpers);
+            self.update(Machine::update_reports);
         }
     }
 

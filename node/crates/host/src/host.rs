@@ -59,6 +59,7 @@ pub struct ServerPlan {
     /// Whether the client is tied to this node, so that a peer runs a new process if this node has no room.
     may_overflow: bool,
     sessionless_caller: Option<Principal>,
+    idle_timeout: Duration,
     key_derivation: Option<KeyDerivation>,
 }
 
@@ -161,9 +162,9 @@ impl Host {
     /// Starts the planned server. A hub's server starts with the first message instead.
     pub async fn start(&self, plan: ServerPlan) -> Result<(Server, Arc<MemoryLink>), Refusal> {
         let homes = HomeWatch::start(&self.hubs, &plan.launch);
-        let caller = plan.caller_key();
+        let record = plan.caller_key().map(|key| self.hubs.caller_memory.record(key, plan.idle_timeout));
         let mut server = self.connect(plan).await?;
-        let watch = MemoryWatch::new(&self.hubs, caller, homes, server.is_renewable.clone());
+        let watch = MemoryWatch::new(record, homes, server.is_renewable.clone());
         let memory = watch.spawn(&mut server.channel);
         Ok((server, memory))
     }
@@ -314,7 +315,14 @@ impl ServerPlan {
         let may_overflow =
             (is_modern || request.start != StartReason::Request) && command.state_content().is_none();
         let sessionless_caller = if is_modern { request.caller } else { None };
-        Self { launch, source, may_overflow, sessionless_caller, key_derivation: request.key_derivation }
+        Self {
+            launch,
+            source,
+            may_overflow,
+            sessionless_caller,
+            idle_timeout: request.route.idle_timeout,
+            key_derivation: request.key_derivation,
+        }
     }
 
     /// Identifies a client without a session. Without a hub, each set of variables has its own server, but a new token of

@@ -6,7 +6,7 @@ use crate::launcher::Launcher;
 use crate::link::{self, Cause, Explanation, JoinError, JoinRequest, Opening, RoomSearch};
 use crate::machine::{Ending, Leave, Machine, Policy, Scope};
 use crate::memory::CallerMemory;
-use crate::permits::{IdleServers, Need, Permit, Priority};
+use crate::permits::{IdleServers, Idleness, Need, Permit, Priority};
 use crate::placement::ATTEMPTS_MAX;
 use crate::process::{LaunchSpec, StartError};
 use crate::profile::Profile;
@@ -24,7 +24,6 @@ use ringway_state::{
 };
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -457,18 +456,18 @@ impl Hubs {
         able.or_else(|| peers.next().filter(|_| !can_serve)).map(|peer| peer.name)
     }
 
-    fn find_idlest(&self, route: RouteId, need: Need) -> Option<(Duration, Arc<Actor>)> {
+    fn find_idlest(&self, route: RouteId, need: Need) -> Option<(Idleness, Arc<Actor>)> {
         let slots = self.slots.locked();
         let idle = slots.values().filter(|(id, _)| *id == route).filter_map(|(_, slot)| {
             let (actor, _) = slot.upgrade()?.try_lock().ok()?.latest.clone()?;
             Some((actor.read(|machine| evictable_for(machine, need))?, actor))
         });
-        idle.max_by_key(|(idle_time, _)| *idle_time)
+        idle.max_by_key(|(idleness, _)| *idleness)
     }
 }
 
 impl IdleServers for Hubs {
-    fn idlest(&self, route: RouteId, need: Need) -> Option<Duration> {
+    fn idlest(&self, route: RouteId, need: Need) -> Option<Idleness> {
         Some(self.find_idlest(route, need)?.0)
     }
 
@@ -483,10 +482,11 @@ impl IdleServers for Hubs {
     }
 }
 
-/// Returns the idle time of a process that may be stopped.
-fn evictable_for(machine: &Machine, need: Need) -> Option<Duration> {
+/// Returns the idleness of a process that may be stopped.
+fn evictable_for(machine: &Machine, need: Need) -> Option<Idleness> {
     let time = machine.idle_time(Instant::now())?;
-    need.allows(&machine.policy.command, machine.facts(), time).then_some(time)
+    need.allows(&machine.policy.command, machine.facts(), time)
+        .then(|| Idleness { is_unnoticed: !machine.is_relied_on(), time })
 }
 
 /// Returns whether a reload must restart a server. A shared server may never be without sessions, and would otherwise

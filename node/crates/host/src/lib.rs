@@ -44,8 +44,8 @@ pub use launcher::{Launcher, Server, ServerState, StateOffer};
 pub use memory::CallerMemoryRequest;
 pub use memory::homes::FindHome;
 pub use permits::{
-    Clients, Counters, Cpu, Durability, IdleServers, Memory, Meter, Need, Permit, Permits, Priority,
-    QUEUE_TIME_MAX, ServerFacts,
+    Clients, Counters, Cpu, Durability, IdleServers, Idleness, Memory, Meter, Need, Permit, Permits,
+    Priority, QUEUE_TIME_MAX, ServerFacts,
 };
 pub use placement::{GetServerLoad, Neighbors, Placement, colocated_members};
 pub use process::{ChildControl, LaunchSpec, Overrun, Spawner, StartError};

@@ -8,9 +8,10 @@ use crate::remote::RemoteRequest;
 use crate::timers::CAUSE_TIMEOUT;
 use bytes::Bytes;
 use proto::id::{NodeName, NodeRef, Principal, RouteId};
-use proto::wire::{KeyDerivation, Limit, MemoryUse, StartFailure, StateFailure, StateStream};
+use proto::wire::{KeyDerivation, Limit, StartFailure, StateFailure, StateStream};
 use ringway_mcp::Message;
 use ringway_mcp::channel::{Channel, ServerBoundMessage};
+use ringway_mcp::memory::MemoryMessage;
 use ringway_runtime::awake::timeout;
 use ringway_runtime::boxed;
 use ringway_state::{FrameLink, Network, StateError};
@@ -23,8 +24,11 @@ use tokio::sync::mpsc;
 const NOT_STARTED: &str = "not started: ";
 /// The last frame for [`Ending::Moved`].
 const MOVED: &str = "moved";
-/// Begins a report of used memory, which follows as JSON.
-const MEMORY_USE: &str = "memory: ";
+/// The frames of each [`MemoryMessage`], or their beginnings before its JSON. A node of 0.8.0 ignores all but reports.
+const MEMORY_OFFER: &str = "memory is recorded";
+const MEMORY_QUESTION: &str = "memory before: ";
+const MEMORY_ANSWER: &str = "memory used: ";
+const MEMORY_REPORT: &str = "memory: ";
 
 /// The first frame of a link.
 #[derive(Serialize, Deserialize)]
@@ -135,8 +139,8 @@ impl Output {
         if frame == MOVED {
             return Some(Self::End(Ending::Moved));
         }
-        if let Some(json) = frame.strip_prefix(MEMORY_USE.as_bytes()) {
-            return Some(Self::Message(serde_json::from_slice::<MemoryUse>(json).ok()?.into()));
+        if let Some(message) = decode_memory(&frame) {
+            return Some(Self::Message(message.into()));
         }
         let Some(cause) = frame.strip_prefix(NOT_STARTED.as_bytes()) else {
             return Message::parse(frame).ok().map(Self::Message);
@@ -147,16 +151,35 @@ impl Output {
     /// A broken attachment has no frame: its link just closes.
     fn encode(self) -> Option<Bytes> {
         match self {
-            Self::Message(message) => match message.memory_use() {
-                Some(used) => Some(format!("{MEMORY_USE}{}", json!(used)).into()),
-                None => Some(message.into_bytes()),
-            },
+            Self::Message(message) => Some(encode_message(message)),
             Self::End(Ending::Released) => Some(Bytes::new()),
             Self::End(Ending::NotStarted(cause)) => Some(format!("{NOT_STARTED}{}", json!(cause)).into()),
             Self::End(Ending::Moved) => Some(MOVED.into()),
             Self::End(Ending::Broken) => None,
         }
     }
+}
+
+fn decode_memory(frame: &[u8]) -> Option<MemoryMessage> {
+    if frame == MEMORY_OFFER.as_bytes() {
+        return Some(MemoryMessage::Offer);
+    }
+    let after = |start: &str| serde_json::from_slice(frame.strip_prefix(start.as_bytes())?).ok();
+    after(MEMORY_REPORT)
+        .map(MemoryMessage::Report)
+        .or_else(|| after(MEMORY_QUESTION).map(MemoryMessage::Question))
+        .or_else(|| after(MEMORY_ANSWER).map(MemoryMessage::Answer))
+}
+
+fn encode_message(message: Message) -> Bytes {
+    let (start, used) = match message.memory() {
+        None => return message.into_bytes(),
+        Some(MemoryMessage::Offer) => return MEMORY_OFFER.into(),
+        Some(MemoryMessage::Question(current)) => (MEMORY_QUESTION, current),
+        Some(MemoryMessage::Answer(used)) => (MEMORY_ANSWER, used),
+        Some(MemoryMessage::Report(used)) => (MEMORY_REPORT, used),
+    };
+    format!("{start}{}", json!(used)).into()
 }
 
 /// Asks another node for an attachment.
@@ -197,7 +220,7 @@ pub(crate) fn attach(
     let (output, from) = mpsc::channel(OUTPUT_CAPACITY);
     let sending = async move {
         while let Some(ServerBoundMessage { message, .. }) = input.recv().await
-            && frames.send(message.into_bytes()).await.is_ok()
+            && frames.send(encode_message(message)).await.is_ok()
         {}
     };
     let ending = ringway_runtime::spawn(async move {

@@ -2,13 +2,12 @@
 //! replaced when taken.
 
 use crate::timers::{SPARE_BACKOFF_MAX, SPARE_BACKOFF_MIN, SPARE_POLL};
-use crate::{IdleServers, LaunchSpec, Launcher, Need, Priority, Server, StartError};
+use crate::{IdleServers, Idleness, LaunchSpec, Launcher, Need, Priority, Server, StartError};
 use proto::id::{Principal, RouteId};
 use ringway_config::ChildCommand;
 use ringway_runtime::{Backoff, MutexExt};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -74,8 +73,8 @@ impl Spares {
 }
 
 impl IdleServers for Spares {
-    fn idlest(&self, route: RouteId, need: Need) -> Option<Duration> {
-        self.pool(route)?.ready.locked().iter().any(|spare| spare.yields_to(need)).then_some(Duration::MAX)
+    fn idlest(&self, route: RouteId, need: Need) -> Option<Idleness> {
+        self.pool(route)?.ready.locked().iter().any(|spare| spare.yields_to(need)).then_some(Idleness::MAX)
     }
 
     fn stop_idlest(&self, route: RouteId, need: Need) {

@@ -22,6 +22,7 @@ use proto::id::{NodeRef, Principal};
 use proto::wire::{KeyDerivation, Reason, StartFailure, StateContent, StateFailure, StateId, StateRef};
 use ringway_mcp::call_signal::CallSignal;
 use ringway_mcp::channel::{CallGate, Channel};
+use ringway_mcp::memory::MemoryMessage;
 use ringway_mcp::open_work::WorkTracker;
 use ringway_mcp::{self as mcp, Id, Kind, Message, Method, NotificationTarget};
 use ringway_runtime::awake::timeout;
@@ -144,6 +145,7 @@ fn spawn(
 /// A setting that is replayed to a new server. The variants are in replay order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum ReplayedSetting {
+    MemoryOffer,
     Initialized,
     LogLevel,
     Subscription(String),
@@ -484,7 +486,7 @@ impl Stub {
             message = lost;
         }
 
-        self.has_report |= message.memory_use().is_some();
+        self.has_report |= matches!(message.memory(), Some(MemoryMessage::Report(_)));
 
         let is_expected = match message.kind() {
             Kind::Response { id } => self.remove_pending(&Id::from_raw(id)),
@@ -542,6 +544,9 @@ impl Stub {
             (Method::SetLevel, _) => self.settings.insert(ReplayedSetting::LogLevel, message.detached()),
             (Method::Subscribe, _) if fits => self.settings.insert(subscription(), message.detached()),
             (Method::Unsubscribe, _) => self.settings.remove(&subscription()),
+            _ if message.memory() == Some(MemoryMessage::Offer) => {
+                self.settings.insert(ReplayedSetting::MemoryOffer, message.clone())
+            }
             _ => None,
         };
     }

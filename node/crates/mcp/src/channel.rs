@@ -64,6 +64,10 @@ impl ReadOnlyFlag {
     pub fn set(&self, has_only_read: bool) {
         self.0.store(has_only_read, Relaxed);
     }
+
+    pub fn get(&self) -> bool {
+        self.0.load(Relaxed)
+    }
 }
 
 /// Set while the host asks a channel's holder to stop the process, because its sandbox has a stale rule. Each response
@@ -85,7 +89,7 @@ impl Usage {
     pub fn of(has_calls: bool, flag: Option<&ReadOnlyFlag>) -> Self {
         match has_calls {
             false => Self::Unused,
-            true if flag.is_some_and(|flag| flag.0.load(Relaxed)) => Self::OnlyRead,
+            true if flag.is_some_and(ReadOnlyFlag::get) => Self::OnlyRead,
             true => Self::Changed,
         }
     }

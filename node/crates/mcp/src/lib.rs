@@ -72,7 +72,7 @@ pub use summary::{
     summarize_sole_message,
 };
 pub use tool_list::{ListFilter, UnparsableList};
-pub use tools::{read_only_tools, repeatable_tools, requested_log_level, resource_uri};
+pub use tools::{ToolEffect, read_only_tools, requested_log_level, resource_uri, tool_effects};
 
 use ringway_http::headers::{FieldValue, Headers, SESSION_ID};
 

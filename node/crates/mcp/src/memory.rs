@@ -6,6 +6,18 @@ use ringway_runtime::BoxFuture;
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
 
+/// What a process and the holder of its client's record say to each other, among the client's messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MemoryMessage {
+    /// To a process: the client has a record, which the process can ask for.
+    Offer,
+    /// From a process, which describes itself: which process has the client used?
+    Question(MemoryUse),
+    Answer(MemoryUse),
+    /// From a process: what the client relies on from now on.
+    Report(MemoryUse),
+}
+
 /// Stores one client's [`MemoryUse`] where it outlives the process and the node.
 pub trait MemoryRecord: Send + Sync {
     /// Returns the recorded use, for a comparison with the `current` one.
@@ -13,6 +25,9 @@ pub trait MemoryRecord: Send + Sync {
 
     /// Resolves when other nodes have the use too, or are too slow to wait for.
     fn store(&self, used: MemoryUse) -> BoxFuture<'_, ()>;
+
+    /// Notes that the client is still there, for a record that would expire.
+    fn keep_alive(&self) {}
 }
 
 /// What the holder of a channel shares with the host.
@@ -25,6 +40,6 @@ pub struct MemoryLink {
     pub has_helpers: AtomicBool,
     /// Never set behind a stub.
     pub is_renewable: RenewableFlag,
-    /// Set before the channel is closed for an [idle stop](MemoryUse::after_idle_stop).
-    pub is_idle_stop: AtomicBool,
+    /// Whether the client would be refused after the process has ended, by the latest report.
+    pub is_relied_on: AtomicBool,
 }

@@ -9,10 +9,11 @@ pub use renumber::OriginalIds;
 
 use crate::channel::Checkpoint;
 use crate::edit::{self, Document};
+use crate::memory::MemoryMessage;
 use crate::{Calls, Id, Json, Method, NOT_SERVED, NotificationTarget, RawObject, RpcParseError};
 use bytes::Bytes;
 use head::{Head, Internal};
-use proto::wire::{MemoryUse, Reason};
+use proto::wire::Reason;
 use ringway_http::budget::BUDGET;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -156,9 +157,9 @@ impl Message {
         if let Some(Internal::Checkpoint(checkpoint)) = &self.head.internal { Some(checkpoint) } else { None }
     }
 
-    /// Returns the host's report that this message stands for.
-    pub fn memory_use(&self) -> Option<MemoryUse> {
-        if let Some(Internal::MemoryUse(used)) = self.head.internal { Some(used) } else { None }
+    /// Returns the host's own message that this one stands for.
+    pub fn memory(&self) -> Option<MemoryMessage> {
+        if let Some(Internal::Memory(message)) = self.head.internal { Some(message) } else { None }
     }
 
     pub fn is_response(&self) -> bool {
@@ -234,9 +235,9 @@ impl From<Checkpoint> for Message {
     }
 }
 
-impl From<MemoryUse> for Message {
-    fn from(used: MemoryUse) -> Self {
-        Internal::MemoryUse(used).into()
+impl From<MemoryMessage> for Message {
+    fn from(message: MemoryMessage) -> Self {
+        Internal::Memory(message).into()
     }
 }
 

@@ -20,16 +20,28 @@ struct Annotations {
     idempotent_hint: bool,
 }
 
-/// Maps each tool in a `tools/list` response to whether its calls are safe to repeat.
-pub fn repeatable_tools(body: &[u8], is_event_stream: bool) -> BTreeMap<String, bool> {
+/// What a tool's annotations say about its calls. Both known kinds are safe to repeat.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ToolEffect {
+    ReadOnly,
+    Idempotent,
+    Unknown,
+}
+
+/// Maps each tool in a `tools/list` response to its effect.
+pub fn tool_effects(body: &[u8], is_event_stream: bool) -> BTreeMap<String, ToolEffect> {
     let listed = |json: &[u8]| parse_at::<Vec<Object<AnnotatedTool>>>(json, &["result", "tools"]);
     let tools = if is_event_stream {
         sse::split_events(body).find_map(|event| listed(&event.data))
     } else {
         listed(body)
     };
-    let is_repeatable = |Annotations { read_only_hint, idempotent_hint }| read_only_hint || idempotent_hint;
-    tools.into_iter().flatten().map(|Object(tool)| (tool.name, is_repeatable(tool.annotations.0))).collect()
+    let effect = |annotations| match annotations {
+        Annotations { read_only_hint: true, .. } => ToolEffect::ReadOnly,
+        Annotations { idempotent_hint: true, .. } => ToolEffect::Idempotent,
+        Annotations { .. } => ToolEffect::Unknown,
+    };
+    tools.into_iter().flatten().map(|Object(tool)| (tool.name, effect(tool.annotations.0))).collect()
 }
 
 /// Returns the tools that a `tools/list` response annotates with `readOnlyHint`.
@@ -55,6 +67,7 @@ pub fn resource_uri(body: &[u8]) -> Option<String> {
 mod tests {
     use super::*;
     use crate::called_tool;
+    use ToolEffect::{Idempotent, ReadOnly, Unknown};
 
     #[test]
     fn read_only_and_idempotent_tools_are_repeatable() {
@@ -62,13 +75,13 @@ mod tests {
             {"name":"read","inputSchema":{},"annotations":{"readOnlyHint":true,"title":"x"}},
             {"name":"put","annotations":{"idempotentHint":true,"readOnlyHint":false}},
             {"name":"plain"},{"name":"append","annotations":{}}]}}"#;
-        let expected = [("append", false), ("plain", false), ("put", true), ("read", true)]
-            .map(|(name, is_repeatable)| (name.to_owned(), is_repeatable));
-        assert_eq!(repeatable_tools(json, false), expected.clone().into());
+        let expected = [("append", Unknown), ("plain", Unknown), ("put", Idempotent), ("read", ReadOnly)]
+            .map(|(name, effect)| (name.to_owned(), effect));
+        assert_eq!(tool_effects(json, false), expected.clone().into());
         let line: String = String::from_utf8_lossy(json).replace('\n', "");
         let events = format!("id: 1\ndata: \n\ndata: {line}\n\n");
-        assert_eq!(repeatable_tools(events.as_bytes(), true), expected.into());
-        assert!(repeatable_tools(b"nonsense", false).is_empty());
+        assert_eq!(tool_effects(events.as_bytes(), true), expected.into());
+        assert!(tool_effects(b"nonsense", false).is_empty());
     }
 
     #[test]

@@ -63,11 +63,8 @@ impl Call {
         if kind == ListKind::Tools && ledger.mark_called(&mount.member.path) && resolve::has_apps(mount) {
             ledger.save().await;
         }
-        let mut response = self.forward(mount, kind.capability(), json).await?;
+        let response = self.forward(mount, kind.capability(), json).await?;
         if kind == ListKind::Tools {
-            if let Some(result) = response {
-                response = Some(mount.member.with_loss_flag(result).await);
-            }
             // A tool call may change the resource list: many servers list their data as resources, and announce no
             // changes.
             mount.member.mark_shared_list_stale(ListKind::Resources, None);

@@ -12,7 +12,7 @@ const TASK_CANCEL: u32 = 1 << 8;
 pub(crate) const APPS: u32 = 1 << 9;
 /// Not a capability: the client has called one of the member's tools, so one of its apps may be open.
 pub(crate) const CALLED: u32 = 1 << 10;
-/// Not a capability: the member has lost state, and no tool result has reported that yet.
+/// Not a capability: the member has lost state, and the client has not been told.
 pub(crate) const UNREPORTED_LOSS: u32 = 1 << 11;
 
 /// The MCP Apps extension, which needs only tools and resources.

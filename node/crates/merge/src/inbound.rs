@@ -1,16 +1,13 @@
 //! Passes a member's requests and notifications on to the client, and answers the member's pings.
 
-use crate::accounts::Enrollment;
 use crate::context::Outgoing;
 use crate::list_items::ListKind;
 use crate::member::Member;
 use crate::timers::BLOCKING_MESSAGE_WAIT;
 use crate::{marks, member_ids, task_ids};
 use proto::wire::MemberSession;
-use proto::wire::MemoryLoss;
-use ringway_mcp::{Kind, Message, Method, NotificationTarget, edit, loss};
+use ringway_mcp::{Kind, Message, Method, NotificationTarget, edit};
 use ringway_runtime::MutexExt;
-use std::sync::atomic::Ordering::Relaxed;
 use tokio::time::timeout;
 
 impl Member {
@@ -46,9 +43,6 @@ impl Member {
                 // Add the member's name to Ringway's own warnings from the member's route, which only say "this
                 // session".
                 if json.raw(&["params", "logger"]) == Some(r#""ringway""#) {
-                    if loss::is_notice(&json) {
-                        self.set_unreported_loss(true).await;
-                    }
                     json = edit::prepend(json, &["params", "data"], &format!("Member {}: ", self.path));
                 }
                 &[]
@@ -69,29 +63,6 @@ impl Member {
             json = member_ids::wrap(json, path, &self.path);
         }
         self.context.send(json).await;
-    }
-
-    /// Reports what the client loses with a disconnected account. The member's route can't, because its session ends.
-    pub(crate) async fn report_account_change(&self, former: Option<Enrollment>) {
-        let has_tool_result = self.has_tool_result.swap(false, Relaxed);
-        if has_tool_result && former != Some(0) && self.context.client.has_own_process(&self.path) {
-            self.pass_to_client(loss::notice(MemoryLoss::Everything.description())).await;
-        }
-    }
-
-    /// Flags the first tool result after a loss of the member's state.
-    pub(crate) async fn with_loss_flag(&self, response: Message) -> Message {
-        self.has_tool_result.fetch_or(!response.is_error(), Relaxed);
-        let flagged = self.has_unreported_loss.load(Relaxed).then(|| loss::flagged(&response)).flatten();
-        let Some(flagged) = flagged else { return response };
-        self.set_unreported_loss(false).await;
-        flagged
-    }
-
-    /// Also tells the session's next merger.
-    async fn set_unreported_loss(&self, is_unreported: bool) {
-        self.has_unreported_loss.store(is_unreported, Relaxed);
-        self.context.ledger.set_unreported_loss(&self.path, is_unreported).await;
     }
 
     async fn pass_update(&self, json: Message) {

@@ -44,6 +44,7 @@ mod links;
 mod list_cache;
 mod list_items;
 mod lists;
+mod losses;
 mod marks;
 mod member;
 mod member_by_key;

@@ -19,6 +19,7 @@ use hyper::{Method, StatusCode};
 use proto::wire::{MemberSession, Reason};
 use ringway_http::headers::{Headers, LAST_EVENT_ID};
 use ringway_http::response::Response;
+use ringway_mcp::loss::RefusalHold;
 use ringway_mcp::{Id, Message, edit};
 use ringway_runtime::MutexExt;
 use std::collections::{BTreeSet, HashSet, VecDeque};
@@ -84,9 +85,10 @@ pub(crate) struct Member {
     pub(crate) names: Mutex<NameFilter>,
     /// Whether the client's log level has yet to be sent to the member.
     pub(crate) lacks_log_level: AtomicBool,
-    /// Whether the next tool result must report a loss of state. A client without a stream misses the warning.
+    /// Whether the next tool call must be [refused](crate::losses).
     pub(crate) has_unreported_loss: AtomicBool,
-    /// Whether a tool has returned a result since the caller's account last changed.
+    pub(crate) refusal_hold: RefusalHold,
+    /// Whether a tool may have returned a result in the member's session.
     pub(crate) has_tool_result: AtomicBool,
     /// Each running call holds a read lock.
     pub(crate) running_calls: RwLock<()>,
@@ -147,7 +149,8 @@ impl Member {
             names: Mutex::new(names),
             lacks_log_level: AtomicBool::new(false),
             has_unreported_loss: AtomicBool::new(has_unreported_loss),
-            has_tool_result: AtomicBool::new(false),
+            refusal_hold: RefusalHold::default(),
+            has_tool_result: AtomicBool::new(is_used && !has_unreported_loss),
             running_calls: RwLock::new(()),
             cancelled: Mutex::default(),
             lists: Default::default(),

@@ -29,8 +29,14 @@ impl Member {
     pub(crate) async fn request(&self, request: &Outgoing) -> Result<Message, Failure> {
         for _ in 0..2 {
             let session = self.wait_until_open().await?;
+            if self.must_refuse(&request.json) {
+                return Ok(Box::pin(self.refuse(&request.json)).await);
+            }
             let response = self.post(Some(&session), request).await;
             if !is_lost(&session, &response) {
+                if request.json.method() == Method::CallTool && response.status().is_success() {
+                    self.has_tool_result.store(true, Ordering::Relaxed);
+                }
                 return self.read_response(Some(&session), request, response).await;
             }
             self.mark_lost(&session);

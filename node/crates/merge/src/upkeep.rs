@@ -58,6 +58,9 @@ async fn run(member: Arc<Member>, mut resumed: Option<Arc<MemberSession>>) {
         };
 
         let Some(session) = session else { break };
+        if member.has_unreported_loss.load(Ordering::Relaxed) {
+            Box::pin(member.save_loss()).await;
+        }
         // The account may have become readable while the member was retried.
         let enrollment =
             if enrollment.is_some() { enrollment } else { context.client.enrollment(&member.path).await };
@@ -83,7 +86,7 @@ async fn run(member: Arc<Member>, mut resumed: Option<Arc<MemberSession>>) {
             }
             () = context.client.account_changed(&member.path, enrollment) => {
                 Box::pin(retire(&member, &session)).await;
-                Box::pin(member.report_account_change(enrollment)).await;
+                member.record_account_change(enrollment);
                 continue;
             }
             () = member.wait_until_opening() => {}
@@ -98,6 +101,7 @@ async fn run(member: Arc<Member>, mut resumed: Option<Arc<MemberSession>>) {
             break;
         }
 
+        member.record_loss();
         let detail = "its session was lost with its state, and is opened anew";
         context.warn(&member.path, MemberEvent::SessionLost, detail).await;
         context.ledger.remove(&session).await;

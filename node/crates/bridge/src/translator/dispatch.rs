@@ -68,6 +68,9 @@ pub(super) async fn run(
             }
             Kind::Response { .. } => session.questions.on_response(message.message),
             Kind::Notification(NotificationTarget::Cancelled(id)) => drop(running.remove(id)),
+            Kind::Notification(_) if message.message.memory().is_some() => {
+                session.pass_to_host(message.message)
+            }
             Kind::Notification(_) => {} // 2026-07-28 has no other notifications from clients
         }
     }

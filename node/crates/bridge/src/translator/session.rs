@@ -72,6 +72,13 @@ impl Session {
         }
     }
 
+    /// Passes on a message for the host of the server's process.
+    pub(super) fn pass_to_host(&self, message: Message) {
+        if let Link::Stdio(link) = &self.link {
+            link.notify(message);
+        }
+    }
+
     /// Completes when the server's process has ended.
     pub(super) async fn exited(&self) {
         match &self.link {

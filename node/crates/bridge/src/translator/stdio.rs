@@ -1,7 +1,7 @@
 //! Exchanges requests with the session's own child process.
 
 use super::link::{BROKEN, CallContext, Output, UNREACHABLE};
-use crate::connection::{Connection, Routed};
+use crate::connection::{Connection, Routed, send_detached};
 use bytes::Bytes;
 use proto::wire::Refusal;
 use ringway_mcp::Message;
@@ -42,6 +42,12 @@ impl StdioLink {
             exit.cancel();
         });
         Self { connection, exited, _reader: AbortOnDropHandle::new(reader) }
+    }
+
+    pub(super) fn notify(&self, message: Message) {
+        if let Some(to) = &self.connection.locked().to {
+            send_detached(to, message.into());
+        }
     }
 
     pub(super) async fn request(

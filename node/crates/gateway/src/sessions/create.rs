@@ -161,8 +161,10 @@ impl SessionCreator {
             .await?;
         self.deps.table.end_members(live.nonce, GoneReason::LostUpstream);
 
-        let renewed =
-            self.deps.table.replace_upstream(live, upstream, None, |record| record.initialize = initialize);
+        let renewed = self
+            .deps
+            .table
+            .replace_upstream(live, upstream, None, None, |record| record.initialize = initialize);
         renewed.ok_or(Refusal::not_run(Reason::Moved))?;
         cleanup.disarm();
         self.deps.backends.spawn_deletes(live.delete_request());

@@ -6,11 +6,11 @@ use super::deps::SessionDeps;
 use super::record_updates::RecordUpdater;
 use super::recovery::observe::{SendResult, observe};
 use super::recovery::{Prober, SessionRecovery, should_migrate};
-use super::responses::{buffered_body, is_call, mask_not_found, with_client_session_id, with_notice};
+use super::responses::{buffered_body, is_call, mask_not_found, with_client_session_id};
 use super::saving::StateSaver;
 use super::stream_readers::{ReadPermit, SessionStream};
 use super::table::live::{LiveSession, SessionGuard};
-use super::{event_ids, members, memory, sole_reader};
+use super::{event_ids, losses, members, memory, sole_reader};
 use crate::backends::sidecar_work::is_sidecar;
 use crate::backends::upstream_session::UpstreamSession;
 use crate::routed_request::{AcceptsPriming, RoutedRequest};
@@ -83,6 +83,7 @@ impl Exchange {
 
         let mut call = CallRetry::new(LinkRules::ALL);
         let mut is_inherited = false;
+        let mut first_renewals = None;
         let is_stream = request.method == Method::GET && request.kind != RequestKind::Resumes;
         loop {
             let guard = self.deps.table.acquire(id.nonce, is_stream).ok_or(MOVED)?;
@@ -112,15 +113,16 @@ impl Exchange {
             live.record_credentials(&request.headers);
             live.record_protocol(&request.headers);
             is_inherited |= live.is_unconfirmed();
+            if losses::may_refuse(&live, *first_renewals.get_or_insert(live.renewals))
+                && let Some(refusal) = out_of_line(|| losses::refuse(&self.deps, request, &live)).await
+            {
+                return Ok(refusal);
+            }
             match self.attempt(request, id, &mut call, &live, guard).await? {
                 Attempt::Served(mut response) => {
                     if call.has_new_session() && is_inherited {
                         self.deps.metrics.record_takeover_time(id.birth.opener);
                         response.extensions_mut().insert(DelayedByTakeover);
-                    }
-                    if live.recovery.get().is_some_and(|recovery| recovery.has_notice()) {
-                        response = out_of_line(|| with_notice(request, &live, response)).await?;
-                        memory::forget_reported(&self.deps, &live);
                     }
                     return Ok(response);
                 }
@@ -298,6 +300,9 @@ impl Exchange {
                 self.deps.metrics.record_takeover_time(id.birth.opener);
                 tracing::debug!(target: SESSION, "this node continues the session, which another node owned");
                 response.extensions_mut().insert(DelayedByTakeover);
+            }
+            if losses::is_first_use(&self.record_updater, request, live) {
+                out_of_line(|| losses::record_use(&self.deps, live)).await;
             }
             if request.method == Method::DELETE {
                 out_of_line(|| self.delete_session(live)).await?;

@@ -1,7 +1,4 @@
-//! Keeps in a session's record which memory of a stdio server the session has used.
-//!
-//! The host compares that with the process that answers a call. A session's own process has ended for certain when the
-//! session is reinitialized, so the owner reports a known loss without waiting for a call.
+//! Keeps in a session's record which memory of a stdio server the session relies on. The host asks for that before a call.
 
 use super::deps::SessionDeps;
 use super::table::live::LiveSession;
@@ -20,23 +17,6 @@ pub(super) fn bind(deps: &SessionDeps, live: &Arc<LiveSession>, link: &MemoryLin
     link.record.get_or_init(|| Box::new(SessionMemory { deps: deps.clone(), live: Arc::downgrade(live) }));
 }
 
-/// Drops a loss from the record once a response has carried its notice. Until then, the next owner would give the notice.
-pub(super) fn forget_reported(deps: &SessionDeps, live: &LiveSession) {
-    if live.recovery().has_notice() {
-        return;
-    }
-    deps.table.change_if_current(live, |record| {
-        record.set_unreported_loss(None);
-        if record.memory_use().is_some_and(|used| is_reported(live, used)) {
-            record.set_memory_use(MemoryUse::default());
-        }
-    });
-}
-
-fn is_reported(live: &LiveSession, used: MemoryUse) -> bool {
-    live.recovery().lost_generation.get() == Some(&used.generation)
-}
-
 impl SessionMemory {
     fn recorded(&self, live: &LiveSession) -> Option<MemoryUse> {
         self.deps.table.record(live.nonce)?.memory_use()
@@ -45,10 +25,7 @@ impl SessionMemory {
 
 impl MemoryRecord for SessionMemory {
     fn load(&self, _: MemoryUse) -> BoxFuture<'_, MemoryUse> {
-        let used = self
-            .live
-            .upgrade()
-            .and_then(|live| self.recorded(&live).filter(|used| !is_reported(&live, *used)));
+        let used = self.live.upgrade().and_then(|live| self.recorded(&live));
         boxed(std::future::ready(used.unwrap_or_default()))
     }
 

@@ -13,6 +13,7 @@
 //! | [`takeover`] | takes over and hands over sessions |
 //! | [`recovery`] | repairs a session whose upstream fails |
 //! | [`waiting`] | withdraws cancelled calls that have not been sent |
+//! | [`losses`] | refuses tool calls after a server's replacement |
 //! | [`exchange`] | serves one request |
 //! | [`stand_in`] | serves sessions whose owner is unavailable |
 //! | [`http_sse`] | serves HTTP+SSE clients |
@@ -30,6 +31,7 @@ pub mod event_ids;
 mod exchange;
 mod http_sse;
 mod listing;
+mod losses;
 mod members;
 mod memory;
 mod open_queue;

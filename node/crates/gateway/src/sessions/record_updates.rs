@@ -1,5 +1,6 @@
 //! Updates a session's record from its traffic: the log level, the subscriptions, and which tools may be called twice.
 
+use super::responses::buffered_body;
 use super::table::SessionTable;
 use crate::backends::results::READ_LEN_MAX;
 use crate::routed_request::RoutedRequest;
@@ -10,10 +11,10 @@ use proto::wire::{ON_RECORD_LEN_MAX, RequestKind};
 use ringway_http::body::{BodyError, BodyStream, Stage, StageEffect};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
-use ringway_mcp::{self as mcp, BodyFormat, MessageBuffer};
+use ringway_mcp::{self as mcp, BodyFormat, MessageBuffer, ToolEffect};
 use ringway_metrics::Metrics;
 use ringway_runtime::MutexExt;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
 
 /// Longer URIs are not recorded, and so not resubscribed after a takeover.
@@ -26,15 +27,23 @@ pub(super) struct RecordUpdater {
     table: Arc<SessionTable>,
     /// The repeatable tools of each route, as last listed.
     repeatable: Mutex<HashMap<RouteId, Arc<BTreeSet<String>>>>,
+    /// Those among them that only read.
+    read_only: Mutex<HashMap<RouteId, BTreeSet<String>>>,
 }
 
 impl RecordUpdater {
     pub(super) fn new(metrics: &Arc<Metrics>, table: &Arc<SessionTable>) -> Arc<Self> {
-        Arc::new(Self { metrics: metrics.clone(), table: table.clone(), repeatable: Mutex::default() })
+        Arc::new(Self {
+            metrics: metrics.clone(),
+            table: table.clone(),
+            repeatable: Mutex::default(),
+            read_only: Mutex::default(),
+        })
     }
 
     pub(super) fn retain_routes(&self, keep: impl Fn(RouteId) -> bool) {
         self.repeatable.locked().retain(|route, _| keep(*route));
+        self.read_only.locked().retain(|route, _| keep(*route));
     }
 
     /// Updates the session's record from a response.
@@ -74,10 +83,12 @@ impl RecordUpdater {
                 response
             }
             RequestKind::ListsTools => {
+                // Not at the opening, so that a session without an agent behind it needs no further copy of its record.
+                self.table.publish_unused(nonce);
                 let format = BodyFormat::from_headers(response.headers());
                 let (updater, route) = (self.clone(), request.route.clone());
                 let on_complete = move |body: &[u8]| {
-                    let listed = mcp::repeatable_tools(body, format == BodyFormat::Events);
+                    let listed = mcp::tool_effects(body, format == BodyFormat::Events);
                     for tool in listed.keys() {
                         updater.metrics.tool_calls.register(&route.path, tool);
                     }
@@ -92,11 +103,11 @@ impl RecordUpdater {
         }
     }
 
-    fn record_tools(&self, nonce: Nonce, listed: &std::collections::BTreeMap<String, bool>) {
+    fn record_tools(&self, nonce: Nonce, listed: &BTreeMap<String, ToolEffect>) {
         let Some(record) = self.table.record(nonce) else { return };
         let mut names: BTreeSet<String> = (*record.repeatable).clone();
-        for (name, is_repeatable) in listed {
-            if *is_repeatable {
+        for (name, effect) in listed {
+            if *effect != ToolEffect::Unknown {
                 names.insert(name.clone())
             } else {
                 names.remove(name)
@@ -114,7 +125,31 @@ impl RecordUpdater {
         }
         let names = shared.clone();
         drop(routes);
+        self.record_read_only(record.birth.route, &names, listed);
         self.table.change(nonce, |record| record.repeatable = names);
+    }
+
+    fn record_read_only(
+        &self,
+        route: RouteId,
+        repeatable: &BTreeSet<String>,
+        listed: &BTreeMap<String, ToolEffect>,
+    ) {
+        let mut routes = self.read_only.locked();
+        let known = routes.entry(route).or_default();
+        known.retain(|name| repeatable.contains(name) && !listed.contains_key(name));
+        let read_only = listed.iter().filter(|(_, effect)| **effect == ToolEffect::ReadOnly);
+        known.extend(read_only.map(|(name, _)| name.clone()));
+    }
+
+    /// Returns whether a request calls a tool that only reads. The session's own list must agree that the tool is safe.
+    pub(super) fn only_reads(&self, request: &RoutedRequest, nonce: Nonce) -> bool {
+        let Some(record) = self.table.record(nonce).filter(|record| !record.repeatable.is_empty()) else {
+            return false;
+        };
+        let Some(tool) = mcp::called_tool(buffered_body(request)) else { return false };
+        record.repeatable.contains(&tool)
+            && self.read_only.locked().get(&record.birth.route).is_some_and(|tools| tools.contains(&tool))
     }
 
     /// Returns whether a request is safe to run again after a copy may have run.

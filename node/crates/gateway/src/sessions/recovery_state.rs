@@ -2,11 +2,12 @@
 
 use crate::backends::sidecar_work::SidecarWork;
 use bytes::Bytes;
-use proto::wire::Refusal;
+use proto::wire::{MemoryLoss, Refusal};
 use ringway_config::Upstream;
 use ringway_decisions::link::{LinkState, Rejection, RepairOutcome};
 use ringway_host::RestartPace;
 use ringway_http::response::Response;
+use ringway_mcp::loss::RefusalHold;
 use ringway_metrics::Gauge;
 use ringway_os::clock;
 use ringway_runtime::MutexExt;
@@ -61,6 +62,14 @@ pub(super) struct RepairResult {
     pub(super) failure: Result<Response, Refusal>,
 }
 
+/// A loss for which a session's tool calls are [refused](super::losses).
+#[derive(Debug)]
+pub(super) struct SessionLoss {
+    pub(super) loss: MemoryLoss,
+    pub(super) hold: RefusalHold,
+    pub(super) is_told: AtomicBool,
+}
+
 /// A session's recovery state, created lazily. Inherited sessions have it from the start, and so do bridged ones, whose
 /// upstream may end at any time.
 #[derive(Debug)]
@@ -89,13 +98,9 @@ pub(super) struct RecoveryState {
     pub(super) is_settled: AtomicBool,
     /// What served a sleeping session, which a reload may replace.
     pub(super) slept_on: OnceLock<Box<Upstream>>,
-    /// A notice that the server has restarted, sent on the client's next stream.
-    notice: Mutex<Option<Bytes>>,
-    /// Whether no call's response has carried the notice yet.
-    pub(super) is_notice_pending: AtomicBool,
-    /// The generation of memory whose loss the notice reports.
-    pub(super) lost_generation: OnceLock<u64>,
-    /// `list_changed` notifications for the client's next GET stream.
+    /// What the client has lost with the upstream session before this one.
+    pub(super) loss: OnceLock<Arc<SessionLoss>>,
+    /// Notifications for the client's next GET stream.
     list_changes: Mutex<Option<Bytes>>,
     pub(super) pace: Mutex<RestartPace>,
     /// How many new servers have exited while they got the session's subscriptions.
@@ -128,8 +133,7 @@ impl RecoveryState {
     pub(super) fn relocated(&self) -> Self {
         Self {
             confirmed: AtomicBool::new(self.confirmed.load(Ordering::Relaxed)),
-            notice: Mutex::new(self.take_notice()),
-            is_notice_pending: AtomicBool::new(self.has_notice()),
+            loss: self.loss.clone(),
             since: self.since,
             called_at: AtomicU64::new(self.called_at.load(Ordering::Relaxed)),
             ..Self::new(self.list_changes.locked().take())
@@ -171,9 +175,7 @@ impl RecoveryState {
             sidecar_work: OnceLock::new(),
             is_settled: AtomicBool::new(false),
             slept_on: OnceLock::new(),
-            notice: Mutex::default(),
-            is_notice_pending: AtomicBool::new(false),
-            lost_generation: OnceLock::new(),
+            loss: OnceLock::new(),
             list_changes: Mutex::new(list_changes),
             pace: Mutex::default(),
             fatal_replays: AtomicU32::new(0),
@@ -187,21 +189,14 @@ impl RecoveryState {
     }
 
     pub(super) fn take_notifications(&self) -> Option<Bytes> {
-        let all: Vec<_> =
-            [self.take_notice(), self.list_changes.locked().take()].into_iter().flatten().collect();
-        (!all.is_empty()).then(|| all.concat().into())
+        self.list_changes.locked().take()
     }
 
-    pub(super) fn take_notice(&self) -> Option<Bytes> {
-        self.notice.locked().take()
-    }
-
-    pub(super) fn has_notice(&self) -> bool {
-        self.is_notice_pending.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn set_notice(&self, notice: Option<Bytes>) {
-        self.is_notice_pending.store(notice.is_some(), Ordering::Relaxed);
-        *self.notice.locked() = notice;
+    pub(super) fn set_loss(&self, loss: Option<MemoryLoss>) {
+        if let Some(loss) = loss {
+            self.loss.get_or_init(|| {
+                SessionLoss { loss, hold: RefusalHold::default(), is_told: false.into() }.into()
+            });
+        }
     }
 }

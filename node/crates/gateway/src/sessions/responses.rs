@@ -1,21 +1,14 @@
 //! Adapts an upstream's response for the client of a session.
 
 use super::recovery::observe::SendResult;
-use super::table::live::LiveSession;
-use crate::backends::results::read_ahead;
 use crate::routed_request::RoutedRequest;
-use bytes::Bytes;
-use hyper::{Method, StatusCode, header};
+use hyper::{Method, StatusCode};
 use proto::wire::{Reason, Refusal};
-use ringway_http::body::{full, with_prefix};
+use ringway_http::body::full;
 use ringway_http::headers::SESSION_ID;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp::{self as mcp, Calls};
-use std::sync::atomic::Ordering;
-
-/// Larger JSON responses are not buffered to carry the notice; the next response gets it.
-const NOTICE_CARRIER_LEN_MAX: usize = 64 * 1024;
 
 /// Replaces the upstream's session id, which clients must never see, with the sealed one.
 pub(super) fn with_client_session_id(request: &RoutedRequest, mut response: Response) -> Response {
@@ -46,41 +39,6 @@ pub(super) async fn mask_not_found(request: &RoutedRequest, mut response: Respon
     }
     *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED; // the server has no standalone stream
     Ok(response)
-}
-
-/// Builds the event with the log message that tells the client of lost state.
-pub(super) fn loss_notice(description: &str) -> Bytes {
-    mcp::format_event(&mcp::loss::notice(description))
-}
-
-/// Notifies the client of lost state: by a log message before a streamed response, or in the `_meta` of a JSON result.
-pub(super) async fn with_notice(
-    request: &RoutedRequest,
-    live: &LiveSession,
-    mut response: Response,
-) -> SendResult {
-    if response.status() != StatusCode::OK || !is_call(request) || mcp::is_compressed(response.headers()) {
-        return Ok(response); // a GET stream takes the notice when it is read
-    }
-    let is_ping = mcp::value_at(buffered_body(request), &["method"]) == Some(r#""ping""#);
-    if is_ping && !mcp::is_event_stream(response.headers()) {
-        return Ok(response); // clients discard the result of a ping
-    }
-
-    let recovery = live.recovery();
-    response.headers_mut().remove(header::CONTENT_LENGTH);
-    if mcp::is_event_stream(response.headers()) {
-        recovery.is_notice_pending.store(false, Ordering::Relaxed);
-        return Ok(response.map(|body| with_prefix(recovery.take_notice().unwrap_or_default(), body)));
-    }
-
-    let (response, json) = read_ahead(response, NOTICE_CARRIER_LEN_MAX, |_| false).await?;
-    if json.len() > NOTICE_CARRIER_LEN_MAX {
-        return Ok(response);
-    }
-    let marked = mcp::loss::with_lost_flag(&json)
-        .filter(|_| recovery.is_notice_pending.swap(false, Ordering::Relaxed));
-    Ok(response.map(|body| marked.map_or(body, full)))
 }
 
 pub(super) fn buffered_body(request: &RoutedRequest) -> &[u8] {

@@ -8,12 +8,11 @@ use super::table::live::LiveSession;
 use crate::timers::BATCH_PAUSE;
 use proto::id::RouteId;
 use proto::wire::{GoneReason, Ms, NodeInfo, Phase};
-use ringway_host::{IdleServers, Need};
+use ringway_host::{IdleServers, Idleness, Need};
 use ringway_log::SESSION;
 use ringway_upstream::Replica;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 /// Visits the sessions in batches, so that requests get the table's lock in between.
 #[derive(Debug)]
@@ -141,8 +140,8 @@ fn holds_process(live: &LiveSession) -> bool {
 }
 
 impl IdleServers for Sweeper {
-    fn idlest(&self, route: RouteId, need: Need) -> Option<Duration> {
-        self.deps.table.longest_idle_time(route, |live| holds_process(live) && self.may_evict(live, need))
+    fn idlest(&self, route: RouteId, need: Need) -> Option<Idleness> {
+        self.deps.table.greatest_idleness(route, |live| holds_process(live) && self.may_evict(live, need))
     }
 
     fn stop_idlest(&self, route: RouteId, need: Need) {

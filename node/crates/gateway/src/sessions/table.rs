@@ -9,6 +9,7 @@ pub(super) mod members;
 mod sleep;
 mod state;
 mod takeover;
+mod usage;
 
 use super::table::live::{LiveSession, SessionGuard, now_ms};
 use crate::backends::upstream_session::{UpstreamSession, invalidate_address};
@@ -18,7 +19,7 @@ use ringway_runtime::MutexExt;
 use bytes::Bytes;
 use live_sessions::{CheckKey, LiveSessions};
 use proto::id::{NodeRef, Nonce, RouteId};
-use proto::wire::{GoneReason, Record, RecordUpdate, SessionOrigin, StateRef};
+use proto::wire::{GoneReason, MemoryLoss, Record, RecordUpdate, SessionOrigin, StateRef};
 use ringway_config::{Route, ServedRoutes};
 use ringway_decisions::lease::LeaseRules;
 use ringway_decisions::records::{RecordStore, SessionHolding};
@@ -151,6 +152,7 @@ impl SessionTable {
             recovery,
         ));
         live.confirm();
+        live.begin_unused();
         // The caller sends the first copies to the standbys. Unconfirmed copies are resent after this delay.
         entries.records.insert_owned(record, clock::now() + RESEND_AFTER_MS);
         entries.live.insert(live.clone());
@@ -182,19 +184,23 @@ impl SessionTable {
         Some(SessionGuard::new(live, is_stream))
     }
 
-    /// Switches a session to a new upstream session. Requests in flight at the old one end.
+    /// Switches a session to a new upstream session. Requests in flight at the old one end. The client must be told of
+    /// `loss` if it has used the old one.
     pub(super) fn replace_upstream(
         &self,
         live: &LiveSession,
         upstream: UpstreamSession,
         list_changes: Option<Bytes>,
+        loss: Option<MemoryLoss>,
         change: impl FnOnce(&mut Record),
     ) -> Option<Arc<LiveSession>> {
         let renewed = self.successor(live, Some(upstream), live.renewals + 1, list_changes);
+        renewed.begin_unused();
         self.replace(&mut self.entries.locked(), live, renewed.clone(), |record| {
             renewed.write_upstream_to(record);
             record.renewals += 1;
             change(record);
+            usage::carry_over(live, &renewed, loss, record);
         })
     }
 
@@ -304,6 +310,9 @@ impl SessionTable {
         // The session may have been handed over, ended or recovered meanwhile.
         if !entries.is_current(live) {
             return None;
+        }
+        if renewed.renewals == live.renewals {
+            renewed.is_unused.store(live.is_unused.load(Ordering::Relaxed), Ordering::Relaxed);
         }
         entries.live.insert(renewed.clone());
         live.release_counts();

@@ -60,9 +60,9 @@ async fn lost_session_is_reported_once_without_delay() {
         server.restart();
         let began = Instant::now();
         let replies = tokio::join!(node.count(&id), node.count(&id));
-        assert!(matches!(replies, (StateLost(_), Count(_)) | (Count(_), StateLost(_))), "{replies:?}");
+        assert_eq!(replies, (StateLost, StateLost));
         assert!(began.elapsed() < Duration::from_secs(5), "on the test's own clock");
-        assert_eq!((node.count(&id).await, node.losses("disowned")), (Count(3), 1));
+        assert_eq!((node.count(&id).await, node.losses("disowned")), (Count(1), 1));
     }
 }
 
@@ -72,7 +72,7 @@ async fn ping_does_not_consume_state_loss_notice() {
     let (_gateway, node, id) = start(&server, Reinitialize).await;
     server.restart();
     node.sessions.serve_request(&node.request("ping"), &id).await.expect("an answer");
-    assert_eq!(node.count(&id).await, StateLost(1));
+    assert_eq!(node.count(&id).await, StateLost);
 }
 
 #[tokio::test]
@@ -81,7 +81,7 @@ async fn next_owner_reports_only_an_unreported_loss() {
     let (gateway, mut node, id) = start(&server, Reinitialize).await;
     server.restart();
     node.sessions.serve_request(&node.request("ping"), &id).await.expect("an answer");
-    for expected in [StateLost(1), Count(2)] {
+    for expected in [StateLost, Count(1)] {
         let record = node.sessions.deps.table.record(id.nonce).expect("a record");
         node = Node::new(Reinitialize, &gateway);
         let deps = &node.sessions.deps;
@@ -139,7 +139,7 @@ async fn retirement_can_be_undone_until_the_next_call() {
     backends.set_retired(BTreeSet::new());
     assert_eq!(node.count(&id).await, Count(2));
     backends.set_retired(retired);
-    assert_eq!((node.count(&id).await, node.losses("retired")), (StateLost(1), 1));
+    assert_eq!((node.count(&id).await, node.losses("retired")), (StateLost, 1));
 }
 
 #[tokio::test]
@@ -151,7 +151,7 @@ async fn session_leaves_a_dead_replica_behind_a_balancer() {
     gateway.set(Fault::UnknownSessions(502));
     assert_eq!(node.count(&id).await, Status(502));
     let began = Instant::now();
-    assert_eq!((node.count(&id).await, node.losses("unreachable")), (StateLost(1), 1));
+    assert_eq!((node.count(&id).await, node.losses("unreachable")), (StateLost, 1));
     assert!(began.elapsed() >= Duration::from_secs(5));
 }
 
@@ -184,7 +184,7 @@ async fn call_that_may_have_run_is_not_sent_again() {
 
 #[tokio::test]
 async fn repair_outlasts_one_broken_handshake() {
-    for (broken, reply) in [(1, StateLost(1)), (2, Failed { may_have_run: false })] {
+    for (broken, reply) in [(1, StateLost), (2, Failed { may_have_run: false })] {
         let server = Server::default();
         let (_gateway, node, id) = start(&server, Reinitialize).await;
         server.restart();
@@ -209,14 +209,14 @@ async fn rejected_initialize_keeps_the_session() {
         assert_eq!(node.count(&id).await, reply, "{status}");
     }
     gateway.set(None);
-    assert_eq!(node.count(&id).await, StateLost(1));
+    assert_eq!(node.count(&id).await, StateLost);
     assert_eq!(server.sessions.locked().len(), 1);
 }
 
 #[tokio::test]
 async fn session_that_alone_keeps_failing_is_lost() {
     use_fast_clock();
-    for (on_loss, status, reply) in [(Reinitialize, 500, StateLost(1)), (Expire, 501, Gone)] {
+    for (on_loss, status, reply) in [(Reinitialize, 500, StateLost), (Expire, 501, Gone)] {
         let server = Server::default();
         let (gateway, node, id) = start(&server, on_loss).await;
         server.restart();
@@ -248,7 +248,7 @@ async fn loss_is_found_with_any_client_error() {
     for status in 400..500 {
         server.restart();
         gateway.set(Fault::UnknownSessions(status));
-        assert_eq!(node.count(&id).await, StateLost(1), "{status}");
+        assert_eq!(node.count(&id).await, StateLost, "{status}");
         assert_eq!(server.sessions.locked().len(), 1, "the control session replaces the lost one");
     }
     assert_eq!(node.losses("disowned"), 100);
@@ -261,7 +261,7 @@ async fn concurrent_calls_share_the_test_of_a_lost_session() {
     server.restart();
     gateway.set(Fault::UnknownSessions(401));
     let replies = futures_util::future::join_all((0..20).map(|_| node.count(&id))).await;
-    assert!(replies.iter().all(|reply| matches!(reply, Count(_) | StateLost(_))), "{replies:?}");
+    assert!(replies.iter().all(|reply| matches!(reply, Count(_) | StateLost)), "{replies:?}");
     assert_eq!((node.count(&id).await, node.losses("disowned")), (Count(21), 1));
 }
 
@@ -343,7 +343,7 @@ async fn quick_rollout_ends_no_session() {
     let (_gateway, node, id) = start(&server, Reinitialize).await;
     for _ in 0..10 {
         server.restart();
-        assert_eq!(node.count(&id).await, StateLost(1));
+        assert_eq!(node.count(&id).await, StateLost);
     }
     assert!(node.sessions.deps.backends.replicas()[0].last_error.is_none());
 }
@@ -415,7 +415,7 @@ async fn address_limit_applies_without_a_log_context() {
 #[tokio::test]
 async fn session_leaves_a_hung_server_only_for_a_working_one() {
     use_fast_clock();
-    for (other_fault, expected) in [(None, StateLost(1)), (Some(Fault::Hangs), Count(2))] {
+    for (other_fault, expected) in [(None, StateLost), (Some(Fault::Hangs), Count(2))] {
         let (hung, mut node, id) = start(&Server::default(), Reinitialize).await;
         let other = Server::default().gateway().await;
         node.reload(&[&hung, &other]).await;
@@ -451,7 +451,7 @@ async fn cancellations_reveal_a_hung_server_while_connections_stay_open() {
     assert!(tokio::time::timeout(patience, &mut unanswered).await.is_err());
 
     hung.set(None);
-    assert_eq!(node.count(&id).await, StateLost(1));
+    assert_eq!(node.count(&id).await, StateLost);
 }
 
 #[tokio::test]
@@ -471,5 +471,5 @@ async fn cancelled_call_is_not_sent_to_the_next_server() {
     let body = response.into_body().collect().await.expect("a body").to_bytes();
     assert_eq!(ringway_mcp::error_code(&body), Some(ringway_mcp::CANCELLED));
     drop(waiting);
-    assert_eq!(node.count(&id).await, StateLost(1));
+    assert_eq!(node.count(&id).await, StateLost);
 }

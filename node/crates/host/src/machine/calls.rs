@@ -4,6 +4,7 @@ use super::SessionNumber;
 use super::owners::Owner;
 use super::tasks::RunningTask;
 use super::timers::Timers;
+use proto::wire::RequestKind;
 use ringway_mcp::modern::OriginalIds;
 use ringway_mcp::{self as mcp, Id, Message, Method};
 use serde_json::value::RawValue;
@@ -160,6 +161,10 @@ impl Call {
         self.owner().is_some_and(|owner| owner.session == session)
     }
 
+    pub(super) fn may_change_memory(&self) -> bool {
+        self.class == Class::Work && self.method.request_kind() == RequestKind::NotRepeatable
+    }
+
     pub(super) fn is_queued(&self) -> bool {
         matches!(self.stage, Stage::Queued(_))
     }
@@ -199,6 +204,10 @@ pub(crate) struct CallTable {
 impl CallTable {
     pub(super) fn next_number(&mut self) -> u64 {
         self.last_number += 1;
+        self.last_number
+    }
+
+    pub(super) fn last_number(&self) -> u64 {
         self.last_number
     }
 

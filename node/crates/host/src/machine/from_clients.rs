@@ -16,6 +16,9 @@ impl Machine {
         if let Some((signal, id)) = CallSignal::read(&message) {
             return self.handle_signal(session, signal, &Id::from_raw(&id));
         }
+        if let Some(message) = message.memory() {
+            return self.handle_memory_message(session, message);
+        }
         let is_own_process = self.policy.scope == Scope::Session;
         let passes = match message.kind() {
             Kind::Request { .. } => return self.enqueue(session, message),
@@ -83,23 +86,20 @@ impl Machine {
         if call.class != Class::Handshake {
             self.doubt_running_work(&call);
         }
+        self.end_empty_hold(session);
         call.stage = Stage::Queued(request);
         self.calls.push(call);
     }
 
     pub(super) fn start_call(&mut self, mut call: Call, mut request: Message) {
         let Some(owner) = call.owner() else { return };
-        if call.method == Method::CallTool
-            && let Some(notice) = self.take_notice(owner.caller)
-        {
-            return self.fail(&call, notice, None);
-        }
+        self.drop_ended_notices();
+        self.record_use(&request);
 
         if self.policy.scope == Scope::Session {
             // A client may reuse the id of a cancelled call.
             let has_same_id = |old: &Call| old.client_id.get() == call.client_id.get();
             self.calls.retain(|old| !(old.is_cancelled() && old.is_running() && has_same_id(old)));
-            self.record_use(&request);
             self.may_have_tasks |= call.expects_task || self.speaks_sessionless();
             if self.tracks_own_work() {
                 self.work.on_request(|| Id::from_raw(&call.client_id), &request, self.timers.now);

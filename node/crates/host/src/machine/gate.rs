@@ -2,18 +2,11 @@
 
 use super::calls::{Call, Class, Origin, Purpose, Stage, is_failure};
 use super::{Machine, Scope};
-use proto::id::Principal;
 use proto::wire::{Reason, ReplacementNotices, StateFailure};
 use ringway_mcp::open_work::numeric_id;
 use ringway_mcp::{Message, Method, RawObject};
 use serde_json::{Value, json};
-use std::time::UNIX_EPOCH;
 use tokio::time::Instant;
-
-const LOSS_NOTICE: &str = "This call was not run. The server has restarted from its saved state, and recent changes may be \
-    missing although they were confirmed. Check what is there, then call again.";
-const REPLACEMENT_NOTICE: &str = "This call was not run. An operator has replaced the server's saved state, so its data \
-    may differ from earlier results. Check what is there, then call again.";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Saving {
@@ -74,25 +67,6 @@ impl Gate {
 }
 
 impl Machine {
-    /// Returns the error that a tool call of `caller` gets instead of running.
-    pub(super) fn take_notice(&mut self, caller: Principal) -> Option<&'static str> {
-        let (gate, wall) = (&mut self.gate, self.timers.wall);
-        if std::mem::take(&mut gate.is_loss_unreported) {
-            return Some(LOSS_NOTICE);
-        }
-
-        let now_s = || wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        let is_first = std::mem::take(&mut gate.is_replacement_unreported);
-        if is_first {
-            gate.replacement_notices = Some(ReplacementNotices::new(now_s()));
-        }
-        // Without `auth`, each session is a new caller, so a client that opens a session for each call would get only notices.
-        let has_several_users = self.policy.command.state.has_several_users;
-        gate.replacement_notices.take_if(|notices| !has_several_users || notices.is_over(now_s()));
-        let is_due = gate.replacement_notices.as_mut().map_or(is_first, |notices| notices.tell(caller));
-        is_due.then_some(REPLACEMENT_NOTICE)
-    }
-
     pub(super) fn hold_or_finish(&mut self, mut call: Call, response: Message) {
         let (gate, now) = (&mut self.gate, self.timers.now);
         gate.offers_state |=

@@ -154,7 +154,7 @@ impl Machine {
             && (self.durability().loss().is_none() || !self.gate.is_saved())
     }
 
-    /// Returns whether a session's own process has state that only ends with a notice from the session's owner.
+    /// Returns whether a session's own process has state whose loss the session's owner must handle.
     pub(super) fn loses_state(&self) -> bool {
         self.policy.scope == Scope::Session && self.durability() == Durability::Unsaved
     }
@@ -162,7 +162,6 @@ impl Machine {
     /// Stops the process, and leaves the sessions to the next one.
     pub(crate) fn sleep(&mut self) {
         self.stop();
-        self.report_stop();
         for (capability, changed) in Method::LIST_CHANGES {
             // The next process may run another command. An idle one says nothing, or its clients would wake it.
             if self.is_shared() && self.life.leaving.is_some() && self.era.offers(capability) {

@@ -6,6 +6,7 @@
 //! with and without sessions. [`screening`], [`attribution`], [`owners`] and [`tasks`] keep several callers apart.
 //! [`lifetimes`] ends the calls of absent clients.
 //! [`hangs`] finds a server that hangs, [`reads`] one that has only read, and [`reports`] names its memory.
+//! [`losses`] tells the clients that have used a former process.
 
 mod attribution;
 mod calls;
@@ -17,6 +18,7 @@ mod hangs;
 mod lifecycle;
 mod lifetimes;
 mod lists;
+mod losses;
 mod owners;
 mod questions;
 mod reads;
@@ -95,6 +97,9 @@ struct Session {
     caller: Principal,
     /// `None` until the session has used the server's memory.
     reported: Option<MemoryUse>,
+    belief: losses::Belief,
+    /// Since when the session's tool calls wait for their refusal.
+    held_since: Option<Instant>,
     subscriptions: BTreeSet<String>,
     /// The kinds of server request that the client supports. `None` if the client has not sent `initialize`.
     capabilities: Option<Vec<&'static str>>,
@@ -155,7 +160,7 @@ impl Machine {
             history: Default::default(),
             lists: Default::default(),
             inquiry: None,
-            reads: reads::Reads::if_useful(&policy, saving),
+            reads: reads::Reads::if_trusted(&policy),
             policy,
         };
         if machine.is_shared() {

@@ -1,10 +1,10 @@
-//! Finds out whether all calls of a session's own server have only read.
+//! Finds out whether all calls of a server have only read.
 //!
 //! The machine asks for the tools' annotations itself, since a client may have its list from a cache or from an earlier
 //! process.
 
 use super::calls::{Origin, Purpose};
-use super::{Machine, Policy, Saving, Scope};
+use super::{Machine, Policy};
 use proto::wire::RequestKind;
 use ringway_mcp::{self as mcp, Json, Message, Method};
 use std::collections::BTreeSet;
@@ -22,11 +22,9 @@ pub(super) struct Reads {
 }
 
 impl Reads {
-    pub(super) fn if_useful(policy: &Policy, saving: Saving) -> Option<Self> {
-        let is_useful =
-            policy.command.trusts_read_only && policy.scope == Scope::Session && saving == Saving::Off;
-        policy.has_only_read.set(is_useful);
-        is_useful.then(Self::default)
+    pub(super) fn if_trusted(policy: &Policy) -> Option<Self> {
+        policy.has_only_read.set(policy.command.trusts_read_only);
+        policy.command.trusts_read_only.then(Self::default)
     }
 }
 
@@ -47,7 +45,7 @@ impl Machine {
             Some(tool) if reads.unchecked.len() < COUNT_MAX => _ = reads.unchecked.insert(tool),
             Some(_) | None => self.reads = None,
         }
-        self.policy.has_only_read.set(false);
+        self.set_has_only_read(false);
     }
 
     /// Asks for the annotations of the called tools, once the server has no call.
@@ -69,7 +67,7 @@ impl Machine {
             page.raw(&["result", "nextCursor"]).filter(|json| *json != "null" && reads.pages < COUNT_MAX);
         if reads.unchecked.is_empty() {
             reads.pages = 0;
-            self.policy.has_only_read.set(true);
+            self.set_has_only_read(true);
         } else if let Some(cursor) = cursor {
             self.send_own_request(
                 Purpose::Annotations,
@@ -85,7 +83,14 @@ impl Machine {
     pub(super) fn forget_annotations(&mut self) {
         if self.gate.is_used {
             self.reads = None;
-            self.policy.has_only_read.set(false);
+            self.set_has_only_read(false);
+        }
+    }
+
+    fn set_has_only_read(&mut self, has_only_read: bool) {
+        if self.policy.has_only_read.get() != has_only_read {
+            self.policy.has_only_read.set(has_only_read);
+            self.update_reports();
         }
     }
 }

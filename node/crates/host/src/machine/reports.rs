@@ -1,68 +1,71 @@
-//! Reports to each session which memory it has used. [`crate::memory`] records and compares the reports.
+//! Reports to each session which memory it relies on. [`crate::memory`] records the reports.
 
-use super::calls::{Call, Class};
-use super::{Machine, Saving, Scope, SessionNumber};
-use crate::permits::{Durability, ServerFacts};
-use proto::wire::{MemoryUse, RequestKind};
+use super::calls::Call;
+use super::losses::Belief;
+use super::{Machine, Saving, SessionNumber};
+use crate::permits::Durability;
+use proto::wire::MemoryUse;
 use ringway_mcp::Message;
+use ringway_mcp::memory::MemoryMessage;
 
 impl Machine {
-    fn memory_use(&self) -> Option<MemoryUse> {
-        let (generation, node) = self.policy.generation?;
+    /// Describes this process as a client relies on it once that client has changed something.
+    pub(super) fn memory_use(&self) -> MemoryUse {
+        let (generation, node) = self.policy.generation.unzip();
         let has_helpers = *self.policy.has_helpers.borrow();
-        let durability = Durability::when_changed(&self.policy.command, self.gate.saving != Saving::Off);
-        Some(MemoryUse { generation, node: Some(node), loss: durability.loss(), has_helpers })
+        let loss = self.durability_when_changed().loss();
+        MemoryUse { generation: generation.unwrap_or_default(), node, loss, has_helpers }
+    }
+
+    fn durability_when_changed(&self) -> Durability {
+        Durability::when_changed(&self.policy.command, self.gate.saving != Saving::Off)
+    }
+
+    /// Returns whether the next process gets all that this one has. A folder alone lacks an open transaction.
+    pub(super) fn exports_whole_state(&self) -> bool {
+        self.gate.offers_state && self.durability_when_changed() == Durability::Saved
+    }
+
+    fn has_nothing_to_lose(&self) -> bool {
+        self.policy.command.keeps_nothing_in_memory()
+            || self.policy.has_only_read.get()
+            || self.exports_whole_state()
+    }
+
+    /// Returns whether a client would be refused after this process has ended.
+    pub(crate) fn is_relied_on(&self) -> bool {
+        !self.has_nothing_to_lose() && self.sessions.values().any(|session| session.reported.is_some())
     }
 
     /// Sends a report if `response` acknowledges a call that may have changed the server's memory.
     pub(super) fn report_use(&mut self, number: SessionNumber, call: &Call, response: &Message) {
-        let may_change =
-            call.class == Class::Work && call.method.request_kind() == RequestKind::NotRepeatable;
-        if !may_change || !response.is_response() || response.is_error() {
+        if call.may_change_memory() && !call.is_queued() && response.is_response() && !response.is_error() {
+            self.report(number, self.may_move(number));
+        }
+    }
+
+    /// Reports a change of the process to the sessions that have used it.
+    pub(crate) fn update_reports(&mut self) {
+        if self.life.is_ending() {
             return;
         }
-        // A caller without a session or a hub may have been at another process since its last call here.
-        let may_have_moved = self.policy.scope == Scope::Session && self.is_sessionless(number);
-        let is_first = self.sessions.get(&number).is_some_and(|session| session.reported.is_none());
-        if (is_first || may_have_moved)
-            && let Some(used) = self.memory_use()
-        {
-            self.report(number, used);
+        let users = self.sessions.iter().filter(|(_, session)| session.reported.is_some());
+        for number in Vec::from_iter(users.map(|(number, _)| *number)) {
+            self.report(number, false);
         }
     }
 
-    /// Reports that helpers have started or ended, since a session's owner also stops servers for room.
-    pub(crate) fn report_helpers(&mut self) {
-        if !self.life.is_ending()
-            && let Some(used) = self.memory_use()
-        {
-            self.update_reports(used);
+    fn report(&mut self, number: SessionNumber, even_if_unchanged: bool) {
+        let (mut used, is_needless) = (self.memory_use(), self.has_nothing_to_lose());
+        let Some(session) = self.sessions.get_mut(&number).filter(|_| used.node.is_some()) else { return };
+        match session.belief {
+            // The record must keep the former process until the client has been told.
+            Belief::Wrong(_) => return,
+            Belief::Unknown | Belief::Asked | Belief::Right { .. } if is_needless => used = used.unused(),
+            Belief::Unrecorded | Belief::Unknown | Belief::Asked | Belief::Right { .. } => {}
         }
-    }
-
-    /// Withdraws the reported loss if the server has nothing that its clients count on. Helpers are only a reason to keep a
-    /// server: the latest sample does not prove that they still run.
-    pub(super) fn report_stop(&mut self) {
-        let server = ServerFacts { has_helpers: false, ..self.facts() };
-        if Durability::of(&self.policy.command, server).loss().is_none()
-            && let Some(used) = self.memory_use()
-        {
-            self.update_reports(MemoryUse { loss: None, ..used });
-        }
-    }
-
-    fn update_reports(&mut self, used: MemoryUse) {
-        let outdated =
-            self.sessions.iter().filter(|(_, session)| session.reported.is_some_and(|last| last != used));
-        for number in Vec::from_iter(outdated.map(|(number, _)| *number)) {
-            self.report(number, used);
-        }
-    }
-
-    fn report(&mut self, number: SessionNumber, used: MemoryUse) {
-        if let Some(session) = self.sessions.get_mut(&number) {
-            session.reported = Some(used);
-            self.send_to_session(number, used.into());
+        if session.reported.replace(used) != Some(used) || even_if_unchanged {
+            self.send_to_session(number, MemoryMessage::Report(used).into());
         }
     }
 }

@@ -13,6 +13,7 @@ use ringway_mcp::{Message, Method};
 
 impl Machine {
     pub(super) fn start_calls(&mut self) {
+        self.settle_losses();
         while let Some(position) = self.next_to_start() {
             let mut call = self.calls.remove(position);
             if let Stage::Queued(request) = std::mem::replace(&mut call.stage, Stage::Running) {
@@ -40,6 +41,7 @@ impl Machine {
             call.is_queued()
                 && (is_gate_open || call.class == Class::Handshake)
                 && !must_wait
+                && !self.may_be_refused(call)
                 && (call.method == Method::Initialize || !self.awaits_initialize())
                 && !self.needs_other_process(call)
         })

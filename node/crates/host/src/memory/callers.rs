@@ -1,7 +1,7 @@
 //! The memory that callers without sessions have used.
 //!
 //! Such a caller has no owner, so every node keeps all entries, and the later of two entries wins. An entry changes once
-//! for each process. A new incarnation copies the entries from its disk and from its peers, so they outlast a rollout.
+//! for each process, and is renewed while its caller is active. A new incarnation copies the entries from its disk and from its peers, so they outlast a rollout.
 
 use crate::timers::{CALLER_RECORD_WAIT, CALLER_RECORDS_WRITE_PAUSE};
 use proto::id::{Principal, RouteId, Tag};
@@ -16,9 +16,13 @@ use serde::{Deserialize, Serialize};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
 use tokio::task::spawn_blocking;
+
+/// How often an active caller's entry is renewed within its lifetime. An entry outlives that by one such interval.
+const RENEWALS: u64 = 8;
 
 /// A hash of a route and a caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -110,8 +114,10 @@ impl CallerMemory {
         Self { table: Table::inactive(nodes) }
     }
 
-    pub(super) fn record(&self, key: CallerKey) -> Box<dyn MemoryRecord> {
-        Box::new(CallerRecord { table: self.table.clone(), key })
+    /// Returns a caller's record, which is forgotten once the caller has been away for `lifetime`.
+    pub(crate) fn record(&self, key: CallerKey, lifetime: Duration) -> Box<dyn MemoryRecord> {
+        let lifetime_ms = lifetime.as_millis().try_into().unwrap_or(u64::MAX);
+        Box::new(CallerRecord { table: self.table.clone(), key, lifetime_ms, renew_at_ms: AtomicU64::new(0) })
     }
 
     pub(super) fn known_node(&self, key: CallerKey) -> Option<Tag> {
@@ -154,12 +160,34 @@ fn write(path: &Path, entries: &[CallerUse]) -> io::Result<()> {
 struct CallerRecord {
     table: Arc<Table<CallerUse>>,
     key: CallerKey,
+    lifetime_ms: u64,
+    renew_at_ms: AtomicU64,
 }
 
 impl CallerRecord {
-    fn known(&self) -> MemoryUse {
-        self.table.get(self.key.0).first().map(|entry| entry.used).unwrap_or_default()
+    fn entry(&self) -> Option<CallerUse> {
+        let entry = *self.table.get(self.key.0).first()?;
+        entry.is_alive(self.lifetime_ms, now_ms()).then_some(entry)
     }
+
+    fn known(&self) -> MemoryUse {
+        self.entry().map(|entry| entry.used).unwrap_or_default()
+    }
+
+    fn next_entry(&self, known: Option<&CallerUse>, used: MemoryUse) -> CallerUse {
+        let version = now_ms().max(known.map_or(0, |known| known.version + 1));
+        CallerUse { key: self.key, version, used }
+    }
+}
+
+impl CallerUse {
+    fn is_alive(&self, lifetime_ms: u64, now_ms: u64) -> bool {
+        now_ms.saturating_sub(self.version) <= lifetime_ms.saturating_add(lifetime_ms / RENEWALS)
+    }
+}
+
+fn now_ms() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }
 
 impl MemoryRecord for CallerRecord {
@@ -178,13 +206,23 @@ impl MemoryRecord for CallerRecord {
             if self.known().is_equivalent(used) {
                 return;
             }
-            let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
-            let confirmations = self.table.update(self.key.0, |known| {
-                let version = known.map_or(now_ms, |known| now_ms.max(known.version + 1));
-                Some(CallerUse { key: self.key, version, used })
-            });
+            let confirmations = self.table.update(self.key.0, |known| Some(self.next_entry(known, used)));
             let _ = timeout(CALLER_RECORD_WAIT, confirmations.all()).await;
         })
+    }
+
+    fn keep_alive(&self) {
+        let (now_ms, interval_ms) = (now_ms(), self.lifetime_ms / RENEWALS);
+        if now_ms < self.renew_at_ms.load(Relaxed) {
+            return;
+        }
+        let mut written_ms =
+            self.entry().filter(|entry| entry.used.is_used()).map_or(now_ms, |entry| entry.version);
+        if now_ms.saturating_sub(written_ms) >= interval_ms {
+            self.table.update(self.key.0, |known| Some(self.next_entry(known, known?.used)));
+            written_ms = now_ms;
+        }
+        self.renew_at_ms.store(written_ms.saturating_add(interval_ms), Relaxed);
     }
 }
 

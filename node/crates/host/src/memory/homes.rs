@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use walkdir::DirEntry;
@@ -126,7 +126,7 @@ impl CallerHome {
                     loss: Some(MemoryLoss::Everything),
                     ..MemoryUse::default()
                 };
-                return self.hubs.caller_memory.record(self.key()).store(used).await;
+                return self.hubs.caller_memory.record(self.key(), Duration::MAX).store(used).await;
             }
             tokio::time::sleep(CALLER_RECORDS_WRITE_PAUSE).await;
         }

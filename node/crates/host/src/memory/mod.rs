@@ -1,8 +1,7 @@
-//! Tells a client when the process that it has used is replaced.
+//! Keeps the record of the process that a client relies on, so that the client is told when that process is replaced.
 //!
-//! Each process is one *generation* of its server's memory, and reports that generation ahead of a client's first tool
-//! result. The client's record names the generation that it has used last. If the two differ, the result carries a notice.
-//! Nobody outside a process knows what its memory held, so the notice claims a loss only if the route's settings imply one.
+//! Each process is one *generation* of its server's memory, and reports that generation ahead of a client's first result.
+//! The next process asks for the record, and [refuses](crate::machine) the client's tool calls if it names another one.
 //! A session has its own record, and [`CallerMemory`] has those of callers without sessions.
 
 mod callers;
@@ -13,12 +12,12 @@ pub use callers::CallerMemoryRequest;
 pub(crate) use callers::{CallerKey, CallerMemory};
 pub(crate) use variables::with_variables;
 
-use crate::Hubs;
 use homes::HomeWatch;
 use proto::wire::MemoryUse;
-use ringway_mcp::channel::{Channel, RenewableFlag};
-use ringway_mcp::memory::MemoryLink;
-use ringway_mcp::{Message, loss};
+use ringway_mcp::Message;
+use ringway_mcp::channel::{Channel, RenewableFlag, ServerBoundMessage};
+use ringway_mcp::loss::Loss;
+use ringway_mcp::memory::{MemoryLink, MemoryMessage, MemoryRecord};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::mpsc;
@@ -27,46 +26,40 @@ pub(crate) fn new_generation() -> u64 {
     u64::from_le_bytes(ringway_os::random().expect("the system's random source works"))
 }
 
-/// Takes the reports out of a server's messages, and adds the notices.
+/// Takes the reports and questions out of a server's messages.
 #[derive(Default)]
 pub(crate) struct MemoryWatch {
     link: Arc<MemoryLink>,
-    /// A client without a session gets only the mark, and no log message.
+    /// A client without a session gets no log message.
     is_sessionless: bool,
     homes: Option<HomeWatch>,
     current: MemoryUse,
-    /// The notices for the next result. Until then, the record keeps the former generation.
-    process_notice: Option<Message>,
+    /// The loss that the next result is marked with, because no refusal has told of it.
+    mark: Option<Loss>,
     home_notice: Option<Message>,
 }
 
 impl MemoryWatch {
     pub(crate) fn new(
-        hubs: &Hubs,
-        sessionless_caller: Option<CallerKey>,
+        caller_record: Option<Box<dyn MemoryRecord>>,
         homes: Option<HomeWatch>,
         is_renewable: RenewableFlag,
     ) -> Self {
-        let link = Arc::new(MemoryLink { is_renewable, ..MemoryLink::default() });
-        let watch = Self { link, is_sessionless: sessionless_caller.is_some(), homes, ..Self::default() };
-        if let Some(key) = sessionless_caller {
-            watch.link.record.get_or_init(|| hubs.caller_memory.record(key));
-        }
-        watch
+        let is_sessionless = caller_record.is_some();
+        let record = caller_record.map(Into::into).unwrap_or_default();
+        let link = Arc::new(MemoryLink { record, is_renewable, ..MemoryLink::default() });
+        Self { link, is_sessionless, homes, ..Self::default() }
     }
 
-    /// Passes the channel's messages through this watch.
+    /// Passes the messages of a new channel through this watch.
     pub(crate) fn spawn(mut self, channel: &mut Channel) -> Arc<MemoryLink> {
         let (output, watched) = mpsc::channel(1);
         let input = std::mem::replace(&mut channel.from, watched);
-        let link = self.link.clone();
+        // A new channel has room, unless its server has ended.
+        let _ = channel.to.try_send(Message::from(MemoryMessage::Offer).into());
+        let (link, to_server) = (self.link.clone(), channel.to.downgrade());
         ringway_runtime::spawn(async move {
-            self.forward(input, output).await;
-            if self.link.is_idle_stop.load(Relaxed)
-                && let Some(stopped) = self.current.after_idle_stop()
-            {
-                self.handle_report(stopped).await;
-            }
+            self.forward(input, output, to_server).await;
         });
         link
     }
@@ -75,6 +68,7 @@ impl MemoryWatch {
         &mut self,
         mut input: mpsc::Receiver<Message>,
         output: mpsc::Sender<Message>,
+        to_server: mpsc::WeakSender<ServerBoundMessage>,
     ) -> Option<()> {
         loop {
             let mut message = tokio::select! {
@@ -82,62 +76,69 @@ impl MemoryWatch {
                 message = input.recv() => message?,
                 () = output.closed() => return None,
             };
-            if let Some(current) = message.memory_use() {
-                self.handle_report(current).await;
-                continue;
+            match message.memory() {
+                Some(MemoryMessage::Report(current)) => self.handle_report(current).await,
+                Some(MemoryMessage::Question(current)) => self.answer(current, &to_server).await,
+                Some(MemoryMessage::Offer | MemoryMessage::Answer(_)) => {}
+                None => {
+                    if message.is_response() {
+                        message = self.handle_response(message, &output).await;
+                    }
+                    output.send(message).await.ok()?;
+                }
             }
+        }
+    }
 
-            if let Some(homes) = &self.homes
-                && message.is_response()
-            {
-                homes.record_result(self.current.node);
-            }
-            if let Some(marked) = self.with_marks(&message) {
-                message = marked;
-                self.send_notices(&output).await?;
-            }
-            output.send(message).await.ok()?;
+    async fn recorded(&self, current: MemoryUse) -> MemoryUse {
+        let Some(record) = self.link.record.get() else { return MemoryUse::default() };
+        record.load(current).await
+    }
+
+    async fn answer(&self, current: MemoryUse, to_server: &mpsc::WeakSender<ServerBoundMessage>) {
+        let answer = Message::from(MemoryMessage::Answer(self.recorded(current).await));
+        let Some(to_server) = to_server.upgrade() else { return };
+        // The server may read no more input until this watch has passed on its output.
+        if let Err(mpsc::error::TrySendError::Full(answer)) = to_server.try_send(answer.into()) {
+            ringway_runtime::spawn(async move { to_server.send(answer).await.is_ok() });
         }
     }
 
     async fn handle_report(&mut self, current: MemoryUse) {
         self.current = current;
         self.link.has_helpers.store(current.has_helpers, Relaxed);
+        self.link.is_relied_on.store(current.is_used(), Relaxed);
         if let Some(homes) = &mut self.homes
             && let Some(notice) = homes.notice(current.node).await
         {
             self.home_notice = Some(notice);
+            self.mark = Some(Loss::Everything);
         }
 
         let Some(record) = self.link.record.get() else { return };
-        let used = record.load(current).await;
-        if !used.is_replaced_by(current) {
-            return record.store(current).await;
+        if !current.is_used() {
+            return record.store(MemoryUse::default()).await;
         }
-        self.process_notice.get_or_insert_with(|| match used.loss {
-            Some(lost) => loss::notice(lost.description()),
-            None => loss::restart_notice(current.has_saved_state()),
-        });
+        // A process at a node of 0.8.0 runs the call without asking.
+        self.mark = self.mark.or(Loss::between(record.load(current).await, current));
+        record.store(current).await;
     }
 
-    /// Returns a result with the marks of the waiting notices. `None` if none waits, or `message` can't carry a mark.
-    fn with_marks(&self, message: &Message) -> Option<Message> {
-        let mut notices = self.process_notice.iter().chain(&self.home_notice);
-        let marked = loss::with_mark_of(message, notices.next()?)?;
-        notices.try_fold(marked, |marked, notice| loss::with_mark_of(&marked, notice))
-    }
-
-    async fn send_notices(&mut self, output: &mpsc::Sender<Message>) -> Option<()> {
-        for slot in [&mut self.process_notice, &mut self.home_notice] {
-            if let Some(notice) = slot.take()
-                && !self.is_sessionless
-            {
-                output.send(notice).await.ok()?;
-            }
-        }
+    async fn handle_response(&mut self, response: Message, output: &mpsc::Sender<Message>) -> Message {
         if let Some(record) = self.link.record.get() {
-            record.store(self.current).await;
+            record.keep_alive();
         }
-        Some(())
+        if let Some(homes) = &self.homes {
+            homes.record_result(self.current.node);
+        }
+
+        let Some(marked) = self.mark.and_then(|loss| loss.mark(&response)) else { return response };
+        self.mark = None;
+        if let Some(notice) = self.home_notice.take()
+            && !self.is_sessionless
+        {
+            let _ = output.send(notice).await; // the response notices a closed channel
+        }
+        marked
     }
 }

@@ -1,7 +1,7 @@
-//! The rule for stopping servers: what a stop loses, which servers may give way, and what their clients are told.
+//! The rule for stopping servers: what a stop loses, and which servers give way first.
 //!
 //! A stop for a [`Need`] happens only if the rule allows it. `sleep_after`, a reload, a drain and a hang stop a server
-//! regardless, and the rule only decides whether the notice claims a loss.
+//! regardless.
 
 use crate::timers::IDLE_TIME_MIN;
 use proto::id::RouteId;
@@ -12,12 +12,24 @@ use std::time::Duration;
 
 /// A holder of servers, which can stop those that have no work.
 pub trait IdleServers: Send + Sync {
-    /// Returns the longest idle time among the route's servers that `need` [allows](Need::allows) to stop. A server that
-    /// belongs to no client reports [`Duration::MAX`].
-    fn idlest(&self, route: RouteId, need: Need) -> Option<Duration>;
+    /// Returns the greatest idleness among the route's servers that `need` [allows](Need::allows) to stop.
+    fn idlest(&self, route: RouteId, need: Need) -> Option<Idleness>;
 
     /// Begins to stop that server, which `idlest` must not report again.
     fn stop_idlest(&self, route: RouteId, need: Need);
+}
+
+/// Orders the servers that may be stopped. The greatest goes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Idleness {
+    /// Whether no client's next call is refused after the stop.
+    pub is_unnoticed: bool,
+    pub time: Duration,
+}
+
+impl Idleness {
+    /// A server that belongs to no client.
+    pub const MAX: Self = Self { is_unnoticed: true, time: Duration::MAX };
 }
 
 /// What a server is stopped for.

@@ -10,7 +10,7 @@ mod limits;
 #[cfg(test)]
 mod tests;
 
-pub use eviction::{Clients, Durability, IdleServers, Need, ServerFacts};
+pub use eviction::{Clients, Durability, IdleServers, Idleness, Need, ServerFacts};
 pub use limits::Memory;
 pub(crate) use limits::{Pids, Size};
 
@@ -340,7 +340,7 @@ impl Permits {
         let candidates = holders.iter().flat_map(|holder| {
             routes.iter().filter_map(move |route| Some((holder.idlest(*route, need)?, holder, *route)))
         });
-        let (_, holder, route) = candidates.max_by_key(|(idle_time, ..)| *idle_time)?;
+        let (_, holder, route) = candidates.max_by_key(|(idleness, ..)| *idleness)?;
         Some(Victim { holder: holder.clone(), route, need })
     }
 

@@ -16,8 +16,9 @@ struct IdleServer {
 }
 
 impl IdleServers for IdleServer {
-    fn idlest(&self, route: RouteId, _: Need) -> Option<Duration> {
-        (route == self.route && self.permit.locked().is_some()).then_some(self.idle_time)
+    fn idlest(&self, route: RouteId, _: Need) -> Option<Idleness> {
+        (route == self.route && self.permit.locked().is_some())
+            .then_some(Idleness { is_unnoticed: true, time: self.idle_time })
     }
 
     fn stop_idlest(&self, _: RouteId, _: Need) {

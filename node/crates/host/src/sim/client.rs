@@ -233,7 +233,7 @@ impl Connection<'_> {
     }
 
     fn receive(&mut self, message: &Message) -> Option<()> {
-        if message.memory_use().is_some() {
+        if message.memory().is_some() {
             return Some(());
         }
         self.world.record_message(&self.name, "gets", message);

@@ -62,7 +62,7 @@ async fn carry_frames(
         if world.has(PlantedFault::LinkRepeatsCall) && text.contains("tools/call") {
             let _ = to.send(frame).await;
         }
-        if world.has(PlantedFault::LinkDropsReport) && text.starts_with("memory") {
+        if world.has(PlantedFault::LinkDropsReport) && text.starts_with("memory: ") {
             continue;
         }
         if !(world.has(PlantedFault::LinkDropsResult) && text.contains(r#""tasks""#)) {

@@ -1,5 +1,5 @@
 //! A scenario in which service must return after each fault. Clients of every scope give up on a call, keep their
-//! sessions, and call again. Each result is checked for a true notice of a replaced process.
+//! sessions, and call again. A client must be refused exactly if its process was replaced.
 
 use super::checker::{Checker, Invariant, Stall};
 use super::client::{mark_sessionless, start_session, translate};
@@ -13,6 +13,7 @@ use proto::wire::StateRef;
 use ringway_mcp::Message;
 use ringway_mcp::call_signal::CallSignal;
 use ringway_mcp::channel::Channel;
+use ringway_mcp::loss::{RESTARTED, STATE_LOST};
 use ringway_state::rng::Rng;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -62,6 +63,7 @@ pub(super) fn run(seed: u64, planted: Option<PlantedFault>) -> Checker {
                 process: None,
                 key,
                 used: None,
+                missed: None,
             };
             client.process = client.call().await;
             clients.push(client);
@@ -124,8 +126,10 @@ struct Client {
     /// The process that has served the call before the fault.
     process: Option<Value>,
     key: CallerKey,
-    /// The process of the latest tool result.
+    /// The process of the latest tool result, unless a refusal has followed.
     used: Option<Value>,
+    /// The process whose loss a refusal has reported since the latest tool result.
+    missed: Option<Value>,
 }
 
 impl Client {
@@ -160,13 +164,18 @@ impl Client {
         Self { process, ..self }
     }
 
-    /// Calls a tool, and returns the process that has served the call.
+    /// Calls a tool, again after a refusal, and returns the process that has served the call.
     async fn call(&mut self) -> Option<Value> {
         if self.channel.as_ref().is_none_or(|channel| channel.from.is_closed()) {
             self.connect().await?;
         }
         let id = self.request("tools/call").await?;
-        self.result(id).await?.get("process").cloned()
+        let mut result = self.result(id).await?;
+        if result["isError"] == true {
+            let id = self.request("tools/call").await?;
+            result = self.result(id).await?;
+        }
+        result.get("process").cloned()
     }
 
     async fn connect(&mut self) -> Option<()> {
@@ -175,8 +184,12 @@ impl Client {
         } else {
             Box::pin(start_session(&self.node.hubs, &self.launch, &mut self.saved)).await.ok()?.channel
         });
-        MemoryWatch::new(&self.node.hubs, Some(self.key), None, Default::default())
-            .spawn(self.channel.as_mut()?);
+        MemoryWatch::new(
+            Some(self.node.hubs.caller_memory.record(self.key, Duration::MAX)),
+            None,
+            Default::default(),
+        )
+        .spawn(self.channel.as_mut()?);
         if self.world.settings.server_eras == [Era::Sessions] {
             let id = self.request("initialize").await?;
             self.result(id).await?;
@@ -200,22 +213,27 @@ impl Client {
         self.channel.as_ref()?.to.send(encode(message).into()).await.ok()
     }
 
-    fn check_notice(&mut self, result: &Value) {
-        let previous = self.used.replace(result["process"].clone());
-        let is_replaced = previous.is_some_and(|process| process != result["process"]);
+    fn check_result(&mut self, result: &Value) {
+        let process = &result["process"];
+        let is_silent = self.used.replace(process.clone()).is_some_and(|used| used != *process);
+        let was_needless = self.missed.take().as_ref() == Some(process);
+        let context = format_args!("{}: {result}", self.launch.route);
+        self.world.checker().check(Invariant::TrueNotice, !is_silent && !was_needless, context);
+    }
+
+    fn check_refusal(&mut self, result: &Value) {
         let has_memory = self.world.settings.is_pinned || self.launch.command.state.scope.is_none();
-        let expected = match (is_replaced, has_memory) {
-            (false, _) => json!({}),
-            (true, true) => json!({ "ringway/stateLost": true }),
-            (true, false) => json!({ "ringway/restarted": { "withSavedState": true } }),
+        let (mark, value) = if has_memory {
+            (STATE_LOST, json!(true))
+        } else {
+            (RESTARTED, json!({ "withSavedState": true }))
         };
-        let mut marks = result["_meta"].as_object().cloned().unwrap_or_default();
-        marks.retain(|key, _| key.starts_with("ringway/"));
+        self.missed = self.used.take();
 
         let mut checker = self.world.checker();
-        checker.delivered.extend(marks.keys().cloned());
-        let context = format_args!("{}: {result}", self.launch.route);
-        checker.check(Invariant::TrueNotice, Value::from(marks) == expected, context);
+        checker.delivered.insert(mark.to_owned());
+        let is_true = self.missed.is_some() && result["_meta"] == json!({ mark: value });
+        checker.check(Invariant::TrueNotice, is_true, format_args!("{}: {result}", self.launch.route));
     }
 
     /// Returns `None` for an error, and for a closed channel, which a bridge turns into an error.
@@ -227,7 +245,9 @@ impl Client {
             let message = decode(&received.ok()??);
             self.world.record(format_args!("a client of {} gets {message}", self.launch.route));
             if message["result"]["method"] == "tools/call" {
-                self.check_notice(&message["result"]);
+                self.check_result(&message["result"]);
+            } else if message["result"]["isError"] == true {
+                self.check_refusal(&message["result"]);
             }
             if message["id"] == id {
                 return message.get("result").cloned();

@@ -5,7 +5,7 @@ use super::client::{start_session, translate};
 use super::node::Node;
 use super::world::{Phase, World, server_size};
 use super::{decode, encode};
-use crate::{Clients, IdleServers, LaunchSpec, Need, Priority, ServerFacts, StartError, stub};
+use crate::{Clients, IdleServers, Idleness, LaunchSpec, Need, Priority, ServerFacts, StartError, stub};
 use proto::id::{Principal, RouteId};
 use proto::wire::StateRef;
 use ringway_config::StateScope;
@@ -244,7 +244,7 @@ struct IdleSession {
 }
 
 impl IdleServers for IdleSession {
-    fn idlest(&self, route: RouteId, need: Need) -> Option<Duration> {
+    fn idlest(&self, route: RouteId, need: Need) -> Option<Idleness> {
         let (command, idle_time) = (&self.launch.command, self.offer.locked().as_ref()?.0.elapsed());
         let server = ServerFacts {
             is_saved: command.state.scope.is_some(),
@@ -255,7 +255,7 @@ impl IdleServers for IdleSession {
             has_stream: false,
         };
         (need.allows(command, server, idle_time) && route == RouteId::from_path(&self.launch.route))
-            .then_some(idle_time)
+            .then_some(Idleness { is_unnoticed: false, time: idle_time })
     }
 
     fn stop_idlest(&self, _: RouteId, need: Need) {

@@ -3,11 +3,11 @@
 use super::Kind;
 use crate::channel::Checkpoint;
 use crate::json::Raw;
+use crate::memory::MemoryMessage;
 use crate::object::{may_have_key, parse_object, range_of};
 use crate::peek::{Envelope, parse};
 use crate::{Id, Json, Method, NotificationTarget, RpcParseError};
 use memchr::memmem::Finder;
-use proto::wire::MemoryUse;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::ops::Range;
@@ -28,7 +28,7 @@ pub(super) struct Head {
 #[derive(Debug)]
 pub(super) enum Internal {
     Checkpoint(Checkpoint),
-    MemoryUse(MemoryUse),
+    Memory(MemoryMessage),
 }
 
 #[derive(Default, Deserialize)]

@@ -193,13 +193,20 @@ async fn warning_of_a_members_route_names_the_member() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn next_result_repeats_a_members_notice_of_loss() {
-    let world = World::new([Server::with_tools("", &["one"])]);
+async fn only_calls_to_a_lost_member_are_refused() {
+    let world = World::new(["a_", "b_", "c_"].map(|prefix| Server::with_tools(prefix, &["t"])));
     let mut session = world.connect().await;
-    world.emit("/a", serde_json::from_slice(&ringway_mcp::loss::notice("empty")).expect("JSON"));
-    session.messages_after(1).await;
-    for expected in [json!(true), json!(null)] {
-        assert_eq!(session.call("one").await["result"]["_meta"]["ringway/stateLost"], expected);
+    session.tools().await;
+    for tool in ["a_t", "b_t"] {
+        session.call(tool).await;
+    }
+    for member in ["/a", "/c"] {
+        world.server(member, |server| server.sessions.clear());
+    }
+    for (tool, is_refused) in [("b_t", false), ("c_t", false), ("a_t", true), ("a_t", false)] {
+        let result = &session.call(tool).await["result"];
+        assert_eq!(result["_meta"]["ringway/stateLost"] == true, is_refused, "{tool}: {result}");
+        assert_eq!(result["member"].is_null(), is_refused, "{tool}: {result}");
     }
 }
 
@@ -207,7 +214,9 @@ async fn next_result_repeats_a_members_notice_of_loss() {
 async fn next_merger_reports_only_an_unreported_loss() {
     let world = World::new([Server::with_tools("", &["one"])]);
     let mut session = world.connect().await;
-    world.emit("/a", serde_json::from_slice(&ringway_mcp::loss::notice("empty")).expect("JSON"));
+    session.call("one").await;
+    world.server("/a", |server| server.sessions.clear());
+    session.request("logging/setLevel", json!({ "level": "error" })).await;
     session.messages_after(1).await;
     for expected in [json!(true), json!(null)] {
         drop(session);

@@ -131,19 +131,19 @@ impl CallerServers {
         }
     }
 
-    /// Returns the idle time and the caller of the route's idlest process among those that `may_stop`, which gets
-    /// their usage, what the host knows of them, and their idle time.
-    pub fn idlest(
+    /// Returns the route's idle process with the greatest `rank`, and its caller. `rank` gets a process's usage, what
+    /// the host knows of it, and its idle time, and returns `None` if the process must stay.
+    pub fn idlest<R: Ord>(
         &self,
         route: RouteId,
-        may_stop: impl Fn(Usage, &MemoryLink, Duration) -> bool,
-    ) -> Option<(Duration, Principal)> {
+        rank: impl Fn(Usage, &MemoryLink, Duration) -> Option<R>,
+    ) -> Option<(R, Principal)> {
         let servers = self.servers.locked();
         let idle = servers.iter().filter_map(|((id, caller), server)| {
             let server = server.get().filter(|server| *id == route && server.holds_process())?;
-            Some((server.idle_for().filter(|time| may_stop(server.usage(), &server.memory, *time))?, *caller))
+            Some((rank(server.usage(), &server.memory, server.idle_for()?)?, *caller))
         });
-        idle.max_by_key(|(time, _)| *time)
+        idle.max()
     }
 
     /// Stops a caller's server, unless a request has arrived since [`Self::idlest`].
@@ -159,7 +159,6 @@ impl CallerServers {
     fn end(&self, route: RouteId, caller: Principal) {
         let ended = self.servers.locked().remove(&(route, caller));
         if let Some(server) = ended.as_ref().and_then(|server| server.get()) {
-            server.mark_idle_stop();
             server.end();
         }
     }

@@ -137,11 +137,6 @@ impl CallerServer {
         Usage::of(self.state.locked().is_changed, self.has_only_read.as_ref())
     }
 
-    /// Does not mark a renewal, which also stops a server whose memory is needed.
-    pub(super) fn mark_idle_stop(&self) {
-        self.memory.is_idle_stop.store(!self.memory.is_renewable.get(), Ordering::Relaxed);
-    }
-
     /// Returns the idle time, or `None` while a request is in flight or work is open.
     pub(super) fn idle_for(&self) -> Option<Duration> {
         let state = self.state.locked();
@@ -159,7 +154,6 @@ impl CallerServer {
         let mut state = self.state.locked();
         let is_idle = state.is_idle();
         if is_idle {
-            self.mark_idle_stop();
             self.close(&mut state);
         }
         is_idle
@@ -242,9 +236,6 @@ impl CallerServer {
                 },
                 () = tokio::time::sleep_until(idle_at) => {
                     if self.state.locked().idle_at(idle_timeout) <= Instant::now() {
-                        if self.usage() != Usage::Changed {
-                            self.mark_idle_stop();
-                        }
                         break;
                     }
                 }

@@ -276,11 +276,12 @@ async fn only_idle_server_without_tool_calls_is_evictable() {
         post(&callers, None, &call).await.expect_err("no server");
         complete_call(&callers, pipe, &mut server, &call).await;
 
-        assert_eq!(callers.idlest(route().id, |_, _, time| time >= EVICTABLE_AFTER), None);
+        assert_eq!(callers.idlest(route().id, |_, _, time| (time >= EVICTABLE_AFTER).then_some(time)), None);
         tokio::time::sleep(ringway_config::EVICTABLE_AFTER).await;
         assert_eq!(
             callers
-                .idlest(route().id, |usage, _, time| usage == Usage::Unused && time >= EVICTABLE_AFTER)
+                .idlest(route().id, |usage, _, time| (usage == Usage::Unused && time >= EVICTABLE_AFTER)
+                    .then_some(time))
                 .is_some(),
             is_evictable
         );

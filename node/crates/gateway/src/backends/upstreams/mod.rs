@@ -20,7 +20,9 @@ use ringway_bridge::{
 };
 use ringway_config::{ChildCommand, Route, Upstream};
 use ringway_host::stdio::probe::SessionSupport;
-use ringway_host::{Clients, Host, IdleServers, Need, Server, ServerFacts, ServerPlan, ServerState};
+use ringway_host::{
+    Clients, Host, IdleServers, Idleness, Need, Server, ServerFacts, ServerPlan, ServerState,
+};
 use ringway_http::cookies::Cookies;
 use ringway_http::headers::SESSION_ID;
 use ringway_http::response::Response;
@@ -35,7 +37,6 @@ use ringway_upstream::request::UpstreamRequest;
 use ringway_upstream::{LastError, Replica};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 use translator::Translator;
 
 /// How mergers reach their members. Set late, because of a cycle: a merged route calls the gateway that serves it.
@@ -241,7 +242,7 @@ impl Upstreams {
         matches!(need, Need::Place | Need::Memory) && self.bridges.has_abandoned_start(route)
     }
 
-    fn idlest_caller(&self, route: RouteId, need: Need) -> Option<(Duration, Principal)> {
+    fn idlest_caller(&self, route: RouteId, need: Need) -> Option<(Idleness, Principal)> {
         let command = self.host.command(route).unwrap_or_default();
         self.callers.idlest(route, |usage, memory, idle_time| {
             let (has_helpers, is_renewable) = (memory.has_helpers.load(Relaxed), memory.is_renewable.get());
@@ -249,7 +250,8 @@ impl Upstreams {
             // A subscription is a running call, so an idle server has no stream.
             let server =
                 ServerFacts { is_saved: false, has_helpers, is_renewable, usage, clients, has_stream: false };
-            need.allows(&command, server, idle_time)
+            let idleness = Idleness { is_unnoticed: !memory.is_relied_on.load(Relaxed), time: idle_time };
+            need.allows(&command, server, idle_time).then_some(idleness)
         })
     }
 
@@ -320,11 +322,11 @@ impl Backends {
 
 /// Offers abandoned starts, and then the processes of callers without sessions.
 impl IdleServers for Upstreams {
-    fn idlest(&self, route: RouteId, need: Need) -> Option<Duration> {
+    fn idlest(&self, route: RouteId, need: Need) -> Option<Idleness> {
         if self.offers_abandoned_start(route, need) {
-            return Some(Duration::MAX);
+            return Some(Idleness::MAX);
         }
-        self.idlest_caller(route, need).map(|(idle_time, _)| idle_time)
+        self.idlest_caller(route, need).map(|(idleness, _)| idleness)
     }
 
     fn stop_idlest(&self, route: RouteId, need: Need) {

@@ -7,12 +7,11 @@ use super::search::Prober;
 use crate::backends::upstream_session::{UpstreamSession, was_translated};
 use crate::sessions::deps::NEEDS_OWNER;
 use crate::sessions::recovery_state::{RepairResult, SleepCause};
-use crate::sessions::responses::loss_notice;
 use crate::sessions::table::live::LiveSession;
 use crate::timers::MCP_HANDSHAKE_TIMEOUT;
 use hyper::header;
 use proto::protocol::OnLoss;
-use proto::wire::{GoneReason, MemoryLoss, MemoryUse, Ms, Reason, Record, Refusal, StateContent};
+use proto::wire::{GoneReason, MemoryLoss, MemoryUse, Ms, Reason, Record, Refusal};
 use ringway_accounts::session_id::MarkedId;
 use ringway_cluster::placement;
 use ringway_config::Route;
@@ -22,7 +21,7 @@ use ringway_decisions::link::{
 use ringway_host::Durability;
 use ringway_http::cookies::Cookies;
 use ringway_http::headers::AsFieldValue;
-use ringway_mcp::{Message, Method, format_event};
+use ringway_mcp::{Message, Method, format_event, loss};
 use ringway_metrics::LossLabels;
 use ringway_os::clock;
 use ringway_runtime::MutexExt;
@@ -342,20 +341,7 @@ impl RepairRun {
         }
         // The former server may have answered its last call since the repair began.
         let recorded = recovery.deps.table.record(live.nonce).and_then(|record| record.memory_use());
-        let assumed = if record.has_state() { MemoryUse::UNKNOWN } else { MemoryUse::default() };
-        let used = recorded.unwrap_or_else(|| MemoryUse { loss: self.possible_loss(), ..assumed });
-        // A hub may still run, which its next result shows.
-        let has_hub = upstream.state().is_some_and(|state| state.content == StateContent::RecordOnly);
-        let loss = if has_hub { None } else { used.loss };
-        let mut notice = loss.map(|loss| loss_notice(loss.description()));
-        if replay::skips_subscriptions(fatal_replays) {
-            tracing::warn!(
-                route = self.route().path,
-                "the server exits on a session's subscriptions, and now runs without them"
-            );
-            let lacks = loss_notice("without this session's subscriptions, on which it exits");
-            notice = Some([notice.unwrap_or_default(), lacks].concat().into());
-        }
+        let used = recorded.unwrap_or_else(|| self.assumed_use());
 
         // While a session sleeps, only a shared server can change, the route's command, or the account.
         let is_revised =
@@ -370,21 +356,25 @@ impl RepairRun {
             let update = |uri| Message::notification(Method::ResourceUpdated, json!({ "uri": uri }));
             changes.extend(record.subscriptions.iter().map(update));
         }
+        if replay::skips_subscriptions(fatal_replays) {
+            tracing::warn!(
+                route = self.route().path,
+                "the server exits on a session's subscriptions, and now runs without them"
+            );
+            changes.push(loss::warning(
+                "The server was restarted without this session's subscriptions, on which it exits.",
+            ));
+        }
         let events: Vec<_> = changes.iter().map(|change| format_event(change)).collect();
         let changes = (!events.is_empty()).then(|| events.concat().into());
-        let mut unreported = None;
         let note_memory = |record: &mut Record| {
             if self.route().command().is_some() {
                 record.set_memory_use(used);
             }
-            unreported = loss.or(record.unreported_loss());
-            record.set_unreported_loss(unreported);
         };
+        let loss = used.loss.filter(|_| !self.route().is_stateless);
         let renewed =
-            recovery.deps.table.replace_upstream(live, upstream, changes, note_memory).ok_or(MOVED)?;
-        if loss.is_some() {
-            renewed.recovery().lost_generation.get_or_init(|| used.generation);
-        }
+            recovery.deps.table.replace_upstream(live, upstream, changes, loss, note_memory).ok_or(MOVED)?;
         cleanup.disarm();
         if live.recovery().pace.locked().is_pausing() {
             live.readers().end();
@@ -394,16 +384,12 @@ impl RepairRun {
             let called_at = live.recovery().called_at.load(Ordering::Relaxed);
             renewed.recovery().called_at.store(called_at, Ordering::Relaxed);
         }
-        match notice {
-            Some(_) if !record.has_state() => {
-                self.report_loss(evidence, "session reinitialized at an upstream")
-            }
-            _ => tracing::info!(route = self.route().path, "session reinitialized at an upstream"),
+        if loss.is_some() && !record.has_state() {
+            self.report_loss(evidence, "session reinitialized at an upstream");
+        } else {
+            tracing::info!(route = self.route().path, "session reinitialized at an upstream");
         }
 
-        let pending_notice = || live.recovery().take_notice().filter(|_| live.recovery().has_notice());
-        let earlier_notice = || unreported.map(|loss| loss_notice(loss.description()));
-        renewed.recovery().set_notice(notice.or_else(pending_notice).or_else(earlier_notice));
         recovery.deps.metrics.count_takeover("reinitialize", "served");
         if let Some(old) = self.current_upstream().filter(|old| !old.replica().upstream.is_bridged()) {
             live.readers().end();
@@ -415,8 +401,15 @@ impl RepairRun {
         Ok(())
     }
 
-    /// Returns what the new server may lack, if no host has reported on the former one. A loss of durable state is
-    /// reported separately, by failing the next tool call.
+    /// Returns what the client may rely on, if no host has reported on the former server.
+    fn assumed_use(&self) -> MemoryUse {
+        let loss = self.possible_loss();
+        if loss.is_none() && !self.record.has_state() {
+            return MemoryUse::default();
+        }
+        MemoryUse { loss, ..MemoryUse::UNKNOWN }
+    }
+
     fn possible_loss(&self) -> Option<MemoryLoss> {
         if self.route().is_merged() && !self.record.members().is_empty() {
             return None; // the members keep their sessions, and report their own losses

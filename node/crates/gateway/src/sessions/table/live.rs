@@ -14,7 +14,7 @@ use proto::id::Nonce;
 use proto::wire::{Ms, Record, SessionOrigin};
 use ringway_config::Route;
 use ringway_decisions::link::LinkState;
-use ringway_host::{Clients, ServerFacts};
+use ringway_host::{Clients, Idleness, ServerFacts};
 use ringway_http::body::{Stage, StageEffect};
 use ringway_http::headers::{CALLER_VALUES, Headers, KnownName, PROTOCOL_VERSION, name};
 use ringway_mcp as mcp;
@@ -60,6 +60,8 @@ pub(in crate::sessions) struct LiveSession {
     pub(in crate::sessions) last_used_ms: AtomicU64,
     /// Whether the session was in use at its handover, so that its former owner may still proxy a call.
     pub(super) may_be_proxied: AtomicBool,
+    /// Whether no call is known to have left anything at the session's HTTP server. Changed only under the table's lock.
+    pub(in crate::sessions) is_unused: AtomicBool,
     /// Managed by the table: when to check next whether the session is idle, and the last result.
     pub(in crate::sessions) next_check_s: AtomicU32,
     pub(in crate::sessions) is_idle: AtomicBool,
@@ -99,6 +101,7 @@ impl LiveSession {
             client_permit: OnceLock::new(),
             last_used_ms: AtomicU64::new(now_ms()),
             may_be_proxied: AtomicBool::new(false),
+            is_unused: AtomicBool::new(false),
             next_check_s: AtomicU32::new(0),
             is_idle: AtomicBool::new(false),
             calls: AtomicU32::new(0),
@@ -200,6 +203,19 @@ impl LiveSession {
             has_stream: self.streams.load(Ordering::Relaxed) > 0
                 && !recovery.is_unattended.load(Ordering::Relaxed),
         }
+    }
+
+    pub(in crate::sessions) fn idleness(&self) -> Idleness {
+        let memory = self.upstream.as_ref().and_then(UpstreamSession::memory);
+        let is_relied_on = memory.is_some_and(|memory| memory.is_relied_on.load(Ordering::Relaxed));
+        Idleness { is_unnoticed: !is_relied_on, time: self.recovery().time_since_call() }
+    }
+
+    /// Marks a new upstream session as unused. The host tracks that for stdio servers, and a merger's members for it.
+    pub(super) fn begin_unused(&self) {
+        let route = self.route.load();
+        self.is_unused
+            .store(route.command().is_none() && !route.is_merged() && !route.is_stateless, Ordering::Relaxed);
     }
 
     /// Returns whether the session was inherited, and its upstream has not responded to this node yet.

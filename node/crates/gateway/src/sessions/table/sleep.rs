@@ -6,7 +6,7 @@ use super::{SessionTable, TableEntries};
 use crate::sessions::recovery_state::SleepCause;
 use proto::id::{Nonce, RouteId};
 use proto::protocol::OnLoss;
-use proto::wire::MemoryUse;
+use ringway_host::Idleness;
 use ringway_runtime::MutexExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -66,16 +66,16 @@ impl SessionTable {
         Some(live)
     }
 
-    /// Returns the idle time of the session that [`Self::evict_idlest`] would choose.
-    pub(in crate::sessions) fn longest_idle_time(
+    /// Returns the idleness of the session that [`Self::evict_idlest`] would choose.
+    pub(in crate::sessions) fn greatest_idleness(
         &self,
         route: RouteId,
         filter: impl Fn(&LiveSession) -> bool,
-    ) -> Option<Duration> {
-        Some(idlest(&self.entries.locked(), Some(route), filter)?.recovery().time_since_call())
+    ) -> Option<Idleness> {
+        Some(idlest(&self.entries.locked(), Some(route), filter)?.idleness())
     }
 
-    /// Disconnects the longest-idle session that matches `filter` and can wake again.
+    /// Disconnects the idlest session that matches `filter` and can wake again.
     /// Returns the session as it was, and as it is now.
     pub(in crate::sessions) fn evict_idlest(
         &self,
@@ -99,14 +99,7 @@ impl SessionTable {
         if let Some(stopped) = &live.upstream {
             detached.recovery().slept_on.get_or_init(|| stopped.replica().upstream.clone().into());
         }
-        // A renewal also stops a server whose memory is needed.
-        let is_idle_stop = !live.server_facts().is_renewable;
-        let replaced = self.replace(entries, live, detached, |record| {
-            record.current_upstream = None;
-            if is_idle_stop && let Some(stopped) = record.memory_use().and_then(MemoryUse::after_idle_stop) {
-                record.set_memory_use(stopped);
-            }
-        });
+        let replaced = self.replace(entries, live, detached, |record| record.current_upstream = None);
         live.readers().end();
         replaced
     }
@@ -153,7 +146,7 @@ fn idlest(
             && can_sleep(entries, live)
     };
     let awake = entries.live.stdio_sessions().filter(|live| live.upstream.is_some());
-    awake.filter(may_sleep).max_by_key(|live| live.recovery().time_since_call()).cloned()
+    awake.filter(may_sleep).max_by_key(|live| live.idleness()).cloned()
 }
 
 /// Returns whether a session has a server and no work. Also `false` if its `initialize` was too large to record, so that

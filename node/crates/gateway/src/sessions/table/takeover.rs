@@ -5,7 +5,6 @@ use super::live::{LiveSession, now_ms};
 use super::{SessionTable, TableEntries};
 use crate::backends::upstream_session::UpstreamSession;
 use crate::sessions::recovery_state::{RecoveryState, SleepCause};
-use crate::sessions::responses::loss_notice;
 use crate::sessions::table::TakeoverStep;
 use proto::id::{NodeRef, Nonce};
 use proto::protocol::OnLoss;
@@ -114,6 +113,9 @@ impl SessionTable {
             Some(idle_ms) => live.last_used_ms.store(now_ms().saturating_sub(idle_ms), Ordering::Relaxed),
             None => live.may_be_proxied.store(origin == SessionOrigin::Given, Ordering::Relaxed),
         }
+        if record.is_unused() {
+            entries.records.update(record.nonce, Record::set_unused, clock::now());
+        }
         let former = entries.live.insert(live);
         if let Some(former) = &former {
             former.close();
@@ -131,7 +133,7 @@ impl SessionTable {
     ) -> Arc<LiveSession> {
         let recovery = Box::<RecoveryState>::default();
         recovery.called_at.store(0, Ordering::Relaxed);
-        recovery.set_notice(record.unreported_loss().map(|loss| loss_notice(loss.description())));
+        recovery.set_loss(record.unreported_loss().filter(|_| route.command().is_none()));
         let needs_process = !record.initialize.is_empty()
             && route.command().is_some()
             && upstream.as_ref().is_none_or(UpstreamSession::is_bridged);
@@ -142,7 +144,7 @@ impl SessionTable {
             upstream = None;
         }
         let path_below = record.birth.path_below().map(Arc::new);
-        Arc::new(LiveSession::new(
+        let mut live = LiveSession::new(
             record.nonce,
             record.renewals,
             origin,
@@ -150,7 +152,9 @@ impl SessionTable {
             path_below,
             upstream,
             Some(recovery),
-        ))
+        );
+        live.is_unused = record.is_unused().into();
+        Arc::new(live)
     }
 
     /// Continues as a new incarnation, keeping the sessions that it inherits. Returns the lost sessions, on which

@@ -129,7 +129,7 @@ async fn session_with_sse_reader_does_not_expire() {
     let stream = table.acquire(nonce(1), true).expect("a live session");
     let outbox = stream.live.outbox.get_or_init(|| Arc::new(Outbox::new(1)));
     let reader = outbox.read(None);
-    table.replace_upstream(&stream.live, upstream_session(), None, |_| {}).expect("a current session");
+    table.replace_upstream(&stream.live, upstream_session(), None, None, |_| {}).expect("a current session");
     assert!(expire(&table).is_empty());
     drop((reader, stream));
     assert_eq!(expire(&table).len(), 1);
@@ -330,11 +330,11 @@ fn ignores_recovery_for_earlier_incarnation() {
 #[test]
 fn reinitialization_keeps_id_and_updates_record() {
     let (table, guard) = table(Duration::MAX);
-    let renewed = table.replace_upstream(&guard.live, upstream_session(), None, |_| {});
+    let renewed = table.replace_upstream(&guard.live, upstream_session(), None, None, |_| {});
     assert_eq!(renewed.expect("a current session").renewals, 1);
     assert_eq!(table.record(nonce(1)).map(|record| (record.renewals, record.rev > 0)), Some((1, true)));
     table.end(nonce(1), GoneReason::Deleted);
-    let renewed = table.replace_upstream(&guard.live, upstream_session(), None, |_| {});
+    let renewed = table.replace_upstream(&guard.live, upstream_session(), None, None, |_| {});
     assert!(renewed.is_none(), "it has ended meanwhile");
     assert_eq!(table.holding(nonce(1)), SessionHolding::Ended(GoneReason::Deleted));
 }

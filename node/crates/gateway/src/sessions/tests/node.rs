@@ -39,8 +39,8 @@ pub(super) struct Node {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Reply {
     Count(u64),
-    /// The count, flagged with `ringway/stateLost`.
-    StateLost(u64),
+    /// The call was refused, with `ringway/stateLost`.
+    StateLost,
     Status(u16),
     Failed {
         may_have_run: bool,
@@ -163,12 +163,11 @@ impl Node {
         };
         let body = response.into_body().collect().await.expect("a whole body").to_bytes();
         let result = &serde_json::from_slice::<Value>(&body).expect("JSON")["result"];
-        let count = result["count"].as_u64().expect("a count");
         if result["_meta"]["ringway/stateLost"] == true {
-            Reply::StateLost(count)
-        } else {
-            Reply::Count(count)
+            assert_eq!(result["isError"], true);
+            return Reply::StateLost;
         }
+        Reply::Count(result["count"].as_u64().expect("a count"))
     }
 
     pub(super) fn losses(&self, evidence: &'static str) -> u64 {

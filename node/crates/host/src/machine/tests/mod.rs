@@ -4,6 +4,7 @@ mod caller;
 mod hangs;
 mod late_messages;
 mod lifetimes;
+mod losses;
 mod reads;
 mod restarts;
 mod stops;
@@ -32,6 +33,13 @@ fn spawn_hub(policy: Policy) -> (FrameLink, Arc<Actor>) {
     let ((server, stdio), hub) = (FrameLink::pair(), Actor::new(policy, Saving::Off, Default::default()));
     hub.clone().spawn(link::attach(None, stdio).channel, Box::pin(async {}));
     (server, hub)
+}
+
+fn allow_lag(actor: &Actor) {
+    actor.update(|machine| {
+        machine.gate.saving = Saving::On;
+        machine.gate.may_lag_until = Some(Instant::now() + LINGER);
+    });
 }
 
 fn join(hub: &Actor, caller: u8) -> FrameLink {

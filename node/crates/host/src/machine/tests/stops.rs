@@ -1,7 +1,7 @@
 //! What sessions get when a process is stopped for a limit, or to move.
 
 use super::*;
-use crate::timers::{LINGER, STOP_TIMEOUT};
+use crate::timers::STOP_TIMEOUT;
 
 /// Starts a process that a session reaches through a stub. Returns the links of the server and of the session.
 pub(super) async fn start_with_stub(scope: Scope) -> (FrameLink, FrameLink, Arc<Actor>) {
@@ -14,14 +14,6 @@ pub(super) async fn start_with_stub(scope: Scope) -> (FrameLink, FrameLink, Arc<
     send(&session, json!({ "method": "notifications/initialized" })).await;
     next(&mut server).await;
     (server, session, actor)
-}
-
-/// Acts as a saver that lets results pass at once.
-fn allow_lag(actor: &Actor) {
-    actor.update(|machine| {
-        machine.gate.saving = Saving::On;
-        machine.gate.may_lag_until = Some(Instant::now() + LINGER);
-    });
 }
 
 /// Returns whether the process may be stopped once its changes are saved.
