@@ -68,6 +68,7 @@ mod many_nodes;
 mod marked_secrets;
 mod merged;
 mod modern;
+mod new_sessions;
 mod no_quorum;
 mod node_identity;
 mod old_landlock;

@@ -53,8 +53,6 @@ pub struct Replica {
     health_path: ArcSwapOption<String>,
     sessions: AtomicUsize,
     pub visitors: Arc<Visitors>,
-    /// The number of pending `initialize` requests.
-    opening: AtomicUsize,
     /// The number of pending `initialize` requests that are slow enough to be hedged.
     overdue: AtomicUsize,
     /// The time of the first failed connect since the last response.
@@ -64,11 +62,11 @@ pub struct Replica {
     fails_health_check: AtomicBool,
     /// Whether the last health check got no answer at all.
     is_mute: AtomicBool,
-    /// Whether the last conclusive response showed a broken or misconfigured server. This does not affect routing.
-    is_faulty: AtomicBool,
+    /// Set while the last conclusive response showed a broken or misconfigured server: when the replica is due for a trial.
+    faulty_until: AtomicU64,
     /// When the server last did not know a session that it had just opened or served.
     lost_session_at: AtomicU64,
-    /// Until when repeated losses make the replica failing. This does not affect routing.
+    /// Until when repeated losses make the replica failing.
     loses_sessions_until: AtomicU64,
     /// Whether an operator took the replica out of service, or the configuration no longer lists it.
     is_retired: AtomicBool,
@@ -129,13 +127,12 @@ impl Replica {
             health_path: ArcSwapOption::empty(),
             sessions: AtomicUsize::new(0),
             visitors: Arc::new(Visitors::new()),
-            opening: AtomicUsize::new(0),
             overdue: AtomicUsize::new(0),
             unreachable_since: AtomicU64::new(0),
             cooldown_until: AtomicU64::new(0),
             fails_health_check: AtomicBool::new(false),
             is_mute: AtomicBool::new(false),
-            is_faulty: AtomicBool::new(false),
+            faulty_until: AtomicU64::new(0),
             lost_session_at: AtomicU64::new(0),
             loses_sessions_until: AtomicU64::new(0),
             is_retired: AtomicBool::new(false),
@@ -218,10 +215,9 @@ impl Replica {
 
     /// Returns the state that the replica would have if it were neither retired nor missing from DNS.
     pub fn health(&self, now: Ms) -> ReplicaState {
-        let loses_sessions = self.loses_sessions_until.load(Ordering::Relaxed) > now;
         if !self.is_reachable() || self.is_abandoned() {
             ReplicaState::Unreachable
-        } else if self.is_excluded(now) || self.is_faulty.load(Ordering::Relaxed) || loses_sessions {
+        } else if self.is_excluded(now) || self.is_faulty() || self.loses_sessions(|| now) {
             ReplicaState::Failing
         } else {
             ReplicaState::Up
@@ -359,26 +355,12 @@ impl Replica {
         self.sessions() + self.visitors.count(clock::coarse_now())
     }
 
-    /// Returns the load used for balancing. It includes pending opens, or a replica that never opens a session would
-    /// attract them all.
-    pub fn load(&self) -> usize {
-        self.sessions() + self.opening.load(Ordering::Relaxed)
-    }
-
     pub fn add_session(&self) {
         self.sessions.fetch_add(1, Ordering::Relaxed);
     }
 
     pub fn remove_session(&self) {
         self.sessions.fetch_sub(1, Ordering::Relaxed);
-    }
-
-    pub fn begin_opening(&self) {
-        self.opening.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub fn end_opening(&self) {
-        self.opening.fetch_sub(1, Ordering::Relaxed);
     }
 
     /// Records that a pending `initialize` is slow enough to be hedged.
@@ -432,9 +414,27 @@ impl Replica {
     /// Records whether a response showed a fault. Usually a single atomic load, since every call does this.
     #[inline]
     pub fn set_faulty(&self, is_faulty: bool) {
-        if self.is_faulty.load(Ordering::Relaxed) != is_faulty {
-            self.is_faulty.store(is_faulty, Ordering::Relaxed);
+        if self.is_faulty() != is_faulty {
+            let until = if is_faulty { clock::now() + COOLDOWN_MS } else { 0 };
+            self.faulty_until.store(until, Ordering::Relaxed);
         }
+    }
+
+    #[inline]
+    fn is_faulty(&self) -> bool {
+        self.faulty_until.load(Ordering::Relaxed) != 0
+    }
+
+    fn loses_sessions(&self, now: impl FnOnce() -> Ms) -> bool {
+        let until = self.loses_sessions_until.load(Ordering::Relaxed);
+        until != 0 && until > now()
+    }
+
+    /// Returns whether new sessions and callers may come. Any other replica gets only trials, unless there is no better one.
+    ///
+    /// Calls `now` only for a replica that has failed, so that most requests read no clock.
+    pub fn takes_new_work(&self, now: impl FnOnce() -> Ms) -> bool {
+        self.is_healthy() && !self.is_faulty() && !self.loses_sessions(now)
     }
 
     /// Records that the server does not know a session that it has just opened or served. A restart explains one such loss.
@@ -488,14 +488,23 @@ impl Replica {
         self.cooldown_until.load(Ordering::Relaxed) > now || self.fails_health_check.load(Ordering::Relaxed)
     }
 
-    /// Claims the trial after a cooldown. Returns true to only one caller, which must then try the replica.
+    pub fn is_due_for_trial(&self, now: Ms) -> bool {
+        self.due_trial(now).is_some()
+    }
+
+    /// Claims the trial after a cooldown or a fault. Returns true to only one caller, which must then try the replica.
     pub fn try_claim_trial(&self, now: Ms) -> bool {
-        let until = self.cooldown_until.load(Ordering::Relaxed);
-        let next = now + COOLDOWN_MS;
-        until != 0
-            && until <= now
-            && !self.fails_health_check.load(Ordering::Relaxed)
-            && self.cooldown_until.compare_exchange(until, next, Ordering::Relaxed, Ordering::Relaxed).is_ok()
+        self.due_trial(now).is_some_and(|(timer, due)| {
+            timer.compare_exchange(due, now + COOLDOWN_MS, Ordering::Relaxed, Ordering::Relaxed).is_ok()
+        })
+    }
+
+    /// Returns the timer of a trial that is due, and its value.
+    fn due_trial(&self, now: Ms) -> Option<(&AtomicU64, Ms)> {
+        let timers =
+            [&self.cooldown_until, &self.faulty_until].map(|timer| (timer, timer.load(Ordering::Relaxed)));
+        let (timer, due) = timers.into_iter().find(|(_, due)| *due != 0)?;
+        (due <= now && !self.fails_health_check.load(Ordering::Relaxed)).then_some((timer, due))
     }
 }
 
@@ -518,18 +527,6 @@ pub(crate) mod tests {
     pub(crate) fn replica() -> Replica {
         let url = UpstreamUrl::parse("http://127.0.0.1:1/mcp").expect("a URL");
         Replica::new(&Upstream::Http(url.into()))
-    }
-
-    #[test]
-    fn load_includes_pending_opens() {
-        let replica = replica();
-        replica.begin_opening();
-        assert_eq!((replica.sessions(), replica.load()), (0, 1));
-        replica.add_session();
-        replica.end_opening();
-        assert_eq!((replica.sessions(), replica.load()), (1, 1));
-        replica.remove_session();
-        assert_eq!(replica.load(), 0);
     }
 
     #[test]

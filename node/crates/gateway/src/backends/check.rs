@@ -1,7 +1,6 @@
 //! Tries one replica as a user would: opens a session, and lists the tools. No tool is called.
 
 use super::Backends;
-use super::choice::OpeningGuard;
 use super::opening::{InitializeRequest, OpenResponse, SessionCleanup};
 use super::results::{read_error, read_result};
 use super::upstream_session::{UpstreamSession, response_cookies};
@@ -48,11 +47,10 @@ impl CheckSession {
         let body = Message::request(1, Method::Initialize, params).into_bytes();
         let request =
             Arc::new(InitializeRequest::new(route, &route.path, headers.clone(), body, Principal::ANYONE));
-        let guard = OpeningGuard::new(replica.clone());
         let OpenResponse { response, cleanup, .. } = if replica.upstream.is_local() {
-            backends.clone().open_at(request, guard).await? // a process has its own timeout
+            backends.clone().open_at(request, replica.clone()).await? // a process has its own timeout
         } else {
-            backends.clone().open_with_timeout(request, guard).await?
+            backends.clone().open_with_timeout(request, replica.clone()).await?
         };
 
         if let Some(id) = response.headers().get(SESSION_ID) {

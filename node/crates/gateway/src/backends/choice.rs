@@ -1,4 +1,4 @@
-//! Replica selection and load accounting for one route.
+//! Chooses among the replicas of one route, and counts their sessions.
 
 use super::remote::Offers;
 use proto::wire::Ms;
@@ -6,6 +6,7 @@ use ringway_config::Route;
 use ringway_decisions::ring::Position;
 use ringway_upstream::account::AccountSource;
 use ringway_upstream::{Replica, Replicas};
+use smallvec::SmallVec;
 use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -16,8 +17,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub struct Backend {
     pub(crate) replicas: Replicas,
     pub(super) offers: Offers,
-    /// Round-robin counter that breaks ties between equally loaded replicas.
+    /// Round-robin counters. Sessions have their own, so that other requests don't distort their shares.
     turn: AtomicUsize,
+    session_turn: AtomicUsize,
 }
 
 impl Backend {
@@ -31,6 +33,7 @@ impl Backend {
             replicas: Replicas::new(&route.upstreams, ringway_host::stdio::output::run_command, accounts),
             offers: Offers::default(),
             turn: AtomicUsize::default(),
+            session_turn: AtomicUsize::default(),
         }
     }
 
@@ -38,39 +41,41 @@ impl Backend {
         self.turn.fetch_add(1, Ordering::Relaxed)
     }
 
+    pub(super) fn next_session_turn(&self) -> usize {
+        self.session_turn.fetch_add(1, Ordering::Relaxed)
+    }
+
     /// Returns all replicas in service, starting at index `first`. Fallbacks come last.
     pub(super) fn rotated_from(&self, first: usize) -> Vec<Arc<Replica>> {
         let replicas = self.replicas.current();
-        if replicas.iter().any(|replica| replica.priority() > 0) {
-            let mut all: Vec<_> = replicas.iter().filter(|replica| !replica.is_retired()).cloned().collect();
-            all.sort_by_cached_key(|replica| replica.priority());
-            rotate_within_priorities(&mut all, first);
-            return all;
+        let mut all: Vec<_> = replicas.iter().filter(|replica| !replica.is_retired()).cloned().collect();
+        if !all.is_sorted_by_key(|replica| tier(replica)) {
+            all.sort_by_cached_key(|replica| tier(replica));
         }
-        let (before, from) = replicas.split_at(first.checked_rem(replicas.len()).unwrap_or(0));
-        from.iter().chain(before).filter(|replica| !replica.is_retired()).cloned().collect()
+        for equals in all.chunk_by_mut(|one, next| tier(one) == tier(next)) {
+            equals.rotate_left(first % equals.len());
+        }
+        all
     }
 
     /// Returns all replicas in service, such that those that take new work lead in turn. Failing ones come last.
     ///
     /// Calls `now` only for a replica that has failed, so that most requests read no clock.
     pub(crate) fn order_by_turn(&self, now: impl Fn() -> Ms) -> Vec<Arc<Replica>> {
-        self.order_from(self.next_round_robin_index(), now)
-    }
-
-    fn order_from(&self, turn: usize, now: impl Fn() -> Ms) -> Vec<Arc<Replica>> {
-        let takes_work = |replica: &Arc<Replica>| replica.is_healthy() || !replica.is_excluded(now());
-        let (mut order, mut failing): (Vec<_>, Vec<_>) =
-            self.rotated_from(0).into_iter().partition(takes_work);
-        rotate_within_priorities(&mut order, turn);
-        rotate_within_priorities(&mut failing, turn);
-        order.extend(failing);
+        let mut order = self.rotated_from(0);
+        // A replica that is due for a trial leads, since no turn would come to it.
+        let trial =
+            order.iter().position(|replica| !replica.takes_new_work(&now) && replica.is_due_for_trial(now()));
+        let trial = trial.map(|index| order.remove(index));
+        take_turns(&mut order, self.next_round_robin_index(), |replica| !replica.takes_new_work(&now));
+        order.splice(0..0, trial);
         order
     }
 
     /// Returns all replicas in service, in the order in which an affinity key tries them. Fallbacks come last.
     ///
-    /// This is rendezvous hashing: a replica's rank depends only on the key and on the replica's own URL and address.
+    /// This is weighted rendezvous hashing: a replica's rank depends only on the key and on the replica's own URL, address
+    /// and weight.
     /// Adding or removing a replica therefore moves only the keys that rank it first.
     ///
     /// A key can move between nodes at any time, so all nodes must agree on its replica.
@@ -78,7 +83,10 @@ impl Backend {
         let mut order = self.rotated_from(key.0 as usize);
         if order.len() > 1 {
             order.sort_by_cached_key(|replica| {
-                (replica.priority(), Reverse(xxh3_64_with_seed(&replica.tag().0.to_be_bytes(), key.0)))
+                let hash = xxh3_64_with_seed(&replica.tag().0.to_be_bytes(), key.0);
+                // The smallest of several exponential variables is each one's in proportion to its rate.
+                let delay = (u64::MAX as f64 / hash as f64).ln() / f64::from(replica.weight().max(1));
+                (tier(replica), delay.to_bits(), Reverse(hash))
             });
         }
         order
@@ -90,54 +98,80 @@ impl Backend {
     }
 
     /// Picks the replica for a session that has none yet.
-    pub(crate) fn least_loaded(&self) -> Option<Arc<Replica>> {
-        let replicas = self.rotated_from(self.next_round_robin_index()).into_iter();
-        replicas.min_by_key(|replica| {
-            (!replica.is_healthy(), !replica.is_responsive(), replica.priority(), replica.load())
-        })
+    pub(crate) fn next_for_reservation(&self, now: Ms) -> Option<Arc<Replica>> {
+        self.order_for_session(self.session_turn.load(Ordering::Relaxed), now).into_iter().next()
     }
 
     /// Picks the next replica to open a session at, skipping those in `tried`, and recently failed ones unless
-    /// `allow_failed`. Offsetting by this node's `rank` keeps the first sessions of all nodes from landing on the same
-    /// replicas.
+    /// `allow_failed`. All attempts for one session have the same `turn`.
     pub(super) fn next_to_open(
         &self,
-        rank: usize,
+        turn: usize,
         tried: &[Arc<Replica>],
         allow_failed: bool,
         now: Ms,
     ) -> Option<(Arc<Replica>, Choice)> {
-        let mut others = self.order_from(self.next_round_robin_index().wrapping_add(rank), || now);
+        let mut others = self.order_for_session(turn, now);
         others.retain(|replica| !tried.iter().any(|other| Arc::ptr_eq(other, replica)));
         if let Some(due) = others.iter().find(|replica| replica.try_claim_trial(now)) {
             return Some((due.clone(), Choice::Trial));
         }
-        let load_of = |replica: &&Arc<Replica>| replica.load();
-        let healthy = others.iter().filter(|replica| replica.is_healthy());
-        let healthy =
-            healthy.min_by_key(|replica| (!replica.is_responsive(), replica.priority(), replica.load()));
-        let last_resort = || others.iter().filter(|_| allow_failed).min_by_key(load_of);
-        let chosen = healthy.map(|replica| (replica, Choice::Healthy));
-        let (replica, choice) = chosen.or_else(|| Some((last_resort()?, Choice::LastResort)))?;
-        Some((replica.clone(), choice))
+        let replica = others.into_iter().next()?;
+        let choice = if replica.is_healthy() { Choice::Healthy } else { Choice::LastResort };
+        (allow_failed || choice == Choice::Healthy).then_some((replica, choice))
+    }
+
+    fn order_for_session(&self, turn: usize, now: Ms) -> Vec<Arc<Replica>> {
+        let mut order = self.rotated_from(0);
+        take_turns(&mut order, turn, |replica| {
+            (!replica.is_healthy(), !replica.takes_new_work(|| now), !replica.is_responsive())
+        });
+        order
     }
 }
 
-/// Rotates the replicas of each priority separately, so that they get equal shares.
-fn rotate_within_priorities(sorted: &mut [Arc<Replica>], first: usize) {
-    for equals in sorted.chunk_by_mut(|other, next| other.priority() == next.priority()) {
-        equals.rotate_left(first % equals.len());
+/// Returns the group of a replica. A group is used only while the lower ones fail.
+fn tier(replica: &Replica) -> (bool, u16) {
+    (replica.weight() == 0, replica.priority())
+}
+
+/// Sorts replicas by their `flaws` and tiers, and lets equal ones lead in turn, as often as their weights say.
+fn take_turns<F: Ord + Copy>(replicas: &mut Vec<Arc<Replica>>, turn: usize, flaws: impl Fn(&Replica) -> F) {
+    // Each rank is read once, since it may change during the sort.
+    let mut ranked: SmallVec<_, 8> =
+        replicas.drain(..).map(|replica| ((flaws(&replica), tier(&replica)), replica)).collect();
+    ranked.sort_by_key(|(rank, _)| *rank);
+    for equals in ranked.chunk_by_mut(|(one, _), (next, _)| one == next) {
+        let weights: SmallVec<u16, 8> = equals.iter().map(|(_, replica)| replica.weight()).collect();
+        equals.rotate_left(index_for_turn(&weights, turn));
     }
+    replicas.extend(ranked.into_iter().map(|(_, replica)| replica));
+}
+
+fn index_for_turn(weights: &[u16], turn: usize) -> usize {
+    /// The golden ratio's fraction. Its multiples cover a range evenly, however few of them are taken.
+    const STRIDE: u64 = 0x9E37_79B9_7F4A_7C15;
+    if weights.iter().all(|weight| *weight == weights[0]) {
+        return turn % weights.len();
+    }
+    let total: u128 = weights.iter().copied().map(u128::from).sum();
+    let point = (u128::from((turn as u64).wrapping_mul(STRIDE)) * total) >> u64::BITS;
+    let ends = weights.iter().scan(0, |end, weight| {
+        *end += u128::from(*weight);
+        Some(*end)
+    });
+    ends.take_while(|end| *end <= point).count()
 }
 
 /// Removes the first replica from `order` that takes new work: a healthy one, or a failed one that is due for a trial. The
 /// remaining replicas are a last resort.
 pub(crate) fn take_next(order: &mut Vec<Arc<Replica>>, now: impl Fn() -> Ms) -> Option<Arc<Replica>> {
-    let index = order.iter().position(|replica| replica.is_healthy() || replica.try_claim_trial(now()))?;
+    let index =
+        order.iter().position(|replica| replica.takes_new_work(&now) || replica.try_claim_trial(now()))?;
     Some(order.remove(index))
 }
 
-/// Counts a session toward its replica's load until released or dropped. It is released when the session ends, since
+/// Counts a session at its replica until released or dropped. It is released when the session ends, since
 /// requests may hold an ended session for longer.
 #[derive(Debug)]
 pub(crate) struct SessionCountGuard {
@@ -164,23 +198,6 @@ impl Drop for SessionCountGuard {
     }
 }
 
-/// Counts a pending `initialize` toward a replica's load until dropped.
-#[derive(Debug)]
-pub(crate) struct OpeningGuard(pub(crate) Arc<Replica>);
-
-impl OpeningGuard {
-    pub(crate) fn new(replica: Arc<Replica>) -> Self {
-        replica.begin_opening();
-        Self(replica)
-    }
-}
-
-impl Drop for OpeningGuard {
-    fn drop(&mut self) {
-        self.0.end_opening();
-    }
-}
-
 /// Marks a replica that is slow to open a session, until dropped.
 #[derive(Debug)]
 pub(crate) struct OverdueGuard(Arc<Replica>);
@@ -201,7 +218,7 @@ impl Drop for OverdueGuard {
 /// Why a replica was chosen for a new session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Choice {
-    /// The least loaded healthy replica.
+    /// A replica without a recent failure to open a session.
     Healthy,
     /// A failed replica that is due for a retry.
     Trial,
@@ -215,8 +232,10 @@ mod key_tests;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringway_config::Protocol;
+    use proto::wire::ReplicaState;
     use ringway_config::test_util::route;
+    use ringway_config::{HttpServer, Protocol, ServerSettings, Upstream, UpstreamUrl};
+    use ringway_os::clock;
 
     const NOW: Ms = 1_000_000;
 
@@ -226,42 +245,83 @@ mod tests {
         Backend::for_route(&Route { upstreams, ..route })
     }
 
-    #[test]
-    fn concurrent_opens_spread_evenly() {
-        let backend = backend(10);
-        let opening: Vec<_> = (0..200)
-            .map(|_| {
-                let (replica, choice) = backend.next_to_open(0, &[], false, NOW).expect("all are healthy");
-                assert_eq!(choice, Choice::Healthy);
-                OpeningGuard::new(replica)
-            })
-            .collect();
-        assert!(backend.replicas.current().iter().all(|replica| replica.load() == 20));
-        drop(opening);
-        assert!(backend.replicas.current().iter().all(|replica| replica.load() == 0));
+    /// Returns how many of the sessions each replica gets, if `nodes` nodes open them in turn.
+    fn session_shares(weights: &[u16], nodes: usize, sessions: usize) -> Vec<usize> {
+        let backend = weighted(weights);
+        let all = backend.replicas.current();
+        let mut shares = vec![0; weights.len()];
+        for number in 0..sessions {
+            let turn = number / nodes + number % nodes;
+            let (chosen, _) = backend.next_to_open(turn, &[], false, NOW).expect("all are healthy");
+            shares[all.iter().position(|replica| Arc::ptr_eq(replica, &chosen)).expect("a replica")] += 1;
+        }
+        shares
+    }
+
+    fn weighted(weights: &[u16]) -> Backend {
+        let upstream = |(port, weight): (u16, &u16)| {
+            let url = UpstreamUrl::parse(&format!("http://127.0.0.1:{port}/mcp")).expect("a URL");
+            let settings = ServerSettings { weight: *weight, ..ServerSettings::default() };
+            Upstream::Http(HttpServer { url, settings: settings.into() })
+        };
+        Backend::for_route(&Route {
+            upstreams: (1..).zip(weights).map(upstream).collect(),
+            ..route(Protocol::Mcp, None)
+        })
     }
 
     #[test]
-    fn first_sessions_of_many_nodes_spread_evenly() {
-        let nodes: Vec<_> = (0..9).map(|_| backend(10)).collect();
-        for number in 0..30 {
-            let chosen = nodes[number % 9].next_to_open(number % 9, &[], false, NOW);
-            chosen.expect("all are healthy").0.add_session();
+    fn sessions_follow_the_weights() {
+        assert_eq!(session_shares(&[100; 3], 1, 30), [10, 10, 10]);
+        assert_eq!(session_shares(&[100; 3], 3, 3), [1, 1, 1], "the nodes begin at different replicas");
+        assert_eq!(session_shares(&[100, 0, 100], 1, 30), [15, 0, 15]);
+        for (sessions, nodes) in [(20, 1), (60, 3), (1_000, 1)] {
+            let canary = session_shares(&[45, 45, 10], nodes, sessions)[2];
+            assert!(canary.abs_diff(sessions / 10) <= nodes, "{canary} of {sessions}");
         }
-        let load = |index: usize| {
-            nodes.iter().map(|backend| backend.replicas.current()[index].load()).sum::<usize>()
-        };
-        let loads: Vec<_> = (0..10).map(load).collect();
-        assert!(loads.iter().all(|load| *load <= 2 * 3), "{loads:?}");
+    }
+
+    #[test]
+    fn keys_follow_the_weights() {
+        let backend = weighted(&[100, 80, 20, 0]);
+        let firsts: Vec<_> = (0..10_000_u32)
+            .map(|key| backend.order_for_key(Position::for_key(&key.to_le_bytes())).remove(0))
+            .collect();
+        for (replica, expected) in backend.replicas.current().iter().zip([5_000, 4_000, 1_000, 0]) {
+            let share = firsts.iter().filter(|first| Arc::ptr_eq(first, replica)).count();
+            assert!(share.abs_diff(expected) <= expected / 10, "{share} instead of {expected}");
+        }
+    }
+
+    #[test]
+    fn replica_that_operators_see_as_failing_gets_only_trials() {
+        let faults: [fn(&Replica); 2] = [
+            |replica| replica.set_faulty(true),
+            |replica| (0..2).for_each(|_| replica.record_lost_session(clock::now())),
+        ];
+        for (fault, has_trial) in faults.into_iter().zip([true, false]) {
+            let backend = backend(2);
+            let failing = backend.replicas.current()[0].clone();
+            fault(&failing);
+            let now = clock::now();
+            assert_eq!(failing.state(now), ReplicaState::Failing);
+
+            let sessions = |now| {
+                let chosen = (0..6).filter_map(|turn| backend.next_to_open(turn, &[], false, now));
+                chosen.filter(|(replica, _)| Arc::ptr_eq(replica, &failing)).count()
+            };
+            let calls = (0..6).filter_map(|_| take_next(&mut backend.order_by_turn(|| now), || now));
+            assert_eq!(calls.filter(|replica| Arc::ptr_eq(replica, &failing)).count(), 0);
+            assert_eq!([sessions(now), sessions(now + 30_000)], [0, usize::from(has_trial)]);
+        }
     }
 
     #[test]
     fn slow_replica_is_tried_last_and_retired_one_is_skipped() {
         let backend = backend(2);
         let all = backend.replicas.current();
-        all[0].add_session();
         let next = || {
-            let (next, _) = backend.next_to_open(0, &[], true, NOW)?;
+            let (next, _) = backend.next_to_open(1, &[], true, NOW)?;
             all.iter().position(|replica| Arc::ptr_eq(replica, &next))
         };
         assert_eq!(next(), Some(1));
@@ -287,9 +347,8 @@ mod tests {
         };
 
         all[1].record_failure(NOW);
-        all[0].add_session();
-        assert_eq!(next(&[], true, NOW), Some((2, Choice::Healthy)));
-        assert_eq!(next(&[2], true, NOW), Some((0, Choice::Healthy)));
+        assert_eq!(next(&[], true, NOW), Some((0, Choice::Healthy)));
+        assert_eq!(next(&[0], true, NOW), Some((2, Choice::Healthy)));
         assert_eq!(next(&[2, 0], false, NOW), None);
         assert_eq!(next(&[2, 0], true, NOW), Some((1, Choice::LastResort)));
         assert_eq!(next(&[2, 0, 1], true, NOW), None);
@@ -333,7 +392,6 @@ mod tests {
         let backend = backend(2);
         let [fallback, preferred] = &*backend.replicas.current() else { panic!("two replicas") };
         fallback.set_priority(10);
-        preferred.add_session();
         assert!((0..2).all(|turn| Arc::ptr_eq(&backend.rotated_from(turn)[0], preferred)));
         let next = || backend.next_to_open(0, &[], false, NOW).expect("one is healthy").0;
         assert!(Arc::ptr_eq(&next(), preferred));

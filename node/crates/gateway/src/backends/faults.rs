@@ -1,6 +1,6 @@
 //! Recognizes responses which show that a server is broken or misconfigured for every client.
 //!
-//! Clients get these responses unchanged, so a fault only changes the state that operators see. A response that the
+//! Clients get these responses unchanged, so a fault only marks the replica as failing, and new work avoids it. A response that the
 //! client may have caused proves nothing, and leaves that state as it is.
 
 use super::results::{read_error, reply_to};
@@ -65,6 +65,18 @@ pub(super) fn record_initialize(
     record(replica, response, fault);
 }
 
+/// Returns whether a response to `initialize` is certainly not a result.
+pub(super) fn is_refusal(response: &Response, first_data: &[u8]) -> bool {
+    !response.status().is_success()
+        || is_html(response)
+        || matches!(outcome(response, first_data), Some(ResponseOutcome::Error(_)))
+}
+
+fn is_html(response: &Response) -> bool {
+    let media_type = response.headers().get("content-type");
+    media_type.is_some_and(|value| value.as_bytes().starts_with(b"text/html"))
+}
+
 /// Records the response to a POST without a session.
 pub(super) async fn record_sessionless(
     replica: &Replica,
@@ -96,12 +108,8 @@ fn fault_in_head(replica: &Replica, response: &Response) -> Option<Fault> {
     let sends_credentials = || {
         settings.headers.iter().any(|(name, value)| name == header::AUTHORIZATION && !value.is_per_request())
     };
-    let is_html = || {
-        let media_type = response.headers().get("content-type");
-        media_type.is_some_and(|value| value.as_bytes().starts_with(b"text/html"))
-    };
     match response.status() {
-        StatusCode::OK if is_html() => Some(Fault::NotMcp),
+        StatusCode::OK if is_html(response) => Some(Fault::NotMcp),
         StatusCode::UNAUTHORIZED if sends_credentials() => Some(Fault::CredentialsRejected),
         StatusCode::MISDIRECTED_REQUEST => Some(Fault::HostRejected),
         status if status.is_redirection() => Some(Fault::Redirect),

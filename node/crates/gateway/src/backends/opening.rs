@@ -1,10 +1,10 @@
-//! Opens a session at the first replica that responds to `initialize`.
+//! Opens a session at the first replica that accepts `initialize`.
 //!
-//! `initialize` is safe to repeat, so it is hedged: if a replica is slow, the next one is tried in parallel. The first
-//! response wins, and the other sessions are deleted. Attempts run to completion even if the client gives up, so that
+//! `initialize` is safe to repeat, so the next replica is tried if one refuses, and in parallel if one is slow. The first
+//! acceptance wins, and the other sessions are deleted. Attempts run to completion even if the client gives up, so that
 //! replica health is always recorded.
 
-use super::choice::{Choice, OpeningGuard, OverdueGuard};
+use super::choice::{Choice, OverdueGuard};
 use super::faults;
 use super::logins::check_challenge;
 use super::remote::TranslatorReplicas;
@@ -105,9 +105,33 @@ impl InitializeRequest {
 #[derive(Debug)]
 pub(crate) struct OpenResponse {
     pub(crate) response: Response,
-    /// Drop this once the session counts toward the replica's load.
-    pub(crate) opening: OpeningGuard,
+    pub(crate) replica: Arc<Replica>,
     pub(crate) cleanup: SessionCleanup,
+    /// Whether the server has answered with an error, which may be the client's fault or its own.
+    is_refused: bool,
+}
+
+impl OpenResponse {
+    /// Returns whether the refusal concerns the client's credential. Replicas may know different tokens.
+    fn is_denial(&self) -> bool {
+        matches!(self.response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
+    }
+
+    /// Records a refusal as the replica's failure, since another replica has accepted the same request.
+    fn blame_replica(&self) {
+        if self.is_denial() {
+            return;
+        }
+        // A diagnosed fault has a better description.
+        if self.replica.takes_new_work(clock::now) {
+            let status = self.response.status();
+            self.replica.record_error(format!(
+                "it refused an initialize with {status} that another replica accepted"
+            ));
+        }
+        self.replica.record_failure(clock::now());
+        self.replica.set_faulty(true);
+    }
 }
 
 /// One response to `initialize`, with the start of its body.
@@ -166,7 +190,9 @@ impl Drop for OpenAttempts {
 }
 
 impl Backends {
-    /// Opens a session at a replica that is not in `tried`. `rank` is this node's index on the ring.
+    /// Opens a session at a replica that is not in `tried`. Returns the first refusal if no replica accepts.
+    ///
+    /// `rank` is this node's index on the ring, which keeps the first sessions of all nodes from landing on one replica.
     pub(crate) async fn open_hedged(
         self: &Arc<Self>,
         handshake: &Arc<InitializeRequest>,
@@ -176,47 +202,70 @@ impl Backends {
     ) -> Result<OpenResponse, Refusal> {
         let backend = self.backend(&handshake.route);
         backend.replicas.wait_resolved().await;
-        let deadline = Instant::now() + OPEN_TIMEOUT;
+        let turn = backend.next_session_turn().wrapping_add(rank);
+        let mut deadline = Instant::now() + OPEN_TIMEOUT;
+        let mut refused = Vec::<OpenResponse>::new();
         let mut attempts = OpenAttempts::default();
         let mut refusal = Refusal::not_run(Reason::UpstreamUnreachable);
         // Recently failed replicas are tried only after all healthy ones.
         let mut allow_failed = candidates == Candidates::All;
         loop {
-            let next = backend.next_to_open(rank, tried, allow_failed, clock::now());
+            // A client with a bad token must not wait for replicas that are down.
+            let next = backend.next_to_open(turn, tried, allow_failed && refused.is_empty(), clock::now());
             let is_last = next.is_none();
             let wake_at = match next {
                 Some((replica, choice)) => {
                     tried.push(replica.clone());
-                    let is_local = replica.upstream.is_local();
-                    let opening = OpeningGuard::new(replica);
-                    if is_local {
+                    if replica.upstream.is_local() {
                         // A child process or a merger has its own timeout, and cancelling its start stops it.
-                        return self.clone().open_at(handshake.clone(), opening).await;
+                        return self.clone().open_at(handshake.clone(), replica).await;
                     }
                     attempts
                         .0
-                        .spawn(with_current(self.clone().open_with_timeout(handshake.clone(), opening)));
+                        .spawn(with_current(self.clone().open_with_timeout(handshake.clone(), replica)));
                     allow_failed |= choice == Choice::Healthy;
                     if choice == Choice::Trial {
                         continue; // don't wait for a recently failed replica: try the next in parallel
                     }
                     deadline.min(Instant::now() + HEDGE_DELAY)
                 }
-                None if attempts.0.is_empty() => return Err(refusal),
+                None if attempts.0.is_empty() => break,
                 None if allow_failed => deadline,
                 None => deadline.min(Instant::now() + HEDGE_DELAY), // another node may have healthier replicas
             };
             match timeout_at(wake_at, attempts.0.join_next()).await {
-                Ok(Some(Ok(Ok(opened)))) if opened.response.status() == StatusCode::UNAUTHORIZED => {
-                    return Ok(Box::pin(self.open_at_issuer(handshake, opened, deadline)).await);
+                Ok(Some(Ok(Ok(opened)))) if opened.is_refused => {
+                    deadline = deadline.min(Instant::now() + SLOW_OPEN_TIME);
+                    refused.push(opened);
                 }
-                Ok(Some(Ok(Ok(opened)))) => return Ok(opened),
+                Ok(Some(Ok(Ok(opened)))) => {
+                    refused.iter().for_each(OpenResponse::blame_replica);
+                    return Ok(opened);
+                }
                 Ok(Some(Ok(Err(why)))) => refusal = why,
                 Ok(Some(Err(_)) | None) => {}
-                Err(_) if wake_at == deadline || (is_last && !allow_failed) => return Err(refusal),
+                Err(_) if wake_at == deadline || (is_last && !allow_failed) => break,
                 Err(_) => {}
             }
         }
+
+        let status = refused.first().ok_or(refusal)?.response.status().as_u16();
+        let may_be_own_fault =
+            refused.iter().any(|own| !own.is_denial() && !self.has_common_address(&own.replica));
+        // If another node's sidecar accepts, the entry node should try other nodes.
+        if may_be_own_fault
+            && candidates == Candidates::Healthy
+            && Box::pin(self.opens_remotely(handshake)).await
+        {
+            refused.iter().for_each(OpenResponse::blame_replica);
+            return Err(Refusal::not_run(Reason::UpstreamStatus(status)));
+        }
+        Ok(refused.swap_remove(0))
+    }
+
+    async fn opens_remotely(self: &Arc<Self>, handshake: &Arc<InitializeRequest>) -> bool {
+        let opened = timeout(SLOW_OPEN_TIME, self.open_remote(handshake)).await;
+        matches!(opened, Ok(Some(opened)) if !opened.is_refused)
     }
 
     /// Opens a session at the first remote replica that responds. For sessions that already have this node as their owner.
@@ -226,7 +275,7 @@ impl Backends {
     ) -> Option<OpenResponse> {
         let mut attempts = OpenAttempts::default();
         for replica in self.remote_replicas(&handshake.route, random_u64()).await {
-            let opening = self.clone().open_with_timeout(handshake.clone(), OpeningGuard::new(replica));
+            let opening = self.clone().open_with_timeout(handshake.clone(), replica);
             attempts.0.spawn(with_current(opening));
             if let Ok(Some(opened)) = timeout(HEDGE_DELAY, attempts.first_success()).await {
                 return Some(opened);
@@ -235,36 +284,12 @@ impl Backends {
         attempts.first_success().await
     }
 
-    /// Retries an `initialize` that got 401 at the replica that serves logins.
-    async fn open_at_issuer(
-        self: &Arc<Self>,
-        handshake: &Arc<InitializeRequest>,
-        refused: OpenResponse,
-        deadline: Instant,
-    ) -> OpenResponse {
-        let InitializeRequest { route, headers, .. } = &**handshake;
-        check_challenge(&refused.opening.0, headers, refused.response.headers());
-        if faults::is_endpoint(route, &handshake.target) {
-            self.check_need_for_account(route, &refused.opening.0, headers, refused.response.headers());
-        }
-        for replica in self.backend(route).token_issuers(route, headers, &refused.opening.0) {
-            let opening = self.clone().open_with_timeout(handshake.clone(), OpeningGuard::new(replica));
-            match timeout_at(deadline, ringway_runtime::spawn(with_current(opening))).await {
-                Ok(Ok(Ok(opened))) => return opened,
-                Ok(_) => {}
-                Err(_) => break,
-            }
-        }
-        refused
-    }
-
     /// Opens a session at one replica and records the replica's health and slowness.
     pub(crate) async fn open_with_timeout(
         self: Arc<Self>,
         handshake: Arc<InitializeRequest>,
-        opening_guard: OpeningGuard,
+        replica: Arc<Replica>,
     ) -> Result<OpenResponse, Refusal> {
-        let replica = opening_guard.0.clone();
         let overdue = async {
             sleep(HEDGE_DELAY).await;
             let _overdue = OverdueGuard::new(replica.clone());
@@ -274,11 +299,12 @@ impl Backends {
         };
         let opened = tokio::select! {
             biased;
-            opened = self.open_at(handshake.clone(), opening_guard) => opened,
+            opened = self.open_at(handshake.clone(), replica.clone()) => opened,
             () = overdue => Err(Refusal::not_run(Reason::UpstreamUnreachable)),
         };
         match &opened {
             Ok(opened) if opened.response.headers().contains_key(ACCOUNT) => {} // not the server's response
+            Ok(opened) if opened.is_refused => replica.record_response(),
             Ok(_) => replica.record_open(),
             // This node is overloaded, which is not the replica's fault.
             Err(Refusal::Undelivered { reason: Reason::Overloaded, .. }) => {}
@@ -300,7 +326,7 @@ impl Backends {
     pub(super) async fn open_at(
         self: Arc<Self>,
         handshake: Arc<InitializeRequest>,
-        opening: OpeningGuard,
+        replica: Arc<Replica>,
     ) -> Result<OpenResponse, Refusal> {
         // Read first, so that a change during the handshake leaves the session outdated.
         let enrollment = match handshake.route.account() {
@@ -311,19 +337,31 @@ impl Backends {
         };
         let InitializeResponse { mut response, first_data, mut cleanup } = match enrollment {
             Some(Enrollment::UNCONNECTED) => {
-                Box::pin(self.send_initialize(&handshake, &opening.0, false)).await?
+                Box::pin(self.send_initialize(&handshake, &replica, false)).await?
             }
-            Some(_) | None => self.negotiate(&handshake, &opening.0).await?,
+            Some(_) | None => self.negotiate(&handshake, &replica).await?,
         };
         if let Some(enrollment) = enrollment {
             mark_session(&mut response, &first_data, enrollment, handshake.start != StartReason::Request);
         }
         if response.headers().contains_key(ACCOUNT) {
             cleanup.session = None;
-        } else if faults::is_endpoint(&handshake.route, &handshake.target) {
-            faults::record_initialize(&handshake.route, &opening.0, &handshake.body, &response, &first_data);
+            return Ok(OpenResponse { response, replica, cleanup, is_refused: false });
         }
-        Ok(OpenResponse { response, opening, cleanup })
+
+        let InitializeRequest { route, target, headers, body, .. } = &*handshake;
+        let is_challenge = response.status() == StatusCode::UNAUTHORIZED && !replica.upstream.is_local();
+        if is_challenge {
+            check_challenge(&replica, headers, response.headers());
+        }
+        if faults::is_endpoint(route, target) {
+            faults::record_initialize(route, &replica, body, &response, &first_data);
+            if is_challenge {
+                self.check_need_for_account(route, &replica, headers, response.headers());
+            }
+        }
+        let is_refused = faults::is_refusal(&response, &first_data);
+        Ok(OpenResponse { response, replica, cleanup, is_refused })
     }
 
     async fn negotiate(

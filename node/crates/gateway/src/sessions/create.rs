@@ -128,7 +128,8 @@ impl SessionCreator {
         request: &RoutedRequest,
     ) -> Result<(SessionCountGuard, Option<ClientPermit>), Refusal> {
         let SessionPermits { opening: _opening, client_permit } = self.admit(request).await?;
-        let replica = self.deps.backends.backend(&request.route).least_loaded();
+        let replica =
+            self.deps.backends.backend(&request.route).next_for_reservation(ringway_os::clock::now());
         Ok((SessionCountGuard::new(replica.ok_or(Refusal::not_run(Reason::Overloaded))?), client_permit))
     }
 
@@ -140,7 +141,7 @@ impl SessionCreator {
         live: &LiveSession,
     ) -> Result<(Response, bool), Refusal> {
         let handshake = self.handshake(request, live.nonce)?;
-        let OpenResponse { mut response, opening, cleanup } =
+        let OpenResponse { mut response, replica, cleanup, .. } =
             match self.initialize(&handshake, Candidates::All).await {
                 Ok(opened) => opened,
                 // This node already owns the session, so the entry node can't try another one.
@@ -151,9 +152,8 @@ impl SessionCreator {
         let Some(session) = session_header else { return Ok((response, false)) };
         session.to_str().map_err(|error| invalid_session_id(&request.route, &error))?;
 
-        let cookies = response_cookies(&opening.0, response.headers());
-        let upstream = self.deps.backends.attach_session(opening.0.clone(), session, cookies);
-        drop(opening);
+        let cookies = response_cookies(&replica, response.headers());
+        let upstream = self.deps.backends.attach_session(replica, session, cookies);
         let initialize: Arc<[u8]> = recorded_initialize(request).into();
         let record = self.deps.table.record(live.nonce).ok_or(Refusal::not_run(Reason::Moved))?;
         self.saver
@@ -181,14 +181,13 @@ impl SessionCreator {
         permits: SessionPermits,
     ) -> Result<Response, Refusal> {
         let SessionDeps { table, backends, .. } = &self.deps;
-        let OpenResponse { mut response, opening: opening_guard, cleanup } = opened;
+        let OpenResponse { mut response, replica, cleanup, .. } = opened;
         let SessionPermits { opening, client_permit } = permits;
         let Some(upstream_session) = response.headers_mut().take(SESSION_ID) else { return Ok(response) };
         if !response.status().is_success() {
             return Ok(response); // no session was opened, whatever the header says
         }
 
-        let replica = opening_guard.0.clone();
         let cookies = response_cookies(&replica, response.headers());
         let session =
             upstream_session.to_str().map_err(|error| invalid_session_id(&request.route, &error))?;
@@ -209,7 +208,7 @@ impl SessionCreator {
             if let Some(Directive::OpenBeside(merged)) = request.directive {
                 record.set_leader(merged);
             }
-            drop((opening, opening_guard));
+            drop(opening);
             // The route may have been reconfigured since the request arrived.
             let route = backends.route(request.route.id);
             Some(table.insert(record, route.unwrap_or_else(|| request.route.clone()), upstream))

@@ -12,6 +12,7 @@ fn backend(ports: &[u16]) -> Backend {
     Backend {
         offers: Offers::default(),
         replicas: Replicas::new(&upstreams, ringway_host::stdio::output::run_command, None),
+        session_turn: AtomicUsize::default(),
         turn: AtomicUsize::default(),
     }
 }

@@ -3,7 +3,6 @@
 use super::observe::SendResult;
 use super::search::Prober;
 use crate::backends::Backends;
-use crate::backends::choice::OpeningGuard;
 use crate::backends::opening::{Candidates, InitializeRequest, OpenResponse, SessionCleanup};
 use crate::backends::results::read_result;
 use crate::backends::translation::Translation;
@@ -92,8 +91,7 @@ impl<'a> HandshakeReplay<'a> {
 
     /// Opens a session at one replica, even one that is not [compatible](SpareSession::is_compatible).
     pub(super) async fn open_at(&self, replica: &Arc<Replica>) -> Result<SpareSession, OpenFailure> {
-        let opening = OpeningGuard::new(replica.clone());
-        let opened = self.backends.clone().open_with_timeout(self.handshake.clone(), opening).await;
+        let opened = self.backends.clone().open_with_timeout(self.handshake.clone(), replica.clone()).await;
         self.accept(opened.map_err(inconclusive_failure)?).await
     }
 
@@ -153,7 +151,7 @@ impl<'a> HandshakeReplay<'a> {
     }
 
     async fn accept(&self, opened: OpenResponse) -> Result<SpareSession, OpenFailure> {
-        let OpenResponse { response, opening, cleanup } = opened;
+        let OpenResponse { response, replica, cleanup, .. } = opened;
         match response.status().as_u16() {
             200..300 if mcp::is_compressed(response.headers()) => return Err(INCOMPATIBLE), // can't be parsed
             200..300 => {}
@@ -163,12 +161,10 @@ impl<'a> HandshakeReplay<'a> {
         }
 
         let mut cookies = self.cookies.clone();
-        opening.0.update_cookies(&mut cookies, response.headers());
+        replica.update_cookies(&mut cookies, response.headers());
         let session = response.headers().get(SESSION_ID).map(FieldValue::to_value);
         // Held from here on, so that a failed or cancelled handshake leaves no child process behind.
-        let upstream =
-            session.map(|session| self.backends.attach_session(opening.0.clone(), session, cookies));
-        drop(opening);
+        let upstream = session.map(|session| self.backends.attach_session(replica.clone(), session, cookies));
 
         let outcome = read_result(response).await;
         if let Some(Err(error)) = &outcome
