@@ -1,6 +1,7 @@
 //! Tests sessionless MCP (2026-07-28): pass-through, routing of tasks and request states, principal affinity and
 //! subscriptions.
 
+mod callers;
 mod merged;
 mod open_work;
 pub(crate) mod raw_upstream;

@@ -250,6 +250,7 @@ impl Components {
         let grants = backends.clone().enforce_grants(self.latest_auth.clone());
         tasks.spawn_essential("the check of grants stopped", grants);
         tasks.spawn_essential("the stand-in task stopped", sessions.stand_in.clone().run());
+        tasks.spawn_essential("the watching of replicas stopped", self.web.callers.clone().run());
         tasks.spawn(warn_of_orphans(backends.clone(), states.clone(), project));
         tasks.spawn(sweep(sessions.clone(), self.router.kept_calls().clone()));
         tasks.spawn(upstream_watch::watch(backends.clone(), events.clone(), metrics.clone()));

@@ -84,6 +84,10 @@ pub(crate) const LATE_REFUSAL_MEMORY: Duration = Duration::from_secs(24 * 3_600)
 pub(crate) const ISSUED_ID_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3_600);
 /// How long a node uses its result for a key. Each new search also renews the key's binding.
 pub(crate) const BINDING_CACHE_TIME: Duration = Duration::from_secs(20);
+/// How often a node finds the replicas to watch for the callers of other nodes. It watches those of its own at once.
+pub(crate) const CALLER_SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+/// How long `status` names a key with nearly all calls after the calls have ceased.
+pub(crate) const CROWDING_MEMORY: Duration = Duration::from_secs(5 * 60);
 /// How long a standalone stream stays open while it can't be resumed. Its client would reconnect to the same cluster,
 /// and some clients retry only once or twice.
 pub(crate) const STANDALONE_OUTAGE_MAX: Duration = Duration::from_secs(60);

@@ -7,6 +7,7 @@ pub mod account;
 mod discovery;
 mod health_check;
 mod http;
+mod lifeline;
 mod probe;
 mod reachability;
 mod remote;

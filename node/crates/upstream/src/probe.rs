@@ -4,7 +4,7 @@ use super::Replica;
 use super::health_check::check;
 use super::reachability::is_local_resource_error;
 use ringway_os::clock;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProbeResult {
@@ -23,17 +23,7 @@ impl Replica {
     pub async fn probe(&self) -> ProbeResult {
         let Some(http) = self.http() else { return ProbeResult::Untested };
         if let Err(error) = http.test_connection().await {
-            if is_local_resource_error(&error) {
-                return ProbeResult::Untested;
-            }
-            self.record_unreachable(clock::now());
-            // A Unix socket's file may be missing.
-            let is_refused = matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound);
-            return if is_refused || self.is_abandoned() {
-                ProbeResult::Refuses
-            } else {
-                ProbeResult::Silent
-            };
+            return self.record_failed_probe(&error);
         }
 
         self.record_response();
@@ -41,5 +31,15 @@ impl Replica {
             check(self, &path).await;
         }
         if self.is_answering() { ProbeResult::Answers } else { ProbeResult::Silent }
+    }
+
+    pub(super) fn record_failed_probe(&self, error: &io::Error) -> ProbeResult {
+        if is_local_resource_error(error) {
+            return ProbeResult::Untested;
+        }
+        self.record_unreachable(clock::now());
+        // A Unix socket's file may be missing.
+        let is_refused = matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound);
+        if is_refused || self.is_abandoned() { ProbeResult::Refuses } else { ProbeResult::Silent }
     }
 }

@@ -26,7 +26,7 @@ mod upstreams;
 mod wrapped_ids;
 
 pub use conditions::{Obstacle, ServerCondition};
-pub(crate) use proxy::Proxy;
+pub(crate) use proxy::{Proxy, TokenIssuer};
 pub use remote::RemoteLinks;
 pub(crate) use requests::SessionToDelete;
 pub use ringway_upstream::RetiredUpstream;

@@ -10,6 +10,7 @@ use hyper::{Method, StatusCode};
 use proto::id::UpstreamTag;
 use proto::wire::{Reason, Refusal, RequestKind};
 use ringway_cluster::{Cluster, random_u64};
+use ringway_http::body::with_guard;
 use ringway_http::headers::SESSION_ID;
 use ringway_http::response::Response;
 use ringway_os::clock;
@@ -23,12 +24,16 @@ pub(crate) struct Proxy {
     pub(super) backends: Arc<Backends>,
 }
 
+/// Response extension: the request's replica has rejected its token, and this one has served it instead.
+#[derive(Clone, Debug)]
+pub(crate) struct TokenIssuer(pub(crate) Arc<Replica>);
+
 impl Proxy {
     pub(crate) fn new(cluster: &Arc<Cluster>, backends: &Arc<Backends>) -> Self {
         Self { cluster: cluster.clone(), backends: backends.clone() }
     }
 
-    /// Forwards a request without a session: modern, or to a stateless upstream.
+    /// Forwards a request without a session whose caller is not bound to a replica.
     pub(crate) async fn forward(&self, request: &RoutedRequest) -> Result<Response, Refusal> {
         let backend = self.backends.backend(&request.route);
         backend.replicas.wait_resolved().await;
@@ -51,15 +56,42 @@ impl Proxy {
             }
         };
 
-        if response.status() == StatusCode::UNAUTHORIZED && !matches!(request.affinity, Affinity::Pinned(_)) {
-            (replica, response) =
-                Box::pin(self.retry_at_issuer(request, &backend, replica, response)).await?;
-        }
-        response.headers_mut().remove(SESSION_ID); // never expose the upstream's session id
+        (replica, response) = self.complete(request, &backend, replica, response).await?;
         if request.kind == RequestKind::Listens {
             response = abort_when_rerouted(response, backend, &request.affinity, replica.tag());
         }
         self.wrap_response(request, &replica, response).await
+    }
+
+    /// Forwards a request without a session to its caller's replica.
+    pub(crate) async fn forward_to(
+        &self,
+        request: &RoutedRequest,
+        backend: &Backend,
+        chosen: &Arc<Replica>,
+    ) -> Result<Response, Refusal> {
+        let (replica, response) = self.send_with_failover(request, vec![chosen.clone()]).await?;
+        let (replica, response) = self.complete(request, backend, replica, response).await?;
+        let mut response = self.wrap_response(request, &replica, response).await?;
+        if !Arc::ptr_eq(&replica, chosen) {
+            response.extensions_mut().insert(TokenIssuer(replica));
+        }
+        Ok(response)
+    }
+
+    /// Lets the issuer of a rejected token respond instead, and hides the upstream's session id.
+    async fn complete(
+        &self,
+        request: &RoutedRequest,
+        backend: &Backend,
+        mut replica: Arc<Replica>,
+        mut response: Response,
+    ) -> Result<(Arc<Replica>, Response), Refusal> {
+        if response.status() == StatusCode::UNAUTHORIZED && !matches!(request.affinity, Affinity::Pinned(_)) {
+            (replica, response) = Box::pin(self.retry_at_issuer(request, backend, replica, response)).await?;
+        }
+        response.headers_mut().remove(SESSION_ID);
+        Ok((replica, response))
     }
 
     /// Subscribes at the replica that the entry node has chosen.
@@ -70,7 +102,8 @@ impl Proxy {
         tag: UpstreamTag,
     ) -> Result<Response, Refusal> {
         let request = request.copy(Affinity::Anyone, request.uid);
-        let replica = backend.active_http_replicas().find(|replica| replica.tag() == tag);
+        let replica =
+            backend.replicas_with_notifications(&request.route).find(|replica| replica.tag() == tag);
         let replica = replica.ok_or(Refusal::not_run(Reason::NoUpstream))?;
         let (replica, response) = self.send_with_failover(&request, vec![replica]).await?;
         self.wrap_response(&request, &replica, response).await
@@ -104,8 +137,12 @@ impl Proxy {
             let replica = take_next(&mut order, clock::now).unwrap_or_else(|| order.remove(0));
             let mut headers = request.headers.clone_to_extend();
             headers.remove(SESSION_ID); // any session id is meaningless to this upstream
+            let running = (request.kind != RequestKind::Listens).then(|| replica.visitors.begin_response());
             match self.backends.send(request, &replica, headers).await {
                 Ok(mut response) => {
+                    if is_message && response.body().as_full().is_none() {
+                        response = response.map(|body| with_guard(body, running));
+                    }
                     replica.record_response();
                     if is_message {
                         response = faults::record_sessionless(&replica, &request.body, response).await?;

@@ -2,10 +2,11 @@
 
 use bytes::{Bytes, BytesMut};
 use http_body_util::{BodyExt, Limited};
+use hyper::body::Body;
 use proto::wire::{Reason, Refusal};
-use ringway_http::body::{full, with_prefix};
+use ringway_http::body::{BodyError, BodyStream, Stage, StageEffect, full, with_prefix};
 use ringway_http::response::Response;
-use ringway_mcp as mcp;
+use ringway_mcp::{self as mcp, BodyFormat, MessageBuffer};
 use serde_json::Value;
 
 /// Size limit of a buffered response. Results of `initialize` and tool lists take a few KiB.
@@ -82,4 +83,40 @@ fn parse_result(json: &[u8]) -> Option<Result<Value, Value>> {
     let mut response: Value = serde_json::from_slice(json).ok()?;
     let result = response.get_mut("result").map(Value::take);
     result.map(Ok).or_else(|| Some(Err(response.get_mut("error")?.take())))
+}
+
+/// Passes a copy of the body to `observe` at its end, and whether it is an event stream.
+pub(crate) fn on_complete(
+    response: Response,
+    observe: impl FnOnce(&[u8], bool) + Send + Unpin + 'static,
+) -> Response {
+    let format = BodyFormat::from_headers(response.headers());
+    let on_complete = Some(move |body: &[u8]| observe(body, format == BodyFormat::Events));
+    let tap = BodyTap { buffer: MessageBuffer::for_response(format), on_complete };
+    response.map(|body| body.through(tap))
+}
+
+/// Forwards a body unchanged, and passes a copy to `on_complete` at its end.
+struct BodyTap<F> {
+    buffer: MessageBuffer,
+    on_complete: Option<F>,
+}
+
+impl<F: FnOnce(&[u8]) + Send + Unpin + 'static> Stage for BodyTap<F> {
+    const EFFECT: StageEffect = StageEffect::Observes;
+
+    fn on_chunk(&mut self, chunk: Bytes, rest: &mut BodyStream) -> Result<Bytes, BodyError> {
+        if self.buffer.len() + chunk.len() <= READ_LEN_MAX {
+            self.buffer.push(&chunk);
+        }
+        if rest.is_end_stream() {
+            self.on_end(); // the body may not be polled again
+        }
+        Ok(chunk)
+    }
+
+    fn on_end(&mut self) -> Option<Bytes> {
+        self.on_complete.take()?(&self.buffer.take().unwrap_or_default());
+        None
+    }
 }

@@ -7,6 +7,7 @@ use crate::timers::REPLICA_CHECK_INTERVAL;
 use proto::id::UpstreamTag;
 use proto::wire::{ListReplicas, ListedReplica, ReplicasListed};
 use ringway_cluster::queries::Responder;
+use ringway_config::Route;
 use ringway_decisions::ring::Position;
 use ringway_http::body::{BodyError, until};
 use ringway_http::response::Response;
@@ -17,20 +18,30 @@ use std::sync::Arc;
 impl Backends {
     /// Lists the replicas that a route with `listen = "all"` subscribes to.
     pub(crate) fn list_replicas(&self, ListReplicas { route }: ListReplicas) -> ReplicasListed {
-        let backend =
-            self.current_route(route).filter(|route| route.speaks_mcp()).map(|route| self.backend(&route));
+        let route = self.current_route(route).filter(|route| route.speaks_mcp());
+        let replicas = route.iter().flat_map(|route| self.backend(route).replicas_with_notifications(route));
         let listed =
             |replica: Arc<Replica>| ListedReplica { tag: replica.tag().0, is_local: replica.is_local };
-        ReplicasListed {
-            replicas: backend.iter().flat_map(|backend| backend.active_http_replicas()).map(listed).collect(),
-        }
+        ReplicasListed { replicas: replicas.map(listed).collect() }
     }
 }
 
 impl Backend {
-    /// Returns the Streamable HTTP replicas that are not retired.
-    pub(super) fn active_http_replicas(&self) -> impl Iterator<Item = Arc<Replica>> + use<> {
-        self.rotated_from(0).into_iter().filter(|replica| !replica.upstream.is_bridged())
+    /// Returns the Streamable HTTP replicas that may get calls without a session.
+    pub(super) fn replicas_with_notifications(
+        &self,
+        route: &Route,
+    ) -> impl Iterator<Item = Arc<Replica>> + use<> {
+        let mut replicas = self.rotated_from(0);
+        if route.binds_callers() {
+            let may_have_callers = |replica: &Arc<Replica>| replica.keeps_users() && replica.is_reachable();
+            let mut leaving = self.replicas.all();
+            leaving.retain(|other| {
+                may_have_callers(other) && !replicas.iter().any(|own| Arc::ptr_eq(own, other))
+            });
+            replicas.extend(leaving);
+        }
+        replicas.into_iter().filter(|replica| !replica.upstream.is_bridged())
     }
 
     /// Returns the replica for a subscription now at `current`: the one that serves its key, or without a key any in

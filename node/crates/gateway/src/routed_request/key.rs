@@ -1,5 +1,8 @@
 //! The affinity key of a request: requests with the same key go to the same node.
 
+use super::RoutedRequest;
+use crate::web::callers::CallerId;
+use data_encoding::BASE64URL_NOPAD;
 use hyper::header::AUTHORIZATION;
 use proto::id::Principal;
 use proto::wire::{Caller, KeyDerivation};
@@ -8,6 +11,7 @@ use ringway_decisions::ring::Position;
 use ringway_http::headers::Headers;
 use ringway_http::{client_network, cookies};
 use ringway_mcp::modern;
+use serde::Deserialize;
 use std::net::IpAddr;
 
 /// Returns the ring position for a request without a session, if its route has an affinity key.
@@ -18,6 +22,50 @@ pub(crate) fn affinity_position(
     caller: Caller,
 ) -> Option<Position> {
     key_text(route, target, headers, caller).map(|key| Position::for_key(&key))
+}
+
+/// Returns the ring position of a caller on a route without an affinity key: that of its credential, or else of its address.
+pub(super) fn caller_position(
+    headers: &Headers,
+    caller: Caller,
+    client_ip: Option<IpAddr>,
+) -> Option<Position> {
+    let principal = match (caller, headers.get(AUTHORIZATION)) {
+        (Caller::Known(principal), _) => principal,
+        (_, Some(credential)) => {
+            token_subject(credential.as_bytes()).unwrap_or_else(|| derive_principal(headers))
+        }
+        (_, None) => client_principal(headers, client_ip?),
+    };
+    Some(Position::for_key(&principal.0))
+}
+
+/// Returns what a request's position stands for.
+pub(crate) fn caller_id(request: &RoutedRequest) -> CallerId {
+    let RoutedRequest { route, target, headers, caller, client_ip, .. } = request;
+    let has_key = affinity_position(route, target, headers, *caller).is_some();
+    match (caller, client_ip) {
+        _ if has_key && route.key != Some(AffinityKey::Principal) => CallerId::Key,
+        (Caller::Known(principal), _) => CallerId::Principal(*principal),
+        (_, Some(address)) if !has_key && !headers.contains_key(AUTHORIZATION) => CallerId::Address(*address),
+        (Caller::Anyone | Caller::Counted(_), _) => CallerId::Credential,
+    }
+}
+
+/// Returns whom a JWT names, which stays the same when the token is renewed. Only the server verifies the token, so the
+/// result may choose a replica, but grants nothing.
+fn token_subject(authorization: &[u8]) -> Option<Principal> {
+    #[derive(Deserialize)]
+    struct Claims {
+        #[serde(default)]
+        iss: String,
+        sub: Option<String>,
+        client_id: Option<String>,
+    }
+    let payload = authorization.split(|byte| *byte == b'.').nth(1)?;
+    let Claims { iss, sub, client_id } =
+        serde_json::from_slice(&BASE64URL_NOPAD.decode(payload).ok()?).ok()?;
+    Some(hash_principal(format!("{iss} {}", sub.or(client_id)?).as_bytes()))
 }
 
 /// Returns the caller that the affinity key identifies. A ring position can't serve as identity, since collisions are
@@ -212,6 +260,28 @@ mod tests {
         assert_eq!(key_for("Bearer a", one), key_for("Bearer b", one));
         assert_ne!(key_for("Bearer a", one), key_for("Bearer a", other));
         assert_ne!(key_for("Bearer a", one), key_for("Bearer a", Caller::Anyone));
+    }
+
+    #[test]
+    fn caller_is_its_credential_or_else_its_address() {
+        let position = |authorization: Option<String>, address: &str| {
+            let value = authorization.map(|text| HeaderValue::try_from(text).expect("a header"));
+            let headers = value.map(|value| (AUTHORIZATION, value)).into_iter().collect();
+            caller_position(&headers, Caller::Anyone, address.parse().ok()).expect("a position")
+        };
+        let jwt = |claims: &str| Some(format!("Bearer e30.{}.x", BASE64URL_NOPAD.encode(claims.as_bytes())));
+
+        let ann = position(jwt(r#"{"iss":"a","sub":"ann","exp":1}"#), "10.0.0.1");
+        assert_eq!(ann, position(jwt(r#"{"iss":"a","sub":"ann","exp":2}"#), "10.0.0.2"));
+        assert_ne!(ann, position(jwt(r#"{"iss":"a","sub":"bob","exp":1}"#), "10.0.0.1"));
+        assert_ne!(ann, position(jwt(r#"{"iss":"b","sub":"ann","exp":1}"#), "10.0.0.1"));
+        assert_ne!(position(jwt(r#"{"jti":"1"}"#), "10.0.0.1"), position(jwt(r#"{"jti":"2"}"#), "10.0.0.1"));
+        assert_ne!(
+            position(Some("Bearer a".into()), "10.0.0.1"),
+            position(Some("Bearer b".into()), "10.0.0.1")
+        );
+        assert_ne!(position(None, "10.0.0.1"), position(None, "10.0.0.2"));
+        assert_eq!(position(None, "2001:db8::1"), position(None, "2001:db8::2"));
     }
 
     #[test]

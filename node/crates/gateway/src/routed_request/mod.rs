@@ -183,9 +183,7 @@ impl RoutedRequest {
 
     /// Returns the endpoint of the MCP route that the request targets.
     pub fn endpoint(&self) -> Endpoint {
-        let path_len = self.target.bytes().position(|byte| byte == b'?');
-        let path = &self.target[..path_len.unwrap_or(self.target.len())];
-        self.route.endpoint(path).unwrap_or(Endpoint::Mcp)
+        endpoint_of(&self.route, &self.target).unwrap_or(Endpoint::Mcp)
     }
 }
 
@@ -289,6 +287,13 @@ impl StatePin {
 }
 
 impl Affinity {
+    pub(crate) fn key(&self) -> Option<Position> {
+        match self {
+            Self::Key(position) => Some(*position),
+            Self::Open | Self::Session(_) | Self::Pinned(_) | Self::Anyone => None,
+        }
+    }
+
     /// Converts to the wire form. The receiver derives a key again, and so finds out if there is none.
     pub(crate) fn to_wire(&self) -> wire::ForwardAffinity {
         match self {
@@ -433,7 +438,7 @@ fn verify_path(route: &Route, target: &str, id: &SessionId) -> Result<(), Affini
     if opened_at == used_at { Ok(()) } else { Err(AffinityError::Gone(GoneReason::OtherRoute)) }
 }
 
-/// Like [`keyed_affinity`], on a route whose key may be the client's address.
+/// Like [`keyed_affinity`], on a route whose key may be the client's address, or may default to the caller.
 pub(crate) fn client_affinity(
     route: &Route,
     target: &str,
@@ -444,11 +449,20 @@ pub(crate) fn client_affinity(
     if let (Some(AffinityKey::Address), Some(address)) = (&route.key, client_ip) {
         return Affinity::Key(Position::for_key(address.to_canonical().to_string().as_bytes()));
     }
-    keyed_affinity(route, target, headers, caller)
+    let mut position = affinity_position(route, target, headers, caller);
+    if position.is_none() && route.binds_callers() && endpoint_of(route, target) == Some(Endpoint::Mcp) {
+        position = key::caller_position(headers, caller, client_ip);
+    }
+    position.map_or(Affinity::Anyone, Affinity::Key)
+}
+
+fn endpoint_of(route: &Route, target: &str) -> Option<Endpoint> {
+    let path_len = target.bytes().position(|byte| byte == b'?');
+    route.endpoint(&target[..path_len.unwrap_or(target.len())])
 }
 
 /// The affinity of a request without a session or other state.
-pub(crate) fn keyed_affinity(route: &Route, target: &str, headers: &Headers, caller: Caller) -> Affinity {
+fn keyed_affinity(route: &Route, target: &str, headers: &Headers, caller: Caller) -> Affinity {
     affinity_position(route, target, headers, caller).map_or(Affinity::Anyone, Affinity::Key)
 }
 

@@ -2,8 +2,10 @@
 //! forwarded request run the same code, but only the entry node forwards.
 
 mod broken_hop;
+mod callers;
 mod forward;
 mod opening;
+mod place;
 mod placement;
 mod plain;
 mod refusals;
@@ -19,6 +21,7 @@ use crate::kept_calls::KeptCalls;
 use crate::routed_request::{Affinity, RoutedRequest};
 use crate::sessions::Sessions;
 use crate::web::Web;
+use callers::CallerSearch;
 use hyper::header::HeaderValue;
 use plain::ReplicaSearch;
 use proto::wire::{NotHere, Refusal};
@@ -44,6 +47,12 @@ pub enum RouteError {
     Refused(Refusal),
     #[display("{}", _0.why.as_str())]
     NotHere(NotHere),
+}
+
+impl From<Refusal> for RouteError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
 }
 
 impl RouteError {
@@ -105,13 +114,20 @@ impl Router {
                 out_of_line(|| async { ReplicaSearch::new(self, request, hop).await.run().await }).await
             }
             (Affinity::Open, Hop::Entry) => out_of_line(|| self.open(request)).await,
-            _ => match OwnerSearch::new(self, request, hop, &[]).run(None).await {
+            _ => match self.search(request, hop).await {
                 Ok(response) => Ok(response),
                 Err(failure) => match request.sent.broken_hop().filter(|_| request.is_kept()) {
                     Some(node) => out_of_line(|| self.fetch_response(request, node, failure)).await,
                     None => Err(failure),
                 },
             },
+        }
+    }
+
+    async fn search(&self, request: &RoutedRequest, hop: Hop) -> Result<Response, RouteError> {
+        match CallerSearch::new(self, request, hop) {
+            Some(search) => out_of_line(|| search.run()).await,
+            None => OwnerSearch::new(self, request, hop, &[]).run(None).await,
         }
     }
 
@@ -196,6 +212,9 @@ impl Router {
                 let search =
                     || async { ReplicaSearch::new(self, request, Hop::Entry).await.run_as_key_owner().await };
                 out_of_line(search).await
+            }
+            Affinity::Key(_) if let Some(search) = CallerSearch::new(self, request, Hop::Entry) => {
+                out_of_line(|| search.run_as_key_owner()).await
             }
             Affinity::Open | Affinity::Key(_) | Affinity::Pinned(_) | Affinity::Anyone => {
                 out_of_line(|| self.proxy.forward(request)).await

@@ -46,6 +46,9 @@ impl Router {
         request: &RoutedRequest,
     ) -> Response {
         let Affinity::Key(position) = request.affinity else { return response };
+        if request.route.binds_callers() {
+            return response; // a binding does not move with the ring
+        }
         let topology = self.cluster.topology();
         let owner = topology.ring.owner(position);
         let name = owner.and_then(|owner| topology.view.get(owner)).map(|info| info.name.as_str());

@@ -2,16 +2,13 @@
 
 use super::responses::buffered_body;
 use super::table::SessionTable;
-use crate::backends::results::READ_LEN_MAX;
+use crate::backends::results::on_complete;
 use crate::routed_request::RoutedRequest;
-use bytes::Bytes;
-use hyper::body::Body;
 use proto::id::{Nonce, RouteId};
 use proto::wire::{ON_RECORD_LEN_MAX, RequestKind};
-use ringway_http::body::{BodyError, BodyStream, Stage, StageEffect};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
-use ringway_mcp::{self as mcp, BodyFormat, MessageBuffer, ToolEffect};
+use ringway_mcp::{self as mcp, ToolEffect};
 use ringway_metrics::Metrics;
 use ringway_runtime::MutexExt;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -85,20 +82,16 @@ impl RecordUpdater {
             RequestKind::ListsTools => {
                 // Not at the opening, so that a session without an agent behind it needs no further copy of its record.
                 self.table.publish_unused(nonce);
-                let format = BodyFormat::from_headers(response.headers());
                 let (updater, route) = (self.clone(), request.route.clone());
-                let on_complete = move |body: &[u8]| {
-                    let listed = mcp::tool_effects(body, format == BodyFormat::Events);
+                on_complete(response, move |body, is_event_stream| {
+                    let listed = mcp::tool_effects(body, is_event_stream);
                     for tool in listed.keys() {
                         updater.metrics.tool_calls.register(&route.path, tool);
                     }
                     if !listed.is_empty() && route.trust_annotations {
                         updater.record_tools(nonce, &listed);
                     }
-                };
-                let tap =
-                    BodyTap { buffer: MessageBuffer::for_response(format), on_complete: Some(on_complete) };
-                response.map(|body| body.through(tap))
+                })
             }
         }
     }
@@ -162,30 +155,5 @@ impl RecordUpdater {
             return false;
         };
         record.repeatable.contains(&tool)
-    }
-}
-
-/// Forwards a body unchanged, and passes a copy to `on_complete` at its end.
-struct BodyTap<F> {
-    buffer: MessageBuffer,
-    on_complete: Option<F>,
-}
-
-impl<F: FnOnce(&[u8]) + Send + Unpin + 'static> Stage for BodyTap<F> {
-    const EFFECT: StageEffect = StageEffect::Observes;
-
-    fn on_chunk(&mut self, chunk: Bytes, rest: &mut BodyStream) -> Result<Bytes, BodyError> {
-        if self.buffer.len() + chunk.len() <= READ_LEN_MAX {
-            self.buffer.push(&chunk);
-        }
-        if rest.is_end_stream() {
-            self.on_end(); // the body may not be polled again
-        }
-        Ok(chunk)
-    }
-
-    fn on_end(&mut self) -> Option<Bytes> {
-        self.on_complete.take()?(&self.buffer.take().unwrap_or_default());
-        None
     }
 }

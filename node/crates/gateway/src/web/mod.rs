@@ -1,9 +1,10 @@
-//! Keeps the clients of plain HTTP routes at their replicas.
+//! Keeps the clients of plain HTTP routes at their replicas, and likewise MCP [`callers`] without a session.
 //!
-//! A client names its replica with Ringway's [cookie](replica_cookie), or with a key that has one of the [`bindings`]. It moves only if a
+//! A web client names its replica with Ringway's [cookie](replica_cookie), or with a key that has one of the [`bindings`]. It moves only if a
 //! [`survey`] finds that replica gone. The router decides in that order, with one [`Visit`] for each request.
 
 pub mod bindings;
+pub mod callers;
 pub(crate) mod census;
 mod replica_cookie;
 mod survey;
@@ -17,6 +18,7 @@ pub(crate) use visit::{Arrival, Visit};
 
 use crate::backends::Backends;
 use bindings::Bindings;
+use callers::BoundCallers;
 use proto::id::ReplicaPlace;
 use proto::wire::ReplicaKey;
 use ringway_cluster::queries::{Nodes, Query, Responder};
@@ -34,6 +36,7 @@ pub struct Web {
     cluster: Arc<Cluster>,
     backends: Arc<Backends>,
     pub bindings: Arc<Bindings>,
+    pub callers: Arc<BoundCallers>,
     surveys: Arc<Surveys>,
 }
 
@@ -50,18 +53,18 @@ impl Query for SampleVisitors {
 
 impl Web {
     pub fn new(nodes: Nodes, backends: Arc<Backends>) -> Self {
-        Self {
-            cluster: nodes.cluster().clone(),
-            bindings: Arc::new(Bindings::new(nodes.clone(), backends.clone())),
-            surveys: Arc::new(Surveys::new(nodes, backends.clone())),
-            backends,
-        }
+        let bindings = Arc::new(Bindings::new(nodes.clone(), backends.clone()));
+        let surveys = Arc::new(Surveys::new(nodes.clone(), backends.clone()));
+        let callers =
+            BoundCallers::new(nodes.clone(), backends.clone(), surveys.clone(), bindings.table.clone());
+        Self { cluster: nodes.cluster().clone(), backends, bindings, callers: Arc::new(callers), surveys }
     }
 
     pub fn offer(self: &Arc<Self>, services: &mut Services) {
         services.add::<SampleVisitors>(self);
         services.add::<ProbeReplica>(&self.surveys);
         services.add_table(&self.bindings.table);
+        self.callers.offer(services);
     }
 
     /// Returns the place of one of this node's replicas, or of a remote one.

@@ -4,8 +4,8 @@ use super::Web;
 use super::bindings::{Bindings, Lookup};
 use super::replica_cookie::{KeyDigest, Presented, ReplicaCookies};
 use crate::backends::choice::Backend;
+use crate::routed_request::RoutedRequest;
 use crate::routed_request::key::issued_position;
-use crate::routed_request::{Affinity, RoutedRequest};
 use crate::timers::{BINDING_CACHE_TIME, ISSUED_ID_LIFETIME};
 use proto::id::{ReplicaCookie, ReplicaPlace};
 use proto::wire::{Ms, Reason, Refusal};
@@ -57,10 +57,7 @@ impl<'a> Visit<'a> {
     }
 
     pub(crate) fn key(&self) -> Option<Position> {
-        match self.request.affinity {
-            Affinity::Key(position) => Some(position),
-            Affinity::Open | Affinity::Session(_) | Affinity::Pinned(_) | Affinity::Anyone => None,
-        }
+        self.request.affinity.key()
     }
 
     pub(crate) fn cookie_place(&self) -> Option<ReplicaPlace> {

@@ -58,6 +58,7 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Instant;
 use streaming::{Connections, PooledBody, Sender};
+use tokio::io::{AsyncRead, AsyncWrite};
 
 /// The HTTP client for one replica, with its connection pools.
 #[derive(Debug)]
@@ -164,6 +165,15 @@ impl HttpClient {
     /// Opens a connection, and closes it again.
     pub(super) async fn test_connection(&self) -> std::io::Result<()> {
         self.dialer.connect(self.dialer.version()).await.map(drop)
+    }
+
+    /// Opens a connection outside the pools. A server expects nothing on it, unlike on one with HTTP/2.
+    pub(super) async fn connect_idle(&self) -> std::io::Result<impl AsyncRead + AsyncWrite + Unpin + use<>> {
+        self.dialer.connect(HttpVersion::Http1).await
+    }
+
+    pub(super) fn host_name(&self) -> &str {
+        self.host.to_str().unwrap_or_default()
     }
 
     /// Sends a GET that Ringway originates, and returns only the status.

@@ -90,7 +90,7 @@ impl Front {
             Err(reason) => return Err(reject_unverified(reason, message, endpoint)),
         };
 
-        let (affinity, without_session) = match endpoint {
+        let (mut affinity, without_session) = match endpoint {
             Some(Endpoint::Mcp) => {
                 self.affinity(route, &target, &headers, &body, message.as_ref(), caller)?
             }
@@ -106,6 +106,10 @@ impl Front {
             // request.
             None => (Affinity::Anyone, Forward),
         };
+
+        if matches!(affinity, Affinity::Anyone) && route.binds_callers() && endpoint.is_some() {
+            affinity = routed_request::client_affinity(route, &target, &headers, caller, *client_ip);
+        }
 
         // GET and DELETE are idempotent.
         let kind = message.as_ref().map_or(RequestKind::Repeatable, |message| message.kind);

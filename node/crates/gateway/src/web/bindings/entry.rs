@@ -1,30 +1,77 @@
 //! A binding as an entry of the cluster's table.
 
 use crate::events::now_ms;
+use crate::web::callers::{CallerUse, Work};
 use proto::id::{ReplicaPlace, RouteId, Tag, UpstreamTag};
 use ringway_cluster::queries::Query;
 use ringway_cluster::table::{Entry, Loss, Message, Place, Request};
+use ringway_config::Route;
+use ringway_decisions::ring::Position;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// Ties an affinity key to the replica that has its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Binding {
     /// The key's position on the ring. The key itself is a credential, and is never stored.
-    pub(super) position: u64,
-    pub(super) route: RouteId,
+    pub(in crate::web) position: u64,
+    pub(in crate::web) route: RouteId,
     /// The parts of a [`ReplicaPlace`].
-    pub(super) replica: u64,
-    pub(super) server: u64,
-    pub(super) node: Option<Tag>,
+    pub(in crate::web) replica: u64,
+    pub(in crate::web) server: u64,
+    pub(in crate::web) node: Option<Tag>,
     /// Unix times.
-    pub(super) created_ms: u64,
-    pub(super) used_ms: Option<u64>,
+    pub(in crate::web) created_ms: u64,
+    pub(in crate::web) used_ms: Option<u64>,
     /// How long the binding lasts without use.
-    pub(super) lifetime_ms: u64,
+    pub(in crate::web) lifetime_ms: u64,
+    /// Set on an MCP route.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::web) caller: Option<CallerUse>,
 }
 
 impl Binding {
-    pub(super) fn place(&self) -> ReplicaPlace {
+    pub(in crate::web) fn new(
+        route: &Route,
+        position: Position,
+        place: ReplicaPlace,
+        lifetime: Duration,
+    ) -> Self {
+        Self {
+            position: position.0,
+            route: route.id,
+            replica: place.replica.0,
+            server: place.server.0,
+            node: place.node,
+            created_ms: now_ms(),
+            used_ms: None,
+            lifetime_ms: lifetime.as_millis().try_into().unwrap_or(u64::MAX),
+            caller: None,
+        }
+    }
+
+    /// Returns the binding for an MCP caller. It replaces `former`, even if this node's clock is behind.
+    pub(in crate::web) fn with_caller(self, caller: CallerUse, former: Option<Self>) -> Self {
+        let now_ms = now_ms();
+        let created_ms = now_ms.max(former.map_or(0, |former| former.created_ms + 1));
+        let used_ms = (caller.work != Work::None).then_some(now_ms);
+        Self { created_ms, used_ms, caller: Some(caller), ..self }
+    }
+
+    /// Unlike [`Entry::replaces`], ignores renewals.
+    pub(in crate::web) fn is_newer_than(&self, other: &Self) -> bool {
+        self.created_ms > other.created_ms
+    }
+
+    pub(crate) fn work(&self) -> Work {
+        self.caller.map_or(Work::None, |caller| caller.work)
+    }
+
+    pub(crate) fn generation(&self) -> u64 {
+        self.caller.map_or(0, |caller| caller.generation)
+    }
+
+    pub(crate) fn place(&self) -> ReplicaPlace {
         ReplicaPlace { replica: UpstreamTag(self.replica), server: UpstreamTag(self.server), node: self.node }
     }
 
@@ -134,6 +181,7 @@ mod tests {
         created_ms: 0,
         used_ms: None,
         lifetime_ms: 10,
+        caller: None,
     };
 
     #[test]

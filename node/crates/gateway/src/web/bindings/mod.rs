@@ -9,7 +9,6 @@ mod entry;
 pub use entry::{Binding, BindingQuery};
 
 use crate::backends::Backends;
-use crate::events::now_ms;
 use crate::routed_request::RoutedRequest;
 use crate::routed_request::key::{affinity_position, issued_position};
 use crate::timers::{BINDING_CACHE_TIME, ISSUED_ID_LIFETIME};
@@ -44,8 +43,8 @@ struct Search {
 
 /// What the cluster knows about a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lookup {
-    Bound(ReplicaPlace),
+pub enum Lookup<T = ReplicaPlace> {
+    Bound(T),
     Unbound,
     /// The nodes that would have a binding have not answered.
     Unknown,
@@ -110,17 +109,7 @@ impl Bindings {
         place: ReplicaPlace,
         lifetime: Duration,
     ) {
-        let binding = Binding {
-            position: position.0,
-            route: route.id,
-            replica: place.replica.0,
-            server: place.server.0,
-            node: place.node,
-            created_ms: now_ms(),
-            used_ms: None,
-            lifetime_ms: lifetime.as_millis().try_into().unwrap_or(u64::MAX),
-        };
-        self.table.put(binding).first().await;
+        self.table.put(Binding::new(route, position, place, lifetime)).first().await;
     }
 
     fn has_server(&self, route: &Route, place: ReplicaPlace) -> bool {

@@ -4,7 +4,7 @@ use super::reader::is_readable_stream;
 use super::source::{SourceTarget, SubscribeError, Subscriber};
 use crate::callers::authenticator::Authenticator;
 use crate::front::state::Front;
-use crate::routed_request::{Affinity, RoutedRequest, keyed_affinity, pinned_affinity};
+use crate::routed_request::{Affinity, RoutedRequest, client_affinity, pinned_affinity};
 use crate::router::{ReplicaLocation, Router};
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use ringway_auth::caller::Denied;
@@ -59,14 +59,15 @@ impl Resubscriber {
     }
 
     fn request_to(&self, route: Arc<Route>) -> RoutedRequest {
-        let RoutedRequest { target, headers, body, caller, .. } = &self.request;
+        let RoutedRequest { target, headers, body, caller, client_ip, .. } = &self.request;
         let pinned = match body {
             RequestBody::Buffered(body) => {
                 pinned_affinity(&route, target, headers, body, &self.cluster.seal_keys(), *caller)
             }
             RequestBody::Streaming(_) => None,
         };
-        let affinity = pinned.unwrap_or_else(|| keyed_affinity(&route, target, headers, *caller));
+        let affinity =
+            pinned.unwrap_or_else(|| client_affinity(&route, target, headers, *caller, *client_ip));
         RoutedRequest { route, ..self.request.copy(affinity, self.cluster.next_uid()) }
     }
 }
