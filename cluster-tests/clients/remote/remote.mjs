@@ -1,5 +1,5 @@
 // One session with the TypeScript SDK v2, controlled by `cluster-tests/tests/real/merged/sdks.rs`. Calls a tool for each
-// line `[name, arguments]` on stdin, and prints its text. Deletes the session at the end of the input.
+// line `[name, arguments]` on stdin, and prints its result. Deletes the session at the end of the input.
 
 import { createInterface } from 'node:readline';
 import { Client, StreamableHTTPClientTransport } from '@modelcontextprotocol/client';
@@ -11,8 +11,7 @@ await client.listTools();
 for await (const line of createInterface({ input: process.stdin })) {
   const [name, given] = JSON.parse(line);
   const result = await client.callTool({ name, arguments: given });
-  if (result.isError) throw new Error(JSON.stringify(result));
-  console.log(JSON.stringify(result.content[0].text));
+  console.log(JSON.stringify(result));
 }
 await transport.terminateSession();
 process.exit(0);

@@ -13,8 +13,7 @@ async def main():
         await client.list_tools()
         while line := await asyncio.to_thread(sys.stdin.readline):
             result = await client.call_tool(*json.loads(line))
-            assert not result.is_error, result
-            print(json.dumps(result.content[0].text), flush=True)
+            print(result.model_dump_json(by_alias=True), flush=True)
 
 
 asyncio.run(main())

@@ -86,6 +86,7 @@ impl SseClient {
     /// Calls the fixture's `count` tool and returns the counter.
     pub async fn count(&mut self, base: &str, id: u64) -> anyhow::Result<u64> {
         let reply = self.round_trip(base, &call(id, "count", json!({}))).await?;
+        super::Refusal::check(&reply)?;
         let text = reply["result"]["content"][0]["text"].as_str();
         text.and_then(|text| text.parse().ok()).with_context(|| format!("count gave {reply}"))
     }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster_tests::real::http::Client;
-use cluster_tests::real::{Cluster, Cost, Plan, Session, places, run_ringway, wait_for, wait_until};
+use cluster_tests::real::{Cluster, Cost, Plan, Refusal, Session, places, run_ringway, wait_for, wait_until};
 use serde_json::json;
 
 use crate::prepare::api_keys;
@@ -180,11 +180,8 @@ async fn server_gets_nothing_through_a_link_in_its_state() {
     let [ann, _] = site.shells().await;
     let first = ann.run("ln -s $H/.ssh $PYTHONPATH && echo $$").await;
     let _ = ann.0.call(&ann.1, 3, "kill $$", json!({})).await;
-    let restarted = async || {
-        let said = ann.0.call(&ann.1, 4, "test -L $PYTHONPATH && echo $$", json!({})).await;
-        said.is_ok_and(|said| !said.contains(&first) && !said.contains("failed"))
-    };
-    wait_until("the server has restarted", TIMEOUT, restarted).await;
+    ann.0.wait_for_refusal(&ann.1, "true", Refusal::Restarted).await;
+    assert!(ann.succeeds(&format!("test -L $PYTHONPATH && test $$ != {first}")).await);
     assert!(!ann.succeeds("cat $H/.ssh/id").await);
 }
 
@@ -243,7 +240,7 @@ async fn server_gets_the_remedy_while_its_caller_has_a_session() {
 
     let remedy = site.wait_for_remedy().await;
     site.cluster.reload(&format!("{}{}", site.config, remedy.split('`').nth(1).unwrap())).await.unwrap();
-    wait_until("the line works", TIMEOUT, async || ann.run("cat $H/data/note").await.contains("text")).await;
+    ann.wait_for_renewal(Refusal::Restarted, "cat $H/data/note", "text").await;
     assert_eq!(bob.run("echo $$").await, bobs_server);
 }
 

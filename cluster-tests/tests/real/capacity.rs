@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use cluster_tests::chaos::state::{Client, Scope, Server};
-use cluster_tests::real::{Cluster, Plan, Route, Session, mcp, upstream, wait_until};
-use serde_json::json;
+use cluster_tests::real::{Cluster, Plan, Refusal, Route, Session, mcp, upstream, wait_until};
 
 use super::prepare::{api_keys, open_owned_by};
 
@@ -64,6 +63,7 @@ async fn full_node_puts_saved_servers_to_sleep_and_then_refuses() {
     }
     residents[0].delete(&url).await.unwrap();
     for sleeper in sleepers {
+        sleeper.expect_refusal(node, Refusal::Restarted).await;
         assert_eq!(sleeper.read(node).await.unwrap(), [1]);
     }
 }
@@ -90,7 +90,7 @@ async fn saved_servers_move_to_a_new_node_and_survive_its_end() {
             own(Server::Capability),
             own(Server::File).at("/pinned"),
         ] {
-            clients.push(client.open(node).await.unwrap());
+            clients.push(client.open(node).await.unwrap().repeating());
         }
         let session = Session::open(&url).await.unwrap();
         session.count(&url, 1).await.unwrap();
@@ -102,6 +102,10 @@ async fn saved_servers_move_to_a_new_node_and_survive_its_end() {
         for client in &clients {
             client.write(node, written.len() as u64 - 1).await.unwrap();
             assert_eq!(client.read(node).await.unwrap(), written, "{}", client.path());
+            // Only a server that exports its whole state moves without a refusal.
+            let is_exported = client.path() == Server::Capability.path(Scope::Session);
+            let may_move = !is_exported && client.path() != "/pinned";
+            assert!(client.take_refusals() == 0 || may_move, "{}", client.path());
         }
     };
     let routes_at = async |cluster: &Cluster, node: &str| {
@@ -157,8 +161,7 @@ async fn full_owner_runs_a_sessions_server_at_a_node_with_room() {
     // The loss of unsaved state is reported, as it is for a local process.
     resident.delete(&url).await.unwrap();
     cluster.terminate("c", TIMEOUT).await.unwrap();
-    let response = inherited.post(&url, &mcp::call(3, "count", json!({}))).await.unwrap();
-    assert!(String::from_utf8_lossy(&response.body).contains("is lost"), "{response:?}");
+    inherited.expect_refusal(&url, "count", Refusal::StateLost).await;
 }
 
 #[cfg(target_os = "linux")]

@@ -4,7 +4,9 @@ use std::time::{Duration, Instant};
 
 use cluster_tests::real::cluster::names_in_phase;
 use cluster_tests::real::mcp::{self, call};
-use cluster_tests::real::{Cluster, Cost, Gate, Plan, Session, Upstream, http, wait_for, wait_until};
+use cluster_tests::real::{
+    Cluster, Cost, Gate, Plan, Refusal, Session, Upstream, http, wait_for, wait_until,
+};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixDatagram};
@@ -244,15 +246,19 @@ async fn always_busy_stdio_session_is_handed_over() {
     let url = cluster.url("b");
     let (running, stopped) = watch::channel(());
     // Keep three overlapping calls in flight until the node has left.
-    let callers: JoinSet<()> = (0..3u64)
+    let callers: JoinSet<u32> = (0..3u64)
         .map(|caller| {
             let (session, url, stopped) = (session.clone(), url.clone(), stopped.clone());
             async move {
                 tokio::time::sleep(Duration::from_millis(100 * caller)).await;
+                let mut refusals = 0;
                 for id in (1_000 * caller + 10..).take_while(|_| stopped.has_changed().is_ok()) {
-                    let text = session.call(&url, id, "slow", json!({"ms": 300})).await.unwrap();
-                    assert_eq!(text, "slept 300 ms");
+                    match session.call(&url, id, "slow", json!({"ms": 300})).await {
+                        Err(error) if error.downcast_ref() == Some(&Refusal::StateLost) => refusals += 1,
+                        text => assert_eq!(text.unwrap(), "slept 300 ms"),
+                    }
                 }
+                refusals
             }
         })
         .collect();
@@ -261,7 +267,11 @@ async fn always_busy_stdio_session_is_handed_over() {
     assert_eq!(draining_node.wait(EXIT_TIMEOUT).await.unwrap().code(), Some(0));
     assert!(draining_node.log().contains("inherited=0 lost=0"), "the deadline came before the handover");
     drop(running);
-    callers.join_all().await;
+    let refusals = callers.join_all().await;
+    assert!(refusals.iter().all(|count| *count <= 1), "{refusals:?}");
+    if !refusals.contains(&1) {
+        session.expect_refusal(&url, "count", Refusal::StateLost).await;
+    }
     assert_eq!(session.count(&url, 9).await.unwrap(), 1);
 }
 

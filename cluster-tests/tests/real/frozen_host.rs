@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster_tests::real::{
-    Cluster, Gate, Plan, Route, Session, http, keep_alive, marked, mcp, system, upstream,
+    Cluster, Gate, Plan, Refusal, Route, Session, http, keep_alive, marked, mcp, system, upstream,
 };
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
@@ -88,40 +88,42 @@ async fn reply(call: JoinHandle<http::HttpResponse>) -> Value {
     call.await.unwrap().reply().unwrap()
 }
 
-/// Checks that a freeze fails the running call and no later one. Returns the response to the later call.
-async fn freeze_host(scope: Option<&str>) -> String {
+/// Checks that a freeze fails the running call and no later one, which gets the `refusal` from the next server.
+async fn freeze_host(scope: Option<&str>, refusal: Option<Refusal>) {
     let (setup, gate) = (Setup::start(scope).await, Gate::closed().await);
+    setup.session.count(&setup.url, 2).await.unwrap();
     let running = setup.start_call(&gate).await;
     setup.cluster.freeze(&setup.host).unwrap();
     sleep(WELL_AFTER).await;
 
-    let later = setup.ask_for_process().await.unwrap();
-    let result = later.reply().unwrap();
+    let mut result = reply(setup.ask_for_process()).await;
+    if let Some(refusal) = refusal {
+        refusal.assert(&result);
+        result = reply(setup.ask_for_process()).await;
+    }
     let process = mcp::result_text(&result).unwrap_or_else(|| panic!("the later call failed: {result}"));
     assert_ne!(host_of(&setup.cluster, process), setup.host);
     assert_eq!(reply(running).await["error"]["data"], json!({"reason": "server_lost", "mayHaveRun": true}));
-    later.text()
 }
 
 #[tokio::test]
 async fn later_call_reaches_next_server_of_session() {
-    freeze_host(Some("session")).await;
+    freeze_host(Some("session"), Some(Refusal::StateLost)).await;
 }
 
 #[tokio::test]
 async fn later_call_reaches_next_server_of_caller() {
-    freeze_host(Some("caller")).await;
+    freeze_host(Some("caller"), Some(Refusal::StateLost)).await;
 }
 
 #[tokio::test]
 async fn later_call_reaches_next_shared_server() {
-    freeze_host(Some("shared")).await;
+    freeze_host(Some("shared"), Some(Refusal::StateLost)).await;
 }
 
 #[tokio::test]
-async fn later_call_reports_loss_of_unsaved_server() {
-    let response = freeze_host(None).await;
-    assert!(response.contains("state for this session is lost"), "{response}");
+async fn later_call_runs_in_next_server_that_may_sleep() {
+    freeze_host(None, None).await;
 }
 
 #[tokio::test]

@@ -6,8 +6,8 @@ use cluster_tests::real::clients::Transport;
 use cluster_tests::real::http_sse::EVENT_TIMEOUT;
 use cluster_tests::real::mcp::{call, result_text};
 use cluster_tests::real::{
-    Cluster, Cost, DriverConfig, HttpResponse, Plan, Route, Session, SseClient, Tool, Upstream, http,
-    upstream, wait_for,
+    Cluster, Cost, DriverConfig, HttpResponse, Plan, Refusal, Route, Session, SseClient, Tool, Upstream,
+    http, upstream, wait_for,
 };
 use serde_json::{Value, json};
 
@@ -154,6 +154,7 @@ async fn session_reinitializes_if_upstream_dies_with_owner() {
     assert_eq!(client.count(&entry, 1).await.unwrap(), 1);
     cluster.kill_and_detect(&owner).await.unwrap();
     servers.get_mut(&owner).unwrap().process.kill().await.unwrap();
+    Refusal::StateLost.assert(&client.round_trip(&entry, &call(10, "count", json!({}))).await.unwrap());
     for counted in 1..=3 {
         assert_eq!(client.count(&entry, 10 + counted).await.unwrap(), counted);
     }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use cluster_tests::real::http::Client;
-use cluster_tests::real::{Cluster, Plan, Route, Session, mcp};
+use cluster_tests::real::{Cluster, Plan, Refusal, Route, Session, mcp};
 use futures_util::future::join_all;
 use http_body_util::Full;
 use hyper::{Method, Request, Response};
@@ -77,13 +77,21 @@ async fn open(url: &str, loss_status: u16) -> Session {
 }
 
 #[tokio::test]
-async fn loss_with_a_client_error_fails_no_call() {
+async fn loss_with_a_client_error_refuses_one_call() {
     let (cluster, counter) = start().await;
     for url in ["/member", "/mcp"].map(|path| cluster.node("a").url(path)) {
+        let mut sessions = Vec::new();
         for status in 400..500 {
-            let session = open(&url, status).await;
-            counter.lock().unwrap().sessions.clear();
+            sessions.push((open(&url, status).await, status));
+        }
+        counter.lock().unwrap().sessions.clear();
+
+        let recover = async |(session, status): &(Session, u16)| {
+            session.expect_refusal(&url, "count", Refusal::StateLost).await;
             assert_eq!(session.count(&url, 2).await.unwrap(), 1, "{status} at {url}");
+        };
+        for batch in sessions.chunks(10) {
+            join_all(batch.iter().map(recover)).await;
         }
     }
 }
@@ -101,8 +109,8 @@ async fn loss_with_a_server_error_fails_two_calls_at_most() {
 
     let recover = async |(session, url, status): &(Session, String, u16)| {
         for id in 2..5 {
-            if let Ok(count) = session.count(url, id).await {
-                return assert_eq!(count, 1, "{status} at {url}");
+            if session.count(url, id).await.unwrap_err().downcast_ref() == Some(&Refusal::StateLost) {
+                return assert_eq!(session.count(url, 5).await.unwrap(), 1, "{status} at {url}");
             }
         }
         panic!("{status} at {url}: the session stays broken");

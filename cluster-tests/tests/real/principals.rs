@@ -7,8 +7,8 @@ use std::time::Duration;
 use cluster_tests::real::issuer::{AUDIENCE, ISSUER, auth_config, auth_config_for_file};
 use cluster_tests::real::mcp::{self, POST_HEADERS, PROTOCOL, call, initialize};
 use cluster_tests::real::{
-    Cluster, Cost, DriverConfig, HttpResponse, Issuer, Plan, Route, Sdk, Session, Stream, Tool, Upstream,
-    http, upstream, wait_for,
+    Cluster, Cost, DriverConfig, HttpResponse, Issuer, Plan, Refusal, Route, Sdk, Session, Stream, Tool,
+    Upstream, http, upstream, wait_for,
 };
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -204,6 +204,8 @@ async fn principal_binding_survives_reinitialization() {
     let url = cluster.urls().remove(0);
     // A foreign request arrives first and must not reinitialize the session.
     assert_eq!(bob.post(&url, Some(&session), &call(7, "count", json!({}))).await.status, 404);
+    let refused = alice.post(&url, Some(&session), &call(8, "count", json!({}))).await;
+    Refusal::StateLost.assert(&refused.reply().unwrap());
     assert_eq!(alice.count(&url, &session).await, 1, "a new child");
 }
 

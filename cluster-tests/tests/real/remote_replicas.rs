@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use cluster_tests::real::mcp::{add_sessionless_meta, call, mirrored_headers, post, result_text};
-use cluster_tests::real::{Cluster, Gate, Plan, Route, Session, Upstream, places, upstream, wait_for};
+use cluster_tests::real::{
+    Cluster, Gate, Plan, Refusal, Route, Session, Upstream, places, upstream, wait_for,
+};
 use serde_json::json;
 
 use super::frozen_owner::{FAILOVER_TIMEOUT, announce, announced};
@@ -15,6 +17,7 @@ async fn displaced_session() -> (Cluster, BTreeMap<String, Upstream>, Session) {
     let session = open_owned_by(&cluster, "a", "/mcp").await;
     assert_eq!(session.count(&cluster.url("b"), 1).await.unwrap(), 1);
     servers.remove("a").unwrap().process.kill().await.unwrap();
+    session.expect_refusal(&cluster.url("b"), "count", Refusal::StateLost).await;
     assert_eq!(session.count(&cluster.url("b"), 2).await.unwrap(), 1);
     (cluster, servers, session)
 }
@@ -45,6 +48,7 @@ async fn session_moves_on_when_its_remote_server_dies() {
     let (cluster, mut servers, session) = displaced_session().await;
     let host = host_of(&cluster, &servers, &session).await;
     servers.remove(&host).unwrap().process.kill().await.unwrap();
+    session.expect_refusal(&cluster.url("a"), "count", Refusal::StateLost).await;
     assert_eq!(session.count(&cluster.url("a"), 3).await.unwrap(), 1);
     assert_ne!(host_of(&cluster, &servers, &session).await, host);
 }

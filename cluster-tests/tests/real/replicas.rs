@@ -30,9 +30,9 @@ async fn dead_replicas_sessions_move_to_another_replica() {
     for (number, session) in sessions.iter().enumerate() {
         let url = cluster.url(["a", "b"][number % 2]);
         // The call waits for the failover instead of failing.
-        let counted =
-            tokio::time::timeout(FAILOVER_TIMEOUT, session.count(&url, 2)).await.expect("in time").unwrap();
-        assert!((1..=2).contains(&counted), "{counted}");
+        let counted = tokio::time::timeout(FAILOVER_TIMEOUT, session.count_across_loss(&url, 1))
+            .await
+            .expect("in time");
         renewed += usize::from(counted == 1);
         assert_eq!(session.count(&url, 3).await.unwrap(), counted + 1, "the session stays at its replica");
     }
@@ -63,7 +63,7 @@ async fn on_loss_expire_ends_the_sessions_of_a_dead_replica() {
     assert!((1..4).contains(&ended), "{ended} of 4 lived at the replica that is gone");
 }
 
-async fn replica_restart_reinitializes_sessions_silently(version: &str) {
+async fn replica_restart_reinitializes_sessions(version: &str) {
     let mut replica = Upstream::fixture().await.unwrap();
     let cluster = cluster_over(version, 2, std::slice::from_ref(&replica.url)).await.unwrap();
     let [session, listened, deleted, also_deleted] = &cluster.open_sessions(4).await[..] else {
@@ -77,9 +77,9 @@ async fn replica_restart_reinitializes_sessions_silently(version: &str) {
     // Call one session before the replica is back.
     let calling = session.clone();
     let url = cluster.url("b");
-    let early = tokio::spawn(async move { calling.count(&url, 2).await });
+    let early = tokio::spawn(async move { calling.count_across_loss(&url, 1).await });
     let _replica = Upstream::fixture_at(&[], &address).await.unwrap();
-    assert_eq!(early.await.unwrap().unwrap(), 1, "a new server counts from 1");
+    assert_eq!(early.await.unwrap(), 1, "a new server counts from 1");
     assert_eq!(session.count(&cluster.url("a"), 3).await.unwrap(), 2);
     assert_eq!(listened.listen(&cluster.url("b")).await.unwrap().status, 200);
     assert_eq!(also_deleted.delete(&cluster.url("b")).await.unwrap().status, 200);
@@ -201,7 +201,7 @@ async fn open(url: String) -> Session {
 }
 
 over_both_versions!(
-    replica_restart_reinitializes_sessions_silently,
+    replica_restart_reinitializes_sessions,
     repeated_reinitialization_ends_session,
     replica_failing_initialize_is_skipped,
 );

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster_tests::real::http::Client;
-use cluster_tests::real::mcp::call;
-use cluster_tests::real::{Cluster, Plan, Session, binaries, places, system, wait_for, wait_until};
+use cluster_tests::real::mcp::{call, result_text};
+use cluster_tests::real::{Cluster, Plan, Refusal, Session, binaries, places, system, wait_for, wait_until};
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -42,12 +42,16 @@ impl Shell {
         self.run(&format!("({command}) >/dev/null")).await != "failed"
     }
 
-    /// No call may fail meanwhile.
-    async fn wait_for_output(&self, command: &str, output: &str) {
-        wait_until(&format!("{command} prints {output}"), TIMEOUT, async || {
-            self.run(command).await == output
+    /// Runs `command` until `refusal` reports that the server was renewed. Only the new server may print `output`, and no
+    /// call may fail meanwhile.
+    pub(crate) async fn wait_for_renewal(&self, refusal: Refusal, command: &str, output: &str) {
+        wait_until("the server is renewed", TIMEOUT, async || {
+            let reply = self.0.post(&self.1, &call(2, command, json!({}))).await.unwrap().reply().unwrap();
+            assert!(result_text(&reply).is_some_and(|text| text != output), "{reply}");
+            Refusal::of(&reply).inspect(|found| assert_eq!(*found, refusal)).is_some()
         })
         .await;
+        assert_eq!(self.run(command).await, output);
     }
 }
 
@@ -166,6 +170,7 @@ async fn reload_confines_running_servers() {
             reload(secret).await;
         });
         assert!(format!("{ended:?}").contains("now allows less"), "{ended:?}");
+        running.0.expect_refusal(&running.1, "true", Refusal::Restarted).await;
         assert!(running.succeeds(&format!("cat saved && ! cat ~/{secret}")).await);
     }
 }
@@ -209,7 +214,7 @@ async fn sandbox_reads_changed_files_of_etc_as_root() {
     for (file, text) in [("hosts", "second"), ("hosts", "hosts"), ("resolv.conf", "new"), ("passwd", "next")]
     {
         replace(&etc.join(file), text, 0o644);
-        shell.wait_for_output(&format!("cat /etc/{file}"), text).await;
+        shell.wait_for_renewal(Refusal::StateLost, &format!("cat /etc/{file}"), text).await;
     }
     for (file, _) in others {
         assert_eq!(shell.run(&format!("cat /etc/{file}")).await, file);
@@ -250,7 +255,7 @@ async fn sandbox_hides_rotated_files_of_etc_as_root() {
     assert_denied(&["ringway/token.new", "ringway.new/token", "ringway/staged", "staged"]).await;
 
     replace(&etc.join("hosts"), "second", 0o644);
-    shell.wait_for_output("cat /etc/hosts", "second").await;
+    shell.wait_for_renewal(Refusal::StateLost, "cat /etc/hosts", "second").await;
     assert_denied(&["ringway/token", "hard-link", "symlink", "ringway/key", "v2/key", "ringway/token.new"])
         .await;
 
@@ -275,7 +280,7 @@ async fn sandbox_follows_etc_without_a_listener_as_root() {
     let shell = Shell::open(&cluster, "/mcp").await;
     assert_eq!(shell.run("cat /etc/hosts").await, "first");
     replace(&etc.join("hosts"), "second", 0o644);
-    shell.wait_for_output("cat /etc/hosts", "second").await;
+    shell.wait_for_renewal(Refusal::StateLost, "cat /etc/hosts", "second").await;
     assert!(!shell.succeeds("cat /etc/ringway/token").await);
 }
 
@@ -328,15 +333,16 @@ async fn server_is_renewed_for_replaced_paths() {
 
     replace(&home.join("notes"), "second", 0o644);
     wait_until("the servers have stopped", TIMEOUT, async || !processes.iter().any(|dir| dir.exists())).await;
-    for (shell, notice) in shells.iter().zip(["stateLost", "restarted", "restarted"]) {
-        let response = shell.0.post(&shell.1, &call(3, "cat $H/notes", json!({}))).await.unwrap().text();
-        assert!(response.contains("second") && response.contains(notice), "{response}");
+    let refusals = [Refusal::StateLost, Refusal::Restarted, Refusal::Restarted];
+    for (shell, refusal) in shells.iter().zip(refusals) {
+        shell.0.expect_refusal(&shell.1, "true", refusal).await;
+        assert_eq!(shell.run("cat $H/notes").await, "second");
     }
 
     fs::rename(home.join("data"), home.join("former")).unwrap();
     replace(&home.join("data/file"), "second", 0o644);
-    for shell in &shells {
-        shell.wait_for_output("touch $H/data/new && cat $H/data/file", "second").await;
+    for (shell, refusal) in shells.iter().zip(refusals) {
+        shell.wait_for_renewal(refusal, "touch $H/data/new && cat $H/data/file", "second").await;
     }
     for shell in &shells[1..] {
         assert_eq!(shell.run("cat $RINGWAY_STATE/diary").await, "kept");
@@ -369,12 +375,13 @@ async fn stale_server_that_must_stay_is_reported() {
     }
 
     assert!(with_job.succeeds(&format!("kill {job}")).await);
-    with_job.wait_for_output("cat $H/notes", "second").await;
+    with_job.wait_for_renewal(Refusal::Restarted, "cat $H/notes", "second").await;
     for problem in wait_for_stale(&cluster, &["/1", "/2"]).await {
         let remedy = problem["remedy"].as_str().unwrap().split('`').nth(1).unwrap();
         assert!(tokio::process::Command::new("sh").args(["-c", remedy]).status().await.unwrap().success());
     }
     wait_for_stale(&cluster, &[]).await;
+    shells[1].1.0.wait_for_refusal(&shells[1].1.1, "true", Refusal::StateLost).await;
     assert_eq!(shells[1].1.run("cat $H/notes").await, "second");
 }
 
@@ -395,7 +402,7 @@ async fn renewal_waits_for_running_call() {
     });
     assert_eq!(result, "finished");
     wait_for_stale(&cluster, &[]).await;
-    shell.wait_for_output("cat $H/notes", "second").await;
+    shell.wait_for_renewal(Refusal::StateLost, "cat $H/notes", "second").await;
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use cluster_tests::chaos::state::{Client, Scope, Server, Workload};
 use cluster_tests::real::{
-    Cluster, Cost, Plan, Route, binaries, chromium, marked, places, prepared, server, wait_for,
+    Cluster, Cost, Plan, Refusal, Route, binaries, chromium, marked, places, prepared, server, wait_for,
 };
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response};
@@ -93,7 +93,8 @@ async fn upgrade_and_roll_back(version: &str) {
             busy.verify().await.unwrap_or_else(|error| panic!("{step} of {name}: {error:#}"));
         }
         for (number, client) in (0..).zip(&idle[..read]) {
-            let notes = client.read(cluster.listen("a")).await.map_err(|error| error.to_string());
+            // Whether the restart is reported depends on the version of the session's owner.
+            let notes = client.repeating().read(cluster.listen("a")).await.map_err(|error| error.to_string());
             assert_eq!(notes, Ok(vec![number]), "idle at {} after the {step}", client.path());
         }
     }
@@ -178,9 +179,9 @@ async fn browser_login_survives_failover_without_replay() {
             }
         }
         let url = cluster.urls().pop().unwrap();
+        session.wait_for_refusal(&url, "browser_snapshot", Refusal::StateLost).await;
         let look = json!({"function": "() => document.body.innerText + ' ' + localStorage.getItem('cart')"});
         let seen = wait_for("the browser is there", TIMEOUT, async || {
-            // A call sent before the owner notices the child's exit fails as "may have run", so retry.
             send_request(&url, "browser_navigate", json!({"url": &shop})).await?;
             let seen = send_request(&url, "browser_evaluate", look.clone()).await?;
             anyhow::ensure!(seen.contains("Signed in"), "{seen}");

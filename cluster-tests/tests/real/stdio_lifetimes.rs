@@ -76,8 +76,8 @@ async fn timeout_before_the_response_head_counts_as_undelivered() {
 }
 
 #[tokio::test]
-async fn sleep_is_reported_whether_or_not_it_ends_a_job() {
-    let check = async |settings: &str, with_saved_state: bool| {
+async fn sleep_refuses_no_call_even_if_it_ends_a_job() {
+    let check = async |settings: &str| {
         let cluster = start(1, &format!("{settings}\nsleep_after = '5s'")).await;
         let url = cluster.url("a");
         let sessions = [Session::open(&url).await.unwrap(), Session::open(&url).await.unwrap()];
@@ -85,10 +85,13 @@ async fn sleep_is_reported_whether_or_not_it_ends_a_job() {
         run(&sessions[1], &url, 1, "true").await.unwrap();
         cluster.wait_for_total("ringway_sessions_asleep", &[], |asleep| asleep == 2.0).await;
 
-        let marks = json!({ "ringway/restarted": { "withSavedState": with_saved_state } });
         for session in &sessions {
-            assert_eq!(run(session, &url, 2, "true").await.unwrap()["result"]["_meta"], marks, "{settings}");
+            assert_eq!(
+                result_text(&run(session, &url, 2, "echo ran").await.unwrap()),
+                Some("ran"),
+                "{settings}"
+            );
         }
     };
-    tokio::join!(check("state = 'session'", true), check("", false));
+    tokio::join!(check("state = 'session'"), check(""));
 }

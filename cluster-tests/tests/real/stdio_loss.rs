@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cluster_tests::real::mcp::{self, PROTOCOL, call, result_text};
 use cluster_tests::real::system::{kill, signal};
-use cluster_tests::real::{Cluster, Plan, Route, Session, marked, upstream, wait_for, wait_until};
+use cluster_tests::real::{Cluster, Plan, Refusal, Route, Session, marked, upstream, wait_for, wait_until};
 use serde_json::{Value, json};
 
 use super::frozen_owner::{FAILOVER_TIMEOUT, other_than};
@@ -40,6 +40,7 @@ async fn child_death_fails_calls_as_may_have_run() {
         call.await.unwrap();
     }
     // The child's state is lost, but the session continues.
+    session.expect_refusal(&cluster.url("a"), "count", Refusal::StateLost).await;
     session.assert_counts(&cluster.urls(), 1).await;
     assert_ne!(child_of(&cluster, &session).await, child);
 }
@@ -58,14 +59,11 @@ async fn node_death_retries_streaming_call_only_if_safe() {
         assert!(stream.event(TIMEOUT).await.unwrap().expect("a priming event").data.trim().is_empty());
     }
     cluster.kill(&owner).await.unwrap();
-    let mut reply = Value::Null;
-    // The notice of the lost state may come first.
-    while reply["id"].is_null() {
-        reply = safe.message(TIMEOUT).await.unwrap().expect("a result");
-    }
+    let reply = safe.message(TIMEOUT).await.unwrap().expect("a result");
     assert!(reply["result"]["tools"].is_array(), "{reply}");
     let reply = other.message(TIMEOUT).await.unwrap().expect("an error");
     assert_eq!(reply["error"]["data"]["mayHaveRun"], true, "{reply}");
+    session.expect_refusal(&url, "count", Refusal::StateLost).await;
     assert_eq!(session.count(&url, 9).await.unwrap(), 1);
 }
 
@@ -94,9 +92,11 @@ async fn dead_child_is_replaced_and_stream_continues() {
     let StdioSetup { cluster, mark } = counting_children(3).await;
     let session = Session::open(&cluster.url("a")).await.unwrap();
     let mut stream = session.listen(&cluster.url("b")).await.unwrap();
+    session.count(&cluster.url("a"), 0).await.unwrap();
     for round in 1..=3u64 {
         kill(child_of(&cluster, &session).await);
         wait_for_child_exit(&cluster, &mark).await;
+        session.expect_refusal(&cluster.url("c"), "count", Refusal::StateLost).await;
         assert_eq!(session.count(&cluster.url("c"), round).await.unwrap(), 1);
         let announce = call(10 + round, "announce", json!({"n": round, "after_ms": 300}));
         let reply = session.post(&cluster.url("a"), &announce).await.unwrap().reply().unwrap();
@@ -235,6 +235,9 @@ async fn killed_nodes_sessions_get_new_children_elsewhere() {
     for (owner, session) in &sessions {
         // The counter restarts only if the session's owner was killed.
         let first = if *owner == killed { 1 } else { 2 };
+        if *owner == killed {
+            session.wait_for_refusal(&cluster.url(&entry), "count", Refusal::StateLost).await;
+        }
         let counting = async || session.count(&cluster.url(&entry), 2).await;
         assert_eq!(wait_for("a node serves the session", FAILOVER_TIMEOUT, counting).await, first);
         for (number, url) in (first + 1..).zip(cluster.urls()) {
@@ -269,8 +272,7 @@ async fn drain_moves_sessions_and_stops_old_children() {
     })
     .await;
     for session in &sessions {
-        let first = session.count(&cluster.urls()[0], 3).await.unwrap();
-        assert!([1, 2].contains(&first), "{first}");
+        let first = session.count_across_loss(&cluster.urls()[0], 1).await;
         assert_eq!(session.count(&cluster.urls()[1], 4).await.unwrap(), first + 1);
     }
 }

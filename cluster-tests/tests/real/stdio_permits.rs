@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cluster_tests::chaos::state::{Client, Scope, Server};
 use cluster_tests::real::mcp::{self, call};
-use cluster_tests::real::{Plan, Route, Session, Stream, marked, upstream, wait_for, wait_until};
+use cluster_tests::real::{Plan, Refusal, Route, Session, Stream, marked, upstream, wait_for, wait_until};
 use serde_json::{Value, json};
 
 use super::prepare::{StdioSetup, api_keys, counting_children_with, open_owned_by};
@@ -86,10 +86,9 @@ async fn full_heir_keeps_session_asleep_until_there_is_room() {
     assert_eq!(resident.count(&url, 2).await.unwrap(), 2);
 
     resident.delete(&url).await.unwrap();
-    let notice = next_with_method(&mut stream, "notifications/message").await;
-    assert!(notice.to_string().contains("is lost"), "{notice}");
     next_with_method(&mut stream, "notifications/tools/list_changed").await;
     next_with_method(&mut stream, UPDATED).await;
+    inherited.expect_refusal(&url, "count", Refusal::StateLost).await;
     assert_eq!(inherited.count(&url, 2).await.unwrap(), 1);
 }
 

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cluster_tests::real::mcp::call;
-use cluster_tests::real::{Cluster, Plan, Route, Session, places, wait_until};
-use serde_json::{Value, json};
+use cluster_tests::real::{Cluster, Plan, Refusal, Route, Session, places, wait_for, wait_until};
+use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -18,7 +18,7 @@ while read -r line; do
     *'"initialize"'*) reply "{$(printf %s "$line" | grep -o '"protocolVersion":"[^"]*"'),\"capabilities\":{}}" ;;
     *resources/subscribe*) . "$0"; reply {} ;;
     *'"exit"'*) exit 1 ;;
-    *'"method"'*) [ -z "$id" ] || reply '{"content":[],"tools":[]}' ;;
+    *'"method"'*) [ -z "$id" ] || reply '{"content":[{"type":"text","text":""}],"tools":[]}' ;;
     esac
 done"#;
 
@@ -33,29 +33,26 @@ async fn restart_with(script: &str, route: impl Fn(Route) -> Route) -> (Cluster,
     let subscribe =
         json!({"jsonrpc": "2.0", "id": 1, "method": "resources/subscribe", "params": {"uri": "a:b"}});
     assert_eq!(session.post(&url, &subscribe).await.unwrap().reply().unwrap()["result"], json!({}));
+    session.call(&url, 3, "work", json!({})).await.unwrap();
     std::fs::write(&file, script).unwrap();
     session.post(&url, &call(2, "exit", json!({}))).await.unwrap();
     (cluster, session, file)
 }
 
-/// Returns all that the client receives until a call succeeds.
-async fn call_until_served(cluster: &Cluster, session: &Session) -> String {
-    let mut received = Vec::<Value>::new();
-    wait_until("a call succeeds", TIMEOUT, async || {
-        let request = call(10 + received.len(), "work", json!({}));
-        received.extend(session.post(&cluster.url("a"), &request).await.unwrap().messages().unwrap());
-        received.last().unwrap()["result"].is_object()
-    })
-    .await;
-    json!(received).to_string()
+/// Expects the refusal that reports the exit, and then a call that runs.
+async fn call_after_exit(cluster: &Cluster, session: &Session, refusal: Refusal) {
+    let url = cluster.url("a");
+    session.wait_for_refusal(&url, "work", refusal).await;
+    wait_for("a call runs", TIMEOUT, async || session.call(&url, 10, "work", json!({})).await).await;
 }
 
 #[tokio::test]
 async fn server_that_exits_on_a_subscription_runs_without_it() {
-    for state in ["false", "'session'", "'shared'"] {
+    for (state, refusal) in
+        [("false", Refusal::StateLost), ("'session'", Refusal::Restarted), ("'shared'", Refusal::Restarted)]
+    {
         let (cluster, session, _) = restart_with("exit 1", |route| route.toml("state", state)).await;
-        let received = call_until_served(&cluster, &session).await;
-        assert!(received.contains("without this session's subscriptions"), "{state}: {received}");
+        call_after_exit(&cluster, &session, refusal).await;
     }
 }
 
@@ -69,7 +66,7 @@ async fn stream_pauses_between_restarts_and_a_call_does_not() {
     })
     .await;
     std::fs::write(file, "").unwrap();
-    call_until_served(&cluster, &session).await;
+    call_after_exit(&cluster, &session, Refusal::StateLost).await;
 }
 
 #[tokio::test]

@@ -5,10 +5,11 @@ use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use cluster_tests::chaos::state::{Client, Scope, Server, Violation};
+use cluster_tests::chaos::state::{Client, Scope, Server};
 use cluster_tests::real::mcp::{call, result_text};
 use cluster_tests::real::{
-    Cluster, Plan, Route, Session, SseClient, marked, places, run_ringway, upstream, wait_for, wait_until,
+    Cluster, Plan, Refusal, Route, Session, SseClient, marked, places, run_ringway, upstream, wait_for,
+    wait_until,
 };
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -37,11 +38,10 @@ async fn start_with_callers(server: Server) -> (Cluster, [Client; 2]) {
     (cluster, keys.map(|key| Client::new(server, Some(&key))))
 }
 
-/// Reads a client's state as soon as it is available. Panics on a 404 or a state loss notice.
+/// Reads a client's state after a restart of its node, which one refusal must report.
 async fn wait_for_state(client: &Client, node: SocketAddr) -> Vec<u64> {
-    let read =
-        async || client.read(node).await.inspect_err(|error| assert!(!error.is::<Violation>(), "{error}"));
-    wait_for("the state is available", TIMEOUT, read).await
+    client.wait_for_refusal(node, Refusal::Restarted).await;
+    client.read(node).await.unwrap()
 }
 
 /// Runs `ringway state`, and returns stdout, or stderr if it fails.

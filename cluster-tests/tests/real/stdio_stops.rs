@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cluster_tests::real::mcp::{call, result_text};
 use cluster_tests::real::system::{kill, signal};
-use cluster_tests::real::{Cluster, Plan, Route, Session, upstream, wait_for, wait_until};
+use cluster_tests::real::{Cluster, Plan, Refusal, Route, Session, upstream, wait_for, wait_until};
 use serde_json::{Value, json};
 
 use super::prepare::open_owned_by;
@@ -20,40 +20,38 @@ async fn start(nodes: usize, routes: &[Route]) -> Cluster {
     Plan::nodes(nodes).routes(routes).start().await.unwrap()
 }
 
-/// What a client hears about its server, in a log message or in a result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Told {
-    Nothing,
-    Restart,
-    Loss,
-}
-
-/// Calls a read-only tool until it succeeds. Returns the server's process, and what was reported.
-async fn whoami(session: Option<&Session>, url: &str) -> (libc::pid_t, Told) {
-    let mut received = Vec::<Value>::new();
-    wait_until("a call succeeds", TIMEOUT, async || {
-        received.extend(match session {
+/// Calls a tool until it has run. Returns its text, and the one refusal that may have come before.
+async fn run(session: Option<&Session>, url: &str, tool: &str) -> (String, Option<Refusal>) {
+    let mut replies = Vec::<Value>::new();
+    wait_until("a call has run", TIMEOUT, async || {
+        let reply = match session {
             Some(session) => {
-                let request = call(received.len(), "whoami", json!({}));
-                session.post(url, &request).await.unwrap().messages().unwrap()
+                session.post(url, &call(replies.len(), tool, json!({}))).await.unwrap().reply().unwrap()
             }
-            None => vec![call_sessionless(url, "Bearer a", "whoami").await],
-        });
-        received.last().and_then(result_text).is_some()
+            None => call_sessionless(url, "Bearer a", tool).await,
+        };
+        let has_run = reply["result"].is_object() && Refusal::of(&reply).is_none();
+        replies.push(reply);
+        has_run
     })
     .await;
-    let name = received.last().and_then(result_text).unwrap();
-    let is_loss = |message: &Value| {
-        message["params"]["level"] == "warning" || message["result"]["_meta"]["ringway/stateLost"] == true
-    };
-    let is_restart = |message: &Value| message["result"]["_meta"]["ringway/restarted"].is_object();
-    let told = match (received.iter().any(is_loss), received.iter().any(is_restart)) {
-        (false, false) => Told::Nothing,
-        (false, true) => Told::Restart,
-        (true, false) => Told::Loss,
-        (true, true) => panic!("two notices of one event: {received:?}"),
-    };
-    (name.split(':').next().unwrap().parse().unwrap(), told)
+    let refusals = Vec::from_iter(replies.iter().filter_map(Refusal::of));
+    assert!(refusals.len() <= 1, "two refusals for one event: {replies:?}");
+    let result = replies.last().unwrap();
+    assert!(!result.to_string().contains("ringway/"), "a call has run with a mark: {result}");
+    (result_text(result).unwrap().to_owned(), refusals.first().copied())
+}
+
+/// Calls a read-only tool, and returns the server's process and any refusal.
+async fn whoami(session: Option<&Session>, url: &str) -> (libc::pid_t, Option<Refusal>) {
+    let (name, refusal) = run(session, url, "whoami").await;
+    (name.split(':').next().unwrap().parse().unwrap(), refusal)
+}
+
+/// Changes what the server holds in memory, and returns its process.
+async fn use_server(session: Option<&Session>, url: &str) -> libc::pid_t {
+    assert_eq!(run(session, url, "count").await.1, None);
+    whoami(session, url).await.0
 }
 
 async fn kill_and_wait(process: libc::pid_t) {
@@ -66,10 +64,10 @@ async fn hung_server_is_replaced_within_its_session() {
     let cluster = start(1, &[fixture().await.text("call_timeout", "3s")]).await;
     let url = cluster.url("a");
     let session = Session::open(&url).await.unwrap();
-    let (hung, _) = whoami(Some(&session), &url).await;
+    let hung = use_server(Some(&session), &url).await;
     signal(hung, libc::SIGSTOP).unwrap();
     let (next, told) = whoami(Some(&session), &url).await;
-    assert!(next != hung && told == Told::Loss);
+    assert!(next != hung && told == Some(Refusal::StateLost));
 }
 
 #[tokio::test]
@@ -84,16 +82,17 @@ async fn crash_is_reported_once() {
     for path in ["/unsaved", "/session", "/session-pinned", "/shared", "/shared-pinned"] {
         let url = cluster.node("a").url(path);
         let session = Session::open(&url).await.unwrap();
-        session.count(&url, 1).await.unwrap();
-        call_sessionless(&url, "Bearer a", "count").await;
         for client in [Some(&session), None] {
-            let (process, _) = whoami(client, &url).await;
-            kill_and_wait(process).await;
-            let notices = [whoami(client, &url).await.1, whoami(client, &url).await.1];
-            let expected = if ["/session", "/shared"].contains(&path) { Told::Restart } else { Told::Loss };
-            assert_eq!(notices, [expected, Told::Nothing], "{path}, with a session: {}", client.is_some());
+            kill_and_wait(use_server(client, &url).await).await;
+            let refusals = [whoami(client, &url).await.1, whoami(client, &url).await.1];
+            let expected = if ["/session", "/shared"].contains(&path) {
+                Some(Refusal::Restarted)
+            } else {
+                Some(Refusal::StateLost)
+            };
+            assert_eq!(refusals, [expected, None], "{path}, with a session: {}", client.is_some());
         }
-        assert_eq!(whoami(Some(&Session::open(&url).await.unwrap()), &url).await.1, Told::Nothing, "{path}");
+        assert_eq!(whoami(Some(&Session::open(&url).await.unwrap()), &url).await.1, None, "{path}");
     }
 }
 
@@ -104,14 +103,14 @@ async fn takeover_is_reported_only_if_the_process_is_new() {
         let mut cluster = start(3, &[route]).await;
         for owner in ["a", "b"] {
             let (session, url) = (open_owned_by(&cluster, owner, "/mcp").await, cluster.url("c"));
-            let (before, _) = whoami(Some(&session), &url).await;
+            let before = use_server(Some(&session), &url).await;
             cluster.drain(owner, TIMEOUT).await.unwrap();
             let (after, told) = whoami(Some(&session), &url).await;
-            assert_eq!(told, if after == before { Told::Nothing } else { if_new });
+            assert_eq!(told, if after == before { None } else { if_new });
         }
     };
-    check("false", Told::Loss).await;
-    check("true", Told::Restart).await;
+    check("false", Some(Refusal::StateLost)).await;
+    check("true", Some(Refusal::Restarted)).await;
 }
 
 #[tokio::test]
@@ -121,8 +120,8 @@ async fn merged_session_is_told_once_of_a_members_restart() {
         let cluster = start(1, &routes).await;
         let url = cluster.node("a").url("/all");
         let session = Session::open(&url).await.unwrap();
-        kill_and_wait(whoami(Some(&session), &url).await.0).await;
-        for expected in [Told::Restart, Told::Nothing] {
+        kill_and_wait(use_server(Some(&session), &url).await).await;
+        for expected in [Some(Refusal::Restarted), None] {
             assert_eq!(whoami(Some(&session), &url).await.1, expected, "{scope}");
         }
     };
@@ -133,9 +132,9 @@ async fn merged_session_is_told_once_of_a_members_restart() {
 async fn saved_session_is_told_after_the_end_of_its_node() {
     let mut cluster = start(3, &[fixture().await.text("state", "session")]).await;
     let session = open_owned_by(&cluster, "a", "/mcp").await;
-    whoami(Some(&session), &cluster.url("b")).await;
+    use_server(Some(&session), &cluster.url("b")).await;
     cluster.kill_and_detect("a").await.unwrap();
-    for expected in [Told::Restart, Told::Nothing] {
+    for expected in [Some(Refusal::Restarted), None] {
         assert_eq!(whoami(Some(&session), &cluster.url("b")).await.1, expected);
     }
 }
@@ -145,10 +144,10 @@ async fn session_from_disk_is_told_of_the_restart() {
     let check = async |scope| {
         let mut cluster = start(1, &[fixture().await.text("state", scope)]).await;
         let session = Session::open(&cluster.url("a")).await.unwrap();
-        whoami(Some(&session), &cluster.url("a")).await;
+        use_server(Some(&session), &cluster.url("a")).await;
         cluster.drain("a", TIMEOUT).await.unwrap();
         cluster.join("a").await.unwrap();
-        for expected in [Told::Restart, Told::Nothing] {
+        for expected in [Some(Refusal::Restarted), None] {
             assert_eq!(whoami(Some(&session), &cluster.url("a")).await.1, expected, "{scope}");
         }
     };
@@ -177,7 +176,7 @@ async fn only_a_reader_without_a_stream_gives_way() {
         for ((session, process, _), is_kept) in clients.iter().zip([true, true, false]) {
             let (present, told) = whoami(Some(session), &url).await;
             assert_eq!(present == *process, is_kept, "{path}");
-            assert_eq!(told, if is_kept { Told::Nothing } else { Told::Restart }, "{path}");
+            assert_eq!(told, None, "{path}");
         }
     };
     tokio::join!(check("/mcp"), check("/all"));
@@ -188,18 +187,19 @@ async fn caller_without_a_session_is_told_of_a_move() {
     let mut cluster = start(1, &[fixture().await.principal_affinity()]).await;
     let url = cluster.url("a");
     let count = async |caller| call_sessionless(&url, &format!("Bearer {caller}"), "count").await;
-    let is_told = |reply: &Value| reply["result"]["_meta"]["ringway/stateLost"] == true;
     for caller in 0..24 {
-        assert!(!is_told(&count(caller).await));
+        assert_eq!(result_text(&count(caller).await), Some("1"));
     }
     cluster.join("b").await.unwrap();
     let mut moves = 0;
     for caller in 0..24 {
-        let reply = count(caller).await;
-        let has_moved = result_text(&reply).unwrap() == "1";
-        moves += usize::from(has_moved);
-        assert_eq!(is_told(&reply), has_moved);
-        assert!(!is_told(&count(caller).await));
+        let mut reply = count(caller).await;
+        let has_moved = Refusal::of(&reply) == Some(Refusal::StateLost);
+        if has_moved {
+            moves += 1;
+            reply = count(caller).await;
+        }
+        assert_eq!(result_text(&reply), Some(if has_moved { "1" } else { "2" }));
     }
     assert!(moves > 0);
 }
@@ -212,16 +212,16 @@ async fn only_a_session_that_has_called_a_tool_is_told() {
         (open_owned_by(&cluster, "a", "/mcp").await, open_owned_by(&cluster, "a", "/mcp").await);
     used.count(&url, 1).await.unwrap();
     cluster.kill_and_detect("a").await.unwrap();
-    assert_eq!(whoami(Some(&used), &url).await.1, Told::Loss);
-    assert_eq!(whoami(Some(&unused), &url).await.1, Told::Nothing);
+    assert_eq!(whoami(Some(&used), &url).await.1, Some(Refusal::StateLost));
+    assert_eq!(whoami(Some(&unused), &url).await.1, None);
 }
 
 #[tokio::test]
 async fn caller_without_a_session_is_told_after_a_restart_of_all_nodes() {
     let mut cluster = start(1, &[fixture().await.principal_affinity()]).await;
-    assert_eq!(whoami(None, &cluster.url("a")).await.1, Told::Nothing);
+    use_server(None, &cluster.url("a")).await;
     cluster.drain("a", TIMEOUT).await.unwrap();
     cluster.join("a").await.unwrap();
     let url = cluster.url("a");
-    assert_eq!([whoami(None, &url).await.1, whoami(None, &url).await.1], [Told::Loss, Told::Nothing]);
+    assert_eq!([whoami(None, &url).await.1, whoami(None, &url).await.1], [Some(Refusal::StateLost), None]);
 }

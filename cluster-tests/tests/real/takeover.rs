@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use cluster_tests::real::mcp::{call, result_text};
-use cluster_tests::real::{Cluster, Gate, HttpResponse, Plan, Route, Session, Upstream, ports, wait_for};
+use cluster_tests::real::{
+    Cluster, Gate, HttpResponse, Plan, Refusal, Route, Session, Upstream, ports, wait_for,
+};
 use serde_json::{Value, json};
 
 use super::frozen_owner::{announced, other_than};
@@ -229,16 +231,13 @@ async fn session_reinitializes_if_upstream_dies_with_owner() {
 
     cluster.kill_and_detect(&owner).await.unwrap();
     servers.get_mut(&owner).unwrap().process.kill().await.unwrap();
+    session.expect_refusal(&entry, "count", Refusal::StateLost).await;
     assert_eq!(count(&session, &entry, 3).await, 1, "a new server counts from 1");
     for (counted, url) in (2..).zip(cluster.urls()) {
         assert_eq!(count(&session, &url, counted).await, counted);
     }
     assert_eq!(lookup(&cluster, "b", &session).await["epoch"], 2);
-    let mut changed = stream.message(TIMEOUT).await.unwrap().expect("the stream ended");
-    // The state loss notice arrives either on this stream or with a call, whichever comes first.
-    if changed["params"]["logger"] == "ringway" {
-        changed = stream.message(TIMEOUT).await.unwrap().expect("the stream ended");
-    }
+    let changed = stream.message(TIMEOUT).await.unwrap().expect("the stream ended");
     assert_eq!(cluster.metric_total("ringway_state_losses_total", &[]).await.unwrap(), 1.0);
     assert!(changed["method"].as_str().is_some_and(|it| it.ends_with("/list_changed")), "{changed}");
     super::frozen_owner::announce(&entry, &session, 4).await;

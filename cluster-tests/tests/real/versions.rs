@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster_tests::real::binaries::ringway;
-use cluster_tests::real::{Cluster, Cost, Plan, Route, Session, Stream, Upstream, prepared, upstream};
+use cluster_tests::real::{
+    Cluster, Cost, Plan, Refusal, Route, Session, Stream, Upstream, prepared, upstream,
+};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -188,6 +190,10 @@ async fn assert_takeover(release: &str, killed: &Path, others: &Path) {
     cluster.kill_and_detect("a").await.unwrap();
     own.remove("a").unwrap().process.kill().await.unwrap();
     for kept in &mut kept {
+        // A node of 0.8.0 runs the first call after a loss.
+        if kept.path == "/mcp" && others == ringway().await.unwrap() {
+            kept.session.expect_refusal(&cluster.url("b"), "count", Refusal::StateLost).await;
+        }
         let counted = if kept.path == "/shared" { 3 } else { 1 };
         for (counted, name) in (counted..).zip(["b", "c"]) {
             let url = cluster.node(name).url(kept.path);

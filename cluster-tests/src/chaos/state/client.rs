@@ -1,6 +1,7 @@
 //! A client of one durable state, which distinguishes excusable failures from broken guarantees.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -23,6 +24,8 @@ pub struct Client {
     path: String,
     http: http::Client,
     session: Option<Session>,
+    /// The number of refusals, if the client repeats a refused call.
+    refusals: Option<Arc<AtomicU64>>,
 }
 
 impl Client {
@@ -34,6 +37,7 @@ impl Client {
             path,
             http: api_key.map(http::Client::with_token).unwrap_or_default(),
             session: None,
+            refusals: None,
         }
     }
 
@@ -45,6 +49,17 @@ impl Client {
     /// Sets how long the client, and each session that it opens, waits for a response.
     pub fn timeout(self, timeout: Duration) -> Client {
         Client { http: self.http.timeout(timeout), ..self }
+    }
+
+    /// Returns a client that repeats a refused call once, and counts its refusals. For a test that can't know which call
+    /// will meet a restart, as while servers move under load.
+    pub fn repeating(&self) -> Client {
+        Client { refusals: Some(Arc::default()), ..self.clone() }
+    }
+
+    /// Returns the refusals of a [repeating](Client::repeating) client since this was last called.
+    pub fn take_refusals(&self) -> u64 {
+        self.refusals.as_ref().expect("a repeating client").swap(0, Ordering::Relaxed)
     }
 
     /// Opens a new session for the same caller.
@@ -92,18 +107,16 @@ impl Client {
         refusal.wait_for(async || self.reply_to_read(node).await).await;
     }
 
-    /// Like [`Client::read`], but accepts one [`Refusal::Restarted`] first. Only for a test that can't know whether the
-    /// server was replaced, or whether the node of an earlier release has served the client.
-    pub async fn read_across_restart(&self, node: SocketAddr) -> anyhow::Result<Vec<u64>> {
-        match self.read(node).await {
-            Err(error) if error.downcast_ref() == Some(&Refusal::Restarted) => self.read(node).await,
-            outcome => outcome,
-        }
-    }
-
-    /// Calls a tool once, and returns the text of a successful result.
+    /// Calls a tool, and returns the text of a successful result.
     pub async fn call(&self, node: SocketAddr, tool: &str, arguments: Value) -> anyhow::Result<String> {
-        parse_result(&self.send(node, tool, arguments).await?)
+        let outcome = parse_result(&self.send(node, tool, arguments.clone()).await?);
+        if let Some(refusals) = &self.refusals
+            && outcome.as_ref().is_err_and(|error| error.is::<Refusal>())
+        {
+            refusals.fetch_add(1, Ordering::Relaxed);
+            return parse_result(&self.send(node, tool, arguments).await?);
+        }
+        outcome
     }
 
     /// Calls a tool once, and returns any response.

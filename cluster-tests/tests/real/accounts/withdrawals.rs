@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::fs;
 
 use bytes::Bytes;
-use cluster_tests::real::{Route, binaries, issuer, mcp, server, wait_until};
+use cluster_tests::real::{Refusal, Route, binaries, issuer, mcp, server, wait_until};
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::{Request, Response};
@@ -81,6 +81,7 @@ async fn jobs_end_with_their_token_or_last_key() {
         let job = start_job(&anns).await;
         ann.change(page, "/mcp", ("token", page)).await;
         wait_for_end(job).await;
+        anns.0.expect_refusal(&b, "true", Refusal::Restarted).await;
         assert_eq!(anns.run("echo $TOKEN").await, *page);
     }
 
@@ -151,9 +152,10 @@ async fn merged_session_is_told_what_a_disconnection_loses() {
     for (mut user, has_called) in users.into_iter().zip([true, false]) {
         user.change(&url, "/own", ("token", "first")).await;
         let session = user.open(&url).await;
-        let plant = async || session.post(&url, &mcp::call(1, "plant", json!({}))).await.unwrap().text();
+        let plant =
+            async || session.post(&url, &mcp::call(1, "plant", json!({}))).await.unwrap().reply().unwrap();
         if has_called {
-            assert!(!plant().await.contains("ringway/stateLost"));
+            assert_eq!(Refusal::of(&plant().await), None);
         }
         for (field, has_tools) in [(("action", "disconnect"), false), (("token", "second"), true)] {
             user.change(&url, "/own", field).await;
@@ -162,6 +164,6 @@ async fn merged_session_is_told_what_a_disconnection_loses() {
             })
             .await;
         }
-        assert_eq!(plant().await.contains("ringway/stateLost"), has_called);
+        assert_eq!(Refusal::of(&plant().await), has_called.then_some(Refusal::StateLost));
     }
 }

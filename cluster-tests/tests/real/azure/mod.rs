@@ -10,7 +10,9 @@ use std::time::Duration;
 use cluster_tests::real::clients::{Report, RunningDriver};
 use cluster_tests::real::http::{self, Client};
 use cluster_tests::real::traefik::Traefik;
-use cluster_tests::real::{Cost, DriverConfig, Session, Tool, Upstream, places, prepared, wait_until};
+use cluster_tests::real::{
+    Cost, DriverConfig, Refusal, Session, Tool, Upstream, places, prepared, wait_until,
+};
 use environment::{Environment, Layout, Revision};
 use serde_json::json;
 
@@ -55,6 +57,7 @@ async fn sessions_survive_on_container_apps() {
     let _nodes = replacement::replace_all_at_once(&azure, nodes).await;
     app.wait_for_calls().await;
     assert_eq!(app.opened_sessions(), opened, "every session stays at its replica");
+    notes.expect_refusal(&notes_url, "read_graph", Refusal::Restarted).await;
     let graph = notes.call(&notes_url, 3, "read_graph", json!({})).await.unwrap();
     assert!(graph.contains("kept"), "the state outlives all disks: {graph}");
 

@@ -16,7 +16,7 @@ use cluster_tests::real::mcp::{Session, call, result_text};
 use cluster_tests::real::route::Route;
 use cluster_tests::real::upstream::{Upstream, fixture_stdio};
 use cluster_tests::real::wait::wait_until;
-use cluster_tests::real::{http, marked, places, ports};
+use cluster_tests::real::{Refusal, http, marked, places, ports};
 use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -40,29 +40,34 @@ async fn wait_for_no_sessions(cluster: &Cluster, mark: &str) {
 
 #[tokio::test]
 async fn members_keep_their_state_while_all_nodes_are_replaced() {
-    let mark = marked::new("member");
-    let env = [(marked::VARIABLE, mark.as_str())];
+    let (file_mark, mark) = (marked::new("file"), marked::new("member"));
     let server = Upstream::fixture().await.unwrap();
     let dead = format!("http://127.0.0.1:{}/mcp", ports::free_port().unwrap());
     let routes = [
         Route::merge(&[("/file", "file_"), ("/dead", "dead_"), ("/saved", "saved_"), ("/http", "")]),
-        Server::File.route(Scope::Session, &env).await.unwrap().at("/file"),
-        Server::Capability.route(Scope::Session, &env).await.unwrap().at("/saved"),
+        Server::File.route(Scope::Session, &[(marked::VARIABLE, &file_mark)]).await.unwrap().at("/file"),
+        Server::Capability.route(Scope::Session, &[(marked::VARIABLE, &mark)]).await.unwrap().at("/saved"),
         Route::upstream(&server.url).at("/http"),
         Route::upstream(&dead).at("/dead"),
     ];
     let mut cluster = Plan::nodes(3).routes(&routes).start().await.unwrap();
     let session = Session::open(&cluster.url("a")).await.unwrap();
-    let mut written = Vec::new();
+    let (mut written, mut file_process) = (Vec::new(), None);
     let mut check = async |cluster: &Cluster| {
         let url = &cluster.urls()[0];
         let number = written.len() as u64 + 1;
         written.push(number);
+        // Only the member with a folder is refused, and only if its process has ended.
+        let processes = marked::all(&file_mark);
+        if file_process.is_some_and(|pid| processes.iter().all(|process| process.pid != pid)) {
+            session.expect_refusal(url, "file_read", Refusal::Restarted).await;
+        }
         for member in ["file", "saved"] {
             session.call(url, 1, &format!("{member}_write"), json!({"n": number})).await.unwrap();
             let read = session.call(url, 2, &format!("{member}_read"), json!({})).await.unwrap();
             assert_eq!(serde_json::from_str::<Vec<u64>>(&read).unwrap(), written, "{member}");
         }
+        file_process = Some(marked::all(&file_mark)[0].pid);
         let counted = session.post(url, &call(3, "count", json!({}))).await.unwrap();
         assert_eq!(result_text(&counted.reply().unwrap()), Some(number.to_string().as_str()));
     };
@@ -86,6 +91,7 @@ async fn members_keep_their_state_while_all_nodes_are_replaced() {
     assert!(!marked::all(&mark).is_empty());
     assert_eq!(session.delete(&cluster.url("new-a")).await.unwrap().status, 200);
     wait_for_no_sessions(&cluster, &mark).await;
+    wait_for_no_sessions(&cluster, &file_mark).await;
 }
 
 #[tokio::test]

@@ -25,6 +25,7 @@ const RESULT: &str = concat!(
 
 fn member(mark: &str) -> Route {
     Route::command(&["sh", "-c", SERVER].map(str::to_owned))
+        .toml("stateless", "true")
         .env(&[("RESULT", RESULT), (marked::VARIABLE, mark)])
 }
 

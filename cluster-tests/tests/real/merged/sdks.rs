@@ -9,7 +9,7 @@ use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::route::Route;
 use cluster_tests::real::tours::{self, Resources, SdkClient, Target, Tour, Transport};
 use cluster_tests::real::upstream::{self, Upstream};
-use cluster_tests::real::{marked, places, prepared};
+use cluster_tests::real::{Refusal, marked, mcp, places, prepared};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
@@ -53,11 +53,26 @@ impl RemoteClient {
         })
     }
 
+    /// Returns whether a call is refused, which must be with `refusal`.
+    async fn is_refused(&mut self, tool: &str, arguments: Value, refusal: Refusal) -> bool {
+        let Some(found) = Refusal::of(&self.send(tool, arguments).await) else { return false };
+        assert_eq!(found, refusal, "{tool}");
+        true
+    }
+
     async fn call(&mut self, tool: &str, arguments: Value) -> String {
+        let reply = self.send(tool, arguments).await;
+        assert_ne!(reply["result"]["isError"], true, "{reply}");
+        mcp::result_text(&reply).unwrap().to_owned()
+    }
+
+    /// Returns the tool's result as a JSON-RPC response.
+    async fn send(&mut self, tool: &str, arguments: Value) -> Value {
         let line = format!("{}\n", json!([tool, arguments]));
         self.process.stdin.as_mut().unwrap().write_all(line.as_bytes()).await.unwrap();
         let text = timeout(3 * TIMEOUT, self.output.next_line()).await.unwrap().unwrap();
-        serde_json::from_str(&text.unwrap_or_else(|| panic!("{tool} failed"))).unwrap()
+        let result: Value = text.unwrap_or_else(|| panic!("{tool} failed")).parse().unwrap();
+        json!({ "result": result })
     }
 
     /// Writes to both members with state, and checks that they have all earlier writes.
@@ -91,6 +106,7 @@ async fn sdk_sessions_keep_their_state_while_all_nodes_are_replaced() {
     }
     let ids = merged_ids(&cluster).await;
     assert_eq!(ids.len(), 2);
+    let mut restarts = 0;
     for (round, (name, drains)) in (2..).zip([("a", false), ("b", true), ("c", false)]) {
         let leaving = cluster.listen(name);
         balancer
@@ -98,9 +114,13 @@ async fn sdk_sessions_keep_their_state_while_all_nodes_are_replaced() {
         replace_node(&mut cluster, name, drains).await;
         balancer.set_targets(cluster.listen_addrs());
         for client in &mut clients {
+            // The other members have survived, or have run only a read-only tool.
+            restarts +=
+                usize::from(client.is_refused("memory_read_graph", json!({}), Refusal::Restarted).await);
             client.check_round(round).await;
         }
     }
+    assert!(restarts >= clients.len(), "each client's server has moved");
     assert_eq!(merged_ids(&cluster).await, ids);
     for mut client in clients {
         // Closes stdin, which makes the client delete its session.

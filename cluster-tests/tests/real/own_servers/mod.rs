@@ -188,11 +188,34 @@ async fn chaos_fails_only_the_server_that_loses_state() {
     let user = User::new().await;
     let flags = "--faults kill --pause 0 --seed 1 --call count --read count --";
     let lost = user.json("chaos", &format!("{flags} fixture-mcp"), 1).await;
-    assert_eq!(lost["faults"][0]["lost_state"], 1);
+    let counts = |report: &Value| {
+        ["told", "failed", "lost_state", "silent_resets"]
+            .map(|key| report["faults"][0][key].as_u64().unwrap())
+    };
+    assert_eq!(counts(&lost), [1, 0, 1, 0], "{lost}");
     assert_eq!(lost["problems"][0]["setting"], "state");
     let kept = user.json("chaos", &format!("{flags} ringway mcp-demo"), 0).await;
-    assert_eq!(kept["faults"][0]["lost_state"], 0);
+    assert_eq!(counts(&kept), [0; 4], "{kept}");
     assert_eq!(kept["faults"][0]["nodes"], lost["faults"][0]["nodes"]);
+}
+
+#[tokio::test]
+async fn chaos_passes_a_refusal_and_fails_a_silent_reset() {
+    let user = User::new().await;
+    let route = "[[route]]\npath = '/a'\ncommand = ['fixture-mcp']\n";
+    let flags = "--config node.toml --faults kill --pause 0 --seed 1 --call count";
+    user.write("node.toml", route);
+    let told = user.json("chaos", flags, 0).await;
+    assert_eq!([&told["faults"][0]["told"], &told["faults"][0]["failed"]], [1, 0], "{told}");
+
+    // The setting is wrong for a server with a counter.
+    user.write("node.toml", &format!("{route}stateless = true"));
+    let silent = user.json("chaos", &format!("{flags} --read count"), 1).await;
+    assert_eq!([&silent["faults"][0]["told"], &silent["faults"][0]["silent_resets"]], [0, 1], "{silent}");
+    let problem = &silent["problems"][1];
+    assert!(
+        problem["setting"] == "stateless" && problem["message"].as_str().unwrap().contains("reset silently")
+    );
 }
 
 #[tokio::test]

@@ -51,10 +51,10 @@ impl Tree {
         assert_eq!(self.run(node, CHECKSUM).await, self.checksum);
     }
 
-    /// Repeats a command that did not run, because the state was not available yet or had a notice to give.
+    /// Repeats a command that did not run, because the state was not available yet or was replaced.
     async fn run(&self, node: SocketAddr, command: &str) -> String {
         wait_for("the tree's server runs a command", TIMEOUT, async || {
-            self.client.open(node).await?.call(node, command, json!({})).await
+            self.client.repeating().open(node).await?.call(node, command, json!({})).await
         })
         .await
     }

@@ -75,8 +75,10 @@ async fn read_after_stop(version: &str, stop: Stop) {
 
     full_stop::upgrade(&mut cluster, stop).await;
     let node = cluster.listen("c");
-    let read =
-        async |client: &Client| wait_for(client.path(), TIMEOUT, async || client.read(node).await).await;
+    // Only some releases record whether a session has used its server.
+    let read = async |client: &Client| {
+        wait_for(client.path(), TIMEOUT, async || client.repeating().read(node).await).await
+    };
     for client in &clients {
         assert_eq!(read(client).await, [1], "{} from disk after a {stop:?}", client.path());
         client.write(node, 2).await.unwrap();

@@ -48,7 +48,7 @@ async fn one_command_brings_back_a_deleted_graph() {
     assert!(ann.read(node).await.unwrap_err().to_string().contains(NOTICE));
     assert_eq!(ann.read(node).await.unwrap(), [1, 2]);
     assert!(cluster.drain("a", TIMEOUT).await.unwrap().success());
-    assert_eq!(ann.read(node).await.unwrap(), [1, 2]);
+    assert_eq!(ann.repeating().read(node).await.unwrap(), [1, 2]);
 }
 
 #[tokio::test]
@@ -184,7 +184,7 @@ async fn open_history(version: &str) {
     let name = format!("{}:ann", ann.path());
     // Before a server starts, since its new private home makes another version.
     let times = version_times(&cluster, &name).await;
-    assert_eq!(wait_for("the state", TIMEOUT, async || ann.read(node).await).await, [1, 2, 3]);
+    assert_eq!(wait_for("the state", TIMEOUT, async || ann.repeating().read(node).await).await, [1, 2, 3]);
     for (time, notes) in times.last_chunk::<3>().unwrap().iter().zip([&[1][..], &[1, 2], &[1, 2, 3]]) {
         run_state(&cluster, &["restore", &name, "--at", time, "--yes"]).await;
         assert!(ann.read(node).await.unwrap_err().to_string().contains(NOTICE));

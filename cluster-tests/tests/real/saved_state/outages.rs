@@ -4,7 +4,7 @@ use std::path::Path;
 
 use cluster_tests::chaos::state::{Client, Scope, Server};
 use cluster_tests::real::mcp::{self, Session};
-use cluster_tests::real::{Cluster, Plan, http, ports, wait_for, wait_until};
+use cluster_tests::real::{Cluster, Plan, Refusal, http, ports, wait_for, wait_until};
 use serde_json::json;
 
 use super::TIMEOUT;
@@ -25,12 +25,15 @@ async fn start_with_failed_disk() -> (Cluster, Client) {
     let (mut cluster, client) = start_with_session().await;
     cluster.join("c").await.unwrap();
     std::fs::rename(cluster.state_home("a"), cluster.state_home("detached")).unwrap();
+    // The server moves to a working disk, at a call that depends on when a finds the fault.
+    let moving = client.repeating();
     let is_reported = async || {
-        let _ = client.read(cluster.listen("b")).await;
+        let _ = moving.read(cluster.listen("b")).await;
         is_disk_down(&cluster).await
     };
     wait_until("a reports its disk", TIMEOUT, is_reported).await;
-    wait_for("the session is served", TIMEOUT, async || client.read(cluster.listen("b")).await).await;
+    wait_for("the session is served", TIMEOUT, async || moving.read(cluster.listen("b")).await).await;
+    assert_eq!(moving.take_refusals(), 1);
     (cluster, client)
 }
 
@@ -53,6 +56,7 @@ async fn node_with_a_failed_disk_is_ready_and_admits_sessions() {
 async fn sole_surviving_node_serves_reads_but_refuses_delete() {
     let (mut cluster, client) = start_with_session().await;
     cluster.kill_and_detect("a").await.unwrap();
+    client.expect_refusal(cluster.listen("b"), Refusal::Restarted).await;
     assert_eq!(client.read(cluster.listen("b")).await.unwrap(), [1]);
     let error = format!("{:#}", client.close(cluster.listen("b")).await.unwrap_err());
     assert!(error.contains("503"), "{error}");
@@ -75,6 +79,7 @@ async fn session_continues_while_its_owners_disk_is_down() {
     wait_until("the disk works again", TIMEOUT, async || !is_disk_down(&cluster).await).await;
     client.write(cluster.listen("a"), 3).await.unwrap();
     cluster.kill_and_detect("a").await.unwrap();
+    client.expect_refusal(cluster.listen("c"), Refusal::Restarted).await;
     assert_eq!(client.read(cluster.listen("c")).await.unwrap(), [1, 2, 3]);
 }
 
@@ -96,7 +101,8 @@ async fn drain_waits_for_a_call_that_runs_for_a_node_with_a_failed_disk() {
         cluster.begin_drain(runner, TIMEOUT).await
     };
     tokio::try_join!(client.call(entry, "write", json!({"n": 2, "pause_ms": 12_000})), drain).unwrap();
-    assert_eq!(wait_for("the session is served", TIMEOUT, async || client.read(entry).await).await, [1, 2]);
+    client.wait_for_refusal(entry, Refusal::Restarted).await;
+    assert_eq!(client.read(entry).await.unwrap(), [1, 2]);
 }
 
 #[tokio::test]
@@ -105,9 +111,11 @@ async fn last_working_disk_serves_reads_but_no_writes() {
     let listed = cluster.admin_json("b", "/v1/state").await.unwrap();
     let runner = listed["states"][0]["owner"].as_str().unwrap();
     let entry = cluster.listen(if runner == "b" { "c" } else { "b" });
+    client.write(entry, 2).await.unwrap();
     cluster.kill(runner).await.unwrap();
-    assert_eq!(wait_for("the session is served", TIMEOUT, async || client.read(entry).await).await, [1]);
-    let refused = client.write(entry, 2).await.unwrap_err();
+    client.wait_for_refusal(entry, Refusal::Restarted).await;
+    assert_eq!(client.read(entry).await.unwrap(), [1, 2]);
+    let refused = client.write(entry, 3).await.unwrap_err();
     assert!(format!("{refused:#}").contains("no second node"), "{refused:#}");
 }
 

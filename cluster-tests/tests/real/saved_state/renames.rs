@@ -62,6 +62,8 @@ impl Notes {
     async fn write(&self, client: &Client, node: SocketAddr) {
         self.latest.set(self.latest.get() + 1);
         let number = self.latest.get();
+        // A renaming restarts the server between any two calls.
+        let client = client.repeating();
         client.write(node, number).await.unwrap();
         self.written.borrow_mut().push(number);
 

@@ -5,7 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use cluster_tests::chaos::state::{Client, Server, Workload};
-use cluster_tests::real::{Cluster, Cost, Plan, Route, Session, binaries, mcp, places, prepared, wait_until};
+use cluster_tests::real::{
+    Cluster, Cost, Plan, Refusal, Route, Session, binaries, mcp, places, prepared, wait_until,
+};
 use serde_json::{Value, json};
 
 use super::TIMEOUT;
@@ -84,19 +86,26 @@ async fn one_process_serves_all_clients_through_reload_and_drain() {
             .await;
     }
     wait_until("the old process has ended", TIMEOUT, async || history().contains("end")).await;
+    plain.expect_refusal(a, Refusal::Restarted).await;
+    sessionless.expect_refusal(b, Refusal::Restarted).await;
+    capable.expect_refusal(&url, "read", Refusal::Restarted).await;
+    merged.expect_refusal(&merged_url, "notes_read", Refusal::Restarted).await;
     write_four(5).await;
     assert_eq!(history(), "start1 end start2");
 
     let states = cluster.admin_json("a", "/v1/state").await.unwrap();
     let owner = states["states"][0]["owner"].as_str().unwrap();
     let survivor = if owner == "a" { b } else { a };
-    let mut last = 8;
+    let (mut last, plain) = (8, plain.repeating());
     let writing = wait_until("the server has moved", TIMEOUT, async || {
         last += 1;
         plain.write(survivor, last).await.unwrap();
         history().matches("start").count() > 2
     });
     assert!(tokio::join!(cluster.drain(owner, TIMEOUT), writing).0.unwrap().success());
+    plain.read(survivor).await.unwrap();
+    assert_eq!(plain.take_refusals(), 1);
+    sessionless.expect_refusal(survivor, Refusal::Restarted).await;
     assert_eq!(sessionless.read(survivor).await.unwrap(), Vec::from_iter(1..=last));
     assert_eq!(history(), "start1 end start2 end start2");
 }
@@ -206,7 +215,8 @@ async fn failed_start_is_explained_at_every_node() {
 async fn session_continues_when_its_route_becomes_sessionless() {
     let log = places::scratch_file("starts", "").unwrap();
     let fixture = binaries::fixture_mcp().await.unwrap();
-    let route = || shared_script(format!("echo start >> {log:?}; exec {fixture:?}"));
+    let route =
+        || shared_script(format!("echo start >> {log:?}; exec {fixture:?}")).toml("stateless", "true");
     let cluster = Plan::nodes(1).routes(&[route()]).start().await.unwrap();
     let url = cluster.url("a");
     let session = Session::open(&url).await.unwrap();

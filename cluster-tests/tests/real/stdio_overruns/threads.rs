@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use cluster_tests::real::{Cluster, Cost, Session, system, wait_for, wait_until};
+use cluster_tests::real::{Cluster, Cost, Refusal, Session, system, wait_for, wait_until};
 
 use super::{Cgroup, PYTHON, SHELL, TIMEOUT, User, route, start_wrapped};
 
@@ -121,6 +121,7 @@ async fn node_works_without_free_pids_within_a_cgroup() {
     user.assert_stopped(START_THREADS, "out_of_pids").await;
 
     set_pids(&cgroup, "max");
+    user.session.wait_for_refusal(&user.url, "run", Refusal::StateLost).await;
     user.run("assert open(os.environ['RINGWAY_STATE'] + '/a').read() == 'xxxx'").await;
     cgroup.remove(cluster).await;
 }
