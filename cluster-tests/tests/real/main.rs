@@ -101,6 +101,7 @@ mod service;
 mod sessions;
 mod sessions_listing;
 mod setup_commands;
+mod shop;
 mod slow_clients;
 mod slow_responses;
 mod stdio;
