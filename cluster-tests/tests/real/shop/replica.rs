@@ -1,10 +1,13 @@
 //! The shop's replicas, which are servers on the Python SDK.
 
+use cluster_tests::real::process::{Process, Ready};
 use cluster_tests::real::{Upstream, places, prepared};
 use futures_util::future::join_all;
 use tokio::process::Command;
 
-use super::month::DEFAULT_WEIGHT;
+use super::month::{DEADLINE, DEFAULT_WEIGHT};
+
+const READY: &str = "shop ready ";
 
 /// Dropping a replica kills its process.
 pub(super) struct Replica {
@@ -34,7 +37,11 @@ impl Replica {
     async fn start(number: u8) -> Replica {
         let mut command = Command::new(prepared::python("python-v2").unwrap());
         command.arg(places::client_sources().join("python-v2/shop.py")).arg(format!("127.0.1.{number}"));
-        let server = Upstream::spawn_with_ready_url("shop", command).await.unwrap();
+
+        let dir = places::scratch("shop").unwrap();
+        let (process, line) =
+            Process::spawn("shop", command, &dir, Ready::Stdout(READY), DEADLINE).await.unwrap();
+        let server = Upstream { process, url: line[READY.len()..].to_owned() };
         Replica { server, number, weight: DEFAULT_WEIGHT }
     }
 
