@@ -27,6 +27,7 @@ use ringway_http::budget::BUDGET;
 use ringway_lifecycle::crashes::CrashRecord;
 use ringway_lifecycle::drain::{Drain, DrainCause};
 use ringway_lifecycle::membership::command_check::CommandCheck;
+use ringway_lifecycle::membership::joining::PreviousRun;
 use ringway_lifecycle::membership::name_check::NameTaken;
 use ringway_lifecycle::reload::{ConfigSource, publish_file_faults};
 use ringway_lifecycle::replacement::{wait_for_successor_loss, wait_for_turn};
@@ -130,7 +131,8 @@ impl Node {
             components.queries.clone(),
             has_secret,
         ));
-        peers.join_cluster(me, sockets.control, may_lack_state, &commands, &components, &mut tasks);
+        let past = PreviousRun { may_lack_state, downtime: crashes.downtime };
+        peers.join_cluster(me, sockets.control, past, &commands, &components, &mut tasks);
 
         if let Some(name_server) = sockets.name_server {
             tasks.spawn(name_server.run(cluster.clone(), components.backends.clone()));

@@ -29,6 +29,7 @@ mod container;
 mod credentials;
 mod dashboard;
 mod day_two;
+mod deployments;
 mod dns;
 mod drain;
 mod editions;

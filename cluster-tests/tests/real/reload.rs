@@ -103,8 +103,7 @@ async fn routes_and_upstreams_change_while_calls_run() {
     assert_ne!(at_first, at_second);
     let more = cluster.node("a").url("/more");
     assert_eq!(served_by(&Session::open(&more).await.unwrap(), &more).await, at_second);
-    // The removed upstream's session is reinitialized at the new upstream under the same id.
-    assert_eq!(served_by(&old, &urls[0]).await, at_second);
+    assert_eq!(served_by(&old, &urls[0]).await, at_first, "the removed upstream keeps its session");
 
     // An invalid file changes nothing, and its errors are logged with line numbers.
     reload_config(&cluster, &format!("{both}max_sessions = \"many\"\nupstraem = \"x\"\n"), "refused").await;
@@ -120,13 +119,13 @@ async fn routes_and_upstreams_change_while_calls_run() {
     for (url, status) in [(&urls[0], 404), (&urls[1], 404), (&more, 200)] {
         assert_eq!(initialize_status(url).await, status, "{url}");
     }
-    assert_eq!(served_by(&old, &urls[1]).await, at_second);
+    assert_eq!(served_by(&old, &urls[1]).await, at_first);
     assert_eq!(served_by(&new, &urls[0]).await, at_second);
     reload_config(&cluster, &route_to(&first).to_string(), "reloaded").await;
-    assert_eq!(served_by(&new, &urls[1]).await, at_first);
+    assert_eq!(served_by(&new, &urls[1]).await, at_second);
     assert_eq!((initialize_status(&urls[0]).await, initialize_status(&more).await), (200, 404));
     assert_eq!(served_by(&old, &urls[0]).await, at_first);
-    assert_eq!(counting.finish().await, 3);
+    assert_eq!(counting.finish().await, 1);
 }
 
 #[tokio::test]

@@ -55,7 +55,7 @@ async fn session_moves_on_when_its_remote_server_dies() {
 
 #[tokio::test]
 async fn drain_waits_for_calls_of_other_nodes_sessions() {
-    let (mut cluster, servers, session) = displaced_session().await;
+    let (mut cluster, mut servers, session) = displaced_session().await;
     let host = host_of(&cluster, &servers, &session).await;
     let gate = Gate::closed().await;
     let mut answer = session.post_stream(&cluster.url("a"), &gate.call(3)).await.unwrap();
@@ -66,6 +66,9 @@ async fn drain_waits_for_calls_of_other_nodes_sessions() {
     gate.open();
     Gate::assert_result(&answer.message(FAILOVER_TIMEOUT).await.unwrap().unwrap(), 3);
     assert!(cluster.take(&host).process.wait(FAILOVER_TIMEOUT).await.unwrap().success());
+    // A sidecar stops with its node. On this one host, other nodes would still reach it.
+    servers.remove(&host).unwrap().process.kill().await.unwrap();
+    session.wait_for_refusal(&cluster.url("a"), "count", Refusal::StateLost).await;
     assert_ne!(host_of(&cluster, &servers, &session).await, host);
 }
 

@@ -98,7 +98,7 @@ async fn srv_replicas_are_replaced_without_errors_as_root() {
             .await;
         }
         cluster
-            .run_cli("a", &["retire", NAME, "--address", &address, "--yes", "--wait"])
+            .run_cli("a", &["retire", NAME, "--address", &address, "--yes", "--wait", "--deadline", "0"])
             .await
             .assert_code(0);
         old.process.terminate(TIMEOUT).await.unwrap();

@@ -345,6 +345,26 @@ async fn retired_replica_keeps_and_counts_its_clients() {
 }
 
 #[tokio::test]
+async fn removed_replica_keeps_its_clients_until_the_deadline() {
+    let replicas = replicas::<2>().await;
+    let mut cluster = start(2, &web_route(&replicas[..1])).await;
+    let mut visitor = Visitor::of(&replicas[0], &cluster.node("a").url("/")).await;
+    cluster.reload(&web_route(&replicas[1..]).to_string()).await.unwrap();
+    for name in ["a", "b"] {
+        cluster.terminate(name, TIMEOUT).await.unwrap();
+        cluster.join(name).await.unwrap();
+    }
+    visitor.assert_stays_at(&replicas[0], &cluster).await;
+    assert_eq!(replicas_for_newcomers(&cluster).await, [replicas[1].url()].into());
+
+    cluster
+        .run_cli("a", &["retire", &replicas[0].url(), "--yes", "--wait", "--deadline", "0"])
+        .await
+        .assert_code(0);
+    visitor.assert_stays_at(&replicas[1], &cluster).await;
+}
+
+#[tokio::test]
 async fn new_node_knows_retirements_when_it_is_ready() {
     let replicas = replicas::<2>().await;
     let cluster = start(1, &web_route(&replicas)).await;
@@ -391,7 +411,7 @@ async fn retire_waits_for_the_clients_of_a_lost_node() {
     ]);
     let mut retire = retire.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
     let mut lines = BufReader::new(retire.stdout.take().unwrap()).lines();
-    while !lines.next_line().await.unwrap().expect("the command waits").contains("forgotten web users") {}
+    while !lines.next_line().await.unwrap().expect("the command waits").contains("forgotten users") {}
     cluster.run_cli("a", &["retire", &replicas[0].url(), "--yes", "--undo"]).await;
     assert!(!retire.wait().await.unwrap().success(), "only the undo has ended the wait");
 }

@@ -16,7 +16,7 @@ use ringway_lifecycle::membership::command_check::CommandCheck;
 use ringway_lifecycle::membership::effects::EffectRunner;
 use ringway_lifecycle::membership::forgotten_machines;
 use ringway_lifecycle::membership::former_peers::FormerPeers;
-use ringway_lifecycle::membership::joining::{join, run_membership};
+use ringway_lifecycle::membership::joining::{PreviousRun, join, run_membership};
 use ringway_lifecycle::membership::lease_driver::{maintain_lease, maintain_lifelines};
 use ringway_lifecycle::membership::name_check::NameCheck;
 use ringway_lifecycle::membership::outdated_nodes;
@@ -136,7 +136,7 @@ impl PeerService {
         &self,
         me: NodeInfo,
         control: ControlInbox,
-        may_lack_state: bool,
+        past: PreviousRun,
         commands: &Arc<CommandCheck>,
         components: &Components,
         tasks: &mut Tasks,
@@ -155,7 +155,7 @@ impl PeerService {
         let has_contacts = !seeds.snapshot().is_empty() || !former_peers.is_empty();
         let Components { retired, backends, .. } = components;
         tasks.spawn(retired.clone().sync(cluster.clone(), backends.clone()));
-        tasks.spawn(join(runner.clone(), retired.clone(), backends.clone(), has_contacts, may_lack_state));
+        tasks.spawn(join(runner.clone(), retired.clone(), backends.clone(), has_contacts, past));
 
         let endpoint = runner.endpoint.clone();
         let (lifelines, lifeline_events) = Lifelines::new(endpoint.clone());

@@ -55,8 +55,8 @@ fn check_gossip_values(text: &str) {
         "merging is idempotent"
     );
 
-    for upstream in received.retired() {
-        known.set(upstream.clone(), false, 1);
+    for (upstream, _) in received.retired() {
+        known.restore(upstream.clone(), 1);
     }
     known.merge(Retirements::default(), 1);
     assert_eq!(known.retired().count(), 0, "every retirement can be undone");

@@ -8,7 +8,9 @@ use proto::wire::{self, EventNotice, NodeInfo, Phase, UsageOrder};
 use ringway_admin::node_queries as admin;
 use ringway_cluster::queries::{NoAnswer, Nodes, Query, Wait};
 use ringway_cluster::{Cluster, Links};
+use ringway_gateway::backends::ListKnownReplicas;
 use ringway_gateway::callers::account_changes::AccountChanged;
+use ringway_gateway::cluster_queries::replica_users::ListReplicaUsers;
 use ringway_gateway::failures::SessionClosing;
 use ringway_gateway::front::response::late_refusals::LateRefusal;
 use ringway_gateway::kept_calls::fetch::ReadCall;
@@ -92,6 +94,8 @@ async fn every_query_follows_the_rule_for_silence() {
     peers.check(BindingQuery::FindBindings(1), ANSWERED).await;
     peers.check(from::<ProbeReplica>(json!({"route": route, "replica": 1, "server": 1})), ANSWERED).await;
     peers.check(SampleVisitors, ANSWERED).await;
+    peers.check(ListKnownReplicas, Err(NoAnswer::Older)).await;
+    peers.check(ListReplicaUsers { with_sessions: true }, Err(NoAnswer::Older)).await;
     peers.check(from::<SessionClosing>(json!(nonce)), ANSWERED).await;
     peers.check(from::<ReadCall>(json!({"uid": 1, "offset": 0, "part": "Head"})), ANSWERED).await;
 

@@ -14,7 +14,7 @@ pub enum ReplicaState {
     /// Connections to the replica fail.
     Unreachable,
     /// An operator has taken the replica out of service, or the configuration or DNS no longer lists it. It gets no new
-    /// sessions, and its sessions move to other replicas.
+    /// sessions, and keeps those that it has.
     Retired,
 }
 

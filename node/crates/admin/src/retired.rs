@@ -2,15 +2,19 @@
 
 use super::Admin;
 use super::respond::{error_response, ok_response};
+use super::upstreams::Listing;
 use http_body_util::{BodyExt, Limited};
 use hyper::StatusCode;
 use proto::id::NodeName;
 use proto::wire::ReplicaReport;
 use ringway_config as config;
+use ringway_gateway::backends::RetiredUpstream;
+use ringway_gateway::cluster_queries::replica_users::ListReplicaUsers;
 use ringway_gateway::events::Event;
 use ringway_http::request::IncomingBody;
 use ringway_http::response::Response;
 use ringway_lifecycle::membership::retired_upstreams::TooManyRetired;
+use ringway_os::clock;
 use ringway_text::join_list;
 use serde::Deserialize;
 use serde_json::json;
@@ -29,20 +33,24 @@ pub struct RetireTarget {
     /// One of the addresses that the URL's host resolves to; `None` means all.
     #[serde(default)]
     address: Option<SocketAddr>,
+    /// The time after which the remaining users move.
+    #[serde(default)]
+    deadline_s: Option<u32>,
 }
 
 pub(super) async fn retire(admin: &Admin, body: IncomingBody) -> Response {
     let body = Limited::new(body, BODY_LEN_MAX).collect().await.map(|body| body.to_bytes());
-    let Some(RetireTarget { upstream, address }) =
+    let Some(RetireTarget { upstream, address, deadline_s }) =
         body.ok().and_then(|body| serde_json::from_slice(&body).ok())
     else {
-        let message = "expected an upstream, and optionally one of its addresses: \
-                    {\"upstream\": \"http://mcp.example/mcp\", \"address\": \"10.0.0.7:80\"}";
+        let message = "expected an upstream, and optionally one of its addresses and a deadline: \
+                    {\"upstream\": \"http://mcp.example/mcp\", \"address\": \"10.0.0.7:80\", \"deadline_s\": 600}";
         return error_response(StatusCode::BAD_REQUEST, message);
     };
     let upstream = config::redacted(&upstream);
-    let (known, unreachable) = admin.queries.query_upstreams().await;
-    let known: Vec<_> = known.into_iter().map(|upstream| upstream.all).collect();
+    let Listing { upstreams, users, unreachable } =
+        Listing::new(admin, true, ListReplicaUsers { with_sessions: true }).await;
+    let known: Vec<_> = upstreams.into_iter().map(|upstream| upstream.all).collect();
     let sessions = match count_sessions_at(&known, &upstream, address) {
         Ok(sessions) => sessions,
         Err(why) => {
@@ -52,7 +60,14 @@ pub(super) async fn retire(admin: &Admin, body: IncomingBody) -> Response {
             );
         }
     };
-    match admin.retired.retire(&upstream, address) {
+    let at_target = users
+        .replicas
+        .iter()
+        .filter(|((_, url, at), _)| **url == *upstream && (address.is_none() || *at == address));
+    let callers: u32 = at_target.map(|(_, users)| users.callers()).sum();
+
+    let deadline_ms = deadline_s.map(|seconds| clock::coarse_unix_ms() + u64::from(seconds) * 1_000);
+    match admin.retired.retire(RetiredUpstream { url: upstream.as_str().into(), address, deadline_ms }) {
         Ok(true) => admin.events.emit(Event::UpstreamRetired { upstream: upstream.clone(), address }),
         Ok(false) => {}
         Err(TooManyRetired) => {
@@ -65,6 +80,7 @@ pub(super) async fn retire(admin: &Admin, body: IncomingBody) -> Response {
         "retired": upstream,
         "address": address,
         "sessions": sessions,
+        "callers": callers,
         // These nodes did not respond. They will still retire the upstream, unless their version lacks the feature.
         "unreachable": unreachable,
     });
@@ -134,11 +150,11 @@ pub fn parse_restore_query(query: &str) -> Option<RetireTarget> {
             _ => return None,
         }
     }
-    Some(RetireTarget { upstream: upstream?, address })
+    Some(RetireTarget { upstream: upstream?, address, deadline_s: None })
 }
 
 pub(super) fn restore(admin: &Admin, target: Option<RetireTarget>) -> Response {
-    let Some(RetireTarget { upstream, address }) = target else {
+    let Some(RetireTarget { upstream, address, .. }) = target else {
         return error_response(
             StatusCode::BAD_REQUEST,
             "expected ?upstream=URL, and optionally &address=IP:PORT",
@@ -210,7 +226,9 @@ mod tests {
 
     #[test]
     fn parses_restore_query() {
-        let target = |upstream: &str, address| Some(RetireTarget { upstream: upstream.to_owned(), address });
+        let target = |upstream: &str, address| {
+            Some(RetireTarget { upstream: upstream.to_owned(), address, deadline_s: None })
+        };
         assert_eq!(parse_restore_query("upstream=http%3A%2F%2Fu%2F"), target("http://u/", None));
         let address = Some(([10, 0, 0, 7], 80).into());
         let parsed = parse_restore_query("upstream=http://u/&address=10.0.0.7:80");

@@ -147,12 +147,15 @@ pub(super) struct RetireArgs {
     /// Retire only this one of the addresses that the URL's host resolves to
     #[arg(long, value_name = "IP:PORT")]
     pub(super) address: Option<SocketAddr>,
-    /// Put the server back into service
-    #[arg(long, conflicts_with = "wait")]
+    /// Put the server back into service, and cancel its deadline
+    #[arg(long, conflicts_with_all = ["wait", "deadline"])]
     pub(super) undo: bool,
-    /// Wait until the server has no sessions left
+    /// Wait until nobody uses the server, and show who still does
     #[arg(long)]
     pub(super) wait: bool,
+    /// Move the remaining users after this time, such as 10m or 0; they lose what the server keeps in memory
+    #[arg(long, value_name = "DURATION", value_parser = parse_time)]
+    pub(super) deadline: Option<Duration>,
     /// Don't ask for confirmation
     #[arg(long)]
     pub(super) yes: bool,

@@ -203,7 +203,7 @@ enum Command {
     },
     /// List the upstream servers, with their state, sessions and last error
     Upstreams(UpstreamsArgs),
-    /// Take a server out of service on all nodes: it gets no new sessions, its MCP sessions move, and its web users stay
+    /// Take a server out of service on all nodes: it gets no new users, and keeps those that it has
     Retire(RetireArgs),
     /// List, export, import, restore, move or delete the saved state of stdio servers
     State(state::StateArgs),

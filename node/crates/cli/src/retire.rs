@@ -10,7 +10,12 @@ use anyhow::bail;
 use hyper::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use std::fmt;
+use std::time::Duration;
 use tokio::time::Instant;
+
+/// Limit on the users that one update names. Each user that leaves causes an update.
+const NAMED_MAX: usize = 10;
 
 pub(super) fn run(args: &RetireArgs) -> Result<(), CliError> {
     let admin = AdminClient::new(&args.admin)?;
@@ -25,12 +30,34 @@ pub(super) fn run(args: &RetireArgs) -> Result<(), CliError> {
     Ok(build_runtime()?.block_on(done)?)
 }
 
+/// Who uses a server.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Users {
+    sessions: u64,
+    /// Callers without a session, and their running calls.
+    callers: u64,
+    calls: u64,
+}
+
+impl fmt::Display for Users {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&table::count(self.sessions, "session"))?;
+        if self.callers > 0 {
+            write!(f, " and {}", table::count(self.callers, "caller"))?;
+        } else if self.calls > 0 {
+            write!(f, " and {}", table::count(self.calls, "running call"))?;
+        }
+        Ok(())
+    }
+}
+
 /// A summary of the upstreams that the command targets.
 struct RetireImpact {
-    sessions: u64,
-    /// The part of `sessions` that belongs to plain HTTP routes.
-    web_sessions: u64,
-    /// For how many seconds `sessions` may lack the web users of a node that has stopped.
+    /// Leaves out the sessions that the nodes know to be unused.
+    users: Users,
+    /// The most recently active users.
+    named: Vec<Value>,
+    /// For how many seconds `users` may lack those that a stopped node has forgotten.
     incomplete_for_s: u64,
     routes: BTreeSet<String>,
     /// Routes that have no other server in service.
@@ -52,12 +79,18 @@ impl RetireImpact {
         let routes: BTreeSet<_> = targets().map(|row| format_cell(&row["route"])).collect();
         let others = all.iter().filter(|row| !is_target(row) && row["state"] != "retired");
         let served: BTreeSet<_> = others.map(|row| format_cell(&row["route"])).collect();
+        let sum = |key: &str| targets().filter_map(|row| row[key].as_u64()).sum();
+        let in_use = |row: &Value| row["sessions_in_use"].as_u64().or(row["sessions"].as_u64());
+        let mut named: Vec<_> =
+            targets().filter_map(|row| row["users"].as_array()).flatten().cloned().collect();
+        named.sort_by_key(|user| user["idle_s"].as_u64());
         Self {
-            sessions: targets().filter_map(|row| row["sessions"].as_u64()).sum(),
-            web_sessions: targets()
-                .filter(|row| row["protocol"] == "http")
-                .filter_map(|row| row["sessions"].as_u64())
-                .sum(),
+            users: Users {
+                sessions: targets().filter_map(in_use).sum(),
+                callers: sum("callers"),
+                calls: sum("calls"),
+            },
+            named,
             incomplete_for_s: targets()
                 .filter_map(|row| row["sessions_incomplete_for_s"].as_u64())
                 .max()
@@ -74,34 +107,31 @@ impl RetireImpact {
         if args.undo {
             return format!("Put {name} back into service at all nodes?");
         }
-        let mut text = String::new();
-        if self.web_sessions == 0 || self.sessions > self.web_sessions {
-            let sessions = table::count(self.sessions - self.web_sessions, "session");
-            text += &format!("{name} has {sessions}, which move to other servers.\n");
-        }
-        if self.web_sessions > 0 {
-            let sessions = table::count(self.web_sessions, "web session");
-            text += &format!("{name} has {sessions}, which stay there. New visitors go to other servers.\n");
-        }
+        let mut text =
+            format!("{name} has {}. {}\n", self.users, describe_deadline(args.deadline.map(seconds)));
         if let Some(warning) = &self.uncounted {
             text += &format!("{warning}\n");
         }
         for route in &self.unserved_routes {
             text +=
-                &format!("The route {route} has no other server in service: its clients will get errors.\n");
+                &format!("The route {route} has no other server in service: new clients will get errors.\n");
         }
         text + "Take it out of service at all nodes?"
     }
 }
 
 async fn retire(args: &RetireArgs, admin: &AdminClient) -> anyhow::Result<()> {
-    let body = json!({ "upstream": args.url, "address": args.address }).to_string();
-    let response = admin.fetch(Method::POST, "/v1/retired", body).await?;
+    let mut body = json!({ "upstream": args.url, "address": args.address });
+    if let Some(deadline) = args.deadline {
+        body["deadline_s"] = seconds(deadline).into();
+    }
+    let response = admin.fetch(Method::POST, "/v1/retired", body.to_string()).await?;
     if args.admin.json {
         table::print_line(&response.to_string());
     } else {
-        let sessions = table::count(response["sessions"].as_u64().unwrap_or_default(), "session");
-        table::print_line(&format!("{} is out of service; it has {sessions}", target_name(args)));
+        let count = |key: &str| response[key].as_u64().unwrap_or_default();
+        let users = Users { sessions: count("sessions"), callers: count("callers"), calls: 0 };
+        table::print_line(&format!("{} is out of service; it has {users}", target_name(args)));
         if let Some(warning) = describe_uncounted(&response) {
             table::print_line(&warning);
         }
@@ -109,40 +139,92 @@ async fn retire(args: &RetireArgs, admin: &AdminClient) -> anyhow::Result<()> {
     if args.wait { wait_until_unused(args, admin).await } else { Ok(()) }
 }
 
-/// Waits until all nodes report no sessions at the upstream.
+/// Waits until all nodes report that nobody uses the upstream.
 async fn wait_until_unused(args: &RetireArgs, admin: &AdminClient) -> anyhow::Result<()> {
-    let mut last = None;
+    let mut printed = None;
+    let mut has_explained = false;
     let mut answered = Instant::now();
     loop {
         let response = admin.fetch(Method::GET, "/v1/upstreams", String::new()).await?;
-        let RetireImpact { sessions, incomplete_for_s, are_retired, .. } = RetireImpact::new(args, &response);
-        if !is_retired(args, &response) {
+        let impact = RetireImpact::new(args, &response);
+        if retirements(args, &response).next().is_none() {
             bail!("{} was put back into service meanwhile", target_name(args));
-        }
-        if last != Some(sessions) {
-            let line = json!({ "upstream": args.url, "address": args.address, "sessions": sessions });
-            let text = format!("{} has {}", target_name(args), table::count(sessions, "session"));
-            table::print_line(&if args.admin.json { line.to_string() } else { text });
-            if sessions == 0 && incomplete_for_s > 0 && !args.admin.json {
-                let time = table::duration_cell(Some(incomplete_for_s));
-                table::print_line(&format!(
-                    "nodes have started or stopped, and may have forgotten web users; waiting {time} for those users to return"
-                ));
-            }
-            last = Some(sessions);
         }
         let silent = table::cells(&response["unreachable"]);
         if silent.is_empty() {
             answered = Instant::now();
         }
-        match sessions {
-            0 if silent.is_empty() && are_retired && incomplete_for_s == 0 => return Ok(()),
-            0 if answered.elapsed() > RETIRE_SILENCE_MAX => {
-                bail!("these nodes don't answer, and may have sessions there: {}", silent.join(", "))
-            }
-            _ => tokio::time::sleep(RETIRE_POLL_EVERY).await,
+
+        // Users that the nodes have forgotten don't return after the deadline.
+        let is_past_deadline = retirements(args, &response).any(|entry| entry["deadline_in_s"] == 0);
+        let forgotten_for_s = if is_past_deadline { 0 } else { impact.incomplete_for_s };
+        let is_settled = impact.are_retired && silent.is_empty() && response["sessions_moving"] != true;
+        let is_empty = impact.users == Users::default();
+        let is_done = is_empty && is_settled && forgotten_for_s == 0;
+
+        if (is_done || (impact.are_retired && !is_empty)) && printed != Some(impact.users.to_string()) {
+            print_progress(args, &impact);
+            printed = Some(impact.users.to_string());
         }
+        if is_done {
+            return Ok(());
+        }
+        if is_empty && answered.elapsed() > RETIRE_SILENCE_MAX {
+            bail!("these nodes don't answer, and may have sessions there: {}", silent.join(", "));
+        }
+        if is_empty && forgotten_for_s > 0 && !has_explained && !args.admin.json {
+            let time = table::duration_cell(forgotten_for_s);
+            table::print_line(&format!(
+                "nodes have started or stopped, and may have forgotten users; waiting {time} for those users to return"
+            ));
+            has_explained = true;
+        }
+        tokio::time::sleep(RETIRE_POLL_EVERY).await;
     }
+}
+
+fn print_progress(args: &RetireArgs, impact: &RetireImpact) {
+    let RetireImpact { users, named, .. } = impact;
+    if args.admin.json {
+        let Users { sessions, callers, calls } = users;
+        let line = json!({
+            "upstream": args.url, "address": args.address,
+            "sessions": sessions, "callers": callers, "calls": calls, "users": named,
+        });
+        table::print_line(&line.to_string());
+        return;
+    }
+
+    table::print_line(&format!("{} has {users}", target_name(args)));
+    for user in named.iter().take(NAMED_MAX) {
+        table::print_line(&format!("  {}", describe_user(user)));
+    }
+}
+
+fn describe_user(user: &Value) -> String {
+    let hash = |key: &str| user[key].as_str().map(|hash| format!("{hash:.8}"));
+    let name = user["caller_name"].as_str().map(|_| format_cell(&user["caller_name"])).or(hash("caller"));
+    let address = user["address"].as_str().map(str::to_owned);
+    let subject = match (user["session"].as_str(), name) {
+        (Some(session), Some(name)) => format!("session {session} of {name}"),
+        (Some(session), None) => format!("session {session}"),
+        (None, name) => format!("caller {}", name.or(address).or(hash("key")).unwrap_or_default()),
+    };
+    format!("{subject}, idle {}", table::duration_cell(user["idle_s"].as_u64()))
+}
+
+fn describe_deadline(deadline_s: Option<u64>) -> String {
+    const LOSS: &str = "to other servers, and lose what this one keeps in memory.";
+    match deadline_s {
+        None => "They stay there, and new users go to other servers.".to_owned(),
+        Some(0) => format!("They move {LOSS}"),
+        Some(seconds) => format!("Those that are left in {} move {LOSS}", table::duration_cell(seconds)),
+    }
+}
+
+/// Rounds up, so that no user moves early.
+fn seconds(time: Duration) -> u64 {
+    time.as_secs() + u64::from(time.subsec_nanos() > 0)
 }
 
 /// Names the nodes whose sessions a response does not count.
@@ -153,11 +235,10 @@ fn describe_uncounted(response: &Value) -> Option<String> {
     })
 }
 
-/// Returns whether the upstream is retired, as a whole or at the given address.
-fn is_retired(args: &RetireArgs, response: &Value) -> bool {
+/// Returns the retirements of the upstream, as a whole or at the given address.
+fn retirements<'a>(args: &'a RetireArgs, response: &'a Value) -> impl Iterator<Item = &'a Value> {
     let address = json!(args.address);
-    let mut retired = response["retired"].as_array().into_iter().flatten();
-    retired.any(|entry| {
+    response["retired"].as_array().into_iter().flatten().filter(move |entry| {
         entry["upstream"] == *args.url && (entry["address"].is_null() || entry["address"] == address)
     })
 }
@@ -210,9 +291,31 @@ mod tests {
     }
 
     #[test]
+    fn prompt_warns_of_the_deadline() {
+        assert!(prompt(&["http://u/", "--deadline", "0"]).contains("They move to other servers, and lose"));
+        assert!(prompt(&["http://u/", "--deadline", "90s"]).contains("left in 1m30s move"));
+    }
+
+    #[test]
+    fn user_is_named_by_what_is_known() {
+        for (user, expected) in [
+            (
+                json!({ "session": "rw.a", "caller": "0123456789", "caller_name": "ann" }),
+                "session rw.a of ann",
+            ),
+            (json!({ "session": "rw.a" }), "session rw.a"),
+            (json!({ "key": "abcdefabcdef", "caller": "0123456789" }), "caller 01234567"),
+            (json!({ "key": "abcdefabcdef", "address": "10.0.0.9" }), "caller 10.0.0.9"),
+            (json!({ "key": "abcdefabcdef" }), "caller abcdefab"),
+        ] {
+            assert_eq!(describe_user(&user), format!("{expected}, idle -"));
+        }
+    }
+
+    #[test]
     fn prompt_names_affected_sessions_and_routes() {
         let whole = prompt(&["http://u/"]);
-        assert!(whole.starts_with("http://u/ has 6 sessions, which"), "{whole}");
+        assert!(whole.starts_with("http://u/ has 6 sessions. They stay"), "{whole}");
         assert!(
             whole.contains("route /one has no other") && whole.contains("route /two has no other"),
             "{whole}"

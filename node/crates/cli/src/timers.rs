@@ -17,8 +17,8 @@ pub(crate) const EVENTS_SILENCE_MAX: Duration = Duration::from_secs(45);
 pub(crate) const DRAIN_POLL_EVERY: Duration = Duration::from_millis(200);
 /// Grace period beyond the deadline, for a busy machine.
 pub(crate) const DRAIN_GRACE: Duration = Duration::from_secs(5);
-/// Each poll queries all nodes.
-pub(crate) const RETIRE_POLL_EVERY: Duration = Duration::from_millis(500);
+/// Each poll makes all nodes visit their sessions.
+pub(crate) const RETIRE_POLL_EVERY: Duration = Duration::from_secs(1);
 /// How long to wait for an unresponsive node before giving up.
 pub(crate) const RETIRE_SILENCE_MAX: Duration = Duration::from_secs(10);
 

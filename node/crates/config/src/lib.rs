@@ -19,6 +19,7 @@ mod collector;
 mod command;
 mod confidential;
 mod confinement;
+mod credentials_digest;
 mod default_file;
 mod dns;
 mod earlier_defaults;

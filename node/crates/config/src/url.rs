@@ -135,6 +135,11 @@ impl UpstreamUrl {
         Self::parse_as(text, "a server").ok()
     }
 
+    /// Parses a URL that another node has expanded, and displays as `shown`.
+    pub fn parse_shown(text: &str, shown: &str) -> Option<Self> {
+        Self::parse_as(text, shown).ok()
+    }
+
     fn parse_as(text: &str, redacted: &str) -> Result<Self, UrlProblem> {
         if text.len() > LEN_MAX {
             return Err(UrlProblem::TooLong);

@@ -1,6 +1,6 @@
 //! Notices that a node keeps crashing, although its supervisor restarts it too quickly for anyone to see.
 //!
-//! A running node has a file in `state_dir`, and removes it when it drains. A start that finds the file follows a crash,
+//! A running node has a file in `state_dir`, and renames it when it drains. A start that finds the file follows a crash,
 //! and adds its time there.
 
 use crate::timers::{CRASH_RECORD_TIMEOUT, CRASH_WINDOW, STABLE_AFTER};
@@ -13,31 +13,37 @@ use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
 /// An operator may kill a node once or twice, for example to try a failover.
 const CRASHES_MIN: usize = 3;
+/// No node's name ends like this.
+const ENDED: &str = "ended~";
 
 /// Marks this process as running. Has no file if the node has no disk.
 pub struct CrashRecord {
     file: Option<PathBuf>,
     /// Tells a running node's file from one that a crash has left.
     _lock: Option<Flock<File>>,
+    /// The time between the node's previous run and this one, if the disk shows one. It is zero after a crash.
+    pub downtime: Option<Duration>,
 }
 
 impl CrashRecord {
     /// Records this start. If it follows several crashes, the node is in a condition until it has run for a while.
     pub fn begin(config: &Config, store: &Store) -> Self {
         if store.is_volatile {
-            return Self { file: None, _lock: None };
+            return Self { file: None, _lock: None, downtime: None };
         }
         let file = file_of(config, store);
+        let downtime = downtime(&file);
         match add_start(&file, store.now_s()) {
             Ok(crashes) if crashes >= CRASHES_MIN => report(crashes),
             Ok(_) => {}
             Err(error) => tracing::info!(%error, "can't count this node's crashes in state_dir"),
         }
         let lock = File::open(&file).ok().and_then(|it| Flock::lock(it, FlockArg::LockSharedNonblock).ok());
-        Self { file: Some(file), _lock: lock }
+        Self { file: Some(file), _lock: lock, downtime }
     }
 
     /// Returns whether another process is known to run with this node's name and `state_dir`.
@@ -49,13 +55,31 @@ impl CrashRecord {
     /// Records that this process ends on purpose.
     pub async fn end(self) {
         if let Some(file) = self.file {
-            let _ = tokio::time::timeout(CRASH_RECORD_TIMEOUT, tokio::fs::remove_file(file)).await;
+            let _ = tokio::time::timeout(
+                CRASH_RECORD_TIMEOUT,
+                tokio::task::spawn_blocking(move || add_end(&file)),
+            )
+            .await;
         }
     }
 }
 
 fn file_of(config: &Config, store: &Store) -> PathBuf {
     store.root().join(format!("running-{}-{}", config.cluster, config.name))
+}
+
+fn downtime(file: &Path) -> Option<Duration> {
+    if file.exists() {
+        return Some(Duration::ZERO);
+    }
+    let ended_at = fs::metadata(file.with_added_extension(ENDED)).ok()?.modified().ok()?;
+    Some(ended_at.elapsed().unwrap_or_default())
+}
+
+fn add_end(file: &Path) -> io::Result<()> {
+    let ended = file.with_added_extension(ENDED);
+    fs::rename(file, &ended)?;
+    File::open(ended)?.set_modified(SystemTime::now())
 }
 
 /// Returns the number of recent crashes.
@@ -90,6 +114,19 @@ fn report(crashes: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn drain_is_no_crash_but_shows_the_previous_run() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let file = dir.path().join("running");
+        assert_eq!(downtime(&file), None);
+        add_start(&file, 0)?;
+        assert_eq!(downtime(&file), Some(Duration::ZERO));
+        add_end(&file)?;
+        assert!(downtime(&file).is_some());
+        assert_eq!(add_start(&file, 1)?, 0);
+        Ok(())
+    }
 
     #[test]
     fn counts_only_recent_crashes() -> io::Result<()> {

@@ -62,7 +62,7 @@ impl Reachability {
         let connected = tokio::select! {
             biased;
             _ = address.wait_for(Address::is_abandoned) => {
-                return Err(io::Error::other("its address left DNS and stopped responding"));
+                return Err(io::Error::other("its address left DNS or the configuration, and stopped responding"));
             }
             connected = timeout(limit, attempt) => connected.unwrap_or_else(|elapsed| Err(elapsed.into())),
         };

@@ -20,7 +20,7 @@ use ringway_http::headers::Headers;
 use ringway_os::clock;
 use ringway_runtime::cores::PerCore;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// How long a replica that failed to open a session gets no new ones. It then gets one as a trial, and its full share
@@ -72,8 +72,16 @@ pub struct Replica {
     is_retired: AtomicBool,
     /// The Unix time in milliseconds at which an operator wants the replica's users moved.
     deadline_ms: AtomicU64,
-    /// Whether DNS lists the address. Always true without DNS.
+    /// Whether the configuration and DNS list the replica.
     is_listed: AtomicBool,
+    /// Whether the URL has left the configuration.
+    is_removed: AtomicBool,
+    /// Whether the removal has ended the server's use, as when the key in its URL was renewed.
+    is_superseded: AtomicBool,
+    /// When the replica was last listed or had a user, at any node that this one has heard from. May precede the boot.
+    used_at: AtomicI64,
+    /// Whether a task [probes](super::unlisted) the address.
+    pub(super) is_probed: AtomicBool,
     /// Whether a child process has refused `initialize` because it has no sessions.
     refuses_sessions: AtomicBool,
     priority: AtomicU16,
@@ -138,6 +146,10 @@ impl Replica {
             is_retired: AtomicBool::new(false),
             deadline_ms: AtomicU64::new(0),
             is_listed: AtomicBool::new(true),
+            is_removed: AtomicBool::new(false),
+            is_superseded: AtomicBool::new(false),
+            used_at: AtomicI64::new(0),
+            is_probed: AtomicBool::new(false),
             refuses_sessions: AtomicBool::new(false),
             priority: AtomicU16::new(0),
             weight: AtomicU16::new(WEIGHT_DEFAULT),
@@ -234,10 +246,12 @@ impl Replica {
     }
 
     /// Returns whether the sessions and callers that use the replica may stay. They may also if it is retired, or has left
-    /// DNS or the configuration, but not after its deadline, or through a node that is about to stop.
+    /// DNS or the configuration, but not after its deadline, if it is superseded, or through a node that is about to stop.
     #[inline]
     pub fn keeps_users(&self) -> bool {
-        self.passed_deadline_ms().is_none() && !self.node.as_ref().is_some_and(|node| node.is_draining())
+        self.passed_deadline_ms().is_none()
+            && !self.is_superseded()
+            && !self.node.as_ref().is_some_and(|node| node.is_draining())
     }
 
     /// Returns the deadline of the replica's retirement in Unix milliseconds, once it has passed.
@@ -251,14 +265,55 @@ impl Replica {
         self.deadline_ms.store(deadline_ms.unwrap_or(0), Ordering::Relaxed);
     }
 
+    pub fn is_removed(&self) -> bool {
+        self.is_removed.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn is_superseded(&self) -> bool {
+        self.is_superseded.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_removed(&self, is_removed: bool, is_superseded: bool) {
+        self.is_removed.store(is_removed, Ordering::Relaxed);
+        self.is_superseded.store(is_superseded, Ordering::Relaxed);
+    }
+
+    /// Returns for how long a replica that is not listed has had no user.
+    pub(super) fn unused_ms(&self) -> Ms {
+        if self.users() > 0 {
+            return 0;
+        }
+        Ms::try_from(time_before(0).saturating_sub(self.used_at.load(Ordering::Relaxed))).unwrap_or(0)
+    }
+
+    pub(super) fn record_use(&self, age_ms: Ms) {
+        self.used_at.fetch_max(time_before(age_ms), Ordering::Relaxed);
+    }
+
+    /// Records that the replica is not listed, and has been unused for `unused_ms`.
+    pub(super) fn set_unlisted_since(&self, unused_ms: Ms) {
+        self.set_listed(false);
+        self.used_at.store(time_before(unused_ms), Ordering::Relaxed);
+    }
+
+    /// Returns the address to which all connections go, or `None` if each one resolves a name or goes to a proxy.
+    pub(super) fn fixed_address(&self) -> Option<SocketAddr> {
+        self.address.or_else(|| match self.upstream.server()?.url.server() {
+            ServerAddress::Tcp { address, .. } if !is_proxied(&self.upstream) => address.parse().ok(),
+            ServerAddress::Tcp { .. } | ServerAddress::Unix(_) => None,
+        })
+    }
+
     pub(crate) fn is_listed(&self) -> bool {
         self.is_listed.load(Ordering::Relaxed)
     }
 
     pub(super) fn set_listed(&self, is_listed: bool) {
-        self.is_listed.store(is_listed, Ordering::Relaxed);
-        // Without a fixed address, each connection resolves the name.
-        let Some(own_address) = self.address else { return };
+        let was_listed = self.is_listed.swap(is_listed, Ordering::Relaxed);
+        if was_listed {
+            self.record_use(0);
+        }
+        let Some(own_address) = self.fixed_address() else { return };
         let now = clock::now();
         self.reachability.update(|address| {
             address.set_listed(is_listed, now);
@@ -277,7 +332,7 @@ impl Replica {
         has_name && self.address.is_none() && !is_proxied(&self.upstream) && proxy_hint(server).is_none()
     }
 
-    /// Returns whether the address left DNS and then stopped responding.
+    /// Returns whether the address left DNS or the configuration, and then stopped responding.
     #[inline]
     pub fn is_abandoned(&self) -> bool {
         !self.is_listed() && self.reachability.address().is_abandoned()
@@ -352,7 +407,12 @@ impl Replica {
 
     /// Returns the number of MCP sessions and web clients.
     pub fn users(&self) -> usize {
-        self.sessions() + self.visitors.count(clock::coarse_now())
+        // After the deadline, a web client's next request goes elsewhere.
+        let visitors = match self.passed_deadline_ms() {
+            Some(_) => self.visitors.open_responses(),
+            None => self.visitors.count(clock::coarse_now()),
+        };
+        self.sessions() + visitors
     }
 
     pub fn add_session(&self) {
@@ -506,6 +566,10 @@ impl Replica {
         let (timer, due) = timers.into_iter().find(|(_, due)| *due != 0)?;
         (due <= now && !self.fails_health_check.load(Ordering::Relaxed)).then_some((timer, due))
     }
+}
+
+fn time_before(age_ms: Ms) -> i64 {
+    clock::now().cast_signed().saturating_sub_unsigned(age_ms)
 }
 
 fn server_tag(upstream: &Upstream, resolved: Option<SocketAddr>) -> Option<UpstreamTag> {

@@ -1,18 +1,21 @@
 //! The replicas of a route: one per configured upstream, or per address of its name. The set changes at run time, and
 //! users hold a replica by `Arc`.
 
+mod former;
+
+pub use former::KnownReplica;
+
 use super::health_check::run_health_checks;
 use super::http::credentials::Credentials;
 use super::http::dial::{ResolvedAddress, is_proxied, proxy_hint};
 use super::http::headers_command::CommandRunner;
-use super::unlisted::probe_unlisted;
-use super::{RemoteNode, Replica, discovery};
+use super::{RemoteNode, Replica, RetiredUpstream, discovery, retirement, unlisted};
 use crate::account::AccountSource;
 use crate::timers::{FIRST_RESOLVE_TIMEOUT, RESOLVE_RETRY_DELAY};
 use proto::id::{ReplicaPlace, UpstreamTag};
 use ringway_config::{ServerAddress, Upstream, UpstreamUrl};
 use ringway_os::clock;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,24 +24,6 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::timeout;
-
-/// Limit on removed replicas that are retained without sessions.
-const FORMER_MAX: usize = 64;
-
-/// An upstream that an operator has retired: all of its replicas, or only the one at `address`.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct RetiredUpstream {
-    /// The URL as displayed to operators.
-    pub url: Arc<str>,
-    pub address: Option<SocketAddr>,
-}
-
-impl RetiredUpstream {
-    fn covers(&self, replica: &Replica) -> bool {
-        self.url == replica.upstream.display_name()
-            && self.address.is_none_or(|address| replica.address == Some(address))
-    }
-}
 
 #[derive(Debug)]
 pub struct Replicas(Arc<ReplicasInner>);
@@ -61,11 +46,12 @@ struct ReplicaTable {
     upstreams: Vec<ConfiguredUpstream>,
     /// The replicas of all upstreams, in configuration order.
     current: Arc<[Arc<Replica>]>,
-    /// Removed replicas, retained for their remaining sessions. The latest are also retained for tasks, which are not
-    /// counted.
+    /// The replicas that have left the configuration or DNS. Not all of their users are counted here.
     former: Vec<Arc<Replica>>,
     /// The other nodes' replicas that are in use here.
     remote: Vec<Weak<Replica>>,
+    /// The display names of the URLs that only other nodes have.
+    foreign_names: BTreeMap<Arc<str>, Arc<str>>,
     retired: Arc<BTreeSet<RetiredUpstream>>,
 }
 
@@ -132,6 +118,11 @@ impl Replicas {
         })
     }
 
+    /// Returns the other nodes' replicas that are in use here.
+    pub fn remote(&self) -> Vec<Arc<Replica>> {
+        self.0.read(|table| table.remote().collect())
+    }
+
     /// Returns the total number of sessions, including those at removed and remote replicas.
     pub fn sessions(&self) -> usize {
         self.0.read(|table| {
@@ -174,29 +165,34 @@ impl Replicas {
         known.or_else(|| self.0.write(|table| table.add_former_replica(upstream, address?)))
     }
 
-    /// Finds a replica by its tag, including removed ones.
+    /// Finds a replica by its tag, including former ones. Counts as a use.
     pub fn by_tag(&self, tag: UpstreamTag) -> Option<Arc<Replica>> {
         self.0.read(|table| {
             let mut all = table.current.iter().chain(&table.former);
             let exact_match = all.clone().find(|replica| replica.tag() == tag);
             // Ids from earlier releases have tags without the address.
-            exact_match.or_else(|| all.find(|replica| replica.upstream.tag() == tag)).cloned()
+            exact_match.or_else(|| all.find(|replica| replica.upstream.tag() == tag)).map(used)
         })
     }
 
-    /// Finds the replica of a web session, or another one at the same address. An address that has left DNS counts, but not an
-    /// upstream that has left the configuration.
+    /// Finds the replica of a caller or web client, or another one at the same address. Counts as a use.
+    ///
+    /// A removed URL comes last, because a configured one at its address may be its correction.
     pub fn at_place(&self, place: ReplicaPlace) -> Option<Arc<Replica>> {
         self.0.read(|table| {
-            let unlisted = table.former.iter().filter(|replica| table.is_configured(replica));
-            let mut all = table.current.iter().chain(unlisted);
-            let exact_match = all.clone().find(|replica| replica.tag() == place.replica);
-            exact_match.or_else(|| all.find(|replica| replica.server_tag() == place.server)).cloned()
+            let find = |is_removed: bool| {
+                let all = table.current.iter().chain(&table.former);
+                let mut all =
+                    all.filter(|replica| replica.is_removed() == is_removed && !replica.is_superseded());
+                let exact_match = all.clone().find(|replica| replica.tag() == place.replica);
+                exact_match.or_else(|| all.find(|replica| replica.server_tag() == place.server))
+            };
+            find(false).or_else(|| find(true)).map(used)
         })
     }
 
     /// Applies the route's configured upstreams. Remaining replicas keep their sessions and get the new settings; the
-    /// others are retired.
+    /// others become former ones.
     pub fn configure(&self, upstreams: &[Upstream]) {
         self.0.write(|table| {
             let mut previous = std::mem::take(&mut table.upstreams);
@@ -220,7 +216,7 @@ impl Replicas {
                 table.upstreams.push(configured);
             }
             for replica in previous.iter().flat_map(|configured| &configured.replicas) {
-                replica.visitors.clear();
+                replica.set_listed(false);
                 table.former.push(replica.clone());
             }
             table.refresh();
@@ -234,7 +230,11 @@ impl Replicas {
 
     /// Returns an operator's retirement that applies to `replica`.
     pub fn retirement_of(&self, replica: &Replica) -> Option<RetiredUpstream> {
-        self.0.read(|table| table.retired.iter().find(|entry| entry.covers(replica)).cloned())
+        self.retirement_at(&replica.upstream.display_name(), replica.address)
+    }
+
+    pub fn retirement_at(&self, display_name: &str, address: Option<SocketAddr>) -> Option<RetiredUpstream> {
+        self.0.read(|table| retirement::find(&table.retired, display_name, address).cloned())
     }
 
     /// Waits up to [`FIRST_RESOLVE_TIMEOUT`] until every name has been resolved once.
@@ -270,6 +270,9 @@ impl ReplicasInner {
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
         let result = access(&mut table);
         table.apply_retirements();
+        for replica in table.current.iter().chain(&table.former).filter(|replica| !replica.is_listed()) {
+            unlisted::watch(replica);
+        }
         self.has_unresolved
             .store(table.upstreams.iter().any(|configured| configured.is_unresolved), Ordering::Relaxed);
         result
@@ -294,17 +297,6 @@ impl ReplicasInner {
             let owned_upstream = upstream.clone();
             if let Some(name) = name {
                 tasks.push(runtime.spawn(resolve_loop(inner.clone(), owned_upstream.clone(), name)));
-                let (inner, owned_upstream) = (inner.clone(), owned_upstream.clone());
-                let all = move || {
-                    Some(inner.upgrade()?.read(|table| {
-                        [
-                            replicas_of(&table.current, &owned_upstream),
-                            replicas_of(&table.former, &owned_upstream),
-                        ]
-                        .concat()
-                    }))
-                };
-                tasks.push(runtime.spawn(probe_unlisted(all)));
             }
             let replicas =
                 move || Some(inner.upgrade()?.read(|table| replicas_of(&table.current, &owned_upstream)));
@@ -356,6 +348,14 @@ async fn resolve_loop(inner: Weak<ReplicasInner>, upstream: Upstream, name: Arc<
     }
 }
 
+/// Keeps a former replica known. A listed one costs a request no write.
+fn used(replica: &Arc<Replica>) -> Arc<Replica> {
+    if !replica.is_listed() {
+        replica.record_use(0);
+    }
+    replica.clone()
+}
+
 fn replicas_of(all: &[Arc<Replica>], upstream: &Upstream) -> Vec<Arc<Replica>> {
     all.iter().filter(|replica| replica.upstream == *upstream).cloned().collect()
 }
@@ -365,14 +365,31 @@ impl ReplicaTable {
         self.upstreams.iter().any(|configured| configured.upstream == replica.upstream)
     }
 
+    /// Returns whether a removed replica must not keep its users. Either the route has no HTTP server left, or the URL differs
+    /// from a configured one only in a secret, which may soon be revoked.
+    fn supersedes(&self, removed: &Replica) -> bool {
+        let configured = || self.upstreams.iter().map(|configured| &configured.upstream);
+        removed.upstream.server().is_some()
+            && (configured().all(|upstream| upstream.server().is_none())
+                || configured().any(|upstream| upstream.display_name() == removed.upstream.display_name()))
+    }
+
     /// Retires the replicas that an operator has named, or whose upstream has left the configuration.
     fn apply_retirements(&self) {
-        let is_named = |replica: &Replica| self.retired.iter().any(|entry| entry.covers(replica));
-        for replica in self.current.iter().cloned().chain(self.remote()) {
-            replica.set_retired(is_named(&replica));
+        let apply = |replica: &Replica, name: &str, is_removed: bool| {
+            let entry = retirement::find(&self.retired, name, replica.address);
+            replica.set_removed(is_removed, is_removed && self.supersedes(replica));
+            replica.set_retired(is_removed || entry.is_some());
+            replica.set_deadline_ms(entry.and_then(|entry| entry.deadline_ms));
+        };
+        for replica in self.current.iter() {
+            apply(replica, &replica.upstream.display_name(), false);
         }
         for replica in &self.former {
-            replica.set_retired(!self.is_configured(replica) || is_named(replica));
+            apply(replica, &replica.upstream.display_name(), !self.is_configured(replica));
+        }
+        for replica in self.remote() {
+            apply(&replica, &self.display_name(&replica.upstream.name()).unwrap_or_default(), false);
         }
     }
 
@@ -403,14 +420,7 @@ impl ReplicaTable {
     }
 
     fn refresh(&mut self) {
-        let is_unused = |replica: &Arc<Replica>| replica.users() == 0;
-        let mut excess =
-            self.former.iter().filter(|replica| is_unused(replica)).count().saturating_sub(FORMER_MAX);
-        self.former.retain(|replica| {
-            let is_dropped = excess > 0 && is_unused(replica);
-            excess -= usize::from(is_dropped);
-            !is_dropped
-        });
+        self.limit_former();
         self.current = self.upstreams.iter().flat_map(|configured| &configured.replicas).cloned().collect();
     }
 
@@ -419,6 +429,7 @@ impl ReplicaTable {
         let is_unresolved =
             |replica: &mut Arc<Replica>| replica.upstream == configured.upstream && replica.address.is_none();
         if let Some(replica) = self.former.extract_if(.., is_unresolved).next() {
+            replica.set_listed(true);
             configured.replicas = vec![replica];
         }
     }
@@ -504,17 +515,66 @@ mod tests {
     use super::*;
     use ringway_config::UpstreamUrl;
 
-    fn upstream(url: &str) -> Upstream {
+    pub(super) fn upstream(url: &str) -> Upstream {
         Upstream::Http(UpstreamUrl::parse(url).expect("a URL").into())
     }
 
-    fn addresses(last: &[u8]) -> Vec<ResolvedAddress> {
+    pub(super) fn addresses(last: &[u8]) -> Vec<ResolvedAddress> {
         let address = |last: &u8| SocketAddr::from(([10, 0, 0, *last], 80));
         last.iter().map(|last| ResolvedAddress { address: address(last), host: None }).collect()
     }
 
     fn retirement_of(address: Option<SocketAddr>) -> Arc<BTreeSet<RetiredUpstream>> {
-        Arc::new([RetiredUpstream { url: "http://mcp.example/".into(), address }].into())
+        Arc::new([RetiredUpstream { url: "http://mcp.example/".into(), address, deadline_ms: None }].into())
+    }
+
+    pub(super) fn place_of(replica: &Replica) -> ReplicaPlace {
+        ReplicaPlace { replica: replica.tag(), server: replica.server_tag(), node: None }
+    }
+
+    #[test]
+    fn only_a_passed_deadline_moves_users() {
+        let replicas = Replicas::new(&[upstream("http://10.0.0.1/")], |_, _| unreachable!(), None);
+        let replica = replicas.current()[0].clone();
+        replicas.configure(&[upstream("http://10.0.0.2/")]);
+        for (deadline_ms, keeps_users) in [(Some(u64::MAX), true), (Some(1), false), (None, true)] {
+            let entry = RetiredUpstream { url: "http://10.0.0.1/".into(), address: None, deadline_ms };
+            replicas.set_retired(Arc::new([entry].into()));
+            assert_eq!(replica.keeps_users(), keeps_users, "{deadline_ms:?}");
+        }
+    }
+
+    #[test]
+    fn new_key_or_path_of_a_url_takes_over_its_place() {
+        for (new, keeps_users) in [("http://10.0.0.1/mcp?key=2", false), ("http://10.0.0.1/other", true)] {
+            let replicas =
+                Replicas::new(&[upstream("http://10.0.0.1/mcp?key=1")], |_, _| unreachable!(), None);
+            let old = replicas.current()[0].clone();
+            replicas.configure(&[upstream(new)]);
+            assert_eq!(old.keeps_users(), keeps_users, "{new}");
+            assert!(replicas.at_place(place_of(&old)).is_some_and(|found| !found.is_removed()), "{new}");
+        }
+    }
+
+    #[tokio::test]
+    async fn removed_address_is_abandoned_when_its_server_stops() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let old = [upstream(&format!("http://{}/", listener.local_addr().expect("a bound socket")))];
+        let replicas = Replicas::new(&old, |_, _| unreachable!(), None);
+        let replica = replicas.current()[0].clone();
+        replicas.configure(&[upstream("unix:/missing.sock")]);
+        listener.accept().await.expect("a probe");
+        assert!(!replica.is_abandoned());
+
+        drop(listener);
+        let abandoned = async {
+            while !replica.is_abandoned() {
+                tokio::time::sleep(crate::timers::UNLISTED_PROBE_INTERVAL).await;
+            }
+        };
+        timeout(std::time::Duration::from_secs(30), abandoned).await.expect("a probe fails");
+        replicas.configure(&old);
+        assert!(!replica.is_abandoned() && replica.is_listed());
     }
 
     #[test]

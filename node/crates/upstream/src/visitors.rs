@@ -45,9 +45,13 @@ impl Visitors {
     /// Returns the number of recent clients or, if there is none, of open responses.
     pub fn count(&self, now: Ms) -> usize {
         match self.unexpired(now).len() {
-            0 => self.open_responses.load(Ordering::Relaxed),
+            0 => self.open_responses(),
             recent => recent,
         }
+    }
+
+    pub fn open_responses(&self) -> usize {
+        self.open_responses.load(Ordering::Relaxed)
     }
 
     pub fn ids(&self, now: Ms) -> Vec<u64> {

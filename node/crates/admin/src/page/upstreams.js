@@ -4,7 +4,8 @@ import { emptyRow, figure, head, keyed, say } from './build.js';
 import { count, duration, list } from './words.js';
 
 const COLUMNS = [
-  ['Route'], ['Server'], ['Address', 'spare'], ['State'], ['Sessions', 'number'], ['Seen so by', 'spare'], ['Last error'],
+  ['Route'], ['Server'], ['Address', 'spare'], ['State'], ['Sessions', 'number'], ['Callers', 'number'],
+  ['Seen so by', 'spare'], ['Last error'],
 ];
 
 const SIGNS = { up: '●', failing: '◐', unreachable: '✕', retired: '◌' };
@@ -17,7 +18,7 @@ export function showUpstreams(into, { upstreams }) {
 }
 
 function fill(made, seen) {
-  const [route, upstream, address, state, sessions, nodes, error] = made.cells;
+  const [route, upstream, address, state, sessions, callers, nodes, error] = made.cells;
   figure(route, 'route', seen.route);
   figure(upstream, 'upstream', seen.upstream);
   upstream.className = 'mono';
@@ -25,6 +26,7 @@ function fill(made, seen) {
   state.className = `phase ${seen.state}`;
   figure(state, 'state', seen.state, `${SIGNS[seen.state] ?? '?'} ${seen.state}`);
   figure(sessions, 'sessions', seen.sessions, count(seen.sessions));
+  figure(callers, 'callers', seen.callers, count(seen.callers));
   const same = seen.nodes.filter((node) => node.state === seen.state);
   say(nodes, same.length === seen.nodes.length ? 'all nodes' : list(same.map((node) => node.name)));
   const last = seen.last_error;

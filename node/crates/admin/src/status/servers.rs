@@ -105,7 +105,7 @@ fn is_past(admin: &Admin, route: &Route, report: &ReplicaReport) -> bool {
     report.state == ReplicaState::Failing && is_old && !can_check(route, &admin.host)
 }
 
-fn undo(RetiredUpstream { url, address }: &RetiredUpstream) -> String {
+fn undo(RetiredUpstream { url, address, .. }: &RetiredUpstream) -> String {
     let address = address.map(|address| format!(" --address {address}")).unwrap_or_default();
     format!("run `ringway retire {url}{address} --undo`, or add a server to the route's upstream")
 }

@@ -134,7 +134,7 @@ impl HttpLink {
         replicas.retain(|other| !Arc::ptr_eq(other, &first) && matches!(other.upstream, Upstream::Http(_)));
         replicas.sort_by_key(|other| !other.is_healthy());
         if !first.is_abandoned() {
-            let is_last = first.is_retired() && context.replica.is_none();
+            let is_last = !first.keeps_users() && context.replica.is_none();
             replicas.insert(if is_last { replicas.len() } else { 0 }, first);
         }
         replicas

@@ -7,6 +7,7 @@ pub(crate) mod check;
 pub(crate) mod choice;
 mod conditions;
 pub(crate) mod faults;
+mod former;
 mod grants;
 mod listing;
 mod logins;
@@ -26,6 +27,7 @@ mod upstreams;
 mod wrapped_ids;
 
 pub use conditions::{Obstacle, ServerCondition};
+pub use former::ListKnownReplicas;
 pub(crate) use proxy::{Proxy, TokenIssuer};
 pub use remote::RemoteLinks;
 pub(crate) use requests::SessionToDelete;

@@ -1,6 +1,7 @@
 //! The configured routes and their replicas.
 
 use super::choice::Backend;
+use super::former::ListKnownReplicas;
 use super::grants::Rights;
 use super::listing::replica_labels;
 use super::remote::RemoteLinks;
@@ -26,6 +27,7 @@ use ringway_traces::Traces;
 use ringway_upstream::RetiredUpstream;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use tokio::sync::{Notify, Semaphore, watch};
 
 /// Limit on concurrent DELETE requests for upstream sessions.
@@ -47,6 +49,10 @@ pub struct Backends {
     /// Replaced as a whole when the configuration changes.
     routes: ArcSwap<Routes>,
     retired: ArcSwap<BTreeSet<RetiredUpstream>>,
+    /// Whether a peer may have a replica with users that this node has not heard of.
+    pub(super) may_lack_replicas: AtomicBool,
+    /// The Unix time at which the cluster has last forgotten sessions, as far as this node knows.
+    pub(super) forgotten_at_ms: AtomicU64,
     /// Notifies its receivers whenever a grant may have narrowed.
     pub(super) rights: watch::Sender<Rights>,
     /// Wakes its waiters after a configuration has been applied.
@@ -89,6 +95,8 @@ impl Backends {
             sidecar_work: Arc::default(),
             routes: ArcSwap::default(),
             retired: ArcSwap::default(),
+            may_lack_replicas: AtomicBool::new(false),
+            forgotten_at_ms: AtomicU64::new(0),
             rights: watch::Sender::default(),
             configured: Notify::new(),
         })
@@ -98,6 +106,7 @@ impl Backends {
         services.add::<ListUpstreams>(self);
         services.add::<ListReplicas>(self);
         services.add::<OfferReplicas>(self);
+        services.add::<ListKnownReplicas>(self);
     }
 
     /// Applies a configuration. Must precede the first request to one of its routes.

@@ -2,6 +2,7 @@
 //! the nodes that did not respond.
 
 pub mod groups;
+pub mod replica_users;
 mod service;
 pub mod upstreams;
 pub mod usage;
@@ -64,6 +65,7 @@ impl ClusterQueries {
         services.add::<GetRouteCalls>(self);
         services.add::<GetStderr>(self);
         services.add::<GetUsage>(self);
+        services.add::<replica_users::ListReplicaUsers>(self);
     }
 
     /// Lists the sessions that this node owns.

@@ -60,8 +60,11 @@ impl<'a, C: ReplicaClient> PlaceSearch<'a, C> {
     }
 
     pub(super) async fn serve_for_peer(&self, tag: UpstreamTag) -> Attempt {
-        match self.client.backend().replicas.by_tag(tag) {
-            Some(replica) if !replica.is_mute() => self.send_here(&replica, Arrival::Returning).await,
+        let backend = self.client.backend();
+        match backend.replicas.by_tag(tag) {
+            Some(replica) if !replica.is_mute() && !backend.must_leave(&replica) => {
+                self.send_here(&replica, Arrival::Returning).await
+            }
             Some(_) | None => Ok(None),
         }
     }
@@ -78,7 +81,7 @@ impl<'a, C: ReplicaClient> PlaceSearch<'a, C> {
         let Self { router, request, .. } = *self;
         let is_here = place.node.is_none_or(|node| node == router.cluster.me().tag);
         let own = self.client.backend().replicas.at_place(place);
-        if own.as_ref().is_some_and(|replica| !replica.keeps_users()) {
+        if own.as_ref().is_some_and(|replica| self.client.backend().must_leave(replica)) {
             return Ok(None);
         }
         let response = match own.as_ref().filter(|replica| is_here && replica.is_answering()) {

@@ -112,6 +112,7 @@ impl Exchange {
             }
             live.record_credentials(&request.headers);
             live.record_protocol(&request.headers);
+            live.record_request(request);
             is_inherited |= live.is_unconfirmed();
             if losses::may_refuse(&live, *first_renewals.get_or_insert(live.renewals))
                 && let Some(refusal) = out_of_line(|| losses::refuse(&self.deps, request, &live)).await
@@ -198,7 +199,7 @@ impl Exchange {
                 Ok(upstream)
             }
             (_, Some(cause)) => Err(cause),
-            // A session leaves a retired replica between two calls.
+            // A session that may not stay leaves its replica between two calls.
             (Some(_), None)
                 if should_migrate(&self.deps.backends, live)
                     && live.calls() <= 1

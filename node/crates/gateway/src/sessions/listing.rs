@@ -1,6 +1,7 @@
 //! Lists, explains and ends this node's sessions for operators.
 
 use super::deps::SessionDeps;
+use super::table::in_use::SessionInUse;
 use super::table::list::Row;
 use super::takeover::Takeover;
 use proto::id::{Birth, Nonce, SessionId};
@@ -36,6 +37,16 @@ impl SessionDirectory {
     /// Returns the number of other nodes' sessions that this node backs up.
     pub fn copy_count(&self) -> usize {
         self.deps.table.records(|records, _| records.copies().len())
+    }
+
+    /// Returns the sessions that are in use at HTTP servers.
+    pub(crate) async fn in_use(&self) -> Vec<SessionInUse> {
+        self.deps.table.in_use().await
+    }
+
+    /// Returns whether this node has yet to take over sessions of a node that has ended.
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.deps.table.has_backlog()
     }
 
     /// Lists sessions starting at the nonce `from`, up to `most` or as many as fit into the response.

@@ -1,4 +1,4 @@
-//! Periodic work on all sessions: expiry, sleep, and detaching from retired replicas.
+//! Periodic work on all sessions: expiry, sleep, and detaching from replicas that they have to leave.
 
 use super::absences::Absences;
 use super::deps::SessionDeps;
@@ -10,7 +10,7 @@ use proto::id::RouteId;
 use proto::wire::{GoneReason, Ms, NodeInfo, Phase};
 use ringway_host::{IdleServers, Idleness, Need};
 use ringway_log::SESSION;
-use ringway_upstream::Replica;
+use ringway_upstream::{Replica, Replicas};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -24,10 +24,11 @@ pub struct Sweeper {
 
 impl Sweeper {
     pub async fn sweep(&self) {
-        self.detach_from_retired().await;
+        self.detach_leaving().await;
         self.follow_accounts().await;
         self.put_to_sleep().await;
         self.expire_idle().await;
+        self.deps.backends.update_former_replicas().await;
     }
 
     /// Ends sessions that exceed their route's idle timeout: locally at once, and upstream in the background.
@@ -65,14 +66,16 @@ impl Sweeper {
         }
     }
 
-    /// Detaches sessions without calls from retired or vanished replicas. The client's next request supplies the
+    /// Detaches sessions without calls from replicas that have vanished, or keep no users. The client's next request supplies the
     /// credentials to find or reinitialize the session.
-    async fn detach_from_retired(&self) {
+    async fn detach_leaving(&self) {
         let SessionDeps { table, backends, .. } = &self.deps;
         let needs_evacuation = |replica: &Arc<Replica>| {
-            replica.sessions() > 0 && (replica.is_retired() || replica.is_abandoned())
+            replica.sessions() > 0 && (!replica.keeps_users() || replica.is_abandoned())
         };
-        if !backends.all().iter().any(|backend| backend.replicas.all().iter().any(needs_evacuation)) {
+        let has_leaving =
+            |replicas: &Replicas| replicas.all().iter().chain(&replicas.remote()).any(needs_evacuation);
+        if !backends.all().iter().any(|backend| has_leaving(&backend.replicas)) {
             return;
         }
         let should_detach = |live: &LiveSession| {

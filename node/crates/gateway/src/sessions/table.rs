@@ -2,6 +2,7 @@
 //! session's runtime state.
 
 mod drain;
+pub(crate) mod in_use;
 pub(super) mod list;
 pub(crate) mod live;
 mod live_sessions;
@@ -293,6 +294,7 @@ impl SessionTable {
             recovery,
         );
         renewed.protocol = live.protocol.clone();
+        renewed.called_s = live.called_s.load(Ordering::Relaxed).into();
         renewed.outbox = live.outbox.clone();
         renewed.client_permit = live.client_permit.clone();
         renewed.may_be_proxied = live.may_be_proxied.load(Ordering::Relaxed).into();

@@ -67,6 +67,8 @@ impl Takeover {
                 return Err(Refusal::Gone(why));
             }
             RecoveryResult::Nothing | RecoveryResult::Unsure if id.birth.has_upstream_session() => {
+                // Whatever has taken this session's record may have taken others.
+                self.deps.backends.record_forgotten_sessions(cluster.topology().changed_at.elapsed());
                 first_record(&request.route, id, owner.epoch, &[])
             }
             RecoveryResult::Nothing => return Err(self.unrecoverable_session_refusal()),

@@ -114,10 +114,14 @@ async fn session_is_found_at_another_address() {
 async fn session_survives_a_new_url_for_its_server() {
     use_fast_clock();
     let server = Server::default();
-    let (_first, mut node, id) = start(&server, Reinitialize).await;
-    node.reload(&[&server.gateway().await]).await;
+    let (first, mut node, id) = start(&server, Reinitialize).await;
+    let second = server.gateway().await;
+    node.reload(&[&second]).await;
+    first.stop().await;
     assert_eq!(node.count(&id).await, Count(2));
-    node.reload(&[&server.gateway().await]).await;
+    let third = server.gateway().await;
+    node.reload(&[&third]).await;
+    second.stop().await;
     node.sessions.sweeper.sweep().await;
     assert_eq!(node.count(&id).await, Count(3), "also when it was idle at the reload");
 
@@ -126,20 +130,64 @@ async fn session_survives_a_new_url_for_its_server() {
     assert_eq!(other.count(&id).await, Count(4), "also at a node that never had the old URL");
 }
 
+fn retire(node: &Node, gateway: &Gateway, deadline_ms: Option<u64>) {
+    let entry = RetiredUpstream { url: gateway.url.as_str().into(), address: None, deadline_ms };
+    node.sessions.deps.backends.set_retired(BTreeSet::from([entry]));
+}
+
 #[tokio::test]
-async fn retirement_can_be_undone_until_the_next_call() {
+async fn session_stays_at_a_retired_or_removed_replica() {
+    use_fast_clock();
+    let (first, mut node, id) = start(&Server::default(), Reinitialize).await;
+    let second = Server::default().gateway().await;
+    node.reload(&[&first, &second]).await;
+    retire(&node, &first, Some(u64::MAX));
+    node.sessions.sweeper.sweep().await;
+    assert_eq!(node.count(&id).await, Count(2));
+
+    node.sessions.deps.backends.set_retired(BTreeSet::new());
+    node.reload(&[&second]).await;
+    node.sessions.sweeper.sweep().await;
+    assert_eq!(node.count(&id).await, Count(3));
+}
+
+#[tokio::test]
+async fn deadline_can_be_undone_until_the_next_call() {
     use_fast_clock();
     let (first, mut node, id) = start(&Server::default(), Reinitialize).await;
     node.reload(&[&first, &Server::default().gateway().await]).await;
-    let retired = BTreeSet::from([RetiredUpstream { url: first.url.as_str().into(), address: None }]);
     let backends = &node.sessions.deps.backends;
-    backends.set_retired(retired.clone());
+    retire(&node, &first, Some(1));
     node.sessions.sweeper.sweep().await;
     assert!(backends.replicas().iter().all(|replica| replica.sessions == 0));
     backends.set_retired(BTreeSet::new());
     assert_eq!(node.count(&id).await, Count(2));
-    backends.set_retired(retired);
+    retire(&node, &first, Some(1));
     assert_eq!((node.count(&id).await, node.losses("retired")), (StateLost, 1));
+}
+
+#[tokio::test]
+async fn deadline_ends_a_session_that_may_not_be_reopened() {
+    use_fast_clock();
+    let (first, mut node, id) = start(&Server::default(), Expire).await;
+    retire(&node, &first, Some(1));
+    assert_eq!(node.count(&id).await, Count(2), "no other replica could serve the client");
+    let second = Server::default().gateway().await;
+    node.reload(&[&first, &second]).await;
+    assert_eq!((node.count(&id).await, node.losses("retired")), (Gone, 1));
+}
+
+#[tokio::test]
+async fn deadline_loses_nothing_with_a_common_store() {
+    use_fast_clock();
+    let server = Server::default();
+    let (first, mut node, id) = start(&server, Reinitialize).await;
+    let second = server.gateway().await;
+    node.reload(&[&first, &second]).await;
+    retire(&node, &first, Some(1));
+    assert_eq!(node.count(&id).await, Count(2));
+    let in_use = node.sessions.directory.in_use().await;
+    assert_eq!(Vec::from_iter(in_use.iter().map(|session| &*session.url)), [second.url.as_str()]);
 }
 
 #[tokio::test]

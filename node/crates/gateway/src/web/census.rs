@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 /// The estimate's standard error is 1 / sqrt(1,024), or 3 %.
 const SAMPLE_LEN: usize = 1_024;
 
-pub(super) fn sample(mut ids: Vec<u64>) -> Vec<u64> {
+pub(crate) fn sample(mut ids: Vec<u64>) -> Vec<u64> {
     if ids.len() > SAMPLE_LEN {
         ids.select_nth_unstable(SAMPLE_LEN);
         ids.truncate(SAMPLE_LEN);

@@ -98,6 +98,9 @@ impl Surveys {
         let backend = self.backends.backend(route);
         backend.replicas.wait_resolved().await;
         let Some(replica) = backend.replicas.at_place(place) else { return Some(Finding::NotConfigured) };
+        if backend.must_leave(&replica) {
+            return Some(Finding::Refuses);
+        }
         match replica.probe().await {
             ProbeResult::Answers => Some(Finding::Answers {
                 tag: replica.tag().0,

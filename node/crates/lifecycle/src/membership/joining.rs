@@ -21,6 +21,15 @@ use ringway_state::States;
 use ringway_state::cluster_network::HoldsNothing;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// What a starting node knows of its past.
+#[derive(Clone, Copy, Debug)]
+pub struct PreviousRun {
+    pub may_lack_state: bool,
+    /// The time since the node last ran, if its disk shows that.
+    pub downtime: Option<Duration>,
+}
 
 /// Announces `me` to the cluster, then keeps the cluster state and gossip in sync.
 ///
@@ -96,7 +105,7 @@ pub async fn join(
     retired: Arc<RetiredUpstreams>,
     backends: Arc<Backends>,
     has_contacts: bool,
-    may_lack_state: bool,
+    PreviousRun { may_lack_state, downtime }: PreviousRun,
 ) -> anyhow::Result<()> {
     runner.endpoint.turns.wait_for_address().await;
 
@@ -111,6 +120,11 @@ pub async fn join(
         let _ = cluster.board().watch_outdated().wait_for(Vec::is_empty).await;
     }
     past_verdicts::wait_for_sources(cluster).await;
+    if let Some(downtime) = downtime.filter(|_| cluster.topology().view.active().next().is_none()) {
+        backends.record_forgotten_sessions(downtime);
+    }
+    // An active node may inherit users of replicas that its own configuration and DNS no longer list.
+    backends.learn_replicas().await;
     // An active node gets new clients, which must not reach a retired replica.
     retired.exchange(cluster, &backends);
     past_verdicts::learn_and_activate(&runner).await;

@@ -27,18 +27,21 @@ impl RetiredUpstreams {
     }
 
     /// Takes an upstream, or its replica at one address, out of service. Returns `false` if it was already retired.
-    pub fn retire(&self, upstream: &str, address: Option<SocketAddr>) -> Result<bool, TooManyRetired> {
-        let entry = RetiredUpstream { url: upstream.into(), address };
-        if self.snapshot().contains(&entry) {
+    ///
+    /// A deadline replaces the present one, which otherwise remains.
+    pub fn retire(&self, entry: RetiredUpstream) -> Result<bool, TooManyRetired> {
+        let RetiredUpstream { url, address, deadline_ms } = entry;
+        let is_new = !self.snapshot().iter().any(|known| known.url == url && known.address == address);
+        if !is_new && deadline_ms.is_none() {
             return Ok(false);
         }
         let mut next = self.known.borrow().clone();
-        next.set((entry.url, address), true, now_ms());
-        if next.to_string().len() > RETIRED_LEN_MAX {
+        next.retire((url, address), deadline_ms, now_ms());
+        if next.announced_len() > RETIRED_LEN_MAX {
             return Err(TooManyRetired);
         }
         self.known.send_if_modified(|known| known.merge(next, now_ms()));
-        Ok(true)
+        Ok(is_new)
     }
 
     /// Puts an upstream with all its addresses, or one address, back into service. Returns `false` if none was retired.
@@ -51,7 +54,7 @@ impl RetiredUpstreams {
         let has_restored = !restored.is_empty();
         self.known.send_modify(|known| {
             for key in restored {
-                known.set(key, false, now_ms());
+                known.restore(key, now_ms());
             }
         });
         has_restored
@@ -83,20 +86,43 @@ impl RetiredUpstreams {
 }
 
 fn retired_upstreams(known: &Retirements) -> BTreeSet<RetiredUpstream> {
-    known.retired().map(|(url, address)| RetiredUpstream { url: url.clone(), address: *address }).collect()
+    let entries = known.retired();
+    entries
+        .map(|((url, address), deadline_ms)| RetiredUpstream {
+            url: url.clone(),
+            address: *address,
+            deadline_ms,
+        })
+        .collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn entry(url: &str, address: Option<SocketAddr>) -> RetiredUpstream {
+        RetiredUpstream { url: url.into(), address, deadline_ms: None }
+    }
+
+    #[test]
+    fn deadline_lasts_until_it_is_replaced_or_undone() {
+        let upstreams = RetiredUpstreams::default();
+        let retire = |deadline_ms| {
+            upstreams.retire(RetiredUpstream { deadline_ms, ..entry("u", None) }).expect("there is room");
+            upstreams.snapshot().first().and_then(|entry| entry.deadline_ms)
+        };
+        assert_eq!([None, Some(9), None, Some(5)].map(retire), [None, Some(9), Some(9), Some(5)]);
+        upstreams.restore("u", None);
+        assert_eq!(retire(None), None);
+    }
+
     #[test]
     fn restores_one_address_or_whole_upstream() {
         let upstreams = RetiredUpstreams::default();
         let [one, other] = [1, 2].map(|last| Some(SocketAddr::from(([10, 0, 0, last], 80))));
         for address in [one, other, None] {
-            assert!(upstreams.retire("http://u/", address).expect("there is room"));
-            assert!(!upstreams.retire("http://u/", address).expect("a repeated retirement"));
+            assert!(upstreams.retire(entry("http://u/", address)).expect("there is room"));
+            assert!(!upstreams.retire(entry("http://u/", address)).expect("a repeated retirement"));
         }
         assert!(upstreams.restore("http://u/", one) && !upstreams.restore("http://u/", one));
         assert_eq!(upstreams.snapshot().len(), 2);
@@ -107,7 +133,8 @@ mod tests {
     #[test]
     fn retirements_are_limited_by_gossip_value_size() {
         let upstreams = RetiredUpstreams::default();
-        let retire = |number| upstreams.retire(&format!("http://{number}.example/{}", "x".repeat(500)), None);
+        let retire =
+            |number| upstreams.retire(entry(&format!("http://{number}.example/{}", "x".repeat(500)), None));
         let count = (0..).take_while(|number| retire(*number).is_ok()).count();
         assert!((10..20).contains(&count), "{count}");
         assert_eq!(upstreams.snapshot().len(), count);

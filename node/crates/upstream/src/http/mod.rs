@@ -83,6 +83,10 @@ pub struct HttpClient {
 }
 
 impl HttpClient {
+    pub(crate) fn settings(&self) -> &ringway_config::ServerSettings {
+        &self.credentials.settings
+    }
+
     pub(super) fn new(
         upstream: &HttpServer,
         credentials: Arc<Credentials>,

@@ -11,7 +11,7 @@ pub use link::RemoteLinks;
 use super::routes::Backends;
 use crate::timers::REPLICA_CHECK_INTERVAL;
 use proto::id::Tag;
-use proto::wire::{OfferReplicas, OfferedReplica, Reason, Refusal, ReplicasOffered};
+use proto::wire::{OfferReplicas, OfferedReplica, Reason, Refusal, ReplicaState, ReplicasOffered};
 use ringway_bridge::translator::ReplicaSource;
 use ringway_cluster::queries::{Responder, Wait};
 use ringway_cluster::random_u64;
@@ -57,7 +57,14 @@ impl Backends {
         let is_detour = |remote: &Replica| {
             self.is_same_server(replica, remote) && remote.remote_node() != replica.remote_node()
         };
-        self.choose_offered(route, random_u64(), is_detour).await
+        let offered = self.choose_offered(route, random_u64(), is_detour).await;
+        // No peer offers a replica that is out of service.
+        let may_be_unoffered =
+            replica.remote_node().is_some() || replica.state(clock::now()) == ReplicaState::Retired;
+        if !offered.is_empty() || !may_be_unoffered || replica.is_abandoned() {
+            return offered;
+        }
+        self.paths_through_peers(route, &replica.upstream.name(), replica.address, replica.remote_node())
     }
 
     pub(crate) fn is_same_server(&self, one: &Replica, other: &Replica) -> bool {

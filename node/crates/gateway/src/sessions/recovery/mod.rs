@@ -19,7 +19,6 @@ use ringway_config::{Route, Upstream};
 use ringway_decisions::link::{Observation, RepairOutcome};
 use ringway_log::request_context::with_current;
 use ringway_runtime::MutexExt;
-use ringway_upstream::Replica;
 use run::{RepairRun, UNREACHABLE};
 pub(super) use search::Prober;
 use std::collections::HashMap;
@@ -113,18 +112,18 @@ fn repair_wait_timeout(route: &Route) -> Duration {
     }
 }
 
-/// Returns whether a session's replica is retired, and another one could take the session.
+/// Returns whether a session may not stay at its replica, and another one could take the session.
 pub(super) fn should_migrate(backends: &Backends, live: &LiveSession) -> bool {
-    if !live.replica().is_some_and(|replica| replica.is_retired() && !replica.upstream.is_bridged())
-        || (live.is_bridged() && live.has_open_work())
-    {
+    let Some(replica) = live.replica().filter(|replica| !replica.keeps_users()) else { return false };
+    let route = live.route();
+    // Only a deadline is worth the end of a session, or of its connection to an HTTP+SSE server.
+    let is_willing = route.on_loss == OnLoss::Reinitialize && !replica.upstream.is_bridged();
+    let may_move = is_willing || replica.passed_deadline_ms().is_some();
+    if !may_move || (live.is_bridged() && live.has_open_work()) {
         return false;
     }
-    let route = live.route();
-    let is_in_service = |replica: &Arc<Replica>| !replica.is_retired() && replica.is_healthy();
-    let is_remote = live.replica().is_some_and(|replica| replica.remote_node().is_some());
-    route.on_loss == OnLoss::Reinitialize
-        && (is_remote || backends.backend(&route).replicas.current().iter().any(is_in_service))
+
+    replica.remote_node().is_some() || backends.backend(&route).must_leave(replica)
 }
 
 #[cfg(test)]

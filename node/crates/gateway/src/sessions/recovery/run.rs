@@ -79,13 +79,16 @@ impl RepairRun {
         let cause = if is_inherited { Observation::Exited } else { cause };
         let is_futile = is_last && !self.live.is_bridged();
         let keeps_losing_sessions = is_futile && cause.is_rejection();
+        let is_past_deadline = self.replica().is_some_and(|replica| replica.passed_deadline_ms().is_some());
+        let must_end = is_past_deadline && self.route().on_loss == OnLoss::Expire && self.has_authority;
         let policy = RepairPolicy {
             reinitializes: self.route().on_loss == OnLoss::Reinitialize
                 && !self.record.initialize.is_empty()
                 && !keeps_losing_sessions
                 && self.has_authority,
             can_stay: matches!(cause, Observation::Retired | Observation::SettingsChanged)
-                && self.current_upstream().is_some(),
+                && self.current_upstream().is_some()
+                && !must_end,
         };
         let (outcome, failure) = match self.drive(cause, policy).await {
             Ok(finished) => finished,
@@ -173,9 +176,9 @@ impl RepairRun {
                     continue;
                 }
                 RepairAction::Move => return Ok((self.move_to_found()?, last)),
-                // The replica is back in service.
+                // The deadline was withdrawn meanwhile.
                 RepairAction::Reinitialize(_)
-                    if policy.can_stay && !self.replica().is_some_and(|replica| replica.is_retired()) =>
+                    if policy.can_stay && self.replica().is_none_or(|replica| replica.keeps_users()) =>
                 {
                     return Ok((self.keep_session(RepairOutcome::Restored), last));
                 }
@@ -220,7 +223,8 @@ impl RepairRun {
             }
             None if upstreams.iter().all(|upstream| upstream.is_bridged()) => Observation::Exited,
             Some(replica) if replica.is_abandoned() => Observation::LeftDns,
-            Some(replica) if !replica.is_retired() => Observation::GatewayError, // back in service: a probe decides
+            Some(replica) if replica.keeps_users() => Observation::GatewayError, // a probe decides
+            Some(replica) if replica.passed_deadline_ms().is_some() => Observation::Retired,
             Some(replica) if upstreams.contains(&replica.upstream) || replica.remote_node().is_some() => {
                 Observation::Retired
             }
@@ -301,10 +305,26 @@ impl RepairRun {
 
         let cookies = if destination == Destination::SameServer { cookies } else { Cookies::default() };
         let replay = HandshakeReplay::new(&self.prober, &self.record, headers, cookies, state);
-        match self.replica().filter(|_| destination != Destination::Anywhere) {
-            Some(replica) => replay.open_at(replica).await,
-            None => replay.open_anywhere(placement::rank(&deps.cluster)).await,
+        if let Some(replica) = self.replica().filter(|_| destination != Destination::Anywhere) {
+            return replay.open_at(replica).await;
         }
+        if let Some(replica) = self.replica_of_translator() {
+            match replay.open_at(replica).await {
+                Ok(spare) if spare.is_compatible => return Ok(spare),
+                Err(denial @ (Observation::Unauthorized, _)) => return Err(denial),
+                Ok(_) | Err(_) => {}
+            }
+        }
+        replay.open_anywhere(placement::rank(&deps.cluster)).await
+    }
+
+    /// Returns the HTTP server that a translated session has used, if it may stay there. The translator ends with its node,
+    /// but the server still has the client's work.
+    fn replica_of_translator(&self) -> Option<&Arc<Replica>> {
+        let is_usable = |replica: &&Arc<Replica>| {
+            !replica.upstream.is_bridged() && replica.keeps_users() && !replica.is_down(clock::now())
+        };
+        self.replica().filter(is_usable).filter(|_| was_translated(&self.record))
     }
 
     fn keep_session(&mut self, outcome: RepairOutcome) -> RepairOutcome {
@@ -437,6 +457,9 @@ impl RepairRun {
     }
 
     fn report_loss(&self, evidence: Evidence, consequence: &str) {
+        let is_removed = self.replica().is_some_and(|replica| replica.is_removed());
+        let evidence =
+            if evidence == Evidence::LeftDns && is_removed { Evidence::NotConfigured } else { evidence };
         let route = &self.route().path;
         let labels = LossLabels { route: route.clone(), evidence: evidence.as_str() };
         self.recovery.deps.metrics.state_losses.get_or_create(&labels).inc();

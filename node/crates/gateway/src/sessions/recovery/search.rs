@@ -9,13 +9,14 @@ use crate::timers::{BRIEF_PING_TIME_MAX, PING_TIME_MAX};
 use bytes::Bytes;
 use hyper::header::HeaderValue;
 use hyper::{Method, StatusCode, header};
-use proto::wire::Record;
+use proto::wire::{Record, ReplicaState};
 use ringway_accounts::session_id::MarkedId;
 use ringway_config::Route;
 use ringway_decisions::link::{Observation, Rejection};
 use ringway_http::cookies::Cookies;
 use ringway_http::headers::{Headers, JSON, JSON_OR_EVENTS, LAST_EVENT_ID};
 use ringway_mcp as mcp;
+use ringway_os::clock;
 use ringway_upstream::Replica;
 use serde_json::json;
 use std::net::IpAddr;
@@ -130,12 +131,32 @@ impl Prober {
     ) -> (Observation, Option<UpstreamSession>) {
         let (observation, found) =
             self.ping_all(self.candidates(record, own).await.unwrap_or_default()).await;
-        if let (None, Some(own)) = (&found, own)
-            && let Some(detour) = self.find_detour(own).await
-        {
-            return (Observation::Answered, Some(detour));
+        if found.is_some() {
+            return (observation, found);
         }
-        (observation, found)
+        match own {
+            Some(own) => match self.find_detour(own).await {
+                Some(detour) => (Observation::Answered, Some(detour)),
+                None => (observation, None),
+            },
+            None => {
+                let (at_peers, found) = self.ping_all(self.through_peers(record).unwrap_or_default()).await;
+                (Observation::most_promising([observation, at_peers]), found)
+            }
+        }
+    }
+
+    /// Returns the paths through other nodes to a session whose server this node does not have.
+    fn through_peers(&self, record: &Record) -> Option<Vec<UpstreamSession>> {
+        let recorded = record.current_upstream.as_ref()?;
+        let session = HeaderValue::from_bytes(recorded.session.as_bytes()).ok()?;
+        let place = recorded_place(record, recorded).unwrap_or_default();
+        let cookies = Cookies::from_lines(place.cookies);
+        let session_at = |replica| {
+            UpstreamSession::new(replica, session.clone(), cookies.clone(), None).clone_without_load()
+        };
+        let paths = self.backends.paths_through_peers(&self.route, &recorded.url, place.address, None);
+        Some(paths.into_iter().map(session_at).collect())
     }
 
     /// Looks for a node that still reaches the session's server.
@@ -144,7 +165,7 @@ impl Prober {
         let sessions = detours.iter().map(|replica| own.with_replica(replica).clone_without_load());
         let detour = self.ping_all(sessions.collect()).await.1?;
         // The server itself may have been down until just now.
-        let is_back = !own.replica().is_retired() && self.ping(own, true).await.0 == Observation::Answered;
+        let is_back = own.replica().keeps_users() && self.ping(own, true).await.0 == Observation::Answered;
         Some(if is_back { own.clone_without_load() } else { detour })
     }
 
@@ -190,6 +211,15 @@ impl Prober {
         replicas.retain(|replica| {
             may_ping(replica) && !is_own(replica) && !replica.is_retired() && !replica.upstream.is_bridged()
         });
+        // A session that has gone through another node may return to this node's path, although that is out of service.
+        if let Some(remote) = own.map(UpstreamSession::replica).filter(|own| own.remote_node().is_some()) {
+            let direct = backend.replicas.by_tag(remote.tag()).filter(|direct| {
+                direct.state(clock::now()) == ReplicaState::Retired
+                    && direct.keeps_users()
+                    && self.backends.is_same_server(remote, direct)
+            });
+            replicas.extend(direct);
+        }
 
         let address = recorded.as_ref().and_then(|location| location.address);
         replicas.sort_by_cached_key(|replica| {

@@ -210,14 +210,11 @@ fn is_leaving(live: &LiveSession) -> bool {
 fn can_move_while_busy(live: &LiveSession, is_one_host: bool) -> bool {
     let Some(replica) = live.replica() else { return false };
     let is_external = !live.is_bridged() && (is_one_host || !replica.is_local);
-    // A session at a retired replica must not move while busy: the next owner would detach it and end it at that
+    // A session that has to leave its replica must not move while busy: the next owner would detach it and end it at that
     // replica.
-    let is_in_service = !replica.is_retired() && !replica.is_abandoned();
+    let may_stay = replica.keeps_users() && !replica.is_abandoned();
     // A session of an HTTP+SSE client can't move while busy, because its responses pass through the owner's outbox.
-    is_external
-        && is_in_service
-        && live.outbox.get().is_none()
-        && live.pinned_calls.load(Ordering::Acquire) == 0
+    is_external && may_stay && live.outbox.get().is_none() && live.pinned_calls.load(Ordering::Acquire) == 0
 }
 
 impl TableEntries {

@@ -58,6 +58,8 @@ pub(in crate::sessions) struct LiveSession {
     pub(in crate::sessions) client_permit: OnceLock<Arc<ClientPermit>>,
     /// Time of last use, by [`now_ms`].
     pub(in crate::sessions) last_used_ms: AtomicU64,
+    /// Time of the last request that [counts as a use](super::in_use) of the server, in seconds.
+    pub(super) called_s: AtomicU32,
     /// Whether the session was in use at its handover, so that its former owner may still proxy a call.
     pub(super) may_be_proxied: AtomicBool,
     /// Whether no call is known to have left anything at the session's HTTP server. Changed only under the table's lock.
@@ -100,6 +102,7 @@ impl LiveSession {
             outbox: OnceLock::new(),
             client_permit: OnceLock::new(),
             last_used_ms: AtomicU64::new(now_ms()),
+            called_s: AtomicU32::new(super::in_use::now_s()),
             may_be_proxied: AtomicBool::new(false),
             is_unused: AtomicBool::new(false),
             next_check_s: AtomicU32::new(0),
@@ -359,6 +362,7 @@ impl Drop for SessionGuard {
         }
         let took_s = now.saturating_sub(self.acquired) / 1_000;
         if took_s > 0 && !self.is_stream {
+            self.live.called_s.store(super::in_use::now_s(), Ordering::Relaxed);
             self.live.longest_call_s.fetch_max(took_s.try_into().unwrap_or(u8::MAX), Ordering::Relaxed);
         }
         self.unpin();

@@ -20,7 +20,7 @@ use crate::timers::BINDING_CACHE_TIME;
 use crowding::Crowding;
 use lru::LruCache;
 use outages::{Outage, replica_key};
-use proto::id::{Principal, ReplicaPlace, RouteId};
+use proto::id::{Principal, ReplicaPlace, RouteId, UpstreamTag};
 use read_only::ReadOnlyTools;
 use ringway_cluster::queries::Nodes;
 use ringway_cluster::table::{self, Entry, Table};
@@ -30,7 +30,6 @@ use ringway_config::Route;
 use ringway_decisions::ring::Position;
 use ringway_mcp::ToolEffect;
 use ringway_runtime::{MutexExt, awake, out_of_line};
-use ringway_upstream::Replica;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -138,21 +137,18 @@ impl BoundCallers {
         services.add_table(&self.read_only);
     }
 
-    /// Returns those callers of a replica whose bindings this node has. Scans the whole table.
-    pub fn at(&self, route: &Route, replica: &Replica) -> Vec<BoundCaller> {
-        let is_at_replica = |binding: &Binding| {
-            binding.route == route.id
-                && binding.place().replica == replica.tag()
-                && binding.node.is_none_or(|node| node == self.cluster.me().tag)
-                && !self.is_outdated(route, binding)
-        };
-        let bindings = self.table.all().into_iter().filter(is_at_replica);
-        let listed = |binding: Binding| BoundCaller {
-            key: binding.key(),
-            id: binding.caller.map_or(CallerId::Key, |caller| caller.id),
-            used_ms: binding.time(),
-        };
-        bindings.map(listed).collect()
+    /// Returns the callers whose bindings this node has, by their routes and replicas. Scans the whole table.
+    pub fn by_replica(&self) -> HashMap<(RouteId, UpstreamTag), Vec<BoundCaller>> {
+        let routes = self.backends.served_routes();
+        let mut all = HashMap::<_, Vec<_>>::new();
+        for binding in self.table.all() {
+            let Some((route, caller)) = routes.by_id(binding.route).zip(binding.caller) else { continue };
+            if !self.is_outdated(route, &binding) {
+                let listed = BoundCaller { key: binding.key(), id: caller.id, used_ms: binding.time() };
+                all.entry((route.id, binding.place().replica)).or_default().push(listed);
+            }
+        }
+        all
     }
 
     // --- bindings ---
