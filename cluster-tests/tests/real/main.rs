@@ -86,6 +86,7 @@ mod proxies;
 mod proxy_protocol;
 mod readiness;
 mod redaction;
+mod refusals;
 mod released;
 mod reload;
 mod remedies;

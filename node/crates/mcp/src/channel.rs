@@ -99,7 +99,7 @@ impl Usage {
 #[derive(Debug)]
 pub struct ClientRequestInfo {
     pub headers: Arc<Headers>,
-    /// Receives the server's response if it rejects the credentials. Dropped once it accepts the message.
+    /// Receives the response to a message that was not accepted, as for its credentials. Dropped once it is accepted.
     pub auth_failure: Option<oneshot::Sender<Response>>,
 }
 

@@ -40,8 +40,8 @@ pub(super) async fn run(
         Arc::new(Dispatcher { session: session.clone(), greeting: greeting.to_string(), subscriptions });
     let mut calls = JoinSet::new();
     let mut running = HashMap::<Id, RunningCall>::new();
-    // End the session once its server has downgraded. The node then sends the server the client's own `initialize`.
-    while !(session.has_server_downgraded() && calls.is_empty() && messages.is_empty()) {
+    // The session's owner replaces an outdated translator: by one at another replica, or by the server's own session.
+    while !(session.is_outdated() && calls.is_empty() && messages.is_empty()) {
         let message = tokio::select! {
             message = messages.recv() => message,
             Some(_) = calls.join_next() => {

@@ -1,5 +1,6 @@
-//! POSTs a translated session's requests. The session keeps to one replica while that replica is reachable, so that
-//! its subscription sees the changes that its calls make.
+//! POSTs a translated session's requests. The session keeps to one replica, which may hold the client's work. If that
+//! replica is lost, the translator ends, and the session's owner continues at another one and tells the client. Only on
+//! a stateless route does the translator fail over by itself.
 
 use super::link::{BROKEN, CallContext, INVALID, Output, UNREACHABLE};
 use crate::timers::STREAM_END_TIMEOUT;
@@ -44,7 +45,7 @@ pub(super) struct HttpLink {
     cookies: Mutex<Cookies>,
     mirrored: Mutex<MirroredParams>,
     output: Output,
-    /// Set once the server rejects 2026-07-28, as after its rollback.
+    /// Set once the replica is lost, or rejects 2026-07-28, as after its rollback.
     pub(super) is_outdated: AtomicBool,
 }
 
@@ -82,15 +83,7 @@ impl HttpLink {
         self.mirrored.locked().write_headers(Json::valid(&body), &mut headers);
         self.cookies.locked().add_to_request(&mut headers);
 
-        // Send `server/discover` to one replica only: for a new session, the node itself tries the others.
-        let fails_over = method != mcp::Method::Discover;
-        let replicas = self.replicas(context, fails_over);
-        let (replica, response) = match self.send_to_first(replicas, &headers, body.clone()).await {
-            Err(UNREACHABLE) if fails_over => {
-                self.send_to_first(self.others.remote().await, &headers, body).await?
-            }
-            sent => sent?,
-        };
+        let (replica, response) = self.send(method, &headers, body, context).await?;
         let is_stand_in = !Arc::ptr_eq(context.replica.get_or_insert_with(|| replica.clone()), &replica);
         let status = response.status();
         let challenge = context.origin.take().and_then(|origin| origin.auth_failure);
@@ -125,6 +118,40 @@ impl HttpLink {
             self.mirrored.locked().update(&message);
         }
         Ok(message)
+    }
+
+    async fn send(
+        &self,
+        method: mcp::Method,
+        headers: &Headers,
+        body: Bytes,
+        context: &mut CallContext,
+    ) -> Result<(Arc<Replica>, Response), Refusal> {
+        // For a new session, the node itself tries the other replicas.
+        let is_discovery = method == mcp::Method::Discover;
+        // The replicas may share their tasks and request states.
+        let fails_over = !is_discovery && (self.route.is_stateless || context.replica.is_some());
+        let replicas = self.replicas(context, fails_over);
+        match self.send_to_first(replicas, headers, body.clone()).await {
+            Err(UNREACHABLE) if fails_over => {
+                self.send_to_first(self.others.remote().await, headers, body).await
+            }
+            Err(UNREACHABLE) if !is_discovery && self.has_other_replica().await => {
+                self.is_outdated.store(true, Ordering::Relaxed);
+                // The owner repairs a session that its bridge does not know, and then sends the request again.
+                if let Some(to) = context.origin.take().and_then(|origin| origin.auth_failure) {
+                    let _ = to.send(mcp::empty_response(StatusCode::NOT_FOUND));
+                }
+                Err(UNREACHABLE)
+            }
+            sent => sent,
+        }
+    }
+
+    async fn has_other_replica(&self) -> bool {
+        let current = self.current.locked().clone();
+        self.others.own().iter().any(|other| !Arc::ptr_eq(other, &current))
+            || !self.others.remote().await.is_empty()
     }
 
     /// Returns the replicas to try, in order.
@@ -181,7 +208,9 @@ impl HttpLink {
         if status.is_success() {
             replica.set_faulty(false);
             replica.update_cookies(&mut self.cookies.locked(), response.headers());
-            self.current.locked().clone_from(replica);
+            if self.route.is_stateless {
+                self.current.locked().clone_from(replica);
+            }
         } else if status.is_server_error() {
             replica.set_faulty(true);
             replica.record_error(format!("it answered a request with {status}"));

@@ -87,8 +87,8 @@ impl Session {
         }
     }
 
-    /// Returns whether the server no longer speaks 2026-07-28.
-    pub(super) fn has_server_downgraded(&self) -> bool {
+    /// Returns whether the replica is lost, or no longer speaks 2026-07-28.
+    pub(super) fn is_outdated(&self) -> bool {
         matches!(&self.link, Link::Http(link) if link.is_outdated.load(Ordering::Relaxed))
     }
 

@@ -76,6 +76,44 @@ async fn ping_does_not_consume_state_loss_notice() {
 }
 
 #[tokio::test]
+async fn abandoned_call_does_not_consume_its_refusal() {
+    let server = Server::default();
+    let (_gateway, node, id) = start(&server, Reinitialize).await;
+    server.restart();
+    node.sessions.serve_request(&node.request("ping"), &id).await.expect("an answer");
+    assert_eq!(futures_util::FutureExt::now_or_never(node.count(&id)), None);
+    assert_eq!([node.count(&id).await, node.count(&id).await], [StateLost, Count(1)]);
+}
+
+#[tokio::test]
+async fn refusal_needs_a_call_since_the_previous_one() {
+    let server = Server::default();
+    let (_gateway, node, id) = start(&server, Reinitialize).await;
+    for expected in [StateLost, Count(1), StateLost] {
+        server.restart();
+        assert_eq!(node.count(&id).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn batch_with_a_tool_call_is_refused_as_a_whole() {
+    let server = Server::default();
+    let (_gateway, node, id) = start(&server, Reinitialize).await;
+    server.restart();
+    node.sessions.serve_request(&node.request("ping"), &id).await.expect("an answer");
+
+    let batch =
+        r#"[{"jsonrpc":"2.0","id":1,"method":"ping"},{"jsonrpc":"2.0","id":2,"method":"tools/call"}]"#;
+    let mut request = node.request("");
+    request.body = ringway_http::payload::RequestBody::Buffered(batch.into());
+    let response = node.sessions.serve_request(&request, &id).await.expect("an answer");
+    let body = ringway_mcp::collect_response(response.into_body()).await.expect("a body");
+    let [ping, call]: [serde_json::Value; 2] = serde_json::from_slice(&body).expect("two responses");
+    assert_eq!(ping["error"]["data"]["mayHaveRun"], false);
+    assert_eq!(call["result"]["isError"], true);
+}
+
+#[tokio::test]
 async fn next_owner_reports_only_an_unreported_loss() {
     let server = Server::default();
     let (gateway, mut node, id) = start(&server, Reinitialize).await;

@@ -11,14 +11,13 @@ const MIB: u64 = 1 << 20;
 /// One idle server, which takes longer than [`ROOM_WAIT`] to exit.
 struct IdleServer {
     route: RouteId,
-    idle_time: Duration,
+    idleness: Idleness,
     permit: Mutex<Option<Permit>>,
 }
 
 impl IdleServers for IdleServer {
     fn idlest(&self, route: RouteId, _: Need) -> Option<Idleness> {
-        (route == self.route && self.permit.locked().is_some())
-            .then_some(Idleness { is_unnoticed: true, time: self.idle_time })
+        (route == self.route && self.permit.locked().is_some()).then_some(self.idleness)
     }
 
     fn stop_idlest(&self, _: RouteId, _: Need) {
@@ -38,9 +37,12 @@ fn on_busy_core(route_max: usize) -> Arc<Permits> {
 }
 
 async fn idle_server(permits: &Arc<Permits>, route: RouteId, idle_s: u64) -> Arc<IdleServer> {
+    offer_server(permits, route, Idleness { is_unnoticed: true, time: Duration::from_secs(idle_s) }).await
+}
+
+async fn offer_server(permits: &Arc<Permits>, route: RouteId, idleness: Idleness) -> Arc<IdleServer> {
     let permit = busy_server(permits, route, 100).await;
-    let server =
-        Arc::new(IdleServer { route, idle_time: Duration::from_secs(idle_s), permit: Some(permit).into() });
+    let server = Arc::new(IdleServer { route, idleness, permit: Some(permit).into() });
     permits.register(&server);
     server
 }
@@ -68,6 +70,17 @@ async fn call_stops_one_server_within_the_reached_limit() {
         let _permit = permits.acquire(ROUTE, Call).await.expect("the idle server's room");
         assert_eq!(servers.map(|server| server.permit.locked().is_some()), expected);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_that_causes_no_refusal_stops_first() {
+    let permits = on_busy_core(2);
+    let servers = [
+        offer_server(&permits, ROUTE, Idleness { is_unnoticed: false, time: Duration::from_secs(900) }).await,
+        idle_server(&permits, ROUTE, 10).await,
+    ];
+    let _permit = permits.acquire(ROUTE, Call).await.expect("an idle server's room");
+    assert_eq!(servers.map(|server| server.permit.locked().is_some()), [true, false]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,6 +4,7 @@ use super::SessionRecovery;
 use super::observe::SendResult;
 use super::replay::{self, HandshakeReplay, INCOMPATIBLE, OpenFailure, SpareSession, inconclusive_failure};
 use super::search::Prober;
+use crate::backends::sidecar_work::is_sidecar;
 use crate::backends::upstream_session::{UpstreamSession, was_translated};
 use crate::sessions::deps::NEEDS_OWNER;
 use crate::sessions::recovery_state::{RepairResult, SleepCause};
@@ -361,7 +362,7 @@ impl RepairRun {
         }
         // The former server may have answered its last call since the repair began.
         let recorded = recovery.deps.table.record(live.nonce).and_then(|record| record.memory_use());
-        let used = recorded.unwrap_or_else(|| self.assumed_use());
+        let used = recorded.unwrap_or_else(|| self.assumed_use(upstream.replica()));
 
         // While a session sleeps, only a shared server can change, the route's command, or the account.
         let is_revised =
@@ -422,29 +423,36 @@ impl RepairRun {
     }
 
     /// Returns what the client may rely on, if no host has reported on the former server.
-    fn assumed_use(&self) -> MemoryUse {
-        let loss = self.possible_loss();
+    fn assumed_use(&self, next: &Replica) -> MemoryUse {
+        let loss = self.possible_loss(next);
         if loss.is_none() && !self.record.has_state() {
             return MemoryUse::default();
         }
         MemoryUse { loss, ..MemoryUse::UNKNOWN }
     }
 
-    fn possible_loss(&self) -> Option<MemoryLoss> {
+    fn possible_loss(&self, next: &Replica) -> Option<MemoryLoss> {
         if self.route().is_merged() && !self.record.members().is_empty() {
             return None; // the members keep their sessions, and report their own losses
         }
         let mark =
             self.record.current_upstream.as_ref().and_then(|it| MarkedId::parse(it.session.as_bytes()));
-        if (was_translated(&self.record) && self.route().command().is_none())
+        if (was_translated(&self.record) && self.route().command().is_none() && self.is_former_server(next))
             || mark.is_some_and(MarkedId::is_stateless)
         {
-            return None; // the server keeps nothing for a session
+            return None; // only a translator or a stand-in has ended
         }
         if !self.record.has_state() {
             return self.record.current_upstream.as_ref().and(Durability::Unsaved.loss());
         }
         Durability::when_changed(self.route().command()?, true).loss()
+    }
+
+    fn is_former_server(&self, next: &Replica) -> bool {
+        // Each node has another server at a sidecar's address.
+        let is_new_sidecar = self.live.is_unconfirmed() && is_sidecar(next, &self.recovery.deps.cluster);
+        let place = |replica: &Replica| (replica.upstream.name(), replica.address, replica.remote_node());
+        !is_new_sidecar && self.replica().is_some_and(|former| place(former) == place(next))
     }
 
     fn end(&self, evidence: Evidence) -> Refusal {
