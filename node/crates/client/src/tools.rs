@@ -1,6 +1,7 @@
 //! Tool definitions and results.
 
 use crate::transport::Header;
+use ringway_mcp::loss::{RESTARTED, STATE_LOST};
 use ringway_mcp::modern::encode_value;
 use serde_json::Value;
 
@@ -33,10 +34,9 @@ pub fn result_text(result: &Value) -> String {
 
 /// Returns whether a tool result is Ringway's report that the server was replaced, in place of the call.
 ///
-/// The mark alone is not enough, because a node of 0.8.0 adds it to the result of a call that has run.
+/// The mark alone is not enough, because the result of a call that has run can have it too, as at a node of 0.8.0.
 pub fn is_refusal(result: &Value) -> bool {
-    let has_mark =
-        ["ringway/stateLost", "ringway/restarted"].iter().any(|mark| !result["_meta"][mark].is_null());
+    let has_mark = [STATE_LOST, RESTARTED].iter().any(|mark| !result["_meta"][mark].is_null());
     has_mark && result["isError"] == true && result_text(result).starts_with("This call was not run.")
 }
 
