@@ -139,16 +139,21 @@ async fn drain_closes_port_before_ending_streams() {
 }
 
 #[tokio::test]
-async fn resumed_notification_stream_repeats_the_last_id() {
+async fn resumed_notification_stream_keeps_its_position() {
     let cluster = counting_children(1).await.cluster;
     let url = cluster.url("a");
     let session = Session::open(&url).await.unwrap();
     let mut stream = session.listen(&url).await.unwrap();
-    announce(&url, &session, 1).await;
     let id = stream.event(TIMEOUT).await.unwrap().unwrap().id.unwrap();
+    announce(&url, &session, 1).await;
+    stream.message(TIMEOUT).await.unwrap().unwrap();
     let mut resumed = session.resume(&url, &id).await.unwrap();
     let first = resumed.event(TIMEOUT).await.unwrap().unwrap();
-    assert_eq!((first.id, first.data.as_str()), (Some(id), ""));
+    assert_eq!(first.data, "");
+
+    let mut resumed_again = session.resume(&url, &first.id.unwrap()).await.unwrap();
+    let replayed = resumed_again.message(TIMEOUT).await.unwrap().unwrap();
+    assert_eq!(replayed["params"]["data"]["announced"], 1, "{replayed}");
 }
 
 #[tokio::test]

@@ -60,6 +60,7 @@ mod join_refused;
 mod kept_calls;
 mod kubernetes;
 mod large_bodies;
+mod lasting_streams;
 mod limits;
 mod logins;
 mod lost_sessions;

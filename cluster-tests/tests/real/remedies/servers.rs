@@ -15,6 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::trial::{Ended, Trial, trials};
 use crate::day_two::{Office, SERVER};
+use crate::lasting_streams::Notifier;
 use crate::sandbox::{SHELL, Shell};
 use crate::upstreams::{self, json_response, mcp_response};
 
@@ -35,6 +36,8 @@ trials! {
     ServerFailing: name_stops_resolving_as_root,
     #[ignore = "needs root"]
     ServerFailing: name_resolves_only_at_a_peer_as_root,
+    StreamRefused: server_holds_a_former_stream,
+    StreamRefused: server_fails_streams,
     RouteDown: workers_lose_sessions,
     RouteDown: member_asks_for_a_login,
     RouteDown: only_server_is_retired,
@@ -96,6 +99,33 @@ async fn check_starts_two_copies() {
     for route in [format!("{route}{line}"), crate::day_two::server("/mcp", &[]).to_string()] {
         assert!(!check(route).await.assert_code(0).stdout.contains("starts once"));
     }
+}
+
+async fn server_holds_a_former_stream(trial: Trial) -> Ended {
+    let server = Notifier::start().await;
+    let cluster = Cluster::start(2, &server.urls()).await.unwrap();
+    let session = Session::open(&cluster.url("a")).await.unwrap();
+    let mut stream = session.listen(&cluster.url("b")).await.unwrap();
+    server.refuse(409);
+
+    let listed = trial.find(&cluster, "b", "keeps answering 409").await;
+    listed.advises("close those at its host");
+    server.accept();
+    server.assert_restored(&mut stream).await;
+    listed.ends(&cluster, "b").await
+}
+
+async fn server_fails_streams(trial: Trial) -> Ended {
+    let server = Notifier::start().await;
+    let cluster = Cluster::start(1, &server.urls()).await.unwrap();
+    let session = Session::open(&cluster.url("a")).await.unwrap();
+    server.refuse(500);
+    let _stream = session.listen(&cluster.url("a")).await.unwrap();
+
+    let listed = trial.find(&cluster, "a", "keeps answering 500").await;
+    listed.advises("must answer GET with 405");
+    server.refuse(405);
+    listed.ends(&cluster, "a").await
 }
 
 async fn one_of_two_replicas_is_dead(trial: Trial) -> Ended {

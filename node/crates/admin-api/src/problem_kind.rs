@@ -69,6 +69,7 @@ kinds! {
     PathDiffers = "path_differs", WARNING;
     SandboxDenied = "sandbox_denied", WARNING;
     ServerFailing = "server_failing", WARNING;
+    StreamRefused = "stream_refused", WARNING;
     ToolsClash = "tools_clash", WARNING;
     ManyTools = "many_tools", WARNING;
     ClientsStuck = "clients_stuck", WARNING;

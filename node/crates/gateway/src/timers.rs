@@ -88,8 +88,8 @@ pub(crate) const BINDING_CACHE_TIME: Duration = Duration::from_secs(20);
 pub(crate) const CALLER_SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// How long `status` names a key with nearly all calls after the calls have ceased.
 pub(crate) const CROWDING_MEMORY: Duration = Duration::from_secs(5 * 60);
-/// How long a standalone stream stays open while it can't be resumed. Its client would reconnect to the same cluster,
-/// and some clients retry only once or twice.
+/// How long a stream that may end before its session stays open while it can't be resumed: that of an HTTP+SSE client,
+/// or of a merged route's member.
 pub(crate) const STANDALONE_OUTAGE_MAX: Duration = Duration::from_secs(60);
 /// How long a pending call's stream stays open: the router's 10 s for finding the new owner, plus 5 s from the first
 /// response to an attempt.
@@ -98,6 +98,11 @@ pub(crate) const CALL_RETRY_WINDOW: Duration = Duration::from_secs(5);
 /// How long a stream displaced by a newer request stays open. Its connection is usually dead, which is detected after
 /// 30 s ([`TCP_PROBE_AFTER`]). Two live clients would otherwise displace each other every second.
 pub(crate) const DISPLACED_TIME: Duration = Duration::from_secs(60);
+/// The longest pause before a server is asked again for a session's notification stream. 10,000 waiting sessions then
+/// make about 900 attempts a second.
+pub(crate) const NOTIFICATION_PAUSE_MAX: Duration = Duration::from_secs(15);
+/// How long after its pause a failed stream counts as awaited: the time to find its owner, and for a repair.
+pub(crate) const STREAM_OUTAGE_GRACE: Duration = Duration::from_secs(2 * ROUTING_TIME.as_secs());
 /// Backoff between attempts to reattach a client's stream.
 pub(crate) const REATTACH_PAUSE_MIN: Duration = Duration::from_millis(250);
 pub(crate) const REATTACH_PAUSE_MAX: Duration = Duration::from_secs(1);

@@ -5,7 +5,7 @@ use super::{outcomes, servers};
 use crate::Admin;
 use ringway_admin_api::FailureTotal;
 use ringway_config::ServedRoutes;
-use ringway_gateway::failures::{FailureCount, FailureReason};
+use ringway_gateway::failures::{FailureCount, FailureReason, StreamRefusal};
 
 pub(super) async fn check(admin: &Admin, problems: &mut Problems) {
     let front = admin.front.load_full();
@@ -28,6 +28,13 @@ pub(super) async fn check(admin: &Admin, problems: &mut Problems) {
 
     servers::check(admin, &checked, problems).await;
     check_failures(&admin.failures.last_minute(), front.routes(), problems);
+    for refusal in admin.failures.streams.lasting_refusals() {
+        let StreamRefusal { route, replica, status } = &refusal;
+        let cause = format!(
+            "{replica} keeps answering {status} to sessions' streams, whose clients get no notifications"
+        );
+        problems.add(Kind::StreamRefused, cause, refusal.remedy()).subject = Some(route.clone());
+    }
 }
 
 /// Lists the last minute's failures that a working service never has, whatever has succeeded since.

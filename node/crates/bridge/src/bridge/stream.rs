@@ -50,6 +50,10 @@ impl EventId {
         Some(std::str::from_utf8(text).ok()?.split_once(TICKET_MARK)?.1)
     }
 
+    pub fn is_standalone(self) -> bool {
+        self.stream == STANDALONE
+    }
+
     pub fn parse(text: &[u8]) -> Option<Self> {
         let (session, position) = std::str::from_utf8(text).ok()?.split_once('-')?;
         let (stream, seq) = position.split(TICKET_MARK).next()?.split_once('-')?;

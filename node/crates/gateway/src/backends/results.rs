@@ -35,7 +35,7 @@ pub(crate) async fn read_result(response: Response) -> Option<Result<Value, Valu
 
 /// Waits for the first data of the response, since servers start an event stream before they process the request.
 /// Returns the whole response, and the data read so far.
-pub(super) async fn await_first_data(response: Response) -> Result<(Response, Bytes), Refusal> {
+pub(crate) async fn await_first_data(response: Response) -> Result<(Response, Bytes), Refusal> {
     let is_event_stream = mcp::is_event_stream(response.headers());
     let is_compressed = mcp::is_compressed(response.headers());
     let mut framer = mcp::EventFramer::default();

@@ -7,11 +7,13 @@ pub(crate) mod gist;
 pub(crate) mod list_check;
 mod reason;
 mod recent;
+mod stream_outages;
 
 pub use attempts::{FailedAttempt, KEPT_PER_CALLER_MAX, Party, RouteAttempts, Scope, Step, Success};
 pub use closed_sessions::SessionClosing;
 pub use reason::{Blame, FailureReason, PASS_SESSION_ID};
 pub use recent::FailureCount;
+pub use stream_outages::{StreamOutages, StreamRefusal};
 
 use attempts::Attempts;
 use closed_sessions::ClosedSessions;
@@ -42,6 +44,7 @@ pub struct Failures {
     recent: Mutex<RecentFailures>,
     attempts: Attempts,
     closed_sessions: ClosedSessions,
+    pub streams: StreamOutages,
 }
 
 /// Why a request has failed.
@@ -155,6 +158,7 @@ impl Failures {
 
     pub(crate) fn expire(&self) {
         self.attempts.expire(clock::now());
+        self.streams.expire();
     }
 
     /// Returns whether a route's server has refused several users, and served none since. One user's token can't cause that.

@@ -33,6 +33,7 @@ use ringway_http::request::Request;
 use crate::failures::{Failure, FailureReason};
 use crate::routed_request::Affinity;
 use crate::router::RouteError;
+use crate::sessions::event_ids::opens_notification_stream;
 pub use connection::table::ConnectionTable;
 pub(crate) use connection::table::RequestGuard;
 use proto::wire::{Reason, Refusal};
@@ -204,6 +205,9 @@ impl Front {
     }
 
     fn reject_queued_request(&self, parsed: &ParsedRequest) -> (Response, &'static str) {
+        if opens_notification_stream(&parsed.request) {
+            return (response::notifications::reconnect_response(), "undelivered");
+        }
         // An HTTP+SSE client would ignore an error under status 200.
         let calls = if parsed.request.endpoint() == Endpoint::Mcp { &parsed.calls } else { &Calls::None };
         let failure = RouteError::Refused(Refusal::not_run(Reason::OwnerUnreachable));

@@ -2,6 +2,7 @@
 //! confirm the record before the client gets the id.
 
 use super::admission::{Admission, ClientPermit, SessionPermits};
+use super::changing_lists::ChangingLists;
 use super::deps::{NEEDS_OWNER, SessionDeps};
 use super::event_ids;
 use super::responses::buffered_body;
@@ -11,6 +12,7 @@ use super::sweeper::Sweeper;
 use super::table::live::{LiveSession, SessionGuard};
 use crate::backends::choice::SessionCountGuard;
 use crate::backends::opening::{Candidates, InitializeRequest, OpenResponse};
+use crate::backends::results::await_first_data;
 use crate::backends::translation::Translation;
 use crate::backends::upstream_session::response_cookies;
 use crate::routed_request::{Directive, RoutedRequest};
@@ -195,7 +197,13 @@ impl SessionCreator {
 
         let upstream = backends.attach_session(replica, upstream_session, cookies);
         let location = upstream.place();
-        let fields = self.id_fields(&request.route, &birth, &location, upstream.state().is_some());
+        let mut fields = self.id_fields(&request.route, &birth, &location, upstream.state().is_some());
+        // A bridge keeps the events of an absent client, so its streams have no gaps.
+        if !upstream.is_bridged() {
+            let first_data;
+            (response, first_data) = await_first_data(response).await?;
+            ChangingLists::declared_in(response.headers(), &first_data).write_to(&mut fields);
+        }
 
         let insert = |id: &SessionId| {
             let mut record = first_record(&request.route, id, 1, recorded_initialize(request));

@@ -3,21 +3,61 @@
 //! reinitializations, since earlier upstream sessions may have used the same ids.
 //!
 //! A bridge's ids need no prefix, because they already name their stream.
+//!
+//! Ringway's [own ids](own_id) on the standalone stream have a number of reinitializations that no session reaches. An
+//! owner of any release therefore opens a new stream for them.
 
 use super::stream_readers::SessionStream;
 use super::table::live::LiveSession;
-use crate::routed_request::RoutedRequest;
+use crate::routed_request::{Affinity, RoutedRequest};
 use http_body_util::BodyExt;
 use hyper::Method;
 use hyper::header::HeaderValue;
 use proto::wire::{Reason, Refusal, RequestKind};
 use ringway_bridge::EventId;
+use ringway_config::Endpoint;
 use ringway_http::body::{BodyStream, IntoBodyStream, full};
 use ringway_http::headers::{Headers, LAST_EVENT_ID};
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
 use ringway_mcp::IdPrefixer;
 use std::fmt;
+
+const OWN_MARK: EventIdMark = EventIdMark { renewals: u32::MAX, stream: SessionStream::Standalone };
+
+/// Returns whether a request opens or resumes a session's standalone stream over Streamable HTTP.
+#[inline]
+pub(crate) fn opens_notification_stream(request: &RoutedRequest) -> bool {
+    request.method == Method::GET
+        && request.kind != RequestKind::Resumes
+        && matches!(request.affinity, Affinity::Session(_))
+        && request.endpoint() == Endpoint::Mcp
+        && request.headers.get(LAST_EVENT_ID).is_none_or(|id| is_standalone_id(id.as_bytes()))
+}
+
+fn is_standalone_id(id: &[u8]) -> bool {
+    id.is_empty()
+        || EventIdMark::parse(id).is_some_and(|(mark, _)| mark.stream == SessionStream::Standalone)
+        || EventId::parse(id).is_some_and(EventId::is_standalone)
+}
+
+/// Returns an id for the standalone stream that `number` makes unique. `position` is the source's last id, if any.
+pub(crate) fn own_id(number: u64, position: &[u8]) -> Vec<u8> {
+    [format!("{OWN_MARK}{number:x}.").as_bytes(), position].concat()
+}
+
+/// Returns the `Last-Event-ID` that tells an owner of a gap in a stream without ids.
+pub(crate) fn gap_id() -> HeaderValue {
+    HeaderValue::from_bytes(&own_id(0, b"")).expect("visible ASCII")
+}
+
+/// Returns the source's id that `id` stands for, which is empty if the source has sent none.
+pub(crate) fn position_of(id: &[u8]) -> &[u8] {
+    match EventIdMark::parse(id) {
+        Some((OWN_MARK, rest)) => rest.splitn(2, |byte| *byte == b'.').nth(1).unwrap_or_default(),
+        Some(_) | None => id,
+    }
+}
 
 /// Returns the stream that a request opens or resumes, or `None` if its `Last-Event-ID` does not say. Rewrites that
 /// header to the upstream's own id.
@@ -33,14 +73,14 @@ pub(super) fn requested_stream(
 
     let Some(id) = headers.get(LAST_EVENT_ID) else { return Ok(Some(SessionStream::Standalone)) };
     if live.is_bridged() {
-        return Ok(None);
+        return Ok(is_standalone_id(id.as_bytes()).then_some(SessionStream::Standalone));
     }
 
     let parsed = EventIdMark::parse(id.as_bytes());
     let stream = parsed.map(|(mark, _)| mark.stream);
     let upstream_id = match parsed {
         Some((mark, id)) if mark.renewals == live.renewals => HeaderValue::from_bytes(id).ok(),
-        None if live.renewals == 0 => return Ok(None),
+        None if live.renewals == 0 && !id.is_empty() => return Ok(None),
         Some(_) | None => None,
     };
     if let Some(upstream_id) = upstream_id {
@@ -128,6 +168,22 @@ mod tests {
             let mark = EventIdMark { renewals: 2, stream };
             assert_eq!(format!("{mark}a.b"), text);
             assert_eq!(EventIdMark::parse(text.as_bytes()), Some((mark, b"a.b".as_slice())));
+        }
+    }
+
+    #[test]
+    fn own_id_keeps_the_position_and_names_the_standalone_stream() {
+        for position in ["", "rw0s.a.b", "1f-0-7"] {
+            let id = own_id(31, position.as_bytes());
+            assert_eq!(id, format!("rw4294967295s.1f.{position}").as_bytes());
+            assert_eq!(
+                (position_of(&id), position_of(position.as_bytes())),
+                (position.as_bytes(), position.as_bytes())
+            );
+            assert!(is_standalone_id(&id) && is_standalone_id(position.as_bytes()));
+        }
+        for id in ["rw0c1f.7", "1f-2-7", "7"] {
+            assert!(!is_standalone_id(id.as_bytes()), "{id}");
         }
     }
 

@@ -169,7 +169,7 @@ impl Exchange {
 
     /// Returns a stream that its entry node reopens at `due`, or when a call has started the server.
     #[cold]
-    fn pause_stream(&self, live: &Arc<LiveSession>, due: tokio::time::Instant) -> SendResult {
+    pub(super) fn pause_stream(&self, live: &Arc<LiveSession>, due: tokio::time::Instant) -> SendResult {
         let stream =
             sole_reader::silent_stream(live, self.deps.table.acquire(live.nonce, true).ok_or(MOVED)?)?;
         if !self.deps.table.is_current(live) {

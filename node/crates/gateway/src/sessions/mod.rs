@@ -15,6 +15,7 @@
 //! | [`waiting`] | withdraws cancelled calls that have not been sent |
 //! | [`losses`] | refuses tool calls after a server's replacement |
 //! | [`exchange`] | serves one request |
+//! | [`notification_stream`] | holds a session's GET stream while its server fails |
 //! | [`stand_in`] | serves sessions whose owner is unavailable |
 //! | [`http_sse`] | serves HTTP+SSE clients |
 //! | [`listing`] | lists sessions for operators |
@@ -24,6 +25,7 @@ mod abandoned;
 mod absences;
 mod accounts;
 mod admission;
+mod changing_lists;
 mod copy_search;
 mod create;
 mod deps;
@@ -34,6 +36,7 @@ mod listing;
 mod losses;
 mod members;
 mod memory;
+pub(crate) mod notification_stream;
 mod open_queue;
 mod parked_stream;
 mod rate_limiter;
@@ -213,7 +216,7 @@ impl Sessions {
         id: &SessionId,
     ) -> Result<Response, Refusal> {
         match request.endpoint() {
-            Endpoint::Mcp => self.exchange.serve(request, id).await,
+            Endpoint::Mcp => self.exchange.serve_client(request, id).await,
             Endpoint::Sse | Endpoint::Messages => out_of_line(|| self.legacy_sse.serve(request, id)).await,
         }
     }

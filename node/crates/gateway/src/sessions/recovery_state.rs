@@ -188,6 +188,11 @@ impl RecoveryState {
         self.pace.locked().try_start(self.since.elapsed())
     }
 
+    /// Begins the client's next GET stream with these changes, unless those of a reinitialization wait there.
+    pub(super) fn announce(&self, list_changes: Bytes) {
+        self.list_changes.locked().get_or_insert(list_changes);
+    }
+
     pub(super) fn take_notifications(&self) -> Option<Bytes> {
         self.list_changes.locked().take()
     }

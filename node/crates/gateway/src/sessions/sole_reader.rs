@@ -11,7 +11,12 @@ use ringway_http::body::{BodyError, BodyStream, full, pending_body, poll_body};
 use ringway_http::headers::{EVENT_STREAM, Headers, LAST_EVENT_ID};
 use ringway_http::response::Response;
 use ringway_runtime::Backoff;
+use std::time::Duration;
 use tokio::time::Instant;
+
+/// Response extension: the server's standalone stream has none of the events before its request.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BeginsNow;
 
 /// Like [`request_exclusive`], for a client that leaves its standalone stream whenever its token expires.
 pub(super) async fn continue_or_request<F: Future<Output = Result<Response, Refusal>>>(
@@ -37,7 +42,9 @@ pub(super) async fn request_exclusive<F: Future<Output = Result<Response, Refusa
     if let Err(why) = permit.await_turn().await {
         return displaced_response(why);
     }
-    let request = retry_on_conflict(send);
+    // After a silence, no connection of this node is about to close, and the silences pace the attempts.
+    let patience = if permit.follows_silence { Duration::ZERO } else { CONFLICT_TIME_MAX };
+    let request = retry_on_conflict(send, patience);
     tokio::pin!(request);
     tokio::select! {
         biased;
@@ -58,27 +65,33 @@ pub(super) async fn resume_or_reopen<F: Future<Output = Result<Response, Refusal
     stream: Option<SessionStream>,
     headers: &Headers,
 ) -> Result<Response, Refusal> {
-    let response = send(headers.clone()).await?;
-    let resumes_standalone =
-        stream == Some(SessionStream::Standalone) && headers.get(LAST_EVENT_ID).is_some();
-    if !resumes_standalone || response.status() != StatusCode::BAD_REQUEST {
-        return Ok(response);
-    }
-    drop(response);
     let mut headers = headers.clone();
-    headers.remove(LAST_EVENT_ID);
-    send(headers).await
+    if stream != Some(SessionStream::Standalone) {
+        return send(headers).await;
+    }
+    if headers.contains_key(LAST_EVENT_ID) {
+        let resumed = send(headers.clone()).await?;
+        // The TypeScript SDK responds with 500 if its event store fails.
+        if !matches!(resumed.status(), StatusCode::BAD_REQUEST | StatusCode::INTERNAL_SERVER_ERROR) {
+            return Ok(resumed);
+        }
+        headers.remove(LAST_EVENT_ID);
+    }
+    let mut response = send(headers).await?;
+    response.extensions_mut().insert(BeginsNow);
+    Ok(response)
 }
 
 async fn retry_on_conflict<F: Future<Output = Result<Response, Refusal>>>(
     send: impl Fn() -> F,
+    patience: Duration,
 ) -> Result<Response, Refusal> {
     let begun = Instant::now();
     let mut backoff = Backoff::new(CONFLICT_PAUSE_MIN, CONFLICT_PAUSE_MAX);
     loop {
         let response = send().await?;
         let pause = backoff.next_delay();
-        if response.status() != StatusCode::CONFLICT || begun.elapsed() + pause > CONFLICT_TIME_MAX {
+        if response.status() != StatusCode::CONFLICT || begun.elapsed() + pause > patience {
             return Ok(response);
         }
         drop(response);
@@ -113,10 +126,9 @@ pub(super) fn exclusive_body(
     })
 }
 
-/// Returns the stream of a sleeping session, which is silent and ends when a server starts.
+/// Returns the stream of a session without a usable server, which is silent and ends when a server starts.
 pub(super) fn silent_stream(live: &LiveSession, guard: SessionGuard) -> Result<Response, Refusal> {
-    let permit =
-        live.readers().admit(Some(SessionStream::Standalone)).ok_or(Refusal::not_run(Reason::Moved))?;
+    let permit = live.readers().admit_silent().ok_or(Refusal::not_run(Reason::Moved))?;
     let mut response = Response::new(exclusive_body(permit, pending_body(), guard, false));
     response.headers_mut().insert(header::CONTENT_TYPE, EVENT_STREAM);
     Ok(response)
@@ -142,6 +154,7 @@ mod tests {
         {
             let response = resume_or_reopen(server, stream, &headers).await.expect("a response");
             assert_eq!(response.status(), status, "{stream:?}");
+            assert_eq!(response.extensions().get::<BeginsNow>().is_some(), status == 200);
         }
     }
 }

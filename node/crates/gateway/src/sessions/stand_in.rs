@@ -66,7 +66,7 @@ impl StandIn {
         let Affinity::Session(id) = &request.affinity else { return Err(NEEDS_OWNER) };
         let table = &self.exchange.deps.table;
         let served = match self.rebuild(request, id).await {
-            Ok(()) => self.exchange.serve(request, id).await,
+            Ok(()) => self.exchange.serve_client(request, id).await,
             Err(refusal) => Err(refusal),
         };
         if matches!(served, Err(NEEDS_OWNER)) {

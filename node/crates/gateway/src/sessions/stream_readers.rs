@@ -35,6 +35,8 @@ struct ReaderList {
     /// Whether this node no longer owns the session.
     is_gone: bool,
     parked: Option<Arc<ParkedStream>>,
+    /// Whether the standalone stream's latest reader waits for a server instead of reading from one.
+    is_silent: bool,
 }
 
 /// A stream's reader, registered before its request is sent upstream.
@@ -64,6 +66,8 @@ pub(super) struct ReadPermit {
     reader: Arc<StreamReader>,
     /// Held until the upstream has responded.
     turn: Option<OwnedSemaphorePermit>,
+    /// Whether the stream's previous reader had no connection to the server.
+    pub(super) follows_silence: bool,
 }
 
 impl StreamReaders {
@@ -81,7 +85,27 @@ impl StreamReaders {
         let turn = previous.map_or_else(|| Arc::new(Semaphore::new(1)), |previous| previous.turn.clone());
         let reader = Arc::new(StreamReader { stream, turn, state: Mutex::default() });
         list.readers.push(reader.clone());
-        Some(ReadPermit { readers: self.clone(), reader, turn: None })
+        let mut follows_silence = false;
+        if stream == Some(SessionStream::Standalone) {
+            follows_silence = std::mem::take(&mut list.is_silent);
+        }
+        Some(ReadPermit { readers: self.clone(), reader, turn: None, follows_silence })
+    }
+
+    /// Registers a reader of the standalone stream that waits for a server.
+    pub(super) fn admit_silent(self: &Arc<Self>) -> Option<ReadPermit> {
+        let permit = self.admit(Some(SessionStream::Standalone))?;
+        self.0.locked().is_silent = true;
+        Some(permit)
+    }
+
+    /// Ends the stream that waits for a server, so that its entry node asks for the new server's.
+    pub(super) fn end_silence(&self) {
+        let list = self.0.locked();
+        let standalone = list.readers.iter().find(|reader| reader.stream == Some(SessionStream::Standalone));
+        if let Some(reader) = standalone.filter(|_| list.is_silent) {
+            reader.end(BodyError::Moved);
+        }
     }
 
     /// Ends all streams, because this node no longer owns the session.
@@ -298,6 +322,20 @@ pub(super) mod tests {
         assert!(turn.as_mut().poll(&mut cx).is_pending());
         drop(first);
         assert_eq!(turn.await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn new_server_ends_only_a_silent_stream() {
+        let readers = Arc::<StreamReaders>::default();
+        let call = admit(&readers, Some(CALL));
+        let silent = readers.admit_silent().expect("the session is here");
+        readers.end_silence();
+        assert_eq!([&silent, &call].map(why), [Some(BodyError::Moved), None]);
+
+        let reading = admit(&readers, Some(SessionStream::Standalone));
+        readers.end_silence();
+        assert_eq!((reading.follows_silence, why(&reading)), (true, None));
+        assert!(!admit(&readers, Some(SessionStream::Standalone)).follows_silence);
     }
 
     #[tokio::test]

@@ -320,6 +320,8 @@ impl SessionTable {
         live.release_counts();
         if live.is_asleep() {
             live.readers().end(); // they were waiting for a server, which now exists
+        } else if let Some(readers) = live.readers.get() {
+            readers.end_silence();
         }
         entries.records.update(live.nonce, change, clock::now());
         self.changed.notify_one();

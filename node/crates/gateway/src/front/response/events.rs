@@ -294,6 +294,11 @@ impl EventTracker {
         HeaderValue::from_bytes(&self.last_event.id).ok().map(ResumePoint::After)
     }
 
+    /// Returns the source's id of the last event that had one, or nothing.
+    pub(in crate::front) fn last_id(&self) -> &[u8] {
+        &self.last_event.id
+    }
+
     pub(in crate::front) fn has_message(&self) -> bool {
         self.has_message
     }

@@ -10,6 +10,7 @@ mod failure_watch;
 pub(crate) mod keep_alive;
 pub(super) mod kept;
 pub mod late_refusals;
+pub(super) mod notifications;
 mod plain_outcome;
 pub(super) mod reattach;
 pub(super) mod rescue;

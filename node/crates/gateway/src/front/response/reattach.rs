@@ -2,6 +2,7 @@
 //! from the last forwarded event. The client notices nothing, and no unsafe call runs twice.
 //!
 //! If the session's owner can't continue a call's stream, the rest comes from the node that has [kept](super::kept) it.
+//! A session's [notification stream](super::notifications) also outlasts its server's failures, without a deadline.
 
 mod router_resumer;
 
@@ -9,10 +10,12 @@ use super::bare_json::BareJsonDetector;
 use super::events::{EventTracker, RECONNECT_HINT, ResumePoint};
 use super::keep_alive::{StreamAlarm, StreamKind, StreamTimer};
 use super::kept::KeptStream;
+use super::notifications::{NotificationStream, is_readable};
 use crate::callers::stream_credential::StreamCredential;
 use crate::front::state::Front;
 use crate::routed_request::RoutedRequest;
 use crate::router::RouteError;
+use crate::sessions::notification_stream::is_temporary;
 use crate::timers::{
     CALL_OUTAGE_MAX, CALL_RETRY_WINDOW, DISPLACED_TIME, REATTACH_PAUSE_MAX, REATTACH_PAUSE_MIN,
     REPLAY_PAUSE_MAX, REPLAY_PAUSE_MIN, STANDALONE_OUTAGE_MAX, STREAM_STABLE_AFTER,
@@ -23,7 +26,6 @@ use proto::id::Tag;
 use proto::wire::{Reason, Refusal};
 use ringway_http::body::{BodyError, BodyStream, NextChunk, poll_body};
 use ringway_http::response::Response;
-use ringway_mcp as mcp;
 use ringway_metrics::{Metrics, OutcomeLabels};
 use ringway_runtime::Backoff;
 use router_resumer::RouterResumer;
@@ -84,6 +86,8 @@ pub(in crate::front) struct ReattachingStream<A> {
     replay: Option<Box<ReplayTimer>>,
     /// Boxed, because long-lived streams have none.
     kept: Option<Box<KeptStream>>,
+    /// Set if the stream lasts as long as its session.
+    notifications: Option<Box<NotificationStream>>,
     timer: StreamTimer,
     metrics: Arc<Metrics>,
 }
@@ -99,13 +103,14 @@ type AttemptResult<A> = Option<(A, Result<Response, RouteError>)>;
 
 /// Retry state from the loss of the owner until events arrive again.
 struct StreamOutage {
-    deadline: Instant,
+    /// `None` if the attempts go on for as long as the session lasts.
+    deadline: Option<Instant>,
     backoff: Backoff,
     /// When the last attempt got a stream that has not yielded an event yet.
     attached: Option<Instant>,
     /// The error reported to the client if the stream can't be resumed.
     ends_with: BodyError,
-    /// Whether this is a resume by the client or a due [`ReplayTimer`], rather than a lost owner.
+    /// Whether this is a resume by the client, a due [`ReplayTimer`] or a stream that its server has ended, rather than a lost owner.
     is_routine: bool,
 }
 
@@ -138,6 +143,7 @@ impl<A: Resumer> ReattachingStream<A> {
             outage: None,
             replay: None,
             kept: None,
+            notifications: None,
             timer,
             metrics: metrics.clone(),
         }
@@ -147,9 +153,13 @@ impl<A: Resumer> ReattachingStream<A> {
         Self { kept: kept.map(Box::new), ..self }
     }
 
+    pub(super) fn lasting(self, notifications: NotificationStream) -> Self {
+        Self { notifications: Some(Box::new(notifications)), ..self }
+    }
+
     /// Starts from the result of the client's own resume request, which is retried like any other attempt.
     pub(in crate::front) fn resumed_by_client(mut self, result: Result<Response, RouteError>) -> Self {
-        self.outage = Some(StreamOutage { is_routine: true, ..StreamOutage::new(false) });
+        self.outage = Some(StreamOutage { is_routine: true, ..StreamOutage::of_call() });
         let attempted = self.resumer.take().map(|resumer| (resumer, result));
         self.source = StreamSource::Attempt(Box::pin(std::future::ready(attempted)));
         self
@@ -164,6 +174,12 @@ impl<A: Resumer> ReattachingStream<A> {
         let error = error.map(|error| if error == BodyError::Moved { BodyError::Hop } else { error });
         self.outage.take_if(|outage| outage.is_stable());
 
+        if let Some(notifications) = self.notifications.as_mut().filter(|_| error != Some(BodyError::Hop)) {
+            let pause = notifications.next_pause(self.events.last_id());
+            self.outage = Some(StreamOutage { is_routine: true, ..StreamOutage::until(None) });
+            return self.start_attempt_after(pause);
+        }
+
         // A client could resume a call by itself, but would wait forever if the server has lost the session.
         let is_resumable_call = || {
             !self.events.is_standalone()
@@ -173,7 +189,7 @@ impl<A: Resumer> ReattachingStream<A> {
         if error == Some(BodyError::Upstream) && is_resumable_call() {
             self.outage.get_or_insert_with(|| StreamOutage {
                 ends_with: BodyError::Response,
-                ..StreamOutage::new(false)
+                ..StreamOutage::of_call()
             });
         }
 
@@ -205,7 +221,12 @@ impl<A: Resumer> ReattachingStream<A> {
 
     /// Starts the next attempt, or gives up.
     fn start_attempt(&mut self) -> NextChunk {
-        let is_stranded = !self.events.is_standalone() && self.resumer.as_ref().is_some_and(A::is_stranded);
+        self.start_attempt_after(Duration::ZERO)
+    }
+
+    fn start_attempt_after(&mut self, pause: Duration) -> NextChunk {
+        let can_move = !self.events.is_standalone() || self.notifications.is_some();
+        let is_stranded = can_move && self.resumer.as_ref().is_some_and(A::is_stranded);
         let may_be_lost_elsewhere = matches!(self.events.resume_point(), Some(ResumePoint::After(_)))
             && self.resumer.as_ref().is_some_and(A::may_accept_lost_call);
         // A stranded node may be the only one that its client knows, so it first waits for a path.
@@ -220,17 +241,23 @@ impl<A: Resumer> ReattachingStream<A> {
             return self.end(Some(BodyError::Hop));
         };
         let outage = self.outage.get_or_insert_with(|| {
-            let outage = StreamOutage::new(self.events.is_standalone());
-            StreamOutage {
-                deadline: outage.deadline.max(Instant::now() + resumer.takeover_time_max()),
-                ..outage
-            }
+            let time_max = if self.events.is_standalone() { STANDALONE_OUTAGE_MAX } else { CALL_OUTAGE_MAX };
+            let deadline = Instant::now() + time_max.max(resumer.takeover_time_max());
+            StreamOutage::until(self.notifications.is_none().then_some(deadline))
         });
-        let Some((start, deadline)) = outage.next_attempt() else { return self.end(Some(BodyError::Hop)) };
+        let start = Instant::now() + pause + outage.backoff.next_delay();
+        let deadline = outage.deadline;
+        if deadline.is_some_and(|deadline| start >= deadline) {
+            return self.end(Some(BodyError::Hop));
+        }
         self.events.rewind();
         self.source = StreamSource::Attempt(Box::pin(async move {
             tokio::time::sleep_until(start).await;
-            tokio::time::timeout_at(deadline, resumer.attempt(from)).await.ok()
+            let attempt = resumer.attempt(from);
+            match deadline {
+                Some(deadline) => tokio::time::timeout_at(deadline, attempt).await.ok(),
+                None => Some(attempt.await),
+            }
         }));
         None
     }
@@ -243,12 +270,12 @@ impl<A: Resumer> ReattachingStream<A> {
         self.resumer = Some(resumer);
         let is_standalone = self.events.is_standalone();
         if !is_standalone {
-            outage.deadline = outage.deadline.min(Instant::now() + CALL_RETRY_WINDOW);
+            outage.deadline = outage.deadline.min(Some(Instant::now() + CALL_RETRY_WINDOW));
         }
         match classify_attempt(result, is_standalone) {
             AttemptAction::Attached(body) => {
                 let was_attached = outage.attached.replace(Instant::now()).is_some();
-                if is_standalone && !was_attached {
+                if is_standalone && !was_attached && !outage.is_routine {
                     self.record_outcome("resumed"); // the first event may take a long time
                 }
                 if matches!(self.events.resume_point(), Some(ResumePoint::After(_))) && !is_standalone {
@@ -263,6 +290,9 @@ impl<A: Resumer> ReattachingStream<A> {
                     // The call was sent again, and its response begins anew.
                     (Some(0), Some(kept)) => kept.set_sender(sender),
                     _ => self.events.lose_offset(),
+                }
+                if let Some(notifications) = &mut self.notifications {
+                    notifications.on_attach(self.events.last_id());
                 }
                 self.source = StreamSource::Open(body);
                 None
@@ -305,7 +335,7 @@ impl<A: Resumer> ReattachingStream<A> {
         {
             return Some(Ok(RECONNECT_HINT));
         }
-        self.events.finish_for_handoff()
+        self.last_notification_event().or_else(|| self.events.finish_for_handoff())
     }
 
     /// Ends the client's stream, and returns its final chunk. A stream that has lost its hop may continue instead.
@@ -316,10 +346,15 @@ impl<A: Resumer> ReattachingStream<A> {
             return None;
         }
         self.source = StreamSource::Ended;
-        if self.outage.take().is_some() {
+        if self.outage.take().is_some_and(|outage| !outage.is_routine || !self.events.is_standalone()) {
             self.record_outcome("given_up");
         }
-        self.events.finish(cause)
+        self.last_notification_event().or_else(|| self.events.finish(cause))
+    }
+
+    fn last_notification_event(&self) -> NextChunk {
+        let notifications = self.notifications.as_ref().filter(|_| self.events.is_between_events())?;
+        Some(Ok(notifications.last_event(self.events.last_id())))
     }
 
     /// Records that an event was forwarded to the client.
@@ -346,7 +381,7 @@ impl<A: Resumer> ReattachingStream<A> {
             return Poll::Pending;
         }
         let is_routine = self.outage.take().is_none_or(|outage| outage.is_routine);
-        self.outage = Some(StreamOutage { is_routine, ..StreamOutage::new(false) });
+        self.outage = Some(StreamOutage { is_routine, ..StreamOutage::of_call() });
         Poll::Ready(self.start_attempt())
     }
 
@@ -363,7 +398,13 @@ impl<A: Resumer> ReattachingStream<A> {
         if let (Some(kept), StreamSource::Open(source)) = (&mut self.kept, &mut self.source) {
             kept.keep_if_primed(source, &mut self.events);
         }
-        self.events.prime().map_or(Poll::Pending, |event| Poll::Ready(Some(Ok(event))))
+        let priming = match &mut self.notifications {
+            Some(notifications) if self.events.is_between_events() => {
+                notifications.take_priming_event(self.events.last_id())
+            }
+            Some(_) | None => self.events.prime(),
+        };
+        priming.map_or(Poll::Pending, |event| Poll::Ready(Some(Ok(event))))
     }
 
     fn poll_source(&mut self, cx: &mut Context<'_>) -> Poll<NextChunk> {
@@ -391,7 +432,10 @@ impl<A: Resumer> ReattachingStream<A> {
                         if self.bare_json.has_found_json() {
                             self.events.lose_offset();
                         }
-                        let output = self.events.push(chunk);
+                        let mut output = self.events.push(chunk);
+                        if let Some(notifications) = &mut self.notifications {
+                            output = output.map(|events| notifications.forward(events));
+                        }
                         if output.is_some() {
                             self.on_event_forwarded();
                         }
@@ -434,17 +478,13 @@ impl Front {
 }
 
 impl StreamOutage {
-    fn new(is_standalone: bool) -> Self {
-        let time_max = if is_standalone { STANDALONE_OUTAGE_MAX } else { CALL_OUTAGE_MAX };
-        let backoff = Backoff::with_immediate_retry(REATTACH_PAUSE_MIN, REATTACH_PAUSE_MAX);
-        let deadline = Instant::now() + time_max;
-        Self { deadline, backoff, attached: None, ends_with: BodyError::Hop, is_routine: false }
+    fn of_call() -> Self {
+        Self::until(Some(Instant::now() + CALL_OUTAGE_MAX))
     }
 
-    /// Returns the start time and deadline of the next attempt, if there is time left.
-    fn next_attempt(&mut self) -> Option<(Instant, Instant)> {
-        let start = Instant::now() + self.backoff.next_delay();
-        (start < self.deadline).then_some((start, self.deadline))
+    fn until(deadline: Option<Instant>) -> Self {
+        let backoff = Backoff::with_immediate_retry(REATTACH_PAUSE_MIN, REATTACH_PAUSE_MAX);
+        Self { deadline, backoff, attached: None, ends_with: BodyError::Hop, is_routine: false }
     }
 
     fn is_stable(&self) -> bool {
@@ -452,27 +492,30 @@ impl StreamOutage {
     }
 }
 
+/// Returns whether a standalone stream that has got `result` is worth another attempt.
+pub(super) fn may_succeed_later(result: &Result<Response, RouteError>) -> bool {
+    match result {
+        Ok(response) => is_temporary(Ok(response)),
+        Err(RouteError::Refused(refusal)) => is_temporary(Err(refusal)),
+        Err(RouteError::NotHere(_)) => true,
+    }
+}
+
 fn classify_attempt(result: Result<Response, RouteError>, is_standalone: bool) -> AttemptAction {
     match result {
-        Ok(response) if response.status().is_success() && mcp::is_event_stream(response.headers()) => {
-            AttemptAction::Attached(response.into_body())
-        }
-        // 409: the upstream has not yet noticed that the old stream has no reader.
-        Ok(response) if response.status().is_server_error() || response.status() == StatusCode::CONFLICT => {
-            AttemptAction::Retry
-        }
+        Ok(response) if is_readable(&response) => AttemptAction::Attached(response.into_body()),
+        _ if is_standalone && may_succeed_later(&result) => AttemptAction::Retry,
+        _ if is_standalone => AttemptAction::GiveUp,
         Ok(response)
             if matches!(response.status(), StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED) =>
         {
             AttemptAction::GiveUp
         }
-        Ok(_) if is_standalone => AttemptAction::GiveUp,
-        // Retry, because one unexpected rejection should not fail a pending call.
-        Ok(_) => AttemptAction::Retry,
         Err(RouteError::Refused(
             Refusal::Gone(_) | Refusal::Undelivered { reason: Reason::OwnerLost, .. },
         )) => AttemptAction::GiveUp,
-        Err(RouteError::Refused(Refusal::Undelivered { .. }) | RouteError::NotHere(_)) => {
+        // One unexpected rejection should not fail a pending call.
+        Ok(_) | Err(RouteError::Refused(Refusal::Undelivered { .. }) | RouteError::NotHere(_)) => {
             AttemptAction::Retry
         }
     }

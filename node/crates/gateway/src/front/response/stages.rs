@@ -4,7 +4,7 @@ use super::events::RECONNECT_HINT;
 use super::kept::ClientCall;
 use super::rescue::{self, UsableResponse};
 use super::slow::StreamOffer;
-use super::{deadline, errors, failure_watch, resume};
+use super::{deadline, errors, failure_watch, notifications, resume};
 use crate::callers::stream_credential::StreamCredential;
 use crate::failures::Failure;
 use crate::front::calls::CallTracker;
@@ -15,6 +15,7 @@ use crate::front::sessionless::is_sessionless_merged_request;
 use crate::front::state::{Front, OpenStreamGuard};
 use crate::front::tool_lists::{ResponseKind, ToolView};
 use crate::router::RouteError;
+use crate::sessions::event_ids::opens_notification_stream;
 use hyper::header::{CONNECTION, CONTENT_LENGTH, HeaderValue};
 use hyper::{Method, StatusCode, Version};
 use proto::wire::{Reason, Refusal};
@@ -83,10 +84,15 @@ impl Front {
             RequestBody::Buffered(_) | RequestBody::Streaming(_) => None,
         };
         let uid = request.uid;
+        // A merger reopens its members' streams by itself.
+        let is_listener = opens_notification_stream(&request) && offer.is_some();
         let started = record.started;
         let tracker = record.calls.as_mut();
         // Pinned in place, because `select!` would move this large future.
         let mut routed = pin!(async {
+            if is_listener {
+                return out_of_line(|| self.listen(request, credential)).await.map(Routed::Unread);
+            }
             if let Some(from) = resume::resumption(&request).filter(|_| endpoint != Endpoint::Sse) {
                 return Ok(Routed::Unread(out_of_line(|| self.resume(request, from, credential)).await));
             }
@@ -131,7 +137,11 @@ impl Front {
             result = &mut routed => result,
             failure = deadline::expired(deadline.as_deref_mut()) => Err(failure),
             // Respond before the drain closes the connection.
-            () = self.drain_signal.aborted() => out_of_line(|| self.abort_request(uid, offer)).await,
+            () = self.drain_signal.aborted() => if is_listener {
+                Ok(Routed::Final(notifications::reconnect_response()))
+            } else {
+                out_of_line(|| self.abort_request(uid, offer)).await
+            },
         };
         let result = match result {
             Ok(Routed::Final(response)) => {

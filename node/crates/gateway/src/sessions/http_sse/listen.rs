@@ -3,8 +3,9 @@
 use super::outbox::Outbox;
 use super::replies::{Delivery, report_read_error};
 use super::requests::get_request;
+use crate::sessions::event_ids::gap_id;
 use crate::sessions::exchange::Exchange;
-use crate::timers::{REOPEN_PAUSE_MAX, REOPEN_PAUSE_MIN};
+use crate::timers::{NOTIFICATION_PAUSE_MAX, REOPEN_PAUSE_MIN, STREAM_STABLE_AFTER};
 use hyper::StatusCode;
 use proto::id::SessionId;
 use proto::wire::{Refusal, RequestKind};
@@ -14,10 +15,6 @@ use ringway_mcp as mcp;
 use ringway_mcp::{Calls, EventReader, ResumableStream, StreamStep};
 use std::sync::Arc;
 use tokio::time::Instant;
-
-/// 1 + 2 + 4 + 8 + 16 + 4 x 30 s: a restarting upstream is back within 2.5 minutes. After that, the client's next
-/// message restarts the attempts.
-const ATTEMPTS_MAX: u32 = 9;
 
 /// Delivers the upstream's standalone stream into the outbox. Never returns.
 pub(super) async fn listen(exchange: &Exchange, id: &SessionId, route: &Arc<Route>, outbox: &Arc<Outbox>) {
@@ -30,8 +27,10 @@ pub(super) async fn listen(exchange: &Exchange, id: &SessionId, route: &Arc<Rout
 
 async fn listen_with_retries(exchange: &Exchange, id: &SessionId, route: &Arc<Route>, outbox: &Arc<Outbox>) {
     let mut delivery = Delivery::new(outbox.clone(), Calls::None, false);
-    let mut stream = ResumableStream::new(REOPEN_PAUSE_MIN, REOPEN_PAUSE_MAX);
+    let mut stream = ResumableStream::new(REOPEN_PAUSE_MIN, NOTIFICATION_PAUSE_MAX);
     let mut opened_at = Instant::now();
+    // A former owner has read the stream before this node.
+    let mut is_reopened = exchange.deps.table.record(id.nonce).is_some_and(|record| record.epoch > 1);
     loop {
         match stream.next().await {
             StreamStep::Message(json) => {
@@ -43,28 +42,27 @@ async fn listen_with_retries(exchange: &Exchange, id: &SessionId, route: &Arc<Ro
             }
             StreamStep::Ended(error) => {
                 report_read_error(error);
-                if opened_at.elapsed() > REOPEN_PAUSE_MAX {
+                if opened_at.elapsed() > STREAM_STABLE_AFTER {
                     stream.reset_backoff();
                 }
                 continue;
             }
-            StreamStep::Connect if stream.retries() == ATTEMPTS_MAX => return,
             StreamStep::Connect => {}
         }
 
         let mut headers = outbox.listener.headers();
         if let Some(event_id) = &stream.last_event_id {
             headers.insert(LAST_EVENT_ID, event_id.clone());
+        } else if is_reopened {
+            headers.insert(LAST_EVENT_ID, gap_id());
         }
+        is_reopened = true;
 
-        match exchange.serve(&get_request(route, id, RequestKind::Repeatable, headers), id).await {
+        match exchange.listen(&get_request(route, id, RequestKind::Repeatable, headers), id).await {
             Ok(response) if response.status().is_success() && mcp::is_event_stream(response.headers()) => {
                 opened_at = Instant::now();
                 stream.attach(EventReader::new(response.into_body()));
             }
-            // 409: the upstream has not yet noticed that the old stream has no reader.
-            Ok(response)
-                if response.status().is_server_error() || response.status() == StatusCode::CONFLICT => {}
             // The client's next message may bring better credentials.
             Ok(response) if matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
                 outbox.listener.headers_updated.notified().await;

@@ -5,6 +5,7 @@ use crate::front::response::events::ResumePoint;
 use crate::front::state::Front;
 use crate::routed_request::{Affinity, ForwardHistory, RoutedRequest};
 use crate::router::{RouteError, Router};
+use crate::sessions::event_ids::{gap_id, opens_notification_stream};
 use bytes::Bytes;
 use hyper::{Method, header};
 use proto::id::Tag;
@@ -127,6 +128,11 @@ pub(super) fn make_resume_request(request: &mut RoutedRequest, from: ResumePoint
     request.sent = ForwardHistory::default();
     match from {
         ResumePoint::After(id) => request.headers.insert(LAST_EVENT_ID, id),
+        ResumePoint::NewStream
+            if opens_notification_stream(request) && !request.headers.contains_key(LAST_EVENT_ID) =>
+        {
+            request.headers.insert(LAST_EVENT_ID, gap_id())
+        }
         ResumePoint::Resend | ResumePoint::NewStream => {} // keeps the client's own Last-Event-ID, if any
     }
 }

@@ -2,6 +2,7 @@
 
 mod call_ids;
 mod client;
+mod notifications;
 
 use super::router_resumer::make_resume_request;
 use super::*;
@@ -14,7 +15,7 @@ use proto::wire::GoneReason;
 use ringway_config::Route;
 use ringway_config::test_util::route_without_upstreams;
 use ringway_http::headers::{Headers, LAST_EVENT_ID, SESSION_ID};
-use ringway_mcp::Calls;
+use ringway_mcp::{self as mcp, Calls};
 use ringway_runtime::MutexExt;
 
 const PRIMING: &str = "id: 1\ndata: \n\n";

@@ -5,6 +5,7 @@ use crate::front::response::call_ids::{CallIds, IdMarking};
 use crate::front::response::events::StreamRole;
 use crate::front::response::keep_alive::StreamKind;
 use crate::front::response::reattach::*;
+use crate::sessions::event_ids::position_of;
 use hyper::header::{self, HeaderValue};
 use ringway_http::body::full;
 use ringway_mcp::Calls;
@@ -111,6 +112,14 @@ impl Client {
         let script = (!results.is_empty()).then_some(script);
         let stream = ReattachingStream::new(first, EventTracker::new(kind, calls), script, watch, &metrics);
         Self { stream, drain_signal, attempts, metrics }
+    }
+
+    /// Makes the stream a session's notification stream, for a client that has sent the id `presented`.
+    pub(in crate::front) fn listening(mut self, presented: &'static str, accepts_priming: bool) -> Self {
+        let position = HeaderValue::from_bytes(position_of(presented.as_bytes())).expect("an id");
+        self.stream.events.resume_after(Some(&position));
+        let notifications = NotificationStream::new(presented.as_bytes(), 7, accepts_priming);
+        Self { stream: self.stream.lasting(notifications), ..self }
     }
 
     /// Enables event ids that name the client's call.
