@@ -338,6 +338,67 @@ async fn secret_rotation_is_lossless_and_revokes_old_secret() {
     assert_no_secret_leaked(&cluster, &[&old, &new], &old_session).await;
 }
 
+#[tokio::test]
+async fn status_counts_the_sessions_that_need_the_old_secret() {
+    let files = SecretFiles { dir: places::scratch("rotation-count").unwrap() };
+    let (old, new) = (Secret::new(&files.dir).await, Secret::new(&files.dir).await);
+    let upstreams = Upstream::replicas(1, Upstream::fixture).await.unwrap();
+    let sleepers =
+        Route::command(&upstream::fixture_stdio().await.unwrap()).at("/shell").text("sleep_after", "1s");
+    let routes = [Route::upstreams(&upstream::urls(&upstreams)), sleepers];
+    let mut cluster = Plan::nodes(0).routes(&routes).start().await.unwrap();
+    for name in ["a", "b", "c"] {
+        files.write(name, &[&old, &new]);
+        cluster.add(name, &["--secret-file", &files.path(name)]).await.unwrap();
+    }
+    cluster.settled().await.unwrap();
+    let (url, shell) = (cluster.url("a"), cluster.node("a").url("/shell"));
+    let listening = open_owned_by(&cluster, "a", "/mcp").await;
+    let _stream = listening.listen(&url).await.unwrap();
+    let quiet = open_owned_by(&cluster, "c", "/mcp").await;
+    let sleeping = open_owned_by(&cluster, "b", "/shell").await;
+    cluster.wait_for_total("ringway_sessions_asleep", &[], |asleep| asleep == 1.0).await;
+
+    for name in ["a", "b"] {
+        set_secrets(&cluster, &files, name, &[&new, &old]).await;
+    }
+    assert_eq!(need_of(&cluster, &old).await, json!(null), "c still opens sessions with it");
+    set_secrets(&cluster, &files, "c", &[&new, &old]).await;
+    let later = open_owned_by(&cluster, "c", "/mcp").await;
+    assert_eq!(need_of(&cluster, &old).await, 3);
+    let printed = cluster.run_cli("a", &["status"]).await.stdout;
+    assert!(printed.contains(&format!("3 sessions still need the secret {}.", old.fingerprint)), "{printed}");
+
+    cluster.kill_and_detect("c").await.unwrap();
+    wait_until("c's sessions have their heirs", RELOAD_TIMEOUT, async || need_of(&cluster, &old).await == 3)
+        .await;
+    cluster.freeze("b").unwrap();
+    assert_eq!(need_of(&cluster, &old).await, json!(null), "b is silent");
+    cluster.thaw("b").unwrap();
+    cluster.settled().await.unwrap();
+
+    for (left, session, url) in [(2, listening, &url), (1, quiet, &url), (0, sleeping, &shell)] {
+        assert_eq!(session.delete(url).await.unwrap().status, 200);
+        wait_until(&format!("{left} are left"), RELOAD_TIMEOUT, async || {
+            need_of(&cluster, &old).await == left
+        })
+        .await;
+    }
+    for name in ["a", "b"] {
+        set_secrets(&cluster, &files, name, &[&new]).await;
+    }
+    assert_eq!(later.count(&url, 2).await.unwrap(), 1);
+    assert_eq!(cluster.admin_json("a", "/v1/status").await.unwrap()["other_secrets"], json!([]));
+}
+
+/// Returns the number of sessions that need `secret`, according to the node `a`.
+async fn need_of(cluster: &Cluster, secret: &Secret) -> serde_json::Value {
+    let status = cluster.admin_json("a", "/v1/status").await.unwrap();
+    let mut others = status["other_secrets"].as_array().unwrap().iter();
+    others.find(|other| other["fingerprint"] == secret.fingerprint).expect("a listed secret")["sessions"]
+        .clone()
+}
+
 /// Asserts that a node with only the old secret cannot join, and one with the new secret can.
 async fn assert_old_secret_rejected(cluster: &mut Cluster, files: &SecretFiles, old: &Secret, new: &Secret) {
     files.write("stranger", &[old]);

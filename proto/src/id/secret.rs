@@ -35,7 +35,12 @@ impl ClusterSecret {
     /// Returns eight hex digits of a one-way digest, which identify the secret in logs and metrics without revealing
     /// it.
     pub fn fingerprint(&self) -> String {
-        HEXLOWER.encode(&self.derive("fingerprint", "")[..4])
+        HEXLOWER.encode(&self.fingerprint_number().to_be_bytes())
+    }
+
+    pub(super) fn fingerprint_number(&self) -> u32 {
+        let [a, b, c, d, ..] = self.derive("fingerprint", "");
+        u32::from_be_bytes([a, b, c, d])
     }
 
     /// The secret as `ringway secret` prints it.

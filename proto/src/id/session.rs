@@ -135,6 +135,11 @@ impl Birth {
         self.fields.get(Field::ExportsState) == Some(true)
     }
 
+    /// Returns whether the session's id may be sealed with this secret. Ids before 0.9.0 don't name theirs.
+    pub fn may_need_secret(&self, fingerprint: u32) -> bool {
+        self.fields.get::<u32>(Field::SealedWith).is_none_or(|sealed_with| sealed_with == fingerprint)
+    }
+
     /// Returns the path at which the session was opened, if that is below its route's.
     #[inline]
     pub fn path_below(&self) -> Option<String> {
@@ -203,6 +208,7 @@ pub enum SealError {
 #[debug("SealKeys({})", self.keys.len())]
 pub struct SealKeys {
     keys: Vec<(u8, aead::LessSafeKey)>,
+    fingerprints: Vec<u32>,
     pseudonym: Option<String>,
     /// Keys derived from the same secrets, for task ids and request states.
     pub(super) wraps: Vec<WrapKey>,
@@ -228,7 +234,18 @@ impl SealKeys {
         let opened = secrets.iter().map(|_| AtomicU64::new(0)).collect();
         let is_own = secrets[0] != DEVELOPMENT_SECRET;
         let pseudonym = is_own.then(|| HEXLOWER.encode(&secrets[0].derive("via", cluster)[..4]));
-        Self { keys: secrets.iter().map(derive).collect(), pseudonym, wraps, opened }
+        let fingerprints = secrets.iter().map(ClusterSecret::fingerprint_number).collect();
+        Self { keys: secrets.iter().map(derive).collect(), fingerprints, pseudonym, wraps, opened }
+    }
+
+    /// Returns the [fingerprint](ClusterSecret::fingerprint) of the secret that seals.
+    pub fn used_secret(&self) -> u32 {
+        self.fingerprints[0]
+    }
+
+    /// Returns the fingerprints of the secrets that only open.
+    pub fn other_secrets(&self) -> &[u32] {
+        &self.fingerprints[1..]
     }
 
     /// Returns eight hex digits that identify this cluster to outsiders without revealing the secret or its

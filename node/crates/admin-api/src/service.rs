@@ -14,6 +14,19 @@ pub struct Status {
     pub problems: Vec<Problem>,
     pub backup: Option<BackupStatus>,
     pub survival: Survival,
+    /// Empty unless the cluster's secret is being rotated.
+    pub other_secrets: Vec<OtherSecret>,
+}
+
+/// A cluster secret that some node accepts, but does not use.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct OtherSecret {
+    pub fingerprint: String,
+    /// The nodes that seal new sessions with the secret.
+    pub used_by: Vec<String>,
+    /// How many sessions would end without the secret. `None` if that is unknown, or can still grow.
+    pub sessions: Option<u64>,
 }
 
 /// What the cluster can do without, one node or zone at a time.

@@ -1,10 +1,10 @@
-//! Reloads the cluster's secrets when their file changes, without a restart and without disturbing clients. It counts
-//! the uses of each secret, so that operators know when the next step of a rotation is safe:
+//! Reloads the cluster's secrets when their file changes, without a restart and without disturbing clients. It also
+//! counts the uses of each secret. A rotation has three steps:
 //!
 //! 1. `old, new` on every node: `new` is accepted everywhere before a node uses it.
 //! 2. `new, old` on every node: `new` is used, `old` still accepted.
-//! 3. `new` on every node, once no client sends an id that was sealed under `old`: an id can't change while its
-//!    session lives.
+//! 3. `new` on every node, once `ringway status` counts no session that was sealed under `old`: an id can't change
+//!    while its session lives.
 //!
 //! Any two nodes are at most one step apart at any time, so each accepts what the other uses.
 

@@ -18,6 +18,7 @@ mod probes;
 mod problem;
 mod restart;
 mod runs;
+mod secrets;
 mod servers;
 mod service;
 mod storage;
@@ -40,8 +41,10 @@ use ringway_config::Route;
 use ringway_config::on_all_interfaces;
 use ringway_gateway::backends::quorum::ExternalRoutes;
 use ringway_gateway::failures::RouteAttempts;
+use ringway_gateway::sessions::secret_use::SecretUse;
 use ringway_metrics::ProblemLabels;
 use ringway_text::join_list;
+use secrets::SecretReports;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -60,11 +63,14 @@ pub struct NodeStatus {
     /// Whether the node is parked, and has routes that need no quorum.
     serves_without_quorum: bool,
     host_files: HostFiles,
+    secrets: Option<SecretUse>,
 }
 
-/// Returns [this node's list](of_node), with the files that only a comparison of all nodes can judge.
+/// Returns [this node's list](of_node), with the files and secrets that only a comparison of all nodes can judge.
 pub(super) async fn for_comparison(admin: &Admin) -> NodeStatus {
-    let (mut status, host_files) = tokio::join!(of_node(admin), host_files::survey(admin));
+    let (mut status, host_files, secrets) =
+        tokio::join!(of_node(admin), host_files::survey(admin), admin.sessions.directory.count_secret_use());
+    status.secrets = Some(secrets);
     match host_files {
         Some(host_files) => status.host_files = host_files,
         None => host_files::report_unfinished(&mut status.problems),
@@ -113,6 +119,7 @@ async fn complete(admin: &Admin, mut problems: Problems) -> NodeStatus {
             && admin.cluster.is_parked()
             && admin.backends.external_routes() != ExternalRoutes::None,
         host_files: HostFiles::default(),
+        secrets: None,
     }
 }
 
@@ -131,6 +138,7 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
     let mut all_links = BTreeMap::new();
     let mut without_quorum = Vec::new();
     let mut all_files = Vec::new();
+    let mut all_secrets = SecretReports::new(&unreachable, admin.cluster.topology().succession.digest());
     for (node, status) in answers {
         let NodeStatus {
             problems,
@@ -141,6 +149,7 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
             now_s: _,
             serves_without_quorum,
             host_files,
+            secrets,
         } = status;
         for mut problem in problems {
             if problem.nodes.is_empty() {
@@ -153,6 +162,7 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
         }
         backups.extend(backup);
         all_files.push((node.to_string(), host_files));
+        all_secrets.add(node.to_string(), secrets);
         all_clues.push((node.to_string(), clues));
         all_attempts.extend(attempts.into_iter().map(|report| (node.to_string(), report)));
         all_links.extend(links.map(|links| (node, links)));
@@ -189,9 +199,14 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
         clues::mention(problem, &all_clues, is_member);
     }
     let survival = survival::compute(admin.cluster.topology().view.nodes(), all_links, &problems);
+    let other_secrets = all_secrets.other_secrets();
+    let mut sentences = vec![summarize(&list, &problems, &survival, &without_quorum)];
+    sentences.extend(notes);
+    sentences.extend(other_secrets.iter().map(|secret| all_secrets.describe(secret)));
     Status {
         health: problems.first().map_or("ok", |worst| &worst.severity).to_owned(),
-        summary: [vec![summarize(&list, &problems, &survival, &without_quorum)], notes].concat().join(" "),
+        summary: sentences.join(" "),
+        other_secrets,
         survival,
         problems,
         backup: backups.into_iter().max_by_key(|backup| (backup.failing, backup.lag_s)),

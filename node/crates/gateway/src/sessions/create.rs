@@ -285,11 +285,13 @@ impl SessionCreator {
         if path != request.route.path {
             birth.fields.set(Field::PathBelow, &path);
         }
+        let keys = Arc::clone(&cluster.seal_keys());
+        birth.fields.set(Field::SealedWith, &keys.used_secret());
         if !cluster.is_isolated() {
             birth.shrink_to_fit();
         }
         let id = SessionId { nonce, birth };
-        let sealed = cluster.seal_keys().seal(id.nonce, &id.birth);
+        let sealed = keys.seal(id.nonce, &id.birth);
         let sealed = sealed.map_err(|error| invalid_session_id(&request.route, &error))?;
         let guard = insert(&id).ok_or(Refusal::not_run(Reason::Moved))?;
         if let Some(permit) = client_permit {

@@ -19,6 +19,7 @@
 //! | [`stand_in`] | serves sessions whose owner is unavailable |
 //! | [`http_sse`] | serves HTTP+SSE clients |
 //! | [`listing`] | lists sessions for operators |
+//! | [`secret_use`] | counts the sessions that need a former secret |
 //! | [`route_use`] | finds the routes without sessions |
 
 mod abandoned;
@@ -47,6 +48,7 @@ mod replication;
 mod responses;
 mod route_use;
 mod saving;
+pub mod secret_use;
 mod sole_reader;
 mod stand_in;
 pub mod stream_readers;
