@@ -79,7 +79,7 @@ impl Gateway for Haproxies {
         }
     }
 
-    async fn retire(&mut self, replica: &Replica) {
+    async fn retire(&self, replica: &Replica) {
         self.run(&format!("set server shop/s{} state drain", replica.number), "").await;
     }
 

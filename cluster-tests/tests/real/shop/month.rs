@@ -38,7 +38,7 @@ pub(super) trait Gateway {
     async fn configure(&mut self, replicas: &[Replica]);
 
     /// Keeps new customers away from a replica with a command.
-    async fn retire(&mut self, replica: &Replica);
+    async fn retire(&self, replica: &Replica);
 
     /// Waits until the gateway says that nobody uses a replica that gets no new customers.
     async fn wait_until_unused(&self, replica: &Replica);
@@ -63,10 +63,10 @@ pub(super) async fn live<G: Gateway>() -> Report {
         match event {
             Event::DeploymentByCommand => shop.deploy_by_command().await,
             Event::Canary => shop.add_canary().await,
-            Event::Rollback => shop.roll_back_canary().await,
+            Event::Rollback => shop.remove_replica(shop.replicas.len() - 1).await,
             Event::DeploymentByFile => shop.deploy_by_file().await,
             Event::MoreReplicas => shop.add_replica(DEFAULT_WEIGHT).await,
-            Event::FewerReplicas => shop.remove_replica().await,
+            Event::FewerReplicas => shop.remove_replica(0).await,
             Event::RollingRestart => shop.restart_nodes().await,
             Event::LostHost => shop.lose_host(&mut report).await,
             Event::NewSecret => shop.change_secret().await,
@@ -125,15 +125,6 @@ impl<G: Gateway> Shop<G> {
         assert!(at_canary * 3 < newcomers * 2, "the canary has {at_canary} of {newcomers} new customers");
     }
 
-    async fn roll_back_canary(&mut self) {
-        self.replicas.last_mut().unwrap().weight = 0;
-        self.gateway.configure(&self.replicas).await;
-
-        let canary = self.replicas.pop().unwrap();
-        self.stop_when_unused(vec![canary]).await;
-        self.gateway.configure(&self.replicas).await;
-    }
-
     async fn add_replica(&mut self, weight: u32) {
         let mut replica = self.hosts.start_replicas(1).await.remove(0);
         replica.weight = weight;
@@ -144,8 +135,8 @@ impl<G: Gateway> Shop<G> {
         self.crowd.admit_until_used(self.replicas.last().unwrap()).await;
     }
 
-    async fn remove_replica(&mut self) {
-        let replica = self.replicas.remove(0);
+    async fn remove_replica(&mut self, index: usize) {
+        let replica = self.replicas.remove(index);
         self.crowd.admit_until_used(&replica).await;
         self.gateway.configure(&self.replicas).await;
         self.stop_when_unused(vec![replica]).await;

@@ -14,8 +14,6 @@ use super::replica::Replica;
 
 pub(super) struct Ringway {
     cluster: Cluster,
-    /// The URLs that were retired by the command.
-    retired: Vec<String>,
     former_secret: String,
     new_secret: String,
 }
@@ -25,7 +23,7 @@ impl Gateway for Ringway {
         let cluster = Plan::nodes(NODES.len()).config(config(replicas)).start().await.unwrap();
         let former_secret = std::fs::read_to_string(cluster.secret_flag()[1]).unwrap();
         let new_secret = run_ringway(&["secret"]).await.unwrap().assert_code(0).stdout;
-        Ringway { cluster, retired: Vec::new(), former_secret, new_secret }
+        Ringway { cluster, former_secret, new_secret }
     }
 
     fn addresses(&self) -> Vec<SocketAddr> {
@@ -36,24 +34,12 @@ impl Gateway for Ringway {
         self.cluster.reload(&config(replicas)).await.unwrap();
     }
 
-    async fn retire(&mut self, replica: &Replica) {
+    async fn retire(&self, replica: &Replica) {
         self.run(&["retire", replica.url(), "--yes"]).await;
-        self.retired.push(replica.url().to_owned());
     }
 
     async fn wait_until_unused(&self, replica: &Replica) {
-        if self.retired.iter().any(|url| url == replica.url()) {
-            self.run(&["retire", replica.url(), "--wait", "--yes"]).await;
-            return;
-        }
-        wait_for(&format!("nobody uses {}", replica.url()), DEADLINE, async || {
-            let listed = self.cluster.admin_json(NODES[0], "/v1/upstreams").await?;
-            let rows = listed["upstreams"].as_array().unwrap();
-            let is_used = |row: &serde_json::Value| row["sessions"] != 0;
-            ensure!(!rows.iter().any(|row| row["url"] == replica.url() && is_used(row)), "{listed}");
-            Ok(())
-        })
-        .await;
+        self.run(&["retire", replica.url(), "--wait", "--yes"]).await;
     }
 
     async fn stop_node(&mut self, name: &str) {
