@@ -139,7 +139,8 @@ fn check_upstreams(page: &Value, api_data: &Value) -> anyhow::Result<usize> {
     for (row, upstream) in shown.iter().zip(expected) {
         let what = upstream["upstream"].as_str().context("an upstream without a name")?;
         let error = ("error", &upstream["last_error"]["what"]);
-        let others = ["route", "upstream", "address", "state", "sessions"].map(|key| (key, &upstream[key]));
+        let others =
+            ["route", "upstream", "address", "state", "sessions", "callers"].map(|key| (key, &upstream[key]));
         compared += check_row(what, row, &[&others[..], &[error]].concat())?;
     }
     Ok(compared)

@@ -81,13 +81,14 @@ async fn subscription_moves_with_its_affinity_key() {
 }
 
 #[tokio::test]
-async fn subscription_moves_when_reload_removes_replica() {
+async fn subscription_leaves_a_removed_replica_at_its_deadline() {
     let (old, new) = (RawUpstream::bind().await, RawUpstream::bind().await);
     let route = |server: &RawUpstream| Route::upstreams(&[server.url("/mcp")]);
     let cluster = Plan::nodes(1).routes(&[route(&old)]).start().await.unwrap();
     let url = cluster.url("a");
     let (mut stream, first) = tokio::join!(listen(&url, "Bearer x"), acknowledge(&old));
-    cluster.write_config(&route(&new).to_string()).unwrap();
+    cluster.reload(&route(&new).to_string()).await.unwrap();
+    cluster.run_cli("a", &["retire", &old.url("/mcp"), "--deadline", "0", "--yes"]).await.assert_code(0);
     first.wait_closed(TIMEOUT).await;
     let _second = acknowledge(&new).await;
     assert_eq!(next_method(&mut stream).await.unwrap(), TOOLS);

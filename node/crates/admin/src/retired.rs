@@ -71,8 +71,7 @@ pub(super) async fn retire(admin: &Admin, body: IncomingBody) -> Response {
         Ok(true) => admin.events.emit(Event::UpstreamRetired { upstream: upstream.clone(), address }),
         Ok(false) => {}
         Err(TooManyRetired) => {
-            let message =
-                "too many upstreams are retired: put some back, or remove them from the configuration";
+            let message = "too many upstreams are retired: undo the retirements of those that have stopped";
             return error_response(StatusCode::CONFLICT, message);
         }
     }

@@ -365,13 +365,17 @@ impl ReplicaTable {
         self.upstreams.iter().any(|configured| configured.upstream == replica.upstream)
     }
 
-    /// Returns whether a removed replica must not keep its users. Either the route has no HTTP server left, or the URL differs
-    /// from a configured one only in a secret, which may soon be revoked.
+    /// Returns whether a removed replica must not keep its users.
     fn supersedes(&self, removed: &Replica) -> bool {
+        let Some(http) = removed.http() else { return false };
         let configured = || self.upstreams.iter().map(|configured| &configured.upstream);
-        removed.upstream.server().is_some()
-            && (configured().all(|upstream| upstream.server().is_none())
-                || configured().any(|upstream| upstream.display_name() == removed.upstream.display_name()))
+        let has_no_server = configured().all(|upstream| upstream.server().is_none());
+        // The URLs then differ only in a secret, which may soon be revoked.
+        let has_same_name =
+            configured().any(|upstream| upstream.display_name() == removed.upstream.display_name());
+        // Accounts belong to the route's URLs, so their users have to connect again.
+        let has_accounts = http.settings().account.is_some();
+        has_no_server || has_same_name || has_accounts
     }
 
     /// Retires the replicas that an operator has named, or whose upstream has left the configuration.

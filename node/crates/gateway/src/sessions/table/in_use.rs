@@ -1,7 +1,7 @@
 //! Finds the sessions that are in use at HTTP servers, for an operator who waits to stop a server.
 //!
-//! A session is in use while it has a call, and for its route's `idle_timeout` afterwards. Streams and pings don't count:
-//! they keep the session of an open editor alive for days.
+//! A session is in use while it has a call, and for its route's `idle_timeout` afterwards. Streams, pings and lists don't
+//! count: they keep the session of an open editor alive for days.
 
 use super::SessionTable;
 use super::live::{LiveSession, now_ms};
@@ -63,11 +63,11 @@ pub(super) fn now_s() -> u32 {
     u32::try_from(now_ms() / 1_000).unwrap_or(u32::MAX)
 }
 
-/// Returns false for a stream, a ping, and a response, which may answer the server's ping.
+/// Returns false for a stream, a ping, a list, and a response, which may answer the server's ping.
 fn is_work(request: &RoutedRequest) -> bool {
     let RequestBody::Buffered(body) = &request.body else { return request.method == Method::POST };
     match mcp::value_at(body, &["method"]) {
-        Some(method) => method != "\"ping\"",
+        Some(method) => method != "\"ping\"" && !method.ends_with("/list\""),
         None => body.trim_ascii_start().starts_with(b"["), // a batch
     }
 }
@@ -97,4 +97,26 @@ fn in_use(live: &LiveSession, record: &Record) -> Option<SessionInUse> {
         is_detached: live.upstream.is_none(),
         idle_s,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringway_config::{Protocol, test_util};
+
+    #[test]
+    fn upkeep_of_a_session_is_no_work() {
+        for (body, expected) in [
+            (r#"{"id":1,"method":"tools/call"}"#, true),
+            (r#"[{"id":1,"method":"tools/call"}]"#, true),
+            (r#"{"id":1,"method":"ping"}"#, false),
+            (r#"{"id":1,"method":"tools/list"}"#, false),
+            (r#"{"id":1,"result":{}}"#, false),
+            ("", false),
+        ] {
+            let mut request = RoutedRequest::for_test(test_util::route(Protocol::Mcp, None).into());
+            request.body = RequestBody::Buffered(body.into());
+            assert_eq!(is_work(&request), expected, "{body}");
+        }
+    }
 }
