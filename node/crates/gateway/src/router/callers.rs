@@ -259,9 +259,10 @@ impl<'a> CallerSearch<'a> {
     /// Resolves when the caller's calls no longer go to `place`. Until then, the subscription renews the binding.
     fn wait_for_move(&self, place: ReplicaPlace) -> impl Future<Output = ()> + use<> {
         let (callers, route, key) = (self.callers.clone(), self.request.route.clone(), self.key);
-        let replica = self.places.client.backend.replicas.at_place(place);
+        let backend = self.places.client.backend.clone();
+        let replica = backend.replicas.at_place(place);
         async move {
-            while replica.as_ref().is_none_or(|replica| replica.keeps_users()) {
+            while replica.as_ref().is_none_or(|replica| !backend.must_leave(replica)) {
                 if matches!(callers.find(&route, key).await, Lookup::Bound(binding) if binding.place() != place)
                 {
                     return;

@@ -55,7 +55,7 @@ impl BoundCallers {
         replica: Arc<Replica>,
     ) {
         let deadline = async {
-            while replica.passed_deadline_ms().is_none() {
+            while !self.backends.backend(&route).must_leave(&replica) {
                 periodic::sleep(REPLICA_CHECK_INTERVAL).await;
             }
         };
