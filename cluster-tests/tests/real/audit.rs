@@ -169,7 +169,8 @@ async fn rejected_and_ambiguous_calls_are_audited() {
         let found = ["name", "ambiguous", "arguments", "status", "outcome"].map(|key| &line[key]);
         assert_eq!(json!(found), json!(["b", true, [1], status, outcome]));
     }
-    assert_eq!(upstream.requests().iter().map(|request| &request.body).collect::<Vec<_>>(), [batch]);
+    let posts = upstream.requests().into_iter().filter(|request| request.method == "POST");
+    assert_eq!(posts.map(|request| request.body).collect::<Vec<_>>(), [batch]);
 }
 
 #[tokio::test]

@@ -60,12 +60,13 @@ async fn call(url: &str, tool: &str, arguments: Value) -> Value {
     result(url, "tools/call", json!({"name": tool, "arguments": arguments})).await
 }
 
-/// Starts tasks that complete at once, and returns their ids.
+/// Starts tasks that complete at once, each for another caller, and returns their ids.
 async fn start_tasks(url: &str, count: usize) -> Vec<String> {
     let mut tasks = Vec::new();
-    for _ in 0..count {
-        let created = call(url, "slow_compute", json!({"seconds": 0, "label": "x"})).await;
-        tasks.push(created["taskId"].as_str().unwrap().to_owned());
+    for caller in 0..count {
+        let params = json!({"name": "slow_compute", "arguments": {"seconds": 0, "label": "x"}});
+        let created = send(url, "tools/call", params, &format!("Bearer {caller}")).await.reply().unwrap();
+        tasks.push(created["result"]["taskId"].as_str().unwrap().to_owned());
     }
     tasks
 }
@@ -82,12 +83,17 @@ async fn wait_for_task(urls: &[String], task: &str) -> Value {
     .await
 }
 
+/// Makes the requests of a route with an affinity key pass through that key's node.
+fn through_key_owner(route: Route) -> Route {
+    route.toml("stateless", "true")
+}
+
 #[tokio::test]
 async fn hop_leaves_request_and_response_unchanged() {
     let upstream = RawUpstream::bind().await;
     let route =
         Route::upstream(&upstream.url("/deep/mcp")).table("affinity", &[("header", "Mcp-Param-Cart")]);
-    let cluster = Plan::nodes(2).routes(&[route]).start().await.unwrap();
+    let cluster = Plan::nodes(2).routes(&[through_key_owner(route)]).start().await.unwrap();
     // Unusual whitespace, escapes and unknown fields, which reserializing would change.
     let body = "{ \"jsonrpc\":\"2.0\" ,\"id\" : 1e0, \"method\":\"tools\\/call\", \"params\":\n{\"name\":\"\\u0078\", \
                 \"_meta\":{\"io.modelcontextprotocol/protocolVersion\":\"2026-07-28\",\"com.example/x\":[1.0,1E2]},\
@@ -130,7 +136,9 @@ async fn hop_leaves_request_and_response_unchanged() {
 
 #[tokio::test]
 async fn task_requests_reach_their_replica_from_any_node() {
-    let HttpSetup { cluster, upstreams: _upstreams } = counting_cluster(3, 3).await;
+    let upstreams = Upstream::replicas(3, Upstream::fixture).await.unwrap();
+    let route = Route::upstreams(&upstream::urls(&upstreams)).toml("stateless", "true");
+    let cluster = Plan::nodes(3).routes(&[route]).start().await.unwrap();
     let urls = cluster.urls();
     let mut processes = BTreeSet::new();
     for (round, url) in urls.iter().cycle().take(9).enumerate() {
@@ -223,8 +231,8 @@ async fn task_with_unknown_upstream_fails_as_no_upstream() {
     let mut cluster = Cluster::start(2, &urls[..1]).await.unwrap();
     cluster.add("c", &["--upstream", &urls[1]]).await.unwrap();
     cluster.settled().await.unwrap();
-    // This node alternates between its two upstreams. The other nodes have only one of them.
-    let tasks = start_tasks(&cluster.url("c"), 2).await;
+    // This node spreads callers over its two upstreams. The other nodes have only one of them.
+    let tasks = start_tasks(&cluster.url("c"), 24).await;
     for task in &tasks {
         wait_for_task(&[cluster.url("a"), cluster.url("b")], task).await;
     }
@@ -250,7 +258,7 @@ async fn task_with_unknown_upstream_fails_as_no_upstream() {
 /// Starts three nodes and three replicas with principal affinity.
 async fn principal_cluster() -> HttpSetup {
     let upstreams = Upstream::replicas(3, Upstream::fixture).await.unwrap();
-    let route = Route::upstreams(&upstream::urls(&upstreams)).principal_affinity();
+    let route = through_key_owner(Route::upstreams(&upstream::urls(&upstreams)).principal_affinity());
     let cluster = Plan::nodes(3).routes(&[route]).start().await.unwrap();
     HttpSetup { cluster, upstreams }
 }
@@ -325,7 +333,7 @@ async fn drain_ends_subscriptions_but_finishes_calls() {
 #[tokio::test]
 async fn client_disconnect_cancels_upstream_request() {
     let upstream = RawUpstream::bind().await;
-    let route = Route::upstream(&upstream.url("/mcp")).principal_affinity();
+    let route = through_key_owner(Route::upstream(&upstream.url("/mcp")).principal_affinity());
     let cluster = Plan::nodes(2).routes(&[route]).start().await.unwrap();
     for url in cluster.urls() {
         for (method, begins) in [("subscriptions/listen", true), ("tools/call", true), ("tools/call", false)]

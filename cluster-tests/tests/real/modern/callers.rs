@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use cluster_tests::real::mcp::{self, result_text};
-use cluster_tests::real::{Cluster, Plan, Refusal, Route, ports, server, wait_for};
+use cluster_tests::real::{Cluster, Plan, Refusal, Route, Upstream, ports, server, wait_for};
 use futures_util::future::join_all;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
-use super::{TIMEOUT, send};
+use super::{TIMEOUT, listen, send};
 
 /// Two tokens with the subject `ann`. The shop accepts only the signature `good`.
 const ANN: &str = "Bearer e30.eyJzdWIiOiJhbm4iLCJleHAiOjF9.good";
@@ -198,9 +198,32 @@ async fn restart_between_two_calls_is_told_only_to_callers_with_work() {
 }
 
 #[tokio::test]
+async fn subscription_follows_its_caller_to_another_replica() {
+    let mut fixtures = Upstream::replicas(2, Upstream::fixture).await.unwrap();
+    let route = |fixture: &Upstream| Route::upstream(&fixture.url);
+    let cluster = Plan::nodes(2).routes(&[route(&fixtures[0])]).start().await.unwrap();
+    let mut stream = listen(&cluster.url("a"), "Bearer x").await;
+    cluster.reload(&route(&fixtures[1]).to_string()).await.unwrap();
+    let mut assert_notified = async || {
+        let changed = stream.message(TIMEOUT).await.unwrap().expect("a notification");
+        assert_eq!(changed["method"], "notifications/tools/list_changed");
+    };
+    let trigger = async || reply(&cluster.url("b"), "Bearer x", "test_trigger_tool_change", "").await;
+
+    Refusal::check(&trigger().await).unwrap();
+    assert_notified().await;
+    drop(fixtures.remove(0));
+    assert_notified().await; // for the gap
+    Refusal::StateLost.assert(&trigger().await);
+    Refusal::check(&trigger().await).unwrap();
+    assert_notified().await;
+}
+
+#[tokio::test]
 async fn status_names_a_proxy_that_hides_all_callers() {
     let shops = shops(2).await;
-    let mut cluster = Plan::nodes(1).routes(&[route(&shops)]).start().await.unwrap();
+    let config = format!("trusted_proxies = ['10.9.9.9']\n{}", route(&shops));
+    let mut cluster = Plan::nodes(1).config(config).start().await.unwrap();
     let call_for_100_users = async |cluster: &Cluster| {
         for user in 0..100 {
             let client = format!("10.0.0.{user}");

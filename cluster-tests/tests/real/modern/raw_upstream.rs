@@ -18,10 +18,22 @@ impl RawUpstream {
         format!("http://{}{path}", self.0.local_addr().unwrap())
     }
 
+    /// Accepts the next connection with a request. Skips those with which a node watches for the server's end.
+    async fn accept_client(&self) -> TcpStream {
+        loop {
+            let (stream, _) = self.0.accept().await.unwrap();
+            let mut start = [0; 16];
+            let len = stream.peek(&mut start).await.unwrap();
+            if len > 0 && !start.starts_with(b"OPTIONS / ") {
+                return stream;
+            }
+        }
+    }
+
     /// Accepts a connection and reads one complete request.
     pub(crate) async fn accept(&self) -> RawRequest {
-        let accepted = tokio::time::timeout(ACCEPT_TIMEOUT, self.0.accept()).await;
-        let (mut stream, _) = accepted.expect("a request reaches the upstream").unwrap();
+        let accepted = tokio::time::timeout(ACCEPT_TIMEOUT, self.accept_client()).await;
+        let mut stream = accepted.expect("a request reaches the upstream");
         let mut read = Vec::new();
         let end = loop {
             assert_ne!(stream.read_buf(&mut read).await.unwrap(), 0, "the request head is incomplete");
