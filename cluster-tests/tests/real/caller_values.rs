@@ -2,7 +2,7 @@
 
 use cluster_tests::real::issuer::{self, Issuer};
 use cluster_tests::real::mcp::{call, initialize, post, result, result_text};
-use cluster_tests::real::{Cluster, HttpResponse, Plan, Route, mcp, wait::wait_until};
+use cluster_tests::real::{Cluster, HttpResponse, Plan, Refusal, Route, mcp, wait::wait_until};
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -103,6 +103,11 @@ async fn server_gets_caller_values_from_every_node_and_after_takeover() {
         check(&cluster).await;
         let owner = cluster.owner("a", &session).await.unwrap();
         cluster.kill_and_detect(&owner).await.unwrap();
+        // The stdio server has ended with the session's owner.
+        if path != "/http" {
+            let (url, request) = (&cluster.urls_at(path)[0], call(0, tools.last().unwrap(), json!({})));
+            Refusal::StateLost.assert(&send(url, &issuer, Some(&session), request).await.reply().unwrap());
+        }
         check(&cluster).await;
     }
 }

@@ -244,6 +244,7 @@ async fn always_busy_stdio_session_is_handed_over() {
     let StdioSetup { mut cluster, .. } = counting_children(3).await;
     let session = open_owned_by(&cluster, "a", "/mcp").await;
     let url = cluster.url("b");
+    session.call(&url, 1, "slow", json!({"ms": 1})).await.unwrap();
     let (running, stopped) = watch::channel(());
     // Keep three overlapping calls in flight until the node has left.
     let callers: JoinSet<u32> = (0..3u64)

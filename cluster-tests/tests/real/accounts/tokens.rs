@@ -3,7 +3,7 @@
 use std::fs;
 
 use cluster_tests::real::http::{self, Client};
-use cluster_tests::real::{Route, mcp, places, run_ringway, wait_until};
+use cluster_tests::real::{Refusal, Route, mcp, places, run_ringway, wait_until};
 use serde_json::{Value, json};
 
 use super::vendor::MARK;
@@ -65,6 +65,8 @@ async fn follow_an_account(state: Option<&str>, path: &str) {
     assert_eq!(call(&session, &urls[0], "token").await, expected("first", 1));
     assert_eq!(call(&bob.open(&urls[0]).await, &urls[0], "token").await, expected("bob", 1));
     ann.paste(&pages[1], "second").await;
+    let refusal = if state.is_some() { Refusal::Restarted } else { Refusal::StateLost };
+    session.expect_refusal(&urls[1], "token", refusal).await;
     assert_eq!(call(&session, &urls[1], "token").await, expected("second", 2));
 
     ann.change(&pages[1], "/git", ("action", "disconnect")).await;
@@ -127,6 +129,7 @@ async fn clients_without_sessions_follow_their_users_token() {
         assert_has(&format!("{:?}", stream.message(TIMEOUT).await), "tools/list_changed");
         assert_has(&ask(build("tools/call", json!({ "name": "token" }))).await, "firstx");
         user.paste(&team.cluster.url("b"), "second").await;
+        assert_has(&ask(build("tools/call", json!({ "name": "token" }))).await, "ringway/restarted");
         assert_has(&ask(build("tools/call", json!({ "name": "token" }))).await, "secondxx");
     }
 }
@@ -154,6 +157,10 @@ async fn http_sse_clients_follow_their_users_token() {
     for token in ["first", "second"] {
         ann.paste(&node.url("/mcp"), token).await;
         expect("tools/list_changed").await;
+        if token == "second" {
+            send(mcp::call(3, "token", json!({}))).await;
+            expect("ringway/stateLost").await;
+        }
         send(mcp::call(2, "token", json!({}))).await;
         expect(token).await;
     }

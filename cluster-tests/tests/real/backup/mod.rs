@@ -14,7 +14,7 @@ use anyhow::ensure;
 use cluster_tests::chaos::state::{Client, Scope, Server};
 use cluster_tests::real::binaries::{CommandOutput, run_ringway};
 use cluster_tests::real::issuer::api_key;
-use cluster_tests::real::{Cluster, Plan, http, places, wait_for};
+use cluster_tests::real::{Cluster, Plan, Refusal, http, places, wait_for};
 use proto::id::ClusterSecret;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -79,7 +79,7 @@ pub(crate) async fn unmount(cluster: &Cluster, folder: &Path) -> PathBuf {
     away
 }
 
-/// Reads a restored state, after the one notice that its model gets.
+/// Reads a restored state, after the one refusal that its model gets.
 pub(crate) async fn read_restored(client: &Client, node: SocketAddr) -> Vec<u64> {
     let notice = client.read(node).await.unwrap_err().to_string();
     assert!(notice.contains("operator"), "{notice}");
@@ -101,6 +101,7 @@ async fn new_cluster_restores_and_continues_a_backup() {
     old.write_config(&format!("{routes}{table}interval = '1h'")).unwrap();
     old.join("a").await.unwrap();
     wait_for_listing(&old, &["ann 1", "bob 1"]).await;
+    ann.expect_refusal(old.listen("a"), Refusal::Restarted).await;
     ann.write(old.listen("a"), 2).await.unwrap();
     old.terminate("a", TIMEOUT).await.unwrap();
     assert!(verify_without_node(&table).await.assert_code(0).stdout.contains("of 2 states"));
@@ -167,6 +168,7 @@ async fn move_keeps_its_source_until_the_target_is_uploaded() {
         })
         .await;
         assert_eq!(bob.read(node).await.unwrap(), [1]);
+        ann.expect_refusal(node, Refusal::Restarted).await;
         assert_eq!(ann.read(node).await.unwrap(), [1]);
         fs::rename(away, &folder).unwrap();
     };

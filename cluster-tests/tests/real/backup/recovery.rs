@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::ensure;
 use cluster_tests::chaos::state::{Client, Server};
-use cluster_tests::real::{Cluster, places, wait_for};
+use cluster_tests::real::{Cluster, Refusal, places, wait_for};
 
 use super::{
     TIMEOUT, backup_table, caller_routes, command, read_restored, start_named, unmount, wait_for_listing,
@@ -44,6 +44,7 @@ pub(crate) async fn fork() -> (Cluster, [Client; 2]) {
     fs::rename(old_disk, disk).unwrap();
 
     cluster.join("a").await.unwrap();
+    ann.expect_refusal(cluster.listen("a"), Refusal::Restarted).await;
     ann.write(cluster.listen("a"), 7).await.unwrap();
     fs::rename(away, folder).unwrap();
     (cluster, [ann, bob])
@@ -54,6 +55,7 @@ async fn node_on_an_old_disk_forks_only_without_the_store() {
     let (cluster, [ann, bob]) = fork().await;
     cluster.wait_for_total("ringway_backup_unrestored_states", &[], |count| count == 1.0).await;
     cluster.wait_for_total("ringway_backup_restored_states_total", &[], |count| count == 1.0).await;
+    bob.expect_refusal(cluster.listen("a"), Refusal::Restarted).await;
     assert_eq!(bob.read(cluster.listen("a")).await.unwrap(), [1, 2]);
     assert!(command(&cluster, "backup verify").await.assert_code(1).stderr.contains("another generation"));
     command(&cluster, "backup restore --all --yes").await.assert_code(0);

@@ -126,7 +126,7 @@ async fn back_up_in_mixed_cluster(version: &str) {
     let folder = places::scratch("backup").unwrap();
     let (routes, keys) = caller_routes(&[Server::File]).await;
     let config = format!("{routes}{}interval = '100ms'", backup_table(folder.to_str().unwrap(), 1));
-    let clients = keys.map(|key| Client::new(Server::File, Some(&key)));
+    let clients = keys.map(|key| Client::new(Server::File, Some(&key)).repeating());
     let plan = Plan::nodes(3).config(&config).program(prepared::ringway(version).unwrap());
     let mut cluster = plan.name_edition().start().await.unwrap();
 

@@ -10,7 +10,8 @@ use crate::prepare::api_keys;
 async fn projects_survive_upgrade_from_0_8_0_and_rollback() {
     let ([key], key_file) = api_keys(["ann"]).await;
     let route = Server::File.route(Scope::Caller, &[]).await.unwrap().toml("sandbox", "false");
-    let ann = Client::new(Server::File, Some(&key));
+    // Only this version refuses the first call after a restart.
+    let ann = Client::new(Server::File, Some(&key)).repeating();
     let state_home = format!("XDG_STATE_HOME={}", places::scratch("user").unwrap().display());
     let release = prepared::ringway("0.8.0").unwrap();
     let plan = Plan::nodes(1).routes(&[route.table("auth", &[("api_keys", &key_file)])]);
