@@ -1,4 +1,4 @@
-//! Web clients on three hosts, where nodes differ in which replicas they reach.
+//! Web clients and callers without a session on three hosts, where nodes differ in which replicas they reach.
 
 use std::collections::BTreeSet;
 
@@ -48,6 +48,12 @@ async fn start_node(shell: &mut Shell, number: u8) {
             "on host{number} sh -c 'echo $$ >pid; exec ringway node \"$@\"' sh {flags} &>host{number}/log &"
         ))
         .await;
+}
+
+async fn restart_node(shell: &mut Shell, number: u8) {
+    shell.run(&format!("pid=$(<host{number}/pid); kill $pid; while kill -0 $pid; do sleep 0.1; done")).await;
+    start_node(shell, number).await;
+    wait_for_cluster(shell).await;
 }
 
 async fn wait_for_cluster(shell: &mut Shell) {
@@ -134,6 +140,38 @@ async fn client_stays_at_its_sidecar_until_that_stops_as_root() {
 
 #[tokio::test]
 #[ignore = "needs root and nginx"]
+async fn caller_is_told_when_its_sidecar_or_that_node_stops_as_root() {
+    let call = r#"-H 'Authorization: ann' --json '{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{"name":"add"}}'"#;
+    let mut shell = start("upstream = 'http://127.0.0.1:3000'").await;
+    let sidecar = async |shell: &mut Shell| {
+        let replicas = at_all_nodes(shell, call).await;
+        assert!(["111", "222", "333"].contains(&replicas.as_str()), "{replicas}");
+        replicas[..1].parse::<u8>().unwrap()
+    };
+    let assert_refused = async |shell: &mut Shell| {
+        let reply = shell.run(&format!("curl -s {call} http://10.0.0.1:8080; echo")).await;
+        assert!(reply.contains("This call was not run"), "{reply}");
+    };
+
+    let first = sidecar(&mut shell).await;
+    restart_node(&mut shell, first % 3 + 1).await;
+    assert_eq!(sidecar(&mut shell).await, first);
+
+    restart_node(&mut shell, first).await;
+    assert_refused(&mut shell).await;
+    let second = sidecar(&mut shell).await;
+
+    shell
+        .run(&format!(
+            "pid=$(<host{second}/nginx.pid); kill -KILL $pid; while kill -0 $pid; do sleep 0.1; done"
+        ))
+        .await;
+    assert_refused(&mut shell).await;
+    assert_ne!(sidecar(&mut shell).await, second);
+}
+
+#[tokio::test]
+#[ignore = "needs root and nginx"]
 async fn address_that_has_left_dns_outlasts_a_rolling_restart_as_root() {
     let mut shell = start("upstream = 'http://app.test:3000'\nprotocol = 'http'").await;
     let jar = "-b jar -c jar";
@@ -148,11 +186,7 @@ async fn address_that_has_left_dns_outlasts_a_rolling_restart_as_root() {
     .await;
 
     for number in 1..=3 {
-        shell
-            .run(&format!("pid=$(<host{number}/pid); kill $pid; while kill -0 $pid; do sleep 0.1; done"))
-            .await;
-        start_node(&mut shell, number).await;
-        wait_for_cluster(&mut shell).await;
+        restart_node(&mut shell, number).await;
         assert_eq!(at_all_nodes(&mut shell, jar).await, replicas);
     }
 }

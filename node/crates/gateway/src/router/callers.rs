@@ -157,6 +157,12 @@ impl<'a> CallerSearch<'a> {
                 ));
             } else {
                 callers.record_outage(route, binding.place(), binding.generation());
+                // The call has arrived before the outage was known, even if another node has told the caller by now.
+                if binding.work() == Work::Kept
+                    && let Some((calls, _)) = tool_calls(self.request)
+                {
+                    return out_of_line(|| self.refuse(calls)).await.map(Returning::Served);
+                }
                 is_confirmed = false;
             }
         }

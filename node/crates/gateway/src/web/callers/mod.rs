@@ -277,7 +277,10 @@ impl BoundCallers {
     }
 
     pub(crate) fn generation(&self, route: &Route, place: ReplicaPlace) -> u64 {
-        self.outages.get(replica_key(route.id, place)).first().map_or(0, |outage| outage.at_ms)
+        let outage = self.outages.get(replica_key(route.id, place)).first().map(|outage| outage.at_ms);
+        // Only its own node watches a sidecar, and the two often restart together. An incarnation is a Unix time too.
+        let started = place.node.and_then(|tag| Some(self.cluster.topology().view.by_tag(tag)?.node.inc.0));
+        outage.max(started).unwrap_or(0)
     }
 
     // --- tools ---
