@@ -329,12 +329,13 @@ async fn errors_of_a_tool_or_of_all_sessions_lose_nothing() {
 
 #[tokio::test]
 async fn loss_is_found_with_any_client_error() {
+    use_fast_clock();
     let server = Server::default();
     let (gateway, node, id) = start(&server, Reinitialize).await;
     for status in 400..500 {
         server.restart();
         gateway.set(Fault::UnknownSessions(status));
-        assert_eq!(node.count(&id).await, StateLost, "{status}");
+        assert_eq!([node.count(&id).await, node.count(&id).await], [StateLost, Count(1)], "{status}");
         assert_eq!(server.sessions.locked().len(), 1, "the control session replaces the lost one");
     }
     assert_eq!(node.losses("disowned"), 100);
@@ -347,8 +348,8 @@ async fn concurrent_calls_share_the_test_of_a_lost_session() {
     server.restart();
     gateway.set(Fault::UnknownSessions(401));
     let replies = futures_util::future::join_all((0..20).map(|_| node.count(&id))).await;
-    assert!(replies.iter().all(|reply| matches!(reply, Count(_) | StateLost)), "{replies:?}");
-    assert_eq!((node.count(&id).await, node.losses("disowned")), (Count(21), 1));
+    assert!(replies.iter().all(|reply| *reply == StateLost), "{replies:?}");
+    assert_eq!((node.count(&id).await, node.losses("disowned")), (Count(1), 1));
 }
 
 #[tokio::test]
@@ -429,7 +430,7 @@ async fn quick_rollout_ends_no_session() {
     let (_gateway, node, id) = start(&server, Reinitialize).await;
     for _ in 0..10 {
         server.restart();
-        assert_eq!(node.count(&id).await, StateLost);
+        assert_eq!([node.count(&id).await, node.count(&id).await], [StateLost, Count(1)]);
     }
     assert!(node.sessions.deps.backends.replicas()[0].last_error.is_none());
 }
