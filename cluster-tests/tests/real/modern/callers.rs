@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use cluster_tests::real::mcp::{self, result_text};
-use cluster_tests::real::{Cluster, Plan, Refusal, Route, Upstream, ports, server, wait_for};
+use cluster_tests::real::{Cluster, Plan, Refusal, Route, Upstream, http, ports, server, wait_for};
 use futures_util::future::join_all;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
@@ -48,7 +48,15 @@ impl Shop {
         if request.headers().get("authorization").is_some_and(|token| token == ANN_FORGED) {
             return Response::builder().status(401).body(Full::default()).unwrap();
         }
+        let is_login = request.uri().path() == "/token";
         let body = request.into_body().collect().await.unwrap().to_bytes();
+        if is_login {
+            // Each code or refresh token leads to tokens with one more letter.
+            let redeemed = str::from_utf8(&body).unwrap().rsplit('=').next().unwrap();
+            let tokens =
+                json!({"access_token": format!("{redeemed}a"), "refresh_token": format!("{redeemed}r")});
+            return Response::new(tokens.to_string().into());
+        }
         let message: Value = serde_json::from_slice(&body).unwrap_or_default();
         let result = if message["method"] == "tools/list" {
             json!({"tools": [{"name": "add"}, {"name": "look", "annotations": {"readOnlyHint": true}}]})
@@ -145,6 +153,28 @@ async fn known_caller_needs_no_other_node() {
         cluster.freeze(name).unwrap();
     }
     assert_eq!(run(&cluster.url("a"), ANN_RENEWED, "add", "ann").await, (port, 2));
+}
+
+#[tokio::test]
+async fn opaque_token_that_the_server_renews_is_the_same_caller() {
+    let shops = shops(3).await;
+    let cluster = Plan::nodes(2).routes(&[route(&shops)]).start().await.unwrap();
+    let mut form = "grant_type=authorization_code&code=c".to_owned();
+    let mut ports = BTreeSet::new();
+    for (items, name) in (1..=10).zip(["a", "b"].into_iter().cycle()) {
+        let issued = http::request("POST", &cluster.node(name).url("/token"), &[], form)
+            .await
+            .unwrap()
+            .json()
+            .unwrap();
+        let token = format!("Bearer {}", issued["access_token"].as_str().unwrap());
+        let (port, found) = run(&cluster.url("a"), &token, "add", "ann").await;
+        assert_eq!(found, items);
+        ports.insert(port);
+        form =
+            format!("grant_type=refresh_token&refresh_token={}", issued["refresh_token"].as_str().unwrap());
+    }
+    assert_eq!(ports.len(), 1);
 }
 
 #[tokio::test]

@@ -18,7 +18,7 @@ use ringway_upstream::Replica;
 use std::sync::Arc;
 
 /// Returns whether `target` is a login path, which on an MCP route is any path except its endpoints.
-pub(super) fn is_login_path(route: &Route, target: &str) -> bool {
+pub(crate) fn is_login_path(route: &Route, target: &str) -> bool {
     route.speaks_mcp()
         && target != route.path
         && route.endpoint(target.split('?').next().unwrap_or_default()).is_none()

@@ -28,6 +28,7 @@ mod wrapped_ids;
 
 pub use conditions::{Obstacle, ServerCondition};
 pub use former::ListKnownReplicas;
+pub(crate) use logins::is_login_path;
 pub(crate) use proxy::{Proxy, TokenIssuer};
 pub use remote::RemoteLinks;
 pub(crate) use requests::SessionToDelete;

@@ -30,14 +30,16 @@ pub(super) fn caller_position(
     caller: Caller,
     client_ip: Option<IpAddr>,
 ) -> Option<Position> {
-    let principal = match (caller, headers.get(AUTHORIZATION)) {
-        (Caller::Known(principal), _) => principal,
-        (_, Some(credential)) => {
-            token_subject(credential.as_bytes()).unwrap_or_else(|| derive_principal(headers))
-        }
-        (_, None) => client_principal(headers, client_ip?),
-    };
-    Some(Position::for_key(&principal.0))
+    match (caller, headers.get(AUTHORIZATION)) {
+        (Caller::Known(principal), _) => Some(Position::for_key(&principal.0)),
+        (_, Some(credential)) => Some(credential_position(credential.as_bytes())),
+        (_, None) => Some(Position::for_key(&client_principal(headers, client_ip?).0)),
+    }
+}
+
+/// Returns the position of an `Authorization` that only the server checks.
+pub(crate) fn credential_position(authorization: &[u8]) -> Position {
+    Position::for_key(&token_subject(authorization).unwrap_or_else(|| hash_principal(authorization)).0)
 }
 
 /// Returns what a request's position stands for.

@@ -16,7 +16,7 @@ mod subscriptions;
 pub(crate) use replicas::ReplicaLocation;
 
 use crate::GatewayParts;
-use crate::backends::{Backends, Proxy};
+use crate::backends::{Backends, Proxy, is_login_path};
 use crate::kept_calls::KeptCalls;
 use crate::routed_request::{Affinity, RoutedRequest};
 use crate::sessions::Sessions;
@@ -215,6 +215,14 @@ impl Router {
             }
             Affinity::Key(_) if let Some(search) = CallerSearch::new(self, request, Hop::Entry) => {
                 out_of_line(|| search.run_as_key_owner()).await
+            }
+            Affinity::Anyone
+                if request.route.binds_callers() && is_login_path(&request.route, &request.target) =>
+            {
+                let login = || async {
+                    self.web.callers.follow_renewal(request, self.proxy.forward(request).await?).await
+                };
+                out_of_line(login).await
             }
             Affinity::Open | Affinity::Key(_) | Affinity::Pinned(_) | Affinity::Anyone => {
                 out_of_line(|| self.proxy.forward(request)).await

@@ -8,6 +8,7 @@
 mod crowding;
 mod outages;
 mod read_only;
+mod renewals;
 mod watch;
 
 use super::bindings::{Binding, Lookup};
@@ -22,6 +23,7 @@ use lru::LruCache;
 use outages::{Outage, replica_key};
 use proto::id::{Principal, ReplicaPlace, RouteId, UpstreamTag};
 use read_only::ReadOnlyTools;
+use renewals::TokenGrant;
 use ringway_cluster::queries::Nodes;
 use ringway_cluster::table::{self, Entry, Table};
 use ringway_cluster::timers::OPTIONAL_QUERY_TIMEOUT;
@@ -99,6 +101,7 @@ pub struct BoundCallers {
     table: Arc<Table<Binding>>,
     outages: Arc<Table<Outage>>,
     read_only: Arc<Table<ReadOnlyTools>>,
+    grants: Arc<Table<TokenGrant>>,
     known: Mutex<LruCache<u64, KnownBinding>>,
     watches: Mutex<HashMap<(RouteId, ReplicaPlace), AbortOnDropHandle<()>>>,
     crowding: Mutex<HashMap<RouteId, Crowding>>,
@@ -125,7 +128,8 @@ impl BoundCallers {
             surveys,
             table,
             outages: Table::new(nodes.clone()),
-            read_only: Table::new(nodes),
+            read_only: Table::new(nodes.clone()),
+            grants: Table::new(nodes),
             known: Mutex::new(LruCache::unbounded()),
             watches: Mutex::default(),
             crowding: Mutex::default(),
@@ -135,6 +139,7 @@ impl BoundCallers {
     pub(super) fn offer(&self, services: &mut Services) {
         services.add_table(&self.outages);
         services.add_table(&self.read_only);
+        services.add_table(&self.grants);
     }
 
     /// Returns the callers whose bindings this node has, by their routes and replicas. Scans the whole table.
