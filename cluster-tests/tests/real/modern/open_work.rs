@@ -1,7 +1,7 @@
 //! Tests what happens to the tasks and request states of stdio servers when their node drains or dies.
 
 use cluster_tests::real::mcp::{self, assert_error, call, initialize};
-use cluster_tests::real::{Cluster, Plan, Route, places, wait_for, wait_until};
+use cluster_tests::real::{Cluster, Plan, Refusal, Route, places, wait_for, wait_until};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -144,6 +144,7 @@ async fn tasks_of_dead_child_are_reported_as_lost() {
     let (mut cluster, all, _) = start(&["/mcp"]).await;
     cluster.wait_for_metric("b", "ringway_session_backups", &[], |backups| backups == 2.0).await;
     cluster.kill_and_detect("a").await.unwrap();
+    Refusal::StateLost.assert(&all[1].client.ask("tools/call", json!({"name": "work"})).await);
     for work in &all {
         for reply in work.finish().await {
             assert_error(&reply, "1", -31001);

@@ -1,7 +1,7 @@
 //! Tests sessions in front of servers that have none.
 
 use cluster_tests::real::mcp::{self, call, initialize};
-use cluster_tests::real::{Plan, Route, Session, Upstream, http, places, upstream};
+use cluster_tests::real::{Plan, Refusal, Route, Session, Upstream, http, places, upstream};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -94,6 +94,7 @@ async fn translated_session_survives_drain_takeover_and_replica_loss() {
     let mirrored = idle.post(&url, &call(3, "test_x_mcp_header", json!({"region": "süd"}))).await.unwrap();
     mcp::assert_result(&mirrored.reply().unwrap(), 3, "süd");
     assert_eq!(mirrored.messages().unwrap().len(), 1, "no state is reported as lost");
+    sessions[1].1.expect_refusal(&cluster.node("c").url("/stdio"), "count", Refusal::StateLost).await;
     for (path, session) in &sessions {
         let url = cluster.node("c").url(path);
         Question::trigger(session, &url).await.answer(session, &url).await;
@@ -102,6 +103,7 @@ async fn translated_session_survives_drain_takeover_and_replica_loss() {
     let server = idle.call(&url, 4, "whoami", json!({})).await.unwrap();
     let own = replicas.iter_mut().find(|replica| server.starts_with(&format!("{}:", replica.process.pid())));
     own.unwrap().process.kill().await.unwrap();
+    idle.expect_refusal(&url, "count", Refusal::StateLost).await;
     Question::trigger(&idle, &url).await.answer(&idle, &url).await;
 }
 
