@@ -7,8 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_tests::real::mcp::result;
-use cluster_tests::real::{Cluster, Plan, Route, Session, Stream, marked, ports, server, wait_until};
+use cluster_tests::real::mcp::{call, result};
+use cluster_tests::real::{
+    Cluster, Plan, Route, Session, SseClient, Stream, marked, ports, server, wait_until,
+};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
@@ -82,12 +84,19 @@ impl Notifier {
         state.stream = None;
     }
 
+    /// Ends the stream as soon as it is open.
+    async fn interrupt(&self) {
+        wait_until("the server has a stream", TIMEOUT, async || self.state().stream.take().is_some()).await;
+    }
+
     /// Sends a log message, and returns the methods that `stream` gets before it.
     async fn received_before_log(&self, stream: &mut Stream) -> Vec<String> {
         let open = || self.state().stream.clone().filter(|stream| !stream.is_closed());
         wait_until("the server has a stream", TIMEOUT, async || open().is_some()).await;
-        let event =
-            format!("data: {}\n\n", json!({"jsonrpc": "2.0", "method": LOG, "params": {"data": "last"}}));
+        let event = format!(
+            "data: {}\n\n",
+            json!({"jsonrpc": "2.0", "method": LOG, "params": {"level": "error", "data": "last"}})
+        );
         open().unwrap().send(Ok(Frame::data(event.into()))).await.unwrap();
 
         let mut methods = Vec::new();
@@ -126,16 +135,24 @@ async fn respond(
         state.opened += 1;
         let session = format!("{:032}", state.opened);
         state.sessions.insert(session.clone());
+        let info = json!({"name": "notifier", "version": "1"});
         let changing = json!({"listChanged": true});
         let capabilities = json!({"tools": changing, "prompts": {}, "resources": changing});
-        return reply(&session, json!({"protocolVersion": "2025-11-25", "capabilities": capabilities}));
+        return reply(
+            &session,
+            json!({"protocolVersion": "2025-11-25", "capabilities": capabilities, "serverInfo": info}),
+        );
     }
     let session = head.headers.get("mcp-session-id").and_then(|id| id.to_str().ok()).unwrap_or_default();
     if !state.sessions.contains(session) {
         return empty(404);
     }
     if head.method != Method::GET {
-        return if message["id"].is_null() { empty(202) } else { reply(session, json!({"tools": []})) };
+        return if message["id"].is_null() {
+            empty(202)
+        } else {
+            reply(session, json!({"tools": [{"name": "any", "inputSchema": {"type": "object"}}]}))
+        };
     }
 
     assert!(!head.headers.contains_key("last-event-id"), "the server has sent no id");
@@ -202,6 +219,34 @@ async fn each_reconnection_has_a_new_id_and_announces_its_gap() {
         stream = session.resume(&url, &id).await.unwrap();
         ids.push(id);
     }
+}
+
+#[tokio::test]
+async fn http_sse_client_learns_of_a_gap() {
+    let server = Notifier::start().await;
+    let cluster = Cluster::start(1, &server.urls()).await.unwrap();
+    let mut client = SseClient::open(&cluster.node("a").url("")).await.unwrap();
+    server.interrupt().await;
+    client.next_matching(|message| message["method"] == LIST_CHANGES[0]).await.unwrap();
+}
+
+#[tokio::test]
+async fn merged_routes_client_learns_of_a_members_gap() {
+    let server = Notifier::start().await;
+    let routes = [Route::merge(&[("/member", "")]), Route::upstreams(&server.urls()).at("/member")];
+    let cluster = Plan::nodes(1).routes(&routes).start().await.unwrap();
+    let url = cluster.url("a");
+    let session = Session::open(&url).await.unwrap();
+    let mut stream = session.listen(&url).await.unwrap();
+    // A call opens the member's session.
+    session.post(&url, &call(2, "any", json!({}))).await.unwrap();
+    server.received_before_log(&mut stream).await;
+
+    server.refuse(409);
+    cluster.wait_for_problem("a", "stream_refused", "409").await;
+    server.accept();
+    let methods = server.received_before_log(&mut stream).await;
+    assert!(methods.iter().any(|method| method == LIST_CHANGES[0]), "{methods:?}");
 }
 
 #[tokio::test]

@@ -1,10 +1,13 @@
 //! The lists whose changes a session's HTTP server announces. The session's id names them, so that every owner can
-//! announce them in the server's place.
+//! announce them in the server's place. An HTTP+SSE client gets its id before its server, so its record names them.
 
+use crate::backends::results::await_first_data;
+use crate::backends::upstream_session::UpstreamSession;
 use bytes::Bytes;
 use proto::encoding::{ExtensionFields, Field};
-use proto::id::Birth;
+use proto::wire::{Record, Refusal};
 use ringway_http::headers::Headers;
+use ringway_http::response::Response;
 use ringway_mcp::{self as mcp, Message, Method};
 
 /// One bit for each of [`Method::LIST_CHANGES`].
@@ -12,8 +15,20 @@ use ringway_mcp::{self as mcp, Message, Method};
 pub(super) struct ChangingLists(u8);
 
 impl ChangingLists {
-    /// Reads the response to `initialize`, whose body begins with `first_data`.
-    pub(super) fn declared_in(headers: &Headers, first_data: &[u8]) -> Self {
+    /// Reads the response to `initialize`, and returns it whole.
+    pub(super) async fn read(
+        upstream: &UpstreamSession,
+        response: Response,
+    ) -> Result<(Self, Response), Refusal> {
+        // A bridge keeps the events of an absent client, so its streams have no gaps.
+        if upstream.is_bridged() {
+            return Ok((Self(0), response));
+        }
+        let (response, first_data) = await_first_data(response).await?;
+        Ok((Self::declared_in(response.headers(), &first_data), response))
+    }
+
+    fn declared_in(headers: &Headers, first_data: &[u8]) -> Self {
         if mcp::is_event_stream(headers) {
             Self(mcp::split_events(first_data).fold(0, |bits, event| bits | declared_bits(&event.data)))
         } else {
@@ -21,13 +36,16 @@ impl ChangingLists {
         }
     }
 
-    pub(super) fn of(birth: &Birth) -> Self {
-        Self(birth.fields.get(Field::ChangingLists).unwrap_or(0))
+    pub(super) fn of(record: &Record) -> Self {
+        let bits = [&record.birth.fields, &record.fields]
+            .into_iter()
+            .find_map(|fields| fields.get(Field::ChangingLists));
+        Self(bits.unwrap_or(0))
     }
 
-    pub(super) fn write_to(self, id_fields: &mut ExtensionFields) {
+    pub(super) fn write_to(self, fields: &mut ExtensionFields) {
         if self.0 != 0 {
-            id_fields.set(Field::ChangingLists, &self.0);
+            fields.set(Field::ChangingLists, &self.0);
         }
     }
 

@@ -12,7 +12,6 @@ use super::sweeper::Sweeper;
 use super::table::live::{LiveSession, SessionGuard};
 use crate::backends::choice::SessionCountGuard;
 use crate::backends::opening::{Candidates, InitializeRequest, OpenResponse};
-use crate::backends::results::await_first_data;
 use crate::backends::translation::Translation;
 use crate::backends::upstream_session::response_cookies;
 use crate::routed_request::{Directive, RoutedRequest};
@@ -156,6 +155,7 @@ impl SessionCreator {
 
         let cookies = response_cookies(&replica, response.headers());
         let upstream = self.deps.backends.attach_session(replica, session, cookies);
+        let (changing_lists, response) = ChangingLists::read(&upstream, response).await?;
         let initialize: Arc<[u8]> = recorded_initialize(request).into();
         let record = self.deps.table.record(live.nonce).ok_or(Refusal::not_run(Reason::Moved))?;
         self.saver
@@ -163,10 +163,10 @@ impl SessionCreator {
             .await?;
         self.deps.table.end_members(live.nonce, GoneReason::LostUpstream);
 
-        let renewed = self
-            .deps
-            .table
-            .replace_upstream(live, upstream, None, None, |record| record.initialize = initialize);
+        let renewed = self.deps.table.replace_upstream(live, upstream, None, None, |record| {
+            record.initialize = initialize;
+            changing_lists.write_to(&mut record.fields);
+        });
         renewed.ok_or(Refusal::not_run(Reason::Moved))?;
         cleanup.disarm();
         self.deps.backends.spawn_deletes(live.delete_request());
@@ -198,12 +198,8 @@ impl SessionCreator {
         let upstream = backends.attach_session(replica, upstream_session, cookies);
         let location = upstream.place();
         let mut fields = self.id_fields(&request.route, &birth, &location, upstream.state().is_some());
-        // A bridge keeps the events of an absent client, so its streams have no gaps.
-        if !upstream.is_bridged() {
-            let first_data;
-            (response, first_data) = await_first_data(response).await?;
-            ChangingLists::declared_in(response.headers(), &first_data).write_to(&mut fields);
-        }
+        let (changing_lists, mut response) = ChangingLists::read(&upstream, response).await?;
+        changing_lists.write_to(&mut fields);
 
         let insert = |id: &SessionId| {
             let mut record = first_record(&request.route, id, 1, recorded_initialize(request));

@@ -67,7 +67,8 @@ impl Exchange {
         if has_gap
             && response.status() == StatusCode::OK
             && let Some(guard) = guard
-            && let Some(changes) = ChangingLists::of(&id.birth).announcement()
+            && let Some(record) = self.deps.table.record(id.nonce)
+            && let Some(changes) = ChangingLists::of(&record).announcement()
         {
             guard.live.recovery().announce(changes);
         }
