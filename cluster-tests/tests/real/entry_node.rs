@@ -16,8 +16,9 @@ use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
 
-use super::frozen_owner::{announce, announced};
+use super::frozen_owner::announced;
 use super::prepare::{HttpSetup, counting_children, counting_cluster, open_owned_by};
+use super::stdio_streams::announce;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -145,7 +146,7 @@ async fn resumed_notification_stream_keeps_its_position() {
     let session = Session::open(&url).await.unwrap();
     let mut stream = session.listen(&url).await.unwrap();
     let id = stream.event(TIMEOUT).await.unwrap().unwrap().id.unwrap();
-    announce(&url, &session, 1).await;
+    announce(&cluster, &session, 1).await;
     stream.message(TIMEOUT).await.unwrap().unwrap();
     let mut resumed = session.resume(&url, &id).await.unwrap();
     let first = resumed.event(TIMEOUT).await.unwrap().unwrap();

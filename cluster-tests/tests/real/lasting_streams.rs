@@ -21,8 +21,9 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::frozen_owner::{announce, announced};
+use super::frozen_owner::announced;
 use super::prepare::{StdioSetup, counting_children, counting_children_with, open_owned_by};
+use super::stdio_streams::announce;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const LOG: &str = "notifications/message";
@@ -313,6 +314,6 @@ async fn open_stream_lets_its_server_sleep() {
     Session::open(&url).await.unwrap();
     cluster.wait_for_total("ringway_sessions_asleep", &[], |asleep| asleep == 2.0).await;
     assert!(!cluster.node("a").process.log().contains("session reinitialized"));
-    announce(&url, &session, 1).await;
+    announce(&cluster, &session, 1).await;
     assert_eq!(announced(&mut stream, 1).await, [1]);
 }

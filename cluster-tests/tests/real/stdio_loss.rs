@@ -101,14 +101,13 @@ async fn dead_child_is_replaced_and_stream_continues() {
         let announce = call(10 + round, "announce", json!({"n": round, "after_ms": 300}));
         let reply = session.post(&cluster.url("a"), &announce).await.unwrap().reply().unwrap();
         assert_eq!(result_text(&reply), Some("To be announced"), "{reply}");
-        // The stream either stays open, or ends cleanly and is reopened as a client would.
         loop {
-            match stream.message(TIMEOUT).await.unwrap() {
-                Some(message) if message["params"]["data"]["announced"] == round => break,
-                // A new child also triggers `list_changed` notifications.
-                Some(message) => assert!(message["method"].is_string(), "{message}"),
-                None => stream = session.listen(&cluster.url("b")).await.unwrap(),
+            let message = stream.message(TIMEOUT).await.unwrap().expect("the stream stays open");
+            if message["params"]["data"]["announced"] == round {
+                break;
             }
+            // A new child also triggers `list_changed` notifications.
+            assert!(message["method"].is_string(), "{message}");
         }
     }
     assert_eq!(marked::all(&mark).len(), 1);

@@ -133,7 +133,7 @@ async fn deleting_session_ends_its_streams() {
 ///
 /// The child writes the notification before its result. The call accepts only JSON, so its response can't carry the
 /// notification.
-async fn announce(cluster: &Cluster, session: &Session, n: u64) {
+pub(crate) async fn announce(cluster: &Cluster, session: &Session, n: u64) {
     let headers = [
         ("content-type", "application/json"),
         ("accept", "application/json"),
