@@ -17,7 +17,7 @@ use super::cart::{Cart, Finding};
 use super::month::DEADLINE;
 use super::report::Tally;
 
-/// With about 25 customers, the Python programs then need a third of a core.
+/// Each step of the operator meets several calls of each customer, and 25 customers make only 35 calls a second.
 const PAUSE_BETWEEN_CALLS: Duration = Duration::from_millis(700);
 
 const READY: &str = "customers ready ";
