@@ -146,11 +146,12 @@ async fn resumed_notification_stream_keeps_its_position() {
     let session = Session::open(&url).await.unwrap();
     let mut stream = session.listen(&url).await.unwrap();
     let id = stream.event(TIMEOUT).await.unwrap().unwrap().id.unwrap();
-    announce(&cluster, &session, 1).await;
-    stream.message(TIMEOUT).await.unwrap().unwrap();
     let mut resumed = session.resume(&url, &id).await.unwrap();
     let first = resumed.event(TIMEOUT).await.unwrap().unwrap();
     assert_eq!(first.data, "");
+    assert_ne!(first.id, Some(id));
+    announce(&cluster, &session, 1).await;
+    resumed.message(TIMEOUT).await.unwrap().unwrap();
 
     let mut resumed_again = session.resume(&url, &first.id.unwrap()).await.unwrap();
     let replayed = resumed_again.message(TIMEOUT).await.unwrap().unwrap();
