@@ -5,9 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cluster_tests::real::http::Client;
-use cluster_tests::real::{
-    Cluster, Plan, Refusal, Route, Session, binaries, places, process, wait_for, wait_until,
-};
+use cluster_tests::real::{Cluster, Plan, Route, Session, binaries, places, process, wait_for, wait_until};
 use futures_util::future::join_all;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -104,8 +102,9 @@ async fn unready_node_takes_the_state_of_its_last_peer() {
     assert!(cluster.drain("a", TIMEOUT).await.unwrap().success());
     cluster.settled().await.unwrap();
     fs::remove_file(markers.0.join("broken-new")).unwrap();
-    session.wait_for_refusal(&cluster.url("new"), "count", Refusal::Restarted).await;
-    assert_eq!(session.count(&cluster.url("new"), 3).await.unwrap(), 2);
+    let count =
+        wait_for("the session is served", TIMEOUT, async || session.count(&cluster.url("new"), 3).await);
+    assert_eq!(count.await, 2);
 }
 
 #[tokio::test]

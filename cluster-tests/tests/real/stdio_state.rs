@@ -119,6 +119,7 @@ async fn call_exceeding_state_limit_is_rolled_back() {
         let client = session_with(node, 1).await;
         let error = client.call(node, "fill", json!({"bytes": 2_000_000})).await.unwrap_err().to_string();
         assert!(error.starts_with("tool error") && error.contains("max_state_bytes"), "{error}");
+        client.expect_refusal(node, Refusal::Restarted).await;
         client.write(node, 2).await.unwrap();
         assert_eq!(client.read(node).await.unwrap(), [1, 2]);
     }
@@ -145,6 +146,7 @@ async fn state_is_exported_deleted_and_imported() {
         run_state_command(&cluster, admin, &["delete", &name]).await.expect_err("not confirmed");
         run_state_command(&cluster, admin, &["delete", &name, "--yes"]).await.unwrap();
         assert_eq!(list_states(&cluster).await.len(), 1);
+        assert!(alice.write(node, 2).await.unwrap_err().is::<Refusal>());
         alice.write(node, 2).await.unwrap();
         assert_eq!(alice.read(node).await.unwrap(), [2]);
         run_state_command(&cluster, admin, &["import", &name, &file, "--yes"]).await.unwrap();

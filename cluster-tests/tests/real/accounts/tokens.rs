@@ -70,6 +70,10 @@ async fn follow_an_account(state: Option<&str>, path: &str) {
     assert_eq!(call(&session, &urls[1], "token").await, expected("second", 2));
 
     ann.change(&pages[1], "/git", ("action", "disconnect")).await;
+    // The member's session has ended with its own process.
+    if (path, state) == ("/mcp", None) {
+        session.expect_refusal(&urls[0], "token", Refusal::StateLost).await;
+    }
     assert_has(&call(&session, &urls[0], "token").await, "/accounts");
     wait_until("the server has stopped", TIMEOUT, async || servers().await == json!([])).await;
     assert_eq!(tools(&session, &urls[2]).await, "connect_git_account");

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 
 use cluster_tests::chaos::state::{Client, Server};
-use cluster_tests::real::{Cluster, Plan, Route, binaries, places, wait_for, wait_until};
+use cluster_tests::real::{Cluster, Plan, Refusal, Route, binaries, places, wait_for, wait_until};
 use serde_json::{Value, json};
 
 use super::TIMEOUT;
@@ -196,6 +196,8 @@ async fn states_move_to_and_from_a_route_with_a_state_name() {
     assert_eq!(moved, planned.collect::<String>());
     assert!(moved.contains("moved /other:ann to /mcp:ann"), "{moved}");
     assert_eq!(run_state(&cluster, &["move", "/new", "/new", "--yes"]).await, "moved /new:eve to /mcp:eve\n");
+    // Only Eve has used a server of this route.
+    client(&keys[2], "/new").expect_refusal(node, Refusal::Restarted).await;
     assert_all_at("/new").await;
 
     run_state(&cluster, &["move", "/new:ann", "/last", "--yes"]).await;

@@ -157,6 +157,8 @@ async fn stuck_write_hides_no_tool_and_loses_no_write_when_cancelled() {
 
     let cancel = json!({"jsonrpc": "2.0", "method": "notifications/cancelled", "params": {"requestId": 2}});
     ann.post(&url, &cancel).await.unwrap();
+    // The server is restarted, and only Bob has had a result from it.
+    bob.expect_refusal(&url, "read", Refusal::Restarted).await;
     bob.call(&url, 3, "write", json!({"n": 3})).await.unwrap();
     assert_eq!(ann.call(&url, 3, "read", json!({})).await.unwrap(), "[1,3]");
 }

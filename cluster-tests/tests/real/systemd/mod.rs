@@ -5,7 +5,7 @@ pub(crate) mod host;
 use std::fs;
 use std::path::PathBuf;
 
-use cluster_tests::real::{Cost, Session, binaries, places, prepared, wait_for};
+use cluster_tests::real::{Cost, Refusal, Session, binaries, places, prepared, wait_for};
 use host::{Host, TIMEOUT, output};
 use serde_json::json;
 use tokio::process::Command;
@@ -154,7 +154,9 @@ async fn sandbox_follows_etc_and_hides_secret(host: &Host, plain: &Shell, sandbo
     )
     .await;
     // The package's secret is below /etc, so only the session's next process can read these files.
-    sandboxed.wait_for("getent passwd newcomer && getent hosts api.test && cat /etc/company/ca.pem").await;
+    sandboxed
+        .wait_for_renewal("getent passwd newcomer && getent hosts api.test && cat /etc/company/ca.pem")
+        .await;
     for command in ["cat /etc/ringway/cluster.key", "cat /etc/ringway/node.toml", "ls /var/lib/ringway-state"]
     {
         plain.assert_succeeds(command).await;
@@ -186,13 +188,20 @@ async fn state_survives_stop_and_start(first: &Host, second: &Host) {
     let session = Session::open(&first.url("/uvx")).await.unwrap();
     session.call(&first.url("/uvx"), 2, "write", json!({"n": 7})).await.unwrap();
     stop(first).await;
-    assert_eq!(session.call(&second.url("/uvx"), 3, "read", json!({})).await.unwrap(), "[7]");
+    // The server may have run at either host.
+    let url = second.url("/uvx");
+    if let Err(error) = session.call(&url, 3, "read", json!({})).await {
+        assert_eq!(error.downcast_ref(), Some(&Refusal::Restarted), "{error:#}");
+    }
+    session.call(&url, 4, "write", json!({"n": 8})).await.unwrap();
 
     first.run("systemctl start ringway").await;
     first.wait_for("ringway ready").await;
     stop(second).await;
-    let read = async || session.call(&first.url("/uvx"), 4, "read", json!({})).await;
-    assert_eq!(wait_for("the state is back", TIMEOUT, read).await, "[7]");
+    let url = first.url("/uvx");
+    session.wait_for_refusal(&url, "read", Refusal::Restarted).await;
+    let notes = session.call(&url, 5, "read", json!({})).await.unwrap();
+    assert_eq!(notes.parse::<serde_json::Value>().unwrap(), json!([7, 8]));
 }
 
 /// Upgrades a node of 0.8.0 that has the package's file, which names no edition, and follows the warning.
@@ -250,13 +259,14 @@ impl Shell {
         self.session.call(&self.url, 2, command, json!({})).await.unwrap()
     }
 
-    async fn wait_for(&self, command: &str) {
-        let succeeds = async || {
-            let text = self.run(command).await;
-            anyhow::ensure!(!text.starts_with("failed"), "{text}");
-            Ok(())
+    /// Waits for the refusal that reports a new process, in which `command` must succeed.
+    async fn wait_for_renewal(&self, command: &str) {
+        let is_renewed = async || {
+            let error = self.session.call(&self.url, 2, "true", json!({})).await.err();
+            Ok(error.ok_or_else(|| anyhow::anyhow!("the former process still serves"))?.downcast().ok())
         };
-        wait_for(command, TIMEOUT, succeeds).await;
+        assert_eq!(wait_for("the server is renewed", TIMEOUT, is_renewed).await, Some(Refusal::Restarted));
+        self.assert_succeeds(command).await;
     }
 
     async fn assert_succeeds(&self, command: &str) {
