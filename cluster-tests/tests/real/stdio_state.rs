@@ -146,7 +146,7 @@ async fn state_is_exported_deleted_and_imported() {
         run_state_command(&cluster, admin, &["delete", &name]).await.expect_err("not confirmed");
         run_state_command(&cluster, admin, &["delete", &name, "--yes"]).await.unwrap();
         assert_eq!(list_states(&cluster).await.len(), 1);
-        assert!(alice.write(node, 2).await.unwrap_err().is::<Refusal>());
+        assert_eq!(alice.write(node, 2).await.unwrap_err().downcast_ref(), Some(&Refusal::StateLost));
         alice.write(node, 2).await.unwrap();
         assert_eq!(alice.read(node).await.unwrap(), [2]);
         run_state_command(&cluster, admin, &["import", &name, &file, "--yes"]).await.unwrap();

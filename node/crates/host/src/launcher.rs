@@ -258,7 +258,7 @@ impl Launcher {
     pub(super) async fn start(
         &self,
         launch: &LaunchSpec,
-        policy: Policy,
+        mut policy: Policy,
         caller: Principal,
         volume: Option<Arc<Volume>>,
         permit: Permit,
@@ -270,6 +270,10 @@ impl Launcher {
             }
             checkout =
                 Some(Checkout::excluding(&self.states, volume, launch.command.excluded_files.clone()).await?);
+        }
+        if let Some(checkout) = &checkout {
+            let draft = checkout.volume.draft().await;
+            policy.follows_deletion = draft.head.len == 0 && draft.head.lineage.deleted_after.is_some();
         }
         let folder = checkout.as_ref().and_then(Checkout::path);
         let content = if folder.is_some() { StateContent::Folder } else { StateContent::Text };

@@ -100,7 +100,8 @@ impl Machine {
         if self.policy.command.keeps_nothing_in_memory() || (is_like_this && self.exports_whole_state()) {
             return None;
         }
-        Loss::between(used, self.memory_use())
+        let loss = Loss::between(used, self.memory_use())?;
+        Some(if self.policy.follows_deletion { Loss::SavedState } else { loss })
     }
 
     fn right_belief(&self, number: SessionNumber) -> Belief {

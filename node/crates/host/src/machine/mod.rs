@@ -81,6 +81,8 @@ pub(crate) struct Policy {
     pub(crate) support: Arc<EraSupport>,
     /// Whether a session reaches its own process through a stub.
     pub(crate) has_stub: bool,
+    /// Whether the saved state was deleted, and is still empty at the start of the process.
+    pub(crate) follows_deletion: bool,
     pub(crate) has_helpers: watch::Sender<bool>,
     pub(crate) has_only_read: ReadOnlyFlag,
     pub(crate) is_renewable: RenewableFlag,
