@@ -246,7 +246,8 @@ impl Client {
             self.world.record(format_args!("a client of {} gets {message}", self.launch.route));
             if message["result"]["method"] == "tools/call" {
                 self.check_result(&message["result"]);
-            } else if message["result"]["isError"] == true {
+            } else if message["result"]["isError"] == true && message["id"] == id {
+                // The refusal of an abandoned call reaches nobody.
                 self.check_refusal(&message["result"]);
             }
             if message["id"] == id {
