@@ -439,7 +439,7 @@ async fn quick_rollout_ends_no_session() {
 async fn upstream_that_keeps_losing_sessions_is_diagnosed() {
     let (gateway, node, id) = start(&Server::default(), Reinitialize).await;
     gateway.set(Fault::Disowns("POST"));
-    assert_eq!(node.count(&id).await, Gone);
+    assert_eq!([node.count(&id).await, node.count(&id).await], [StateLost, Gone]);
     let error = node.sessions.deps.backends.replicas().remove(0).last_error.expect("a diagnosis");
     assert!(error.what.contains("headless Service"), "{}", error.what);
 }
