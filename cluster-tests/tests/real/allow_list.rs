@@ -156,10 +156,7 @@ async fn server_gets_its_code_and_named_paths() {
 
     fs::rename(site.home.join("data"), site.home.join("old")).unwrap();
     fs::create_dir(site.home.join("data")).unwrap();
-    wait_until("a replaced directory is allowed", TIMEOUT, async || {
-        ann.succeeds("echo a >$A/note && ls $A").await
-    })
-    .await;
+    ann.wait_for_renewal(Refusal::StateLost, "echo a >$A/note && ls $A", "note").await;
 }
 
 #[tokio::test]

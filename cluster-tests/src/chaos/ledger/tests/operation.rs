@@ -91,6 +91,7 @@ fn only_long_faults_may_lose_state_and_only_unsaved_state() {
         ledger.record_fault_start(fault(FaultKind::Glitch(Glitch::Cut), "c"), ms(0));
         numbers(&mut ledger, &[1, 2]);
         ledger.record_fault_start(fault(kind, "a"), ms(1_000));
+        ledger.record_call(&refused(2_900));
         ledger.record_call(&served_by("b", 2, counted(3_000, 1)));
         assert_eq!(violations(&ledger), Vec::from_iter(expected), "{upstreams:?} {kind:?}");
     }
