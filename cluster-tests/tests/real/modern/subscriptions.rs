@@ -81,6 +81,20 @@ async fn subscription_moves_with_its_affinity_key() {
 }
 
 #[tokio::test]
+async fn subscription_does_not_prolong_the_wait_for_a_retired_replica() {
+    let server = RawUpstream::bind().await;
+    let route = Route::upstreams(&[server.url("/mcp")]).text("idle_timeout", "3s");
+    let cluster = Plan::nodes(1).routes(&[route]).start().await.unwrap();
+    let url = cluster.url("a");
+    let (_stream, _open) = tokio::join!(listen(&url, "Bearer x"), acknowledge(&server));
+
+    let upstream = server.url("/mcp");
+    let words = ["retire", upstream.as_str(), "--wait", "--yes"];
+    let output = tokio::time::timeout(TIMEOUT, cluster.run_cli("a", &words)).await.expect("the wait ends");
+    output.assert_code(0);
+}
+
+#[tokio::test]
 async fn subscription_leaves_a_removed_replica_at_its_deadline() {
     let (old, new) = (RawUpstream::bind().await, RawUpstream::bind().await);
     let route = |server: &RawUpstream| Route::upstreams(&[server.url("/mcp")]);

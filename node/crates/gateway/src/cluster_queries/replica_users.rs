@@ -97,9 +97,8 @@ impl ReplicaUsers {
     }
 
     fn of_callers(callers: &[BoundCaller]) -> Self {
-        let now = now_ms();
         let user = |caller: &BoundCaller| ReplicaUser {
-            idle_s: u32::try_from(now.saturating_sub(caller.used_ms) / 1_000).unwrap_or(u32::MAX),
+            idle_s: u32::try_from(caller.idle_time.as_secs()).unwrap_or(u32::MAX),
             session: None,
             key: Some(caller.key),
             caller: if let CallerId::Principal(principal) = caller.id { Some(principal) } else { None },

@@ -125,7 +125,7 @@ impl<'a> CallerSearch<'a> {
 
     async fn serve_returning(&mut self) -> Result<Returning<Lookup<Binding>>, Refusal> {
         let (route, callers) = (&self.request.route, self.callers);
-        let mut lookup = callers.find(route, self.key).await;
+        let mut lookup = callers.find(route, self.key, self.request.kind).await;
         // Another node may have told or moved the caller, so only the holders can say that a binding is unusable.
         let mut is_confirmed = false;
         loop {
@@ -269,7 +269,7 @@ impl<'a> CallerSearch<'a> {
         let replica = backend.replicas.at_place(place);
         async move {
             while replica.as_ref().is_none_or(|replica| !backend.must_leave(replica)) {
-                if matches!(callers.find(&route, key).await, Lookup::Bound(binding) if binding.place() != place)
+                if matches!(callers.find(&route, key, RequestKind::Listens).await, Lookup::Bound(binding) if binding.place() != place)
                 {
                     return;
                 }

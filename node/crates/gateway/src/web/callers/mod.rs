@@ -22,6 +22,7 @@ use crowding::Crowding;
 use lru::LruCache;
 use outages::{Outage, replica_key};
 use proto::id::{Principal, ReplicaPlace, RouteId, UpstreamTag};
+use proto::wire::RequestKind;
 use read_only::ReadOnlyTools;
 use renewals::TokenGrant;
 use ringway_cluster::queries::Nodes;
@@ -79,8 +80,8 @@ pub struct BoundCaller {
     /// The same at all nodes.
     pub key: u64,
     pub id: CallerId,
-    /// The Unix time of the last renewal, which may precede the last call by [`BINDING_CACHE_TIME`].
-    pub used_ms: u64,
+    /// The time since the caller's last call at this node, or else since the renewal of its binding.
+    pub idle_time: Duration,
 }
 
 /// A caller's key in the table. Each route has its own, so that calls to one route don't renew the bindings of others.
@@ -113,6 +114,8 @@ struct KnownBinding {
     renew_at: Instant,
     /// The holders keep the binding at least until then.
     valid_until: Instant,
+    /// When this node last served the caller, not counting subscriptions and lists of tools.
+    called_at: Instant,
 }
 
 impl BoundCallers {
@@ -142,14 +145,35 @@ impl BoundCallers {
         services.add_table(&self.grants);
     }
 
-    /// Returns the callers whose bindings this node has, by their routes and replicas. Scans the whole table.
+    /// Returns the callers that are in use as far as this node knows, by their routes and replicas. Scans the whole table.
+    ///
+    /// A subscription renews its caller's binding for days, so each node reports the calls that it has served. A node that
+    /// stops forgets those, so all bindings count for `idle_timeout` after a change of the nodes.
     pub fn by_replica(&self) -> HashMap<(RouteId, UpstreamTag), Vec<BoundCaller>> {
         let routes = self.backends.served_routes();
-        let mut all = HashMap::<_, Vec<_>>::new();
+        let stable_for = self.cluster.topology().changed_at.elapsed();
+        let now = now_ms();
+        let mut in_use = HashMap::new();
         for binding in self.table.all() {
+            if routes.by_id(binding.route).is_some_and(|route| stable_for < route.idle_timeout) {
+                in_use.insert(
+                    binding.key(),
+                    (binding, Duration::from_millis(now.saturating_sub(binding.time()))),
+                );
+            }
+        }
+        for (key, known) in self.known.locked().iter() {
+            let idle_time = known.called_at.elapsed();
+            if routes.by_id(known.binding.route).is_some_and(|route| idle_time < route.idle_timeout) {
+                in_use.insert(*key, (known.binding, idle_time));
+            }
+        }
+
+        let mut all = HashMap::<_, Vec<_>>::new();
+        for (key, (binding, idle_time)) in in_use {
             let Some((route, caller)) = routes.by_id(binding.route).zip(binding.caller) else { continue };
             if !self.is_outdated(route, &binding) {
-                let listed = BoundCaller { key: binding.key(), id: caller.id, used_ms: binding.time() };
+                let listed = BoundCaller { key, id: caller.id, idle_time };
                 all.entry((route.id, binding.place().replica)).or_default().push(listed);
             }
         }
@@ -159,14 +183,22 @@ impl BoundCallers {
     // --- bindings ---
 
     /// Returns a caller's binding. Waits for other nodes only if this node has not served the caller lately.
-    pub(crate) async fn find(self: &Arc<Self>, route: &Arc<Route>, key: CallerKey) -> Lookup<Binding> {
+    pub(crate) async fn find(
+        self: &Arc<Self>,
+        route: &Arc<Route>,
+        key: CallerKey,
+        kind: RequestKind,
+    ) -> Lookup<Binding> {
         let now = Instant::now();
         let mut is_due = false;
-        if let Some(known) = self.known.locked().get_mut(&key.0)
-            && (known.renew_at..known.valid_until).contains(&now)
-        {
-            known.renew_at = now + renewal_interval(route);
-            is_due = true;
+        if let Some(known) = self.known.locked().get_mut(&key.0) {
+            if !matches!(kind, RequestKind::Listens | RequestKind::ListsTools) {
+                known.called_at = now;
+            }
+            is_due = (known.renew_at..known.valid_until).contains(&now);
+            if is_due {
+                known.renew_at = now + renewal_interval(route);
+            }
         }
         if is_due {
             let (callers, route) = (self.clone(), route.clone());
@@ -247,7 +279,8 @@ impl BoundCallers {
             known.peek(&found.key()).map(|known| known.binding).filter(|known| known.is_newer_than(&found));
         let binding = newer.unwrap_or(found);
         let (renew_at, valid_until) = (now + renewal_interval(route), now + route.idle_timeout);
-        known.put(binding.key(), KnownBinding { binding, renew_at, valid_until });
+        let called_at = known.peek(&found.key()).map_or(now, |known| known.called_at);
+        known.put(binding.key(), KnownBinding { binding, renew_at, valid_until, called_at });
         while known.len() > Binding::LEN_MAX
             || known.peek_lru().is_some_and(|(_, oldest)| oldest.valid_until <= now)
         {
