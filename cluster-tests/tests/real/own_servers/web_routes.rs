@@ -152,12 +152,8 @@ async fn watch_sees_a_move_in_the_replica_cookie() {
     let replicas = Application::default().start().await;
     let config = |replica: &[String]| Route::upstreams(replica).at("/").text("protocol", "http").to_string();
     let report = watch_loss(config(&replicas[..1]), async |cluster| {
-        cluster.write_config(&config(&replicas[1..])).unwrap();
-        wait_until("a has only the other replica", DEADLINE, async || {
-            let listed = cluster.admin_json("a", "/v1/upstreams").await.unwrap();
-            !listed.to_string().contains(&format!("{}/", replicas[0]))
-        })
-        .await;
+        cluster.reload(&config(&replicas[1..])).await.unwrap();
+        cluster.run_cli("a", &["retire", &replicas[0], "--deadline", "0", "--yes"]).await.assert_code(0);
     })
     .await;
     assert_mentions(&report["problems"], "has sent a visitor to another replica");
