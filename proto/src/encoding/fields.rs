@@ -79,6 +79,8 @@ pub enum Field {
     ChangingLists = 32,
     /// In a record: the latest epoch in which the session had left nothing at its HTTP server.
     UnusedInEpoch = 33,
+    /// In `SessionsListed`: the extension fields of the sessions' ids.
+    ListedIds = 34,
 }
 
 /// A set of encoded extension fields, known or not. An empty set, the usual case, takes one word.

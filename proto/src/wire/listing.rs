@@ -76,7 +76,10 @@ impl SessionReport {
     pub fn wire_len(&self) -> usize {
         let upstream = self.birth.upstream.as_ref().map_or(0, |birth| birth.url.len() + birth.session.len());
         let labels = [&self.client, &self.protocol].into_iter().flatten().map(|label| label.len());
-        112 + upstream + labels.sum::<usize>() + size_of_val(self.members.as_slice())
+        112 + upstream
+            + self.birth.fields.len()
+            + labels.sum::<usize>()
+            + size_of_val(self.members.as_slice())
     }
 }
 
@@ -191,6 +194,10 @@ pub(super) type MembersField = Vec<(u32, Vec<Nonce>)>;
 /// The value of [`Field::Servers`]: each server's status, with the index of its session in the list.
 pub(super) type ServersField = Vec<(u32, ServerReport)>;
 
+/// The value of [`Field::ListedIds`]: each id's fields, with the index of its session in the list. The asking node seals
+/// the ids again, and AES-GCM must not seal two different texts with one nonce.
+pub(super) type IdsField = Vec<(u32, ExtensionFields)>;
+
 impl WireMessage for SessionsListed {
     const KIND: FrameKind = FrameKind::SessionsListed;
 
@@ -206,6 +213,11 @@ impl WireMessage for SessionsListed {
         if !members.is_empty() {
             fields.set(Field::ListedMembers, &members);
         }
+        let ids = (0u32..).zip(&self.sessions).map(|(index, session)| (index, &session.birth.fields));
+        let ids: Vec<_> = ids.filter(|(_, id_fields)| !id_fields.is_empty()).collect();
+        if !ids.is_empty() {
+            fields.set(Field::ListedIds, &ids);
+        }
         fields
     }
 
@@ -218,6 +230,11 @@ impl WireMessage for SessionsListed {
         for (index, members) in fields.get::<MembersField>(Field::ListedMembers).unwrap_or_default() {
             if let Some(session) = self.sessions.get_mut(index as usize) {
                 session.members = members;
+            }
+        }
+        for (index, id_fields) in fields.get::<IdsField>(Field::ListedIds).unwrap_or_default() {
+            if let Some(session) = self.sessions.get_mut(index as usize) {
+                session.birth.fields = id_fields;
             }
         }
     }

@@ -103,6 +103,7 @@ fn format_fields(tracer: &mut Tracer) -> String {
         SealedWith => u32,
         ChangingLists => u8,
         UnusedInEpoch => u32,
+        ListedIds => listing::IdsField,
     )
 }
 
