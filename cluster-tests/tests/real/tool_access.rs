@@ -175,7 +175,7 @@ async fn denied_call_never_reaches_server() {
     assert!(upstream.requests().is_empty());
     send("POST", "/mcp", r#"{"uri":1,"name":"read"}"#).await;
     http::request("POST", &cluster.node("a").url("/token"), &[], "code=x").await.unwrap();
-    assert_eq!(upstream.requests().len(), 2);
+    assert_eq!(upstream.requests().iter().filter(|request| request.method == "POST").count(), 2);
 }
 
 #[tokio::test]

@@ -13,6 +13,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 /// A dying process may still accept the next connection, so the first attempts after a close have no pause.
 const ATTEMPTS_PER_PAUSE: usize = 3;
+/// More than the workers of a server that gives each connection a whole worker.
+const TEST_CONNECTIONS: usize = 32;
 
 impl Replica {
     /// Resolves when the replica stops accepting this node's connections, with the kind of the failure.
@@ -21,19 +23,16 @@ impl Replica {
             return std::future::pending().await; // only the proxy would be watched
         }
         let Some(http) = self.http() else { return ProbeResult::Untested };
-        let may_hold = timeout(LIFELINE_TEST_TIMEOUT, http.serves_beside_idle_connection()).await;
-        let may_hold = matches!(may_hold, Ok(Ok(true)));
+        let test = timeout(LIFELINE_TEST_TIMEOUT, http.serve_beside_idle_connections()).await;
         drop(http);
 
+        let may_hold = matches!(test, Ok(Ok(())));
         loop {
+            let Some(http) = self.http() else { return ProbeResult::Untested };
             let next_round = Instant::now() + LIFELINE_PAUSE;
-            for _ in 0..if may_hold { ATTEMPTS_PER_PAUSE } else { 1 } {
-                let Some(http) = self.http() else { return ProbeResult::Untested };
-                match http.connect_idle().await {
-                    Ok(connection) if may_hold => closed(connection).await,
-                    Ok(_) => {}
-                    Err(error) => return self.record_failed_probe(&error),
-                }
+            let round = if may_hold { http.hold_lifelines().await } else { http.knock().await };
+            if let Err(error) = round {
+                return self.record_failed_probe(&error);
             }
             sleep_until(next_round).await;
         }
@@ -41,19 +40,37 @@ impl Replica {
 }
 
 impl HttpClient {
-    /// Tests whether the server can bear a lifeline. One that gives each connection a whole worker can't: it closes the
-    /// first connection, or does not answer the second.
-    async fn serves_beside_idle_connection(&self) -> io::Result<bool> {
+    /// Succeeds if idle connections cost the server no workers, so that it can bear a lifeline from each node.
+    async fn serve_beside_idle_connections(&self) -> io::Result<()> {
+        let mut idle = Vec::new();
+        for _ in 0..TEST_CONNECTIONS {
+            idle.push(self.connect_idle().await?);
+        }
         let request = format!("OPTIONS / HTTP/1.1\r\nHost: {}\r\n\r\n", self.host_name());
-        let exchange = async || {
-            let mut connection = self.connect_idle().await?;
-            connection.write_all(request.as_bytes()).await?;
-            connection.read_u8().await?;
-            io::Result::Ok(connection)
-        };
-        let first = exchange().await?;
-        exchange().await?;
-        Ok(timeout(LIFELINE_TEST_TIMEOUT / 10, closed(first)).await.is_err())
+        let mut connection = self.connect_idle().await?;
+        connection.write_all(request.as_bytes()).await?;
+        connection.read_u8().await.map(drop)
+    }
+
+    async fn hold_lifelines(&self) -> io::Result<()> {
+        for _ in 0..ATTEMPTS_PER_PAUSE {
+            closed(self.connect_idle().await?).await;
+        }
+        Ok(())
+    }
+
+    /// Opens a connection that the server closes at once. Waits for that, or these would fill a busy server's backlog.
+    async fn knock(&self) -> io::Result<()> {
+        match self.connect_idle().await {
+            Ok(mut connection) => {
+                let _ = connection.shutdown().await;
+                closed(connection).await;
+                Ok(())
+            }
+            // Clients may have filled the backlog.
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 }
 
@@ -77,18 +94,15 @@ mod tests {
         listener.accept().await.expect("a connection").0
     }
 
-    async fn answer(listener: &TcpListener) -> TcpStream {
-        let mut connection = accept(listener).await;
-        connection.read_u8().await.expect("a request");
-        connection.write_all(b"HTTP/1.1 404 \r\ncontent-length: 0\r\n\r\n").await.expect("a response");
-        connection
-    }
-
     #[tokio::test]
     async fn idle_timeout_of_the_server_is_no_outage_but_its_exit_is() {
         let (listener, replica) = server().await;
         let serve = async move {
-            let _tested = [answer(&listener).await, answer(&listener).await];
+            let mut tested = Vec::new();
+            for _ in 0..=TEST_CONNECTIONS {
+                tested.push(accept(&listener).await);
+            }
+            tested[TEST_CONNECTIONS].write_all(b"HTTP/1.1 404 \r\n\r\n").await.expect("a response");
             drop(accept(&listener).await);
             let lifeline = accept(&listener).await;
             drop(listener);
@@ -98,19 +112,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn server_with_one_worker_is_not_blocked() {
-        for keeps_alive in [false, true] {
-            let (listener, replica) = server().await;
-            let serve = async move {
-                for _ in 0..2 {
-                    let connection = answer(&listener).await;
-                    if keeps_alive {
-                        closed(connection).await;
-                    }
-                }
-                closed(accept(&listener).await).await; // would never return for a lifeline
-            };
-            assert_eq!(tokio::join!(replica.wait_for_outage(), serve).0, ProbeResult::Refuses);
-        }
+    async fn server_with_one_worker_is_neither_blocked_nor_flooded() {
+        let (listener, replica) = server().await;
+        let serve = async move {
+            // This would never end if the node held a lifeline.
+            for _ in 0..TEST_CONNECTIONS + 2 {
+                closed(accept(&listener).await).await;
+            }
+            let _unanswered = accept(&listener).await;
+            assert!(timeout(3 * LIFELINE_PAUSE, listener.accept()).await.is_err(), "a second one waits");
+            drop(listener);
+        };
+        assert_eq!(tokio::join!(replica.wait_for_outage(), serve).0, ProbeResult::Refuses);
     }
 }

@@ -29,7 +29,7 @@ pub(crate) const UNLISTED_PROBE_TIMEOUT: Duration = Duration::from_millis(1_250)
 /// A server that loses two new sessions within this time counts as failing for as long again. No success can clear it,
 /// because some requests reach the right worker process by chance.
 pub(crate) const SESSION_LOSS_WINDOW: Ms = 60_000;
-/// The time in which a server must answer beside an idle connection. One that can't is blocked for this long.
+/// The time in which a server must answer beside idle connections. One that can't is blocked for this long.
 pub(crate) const LIFELINE_TEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between connections to a server that bears no lifeline. Most servers take longer to restart.
 pub(crate) const LIFELINE_PAUSE: Duration = Duration::from_millis(500);
