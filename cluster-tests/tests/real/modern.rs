@@ -360,6 +360,22 @@ async fn client_disconnect_cancels_upstream_request() {
 }
 
 #[tokio::test]
+async fn idle_connection_is_closed_without_a_further_request() {
+    let upstream = RawUpstream::bind().await;
+    let route = Route::upstream(&upstream.url("/mcp")).text("upstream_keep_alive_timeout", "100ms");
+    let cluster = Plan::nodes(1).routes(&[route]).start().await.unwrap();
+    let answer = async {
+        let mut request = upstream.accept().await;
+        request.start_response("application/json", r#"{"jsonrpc":"2.0","id":"1","result":{}}"#).await;
+        request.send_chunk("").await;
+        request
+    };
+    let url = cluster.url("a");
+    let (_, request) = tokio::join!(result(&url, "tools/list", json!({})), answer);
+    request.wait_closed(TIMEOUT).await;
+}
+
+#[tokio::test]
 async fn task_ids_in_notifications_are_translated() {
     let upstream = RawUpstream::bind().await;
     let cluster = Cluster::start(2, &[upstream.url("/mcp")]).await.unwrap();

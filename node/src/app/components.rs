@@ -252,15 +252,20 @@ impl Components {
         tasks.spawn_essential("the stand-in task stopped", sessions.stand_in.clone().run());
         tasks.spawn_essential("the watching of replicas stopped", self.web.callers.clone().run());
         tasks.spawn(warn_of_orphans(backends.clone(), states.clone(), project));
-        tasks.spawn(sweep(sessions.clone(), self.router.kept_calls().clone()));
+        tasks.spawn(sweep(sessions.clone(), backends.clone(), self.router.kept_calls().clone()));
         tasks.spawn(upstream_watch::watch(backends.clone(), events.clone(), metrics.clone()));
     }
 }
 
-async fn sweep(sessions: Arc<Sessions>, kept_calls: Arc<KeptCalls>) -> anyhow::Result<()> {
+async fn sweep(
+    sessions: Arc<Sessions>,
+    backends: Arc<Backends>,
+    kept_calls: Arc<KeptCalls>,
+) -> anyhow::Result<()> {
     loop {
         sessions.sweeper.sweep().await;
         kept_calls.sweep();
+        backends.close_expired_connections();
         periodic::sleep(SWEEP_EVERY).await;
     }
 }

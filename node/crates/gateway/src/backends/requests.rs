@@ -81,6 +81,14 @@ impl Backends {
         result
     }
 
+    pub fn close_expired_connections(&self) {
+        for backend in self.all() {
+            for http in backend.replicas.all().iter().filter_map(|replica| replica.http()) {
+                http.close_expired_connections();
+            }
+        }
+    }
+
     /// Deletes upstream sessions in the background.
     pub(crate) fn spawn_deletes(self: &Arc<Self>, sessions: impl IntoIterator<Item = SessionToDelete>) {
         for to_delete in sessions {

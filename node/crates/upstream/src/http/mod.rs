@@ -166,6 +166,11 @@ impl HttpClient {
         sent
     }
 
+    pub fn close_expired_connections(&self) {
+        self.fast_pool.close_expired();
+        self.hyper_pool.close_expired();
+    }
+
     /// Opens a connection, and closes it again.
     pub(super) async fn test_connection(&self) -> std::io::Result<()> {
         self.dialer.connect(self.dialer.version()).await.map(drop)

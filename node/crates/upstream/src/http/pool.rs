@@ -74,19 +74,31 @@ impl<C: Reusable> Pool<C> {
         drop(self.take());
     }
 
+    /// Closes the connections that can neither be reused nor teach more. One of them blocks a server with one worker, even
+    /// for a request that already waits on another connection.
+    pub(super) fn close_expired(&self) {
+        let age_max = self.dialer.keep_alive.limit_max.saturating_add(keep_alive::PROBE_TIME);
+        for idle in self.idle.iter() {
+            self.discard_older(&mut idle.locked(), age_max);
+        }
+    }
+
+    fn discard_older(&self, idle: &mut Vec<IdleConnection<C>>, limit: Ms) {
+        let now = keep_alive::now();
+        // Sorted by age: the expired ones come first.
+        let expired_count = idle.iter().take_while(|idle| now.saturating_sub(idle.since) >= limit).count();
+        for expired in idle.drain(..expired_count).rev() {
+            self.dialer.keep_alive.discard(expired.connection, now.saturating_sub(expired.since));
+        }
+    }
+
     fn take_from(&self, idle: &Mutex<Vec<IdleConnection<C>>>) -> Option<(C, Ms)> {
         let keep_alive = &self.dialer.keep_alive;
         let mut idle = idle.locked();
         let now = keep_alive::now();
         let age = |idle: &IdleConnection<C>| now.saturating_sub(idle.since);
 
-        // Sorted by age: the expired ones come first.
-        let limit = keep_alive.limit();
-        let expired_count = idle.iter().take_while(|idle| age(idle) >= limit).count();
-        for expired in idle.drain(..expired_count).rev() {
-            let age = age(&expired);
-            keep_alive.discard(expired.connection, age);
-        }
+        self.discard_older(&mut idle, keep_alive.limit());
 
         let mut index = idle.len();
         while index > 0 {
