@@ -143,6 +143,8 @@ async fn state_is_exported_deleted_and_imported() {
     // Use both nodes, since only one is the owner.
     for admin in ["a", "b"] {
         run_state_command(&cluster, admin, &["export", id, &file]).await.unwrap();
+        // The end of a process that has only read causes no refusal.
+        alice.write(node, 3).await.unwrap();
         run_state_command(&cluster, admin, &["delete", &name]).await.expect_err("not confirmed");
         run_state_command(&cluster, admin, &["delete", &name, "--yes"]).await.unwrap();
         assert_eq!(list_states(&cluster).await.len(), 1);
