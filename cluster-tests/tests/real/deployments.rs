@@ -285,8 +285,16 @@ async fn wait_allows_for_sessions_that_a_restart_has_forgotten() {
 
     let mut waiting = Waiting::start(&cluster, &shop).await;
     waiting.line_with("may have forgotten users").await;
-    assert_eq!(count(&cluster, &session).await, 2);
-    waiting.line_with("has 1 session").await;
+    // A stand-in serves the session until the node has become its owner again.
+    let shopping = async {
+        for expected in 2.. {
+            assert_eq!(count(&cluster, &session).await, expected);
+        }
+    };
+    tokio::select! {
+        _ = waiting.line_with("has 1 session") => {}
+        () = shopping => {}
+    }
 }
 
 #[tokio::test]

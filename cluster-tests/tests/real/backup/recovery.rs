@@ -1,6 +1,7 @@
 //! Tests what a cluster does with a backup that is ahead of it, or that another cluster writes.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::ensure;
@@ -12,7 +13,7 @@ use super::{
 };
 
 /// Returns a configuration with a backup in `folder`, and the clients of ann and bob.
-pub(crate) async fn configure(folder: &std::path::Path) -> (String, [Client; 2]) {
+pub(crate) async fn configure(folder: &Path) -> (String, [Client; 2]) {
     let (routes, keys) = caller_routes(&[Server::File]).await;
     let config = format!("{routes}{}interval = '100ms'", backup_table(folder.to_str().unwrap(), 1));
     (config, keys.map(|key| Client::new(Server::File, Some(&key))))
@@ -33,6 +34,7 @@ pub(crate) async fn fork() -> (Cluster, [Client; 2]) {
         ann.write(cluster.listen("a"), number).await.unwrap();
         bob.write(cluster.listen("a"), number).await.unwrap();
         if number == 1 {
+            wait_for_recorded_callers(&disk, 2).await;
             // The node may remove a temporary file during the copy.
             Command::new("cp").arg("-R").args([&disk, &old_disk]).status().unwrap();
         }
@@ -48,6 +50,21 @@ pub(crate) async fn fork() -> (Cluster, [Client; 2]) {
     ann.write(cluster.listen("a"), 7).await.unwrap();
     fs::rename(away, folder).unwrap();
     (cluster, [ann, bob])
+}
+
+/// Waits until a disk says which processes its callers have used. A node writes that at most once a second.
+async fn wait_for_recorded_callers(disk: &Path, count: usize) {
+    wait_for("the disk has the callers' records", TIMEOUT, async || {
+        let mut find = Command::new("find");
+        let json = find
+            .arg(disk)
+            .args(["-name", "caller-memory-*.json", "-exec", "cat", "{}", ";"])
+            .output()?
+            .stdout;
+        ensure!(serde_json::from_slice::<Vec<serde_json::Value>>(&json)?.len() == count);
+        Ok(())
+    })
+    .await;
 }
 
 #[tokio::test]
