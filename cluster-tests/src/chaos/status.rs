@@ -36,10 +36,15 @@ pub(super) async fn check_fault_shows(cluster: &Cluster, fault: &Fault) -> anyho
 /// After a fault, only failed calls and repeated kills may remain. The calls must show for each node in `failed_at`.
 pub(super) async fn check_recovery_shows(cluster: &Cluster, failed_at: &[String]) -> anyhow::Result<()> {
     for node in failed_at {
-        let problems = cluster.problems(node).await?;
-        let is_shown =
-            problems.iter().any(|problem| problem["kind"] == "requests_failing" && names(problem, node));
-        ensure!(is_shown, "calls have failed at {node}, which lists {}", Value::from(problems));
+        // Until the node has checked its server again, `route_down` may stand for those calls.
+        try_wait_for(&format!("{node} lists its failed calls"), SETTLE_DEADLINE, async || {
+            let problems = cluster.problems(node).await?;
+            let is_shown =
+                problems.iter().any(|problem| problem["kind"] == "requests_failing" && names(problem, node));
+            ensure!(is_shown, "{}", Value::from(problems));
+            Ok(())
+        })
+        .await?;
     }
     let observer = &cluster.names()[0];
     try_wait_for(&format!("{observer} lists no present fault"), SETTLE_DEADLINE, async || {

@@ -127,6 +127,8 @@ impl Exchange {
             Some(session) => [("mcp-protocol-version", &*session.protocol), ("mcp-session-id", &session.id)],
             None => [("mcp-protocol-version", SESSIONLESS), (AGENT_HEADER, &self.agent)],
         });
+        // All agents have one address, and would otherwise be one caller.
+        headers.extend(self.session.is_none().then_some(("authorization", &*self.agent)));
         loop {
             let target = self.context.targets.pick(&[]).context("there is no node")?;
             self.entry.clone_from(&target.name);

@@ -149,11 +149,17 @@ fn find_unreported_write<'a>(history: &'a History, call: &Call, snapshot: &Snaps
         return None;
     }
 
+    // A call that a pause or a cut has held up can be overtaken by a later call's refusal (docs/failover.md).
+    let is_held_up = history.events.iter().any(|event| {
+        matches!(event.kind, EventKind::Pause | EventKind::Cut(_) | EventKind::NoQuorum)
+            && event.span.overlaps(call.span)
+    });
+    let told_by = if is_held_up { call.span.end } else { call.span.start };
     // A refusal may have been lost with its connection.
     let may_have_told = |other: &Call| {
         (is_own(other) || (other.state == call.state && call.state.scope == Scope::Caller))
             && matches!(other.outcome, Outcome::Refused | Outcome::Failed { may_have_run: true, .. })
-            && other.span.overlaps(Span { start: write.span.start, end: call.span.start })
+            && other.span.overlaps(Span { start: write.span.start, end: told_by })
     };
     (!history.calls.iter().any(may_have_told)).then_some(write)
 }

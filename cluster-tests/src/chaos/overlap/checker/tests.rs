@@ -115,6 +115,20 @@ fn restart_needs_a_refusal_and_refusal_a_restart() {
 }
 
 #[test]
+fn refusal_may_overtake_only_a_call_that_is_held_up() {
+    let judge = |events: &[_], refusal| {
+        let mut history = two_writes(result(1, 2, &[0, 1]), events);
+        history.calls[1].span = span(30, 35);
+        history.calls[2].span = refusal;
+        violations(&history)
+    };
+    let events = [(Kill, "a", 20, 20), (Pause, "b", 30, 34)];
+    assert_eq!(judge(&events, span(32, 33)), []);
+    assert_eq!(judge(&events[..1], span(32, 33)), [SilentRestart]);
+    assert_eq!(judge(&events, span(36, 37)), [SilentRestart]);
+}
+
+#[test]
 fn finds_another_callers_write() {
     let mut history = two_writes(result(1, 2, &[0, 1]), &[]);
     history.calls.truncate(2);
