@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cluster_tests::real::http::Client;
 use cluster_tests::real::issuer::{self, Issuer};
-use cluster_tests::real::{Cluster, Cost, Plan, Route, Session, chromium, places, run_ringway};
+use cluster_tests::real::{Cluster, Cost, Plan, Refusal, Route, Session, chromium, places, run_ringway};
 use futures_util::future::join_all;
 use serde_json::json;
 use tokio::process::Command;
@@ -53,7 +53,12 @@ async fn open(cluster: &Cluster, issuer: &Issuer, user: &str) -> Session {
 /// Returns the cookies that the browser has sent to the page.
 async fn visit(cluster: &Cluster, session: &Session, page: String) -> String {
     let url = &cluster.urls_at("/playwright")[0];
-    let text = session.call(url, 2, "browser_navigate", json!({ "url": page })).await.unwrap();
+    let navigate = async || session.call(url, 2, "browser_navigate", json!({ "url": page })).await;
+    let text = match navigate().await {
+        // Only the users whose browser ran at the stopped node are refused.
+        Err(error) if error.is::<Refusal>() => navigate().await.unwrap(),
+        text => text.unwrap(),
+    };
     text.split_once("cookies[").and_then(|(_, rest)| rest.split_once(']')).expect(&text).0.to_owned()
 }
 

@@ -96,7 +96,12 @@ async fn follow_offered_lines(mut site: Site) {
 
     for &path in site.paths {
         if path == JOBS {
-            assert_eq!(site.count_in_job().await, "2");
+            let mut count = site.count_in_job().await;
+            // The caller is told of the restart if the release has had the time to record its call.
+            if count.starts_with("This call was not run") {
+                count = site.count_in_job().await;
+            }
+            assert_eq!(count, "2");
             continue;
         }
         let shell = site.shell(path).await;

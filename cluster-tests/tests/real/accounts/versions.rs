@@ -84,7 +84,13 @@ async fn upgrade_and_roll_back(version: &str) {
             cluster.join(&node).await.unwrap();
             tokio::time::sleep(TOKEN_LIFETIME).await; // the next call needs the stored refresh token
             for (session, path, tool, name) in &sessions {
-                assert_eq!(call(session, &cluster.node(&node).url(path), tool).await, *name);
+                let url = cluster.node(&node).url(path);
+                let mut text = call(session, &url, tool).await;
+                // Only the stdio server may have ended with a node.
+                if *path == "/git" && text.starts_with("This call was not run") {
+                    text = call(session, &url, tool).await;
+                }
+                assert_eq!(text, *name);
             }
         }
     }

@@ -7,7 +7,7 @@ use anyhow::ensure;
 use cluster_tests::fixture::markers::{self, PREFIX};
 use cluster_tests::real::http::Client;
 use cluster_tests::real::mcp::{self, POST_HEADERS, PROTOCOL, SESSIONLESS};
-use cluster_tests::real::{Node, Stream, wait_for};
+use cluster_tests::real::{Node, Refusal, Stream, wait_for};
 use serde_json::{Value, json};
 
 use super::TIMEOUT;
@@ -104,6 +104,7 @@ impl User {
             let response = self.client.request("POST", &node.url(&self.row.path()), &headers, body).await?;
             self.record(&format!("{:?} {}", response.headers, response.text()));
             let reply = response.reply()?;
+            ensure!(Refusal::of(&reply).is_none(), "{reply}");
             ensure!(reply["result"].is_object() || reply["error"].to_string().contains(PREFIX), "{reply}");
             Ok((reply, response.header("mcp-session-id").map(str::to_owned)))
         })

@@ -111,7 +111,9 @@ async fn start_clients(azure: &Environment, app: &McpApp) -> Vec<RunningDriver> 
 fn assert_kept_sessions(report: &Report) {
     println!("{report:?}");
     let broken_streams = report.errors.iter().filter(|error| error.contains("SSE stream")).count();
-    assert_eq!((report.error_count, report.wrong), (report.lost + broken_streams, 0));
+    let refusals = report.errors.iter().filter(|error| error.contains("This call was not run")).count();
+    assert_eq!((report.error_count, report.wrong), (report.lost + broken_streams + refusals, 0));
+    assert!(refusals <= SESSIONS_PER_SDK, "more than one refusal for each session of the replaced replica");
     assert!(report.lost <= 2 * SESSIONS_PER_SDK, "more than one failed call for each session and kill");
     assert!(!report.statuses.keys().any(|status| status.ends_with("404")));
     assert_eq!(report.statuses.get("DELETE 200"), Some(&SESSIONS_PER_SDK));

@@ -18,7 +18,7 @@ impl Entry {
         let url = format!("http://{}/mcp", listener.local_addr().unwrap());
         let (addresses, current) = watch::channel(addresses);
         tokio::spawn(async move {
-            for turn in 0.. {
+            for turn in 0..=usize::MAX {
                 let (client, _) = listener.accept().await.unwrap();
                 let mut nodes = current.borrow().clone();
                 let first = turn % nodes.len();
