@@ -152,7 +152,7 @@ async fn tools_lists_each_configuration_of_the_guides() {
     let replace_server = |line: &str| match line.split_whitespace().next() {
         Some("command") => format!("{demo}\n"),
         Some("upstream") => format!("upstream = {:?}\n", server.url("a")),
-        Some("upstream_tls" | "health_check") => String::new(),
+        Some("upstream_tls" | "health_check" | "weights") => String::new(),
         Some("headers_command") => "headers_command = ['echo', '{}']\n".to_owned(),
         _ => format!("{line}\n"),
     };

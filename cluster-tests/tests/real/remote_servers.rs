@@ -74,7 +74,7 @@ async fn srv_replicas_are_replaced_without_errors_as_root() {
         DnsResponse::Ports(servers.iter().map(|server| server.address().unwrap().port()).collect())
     };
     names.set_response(ports(&servers));
-    let mut plan = Plan::nodes(2).upstreams(&[NAME.to_owned()]);
+    let mut plan = Plan::nodes(2).routes(&[Route::upstream(NAME).toml("stateless", "true")]);
     for name in ["a", "b"] {
         plan = plan.wrapper(name, names.wrapper());
     }
