@@ -24,8 +24,9 @@ use tokio::sync::mpsc;
 const NOT_STARTED: &str = "not started: ";
 /// The last frame for [`Ending::Moved`].
 const MOVED: &str = "moved";
-/// The frames of each [`MemoryMessage`], or their beginnings before its JSON. A node of 0.8.0 ignores all but reports.
-const MEMORY_OFFER: &str = "memory is recorded";
+/// The frames of each [`MemoryMessage`], or their beginnings before its JSON. Only offers and reports go to a node of
+/// 0.8.0. It takes an unknown frame for JSON, and ignores it if that is no message.
+const MEMORY_OFFER: &str = r#""memory is recorded""#;
 const MEMORY_QUESTION: &str = "memory before: ";
 const MEMORY_ANSWER: &str = "memory used: ";
 const MEMORY_REPORT: &str = "memory: ";

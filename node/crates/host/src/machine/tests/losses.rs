@@ -13,7 +13,7 @@ async fn start_recorded(adjust: impl FnOnce(&mut ChildCommand)) -> (FrameLink, F
     let (mut server, hub) = spawn_hub(Policy { generation, ..policy(Scope::Caller, adjust) });
     allow_lag(&hub);
     let mut session = join(&hub, 1);
-    session.send("memory is recorded").await.expect("open");
+    session.send(r#""memory is recorded""#).await.expect("open");
     send(&session, initialize()).await;
     respond_to_next(&mut server).await;
     next(&mut session).await;
