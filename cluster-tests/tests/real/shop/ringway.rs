@@ -36,6 +36,19 @@ impl Gateway for Ringway {
 
     async fn retire(&self, replica: &Replica) {
         self.run(&["retire", replica.url(), "--yes"]).await;
+        // Until gossip has reached a node, that node may give the replica a customer who stays for the whole event.
+        for name in NODES {
+            wait_for("the node has retired the replica", DEADLINE, async || {
+                let answer = self.cluster.admin_json(name, "/v1/upstreams?scope=node").await?;
+                let mut rows = answer["upstreams"].as_array().into_iter().flatten();
+                ensure!(
+                    rows.any(|row| row["upstream"] == replica.url() && row["state"] == "retired"),
+                    "{answer}"
+                );
+                Ok(())
+            })
+            .await;
+        }
     }
 
     async fn wait_until_unused(&self, replica: &Replica) {
