@@ -51,6 +51,7 @@ async fn node_death_retries_streaming_call_only_if_safe() {
     let session = Session::open(&cluster.url("a")).await.unwrap();
     let owner = cluster.owner("a", &session.id).await.unwrap();
     let url = cluster.url(if owner == "b" { "c" } else { "b" });
+    assert_eq!(session.count(&url, 1).await.unwrap(), 1);
     signal(child_of(&cluster, &session).await, libc::SIGSTOP).unwrap();
     let read = json!({"jsonrpc": "2.0", "id": 2, "method": "tools/list"});
     let mut safe = session.post_stream(&url, &read).await.unwrap();
