@@ -187,16 +187,19 @@ impl<'a> ConfigTable<'a> {
         self.take(key, "a whole number, zero or more", errors, as_whole_number)
     }
 
+    /// Reads a table of whole numbers. Any other value is `None`.
     pub(crate) fn take_integer_table(
         &mut self,
         key: &'static str,
         errors: &mut ConfigErrors,
-    ) -> Option<Located<BTreeMap<String, usize>>> {
-        self.take(key, "a table of whole numbers, without quotes", errors, |value| {
+    ) -> Option<Located<BTreeMap<String, Option<usize>>>> {
+        self.take(key, "a table", errors, |value| {
             let entries = value.as_table()?.iter();
-            entries
-                .map(|(key, value)| Some((key.get_ref().to_string(), as_whole_number(value.get_ref())?)))
-                .collect()
+            Some(
+                entries
+                    .map(|(key, value)| (key.get_ref().to_string(), as_whole_number(value.get_ref())))
+                    .collect(),
+            )
         })
     }
 

@@ -17,8 +17,9 @@ pub(super) fn read(
     let Some(weights) = table.take_integer_table("weights", errors) else { return };
     let location = weights.location;
     for (url, value) in weights.value {
-        let Ok(weight) = u16::try_from(value) else {
-            errors.add(location, format!("weights: {value} is more than {}", u16::MAX));
+        let Some(weight) = value.and_then(|value| u16::try_from(value).ok()) else {
+            let expected = format!("a whole number from 0 to {}, without quotes", u16::MAX);
+            errors.add(location, format!("weights: the weight of {url:?} must be {expected}"));
             continue;
         };
         if !urls.contains(&url) {
@@ -62,9 +63,9 @@ mod tests {
         for (setting, expected) in [
             ("{ 'http://c/mcp' = 10 }", "\"http://c/mcp\" is not among the route's upstreams"),
             ("{ 'http://a/mcp' = 0, 'http://b/mcp' = 0 }", "needs a weight above 0"),
-            ("{ 'http://a/mcp' = 70000 }", "is more than 65535"),
-            ("{ 'http://a/mcp' = '10%' }", "a table of whole numbers"),
-            ("{ 'http://a/mcp' = -1 }", "a table of whole numbers"),
+            ("{ 'http://a/mcp' = 70000 }", "from 0 to 65535"),
+            ("{ 'http://a/mcp' = '10%' }", "http://a/mcp\" must be a whole number"),
+            ("{ 'http://a/mcp' = -1 }", "http://a/mcp\" must be a whole number"),
             ("[10, 90]", "a table"),
         ] {
             let error = weights(setting).expect_err(setting);
