@@ -94,6 +94,14 @@ async fn count(cluster: &Cluster, session: &Session) -> u64 {
     session.count(&cluster.url("a"), 2).await.unwrap()
 }
 
+async fn count_as_caller(url: &str) -> Value {
+    let mut call = mcp::call(1, "count", json!({}));
+    mcp::add_sessionless_meta(&mut call, json!({}));
+    let headers =
+        Vec::from_iter(mcp::mirrored_headers(&call).chain([("mcp-protocol-version", "2026-07-28")]));
+    mcp::post(url, &headers, &call).await.json().unwrap()
+}
+
 async fn restart(cluster: &mut Cluster, names: &[&str]) {
     for name in names {
         cluster.terminate(name, TIMEOUT).await.unwrap();
@@ -215,13 +223,7 @@ async fn translated_session_returns_to_its_replica_after_a_handover() {
 async fn caller_stays_at_a_removed_replica_until_the_deadline() {
     let (old, new) = (Shop::speaking(false).await, Shop::speaking(false).await);
     let mut cluster = Plan::nodes(2).routes(&[route(&[&old])]).start().await.unwrap();
-    let call = async |cluster: &Cluster| {
-        let mut call = mcp::call(1, "count", json!({}));
-        mcp::add_sessionless_meta(&mut call, json!({}));
-        let headers =
-            Vec::from_iter(mcp::mirrored_headers(&call).chain([("mcp-protocol-version", "2026-07-28")]));
-        mcp::post(&cluster.url("a"), &headers, &call).await.json().unwrap()
-    };
+    let call = async |cluster: &Cluster| count_as_caller(&cluster.url("a")).await;
     mcp::assert_result(&call(&cluster).await, 1, "1");
     cluster.reload(&route(&[&new]).to_string()).await.unwrap();
     restart(&mut cluster, &["a", "b"]).await;
@@ -234,6 +236,23 @@ async fn caller_stays_at_a_removed_replica_until_the_deadline() {
     waiting.succeeds().await;
     Refusal::StateLost.assert(&call(&cluster).await);
     mcp::assert_result(&call(&cluster).await, 1, "1");
+}
+
+#[tokio::test]
+async fn caller_that_has_been_told_does_not_return_to_the_retired_replica() {
+    let (old, new) = (Shop::speaking(false).await, Shop::speaking(false).await);
+    let route = route(&[&old, &new]).toml("weights", &format!("{{ {:?} = 0 }}", new.url));
+    let cluster = Plan::nodes(3).routes(&[route]).start().await.unwrap();
+    let url = cluster.url("b");
+    mcp::assert_result(&count_as_caller(&url).await, 1, "1");
+
+    let is_refused = async || count_as_caller(&url).await["result"]["isError"] == true;
+    let caller = async {
+        wait_until("a call is refused", TIMEOUT, is_refused).await;
+        count_as_caller(&url).await
+    };
+    let (_, next) = tokio::join!(retire(&cluster, &old, &["--deadline", "0"]), caller);
+    mcp::assert_result(&next, 1, "1");
 }
 
 #[tokio::test]

@@ -3,10 +3,11 @@
 use super::Admin;
 use super::respond::{error_response, ok_response};
 use super::upstreams::Listing;
+use crate::timers::{RETIREMENT_POLL_INTERVAL, RETIREMENT_SPREAD_MAX};
 use http_body_util::{BodyExt, Limited};
 use hyper::StatusCode;
 use proto::id::NodeName;
-use proto::wire::ReplicaReport;
+use proto::wire::{ReplicaReport, ReplicaState};
 use ringway_config as config;
 use ringway_gateway::backends::RetiredUpstream;
 use ringway_gateway::cluster_queries::replica_users::ListReplicaUsers;
@@ -21,6 +22,7 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
+use tokio::time::{sleep, timeout};
 
 const BODY_LEN_MAX: usize = 4_096;
 
@@ -67,13 +69,10 @@ pub(super) async fn retire(admin: &Admin, body: IncomingBody) -> Response {
     let callers: u32 = at_target.map(|(_, users)| users.callers()).sum();
 
     let deadline_ms = deadline_s.map(|seconds| clock::coarse_unix_ms() + u64::from(seconds) * 1_000);
-    match admin.retired.retire(RetiredUpstream { url: upstream.as_str().into(), address, deadline_ms }) {
-        Ok(true) => admin.events.emit(Event::UpstreamRetired { upstream: upstream.clone(), address }),
-        Ok(false) => {}
-        Err(TooManyRetired) => {
-            let message = "too many upstreams are retired: undo the retirements of those that have stopped";
-            return error_response(StatusCode::CONFLICT, message);
-        }
+    let entry = RetiredUpstream { url: upstream.as_str().into(), address, deadline_ms };
+    if let Err(TooManyRetired) = announce(admin, entry).await {
+        let message = "too many upstreams are retired: undo the retirements of those that have stopped";
+        return error_response(StatusCode::CONFLICT, message);
     }
     let answer = json!({
         "retired": upstream,
@@ -84,6 +83,29 @@ pub(super) async fn retire(admin: &Admin, body: IncomingBody) -> Response {
         "unreachable": unreachable,
     });
     ok_response(&answer)
+}
+
+/// Announces a retirement ahead of its deadline. A node without the retirement would send a user who has to leave back.
+async fn announce(admin: &Admin, entry: RetiredUpstream) -> Result<(), TooManyRetired> {
+    if admin.retired.retire(RetiredUpstream { deadline_ms: None, ..entry.clone() })? {
+        admin.events.emit(Event::UpstreamRetired { upstream: entry.url.to_string(), address: entry.address });
+    }
+    if entry.deadline_ms.is_some() {
+        let _ = timeout(RETIREMENT_SPREAD_MAX, wait_until_retired(admin, &entry)).await;
+        admin.retired.retire(entry)?;
+    }
+    Ok(())
+}
+
+async fn wait_until_retired(admin: &Admin, entry: &RetiredUpstream) {
+    let is_in_service = |replica: &ReplicaReport| {
+        let is_target =
+            replica.upstream == entry.url && (entry.address.is_none() || replica.address == entry.address);
+        is_target && replica.state != ReplicaState::Retired
+    };
+    while admin.queries.query_upstreams().await.0.iter().any(|upstream| is_in_service(&upstream.all)) {
+        sleep(RETIREMENT_POLL_INTERVAL).await;
+    }
 }
 
 /// Returns the number of sessions at the upstream, or why it can't be retired.

@@ -13,6 +13,9 @@ pub(crate) const MEMBER_FAILURE_GAP_MS: u64 = 5_000;
 /// How long the rest of a rejected upload is read and discarded. Most clients read the response only after they have
 /// sent their request, and would see a reset instead of the error.
 pub(crate) const IMPORT_DISCARD_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a deadline waits for its retirement to reach all nodes, and how often they are asked. Gossip takes under a second.
+pub(crate) const RETIREMENT_SPREAD_MAX: Duration = Duration::from_secs(3);
+pub(crate) const RETIREMENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A difference is reported after this long, so that all nodes can load files that were changed together.
 pub(crate) const CONFIG_DRIFT_GRACE: Duration = Duration::from_secs(5);
 /// A node with an empty disk learns of states only after its start.

@@ -132,6 +132,9 @@ async fn retire(args: &RetireArgs, admin: &AdminClient) -> anyhow::Result<()> {
         let count = |key: &str| response[key].as_u64().unwrap_or_default();
         let users = Users { sessions: count("sessions"), callers: count("callers"), calls: 0 };
         table::print_line(&format!("{} is out of service; it has {users}", target_name(args)));
+        if let Some(deadline) = args.deadline {
+            table::print_line(&describe_deadline(Some(seconds(deadline))));
+        }
         if let Some(warning) = describe_uncounted(&response) {
             table::print_line(&warning);
         }
