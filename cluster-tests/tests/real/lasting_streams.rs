@@ -251,6 +251,24 @@ async fn merged_routes_client_learns_of_a_members_gap() {
 }
 
 #[tokio::test]
+async fn open_stream_outlasts_a_status_that_a_first_request_would_get() {
+    let server = Notifier::start().await;
+    let cluster = Cluster::start(1, &server.urls()).await.unwrap();
+    let url = cluster.url("a");
+    let session = Session::open(&url).await.unwrap();
+    server.refuse(400);
+    assert_eq!(session.listen(&url).await.unwrap().status, 400);
+
+    server.accept();
+    let mut stream = session.listen(&url).await.unwrap();
+    server.received_before_log(&mut stream).await;
+    server.refuse(400);
+    cluster.wait_for_problem("a", "stream_refused", "400").await;
+    server.accept();
+    server.assert_restored(&mut stream).await;
+}
+
+#[tokio::test]
 async fn lasting_refusal_reaches_the_client() {
     let server = Notifier::start().await;
     let cluster = Cluster::start(1, &server.urls()).await.unwrap();

@@ -16,6 +16,7 @@ use proto::id::SessionId;
 use proto::wire::{Reason, Refusal};
 use ringway_http::headers::LAST_EVENT_ID;
 use ringway_http::response::Response;
+use ringway_mcp as mcp;
 use ringway_runtime::out_of_line;
 use tokio::time::Instant;
 
@@ -29,6 +30,14 @@ pub(crate) fn is_temporary(result: Result<&Response, &Refusal>) -> bool {
             !matches!(reason, Reason::OwnerLost | Reason::CallerUnknown | Reason::AccessWithdrawn)
         }
         Err(Refusal::Gone(_)) => false,
+    }
+}
+
+/// Returns whether a response to a GET is neither a stream nor a verdict on the credential or on streams as such.
+fn is_malfunction(response: &Response) -> bool {
+    match response.status() {
+        StatusCode::OK => !mcp::is_event_stream(response.headers()),
+        status => matches!(status, StatusCode::BAD_REQUEST | StatusCode::NOT_FOUND),
     }
 }
 
@@ -50,7 +59,11 @@ impl Exchange {
         let guard = self.deps.table.acquire(id.nonce, true);
         let outages = &self.deps.failures.streams;
 
-        if let Some(guard) = guard.as_ref().filter(|_| is_temporary(sent.as_ref())) {
+        // Many servers without streams respond with 400 or 404, so a client's first request gets that as it is.
+        let is_reopened = request.headers.contains_key(LAST_EVENT_ID);
+        let is_outage =
+            is_temporary(sent.as_ref()) || (is_reopened && sent.as_ref().is_ok_and(is_malfunction));
+        if is_outage && let Some(guard) = &guard {
             let refusal = sent.ok().zip(guard.live.replica()).map(|(response, replica)| StreamRefusal {
                 route: request.route.path.clone(),
                 replica: replica.to_string(),
@@ -62,7 +75,6 @@ impl Exchange {
 
         let had_outage = outages.end(id.nonce);
         let response = sent?;
-        let is_reopened = request.headers.contains_key(LAST_EVENT_ID);
         let has_gap = had_outage || (is_reopened && response.extensions().get::<BeginsNow>().is_some());
         if has_gap
             && response.status() == StatusCode::OK
