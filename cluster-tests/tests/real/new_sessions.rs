@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_tests::real::mcp::{self, initialize};
@@ -10,7 +11,8 @@ use http_body_util::Full;
 use hyper::{Method, Response};
 use serde_json::json;
 
-/// A replica that counts each `initialize`, and answers it with `status`, or with 401 for the token `bad`.
+/// A replica that counts each `initialize`, and answers it with `status`, or with 401 for the token `bad`, or with
+/// 500 for a token that begins with `garbled`.
 struct Replica {
     url: String,
     asked: Arc<AtomicUsize>,
@@ -18,20 +20,31 @@ struct Replica {
 
 impl Replica {
     async fn start(status: u16) -> Replica {
+        Self::with_delay(status, Duration::ZERO).await
+    }
+
+    async fn with_delay(status: u16, delay: Duration) -> Replica {
         let asked = Arc::<AtomicUsize>::default();
         let counter = asked.clone();
         let address = server::start(move |request| {
             let number = counter.fetch_add(usize::from(request.method() == Method::POST), Ordering::Relaxed);
-            let is_denied = request.headers().get("authorization").is_some_and(|token| token == "Bearer bad");
+            let status = match request.headers().get("authorization").map(|token| token.to_str().unwrap()) {
+                Some("Bearer bad") => 401,
+                Some(token) if token.starts_with("Bearer garbled") => 500,
+                _ => status,
+            };
             let response = Response::builder().header("content-type", "application/json");
             let result = json!({"protocolVersion": "2025-11-25", "capabilities": {}});
-            let response = match if is_denied { 401 } else { status } {
+            let response = match status {
                 200 => response
                     .header("mcp-session-id", number)
                     .body(Full::<Bytes>::from(mcp::result(&json!(1), result).to_string())),
                 status => response.status(status).body(Full::default()),
             };
-            std::future::ready(response.unwrap())
+            async move {
+                tokio::time::sleep(delay).await;
+                response.unwrap()
+            }
         });
         Replica { url: format!("http://{}/mcp", address.await), asked }
     }
@@ -58,7 +71,7 @@ async fn states(cluster: &Cluster, replicas: &[Replica]) -> Vec<String> {
 
 #[tokio::test]
 async fn refusing_replica_costs_no_client_its_session() {
-    for status in [429, 400, 404] {
+    for status in [429, 400, 404, 500] {
         let replicas = [Replica::start(status).await, Replica::start(200).await];
         let cluster = Plan::nodes(1).routes(&[route(&replicas)]).start().await.unwrap();
         for _ in 0..4 {
@@ -70,11 +83,47 @@ async fn refusing_replica_costs_no_client_its_session() {
 
 #[tokio::test]
 async fn refusal_of_all_replicas_reaches_the_client_and_takes_none_out() {
-    for (status, token, expected) in [(200, "Bearer bad", 401), (429, "Bearer good", 429)] {
+    for (status, token, expected) in
+        [(200, "Bearer bad", 401), (200, "Bearer garbled", 500), (429, "Bearer good", 429)]
+    {
         let replicas = [Replica::start(status).await, Replica::start(status).await];
         let cluster = Plan::nodes(1).routes(&[route(&replicas)]).start().await.unwrap();
-        assert_eq!(open(&cluster, token).await, expected);
+        for _ in 0..3 {
+            assert_eq!(open(&cluster, token).await, expected);
+        }
         assert_eq!(states(&cluster, &replicas).await, ["up", "up"]);
+    }
+}
+
+#[tokio::test]
+async fn server_errors_are_a_fault_once_two_clients_get_them_in_a_row() {
+    let replicas = [Replica::start(200).await];
+    let cluster = Plan::nodes(1).routes(&[route(&replicas)]).start().await.unwrap();
+    let steps = [
+        ("garbled 1", "up"),
+        ("garbled 1", "up"),
+        ("good", "up"),
+        ("garbled 2", "up"),
+        ("garbled 1", "failing"),
+    ];
+    for (token, state) in steps {
+        let authorization = format!("Bearer {token}");
+        let call = mcp::call(1, "count", json!({}));
+        mcp::post(&cluster.url("a"), &[("authorization", authorization.as_str())], call).await;
+        assert_eq!(states(&cluster, &replicas).await, [state], "{token}");
+    }
+}
+
+#[tokio::test]
+async fn lighter_replica_stands_in_for_a_hung_one_but_not_for_a_slow_one() {
+    for (delay_ms, asked) in [(1_200, 0), (600_000, 1)] {
+        let replicas =
+            [Replica::with_delay(200, Duration::from_millis(delay_ms)).await, Replica::start(200).await];
+        let route = route(&replicas).toml("weights", &format!("{{ {:?} = 0 }}", replicas[1].url));
+        let cluster = Plan::nodes(1).routes(&[route]).start().await.unwrap();
+        let before = replicas[1].asked();
+        assert_eq!(open(&cluster, "Bearer good").await, 200);
+        assert_eq!(replicas[1].asked() - before, asked, "{delay_ms} ms");
     }
 }
 

@@ -64,6 +64,8 @@ pub struct Replica {
     is_mute: AtomicBool,
     /// Set while the last conclusive response showed a broken or misconfigured server: when the replica is due for a trial.
     faulty_until: AtomicU64,
+    /// The hash of the client's token that has got the latest server error, until a success.
+    failed_token: AtomicU64,
     /// When the server last did not know a session that it had just opened or served.
     lost_session_at: AtomicU64,
     /// Until when repeated losses make the replica failing.
@@ -141,6 +143,7 @@ impl Replica {
             fails_health_check: AtomicBool::new(false),
             is_mute: AtomicBool::new(false),
             faulty_until: AtomicU64::new(0),
+            failed_token: AtomicU64::new(0),
             lost_session_at: AtomicU64::new(0),
             loses_sessions_until: AtomicU64::new(0),
             is_retired: AtomicBool::new(false),
@@ -471,13 +474,22 @@ impl Replica {
         self.cooldown_until.store(0, Ordering::Relaxed);
     }
 
-    /// Records whether a response showed a fault. Usually a single atomic load, since every call does this.
+    /// Records whether a response showed a fault. Usually writes nothing, since every call does this.
     #[inline]
     pub fn set_faulty(&self, is_faulty: bool) {
+        if !is_faulty && self.failed_token.load(Ordering::Relaxed) != 0 {
+            self.failed_token.store(0, Ordering::Relaxed);
+        }
         if self.is_faulty() != is_faulty {
             let until = if is_faulty { clock::now() + COOLDOWN_MS } else { 0 };
             self.faulty_until.store(until, Ordering::Relaxed);
         }
+    }
+
+    /// Records a server error that a client's token may have caused. Returns whether another token has got one too.
+    pub fn record_failed_token(&self, token_hash: u64) -> bool {
+        let previous = self.failed_token.swap(token_hash, Ordering::Relaxed);
+        previous != 0 && previous != token_hash
     }
 
     #[inline]

@@ -102,17 +102,17 @@ impl Backend {
         self.order_for_session(self.session_turn.load(Ordering::Relaxed), now).into_iter().next()
     }
 
-    /// Picks the next replica to open a session at, skipping those in `tried`, and recently failed ones unless
+    /// Picks the next replica to open a session at, among those that are not skipped. A recently failed one needs
     /// `allow_failed`. All attempts for one session have the same `turn`.
     pub(super) fn next_to_open(
         &self,
         turn: usize,
-        tried: &[Arc<Replica>],
+        is_skipped: impl Fn(&Arc<Replica>) -> bool,
         allow_failed: bool,
         now: Ms,
     ) -> Option<(Arc<Replica>, Choice)> {
         let mut others = self.order_for_session(turn, now);
-        others.retain(|replica| !tried.iter().any(|other| Arc::ptr_eq(other, replica)));
+        others.retain(|replica| !is_skipped(replica));
         if let Some(due) = others.iter().find(|replica| replica.try_claim_trial(now)) {
             return Some((due.clone(), Choice::Trial));
         }
@@ -123,8 +123,12 @@ impl Backend {
 
     fn order_for_session(&self, turn: usize, now: Ms) -> Vec<Arc<Replica>> {
         let mut order = self.rotated_from(0);
+        // A slow replica gives way only to one with at least its weight, and so not to a canary.
+        let responsive = order.iter().filter(|replica| replica.is_responsive());
+        let responsive_weight_max = responsive.map(|replica| replica.weight()).max();
         take_turns(&mut order, turn, |replica| {
-            (!replica.is_healthy(), !replica.takes_new_work(|| now), !replica.is_responsive())
+            let gives_way = !replica.is_responsive() && Some(replica.weight()) <= responsive_weight_max;
+            (!replica.is_healthy(), !replica.takes_new_work(|| now), gives_way)
         });
         order
     }
@@ -252,7 +256,7 @@ mod tests {
         let mut shares = vec![0; weights.len()];
         for number in 0..sessions {
             let turn = number / nodes + number % nodes;
-            let (chosen, _) = backend.next_to_open(turn, &[], false, NOW).expect("all are healthy");
+            let (chosen, _) = backend.next_to_open(turn, |_| false, false, NOW).expect("all are healthy");
             shares[all.iter().position(|replica| Arc::ptr_eq(replica, &chosen)).expect("a replica")] += 1;
         }
         shares
@@ -307,7 +311,7 @@ mod tests {
             assert_eq!(failing.state(now), ReplicaState::Failing);
 
             let sessions = |now| {
-                let chosen = (0..6).filter_map(|turn| backend.next_to_open(turn, &[], false, now));
+                let chosen = (0..6).filter_map(|turn| backend.next_to_open(turn, |_| false, false, now));
                 chosen.filter(|(replica, _)| Arc::ptr_eq(replica, &failing)).count()
             };
             let calls = (0..6).filter_map(|_| take_next(&mut backend.order_by_turn(|| now), || now));
@@ -321,7 +325,7 @@ mod tests {
         let backend = backend(2);
         let all = backend.replicas.current();
         let next = || {
-            let (next, _) = backend.next_to_open(1, &[], true, NOW)?;
+            let (next, _) = backend.next_to_open(1, |_| false, true, NOW)?;
             all.iter().position(|replica| Arc::ptr_eq(replica, &next))
         };
         assert_eq!(next(), Some(1));
@@ -337,12 +341,21 @@ mod tests {
     }
 
     #[test]
+    fn slow_replica_keeps_its_turns_beside_a_canary() {
+        let backend = weighted(&[90, 10]);
+        let _overdue = OverdueGuard::new(backend.replicas.current()[0].clone());
+        let chosen = (0..100).filter_map(|turn| backend.next_to_open(turn, |_| false, false, NOW));
+        assert_eq!(chosen.filter(|(replica, _)| replica.weight() == 10).count(), 10);
+    }
+
+    #[test]
     fn failed_replica_is_only_a_last_resort() {
         let backend = backend(3);
         let all = backend.replicas.current();
         let next = |tried: &[usize], allow_failed, now| {
-            let tried: Vec<_> = tried.iter().map(|index| all[*index].clone()).collect();
-            let (next, choice) = backend.next_to_open(0, &tried, allow_failed, now)?;
+            let is_tried =
+                |replica: &Arc<Replica>| tried.iter().any(|index| Arc::ptr_eq(&all[*index], replica));
+            let (next, choice) = backend.next_to_open(0, is_tried, allow_failed, now)?;
             Some((all.iter().position(|replica| Arc::ptr_eq(replica, &next))?, choice))
         };
 
@@ -393,7 +406,7 @@ mod tests {
         let [fallback, preferred] = &*backend.replicas.current() else { panic!("two replicas") };
         fallback.set_priority(10);
         assert!((0..2).all(|turn| Arc::ptr_eq(&backend.rotated_from(turn)[0], preferred)));
-        let next = || backend.next_to_open(0, &[], false, NOW).expect("one is healthy").0;
+        let next = || backend.next_to_open(0, |_| false, false, NOW).expect("one is healthy").0;
         assert!(Arc::ptr_eq(&next(), preferred));
         preferred.record_unreachable(NOW);
         assert!(Arc::ptr_eq(&next(), fallback));

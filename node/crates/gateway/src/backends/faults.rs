@@ -4,15 +4,18 @@
 //! client may have caused proves nothing, and leaves that state as it is.
 
 use super::results::{read_error, reply_to};
+use crate::routed_request::RoutedRequest;
 use hyper::{StatusCode, header};
 use proto::wire::Refusal;
 use ringway_config::{Endpoint, Route};
+use ringway_http::headers::Headers;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp::{self as mcp, BodyFormat, ResponseOutcome};
 use ringway_runtime::out_of_line;
 use ringway_upstream::Replica;
 use serde_json::Value;
+use xxhash_rust::xxh3::xxh3_64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
@@ -36,6 +39,7 @@ pub(super) fn is_endpoint(route: &Route, target: &str) -> bool {
 pub(super) fn record_initialize(
     route: &Route,
     replica: &Replica,
+    headers: &Headers,
     request: &[u8],
     response: &Response,
     first_data: &[u8],
@@ -62,7 +66,7 @@ pub(super) fn record_initialize(
         (StatusCode::OK, None) if is_readable && !may_be_resumed => Some(Fault::NotMcp),
         _ => fault_in_head(replica, response),
     };
-    record(replica, response, fault);
+    record(replica, headers, response, fault);
 }
 
 /// Returns whether a response to `initialize` is certainly not a result.
@@ -80,19 +84,19 @@ fn is_html(response: &Response) -> bool {
 /// Records the response to a POST without a session.
 pub(super) async fn record_sessionless(
     replica: &Replica,
-    request: &RequestBody,
+    request: &RoutedRequest,
     mut response: Response,
 ) -> Result<Response, Refusal> {
     if response.status().is_server_error()
-        && let RequestBody::Buffered(request) = request
+        && let RequestBody::Buffered(body) = &request.body
     {
         let text;
         (response, text) = out_of_line(|| read_error(response)).await?;
-        if !is_server_error(request, response.status(), &text) {
+        if !is_server_error(body, response.status(), &text) {
             return Ok(response);
         }
     }
-    record(replica, &response, fault_in_head(replica, &response));
+    record(replica, &request.headers, &response, fault_in_head(replica, &response));
     Ok(response)
 }
 
@@ -100,6 +104,29 @@ pub(super) async fn record_sessionless(
 /// forbidden tool.
 pub(crate) fn is_server_error(request: &[u8], status: StatusCode, text: &[u8]) -> bool {
     status.is_server_error() && reply_to(request, text).is_none_or(|reply| reply.get("error").is_none())
+}
+
+/// Returns the client's token if it may have caused `status`. The TypeScript SDK responds with 500 if a verifier throws.
+pub(super) fn suspect_token<'a>(
+    replica: &Replica,
+    request: &'a Headers,
+    status: StatusCode,
+) -> Option<&'a [u8]> {
+    if status != StatusCode::INTERNAL_SERVER_ERROR
+        || !replica.upstream.server()?.settings.passes_authorization
+    {
+        return None;
+    }
+    Some(request.get(header::AUTHORIZATION)?.as_bytes())
+}
+
+/// Records a [server error](is_server_error). That is a fault, unless only one client's token has got such errors.
+pub(crate) fn record_server_error(replica: &Replica, request: &Headers, status: StatusCode, what: String) {
+    replica.record_error(what);
+    if suspect_token(replica, request, status).is_none_or(|token| replica.record_failed_token(xxh3_64(token)))
+    {
+        replica.set_faulty(true);
+    }
 }
 
 fn fault_in_head(replica: &Replica, response: &Response) -> Option<Fault> {
@@ -135,7 +162,7 @@ fn host_remedy(replica: &Replica) -> &'static str {
     }
 }
 
-fn record(replica: &Replica, response: &Response, fault: Option<Fault>) {
+fn record(replica: &Replica, request: &Headers, response: &Response, fault: Option<Fault>) {
     let Some(fault) = fault else {
         if response.status().is_success() {
             replica.set_faulty(false);
@@ -154,7 +181,10 @@ fn record(replica: &Replica, response: &Response, fault: Option<Fault>) {
         Fault::CredentialsRejected => {
             replica.diagnose("it answered with 401", "check the Authorization in the route's `headers`");
         }
-        Fault::ServerError(status) => replica.record_error(format!("it answered a request with {status}")),
+        Fault::ServerError(status) => {
+            let what = format!("it answered a request with {status}");
+            return record_server_error(replica, request, status, what);
+        }
         // The server's message may quote a secret.
         Fault::InitializeFailed(code) => replica.diagnose(
             &format!("it answered initialize with error {code}"),

@@ -210,8 +210,19 @@ impl Backends {
         // Recently failed replicas are tried only after all healthy ones.
         let mut allow_failed = candidates == Candidates::All;
         loop {
+            // A canary must not get the sessions of replicas that are only slow.
+            let is_awaited = |replica: &&Arc<Replica>| {
+                let has_refused = refused.iter().any(|refused| Arc::ptr_eq(&refused.replica, replica));
+                !attempts.0.is_empty() && !has_refused && replica.is_healthy()
+            };
+            let weight_min =
+                tried.iter().filter(is_awaited).map(|replica| replica.weight()).max().unwrap_or(0);
+            let is_skipped = |replica: &Arc<Replica>| {
+                replica.weight() < weight_min || tried.iter().any(|other| Arc::ptr_eq(other, replica))
+            };
             // A client with a bad token must not wait for replicas that are down.
-            let next = backend.next_to_open(turn, tried, allow_failed && refused.is_empty(), clock::now());
+            let next =
+                backend.next_to_open(turn, is_skipped, allow_failed && refused.is_empty(), clock::now());
             let is_last = next.is_none();
             let wake_at = match next {
                 Some((replica, choice)) => {
@@ -230,8 +241,7 @@ impl Backends {
                     deadline.min(Instant::now() + HEDGE_DELAY)
                 }
                 None if attempts.0.is_empty() => break,
-                None if allow_failed => deadline,
-                None => deadline.min(Instant::now() + HEDGE_DELAY), // another node may have healthier replicas
+                None => deadline.min(Instant::now() + HEDGE_DELAY),
             };
             match timeout_at(wake_at, attempts.0.join_next()).await {
                 Ok(Some(Ok(Ok(opened)))) if opened.is_refused => {
@@ -244,6 +254,7 @@ impl Backends {
                 }
                 Ok(Some(Ok(Err(why)))) => refusal = why,
                 Ok(Some(Err(_)) | None) => {}
+                // If only failed replicas were tried, another node may have healthier ones.
                 Err(_) if wake_at == deadline || (is_last && !allow_failed) => break,
                 Err(_) => {}
             }
@@ -355,7 +366,7 @@ impl Backends {
             check_challenge(&replica, headers, response.headers());
         }
         if faults::is_endpoint(route, target) {
-            faults::record_initialize(route, &replica, body, &response, &first_data);
+            faults::record_initialize(route, &replica, headers, body, &response, &first_data);
             if is_challenge {
                 self.check_need_for_account(route, &replica, headers, response.headers());
             }
@@ -443,7 +454,7 @@ impl Backends {
         };
         let response = sent.map_err(as_retryable)?;
         let status = response.status();
-        if status.is_server_error() {
+        if status.is_server_error() && faults::suspect_token(replica, headers, status).is_none() {
             replica.record_error(format!("it answered initialize with {status}"));
             return Err(Refusal::not_run(Reason::UpstreamStatus(status.as_u16())));
         }

@@ -145,7 +145,7 @@ impl Proxy {
                     }
                     replica.record_response();
                     if is_message {
-                        response = faults::record_sessionless(&replica, &request.body, response).await?;
+                        response = faults::record_sessionless(&replica, request, response).await?;
                     }
                     return Ok((replica, response));
                 }

@@ -276,8 +276,10 @@ impl Exchange {
         let mut response = match sent {
             Ok(response) if response.status().is_success() => response,
             failed => {
-                let (observation, sent) =
-                    out_of_line(|| observe(upstream, &request.method, buffered_body(request), failed)).await;
+                let (observation, sent) = out_of_line(|| {
+                    observe(upstream, &request.method, &request.headers, buffered_body(request), failed)
+                })
+                .await;
                 let is_safe = self.may_repeat(request, id.nonce);
                 let next = call.on_attempt(&mut live.recovery().link.locked(), observation, is_safe);
                 match next {

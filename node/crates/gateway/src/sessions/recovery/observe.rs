@@ -2,13 +2,14 @@
 //!
 //! No response of an HTTP server proves that a session is lost, so none is searched for words. A repair tests that.
 
-use crate::backends::faults::is_server_error;
+use crate::backends::faults::{is_server_error, record_server_error};
 use crate::backends::results::{read_error, reply_to};
 use crate::backends::upstream_session::UpstreamSession;
 use bytes::Bytes;
 use hyper::{Method, StatusCode, header};
 use proto::wire::{Reason, Refusal};
 use ringway_decisions::link::{Observation, Rejection};
+use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
 use ringway_os::clock;
@@ -24,6 +25,7 @@ pub(in crate::sessions) type SendResult = Result<Response, Refusal>;
 pub(in crate::sessions) async fn observe(
     upstream: &UpstreamSession,
     method: &Method,
+    headers: &Headers,
     request: &[u8],
     sent: SendResult,
 ) -> (Observation, SendResult) {
@@ -59,7 +61,7 @@ pub(in crate::sessions) async fn observe(
     } else {
         (response, Bytes::new())
     };
-    record_status(replica, request, status, &text);
+    record_status(replica, headers, request, status, &text);
 
     if ends_session_for_clients(status) && reply_to(request, &text).is_some_and(is_about_request) {
         *response.status_mut() = StatusCode::OK;
@@ -68,13 +70,17 @@ pub(in crate::sessions) async fn observe(
 }
 
 /// Updates the replica's reported health. Only messages show a server's health, since a server need not support GET and DELETE.
-fn record_status(replica: &Replica, request: &[u8], status: StatusCode, text: &[u8]) {
-    let is_fault = is_server_error(request, status, text);
-    if is_fault {
-        replica.record_error(format!("a request in a session got {status}"));
-    }
-    if !request.is_empty() && (status == StatusCode::OK || is_fault) {
-        replica.set_faulty(is_fault);
+fn record_status(replica: &Replica, headers: &Headers, request: &[u8], status: StatusCode, text: &[u8]) {
+    let is_message = !request.is_empty();
+    if is_server_error(request, status, text) {
+        let what = format!("a request in a session got {status}");
+        if is_message {
+            record_server_error(replica, headers, status, what);
+        } else {
+            replica.record_error(what);
+        }
+    } else if is_message && status == StatusCode::OK {
+        replica.set_faulty(false);
     }
 }
 

@@ -83,7 +83,7 @@ impl Prober {
         if let Some(response) = sent.as_ref().ok().filter(|response| response.status().is_success()) {
             upstream.update_cookies(response.headers());
         }
-        observe(upstream, &Method::POST, &body, sent).await
+        observe(upstream, &Method::POST, headers, &body, sent).await
     }
 
     pub(super) async fn ping(&self, upstream: &UpstreamSession, is_brief: bool) -> (Observation, SendResult) {
