@@ -59,6 +59,9 @@ impl Call {
 
     async fn call_by_name(&self, kind: ListKind) -> Result<Message, ErrorResponse> {
         let (mount, json) = self.resolve_name(kind, &["params", "name"]).await?;
+        if kind == ListKind::Tools {
+            mount.member.inherit_loss(&self.param(&["params", "name"])?);
+        }
         let ledger = &self.context.ledger;
         if kind == ListKind::Tools && ledger.mark_called(&mount.member.path) && resolve::has_apps(mount) {
             ledger.save().await;

@@ -7,6 +7,7 @@ use crate::member::Member;
 use proto::id::RouteId;
 use ringway_mcp::loss::Loss;
 use ringway_mcp::{Message, Method};
+use ringway_runtime::MutexExt;
 use std::sync::atomic::Ordering::Relaxed;
 
 impl Member {
@@ -15,6 +16,13 @@ impl Member {
         let route = self.context.client.gateway.route(RouteId::from_path(&self.path));
         let keeps_nothing = route.is_some_and(|route| route.is_stateless || route.sleep_after().is_some());
         if self.has_tool_result.swap(false, Relaxed) && !keeps_nothing {
+            self.has_unreported_loss.store(true, Relaxed);
+        }
+    }
+
+    /// Takes over the due refusal of a removed member whose `tool` this member now has.
+    pub(crate) fn inherit_loss(&self, tool: &str) {
+        if self.context.absent.locked().take_loss(tool) {
             self.has_unreported_loss.store(true, Relaxed);
         }
     }

@@ -25,6 +25,7 @@ use ringway_runtime::MutexExt;
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::fmt::Display;
 use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, OnceLock};
 use tokio::sync::RwLock;
 use tokio_util::sync::CancellationToken;
@@ -111,7 +112,14 @@ pub(crate) struct Mount {
 impl Mount {
     pub(crate) fn to_absent(&self) -> AbsentMember {
         let names = self.member.names.locked().clone();
-        AbsentMember { path: self.member.path.clone(), prefix: self.prefix.clone(), names }
+        let has_unreported_loss =
+            self.member.removed.is_cancelled() && self.member.has_unreported_loss.load(Relaxed);
+        AbsentMember {
+            path: self.member.path.clone(),
+            prefix: self.prefix.clone(),
+            names,
+            has_unreported_loss,
+        }
     }
 
     /// Returns whether `name` starts with this member's prefix, and that prefix is longer than the prefix of `other`.

@@ -206,6 +206,7 @@ impl Merger {
         }
 
         for mount in former {
+            mount.member.record_loss();
             mount.member.removed.cancel();
             context.pins.locked().remove_member(&mount.member.path);
         }

@@ -211,6 +211,23 @@ async fn only_calls_to_a_lost_member_are_refused() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn member_that_replaces_a_used_one_refuses_once() {
+    for is_used in [true, false] {
+        let world = World::new(["kept", "moved", "moved"].map(|tool| Server::with_tools("", &[tool])));
+        world.configure(&["/a", "/b"], "");
+        let mut session = world.connect().await;
+        session.tools().await;
+        if is_used {
+            session.call("moved").await;
+        }
+        world.configure(&["/a", "/c"], "");
+        assert_eq!(session.call("kept").await["result"]["member"], "/a");
+        assert_eq!(session.call("moved").await["result"]["_meta"]["ringway/stateLost"] == true, is_used);
+        assert_eq!(session.call("moved").await["result"]["member"], "/c");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn next_merger_reports_only_an_unreported_loss() {
     let world = World::new([Server::with_tools("", &["one"])]);
     let mut session = world.connect().await;
