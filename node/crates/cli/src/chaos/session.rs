@@ -159,7 +159,7 @@ impl Session {
                 Err(Error::Refused(_)) if refusals < REFUSALS_MAX => {
                     refusals += 1;
                     self.is_told = true;
-                    self.observe(began, Seen::Refusal);
+                    self.observe(began, Seen::Refusal { has_session: self.client.session_id().is_some() });
                 }
                 Err(error) => {
                     let is_from_server = is_from_server(&error);

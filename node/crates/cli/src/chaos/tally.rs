@@ -29,6 +29,8 @@ pub(super) struct Period {
     pub(super) lost_state: BTreeSet<usize>,
     /// The sessions in `lost_state` whose calls ran on without a refusal.
     pub(super) silent_resets: BTreeSet<usize>,
+    /// The routes on which a client without a session was told. All such clients are one caller, which is told once.
+    told_routes: BTreeSet<String>,
     pub(super) lost_sessions: BTreeSet<usize>,
     /// The web visitors that have lost their session or replica, with the first evidence of that.
     pub(super) lost_visitors: BTreeMap<usize, String>,
@@ -100,7 +102,7 @@ pub(super) struct Observation {
 pub(super) enum Seen {
     Result { owner: Option<String> },
     Error { entry: String, error: Error },
-    Refusal,
+    Refusal { has_session: bool },
     Loss { mismatch: String, is_told: bool },
     VisitorLost { evidence: String },
 }
@@ -125,6 +127,10 @@ impl Tally {
         let index = self.add_session(path, None);
         self.sessions[index].is_visitor = true;
         index
+    }
+
+    fn sessions_of(&self, path: &str) -> Vec<usize> {
+        (0..self.sessions.len()).filter(|index| self.sessions[*index].path == path).collect()
     }
 
     /// Returns the nodes that serve a route's sessions.
@@ -167,7 +173,7 @@ impl Tally {
         let outcome = match &observation.seen {
             Seen::Error { error: Error::Status { status: 404, .. }, .. } => Outcome::SessionLost,
             Seen::Error { .. } => Outcome::Failed,
-            Seen::Result { .. } | Seen::Refusal | Seen::Loss { .. } | Seen::VisitorLost { .. } => {
+            Seen::Result { .. } | Seen::Refusal { .. } | Seen::Loss { .. } | Seen::VisitorLost { .. } => {
                 Outcome::Served
             }
         };
@@ -194,17 +200,25 @@ impl Tally {
         match seen {
             Seen::Result { owner } => self.record_result(session, began, ended, owner),
             Seen::Error { entry, error } => return self.record_error(session, began, &entry, &error),
-            Seen::Refusal => {
+            Seen::Refusal { has_session } => {
                 // The session waits on for a result.
                 self.sessions[session].failing_since.get_or_insert(began);
+                let path = self.sessions[session].path.clone();
+                let same_route = self.sessions_of(&path);
                 let period = self.period_that_hit(session);
                 period.calls += 1;
                 period.told += 1;
+                if !has_session {
+                    // The refusal may have taken longer to arrive than another client's read.
+                    period.silent_resets.retain(|other| !same_route.contains(other));
+                    period.told_routes.insert(path);
+                }
             }
             Seen::Loss { mismatch, is_told } => {
+                let path = self.sessions[session].path.clone();
                 let period = self.period_that_hit(session);
                 period.lost_state.insert(session);
-                if !is_told {
+                if !is_told && !period.told_routes.contains(&path) {
                     period.silent_resets.insert(session);
                 }
                 self.first_loss.get_or_insert(mismatch);

@@ -367,11 +367,15 @@ mod tests {
     #[test]
     fn refusal_passes_and_silent_reset_fails() {
         let loss = |is_told| Seen::Loss { mismatch: String::new(), is_told };
+        let refusal = |has_session| Seen::Refusal { has_session };
         let lost = "/mcp: state was lost after kill a";
         let silent = "/mcp: state was reset silently after kill a: no call was refused";
         for (observations, told, expected) in [
-            (vec![Seen::Refusal], 1, &[][..]),
-            (vec![Seen::Refusal, loss(true)], 1, &[lost]),
+            (vec![refusal(true)], 1, &[][..]),
+            (vec![refusal(true), loss(true)], 1, &[lost]),
+            (vec![refusal(true), loss(false)], 1, &[lost, silent]),
+            (vec![refusal(false), loss(false)], 1, &[lost]),
+            (vec![loss(false), refusal(false)], 1, &[lost]),
             (vec![loss(false)], 0, &[lost, silent]),
         ] {
             let mut tally = Tally::default();
