@@ -83,8 +83,9 @@ async fn refusing_replica_costs_no_client_its_session() {
 
 #[tokio::test]
 async fn refusal_of_all_replicas_reaches_the_client_and_takes_none_out() {
+    // The client gets a server error as a JSON-RPC error.
     for (status, token, expected) in
-        [(200, "Bearer bad", 401), (200, "Bearer garbled", 500), (429, "Bearer good", 429)]
+        [(200, "Bearer bad", 401), (200, "Bearer garbled", 200), (429, "Bearer good", 429)]
     {
         let replicas = [Replica::start(status).await, Replica::start(status).await];
         let cluster = Plan::nodes(1).routes(&[route(&replicas)]).start().await.unwrap();
