@@ -57,27 +57,40 @@ async fn subscription_is_renewed_until_api_key_is_revoked() {
 }
 
 #[tokio::test]
-async fn subscription_moves_with_its_affinity_key() {
+async fn subscription_stays_with_its_process_until_that_node_drains() {
     let route = Route::command(&upstream::fixture_stdio().await.unwrap()).principal_affinity();
     let mut cluster = Plan::nodes(1).routes(&[route]).start().await.unwrap();
     let url = cluster.url("a");
-    // The ring spreads these callers over both nodes.
+    // The ring would give some of these callers to b.
     let callers = (0..6).map(|number| format!("Bearer {number}"));
     let mut streams = Vec::new();
     for caller in callers {
         streams.push((listen(&url, &caller).await, caller));
     }
     cluster.join("b").await.unwrap();
-    let mut moved = 0;
-    for (mut stream, caller) in streams {
-        if send(&url, "tools/list", json!({}), &caller).await.header("ringway-node") == Some("b") {
-            moved += 1;
-            assert_eq!(next_method(&mut stream).await.unwrap(), TOOLS, "the gap");
+    let other_url = cluster.url("b");
+    for (stream, caller) in &mut streams {
+        let changed =
+            send(&other_url, "tools/call", json!({"name": "test_trigger_tool_change"}), caller).await;
+        assert_eq!(changed.header("ringway-node"), Some("a"));
+        assert_eq!(next_method(stream).await.unwrap(), TOOLS);
+    }
+
+    // The ring gives some new callers to a.
+    let mut moving = Vec::new();
+    for caller in (6..12).map(|number| format!("Bearer {number}")) {
+        if send(&other_url, "tools/list", json!({}), &caller).await.header("ringway-node") == Some("a") {
+            moving.push((listen(&other_url, &caller).await, caller));
         }
-        send(&url, "tools/call", json!({"name": "test_trigger_tool_change"}), &caller).await;
+    }
+    assert!((1..6).contains(&moving.len()));
+    drop(streams);
+    cluster.terminate("a", TIMEOUT).await.unwrap();
+    for (mut stream, caller) in moving {
+        assert_eq!(next_method(&mut stream).await.unwrap(), TOOLS, "the gap");
+        send(&other_url, "tools/call", json!({"name": "test_trigger_tool_change"}), &caller).await;
         assert_eq!(next_method(&mut stream).await.unwrap(), TOOLS);
     }
-    assert!(moved > 0);
 }
 
 #[tokio::test]

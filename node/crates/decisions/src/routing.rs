@@ -15,8 +15,8 @@ pub enum RoutingTarget<'a> {
     Open { chosen: Option<NodeRef> },
     /// An existing session.
     Session { birth: &'a Birth, nonce: Nonce },
-    /// An affinity key, served by its owner on the ring.
-    Key(Position),
+    /// An affinity key, served by the node to which it is `bound`, or else by its owner on the ring.
+    Key { position: Position, bound: Option<NodeRef> },
     /// State at an upstream that was reached through `opener`; `is_mine` if this node has that upstream too. Once the
     /// opener is gone, any node with the upstream may serve it, in ring order from `position`.
     Pinned { opener: NodeRef, is_mine: bool, position: Position },
@@ -105,7 +105,7 @@ pub fn decide(target: RoutingTarget<'_>, context: &RoutingContext<'_>) -> Routin
     match target {
         RoutingTarget::Open { chosen } => route_new_session(chosen, context),
         RoutingTarget::Session { birth, nonce } => route_session(birth, nonce, context),
-        RoutingTarget::Key(position) => route_key(position, context),
+        RoutingTarget::Key { position, bound } => route_key(position, bound, context),
         RoutingTarget::Pinned { opener, is_mine, position } => {
             route_pinned(opener, is_mine, position, context)
         }
@@ -216,9 +216,9 @@ fn not_here(hint: Option<NodeRef>, why: NotHereReason) -> RoutingDecision {
     RoutingDecision::NotHere(NotHere { hint, why })
 }
 
-fn route_key(position: Position, context: &RoutingContext<'_>) -> RoutingDecision {
+fn route_key(position: Position, bound: Option<NodeRef>, context: &RoutingContext<'_>) -> RoutingDecision {
+    let owner = bound.or_else(|| context.ring.owner(position));
     if let Hop::Forwarded { same_view } = context.hop {
-        let owner = context.ring.owner(position);
         // With the same view, trust the entry node's choice: it may be unable to reach the key's owner.
         return if same_view || owner == Some(context.me) {
             RoutingDecision::Here
@@ -227,8 +227,7 @@ fn route_key(position: Position, context: &RoutingContext<'_>) -> RoutingDecisio
         };
     }
 
-    if !context.unavailable.is_empty() && context.bypasses(context.ring.owner(position).unwrap_or(context.me))
-    {
+    if !context.unavailable.is_empty() && context.bypasses(owner.unwrap_or(context.me)) {
         return RoutingDecision::Here; // all nodes choose the same replica for a key
     }
 
@@ -241,12 +240,12 @@ fn route_key(position: Position, context: &RoutingContext<'_>) -> RoutingDecisio
             && context.view.get(*node).is_some_and(|info| info.takeover_after.is_some())
     };
     if hinted.is_none()
-        && let Some(owner) = context.ring.owner(position).filter(|owner| !untried(owner) && is_patient(owner))
+        && let Some(owner) = owner.filter(|owner| !untried(owner) && is_patient(owner))
     {
         return RoutingDecision::Wait(Some(owner));
     }
 
-    match hinted.into_iter().chain(context.ring.successors(position)).find(untried) {
+    match hinted.into_iter().chain(bound).chain(context.ring.successors(position)).find(untried) {
         Some(node) if node == context.me => RoutingDecision::Here,
         Some(node) => RoutingDecision::There(node),
         None => RoutingDecision::Wait(None),

@@ -1,6 +1,7 @@
 //! The node's interface to its stdio servers.
 
 use crate::memory::homes::HomeWatch;
+use crate::memory::key_nodes::KeyNode;
 use crate::memory::{CallerKey, MemoryWatch, with_variables};
 use crate::spares::Spares;
 use crate::stdio::probe::{CheckCommand, Probes, SessionSupport};
@@ -14,6 +15,7 @@ use proto::wire::{KeyDerivation, Reason, Refusal, StateContent, StateFailure, St
 use ringway_cluster::Services;
 use ringway_cluster::queries::{Nodes, Wait};
 use ringway_config::{AccountHolder, AffinityKey, ChildCommand, Route, ServedRoutes};
+use ringway_decisions::ring::Position;
 use ringway_mcp as mcp;
 use ringway_mcp::memory::MemoryLink;
 use ringway_state::{States, random_state_id};
@@ -157,6 +159,11 @@ impl Host {
     /// Ends the calls that removed callers have at shared servers, which keep running for the others.
     pub fn dismiss_from_shared_servers(&self, is_removed: impl Fn(RouteId, Principal) -> bool) {
         self.launcher.dismiss_from_shared_servers(is_removed);
+    }
+
+    /// Returns the entry that keeps an affinity key at its node, if the route needs one.
+    pub fn key_node(&self, route: &Route, position: Position) -> Option<KeyNode> {
+        KeyNode::new(&self.hubs.caller_memory, route, position)
     }
 
     /// Starts the planned server. A hub's server starts with the first message instead.

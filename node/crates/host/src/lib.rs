@@ -43,6 +43,7 @@ pub use hubs::Hubs;
 pub use launcher::{Launcher, Server, ServerState, StateOffer};
 pub use memory::CallerMemoryRequest;
 pub use memory::homes::FindHome;
+pub use memory::key_nodes::KeyNode;
 pub use permits::{
     Clients, Counters, Cpu, Durability, IdleServers, Idleness, Memory, Meter, Need, Permit, Permits,
     Priority, QUEUE_TIME_MAX, ServerFacts,

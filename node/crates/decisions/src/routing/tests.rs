@@ -147,7 +147,7 @@ fn for_each_scenario(mut check: impl FnMut(&RoutingContext<'_>)) -> usize {
 
 fn targets<'a>(births: &'a [Birth]) -> Vec<RoutingTarget<'a>> {
     let opens = [None, Some(node("a", 2)), Some(node("b", 2))].map(|chosen| RoutingTarget::Open { chosen });
-    let keys = (0..2u8).map(|key| RoutingTarget::Key(Position::for_key(&[key])));
+    let keys = (0..2u8).map(|key| unbound_key(Position::for_key(&[key])));
     let sessions = births.iter().map(|birth| RoutingTarget::Session { birth, nonce: NONCE });
     let openers = [node("a", 1), node("b", 2)];
     let pinned = openers.into_iter().flat_map(|opener| [true, false].map(|is_mine| pinned(opener, is_mine)));
@@ -156,6 +156,10 @@ fn targets<'a>(births: &'a [Birth]) -> Vec<RoutingTarget<'a>> {
 
 fn pinned(opener: NodeRef, is_mine: bool) -> RoutingTarget<'static> {
     RoutingTarget::Pinned { opener, is_mine, position: Position::for_key(b"x") }
+}
+
+fn unbound_key(position: Position) -> RoutingTarget<'static> {
+    RoutingTarget::Key { position, bound: None }
 }
 
 #[test]
@@ -177,7 +181,7 @@ fn invariants_hold_in_every_scenario() {
                 RoutingDecision::There(to) => {
                     assert_ne!(to, scenario.me, "nobody forwards to itself: {}", context());
                     let by_ring = matches!(target, RoutingTarget::Open { chosen } if *chosen == Some(to))
-                        || matches!(target, RoutingTarget::Key(_));
+                        || matches!(target, RoutingTarget::Key { .. });
                     assert!(by_ring || scenario.is_serving(to), "only to live nodes: {}", context());
                     let placed = matches!(target, RoutingTarget::Open { .. });
                     assert!(placed || !scenario.tried.contains(&to), "nobody is asked twice: {}", context());
@@ -279,7 +283,7 @@ fn key_waits_for_silent_owner_only_with_takeover_after() {
             .find(|position| ring.owner(*position) == Some(owner));
         let context = RoutingContext { tried: &[owner], ..entry(&view, &ring, &succession) };
         let expected = takeover_after.map_or(RoutingDecision::Here, |_| RoutingDecision::Wait(Some(owner)));
-        let target = || RoutingTarget::Key(key.expect("a key of b"));
+        let target = || unbound_key(key.expect("a key of b"));
         assert_eq!(decide(target(), &context), expected);
         assert_eq!(
             decide(target(), &RoutingContext { without_route: &[owner], ..context }),
@@ -294,7 +298,7 @@ fn two_nodes_with_one_view_agree_on_every_key() {
     let ring = Ring::new(&view);
     let succession = Succession::default();
     for key in 0..1_000u32 {
-        let target = RoutingTarget::Key(Position::for_key(&key.to_be_bytes()));
+        let target = unbound_key(Position::for_key(&key.to_be_bytes()));
         let answers = ["a", "b", "c"].map(|me| {
             let me = node(me, 2);
             match decide(target, &RoutingContext { me, ..entry(&view, &ring, &succession) }) {
@@ -438,9 +442,7 @@ fn only_entry_node_bypasses_owner_of_external_session() {
     }
 
     let position = Position::for_session(NONCE);
-    for target in
-        [RoutingTarget::Key(position), RoutingTarget::Pinned { opener: other, is_mine: true, position }]
-    {
+    for target in [unbound_key(position), RoutingTarget::Pinned { opener: other, is_mine: true, position }] {
         assert_eq!(decide(target, &parked), RoutingDecision::Here);
     }
     assert_eq!(decide(RoutingTarget::Open { chosen: Some(other) }, &parked), RoutingDecision::Open);

@@ -4,6 +4,7 @@
 mod broken_hop;
 mod callers;
 mod forward;
+mod keys;
 mod opening;
 mod place;
 mod placement;
@@ -30,7 +31,7 @@ use ringway_cluster::{Cluster, RequestFacts};
 use ringway_config::Route;
 use ringway_decisions::records::SessionHolding;
 use ringway_decisions::routing::{Hop, RoutingDecision, RoutingTarget};
-use ringway_host::Placement;
+use ringway_host::Host;
 use ringway_http::headers::{HOPS, NODE};
 use ringway_http::response::{DelayedByTakeover, Response};
 use ringway_metrics::Metrics;
@@ -67,7 +68,7 @@ pub struct Router {
     cluster: Arc<Cluster>,
     sessions: Arc<Sessions>,
     backends: Arc<Backends>,
-    placement: Arc<Placement>,
+    host: Arc<Host>,
     states: Arc<States>,
     proxy: Proxy,
     web: Arc<Web>,
@@ -92,7 +93,7 @@ impl Router {
             cluster,
             sessions,
             backends,
-            placement: host.placement().clone(),
+            host,
             states,
             peers,
             metrics,
@@ -125,6 +126,11 @@ impl Router {
     }
 
     async fn search(&self, request: &RoutedRequest, hop: Hop) -> Result<Response, RouteError> {
+        if hop == Hop::Entry
+            && let Some(key_node) = self.key_node_of(request)
+        {
+            out_of_line(|| key_node.refresh()).await;
+        }
         match CallerSearch::new(self, request, hop) {
             Some(search) => out_of_line(|| search.run()).await,
             None => OwnerSearch::new(self, request, hop, &[]).run(None).await,
@@ -165,7 +171,9 @@ impl Router {
                 holding = self.sessions.takeover.holding(id.nonce);
                 RoutingTarget::Session { birth: &id.birth, nonce: id.nonce }
             }
-            Affinity::Key(position) => RoutingTarget::Key(*position),
+            &Affinity::Key(position) => {
+                RoutingTarget::Key { position, bound: self.bound_node(&request.route, position) }
+            }
             Affinity::Pinned(pin) => {
                 let is_mine = self.proxy.has_upstream(&request.route, pin.upstream);
                 RoutingTarget::Pinned { opener: pin.opener, is_mine, position: pin.position() }
@@ -215,6 +223,13 @@ impl Router {
             }
             Affinity::Key(_) if let Some(search) = CallerSearch::new(self, request, Hop::Entry) => {
                 out_of_line(|| search.run_as_key_owner()).await
+            }
+            Affinity::Key(_) if let Some(key_node) = self.key_node_of(request) => {
+                let serve = || async {
+                    key_node.set(self.cluster.me().tag).await;
+                    self.proxy.forward(request).await
+                };
+                out_of_line(serve).await
             }
             Affinity::Anyone
                 if request.route.binds_callers() && is_login_path(&request.route, &request.target) =>

@@ -39,12 +39,12 @@ impl Router {
         }
         let route = &request.route;
         let has_own_process = route.command().is_some_and(|command| !command.state.outlives_sessions());
-        if !has_own_process || !self.placement.knows_all_peers() {
+        if !has_own_process || !self.host.placement().knows_all_peers() {
             return Ok(None);
         }
 
         let key = ringway_os::random::<8>().unwrap_or_default();
-        let opener = self.placement.choose(route.id, &key, Priority::Call, tried).await;
+        let opener = self.host.placement().choose(route.id, &key, Priority::Call, tried).await;
         // Each further node would wait for room before it refuses.
         if opener.is_none()
             && let Some(refusal @ Refusal::Undelivered { reason: Reason::Limited(limit), .. }) = last_refusal
@@ -60,7 +60,7 @@ impl Router {
         let route = &request.route;
         if let Some(Directive::OpenBeside(_)) = request.directive {
             let me = self.cluster.me();
-            let is_possible = self.placement.has_room_here(route.id) && !tried.contains(&me);
+            let is_possible = self.host.placement().has_room_here(route.id) && !tried.contains(&me);
             return is_possible.then_some(me);
         }
         if !route.is_merged() {
@@ -72,7 +72,7 @@ impl Router {
         }
 
         // Members start at their first call, so the number of sessions predicts a node's load better than its processes.
-        let mut avoided = self.placement.fuller_nodes(&members).await;
+        let mut avoided = self.host.placement().fuller_nodes(&members).await;
         avoided.extend(tried);
         choose_opener(&self.cluster, &avoided)
     }

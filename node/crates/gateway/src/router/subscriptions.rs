@@ -3,8 +3,9 @@
 use super::Router;
 use super::replicas::{ReplicaLocation, ReplicaPoller};
 use crate::routed_request::{Affinity, Directive, RoutedRequest};
-use crate::timers::{REOPEN_PAUSE_MAX, REOPEN_PAUSE_MIN, SUBSCRIBE_TIMEOUT};
+use crate::timers::{REOPEN_PAUSE_MAX, REOPEN_PAUSE_MIN, REPLICA_CHECK_INTERVAL, SUBSCRIBE_TIMEOUT};
 use proto::id::{NodeRef, RouteId};
+use ringway_config::Route;
 use ringway_decisions::ring::Position;
 use ringway_http::body::{BodyError, until};
 use ringway_http::headers::NODE;
@@ -14,7 +15,7 @@ use ringway_runtime::Backoff;
 use ringway_runtime::awake::Instant;
 use std::sync::Arc;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 impl Router {
     /// Subscribes to the route's replicas on all nodes. The list is empty until they are known.
@@ -50,7 +51,7 @@ impl Router {
             return response; // a binding does not move with the ring
         }
         let topology = self.cluster.topology();
-        let owner = topology.ring.owner(position);
+        let owner = self.key_owner(&request.route, position);
         let name = owner.and_then(|owner| topology.view.get(owner)).map(|info| info.name.as_str());
         let is_at_owner = response.headers().get(NODE).is_some_and(|node| node.to_str().ok() == name);
         let retry = owner.filter(|_| !is_at_owner).map(|owner| {
@@ -58,17 +59,37 @@ impl Router {
             Box::pin(self.clone().retry_until_accepted(owner, request))
         });
 
-        let mut topology_rx = self.cluster.watch_topology();
+        let changed = self.clone().wait_for_other_owner(request.route.clone(), position, owner);
         let moved = async move {
-            let changed = topology_rx.wait_for(|topology| {
-                topology.ring.owner(position).is_some_and(|new_owner| Some(new_owner) != owner)
-            });
             match retry {
-                Some(retry) => tokio::select! { _ = changed => {} () = retry => {} },
-                None => drop(changed.await),
+                Some(retry) => tokio::select! { () = changed => {} () = retry => {} },
+                None => changed.await,
             }
         };
         response.map(|body| until(body, moved, Some(BodyError::Moved)))
+    }
+
+    /// Resolves when a key's owner is no longer `owner`. Until then, the subscription keeps the key bound.
+    async fn wait_for_other_owner(
+        self: Arc<Self>,
+        route: Arc<Route>,
+        position: Position,
+        owner: Option<NodeRef>,
+    ) {
+        let key_node = self.host.key_node(&route, position);
+        loop {
+            let change = self.cluster.changed();
+            if self.key_owner(&route, position).is_some_and(|current| Some(current) != owner) {
+                return;
+            }
+            match &key_node {
+                Some(key_node) => {
+                    key_node.renew();
+                    let _ = timeout(REPLICA_CHECK_INTERVAL, change).await;
+                }
+                None => change.await,
+            }
+        }
     }
 
     /// Retries until `node` accepts the request. It may have been briefly unreachable, or may lack the route.

@@ -8,6 +8,7 @@ use proto::id::{Principal, RouteId, Tag};
 use proto::wire::MemoryUse;
 use ringway_cluster::queries::{Channel, Nodes, Query};
 use ringway_cluster::table::{Entry, Message, Place, Request, Table};
+use ringway_decisions::ring::Position;
 use ringway_mcp::memory::MemoryRecord;
 use ringway_runtime::awake::timeout;
 use ringway_runtime::{BoxFuture, boxed};
@@ -37,6 +38,11 @@ impl CallerKey {
     /// Returns the key of the entry that names the node with a caller's unsaved home.
     pub(super) fn of_home(route: RouteId, caller: Principal) -> Self {
         Self::hash(route, caller, [0xff; 16])
+    }
+
+    /// Returns the key of the entry that names the node of an affinity key.
+    pub(super) fn of_position(route: RouteId, position: Position) -> Self {
+        Self::hash(route, Principal(u128::from(position.0).to_le_bytes()), [0xfe; 16])
     }
 
     fn hash(route: RouteId, caller: Principal, kind: [u8; 16]) -> Self {
@@ -116,8 +122,12 @@ impl CallerMemory {
 
     /// Returns a caller's record, which is forgotten once the caller has been away for `lifetime`.
     pub(crate) fn record(&self, key: CallerKey, lifetime: Duration) -> Box<dyn MemoryRecord> {
+        Box::new(self.caller_record(key, lifetime))
+    }
+
+    pub(super) fn caller_record(&self, key: CallerKey, lifetime: Duration) -> CallerRecord {
         let lifetime_ms = lifetime.as_millis().try_into().unwrap_or(u64::MAX);
-        Box::new(CallerRecord { table: self.table.clone(), key, lifetime_ms, renew_at_ms: AtomicU64::new(0) })
+        CallerRecord { table: self.table.clone(), key, lifetime_ms, renew_at_ms: AtomicU64::new(0) }
     }
 
     pub(super) fn known_node(&self, key: CallerKey) -> Option<Tag> {
@@ -157,7 +167,7 @@ fn write(path: &Path, entries: &[CallerUse]) -> io::Result<()> {
     fs::rename(temporary, path)
 }
 
-struct CallerRecord {
+pub(super) struct CallerRecord {
     table: Arc<Table<CallerUse>>,
     key: CallerKey,
     lifetime_ms: u64,
@@ -170,7 +180,7 @@ impl CallerRecord {
         entry.is_alive(self.lifetime_ms, now_ms()).then_some(entry)
     }
 
-    fn known(&self) -> MemoryUse {
+    pub(super) fn known(&self) -> MemoryUse {
         self.entry().map(|entry| entry.used).unwrap_or_default()
     }
 

@@ -6,6 +6,7 @@
 
 mod callers;
 pub(crate) mod homes;
+pub(crate) mod key_nodes;
 mod variables;
 
 pub use callers::CallerMemoryRequest;
