@@ -19,7 +19,7 @@ pub(super) fn read(
     for (url, value) in weights.value {
         let Some(weight) = value.and_then(|value| u16::try_from(value).ok()) else {
             let expected = format!("a whole number from 0 to {}, without quotes", u16::MAX);
-            errors.add(location, format!("weights: the weight of {url:?} must be {expected}"));
+            errors.add(location, format!("weights: expected {expected}, for {url:?}"));
             continue;
         };
         if !urls.contains(&url) {
@@ -64,8 +64,8 @@ mod tests {
             ("{ 'http://c/mcp' = 10 }", "\"http://c/mcp\" is not among the route's upstreams"),
             ("{ 'http://a/mcp' = 0, 'http://b/mcp' = 0 }", "needs a weight above 0"),
             ("{ 'http://a/mcp' = 70000 }", "from 0 to 65535"),
-            ("{ 'http://a/mcp' = '10%' }", "http://a/mcp\" must be a whole number"),
-            ("{ 'http://a/mcp' = -1 }", "http://a/mcp\" must be a whole number"),
+            ("{ 'http://a/mcp' = '10%' }", "without quotes, for \"http://a/mcp"),
+            ("{ 'http://a/mcp' = -1 }", "without quotes, for \"http://a/mcp"),
             ("[10, 90]", "a table"),
         ] {
             let error = weights(setting).expect_err(setting);
