@@ -183,25 +183,28 @@ async fn only_a_reader_without_a_stream_gives_way() {
 }
 
 #[tokio::test]
-async fn caller_without_a_session_is_told_of_a_move() {
+async fn caller_without_a_session_moves_only_with_a_drain_and_is_told() {
     let mut cluster = start(1, &[fixture().await.principal_affinity()]).await;
     let url = cluster.url("a");
-    let count = async |caller| call_sessionless(&url, &format!("Bearer {caller}"), "count").await;
+    let count = async |url: &str, caller| call_sessionless(url, &format!("Bearer {caller}"), "count").await;
     for caller in 0..24 {
-        assert_eq!(result_text(&count(caller).await), Some("1"));
+        assert_eq!(result_text(&count(&url, caller).await), Some("1"));
     }
     cluster.join("b").await.unwrap();
-    let mut moves = 0;
     for caller in 0..24 {
-        let mut reply = count(caller).await;
-        let has_moved = Refusal::of(&reply) == Some(Refusal::StateLost);
-        if has_moved {
-            moves += 1;
-            reply = count(caller).await;
-        }
-        assert_eq!(result_text(&reply), Some(if has_moved { "1" } else { "2" }));
+        assert_eq!(result_text(&count(&cluster.url("b"), caller).await), Some("2"));
     }
-    assert!(moves > 0);
+
+    cluster.drain("a", TIMEOUT).await.unwrap();
+    let url = cluster.url("b");
+    for caller in 0..8 {
+        Refusal::StateLost.assert(&count(&url, caller).await);
+        assert_eq!(result_text(&count(&url, caller).await), Some("1"));
+    }
+    cluster.join("a").await.unwrap();
+    for caller in 0..8 {
+        assert_eq!(result_text(&count(&cluster.url("a"), caller).await), Some("2"));
+    }
 }
 
 #[tokio::test]

@@ -276,11 +276,11 @@ impl Host {
         &self.launcher.states
     }
 
-    /// Stops probes and spares, and waits until no child process is left.
+    /// Stops probes and spares, saves the callers' records, and waits until no child process is left.
     pub async fn close(&self) {
         self.probes.configure(&Arc::default(), &[]);
         self.spares.end_all();
-        self.children.wait_all_exited().await;
+        tokio::join!(self.hubs.caller_memory.save(), self.children.wait_all_exited());
     }
 }
 

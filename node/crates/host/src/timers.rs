@@ -66,8 +66,11 @@ pub(crate) const CAUSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a caller's first result waits for each exchange of its record, as a session's does for its standbys.
 pub(crate) const CALLER_RECORD_WAIT: Duration = Duration::from_millis(400);
-/// The pause between two writes of all callers' records to disk.
-pub(crate) const CALLER_RECORDS_WRITE_PAUSE: Duration = Duration::from_secs(1);
+/// The pause after a write of all callers' records to disk. It grows with their number, and so with the cost of a write.
+pub(crate) const WRITE_PAUSE_PER_CALLER_RECORD: Duration = Duration::from_micros(100);
+pub(crate) const CALLER_RECORDS_WRITE_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The pause between two searches for a home's first file.
+pub(crate) const HOME_SEARCH_PAUSE: Duration = Duration::from_secs(1);
 /// How long the nodes may take to look for a caller's home. A server's start hides most of this time.
 pub(crate) const HOME_SEARCH_WAIT: Duration = Duration::from_secs(2);
 /// How long a sandbox's denial stays a problem, like a failed request. The route's recent stderr keeps it longer.

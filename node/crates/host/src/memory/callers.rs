@@ -3,7 +3,7 @@
 //! Such a caller has no owner, so every node keeps all entries, and the later of two entries wins. An entry changes once
 //! for each process, and is renewed while its caller is active. A new incarnation copies the entries from its disk and from its peers, so they outlast a rollout.
 
-use crate::timers::{CALLER_RECORD_WAIT, CALLER_RECORDS_WRITE_PAUSE};
+use crate::timers::{CALLER_RECORD_WAIT, CALLER_RECORDS_WRITE_PAUSE_MAX, WRITE_PAUSE_PER_CALLER_RECORD};
 use proto::id::{Principal, RouteId, Tag};
 use proto::wire::MemoryUse;
 use ringway_cluster::queries::{Channel, Nodes, Query};
@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
+use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 
 /// How often an active caller's entry is renewed within its lifetime. An entry outlives that by one such interval.
@@ -113,11 +114,13 @@ impl Message<CallerUse> for CallerMemoryRequest {
 pub(crate) struct CallerMemory {
     /// Inactive until the node has a stdio route.
     pub(crate) table: Arc<Table<CallerUse>>,
+    /// Set once the file has been read. Locked during a write.
+    file: Mutex<Option<Arc<Path>>>,
 }
 
 impl CallerMemory {
     pub(crate) fn new(nodes: Nodes) -> Self {
-        Self { table: Table::inactive(nodes) }
+        Self { table: Table::inactive(nodes), file: Mutex::default() }
     }
 
     /// Returns a caller's record, which is forgotten once the caller has been away for `lifetime`.
@@ -144,14 +147,25 @@ impl CallerMemory {
         if let Ok(Ok(json)) = spawn_blocking(move || fs::read(file)).await {
             self.table.merge(serde_json::from_slice(&json).unwrap_or_default());
         }
+        *self.file.lock().await = Some(path);
         loop {
             self.table.changed().await;
-            let (file, entries) = (path.clone(), self.table.all());
-            if let Ok(Err(error)) = spawn_blocking(move || write(&file, &entries)).await {
-                tracing::info!(%error, "can't record in state_dir which servers the callers have used");
-            }
-            tokio::time::sleep(CALLER_RECORDS_WRITE_PAUSE).await;
+            let pause = WRITE_PAUSE_PER_CALLER_RECORD * self.save().await;
+            tokio::time::sleep(pause.min(CALLER_RECORDS_WRITE_PAUSE_MAX)).await;
         }
+    }
+
+    /// Writes all entries to disk, and returns their number.
+    pub(crate) async fn save(&self) -> u32 {
+        let file = self.file.lock().await;
+        let (entries, Some(path)) = (self.table.all(), file.clone()) else { return 0 };
+        let count = entries.len() as u32;
+        if count > 0
+            && let Ok(Err(error)) = spawn_blocking(move || write(&path, &entries)).await
+        {
+            tracing::info!(%error, "can't record in state_dir which servers the callers have used");
+        }
+        count
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::CallerKey;
 use crate::server_files;
-use crate::timers::{CALLER_RECORDS_WRITE_PAUSE, HOME_SEARCH_WAIT, REPLY_TIMEOUT};
+use crate::timers::{HOME_SEARCH_PAUSE, HOME_SEARCH_WAIT, REPLY_TIMEOUT};
 use crate::{Hubs, LaunchSpec, Launcher};
 use proto::id::{Principal, RouteId, Tag};
 use proto::wire::{MemoryLoss, MemoryUse};
@@ -128,7 +128,7 @@ impl CallerHome {
                 };
                 return self.hubs.caller_memory.record(self.key(), Duration::MAX).store(used).await;
             }
-            tokio::time::sleep(CALLER_RECORDS_WRITE_PAUSE).await;
+            tokio::time::sleep(HOME_SEARCH_PAUSE).await;
         }
     }
 
