@@ -137,6 +137,7 @@ async fn guard_lets_the_edition_leave_the_data_of_0_8_0() {
     site.stop().await;
     site.configure("", &RouteLines::new());
     site.start().await;
+    assert!(site.count_in_job().await.starts_with("This call was not run"));
     assert_eq!(site.count_in_job().await, "2");
 }
 
