@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use cluster_tests::real::cluster::names_in_phase;
 use cluster_tests::real::mcp::{self, call};
 use cluster_tests::real::{
-    Cluster, Cost, Gate, Plan, Refusal, Session, Upstream, http, wait_for, wait_until,
+    Cluster, Cost, Gate, Plan, Refusal, Route, Session, Upstream, http, upstream, wait_for, wait_until,
 };
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -176,6 +176,24 @@ async fn session_moves_again_while_former_owner_drains() {
         assert_eq!(cluster.take(name).process.wait(EXIT_TIMEOUT).await.unwrap().code(), Some(0));
     }
     assert_eq!(session.count(&cluster.url("d"), 10).await.unwrap(), 2);
+}
+
+#[tokio::test]
+async fn node_that_has_just_returned_to_its_address_inherits_the_sessions() {
+    let route = Route::command(&upstream::fixture_stdio().await.unwrap());
+    let mut cluster = Plan::nodes(2).routes(&[route]).reserved_peer_ports().start().await.unwrap();
+    let session = open_owned_by(&cluster, "b", "/mcp").await;
+    let mut absent = ("a", cluster.node("a").peer.to_string());
+    cluster.terminate("a", EXIT_TIMEOUT).await.unwrap();
+    for leaving in ["b", "a", "b", "a"] {
+        let (returning, peer) =
+            std::mem::replace(&mut absent, (leaving, cluster.node(leaving).peer.to_string()));
+        cluster.add(returning, &["--peer", &peer]).await.unwrap();
+        let is_ready = async || cluster.admin(returning, "/readyz").await.unwrap().status == 200;
+        wait_until("the node is ready", TIMEOUT, is_ready).await;
+        cluster.terminate(leaving, EXIT_TIMEOUT).await.unwrap();
+        session.call(&cluster.url(returning), 1, "whoami", json!({})).await.unwrap();
+    }
 }
 
 #[tokio::test]

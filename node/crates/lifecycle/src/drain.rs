@@ -298,7 +298,12 @@ impl Drain {
         let is_in_view =
             |peer: &_| self.runner.cluster.topology().view.nodes().iter().any(|info| info.peer == *peer);
         let mut topology_rx = self.runner.cluster.watch_topology();
-        while self.is_alone() && !self.gossip.peer_addresses().await.iter().all(is_in_view) {
+        // The view has the address of a restarted node, but with the former process.
+        let has_newcomer = async || {
+            !self.gossip.present_addresses().is_empty()
+                || !self.gossip.peer_addresses().await.iter().all(is_in_view)
+        };
+        while self.is_alone() && has_newcomer().await {
             let _ = topology_rx.changed().await;
         }
     }
