@@ -155,7 +155,7 @@ impl CallerMemory {
         }
     }
 
-    /// Writes all entries to disk, and returns their number.
+    /// Writes all entries to disk, and returns their number. A node without such callers creates no file.
     pub(crate) async fn save(&self) -> u32 {
         let file = self.file.lock().await;
         let (entries, Some(path)) = (self.table.all(), file.clone()) else { return 0 };
