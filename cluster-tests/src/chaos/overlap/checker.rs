@@ -149,9 +149,9 @@ fn find_unreported_write<'a>(history: &'a History, call: &Call, snapshot: &Snaps
         return None;
     }
 
-    // A call that a pause or a cut has held up can be overtaken by a later call's refusal (docs/failover.md).
+    // A call that a pause, a cut or a power cut has held up can be overtaken by a later call's refusal (docs/failover.md).
     let is_held_up = history.events.iter().any(|event| {
-        matches!(event.kind, EventKind::Pause | EventKind::Cut(_) | EventKind::NoQuorum)
+        matches!(event.kind, EventKind::Pause | EventKind::Cut(_) | EventKind::NoQuorum | EventKind::PowerCut)
             && event.span.overlaps(call.span)
     });
     let told_by = if is_held_up { call.span.end } else { call.span.start };
