@@ -12,13 +12,14 @@ use node::Node;
 use node::Reply::{Count, Failed, Gone, StateLost, Status};
 use proto::id::{Principal, SessionId};
 use proto::protocol::OnLoss::{self, Expire, Reinitialize};
-use proto::wire::{Caller, Limit, Reason, Refusal, RequestKind};
+use proto::wire::{Caller, Limit, MemoryUse, Reason, Refusal, RequestKind};
 use ringway_config::{Protocol, Route, test_util::route};
 use ringway_http::body::BodyError;
 use ringway_http::headers::PROTOCOL_VERSION;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::DelayedByTakeover;
 use ringway_mcp::Message;
+use ringway_mcp::memory::MemoryLink;
 use ringway_runtime::MutexExt;
 use ringway_runtime::test_util::use_fast_clock;
 use ringway_upstream::RetiredUpstream;
@@ -126,6 +127,18 @@ async fn next_owner_reports_only_an_unreported_loss() {
         deps.insert_recovered(deps.cluster.me(), &node.request("").route, record.for_next_owner(0));
         assert_eq!(node.count(&id).await, expected);
     }
+}
+
+#[tokio::test]
+async fn used_process_stays_known_after_the_session_has_left() {
+    let (_gateway, node, id) = start(&Server::default(), Reinitialize).await;
+    let (deps, link) = (&node.sessions.deps, MemoryLink::default());
+    super::memory::bind(deps, &deps.table.acquire(id.nonce, false).expect("a session").live, &link);
+    let record = link.record.get().expect("it is bound");
+    let [used, current] = [1, 2].map(|generation| MemoryUse { generation, ..MemoryUse::default() });
+    record.store(used).await;
+    deps.table.discard(id.nonce);
+    assert_eq!(record.load(current).await, used);
 }
 
 #[tokio::test]
