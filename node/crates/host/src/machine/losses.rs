@@ -109,7 +109,7 @@ impl Machine {
     }
 
     /// Returns whether the client may be at another process between two calls: it has neither a session nor a hub.
-    pub(super) fn may_move(&self, number: SessionNumber) -> bool {
+    fn may_move(&self, number: SessionNumber) -> bool {
         self.policy.scope == Scope::Session && self.is_sessionless(number)
     }
 

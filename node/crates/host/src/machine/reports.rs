@@ -40,7 +40,8 @@ impl Machine {
     /// Sends a report if `response` acknowledges a call that may have changed the server's memory.
     pub(super) fn report_use(&mut self, number: SessionNumber, call: &Call, response: &Message) {
         if call.may_change_memory() && !call.is_queued() && response.is_response() && !response.is_error() {
-            self.report(number, self.may_move(number));
+            // A caller's other channels change the same record.
+            self.report(number, self.is_sessionless(number));
         }
     }
 

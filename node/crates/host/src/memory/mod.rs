@@ -35,6 +35,8 @@ pub(crate) struct MemoryWatch {
     is_sessionless: bool,
     homes: Option<HomeWatch>,
     current: MemoryUse,
+    /// The process that has asked last, if the client had used another one.
+    successor: Option<MemoryUse>,
     /// The loss that the next result is marked with, because no refusal has told of it.
     mark: Option<Loss>,
     home_notice: Option<Message>,
@@ -96,8 +98,10 @@ impl MemoryWatch {
         record.load(current).await
     }
 
-    async fn answer(&self, current: MemoryUse, to_server: &mpsc::WeakSender<ServerBoundMessage>) {
-        let answer = Message::from(MemoryMessage::Answer(self.recorded(current).await));
+    async fn answer(&mut self, current: MemoryUse, to_server: &mpsc::WeakSender<ServerBoundMessage>) {
+        let used = self.recorded(current).await;
+        self.successor = used.is_replaced_by(current).then_some(current);
+        let answer = Message::from(MemoryMessage::Answer(used));
         let Some(to_server) = to_server.upgrade() else { return };
         // The server may read no more input until this watch has passed on its output.
         if let Err(mpsc::error::TrySendError::Full(answer)) = to_server.try_send(answer.into()) {
@@ -117,7 +121,14 @@ impl MemoryWatch {
         }
 
         let Some(record) = self.link.record.get() else { return };
+        let successor = self.successor.take();
         if !current.is_used() {
+            // A caller may have been told through another node too, and have used the new process since.
+            if let Some(successor) = successor
+                && record.load(successor).await.generation == successor.generation
+            {
+                return;
+            }
             return record.store(MemoryUse::default()).await;
         }
         // A process at a node of 0.8.0 runs the call without asking.
@@ -141,5 +152,42 @@ impl MemoryWatch {
             let _ = output.send(notice).await; // the response notices a closed channel
         }
         marked
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringway_runtime::{BoxFuture, MutexExt, boxed};
+    use std::sync::Mutex;
+
+    struct SharedRecord(Arc<Mutex<MemoryUse>>);
+
+    impl MemoryRecord for SharedRecord {
+        fn load(&self, _: MemoryUse) -> BoxFuture<'_, MemoryUse> {
+            boxed(async { *self.0.locked() })
+        }
+
+        fn store(&self, used: MemoryUse) -> BoxFuture<'_, ()> {
+            boxed(async move { *self.0.locked() = used })
+        }
+    }
+
+    #[tokio::test]
+    async fn late_refusal_keeps_the_record_of_the_new_process() {
+        let [former, current] = [1, 2].map(|generation| MemoryUse { generation, ..MemoryUse::default() });
+        let record = Arc::new(Mutex::new(former));
+        let [mut early, mut late] = [(); 2].map(|()| {
+            MemoryWatch::new(Some(Box::new(SharedRecord(record.clone()))), None, RenewableFlag::default())
+        });
+        let (to_server, _answers) = mpsc::channel(2);
+        early.answer(current, &to_server.downgrade()).await;
+        late.answer(current, &to_server.downgrade()).await;
+
+        early.handle_report(current.unused()).await;
+        assert!(!record.locked().is_used());
+        early.handle_report(current).await;
+        late.handle_report(current.unused()).await;
+        assert_eq!(*record.locked(), current);
     }
 }
