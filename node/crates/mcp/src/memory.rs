@@ -2,9 +2,9 @@
 
 use crate::channel::RenewableFlag;
 use proto::wire::MemoryUse;
-use ringway_runtime::BoxFuture;
-use std::sync::OnceLock;
+use ringway_runtime::{BoxFuture, MutexExt};
 use std::sync::atomic::AtomicBool;
+use std::sync::{Mutex, OnceLock};
 
 /// What a process and the holder of its client's record say to each other, among the client's messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +22,11 @@ pub enum MemoryMessage {
 pub trait MemoryRecord: Send + Sync {
     /// Returns the recorded use, for a comparison with the `current` one.
     fn load(&self, current: MemoryUse) -> BoxFuture<'_, MemoryUse>;
+
+    /// Returns the use as this node knows it, if other channels change the record too.
+    fn peek(&self) -> Option<MemoryUse> {
+        None
+    }
 
     /// Resolves when other nodes have the use too, or are too slow to wait for.
     fn store(&self, used: MemoryUse) -> BoxFuture<'_, ()>;
@@ -42,4 +47,14 @@ pub struct MemoryLink {
     pub is_renewable: RenewableFlag,
     /// Whether the client would be refused after the process has ended, by the latest report.
     pub is_relied_on: AtomicBool,
+    /// What the client had used when it sent the calls that wait in this channel. The record may have changed since, if
+    /// the client was told through another channel.
+    pub use_at_call: Mutex<Option<MemoryUse>>,
+}
+
+impl MemoryLink {
+    /// Notes that a call enters a channel without other calls.
+    pub fn note_first_call(&self) {
+        *self.use_at_call.locked() = self.record.get().and_then(|record| record.peek());
+    }
 }

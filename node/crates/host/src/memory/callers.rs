@@ -225,6 +225,10 @@ impl MemoryRecord for CallerRecord {
         })
     }
 
+    fn peek(&self) -> Option<MemoryUse> {
+        Some(self.known())
+    }
+
     fn store(&self, used: MemoryUse) -> BoxFuture<'_, ()> {
         boxed(async move {
             if self.known().is_equivalent(used) {

@@ -19,6 +19,7 @@ use ringway_mcp::Message;
 use ringway_mcp::channel::{Channel, RenewableFlag, ServerBoundMessage};
 use ringway_mcp::loss::Loss;
 use ringway_mcp::memory::{MemoryLink, MemoryMessage, MemoryRecord};
+use ringway_runtime::MutexExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::mpsc;
@@ -99,7 +100,11 @@ impl MemoryWatch {
     }
 
     async fn answer(&mut self, current: MemoryUse, to_server: &mpsc::WeakSender<ServerBoundMessage>) {
-        let used = self.recorded(current).await;
+        let at_call = self.link.use_at_call.locked().filter(|used| used.is_replaced_by(current));
+        let used = match at_call {
+            Some(used) => used,
+            None => self.recorded(current).await,
+        };
         self.successor = used.is_replaced_by(current).then_some(current);
         let answer = Message::from(MemoryMessage::Answer(used));
         let Some(to_server) = to_server.upgrade() else { return };
@@ -110,6 +115,12 @@ impl MemoryWatch {
     }
 
     async fn handle_report(&mut self, current: MemoryUse) {
+        self.record_report(current).await;
+        // Not earlier: a call that follows a refusal may have read the former record meanwhile.
+        *self.link.use_at_call.locked() = Some(current);
+    }
+
+    async fn record_report(&mut self, current: MemoryUse) {
         self.current = current;
         self.link.has_helpers.store(current.has_helpers, Relaxed);
         self.link.is_relied_on.store(current.is_used(), Relaxed);
@@ -158,7 +169,7 @@ impl MemoryWatch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringway_runtime::{BoxFuture, MutexExt, boxed};
+    use ringway_runtime::{BoxFuture, boxed};
     use std::sync::Mutex;
 
     struct SharedRecord(Arc<Mutex<MemoryUse>>);
@@ -168,26 +179,55 @@ mod tests {
             boxed(async { *self.0.locked() })
         }
 
+        fn peek(&self) -> Option<MemoryUse> {
+            Some(*self.0.locked())
+        }
+
         fn store(&self, used: MemoryUse) -> BoxFuture<'_, ()> {
             boxed(async move { *self.0.locked() = used })
         }
     }
 
+    fn process(generation: u64) -> MemoryUse {
+        MemoryUse { generation, ..MemoryUse::default() }
+    }
+
+    /// Returns the watches of two channels of a caller that has used process 1, and the caller's record.
+    fn two_channels() -> ([MemoryWatch; 2], Arc<Mutex<MemoryUse>>) {
+        let record = Arc::new(Mutex::new(process(1)));
+        let watch = |()| {
+            MemoryWatch::new(Some(Box::new(SharedRecord(record.clone()))), None, RenewableFlag::default())
+        };
+        ([(); 2].map(watch), record)
+    }
+
+    /// Lets process 2 ask, and returns whether it must refuse.
+    async fn is_refused(watch: &mut MemoryWatch) -> bool {
+        let (to_server, _answers) = mpsc::channel(1);
+        watch.answer(process(2), &to_server.downgrade()).await;
+        watch.successor.is_some()
+    }
+
     #[tokio::test]
     async fn late_refusal_keeps_the_record_of_the_new_process() {
-        let [former, current] = [1, 2].map(|generation| MemoryUse { generation, ..MemoryUse::default() });
-        let record = Arc::new(Mutex::new(former));
-        let [mut early, mut late] = [(); 2].map(|()| {
-            MemoryWatch::new(Some(Box::new(SharedRecord(record.clone()))), None, RenewableFlag::default())
-        });
-        let (to_server, _answers) = mpsc::channel(2);
-        early.answer(current, &to_server.downgrade()).await;
-        late.answer(current, &to_server.downgrade()).await;
-
-        early.handle_report(current.unused()).await;
+        let ([mut early, mut late], record) = two_channels();
+        assert!(is_refused(&mut early).await && is_refused(&mut late).await);
+        early.handle_report(process(2).unused()).await;
         assert!(!record.locked().is_used());
-        early.handle_report(current).await;
-        late.handle_report(current.unused()).await;
-        assert_eq!(*record.locked(), current);
+        early.handle_report(process(2)).await;
+        late.handle_report(process(2).unused()).await;
+        assert_eq!(*record.locked(), process(2));
+    }
+
+    #[tokio::test]
+    async fn waiting_call_is_refused_after_another_channel_has_told_the_caller() {
+        let ([mut fast, mut slow], _) = two_channels();
+        slow.link.note_first_call();
+        assert!(is_refused(&mut fast).await);
+        fast.handle_report(process(2).unused()).await;
+
+        assert!(is_refused(&mut slow).await);
+        slow.handle_report(process(2).unused()).await;
+        assert!(!is_refused(&mut slow).await, "the repeated call runs");
     }
 }

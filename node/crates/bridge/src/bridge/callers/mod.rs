@@ -102,6 +102,9 @@ impl CallerServers {
             server.notify(message).await?;
             return Ok(mcp::empty_response(StatusCode::ACCEPTED));
         };
+        if server.idle_for().is_some() {
+            server.memory.note_first_call();
+        }
         let mut call = server.call(message).await?;
         if let Some(deadline) = deadline {
             call.set_deadline(deadline);
