@@ -246,11 +246,7 @@ impl Hubs {
             }
             let exit = timeout(launch.command.start_timeout, volume.lock_exclusive()).await;
             drop(exit.map_err(|_| JoinError::Failed(BUSY.into()))?);
-            // The claim may be that of the previous process, from before this node was taken over.
-            if let Err(error @ StateError::Fenced) = volume.draft().await.check_ownership().await {
-                volume.retire();
-                return Err(StartError::from(error).into());
-            }
+            volume.check_claim().await.map_err(StartError::from)?;
             if let Some(derivation) = join.key_derivation {
                 // An existing state may lack this too, since 0.8.0 drops it.
                 volume.draft().await.head.label.key_derivation.get_or_insert(derivation);

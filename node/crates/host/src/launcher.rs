@@ -244,7 +244,8 @@ impl Launcher {
         let permit = self.permit(launch).await?;
         let volume = match (state, launch.command.state_content()) {
             (Some(StateRef { id, content, holder, .. }), _) => {
-                Some(self.states.open(*id, OpenMode::StoredAt(&launch.label(*content), holder)).await?)
+                let label = launch.label(*content);
+                Some(self.states.open_for_next_server(*id, OpenMode::StoredAt(&label, holder)).await?)
             }
             (None, Some(content)) => {
                 Some(self.states.try_open(random_state_id(), OpenMode::New(&launch.label(content))).await?)

@@ -199,6 +199,17 @@ impl States {
         }
     }
 
+    /// Like [`Self::open`], but waits for the end of the state's previous server, and claims the state again if necessary.
+    pub async fn open_for_next_server(&self, id: StateId, mode: OpenMode<'_>) -> Result<Arc<Volume>> {
+        let volume = self.open(id, mode).await?;
+        drop(volume.lock_exclusive().await);
+        if volume.check_claim().await.is_ok() {
+            return Ok(volume);
+        }
+        drop(volume);
+        self.open(id, mode).await
+    }
+
     /// Makes one attempt to open a state. Returns the existing volume if this node already owns it.
     pub fn try_open<'a>(&'a self, id: StateId, mode: OpenMode<'a>) -> BoxFuture<'a, Result<Arc<Volume>>> {
         self.try_open_with_survey(id, mode, None)

@@ -54,6 +54,17 @@ impl Volume {
         self.is_retired.store(true, Relaxed);
     }
 
+    /// Fails, and retires the volume, if another node has superseded its claim. A new server must check that, since the claim
+    /// may be that of the previous server, from before this node was taken over.
+    pub async fn check_claim(&self) -> Result<()> {
+        if self.is_retired() || matches!(self.draft().await.check_ownership().await, Err(StateError::Fenced))
+        {
+            self.retire();
+            return Err(StateError::Fenced);
+        }
+        Ok(())
+    }
+
     pub(super) fn is_retired(&self) -> bool {
         self.is_retired.load(Relaxed)
     }

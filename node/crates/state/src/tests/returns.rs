@@ -115,6 +115,21 @@ async fn unacknowledged_creation_does_not_overwrite_existing_state() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn next_server_does_not_inherit_a_superseded_claim() {
+    let cluster = Cluster::new("a");
+    let former = cluster.write('a', "old").await;
+    let label = former.volume.draft().await.head.label.clone();
+    let states = cluster.node('a');
+    let stop_former = async {
+        tokio::task::yield_now().await;
+        former.volume.retire();
+        drop(former);
+    };
+    let (next, ()) = tokio::join!(states.open_for_next_server(id(), OpenMode::OrCreate(&label)), stop_former);
+    next.expect("open").check_claim().await.expect("a new claim");
+}
+
+#[tokio::test(start_paused = true)]
 async fn former_owner_without_its_chunks_is_fenced() {
     let cluster = Cluster::new("a");
     let checkout = cluster.write('a', "old").await;
