@@ -222,6 +222,18 @@ impl Cluster {
         self.dir.join(format!("{name}.disk"))
     }
 
+    /// Takes the disk from a stopped node, so that its next start finds an empty one.
+    ///
+    /// The node's servers outlive it for a moment and may still write, so only a rename is sure to remove everything.
+    pub fn discard_disk(&self, name: &str) -> anyhow::Result<()> {
+        let discarded = places::scratch("discarded")?;
+        std::fs::rename(self.state_home(name), discarded.join(name))
+            .with_context(|| format!("discarding the disk of {name}"))?;
+        // This only frees space.
+        let _ = std::fs::remove_dir_all(discarded);
+        Ok(())
+    }
+
     /// Sets the wrapper command for later starts of the node `name`.
     pub fn set_wrapper(&mut self, name: &str, command: Vec<String>) {
         self.plan.wrapper.insert(name.to_owned(), command);

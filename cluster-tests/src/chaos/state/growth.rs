@@ -36,8 +36,7 @@ impl Injector {
         }
         // A drained node's disk may be discarded, and the next growth needs nodes that know nothing.
         for name in &newcomers {
-            std::fs::remove_dir_all(self.cluster.state_home(name))
-                .with_context(|| format!("discarding the disk of {name}"))?;
+            self.cluster.discard_disk(name)?;
         }
         Ok(())
     }

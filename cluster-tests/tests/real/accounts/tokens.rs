@@ -307,7 +307,7 @@ async fn a_restore_brings_back_the_state_but_not_the_account() {
                 1
             );
             cluster.kill("a").await.unwrap();
-            fs::rename(cluster.state_home("a"), cluster.dir().join("lost")).unwrap();
+            cluster.discard_disk("a").unwrap();
             cluster.join("a").await.unwrap();
         }
     }

@@ -42,7 +42,7 @@ pub(crate) async fn fork() -> (Cluster, [Client; 2]) {
     wait_for_snapshots(&cluster).await;
     let away = unmount(&cluster, &folder).await;
     cluster.kill("a").await.unwrap();
-    fs::remove_dir_all(&disk).unwrap();
+    cluster.discard_disk("a").unwrap();
     fs::rename(old_disk, disk).unwrap();
 
     cluster.join("a").await.unwrap();

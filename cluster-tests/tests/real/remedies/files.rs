@@ -289,8 +289,9 @@ async fn orderly_restarts_are_no_problem() {
 async fn states_in_memory(trial: Trial) -> Ended {
     let mut cluster = start(NO_ROUTES).await;
     cluster.drain("a", TIMEOUT).await.unwrap();
+    cluster.discard_disk("a").unwrap();
+    fs::create_dir(cluster.state_home("a")).unwrap();
     let default_dir = cluster.state_home("a").join("ringway");
-    fs::remove_dir_all(&default_dir).unwrap();
     fs::write(&default_dir, "").unwrap();
     let route = server("/mcp", &[])
         .text("home", "shared")

@@ -164,7 +164,7 @@ async fn session_with_exported_state_is_kept_while_a_holder_may_be_absent() {
     cluster.kill("a").await.unwrap();
 
     // The node returns with an empty disk, and its seed may hold a copy.
-    std::fs::remove_dir_all(cluster.state_home("a")).unwrap();
+    cluster.discard_disk("a").unwrap();
     let missing_seed = format!("127.0.0.1:{}", ports::free_port().unwrap());
     cluster.add("a", &["--seed", &missing_seed]).await.unwrap();
     wait_for("the error names the absent nodes", TIMEOUT, async || {

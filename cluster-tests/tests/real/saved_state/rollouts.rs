@@ -63,7 +63,7 @@ async fn rolling_update_with_empty_disks_keeps_idle_states() {
 
     for name in ["c", "b", "a"] {
         assert!(cluster.drain(name, Duration::from_secs(60)).await.unwrap().success());
-        std::fs::remove_dir_all(cluster.state_home(name)).unwrap();
+        cluster.discard_disk(name).unwrap();
         cluster.add(name, &[]).await.unwrap();
         let is_ready =
             async || cluster.admin(name, "/readyz").await.is_ok_and(|response| response.status == 200);
@@ -74,7 +74,7 @@ async fn rolling_update_with_empty_disks_keeps_idle_states() {
 
     for name in cluster.names() {
         cluster.kill(&name).await.unwrap();
-        std::fs::remove_dir_all(cluster.state_home(&name)).unwrap();
+        cluster.discard_disk(&name).unwrap();
     }
 }
 
@@ -106,7 +106,7 @@ async fn seed_with_empty_disk_is_unready_until_states_are_restored() {
     cluster.join("b").await.unwrap();
     write_a_state(&cluster).await;
     assert!(cluster.drain("a", TIMEOUT).await.unwrap().success());
-    std::fs::remove_dir_all(cluster.state_home("a")).unwrap();
+    cluster.discard_disk("a").unwrap();
 
     let node = cluster.start_unseeded("a", &["--peer", &peer]).await.unwrap();
     let is_ready = async || http::get(&node.admin_url("/readyz")).await.unwrap().status == 200;
