@@ -184,7 +184,7 @@ impl Holder {
                 later: status.later_head().map(Box::new),
                 is_unacknowledged: status.is_unacknowledged(),
                 is_unstored: status.has_unstored_pointer(),
-                drained: if status.is_behind() { Vec::new() } else { drained.clone() },
+                drained: drained.clone(),
                 is_sharing_history: history::sharing::is_due(self, id, &status.holder_nodes),
                 holder_nodes: status.holder_nodes,
                 now_s: Some(self.store.now_s()),

@@ -306,10 +306,11 @@ impl StateSurvey {
 
     /// Returns whether all nodes with data saw a node drain, so that one of the reporting nodes has its last version.
     fn has_handed_over(&self, name: &NodeName) -> bool {
-        let mut with_data = self.reports.iter().filter(|report| report.stored.has_data).peekable();
-        self.silent.is_empty()
-            && with_data.peek().is_some()
-            && with_data.all(|report| report.drained.contains(name))
+        let Some(available) = self.newest_with_data() else { return false };
+        // A version that a holder has only heard of, and that no other node has, may be at the drained node.
+        let is_version_missing = self.later_heads().any(|later| later.version > available.version);
+        let mut with_data = self.reports.iter().filter(|report| report.stored.has_data);
+        self.silent.is_empty() && !is_version_missing && with_data.all(|report| report.drained.contains(name))
     }
 
     /// Returns the nodes that may know of states or versions that no reporting node knows of.

@@ -5,7 +5,7 @@ use crate::holder::PAGE_SIZE;
 use crate::maintenance::{Maintenance, update_gauges};
 use crate::restoration::{Restoration, SURVEYS_MAX};
 use crate::test_util::{Cluster, ROUTE};
-use crate::timers::RESTORATION_STALL_TIMEOUT;
+use crate::timers::{RESTORATION_STALL_TIMEOUT, TICK};
 use crate::{OpenMode, caller_state_id, census, handover};
 use proptest::prelude::*;
 use proto::id::Principal;
@@ -315,4 +315,26 @@ async fn stalled_peer_learns_that_a_drain_has_finished() {
     for node in ['a', 'b'] {
         assert_eq!(cluster.node(node).holder().standing().drained_nodes().len(), 1, "{node}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_that_missed_a_version_does_not_await_a_drained_node() {
+    let mut cluster = Cluster::new("abc");
+    let mut checkout = cluster.write('a', "one").await;
+    let maintenance = ['a', 'b'].map(|node| cluster.spawn_maintenance(node));
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(cluster.drain('c').await, 0);
+    cluster.remove('c');
+    sleep(TICK * 2).await;
+    drop(maintenance);
+
+    // The last version reaches no second node, so its head still names all former holders.
+    cluster.kill("b").await;
+    super::write(&mut checkout, "two").await.unwrap_err();
+    drop(checkout);
+    cluster.kill("a").await;
+
+    cluster.start("ab");
+    cluster.maintain("ab").await;
+    assert_eq!(cluster.read('b').await, "two");
 }

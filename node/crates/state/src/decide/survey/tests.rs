@@ -125,6 +125,14 @@ fn holder_that_all_others_saw_drain_is_not_awaited() {
 }
 
 #[test]
+fn drained_holder_is_awaited_for_a_version_that_no_other_node_has() {
+    let saw = |node, seq| HolderReport { drained: names("c"), ..copy(node, seq, "abc") };
+    let behind = HolderReport { later: copy("a", 6, "abc").stored.head.map(Box::new), ..saw("b", 5) };
+    assert_eq!(decide(&[saw("a", 5), behind.clone()], "", ""), "wait c");
+    assert_eq!(decide(&[saw("a", 6), behind], "", ""), "6");
+}
+
+#[test]
 fn forgotten_or_wiped_holder_means_possible_loss() {
     assert_eq!(decide(&[copy("b", 9, "ab")], "", "a"), "9 lost");
     assert_eq!(decide(&[copy("b", 9, "ab"), empty("a")], "", ""), "9 lost");
