@@ -49,6 +49,7 @@ mod responses;
 mod route_use;
 mod saving;
 pub mod secret_use;
+mod shared_repair;
 mod sole_reader;
 mod stand_in;
 pub mod stream_readers;

@@ -1,12 +1,12 @@
 //! Per-session state for replacing a lost upstream session.
 
+use super::shared_repair::SharedRepair;
 use crate::backends::sidecar_work::SidecarWork;
 use bytes::Bytes;
-use proto::wire::{MemoryLoss, Refusal};
+use proto::wire::MemoryLoss;
 use ringway_config::Upstream;
-use ringway_decisions::link::{LinkState, Rejection, RepairOutcome};
+use ringway_decisions::link::{LinkState, Rejection};
 use ringway_host::RestartPace;
-use ringway_http::response::Response;
 use ringway_mcp::loss::RefusalHold;
 use ringway_metrics::Gauge;
 use ringway_os::clock;
@@ -14,7 +14,6 @@ use ringway_runtime::MutexExt;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
-use tokio::task::JoinHandle;
 
 /// Why a session has no server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,24 +43,6 @@ impl Drop for AsleepGuard {
     }
 }
 
-/// A session's repair state, locked so that concurrent requests share one repair.
-#[derive(Debug, Default)]
-pub(super) struct RepairState {
-    /// The repair task, which outlives its waiters: a child may take longer to start than a request can wait.
-    pub(super) running: Option<JoinHandle<RepairResult>>,
-    /// Whether `running` was started for a client that only listens.
-    pub(super) is_for_listener: bool,
-    /// The end time and result of the latest repair.
-    pub(super) latest: Option<(tokio::time::Instant, RepairOutcome, Refusal)>,
-}
-
-#[derive(Debug)]
-pub(super) struct RepairResult {
-    pub(super) outcome: RepairOutcome,
-    /// The client's response if its request fails.
-    pub(super) failure: Result<Response, Refusal>,
-}
-
 /// A loss for which a session's tool calls are [refused](super::losses).
 #[derive(Debug)]
 pub(super) struct SessionLoss {
@@ -75,7 +56,7 @@ pub(super) struct SessionLoss {
 #[derive(Debug)]
 pub(super) struct RecoveryState {
     pub(super) link: Mutex<LinkState>,
-    pub(super) repairs: tokio::sync::Mutex<RepairState>,
+    pub(super) repairs: SharedRepair,
     /// How the server rejects unknown sessions, if the latest repair has seen this session rejected like that.
     pub(super) rejection_of_unknown: Mutex<Option<Rejection>>,
     /// Whether the upstream has responded to this node.
@@ -162,7 +143,7 @@ impl RecoveryState {
     fn new(list_changes: Option<Bytes>) -> Self {
         Self {
             link: Mutex::default(),
-            repairs: tokio::sync::Mutex::default(),
+            repairs: SharedRepair::default(),
             rejection_of_unknown: Mutex::default(),
             confirmed: AtomicBool::new(false),
             asleep: OnceLock::new(),

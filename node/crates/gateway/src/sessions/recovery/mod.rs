@@ -8,8 +8,8 @@ mod search;
 
 use super::admission::Admission;
 use super::deps::SessionDeps;
-use super::recovery_state::{RepairResult, RepairState};
 use super::saving::StateSaver;
+use super::shared_repair::RepairResult;
 use super::table::live::LiveSession;
 use crate::backends::Backends;
 use crate::timers::ROUTING_TIME;
@@ -19,13 +19,13 @@ use ringway_config::{Route, Upstream};
 use ringway_decisions::link::{Observation, RepairOutcome};
 use ringway_log::request_context::with_current;
 use ringway_runtime::MutexExt;
-use run::{RepairRun, UNREACHABLE};
+use run::RepairRun;
 pub(super) use search::Prober;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 /// Limit on concurrent reinitializations, so that the sessions of a lost server do not overwhelm the other servers.
 const OPENING_MAX: usize = 32;
@@ -59,37 +59,14 @@ impl SessionRecovery {
         is_last: bool,
     ) -> RepairResult {
         let table = &self.deps.table;
-        let unreachable_result = |outcome| RepairResult { outcome, failure: Err(UNREACHABLE) };
-        let requested_at = Instant::now();
-        let repairing = async {
-            let mut repairs = live.recovery().repairs.lock().await;
-            // A listener's failure says nothing about a call, which may evict other servers.
-            if repairs.is_for_listener && !prober.is_for_listener {
-                if let Some(running) = &mut repairs.running {
-                    let _ = running.await;
-                }
-                *repairs = RepairState::default();
-            }
-            if let Some((_, outcome, refusal)) = repairs.latest.filter(|(ended, ..)| *ended > requested_at) {
-                return RepairResult { outcome, failure: Err(refusal) };
-            }
-            let Some(record) = table.record(live.nonce).filter(|_| table.is_current(live)) else {
-                return unreachable_result(RepairOutcome::Restored); // the next attempt sees the session's new state
-            };
-            repairs.running.take_if(|running| running.is_finished()); // its result is stale
-            repairs.is_for_listener |= prober.is_for_listener;
-            let running = repairs.running.get_or_insert_with(|| {
+        let prepare = || {
+            let record = table.record(live.nonce).filter(|_| table.is_current(live))?;
+            Some(move || {
                 let run = RepairRun::new(self.clone(), live.clone(), record, prober.clone());
                 ringway_runtime::spawn(with_current(run.repair(cause, is_last)))
-            });
-            let repaired = running.await.unwrap_or_else(|_| unreachable_result(RepairOutcome::Unavailable));
-            repairs.running = None;
-            // Only failures without a response are shared with later requests. A denial is not, since the next request
-            // may have a better token.
-            repairs.latest =
-                repaired.failure.as_ref().err().map(|refusal| (Instant::now(), repaired.outcome, *refusal));
-            repaired
+            })
         };
+        let repairing = live.recovery().repairs.start_or_join(prober.is_for_listener, prepare);
         timeout(repair_wait_timeout(&live.route()), repairing).await.unwrap_or_else(|_| {
             // The server may be busy, or ignore pings. The request proceeds anyway while the repair continues.
             let outcome = if cause == Observation::GatewayError {
@@ -98,7 +75,7 @@ impl SessionRecovery {
                 RepairOutcome::Unavailable
             };
             live.recovery().link.locked().on_repair(outcome);
-            unreachable_result(outcome)
+            RepairResult::unreachable(outcome)
         })
     }
 }

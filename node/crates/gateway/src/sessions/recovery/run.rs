@@ -7,7 +7,8 @@ use super::search::Prober;
 use crate::backends::sidecar_work::is_sidecar;
 use crate::backends::upstream_session::{UpstreamSession, was_translated};
 use crate::sessions::deps::NEEDS_OWNER;
-use crate::sessions::recovery_state::{RepairResult, SleepCause};
+use crate::sessions::recovery_state::SleepCause;
+use crate::sessions::shared_repair::{RepairResult, UNREACHABLE};
 use crate::sessions::table::live::LiveSession;
 use crate::timers::MCP_HANDSHAKE_TIMEOUT;
 use hyper::header;
@@ -33,7 +34,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-pub(super) const UNREACHABLE: Refusal = Refusal::not_run(Reason::UpstreamUnreachable);
 const MOVED: Refusal = Refusal::not_run(Reason::Moved);
 const DELETED: Refusal = Refusal::Gone(GoneReason::Deleted);
 

@@ -1,10 +1,10 @@
 //! Pings an upstream session, at its own address and at the other addresses of its route.
 
 use super::observe::{SendResult, observe};
-use super::run::UNREACHABLE;
 use crate::backends::Backends;
 use crate::backends::upstream_session::{UpstreamSession, recorded_place};
 use crate::routed_request::RoutedRequest;
+use crate::sessions::shared_repair::UNREACHABLE;
 use crate::timers::{BRIEF_PING_TIME_MAX, PING_TIME_MAX};
 use bytes::Bytes;
 use hyper::header::HeaderValue;
