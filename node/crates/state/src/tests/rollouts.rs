@@ -330,7 +330,7 @@ async fn holder_that_missed_a_version_does_not_await_a_drained_node() {
 
     // The last version reaches no second node, so its head still names all former holders.
     cluster.kill("b").await;
-    super::write(&mut checkout, "two").await.unwrap_err();
+    super::write(&mut checkout, "two").await.expect_err("no second copy");
     drop(checkout);
     cluster.kill("a").await;
 
