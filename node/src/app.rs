@@ -4,6 +4,7 @@
 //! one service each for [`peers`], [`clients`] and [`operators`]. [`services`] lists what the features offer to peers.
 
 mod clients;
+mod closed_ports;
 mod components;
 mod operators;
 mod peers;
@@ -13,6 +14,7 @@ mod tasks;
 
 use anyhow::Context;
 use clients::ClientService;
+use closed_ports::ClosedPorts;
 use components::{Components, Telemetry};
 use operators::{AdminService, build_admin_guard};
 use peers::{PeerService, broadcast_events};
@@ -107,6 +109,8 @@ impl Node {
             publish_file_faults(Fault::subscribe(), telemetry.events.clone(), telemetry.metrics.clone());
         tasks.spawn_essential("the report of faulty files stopped", faults);
         let guard = build_admin_guard(&config, sockets.operators.addr, &telemetry.events, &mut tasks)?;
+        let closed_ports = ClosedPorts::new(sockets.clients.addr, sockets.operators.addr);
+        closed_ports.apply(&config)?;
         let components =
             Components::build(&config, &me, store, repository, sockets.endpoint, names, &telemetry)?;
         let cluster = &components.cluster;
@@ -120,6 +124,7 @@ impl Node {
             "the record of callers' memory stopped",
             host.clone().keep_caller_memory(config.cluster.to_string()),
         );
+        tasks.spawn_essential("the carrying over of homes stopped", host.clone().carry_homes());
         tasks.spawn_essential("the package upkeep stopped", host.keep_packages(config.cluster.to_string()));
         if source.flags.trial.is_some() {
             components.backends.finish_startup(); // the command line reports its servers' failures itself
@@ -143,7 +148,7 @@ impl Node {
 
         let restart = RestartCheck::new(&config, &source, sockets.peer_port, components.host.clone());
         let clients =
-            ClientService::start(&config, source, guard.clone(), sockets.clients, &components, &mut tasks)?;
+            ClientService::start(&config, source, closed_ports, sockets.clients, &components, &mut tasks)?;
         let admin = AdminService::start(
             sockets.operators,
             guard,

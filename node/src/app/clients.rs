@@ -1,10 +1,10 @@
 //! Starts the node's service for clients.
 
+use super::ClosedPorts;
 use super::components::Components;
 use super::tasks::Tasks;
 use anyhow::Context;
 use arc_swap::ArcSwap;
-use ringway_admin::AdminGuard;
 use ringway_config::Config;
 use ringway_gateway::callers::account_changes::AccountChanges;
 use ringway_gateway::checks::RouteChecks;
@@ -40,7 +40,7 @@ impl ClientService {
     pub(super) fn start(
         config: &Config,
         source: ConfigSource,
-        guard: Arc<AdminGuard>,
+        closed_ports: ClosedPorts,
         listener: Listener,
         components: &Components,
         tasks: &mut Tasks,
@@ -87,7 +87,7 @@ impl ClientService {
         let connections = listener.table();
         let reloader = Reloader {
             source,
-            protect_admin: Box::new(move |config| guard.protect_from_servers(config)),
+            close_ports: Box::new(move |config| closed_ports.apply(config)),
             recipes: Recipes::new(components.host.clone()),
             fixed: config.fixed_settings(),
             refusal: None,

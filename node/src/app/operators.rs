@@ -97,27 +97,21 @@ pub(super) fn build_admin_guard(
     tasks: &mut Tasks,
 ) -> anyhow::Result<Arc<AdminGuard>> {
     let token = match &config.admin_token {
-        Some(AdminToken::Inline(token)) => Some(BearerToken::with_fixed_token(token)),
+        Some(AdminToken::Inline(token)) => BearerToken::with_fixed_token(token),
         Some(AdminToken::InFile(file)) => {
             let (token, watching) = BearerToken::watch(file, events.clone())?;
             tasks.spawn(watching);
-            Some(token)
+            token
         }
-        None if admin.ip().is_loopback() || config.has_admin_token() => None,
-        None => {
-            tracing::warn!(%admin, "the admin address is open without authentication: set admin_token_file or RINGWAY_ADMIN_TOKEN");
-            None
-        }
+        None => BearerToken::generate(&config.generated_token_file(), admin.port())?,
     };
-    let guard = AdminGuard::new(token, admin);
-    guard.protect_from_servers(config)?;
-    Ok(Arc::new(guard))
+    Ok(Arc::new(AdminGuard::new(token, admin)))
 }
 
 fn serve_operators(listener: Listener, admin: Arc<Admin>) -> RunningListener {
-    let handler = move |_, _, request| {
+    let handler = move |from, _, request| {
         let admin = admin.clone();
-        async move { admin.handle(request).await }
+        async move { admin.handle(from, request).await }
     };
     RunningListener::spawn(|stop| listener.run(handler, stop))
 }

@@ -82,6 +82,7 @@ fn configure(args: NodeArgs) -> Result<(Config, Option<WatchedFiles>, Flags), Cl
         tls_key: args.tls_key,
         upstreams: args.upstreams,
         command: args.command,
+        passed_env: args.pass_env,
         log: args.log,
         log_format: args.log_format,
         otlp: args.otlp,
@@ -102,6 +103,7 @@ fn configure(args: NodeArgs) -> Result<(Config, Option<WatchedFiles>, Flags), Cl
         config = load(&flags)?;
         claim_state_dir(&mut config)?;
     }
+    config.private.hide_own_output();
     Ok((config, file, flags))
 }
 

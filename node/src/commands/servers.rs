@@ -81,9 +81,8 @@ pub(super) fn prove(config: &Config, previous: Option<&Config>) -> Result<(), Cl
     })
 }
 
-/// Refuses to leave files in `state_dir` that its node could not use, and hides that node's admin port.
+/// Refuses to leave files in `state_dir` that its node could not use.
 fn prepare(config: &Config) -> Result<(), CliError> {
-    config.private.set_admin_port(config.admin.port(), config.has_admin_token());
     let dir = &config.state_folders.parent;
     match dir.metadata().map(|metadata| metadata.uid()) {
         Ok(owner @ 1..) if nix::unistd::geteuid().is_root() => Err(CliError::usage(format!(

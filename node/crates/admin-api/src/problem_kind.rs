@@ -65,6 +65,7 @@ kinds! {
     BackupDiffers = "backup_differs", WARNING;
     DiskStrained = "disk_strained", WARNING;
     StateOrphaned = "state_orphaned", WARNING;
+    HomeDiffers = "home_differs", WARNING;
     SourceMissing = "source_missing", WARNING;
     PathDiffers = "path_differs", WARNING;
     SandboxDenied = "sandbox_denied", WARNING;

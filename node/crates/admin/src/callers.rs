@@ -1,7 +1,6 @@
 //! Names the callers in lists.
 
 use super::Admin;
-use data_encoding::HEXLOWER;
 use proto::id::Principal;
 use proto::wire::CallerName;
 use serde_json::{Value, json};
@@ -48,7 +47,7 @@ pub(super) async fn find_names(admin: &Admin, callers: &[Principal]) -> HashMap<
 }
 
 pub(super) fn parse_hash(hash: &str) -> Option<Principal> {
-    HEXLOWER.decode(hash.as_bytes()).ok()?.try_into().ok().map(Principal)
+    hash.parse().ok()
 }
 
 fn caller_of(row: &Value) -> Option<Principal> {

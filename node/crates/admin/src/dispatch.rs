@@ -8,19 +8,21 @@ use super::{Admin, accounts, backup, drain, events, forget, health, history, loo
 use super::{
     callers, failures, retired, servers, service, sessions, state, status, stderr, traffic, upstreams, users,
 };
+use crate::guard::Audience;
 use hyper::{Method, StatusCode};
 use ringway_http::request::Request;
 use ringway_http::response::Response;
 use ringway_runtime::boxed;
 use serde_json::json;
+use std::net::IpAddr;
 
 impl Admin {
-    pub async fn handle(&self, request: Request) -> Response {
-        let response = self.dispatch(request).await;
+    pub async fn handle(&self, from: IpAddr, request: Request) -> Response {
+        let response = self.dispatch(from, request).await;
         response.unwrap_or_else(|error| error_response(StatusCode::BAD_REQUEST, &error.to_string()))
     }
 
-    async fn dispatch(&self, request: Request) -> Result<Response, QueryError> {
+    async fn dispatch(&self, from: IpAddr, request: Request) -> Result<Response, QueryError> {
         let method = &request.method;
         let path = request.uri.path();
         if matches!(*method, Method::GET | Method::HEAD)
@@ -30,10 +32,15 @@ impl Admin {
         }
 
         let found = Resource::from_path(path);
+        let audience = match found {
+            Some((Resource::Metrics, _)) => Audience::Anybody,
+            Some((Resource::Members | Resource::Ring, _)) => Audience::OwnHost,
+            _ => Audience::Operators,
+        };
         if found.is_none_or(|(resource, _)| resource.needs_token())
-            && let Err(refused) = self.guard.check(method, &request.uri, &request.headers)
+            && let Err(refused) = self.guard.check(audience, from, method, &request.uri, &request.headers)
         {
-            return Ok(denied_response(refused, self.guard.generated_file()));
+            return Ok(denied_response(refused, self.guard.generated_file(self.states.store().is_down())));
         }
 
         let Some((resource, rest)) = found else {

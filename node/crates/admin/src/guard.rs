@@ -1,7 +1,7 @@
-//! Access control for the admin endpoint. Without a token, anyone who reaches the address has access.
+//! Access control for the admin endpoint, which always has a token.
 //!
-//! Cross-site browser requests are rejected: mutating requests are checked by `Origin`, and without a token DNS
-//! rebinding is detected by `Host`.
+//! If the node has created that token, a few resources that show no user need none. Cross-site browser requests are
+//! rejected: mutating requests are checked by `Origin`, and without a token DNS rebinding is detected by `Host`.
 
 use anyhow::Context;
 use hyper::Method;
@@ -9,7 +9,8 @@ use hyper::header;
 use hyper::http::uri::{Authority, Uri};
 use ring::hmac;
 use ring::rand::SystemRandom;
-use ringway_config::{Config, generated_token, parse_admin_token};
+use ringway_config::generated_token::{self, TokenFile};
+use ringway_config::parse_admin_token;
 use ringway_gateway::events::{Event, Events};
 use ringway_http::headers::FieldValue;
 use ringway_http::headers::Headers;
@@ -27,7 +28,27 @@ pub struct BearerToken {
     /// `None` while the file is invalid or unreadable, which admits nobody.
     current: RwLock<Option<TokenDigest>>,
     /// Set if this node has created the token.
-    generated_file: Option<PathBuf>,
+    generated: Option<Generated>,
+}
+
+/// Where commands find a token that the node has created.
+#[derive(derive_more::Debug)]
+struct Generated {
+    #[debug(skip)]
+    token: String,
+    path: PathBuf,
+    /// `None` if `path` could not be written.
+    file: Option<TokenFile>,
+    /// Set once the file has been out of reach. Holds `None` if no copy could be written either.
+    copy: OnceLock<Option<PathBuf>>,
+}
+
+impl Drop for Generated {
+    fn drop(&mut self) {
+        if let Some(Some(copy)) = self.copy.get() {
+            let _ = std::fs::remove_file(copy); // a cleanup job may have been faster
+        }
+    }
 }
 
 /// HMAC of the token, for constant-time comparison.
@@ -48,19 +69,26 @@ impl TokenDigest {
 
 impl BearerToken {
     pub fn with_fixed_token(token: &str) -> Arc<Self> {
-        Arc::new(Self { current: RwLock::new(Some(TokenDigest::new(token))), generated_file: None })
+        Arc::new(Self { current: RwLock::new(Some(TokenDigest::new(token))), generated: None })
     }
 
-    /// See [`generated_token`].
-    fn generate(file: &Path, port: u16) -> anyhow::Result<Arc<Self>> {
-        let file = std::path::absolute(file)?;
-        let token = generated_token::read_or_create(&file, port).with_context(|| {
-            format!("can't create the admin token {} (change state_dir, or set {SETTING})", file.display())
-        })?;
-        tracing::info!(file = %file.display(), "the admin address requires this token, which local commands find");
+    /// See [`generated_token`]. A node needs no disk for routes to HTTP servers, and so starts without the file.
+    pub fn generate(path: &Path, port: u16) -> io::Result<Arc<Self>> {
+        let path = std::path::absolute(path)?;
+        let (token, path, file) = match generated_token::provide(&path, port) {
+            Ok((token, file)) => {
+                tracing::info!(file = %file.path.display(), "the admin address requires this token, which local commands find");
+                (token, file.path.clone(), Some(file))
+            }
+            Err(error) => {
+                tracing::warn!(file = %path.display(), %error, "can't keep the admin token: change state_dir, or set {SETTING}");
+                (generated_token::create(port)?, path, None)
+            }
+        };
+        let current = RwLock::new(Some(TokenDigest::new(&token)));
         Ok(Arc::new(Self {
-            current: RwLock::new(Some(TokenDigest::new(&token))),
-            generated_file: Some(file),
+            current,
+            generated: Some(Generated { token, path, file, copy: OnceLock::new() }),
         }))
     }
 
@@ -130,47 +158,64 @@ pub(super) enum AccessDenied {
     Forbidden(&'static str),
 }
 
+/// Who may read a resource without the token that the node has created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Audience {
+    Anybody,
+    OwnHost,
+    Operators,
+}
+
 /// Access policy of the admin endpoint.
 #[derive(Debug)]
 pub struct AdminGuard {
-    token: OnceLock<Arc<BearerToken>>,
+    token: Arc<BearerToken>,
     address: SocketAddr,
 }
 
 impl AdminGuard {
-    pub fn new(token: Option<Arc<BearerToken>>, address: SocketAddr) -> Self {
-        Self { token: token.map(OnceLock::from).unwrap_or_default(), address }
+    pub fn new(token: Arc<BearerToken>, address: SocketAddr) -> Self {
+        Self { token, address }
     }
 
-    /// Creates the token that a sandbox needs, and tells the sandbox whether there is one. A token stays for good, since
-    /// running servers rely on it.
-    pub fn protect_from_servers(&self, config: &Config) -> anyhow::Result<()> {
-        if let (None, Some(file)) = (self.token.get(), config.generated_token_file()) {
-            let _ = self.token.set(BearerToken::generate(&file, self.address.port())?);
+    /// Returns the file in which commands find a token that the node has created.
+    pub(super) fn generated_file(&self, is_disk_down: bool) -> Option<&Path> {
+        let Generated { token, path, file, copy } = self.token.generated.as_ref()?;
+        if is_disk_down || file.is_none() {
+            copy.get_or_init(|| generated_token::write_copy(token, path).ok());
         }
-        config.private.set_admin_port(self.address.port(), self.token.get().is_some());
-        Ok(())
+        Some(copy.get().and_then(Option::as_ref).unwrap_or(path))
     }
 
-    pub(super) fn generated_file(&self) -> Option<&Path> {
-        self.token.get()?.generated_file.as_deref()
-    }
-
-    pub(super) fn check(&self, method: &Method, uri: &Uri, headers: &Headers) -> Result<(), AccessDenied> {
+    pub(super) fn check(
+        &self,
+        audience: Audience,
+        from: IpAddr,
+        method: &Method,
+        uri: &Uri,
+        headers: &Headers,
+    ) -> Result<(), AccessDenied> {
         let host = request_host(uri, headers);
         // Browsers always send `Host`, so an unparsable value counts too.
         let has_host = host.is_some() || headers.contains_key(header::HOST);
         let is_literal_host = host.as_ref().is_some_and(is_ip_or_localhost);
-        match self.token.get() {
-            Some(token) if !token.matches_request(headers) => return Err(AccessDenied::NoToken),
-            // Cross-site pages don't have the token.
-            Some(_) => {}
-            None if self.address.ip().is_loopback() && has_host && !is_literal_host => {
+        // Cross-site pages don't have the token.
+        if !self.token.matches_request(headers) {
+            let from = from.to_canonical();
+            let is_in_audience = match audience {
+                Audience::Anybody => true,
+                Audience::OwnHost => from.is_loopback() || from == self.address.ip(),
+                Audience::Operators => false,
+            };
+            if !is_in_audience || self.token.generated.is_none() {
+                return Err(AccessDenied::NoToken);
+            }
+            let may_be_rebound = audience == Audience::OwnHost || self.address.ip().is_loopback();
+            if may_be_rebound && has_host && !is_literal_host {
                 return Err(AccessDenied::Forbidden(
                     "use this node's IP address or localhost in the URL, not another name",
                 ));
             }
-            None => {}
         }
 
         let is_mutating = *method != Method::GET;
@@ -208,18 +253,55 @@ mod tests {
     use super::*;
     use ringway_metrics::Metrics;
 
-    fn check(guard: &AdminGuard, method: Method, pairs: &[(&str, &str)]) -> Result<(), AccessDenied> {
+    const TOKEN: (&str, &str) = ("authorization", "Bearer 0123456789abcdef");
+
+    fn headers(pairs: &[(&str, &str)]) -> Headers {
         let mut headers = Headers::new();
         for (name, value) in pairs {
             let name: header::HeaderName = name.parse().expect("a header's name");
             headers.insert(name, value.parse::<header::HeaderValue>().expect("a header's value"));
         }
-        guard.check(&method, &Uri::from_static("/v1/drain"), &headers)
+        headers
+    }
+
+    /// Asks from the node's host, for a resource that anybody may read if the node has created its token.
+    fn check(guard: &AdminGuard, method: Method, pairs: &[(&str, &str)]) -> Result<(), AccessDenied> {
+        guard.check(
+            Audience::Anybody,
+            [127, 0, 0, 1].into(),
+            &method,
+            &Uri::from_static("/"),
+            &headers(pairs),
+        )
+    }
+
+    fn with_generated_token(ip: [u8; 4]) -> AdminGuard {
+        let current = RwLock::new(Some(TokenDigest::new("0123456789abcdef")));
+        let generated =
+            Generated { token: String::new(), path: PathBuf::new(), file: None, copy: OnceLock::new() };
+        let token = BearerToken { current, generated: Some(generated) };
+        AdminGuard::new(token.into(), (ip, 9400).into())
+    }
+
+    #[test]
+    fn only_the_audience_needs_no_token() {
+        let guard = with_generated_token([0; 4]);
+        let is_allowed = |audience, from: [u8; 4], pairs: &[_]| {
+            guard.check(audience, from.into(), &Method::GET, &Uri::from_static("/"), &headers(pairs)).is_ok()
+        };
+        for (audience, expected) in [
+            (Audience::Anybody, [true, true]),
+            (Audience::OwnHost, [true, false]),
+            (Audience::Operators, [false, false]),
+        ] {
+            assert_eq!([[127, 0, 0, 1], [10, 0, 0, 9]].map(|from| is_allowed(audience, from, &[])), expected);
+            assert!(is_allowed(audience, [10, 0, 0, 9], &[TOKEN]));
+        }
     }
 
     #[test]
     fn mutating_requests_must_be_same_origin() {
-        let open = AdminGuard::new(None, ([127, 0, 0, 1], 9400).into());
+        let open = with_generated_token([127, 0, 0, 1]);
         for (host, origin, is_allowed) in [
             ("127.0.0.1:9400", "http://127.0.0.1:9400", true),
             ("[::1]:9400", "http://[::1]:9400", true),
@@ -229,7 +311,7 @@ mod tests {
             ("127.0.0.1:9400", "null", false),
             ("evil.example:9400", "http://evil.example:9400", false),
         ] {
-            let checked = check(&open, Method::POST, &[("host", host), ("origin", origin)]);
+            let checked = check(&open, Method::POST, &[TOKEN, ("host", host), ("origin", origin)]);
             assert_eq!(checked.is_ok(), is_allowed, "{host} {origin}");
         }
         assert_eq!(check(&open, Method::POST, &[("host", "127.0.0.1:9400")]), Ok(()));
@@ -237,12 +319,12 @@ mod tests {
 
     #[test]
     fn dns_rebinding_is_refused() {
-        let open = AdminGuard::new(None, ([127, 0, 0, 1], 9400).into());
+        let open = with_generated_token([127, 0, 0, 1]);
         assert!(check(&open, Method::GET, &[("host", "evil.example:9400")]).is_err());
         assert!(check(&open, Method::GET, &[("host", "a\"b.evil.example:9400")]).is_err(), "unreadable");
         assert_eq!(check(&open, Method::GET, &[("host", "10.0.0.1:9400")]), Ok(()));
         assert_eq!(check(&open, Method::GET, &[]), Ok(()));
-        let elsewhere = AdminGuard::new(None, ([0, 0, 0, 0], 9400).into());
+        let elsewhere = with_generated_token([0; 4]);
         assert_eq!(check(&elsewhere, Method::GET, &[("host", "ringway-0.ringway:9400")]), Ok(()));
     }
 
@@ -256,7 +338,7 @@ mod tests {
         let (token, _watching) = BearerToken::watch(&file, Arc::new(events)).expect("a token");
         std::fs::remove_dir_all(&dir).expect("a removable folder");
 
-        let guard = AdminGuard::new(Some(token), ([127, 0, 0, 1], 9400).into());
+        let guard = AdminGuard::new(token, ([127, 0, 0, 1], 9400).into());
         let with = |authorization: &str| check(&guard, Method::GET, &[("authorization", authorization)]);
         assert_eq!(with("Bearer 0123456789abcdef"), Ok(()));
         assert_eq!(with("bearer 0123456789abcdef"), Ok(()));

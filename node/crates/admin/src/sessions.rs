@@ -132,7 +132,7 @@ fn session_row(admin: &Admin, owner: NodeRef, report: &SessionReport, full: bool
     let route = admin.backends.route(report.birth.route);
     let shared_route = route.as_ref().filter(|route| route.has_shared_state());
     let shared_state = shared_route.map(|route| caller_state_id(route.state_name(), SHARED_CALLER));
-    let route = route.filter(|route| route.has_caller_state());
+    let route = route.filter(|route| route.has_states_of_callers());
     let caller_state = route.zip(caller).map(|(route, caller)| caller_state_id(route.state_name(), caller));
     let age_s = |since_s| seconds_since_epoch().saturating_sub(since_s);
     Session {

@@ -117,7 +117,10 @@ pub(super) async fn handle(
 
 pub(super) fn failure_response(failure: &StateError) -> Response {
     let status = match failure {
-        StateError::NotFound | StateError::SessionDeleted | StateError::NoVersion => StatusCode::NOT_FOUND,
+        StateError::NotFound
+        | StateError::SessionDeleted
+        | StateError::NoVersion
+        | StateError::NoSuchFile => StatusCode::NOT_FOUND,
         StateError::TargetHasData => StatusCode::CONFLICT,
         StateError::NoRoomForHistory => StatusCode::INSUFFICIENT_STORAGE,
         StateError::TooLarge(_) | StateError::NodeFull => StatusCode::PAYLOAD_TOO_LARGE,

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 /// Distinguishes API keys from other tokens, also for secret scanners.
-const PREFIX: &str = "rwkey1.";
+const PREFIX: &str = ringway_config::API_KEY_PREFIX;
 const DIGEST_PREFIX: &str = "sha256:";
 const REMOVED_MAX: usize = 1_000;
 const NAME_LEN_MAX: usize = 64;

@@ -68,6 +68,9 @@ pub struct NodeArgs {
     /// Accept these API keys instead of the configured credentials
     #[arg(long, hide = true, requires = "trial")]
     pub trial_keys: Option<PathBuf>,
+    /// Variables of the node that COMMAND gets, besides PATH, locales, proxies and certificates
+    #[arg(long, value_name = "NAME", value_delimiter = ',', requires = "command")]
+    pub pass_env: Vec<String>,
     /// Command that starts a stdio MCP server for the route /mcp
     #[arg(last = true, value_name = "COMMAND")]
     pub command: Vec<String>,

@@ -121,6 +121,9 @@ fn report(config: &Config, shown: &str) -> Result<(), CliError> {
     if let Some(sandbox) = config::describe_sandbox(config) {
         print_line(&sandbox);
     }
+    if let Some(variables) = config::describe_variables(config) {
+        print_line(&variables);
+    }
     for shared in config
         .routes
         .iter()
@@ -135,14 +138,7 @@ fn report(config: &Config, shown: &str) -> Result<(), CliError> {
     if !config.file_has_settings {
         print_line("warning: the file is empty; a running node does not apply such a file");
     }
-    for warning in config
-        .warnings
-        .iter()
-        .cloned()
-        .chain(config.member_warnings())
-        .chain(state_warning)
-        .chain(saved_state_warnings(config))
-    {
+    for warning in config.warnings.iter().cloned().chain(state_warning).chain(saved_state_warnings(config)) {
         print_line(&format!("warning: {warning}"));
     }
     print_routes(&config.routes);
@@ -192,11 +188,20 @@ fn print_routes(routes: &[Arc<Route>]) {
             print_line(&format!("  state_name: {}", route.state_name()));
         }
     }
-    let local = routes.iter().filter(|route| route.command().is_some() && !route.keeps_state());
-    let paths = join_list(local.map(|route| &route.path));
-    if !paths.is_empty() {
-        print_line(&format!("note on {paths}: {}", config::LOCAL_FILES));
+    for route in routes {
+        if let Some(files) = describe_unsaved_files(route) {
+            print_line(&format!("note on {}: {files}", route.path));
+        }
     }
+}
+
+fn describe_unsaved_files(route: &Route) -> Option<&'static str> {
+    let home = &route.command().filter(|_| !route.keeps_state() && !route.saves_homes())?.home;
+    Some(if home.is_common || home.is_per_caller || !home.mode.is_separate() {
+        "the files in its home stay on one host"
+    } else {
+        "the files in its home end with each process, because the route can't tell its users apart"
+    })
 }
 
 fn describe_auth(route: &Route) -> String {

@@ -124,7 +124,8 @@ impl ImportArgs {
 
 /// Loads the future content of `target` as a node would, and prints the warnings.
 fn validate(target: &Path, content: &[u8]) -> Result<Config, CliError> {
-    let flags = Flags { variables: Variables::from_env().without_admin_url(), ..Flags::default() };
+    let flags =
+        Flags { variables: Variables::from_env().without_admin_url(), is_draft: true, ..Flags::default() };
     let config = load_file(Some((target, content)), flags, KEY_FILE_CHECKS).map_err(|errors| {
         // Line numbers would refer to a text that is never written.
         for error in errors.0 {
@@ -132,8 +133,8 @@ fn validate(target: &Path, content: &[u8]) -> Result<Config, CliError> {
         }
         invalid(target, "nothing was written, because the result would be invalid")
     })?;
-    for warning in config.warnings.iter().cloned().chain(config.member_warnings()) {
-        warn(target, &warning);
+    for warning in &config.warnings {
+        warn(target, warning);
     }
     Ok(config)
 }

@@ -60,6 +60,9 @@ enum StateAction {
         /// The time to go back to, such as "10m", "14:05" or "yesterday 14:00"
         #[arg(long, value_name = "TIME")]
         at: Moment,
+        /// Bring back only this file or folder, as a path in the state or in the user's home
+        #[arg(long, value_name = "PATH")]
+        file: Option<String>,
         /// Don't ask for confirmation
         #[arg(long)]
         yes: bool,
@@ -105,8 +108,11 @@ impl Target {
 
 /// Returns the admin API's path for a state's name or id.
 pub(super) fn resource_path(resource: &str, state: &str) -> String {
-    let encoded: String = form_urlencoded::byte_serialize(state.as_bytes()).collect();
-    format!("/v1/{resource}/{}", encoded.replace('+', "%20"))
+    format!("/v1/{resource}/{}", percent_encode(state))
+}
+
+fn percent_encode(text: &str) -> String {
+    String::from_iter(form_urlencoded::byte_serialize(text.as_bytes())).replace('+', "%20")
 }
 
 pub(super) fn run(args: StateArgs) -> Result<(), CliError> {
@@ -114,7 +120,7 @@ pub(super) fn run(args: StateArgs) -> Result<(), CliError> {
         StateAction::List(admin) => list(&admin),
         StateAction::Export { target, file, force, at } => export(&target, &file, force, at),
         StateAction::History(target) => history::list(&target),
-        StateAction::Restore { target, at, yes } => history::restore(&target, at, yes),
+        StateAction::Restore { target, at, file, yes } => history::restore(&target, at, file.as_deref(), yes),
         StateAction::Move(args) => moves::run(&args),
         StateAction::Import { target, file, yes } => {
             let archive = File::open(&file).ok().filter(|_| file.is_file());

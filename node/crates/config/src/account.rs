@@ -169,7 +169,7 @@ impl Route {
     }
 
     pub fn needs_state_dir(&self) -> bool {
-        self.keeps_state() || self.has_accounts()
+        self.keeps_state() || self.saves_homes() || self.has_accounts()
     }
 }
 

@@ -29,6 +29,7 @@ impl KeyFileChecks {
 }
 
 /// An explicit `auth` setting; `auth` is `None` for "none".
+#[derive(Clone)]
 pub(super) struct AuthSetting {
     pub(super) auth: Option<Arc<Auth>>,
 }

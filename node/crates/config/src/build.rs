@@ -2,6 +2,7 @@
 
 use super::addresses::{AddressContext, AddressSettings, Addresses, is_own_ip};
 use super::auth::KeyFileChecks;
+use super::exposure::{self, Reach};
 use super::paths::resolve_path;
 use super::raw::{ConfigError, ConfigErrors, ConfigTable, Located, Location, parse_file};
 use super::routes::{RouteContext, RouteShorthand, Routes};
@@ -54,6 +55,11 @@ fn build(file: Option<(&Path, &str)>, flags: Flags, checks: KeyFileChecks) -> Re
     let config = read_config(table, config_file, &flags, checks, &mut errors);
     if let Some(Config { backup: Some(backup), secrets, .. }) = &config {
         backup.check_own_key(secrets, &mut errors);
+    }
+    if let Some(problem) = config.as_ref().and_then(Config::check_trusted_servers)
+        && ringway_os::sys::current().check_sandbox().is_ok_and(|support| !support.denies_ports)
+    {
+        errors.add(None, problem);
     }
     let Some(mut config) = config.filter(|_| errors.0.is_empty()) else {
         errors.0.sort_by_key(|error| (error.location.is_none(), error.location));
@@ -148,11 +154,9 @@ fn read_config(
     let threads = limits::read_positive(table, "threads", errors);
 
     let takeover_after = crate::takeover::read(table, errors);
-    // The token of a running node can't change. A trial has no other user than the operator.
-    let token_needs_restart =
-        admin_token.is_some() && flags.trial.is_none() && flags.private.snapshot().is_admin_open;
+    let reach = addresses.as_ref().map(Reach::of).unwrap_or_default();
     let (Routes { mut routes, mut earlier_defaults, .. }, route_warnings) =
-        read_routes(table, flags, config_file, checks, token_needs_restart, errors);
+        read_routes(table, flags, config_file, checks, reach, errors);
     if names_edition {
         earlier_defaults.clear();
     }
@@ -245,31 +249,33 @@ fn read_routes(
     flags: &Flags,
     config_file: Option<&Path>,
     checks: KeyFileChecks,
-    token_needs_restart: bool,
+    reach: Reach,
     errors: &mut ConfigErrors,
 ) -> (Routes, Vec<String>) {
     let base_dir = config_file.and_then(Path::parent);
     let shorthand = read_shorthand(read_string_list(table, "upstream", errors), flags, errors);
-    let auth = auth::read(table, None, base_dir, checks, errors).and_then(|setting| setting.auth);
+    let auth = auth::read(table, None, base_dir, checks, errors);
     let sandbox = table.take_boolean("sandbox", errors);
     let tables = table.take_tables("route", "a route", errors);
 
     let mut literals = LiteralReferences::default();
-    let context = RouteContext { auth, sandbox, base_dir, checks, literals: &mut literals };
+    let context = RouteContext { auth, reach, sandbox, base_dir, checks, literals: &mut literals };
     let mut read = routes::read(tables, shorthand, context, errors);
+    // After another error, a route may lack `auth` only because that is invalid.
+    if errors.0.is_empty() {
+        exposure::check(&read.routes, reach, flags.variables.is_set_to_nothing("auth"), errors);
+    }
     if let Some(trial) = &flags.trial {
         trial.replace_api_keys(&mut read.routes);
     }
 
+    if !flags.is_draft {
+        exposure::check_arguments(&read.routes, errors);
+    }
+
     let mut warnings = literals.finish(!flags.only_installs, errors);
     let support = || ringway_os::sys::current().check_sandbox();
-    warnings.extend(sandbox::check_system(
-        &read.routes,
-        read.sandbox_required_at,
-        token_needs_restart,
-        support,
-        errors,
-    ));
+    warnings.extend(sandbox::check_system(&read.routes, read.sandbox_required_at, support, errors));
     (read, warnings)
 }
 
@@ -315,7 +321,10 @@ fn read_shorthand(
         ));
     }
     if !command.is_empty() {
-        return Some(RouteShorthand::Command(command.clone()));
+        return Some(RouteShorthand::Command {
+            words: command.clone(),
+            passed_env: flags.passed_env.clone(),
+        });
     }
     Some(raw).filter(|raw| !raw.is_empty()).map(RouteShorthand::Upstreams)
 }

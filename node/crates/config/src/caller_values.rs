@@ -126,7 +126,9 @@ pub(super) fn read(keys: impl Iterator<Item = String>, headers: &Headers) -> BTr
 }
 
 fn header_text(headers: &Headers, name: &str) -> Option<String> {
-    let values = headers.iter().filter(|(other, value)| other.as_str() == name && !value.is_empty());
+    let values = headers.iter().filter(|(other, value)| {
+        other.as_str() == name && !value.is_empty() && !crate::has_api_key(value.as_bytes())
+    });
     let values: Vec<_> = values.map(|(_, value)| String::from_utf8_lossy(value.as_bytes())).collect();
     (!values.is_empty()).then(|| values.join(", "))
 }

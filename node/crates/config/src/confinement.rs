@@ -31,6 +31,10 @@ impl Confinement {
             return true;
         }
 
+        if !self.command.allowed_paths.ports.is_subset(&command.allowed_paths.ports) {
+            return true;
+        }
+
         let newly_hidden = command.private.files_except(&sandbox.files);
         self.lists_more(sandbox, command) || newly_hidden.iter().any(|file| self.can_read(sandbox, file))
     }
@@ -147,7 +151,7 @@ mod tests {
             ("token", SystemTime::now() - hour, true),
             ("missing", SystemTime::now(), false),
         ] {
-            let command = command(true, false, HomeMode::Private, &[]);
+            let command = with_list(&[&dir.to_string_lossy()]);
             let hide = |file| command.private.add(Vec::new(), vec![dir.join(file)], "/state".into());
             hide("etc/node.toml");
             let held = Confinement { since, ..start(&command) };
@@ -156,7 +160,7 @@ mod tests {
 
             let mut confined = held;
             let list = confined.sandbox.as_mut().expect("a sandbox").allowed.get_or_insert_default();
-            list.closed.insert(dir.canonicalize()?);
+            list.writable.clear();
             assert!(!confined.is_wider_than(&command), "{file} was never readable");
         }
         std::fs::remove_dir_all(dir)

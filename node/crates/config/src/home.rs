@@ -7,14 +7,18 @@ use super::{ChildCommand, Route};
 use proto::id::{Principal, RouteId};
 use serde::{Deserialize, Serialize};
 use std::path::{Component, Path, PathBuf};
+use walkdir::{DirEntry, WalkDir};
 
 /// The name of a private home inside a state folder.
-pub(super) const SAVED_HOME: &str = ".home";
+pub const SAVED_HOME: &str = ".home";
 
 /// The folder in `state_dir` with callers' unsaved homes, each named `PREFIX-ROUTE-CALLER`.
 pub const HOMES: &str = "homes";
-/// The `cwd` that stands for the server's own home.
+/// Stands for the server's own home, as `cwd` or at the start of a path.
 pub(super) const HOME_PLACEHOLDER: &str = "{home}";
+
+/// The entries of a home that hold nothing of its user's.
+const IMPERSONAL: [&str; 3] = [".cache", ".npm", ".ringway-links"];
 
 /// The variables that locate a user's directories, with their default paths below the home.
 pub const HOME_VARIABLES: [(&str, &str); 5] = [
@@ -39,7 +43,7 @@ pub enum HomeMode {
 }
 
 impl HomeMode {
-    pub(super) fn is_separate(self) -> bool {
+    pub fn is_separate(self) -> bool {
         matches!(self, Self::Overlay | Self::Private)
     }
 }
@@ -56,6 +60,8 @@ pub struct Home {
     pub required_copies: Vec<PathBuf>,
     /// Whether an unsaved home belongs to a caller, instead of to one process.
     pub is_per_caller: bool,
+    /// Whether all processes have one lasting home, because the node serves only the user of its machine.
+    pub is_common: bool,
 }
 
 /// The separate home of one process.
@@ -66,6 +72,8 @@ pub struct HomePlan {
     /// The tree with all projects' states, which gets no link and no copy.
     pub state_dir: PathBuf,
     pub is_overlay: bool,
+    /// Whether the home is all that the server has of its state folder.
+    pub is_whole_state: bool,
     pub files: Vec<PathBuf>,
     pub copies: Vec<PathBuf>,
     pub required_copies: Vec<PathBuf>,
@@ -81,16 +89,21 @@ impl ChildCommand {
         caller: Option<Principal>,
         folder: Option<&Path>,
     ) -> Option<HomePlan> {
-        let Home { mode, files, copies, required_copies, is_per_caller } = &self.home;
+        let Home { mode, files, copies, required_copies, is_per_caller, is_common } = &self.home;
         if !mode.is_separate() {
             return None;
         }
 
         let node = self.private.snapshot();
         let state_dir = node.state_dir.unwrap_or_default();
+        let caller = if *is_common {
+            caller.map(|_| Principal::ANYONE)
+        } else {
+            caller.filter(|caller| *is_per_caller && *caller != Principal::ANYONE)
+        };
         let path = match (folder, caller) {
             (Some(folder), _) if *mode == HomeMode::Private => Some(folder.join(SAVED_HOME)),
-            (_, Some(caller)) if *is_per_caller && caller != Principal::ANYONE => {
+            (_, Some(caller)) => {
                 let start = name_start(&node.home_prefix.unwrap_or_default(), self.state_name_or(route));
                 Some(state_dir.join(HOMES).join(format!("{start}{caller}")))
             }
@@ -99,6 +112,7 @@ impl ChildCommand {
         Some(HomePlan {
             path,
             state_dir: hidden_tree(state_dir),
+            is_whole_state: self.state.saves_homes,
             is_overlay: *mode == HomeMode::Overlay,
             files: files.clone(),
             copies: copies.clone(),
@@ -134,13 +148,60 @@ impl ChildCommand {
     }
 }
 
-impl Route {
-    /// Returns whether `state_dir` has callers' unsaved homes for this route of `cluster`.
-    pub fn has_homes_in(&self, state_dir: &Path, cluster: &str) -> bool {
-        let start = name_start(cluster, self.state_name());
-        let mut homes = std::fs::read_dir(state_dir.join(HOMES)).into_iter().flatten().flatten();
-        self.command().is_some() && homes.any(|home| home.file_name().to_string_lossy().starts_with(&start))
+/// Replaces `{home}` where it begins a path. Elsewhere, it may be part of a script.
+pub fn with_home(text: &str, home: &str) -> String {
+    let mut parts = text.split(HOME_PLACEHOLDER);
+    let mut replaced = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let begins_path = replaced.is_empty() || replaced.ends_with(['=', ':', ',', ';', '/']);
+        replaced += if begins_path { home } else { HOME_PLACEHOLDER };
+        replaced += part;
     }
+    replaced
+}
+
+/// Returns whether a home has a file of its user's, besides caches and Ringway's links.
+pub fn has_own_files(home: &Path) -> bool {
+    own_files(home).next().is_some()
+}
+
+/// Lists the files of [`has_own_files`]. An unreadable directory counts as a file, since it may hold some.
+pub fn own_files(home: &Path) -> impl Iterator<Item = PathBuf> {
+    let is_own =
+        |entry: &DirEntry| entry.depth() != 1 || IMPERSONAL.iter().all(|name| entry.file_name() != *name);
+    let entries = WalkDir::new(home).follow_root_links(false).into_iter().filter_entry(is_own);
+    entries.filter_map(|entry| match entry {
+        Ok(entry) => entry.file_type().is_file().then(|| entry.into_path()),
+        Err(error) => error.path().filter(|path| path.exists()).map(Path::to_owned),
+    })
+}
+
+impl Route {
+    /// Returns whether `state_dir` has files in unsaved homes for this route of `cluster`.
+    pub fn has_homes_in(&self, state_dir: &Path, cluster: &str) -> bool {
+        self.command().is_some()
+            && homes_in(state_dir, cluster, self.state_name()).any(|(_, home)| has_own_files(&home))
+    }
+}
+
+impl ChildCommand {
+    /// Lists the route's unsaved homes at this node, with their callers.
+    pub fn unsaved_homes(&self, route: &str) -> Vec<(Principal, PathBuf)> {
+        let prefix = self.private.snapshot().home_prefix.unwrap_or_default();
+        homes_in(&self.private.state_dir(), &prefix, self.state_name_or(route)).collect()
+    }
+}
+
+fn homes_in(
+    state_dir: &Path,
+    prefix: &str,
+    state_name: &str,
+) -> impl Iterator<Item = (Principal, PathBuf)> + use<> {
+    let start = name_start(prefix, state_name);
+    let entries = std::fs::read_dir(state_dir.join(HOMES)).into_iter().flatten().flatten();
+    entries.filter_map(move |home| {
+        Some((home.file_name().to_str()?.strip_prefix(&start)?.parse().ok()?, home.path()))
+    })
 }
 
 /// Returns the part of an unsaved home's name that precedes the caller.
@@ -196,4 +257,18 @@ pub(super) fn read_files(
         }
     }
     Some(Located { value: files, location })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn placeholder_is_replaced_only_where_it_begins_a_path() {
+        assert_eq!(with_home("{home}/a,{home}", "/h"), "/h/a,/h");
+        assert_eq!(with_home("--db=sqlite:///{home}/a", "/h"), "--db=sqlite:////h/a");
+        for script in ["cd ${home}", "print(f'{home}/a')"] {
+            assert_eq!(with_home(script, "/h"), script);
+        }
+    }
 }

@@ -2,7 +2,7 @@
 
 use super::ChildCommand;
 use super::named_paths::contains_node_home;
-use ringway_os::sys::Sandbox;
+use ringway_os::sys::{Sandbox, real_path};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -14,6 +14,9 @@ impl ChildCommand {
         self.add_allow_list(&mut sandbox);
         let mut writable = sandbox.allowed.unwrap_or_default().writable;
         writable.extend(self.folder_parents());
+        if !self.is_sandboxed {
+            writable.extend(self.unlisted_paths().iter().filter_map(|path| real_path(path)));
+        }
 
         let home = std::env::home_dir().and_then(|home| home.canonicalize().ok());
         let home = home.filter(|home| home.parent().is_some());

@@ -8,6 +8,7 @@ mod entry;
 mod error;
 mod existing;
 mod formats;
+mod grants;
 mod home;
 mod known_servers;
 mod node_settings;
@@ -34,9 +35,6 @@ use values::{Converter, Dialect, Inputs};
 
 const TITLE: &str =
     "# Written by `ringway import`. Any copied value may be a secret, also where no comment says so.\n";
-
-/// The warning about commands without `state`.
-pub const LOCAL_FILES: &str = "files that a command writes stay on one host, and may not outlast its process: a route's `state` keeps files at every node";
 
 const PRIVATE_HOME: &str = "a command's home folder starts empty, so your settings there no longer apply, such as a \
                             server's own restrictions or its logins: name such files in \

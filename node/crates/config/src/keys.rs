@@ -47,6 +47,7 @@ pub(crate) enum Shape {
     Words(&'static [&'static str]),
     /// Zero or more.
     Integer,
+    Integers,
     Number,
     Boolean,
     /// The edition, with or without quotes.

@@ -1,6 +1,7 @@
 //! Resolves a route's command for one launch of a child process.
 
 use super::caller_values;
+use super::confidential::is_ordinary_variable;
 use super::env_file::{self, EnvFileError};
 use super::home::HOME_PLACEHOLDER;
 use super::package::registry;
@@ -10,7 +11,7 @@ use super::project_dir::hidden_tree;
 use super::template::{ExpandError, STATE_PLACEHOLDER, Template, ValueSource};
 use super::upstream::ChildCommand;
 use ringway_http::headers::Headers;
-use ringway_os::sys::{self, Sandbox};
+use ringway_os::sys::{self, LocalPorts, Sandbox};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -72,6 +73,11 @@ impl ChildCommand {
     /// Returns whether the route declares that a client loses nothing with the server's process.
     pub fn keeps_nothing_in_memory(&self) -> bool {
         self.is_stateless || self.sleep_after.is_some()
+    }
+
+    /// Returns whether processes start in advance, which then have neither a caller's state nor its home.
+    pub fn uses_spares(&self) -> bool {
+        self.spare > 0 && !self.state.outlives_sessions() && !self.state.saves_homes
     }
 
     /// Returns the request's values that the command refers to.
@@ -150,7 +156,9 @@ impl ChildCommand {
             state_dir: Some(self.private.state_dir()),
             memory_max: None,
             private_folders: Vec::new(),
-            sandbox: (can_confine || self.is_sandboxed).then(|| self.node_sandbox()),
+            // A registry may be on this machine, behind a route.
+            sandbox: (can_confine || self.is_sandboxed)
+                .then(|| Sandbox { ports: LocalPorts::default(), ..self.node_sandbox() }),
         }
     }
 
@@ -159,7 +167,11 @@ impl ChildCommand {
         Sandbox {
             state_dir: hidden_tree(private.state_dir.unwrap_or_default()),
             files: private.files,
-            admin_port: if private.is_admin_open { private.admin_port } else { 0 },
+            ports: LocalPorts {
+                unguarded: &private.unguarded_ports - &self.allowed_paths.ports,
+                listed: self.allowed_paths.ports.clone(),
+                user: None,
+            },
             read_only: private.install_dir.iter().flat_map(|dir| dir.canonicalize()).collect(),
             ..Sandbox::default()
         }
@@ -190,12 +202,38 @@ impl ChildCommand {
         self.working_dir(text, None).ok()?.canonicalize().ok()
     }
 
-    /// Returns the variables that only other routes refer to.
+    /// Returns the variables that are on no list of this command, or that only other routes refer to.
     pub(super) fn withheld_variables(&self) -> BTreeSet<String> {
         let own = self.sources();
         let mut withheld = self.private.snapshot().variables;
         withheld.retain(|name| !own.contains(&ValueSource::Env(name.clone())));
+        withheld.extend(self.unlisted_variables());
         withheld
+    }
+
+    /// Returns the first reference in the server's arguments that may be a secret.
+    pub(super) fn secret_in_arguments(&self) -> Option<String> {
+        self.own_arguments().find_map(|text| {
+            self.template(text).sources().find_map(|source| match source {
+                ValueSource::Env(name) if !is_ordinary_variable(name) => Some(format!("${{env:{name}}}")),
+                ValueSource::File(path) => Some(format!("${{file:{}}}", path.display())),
+                ValueSource::Env(_)
+                | ValueSource::Header(_)
+                | ValueSource::CallerName
+                | ValueSource::Account
+                | ValueSource::Claim(_) => None,
+            })
+        })
+    }
+
+    /// Returns the arguments without those that only the package's installer gets.
+    pub(super) fn own_arguments(&self) -> impl Iterator<Item = &String> {
+        self.arguments.iter().skip(self.package.as_ref().map_or(0, |package| package.arguments_start))
+    }
+
+    /// Returns the lines that may repair a start which has failed with this error. May block on files.
+    pub fn start_advice(&self, error: &str) -> Vec<String> {
+        self.variable_advice(error).into_iter().chain(self.path_advice()).collect()
     }
 
     pub(super) fn sources(&self) -> Vec<ValueSource> {

@@ -15,6 +15,7 @@ mod backup;
 mod build;
 mod caller_values;
 mod claims;
+mod client_headers;
 mod collector;
 mod command;
 mod confidential;
@@ -26,15 +27,18 @@ mod earlier_defaults;
 mod edition;
 mod env_file;
 mod excluded_files;
+mod exposure;
 pub mod generated_token;
 mod home;
 mod host_paths;
 mod import;
+mod inherited;
 mod isolated;
 mod keys;
 mod launch;
 mod limits;
 mod literal_references;
+mod local_ports;
 mod log_filter;
 mod login;
 mod merge;
@@ -95,6 +99,7 @@ pub use auth_settings::{Auth, Jwks, Jwt, RegisteredClient, RequiredClaims, ToolR
 pub use backup::{BackupSettings, BackupTarget};
 pub use build::{load, load_file};
 pub use caller_values::{CallerAttributes, CallerValues, decode_caller_values, encode_caller_values};
+pub use client_headers::{API_KEY_PREFIX, has_api_key, is_common_header};
 pub use collector::{Collector, otel_variable};
 pub use command::SAVED_PLACEHOLDER;
 pub use confinement::Confinement;
@@ -102,8 +107,11 @@ pub use default_file::{DEFAULT_FILE, LocalAdmin, LocalListener, find_file};
 pub use dns::Dns;
 pub use earlier_defaults::{ChoiceNeeded, preserve_earlier_traces};
 pub use excluded_files::{ExcludedFiles, OWN_DOWNLOADS};
-pub use home::{HOME_VARIABLES, HOMES, Home, HomeMode, HomePlan, in_node_home};
-pub use import::{ImportError, Imported, LOCAL_FILES, NodeSettings, import};
+pub use home::{
+    HOME_VARIABLES, HOMES, Home, HomeMode, HomePlan, SAVED_HOME, has_own_files, in_node_home, own_files,
+    with_home,
+};
+pub use import::{ImportError, Imported, NodeSettings, import};
 pub use keys::{FixedSetting, json_schema};
 pub use launch::{Launch, LaunchError, WorkingDir};
 pub use limits::{Limits, SessionLimits, StateFolders};
@@ -124,7 +132,9 @@ pub use raw::{ConfigErrors, Location};
 pub use recipe::with_kept_recipes;
 pub use route::{Endpoint, LOGIN_PATHS, Route};
 pub use route_choice::{find_route, stays_in_route};
-pub use sandbox::{describe_interception, describe_sandbox, describe_shared_paths};
+pub use sandbox::{
+    describe_interception, describe_sandbox, describe_shared_paths, describe_variables, sandbox_gaps,
+};
 pub use secrets::{OpenFile, SecretsError, parse as parse_secrets, permission_warning};
 pub use served::ServedRoutes;
 pub use server_settings::{HeaderError, HeaderTemplate, HttpVersion, ServerSettings, is_reserved_header};
@@ -183,7 +193,7 @@ pub struct Config {
     pub allowed_hosts: Vec<String>,
     /// Origins (`https://app.example`) that browsers may call from, besides loopback ones.
     pub allowed_origins: Vec<String>,
-    /// The token that the admin endpoint requires, if any.
+    /// The token that the admin endpoint requires. Without one, the node [creates](generated_token) one.
     pub admin_token: Option<AdminToken>,
     /// Certificate and key of the client port, if it uses TLS.
     pub tls: Option<TlsFiles>,
@@ -235,11 +245,6 @@ pub struct Config {
 }
 
 impl Config {
-    /// Returns warnings about members that lack their merged route's `auth`.
-    pub fn member_warnings(&self) -> impl Iterator<Item = String> {
-        merge::open_member_warnings(&self.routes)
-    }
-
     /// Returns warnings about loose permissions on the admin token file, the TLS key and the backup's secrets.
     pub fn permission_warnings(&self) -> Vec<String> {
         self.credential_files().filter_map(|file| permission_warning(file)).collect()
@@ -255,6 +260,11 @@ impl Config {
         let sources = self.backup.iter().flat_map(BackupSettings::hidden_sources).collect();
         confidential::register(&self.private, &self.routes, files, sources, &self.state_folders.parent);
         self.private.add_folder_parents(private_folders::parents(&self.routes));
+        let commands = self.routes.iter().filter_map(|route| route.command());
+        self.private.set_writable(commands.flat_map(|command| command.writable_paths()).collect());
+        if self.listen.port() != 0 {
+            self.private.set_unguarded_ports(self.unguarded_ports(self.listen));
+        }
     }
 
     fn credential_files(&self) -> impl Iterator<Item = &PathBuf> {
@@ -266,38 +276,24 @@ impl Config {
         token.into_iter().chain(key).chain(self.backup.iter().flat_map(BackupSettings::secret_files))
     }
 
-    /// Returns where the node keeps the admin token that it creates, if it creates one.
-    pub fn generated_token_file(&self) -> Option<PathBuf> {
-        let is_needed = self.admin_token.is_none() && self.routes.iter().any(|route| route.is_sandboxed());
-        is_needed
-            .then(|| self.private.state_dir().join(format!("admin-{}-{}.token", self.cluster, self.name)))
+    /// Returns where the node keeps the admin token that it creates if the operator has set none.
+    pub fn generated_token_file(&self) -> PathBuf {
+        self.private.state_dir().join(format!("admin-{}-{}.token", self.cluster, self.name))
     }
 
-    pub fn has_admin_token(&self) -> bool {
-        self.admin_token.is_some() || self.generated_token_file().is_some()
-    }
-
-    /// Checks that `state_dir` is usable if a route needs it. Returns a warning if state will not last.
+    /// Checks that `state_dir` is usable and lasts, if a route needs it. Returns a warning about an unusual name.
     pub fn check_state_dir(&self) -> Result<Option<String>, StateDirError> {
-        let dir = &self.state_folders.parent;
-        let has_folders = self
-            .routes
-            .iter()
-            .filter_map(|route| route.command())
-            .any(|command| command.state.scope.is_some());
-        match check_dir(dir) {
-            Err(problem) if self.generated_token_file().is_some() => Err(problem),
-            _ if !self.routes.iter().any(|route| route.needs_state_dir()) => Ok(None),
-            Err(problem) if has_folders => Err(problem),
-            Err(problem) => Ok(Some(format!("{problem}; saved state is kept in memory only"))),
-            Ok(()) if dir.iter().any(|part| part == "~") => Ok(Some(format!(
-                "state is kept in {}, where ~ is a folder of that name and not the home",
-                dir.display()
-            ))),
-            Ok(()) => Ok((*dir == temporary_dir()).then(|| {
-                format!("state is kept in {}, which may not survive a reboot: set state_dir", dir.display())
-            })),
+        if !self.routes.iter().any(|route| route.needs_state_dir()) {
+            return Ok(None);
         }
+        let dir = &self.state_folders.parent;
+        check_dir(dir)?;
+        if *dir == temporary_dir() {
+            return Err(StateDirError::Temporary { dir: dir.clone() });
+        }
+        Ok(dir.iter().any(|part| part == "~").then(|| {
+            format!("state is kept in {}, where ~ is a folder of that name and not the home", dir.display())
+        }))
     }
 }
 
@@ -318,12 +314,16 @@ pub struct Flags {
     pub tls_key: Option<PathBuf>,
     pub upstreams: Vec<String>,
     pub command: Vec<String>,
+    /// The variables that `command` gets.
+    pub passed_env: Vec<String>,
     pub log: Option<String>,
     pub log_format: Option<LogFormat>,
     pub otlp: Option<String>,
     pub trial: Option<TrialOverrides>,
     /// Makes a reference without a value a warning, because the build of an image has no secrets.
     pub only_installs: bool,
+    /// Accepts secrets in arguments, so that the import can write a file in which the operator then decides.
+    pub is_draft: bool,
     /// Environment variables override the file, and flags override both.
     pub variables: Variables,
     /// Shared by all configurations that are loaded with these flags.

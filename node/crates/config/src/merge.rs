@@ -6,7 +6,6 @@ use super::{Auth, MergedMember, Route, Upstream};
 use hyper::header::{AUTHORIZATION, HeaderName};
 use proto::protocol::OnLoss;
 use ringway_http::headers::CALLER_VALUES;
-use std::sync::Arc;
 
 /// The session ids of all members must fit into one record.
 pub(super) const MEMBERS_MAX: usize = 50;
@@ -119,19 +118,6 @@ fn find_conflict(merged: &Route, member: &Route) -> Option<&'static str> {
     }
 }
 
-/// Returns a warning for each member that callers can reach without the merged route's `auth`.
-pub(super) fn open_member_warnings(routes: &[Arc<Route>]) -> impl Iterator<Item = String> {
-    routes.iter().filter(|merged| merged.auth.is_some()).flat_map(move |merged| {
-        let is_member = move |route: &Route| merged.members.iter().any(|member| member.route == route.path);
-        routes.iter().filter(move |route| route.auth.is_none() && is_member(route)).map(move |route| {
-            format!(
-                "{} has auth, but its member {} is open to anyone at its own path",
-                merged.path, route.path
-            )
-        })
-    })
-}
-
 /// Returns the headers that a member's route explicitly asks for.
 pub(super) fn passed_headers(member: &Route) -> Vec<HeaderName> {
     let mut names = Vec::new();
@@ -198,15 +184,6 @@ mod tests {
         ] {
             let errors = config(SERVER, merged).expect_err(merged).to_string();
             assert!(errors.contains(error), "{merged}: {errors}");
-        }
-    }
-
-    #[test]
-    fn member_without_the_merged_routes_auth_causes_a_warning() {
-        let auth = "auth = { header = 'X-User' }";
-        let merged = format!("merge = [{{ route = '/a' }}]\n{auth}");
-        for (member, count) in [(SERVER.to_owned(), 1), (format!("{SERVER}\n{auth}"), 0)] {
-            assert_eq!(config(&member, &merged).expect("valid").member_warnings().count(), count);
         }
     }
 

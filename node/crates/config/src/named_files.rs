@@ -3,20 +3,20 @@
 //! The kernel's rules apply to existing inodes. They cost nothing, so a path is created before the start unless that
 //! could change what the server does. Only the other files are served [by name](AllowList::by_name).
 
-use super::named_paths::WrittenPath;
 use super::sandbox::hidden_path_below;
 use nix::unistd::{AccessFlags, access};
 use ringway_os::sys::{AllowList, Sandbox};
 use std::fs::File;
 use std::io::Read;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 pub(super) const DATABASES: [&str; 4] = ["db", "duckdb", "sqlite", "sqlite3"];
 /// The extensions of files that mean the same whether they are empty or missing. An empty JSON file is malformed.
 const LINE_FILES: [&str; 6] = ["jsonl", "log", "md", "ndjson", "out", "txt"];
 
-pub(super) fn classify_files(list: &mut AllowList, written: &[WrittenPath], sandbox: &Sandbox) {
-    for path in &list.writable {
+/// `directories` are the paths that the operator has ended with a slash.
+pub(super) fn classify_files(list: &mut AllowList, directories: &[PathBuf], sandbox: &Sandbox) {
+    for path in list.writable.iter().filter(|path| !directories.contains(path)) {
         let is_missing = !path.exists();
         if is_missing && has_extension(path, &LINE_FILES) {
             list.empty_files.insert(path.clone());
@@ -24,13 +24,8 @@ pub(super) fn classify_files(list: &mut AllowList, written: &[WrittenPath], sand
         }
 
         let Some(dir) = path.ancestors().skip(1).find(|dir| dir.exists()) else { continue };
-        let is_called_file = written.iter().any(|written| written.real == *path && written.is_called_file);
-        let needs_directory = if is_missing {
-            // A new top-level path is as likely that of a URL, or a secret.
-            path.extension().is_some() || is_called_file || dir.parent().is_none()
-        } else {
-            path.is_file() && is_database(path)
-        };
+        let needs_directory =
+            if is_missing { path.extension().is_some() } else { path.is_file() && is_database(path) };
         let is_dir_allowed = list.writable.iter().any(|tree| dir.starts_with(tree))
             && hidden_path_below(sandbox, dir).is_none();
         if needs_directory && !is_dir_allowed && access(dir, AccessFlags::W_OK).is_ok() {
@@ -69,22 +64,21 @@ mod tests {
             fs::write(dir.path().join(file), text)?;
         }
 
-        for (name, label, expected) in [
-            ("a.toml", "", false),
-            ("a.db", "", true),
-            ("store", "", true),
-            ("data/own/a.db", "", false),
-            ("data/node/a.db", "", true),
-            ("new/dir", "--profile", false),
-            ("new/history", "HISTFILE", true),
-            ("new.json", "", true),
-            ("new.log", "--log-file", false),
+        for (name, expected) in [
+            ("a.toml", false),
+            ("a.db", true),
+            ("store", true),
+            ("data/own/a.db", false),
+            ("data/node/a.db", true),
+            ("new/dir", false),
+            ("new.d", false),
+            ("new.json", true),
+            ("new.log", false),
         ] {
-            let written = [WrittenPath::new(&dir.path().join(name), label).expect("a path")];
-            let writable = [written[0].real.clone(), dir.path().join("data")].into();
+            let writable = [dir.path().join(name), dir.path().join("data")].into();
             let mut list = AllowList { writable, ..AllowList::default() };
             let files = [dir.path().join("data/node/node.toml")].into();
-            classify_files(&mut list, &written, &Sandbox { files, ..Sandbox::default() });
+            classify_files(&mut list, &[dir.path().join("new.d")], &Sandbox { files, ..Sandbox::default() });
             assert_eq!(!list.by_name.is_empty(), expected, "{name}");
         }
         Ok(())

@@ -1,4 +1,7 @@
 //! Finds the paths that a route names in its arguments, variables and working directory.
+//!
+//! Naming a path grants nothing, because only the server knows whether it is to use the path or to avoid it. The paths show
+//! where the server's code is, and which lines the operator may have to add.
 
 use super::ChildCommand;
 use super::node_home::node_home_dirs;
@@ -11,18 +14,6 @@ use std::path::{Path, PathBuf};
 
 /// The extensions of code, which a server only reads.
 const CODE: [&str; 11] = ["cjs", "dll", "jar", "js", "mjs", "php", "pl", "py", "rb", "sh", "ts"];
-const EXCLUSIONS: [&str; 10] = [
-    "blacklist",
-    "blocked",
-    "blocklist",
-    "denied",
-    "deny",
-    "exclude",
-    "excluded",
-    "forbidden",
-    "ignore",
-    "ignored",
-];
 
 /// A path that the operator has written, which need not exist.
 pub(super) struct WrittenPath {
@@ -30,18 +21,13 @@ pub(super) struct WrittenPath {
     pub(super) real: PathBuf,
     /// The path with only its directory resolved. The interpreter of a virtual environment is a link.
     pub(super) link: PathBuf,
-    /// Whether the path's option or variable calls it a file, as `--log-file` does.
-    pub(super) is_called_file: bool,
 }
 
 impl WrittenPath {
-    pub(super) fn new(path: &Path, label: &str) -> Option<Self> {
+    pub(super) fn new(path: &Path) -> Option<Self> {
         let real = real_path(path)?;
         let link = path.file_name().and_then(|name| Some(real_path(path.parent()?)?.join(name)));
-        let is_called_file = ["file", "file-path", "file_path", "filename"].iter().any(|end| {
-            label.to_ascii_lowercase().strip_suffix(end).is_some_and(|rest| !rest.ends_with("pro"))
-        });
-        Some(Self { path: path.to_owned(), link: link.unwrap_or_else(|| real.clone()), real, is_called_file })
+        Some(Self { path: path.to_owned(), link: link.unwrap_or_else(|| real.clone()), real })
     }
 }
 
@@ -49,23 +35,20 @@ impl ChildCommand {
     /// Returns the paths that the operator has written. A caller's values name nothing.
     pub(super) fn written_paths(&self) -> Vec<WrittenPath> {
         let variables = self.operator_variables().into_iter().filter(|(name, _)| !is_runtime_variable(name));
-        let own_arguments =
-            self.arguments.iter().skip(self.package.as_ref().map_or(0, |package| package.arguments_start));
-        let arguments = with_options(own_arguments.flat_map(|text| self.template(text).expand(None)));
+        let arguments = self.own_arguments().flat_map(|text| self.template(text).expand(None));
 
         // A client's file in the home makes the home the working directory, which must not open all of it.
         let mut dirs = Vec::from_iter(self.fixed_working_dir().filter(|dir| !contains_node_home(dir)));
         dirs.extend(self.env.values().filter_map(|text| self.dir_of_callers(text)));
-        let mut written = Vec::from_iter(dirs.iter().filter_map(|dir| WrittenPath::new(dir, "")));
+        let mut written = Vec::from_iter(dirs.iter().filter_map(|dir| WrittenPath::new(dir)));
 
         let cwd = if self.cwd.is_none() { std::env::current_dir().ok() } else { self.fixed_working_dir() };
-        for (label, text) in arguments.into_iter().chain(variables).filter(|(label, _)| !is_exclusion(label))
-        {
+        for text in arguments.chain(variables.map(|(_, value)| value)) {
             let relative = cwd.as_ref().and_then(|cwd| relative_path(&text, cwd));
             let paths = paths_in(&text).into_iter().map(PathBuf::from).chain(relative);
-            written.extend(paths.filter_map(|path| WrittenPath::new(&path, &label)));
+            written.extend(paths.filter_map(|path| WrittenPath::new(&path)));
         }
-        // The root would lift the whole rule, and is as likely the path of a URL.
+        // The root is as likely the path of a URL.
         written.retain(|path| path.real.parent().is_some());
         written
     }
@@ -85,30 +68,6 @@ impl ChildCommand {
         }
         None
     }
-}
-
-/// Pairs each argument with the option that it has or follows, or else with an empty text.
-fn with_options(arguments: impl Iterator<Item = String>) -> Vec<(String, String)> {
-    let mut pairs = Vec::new();
-    let mut open_option = String::new();
-    for text in arguments {
-        let previous = std::mem::take(&mut open_option);
-        let option = match text.split_once('=') {
-            _ if !text.starts_with('-') => previous,
-            Some((option, _)) => option.to_owned(),
-            None => {
-                open_option.clone_from(&text);
-                text.clone()
-            }
-        };
-        pairs.push((option, text));
-    }
-    pairs
-}
-
-/// Returns whether an option or a variable names paths that the server must leave alone.
-fn is_exclusion(name: &str) -> bool {
-    name.to_ascii_lowercase().split(['-', '_']).any(|word| EXCLUSIONS.contains(&word))
 }
 
 /// Returns the absolute paths in a value, a list, a URL of a file, JSON or a script.

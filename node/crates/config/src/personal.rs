@@ -34,6 +34,8 @@ impl Personal {
 impl Route {
     pub fn personal(&self) -> Personal {
         let Self {
+            is_public: _,
+            has_written_state_name: _,
             covers_below: _,
             account_texts: _,
             id: _,
@@ -133,6 +135,8 @@ fn classify_command(command: &ChildCommand) -> Personal {
         env_file: _,
         cwd: _,
         base: _,
+        is_server: _,
+        has_public_arguments: _,
         is_sandboxed: _,
         has_read_only_home: _,
         allowed_paths: _,
@@ -156,9 +160,13 @@ fn classify_command(command: &ChildCommand) -> Personal {
         ends_sessions: _,
         is_stateless: _,
     } = command;
-    let Home { mode, is_per_caller, files: _, copies: _, required_copies: _ } = home;
+    let Home { mode, is_per_caller, is_common: _, files: _, copies: _, required_copies: _ } = home;
     let StatePolicy {
         scope,
+        saves_homes: _,
+        is_off: _,
+        has_default_len_max: _,
+        has_default_retention: _,
         is_fallback: _,
         has_several_users: _,
         len_max: _,

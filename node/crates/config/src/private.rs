@@ -23,17 +23,26 @@ pub(super) struct HiddenItems {
     pub(super) install_dir: Option<PathBuf>,
     /// Set in a temporary cluster.
     trial_stores: Option<TrialStores>,
-    pub(super) admin_port: u16,
-    /// Whether the node listens there without a token.
-    pub(super) is_admin_open: bool,
+    /// The paths that any route of the latest configuration may write.
+    pub(super) writable: BTreeSet<PathBuf>,
+    /// See [`LocalPorts::unguarded`](ringway_os::sys::LocalPorts::unguarded).
+    pub(super) unguarded_ports: BTreeSet<u16>,
 }
 
 impl HiddenResources {
-    /// Records the admin port, which is known only after binding.
-    pub fn set_admin_port(&self, port: u16, has_token: bool) {
-        let mut items = self.0.locked();
-        items.admin_port = port;
-        items.is_admin_open = !has_token;
+    /// A node's own port may be known only after binding.
+    pub fn set_unguarded_ports(&self, ports: BTreeSet<u16>) {
+        self.0.locked().unguarded_ports = ports;
+    }
+
+    pub(super) fn set_writable(&self, paths: BTreeSet<PathBuf>) {
+        self.0.locked().writable = paths;
+    }
+
+    /// Hides the files to which this process's output is redirected, since its log has every server's stderr.
+    pub fn hide_own_output(&self) {
+        let targets = ["/proc/self/fd/1", "/proc/self/fd/2"].into_iter().flat_map(std::fs::canonicalize);
+        self.0.locked().files.extend(targets.filter(|target| target.is_file()));
     }
 
     /// Only the first call has an effect.

@@ -81,20 +81,21 @@ impl ProjectDir {
         self.file.as_ref().is_some_and(|file| is_same_file(file, other))
     }
 
-    /// Returns the directories that may have been this project's, if it seems new. Each comes with a listed file that is
-    /// gone, or with `None` if its data is older than its list.
+    /// Returns the directories that may have been this project's, if its file has never run. Each comes with the last file
+    /// that has used it, if that is known. A deployment may have copied that file, so it need not be gone.
     pub fn possible_former_dirs(&self) -> Vec<(PathBuf, Option<PathBuf>)> {
-        let Some(user_dir) = self.user_dir.as_ref().filter(|_| self.is_new()) else { return Vec::new() };
-        let mut found = Vec::new();
-        for dir in all_dirs(user_dir) {
-            let files = read_list(&dir);
-            if let Some(gone) = files.iter().rfind(|file| file.is_absolute() && !file.exists()) {
-                found.push((dir, Some(gone.clone())));
-            } else if files.iter().any(|file| file == Path::new(UNKNOWN)) {
-                found.push((dir, None));
-            }
+        let has_never_run = matches!(self.origin, Origin::New | Origin::Vacant);
+        let Some(user_dir) = self.user_dir.as_ref().filter(|_| has_never_run) else { return Vec::new() };
+        let last_file = |dir: &Path| read_list(dir).pop().filter(|file| file.is_absolute());
+        all_dirs(user_dir).into_iter().map(|dir| (dir.clone(), last_file(&dir))).collect()
+    }
+
+    /// Returns the directory in which the project would start with empty states.
+    pub fn empty_dir(&self) -> PathBuf {
+        match (&self.user_dir, &self.file) {
+            (Some(user_dir), Some(file)) => own_dir(user_dir, file),
+            _ => self.path.clone(),
         }
-        found
     }
 
     /// Adds the file to the directory's list. Skips a directory that no default leads to, or that is unusable.
@@ -144,9 +145,13 @@ fn choose_default(user_dir: &Path, file: &Path) -> (PathBuf, Origin) {
     } else if read_list(user_dir).is_empty() {
         (user_dir.to_owned(), Origin::Vacant)
     } else {
-        let hash = Fingerprint::from_bytes(file.as_os_str().as_bytes()).0 as u32;
-        (user_dir.join(format!("{DIR_PREFIX}{hash:08x}")), Origin::New)
+        (own_dir(user_dir, file), Origin::New)
     }
+}
+
+fn own_dir(user_dir: &Path, file: &Path) -> PathBuf {
+    let hash = Fingerprint::from_bytes(file.as_os_str().as_bytes()).0 as u32;
+    user_dir.join(format!("{DIR_PREFIX}{hash:08x}"))
 }
 
 /// Returns the path under which a file is listed. Links stay, because a deployment may point one at each new release.
@@ -252,17 +257,16 @@ mod tests {
     }
 
     #[test]
-    fn data_without_a_known_file_may_belong_to_a_new_project() -> io::Result<()> {
+    fn any_data_may_belong_to_a_file_that_has_never_run() -> io::Result<()> {
         let user = User(tempfile::tempdir()?);
         fs::create_dir_all(user.dir().join("store-1"))?;
-        assert_eq!(user.start("upgraded")?, user.dir());
-        let own = user.start("before")?;
-        assert_eq!(user.choose("after")?.possible_former_dirs(), [(user.dir(), None)]);
+        assert_eq!(user.choose("first")?.possible_former_dirs(), [(user.dir(), None)]);
+        assert_eq!(user.start("first")?, user.dir());
 
-        let gone = user.0.path().join("before");
-        fs::remove_file(&gone)?;
-        assert_eq!(user.choose("after")?.possible_former_dirs(), [(own, Some(gone)), (user.dir(), None)]);
-        assert!(user.choose("upgraded")?.possible_former_dirs().is_empty());
+        let own = user.start("second")?;
+        let [first, second] = ["first", "second"].map(|name| Some(user.0.path().join(name)));
+        assert_eq!(user.choose("third")?.possible_former_dirs(), [(own, second), (user.dir(), first)]);
+        assert!(user.choose("first")?.possible_former_dirs().is_empty());
         Ok(())
     }
 }

@@ -6,7 +6,7 @@ use super::variables::{Variables, variable_name};
 use ringway_text::{escape_unprintable, join_list};
 use serde_json::{Number, Value as Json};
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::fmt;
 use std::ops::Range;
@@ -185,6 +185,17 @@ impl<'a> ConfigTable<'a> {
         errors: &mut ConfigErrors,
     ) -> Option<Located<usize>> {
         self.take(key, "a whole number, zero or more", errors, as_whole_number)
+    }
+
+    pub(crate) fn take_ports(
+        &mut self,
+        key: &'static str,
+        errors: &mut ConfigErrors,
+    ) -> Option<Located<BTreeSet<u16>>> {
+        self.take(key, "an array of port numbers", errors, |value| {
+            let ports = value.as_array()?.iter();
+            ports.map(|port| u16::try_from(as_whole_number(port.get_ref())?).ok()).collect()
+        })
     }
 
     /// Reads a table of whole numbers. Any other value is `None`.

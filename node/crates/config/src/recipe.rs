@@ -21,7 +21,8 @@ impl Route {
     /// can't run under this route's `state`, `account` or `auth`.
     pub fn with_recipe_of(&self, previous: &Self) -> Option<Self> {
         let (new, old) = (self.command()?, previous.command()?);
-        let is_compatible = (new.state.scope, &new.state_name) == (old.state.scope, &old.state_name)
+        let is_compatible = (new.state.scope, new.state.saves_homes, &new.state_name)
+            == (old.state.scope, old.state.saves_homes, &old.state_name)
             && new.account.is_some() == old.account.is_some()
             && previous.caller_values.check_auth(self.auth.as_deref()).is_ok();
         if new.has_recipe_of(old) || !is_compatible {

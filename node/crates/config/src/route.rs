@@ -53,6 +53,8 @@ pub struct Route {
     pub is_stateless: bool,
     /// How callers are authenticated, if they are.
     pub auth: Option<Arc<Auth>>,
+    /// Whether the operator has written `auth = "none"`.
+    pub is_public: bool,
     /// The claims that a caller needs for this route, in addition to those that `auth` requires.
     pub required_claims: RequiredClaims,
     /// Whether the login proxy asks users to approve each client.
@@ -63,6 +65,8 @@ pub struct Route {
     pub caller_values: CallerValues,
     /// Rules for which tools callers may use; `None` allows all.
     pub tools: Option<Vec<ToolRule>>,
+    /// Whether the operator has written `state_name`, and so has said whose states these are.
+    pub has_written_state_name: bool,
     /// Whether the audit trail includes call arguments.
     pub audits_arguments: bool,
 }
@@ -229,6 +233,16 @@ impl Route {
 
     pub fn is_sandboxed(&self) -> bool {
         self.command().is_some_and(|command| command.is_sandboxed)
+    }
+
+    /// Returns whether each caller's home is a saved state, which the processes of the caller's sessions share.
+    pub fn saves_homes(&self) -> bool {
+        self.command().is_some_and(|command| command.state.saves_homes)
+    }
+
+    /// Returns whether each caller has a saved state: its server's, or its home.
+    pub fn has_states_of_callers(&self) -> bool {
+        self.has_caller_state() || self.saves_homes()
     }
 
     pub fn has_caller_state(&self) -> bool {

@@ -1,8 +1,9 @@
 //! Reads and validates the routes of a configuration.
 
 use super::access::AccessSettings;
-use super::auth::KeyFileChecks;
+use super::auth::{AuthSetting, KeyFileChecks};
 use super::earlier_defaults::EarlierDefaults;
+use super::exposure::Reach;
 use super::literal_references::LiteralReferences;
 use super::quorum::NeedsQuorum;
 use super::raw::{ConfigErrors, ConfigTable, Located, Location, MOVE_ABOVE_ROUTES};
@@ -10,8 +11,8 @@ use super::route::{BODY_LEN_MAX_DEFAULT, Endpoint, Route};
 use super::route_upstreams::{child_command, parse_upstreams, read_upstreams, stdio_upstream};
 use super::separation::{NodeSeparation, SeparationSettings};
 use super::{
-    AffinityKey, Auth, CallerValues, HiddenResources, Protocol, Upstream, affinity, auth, check_dir, merge,
-    state_name, tool_rules,
+    AffinityKey, CallerValues, ChildCommand, HiddenResources, Protocol, Upstream, affinity, auth, check_dir,
+    merge, state_name, tool_rules,
 };
 use crate::time::{read_duration, read_timeout};
 use hyper::Uri;
@@ -34,13 +35,14 @@ const CHILDREN_MAX_DEFAULT: usize = 200;
 /// Shorthand for a route at /mcp: the upstreams of `--upstream`, or the command after `--`.
 pub(super) enum RouteShorthand {
     Upstreams(Vec<Located<String>>),
-    Command(Vec<String>),
+    Command { words: Vec<String>, passed_env: Vec<String> },
 }
 
 /// What the routes of one configuration have in common.
 pub(super) struct RouteContext<'a> {
     /// The top-level `auth`.
-    pub(super) auth: Option<Arc<Auth>>,
+    pub(super) auth: Option<AuthSetting>,
+    pub(super) reach: Reach,
     /// The top-level `sandbox`.
     pub(super) sandbox: Option<Located<bool>>,
     /// Where relative paths start.
@@ -80,22 +82,24 @@ pub(super) fn read(
         routes.push(route);
     }
 
-    let RouteContext { auth, sandbox, base_dir, literals, .. } = context;
+    let RouteContext { auth, reach, sandbox, base_dir, literals, .. } = context;
     if let Some(shorthand) = shorthand {
         let (location, upstreams) = match shorthand {
             RouteShorthand::Upstreams(listed) => (
                 listed.first().and_then(|first| first.location),
                 parse_upstreams(listed, Upstream::Http, &Arc::default(), base_dir, literals, errors),
             ),
-            RouteShorthand::Command(words) => (
+            RouteShorthand::Command { words, passed_env } => (
                 None,
                 child_command(words)
+                    .map(|child| ChildCommand { passed_env, ..child })
                     .map(|child| stdio_upstream(child, None, literals, errors))
                     .into_iter()
                     .collect(),
             ),
         };
-        let mut shorthand = Route { auth, ..mcp_route("/mcp".into(), upstreams) };
+        let mut shorthand = mcp_route("/mcp".into(), upstreams);
+        set_auth(&mut shorthand, auth);
         AccessSettings::default().apply(&mut shorthand, location, errors);
         separations.remove(&shorthand.id);
         let before = routes.len();
@@ -112,7 +116,8 @@ pub(super) fn read(
     let sandbox_required_at =
         sandboxes.filter(|setting| setting.value).filter_map(|setting| setting.location).min();
     let node = NodeSeparation {
-        has_users: routes.iter().any(|route| route.auth.is_some()),
+        has_auth: routes.iter().any(|route| route.auth.is_some()),
+        reach,
         sandbox: sandbox.map(|setting| setting.value),
     };
     let mut earlier_defaults = HashMap::new();
@@ -144,6 +149,7 @@ pub(super) fn attach_hidden_resources(
         Arc::make_mut(command).private = private.clone();
         if (command.is_sandboxed || command.home.mode.is_separate())
             && command.state.scope.is_none()
+            && !command.state.saves_homes
             && let Err(error) = check_dir(state_dir)
         {
             let user = if command.is_sandboxed { "a sandbox" } else { "a server without home = \"shared\"" };
@@ -187,8 +193,10 @@ fn read_route(
 ) -> Option<(Route, SeparationSettings)> {
     let path = read_path(&mut table, location, errors);
     let members = merge::read(&mut table, location, errors);
-    let own_auth = auth::read(&mut table, context.auth.as_ref(), context.base_dir, context.checks, errors);
-    let has_auth = own_auth.as_ref().map_or(&context.auth, |setting| &setting.auth).is_some();
+    let top_level = context.auth.as_ref().and_then(|setting| setting.auth.as_ref());
+    let own_auth = auth::read(&mut table, top_level, context.base_dir, context.checks, errors);
+    let auth = own_auth.or_else(|| context.auth.clone());
+    let has_auth = auth.as_ref().is_some_and(|setting| setting.auth.is_some());
     let upstreams = match members {
         Some(_) => vec![Upstream::Merged],
         None => read_upstreams(&mut table, location, has_auth, context.base_dir, context.literals, errors),
@@ -201,10 +209,7 @@ fn read_route(
     }
     apply_wildcard(&mut route);
 
-    route.auth = match own_auth {
-        Some(setting) => setting.auth,
-        None => context.auth.clone(),
-    };
+    set_auth(&mut route, auth);
     crate::account::read(&mut table, &mut route, context.base_dir, context.checks, errors);
     apply_state_scope(&mut route, location, errors);
     state_name::read(&mut table, &mut route, errors);
@@ -223,6 +228,11 @@ fn read_route(
     table.reject_node_keys(crate::keys::is_node_key, errors);
     table.finish(errors);
     path.map(|_| (route, separation))
+}
+
+fn set_auth(route: &mut Route, setting: Option<AuthSetting>) {
+    route.is_public = setting.as_ref().is_some_and(|setting| setting.auth.is_none());
+    route.auth = setting.and_then(|setting| setting.auth);
 }
 
 /// Lets `PATH/*` cover the paths below `PATH`. Only Streamable HTTP servers have such paths.
@@ -390,10 +400,12 @@ fn mcp_route(path: String, upstreams: Vec<Upstream>) -> Route {
         is_stateless: false,
         needs_quorum: NeedsQuorum::Always,
         auth: None,
+        is_public: false,
         required_claims: Default::default(),
         asks_consent: false,
         rechecks_streams: false,
         tools: None,
+        has_written_state_name: false,
         audits_arguments: false,
     }
 }

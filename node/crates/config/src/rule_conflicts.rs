@@ -8,7 +8,7 @@ use wildmatch::WildMatch;
 pub(super) enum Conflict {
     /// An earlier rule decides for all callers and tools of a rule.
     #[error("rule {rule} never applies to {tools:?}, because rule {by} matches first: move it up")]
-    Shadowed { rule: usize, by: usize, tools: String },
+    Shadowed { rule: usize, by: usize, tools: String, allows_more: bool },
     /// An earlier rule allows some of the tools that a rule denies, and does not look like an exception.
     #[error("rule {rule} denies {tools:?}, but rule {by} allows some of these tools first")]
     Preempted { rule: usize, by: usize, tools: String },
@@ -18,6 +18,16 @@ pub(super) enum Conflict {
          add {{ name = {tools:?}, deny = true }} before rule {by}"
     )]
     Voided { rule: usize, by: usize, tools: String },
+}
+
+impl Conflict {
+    /// Returns whether callers get more than the ineffective rule would give them.
+    pub(super) fn allows_more(&self) -> bool {
+        match self {
+            Self::Shadowed { allows_more, .. } => *allows_more,
+            Self::Preempted { .. } | Self::Voided { .. } => true,
+        }
+    }
 }
 
 pub(super) fn find_conflicts(rules: &[ToolRule]) -> Vec<Conflict> {
@@ -31,7 +41,10 @@ pub(super) fn find_conflicts(rules: &[ToolRule]) -> Vec<Conflict> {
             };
             match rules[..index].iter().position(shadows) {
                 Some(by) if rules[by].denies == rule.denies && (rule.denies || !restricts) => {}
-                Some(by) => conflicts.push(Conflict::Shadowed { rule: index + 1, by: by + 1, tools }),
+                Some(by) => {
+                    let allows_more = !rules[by].denies;
+                    conflicts.push(Conflict::Shadowed { rule: index + 1, by: by + 1, tools, allows_more });
+                }
                 None if rule.denies => {
                     let by = rules[..index].iter().position(|earlier| shadows_rule(earlier, rule, pattern));
                     conflicts.extend(by.map(|by| Conflict::Preempted { rule: index + 1, by: by + 1, tools }));

@@ -1,4 +1,4 @@
-//! Finds what a server needs from the node's home in order to run: its code, its interpreter and its browser.
+//! Finds what a server needs beyond the system's trees in order to run: its code, its interpreter and its browser.
 //!
 //! Code lies beside logins, as in `~/.cargo`. So a directory is allowed only if it is an installation, a project, or
 //! the place of a named script.
@@ -73,6 +73,9 @@ const VARIABLES: [&str; 26] = [
 ];
 const PLAYWRIGHT: &str = "PLAYWRIGHT_BROWSERS_PATH";
 
+/// Directories in which unrelated programs keep their files.
+const SHARED_DIRS: [&str; 9] =
+    ["/dev/shm", "/home", "/media", "/mnt", "/run", "/srv", "/tmp", "/var/lib", "/var/tmp"];
 const DOCUMENT_DIRS: [&str; 3] = ["Desktop", "Documents", "Downloads"];
 
 /// Returns whether a server only reads the paths in this variable.
@@ -144,7 +147,7 @@ struct Runtime<'a> {
 }
 
 impl Runtime<'_> {
-    /// Allows an existing path, unless that would open the home or one of its XDG directories.
+    /// Allows an existing path, unless that would open the home, one of its XDG directories, or a shared directory.
     fn allow(&mut self, path: &Path) {
         if let Ok(real) = path.canonicalize()
             && !self.list.permits(&real, Access::Read)
@@ -155,7 +158,7 @@ impl Runtime<'_> {
     }
 
     fn is_too_wide(&self, real: &Path) -> bool {
-        self.list.closed.iter().any(|dir| dir.starts_with(real))
+        is_shared_dir(real) || self.list.closed.iter().any(|dir| dir.starts_with(real))
     }
 
     /// Also allows a cache that a variable has moved, which is a closed tree of its own.
@@ -163,6 +166,7 @@ impl Runtime<'_> {
         let home = in_node_home("".as_ref()).and_then(|home| home.canonicalize().ok());
         if let Ok(real) = path.canonicalize()
             && self.list.is_closed(&real)
+            && !is_shared_dir(&real)
             && home.is_none_or(|home| !home.starts_with(&real))
         {
             self.list.readable.insert(real);
@@ -290,6 +294,10 @@ fn editable_source(record: &Path) -> Option<PathBuf> {
     let url = origin["url"].as_str().filter(|_| origin["dir_info"]["editable"] == true)?;
     let path = percent_decode_str(url.strip_prefix("file://")?).decode_utf8().ok()?;
     Path::new(&*path).canonicalize().ok()
+}
+
+fn is_shared_dir(real: &Path) -> bool {
+    SHARED_DIRS.iter().any(|dir| Path::new(dir).starts_with(real))
 }
 
 fn is_hidden(path: &Path) -> bool {

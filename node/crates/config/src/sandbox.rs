@@ -1,18 +1,18 @@
 //! Checks that this system's sandbox gives the protection that a configuration relies on.
 
 use super::raw::{ConfigErrors, Location};
-use super::{Auth, Config, Route, WorkingDir, in_node_home};
+use super::{Config, Route, is_setting};
 use ringway_os::sys::{self, Sandbox, SandboxSupport, SandboxUnavailable, real_path};
 use ringway_text::{escape_unprintable, join_list};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 
+/// What a shell sets by itself.
+const SHELL_VARIABLES: [&str; 3] = ["OLDPWD", "SHLVL", "_"];
+
 /// Reports at most one error for all routes, or returns a warning. `required_at` is the first `sandbox = true`.
-/// `token_needs_restart` means that the configuration has an admin token, but the running node was started without one.
 pub(super) fn check_system(
     routes: &[Route],
     required_at: Option<Location>,
-    token_needs_restart: bool,
     support: impl FnOnce() -> Result<SandboxSupport, SandboxUnavailable>,
     errors: &mut ConfigErrors,
 ) -> Option<String> {
@@ -29,15 +29,7 @@ pub(super) fn check_system(
         );
         errors.add(required_at, message);
     });
-    let SandboxSupport { denies_ports, allows_moves, .. } = support.ok()?;
-
-    if token_needs_restart && !denies_ports {
-        let message = format!(
-            "before Linux 6.7, the sandbox of {paths} can't block the admin port, which exports every user's \
-             state: restart this node, so that its admin token applies"
-        );
-        errors.add(None, message);
-    }
+    let SandboxSupport { allows_moves, .. } = support.ok()?;
     (!allows_moves).then(|| {
         format!(
             "before Linux 5.19, the sandboxed servers of {paths} can't move or link a file into another directory, \
@@ -46,12 +38,32 @@ pub(super) fn check_system(
     })
 }
 
-/// Says what the sandboxed servers of different users still share on this kernel.
+/// Says what the sandboxed servers of different users still share on this host.
 pub fn describe_sandbox(config: &Config) -> Option<String> {
     if !config.routes.iter().any(|route| route.is_sandboxed()) {
         return None;
     }
-    sys::current().check_sandbox().ok().map(describe_support)
+    Some(match sandbox_gaps() {
+        Some(gaps) => format!("on this host, the sandbox does not separate users' {gaps}"),
+        None => "on this host, the sandbox is complete".to_owned(),
+    })
+}
+
+/// Lists what this host's sandbox can't separate although that of other hosts can, each with its cause.
+pub fn sandbox_gaps() -> Option<String> {
+    list_gaps(sys::current().check_sandbox().ok()?)
+}
+
+/// Names the node's variables that no server gets.
+pub fn describe_variables(config: &Config) -> Option<String> {
+    let unlisted = config.routes.iter().filter_map(|route| Some(route.command()?.unlisted_variables()));
+    let mut names = unlisted.reduce(|of_all, of_next| &of_all & &of_next)?;
+    let used = config.private.snapshot().variables;
+    names.retain(|name| {
+        !used.contains(name) && !is_setting(name.as_ref()) && !SHELL_VARIABLES.contains(&name.as_str())
+    });
+    (!names.is_empty())
+        .then(|| format!("servers get these variables only with `pass_env`: {}", join_list(names)))
 }
 
 /// Lists the existing paths that all users' servers of a route may change. A missing one may be a secret
@@ -76,68 +88,57 @@ pub fn describe_interception(route: &Route) -> Option<String> {
     ))
 }
 
-fn describe_support(support: SandboxSupport) -> String {
-    let mut separated = vec!["homes and states", "temporary files"];
-    let mut shared = vec![
-        "loopback ports, command lines, file modes, names in /dev/shm, System V memory, terminals".to_owned(),
+fn list_gaps(support: SandboxSupport) -> Option<String> {
+    let intercepts = "the node may not intercept system calls";
+    let ports_cause = if !support.has_broker {
+        intercepts
+    } else if support.denies_ports {
+        "pidfd_getfd is denied"
+    } else {
+        "before Linux 6.7"
+    };
+    let subjects = [
+        ("terminals and System V memory", support.has_namespaces, "namespaces are denied"),
+        ("TCP ports", support.brokers_connections && support.denies_ports, ports_cause),
+        ("file modes", support.has_broker, intercepts),
+        ("truncation of files", support.denies_truncation, "before Linux 6.2"),
+        ("signals and abstract sockets", support.has_scopes, "before Linux 6.12"),
+        ("named sockets", support.denies_named_sockets, "before Linux 7.1"),
     ];
-    for (subject, is_supported, kernel) in [
-        ("truncation of files", support.denies_truncation, "Linux 6.2"),
-        ("signals", support.has_scopes, "Linux 6.12"),
-        ("abstract sockets", support.has_scopes, "Linux 6.12"),
-        ("named sockets", support.denies_named_sockets, "Linux 7.1"),
-    ] {
-        if is_supported {
-            separated.push(subject);
-        } else {
-            shared.push(format!("{subject} (before {kernel})"));
-        }
-    }
-    format!(
-        "on this kernel, the sandbox separates {}; it does not separate {}",
-        join_list(separated),
-        join_list(shared)
-    )
+    let gaps = subjects.iter().filter(|(_, is_separated, _)| !is_separated);
+    Some(join_list(gaps.map(|(subject, _, cause)| format!("{subject} ({cause})"))))
+        .filter(|gaps| !gaps.is_empty())
 }
 
 /// Returns warnings about what the sandbox allows or denies unexpectedly. The hidden files must have been registered.
 pub(super) fn warnings(config: &Config) -> impl Iterator<Item = String> {
     let sandboxed = config.routes.iter().filter(|route| route.is_sandboxed());
-    let of_routes = sandboxed.flat_map(|route| [restricted_directory(route), unprotected_path(route)]);
-    of_routes.flatten().chain(servers_are_trusted_proxies(config))
+    let of_routes = sandboxed
+        .flat_map(|route| [unlisted_paths(route), restricted_directory(route), unprotected_path(route)]);
+    of_routes.flatten()
+}
+
+fn unlisted_paths(route: &Route) -> Option<String> {
+    Some(format!("command of {}: {}", route.path, route.command()?.path_advice()?))
 }
 
 fn unprotected_path(route: &Route) -> Option<String> {
     let command = route.command().filter(|command| command.has_read_only_home)?;
     let (path, dir) = command.unprotected_path(&command.server_sandbox().allowed?)?;
     Some(format!(
-        "command of {}: every user's server can change {}, because the route names {}; unless the server must write \
-         there, put that directory in `readable`",
+        "command of {}: every user's server can change {}, because {} is writable; unless the server must write there, \
+         move that directory to `readable`",
         route.path,
         path.display(),
         dir.display()
     ))
 }
 
-/// Warns if the command names a directory above a hidden path, in which the sandbox allows only existing entries.
+/// Warns of a writable directory above a hidden path, in which the sandbox allows only existing entries.
 fn restricted_directory(route: &Route) -> Option<String> {
-    let launch = route.command()?.launch(None, &Default::default()).ok()?;
-    let sandbox = launch.sandbox?;
-    let cwd = match launch.cwd {
-        WorkingDir::Path(path) => Some(path),
-        WorkingDir::Inherited => Some(PathBuf::new()),
-        WorkingDir::Home => None,
-    };
-    let resolve = |argument: &String| {
-        let path = Path::new(argument.split_once('=').map_or(argument.as_str(), |(_, value)| value));
-        match path.strip_prefix("~") {
-            Ok(below) => in_node_home(below).filter(|_| below.file_name().is_some()),
-            Err(_) if path.is_absolute() => Some(path.to_owned()),
-            Err(_) => Some(cwd.as_ref()?.join(path)),
-        }
-    };
-
-    launch.arguments.iter().filter_map(resolve).flat_map(|path| path.canonicalize()).find_map(|dir| {
+    let command = route.command()?;
+    let sandbox = command.server_sandbox();
+    command.writable_paths().find_map(|dir| {
         let path = hidden_path_below(&sandbox, &dir)?;
         Some(format!(
             "command of {}: the server can't add or remove entries directly in {}, because the sandbox hides {}; \
@@ -153,18 +154,6 @@ fn restricted_directory(route: &Route) -> Option<String> {
 pub(super) fn hidden_path_below(sandbox: &Sandbox, dir: &Path) -> Option<PathBuf> {
     let hidden = sandbox.files.iter().chain([&sandbox.state_dir]);
     hidden.filter_map(|path| real_path(path)).find(|path| path != dir && path.starts_with(dir))
-}
-
-fn servers_are_trusted_proxies(config: &Config) -> Option<String> {
-    let loopback: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
-    let is_exposed = config.routes.iter().any(|route| route.is_sandboxed())
-        && config.routes.iter().any(|route| matches!(route.auth.as_deref(), Some(Auth::Header(_))))
-        && config.trusted_proxies.iter().any(|proxies| loopback.iter().any(|ip| proxies.contains(ip)));
-    is_exposed.then(|| {
-        "auth trusts a header from this machine, so a server that sends requests for its user, such as a browser, can \
-         pose as another user; use tokens or API keys, or name only other machines in trusted_proxies"
-            .to_owned()
-    })
 }
 
 #[cfg(test)]
@@ -191,45 +180,62 @@ mod tests {
     fn weaker_system_gets_one_message_with_its_remedy() {
         let routes: Vec<_> =
             sandboxed("", "command = 'sh'").routes.into_iter().filter_map(Arc::into_inner).collect();
-        let support = |denies_ports, allows_moves| {
-            Ok(SandboxSupport { denies_ports, allows_moves, ..Default::default() })
-        };
-        for (support, needs_restart, error, has_warning) in [
-            (support(true, true), true, None, false),
-            (support(false, true), true, Some("restart"), false),
-            (support(false, true), false, None, false),
-            (support(false, false), false, None, true),
-            (Err(SandboxUnavailable::NoLandlock), false, Some("sandbox = false at the top"), false),
+        let support = |allows_moves| Ok(SandboxSupport { allows_moves, ..Default::default() });
+        for (support, error, has_warning) in [
+            (support(true), None, false),
+            (support(false), None, true),
+            (Err(SandboxUnavailable::NoLandlock), Some("sandbox = false at the top"), false),
         ] {
             let mut errors = ConfigErrors::default();
-            assert_eq!(
-                check_system(&routes, None, needs_restart, || support, &mut errors).is_some(),
-                has_warning
-            );
+            assert_eq!(check_system(&routes, None, || support, &mut errors).is_some(), has_warning);
             assert_eq!(errors.0.len(), usize::from(error.is_some()), "{errors}");
             assert!(errors.to_string().contains(error.unwrap_or_default()), "{errors}");
         }
     }
 
     #[test]
-    fn description_promises_only_what_applies() {
-        let support = SandboxSupport { has_scopes: true, denies_truncation: true, ..Default::default() };
-        assert!(describe_support(support).ends_with("terminals, named sockets (before Linux 7.1)"));
-        assert!(describe_support(SandboxSupport::default()).contains("signals (before Linux 6.12)"));
+    fn gaps_are_exactly_what_the_host_lacks() {
+        let whole = SandboxSupport {
+            denies_ports: true,
+            has_broker: true,
+            brokers_connections: true,
+            has_namespaces: true,
+            allows_moves: true,
+            denies_truncation: true,
+            has_scopes: true,
+            denies_named_sockets: true,
+        };
+        assert_eq!(list_gaps(whole), None);
+        assert_eq!(
+            list_gaps(SandboxSupport { has_namespaces: false, brokers_connections: false, ..whole })
+                .as_deref(),
+            Some("terminals and System V memory (namespaces are denied), TCP ports (pidfd_getfd is denied)")
+        );
+        assert_eq!(
+            list_gaps(SandboxSupport { denies_ports: false, ..whole }).as_deref(),
+            Some("TCP ports (before Linux 6.7)")
+        );
+    }
+
+    /// Returns a sandboxed route with these lists.
+    fn listing(command: &str, readable: &[&str], writable: &[&str]) -> Route {
+        let mut route = Arc::unwrap_or_clone(sandboxed("", command).routes.remove(0));
+        let program = Arc::make_mut(route.upstreams[0].program_mut().expect("a command"));
+        program.has_read_only_home = true;
+        program.allowed_paths.readable.extend(readable.iter().map(ToString::to_string));
+        program.allowed_paths.writable.extend(writable.iter().map(ToString::to_string));
+        route
     }
 
     #[test]
     fn warns_of_read_only_paths_in_a_writable_directory() {
-        for (command, readable, is_unprotected) in [
-            ("command = ['sh', '/d']", "/d/docs", true),
-            ("command = ['sh', '/d', '/d/server.py']", "/other", true),
-            ("command = ['sh', '--directory', '/usr/bin', 'env']", "/other", true),
-            ("command = ['sh', '/d/a', '/d/a/server.py']", "/d", false),
+        for (command, readable, writable, is_unprotected) in [
+            ("command = 'sh'", "/d/docs", "/d", true),
+            ("command = ['sh', '/d/server.py']", "/other", "/d", true),
+            ("command = ['sh', '--directory', '/usr/bin', 'env']", "/other", "/usr/bin", true),
+            ("command = ['sh', '/d/a/server.py']", "/d", "/other", false),
         ] {
-            let mut route = Arc::unwrap_or_clone(sandboxed("", command).routes.remove(0));
-            let program = Arc::make_mut(route.upstreams[0].program_mut().expect("a command"));
-            program.has_read_only_home = true;
-            program.allowed_paths.readable.push(readable.to_owned());
+            let route = listing(command, &[readable], &[writable]);
             assert_eq!(unprotected_path(&route).is_some(), is_unprotected, "{command}");
         }
     }
@@ -240,7 +246,7 @@ mod tests {
         for (name, is_named) in [("a.db", true), ("a.csv", false)] {
             let file = dir.path().join(name);
             std::fs::write(&file, "")?;
-            let route = sandboxed("", &format!("command = ['sh', {file:?}]")).routes.remove(0);
+            let route = listing("command = 'sh'", &[], &[&file.to_string_lossy()]);
             assert_eq!(
                 describe_interception(&route).is_some_and(|text| text.contains(name)),
                 is_named,
@@ -251,16 +257,22 @@ mod tests {
     }
 
     #[test]
-    fn warns_of_restricted_directories_and_trusted_servers() {
-        for (top, command, expected) in [
-            ("", "command = ['sh', '/usr']", Some("directly in /usr")),
-            ("", "command = ['sh', '--root=.']\ncwd = '/usr'", Some("directly in /usr")),
-            ("", "command = ['sh', '/usr/bin']", None),
-            ("auth.header = 'U'", "command = 'sh'", Some("pose as another user")),
-            ("auth.header = 'U'\ntrusted_proxies = ['10.0.0.1']", "command = 'sh'", None),
-        ] {
-            let found: String = warnings(&sandboxed(top, command)).collect();
-            assert!(expected.map_or(found.is_empty(), |part| found.contains(part)), "{command}: {found}");
+    fn warns_of_a_writable_directory_with_the_nodes_files() {
+        let warning = |dir| restricted_directory(&listing("command = 'sh'", &[], &[dir]));
+        assert!(warning("/usr").is_some_and(|warning| warning.contains("directly in /usr")));
+        assert_eq!(warning("/usr/bin"), None);
+    }
+
+    #[test]
+    fn trusted_header_needs_a_closed_port() {
+        for (top, is_refused) in
+            [("auth.header = 'U'", true), ("auth.header = 'U'\ntrusted_proxies = ['10.0.0.1']", false)]
+        {
+            assert_eq!(
+                sandboxed(top, "command = 'sh'").check_trusted_servers().is_some(),
+                is_refused,
+                "{top}"
+            );
         }
     }
 }

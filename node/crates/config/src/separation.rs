@@ -2,22 +2,32 @@
 
 use super::allow_list::{AllowedPaths, PathList};
 use super::earlier_defaults::EarlierDefaults;
+use super::exposure::Reach;
 use super::home::{self, HOME_PLACEHOLDER, Home, HomeMode};
 use super::raw::{ConfigErrors, ConfigTable, Located, Location};
 use super::template::{STATE_PLACEHOLDER, ValueSource};
 use super::{AffinityKey, Auth, ChildCommand, Route, ServerSettings, Upstream};
 use hyper::header::AUTHORIZATION;
 use proto::protocol::OnLoss;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 /// What the whole configuration contributes to each route's defaults.
 #[derive(Clone, Copy)]
 pub(super) struct NodeSeparation {
-    /// Whether any route has `auth`. A server of any other route could reach that route's data, too.
-    pub(super) has_users: bool,
+    /// Whether any route has `auth`.
+    pub(super) has_auth: bool,
+    pub(super) reach: Reach,
     /// The top-level `sandbox`.
     pub(super) sandbox: Option<bool>,
+}
+
+impl NodeSeparation {
+    /// Returns whether others than the operator call the node. A server of any route could reach their data.
+    fn has_users(self) -> bool {
+        self.has_auth || matches!(self.reach, Reach::Network(_))
+    }
 }
 
 #[derive(Default)]
@@ -32,6 +42,8 @@ pub(super) struct SeparationSettings {
     required_copies: Option<Located<Vec<PathBuf>>>,
     readable: Option<PathList>,
     writable: Option<PathList>,
+    ports: Option<Located<BTreeSet<u16>>>,
+    public_arguments: Option<Located<bool>>,
     trace_sandbox: Option<Located<bool>>,
     withholds_roots: Option<Located<bool>>,
     refuses_unattributed: Option<Located<bool>>,
@@ -53,6 +65,8 @@ impl SeparationSettings {
             required_copies: home::read_files(table, "required_copies", errors),
             readable: table.take_strings("readable", errors),
             writable: table.take_strings("writable", errors),
+            ports: table.take_ports("ports", errors),
+            public_arguments: table.take_boolean("public_arguments", errors),
             trace_sandbox: table.take_boolean("trace_sandbox", errors),
             withholds_roots: table.take_choice("roots", &[("none", true), ("pass", false)], errors),
             refuses_unattributed: table.take_choice("unattributed_requests", &requests, errors),
@@ -63,10 +77,19 @@ impl SeparationSettings {
     pub(super) fn apply(self, route: &mut Route, node: NodeSeparation, errors: &mut ConfigErrors) {
         self.check(route, errors);
         let mut servers = route.upstreams.iter().filter_map(Upstream::server);
-        let drops_token = route.auth.as_deref().is_some_and(Auth::accepts_tokens)
-            && servers.any(|server| passes_token_by_default(&server.settings));
+        // A web application behind a login proxy is the company's own.
+        let is_login_proxy = |auth: &Auth| matches!(auth, Auth::Header(_)) && route.speaks_mcp();
+        let drops_token =
+            route.auth.as_deref().is_some_and(|auth| auth.accepts_tokens() || is_login_proxy(auth))
+                && servers.any(|server| passes_token_by_default(&server.settings));
         let has_affinity_per_caller =
             value(&self.affinity_per_caller).unwrap_or(callers_choose_process(route));
+        // Whoever names a key or sends a value for the command is somebody else than the other callers.
+        let serves_operator = !node.has_auth
+            && node.reach == Reach::ThisMachine
+            && !route.is_public
+            && route.key.is_none()
+            && route.command().is_some_and(|command| command.request_keys.is_empty());
 
         for upstream in &mut route.upstreams {
             match upstream {
@@ -80,6 +103,7 @@ impl SeparationSettings {
                     command.ends_sessions = route.on_loss == OnLoss::Expire;
                     command.is_stateless = route.is_stateless;
                     self.apply_to_command(command, route.auth.is_some(), node);
+                    command.home.is_common = serves_operator && !command.state.is_off;
                     self.check_copies(&command.home, errors);
                     self.apply_installing(command, errors);
                     self.apply_allow_list(command, errors);
@@ -106,7 +130,7 @@ impl SeparationSettings {
         let runs_launcher = self.install.is_none() && matches!(command.find_package(), Ok(Some(_)));
         EarlierDefaults {
             home: (!has_home).then_some(if had_overlay { "overlay" } else { "shared" }),
-            uses_node_cwd: command.cwd.is_none() && (command.state.scope.is_some() || node.has_users),
+            uses_node_cwd: command.cwd.is_none() && (command.state.scope.is_some() || node.has_auth),
             shares_affinity_keys: self.affinity_per_caller.is_none()
                 && callers_choose_process(route)
                 && route.keeps_state(),
@@ -115,7 +139,7 @@ impl SeparationSettings {
             writes_node_home: runs_launcher
                 && has_home
                 && self.read_only_home.is_none()
-                && sandbox.unwrap_or(node.has_users),
+                && sandbox.unwrap_or(node.has_auth),
         }
     }
 
@@ -135,30 +159,36 @@ impl SeparationSettings {
 
     fn apply_to_command(&self, command: &mut ChildCommand, has_auth: bool, node: NodeSeparation) {
         let (has_folder, is_shared) = (command.state.scope.is_some(), command.state.is_shared());
-        command.is_sandboxed =
-            value(&self.sandbox).or(node.sandbox).unwrap_or(node.has_users || command.state.is_per_caller());
+        command.is_server = true;
+        command.has_public_arguments = value(&self.public_arguments).unwrap_or(!node.has_users());
+        command.is_sandboxed = value(&self.sandbox)
+            .or(node.sandbox)
+            .unwrap_or(node.has_users() || command.state.is_per_caller());
 
         let mode = match &self.home {
             Some(setting) => setting.value,
             None if command.written_variable("HOME").is_some() => HomeMode::FromEnv,
             None => HomeMode::Private,
         };
+        // Save tools make a caller's state their own.
+        let has_no_state = !has_folder && command.state_tools.is_none() && !command.state.is_off;
+        command.state.saves_homes = has_auth && has_no_state && mode == HomeMode::Private;
         // A spare process starts before its caller is known.
-        let uses_spares = command.spare > 0 && !command.state.outlives_sessions();
+        let uses_spares = command.uses_spares();
         let files = self.home_files.iter().flat_map(|setting| setting.value.clone()).collect();
         let is_per_caller = mode.is_separate() && has_auth && !uses_spares;
         let copies = self.home_copies.iter().flat_map(|setting| setting.value.clone()).collect();
         let required_copies = self.required_copies.iter().flat_map(|setting| setting.value.clone()).collect();
-        command.home = Home { mode, files, copies, required_copies, is_per_caller };
+        command.home = Home { mode, files, copies, required_copies, is_per_caller, is_common: false };
 
         if command.cwd.is_none() {
             if has_folder {
                 command.cwd = Some(STATE_PLACEHOLDER.to_owned());
-            } else if node.has_users && mode != HomeMode::Shared {
+            } else if node.has_users() && mode != HomeMode::Shared {
                 command.cwd = Some(HOME_PLACEHOLDER.to_owned());
             }
         }
-        command.withholds_roots = value(&self.withholds_roots).unwrap_or(has_folder || node.has_users);
+        command.withholds_roots = value(&self.withholds_roots).unwrap_or(has_folder || node.has_users());
         command.refuses_unattributed = value(&self.refuses_unattributed).unwrap_or(is_shared);
     }
 
@@ -182,7 +212,8 @@ impl SeparationSettings {
         let writable = command.check_listed_paths("writable", self.writable.as_ref(), errors);
         let is_traced = value(&self.trace_sandbox).unwrap_or(false);
         if command.is_sandboxed {
-            command.allowed_paths = AllowedPaths { readable, writable, is_traced };
+            let ports = self.ports.as_ref().map(|setting| setting.value.clone()).unwrap_or_default();
+            command.allowed_paths = AllowedPaths { readable, writable, ports, is_traced };
         } else if is_traced {
             errors.add(location(&self.trace_sandbox), "trace_sandbox needs sandbox = true");
         }
@@ -203,6 +234,8 @@ impl SeparationSettings {
                 ("home_copies", location(&self.home_copies)),
                 ("home_files", location(&self.home_files)),
                 ("install", location(&self.install)),
+                ("ports", location(&self.ports)),
+                ("public_arguments", location(&self.public_arguments)),
                 ("read_only_home", location(&self.read_only_home)),
                 ("readable", location(&self.readable)),
                 ("required_copies", location(&self.required_copies)),

@@ -9,6 +9,7 @@ use crate::auth_settings::{Auth, Jwks, Jwt, ToolRule};
 use crate::home::HomeMode;
 use crate::route::Route;
 use crate::server_settings::{HeaderTemplate, HttpVersion};
+use crate::state::HISTORY_DEFAULT;
 use crate::template::Segment;
 use crate::upstream::{ChildCommand, HttpServer, Upstream};
 use crate::url::{ServerAddress, UpstreamUrl};
@@ -229,7 +230,8 @@ fn command_json(command: &ChildCommand) -> Value {
     let tools = command.state_tools.iter().flat_map(|tools| [&tools.save, &tools.load]);
     let scope = if state.is_shared() { json!("shared") } else { json!(state.is_per_caller()) };
     let mut limits = vec![json!(state.len_max), json!(state.lag), json!(state.retention)];
-    limits.extend(state.history.map(|history| json!(history)));
+    // Defaults add nothing, so that an unchanged file has one fingerprint during an upgrade.
+    limits.extend((state.history != Some(HISTORY_DEFAULT)).then(|| json!(state.history)));
     let positional = json!([
         command.program,
         command.arguments,
@@ -253,11 +255,13 @@ fn command_json(command: &ChildCommand) -> Value {
         ("home_files", list(sorted(command.home.files.iter().map(|file| file.display())))),
         ("required_copies", list(sorted(command.home.required_copies.iter().map(|file| file.display())))),
         ("install", command.package.as_ref().map(|_| json!(true))),
+        ("ports", list(sorted(&command.allowed_paths.ports))),
         ("private_folders", (!command.folder_parents().is_empty()).then_some(json!(true))),
         ("read_only_home", command.has_read_only_home.then_some(json!(true))),
         ("readable", command.is_sandboxed.then(|| json!(sorted(&command.allowed_paths.readable)))),
         ("rebalance", command.is_pinned.then_some(json!(false))),
         ("roots", command.withholds_roots.then(|| json!("none"))),
+        ("state", state.is_off.then_some(json!(false))),
         ("state_exclude", list(sorted(command.excluded_files.patterns()))),
         ("state_name", command.state_name.as_ref().map(|name| json!(name))),
         ("unattributed_requests", command.refuses_unattributed.then(|| json!("refuse"))),

@@ -12,6 +12,8 @@ use std::time::Duration;
 /// The default size limit of one state. A browser profile takes tens of MiB.
 pub(super) const LEN_MAX_DEFAULT: u64 = 256 * 1024 * 1024;
 const RETENTION_DEFAULT: Duration = Duration::from_secs(7 * 24 * 3_600);
+/// Covers a mistake on Friday that is noticed on Monday.
+pub(super) const HISTORY_DEFAULT: Duration = Duration::from_secs(3 * 24 * 3_600);
 /// The variable in which systemd, the images and the chart name a service's directory.
 const SERVICE_DIR: &str = "STATE_DIRECTORY";
 
@@ -42,15 +44,21 @@ pub enum StateScope {
 pub struct StatePolicy {
     /// `None` if the route's servers get no folder.
     pub scope: Option<StateScope>,
+    /// Whether each caller's home is a state, although each session has a process of its own. `scope` is then `None`.
+    pub saves_homes: bool,
+    /// Whether the operator has written `state = false`.
+    pub is_off: bool,
     /// Whether `scope` stands in for `"caller"`, because the route has no `auth`.
     pub is_fallback: bool,
     /// Whether the state is shared, and `auth` tells its users apart.
     pub has_several_users: bool,
     pub len_max: u64,
+    pub has_default_len_max: bool,
     /// How long a change may stay unsaved after its call's response.
     pub lag: Duration,
     /// How long unused state is retained; `None` means forever.
     pub retention: Option<Duration>,
+    pub has_default_retention: bool,
     /// How long earlier versions are kept.
     pub history: Option<Duration>,
     /// Whether the server gets one tool call at a time.
@@ -61,12 +69,16 @@ impl Default for StatePolicy {
     fn default() -> Self {
         Self {
             scope: None,
+            saves_homes: false,
+            is_off: false,
             is_fallback: false,
             has_several_users: false,
             len_max: LEN_MAX_DEFAULT,
+            has_default_len_max: true,
+            has_default_retention: true,
             lag: Duration::ZERO,
             retention: Some(RETENTION_DEFAULT),
-            history: None,
+            history: Some(HISTORY_DEFAULT),
             is_serial: false,
         }
     }
@@ -84,6 +96,11 @@ impl StatePolicy {
     /// Returns whether a state and its server belong to a caller or to the route, instead of to one session.
     pub fn outlives_sessions(self) -> bool {
         self.is_per_caller() || self.is_shared()
+    }
+
+    /// Returns how long the state of one session is retained, which a server may offer beside its saved home.
+    pub fn session_retention(self) -> Option<Duration> {
+        if self.saves_homes && self.has_default_retention { Some(RETENTION_DEFAULT) } else { self.retention }
     }
 
     /// Reads the state settings, with the location of the first one present.
@@ -109,19 +126,23 @@ impl StatePolicy {
             is_serial.as_ref().map(|setting| setting.location),
         ];
 
+        let is_off = state.as_ref().is_some_and(|setting| setting.value == "false");
+        // The route's home settings may still rule that out.
+        let may_save_homes = has_auth && state.is_none();
         let scope = state.and_then(|setting| parse_scope(&setting, errors));
         if let Some(setting) = fallback.as_ref().filter(|_| scope != Some(StateScope::Caller)) {
             errors.add(setting.location, "state_without_auth is for a command with state = \"caller\"");
         }
         let fallback = fallback.filter(|_| !has_auth).map(|setting| setting.value);
         let scope = fallback.or(scope);
-        if let Some(setting) = len_max.as_ref().filter(|_| scope.is_none()) {
+        if let Some(setting) = len_max.as_ref().filter(|_| scope.is_none() && !may_save_homes) {
             errors.add(setting.location, "max_state_bytes is for a command with `state`");
         }
         if let Some(setting) = is_serial.as_ref().filter(|_| scope.is_none()) {
             errors.add(setting.location, "serial_calls is for a command with `state`");
         }
 
+        let has_default_retention = retention.is_none();
         let retention = match retention {
             None if matches!(scope, Some(StateScope::Caller | StateScope::Shared)) => None,
             None => Some(RETENTION_DEFAULT),
@@ -130,10 +151,14 @@ impl StatePolicy {
         };
         let value = Self {
             scope,
+            saves_homes: false,
+            is_off,
             is_fallback: fallback.is_some(),
             has_several_users: has_auth && scope == Some(StateScope::Shared),
+            has_default_len_max: len_max.is_none(),
+            has_default_retention,
             len_max: len_max.map_or(LEN_MAX_DEFAULT, |setting| setting.value as u64),
-            history: history.map(|setting| setting.value),
+            history: Some(history.map_or(HISTORY_DEFAULT, |setting| setting.value)),
             lag: lag.map(|setting| setting.value).unwrap_or_default(),
             retention,
             is_serial: is_serial.map_or(scope == Some(StateScope::Shared), |setting| setting.value),
@@ -214,6 +239,10 @@ pub fn temporary_dir() -> PathBuf {
 /// A `state_dir` can't be used. `existing` is the longest part of `dir` that exists.
 #[derive(Debug, thiserror::Error)]
 pub enum StateDirError {
+    #[error(
+        "this user has no home for saved state, and {dir} may not survive a restart: set state_dir to a directory that lasts"
+    )]
+    Temporary { dir: PathBuf },
     #[error("state_dir {dir}: its name is not UTF-8")]
     NotUtf8 { dir: PathBuf },
     #[error("state_dir {dir}: {existing} is not a directory")]
@@ -241,6 +270,20 @@ pub fn check_dir(dir: &Path) -> Result<(), StateDirError> {
 }
 
 impl ChildCommand {
+    /// Returns the policy of the route's states. A saved home lasts and grows like any home, unless the route limits it.
+    pub fn storage_policy(&self) -> StatePolicy {
+        let state = self.state;
+        if !state.saves_homes {
+            return state;
+        }
+        StatePolicy {
+            scope: Some(StateScope::Caller),
+            len_max: if state.has_default_len_max { u64::MAX } else { state.len_max },
+            retention: state.retention.filter(|_| !state.has_default_retention),
+            ..state
+        }
+    }
+
     /// Returns the kind of state that the route is configured to save. A server may still offer its state by the
     /// capability.
     pub fn state_content(&self) -> Option<StateContent> {

@@ -32,8 +32,8 @@ impl Route {
 
 pub(super) fn read(table: &mut ConfigTable<'_>, route: &mut Route, errors: &mut ConfigErrors) {
     let Some(name) = table.take_string("state_name", errors) else { return };
-    if !route.keeps_state() {
-        return errors.add(name.location, "state_name is for a command with state or save_state");
+    if route.command().is_none() {
+        return errors.add(name.location, "state_name is for a command");
     }
     check_path("state_name", &name, errors);
 
@@ -42,6 +42,7 @@ pub(super) fn read(table: &mut ConfigTable<'_>, route: &mut Route, errors: &mut 
     for command in route.upstreams.iter_mut().filter_map(Upstream::program_mut) {
         Arc::make_mut(command).state_name.clone_from(&name);
     }
+    route.has_written_state_name = true;
 }
 
 /// Reports a name that would refer to the states of two routes. Any command counts, because its server may offer state
@@ -121,8 +122,7 @@ mod tests {
     fn mistakes_name_their_cause() {
         let renamed = ("/new", SHARED, Some("/mcp"));
         for (routes, expected) in [
-            (&[("/a", HTTP, Some("/b"))][..], "state_name is for a command with state"),
-            (&[("/a", "command = 'sh'", Some("/b"))], "state_name is for a command with state"),
+            (&[("/a", HTTP, Some("/b"))][..], "state_name is for a command"),
             (&[("/a", SHARED, Some("notes"))], r#"state_name "notes" is not of the form /name"#),
             (&[renamed, ("/mcp", SHARED, None)], r#""/new" and "/mcp" both name their state "/mcp""#),
             (&[renamed, ("/b", SHARED, Some("/mcp"))], r#""/new" and "/b" both name their state "/mcp""#),

@@ -34,11 +34,13 @@ pub fn route(protocol: Protocol, key: Option<AffinityKey>) -> Route {
         list_timeout: None,
         sessionless: None,
         auth: None,
+        is_public: false,
         required_claims: Default::default(),
         asks_consent: false,
         rechecks_streams: false,
         caller_values: Default::default(),
         tools: None,
+        has_written_state_name: false,
         audits_arguments: false,
     }
 }

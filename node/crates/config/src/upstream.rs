@@ -81,6 +81,10 @@ pub struct ChildCommand {
     pub cwd: Option<String>,
     /// Base directory of relative paths in `cwd` and in references.
     pub base: PathBuf,
+    /// Whether the command is a route's server, and not its `headers_command`.
+    pub is_server: bool,
+    /// Whether the arguments may hold secrets.
+    pub has_public_arguments: bool,
     pub is_sandboxed: bool,
     /// Whether the sandbox keeps the server from changing the node's home.
     pub has_read_only_home: bool,

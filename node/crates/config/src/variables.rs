@@ -37,14 +37,17 @@ impl Variables {
     pub(super) fn read(all: impl IntoIterator<Item = (OsString, OsString)>) -> Self {
         let settings = all.into_iter().filter_map(|(name, value)| {
             let key = name.to_str()?.strip_prefix(PREFIX)?.to_ascii_lowercase();
-            let value = value.to_string_lossy().trim().to_owned();
-            (!value.is_empty()).then_some((key, value))
+            Some((key, value.to_string_lossy().trim().to_owned()))
         });
         Self(settings.collect())
     }
 
     pub fn get(&self, key: &str) -> Option<&str> {
-        self.0.get(key).map(String::as_str)
+        self.0.get(key).map(String::as_str).filter(|value| !value.is_empty())
+    }
+
+    pub(super) fn is_set_to_nothing(&self, key: &str) -> bool {
+        self.0.get(key).is_some_and(String::is_empty)
     }
 
     pub fn path(&self, key: &str) -> Option<PathBuf> {
@@ -61,7 +64,10 @@ impl Variables {
     /// service named `ringway`.
     pub fn unknown_names(&self) -> impl Iterator<Item = String> {
         let is_service_variable = |key: &str| key.split('_').any(|word| matches!(word, "service" | "port"));
-        let unknown = self.0.keys().filter(|key| keys::by_variable(key.as_bytes()).is_none());
+        let unknown = self
+            .0
+            .keys()
+            .filter(|key| self.get(key).is_some() && keys::by_variable(key.as_bytes()).is_none());
         unknown.filter(move |key| !is_service_variable(key)).map(|key| variable_name(key))
     }
 }

@@ -1,18 +1,15 @@
 //! Warnings about the routes of a valid configuration.
 
 use super::home::HOME_PLACEHOLDER;
-use super::raw::MOVE_ABOVE_ROUTES;
 use super::rule_conflicts::find_conflicts;
-use super::template::{STATE_PLACEHOLDER, ValueSource};
-use super::{BackupSettings, Config, Route, Upstream};
-use std::collections::BTreeMap;
+use super::template::STATE_PLACEHOLDER;
+use super::{Config, Route};
 use std::path::Path;
 use std::sync::Arc;
 
 const NO_ROUTES: &str =
     "there is no route, so clients get 404: add a [[route]], --upstream URL or -- COMMAND";
 
-/// Returns all warnings. The routes' confidential variables must have been registered.
 pub(super) fn find(config: &Config) -> impl Iterator<Item = String> {
     let routes = &config.routes;
     let no_routes = routes.is_empty().then(|| NO_ROUTES.to_owned());
@@ -25,8 +22,7 @@ pub(super) fn find(config: &Config) -> impl Iterator<Item = String> {
         .chain(routes.iter().filter_map(|route| crate::package::as_written_warning(route)))
         .chain(routes.iter().filter_map(|route| literal_wildcard(route)))
         .chain(missing_programs(routes))
-        .chain(withheld_variables(config))
-        .chain(misplaced_auth_warning(routes))
+        .chain(routes.iter().filter_map(|route| unused_spares(route)))
         .chain(crate::access::audience_warnings(routes))
         .chain(no_routes)
 }
@@ -40,20 +36,17 @@ pub(super) fn unenforced_memory_limit(config: &Config) -> Option<String> {
     })
 }
 
-/// Warns if only the last route has `auth`, as happens when the line is appended to the file.
-fn misplaced_auth_warning(routes: &[Arc<Route>]) -> Option<String> {
-    let (last, others) = routes.split_last()?;
-    let others_are_open =
-        others.iter().any(|route| route.speaks_mcp()) && others.iter().all(|route| route.auth.is_none());
-    (last.auth.is_some() && others_are_open).then(|| {
+fn unused_spares(route: &Route) -> Option<String> {
+    (route.saves_homes() && route.command()?.spare > 0).then(|| {
         format!(
-            "auth protects only the last route, {}; to protect all routes, {MOVE_ABOVE_ROUTES}",
-            last.path
+            "spare has no effect on {}, because a spare can't have its caller's home; if the server keeps no files, add \
+             state = false",
+            route.path
         )
     })
 }
 
-/// Returns a warning for each tool rule that has no effect.
+/// Returns a warning for each tool rule that has no effect, although that allows nothing.
 fn ineffective_rules(routes: &[Arc<Route>]) -> impl Iterator<Item = String> {
     routes.iter().flat_map(|route| {
         let conflicts = find_conflicts(route.tools.as_deref().unwrap_or_default());
@@ -117,8 +110,8 @@ fn data_in_package_cache(route: &Route) -> Option<String> {
     let has_path = command.written_variable("MEMORY_FILE_PATH").is_some();
     (!has_path && words.any(|word| word.contains("server-memory"))).then(|| {
         format!(
-            "command of {}: server-memory keeps one unsaved file for all users; with state on the route, add \
-             env.MEMORY_FILE_PATH = \"{STATE_PLACEHOLDER}/graph.jsonl\"",
+            "command of {}: server-memory keeps one unsaved file for all users; add \
+             env.MEMORY_FILE_PATH = \"{HOME_PLACEHOLDER}/graph.jsonl\"",
             route.path
         )
     })
@@ -133,31 +126,6 @@ fn home_warnings(route: &Route) -> impl Iterator<Item = String> {
 fn missing_programs(routes: &[Arc<Route>]) -> impl Iterator<Item = String> {
     routes.iter().filter_map(|route| {
         Some(format!("command of {}: {}", route.path, route.upstreams.first()?.program()?.program_warning()?))
-    })
-}
-
-/// Returns a warning for each variable of the node that a command does not inherit because another route uses
-/// the variable. The backup's credentials get no warning, because no server should have them.
-fn withheld_variables(config: &Config) -> impl Iterator<Item = String> {
-    let of_backup: Vec<_> = config.backup.iter().flat_map(BackupSettings::hidden_sources).collect();
-    let mut paths_by_name: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for route in &config.routes {
-        let Some(command) = route.upstreams.first().and_then(Upstream::program) else { continue };
-        for name in command.withheld_variables() {
-            if std::env::var_os(&name).is_some()
-                && !command.env.contains_key(&name)
-                && !of_backup.contains(&ValueSource::Env(name.clone()))
-            {
-                paths_by_name.entry(name).or_default().push(&route.path);
-            }
-        }
-    }
-    paths_by_name.into_iter().map(|(name, paths)| {
-        format!(
-            "the variable {name} is withheld from the command of {}, because another route uses it; \
-             if a command needs it, add env = {{ {name} = \"${{env:{name}}}\" }}",
-            paths.join(", ")
-        )
     })
 }
 

@@ -125,7 +125,7 @@ impl Host {
             let Some(command) = route.command() else { continue };
             // After a rename, the configured route precedes the former one, and its policy applies to their states.
             for name in route.names().into_iter().filter(|name| names.insert(*name)) {
-                self.states().set_policy(name, command.state);
+                self.states().set_policy(name, command.storage_policy());
             }
             self.permits().set_route_limit(route.id, route.sessions_max);
             self.children.configure(&route.path, command);
@@ -196,7 +196,7 @@ impl Host {
                 });
             }
             Source::Session(state) => Box::pin(remote::resume(&self.hubs, &launch, Some(&state))).await,
-            Source::Spare | Source::New if may_overflow => {
+            Source::Spare | Source::New if may_overflow || launch.home_owner().is_some() => {
                 Box::pin(remote::resume(&self.hubs, &launch, None)).await
             }
             Source::Spare | Source::New => Box::pin(self.launcher.start_new(&launch)).await,

@@ -2,7 +2,7 @@
 
 use crate::actor::{Actor, Attachment};
 use crate::disk_wait::outlast_hang;
-use crate::launcher::Launcher;
+use crate::launcher::{Launcher, Storage};
 use crate::link::{self, Cause, Explanation, JoinError, JoinRequest, Opening, RoomSearch};
 use crate::machine::{Ending, Leave, Machine, Policy, Scope};
 use crate::memory::CallerMemory;
@@ -262,7 +262,11 @@ impl Hubs {
         };
 
         let began = Instant::now();
-        let started = match self.launcher.start(&launch, policy, join.caller, Some(volume), permit).await {
+        let started = match self
+            .launcher
+            .start(&launch, policy, join.caller, Storage { volume: Some(volume), home: None }, permit)
+            .await
+        {
             Err(error @ StartError::State(StateError::Io(_))) if is_shared => {
                 let cause = self.launcher.spawner.start_failure_since(&launch, began).await;
                 return Err(cause.map_or_else(|| error.into(), JoinError::NotStarted));

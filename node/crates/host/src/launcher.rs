@@ -1,12 +1,13 @@
 //! Starts a process with its permit, its state and its actor.
 
 use super::actor::{Actor, Attachment, Hooks};
+use super::homes::Homes;
 use super::machine::{EraSupport, Policy, Saving};
 use super::memory::new_generation;
 use super::permits::{Permit, Permits};
 use super::placement::Placement;
 use super::process::{ChildControl, LaunchSpec, Spawner, StartError, lacks_pids};
-use super::saver::SavedProcess;
+use super::saver::{SavedProcess, Sharing};
 use crate::Neighbors;
 use proto::id::{Principal, RouteId};
 use proto::wire::{Limit, StateContent, StateId, StateRef};
@@ -67,6 +68,13 @@ impl StateOffer {
     }
 }
 
+/// The saved data of a process.
+pub(super) struct Storage {
+    /// The server's own state.
+    pub(super) volume: Option<Arc<Volume>>,
+    pub(super) home: Option<Arc<Sharing>>,
+}
+
 pub(super) struct Started {
     pub(super) actor: Arc<Actor>,
     pub(super) attachment: Attachment,
@@ -102,6 +110,7 @@ pub struct Launcher {
     pub(crate) nodes: Nodes,
     pub permits: Arc<Permits>,
     pub placement: Arc<Placement>,
+    pub(crate) homes: Homes,
     /// The current command of each route.
     commands: Mutex<HashMap<String, RouteEntry>>,
     /// The routes that are no longer configured, but may still have sessions.
@@ -134,6 +143,7 @@ impl Launcher {
             spawner,
             states,
             nodes,
+            homes: Homes::default(),
             commands: Mutex::default(),
             removed_routes: Mutex::default(),
             reconfigured: Notify::new(),
@@ -238,10 +248,17 @@ impl Launcher {
         launch: &LaunchSpec,
         state: Option<&StateRef>,
     ) -> Result<Started> {
-        if state.is_some() && self.states.store().is_down() {
+        // A session that has begun with a folder of its own has its home there.
+        let home_owner =
+            launch.home_owner().filter(|_| state.is_none_or(|own| own.content != StateContent::Folder));
+        if (state.is_some() || home_owner.is_some()) && self.states.store().is_down() {
             return Err(StateError::DiskDown.into()); // room at this node would not help
         }
         let permit = self.permit(launch).await?;
+        let home = match home_owner {
+            Some(caller) => Some(Box::pin(self.open_home(launch, caller)).await?),
+            None => None,
+        };
         let volume = match (state, launch.command.state_content()) {
             (Some(StateRef { id, content, holder, .. }), _) => {
                 let label = launch.label(*content);
@@ -252,7 +269,7 @@ impl Launcher {
             }
             (None, None) => None,
         };
-        self.start(launch, self.policy(launch), Principal::ANYONE, volume, permit).await
+        self.start(launch, self.policy(launch), Principal::ANYONE, Storage { volume, home }, permit).await
     }
 
     /// Starts a process of any scope, and attaches its first session.
@@ -261,7 +278,7 @@ impl Launcher {
         launch: &LaunchSpec,
         mut policy: Policy,
         caller: Principal,
-        volume: Option<Arc<Volume>>,
+        Storage { volume, home }: Storage,
         permit: Permit,
     ) -> Result<Started> {
         let mut checkout = None;
@@ -276,8 +293,10 @@ impl Launcher {
             let draft = checkout.volume.draft().await;
             policy.follows_deletion = draft.head.len == 0 && draft.head.lineage.deleted_after.is_some();
         }
-        let folder = checkout.as_ref().and_then(Checkout::path);
-        let content = if folder.is_some() { StateContent::Folder } else { StateContent::Text };
+        let primary = home.as_ref().map(|home| &home.checkout).or(checkout.as_ref());
+        let folder = primary.and_then(Checkout::path);
+        let content =
+            if folder.is_some() && home.is_none() { StateContent::Folder } else { StateContent::Text };
         let id = checkout.as_ref().map_or_else(random_state_id, |checkout| checkout.volume.id);
         let (mark_stopping, has_helpers) = (permit.stop_marker(), permit.has_helpers.clone());
         let is_renewable = permit.is_renewable.clone();
@@ -291,10 +310,11 @@ impl Launcher {
             Policy { overrun: control.overrun.clone(), has_helpers, is_renewable, generation, ..policy };
         let hooks = Hooks {
             on_ending: Some(Box::new(mark_stopping)),
-            lease_changes: checkout.as_ref().map(|checkout| Box::new(checkout.lease_changes()) as _),
+            lease_changes: primary.map(|checkout| Box::new(checkout.lease_changes()) as _),
         };
         let actor =
             Actor::new(policy, if checkout.is_some() { Saving::Unloaded } else { Saving::Off }, hooks);
+        actor.update(|machine| machine.gate.saves_home = home.is_some());
         let attachment = actor.attach(caller).expect("the process is new");
         if launch.command.state.is_shared() {
             self.track_shared_server(&launch.route, &control, actor.clone());
@@ -308,14 +328,17 @@ impl Launcher {
             configured: self.watch_command(launch),
             measure: DiskSpace::of,
         };
-        let (state, saver) = match checkout {
-            Some(checkout) => (ServerState::Durable(id, content), process.save(checkout)),
+        let (state, opening) = match checkout {
+            Some(checkout) => (ServerState::Durable(id, content), boxed(async { Some(checkout) })),
             None => {
                 let offer = StateOffer { actor: Arc::downgrade(&actor), id };
-                let saver = process.save_on_demand(self.states.clone(), id, launch.label(content));
-                (ServerState::IfOffered(offer), saver)
+                (
+                    ServerState::IfOffered(offer),
+                    process.open_on_demand(self.states.clone(), id, launch.label(content)),
+                )
             }
         };
+        let saver = process.save(home, opening);
         actor.clone().spawn(channel, boxed(async { _ = tokio::join!(saver, watcher, helpers) }));
         Ok(Started { actor, attachment, state, caller })
     }

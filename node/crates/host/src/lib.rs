@@ -13,6 +13,7 @@
 
 mod actor;
 mod disk_wait;
+mod homes;
 mod host;
 mod hubs;
 mod launcher;
@@ -38,6 +39,7 @@ mod stub;
 mod timers;
 
 pub use disk_wait::outlast_hang;
+pub use homes::LeftHome;
 pub use host::{Host, ServerPlan};
 pub use hubs::Hubs;
 pub use launcher::{Launcher, Server, ServerState, StateOffer};

@@ -14,9 +14,9 @@ use crate::process::{LaunchSpec, StartError};
 use crate::records::{self, StoreRecord};
 use crate::stub::session_stub;
 use crate::timers::{QUEUE_TIME_MAX, REPLY_TIMEOUT};
-use proto::id::{NodeRef, Principal, RouteId};
+use proto::id::{NodeName, NodeRef, Principal, RouteId};
 use proto::wire::{Limit, StateContent, StateId, StateRef, StateStream};
-use ringway_runtime::awake::timeout;
+use ringway_runtime::awake::{self, timeout};
 use ringway_state::decide::placement;
 use ringway_state::{FrameLink, StateError, StatePeer, States, random_state_id};
 use serde::{Deserialize, Serialize};
@@ -54,6 +54,8 @@ enum ResumeReply {
     Started(StateContent),
     Failed(String),
     NoRoom(Limit),
+    /// The caller's saved home is not available at this node now. Holds its owner, if that is known.
+    Retry(Option<NodeName>),
 }
 
 pub(crate) enum Placed {
@@ -113,13 +115,56 @@ pub(crate) async fn place(
     state: Option<&StateRef>,
     offer_id: Option<StateId>,
 ) -> Result<Placed, StartError> {
-    let needs_disk = |error: &StartError| state.is_some() && matches!(error, StartError::State(_));
-    outlast_hang(
-        || hubs.launcher.states.store().is_hanging(),
-        needs_disk,
-        || try_nodes(hubs, launch, state, offer_id),
-    )
-    .await
+    let needs_disk =
+        |error: &StartError| has_saved_data(launch, state) && matches!(error, StartError::State(_));
+    let attempt = || async move {
+        let placed = try_nodes(hubs, launch, state, offer_id).await;
+        if launch.home_owner().is_none() {
+            return placed;
+        }
+        Box::pin(follow_home(hubs, launch, state, offer_id, placed)).await
+    };
+    outlast_hang(|| hubs.launcher.states.store().is_hanging(), needs_disk, attempt).await
+}
+
+fn has_saved_data(launch: &LaunchSpec, state: Option<&StateRef>) -> bool {
+    state.is_some() || launch.home_owner().is_some()
+}
+
+/// Repeats a start until it reaches the owner of the caller's saved home, or that home has no owner.
+async fn follow_home(
+    hubs: &Hubs,
+    launch: &LaunchSpec,
+    state: Option<&StateRef>,
+    offer_id: Option<StateId>,
+    mut placed: Result<Placed, StartError>,
+) -> Result<Placed, StartError> {
+    let (states, began) = (&hubs.launcher.states, awake::Instant::now());
+    let mut is_first_referral = true;
+    loop {
+        let owner = match &placed {
+            Err(StartError::State(error)) if !error.is_transient() || !states.may_retry(began) => {
+                return placed;
+            }
+            Err(StartError::State(StateError::OwnedBy(name))) => {
+                states.network().others().into_iter().find(|peer| peer.name == *name)
+            }
+            Err(StartError::State(_)) => None,
+            Ok(_) | Err(StartError::NoRoom(_)) => return placed,
+        };
+        if owner.is_none() || !std::mem::take(&mut is_first_referral) {
+            tokio::time::sleep(states.retry_delay(began)).await;
+        }
+
+        let at_owner = match owner {
+            Some(owner) => start_at(states, owner.node, launch, state, offer_id).await,
+            None => None,
+        };
+        placed = match at_owner {
+            Some(placed) => placed,
+            None => try_nodes(hubs, launch, state, offer_id).await,
+        };
+    }
 }
 
 async fn try_nodes(
@@ -133,7 +178,9 @@ async fn try_nodes(
     let id = state.map_or_else(random_state_id, |state| state.id);
     let is_colocated = state.is_none() && launcher.placement.is_colocated(route);
     // At a peer, unsaved state would be lost with either of two nodes. Only a lack of room is worth that.
-    let belongs_here = state.is_none() && (launch.command.sleep_after.is_none() || is_colocated);
+    // A caller's sessions open at one node, which therefore has the caller's home, or should get it.
+    let belongs_here = launch.home_owner().is_some()
+        || (state.is_none() && (launch.command.sleep_after.is_none() || is_colocated));
     let mut prefers_here = belongs_here && launcher.placement.has_room_here(route);
 
     let (mut tried, mut local_error) = (Vec::new(), None);
@@ -167,8 +214,9 @@ async fn try_nodes(
                     }
                     return Ok(placed);
                 }
-                Some(Err(_)) => {}
-                None => prefers_here = true, // the state may be unavailable everywhere, and only this node can say why
+                Some(Err(StartError::NoRoom(_))) => {}
+                Some(Err(StartError::State(error))) if error.is_transient() => return Err(error.into()),
+                Some(Err(StartError::State(_))) | None => prefers_here = true, // the state may be unavailable everywhere, and only this node can say why
             }
             continue;
         }
@@ -181,7 +229,7 @@ async fn try_nodes(
         }
         match launcher.start_session(launch, state).await {
             Err(error @ StartError::NoRoom(_)) => local_error = Some(error),
-            Err(error @ StartError::State(StateError::DiskDown)) if state.is_some() => {
+            Err(error @ StartError::State(StateError::DiskDown)) if has_saved_data(launch, state) => {
                 local_error = Some(error)
             }
             started => return started.map(Placed::Here),
@@ -189,14 +237,14 @@ async fn try_nodes(
     }
 }
 
-/// Returns `None` if the start fails for another reason than a lack of room.
+/// Returns `None` if the node does not reply.
 async fn start_at(
     states: &States,
     node: NodeRef,
     launch: &LaunchSpec,
     state: Option<&StateRef>,
     offer_id: Option<StateId>,
-) -> Option<Result<Placed, Limit>> {
+) -> Option<Result<Placed, StartError>> {
     let network = states.network();
     let peer = network.others().into_iter().find(|peer| peer.node == node)?.name;
     let mut link = network.connect(node, StateStream::Server(RouteId::from_path(&launch.route)));
@@ -221,9 +269,10 @@ async fn start_at(
         }
         ResumeReply::Failed(error) => {
             tracing::warn!(state, node = %peer, error, "another node can't run a session's server");
-            None
+            Some(Err(std::io::Error::other(error).into()))
         }
-        ResumeReply::NoRoom(limit) => Some(Err(limit)),
+        ResumeReply::NoRoom(limit) => Some(Err(StartError::NoRoom(limit))),
+        ResumeReply::Retry(owner) => Some(Err(owner.map_or(StateError::NoLease, StateError::OwnedBy).into())),
     }
 }
 
@@ -252,11 +301,19 @@ async fn run_server(hubs: &Arc<Hubs>, route: String, request: ResumeRequest, lin
 
     let priority = if request.is_for_listener { Priority::Listener } else { Priority::Call };
     let launch = LaunchSpec { route, command, env: request.env, caller: request.caller, priority };
+    let has_home = launch.home_owner().is_some();
+    if has_home && launcher.states.network().is_draining() {
+        return link.send_json(&ResumeReply::Retry(None)).await.unwrap_or_default(); // the home is about to move
+    }
     let Started { actor, attachment, state, .. } =
         match launcher.start_session(&launch, request.state.as_ref()).await {
             Ok(started) => started,
             Err(StartError::NoRoom(limit)) => {
                 return link.send_json(&ResumeReply::NoRoom(limit)).await.unwrap_or_default();
+            }
+            Err(StartError::State(error)) if has_home && error.is_transient() => {
+                let owner = if let StateError::OwnedBy(owner) = error { Some(owner) } else { None };
+                return link.send_json(&ResumeReply::Retry(owner)).await.unwrap_or_default();
             }
             Err(error) => {
                 return link.send_json(&ResumeReply::Failed(error.to_string())).await.unwrap_or_default();

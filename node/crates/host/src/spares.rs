@@ -34,7 +34,7 @@ struct Spare {
 impl Spares {
     /// Sets the routes and commands to keep spares for, and stops all other spares.
     pub(crate) fn configure(&self, launcher: &Arc<Launcher>, mut wanted: Vec<(String, Arc<ChildCommand>)>) {
-        wanted.retain(|(_, command)| command.spare > 0 && !command.state.outlives_sessions());
+        wanted.retain(|(_, command)| command.uses_spares());
         let mut pools = self.0.locked();
         let mut old_pools = std::mem::take(&mut *pools);
         for (route, command) in wanted {

@@ -208,3 +208,6 @@ pub(crate) const INSTALL_RETRY_MIN: Duration = Duration::from_secs(2);
 pub(crate) const INSTALL_RETRY_MAX: Duration = Duration::from_secs(60);
 /// How often an unneeded installation is checked until it can be removed. Its last server may be another node's.
 pub(crate) const UNUSED_PACKAGE_POLL: Duration = Duration::from_secs(5);
+
+/// The pause before a node tries again to carry over a home whose saved home was in use or unavailable.
+pub(crate) const CARRY_RETRY: Duration = Duration::from_secs(5);

@@ -9,7 +9,9 @@ use arc_swap::ArcSwap;
 use ringway_auth::NODE_KEY_FILE_CHECKS;
 use ringway_cluster::queries::Nodes;
 use ringway_cluster::{Cluster, seconds_since_epoch};
-use ringway_config::{self as config, Config, ConfigErrors, FixedSetting, Flags, Location, ServedRoutes};
+use ringway_config::{
+    self as config, Config, ConfigErrors, FixedSetting, Flags, Location, ServedRoutes, StateDirError,
+};
 use ringway_gateway::callers::authenticator::Authenticator;
 use ringway_gateway::events::{Event, Events};
 use ringway_gateway::front::drain_signal::DrainSignal;
@@ -20,6 +22,7 @@ use ringway_metrics::Metrics;
 use ringway_os::Fault;
 use ringway_os::FaultReports;
 use ringway_os::file_watch::WatchedFiles;
+use ringway_state::projects;
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -46,8 +49,8 @@ type ConfigHook = Box<dyn Fn(&Config) -> anyhow::Result<()> + Send + Sync>;
 /// Applies configuration changes to a running node.
 pub struct Reloader {
     pub source: ConfigSource,
-    /// Closes the admin endpoint to a configuration's servers.
-    pub protect_admin: ConfigHook,
+    /// Closes the node's ports, and those of a configuration's local servers, to sandboxed servers.
+    pub close_ports: ConfigHook,
     pub recipes: Recipes,
     /// The startup values of the settings that need a restart.
     pub fixed: Vec<FixedSetting>,
@@ -137,8 +140,16 @@ impl Reloader {
     /// Applies a configuration if it is valid.
     async fn apply(&mut self, text: &[u8]) -> Result<Config, ConfigErrors> {
         let (path, text, flags) = (self.path(), text.to_vec(), self.source.flags.clone());
-        let config =
-            read_files(move || config::load_file(Some((&path, &text)), flags, NODE_KEY_FILE_CHECKS)).await?;
+        let load = move || {
+            let config = config::load_file(Some((&path, &text)), flags, NODE_KEY_FILE_CHECKS)?;
+            projects::check_not_renamed(&config).map_err(|error| config_error(&error))?;
+            // A disk that has failed must not keep an operator from changing the file.
+            if let Err(error @ StateDirError::Temporary { .. }) = config.check_state_dir() {
+                return Err(config_error(&error));
+            }
+            Ok(config)
+        };
+        let config = read_files(load).await?;
         // Reject an empty file, such as one left by a failed `command > file`. Applying it would remove every route, or
         // the `auth` of a route that flags define.
         if self.has_settings && !config.file_has_settings {
@@ -146,7 +157,7 @@ impl Reloader {
         }
         let plan = self.recipes.plan(self.front.load().routes(), &config.routes);
         let (routes, auth) = self.prepare(&config, &plan).await?;
-        (self.protect_admin)(&config).map_err(|error| config_error(&format!("{error:#}")))?;
+        (self.close_ports)(&config).map_err(|error| config_error(&format!("{error:#}")))?;
         ringway_log::change_logging(&config.log, config.log_format).map_err(|error| config_error(&error))?;
         self.connections.set_limits(config.limits);
         self.proxy_senders.configure(&config);

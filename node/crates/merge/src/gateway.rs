@@ -10,7 +10,6 @@ use hyper::{Method, StatusCode};
 use proto::id::{Nonce, Principal, RouteId};
 use proto::wire::MemberSession;
 use ringway_config::{AccountScope, Route, ServedRoutes};
-use ringway_http::forwarded::{FORWARDED_PREFIX, PROXY_HEADERS};
 use ringway_http::headers::{
     EVENT_STREAM, FieldName, Headers, JSON, JSON_OR_EVENTS, PROTOCOL_VERSION, SESSION_ID,
 };
@@ -20,9 +19,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-
-/// The client's headers that every member gets, besides those of proxies. Any other header may hold a credential.
-const COMMON_HEADERS: [&str; 5] = ["accept-language", "traceparent", "tracestate", "user-agent", "via"];
 
 pub type BoxFuture<T> = ringway_runtime::BoxFuture<'static, T>;
 
@@ -225,9 +221,7 @@ impl Client {
         let merged = self.current_route();
         let settings = merged.members.iter().find(|settings| settings.route == member);
         let is_passed = |name: &FieldName| {
-            COMMON_HEADERS.contains(&name.as_str())
-                || PROXY_HEADERS.contains(name)
-                || name.as_str() == FORWARDED_PREFIX.as_str()
+            ringway_config::is_common_header(name)
                 || settings
                     .is_some_and(|settings| settings.passed_headers.iter().any(|passed| name == passed))
         };

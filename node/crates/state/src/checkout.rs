@@ -1,4 +1,4 @@
-//! Lends a state to one server: its working folder, and the saves made from that folder.
+//! Lends a state to its servers: its working folder, and the saves made from that folder.
 
 use super::disk::health::DiskCondition;
 use super::disk::pack::Pack;
@@ -46,27 +46,34 @@ pub struct Checkout {
     states: Arc<States>,
     pub volume: Arc<Volume>,
     pub route: String,
-    /// The state text that the previous server exported.
-    pub text: Option<Arc<str>>,
     /// Whether acknowledged changes may be missing.
     pub is_incomplete: bool,
     /// Whether the client has yet to learn that an operator has replaced the content.
     pub is_replaced: bool,
     pub replacement_notices: Option<ReplacementNotices>,
-    snapshot: Arc<Snapshot>,
+    /// Changes only during a [`PendingSave`].
+    saved: Mutex<Saved>,
     /// Locked only on blocking threads.
     watch: Arc<Mutex<FolderWatch>>,
     initial_len: u64,
-    name_lookup: NameLookup,
+    name_lookup: tokio::sync::Mutex<NameLookup>,
     evictions: watch::Receiver<()>,
     _exclusive: OwnedMutexGuard<()>,
+}
+
+/// The content of the last saved version.
+#[derive(Clone, Debug)]
+struct Saved {
+    snapshot: Arc<Snapshot>,
+    text: Option<Arc<str>>,
 }
 
 /// A save in progress. It holds the state's lock, because a compaction would drop the scanned chunks.
 #[derive(Debug)]
 pub struct PendingSave<'a> {
-    checkout: &'a mut Checkout,
+    checkout: &'a Checkout,
     draft: OwnedMutexGuard<Draft>,
+    before: Saved,
     snapshot: Arc<Snapshot>,
 }
 
@@ -125,17 +132,28 @@ impl Checkout {
             is_incomplete,
             is_replaced,
             replacement_notices,
-            snapshot: Snapshot::from_files(manifest.files, files_len, excluded).into(),
+            saved: Mutex::new(Saved {
+                snapshot: Snapshot::from_files(manifest.files, files_len, excluded).into(),
+                text: manifest.text,
+            }),
             watch: Arc::default(),
-            text: manifest.text,
             initial_len: len,
-            name_lookup: NameLookup::default(),
+            name_lookup: Default::default(),
             _exclusive: exclusive,
         })
     }
 
     pub fn path(&self) -> Option<&str> {
         self.folder.as_ref()?.path().to_str()
+    }
+
+    /// Returns the state text that a server has exported last.
+    pub fn text(&self) -> Option<Arc<str>> {
+        self.saved.locked().text.clone()
+    }
+
+    fn snapshot(&self) -> Arc<Snapshot> {
+        self.saved.locked().snapshot.clone()
     }
 
     /// Returns the route's state policy from the current configuration.
@@ -152,6 +170,11 @@ impl Checkout {
         let mut evictions = self.evictions.clone();
         let stopping = self.states.stopping.clone();
         async move { _ = stopping.run_until_cancelled(evictions.changed()).await }
+    }
+
+    /// Returns whether [`Self::evicted`] would resolve at once.
+    pub fn is_evicted(&self) -> bool {
+        self.evictions.has_changed().unwrap_or(true) || self.is_node_stopping()
     }
 
     /// Tells whether this node's disk hangs while other nodes could save the state.
@@ -187,7 +210,7 @@ impl Checkout {
     /// Checks the folder for changes. Reads only the files that the server has mapped.
     pub async fn may_have_changed(&self) -> bool {
         let Some(folder) = self.folder.clone() else { return false };
-        let snapshot = self.snapshot.clone();
+        let snapshot = self.snapshot();
         let watch = self.watch.clone();
         self.states
             .store()
@@ -203,8 +226,8 @@ impl Checkout {
 
     /// Adds kernel watches for the files of a large folder that have not changed recently. Call about once a second.
     pub async fn watch_files(&self) {
-        if let Some(folder) = self.folder.clone().filter(|_| FolderWatch::is_worth_watching(&self.snapshot)) {
-            let snapshot = self.snapshot.clone();
+        let snapshot = self.snapshot();
+        if let Some(folder) = self.folder.clone().filter(|_| FolderWatch::is_worth_watching(&snapshot)) {
             let watch = self.watch.clone();
             let _ = run_blocking(move || {
                 watch.locked().maintain(&snapshot, &folder.dir);
@@ -214,9 +237,10 @@ impl Checkout {
         }
     }
 
-    pub async fn begin_save(&mut self) -> PendingSave<'_> {
+    pub async fn begin_save(&self) -> PendingSave<'_> {
         let draft = self.volume.owned_draft().await;
-        PendingSave { draft, snapshot: self.snapshot.clone(), checkout: self }
+        let before = self.saved.locked().clone();
+        PendingSave { draft, snapshot: before.snapshot.clone(), before, checkout: self }
     }
 
     /// Replaces lost standbys and resets the retention timer.
@@ -322,17 +346,17 @@ impl PendingSave<'_> {
     }
 
     pub fn has_shrunk(&self) -> bool {
-        self.has_changed(None) && self.snapshot.has_shrunk(&self.checkout.snapshot)
+        self.has_changed(None) && self.snapshot.has_shrunk(&self.before.snapshot)
     }
 
     /// See [`Snapshot::truncation_times`].
     pub fn truncations(&self) -> Vec<SystemTime> {
-        self.snapshot.truncation_times(&self.checkout.snapshot)
+        self.snapshot.truncation_times(&self.before.snapshot)
     }
 
     pub fn has_changed(&self, text: Option<&Arc<str>>) -> bool {
-        !self.snapshot.has_same_files(&self.checkout.snapshot)
-            || text.is_some_and(|text| self.checkout.text.as_ref() != Some(text))
+        !self.snapshot.has_same_files(&self.before.snapshot)
+            || text.is_some_and(|text| self.before.text.as_ref() != Some(text))
     }
 
     /// Records that a client has been told that an operator replaced the state's content. A shared state has `notices`.
@@ -347,7 +371,7 @@ impl PendingSave<'_> {
             return Ok(());
         }
 
-        let text = text.or_else(|| self.checkout.text.clone());
+        let text = text.or_else(|| self.before.text.clone());
         let len = self.snapshot.len + text_len(text.as_deref());
         if self.has_changed(text.as_ref()) {
             let len_max = self.checkout.route_limit(&self.draft.head);
@@ -361,7 +385,12 @@ impl PendingSave<'_> {
         self.draft.head.is_incomplete = is_incomplete;
         self.draft.recorder.is_replacing = false;
         self.draft.recorder.window = self.checkout.policy().history;
-        self.checkout.name_lookup.complete(&self.checkout.states, &mut self.draft.head.label).await;
+        self.checkout
+            .name_lookup
+            .lock()
+            .await
+            .complete(&self.checkout.states, &mut self.draft.head.label)
+            .await;
         let files = self.snapshot.files.clone();
         let manifest = Manifest { files, text: text.clone(), ..self.draft.manifest().await? };
 
@@ -369,12 +398,12 @@ impl PendingSave<'_> {
         let checkout = self.checkout;
         if saved.is_ok() {
             checkout.volume.ownership.folder_len.store(len, Relaxed);
-            checkout.snapshot = self.snapshot;
-            checkout.text = text;
+            *checkout.saved.locked() = Saved { snapshot: self.snapshot, text };
         } else {
             // The pack may have dropped chunks, so force all files to be reread.
-            let Snapshot { files, len, excluded, .. } = &*checkout.snapshot;
-            checkout.snapshot = Snapshot::from_files(files.clone(), *len, excluded.clone()).into();
+            let Snapshot { files, len, excluded, .. } = &*self.before.snapshot;
+            checkout.saved.locked().snapshot =
+                Snapshot::from_files(files.clone(), *len, excluded.clone()).into();
         }
         saved
     }

@@ -53,6 +53,10 @@ pub enum StateError {
     /// No version of the requested time or earlier is kept.
     #[error("no version of that time is kept; see `ringway state history`, and the route's state_history")]
     NoVersion,
+    #[error(
+        "that version has no such file, or a folder above it is now a file; `ringway state export` shows its files"
+    )]
+    NoSuchFile,
     /// The requested version is damaged on all holders, or their lists of versions are.
     #[error(
         "the history of that time is damaged on all reachable nodes; try another time, or `ringway backup restore`"
@@ -116,6 +120,7 @@ impl StateError {
             | Self::NodeFull
             | Self::MayBeOld(_)
             | Self::NoVersion
+            | Self::NoSuchFile
             | Self::HistoryDamaged
             | Self::TargetHasData
             | Self::NoRoomForHistory

@@ -7,6 +7,7 @@ use super::disk::device::FileSystem;
 use super::disk::pack::{Pack, PackPath};
 use super::error::{Result, StateError, run_blocking};
 use super::folder::archive::{self, ExportMetadata};
+use super::folder::graft;
 use super::folder::scan::Snapshot;
 use super::folder::working::WorkingFolder;
 use super::history::archiver;
@@ -128,6 +129,20 @@ impl Export {
 
     pub(super) fn saved_at(self, saved_ms: u64) -> Self {
         Self { metadata: ExportMetadata { saved_ms, ..self.metadata }, ..self }
+    }
+
+    /// See [`graft::find`].
+    pub(super) fn find(&self, file: &str) -> Option<Vec<u8>> {
+        graft::find(&self.files, file)
+    }
+
+    /// Makes everything except the tree at `path` as in the `current` version.
+    pub(super) fn keep_only(&mut self, path: &[u8], current: Manifest) -> Result<()> {
+        self.files = graft::graft(&current.files, &self.files, path).ok_or(StateError::NoSuchFile)?.into();
+        let text_len = current.text.as_ref().map_or(0, |text| text.len() as u64);
+        self.len = graft::counted_len(&self.files) + text_len;
+        self.metadata.text = current.text;
+        Ok(())
     }
 
     /// Replaces the files and the text of a state. A version that was saved once is exempt from the size limit.

@@ -117,7 +117,8 @@ impl<'a> OrphanCheck<'a> {
         }
         let recorded = label.key_derivation.map(|derivation| derivation.is_per_caller);
         let is_per_caller = recorded.or_else(|| self.is_per_caller.get(&caller).copied());
-        if route.has_caller_state() {
+        // With a saved home, a state that a key has selected belongs to an earlier setting.
+        if route.has_states_of_callers() {
             // Without `auth`, a caller's principal may equal that of a key.
             route.auth.as_ref()?;
             if is_per_caller.is_some() {

@@ -32,16 +32,23 @@ pub struct ProjectRecord(BTreeMap<String, BTreeSet<String>>);
 pub const SHARING_REMEDY: &str =
     "set state_dir in each project: to that directory where the states belong, and to another one elsewhere";
 
-/// A project that seems new may have moved, or may be older than the lists of projects.
+/// Marks the names that a project's file had when it was last applied.
+const LATEST: char = '+';
+
+/// Saved data may belong to a file or a route that would start empty.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "this file has not run from this path before, but its routes have saved data: {}. If that data is this project's, \
-     set state_dir to its directory; to start with empty states instead, set state_dir = {new_dir:?}",
-    .findings.join("; ")
-)]
-pub struct PossiblyMoved {
-    findings: Vec<String>,
-    new_dir: PathBuf,
+pub enum PossiblyMoved {
+    #[error(
+        "this file has not run from this path before, but its routes have saved data: {}. If that data is this \
+         project's, set state_dir to its directory; to start with empty states instead, set state_dir = {new_dir:?}",
+        .findings.join("; ")
+    )]
+    File { findings: Vec<String>, new_dir: PathBuf },
+    #[error(
+        "the route {new} is new, and {gone}, which has saved data, is gone. If that is a rename, add state_name = \
+         {gone:?} to {new}; to start with empty states instead, add state_name = {new:?}"
+    )]
+    Route { gone: String, new: String },
 }
 
 impl ProjectRecord {
@@ -117,7 +124,10 @@ pub async fn record(
         let mut record = store.project_record();
         record.forget_missing_files(&own);
         if let Some(file) = &own.file {
-            record.0.entry(file.to_string_lossy().into_owned()).or_default().extend(names);
+            let known = record.0.entry(file.to_string_lossy().into_owned()).or_default();
+            known.retain(|name| !name.starts_with(LATEST));
+            known.extend(names.iter().map(|name| format!("{LATEST}{name}")));
+            known.extend(names);
         }
         let projects = record.by_route(&own);
         *store.projects.locked() = projects;
@@ -129,11 +139,12 @@ pub async fn record(
     states.store().run(update).await
 }
 
-/// Checks that a new `state_dir` hides no states, accounts or homes that may be this project's.
+/// Checks that neither a new `state_dir` nor a new path of a route hides states, accounts or homes that may be this
+/// project's. Blocks.
 pub fn check_not_moved(config: &Config) -> Result<(), PossiblyMoved> {
     let cluster = config.cluster.as_str();
     let mut findings = Vec::new();
-    for (dir, missing_file) in config.project.possible_former_dirs() {
+    for (dir, last_file) in config.project.possible_former_dirs() {
         let heads = stored_heads(&dir, cluster);
         let saved = BTreeSet::from_iter(heads.iter().filter_map(route_with_data));
         let has_data = |route: &&Arc<Route>| {
@@ -143,16 +154,38 @@ pub fn check_not_moved(config: &Config) -> Result<(), PossiblyMoved> {
         if paths.is_empty() {
             continue;
         }
-        let source = match missing_file {
-            Some(file) => format!("of {}, which is gone", file.display()),
-            None => "of an unknown project".to_owned(),
-        };
+        let source =
+            last_file.map_or("of an unknown project".to_owned(), |file| format!("of {}", file.display()));
         findings.push(format!("{paths} in {dir:?}, {source}"));
     }
     if findings.is_empty() {
-        Ok(())
-    } else {
-        Err(PossiblyMoved { findings, new_dir: config.project.path.clone() })
+        return check_not_renamed(config);
+    }
+    Err(PossiblyMoved::File { findings, new_dir: config.project.empty_dir() })
+}
+
+/// Checks that one edit has not both removed a route with saved data and added one that would start empty. Blocks.
+pub fn check_not_renamed(config: &Config) -> Result<(), PossiblyMoved> {
+    let record = ProjectRecord::stored(config);
+    let own = record.0.iter().filter(|(file, _)| config.project.has_file(file.as_ref()));
+    let known = BTreeSet::from_iter(own.flat_map(|(_, names)| names).map(String::as_str));
+    let is_new = |route: &&Arc<Route>| {
+        let has_lasting_state = route.has_states_of_callers() || route.has_shared_state();
+        has_lasting_state && !route.has_written_state_name && !known.contains(route.path.as_str())
+    };
+    let Some(new) = config.routes.iter().find(is_new) else { return Ok(()) };
+
+    let latest = known.iter().filter_map(|name| name.strip_prefix(LATEST));
+    let removed =
+        Vec::from_iter(latest.filter(|name| !config.routes.iter().any(|route| route.is_named(name))));
+    if removed.is_empty() {
+        return Ok(());
+    }
+    let heads = stored_heads(&config.project.path, config.cluster.as_str());
+    let mut lasting = heads.iter().filter_map(live_label).filter(|label| label.session.is_none());
+    match lasting.find(|label| removed.contains(&label.route.as_str())) {
+        Some(label) => Err(PossiblyMoved::Route { gone: label.route.clone(), new: new.path.clone() }),
+        None => Ok(()),
     }
 }
 

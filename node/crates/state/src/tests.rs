@@ -493,6 +493,9 @@ async fn small_change_replicates_few_bytes() {
 #[tokio::test(start_paused = true)]
 async fn old_versions_are_compacted_away() {
     let cluster = Cluster::new("ab");
+    for node in "ab".chars() {
+        cluster.node(node).set_policy(ROUTE, StatePolicy { history: None, ..StatePolicy::default() });
+    }
     let mut checkout = cluster.check_out('a').await.expect("open");
     for seed in 0..20 {
         write(&mut checkout, noise(300_000, seed)).await.expect("saved");
@@ -522,7 +525,7 @@ async fn late_pointer_keeps_the_chunks_that_a_new_owner_has_fetched() {
     let copy = cluster.node('d').holder().copy(id());
     copy.record_pointer(cluster.node('a').holder().head(id()).expect("a head"));
 
-    let mut checkout = cluster.check_out('d').await.expect("open");
+    let checkout = cluster.check_out('d').await.expect("open");
     copy.store_pointer().expect("stored");
     checkout.begin_save().await.commit(None, false).await.expect("saved");
 }

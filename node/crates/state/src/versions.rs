@@ -145,8 +145,15 @@ pub async fn export_at(states: &States, id: StateId, time_ms: u64, is_forced: bo
 }
 
 /// Replaces a state's content with the last version that was saved at or before `time_ms`. If `is_exact`, an earlier
-/// version does not count: the operator has confirmed one, which may have been dropped since.
-pub async fn restore(states: &States, id: StateId, time_ms: u64, is_exact: bool) -> Result<Restored> {
+/// version does not count: the operator has confirmed one, which may have been dropped since. With `file`, only that file or
+/// directory goes back.
+pub async fn restore(
+    states: &States,
+    id: StateId,
+    time_ms: u64,
+    is_exact: bool,
+    file: Option<&str>,
+) -> Result<Restored> {
     let versions = match Versions::list(states, id, false).await {
         // Open the state first. That waits for absent nodes, and records the possible loss if they don't return.
         Err(StateError::MayBeOld(_)) => {
@@ -163,13 +170,18 @@ pub async fn restore(states: &States, id: StateId, time_ms: u64, is_exact: bool)
     let Some(version) = chosen else {
         return Ok(Restored { saved_ms, has_changed: false, undo: Undo::default() });
     };
-    let export = versions.export(states, version).await?;
+    let mut export = versions.export(states, version).await?;
+    // Before the server is stopped for nothing.
+    let path = file.map(|file| export.find(file).ok_or(StateError::NoSuchFile)).transpose()?;
 
     let volume = states.open(id, OpenMode::Overwrite(&versions.current.label)).await?;
     let _exclusive = volume.evict().await;
     let mut draft = volume.draft().await;
     if draft.head.timeline_id() != versions.current.timeline_id() {
         return Err(StateError::NotFound); // deleted meanwhile
+    }
+    if let Some(path) = path {
+        export.keep_only(&path, draft.manifest().await?)?;
     }
     let content = NewContent::Version(Box::new(export));
     let undo = operations::replace_content(states, &mut draft, content, |_| {}).await?;

@@ -18,13 +18,14 @@ pub(crate) async fn handle(admin: &Admin, method: &Method, name: &str, query: &s
         recover(states, id).await?;
     }
     let bad_time = || invalid("at_ms must be a Unix time in milliseconds");
-    let at_ms =
-        parameter(query, "at_ms").map(|text| text.parse::<u64>().map_err(|_| bad_time())).transpose()?;
+    let file = parameter(query, "file");
+    let time = parameter(query, if file.is_some() { "file_at_ms" } else { "at_ms" });
+    let at_ms = time.map(|text| text.parse::<u64>().map_err(|_| bad_time())).transpose()?;
     let is_exact = has_flag(query, "exact");
 
     if method == Method::POST {
         let Restored { saved_ms, has_changed, undo } =
-            versions::restore(states, id, at_ms.ok_or_else(bad_time)?, is_exact).await?;
+            versions::restore(states, id, at_ms.ok_or_else(bad_time)?, is_exact, file.as_deref()).await?;
         tracing::info!(state = %id, saved_ms, has_changed, "an operator has restored a state");
         let result = json!({ "id": id.to_string(), "restored": has_changed, "saved_ms": saved_ms, "kept_ms": undo.kept_ms, "not_kept": undo.not_kept });
         return Ok(ok_response(&result));

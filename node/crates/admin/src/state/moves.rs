@@ -126,14 +126,17 @@ async fn move_one(admin: &Admin, from: &str, to: &Destination, may_replace: bool
 impl Destination {
     /// Returns the route of a destination that has a state for each caller.
     fn caller_route(&self) -> Option<&Arc<Route>> {
-        self.served.configured().iter().find(|route| route.is_named(&self.name) && route.has_caller_state())
+        self.served
+            .configured()
+            .iter()
+            .find(|route| route.is_named(&self.name) && route.has_states_of_callers())
     }
 
     /// Returns the label of a destination that is one state.
     fn single_label(&self) -> Result<StateLabel> {
         let is_named = |route: &Route| names::strip_route(route, &self.name).is_some();
         let mut routes = self.served.configured().to_vec();
-        routes.retain(|route| is_named(route) && (route.has_caller_state() || route.has_shared_state()));
+        routes.retain(|route| is_named(route) && (route.has_states_of_callers() || route.has_shared_state()));
         if routes.is_empty() {
             return Err(invalid(
                 r#"the target must be a configured route with state = "caller" or "shared""#,

@@ -68,8 +68,10 @@ pub(super) fn label_for_name(routes: &[Arc<Route>], name: &str) -> Result<StateL
         });
     }
 
-    let found =
-        routes.iter().filter(|route| route.keeps_state() && !route.has_shared_state()).find_map(|route| {
+    let found = routes
+        .iter()
+        .filter(|route| route.saves_homes() || (route.keeps_state() && !route.has_shared_state()))
+        .find_map(|route| {
             let caller = strip_route(route, name)?.strip_prefix(':').filter(|caller| !caller.is_empty())?;
             Some((route, route.auth.as_ref()?, caller))
         });

@@ -8,6 +8,7 @@ mod clocks;
 mod clues;
 mod conditions;
 mod files;
+mod homes;
 mod host_files;
 mod merge;
 mod nodes;
@@ -64,6 +65,8 @@ pub struct NodeStatus {
     serves_without_quorum: bool,
     host_files: HostFiles,
     secrets: Option<SecretUse>,
+    /// What this host's sandbox can't separate, if a route has one.
+    sandbox_gaps: Option<String>,
 }
 
 /// Returns [this node's list](of_node), with the files and secrets that only a comparison of all nodes can judge.
@@ -103,11 +106,13 @@ async fn complete(admin: &Admin, mut problems: Problems) -> NodeStatus {
     }
     files::check(admin, &mut problems);
     service::check(admin, &mut problems).await;
+    homes::check(admin, &mut problems).await;
     offers::check(admin, &mut problems);
     storage::check_states(admin, &mut problems);
     restart::join_with_cause(&mut problems);
     let backup =
         admin.offsite.as_ref().map(|offsite| storage::check_backup(offsite, &admin.metrics, &mut problems));
+    let has_sandbox = admin.backends.served_routes().iter().any(|route| route.is_sandboxed());
     NodeStatus {
         problems: probes::check_descriptors().unwrap_or(problems).0,
         attempts,
@@ -120,6 +125,7 @@ async fn complete(admin: &Admin, mut problems: Problems) -> NodeStatus {
             && admin.backends.external_routes() != ExternalRoutes::None,
         host_files: HostFiles::default(),
         secrets: None,
+        sandbox_gaps: has_sandbox.then(ringway_config::sandbox_gaps).flatten(),
     }
 }
 
@@ -138,6 +144,7 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
     let mut all_links = BTreeMap::new();
     let mut without_quorum = Vec::new();
     let mut all_files = Vec::new();
+    let mut nodes_by_gaps = BTreeMap::<String, Vec<String>>::new();
     let mut all_secrets = SecretReports::new(&unreachable, admin.cluster.topology().succession.digest());
     for (node, status) in answers {
         let NodeStatus {
@@ -150,7 +157,11 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
             serves_without_quorum,
             host_files,
             secrets,
+            sandbox_gaps,
         } = status;
+        if let Some(gaps) = sandbox_gaps {
+            nodes_by_gaps.entry(gaps).or_default().push(node.to_string());
+        }
         for mut problem in problems {
             if problem.nodes.is_empty() {
                 problem.nodes.push(node.to_string());
@@ -202,6 +213,12 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
     let other_secrets = all_secrets.other_secrets();
     let mut sentences = vec![summarize(&list, &problems, &survival, &without_quorum)];
     sentences.extend(notes);
+    for (gaps, nodes) in nodes_by_gaps {
+        sentences.push(format!(
+            "At {}, the sandbox does not separate users' {gaps}.",
+            ringway_text::join_list(nodes)
+        ));
+    }
     sentences.extend(other_secrets.iter().map(|secret| all_secrets.describe(secret)));
     Status {
         health: problems.first().map_or("ok", |worst| &worst.severity).to_owned(),

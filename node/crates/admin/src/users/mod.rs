@@ -120,7 +120,7 @@ async fn remove(admin: &Admin, Inventory { caller, user, sessions, states }: Inv
     let routes = admin.backends.served_routes();
     let possible = routes
         .iter()
-        .filter(|route| route.has_caller_state())
+        .filter(|route| route.has_states_of_callers())
         .map(|route| caller_state_id(route.state_name(), caller));
     let ids = BTreeSet::from_iter(possible.chain(states));
     for &id in &ids {

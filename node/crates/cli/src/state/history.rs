@@ -1,6 +1,6 @@
 //! `ringway state history` and `ringway state restore`.
 
-use super::{Target, check_complete};
+use super::{Target, check_complete, percent_encode};
 use crate::admin::AdminClient;
 use crate::confirm::confirm;
 use crate::moment::Moment;
@@ -74,23 +74,31 @@ fn version_row(version: &Value) -> Vec<String> {
     vec![Moment(saved_ms).to_string(), duration_cell(age_s), size, note.to_owned()]
 }
 
-pub(super) fn restore(target: &Target, at: Moment, yes: bool) -> Result<(), CliError> {
+pub(super) fn restore(target: &Target, at: Moment, file: Option<&str>, yes: bool) -> Result<(), CliError> {
     let admin = AdminClient::new(&target.admin)?;
     let version = Version::find(&admin, target, at)?;
     let name = &target.state;
+    let subject = file.map_or_else(|| name.clone(), |file| format!("{file} of {name}"));
     if !yes {
         confirm(
             "state restore",
-            &format!("This stops the server of {name} and restores {version}. Continue?"),
+            &format!("This stops the server of {name}, and restores {subject} to {version}. Continue?"),
         )?;
     }
 
-    let response = request(&admin, Method::POST, &version.path(target))?;
+    // A node that does not know `file` would restore the whole state, but refuses a request without `at_ms`.
+    let path = match file {
+        Some(file) => {
+            format!("{}&file={}", version.path(target).replace("at_ms=", "file_at_ms="), percent_encode(file))
+        }
+        None => version.path(target),
+    };
+    let response = request(&admin, Method::POST, &path)?;
     if target.admin.json {
         return print_json(&response);
     }
     if response["restored"] == true {
-        table::print_line(&format!("restored {name} to {version}"));
+        table::print_line(&format!("restored {subject} to {version}"));
     } else {
         table::print_line(&format!("nothing to restore: {name} has not changed since {}", version.saved));
     }

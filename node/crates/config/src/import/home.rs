@@ -5,8 +5,8 @@
 
 use super::command::Command;
 use super::known_servers::{folders_start, pinned_major};
-use super::own_files::saved_home;
 use super::toml_text::{format_value, toml_line};
+use crate::home::HOME_PLACEHOLDER;
 use ringway_text::{escape_unprintable, join_list};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -65,7 +65,7 @@ pub(super) fn give_home(command: &mut Command, warnings: &mut BTreeSet<String>) 
     if let Some(start) = folders_start(command).filter(|_| !command.runs_elsewhere()) {
         let mut targets = Vec::new();
         for word in &mut command.words[start..] {
-            let path = word.trim_end_matches('/').replacen(&saved_home(), NODE_HOME, 1);
+            let path = word.trim_end_matches('/').replacen(HOME_PLACEHOLDER, NODE_HOME, 1);
             if path == NODE_HOME || path_in_home(&path).is_some() {
                 targets.push(std::mem::replace(word, path.replacen(NODE_HOME, "~", 1)));
             }

@@ -2,14 +2,16 @@
 
 use super::command::Command;
 use super::{browsers, own_files};
+use crate::home::HOME_PLACEHOLDER;
 use crate::template::STATE_PLACEHOLDER;
 use std::collections::BTreeSet;
 
-/// Without `auth`, the data still outlasts a session, as it does in the client.
-const DATA_STATE: &str = "state = \"caller\"\nstate_without_auth = \"shared\"\nserial_calls = true\n";
+/// The memory server loses writes if calls overlap, also those of two processes. Without `auth`, its data still outlasts a
+/// session, as it does in the client.
+const MEMORY_STATE: &str = "state = \"caller\"\nstate_without_auth = \"shared\"\nserial_calls = true\n";
 const MEMORY_FILE: &str = "MEMORY_FILE_PATH";
 
-/// Points a server at its state folder, and returns the route's state settings.
+/// Points a server at its state folder or its home, and returns the route's settings for that if the server has data.
 pub(super) fn give_state(command: &mut Command, warnings: &mut BTreeSet<String>) -> Option<String> {
     if command.runs_elsewhere() {
         return None;
@@ -28,8 +30,8 @@ pub(super) fn give_state(command: &mut Command, warnings: &mut BTreeSet<String>)
 
     let end = Some(command.words.len());
     if arguments_start(command, "server-sqlite") == end {
-        command.words.extend(["--db-path", "{state}/data.db"].map(str::to_owned));
-        return Some(DATA_STATE.to_owned());
+        command.words.extend(["--db-path", "{home}/data.db"].map(str::to_owned));
+        return Some(String::new());
     }
     if folders_start(command) == end {
         // With `auth` the server gets no roots, and would have no folder at all.
@@ -38,7 +40,7 @@ pub(super) fn give_state(command: &mut Command, warnings: &mut BTreeSet<String>)
 
     let copies = own_files::give_own_files(command, warnings);
     warnings.extend(shared_data(command).map(|data| format!("all callers share {data}, also with `auth`")));
-    Some(copies? + DATA_STATE)
+    copies
 }
 
 fn give_memory_state(command: &mut Command, warnings: &mut BTreeSet<String>) -> Option<String> {
@@ -62,7 +64,7 @@ fn give_memory_state(command: &mut Command, warnings: &mut BTreeSet<String>) -> 
     }
     command.words.retain(|word| !word.starts_with(&assignment));
     command.set_variable(MEMORY_FILE, "{state}/graph.jsonl");
-    Some(DATA_STATE.to_owned())
+    Some(MEMORY_STATE.to_owned())
 }
 
 /// Returns the first number of the version in `package@version`.
@@ -79,7 +81,7 @@ fn shared_data(command: &Command) -> Option<&'static str> {
     ];
     servers.into_iter().find_map(|(package, data)| {
         let arguments = &command.words[arguments_start(command, package)?..];
-        let is_saved = |word: &String| word.contains(STATE_PLACEHOLDER);
+        let is_saved = |word: &String| word.contains(STATE_PLACEHOLDER) || word.contains(HOME_PLACEHOLDER);
         let mut paths = arguments.iter().filter(|word| !word.starts_with('-') || word.contains('='));
         (!arguments.iter().any(is_saved) || !paths.all(is_saved)).then_some(data)
     })

@@ -7,13 +7,12 @@ use super::command::{Command, split_option};
 use super::home::{NODE_HOME, is_login_folder, path_in_home};
 use super::project::launcher_len;
 use super::toml_text::toml_line;
-use crate::home::SAVED_HOME;
+use crate::home::HOME_PLACEHOLDER;
 use crate::in_node_home;
 use crate::named_files::DATABASES;
 use crate::named_paths::is_code;
 use crate::runtime_paths::is_runtime_variable;
 use crate::state::LEN_MAX_DEFAULT;
-use crate::template::STATE_PLACEHOLDER;
 use ringway_text::{escape_unprintable, join_list};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -85,10 +84,6 @@ pub(super) fn give_own_files(command: &mut Command, warnings: &mut BTreeSet<Stri
     Some(toml_line("home_copies", Some(Vec::from_iter(files))) + &required)
 }
 
-pub(super) fn saved_home() -> String {
-    format!("{STATE_PLACEHOLDER}/{SAVED_HOME}")
-}
-
 fn list<'a>(files: impl IntoIterator<Item = &'a String>) -> String {
     join_list(files.into_iter().map(|file| escape_unprintable(file)))
 }
@@ -113,7 +108,7 @@ fn redirect(command: &mut Command, warnings: &mut BTreeSet<String>) -> BTreeSet<
             {
                 warnings.insert(
                     "all callers share a path of your home that is inside a script, JSON or other text: unless that path \
-                     has code, write {state} in its place, and set state = \"caller\""
+                     has code, write $HOME in its place, and name the file in home_copies"
                         .to_owned(),
                 );
             }
@@ -133,7 +128,7 @@ fn redirect(command: &mut Command, warnings: &mut BTreeSet<String>) -> BTreeSet<
                     let slash = if file.is_empty() { "" } else { "/" };
                     // A server may append a name to a folder that ends in a slash.
                     let end = &part[value.trim_end_matches('/').len()..];
-                    rewritten += &format!("{start}{}{slash}{file}{end}", saved_home());
+                    rewritten += &format!("{start}{HOME_PLACEHOLDER}{slash}{file}{end}");
                     files.insert(file);
                 }
                 None => rewritten += part,

@@ -5,7 +5,7 @@ use super::entry::Entry;
 use super::error::SkipReason;
 use super::toml_text::{format_value, toml_line};
 use super::values::{Converter, Dialect};
-use super::{browsers, codex, home, known_servers, project};
+use super::{browsers, codex, grants, home, known_servers, project};
 use crate::UpstreamUrl;
 use crate::server_settings::is_reserved_header;
 use crate::template::{Segment, Template};
@@ -121,8 +121,8 @@ fn command(entry: &mut Entry, converter: &mut Converter<'_>) -> Result<String, S
     }
 
     converter.notices.extend((!home.is_empty()).then_some(super::PRIVATE_HOME));
-    converter.notices.extend(state.is_none().then_some(super::LOCAL_FILES));
-    Ok(command.into_toml() + &home + &state.unwrap_or_default())
+    let grants = grants::write(&command, &home, &mut converter.warnings);
+    Ok(command.into_toml() + &home + &grants + &state.unwrap_or_default())
 }
 
 /// Starts the command in its project's folder only if the command depends on that.

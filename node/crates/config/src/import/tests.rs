@@ -68,7 +68,7 @@ fn converts_each_kind_of_server() {
         (
             json!({ "command": "node ./a.js", "envFile": ".env" }),
             json!({ "command": ["node", "./a.js"], "cwd": "/project/", "env_file": "/project/.env" }),
-            "stay on one host",
+            "all callers share its cwd",
         ),
         (
             json!({ "serverUrl": "http://h/sse?a=b", "headers": { "X": "Bearer ${input:my-token}", "Connection": "a" } }),

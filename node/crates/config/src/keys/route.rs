@@ -1,7 +1,7 @@
 //! The keys of a route.
 
 use super::Shape::{
-    AnyTable, Boolean, Either, Integer, IntegerTable, Table, Tables, Text, TextTable, Texts, Words,
+    AnyTable, Boolean, Either, Integer, IntegerTable, Integers, Table, Tables, Text, TextTable, Texts, Words,
 };
 use super::auth::AUTH;
 use super::{Key, SIZE, key};
@@ -26,7 +26,7 @@ pub(crate) const ROUTE: &[Key] = &[
     )
     .see("docs/accounts.md"),
     key("authorization", Words(&["pass", "drop"]), "Whether the server gets the client's `Authorization`.")
-        .default("`drop` if `auth` accepts tokens, otherwise `pass`"),
+        .default("`drop` with `auth`, otherwise `pass`"),
     key("upstream_tls", Table(UPSTREAM_TLS), "The server's `ca` and `name`, and a client `cert` and `key`.")
         .default("the system's CAs"),
     key("http_version", Words(&["auto", "1.1", "2"]), "The server's HTTP version: `1.1` or `2`.")
@@ -48,14 +48,10 @@ pub(crate) const ROUTE: &[Key] = &[
         .default("depends on the servers")
         .see("docs/merging.md#clients-without-sessions"),
     key("env", TextTable, "Variables for the command.").see("docs/security.md#stdio-servers"),
-    key(
-        "pass_env",
-        Texts,
-        "Variables of the node that this command gets if they are set, and other commands don't.",
-    ),
+    key("pass_env", Texts, "Variables of the node that this command gets if they are set."),
     key("env_file", Text, "A file of `NAME=value` lines, read at each start. `env` overrides it."),
     key("cwd", Text, "The command's working directory.")
-        .default("`{state}` with `state`, `{home}` if any route has `auth`, otherwise the node's"),
+        .default("`{state}` with `state`, `{home}` if the node has users, otherwise the node's"),
     key(
         "home",
         Words(&["private", "overlay", "shared"]),
@@ -67,17 +63,22 @@ pub(crate) const ROUTE: &[Key] = &[
     key("home_copies", Texts, "Files and folders of the node's home to copy into private homes."),
     key("required_copies", Texts, "The entries of `home_copies` that must not start empty."),
     key("roots", Words(&["pass", "none"]), "Whether the command gets clients' roots.")
-        .default("`none` with `state` or if any route has `auth`, otherwise `pass`")
+        .default("`none` with `state` or if the node has users, otherwise `pass`")
         .see("docs/state.md#working-directory-and-roots"),
     key("sandbox", Boolean, "Hide other servers' files and the node's secrets from the command.")
-        .default("`true` if any route has `auth`")
+        .default("`true` if the node has users")
         .see("docs/sandbox.md"),
     key("read_only_home", Boolean, "Protect the node's home from the command.")
         .default("`true` with a sandbox and a private home"),
-    key("readable", Texts, "Further paths in the node's home that a sandboxed command may read.")
+    key("readable", Texts, "Paths that a sandboxed command may read.")
         .see("docs/sandbox.md#what-a-server-may-use"),
-    key("writable", Texts, "Further paths and sockets that a sandboxed command may write to.")
+    key("writable", Texts, "Paths and sockets that a sandboxed command may write to.")
         .see("docs/sandbox.md#what-a-server-may-use"),
+    key("ports", Integers, "Closed ports of this machine that a sandboxed command may use.")
+        .see("docs/sandbox.md#ports"),
+    key("public_arguments", Boolean, "Allow references in `command`, although `ps` shows their values.")
+        .default("`false`")
+        .see("docs/security.md#secrets-in-arguments"),
     key("trace_sandbox", Boolean, "Show every refused path in `ringway stderr`. Slows the server.")
         .default("`false`")
         .see("docs/sandbox.md#trace-refusals"),
@@ -92,8 +93,7 @@ pub(crate) const ROUTE: &[Key] = &[
         .see("docs/stdio.md#idle-sessions"),
     key("max_memory", SIZE, "Each server's memory limit, including its subprocesses.")
         .see("docs/stdio.md#memory-and-disk-limits"),
-    key("max_disk", SIZE, "The limit on each server's temporary files and unsaved home.")
-        .see("docs/stdio.md#disk"),
+    key("max_disk", SIZE, "The limit on each server's temporary files and home.").see("docs/stdio.md#disk"),
     key("rebalance", Boolean, "Whether servers may be moved, or stopped to make room.")
         .default("`true`")
         .see("docs/stdio.md#what-a-stop-loses"),
@@ -102,7 +102,7 @@ pub(crate) const ROUTE: &[Key] = &[
         Either(&[Boolean, Words(&["session", "caller", "shared"])]),
         "A durable folder per `session` (or `true`), per `caller` (needs `auth`), or `shared`.",
     )
-    .default("`false`")
+    .default("with `auth`, each caller's home is saved; `false` saves nothing")
     .see("docs/state.md"),
     key(
         "state_without_auth",
@@ -110,7 +110,7 @@ pub(crate) const ROUTE: &[Key] = &[
         "Replaces `caller` state without `auth`: `session` or `shared`.",
     ),
     key("max_state_bytes", SIZE, "The maximum size of the state folder.")
-        .default("256 MiB")
+        .default("256 MiB; none for a saved home")
         .see("docs/configuration.md#limits"),
     key(
         "max_state_lag",
@@ -132,7 +132,9 @@ pub(crate) const ROUTE: &[Key] = &[
     key("state_name", Text, "The state's name; after a rename, the former path.")
         .default("`path`")
         .see("docs/state-history.md#rename-a-route"),
-    key("state_history", Text, "How long earlier versions are kept.").see("docs/state-history.md"),
+    key("state_history", Text, "How long earlier versions are kept.")
+        .default("`3d`")
+        .see("docs/state-history.md"),
     key("state_retention", Text, "How long unused state is kept.")
         .default("`7d`; `forever` for `caller` and `shared` state"),
     key("serial_calls", Boolean, "Send one tool call at a time; needs `state`.")

@@ -42,6 +42,7 @@ fn value_schema(shape: &Shape) -> Value {
         Shape::Texts => json!({ "type": ["array", "string"], "items": { "type": "string" } }),
         Shape::Words(words) => json!({ "type": "string", "enum": words }),
         Shape::Integer => json!({ "type": "integer", "minimum": 0 }),
+        Shape::Integers => json!({ "type": "array", "items": value_schema(&Shape::Integer) }),
         Shape::Number => json!({ "type": "number", "minimum": 0 }),
         Shape::Boolean => json!({ "type": "boolean" }),
         Shape::Edition => json!({ "enum": [EDITION, EDITION.parse::<Value>().ok()] }),

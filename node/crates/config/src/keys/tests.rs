@@ -74,6 +74,7 @@ fn samples(shape: &Shape) -> Vec<&'static str> {
         Shape::Text | Shape::Words(_) => vec![TEXT],
         Shape::Texts => vec![TEXT, TEXTS],
         Shape::Integer => vec!["1"],
+        Shape::Integers => vec!["[1]"],
         Shape::Number => vec!["1", "0.5"],
         Shape::Boolean => vec!["true"],
         Shape::Edition => vec![TEXT, "1", "0.5"],

@@ -107,11 +107,10 @@ fn warns_of_settings_that_share_the_folders() {
     let unsandboxed = config(IN_CWD).expect("valid").warnings.concat();
     assert!(unsandboxed.contains("not private: the servers of /a have no sandbox"), "{unsandboxed}");
     for (other, expected) in [
-        ("env.A = '/e'", None),
+        ("writable = ['/e']", None),
         ("env.A = '/d/NAME/b'", None),
-        ("env.A = '/d'", Some("/b can't use /d,")),
-        ("env.A = '/d/common'", Some("/b can't use /d/common,")),
-        ("env.A = '/d/${header:x}'", Some("/b can't use /d,")),
+        ("writable = ['/d']", Some("/b can't use /d,")),
+        ("readable = ['/d/common']", Some("/b can't use /d/common,")),
         ("cwd = '/d/NAME'\nauth.header = 'V'", Some("if their names are equal")),
     ] {
         let mut found = warnings(&config(&format!("{IN_CWD}\n{OTHER_ROUTE}\n{other}")).expect(other).routes);
@@ -124,8 +123,10 @@ fn warns_of_settings_that_share_the_folders() {
 #[test]
 fn reload_narrows_if_it_adds_a_parent_or_removes_a_folder() {
     let plain = "command = 'sh'";
+    let listed = "command = 'sh'\nreadable = ['/d']";
     for (before, after, narrows) in [
-        (plain, &*format!("{plain}\n{OTHER_ROUTE}\ncwd = '/d/NAME'"), true),
+        (listed, &*format!("{listed}\n{OTHER_ROUTE}\ncwd = '/d/NAME'"), true),
+        (plain, &format!("{plain}\n{OTHER_ROUTE}\ncwd = '/d/NAME'"), false),
         (IN_CWD, plain, true),
         (IN_CWD, "command = ['sh', '/d/NAME/sheets']", false),
         (IN_CWD, &format!("{IN_CWD}\n{OTHER_ROUTE}\ncwd = '/d/NAME'"), false),

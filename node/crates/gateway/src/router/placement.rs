@@ -2,9 +2,10 @@
 
 use super::Router;
 use crate::routed_request::{Directive, RoutedRequest};
-use proto::id::NodeRef;
+use proto::id::{NodeRef, RouteId};
 use proto::wire::{Reason, Refusal};
 use ringway_cluster::placement::{choose_opener, choose_opener_at};
+use ringway_config::Route;
 use ringway_decisions::ring::Position;
 use ringway_host::{Priority, colocated_members};
 
@@ -17,11 +18,20 @@ impl Router {
         tried: &[NodeRef],
     ) -> Option<NodeRef> {
         if request.route.has_caller_state() {
-            // All sessions of a caller open at one node, beside the caller's server.
-            let position = Position::for_key(&request.caller.principal().0);
-            return choose_opener_at(&self.cluster, position, tried);
+            return self.opener_of_caller(request, tried);
         }
         preferred.or_else(|| choose_opener(&self.cluster, tried))
+    }
+
+    /// All sessions of a caller open at one node, beside the caller's server or saved home.
+    fn opener_of_caller(&self, request: &RoutedRequest, tried: &[NodeRef]) -> Option<NodeRef> {
+        choose_opener_at(&self.cluster, Position::for_key(&request.caller.principal().0), tried)
+    }
+
+    fn uses_saved_homes(&self, route: &Route) -> bool {
+        let mut members =
+            route.members.iter().filter_map(|member| self.backends.route(RouteId::from_path(&member.route)));
+        route.saves_homes() || members.any(|member| member.saves_homes())
     }
 
     /// Chooses the opener of a new session that has processes of its own, by processes rather than by sessions.
@@ -34,6 +44,10 @@ impl Router {
         tried: &[NodeRef],
         last_refusal: Option<Refusal>,
     ) -> Result<Option<NodeRef>, Refusal> {
+        let is_member = matches!(request.directive, Some(Directive::OpenBeside(_)));
+        if !is_member && tried.is_empty() && self.uses_saved_homes(&request.route) {
+            return Ok(self.opener_of_caller(request, tried));
+        }
         if let Some(opener) = self.colocated_opener(request, tried).await {
             return Ok(Some(opener));
         }

@@ -2,7 +2,7 @@
 
 use super::calls::{Call, Class, Interest, Origin, Purpose};
 use super::owners::IdKind;
-use super::{Machine, OWN_ID_START, Saving, Scope, SessionNumber, eras};
+use super::{Machine, OWN_ID_START, Scope, SessionNumber, eras};
 use ringway_mcp::{self as mcp, Id, Kind, Message, Method, NotificationTarget};
 use std::collections::BTreeSet;
 
@@ -50,7 +50,7 @@ impl Machine {
             }
             None if response.id().get().starts_with(OWN_ID_START) => {}
             // The call was cancelled long ago. Its result may pass only if it acknowledges no unsaved change.
-            None if self.policy.scope == Scope::Session && self.gate.saving != Saving::On => {
+            None if self.policy.scope == Scope::Session && !self.gate.holds_results() => {
                 self.send_to_session(self.last_session, response);
             }
             None => {}

@@ -19,7 +19,10 @@ pub(crate) enum Saving {
 
 #[derive(Default)]
 pub(crate) struct Gate {
+    /// Concerns the server's own state.
     pub(crate) saving: Saving,
+    /// Whether results also wait for the caller's saved home, which says nothing about the server's memory.
+    pub(crate) saves_home: bool,
     /// Whether new calls are blocked because the folder is being scanned.
     pub(crate) is_paused: bool,
     /// Whether new calls wait for a process at another node, because the disk hangs.
@@ -57,6 +60,10 @@ impl Gate {
         self.saving != Saving::Unloaded
     }
 
+    pub(super) fn holds_results(&self) -> bool {
+        self.saving == Saving::On || self.saves_home
+    }
+
     pub(super) fn may_be_fenced(&self) -> bool {
         self.lease_changes != self.checked_lease_changes
     }
@@ -78,7 +85,7 @@ impl Machine {
         {
             gate.saving = Saving::Unloaded;
         }
-        if gate.saving == Saving::On && call.class.needs_save() {
+        if gate.holds_results() && call.class.needs_save() {
             // A failed call may have truncated a file on a full disk, so its result waits for the scan.
             if gate.may_lag_until.is_none_or(|until| until <= now) || is_failure(&response) {
                 call.stage = Stage::Held(response);

@@ -1,29 +1,24 @@
 //! Tells a user whose server runs at one node that the user's files are in a home at another node.
 
 use super::CallerKey;
-use crate::server_files;
 use crate::timers::{HOME_SEARCH_PAUSE, HOME_SEARCH_WAIT, REPLY_TIMEOUT};
 use crate::{Hubs, LaunchSpec, Launcher};
 use proto::id::{Principal, RouteId, Tag};
 use proto::wire::{MemoryLoss, MemoryUse};
 use ringway_cluster::queries::{Channel, Query, Responder, Wait};
-use ringway_config::ChildCommand;
+use ringway_config::{ChildCommand, has_own_files};
 use ringway_mcp::{Message, loss};
 use ringway_runtime::awake::timeout;
 use serde::{Deserialize, Serialize};
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
-use walkdir::DirEntry;
-
-/// The entries of a home that hold nothing of its user's.
-const IMPERSONAL: [&str; 3] = [".cache", ".npm", ".ringway-links"];
 
 const NOTICE: &str = "Your home directory for this server is not copied between nodes, and you have files at another node \
-    than the one that serves you now. Ask the operator to set state = \"caller\" on this route.";
+    than the one that serves you now. Ask the operator to have this route save its homes.";
 
 /// The inode and the time of creation, which are equal for nodes that share a directory.
 type HomeId = (u64, Option<SystemTime>);
@@ -33,7 +28,7 @@ type Homes = Vec<(Tag, Option<HomeId>)>;
 
 /// Asks a node for a caller's unsaved home.
 #[derive(Serialize, Deserialize)]
-pub struct FindHome(RouteId, Principal);
+pub struct FindHome(pub(crate) RouteId, pub(crate) Principal);
 
 impl Query for FindHome {
     /// `None` if the home has no files.
@@ -67,7 +62,7 @@ struct CallerHome {
 impl HomeWatch {
     /// Returns `None` unless the server gets a lasting home that stays at its node.
     pub(crate) fn start(hubs: &Arc<Hubs>, launch: &LaunchSpec) -> Option<Self> {
-        let caller = launch.caller?;
+        let caller = launch.caller.filter(|_| launch.home_owner().is_none())?;
         unsaved_home(&launch.command, &launch.route, caller)?;
         let home = CallerHome { hubs: hubs.clone(), route: RouteId::from_path(&launch.route), caller };
         let search = AbortOnDropHandle::new(ringway_runtime::spawn(home.clone().search()));
@@ -153,7 +148,7 @@ async fn identify_used(launcher: &Launcher, route: RouteId, caller: Principal) -
     let home = unsaved_home(&*launcher.command(&route)?, &route, caller)?;
     let identify = move || {
         let metadata = home.symlink_metadata().ok()?;
-        has_files(&home).then(|| (metadata.ino(), metadata.created().ok()))
+        has_own_files(&home).then(|| (metadata.ino(), metadata.created().ok()))
     };
     tokio::task::spawn_blocking(identify).await.ok()?
 }
@@ -163,11 +158,4 @@ fn unsaved_home(command: &ChildCommand, route: &str, caller: Principal) -> Optio
         return None;
     }
     command.home_plan(route, Some(caller), None)?.path
-}
-
-fn has_files(home: &Path) -> bool {
-    let is_personal =
-        |entry: &DirEntry| entry.depth() > 1 || IMPERSONAL.iter().all(|name| entry.file_name() != *name);
-    let entries = server_files::walk(home).into_iter().filter_entry(is_personal);
-    entries.flatten().any(|entry| entry.file_type().is_file())
 }

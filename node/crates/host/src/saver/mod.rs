@@ -1,10 +1,13 @@
 //! Saves a server's state, and releases the results that waited for it.
 
 mod rewrites;
+mod sharing;
 mod space;
 #[cfg(test)]
 mod tests;
 mod text;
+
+pub(crate) use sharing::{AllProcesses, Sharing};
 
 use crate::actor::Actor;
 use crate::machine::{Machine, Saving};
@@ -19,7 +22,7 @@ use space::{MeasureSpace, SpaceMonitor, holds_failed_call};
 use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use text::TextState;
 use tokio::sync::watch;
@@ -35,78 +38,101 @@ pub(crate) struct SavedProcess {
 }
 
 impl SavedProcess {
-    /// Returns the saver for [`Actor::spawn`].
-    pub(crate) fn save(self, checkout: Checkout) -> BoxFuture<'static, ()> {
+    /// Returns the saver for [`Actor::spawn`]. `opening` yields the server's own state, once it has one.
+    pub(crate) fn save(
+        self,
+        home: Option<Arc<Sharing>>,
+        opening: BoxFuture<'static, Option<Checkout>>,
+    ) -> BoxFuture<'static, ()> {
         boxed(async move {
-            let Self { ref actor, control, configured, measure } = self;
-            actor.update(|machine| {
-                machine.gate.is_serial = checkout.policy().is_serial;
-                machine.gate.is_loss_unreported = checkout.is_incomplete;
-                machine.gate.is_replacement_unreported = checkout.is_replaced;
-                machine.gate.replacement_notices = checkout.replacement_notices.clone();
-            });
-            if checkout.is_incomplete {
-                checkout.count_outcome("lost");
-                tracing::warn!(route = checkout.route, state = %checkout.volume.id, "acknowledged changes of a state may be lost");
-            }
-
-            let text = &TextState::new(actor, configured, &checkout);
-            let space =
-                &SpaceMonitor { actor, folder: checkout.path().map(|path| Path::new(path).into()), measure };
-            let evicted = checkout.evicted();
-            let should_move = checkout.should_move();
-            let stop_on_eviction = async {
-                tokio::select! {
-                    biased;
-                    () = evicted => {}
-                    () = wait_for_move(actor, should_move) => {}
-                }
-                actor.update(Machine::stop);
-                std::future::pending::<()>().await;
-            };
-            let next_poll = Instant::now() + FOLDER_POLL;
-            let saver = Saver {
-                actor,
-                text,
-                space,
-                checkout,
-                control,
-                next_poll,
-                next_text_poll: next_poll,
-                failing_since: None,
-                torn_at: None,
-            };
-            tokio::select! {
-                biased;
-                _ = async { tokio::join!(stop_on_eviction, text.load_on_demand(), space.run()) } => {}
-                () = Box::pin(saver.run()) => {}
+            if let Some(home) = home {
+                boxed(self.run(home, Some(opening))).await;
+            } else if let Some(checkout) = opening.await {
+                boxed(self.run(Sharing::new(checkout), None)).await;
             }
         })
     }
 
-    /// Returns a saver that creates a state only if saving is turned on.
-    pub(crate) fn save_on_demand(
-        self,
+    /// Saves the state of `sharing`. With `text_opening`, that is a home, and the server's text has a state of its own.
+    async fn run(self, sharing: Arc<Sharing>, text_opening: Option<BoxFuture<'static, Option<Checkout>>>) {
+        let Self { ref actor, control, configured, measure } = self;
+        let checkout = &sharing.checkout;
+        let _membership = sharing.join(actor, &control.processes);
+
+        let text = &TextState::new(actor, configured, checkout);
+        let text_checkout = &OnceLock::new();
+        let load_text = async {
+            let Some(opening) = text_opening else {
+                return text.load_on_demand(checkout.text().as_deref()).await;
+            };
+            let Some(own) = opening.await else { return };
+            let own = text_checkout.get_or_init(|| own);
+            actor.update(|machine| {
+                machine.gate.is_loss_unreported |= own.is_incomplete;
+                machine.gate.is_replacement_unreported |= own.is_replaced;
+            });
+            let inherited = own.text();
+            let stop_on_eviction = async {
+                own.evicted().await;
+                actor.update(Machine::stop);
+            };
+            tokio::join!(text.load_on_demand(inherited.as_deref()), stop_on_eviction);
+        };
+
+        let space =
+            &SpaceMonitor { actor, folder: checkout.path().map(|path| Path::new(path).into()), measure };
+        let stop_on_eviction = async {
+            tokio::select! {
+                biased;
+                () = checkout.evicted() => {}
+                () = wait_for_move(actor, checkout.should_move()) => {}
+            }
+            actor.update(Machine::stop);
+            std::future::pending::<()>().await;
+        };
+        let next_poll = Instant::now() + FOLDER_POLL;
+        let saver = Saver {
+            actor,
+            text,
+            space,
+            sharing: &sharing,
+            checkout,
+            text_checkout,
+            control,
+            next_poll,
+            next_text_poll: next_poll,
+            failing_since: None,
+        };
+        tokio::select! {
+            biased;
+            _ = async { tokio::join!(stop_on_eviction, load_text, space.run()) } => {}
+            () = Box::pin(saver.run()) => {}
+        }
+    }
+
+    /// Creates a state for the server only if saving is turned on.
+    pub(crate) fn open_on_demand(
+        &self,
         states: Arc<States>,
         id: StateId,
         label: StateLabel,
-    ) -> BoxFuture<'static, ()> {
+    ) -> BoxFuture<'static, Option<Checkout>> {
+        let actor = self.actor.clone();
         boxed(async move {
             let is_off = |machine: &Machine| machine.gate.saving == Saving::Off;
-            self.actor.wait_until(|machine| !is_off(machine) || machine.life.is_ending()).await;
-            if self.actor.read(is_off) {
-                return;
+            actor.wait_until(|machine| !is_off(machine) || machine.life.is_ending()).await;
+            if actor.read(is_off) {
+                return None;
             }
-            let id = self.actor.read(|machine| machine.gate.offer_id).unwrap_or(id);
+            let id = actor.read(|machine| machine.gate.offer_id).unwrap_or(id);
             let opening =
                 async { Checkout::new(&states, states.open(id, OpenMode::New(&label)).await?).await };
-            match boxed(opening).await {
-                Ok(checkout) => self.save(checkout).await,
-                Err(error) => {
-                    tracing::warn!(%error, "can't open the state of a server");
-                    self.actor.update(Machine::sleep);
-                }
+            let opened = boxed(opening).await;
+            if let Err(error) = &opened {
+                tracing::warn!(%error, "can't open the state of a server");
+                actor.update(Machine::sleep);
             }
+            opened.ok()
         })
     }
 }
@@ -135,14 +161,16 @@ struct Saver<'a> {
     actor: &'a Actor,
     text: &'a TextState<'a>,
     space: &'a SpaceMonitor<'a>,
-    checkout: Checkout,
+    sharing: &'a Sharing,
+    /// That of `sharing`.
+    checkout: &'a Checkout,
+    /// Set if the server's text does not belong in `checkout`.
+    text_checkout: &'a OnceLock<Checkout>,
     control: ChildControl,
     next_poll: Instant,
     next_text_poll: Instant,
     /// When saves started to fail.
     failing_since: Option<Instant>,
-    /// When a version was last saved while a running call may have been rewriting its files.
-    torn_at: Option<Instant>,
 }
 
 impl Saver<'_> {
@@ -150,6 +178,7 @@ impl Saver<'_> {
     pub(super) async fn run(mut self) {
         let is_intact = self.serve().await.is_continue();
         if !is_intact {
+            self.sharing.discard(self.actor);
             self.control.processes.kill();
         }
 
@@ -229,8 +258,20 @@ impl Saver<'_> {
                 + if machine.gate.may_lag_until.is_some() { pause.min(policy.lag / 2) } else { pause };
         });
         if self.failing_since.is_none() {
+            let turn = self.sharing.turn.lock().await;
             self.checkout.watch_files().await;
-            let _ = self.checkout.maintain(false).await; // the next save reports any failure
+            drop(turn);
+            self.maintain(false).await;
+        }
+    }
+
+    fn checkouts(&self) -> impl Iterator<Item = &Checkout> {
+        [self.checkout].into_iter().chain(self.text_checkout.get())
+    }
+
+    async fn maintain(&self, has_server_ended: bool) {
+        for checkout in Vec::from_iter(self.checkouts()) {
+            let _ = checkout.maintain(has_server_ended).await; // the next save reports any failure
         }
     }
 
@@ -238,8 +279,9 @@ impl Saver<'_> {
         let actor = self.actor;
         let began = Instant::now();
         let lagging_since = actor.update(|machine| machine.gate.lagging_since.take());
-        let has_lost_changes = self.checkout.volume.take_lost_changes_flag();
-        actor.update(|machine| machine.gate.is_loss_unreported |= has_lost_changes);
+        if self.checkout.volume.take_lost_changes_flag() {
+            self.sharing.report_loss();
+        }
         let mut covered = actor.read(|machine| machine.calls.held().count());
         let has_results = covered > 0 || lagging_since.is_some();
         self.checkout
@@ -303,17 +345,27 @@ impl Saver<'_> {
     async fn save(&mut self, covered: &mut usize, has_results: bool, is_last: bool) -> Result<()> {
         let actor = self.actor;
         let began = Instant::now();
-        let text = self.request_text(has_results, is_last).await?;
+        let mut text = self.request_text(has_results, is_last).await?;
+        if let Some(own) = self.text_checkout.get() {
+            self.save_own_text(own, text.take()).await?;
+        }
+
+        let _turn = self.sharing.turn.lock().await;
+        if self.sharing.is_discarded() {
+            return Err(
+                io::Error::other("another session's failure has undone the home's latest changes").into()
+            );
+        }
         let lag = self.checkout.policy().lag;
         let is_folder_due = self.checkout.may_have_changed().await;
         let mut save = self.checkout.begin_save().await;
         if is_folder_due {
             let is_optional = !has_results && self.failing_since.is_none();
             let (outcome, held) =
-                rewrites::scan(actor, self.space, &mut save, &self.control.processes, is_optional).await?;
+                rewrites::scan(actor, self.space, &mut save, self.sharing, is_optional).await?;
             match outcome {
                 ScanOutcome::Skipped => return Ok(()),
-                ScanOutcome::MayBeTorn => self.torn_at = Some(Instant::now()),
+                ScanOutcome::MayBeTorn => self.sharing.mark_torn(),
                 ScanOutcome::Consistent => {}
             }
             if !self.text.is_in_use() {
@@ -326,15 +378,17 @@ impl Saver<'_> {
 
         // Unsaved results may be forwarded only while the saved version is marked incomplete.
         let may_lag = !lag.is_zero() && has_results && !is_last && save.has_changed(text.as_ref());
-        let is_incomplete = actor.update(|machine| {
+        actor.update(|machine| {
             machine.gate.is_paused = false;
             machine.gate.may_lag_until.take_if(|_| !may_lag);
-            self.torn_at.take_if(|torn_at| machine.calls.writing().all(|call| call.since > *torn_at));
-            let is_lagging = may_lag || machine.gate.lagging_since.is_some();
-            is_lagging || machine.gate.is_loss_unreported || self.torn_at.is_some()
         });
+        let is_lagging =
+            |machine: &Machine| machine.gate.lagging_since.is_some() || machine.gate.may_lag_until.is_some();
+        let untold = self.sharing.untold_after(actor);
+        let is_incomplete =
+            may_lag || self.sharing.any(is_lagging) || untold.loss || self.sharing.may_be_torn();
 
-        if !actor.read(|machine| machine.gate.is_replacement_unreported) {
+        if !untold.replacement {
             save.mark_replacement_reported(actor.read(|machine| machine.gate.replacement_notices.clone()));
         }
         save.commit(text, is_incomplete).await?;
@@ -343,6 +397,17 @@ impl Saver<'_> {
             self.next_poll = self.next_poll.min(began + STATE_POLL_MAX.min(lag / 2));
         }
         Ok(())
+    }
+
+    async fn save_own_text(&self, own: &Checkout, text: Option<Arc<str>>) -> Result<()> {
+        let (is_incomplete, is_replaced) = self
+            .actor
+            .read(|machine| (machine.gate.is_loss_unreported, machine.gate.is_replacement_unreported));
+        let mut save = own.begin_save().await;
+        if !is_replaced {
+            save.mark_replacement_reported(None);
+        }
+        save.commit(text, is_incomplete).await
     }
 
     async fn request_text(&mut self, has_results: bool, is_last: bool) -> Result<Option<Arc<str>>> {
@@ -361,7 +426,7 @@ impl Saver<'_> {
     async fn handle_failure(&mut self, error: &StateError, unsaved_since: Instant) -> ControlFlow<()> {
         if self.must_stop_after(error) {
             tracing::warn!(route = self.checkout.route, state = %self.checkout.volume.id, %error, "stopping a server whose state this node can no longer save");
-            self.checkout.volume.retire();
+            self.checkouts().for_each(|checkout| checkout.volume.retire());
             return ControlFlow::Break(());
         }
 
@@ -415,8 +480,8 @@ impl Saver<'_> {
 
         actor.update(Machine::end_sessions);
         if self.failing_since.is_none() {
-            let _ = self.checkout.maintain(true).await;
-        } else if self.checkout.is_node_leaving() {
+            self.maintain(true).await;
+        } else if self.checkout.is_node_leaving() && !self.sharing.is_discarded() {
             self.checkout.preserve_unsaved_folder().await;
         }
     }

@@ -3,13 +3,13 @@
 //! Many servers truncate a file and then rewrite it. A save between the two steps would lose the content, so a file
 //! that has shrunk is suspect.
 
+use super::Sharing;
 use super::space::SpaceMonitor;
 use crate::actor::Actor;
 use crate::machine::Machine;
 use crate::timers::{REWRITE_POLL, REWRITE_TIME, SHORT_CALL};
-use ringway_state::{PendingSave, Processes, Result};
+use ringway_state::{PendingSave, Result};
 use std::io;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -27,7 +27,7 @@ pub(super) async fn scan(
     actor: &Actor,
     space: &SpaceMonitor<'_>,
     save: &mut PendingSave<'_>,
-    processes: &Arc<dyn Processes>,
+    sharing: &Sharing,
     is_optional: bool,
 ) -> Result<(ScanOutcome, usize)> {
     actor.update(|machine| machine.gate.is_paused = true);
@@ -39,9 +39,10 @@ pub(super) async fn scan(
 
     let first_scan = Instant::now();
     loop {
-        let (is_busy, held_count) =
-            actor.read(|machine| (machine.calls.is_writing(), machine.calls.held().count()));
-        save.scan(processes.clone(), is_busy).await?;
+        let held_count = actor.read(|machine| machine.calls.held().count());
+        let is_writing = || sharing.any(|machine| machine.calls.is_writing());
+        let was_busy = is_writing();
+        save.scan(sharing.processes(), was_busy).await?;
         if !save.has_shrunk() {
             return Ok((ScanOutcome::Consistent, held_count));
         }
@@ -51,6 +52,8 @@ pub(super) async fn scan(
             return Err(io::Error::from(io::ErrorKind::StorageFull).into());
         }
 
+        // Only this server's gate is paused, so another server may have begun a call meanwhile.
+        let is_busy = was_busy || is_writing();
         let is_rewriting = is_rewriting_outside_calls(actor, save);
         let has_crashed = actor.read(|machine| machine.life.has_crashed());
         if is_optional && held_count == 0 && (is_busy || (has_crashed && is_rewriting)) {

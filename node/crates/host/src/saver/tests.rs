@@ -54,7 +54,7 @@ impl GateHarness {
         let client = actor.attach(Principal::ANYONE).expect("new").channel;
         actor.update(|machine| machine.gate.offers_state = offers_state);
         let process = SavedProcess { actor: actor.clone(), control, configured, measure: measure_space };
-        actor.clone().spawn(Channel { to, from }, process.save(checkout));
+        actor.clone().spawn(Channel { to, from }, process.save(None, boxed(async { Some(checkout) })));
         Self { client, stdin, stdout, file, settings, actor }
     }
 
@@ -397,7 +397,7 @@ async fn error_about_another_disk_undoes_nothing() {
 #[tokio::test(start_paused = true)]
 async fn call_that_expects_a_task_gets_a_notice_as_an_error() {
     let cluster = Cluster::new("a");
-    let mut checkout = cluster.check_out('a').await.expect("open");
+    let checkout = cluster.check_out('a').await.expect("open");
     checkout.begin_save().await.commit(None, true).await.expect("saved");
     drop(checkout);
 

@@ -40,8 +40,6 @@ pub(super) struct TextState<'a> {
     configured: watch::Receiver<Arc<ChildCommand>>,
     route: String,
     folder: Option<String>,
-    /// The text that the previous server exported.
-    inherited: Option<Arc<str>>,
 }
 
 impl<'a> TextState<'a> {
@@ -56,15 +54,15 @@ impl<'a> TextState<'a> {
             configured,
             route: checkout.route.clone(),
             folder: checkout.path().map(str::to_owned),
-            inherited: checkout.text.clone(),
         }
     }
 
-    /// Has the server load its state before the first call. Each call fails until that has succeeded.
-    pub(super) async fn load_on_demand(&self) {
+    /// Has the server load its state before the first call. Each call fails until that has succeeded. `inherited` is the
+    /// text that the previous server exported.
+    pub(super) async fn load_on_demand(&self, inherited: Option<&str>) {
         loop {
             self.actor.wait_until(Machine::needs_load).await;
-            let Err(why) = self.load().await.map_err(|error| error.to_string()) else { break };
+            let Err(why) = self.load(inherited).await.map_err(|error| error.to_string()) else { break };
             tracing::warn!(route = self.route, why, "a server failed to load its saved state");
             let is_outdated = *self.configured.borrow() != self.command;
             self.actor.update(|machine| {
@@ -92,7 +90,8 @@ impl<'a> TextState<'a> {
     /// Returns whether the server may have state to export.
     pub(super) fn is_in_use(&self) -> bool {
         self.actor.read(|machine| {
-            machine.gate.is_used && (machine.gate.offers_state || self.command.state_tools.is_some())
+            let has_text = machine.gate.offers_state || self.command.state_tools.is_some();
+            machine.gate.is_used && machine.gate.saving != Saving::Off && has_text
         })
     }
 
@@ -106,7 +105,7 @@ impl<'a> TextState<'a> {
     }
 
     /// Loads the previous server's text into this server.
-    async fn load(&self) -> Result<(), TextStateError> {
+    async fn load(&self, inherited: Option<&str>) -> Result<(), TextStateError> {
         let offers_state = || self.actor.read(|machine| machine.gate.offers_state);
         if self.command.state_tools.is_none()
             && self.actor.read(Machine::speaks_sessionless)
@@ -115,13 +114,13 @@ impl<'a> TextState<'a> {
             // Send `server/discover`, so that the gate can read the capability from the response. Some servers
             // advertise the capability only in `initialize`, so also try a save.
             let is_unknown = self.request(Method::Discover.name(), RawObject::default()).await.is_err()
-                || self.inherited.is_some();
+                || inherited.is_some();
             if is_unknown && !offers_state() && self.save().await.is_ok() {
                 self.actor.update(|machine| machine.gate.offers_state = true);
             }
         }
 
-        let Some(saved) = &self.inherited else { return Ok(()) };
+        let Some(saved) = inherited else { return Ok(()) };
         let is_json = || serde_json::from_str::<serde::de::IgnoredAny>(saved).is_ok();
         match self.state_tools() {
             Some(tools) => self.call_tool(&tools.load, saved).await.map(drop),

@@ -42,6 +42,14 @@ impl ExplainedDenial {
             DenialCause::Hidden => {
                 "the path belongs to the node or to another server; only `sandbox = false` allows it, and exposes all users' data"
             }
+            DenialCause::ClosedPort(port) => &format!(
+                "the port is the node's or another route's, whose rules a direct connection would evade; if all users of \
+                 the route may do that, add `ports = [{port}]` to the route"
+            ),
+            DenialCause::ForeignPort(port) => &format!(
+                "another user's server listens there: have the program choose a free port; if all users of the route may \
+                 reach each other there, add `ports = [{port}]` to the route"
+            ),
             DenialCause::BesideHidden => {
                 "the directory has files of the node below it: use another directory, or move the node's files and state_dir"
             }

@@ -97,7 +97,6 @@ impl GuardianHandle {
     }
 
     async fn request_child(&self, request: &[u8]) -> io::Result<GuardedChild> {
-        let denied_port = SpawnRequest::read(request)?.launch.sandbox.map_or(0, |sandbox| sandbox.admin_port);
         let (control, wardens_control) = Socket::pair()?;
         let (stdin, childs_stdin) = io::pipe().map(|(reader, writer)| (writer, reader))?;
         let (stdout, childs_stdout) = io::pipe()?;
@@ -105,7 +104,7 @@ impl GuardianHandle {
         {
             let descriptors =
                 [wardens_control.as_fd(), childs_stdin.as_fd(), childs_stdout.as_fd(), childs_stderr.as_fd()];
-            let hand_over = || send_descriptors(self.socket.as_fd(), descriptors, denied_port);
+            let hand_over = || send_descriptors(self.socket.as_fd(), descriptors);
             let handed_over = self.socket.async_io(Interest::WRITABLE, hand_over).await;
             handed_over.map_err(|_| io::ErrorKind::ConnectionAborted)?;
         }
@@ -267,6 +266,8 @@ impl SpawnRequest {
         // The child may have another working directory.
         let absolute = folder.map(std::path::absolute).transpose()?;
         let folder = absolute.as_deref().and_then(|path| path.to_str()).or(folder);
+        // Of a saved home's state, the server knows only the home.
+        let folder = folder.filter(|_| !command.state.saves_homes);
         let mut launch = command.launch(folder, caller_env).map_err(io::Error::other)?;
         launch.env.extend(folder.map(|path| (FOLDER_ENV_VAR.to_owned(), path.to_owned())));
         launch.env.insert(SESSION_ENV_VAR.to_owned(), name.to_owned());

@@ -13,6 +13,7 @@ use crate::process::lacks_pids;
 use crate::timers::{ABANDONED_START_MIN, CAUSE_AGE_MAX, CRASH_PERIOD, EXIT_STATUS_WAIT, START_COOLDOWN};
 use crate::{LaunchSpec, Overrun, Permit};
 use proto::wire::{StartFailure, StderrLine};
+use ringway_config::ChildCommand;
 use ringway_mcp::{Kind, Message, Method};
 use ringway_os::sys::Denial;
 use ringway_runtime::MutexExt;
@@ -244,7 +245,7 @@ pub(super) struct ChildMonitor {
     pub(super) watched: Registration,
     permit: Permit,
     spawned_at: Instant,
-    start_timeout: Duration,
+    command: Arc<ChildCommand>,
     lacks_caller_value: bool,
     caller_env: BTreeMap<String, String>,
     pub(super) secrets: Secrets,
@@ -280,7 +281,7 @@ impl ChildMonitor {
             watched,
             permit,
             spawned_at: Instant::now(),
-            start_timeout: command.start_timeout,
+            command: command.clone(),
             lacks_caller_value: command.lacks_caller_value(env),
             caller_env: env.clone(),
             secrets,
@@ -308,8 +309,8 @@ impl ChildMonitor {
     /// Never returns.
     pub(super) async fn watch_start(&self) {
         self.got_request.cancelled().await;
-        sleep(self.start_timeout).await;
-        self.report_if_silent(self.start_timeout);
+        sleep(self.command.start_timeout).await;
+        self.report_if_silent(self.command.start_timeout);
         std::future::pending().await
     }
 
@@ -382,7 +383,8 @@ impl ChildMonitor {
         let cause = classify_exit(status);
 
         // After `start_timeout`, a child without a response is an unused spare, so its exit is not a start failure.
-        let is_start = self.is_starting.load(Relaxed) && self.spawned_at.elapsed() < self.start_timeout;
+        let is_start =
+            self.is_starting.load(Relaxed) && self.spawned_at.elapsed() < self.command.start_timeout;
         if let Some(overrun) = self.watched.server.overrun.get() {
             // An overrun concerns one user, unless the route's limit is too low for any start.
             if is_start && self.got_request.is_cancelled() && matches!(overrun, Overrun::RouteMemory { .. }) {
@@ -401,7 +403,7 @@ impl ChildMonitor {
         self.permit.mark_stopping();
         let age = self.spawned_at.elapsed();
         // The session's timer starts a little before the child does.
-        if age >= ABANDONED_START_MIN.min(self.start_timeout * 3 / 4) {
+        if age >= ABANDONED_START_MIN.min(self.command.start_timeout * 3 / 4) {
             self.report_if_silent(age);
         }
         self.mark_start_finished();
@@ -427,7 +429,12 @@ impl ChildMonitor {
         let StderrTail { last_line, error_line } = &*self.stderr.locked();
         let [last_line, error_line] = [last_line, error_line].map(|line| self.secrets.mask_all(line));
         let refusals = cause.and(self.refusals.as_ref());
-        let refusal = refusals.and_then(|it| it.explain_failed_start(&format!("{error_line}{last_line}")));
+        let stderr = format!("{error_line}{last_line}");
+        let mut remarks = Vec::from_iter(refusals.and_then(|it| it.explain_failed_start(&stderr)));
+        if cause.is_some() && remarks.is_empty() {
+            let advice = self.command.start_advice(&format!("{error_line} {last_line}"));
+            remarks.extend(advice.iter().map(|line| self.secrets.mask_all(line)));
+        }
         let what = if last_line.is_empty() {
             format!("it {what}")
         } else if error_line.is_empty() || mentions_error(&last_line) {
@@ -435,7 +442,7 @@ impl ChildMonitor {
         } else {
             format!("it {what}; stderr: {error_line:.ERROR_LINE_LEN_MAX$} ... {last_line:.LINE_LEN_MAX$}")
         };
-        let what = refusal.map_or(what.clone(), |refusal| format!("{what} ({refusal})"));
+        let what = if remarks.is_empty() { what } else { format!("{what} ({})", remarks.join("; ")) };
         match cause.filter(|_| self.lacks_caller_value) {
             Some(cause) => self.health.record_keyless_failure(cause, &what),
             None => {

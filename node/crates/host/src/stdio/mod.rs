@@ -55,6 +55,7 @@ pub use denials::ExplainedDenial;
 pub use grant::{Grant, GrantedProcess, Withdrawal};
 use guarded::{GuardedChild, GuardianHandle};
 use guardian::SpawnRequest;
+pub(crate) use guardian::is_home_in_use;
 use health::ChildMonitor;
 pub use health::CommandHealth;
 use limits::{Limits, ServerLimits};
@@ -67,6 +68,7 @@ use ringway_config::{ChildCommand, Confinement, Route};
 use ringway_mcp::channel::Channel;
 use ringway_os::sys::{self, System};
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
+use ringway_state::SHARED_CALLER;
 use ringway_upstream::account::AccountSource;
 use std::io;
 use std::path::Path;
@@ -288,11 +290,17 @@ impl Children {
         let health = self.health(route, command);
         let mut request = SpawnRequest::for_command(command, name, folder, &env)
             .inspect_err(|error| health.record_spawn_error(error))?;
+        if let Some(sandbox) = &mut request.launch.sandbox {
+            let user = caller.filter(|caller| ![Principal::ANYONE, SHARED_CALLER].contains(caller));
+            sandbox.ports.user = user.map(|user| u128::from_be_bytes(user.0) as u64);
+        }
         let installation = self
             .use_installation(launch, &mut request)
             .await
             .inspect_err(|error| health.record_spawn_error(error))?;
-        request.home = command.home_plan(route, *caller, request.folder.as_deref());
+        // A spare of a common home has no caller yet, and a probe must not disturb that home.
+        let home_owner = caller.or((launch.priority != Priority::Probe).then_some(Principal::ANYONE));
+        request.home = command.home_plan(route, home_owner, request.folder.as_deref());
         request.name_run_dir()?;
         // A probe keeps nothing, and a node without a source still serves the users who have their copies.
         if let Some(home) = request.home.as_mut().filter(|_| launch.priority == Priority::Probe) {

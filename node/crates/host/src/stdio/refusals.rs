@@ -9,7 +9,7 @@ use super::guardian::SpawnRequest;
 use super::health::CommandHealth;
 use super::secrets::Secrets;
 use super::watchdog::WatchedServer;
-use ringway_os::sys::{self, Denial, Sandbox, real_path};
+use ringway_os::sys::{self, Denial, DenialCause, Sandbox, real_path};
 use ringway_runtime::MutexExt;
 use std::sync::{Arc, Mutex};
 use tokio::sync::Semaphore;
@@ -68,6 +68,10 @@ impl Refusals {
 
     pub(super) fn record_traced(&self, denial: Denial) {
         let denial = self.secrets.mask_denial(denial);
+        // No program tries a port in passing, and few errors name the address.
+        if matches!(denial.cause, DenialCause::ClosedPort(_) | DenialCause::ForeignPort(_)) {
+            self.health.record_denial(&self.server, denial.clone());
+        }
         self.health.add_note(&self.server, &format!("trace: {}", ExplainedDenial::new(&[&denial]).cause));
         self.last.locked().traced = Some(denial);
     }

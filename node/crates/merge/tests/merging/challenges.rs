@@ -6,6 +6,7 @@ use hyper::header::{AUTHORIZATION, HeaderValue, WWW_AUTHENTICATE};
 use serde_json::json;
 use std::sync::Arc;
 
+const PUBLIC: Option<&str> = Some("upstream = 'http://127.0.0.1:1/mcp'\nauth = 'none'");
 const PASS: Option<&str> = Some("upstream = 'http://127.0.0.1:1/mcp'\nauthorization = 'pass'");
 
 fn refusing(method: &'static str, code: u16, prefix: &'static str, settings: Option<&'static str>) -> Server {
@@ -67,6 +68,7 @@ async fn call_without_required_scope_gets_auth_challenge() {
     let settings =
         format!("upstream = 'http://127.0.0.1:1/mcp'\ntools = [{{ name = 'write', scope = 'a' }}]\n{auth}");
     let world = World::new([Server::with_tools("", &[]), refusing("tools/call", 403, "", None)]);
+    world.server("/a", |server| server.settings = PUBLIC);
     world.server("/b", |server| server.settings = Some(settings.leak()));
     world.configure(&["/a", "/b"], auth);
     let mut session = world.connect().await;
@@ -96,6 +98,7 @@ async fn member_with_require_follows_the_latest_token() {
     let world = World::new([Server::with_tools("a_", &["t"]), Server::with_tools("", &["u"])]);
     let settings = format!("upstream = 'http://127.0.0.1:1/mcp'\nrequire.groups = 'a'\n{AUTH}");
     world.server("/a", |server| server.settings = Some(settings.leak()));
+    world.server("/b", |server| server.settings = PUBLIC);
     world.configure(&["/a", "/b"], AUTH);
     let mut session = world.connect().await;
     assert_eq!(session.tools().await, ["u"]);

@@ -128,7 +128,7 @@ impl Visit {
     }
 
     pub(super) fn read(&self) -> Option<u64> {
-        self.checkout.text.as_ref().map(|text| text.parse().expect("a number"))
+        self.checkout.text().as_ref().map(|text| text.parse().expect("a number"))
     }
 
     /// Returns whether the caller gets a notice of lost changes. The next write records that.

@@ -19,8 +19,8 @@ pub use portable::Portable;
 pub use priority::lower_priority;
 pub use reap::reap;
 pub use sandbox::{
-    Access, AllowList, BrokerEvent, Denial, DenialCause, FileBroker, PROJECT_FILES, Sandbox, SandboxSupport,
-    SandboxUnavailable, real_path,
+    Access, AllowList, BrokerEvent, Denial, DenialCause, FileBroker, LocalPorts, PROJECT_FILES, Sandbox,
+    SandboxSupport, SandboxUnavailable, real_path, system_trees,
 };
 pub use system::{Activity, Clock, Descendants, FileWatcher, System, WatchId, WatchKind};
 pub use usage::{

@@ -4,18 +4,60 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Component, Path, PathBuf};
+use std::sync::LazyLock;
 
 /// Files that mark the directory of a project.
 pub const PROJECT_FILES: [&str; 5] =
     ["deno.json", "package.json", "pyproject.toml", "requirements.txt", "setup.py"];
 
-/// The paths and the port that a sandbox hides from a child process.
+/// The trees with programs, libraries, settings, certificates and fonts.
+const SYSTEM_TREES: [&str; 31] = [
+    "/bin",
+    "/etc",
+    "/etc/resolv.conf",
+    "/gnu",
+    "/home/linuxbrew/.linuxbrew",
+    "/lib",
+    "/lib32",
+    "/lib64",
+    "/nix",
+    "/opt",
+    "/proc",
+    "/run/NetworkManager",
+    "/run/current-system",
+    "/run/resolvconf",
+    "/run/systemd/resolve",
+    "/sbin",
+    "/snap",
+    "/sys",
+    "/usr",
+    "/var/cache/fontconfig",
+    "/var/lib/aspell",
+    "/var/lib/ca-certificates",
+    "/var/lib/dbus",
+    "/var/lib/dpkg",
+    "/var/lib/gems",
+    "/var/lib/ghostscript",
+    "/var/lib/libreoffice",
+    "/var/lib/rpm",
+    "/var/lib/snapd",
+    "/var/lib/sss/mc",
+    "/var/lib/texmf",
+];
+
+/// Returns the real paths of the trees that every server may read.
+pub fn system_trees() -> &'static [PathBuf] {
+    static REAL: LazyLock<Vec<PathBuf>> =
+        LazyLock::new(|| SYSTEM_TREES.iter().flat_map(std::fs::canonicalize).collect());
+    &REAL
+}
+
+/// The paths and the ports that a sandbox hides from a child process.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Sandbox {
     pub state_dir: PathBuf,
     pub files: BTreeSet<PathBuf>,
-    /// 0 if a token protects the port, which saves 65,535 rules.
-    pub admin_port: u16,
+    pub ports: LocalPorts,
     /// Trees in `state_dir` that the child may read.
     pub readable: Vec<PathBuf>,
     /// The real paths of trees that the child can't change.
@@ -38,13 +80,27 @@ impl Sandbox {
     }
 }
 
-/// The only trees that a child may change, and those that it may read in the node's home. All paths are
-/// [real](real_path), and need not exist.
+/// Decides which TCP ports of its own machine a server may use.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct LocalPorts {
+    /// The ports that the route allows, whoever listens there.
+    pub listed: BTreeSet<u16>,
+    /// The [closed](super::System::close_ports) ports that trust any process of this machine. A system that can't close a
+    /// port for one host closes these for all hosts, which costs each server 65,535 rules.
+    pub unguarded: BTreeSet<u16>,
+    /// Is equal for the servers of one user, which may reach each other. `None` for a server without a user.
+    pub user: Option<u64>,
+}
+
+/// The only trees that a child may change, and the only ones that it may read besides the [system's](system_trees). All
+/// paths are [real](real_path), and need not exist.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct AllowList {
-    /// Trees of which the child can read only the listed parts.
+    /// The node's home and its caches, of which the child can read only the listed parts, even within the system's trees.
     pub closed: BTreeSet<PathBuf>,
     pub readable: BTreeSet<PathBuf>,
+    /// What only other routes may write. It stays hidden if it lies beside the server's code, or in the system's trees.
+    pub foreign: BTreeSet<PathBuf>,
     /// The child can also connect to the sockets here. A missing path is created before the start, as a directory unless
     /// one of the next two sets has the path.
     pub writable: BTreeSet<PathBuf>,
@@ -68,8 +124,15 @@ impl AllowList {
         (access == Access::Read && is_readable()) || is_within(real, &self.writable)
     }
 
+    /// Returns the [foreign](Self::foreign) paths that the child could read, and that hold nothing of what it needs.
+    pub fn exposed_foreign_paths(&self) -> impl Iterator<Item = &PathBuf> {
+        let is_needed =
+            |path: &Path| self.readable.iter().chain(system_trees()).any(|needed| needed.starts_with(path));
+        self.foreign.iter().filter(move |path| self.permits(path, Access::Read) && !is_needed(path))
+    }
+
     pub fn is_closed(&self, real: &Path) -> bool {
-        is_within(real, &self.closed)
+        is_within(real, &self.closed) || !is_within(real, system_trees())
     }
 }
 
@@ -103,13 +166,23 @@ pub enum DenialCause {
     Hidden,
     /// The path is a new entry of a directory above a hidden path.
     BesideHidden,
+    /// The path is a local address, with a port of the node or of another route's server.
+    ClosedPort(u16),
+    /// The path is a local address, at which another user's server listens.
+    ForeignPort(u16),
 }
 
 /// What this system's sandbox can do besides hiding paths.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SandboxSupport {
-    /// Whether the sandbox blocks the admin port.
+    /// Whether the kernel can deny TCP connections by their port.
     pub denies_ports: bool,
+    /// Whether the node can intercept a server's calls, and so protect the modes of files.
+    pub has_broker: bool,
+    /// Whether the node can make a server's TCP connections, and so tell local ports from those of other hosts.
+    pub brokers_connections: bool,
+    /// Whether a server gets terminals and System V objects of its own.
+    pub has_namespaces: bool,
     /// Whether a confined process can rename or link a file into another directory.
     pub allows_moves: bool,
     pub denies_truncation: bool,
@@ -161,12 +234,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn list_limits_all_writes_and_reads_of_closed_trees() {
+    fn list_allows_only_its_paths_and_reads_of_the_system() {
         let [closed, readable, writable] =
             ["/home", "/home/code", "/home/data"].map(|path| [path.into()].into());
         let list = AllowList { closed, readable, writable, ..AllowList::default() };
         for (path, expected) in [
-            ("/tmp/a", [true, false, false]),
+            ("/usr/a", [true, false, false]),
+            ("/srv/a", [false; 3]),
             ("/home/.ssh", [false; 3]),
             ("/home/code/a", [true, false, false]),
             ("/home/data/a", [true; 3]),

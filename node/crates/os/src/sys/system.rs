@@ -4,6 +4,7 @@ use super::sandbox::{Denial, FileBroker, Sandbox, SandboxSupport, SandboxUnavail
 use super::usage::{MemoryFile, MemoryReading, PidSpace, ProcessSample, ThreadSample};
 use nix::sys::stat::FileStat;
 use nix::unistd::Pid;
+use std::collections::BTreeSet;
 use std::ffi::CStr;
 use std::fmt::Debug;
 use std::fs::{File, Metadata};
@@ -93,10 +94,13 @@ pub trait System: Debug + Sync {
         Err(SandboxUnavailable::Unsupported { system: self.name() })
     }
 
-    /// Does the slow part of [`confine`](Self::confine) once for all future forks of this process.
-    fn prepare_sandbox(&self, _admin_port: u16) {}
+    /// Keeps all sandboxes of `state_dir` from these local ports, also the running ones, until the result is dropped.
+    fn close_ports(&self, _state_dir: &Path, _ports: &BTreeSet<u16>) -> io::Result<Box<dyn Send>> {
+        Ok(Box::new(()))
+    }
 
-    /// Runs the command in a sandbox, with access to the `own` directories in `state_dir`.
+    /// Runs the command in a sandbox, with access to the `own` directories in `state_dir`. This process must have one
+    /// thread, and may enter the sandbox's namespaces.
     fn confine(
         &self,
         _command: &mut Command,

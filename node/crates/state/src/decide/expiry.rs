@@ -33,7 +33,8 @@ fn retention_s(head: &StateHead, policy: Option<StatePolicy>) -> Option<u64> {
     }
     let policy =
         policy.filter(|policy| policy.scope.is_some() || head.label.content == StateContent::Text)?;
-    let configured_s = policy.retention?.as_secs();
+    let retention = if head.label.session.is_some() { policy.session_retention() } else { policy.retention };
+    let configured_s = retention?.as_secs();
     let is_shared = head.label.caller == Some(crate::SHARED_CALLER);
     let has_same_scope = if is_shared { policy.is_shared() } else { policy.is_per_caller() };
     if head.label.session.is_some() || has_same_scope {

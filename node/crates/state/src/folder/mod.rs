@@ -3,6 +3,7 @@
 
 pub(super) mod archive;
 mod content;
+pub(crate) mod graft;
 mod maps;
 mod open;
 pub(super) mod restore;

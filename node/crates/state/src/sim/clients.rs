@@ -37,7 +37,7 @@ pub(super) async fn visit(host: &Host, states: &Arc<States>, state: usize, write
         return Err(StateError::NoLease);
     }
 
-    let numbers = parse(checkout.text.as_deref());
+    let numbers = parse(checkout.text().as_deref());
     world.trace(format_args!("n{machine} reads s{state}: {numbers:?} told={is_loss_reported}"));
     let read = Read { machine, state, began, numbers, is_loss_reported };
     world.ledger.locked().check(&world.machines(), &read);
@@ -45,7 +45,7 @@ pub(super) async fn visit(host: &Host, states: &Arc<States>, state: usize, write
     let mut evicted = Box::pin(checkout.evicted());
     for _ in 0..writes {
         let number = world.ledger.locked().begin_write(state, began);
-        let text = format!("{} {number}", checkout.text.as_deref().unwrap_or_default());
+        let text = format!("{} {number}", checkout.text().as_deref().unwrap_or_default());
         let attempt = world.versions.locked().begin(state, parse(Some(&text)));
         let saved = save(host, state, &mut checkout, Some(text.into()), false).await;
         let draft = checkout.volume.draft().await;
@@ -71,7 +71,7 @@ pub(super) async fn visit(host: &Host, states: &Arc<States>, state: usize, write
         let began = Instant::now();
         checkout.maintain(false).await?;
         if host.mount.is_alive() {
-            let numbers = parse(checkout.text.as_deref());
+            let numbers = parse(checkout.text().as_deref());
             let read = Read { machine, state, began, numbers, is_loss_reported: true };
             world.ledger.locked().check_export(&world.machines(), &read);
         }

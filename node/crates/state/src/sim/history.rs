@@ -103,7 +103,7 @@ async fn restore(host: &Host, states: &States, state: usize, saved_ms: u64, numb
     let (world, id) = (&host.world, state_id(state));
     world.ledger.locked().begin_restore(state, &numbers);
     world.versions.locked().begin(state, numbers.clone());
-    let result = versions::restore(states, id, saved_ms, true).await;
+    let result = versions::restore(states, id, saved_ms, true, None).await;
     world.trace(format_args!("n{} restores s{state} to {numbers:?}: {result:?}", host.machine));
 
     let has_changed = result.is_ok_and(|restored| restored.has_changed) && host.mount.is_alive();

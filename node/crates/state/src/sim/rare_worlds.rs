@@ -147,7 +147,7 @@ async fn return_long_after_deletion(disabled: Option<Rule>) -> bool {
 
     world.start(2);
     sleep(SECOND * 5).await;
-    check_out(&world, 2).await.text.is_some()
+    check_out(&world, 2).await.text().is_some()
 }
 
 #[tokio::test(start_paused = true)]

@@ -150,7 +150,7 @@ async fn claim_at_hanging_disks_leaves_the_copies_current() {
 
     scene.set_hanging(&[1, 2], false);
     sleep(HANG_TIMEOUT).await;
-    assert_eq!(check_out(&scene.world, 1).await.text.as_deref(), Some("3"));
+    assert_eq!(check_out(&scene.world, 1).await.text().as_deref(), Some("3"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -171,7 +171,7 @@ async fn state_leaves_the_only_hanging_disk() {
     assert!(scene.is_sent_away_within(HANG_TIMEOUT * 2).await);
     drop(scene.checkout);
     scene.checkout = check_out(&scene.world, 1).await;
-    assert_eq!((scene.checkout.text.as_deref(), scene.checkout.is_incomplete), (Some("3"), false));
+    assert_eq!((scene.checkout.text().as_deref(), scene.checkout.is_incomplete), (Some("3"), false));
     scene.write().await.expect("saved");
 }
 

@@ -201,7 +201,9 @@ impl Credentials {
     #[inline]
     pub(super) fn apply_headers(&self, headers: &mut Headers) {
         headers.remove(CALLER_VALUES);
-        if !self.settings.passes_authorization {
+        let is_key =
+            || headers.get(AUTHORIZATION).is_some_and(|value| ringway_config::has_api_key(value.as_bytes()));
+        if !self.settings.passes_authorization || is_key() {
             headers.remove(AUTHORIZATION);
         }
         if !self.settings.headers.is_empty() {

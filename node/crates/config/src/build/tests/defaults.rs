@@ -53,7 +53,7 @@ fn defaults_equal_the_safe_settings() {
 
 #[test]
 fn auth_on_any_route_separates_the_users_of_every_command() {
-    let guarded = format!("[[route]]\npath = '/b'\n{HTTP}\n{PROXY}");
+    let guarded = format!("auth = 'none'\n[[route]]\npath = '/b'\n{HTTP}\n{PROXY}");
     let config = config("sandbox = false", &[STDIO, &guarded]);
     let command = config.routes[0].command().expect("a command");
     assert_eq!((command.cwd.as_deref(), command.withholds_roots), (Some("{home}"), true));

@@ -64,17 +64,13 @@ fn missing_program_is_shown_without_secrets() {
 
 #[test]
 fn withheld_variable_is_named() {
-    let other = "[[route]]\npath = '/b'\nupstream = 'http://b'\n\
-                 headers = { A = '${env:CARGO_PKG_NAME}', B = '${env:HOME}', C = '${env:RINGWAY_UNSET:-c}' }";
-    let warnings = load_route(&format!("command = 'sh'\n{other}")).warnings;
-    assert!(
-        matches!(&warnings[..], [one] if one.contains("CARGO_PKG_NAME is withheld from the command of /a")),
-        "{warnings:?}"
-    );
-    for value in ["${env:CARGO_PKG_NAME}", "own"] {
-        let config = load_route(&format!("command = 'sh'\nenv = {{ CARGO_PKG_NAME = '{value}' }}\n{other}"));
-        assert_eq!(config.warnings, [""; 0]);
-    }
+    let is_named = |settings| {
+        let text = crate::describe_variables(&load_route(&format!("command = 'sh'\n{settings}")));
+        text.is_some_and(|text| text.contains("CARGO_PKG_NAME"))
+    };
+    assert!(is_named(""));
+    assert!(!is_named("pass_env = ['CARGO_PKG_NAME']"));
+    assert!(!is_named("env = { A = '${env:CARGO_PKG_NAME}' }"));
 }
 
 #[test]

@@ -23,7 +23,6 @@ fn auth_alone_gives_each_caller_a_state() {
         ("npx -y @modelcontextprotocol/server-memory@1", json!({}), Shared, "/s/graph.jsonl"),
         ("mcp-server-memory", json!({ "MEMORY_FILE_PATH": "./mine.json" }), Shared, "/s/graph.jsonl"),
         ("env MEMORY_FILE_PATH=/mine mcp-server-memory", json!({}), Shared, "/s/graph.jsonl"),
-        ("uvx mcp-server-sqlite", json!({}), Shared, r#""--db-path", "/s/data.db""#),
         (
             "npx @playwright/mcp --user-data-dir=/mine --output-dir mine",
             json!({}),
@@ -55,6 +54,12 @@ fn auth_alone_gives_each_caller_a_state() {
             assert!(format!("{launch:?}").contains(expected), "{launch:?}");
         }
     }
+}
+
+#[test]
+fn database_without_a_path_is_kept_in_the_home() {
+    let route = &routes(&import_project("uvx mcp-server-sqlite", &json!({})))[0];
+    assert_eq!(route["command"], json!(["uvx", "mcp-server-sqlite", "--db-path", "{home}/data.db"]));
 }
 
 #[test]
@@ -112,12 +117,7 @@ fn paths_below_the_home_are_copied_or_linked() {
     let none = Value::Null;
     for (command, expected, copies, files) in [
         ("docker run image ~/a", "docker run image ~/a", &none, &json!([".docker"])),
-        (
-            "x ~ --dir=~/a/ ~b ~/../c",
-            "x {state}/.home --dir={state}/.home/a/ ~b ${env:HOME}/../c",
-            &json!(["a"]),
-            &none,
-        ),
+        ("x ~ --dir=~/a/ ~b ~/../c", "x {home} --dir={home}/a/ ~b ${env:HOME}/../c", &json!(["a"]), &none),
         (
             "mcp-server-filesystem ~/a/ ${userHome}/b /c",
             "mcp-server-filesystem ~/a ~/b /c",
@@ -126,20 +126,20 @@ fn paths_below_the_home_are_copied_or_linked() {
         ),
         (
             "npx server-filesystem@2025.3 ~/a",
-            "npx server-filesystem@2025.3 ~/a {state}/.home/a",
+            "npx server-filesystem@2025.3 ~/a {home}/a",
             &json!(["a"]),
             &none,
         ),
         ("mcp-server-filesystem", "mcp-server-filesystem ~", &none, &none),
-        ("x ~/a:~/b:/c", "x {state}/.home/a:{state}/.home/b:/c", &json!(["a", "b"]), &none),
+        ("x ~/a:~/b:/c", "x {home}/a:{home}/b:/c", &json!(["a", "b"]), &none),
         ("~/bin/x", "${env:HOME}/bin/x", &none, &none),
         (
             "uv --directory ~/a run x --dir ~/b",
-            "uv --directory ${env:HOME}/a run x --dir {state}/.home/b",
+            "uv --directory ${env:HOME}/a run x --dir {home}/b",
             &json!(["b"]),
             &json!(["a"]),
         ),
-        ("node ~/a ~/a/b", "node ${env:HOME}/a {state}/.home/a/b", &json!(["a/b"]), &none),
+        ("node ~/a ~/a/b", "node ${env:HOME}/a {home}/a/b", &json!(["a/b"]), &none),
         ("x ~/a/bin/python", "x ${env:HOME}/a/bin/python", &none, &json!(["a/bin/python"])),
     ] {
         let entry = json!({ "command": command, "env": { "HOME": "${HOME}" } });
@@ -153,19 +153,19 @@ fn paths_below_the_home_are_copied_or_linked() {
 fn named_file_becomes_each_users_own() {
     let literal = format!("x {}/no-such.db", std::env::home_dir().expect("a home").display());
     for (command, expected, file) in [
-        ("uvx mcp-server-sqlite --db-path ~/no-such.db", "{state}/.home/no-such.db", "no-such.db"),
-        ("x --url=sqlite:///${HOME}/no/such.db", "--url=sqlite:///{state}/.home/no/such.db", "no/such.db"),
-        ("x --file ~/.no-such", "{state}/.home/.no-such", ".no-such"),
-        ("x --db-path ~/no-such", "{state}/.home/no-such", "no-such"),
-        ("x file:~/no-such.db?mode=rwc", "file:{state}/.home/no-such.db?mode=rwc", "no-such.db"),
-        ("x /a.db,~/no-such.db", "/a.db,{state}/.home/no-such.db", "no-such.db"),
-        ("x --db=./such.db", "--db={state}/.home/no/such.db", "no/such.db"),
-        (&literal, "{state}/.home/no-such.db", "no-such.db"),
+        ("uvx mcp-server-sqlite --db-path ~/no-such.db", "{home}/no-such.db", "no-such.db"),
+        ("x --url=sqlite:///${HOME}/no/such.db", "--url=sqlite:///{home}/no/such.db", "no/such.db"),
+        ("x --file ~/.no-such", "{home}/.no-such", ".no-such"),
+        ("x --db-path ~/no-such", "{home}/no-such", "no-such"),
+        ("x file:~/no-such.db?mode=rwc", "file:{home}/no-such.db?mode=rwc", "no-such.db"),
+        ("x /a.db,~/no-such.db", "/a.db,{home}/no-such.db", "no-such.db"),
+        ("x --db=./such.db", "--db={home}/no/such.db", "no/such.db"),
+        (&literal, "{home}/no-such.db", "no-such.db"),
     ] {
         let route = &routes(&convert_server(&json!({ "command": command, "cwd": "~/no" })))[0];
         assert_eq!(route["command"].as_array().and_then(|words| words.last()), Some(&json!(expected)));
         assert_eq!(route["home_files"].is_null(), file.starts_with("no/"), "{command}");
-        assert_eq!((&route["home_copies"], &route["state"]), (&json!([file]), &json!("caller")));
+        assert_eq!((&route["home_copies"], &route["state"]), (&json!([file]), &Value::Null));
     }
     for command in ["node ~/no-such.js", "uvx --from ~/no-such x", "x /srv/~/a.db"] {
         assert!(!convert_server(&json!({ "command": command })).toml.contains("home_copies"), "{command}");
@@ -176,7 +176,6 @@ fn named_file_becomes_each_users_own() {
 fn says_what_the_private_home_changes() {
     for (command, expected) in [
         (json!("x"), "a server's own restrictions"),
-        (json!("x"), "may not outlast its process"),
         (json!(["x", r#"{"root":"${HOME}/a"}"#]), "all callers share a path of your home"),
         (json!("uvx awslabs.core-mcp-server"), r#"# home_files = [".aws"]"#),
         (json!(["sh", "-c", ". ~/.profile; x"]), "each caller's private folder"),

@@ -245,6 +245,7 @@ impl Front {
             route.caller_values.attach(headers, identity.map(|identity| identity as _), holder);
             check_head_len(headers, target_len(uri))?;
         }
+        route.withhold_headers(headers);
         Ok(api_key)
     }
 

@@ -24,6 +24,7 @@ pub mod wire;
 
 pub(super) use directories::{ChildDirectories, create as create_dir};
 pub(super) use run_dir::RunName;
+pub(crate) use run_dir::is_home_in_use;
 pub(super) use wire::{END_SESSION, SpawnRequest, WardenReport, send_descriptors};
 
 use nix::poll::PollTimeout;
@@ -60,6 +61,7 @@ pub fn run() -> io::Result<()> {
     reset_signal_dispositions()?;
     system.adopt_orphans()?;
     system.allow_huge_pages(true); // huge pages are disabled only for the node
+    let _ = system.check_sandbox(); // so that the wardens inherit the results of its trials
     for dir in tmp_links::LINK_DIRS {
         tmp_links::remove_dangling(dir.as_ref());
     }
@@ -105,13 +107,10 @@ impl Guardian {
             }
 
             let Some(node) = self.node.as_ref().filter(|_| wakeup.is_readable) else { continue };
-            let Some((control, pipes, denied_port)) = wire::recv_descriptors(node)? else {
+            let Some((control, pipes)) = wire::recv_descriptors(node)? else {
                 self.node = None;
                 continue;
             };
-            if denied_port != 0 {
-                sys::current().prepare_sandbox(denied_port);
-            }
             self.fork_warden(control, pipes);
         }
         Ok(())

@@ -23,6 +23,13 @@ const NAME_LEN: usize = 14;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(in super::super) struct RunName(String);
 
+/// Returns whether a server may be using an unsaved home. Its warden then has a lock on the home's run directory.
+pub(crate) fn is_home_in_use(home: &Path, state_dir: &Path) -> bool {
+    let run_dir = RunName::of(home, state_dir).map(|name| name.path(state_dir));
+    let locked = run_dir.and_then(|dir| directories::lock(&dir, FlockArg::LockExclusiveNonblock));
+    locked.is_err_and(|error| error.kind() != io::ErrorKind::NotFound)
+}
+
 impl RunName {
     /// Returns the name for the servers of a state folder or a lasting home. It does not depend on `state_dir`.
     pub(in super::super) fn of(owner: &Path, state_dir: &Path) -> io::Result<Self> {

@@ -14,7 +14,10 @@ impl SpawnRequest {
     pub(in super::super) fn allow_code(&self, sandbox: &mut Sandbox) -> Vec<PathBuf> {
         let Some(list) = &mut sandbox.allowed else { return Vec::new() };
         list.readable.extend(sandbox.readable.iter().flat_map(|dir| dir.canonicalize()));
-        self.launch.allow_runtime(self.installed.as_ref().map(|installed| &*installed.bin), list)
+        let modules =
+            self.launch.allow_runtime(self.installed.as_ref().map(|installed| &*installed.bin), list);
+        sandbox.files.extend(list.exposed_foreign_paths().cloned());
+        modules
     }
 }
 

@@ -10,7 +10,7 @@ use crate::stdio::limits::data_limit;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::SigSet;
 use nix::unistd::Pid;
-use ringway_config::{HOME_VARIABLES, HomePlan, Launch, WorkingDir};
+use ringway_config::{HOME_VARIABLES, HomePlan, Launch, WorkingDir, with_home};
 use ringway_os::sys::{self, BrokerEvent, FileBroker, Sandbox};
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
@@ -63,12 +63,10 @@ pub(super) fn spawn(
     let broker = separate(&mut command, request, dirs)
         .inspect_err(|error| log(&format!("can't set up a child's directories or sandbox: {error}")))?;
 
-    command.args(
-        launch.arguments.iter().skip(installed.as_ref().map_or(0, |installed| installed.arguments_start)),
-    );
     command.process_group(0);
     if let Some(installed) = installed {
-        let path = launch.env.get("PATH").map(Into::into).or_else(|| std::env::var_os("PATH"));
+        let chosen = command.get_envs().find_map(|(name, value)| value.filter(|_| name == "PATH"));
+        let path = chosen.map(Into::into).or_else(|| std::env::var_os("PATH"));
         let rest = std::env::split_paths(path.as_deref().unwrap_or("/bin:/usr/bin".as_ref()));
         let dirs = [installed.bin.clone()].into_iter().chain(rest);
         command.env("PATH", std::env::join_paths(dirs).map_err(io::Error::other)?);
@@ -113,8 +111,8 @@ fn log(line: &str) {
     let _ = io::stderr().write_all(format!("{line}\n").as_bytes());
 }
 
-/// Gives the child its own temporary directory, home and sandbox, as far as the request asks for them. Sets the
-/// route's variables, which override those of the directories.
+/// Gives the child its own temporary directory, home and sandbox, as far as the request asks for them. Adds the
+/// route's settings, whose variables override those of the directories.
 fn separate(
     command: &mut Command,
     request: &SpawnRequest,
@@ -122,7 +120,7 @@ fn separate(
 ) -> io::Result<Option<FileBroker>> {
     let SpawnRequest { launch, folder, home, run_name, .. } = request;
     let Some(state_dir) = &launch.state_dir else {
-        command.envs(&launch.env);
+        add_settings(command, request, given_home(launch).as_deref());
         return Ok(None);
     };
 
@@ -162,7 +160,7 @@ fn separate(
         set_working_dir(command, home_dir.as_ref().filter(|dir| dir.is_dir()).unwrap_or(&short_path))?;
     }
 
-    command.envs(&launch.env);
+    add_settings(command, request, home_dir.as_deref());
     let Some(mut sandbox) = sandbox else { return Ok(None) };
     let modules = request.allow_code(&mut sandbox);
     if let Some(list) = &mut sandbox.allowed {
@@ -175,6 +173,20 @@ fn separate(
         server_code::link_python_modules(command, &mut sandbox, &modules, run_dir.subdirectory("modules")?)?;
     }
     sys::current().confine(command, &sandbox, &own_dirs)
+}
+
+/// Adds the route's arguments and variables.
+fn add_settings(
+    command: &mut Command,
+    SpawnRequest { launch, installed, .. }: &SpawnRequest,
+    home: Option<&Path>,
+) {
+    let expand = |text: &String| {
+        home.and_then(Path::to_str).map_or_else(|| text.clone(), |home| with_home(text, home))
+    };
+    let own_start = installed.as_ref().map_or(0, |installed| installed.arguments_start);
+    command.args(launch.arguments.iter().skip(own_start).map(expand));
+    command.envs(launch.env.iter().map(|(name, value)| (name, expand(value))));
 }
 
 /// Returns the home that the route or the node provides.

@@ -1,7 +1,7 @@
 //! The protocol between a node, its guardian and the wardens.
 //!
-//! For each child, the guardian receives two bytes (the port that its sandbox denies, or 0) with four descriptors
-//! (`SCM_RIGHTS`): the warden's *control* socket, and the child's ends of the three pipes.
+//! For each child, the guardian receives one byte with four descriptors (`SCM_RIGHTS`):
+//! the warden's *control* socket, and the child's ends of the three pipes.
 //!
 //! On the control socket the node sends one [`SpawnRequest`] and later [`END_SESSION`]; EOF means that the node is
 //! gone. The warden sends [`WardenReport`]s, and closes the socket when no process is left.
@@ -126,20 +126,18 @@ pub(super) fn send_denial(mut control: &UnixStream, denial: &Denial) {
 pub(in super::super) fn send_descriptors(
     guardian: BorrowedFd<'_>,
     descriptors: [BorrowedFd<'_>; 4],
-    denied_port: u16,
 ) -> io::Result<()> {
     let descriptors = descriptors.map(|descriptor| descriptor.as_raw_fd());
-    let port = denied_port.to_be_bytes();
-    let data = [IoSlice::new(&port)];
+    let data = [IoSlice::new(&[0])];
     let rights = [ControlMessage::ScmRights(&descriptors)];
     sendmsg::<()>(guardian.as_raw_fd(), &data, &rights, MsgFlags::empty(), None)?;
     Ok(())
 }
 
 /// Receives the descriptors for the next child. Returns `None` if the node is gone.
-pub(super) fn recv_descriptors(node: &UnixStream) -> io::Result<Option<(UnixStream, [OwnedFd; 3], u16)>> {
-    let (mut port, mut control_buffer) = ([0; 2], cmsg_space!([RawFd; 4]));
-    let mut data = [IoSliceMut::new(&mut port)];
+pub(super) fn recv_descriptors(node: &UnixStream) -> io::Result<Option<(UnixStream, [OwnedFd; 3])>> {
+    let (mut byte, mut control_buffer) = ([0], cmsg_space!([RawFd; 4]));
+    let mut data = [IoSliceMut::new(&mut byte)];
     let message = recvmsg::<()>(node.as_raw_fd(), &mut data, Some(&mut control_buffer), MsgFlags::empty())?;
     if message.bytes == 0 {
         return Ok(None);
@@ -160,7 +158,7 @@ pub(super) fn recv_descriptors(node: &UnixStream) -> io::Result<Option<(UnixStre
     let received = <[OwnedFd; 4]>::try_from(received);
     let [control, pipes @ ..] =
         received.map_err(|_| io::Error::other("expected four descriptors for a child"))?;
-    Ok(Some((control.into(), pipes, u16::from_be_bytes(port))))
+    Ok(Some((control.into(), pipes)))
 }
 
 #[expect(unsafe_code, reason = "nix gives received descriptors as numbers")]
@@ -216,12 +214,10 @@ mod tests {
         let (mut stdin_end, stdin) = UnixStream::pair().expect("a socket pair");
         let (_stdout_end, stdout) = UnixStream::pair().expect("a socket pair");
         let descriptors = [control.as_fd(), stdin.as_fd(), stdout.as_fd(), stdout.as_fd()];
-        send_descriptors(node.as_fd(), descriptors, 9_400).expect("sent");
+        send_descriptors(node.as_fd(), descriptors).expect("sent");
         drop(node);
 
-        let (mut control, [stdin, ..], port) =
-            recv_descriptors(&guardian).expect("received").expect("one child");
-        assert_eq!(port, 9_400);
+        let (mut control, [stdin, ..]) = recv_descriptors(&guardian).expect("received").expect("one child");
         control.write_all(b"a").expect("written");
         stdin_end.write_all(b"b").expect("written");
         let (mut first, mut second) = ([0], [0]);

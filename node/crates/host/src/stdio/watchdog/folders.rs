@@ -22,7 +22,7 @@ const KILLS_MAX: u32 = 2;
 pub(in crate::stdio) struct Folders {
     /// The run directory, which is removed when the last of its servers ends.
     temporary: Option<PathBuf>,
-    /// A caller's home, which is not saved, but outlasts the server.
+    /// A home that outlasts the server, on a route without `state`.
     home: Option<PathBuf>,
     state: Option<PathBuf>,
     pub(super) limits: ServerLimits,
@@ -72,9 +72,10 @@ impl FullHomes {
 impl Folders {
     /// Lists and measures the folders that may exist before the server starts.
     pub(in crate::stdio) async fn new(limits: ServerLimits, request: &SpawnRequest) -> Self {
-        let is_saved = |home: &Path| request.folder.as_ref().is_some_and(|folder| home.starts_with(folder));
-        let home = request.home.as_ref().and_then(|plan| plan.path.clone()).filter(|home| !is_saved(home));
-        let state = request.folder.clone();
+        let is_only_home = request.home.as_ref().is_some_and(|plan| plan.is_whole_state);
+        let state = request.folder.clone().filter(|_| !is_only_home);
+        let is_in_state = |home: &Path| state.as_ref().is_some_and(|folder| home.starts_with(folder));
+        let home = request.home.as_ref().and_then(|plan| plan.path.clone()).filter(|home| !is_in_state(home));
         let inherited = size_of(home.clone()).await;
         let restored = size_of(state.clone()).await;
         let last_size = inherited.into();

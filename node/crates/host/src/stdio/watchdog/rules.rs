@@ -186,11 +186,11 @@ mod tests {
         let stale = |rules: &Rules| rules.find_stale(&mut Entries::default()).map(Path::to_owned);
 
         let rules = start();
-        for name in ["home/data/a", "home/data/b", "open/file", "etc/key", "open/db", "home/db", "home/db"] {
+        for name in ["home/data/a", "home/data/b", "etc/key", "open/db", "home/db", "home/db"] {
             replace(name)?;
             assert_eq!(stale(&rules), None, "{name}");
         }
-        for name in ["home/file", "home/late", "open/log", "etc/file"] {
+        for name in ["home/file", "home/late", "open/file", "open/log", "etc/file"] {
             let rules = start();
             replace(name)?;
             assert_eq!(stale(&rules), Some(dir.join(name)));

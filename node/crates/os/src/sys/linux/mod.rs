@@ -23,6 +23,7 @@ use nix::sys::prctl;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use socket2::SockRef;
+use std::collections::BTreeSet;
 use std::ffi::CStr;
 use std::fs::{File, Metadata};
 use std::io;
@@ -129,8 +130,8 @@ impl System for Linux {
         sandbox::check()
     }
 
-    fn prepare_sandbox(&self, admin_port: u16) {
-        sandbox::prepare(admin_port);
+    fn close_ports(&self, state_dir: &Path, ports: &BTreeSet<u16>) -> io::Result<Box<dyn Send>> {
+        sandbox::close_ports(state_dir, ports)
     }
 
     fn confine(

@@ -71,7 +71,7 @@ impl Script {
     }
 
     pub(super) async fn write(&self, state: usize, texts: &[&str]) {
-        let mut checkout = self.check_out(state).await;
+        let checkout = self.check_out(state).await;
         for text in texts {
             checkout.begin_save().await.commit(Some((*text).into()), false).await.expect("saved");
         }
@@ -245,8 +245,11 @@ async fn replaced_version_stays_for_a_week_without_state_history() {
 
     advance(DAY * 6).await;
     pause(3).await;
-    assert!(matches!(versions::restore(&node, id, kept_ms - 1, false).await, Err(StateError::NoVersion)));
-    assert_eq!(versions::restore(&node, id, kept_ms, false).await.expect("no fault").saved_ms, kept_ms);
+    assert!(matches!(
+        versions::restore(&node, id, kept_ms - 1, false, None).await,
+        Err(StateError::NoVersion)
+    ));
+    assert_eq!(versions::restore(&node, id, kept_ms, false, None).await.expect("no fault").saved_ms, kept_ms);
     assert_eq!(script.texts(ANN).await, ["two", "wrong", "two"]);
     advance(DAY * 2).await;
     pause(3).await;
@@ -281,7 +284,7 @@ async fn move_can_be_repeated_after_a_power_loss_at_any_write() {
         script.world.start(0);
         pause(3).await;
 
-        let has_arrived = script.check_out(BOB).await.text.is_some();
+        let has_arrived = script.check_out(BOB).await.text().is_some();
         if has_arrived {
             script.write(BOB, &["three"]).await;
         }

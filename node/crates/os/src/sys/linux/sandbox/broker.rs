@@ -5,9 +5,11 @@
 //! broker, but containers and Ubuntu deny it to ordinary users.
 
 use super::by_name::NamedFiles;
+use super::connections::{Connection, Connections, Verdict};
 use super::denials::DenialCheck;
-use super::interception::Interception;
+use super::interception::{Interception, Selection};
 use super::listener::{self, Call, Delivery, Listener, Reply, Wakeup};
+use super::modes::{self, FileModes};
 use super::operation::{self, Action, Operation};
 use super::shared_memory::SharedMemory;
 use crate::sys::{BrokerEvent, FileBroker};
@@ -20,6 +22,7 @@ use std::io;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Limit on the events of one sandbox in each period. A server may search the whole disk.
@@ -28,18 +31,20 @@ const EVENT_PERIOD: Duration = Duration::from_secs(60);
 /// Limit on the replies that wait for the repetition of their calls.
 const KEPT_REPLIES_MAX: usize = 64;
 
-#[derive(Default)]
 pub(super) struct Services {
+    pub(super) modes: FileModes,
+    pub(super) connections: Option<Connections>,
     pub(super) shared_memory: Option<SharedMemory>,
     pub(super) named_files: Option<NamedFiles>,
     pub(super) trace: Option<DenialCheck>,
 }
 
 impl Services {
-    fn interception(&self) -> Option<Interception> {
+    fn selection(&self) -> Selection {
         let for_memory = self.shared_memory.as_ref().map(SharedMemory::interception);
         let for_trace = self.trace.as_ref().map(|_| Interception::Everything);
-        for_memory.max(self.named_files.as_ref().map(NamedFiles::interception)).max(for_trace)
+        let files = for_memory.max(self.named_files.as_ref().map(NamedFiles::interception)).max(for_trace);
+        Selection { files, has_connections: self.connections.is_some() }
     }
 
     /// Returns `None` if the kernel must decide.
@@ -49,24 +54,33 @@ impl Services {
     }
 }
 
-/// Makes some of the command's operations wait for the returned broker, if any service needs one.
+/// Makes some of the command's operations wait for the returned broker.
 #[expect(unsafe_code, reason = "the compiler can't check code that runs between fork and exec")]
-pub(super) fn attach(command: &mut Command, services: Services) -> io::Result<Option<FileBroker>> {
-    let Some(interception) = services.interception() else { return Ok(None) };
-    let filter = interception.build_filter().map_err(io::Error::other)?;
+pub(super) fn attach(command: &mut Command, services: Services) -> io::Result<FileBroker> {
+    let filter = services.selection().build_filter().map_err(io::Error::other)?;
     let (from_child, to_parent) = UnixStream::pair()?;
     // SAFETY: the closure only makes system calls and does not allocate.
     unsafe { command.pre_exec(move || listener::install(&filter, &to_parent)) };
 
-    Ok(Some(Box::new(move |on_event| {
+    Ok(Box::new(move |on_event| {
+        // Without a listener, the child has not started.
+        let Ok(listener) = Listener::receive(&from_child) else { return };
         let events = Events { on_event, reported: HashSet::new(), period_start: Instant::now() };
-        let mut broker = Broker { services, events, kept: VecDeque::new() };
-        match Listener::receive(&from_child) {
-            Ok(Some(listener)) => broker.serve(&listener),
-            Ok(None) => broker.events.report_blindness("this system gives the node no seccomp listener"),
-            Err(_) => {} // the child has not started
-        }
-    })))
+        Broker { services, events, kept: VecDeque::new() }.serve(&Arc::new(listener));
+    }))
+}
+
+/// Stands in for a broker on a system that allows none.
+pub(super) fn absent() -> FileBroker {
+    Box::new(|on_event| on_event(blindness("this system does not let the node intercept its calls")))
+}
+
+/// Says what a process lacks whose operations the broker can't see.
+fn blindness(reason: &str) -> BrokerEvent {
+    BrokerEvent::Problem(format!(
+        "may be refused shared memory, new files and journals, because {reason}; if the server needs /dev/shm or \
+         must create a file that its route names, add the directory to the route's `writable`"
+    ))
 }
 
 struct Broker<'a> {
@@ -84,12 +98,12 @@ struct KeptReply {
 }
 
 impl Broker<'_> {
-    fn serve(&mut self, listener: &Listener) {
+    fn serve(&mut self, listener: &Arc<Listener>) {
         loop {
             let timeout =
                 self.services.shared_memory.as_mut().map_or(PollTimeout::NONE, SharedMemory::collect);
             match listener.wait(timeout) {
-                Ok(Wakeup::Call(call)) => self.answer(listener, &call),
+                Ok(Wakeup::Call(call)) => self.answer(listener, call),
                 Ok(Wakeup::Nothing) => {}
                 Ok(Wakeup::Ended) => return,
                 Err(error) => {
@@ -99,12 +113,36 @@ impl Broker<'_> {
         }
     }
 
-    fn answer(&mut self, listener: &Listener, call: &Call) {
+    fn answer(&mut self, listener: &Arc<Listener>, call: Call) {
+        let reply = match (call.number, &mut self.services.connections) {
+            // The process stays open to the broker, which must refuse what it can't inspect. The rules already keep other
+            // sandboxes from the process.
+            (libc::SYS_prctl, _) => Ok(None),
+            (libc::SYS_listen, Some(connections)) => match connections.listen(&call) {
+                Some(reply) => reply,
+                None => return listener.resume(&call),
+            },
+            (libc::SYS_connect, Some(connections)) => match connections.judge(&call) {
+                Ok(Verdict::Allowed(connection)) => return connect(listener, call, connection),
+                Ok(Verdict::Denied(denial)) => {
+                    self.events.report(BrokerEvent::Denied(denial));
+                    Err(Errno::EACCES)
+                }
+                Ok(Verdict::Other) | Err(Errno::EPERM) => return self.answer_for_file(listener, &call),
+                Err(errno) => Err(errno),
+            },
+            (number, _) if modes::CALLS.contains(&number) => self.services.modes.perform(&call),
+            _ => return self.answer_for_file(listener, &call),
+        };
+        listener.complete(&call, &reply, false);
+    }
+
+    fn answer_for_file(&mut self, listener: &Listener, call: &Call) {
         let operation = match operation::decode(call) {
             Ok(operation) if listener.is_waiting(call) => operation,
             // Until its first exec, the child forbids inspection as its parent does.
             Err(Errno::EPERM | Errno::ENOSYS) if call.number != libc::SYS_execve => {
-                self.events.report_blindness("the node may not inspect one of its processes");
+                self.events.report(blindness("the node may not inspect one of its processes"));
                 return listener.resume(call);
             }
             Ok(_) | Err(_) => return listener.resume(call),
@@ -145,6 +183,18 @@ impl Broker<'_> {
     }
 }
 
+/// Makes a connection, on a thread of its own if the server's other calls would have to wait for it.
+fn connect(listener: &Arc<Listener>, call: Call, connection: Connection) {
+    let may_block = connection.may_block();
+    let own_listener = listener.clone();
+    let finish = move || _ = own_listener.complete(&call, &connection.make(), false);
+    if !may_block {
+        finish();
+    } else if std::thread::Builder::new().spawn(finish).is_err() {
+        listener.complete(&call, &Err(Errno::EAGAIN), false);
+    }
+}
+
 struct Events<'a> {
     on_event: &'a dyn Fn(BrokerEvent),
     reported: HashSet<BrokerEvent>,
@@ -152,14 +202,6 @@ struct Events<'a> {
 }
 
 impl Events<'_> {
-    /// Says what a process lacks whose operations the broker can't see.
-    fn report_blindness(&mut self, reason: &str) {
-        self.report(BrokerEvent::Problem(format!(
-            "may be refused shared memory, new files and journals, because {reason}; if the server needs /dev/shm or \
-             must create a file that its route names, add the directory to the route's `writable`"
-        )));
-    }
-
     /// Reports a problem once, and a denial once in each period.
     fn report(&mut self, event: BrokerEvent) {
         if self.period_start.elapsed() >= EVENT_PERIOD {

@@ -45,6 +45,10 @@ impl NamedFiles {
         (!paths.is_empty()).then(|| Self { sandbox: sandbox.clone(), paths, are_readable })
     }
 
+    pub(super) fn paths(&self) -> &[PathBuf] {
+        &self.paths
+    }
+
     pub(super) fn interception(&self) -> Interception {
         if self.are_readable { Interception::Writes } else { Interception::Files }
     }

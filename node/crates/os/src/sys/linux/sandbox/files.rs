@@ -5,7 +5,7 @@
 
 use super::hidden::{HiddenPaths, inode, with_real_parent};
 use super::shared_memory::SHARED_MEMORY;
-use crate::sys::{AllowList, Sandbox};
+use crate::sys::{AllowList, Sandbox, system_trees};
 use landlock::{
     ABI, Access, AccessFs, BitFlags, PathBeneath, Ruleset, RulesetAttr, RulesetCreated, RulesetCreatedAttr,
     Scope,
@@ -58,7 +58,7 @@ pub(super) fn build_list_ruleset(list: &AllowList) -> io::Result<RulesetCreated>
     let closed = HiddenPaths::with_unlisted_names(&list.closed)?;
     let mut rules =
         RulesetBuilder::new(ruleset.map_err(io::Error::other)?, &closed, AccessFs::from_read(VERSION));
-    rules.allow(Path::new("/"))?;
+    rules.allow_each(system_trees())?;
 
     let nothing = HiddenPaths::default();
     rules.hidden = &nothing;
@@ -66,6 +66,8 @@ pub(super) fn build_list_ruleset(list: &AllowList) -> io::Result<RulesetCreated>
     rules.access = everything;
     rules.allow_each(&list.writable)?;
 
+    rules.access = AccessFs::ReadDir.into();
+    rules.allow(Path::new("/dev"))?;
     // The names of shared memory are links, which the C library renames and removes.
     rules.access = AccessFs::MakeSym | AccessFs::RemoveFile;
     rules.allow_each(&Path::new(SHARED_MEMORY).canonicalize().ok())?;

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 /// A device number and an inode number.
 pub(super) type Inode = (u64, u64);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct HiddenPaths {
     /// The trees whose file names are hidden too, such as `state_dir`.
     pub(super) unlisted: Vec<PathBuf>,

@@ -4,6 +4,7 @@
 //! a handler without `SA_RESTART` runs before the broker has received the call. No kernel closes that gap. So each
 //! sandbox gets the narrowest selection that serves its route.
 
+use super::modes;
 use super::operation::{WRITES, older_forms};
 use nix::fcntl::OFlag;
 use seccompiler::{
@@ -37,12 +38,29 @@ const TELLING: OFlag = WRITES
     .union(OFlag::O_PATH)
     .union(OFlag::O_TMPFILE);
 
-impl Interception {
+/// The calls that one sandbox's broker gets.
+#[derive(Clone, Copy)]
+pub(super) struct Selection {
+    pub(super) files: Option<Interception>,
+    pub(super) has_connections: bool,
+}
+
+impl Selection {
     pub(super) fn build_filter(self) -> Result<BpfProgram, BackendError> {
+        let mut rules = self.files.map(Interception::rules).transpose()?.unwrap_or_default();
+        rules.extend(modes::CALLS.iter().map(|call| (*call as _, Vec::new())));
+        let forbids_inspection = vec![
+            condition(0, SeccompCmpOp::Eq, libc::PR_SET_DUMPABLE as u64)?,
+            condition(1, SeccompCmpOp::Eq, 0)?,
+        ];
+        rules.insert(libc::SYS_prctl as _, vec![SeccompRule::new(forbids_inspection)?]);
+        if self.has_connections {
+            rules.extend([libc::SYS_connect, libc::SYS_listen].map(|call| (call as _, Vec::new())));
+        }
+
         let arch = std::env::consts::ARCH.try_into()?;
         let mut program: BpfProgram =
-            SeccompFilter::new(self.rules()?, SeccompAction::Allow, SeccompAction::Trace(0), arch)?
-                .try_into()?;
+            SeccompFilter::new(rules, SeccompAction::Allow, SeccompAction::Trace(0), arch)?.try_into()?;
 
         // The library has no seccomp action that notifies a listener, so the filter is built with `Trace` and patched here.
         for instruction in program.iter_mut().filter(|instruction| instruction.k == libc::SECCOMP_RET_TRACE) {
@@ -50,7 +68,9 @@ impl Interception {
         }
         Ok(program)
     }
+}
 
+impl Interception {
     fn rules(self) -> Result<BTreeMap<i64, Vec<SeccompRule>>, BackendError> {
         let mut rules = BTreeMap::from_iter(self.other_calls().map(|call| (call as _, Vec::new())));
         rules.insert(libc::SYS_openat as _, self.open_rules(2)?);

@@ -2,21 +2,24 @@
 
 use nix::cmsg_space;
 use nix::errno::Errno;
+use nix::fcntl::{OFlag, open};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::prctl::set_no_new_privs;
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 use nix::sys::stat::Mode;
 use nix::sys::uio::{RemoteIoVec, process_vm_readv};
 use nix::unistd::{Pid, geteuid};
-use seccompiler::BpfProgram;
+use seccompiler::{BpfProgram, sock_filter};
 use socket2::{MsgHdr, SockRef};
 use std::ffi::{CStr, OsStr};
-use std::fs;
+use std::fs::{self, File};
 use std::io::{self, IoSlice, IoSliceMut, Write};
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
+use std::thread;
 
 /// `SECCOMP_USER_NOTIF_FD_SYNC_WAKE_UP`: wakes the listener on the caller's core, which is faster.
 const SYNC_WAKE_UP: libc::c_ulong = 1;
@@ -30,6 +33,7 @@ pub(super) struct Listener {
 }
 
 /// An intercepted call. Its thread waits for [`Listener::resume`] or [`Listener::complete`].
+#[derive(Clone, Copy)]
 pub(super) struct Call {
     id: u64,
     pub(super) thread: Pid,
@@ -58,10 +62,37 @@ pub(super) enum Wakeup {
     Ended,
 }
 
-/// Applies the filter to this process, and sends its listener to `parent`. Sends no listener if the kernel refuses, as it
-/// does if a container's runtime has a listener already.
+/// Applies the filter to this process, and sends its listener to `parent`.
+pub(super) fn install(filter: &BpfProgram, parent: &UnixStream) -> io::Result<()> {
+    let (listener, is_interruptible) = apply(filter)?;
+    send_descriptor(parent, listener.as_raw_fd(), u8::from(is_interruptible))
+}
+
+/// Returns whether this process can intercept and inspect its children's calls.
+///
+/// The kernel refuses a second listener, and a container's runtime may have one. A filter can't be removed, so a
+/// thread of its own tries that.
+pub(super) fn is_available() -> bool {
+    let allow =
+        sock_filter { code: (libc::BPF_RET | libc::BPF_K) as u16, jt: 0, jf: 0, k: libc::SECCOMP_RET_ALLOW };
+    let trial =
+        thread::Builder::new().spawn(move || set_no_new_privs().and_then(|()| apply(&[allow])).is_ok());
+    let has_listener = trial.is_ok_and(|trial| trial.join().unwrap_or(false));
+
+    // From level 2 on, Yama lets only root inspect its descendants, and at level 3 nobody.
+    let yama = fs::read_to_string("/proc/sys/kernel/yama/ptrace_scope").unwrap_or_default();
+    let allows_debugging = yama.trim() < if geteuid().is_root() { "3" } else { "2" };
+    has_listener && allows_debugging && Call::own().read_path(c"/".as_ptr() as u64).is_ok()
+}
+
+/// Returns whether [`Call::duplicate`] works. Docker's default filter refuses that.
+pub(super) fn can_duplicate() -> bool {
+    File::open("/").is_ok_and(|file| Call::own().duplicate(file.as_raw_fd()).is_ok())
+}
+
+/// Applies a filter to this thread. Returns its listener, and whether that [is interruptible](Listener::is_interruptible).
 #[expect(unsafe_code, reason = "seccomp(2) has no safe wrapper that returns a listener")]
-pub(super) fn install(filter: &BpfProgram, mut parent: &UnixStream) -> io::Result<()> {
+fn apply(filter: &[sock_filter]) -> nix::Result<(OwnedFd, bool)> {
     let len = filter.len().try_into().map_err(|_| Errno::E2BIG)?;
     let program = libc::sock_fprog { len, filter: filter.as_ptr().cast_mut().cast() };
     // With this flag of Linux 5.19, signals don't interrupt a call that the listener has received.
@@ -70,11 +101,19 @@ pub(super) fn install(filter: &BpfProgram, mut parent: &UnixStream) -> io::Resul
         // SAFETY: `program` points to `len` instructions in the kernel's layout, which the kernel only reads.
         let result =
             unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, flags, &program) };
-        if let Ok(listener @ 0..) = RawFd::try_from(result) {
-            return send_descriptor(parent, listener, u8::from(optional == 0)); // closed by exec
+        if let Ok(listener) = own_descriptor(result) {
+            return Ok((listener, optional == 0));
         }
     }
-    parent.write_all(&[0])
+    Err(Errno::last())
+}
+
+/// Takes the result of a system call that creates a descriptor.
+#[expect(unsafe_code, reason = "a system call gives a descriptor as a number")]
+fn own_descriptor(result: libc::c_long) -> nix::Result<OwnedFd> {
+    let descriptor = Errno::result(result)? as RawFd;
+    // SAFETY: the kernel has just created this descriptor for this process, so nothing else owns it.
+    Ok(unsafe { OwnedFd::from_raw_fd(descriptor) })
 }
 
 /// Builds the control message by hand, because nix would allocate.
@@ -92,24 +131,19 @@ fn send_descriptor(socket: &UnixStream, descriptor: RawFd, byte: u8) -> io::Resu
 
 impl Listener {
     /// Waits for the result of a child's [`install`].
-    #[expect(
-        unsafe_code,
-        reason = "nix gives received descriptors as numbers, and ioctl(2) has no safe wrapper"
-    )]
-    pub(super) fn receive(child: &UnixStream) -> nix::Result<Option<Self>> {
+    #[expect(unsafe_code, reason = "ioctl(2) has no safe wrapper")]
+    pub(super) fn receive(child: &UnixStream) -> nix::Result<Self> {
         let (mut byte, mut room) = ([0], cmsg_space!(RawFd));
         let mut data = [IoSliceMut::new(&mut byte)];
         let message =
             recvmsg::<()>(child.as_raw_fd(), &mut data, Some(&mut room), MsgFlags::MSG_CMSG_CLOEXEC)?;
-        if message.bytes == 0 {
+        let Some(ControlMessageOwned::ScmRights(received)) = message.cmsgs()?.next() else {
             return Err(Errno::EPIPE);
-        }
-        let Some(ControlMessageOwned::ScmRights(received)) = message.cmsgs()?.next() else { return Ok(None) };
-        // SAFETY: the kernel has just created this descriptor for this process, so nothing else owns it.
-        let listener = unsafe { OwnedFd::from_raw_fd(*received.first().ok_or(Errno::EBADF)?) };
+        };
+        let listener = own_descriptor((*received.first().ok_or(Errno::EBADF)?).into())?;
         // SAFETY: the request takes a number. It only saves time, so its result does not matter.
         unsafe { libc::ioctl(listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_SET_FLAGS, SYNC_WAKE_UP) };
-        Ok(Some(Self { descriptor: listener, is_interruptible: byte == [1] }))
+        Ok(Self { descriptor: listener, is_interruptible: byte == [1] })
     }
 
     #[expect(unsafe_code, reason = "ioctl(2) has no safe wrapper")]
@@ -203,7 +237,33 @@ impl Call {
         Self { id: call.id, thread, number: call.data.nr.into(), arguments: call.data.args }
     }
 
-    /// Reads up to a page of the caller's memory, which needs the right to debug the caller.
+    /// Stands for a call of this process, with which its rights can be tried.
+    fn own() -> Self {
+        Self { id: 0, thread: Pid::this(), number: 0, arguments: [0; 6] }
+    }
+
+    /// Returns a descriptor that shares the caller's open file.
+    #[expect(unsafe_code, reason = "nix has no wrappers for pidfd_open(2) and pidfd_getfd(2)")]
+    pub(super) fn duplicate(&self, descriptor: RawFd) -> nix::Result<OwnedFd> {
+        // SAFETY: the call takes only numbers.
+        let open = |pid: i32, flags: libc::c_int| {
+            own_descriptor(unsafe { libc::syscall(libc::SYS_pidfd_open, pid, flags) })
+        };
+        // Before Linux 6.9, only a whole process can be opened.
+        let process = open(self.thread.as_raw(), libc::O_EXCL)
+            .or_else(|_| open(self.status("Tgid:", 10).ok_or(Errno::ESRCH)?.cast_signed(), 0))?;
+        // SAFETY: the call takes only numbers.
+        own_descriptor(unsafe { libc::syscall(libc::SYS_pidfd_getfd, process.as_raw_fd(), descriptor, 0) })
+    }
+
+    /// Returns a handle of the file behind one of the caller's descriptors.
+    pub(super) fn reopen(&self, descriptor: RawFd) -> nix::Result<OwnedFd> {
+        let path = format!("/proc/{}/fd/{descriptor}", self.thread);
+        let opened = open(path.as_str(), OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty());
+        opened.map_err(|errno| if errno == Errno::ENOENT { Errno::EBADF } else { errno })
+    }
+
+    /// Reads the caller's memory, which needs the right to debug the caller.
     pub(super) fn read(&self, address: u64, bytes: &mut [u8]) -> nix::Result<usize> {
         // The next page may be unmapped, and a read may stop only between two parts.
         let base = address as usize;
@@ -225,10 +285,19 @@ impl Call {
             .is_ok_and(|metadata| metadata.uid() == geteuid().as_raw())
     }
 
+    pub(super) fn user(&self) -> Option<u32> {
+        self.status("Uid:", 10)
+    }
+
     pub(super) fn umask(&self) -> Option<Mode> {
+        Mode::from_bits(self.status("Umask:", 8)?)
+    }
+
+    /// Returns the first number in a line of the caller's `status` file.
+    fn status(&self, label: &str, radix: u32) -> Option<u32> {
         let status = fs::read(format!("/proc/{}/status", self.thread)).ok()?;
         let status = String::from_utf8_lossy(&status);
-        let octal = status.lines().find_map(|line| line.strip_prefix("Umask:"))?;
-        Mode::from_bits(libc::mode_t::from_str_radix(octal.trim(), 8).ok()?)
+        let numbers = status.lines().find_map(|line| line.strip_prefix(label))?;
+        u32::from_str_radix(numbers.split_whitespace().next()?, radix).ok()
     }
 }

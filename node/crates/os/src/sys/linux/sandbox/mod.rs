@@ -2,49 +2,60 @@
 
 mod broker;
 mod by_name;
+mod capabilities;
+mod connections;
 mod denials;
 mod files;
 mod hidden;
 mod interception;
 mod listener;
+mod modes;
+mod namespaces;
 mod needs;
 mod network;
 mod new_paths;
 mod operation;
+mod port_claims;
 mod shared_memory;
 mod system_paths;
 
-pub(super) use network::prepare;
+pub(super) use connections::close_ports;
 
-use crate::sys::{Denial, FileBroker, Sandbox, SandboxSupport, SandboxUnavailable};
+use crate::sys::{AllowList, Denial, FileBroker, Sandbox, SandboxSupport, SandboxUnavailable};
 use broker::Services;
 use by_name::NamedFiles;
+use connections::Connections;
 use denials::DenialCheck;
 use hidden::HiddenPaths;
 use landlock::{AccessFs, AccessNet, CompatLevel, Compatible, Ruleset, RulesetAttr, RulesetStatus, Scope};
+use modes::FileModes;
 use nix::errno::Errno;
 use shared_memory::SharedMemory;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-
-/// The capabilities that a root child keeps: bits 0 to 7 (files and user ids) except `CAP_DAC_READ_SEARCH`, plus
-/// `CAP_NET_BIND_SERVICE`. Others would let it inspect outside processes or send raw packets.
-const KEPT_CAPABILITIES: u32 = 0b100_1111_1011;
-const CAPABILITY_VERSION_3: u32 = 0x2008_0522;
+use std::sync::OnceLock;
 
 pub(super) fn check() -> Result<SandboxSupport, SandboxUnavailable> {
-    let support = landlock_support()?;
+    let support = support()?;
     network::build_seccomp_filter().map_err(|error| SandboxUnavailable::Seccomp(io::Error::other(error)))?;
     Ok(support)
 }
 
 /// Only asks for the version of Landlock, so that a lack of descriptors or memory can't pass for an older kernel.
-fn landlock_support() -> Result<SandboxSupport, SandboxUnavailable> {
+///
+/// The trials run once, at the start of a node and of its guardian, whose forks inherit the results.
+fn support() -> Result<SandboxSupport, SandboxUnavailable> {
+    static TRIALS: OnceLock<[bool; 3]> = OnceLock::new();
     let strict = || Ruleset::default().set_compatibility(CompatLevel::HardRequirement);
     strict().handle_access(AccessFs::ReadFile).map_err(|_| SandboxUnavailable::NoLandlock)?;
+    let [has_broker, can_duplicate, has_namespaces] = *TRIALS
+        .get_or_init(|| [listener::is_available(), listener::can_duplicate(), namespaces::are_available()]);
     Ok(SandboxSupport {
+        has_broker,
+        brokers_connections: has_broker && can_duplicate,
+        has_namespaces,
         denies_ports: strict().handle_access(AccessNet::ConnectTcp).is_ok(),
         allows_moves: strict().handle_access(AccessFs::Refer).is_ok(),
         denies_truncation: strict().handle_access(AccessFs::Truncate).is_ok(),
@@ -59,6 +70,11 @@ pub(super) fn confine(
     sandbox: &Sandbox,
     own: &[PathBuf],
 ) -> io::Result<Option<FileBroker>> {
+    let support = support().map_err(io::Error::other)?;
+    if sandbox.allowed.is_some() && support.has_namespaces {
+        namespaces::enter()?;
+    }
+
     let hidden = HiddenPaths::resolve(sandbox)?;
     new_paths::create(sandbox, &hidden);
     let mut layers =
@@ -67,21 +83,24 @@ pub(super) fn confine(
         layers.push(files::build_write_ruleset(sandbox, own)?);
     }
 
-    let support = landlock_support().map_err(io::Error::other)?;
-    let mut services = Services::default();
+    let mut services = None;
     if let Some(list) = &sandbox.allowed {
         let own = Vec::from_iter(own.iter().filter_map(|dir| hidden::with_real_parent(dir)));
         let mut list = list.clone();
         list.writable.extend(own.iter().cloned().chain(system_paths::writable()));
         layers.push(files::build_list_ruleset(&list)?);
-        services.shared_memory = SharedMemory::new(&list);
-        services.named_files = NamedFiles::new(sandbox, &list, &hidden);
-        services.trace = list.is_traced.then(|| DenialCheck::new(sandbox, list, hidden, own, support));
+        if support.has_broker {
+            services = Some(build_services(sandbox, list, hidden, own, support)?);
+        }
     }
 
-    if support.denies_ports && sandbox.admin_port != 0 {
+    let is_brokered = services.as_ref().is_some_and(|services| services.connections.is_some());
+    let unguarded = &sandbox.ports.unguarded;
+    if support.denies_ports && is_brokered {
+        layers.push(network::ruleset(std::iter::empty())?);
+    } else if support.denies_ports && !unguarded.is_empty() {
         // The large ruleset comes last, because the kernel copies all earlier rules for each layer.
-        layers.push(network::ruleset(sandbox.admin_port)?);
+        layers.push(network::ruleset((0..=u16::MAX).filter(|port| !unguarded.contains(port)))?);
     }
     let filter = network::build_seccomp_filter().map_err(io::Error::other)?;
     let enter = move || {
@@ -92,11 +111,39 @@ pub(super) fn confine(
             }
         }
         seccompiler::apply_filter(&filter).map_err(|_| Errno::last())?;
-        drop_capabilities()
+        capabilities::retain(capabilities::OF_CHILD)
     };
     // SAFETY: the closure only makes system calls and does not allocate.
     unsafe { command.pre_exec(enter) };
-    broker::attach(command, services)
+    match services {
+        Some(services) => broker::attach(command, services).map(Some),
+        None => Ok(sandbox.allowed.is_some().then(broker::absent)),
+    }
+}
+
+/// `list` includes the `own` directories and the system's paths.
+fn build_services(
+    sandbox: &Sandbox,
+    list: AllowList,
+    hidden: HiddenPaths,
+    own: Vec<PathBuf>,
+    support: SandboxSupport,
+) -> io::Result<Services> {
+    let named_files = NamedFiles::new(sandbox, &list, &hidden);
+    let mut granted = Vec::from_iter(sandbox.allowed.iter().flat_map(|list| list.writable.iter().cloned()));
+    granted.extend_from_slice(named_files.as_ref().map_or(&[], NamedFiles::paths));
+    // Programs set the mode of their terminal. Without namespaces, any terminal is open to them anyway.
+    granted.push(namespaces::TERMINALS.into());
+
+    let connections =
+        support.brokers_connections.then(|| Connections::new(&sandbox.state_dir, &sandbox.ports));
+    Ok(Services {
+        modes: FileModes::new(sandbox, own.clone(), granted, hidden.clone()),
+        connections: connections.transpose()?,
+        shared_memory: SharedMemory::new(&list),
+        named_files,
+        trace: list.is_traced.then(|| DenialCheck::new(sandbox, list, hidden, own, support)),
+    })
 }
 
 pub(super) fn find_denial(sandbox: &Sandbox, real: &Path) -> Option<Denial> {
@@ -104,19 +151,5 @@ pub(super) fn find_denial(sandbox: &Sandbox, real: &Path) -> Option<Denial> {
     list.writable.extend(system_paths::writable());
     let hidden = HiddenPaths::resolve(sandbox).ok()?;
     let own = vec![sandbox.state_dir.canonicalize().ok()?];
-    DenialCheck::new(sandbox, list, hidden, own, landlock_support().ok()?).check_path(real)
-}
-
-/// Drops all but [`KEPT_CAPABILITIES`]. With no_new_privs, exec does not restore them.
-#[expect(unsafe_code, reason = "capget(2) and capset(2) have no safe wrappers")]
-fn drop_capabilities() -> io::Result<()> {
-    let (mut header, mut sets) = ([CAPABILITY_VERSION_3, 0], [[0_u32; 3]; 2]);
-    // SAFETY: the arrays have the layout of version 3: a header, and the low and high halves of three sets.
-    Errno::result(unsafe { libc::syscall(libc::SYS_capget, header.as_mut_ptr(), sets.as_mut_ptr()) })?;
-    let kept = [sets[0].map(|set| set & KEPT_CAPABILITIES), [0; 3]];
-    if kept != sets {
-        // SAFETY: the arrays have the layout of version 3, as for `capget`.
-        Errno::result(unsafe { libc::syscall(libc::SYS_capset, header.as_mut_ptr(), kept.as_ptr()) })?;
-    }
-    Ok(())
+    DenialCheck::new(sandbox, list, hidden, own, support().ok()?).check_path(real)
 }

@@ -1,4 +1,4 @@
-//! Denies TCP connections to one port.
+//! The kernel's rules for TCP connections.
 
 use landlock::{
     AccessFs, AccessNet, CompatLevel, Compatible, NetPort, Ruleset, RulesetAttr, RulesetCreated,
@@ -9,27 +9,14 @@ use seccompiler::{
     SeccompRule,
 };
 use std::io;
-use std::sync::{Mutex, PoisonError};
 
 const AF_SMC: u64 = 43;
 const IPPROTO_SMC: u64 = 256;
 
-/// Caches the ruleset before this process forks. Errors are ignored here, since the fork hits and reports them.
-pub(in super::super) fn prepare(denied: u16) {
-    let _ = ruleset(denied);
-}
-
-/// Returns a cached ruleset that denies one port. Landlock can only allow, so every other port needs a rule.
-pub(super) fn ruleset(denied: u16) -> io::Result<RulesetCreated> {
-    static CACHE: Mutex<Option<(u16, RulesetCreated)>> = Mutex::new(None);
-    let mut cache = CACHE.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some((_, ruleset)) = cache.as_ref().filter(|(port, _)| *port == denied) {
-        return ruleset.try_clone();
-    }
-    let ports = (0..=u16::MAX).filter(|port| *port != denied);
-    let rules = ports.map(|port| Ok(NetPort::new(port, AccessNet::ConnectTcp)));
-    let ruleset = empty_ruleset().and_then(|ruleset| ruleset.add_rules(rules)).map_err(io::Error::other)?;
-    cache.insert((denied, ruleset)).1.try_clone()
+/// Returns a ruleset that allows only these ports, on any host.
+pub(super) fn ruleset(allowed: impl Iterator<Item = u16>) -> io::Result<RulesetCreated> {
+    let rules = allowed.map(|port| Ok(NetPort::new(port, AccessNet::ConnectTcp)));
+    empty_ruleset().and_then(|ruleset| ruleset.add_rules(rules)).map_err(io::Error::other)
 }
 
 fn empty_ruleset() -> Result<RulesetCreated, RulesetError> {
@@ -51,7 +38,14 @@ pub(super) fn build_seccomp_filter() -> Result<BpfProgram, BackendError> {
     let flag = libc::MSG_FASTOPEN as u64;
     let fast_open = |argument| rule(argument, SeccompCmpOp::MaskedEq(flag), flag);
     let sockets = vec![equals(0, AF_SMC)?, equals(2, IPPROTO_SMC)?, equals(2, libc::IPPROTO_MPTCP as u64)?];
+    // With this option, a socket connects only at its first write, long after the broker's check.
+    let is = |argument, value: libc::c_int| {
+        SeccompCondition::new(argument, SeccompCmpArgLen::Dword, SeccompCmpOp::Eq, value as u64)
+    };
+    let defers_connection =
+        SeccompRule::new(vec![is(1, libc::IPPROTO_TCP)?, is(2, libc::TCP_FASTOPEN_CONNECT)?])?;
     let refused = [
+        (libc::SYS_setsockopt, vec![defers_connection]),
         (libc::SYS_socket, sockets),
         (libc::SYS_sendto, vec![fast_open(3)?]),
         (libc::SYS_sendmsg, vec![fast_open(2)?]),

@@ -2,10 +2,9 @@
 
 use super::listener::Call;
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, open};
+use nix::fcntl::{OFlag, open, readlink};
 use nix::sys::stat::Mode;
 use std::ffi::{OsStr, OsString};
-use std::fs;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -16,6 +15,7 @@ pub(super) const WRITES: OFlag =
 const CWD: u64 = libc::AT_FDCWD as u64;
 /// Paths that would lead to the broker's own files instead of the caller's.
 const PER_PROCESS: [&str; 5] = ["/proc", "/dev/fd", "/dev/stdin", "/dev/stdout", "/dev/stderr"];
+const DESCRIPTOR_DIRS: [&str; 3] = ["/dev/fd", "/proc/self/fd", "/proc/thread-self/fd"];
 
 #[derive(Debug, PartialEq)]
 pub(super) struct Operation {
@@ -143,21 +143,32 @@ fn resolve_entry(call: &Call, dir: u64, path: &Path) -> nix::Result<PathBuf> {
 
 /// Returns the real path of an existing file. `dir` is the caller's descriptor at which a relative path starts.
 fn resolve(call: &Call, dir: u64, path: &Path, flags: OFlag) -> nix::Result<PathBuf> {
-    if path.as_os_str().is_empty() || PER_PROCESS.iter().any(|start| path.starts_with(start)) {
+    if PER_PROCESS.iter().any(|start| path.starts_with(start)) {
         return Err(Errno::EINVAL);
     }
+    path_of(&open_target(call, dir, path, flags)?)
+}
+
+/// Returns a handle of the file that a path means to the caller.
+pub(super) fn open_target(call: &Call, dir: u64, path: &Path, flags: OFlag) -> nix::Result<OwnedFd> {
+    if path.as_os_str().is_empty() {
+        return Err(Errno::ENOENT);
+    }
+    // The C library changes a file through its descriptor's link.
+    let below_descriptors = DESCRIPTOR_DIRS.iter().find_map(|dir| path.strip_prefix(dir).ok());
     let start = match dir as libc::c_int {
+        _ if below_descriptors.is_some() => "fd".to_owned(),
         _ if path.is_absolute() => "root".to_owned(),
         libc::AT_FDCWD => "cwd".to_owned(),
         descriptor => format!("fd/{descriptor}"),
     };
     let mut from_caller = OsString::from(format!("/proc/{}/{start}/", call.thread));
-    from_caller.push(path);
-    path_of(&open(from_caller.as_os_str(), flags | OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?)
+    from_caller.push(below_descriptors.unwrap_or(path));
+    open(from_caller.as_os_str(), flags | OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())
 }
 
-/// Fails for a file without a path, such as a pipe.
-pub(super) fn path_of(file: &OwnedFd) -> nix::Result<PathBuf> {
-    let target = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()));
-    target.ok().filter(|path| path.is_absolute()).ok_or(Errno::EINVAL)
+/// Fails with `EINVAL` for a file without a path, such as a pipe.
+pub(super) fn path_of(file: &impl AsRawFd) -> nix::Result<PathBuf> {
+    let target = PathBuf::from(readlink(format!("/proc/self/fd/{}", file.as_raw_fd()).as_str())?);
+    if target.is_absolute() { Ok(target) } else { Err(Errno::EINVAL) }
 }
