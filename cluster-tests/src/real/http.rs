@@ -201,10 +201,24 @@ pub async fn request(
 ) -> anyhow::Result<HttpResponse> {
     let body = body.into();
     let response = Client::default().request(method, url, headers, body.clone()).await?;
-    // Finds a node's generated admin token, as commands do.
+    match with_generated_token(&response)? {
+        Some(client) => client.request(method, url, headers, body).await,
+        None => Ok(response),
+    }
+}
+
+/// Finds the admin token that a node has created and names in its refusal, as commands do.
+fn with_generated_token(response: &HttpResponse) -> anyhow::Result<Option<Client>> {
     let refusal = (response.status == 401).then(|| response.json().ok()).flatten().unwrap_or_default();
-    let Some(file) = refusal["token_file"].as_str() else { return Ok(response) };
-    Client::with_token(std::fs::read_to_string(file)?.trim()).request(method, url, headers, body).await
+    let Some(file) = refusal["token_file"].as_str() else { return Ok(None) };
+    Ok(Some(Client::with_token(std::fs::read_to_string(file)?.trim())))
+}
+
+/// Returns the token that the node with this admin URL has created.
+pub async fn generated_token(admin: &str) -> anyhow::Result<String> {
+    let refusal = Client::default().request("GET", &format!("{admin}/v1"), &[], "").await?.json()?;
+    let file = refusal["token_file"].as_str().context("the node has not created its token")?;
+    Ok(std::fs::read_to_string(file)?.trim().to_owned())
 }
 
 /// Calls [`Client::open_stream`] on a client without TLS or credentials.
@@ -214,7 +228,13 @@ pub async fn open_stream(
     headers: &[(&str, &str)],
     body: impl Into<Bytes>,
 ) -> anyhow::Result<Stream> {
-    Client::default().open_stream(method, url, headers, body).await
+    let mut client = Client::default();
+    if let Some((admin, _)) = url.split_once("/v1/events")
+        && let Ok(token) = generated_token(admin).await
+    {
+        client = Client::with_token(&token);
+    }
+    client.open_stream(method, url, headers, body).await
 }
 
 pub async fn get(url: &str) -> anyhow::Result<HttpResponse> {

@@ -4,7 +4,8 @@ use super::system;
 pub use super::system::ProcessInfo;
 
 /// The environment variable that holds the marker.
-pub const VARIABLE: &str = "CLUSTER_TEST_MARK";
+/// Servers inherit it, because it looks like a part of the locale.
+pub const VARIABLE: &str = "LC_CLUSTER_TEST_MARK";
 
 /// Returns a marker that is unique across tests and runs.
 pub fn new(label: &str) -> String {

@@ -79,6 +79,11 @@ impl Route {
         self
     }
 
+    /// Gives the command a variable of its node.
+    pub fn pass_env(self, name: &str) -> Route {
+        self.text("pass_env", name)
+    }
+
     /// Routes all sessionless requests of a principal to the same node.
     pub fn principal_affinity(self) -> Route {
         self.toml("affinity", "{ principal = true }")

@@ -138,7 +138,7 @@ async fn admin_paths_reject_wrong_method_with_allow_header() {
     assert_eq!(bad.status, 400);
     assert!(bad.text().contains("1000"), "{}", bad.text());
     let rebound = [("host", "evil.example")];
-    let url = cluster.node("a").admin_url("/v1/sessions?full=1");
+    let url = cluster.node("a").admin_url("/v1/members");
     let response = http::request("GET", &url, &rebound, "").await.unwrap();
     assert_eq!(response.status, 403, "a name that somebody made lead here: {}", response.text());
 }

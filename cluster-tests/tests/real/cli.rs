@@ -64,10 +64,7 @@ async fn check_warns_and_exits_with_0() {
     for (text, warning) in [
         ("name = 'a'", "warning: there is no route"),
         ("[[route]]\npath = '/a'\ncommand = 'cat'", "auth: none, open to anyone"),
-        (
-            "[[route]]\npath = '/a'\ncommand = 'cat'",
-            "note on /a: files that a command writes stay on one host",
-        ),
+        ("[[route]]\npath = '/a'\ncommand = 'cat'", "note on /a: the files in its home stay on one host"),
         ("auth = { header = 'X-User' }\nupstream = 'http://127.0.0.1:9'", "auth: the header x-user"),
         ("", "warning: the file is empty"),
         ("\u{feff} \n", "warning: the file is empty"),

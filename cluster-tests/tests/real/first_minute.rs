@@ -106,6 +106,7 @@ async fn standalone_node_runs_from_env_without_secret() {
         ("RINGWAY_PEER", "127.0.0.1:0"),
         ("RINGWAY_ADMIN", "0.0.0.0:0"),
         ("RINGWAY_ADMIN_TOKEN", "0123456789abcdef"),
+        ("RINGWAY_AUTH", "none"),
         ("RINGWAY_LISTN", "a mistake"),
     ]);
     command.arg("--").args(upstream::fixture_stdio().await.unwrap());

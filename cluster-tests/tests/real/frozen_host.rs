@@ -36,7 +36,7 @@ impl Setup {
         let route = match scope {
             Some(scope) => route.text("state", scope).env(&[(marked::VARIABLE, &mark), ("DATA", "{state}")]),
             // An unsaved server that may not sleep stays at its session's owner.
-            None => route.text("sleep_after", "1h").env(&[(marked::VARIABLE, &mark)]),
+            None => route.toml("state", "false").text("sleep_after", "1h").env(&[(marked::VARIABLE, &mark)]),
         };
         let cluster =
             Plan::nodes(3).config(format!("takeover_after = '10s'\n{route}")).start().await.unwrap();

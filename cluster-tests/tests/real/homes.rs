@@ -200,7 +200,7 @@ async fn sandbox_keeps_logins_apart() {
 
 #[tokio::test]
 async fn user_is_told_of_files_at_another_node() {
-    let site = Site::start(&["a", "b"], "sandbox = false", "").await;
+    let site = Site::start(&["a", "b"], "sandbox = false", "state = false").await;
     site.shell("ann").await.run("echo draft >~/note").await;
     let read = async |user| {
         let Shell(session, url) = site.shell(user).await;
@@ -220,7 +220,7 @@ async fn user_is_told_of_files_at_another_node() {
 
 #[tokio::test]
 async fn user_is_told_of_files_at_a_node_that_is_down() {
-    let mut site = Site::start(&["a", "b"], "sandbox = false", "").await;
+    let mut site = Site::start(&["a", "b"], "sandbox = false", "state = false").await;
     let home = PathBuf::from(site.shell("ann").await.run("echo draft >~/note; realpath ~").await);
     let node = ["a", "b"].into_iter().find(|name| home.starts_with(site.cluster.state_home(name))).unwrap();
     site.shell("bob").await.run("true").await;

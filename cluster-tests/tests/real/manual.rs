@@ -184,7 +184,7 @@ async fn documented_configs_are_valid() {
             let consent = if lacks_consent { "sandbox = false\n" } else { "" };
             std::fs::write(&file, format!("{consent}{}", block.code)).unwrap();
             let said = run_ringway(&["check", file.to_str().unwrap()]).await.unwrap();
-            if said.code != Some(0) {
+            if (said.code == Some(0)) == block.code.starts_with("# mistake.toml") {
                 wrong += &format!("{}:{}: {}\n", page.file.display(), block.line, said.stderr);
             }
             count += 1;

@@ -1,5 +1,6 @@
 /* Preloaded into a node, makes the kernel report version LANDLOCK_ABI of Landlock, or none for 0. With OLD_SECCOMP set,
- * the kernel also lacks the flags of seccomp that came after Linux 5.13. */
+ * the kernel also lacks the flags of seccomp that came after Linux 5.13. With IN_CONTAINER set, it refuses what
+ * Docker's default filter refuses. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -20,6 +21,10 @@ long syscall(long number, long a, long b, long c, long d, long e, long f) {
         errno = EINVAL;
         return -1;
     }
+    if ((number == SYS_pidfd_getfd || number == SYS_unshare) && getenv("IN_CONTAINER")) {
+        errno = EPERM;
+        return -1;
+    }
     long (*next)(long, ...) = dlsym(RTLD_NEXT, "syscall");
     return next(number, a, b, c, d, e, f);
 }
@@ -30,4 +35,8 @@ int ioctl(int descriptor, unsigned long request, struct seccomp_notif_addfd *arg
         return -1;
     }
     return (int)syscall(SYS_ioctl, descriptor, (long)request, (long)argument, 0, 0, 0);
+}
+
+int unshare(int flags) {
+    return (int)syscall(SYS_unshare, flags, 0, 0, 0, 0, 0);
 }

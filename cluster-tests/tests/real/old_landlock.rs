@@ -1,7 +1,5 @@
 //! Tests the sandbox on kernels with an older Landlock or none, as `old_landlock.c` imitates them.
 
-use std::fs;
-
 use cluster_tests::real::http::Client;
 use cluster_tests::real::{Cluster, Plan, Session, preload};
 
@@ -18,9 +16,7 @@ pub(crate) fn imitation(version: u8, variables: &[&str]) -> Vec<String> {
 
 /// Returns a cluster that has yet to start its node `a`, with this version of Landlock.
 async fn prepare(version: u8) -> Cluster {
-    let cluster = Plan::nodes(0).config("").wrapper("a", imitation(version, &[])).start().await.unwrap();
-    fs::write(cluster.dir().join("token"), "0123456789abcdef").unwrap();
-    cluster
+    Plan::nodes(0).config("").wrapper("a", imitation(version, &[])).start().await.unwrap()
 }
 
 fn config(top: &str) -> String {
@@ -38,24 +34,17 @@ async fn shell(cluster: &Cluster, key: &str) -> Shell {
 
 #[tokio::test]
 #[ignore = "needs Linux with Landlock"]
-async fn older_kernel_hides_files_and_needs_an_admin_token() {
+async fn older_kernel_hides_files_and_the_admin_token() {
     let ([ann, bob], keys) = api_keys(["ann", "bob"]).await;
     for version in 1..=3 {
         let mut cluster = prepare(version).await;
-        configure(&cluster, "");
+        configure(&cluster, &format!("auth.api_keys = '{keys}'"));
         cluster.join("a").await.unwrap();
-        configure(&cluster, &format!("auth.api_keys = '{keys}'\nadmin_token_file = 'token'"));
-        cluster.wait_for_log("a", "restart this node, so that its admin token applies").await;
         let (admin_url, anonymous) = (cluster.node("a").admin_url("/v1/state"), Client::default());
-        assert_eq!(anonymous.request("GET", &admin_url, &[], "").await.unwrap().status, 200);
-        // A token that the node creates needs no restart.
-        cluster.reload(&config(&format!("auth.api_keys = '{keys}'"))).await.unwrap();
         let refusal = anonymous.request("GET", &admin_url, &[], "").await.unwrap();
         assert_eq!(refusal.status, 401);
         let token_file = refusal.json().unwrap()["token_file"].as_str().unwrap().to_owned();
 
-        cluster.kill("a").await.unwrap();
-        cluster.add("a", &[]).await.unwrap();
         let (ann, bob) = (shell(&cluster, &ann).await, shell(&cluster, &bob).await);
         let diary = ann.run("echo a >diary && echo ~/diary").await;
         assert!(ann.succeeds(&format!("cat {diary}")).await);
@@ -64,6 +53,9 @@ async fn older_kernel_hides_files_and_needs_an_admin_token() {
         }
         let is_warned = cluster.node("a").process.log().contains("can't move or link");
         assert_eq!(bob.succeeds("touch a && ln a .cache").await, !is_warned);
+
+        configure(&cluster, "auth.header = 'X-User'");
+        cluster.wait_for_log("a", "could pose as any user").await;
     }
 }
 

@@ -23,7 +23,7 @@ impl Markers {
     async fn route(&self, script: &str) -> Route {
         let program = binaries::ringway().await.unwrap().display().to_string();
         let script = format!("cd '{}'; {script}; '{program}' mcp-demo", self.0.display());
-        Route::command(&["sh".into(), "-c".into(), script])
+        Route::command(&["sh".into(), "-c".into(), script]).pass_env("AGE")
     }
 
     /// Returns a route that fails while the marker `broken`, or `broken-new` at a [new node](add_new), exists.

@@ -91,7 +91,8 @@ async fn session_continues_when_its_command_breaks_at_one_node() {
         let script = format!("[ ! -e {0}/$NODE ] && echo $NODE > {0}/latest && exec \"$@\"", dir.display());
         let mut command = ["sh", "-c", &script, "sh"].map(str::to_owned).to_vec();
         command.extend(upstream::fixture_stdio().await.unwrap());
-        let mut plan = Plan::nodes(2).routes(&[Route::command(&command).toml("state", state)]);
+        let mut plan =
+            Plan::nodes(2).routes(&[Route::command(&command).toml("state", state).pass_env("NODE")]);
         for name in ["a", "b"] {
             plan = plan.wrapper(name, vec!["env".to_owned(), format!("NODE={name}")]);
         }

@@ -142,7 +142,8 @@ async fn check_probes_what_an_upgrade_changes() {
 async fn new_node_refreshes_inherited_lists() {
     let member =
         Route::command(&[binaries::fixture_mcp().await.unwrap().display().to_string(), "--markers".into()]);
-    let plan = Plan::nodes(1).routes(&[member.at("/member"), Route::merge(&[("/member", "")])]);
+    let plan =
+        Plan::nodes(1).routes(&[member.at("/member").pass_env("MARKER"), Route::merge(&[("/member", "")])]);
     // The server lists a tool that is named after this variable.
     let image = |version| vec!["env".to_owned(), format!("MARKER={version}")];
     let mut cluster = plan.wrapper("a", image("old")).wrapper("b", image("new")).start().await.unwrap();

@@ -64,8 +64,8 @@ async fn start(settings: &str) -> (Cluster, PathBuf) {
     let shell = format!("command = ['bash', '-c', '''{SHELL}''']\nstate = true\ncwd = '{{state}}/work'");
     let config = format!(
         "state_dir = '{home}/.local/state/ringway'\n\
-         [[route]]\npath = '/plain'\n{shell}\nenv = {{ A = '${{env:TOKEN}}', B = '${{file:{home}/token}}' }}\n\
-         [[route]]\npath = '/mcp'\n{shell}\n{settings}"
+         [[route]]\npath = '/plain'\n{shell}\npass_env = 'H'\nenv = {{ A = '${{env:TOKEN}}', B = '${{file:{home}/token}}' }}\n\
+         [[route]]\npath = '/mcp'\n{shell}\npass_env = ['H', 'OTHER']\n{settings}"
     );
     let wrapper = ["env", "TOKEN=made-up", "OTHER=kept", &format!("HOME={home}"), &format!("H={home}")]
         .map(str::to_owned);

@@ -172,7 +172,8 @@ async fn assert_grouped_sessions(team: &Team) {
 #[tokio::test]
 async fn spare_is_listed_with_the_caller_that_took_it() {
     let route = Route::command(&fixture_stdio().await.unwrap()).table("auth", &[("header", "x-user")]);
-    let config = format!("trusted_proxies = [\"127.0.0.0/8\"]\n{}", route.toml("spare", "1"));
+    let config =
+        format!("trusted_proxies = [\"127.0.0.0/8\"]\n{}", route.toml("spare", "1").toml("state", "false"));
     let cluster = Plan::nodes(1).config(config).start().await.unwrap();
     let list =
         async || cluster.admin_json("a", "/v1/servers").await.unwrap()["servers"].as_array().unwrap().clone();

@@ -103,6 +103,7 @@ impl Config {
         let settings = if scope == Scope::Shared { version } else { 0 };
         let route = Route::command(&[fixture, "--journal".to_owned(), journal])
             .at(&format!("/{scope}"))
+            .pass_env(journal::NODE)
             .env(&[(journal::SETTINGS, &settings.to_string())])
             .number("max_sessions", 50 + version)
             .text("max_memory", "512MiB")

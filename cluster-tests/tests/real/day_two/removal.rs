@@ -12,7 +12,7 @@ async fn start() -> Office {
             ("/session", "session_"),
             ("/shared", "shared_"),
         ]),
-        server("/home", &[]),
+        server("/home", &[]).toml("state", "false"),
         server("/saved", &["{state}"]).text("state", "caller"),
         server("/session", &["{state}"]).toml("state", "true"),
         server("/shared", &["{state}"]).text("state", "shared"),

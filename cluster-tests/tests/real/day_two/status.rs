@@ -66,7 +66,7 @@ async fn warns_before_a_restart_that_would_fail() {
     let (token, logs) = (folder.join("token"), folder.join("logs"));
     let restore = || (fs::write(&token, "a-token").unwrap(), fs::create_dir_all(&logs).unwrap());
     restore();
-    let route = server("/mcp", &[&format!("${{file:{}}}", token.display())]);
+    let route = server("/mcp", &[&format!("${{file:{}}}", token.display())]).toml("public_arguments", "true");
     let office = Office::start(1, &format!("audit = {:?}", logs.join("audit")), &[route]).await;
     let cluster = &office.cluster;
 

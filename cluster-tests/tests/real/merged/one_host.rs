@@ -26,6 +26,7 @@ const RESULT: &str = concat!(
 fn member(mark: &str) -> Route {
     Route::command(&["sh", "-c", SERVER].map(str::to_owned))
         .toml("stateless", "true")
+        .pass_env("HOST_NAME")
         .env(&[("RESULT", RESULT), (marked::VARIABLE, mark)])
 }
 

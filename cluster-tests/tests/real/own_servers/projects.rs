@@ -80,6 +80,11 @@ async fn projects_have_separate_states() {
     }
     assert_eq!(count_once(&user, "notes").await, 1);
 
+    // The second file could be a copy of the first for a new release.
+    let question = run(&user, "node --config tasks/ringway.toml", &[], 2).await.stderr;
+    let (_, setting) = question.trim_end().split_once("empty states instead, set ").expect(&question);
+    write_project(&user, "tasks", setting, "/mcp");
+
     let (tasks, notes) = (Node::start(&user, "tasks").await, Node::start(&user, "notes").await);
     assert_eq!([tasks.count("/mcp").await, notes.count("/mcp").await], [1, 2]);
     let twin = run(&user, "node --config tasks/ringway.toml", &[], 3).await;

@@ -17,7 +17,7 @@ async fn start(keeps_state: bool) -> (User, Cluster) {
 }
 
 async fn watch(user: &User, cluster: &Cluster, flags: &str) -> Process {
-    let line = format!("chaos --admin {} --json --call count --read count{flags}", cluster.node("a").admin);
+    let line = format!("chaos {} --json --call count --read count{flags}", user.admin_flags(cluster).await);
     spawn(user, &line, Ready::Stderr("chaos: watching")).await
 }
 
@@ -67,7 +67,7 @@ async fn watch_uses_a_node_that_serves_without_a_quorum() {
 #[tokio::test]
 async fn stops_end_at_the_first_loss() {
     let (user, mut cluster) = start(false).await;
-    let unconfirmed = format!("chaos --admin {} --stop -- touch stop-{{name}}", cluster.node("a").admin);
+    let unconfirmed = format!("chaos {} --stop -- touch stop-{{name}}", user.admin_flags(&cluster).await);
     assert!(user.run(&unconfirmed, 2).await.stderr.contains("--yes"));
     assert!(!user.home.join("stop-a").exists());
 

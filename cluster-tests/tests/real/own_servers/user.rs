@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster_tests::real::binaries::{self, CommandOutput};
-use cluster_tests::real::{marked, process, system};
+use cluster_tests::real::{Cluster, http, marked, process, system};
 use serde_json::Value;
 use tokio::process::Command;
 
@@ -42,6 +42,13 @@ impl User {
 
     pub(super) fn write(&self, name: &str, text: &str) {
         fs::write(self.home.join(name), text).unwrap();
+    }
+
+    /// Returns the flags with which this user reaches a node that runs as another.
+    pub(super) async fn admin_flags(&self, cluster: &Cluster) -> String {
+        let node = cluster.node("a");
+        self.write("admin.token", &http::generated_token(&node.admin_url("")).await.unwrap());
+        format!("--admin {} --token-file admin.token", node.admin)
     }
 
     /// Prepares `ringway` with the words of `line`.

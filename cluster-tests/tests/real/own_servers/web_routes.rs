@@ -120,7 +120,7 @@ async fn chaos_does_not_pass_sessions_that_it_cannot_check() {
 async fn watch_loss(config: String, loss: impl AsyncFnOnce(&Cluster)) -> Value {
     let user = User::new().await;
     let mut cluster = Plan::nodes(3).config(config).start().await.unwrap();
-    let line = format!("chaos --admin {} --json --sessions 1", cluster.node("a").admin);
+    let line = format!("chaos {} --json --sessions 1", user.admin_flags(&cluster).await);
     let mut chaos = spawn(&user, &line, Ready::Stderr("chaos: watching")).await;
 
     cluster.kill("b").await.unwrap();

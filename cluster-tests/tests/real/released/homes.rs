@@ -2,7 +2,7 @@
 
 use cluster_tests::real::cluster::SETTLE_DEADLINE;
 use cluster_tests::real::http::Client;
-use cluster_tests::real::{Plan, Route, Session, binaries, places, prepared};
+use cluster_tests::real::{Cluster, Plan, Route, Session, binaries, places, prepared};
 
 use super::full_stop::edition_line;
 use crate::prepare::api_keys;
@@ -55,7 +55,7 @@ async fn assert_homes_stay(versions: &[&str]) {
     };
     let config = format!(
         "state_dir = {state_dir:?}\nauth.api_keys = {key_file:?}\n{}{}",
-        route("/unsaved"),
+        route("/unsaved").toml("state", "false"),
         route("/saved").text("state", "caller").toml("sandbox", "false"),
     );
     let wrapper = vec!["env".to_owned(), format!("HOME={}", node_home.display())];
@@ -93,4 +93,39 @@ async fn assert_homes_stay(versions: &[&str]) {
         }
         assert!(cluster.terminate("a", SETTLE_DEADLINE).await.unwrap().success());
     }
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn homes_are_carried_over_from_0_8_0() {
+    let ([key], key_file) = api_keys(["ann"]).await;
+    let config =
+        format!("auth.api_keys = {key_file:?}\n{}", Route::command(&["bash", "-c", SHELL].map(String::from)));
+    let release = prepared::ringway("0.8.0").unwrap();
+    let mut cluster =
+        Plan::nodes(1).config(&config).program(release.clone()).name_edition().start().await.unwrap();
+    let append = async |cluster: &Cluster, node| {
+        let url = cluster.url(node);
+        let shell = Shell(Session::open_as(Client::with_token(&key), &url).await.unwrap(), url);
+        shell.run("printf x >>~/login; cat ~/login").await
+    };
+    assert_eq!(append(&cluster, "a").await, "x");
+
+    // While the old node has the files, a new node does not give the user an empty home.
+    cluster.set_program(binaries::ringway().await.unwrap());
+    cluster.join("b").await.unwrap();
+    assert_eq!(append(&cluster, "b").await, "xx");
+
+    // The upgraded node carries the home over without a call, and may then leave for good.
+    assert!(cluster.terminate("a", SETTLE_DEADLINE).await.unwrap().success());
+    cluster.join("a").await.unwrap();
+    cluster.wait_for_log("a", "a caller's home is now saved").await;
+    assert!(cluster.drain("a", SETTLE_DEADLINE).await.unwrap().success());
+    assert_eq!(append(&cluster, "b").await, "xxx");
+
+    assert!(cluster.terminate("b", SETTLE_DEADLINE).await.is_ok());
+    cluster.set_program(release);
+    cluster.write_config(&format!("{config}state = 'caller'")).unwrap();
+    cluster.join("b").await.unwrap();
+    assert_eq!(append(&cluster, "b").await, "xxxx");
 }

@@ -297,8 +297,9 @@ async fn states_in_memory(trial: Trial) -> Ended {
         .text("home", "shared")
         .text("save_state", "limited")
         .toml("load_state", "{ tool = 'denied', arguments = { text = '{saved}' } }");
-    cluster.write_config(&route.to_string()).unwrap();
+    // A node would not start with that route, but it keeps running.
     cluster.join("a").await.unwrap();
+    cluster.reload(&route.to_string()).await.unwrap();
 
     let problem = trial.find(&cluster, "a", "kept in memory only").await;
     problem.advises("name that in state_dir");

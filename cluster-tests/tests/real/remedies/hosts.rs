@@ -1,5 +1,6 @@
 //! The remedies for files that only some hosts have. Each node has a home of its own.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -18,6 +19,7 @@ trials! {
     SourceMissing: required_folder_is_copied_to_a_host,
     SourceMissing: optional_file_is_copied_to_a_host,
     SourceMissing: required_file_becomes_optional,
+    HomeDiffers: second_home_is_deleted,
     PathDiffers: folder_moves_to_shared_storage,
     PathDiffers: folder_moves_into_the_state,
     PathDiffers: copies_of_a_file_become_equal,
@@ -115,6 +117,30 @@ async fn required_file_becomes_optional(trial: Trial) -> Ended {
     let ended = problem.ends(&hosts.cluster, "a").await;
     assert_eq!(hosts.run("a", "echo started").await.unwrap(), "started");
     ended
+}
+
+async fn second_home_is_deleted(trial: Trial) -> Ended {
+    let hosts = Hosts::start("state = false", |_, _| {}).await;
+    let mut homes = BTreeSet::new();
+    wait_until("Ann has a home at each node", TIMEOUT, async || {
+        let url = hosts.cluster.url("a");
+        let session = Session::open_as(Client::with_token(&hosts.key), &url).await.unwrap();
+        homes.insert(session.call(&url, 2, "realpath ~ | tee ~/note", json!({})).await.unwrap());
+        session.delete(&url).await.unwrap();
+        homes.len() == 2
+    })
+    .await;
+
+    hosts.reload("").await;
+    let problem = trial.find(&hosts.cluster, "a", "differs from the saved one").await;
+    assert!(homes.remove(&hosts.run("a", "cat ~/note").await.unwrap()), "one home is carried over");
+    let kept = homes.pop_first().unwrap();
+    assert_eq!(fs::read_to_string(format!("{kept}/note")).unwrap().trim(), kept);
+    assert!(problem.0.cause.contains(&format!("of ann in {kept}")), "{:?}", problem.0);
+
+    problem.advises("delete the folder");
+    fs::remove_dir_all(kept).unwrap();
+    problem.ends(&hosts.cluster, "a").await
 }
 
 async fn folder_moves_to_shared_storage(trial: Trial) -> Ended {

@@ -249,7 +249,8 @@ async fn returning_node_gets_the_secret(trial: Trial) -> Ended {
 async fn new_nodes_command_is_repaired(trial: Trial) -> Ended {
     let broken = places::scratch_file("broken", "").unwrap();
     let script = format!(r#"[ ! -e "$BROKEN" ] || exit 3{}"#, crate::day_two::SERVER);
-    let plan = Plan::nodes(1).routes(&[Route::command(&["sh".into(), "-c".into(), script])]);
+    let plan =
+        Plan::nodes(1).routes(&[Route::command(&["sh".into(), "-c".into(), script]).pass_env("BROKEN")]);
     let mut cluster = plan.start().await.unwrap();
     cluster.set_wrapper("b", vec!["env".into(), format!("BROKEN={}", broken.display())]);
     cluster.add("b", &[]).await.unwrap();

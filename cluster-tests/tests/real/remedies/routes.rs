@@ -252,7 +252,7 @@ async fn tool_that_fails_at_one_node(trial: Trial) -> Ended {
     let fails = "case $line in\n*'\"note\"'*) result='{\"content\":[],\"isError\":'$lacks'}' ;;";
     let script =
         format!("lacks=false; [ ! -e {lack:?} ] || lacks=true\n{}", SERVER.replace("case $line in", fails));
-    let office = Office::start(2, "", &[script_route(&script).0]).await;
+    let office = Office::start(2, "", &[script_route(&script).0.toml("state", "false")]).await;
     let urls = office.cluster.urls();
     let open = async |user, node: usize| {
         let session = office.open(user, &urls[node]).await.unwrap();

@@ -402,7 +402,9 @@ async fn start_with_state(plan: Plan) -> (Cluster, Client) {
 async fn rename_route(trial: Trial) -> (Cluster, Listed) {
     let (cluster, client) = start_with_state(Plan::nodes(2)).await;
     client.close(cluster.listen("a")).await.unwrap();
-    cluster.write_config(&shared_route().await.at("/tasks").to_string()).unwrap();
+    cluster
+        .write_config(&shared_route().await.at("/tasks").text("state_name", "/tasks").to_string())
+        .unwrap();
     let problem = trial.find(&cluster, "a", "the route /notes is gone").await;
     (cluster, problem)
 }

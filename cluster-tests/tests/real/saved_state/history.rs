@@ -98,7 +98,7 @@ async fn call_as(cluster: &Cluster, path: &str, caller: (&str, &str), tool: &str
 async fn states_follow_a_renamed_route_and_a_new_login() {
     let config = async |path: &str, header: &str| {
         let route = Server::File.route(Scope::Caller, &[]).await.unwrap().at(path).toml("sandbox", "false");
-        route.text("state_history", "1d").table("auth", &[("header", header)]).to_string()
+        route.text("state_name", path).table("auth", &[("header", header)]).to_string()
     };
     let cluster = Plan::nodes(2).config(config("/old", "X-User").await).start().await.unwrap();
     for (caller, number) in [("ann", 1), ("ann", 2), ("bob", 3)] {

@@ -136,6 +136,8 @@ async fn nodes_with_different_paths_share_states() {
     let new_config = places::scratch_file("new.toml", config("new", &file).await).unwrap();
     let mut cluster = Plan::nodes(0).start().await.unwrap();
     for name in ["a", "b"] {
+        let state_dir = format!("RINGWAY_STATE_DIR={}", cluster.state_home(name).display());
+        cluster.set_wrapper(name, vec!["env".to_owned(), state_dir]);
         cluster.add(name, &["--config", old_config.to_str().unwrap()]).await.unwrap();
     }
     cluster.settled().await.unwrap();
@@ -182,7 +184,10 @@ async fn states_move_to_and_from_a_route_with_a_state_name() {
         state_ids(&cluster).await;
     };
 
-    let (named, last) = (unnamed.text("state_name", "/mcp"), route("/last", "caller", &file).await);
+    let (named, last) = (
+        unnamed.text("state_name", "/mcp"),
+        route("/last", "caller", &file).await.text("state_name", "/last"),
+    );
     cluster.write_config(&format!("{named}{last}")).unwrap();
     cluster.wait_for_log("a", r#"if it was renamed, set `state_name = "/other"`"#).await;
     cluster.wait_for_log("a", "the route /new has another `state_name` now").await;

@@ -12,7 +12,7 @@ use tokio::process::Command;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 async fn start_cluster(nodes: usize) -> Cluster {
-    let per_session = Server::File.route(Scope::Session, &[]).await.unwrap();
+    let per_session = Server::File.route(Scope::Session, &[]).await.unwrap().text("auth", "none");
     let per_caller = Server::File.route(Scope::Caller, &[]).await.unwrap().at("/notes");
     let per_caller = per_caller.toml("sandbox", "false").table("auth", &[("header", "X-User")]);
     Plan::nodes(nodes).routes(&[per_session, per_caller]).start().await.unwrap()

@@ -284,7 +284,7 @@ async fn removed_route_starts_no_process_after_its_state_has_moved() {
     let cluster = Plan::nodes(1).routes(&[shared_script(script.clone())]).start().await.unwrap();
     let node = cluster.listen("a");
     let old = Client::new(Server::File, None).at("/mcp").open(node).await.unwrap();
-    reload(&cluster, &shared_script(script).at("/team"), 1).await;
+    reload(&cluster, &shared_script(script).at("/team").text("state_name", "/team"), 1).await;
     old.write(node, 1).await.unwrap();
 
     let admin = cluster.node("a").admin_url("");
