@@ -1,14 +1,22 @@
 {{/* Checks that keep an install or an upgrade from losing the state of stdio servers. */}}
 
-{{/* Takes (TOML, env). Not empty if a route has state. */}}
+{{/* Takes (TOML, env). Not empty if a route has state, or saves its callers' homes. */}}
 {{- define "ringway.hasState" -}}
 {{- $toml := first . }}
+{{- $auth := (fromToml $toml).auth }}
 {{- range last . }}
   {{- if and (eq (toString .name) "RINGWAY_ROUTE") .value }}{{ $toml = print "route = " .value }}{{ end }}
+  {{- if eq (toString .name) "RINGWAY_AUTH" }}{{ $auth = .valueFrom | default .value }}{{ end }}
 {{- end }}
 {{- $settings := fromToml $toml | toJson | fromJson }}
 {{- if kindIs "slice" $settings.route }}
-  {{- range $settings.route }}{{ if and (kindIs "map" .) (or .state .save_state) }}true{{ end }}{{ end }}
+  {{- range $settings.route }}
+    {{- if kindIs "map" . }}
+      {{- $hasAuth := ne (.auth | default $auth | default "none" | toString) "none" }}
+      {{- $savesHomes := and .command $hasAuth (not (hasKey . "state")) (eq (.home | default "private") "private") }}
+      {{- if or .state .save_state $savesHomes }}true{{ end }}
+    {{- end }}
+  {{- end }}
 {{- else if regexMatch `(?m)^[^#\n]*\b(save_)?state["']?\s*=\s*[t"'{]` $toml }}true
 {{- end }}
 {{- end }}
@@ -117,7 +125,7 @@ before it are doing. The disruption budget applies to neither.
 {{- define "ringway.validateState" -}}
 {{- $after := include "ringway.newStorage" . | fromJson }}
 {{- if and $after.hasState (not (or $after.volume $after.hasBackup .Values.acceptEphemeralState)) }}
-  {{- fail "a route has state, which would be lost whenever all pods stop. Set persistence.enabled=true and keep state_dir on that volume, or set backup.url. To accept the risk, set acceptEphemeralState=true" }}
+  {{- fail "a route has state or users' homes, which would be lost whenever all pods stop. Set persistence.enabled=true and keep state_dir on that volume, or set backup.url. To accept the risk, set acceptEphemeralState=true" }}
 {{- end }}
 
 {{- $live := include "ringway.live" . | fromJson }}
