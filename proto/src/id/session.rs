@@ -98,6 +98,14 @@ impl Principal {
     pub const ANYONE: Self = Self([0; 16]);
 }
 
+impl std::str::FromStr for Principal {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        text.parse::<crate::wire::StateId>().map(|id| Self(id.0))
+    }
+}
+
 /// Formats as hexadecimal.
 impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
