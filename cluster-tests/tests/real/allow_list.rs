@@ -1,4 +1,4 @@
-//! Tests the sandbox, which allows only what a route names.
+//! Tests the sandbox, which allows only what a route lists.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -45,6 +45,7 @@ impl Site {
     /// `routes` may run the shell `project/dist/server.sh` in the home.
     async fn start(home: PathBuf, routes: &str) -> Site {
         let (keys, key_file) = api_keys(["ann", "bob"]).await;
+        let routes = routes.replace("[[route]]\n", "[[route]]\npass_env = 'H'\n");
         let config = format!("auth.api_keys = '{key_file}'\n{routes}\n");
         let script = r#"HOME="$0" H="$0" PATH="$0/.cargo/bin:$0/tool/bin:/usr/bin:$PATH" exec "$@""#;
         let wrapper = ["sh", "-c", script, home.to_str().unwrap()].map(str::to_owned);
@@ -115,9 +116,10 @@ fn write_executable(file: &Path, text: &str) {
 
 #[tokio::test]
 #[ignore = "needs Python, and Linux 6.7 with Landlock"]
-async fn server_gets_its_code_and_named_paths() {
+async fn server_gets_its_code_and_listed_paths() {
     let site = Site::with_shell(
-        "env = { A = '${env:HOME}/data', B = '${env:HOME}/new.db', C = '${env:HOME}/new/dir' }",
+        "env = { A = '${env:HOME}/data', B = '${env:HOME}/new.db', C = '${env:HOME}/new/dir' }\n\
+         writable = ['~/data', '~/new.db', '~/new/dir']",
     )
     .await;
     let [ann, _] = site.shells().await;
@@ -373,21 +375,9 @@ async fn bubblewrap_recipe_closes_the_gaps() {
 
 #[tokio::test]
 #[ignore = "needs Linux with Landlock"]
-async fn generated_token_keeps_servers_from_the_admin_port() {
-    check_generated_token(&Site::with_shell("").await).await;
-}
-
-#[tokio::test]
-#[ignore = "needs Linux with Landlock"]
-async fn reload_with_the_first_sandbox_generates_a_token() {
-    let site = Site::with_shell("sandbox = false").await;
-    site.cluster.write_config(&site.config.replace("sandbox = false", "")).unwrap();
-    wait_until("a reload", TIMEOUT, async || site.cluster.node("a").process.log().contains("reloaded")).await;
-    check_generated_token(&site).await;
-}
-
-async fn check_generated_token(site: &Site) {
-    let url = site.cluster.node("a").admin_url("/v1/members");
+async fn generated_token_is_hidden_from_servers() {
+    let site = Site::with_shell("readable = ['/']").await;
+    let url = site.cluster.node("a").admin_url("/v1/state");
     let refusal = Client::default().request("GET", &url, &[], "").await.unwrap();
     assert_eq!(refusal.status, 401);
     let file = refusal.json().unwrap()["token_file"].as_str().unwrap().to_owned();
@@ -395,7 +385,5 @@ async fn check_generated_token(site: &Site) {
 
     let [ann, _] = site.shells().await;
     assert!(!ann.succeeds(&format!("cat {file}")).await);
-    let connect = format!(": </dev/tcp/127.0.0.1/{}", site.cluster.node("a").admin.port());
-    assert!(ann.succeeds(&connect).await, "the sandbox has no rules for ports");
     assert!(site.cluster.run_cli("a", &["members"]).await.stdout.contains("active"));
 }

@@ -15,9 +15,10 @@ struct Comparison {
 }
 
 impl Comparison {
-    /// `names` are the entries of those directories that the routes name. Only those that begin with `old` exist.
+    /// `names` are the entries of those directories that the routes list. Only those that begin with `old` exist.
     async fn start(names: &[&str], mut wrapper: Vec<String>) -> Self {
         let [home, elsewhere] = ["home", "elsewhere"].map(|name| places::scratch(name).unwrap());
+        let program = preload::compile_program(include_str!("file_operations.c")).unwrap();
         let mut config = String::new();
         for (route, is_sandboxed) in [("inside", true), ("outside", false)] {
             let dirs = [&home, &elsewhere].map(|dir| dir.join(route));
@@ -30,16 +31,19 @@ impl Comparison {
                     fs::create_dir_all(dir.join("new/dir")).unwrap();
                 }
             }
-            let paths = Vec::from_iter(dirs.iter().flat_map(|dir| names.iter().map(|name| dir.join(name))));
+            let paths = dirs.iter().flat_map(|dir| names.iter().map(|name| dir.join(name)));
+            let paths = Vec::from_iter(paths.map(|path| format!("'{}'", path.display()))).join(", ");
             config += &format!(
                 "[[route]]\npath = '/{route}'\nsandbox = {is_sandboxed}\nstate = true\n\
-                 command = ['bash', '-c', '''{SHELL}''', 'shell', {}]\n",
-                Vec::from_iter(paths.iter().map(|path| format!("'{}'", path.display()))).join(", ")
+                 command = ['bash', '-c', '''{SHELL}''', 'shell', {paths}]\n"
             );
+            if is_sandboxed {
+                config += &format!("writable = [{paths}]\nreadable = [{program:?}]\n");
+            }
         }
         wrapper.extend(["env".into(), format!("HOME={}", home.display())]);
         let cluster = Plan::nodes(1).config(config).wrapper("a", wrapper).start().await.unwrap();
-        Self { cluster, program: preload::compile_program(include_str!("file_operations.c")).unwrap() }
+        Self { cluster, program }
     }
 
     /// Returns the results, which must be equal.

@@ -126,6 +126,8 @@ async fn check_hidden_paths(home_mode: &str) {
         "ls $RINGWAY_STATE/..",
         "cat $H/token",
         "cat $H/link",
+        &format!(": </dev/tcp/127.0.0.1/{}", node.listen.port()),
+        &format!(": </dev/tcp/127.0.0.1/{}", node.admin.port()),
     ] {
         assert!(plain.succeeds(denied).await && !bob.succeeds(denied).await, "{home_mode}: {denied}");
     }
@@ -133,7 +135,6 @@ async fn check_hidden_paths(home_mode: &str) {
         "mkdir a b && echo a >a/file && ln a/file b && ls b && rm -r a",
         "mv $(mktemp) .",
         "echo a >~/.cache/a && echo a >~/.local/share/a",
-        &format!(": </dev/tcp/127.0.0.1/{}", node.listen.port()),
     ] {
         assert!(bob.succeeds(allowed).await, "{home_mode}: {allowed}");
     }
@@ -295,7 +296,7 @@ async fn start_with_named_paths(routes: &[&str]) -> (Cluster, PathBuf) {
     for (number, settings) in routes.iter().enumerate() {
         config.push(format!(
             "[[route]]\npath = '/{number}'\ncommand = ['bash', '-c', '''{SHELL}''']\nsandbox = true\n\
-             writable = ['~/data']\nreadable = ['~/notes', '~/data/file']\n{settings}"
+             pass_env = 'H'\nwritable = ['~/data']\nreadable = ['~/notes', '~/data/file']\n{settings}"
         ));
     }
     let wrapper = ["env".to_owned(), format!("HOME={}", home.display()), format!("H={}", home.display())];

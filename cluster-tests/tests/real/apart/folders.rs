@@ -10,7 +10,7 @@ use super::{CALLERS, TIMEOUT};
 use crate::prepare::api_keys;
 use crate::sandbox::{SHELL, Shell};
 
-/// One node whose route `/other` names no folder.
+/// One node whose route `/other` may read the directory above the folders.
 struct Site {
     cluster: Cluster,
     config: String,
@@ -23,7 +23,8 @@ impl Site {
     async fn start() -> Site {
         let (keys, key_file) = api_keys(CALLERS).await;
         let parent = places::scratch("folders").unwrap().canonicalize().unwrap().join("users");
-        let config = format!("auth.api_keys = '{key_file}'\n{}", route("/other", ""));
+        let other = route("/other", &format!("readable = [{:?}]", parent.with_file_name("")));
+        let config = format!("auth.api_keys = '{key_file}'\n{other}");
         let home = format!("HOME={}", places::scratch("home").unwrap().display());
         let cluster =
             Plan::nodes(1).config(&config).wrapper("a", vec!["env".into(), home]).start().await.unwrap();

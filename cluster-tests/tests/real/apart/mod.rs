@@ -49,7 +49,8 @@ impl Site {
         let npx = ["npx".to_owned(), package.display().to_string()];
         let command_of = |row: &Row| if row.uses_npx() { &npx } else { &command };
         let folders = places::scratch("folders").unwrap();
-        let routes: String = rows.clone().map(|row| row.routes(command_of(row), &folders)).collect();
+        let routes: String =
+            rows.clone().map(|row| row.routes(command_of(row), &command[0], &folders)).collect();
         let (keys, key_file) = api_keys(CALLERS).await;
         let home = places::scratch("home").unwrap().display().to_string();
         let operators_file = format!("{home}/login");

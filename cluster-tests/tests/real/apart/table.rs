@@ -177,9 +177,13 @@ impl Row {
         self.path() + if self.2 == Entry::Merged { "-member" } else { "" }
     }
 
-    pub(super) fn routes(self, command: &[String], folders: &Path) -> String {
+    /// `program` is what the command runs in the end.
+    pub(super) fn routes(self, command: &[String], program: &str, folders: &Path) -> String {
         let Row(scope, home, entry, era, env, event, _) = self;
         let (route, is_modern) = (Route::command(command), era == Era::Modern);
+        let route = route
+            .toml("pass_env", "['NODE_HOME', 'NODE_NAME', 'MACHINE_PLACES']")
+            .toml("readable", &format!("[{program:?}]"));
         let route = match scope {
             Scope::Unsaved => route,
             Scope::Spare => route.number("spare", 1),
