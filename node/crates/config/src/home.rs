@@ -176,11 +176,14 @@ pub fn own_files(home: &Path) -> impl Iterator<Item = PathBuf> {
     })
 }
 
+/// Returns whether `state_dir` has files in unsaved homes for a route of `cluster`.
+pub fn has_unsaved_homes(state_dir: &Path, cluster: &str, state_name: &str) -> bool {
+    homes_in(state_dir, cluster, state_name).any(|(_, home)| has_own_files(&home))
+}
+
 impl Route {
-    /// Returns whether `state_dir` has files in unsaved homes for this route of `cluster`.
     pub fn has_homes_in(&self, state_dir: &Path, cluster: &str) -> bool {
-        self.command().is_some()
-            && homes_in(state_dir, cluster, self.state_name()).any(|(_, home)| has_own_files(&home))
+        self.command().is_some() && has_unsaved_homes(state_dir, cluster, self.state_name())
     }
 }
 

@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 /// Variables that describe the machine, its network and its toolchains. Compared in upper case.
 const NAMES: [&str; 39] = [
     "ALL_PROXY",
-    "AWS_CA_BUNDLE",
     "BUN_INSTALL",
     "BUN_INSTALL_CACHE_DIR",
     "CARGO_HOME",
     "CI",
     "COLORTERM",
+    "COREPACK_NPM_REGISTRY",
     "DENO_CERT",
     "DOCKER_CONTEXT",
     "DOCKER_HOST",

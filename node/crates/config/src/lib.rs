@@ -108,8 +108,8 @@ pub use dns::Dns;
 pub use earlier_defaults::{ChoiceNeeded, preserve_earlier_traces};
 pub use excluded_files::{ExcludedFiles, OWN_DOWNLOADS};
 pub use home::{
-    HOME_VARIABLES, HOMES, Home, HomeMode, HomePlan, SAVED_HOME, has_own_files, in_node_home, own_files,
-    with_home,
+    HOME_VARIABLES, HOMES, Home, HomeMode, HomePlan, SAVED_HOME, has_own_files, has_unsaved_homes,
+    in_node_home, own_files, with_home,
 };
 pub use import::{ImportError, Imported, NodeSettings, import};
 pub use keys::{FixedSetting, json_schema};

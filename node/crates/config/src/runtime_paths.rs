@@ -43,9 +43,11 @@ const TOOLCHAINS: [&str; 24] = [
 ];
 
 /// Variables with paths of code or of certificate authorities.
-const VARIABLES: [&str; 26] = [
+const VARIABLES: [&str; 30] = [
     "ASDF_DATA_DIR",
+    "AWS_CA_BUNDLE",
     "CLASSPATH",
+    "CLOUDSDK_CORE_CUSTOM_CA_CERTS_FILE",
     "CONDA_PREFIX",
     "COREPACK_HOME",
     "CURL_CA_BUNDLE",
@@ -53,6 +55,8 @@ const VARIABLES: [&str; 26] = [
     "GEM_HOME",
     "GIT_SSL_CAINFO",
     "GOROOT",
+    "GRPC_DEFAULT_SSL_ROOTS_FILE_PATH",
+    "HTTPLIB2_CA_CERTS",
     "JAVA_HOME",
     "LD_LIBRARY_PATH",
     "LD_PRELOAD",

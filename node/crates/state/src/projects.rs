@@ -5,7 +5,7 @@
 use crate::names::{live_label, stored_heads};
 use crate::{States, Store};
 use proto::wire::StateHead;
-use ringway_config::{Config, ProjectDir, Route};
+use ringway_config::{Config, ProjectDir, Route, has_unsaved_homes};
 use ringway_runtime::MutexExt;
 use ringway_text::join_list;
 use serde::{Deserialize, Serialize};
@@ -170,8 +170,9 @@ pub fn check_not_renamed(config: &Config) -> Result<(), PossiblyMoved> {
     let own = record.0.iter().filter(|(file, _)| config.project.has_file(file.as_ref()));
     let known = BTreeSet::from_iter(own.flat_map(|(_, names)| names).map(String::as_str));
     let is_new = |route: &&Arc<Route>| {
-        let has_lasting_state = route.has_states_of_callers() || route.has_shared_state();
-        has_lasting_state && !route.has_written_state_name && !known.contains(route.path.as_str())
+        let has_common_home = route.command().is_some_and(|command| command.home.is_common);
+        let keeps_data = route.has_states_of_callers() || route.has_shared_state() || has_common_home;
+        keeps_data && !route.has_written_state_name && !known.contains(route.path.as_str())
     };
     let Some(new) = config.routes.iter().find(is_new) else { return Ok(()) };
 
@@ -181,10 +182,12 @@ pub fn check_not_renamed(config: &Config) -> Result<(), PossiblyMoved> {
     if removed.is_empty() {
         return Ok(());
     }
-    let heads = stored_heads(&config.project.path, config.cluster.as_str());
-    let mut lasting = heads.iter().filter_map(live_label).filter(|label| label.session.is_none());
-    match lasting.find(|label| removed.contains(&label.route.as_str())) {
-        Some(label) => Err(PossiblyMoved::Route { gone: label.route.clone(), new: new.path.clone() }),
+    let (dir, cluster) = (&config.project.path, config.cluster.as_str());
+    let heads = stored_heads(dir, cluster);
+    let lasting = heads.iter().filter_map(live_label).filter(|label| label.session.is_none());
+    let saved = BTreeSet::from_iter(lasting.map(|label| label.route.as_str()));
+    match removed.into_iter().find(|name| saved.contains(name) || has_unsaved_homes(dir, cluster, name)) {
+        Some(gone) => Err(PossiblyMoved::Route { gone: gone.to_owned(), new: new.path.clone() }),
         None => Ok(()),
     }
 }

@@ -24,6 +24,7 @@ use ringway_runtime::awake::Instant;
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
 use std::collections::HashMap;
 use std::io;
+use std::ops::RangeBounds;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -165,7 +166,9 @@ impl States {
 
     pub fn set_policy(&self, route: &str, policy: StatePolicy) {
         self.policies.locked().insert(route.to_owned(), policy);
-        self.store().histories.configure(route, policy.history, self.largest_route_limit());
+        // No room can be reserved for a saved home without a limit.
+        let reserved = self.largest_limit_in(..u64::MAX);
+        self.store().histories.configure(route, policy.history, reserved);
     }
 
     pub(super) fn policy(&self, route: &str) -> Option<StatePolicy> {
@@ -178,9 +181,13 @@ impl States {
 
     /// Returns the highest size limit of any route with a folder, or the default limit if there is no such route.
     pub(super) fn largest_route_limit(&self) -> u64 {
+        self.largest_limit_in(..)
+    }
+
+    fn largest_limit_in(&self, range: impl RangeBounds<u64>) -> u64 {
         let policies = self.policies.locked();
         let limits = policies.values().filter(|policy| policy.scope.is_some()).map(|policy| policy.len_max);
-        limits.max().unwrap_or(StatePolicy::default().len_max)
+        limits.filter(|limit| range.contains(limit)).max().unwrap_or(StatePolicy::default().len_max)
     }
 
     /// Opens a state, retrying while the cluster changes or another node owns it.

@@ -78,6 +78,10 @@ pub(super) fn find<'a>(
             parts.retain(|(place, _)| {
                 reason == FailureReason::Unanswered || !matches!(place, Place::Link { .. })
             });
+            // The entry node turns a caller away, whichever node would have served the request.
+            parts.retain(|(place, _)| {
+                reason != FailureReason::Unauthorized || !matches!(place, Place::Owner(_))
+            });
             parts.retain(|part| !successes.follow(*part, seen));
             if is_error_page(failure) && parts.contains(&(Place::Everywhere, failure.feature.as_deref())) {
                 parts.insert((Place::Everywhere, Some(UNPROVEN_PAGES)));

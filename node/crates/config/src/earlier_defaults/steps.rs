@@ -48,8 +48,7 @@ impl EarlierDefaults {
             lines.push(format!("home = \"{home}\""));
         }
         if self.uses_node_cwd {
-            let path = toml::Value::from(crate::as_plain_text(&node_cwd.to_string_lossy()));
-            lines.push(format!("cwd = {path}  # if the node has run in this directory"));
+            lines.push(format!("cwd = {}  # if the node has run in this directory", as_toml(node_cwd)));
         }
         if self.shares_affinity_keys {
             lines.push("affinity_per_caller = false".to_owned());
@@ -82,7 +81,16 @@ impl EarlierDefaults {
                 hidden.display()
             )))
         };
-        places.iter().filter_map(describe).collect()
+        let mut lines = Vec::from_iter(places.iter().filter_map(describe));
+        if self.uses_node_cwd {
+            let path = as_toml(node_cwd);
+            lines.push(if command.allowed_paths.writable.is_empty() {
+                format!("writable = [{path}]")
+            } else {
+                comment(&format!("add {path} to writable"))
+            });
+        }
+        lines
     }
 }
 
@@ -90,6 +98,10 @@ fn folder_renames(route: &Route) -> impl Iterator<Item = String> {
     let renames = route.command().into_iter().flat_map(|command| command.unencoded_folders());
     renames
         .map(|(present, encoded)| comment(&format!("rename {} to {}", present.display(), encoded.display())))
+}
+
+fn as_toml(path: &Path) -> toml::Value {
+    crate::as_plain_text(&path.to_string_lossy()).into()
 }
 
 fn comment(step: &str) -> String {

@@ -19,6 +19,8 @@ fn reload(private: &HiddenResources, settings: &str) -> Result<Config, ConfigErr
         let command = Arc::make_mut(Arc::make_mut(route).upstreams[0].program_mut().expect("a command"));
         command.is_sandboxed = true;
         command.has_read_only_home = true;
+        // The file has no sandbox, and so no lists. This variable stands in for one.
+        command.allowed_paths.writable.extend(command.env.get("WRITABLE").cloned());
     }
     Ok(config)
 }
@@ -107,10 +109,11 @@ fn warns_of_settings_that_share_the_folders() {
     let unsandboxed = config(IN_CWD).expect("valid").warnings.concat();
     assert!(unsandboxed.contains("not private: the servers of /a have no sandbox"), "{unsandboxed}");
     for (other, expected) in [
-        ("writable = ['/e']", None),
+        ("env.WRITABLE = '/e'", None),
+        ("env.A = '/d'", None),
         ("env.A = '/d/NAME/b'", None),
-        ("writable = ['/d']", Some("/b can't use /d,")),
-        ("readable = ['/d/common']", Some("/b can't use /d/common,")),
+        ("env.WRITABLE = '/d'", Some("/b can't use /d,")),
+        ("env.WRITABLE = '/d/common'", Some("/b can't use /d/common,")),
         ("cwd = '/d/NAME'\nauth.header = 'V'", Some("if their names are equal")),
     ] {
         let mut found = warnings(&config(&format!("{IN_CWD}\n{OTHER_ROUTE}\n{other}")).expect(other).routes);
@@ -123,7 +126,7 @@ fn warns_of_settings_that_share_the_folders() {
 #[test]
 fn reload_narrows_if_it_adds_a_parent_or_removes_a_folder() {
     let plain = "command = 'sh'";
-    let listed = "command = 'sh'\nreadable = ['/d']";
+    let listed = "command = 'sh'\nenv.WRITABLE = '/d'";
     for (before, after, narrows) in [
         (listed, &*format!("{listed}\n{OTHER_ROUTE}\ncwd = '/d/NAME'"), true),
         (plain, &format!("{plain}\n{OTHER_ROUTE}\ncwd = '/d/NAME'"), false),

@@ -431,7 +431,7 @@ impl ChildMonitor {
         let refusals = cause.and(self.refusals.as_ref());
         let stderr = format!("{error_line}{last_line}");
         let mut remarks = Vec::from_iter(refusals.and_then(|it| it.explain_failed_start(&stderr)));
-        if cause.is_some() && remarks.is_empty() {
+        if cause.is_some() {
             let advice = self.command.start_advice(&format!("{error_line} {last_line}"));
             remarks.extend(advice.iter().map(|line| self.secrets.mask_all(line)));
         }

@@ -11,7 +11,7 @@ pub const PROJECT_FILES: [&str; 5] =
     ["deno.json", "package.json", "pyproject.toml", "requirements.txt", "setup.py"];
 
 /// The trees with programs, libraries, settings, certificates and fonts.
-const SYSTEM_TREES: [&str; 31] = [
+const SYSTEM_TREES: [&str; 33] = [
     "/bin",
     "/etc",
     "/etc/resolv.conf",
@@ -31,7 +31,9 @@ const SYSTEM_TREES: [&str; 31] = [
     "/snap",
     "/sys",
     "/usr",
+    "/var/cache/apt",
     "/var/cache/fontconfig",
+    "/var/lib/apt",
     "/var/lib/aspell",
     "/var/lib/ca-certificates",
     "/var/lib/dbus",
@@ -126,8 +128,10 @@ impl AllowList {
 
     /// Returns the [foreign](Self::foreign) paths that the child could read, and that hold nothing of what it needs.
     pub fn exposed_foreign_paths(&self) -> impl Iterator<Item = &PathBuf> {
-        let is_needed =
-            |path: &Path| self.readable.iter().chain(system_trees()).any(|needed| needed.starts_with(path));
+        let is_needed = |path: &Path| {
+            let mut needed = self.readable.iter().chain(&self.writable).chain(system_trees());
+            needed.any(|needed| needed.starts_with(path)) || is_within(path, &self.writable)
+        };
         self.foreign.iter().filter(move |path| self.permits(path, Access::Read) && !is_needed(path))
     }
 

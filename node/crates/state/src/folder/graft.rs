@@ -7,6 +7,9 @@ use std::sync::Arc;
 
 type Files = [Arc<FileEntry>];
 
+/// SQLite and DuckDB keep a part of a database in files with these suffixes, which fit only that version of it.
+const JOURNALS: [&[u8]; 4] = [b"-journal", b"-shm", b"-wal", b".wal"];
+
 /// Returns the path of the entry that an operator means: one in the state folder, or else in the saved home.
 pub(crate) fn find(files: &Files, written: &str) -> Option<Vec<u8>> {
     let written = written.trim_end_matches('/').trim_start_matches("./");
@@ -15,10 +18,13 @@ pub(crate) fn find(files: &Files, written: &str) -> Option<Vec<u8>> {
     [written, &in_home].into_iter().find(exists).map(Vec::from)
 }
 
-/// Returns `current` with the tree at `path` as in `earlier`. `None` if a directory above that path is now a file.
+/// Returns `current` with the tree at `path` and its journals as in `earlier`. `None` if a directory above that path is now a file.
 pub(crate) fn graft(current: &Files, earlier: &Files, path: &[u8]) -> Option<Vec<Arc<FileEntry>>> {
-    let kept = part(current, |entry| !is_within(entry, path));
-    let restored = part(earlier, |entry| is_within(entry, path));
+    let goes_back = |entry: &[u8]| {
+        is_within(entry, path) || entry.strip_prefix(path).is_some_and(|suffix| JOURNALS.contains(&suffix))
+    };
+    let kept = part(current, |entry| !goes_back(entry));
+    let restored = part(earlier, goes_back);
     let mut files = [kept, restored].concat();
 
     for parent in earlier.iter().filter(|entry| entry.path != path && is_within(path, &entry.path)) {
@@ -83,6 +89,7 @@ mod tests {
             ("a ab c", "a ab b", "a", Some("a1 ab2 c2")),
             ("d.txt", "d/ d/a d/b", "d/b", Some("d1 d/b1 d.txt2")),
             ("d/ d/new e", "d/ d/a", "d", Some("d1 d/a1 e2")),
+            ("a a-shm a-wall", "a a-wal", "a", Some("a1 a-wal1 a-wall2")),
             ("a b=a", "a", "a", Some("a1 b2")),
             ("c", "a b=a", "b", Some("b1 c2")),
             ("d", "d/ d/a", "d/a", None),

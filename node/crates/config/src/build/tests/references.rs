@@ -17,15 +17,15 @@ fn launch(settings: &str, flags: &Flags, headers: &Headers) -> Launch {
 
 #[test]
 fn variables_stay_withheld_after_reload() {
-    // Servers inherit `LC_*` and `PATH`.
+    // Servers inherit `PIP_*` and `PATH`.
     let flags = Flags::default();
-    route("upstream = 'http://a/${env:LC_URL:-a}'\nheaders = { a = '${env:LC_HEADER:-a}' }", &flags)
+    route("upstream = 'http://a/${env:PIP_URL:-a}'\nheaders = { a = '${env:PIP_HEADER:-a}' }", &flags)
         .expect("valid");
-    route("command = ['a', '${env:LC_COMMAND:-a}', '${env:LC_SHARED:-a}', '${env:PATH}']", &flags)
+    route("command = ['a', '${env:PIP_COMMAND:-a}', '${env:PIP_SHARED:-a}', '${env:PATH}']", &flags)
         .expect("valid");
-    let mut launch = launch("command = 'b'\nenv = { A = '${env:LC_SHARED:-a}' }", &flags, &Headers::new());
-    launch.withheld.retain(|name| name.starts_with("LC_") || name == "PATH");
-    assert_eq!(Vec::from_iter(launch.withheld), ["LC_COMMAND", "LC_HEADER", "LC_URL"]);
+    let mut launch = launch("command = 'b'\nenv = { A = '${env:PIP_SHARED:-a}' }", &flags, &Headers::new());
+    launch.withheld.retain(|name| name.starts_with("PIP_") || name == "PATH");
+    assert_eq!(Vec::from_iter(launch.withheld), ["PIP_COMMAND", "PIP_HEADER", "PIP_URL"]);
 }
 
 #[test]

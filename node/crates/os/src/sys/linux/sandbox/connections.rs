@@ -77,10 +77,16 @@ impl Connections {
         self.collect()?;
 
         let (port, inode) = (port_of(socket)?, fstat(socket)?.st_ino as u32);
+        let claims = Claims::open(&self.claims_file)?;
+        claims.guard_listener(port)?;
+        // With `SO_REUSEPORT` or another address, the kernel would give this socket some of the owner's connections.
+        if !self.listed.contains(&port) && self.find_objection(&claims, port)?.is_some() {
+            return Err(Errno::EADDRINUSE.into());
+        }
+
         self.listeners.push((port, inode));
         self.own_claims.add(Claim::Owner(self.user, inode))?;
         self.own_claims.add(Claim::Listener(port, inode))?;
-        self.own_claims.await_connections(port)?;
         socket.listen(backlog)
     }
 
@@ -232,6 +238,26 @@ mod tests {
 
         let _closed = close_ports(dir.path(), &[9].into())?;
         assert_eq!(objection(&anns, 9)?, Some(DenialCause::ClosedPort(9)));
+        Ok(())
+    }
+
+    #[test]
+    fn only_its_user_shares_a_port() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let mut kept = Vec::new();
+        let mut port = 0;
+        for (user, expected) in [(1 << 40, None), (1 << 41, Some(libc::EADDRINUSE)), (1 << 40, None)] {
+            let mut sandbox =
+                Connections::new(dir.path(), &LocalPorts { user: Some(user), ..LocalPorts::default() })?;
+            let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+            socket.set_reuse_port(true)?;
+            socket.bind(&SockAddr::from(SocketAddr::from((Ipv4Addr::LOCALHOST, port))))?;
+            port = socket.local_addr()?.as_socket().expect("an IP address").port();
+
+            let listening = sandbox.claim_and_listen(&socket, 1);
+            assert_eq!(listening.err().and_then(|error| error.raw_os_error()), expected);
+            kept.push((sandbox, socket));
+        }
         Ok(())
     }
 

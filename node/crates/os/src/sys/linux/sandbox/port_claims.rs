@@ -73,10 +73,9 @@ impl Claims {
         self.set(libc::F_RDLCK, guard_offset(port))
     }
 
-    /// Waits for the connections to the port that were checked before a new claim.
-    pub(super) fn await_connections(&self, port: u16) -> nix::Result<()> {
-        self.set(libc::F_WRLCK, guard_offset(port))?;
-        self.set(libc::F_UNLCK, guard_offset(port))
+    /// Waits for the connections to the port that have been checked, and keeps new ones and other new listeners out.
+    pub(super) fn guard_listener(&self, port: u16) -> nix::Result<()> {
+        self.set(libc::F_WRLCK, guard_offset(port))
     }
 
     fn set(&self, kind: libc::c_int, offset: i64) -> nix::Result<()> {
