@@ -1,5 +1,5 @@
 # An example configuration of Prometheus for a cluster, with the alerts beside this file. It scrapes /metrics at each
-# node's admin address. If `admin_token_file` is set, Prometheus needs the same token.
+# node's admin address.
 global:
   scrape_interval: 5s
   evaluation_interval: 15s
@@ -9,7 +9,6 @@ rule_files:
 
 scrape_configs:
   - job_name: ringway
-    # authorization: { credentials_file: /etc/prometheus/ringway.token }
     static_configs:
       - targets: ["127.0.0.1:9400", "127.0.0.1:9401", "127.0.0.1:9402"]
         labels: { cluster: example }

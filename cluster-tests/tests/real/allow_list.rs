@@ -217,15 +217,15 @@ async fn server_gets_what_the_remedy_names() {
         &format!("sed -i s/a/b/ {}/list", team.display()),
         &push,
     ] {
-        let [ann, _] = site.shells().await;
-        assert!(!ann.succeeds(command).await, "{command}");
-        let remedy = site.wait_for_remedy().await;
-        let line = remedy.split('`').nth(1).unwrap();
-
-        site.cluster.write_config(&format!("{}{line}", site.config)).unwrap();
-        wait_until("the problem has ended", TIMEOUT, async || site.remedies().await.is_empty()).await;
-        let [ann, _] = site.shells().await;
-        assert!(ann.succeeds(command).await, "{line}");
+        // A program may read a path before it writes there.
+        let mut lines = Vec::new();
+        while !site.shells().await[0].succeeds(command).await {
+            assert!(lines.len() < 2, "{command}: {lines:?}");
+            lines.push(site.wait_for_remedy().await.split('`').nth(1).unwrap().to_owned());
+            site.cluster.write_config(&format!("{}{}", site.config, lines.join("\n"))).unwrap();
+            wait_until("the problem has ended", TIMEOUT, async || site.remedies().await.is_empty()).await;
+        }
+        assert!(!lines.is_empty(), "{command}");
     }
 }
 

@@ -173,7 +173,7 @@ async fn reload_rejects_empty_file_and_announces_new_tool_rules() {
     let url = cluster.url("a");
     reload_config(&cluster, "\u{feff}# generated\r\n", "refused").await;
     let mut stream = Session::open(&url).await.unwrap().listen(&url).await.unwrap();
-    let rules = r#"[{ name = "count", calls_per_minute = 1 }, { name = "*" }]"#;
+    let rules = r#"[{ name = "count", deny = true }, { name = "count" }, { name = "*" }]"#;
     reload_config(&cluster, &route_to(&server).toml("tools", rules).to_string(), "reloaded").await;
     let notification = stream.message(RELOAD_TIMEOUT).await.unwrap().unwrap();
     assert_eq!(notification["method"], "notifications/tools/list_changed");

@@ -167,11 +167,14 @@ async fn renamed_route_does_not_start_empty_unasked() {
 async fn only_user_keeps_one_home_without_auth() {
     let config =
         format!("[[route]]\npath = '/mcp'\ncommand = ['bash', '-c', '''{SHELL}''', '{{home}}/notes']");
-    let mut cluster = Plan::nodes(1).config(config).start().await.unwrap();
+    let mut cluster = Plan::nodes(1).config(&config).start().await.unwrap();
     Shell::open(&cluster, "/mcp").await.run("printf 1 >$0").await;
     assert!(cluster.terminate("a", SETTLE_DEADLINE).await.unwrap().success());
     cluster.join("a").await.unwrap();
 
     let shell = Shell::open(&cluster, "/mcp").await;
     assert_eq!(fs::read_to_string(shell.run("realpath ~/notes").await).unwrap(), "1");
+
+    cluster.write_config(&config.replace("/mcp", "/new")).unwrap();
+    cluster.wait_for_log("a", "If that is a rename").await;
 }

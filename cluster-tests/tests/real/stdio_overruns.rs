@@ -160,8 +160,9 @@ async fn memory_limits_stop_only_the_server_that_grew() {
 #[tokio::test]
 async fn caller_can_clean_up_a_home_above_max_disk() {
     let ([key], file) = api_keys(["ann"]).await;
+    // A saved home would lose the file with its process.
     let route =
-        route(SHELL).table("auth", &[("api_keys", &file)]).text("home", "private").text("max_disk", "1MB");
+        route(SHELL).table("auth", &[("api_keys", &file)]).toml("state", "false").text("max_disk", "1MB");
     let cluster = start_wrapped(&[], route).await;
     let open = async || User::with_client(&cluster, Client::with_token(&key)).await;
     let fill = |dir| format!("dd if=/dev/urandom of=${dir}/large bs=2000000 count=1; sleep 60");

@@ -101,7 +101,8 @@ impl Config {
     fn route(&self, scope: Scope, version: usize) -> Route {
         let [fixture, journal] = [&self.fixture, &self.journal].map(|path| path.display().to_string());
         let settings = if scope == Scope::Shared { version } else { 0 };
-        let route = Route::command(&[fixture, "--journal".to_owned(), journal])
+        let route = Route::command(&[fixture, "--journal".to_owned(), journal.clone()])
+            .toml("writable", &format!("[{journal:?}]"))
             .at(&format!("/{scope}"))
             .pass_env(journal::NODE)
             .env(&[(journal::SETTINGS, &settings.to_string())])

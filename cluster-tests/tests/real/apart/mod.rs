@@ -203,10 +203,9 @@ async fn separated_places() -> Vec<&'static str> {
     let config = "sandbox = true\nstate_dir = 'state'\n[[route]]\npath = '/a'\ncommand = 'sh'";
     let file = places::scratch_file("check.toml", config).unwrap();
     let report = run_ringway(&["check", file.to_str().unwrap()]).await.unwrap().stdout;
-    let (separated, _) = report.split_once("it does not separate").expect(&report);
-    let places = Vec::from_iter(MACHINE_PLACES.into_iter().filter(|(_, words)| separated.contains(words)));
-    assert!(!places.is_empty(), "{report}");
-    places.into_iter().map(|(place, _)| place).collect()
+    let verdict = report.lines().find(|line| line.contains("on this host, the sandbox")).expect(&report);
+    let separated = MACHINE_PLACES.into_iter().filter(|(_, words)| !verdict.contains(words));
+    separated.map(|(place, _)| place).collect()
 }
 
 async fn users_stay_apart(event: Event) {

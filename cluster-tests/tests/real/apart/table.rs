@@ -39,7 +39,7 @@ pub(super) const TABLE: &[Row] = &[
     Row(Scope::Caller, Home::Private, Entry::Merged, Era::Modern, Env::Folder, Event::Sleep, Run::Path),
 ];
 
-/// The places of the machine that every row uses, each with the words by which `ringway check` promises to separate it.
+/// The places of the machine that every row uses, each with the words by which `ringway check` would name it as a gap.
 pub(super) const MACHINE_PLACES: [(&str, &str); 4] = [
     ("tmp", "temporary files"),
     ("shm", "temporary files"),

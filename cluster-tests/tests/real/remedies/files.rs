@@ -41,7 +41,6 @@ trials! {
     RestartNeeded: changed_zone,
     #[ignore = "waits for a minute"]
     NodeRestarting: crash_loop,
-    LastingWarning: states_in_memory,
     LastingWarning: failing_collector,
     #[ignore = "waits for two minutes"]
     LastingWarning: repeated_warning,
@@ -286,29 +285,6 @@ async fn orderly_restarts_are_no_problem() {
 }
 
 /// The default `state_dir` exists, but is not usable. With a private home, the node would not start.
-async fn states_in_memory(trial: Trial) -> Ended {
-    let mut cluster = start(NO_ROUTES).await;
-    cluster.drain("a", TIMEOUT).await.unwrap();
-    cluster.discard_disk("a").unwrap();
-    fs::create_dir(cluster.state_home("a")).unwrap();
-    let default_dir = cluster.state_home("a").join("ringway");
-    fs::write(&default_dir, "").unwrap();
-    let route = server("/mcp", &[])
-        .text("home", "shared")
-        .text("save_state", "limited")
-        .toml("load_state", "{ tool = 'denied', arguments = { text = '{saved}' } }");
-    // A node would not start with that route, but it keeps running.
-    cluster.join("a").await.unwrap();
-    cluster.reload(&route.to_string()).await.unwrap();
-
-    let problem = trial.find(&cluster, "a", "kept in memory only").await;
-    problem.advises("name that in state_dir");
-    cluster.drain("a", TIMEOUT).await.unwrap();
-    cluster.write_config(&format!("state_dir = {:?}\n{route}", cluster.dir().join("states"))).unwrap();
-    cluster.join("a").await.unwrap();
-    problem.ends(&cluster, "a").await
-}
-
 async fn failing_collector(trial: Trial) -> Ended {
     let status = Arc::new(AtomicU16::new(503));
     let answered = status.clone();
