@@ -145,7 +145,7 @@ async fn second_home_is_deleted(trial: Trial) -> Ended {
 
 async fn folder_moves_to_shared_storage(trial: Trial) -> Ended {
     let storage = places::scratch("storage").unwrap();
-    let hosts = Hosts::start("env.DIR = '${env:HOME}/notes'\nwritable = ['~/notes']", notes_at_a).await;
+    let hosts = Hosts::start("env.DIR = '${env:HOME}/notes'", notes_at_a).await;
     let problem = trial.find(&hosts.cluster, "a", "~/notes").await;
 
     problem.advises("put `~/notes` on storage that all hosts mount");
@@ -165,11 +165,7 @@ async fn folder_moves_to_shared_storage(trial: Trial) -> Ended {
 }
 
 async fn folder_moves_into_the_state(trial: Trial) -> Ended {
-    let hosts = Hosts::start(
-        "home_files = ['notes']\nenv.DIR = '${env:HOME}/notes'\nwritable = ['~/notes']",
-        notes_at_a,
-    )
-    .await;
+    let hosts = Hosts::start("home_files = ['notes']\nenv.DIR = '${env:HOME}/notes'", notes_at_a).await;
     let problem = trial.find(&hosts.cluster, "b", "users of /mcp").await;
 
     hosts.reload(&format!("{}\nenv.DIR = '{{state}}/notes'", problem.quoted("state = "))).await;

@@ -111,6 +111,13 @@ impl ChildCommand {
         sandbox.allowed = Some(list);
     }
 
+    /// Returns the list that the route has with a sandbox.
+    pub(super) fn allow_list(&self) -> AllowList {
+        let mut sandbox = Sandbox::default();
+        self.add_allow_list(&mut sandbox);
+        sandbox.allowed.unwrap_or_default()
+    }
+
     fn resolve_listed(&self, texts: &[String]) -> Vec<WrittenPath> {
         texts.iter().filter_map(|text| WrittenPath::new(&self.expand_path(text, None).ok()?)).collect()
     }
@@ -122,7 +129,7 @@ impl ChildCommand {
 
     /// Returns the paths of data that the command names, but that its sandbox would not allow.
     pub(super) fn unlisted_paths(&self) -> BTreeSet<PathBuf> {
-        let Some(list) = self.server_sandbox().allowed else { return BTreeSet::new() };
+        let list = self.allow_list();
         let is_listed =
             |real: &Path| list.readable.iter().chain(&list.writable).any(|tree| real.starts_with(tree));
         // The system's files are settings and devices, but `/opt` also holds data.

@@ -182,6 +182,10 @@ pub fn has_unsaved_homes(state_dir: &Path, cluster: &str, state_name: &str) -> b
 }
 
 impl Route {
+    pub fn has_common_home(&self) -> bool {
+        self.command().is_some_and(|command| command.home.is_common)
+    }
+
     pub fn has_homes_in(&self, state_dir: &Path, cluster: &str) -> bool {
         self.command().is_some() && has_unsaved_homes(state_dir, cluster, self.state_name())
     }

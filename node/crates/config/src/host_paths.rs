@@ -2,7 +2,7 @@
 
 use super::ChildCommand;
 use super::named_paths::contains_node_home;
-use ringway_os::sys::{Sandbox, real_path};
+use ringway_os::sys::real_path;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -10,9 +10,7 @@ impl ChildCommand {
     /// Returns the real paths that the route names for writing, with or without a sandbox. Each path's key is the same
     /// on hosts whose homes are in different places.
     pub fn host_paths(&self) -> BTreeMap<String, PathBuf> {
-        let mut sandbox = Sandbox::default();
-        self.add_allow_list(&mut sandbox);
-        let mut writable = sandbox.allowed.unwrap_or_default().writable;
+        let mut writable = self.allow_list().writable;
         writable.extend(self.folder_parents());
         if !self.is_sandboxed {
             writable.extend(self.unlisted_paths().iter().filter_map(|path| real_path(path)));

@@ -1,6 +1,7 @@
 //! Tells whose a route's states are, since projects may have the same [`state_dir`](ProjectDir).
 //!
-//! A *project* is a configuration file. The store remembers the routes that each project has had.
+//! A *project* is a configuration file. The store remembers the routes that each project has had. A node with a common home
+//! may have no store, and then keeps them in a file.
 
 use crate::names::{live_label, stored_heads};
 use crate::{States, Store};
@@ -9,7 +10,9 @@ use ringway_config::{Config, ProjectDir, Route, has_unsaved_homes};
 use ringway_runtime::MutexExt;
 use ringway_text::join_list;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -31,6 +34,8 @@ pub struct ProjectRecord(BTreeMap<String, BTreeSet<String>>);
 /// The remedy for [shared routes](ProjectRecord::routes_in_common).
 pub const SHARING_REMEDY: &str =
     "set state_dir in each project: to that directory where the states belong, and to another one elsewhere";
+
+const RECORD_WITHOUT_STORE: &str = "routes.json";
 
 /// Marks the names that a project's file had when it was last applied.
 const LATEST: char = '+';
@@ -55,13 +60,18 @@ impl ProjectRecord {
     /// Reads the records in a configuration's `state_dir`, without locking it.
     pub fn stored(config: &Config) -> Self {
         let mut all = Self::default();
-        for record in Store::project_records_of(&config.project.path, config.cluster.as_str()) {
+        let of_stores = Store::project_records_of(&config.project.path, config.cluster.as_str());
+        for record in of_stores.into_iter().chain(Self::without_store(&config.project)) {
             for (file, routes) in record.0 {
                 all.0.entry(file).or_default().extend(routes);
             }
         }
         all.forget_missing_files(&config.project);
         all
+    }
+
+    fn without_store(own: &ProjectDir) -> Option<Self> {
+        serde_json::from_slice(&fs::read(own.path.join(RECORD_WITHOUT_STORE)).ok()?).ok()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -121,7 +131,9 @@ pub async fn record(
 
     let (store, own, routes) = (states.store().clone(), own.clone(), routes.to_vec());
     let update = move || {
-        let mut record = store.project_record();
+        let earlier = ProjectRecord::without_store(&own);
+        let mut record =
+            earlier.clone().filter(|_| !store.exists()).unwrap_or_else(|| store.project_record());
         record.forget_missing_files(&own);
         if let Some(file) = &own.file {
             let known = record.0.entry(file.to_string_lossy().into_owned()).or_default();
@@ -133,6 +145,15 @@ pub async fn record(
         *store.projects.locked() = projects;
 
         let shared = record.routes_in_common(&own, &routes);
+        let file = own.path.join(RECORD_WITHOUT_STORE);
+        if store.exists() && earlier.is_some() {
+            fs::remove_file(file)?;
+        } else if !store.exists()
+            && earlier.as_ref().map_or(!record.is_empty(), |earlier| *earlier != record)
+            && routes.iter().any(|route| route.has_common_home())
+        {
+            fs::write(file, json!(record).to_string())?;
+        }
         store.save_project_record(record)?;
         Ok(shared)
     };
@@ -170,8 +191,7 @@ pub fn check_not_renamed(config: &Config) -> Result<(), PossiblyMoved> {
     let own = record.0.iter().filter(|(file, _)| config.project.has_file(file.as_ref()));
     let known = BTreeSet::from_iter(own.flat_map(|(_, names)| names).map(String::as_str));
     let is_new = |route: &&Arc<Route>| {
-        let has_common_home = route.command().is_some_and(|command| command.home.is_common);
-        let keeps_data = route.has_states_of_callers() || route.has_shared_state() || has_common_home;
+        let keeps_data = route.has_states_of_callers() || route.has_shared_state() || route.has_common_home();
         keeps_data && !route.has_written_state_name && !known.contains(route.path.as_str())
     };
     let Some(new) = config.routes.iter().find(is_new) else { return Ok(()) };

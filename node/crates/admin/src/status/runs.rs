@@ -272,7 +272,7 @@ mod tests {
             ("unauthorized", ["a", "b"], "critical Everywhere"),
             ("unauthorized", ["a+", "..b"], ""),
             ("unauthorized", ["aaaaaa", ""], "warning Everywhere"),
-            ("unauthorized", ["ab", "..+"], r#"critical Owner("1")"#),
+            ("unauthorized", ["ab", "..+"], r#"critical Entry("1")"#),
             ("unauthorized", ["a+a+a+", ""], "warning Caller"),
             ("unauthorized", ["!!!!!", ""], ""),
             ("unauthorized", ["!!!", "!!!"], "warning Everywhere"),

@@ -12,21 +12,23 @@ const OUTPUT_LEN_MAX: usize = 16 * 1024;
 const PATHS_MAX: usize = 4;
 
 /// `EACCES` in the words of the C library, Node.js and Go, of Java, and of .NET. SQLite and git hide the cause.
-const REFUSALS: [&str; 6] = [
+const REFUSALS: [&str; 8] = [
     "Permission denied",
     "permission denied",
     "AccessDeniedException",
     "is denied",
     "unable to open database",
     "failed to push some refs to",
+    "does not appear to be a git repository",
+    "not a git repository",
 ];
 /// Each of the [`REFUSALS`] contains one of these.
-const FRAGMENTS: [&str; 3] = ["enied", "open database", "some refs"];
+const FRAGMENTS: [&str; 4] = ["enied", "open database", "some refs", "git repository"];
 const QUOTES: [char; 5] = ['\'', '"', '`', '‘', '’'];
 
 /// Returns whether [`refused_paths`] could find anything. Runs for every message.
 pub(super) fn may_complain(output: &[u8]) -> bool {
-    static FINDERS: LazyLock<[Finder<'_>; 3]> = LazyLock::new(|| FRAGMENTS.map(Finder::new));
+    static FINDERS: LazyLock<[Finder<'_>; 4]> = LazyLock::new(|| FRAGMENTS.map(Finder::new));
     output.len() <= OUTPUT_LEN_MAX && FINDERS.iter().any(|finder| finder.find(output).is_some())
 }
 
@@ -112,6 +114,8 @@ mod tests {
             ("Access to the path '/a' is denied.", &["/a"]),
             ("Can't open /a: Permission denied at /server.pl line 3.", &["/a"]),
             ("error: failed to push some refs to '/a.git'", &["/a.git"]),
+            ("fatal: '/a.git' does not appear to be a git repository", &["/a.git"]),
+            ("fatal: not a git repository: /a/.git/worktrees/b", &["/a/.git/worktrees/b"]),
             ("warning: unable to access '/a': Permission denied", &[]),
             ("git@host: Permission denied (publickey).\nsee '/a'", &[]),
         ] {
