@@ -26,14 +26,16 @@ use super::shape::Shape;
 pub(super) const RESPONSE_LEN: usize = 190;
 pub(super) const NAME: &str = "bench-backend";
 
+// These headers begin with `mcp-`, so that a route with `auth` passes them on.
+
 /// The request header that asks for the response as a stream of one event.
-pub(super) const AS_EVENT_HEADER: &str = "x-bench-as-event";
+pub(super) const AS_EVENT_HEADER: &str = "mcp-bench-as-event";
 
 /// The request header with the [index](Shape::index) of the wanted response.
-pub(super) const SHAPE_HEADER: &str = "x-bench-shape";
+pub(super) const SHAPE_HEADER: &str = "mcp-bench-shape";
 
 /// The request header that makes a stream send a timestamp at this interval in milliseconds.
-pub(super) const TICK_MS: &str = "x-bench-tick-ms";
+pub(super) const TICK_MS: &str = "mcp-bench-tick-ms";
 
 pub(super) const PAGE_PATH: &str = "/page";
 pub(super) const PAGE_LEN: usize = 2_000;

@@ -92,10 +92,11 @@ impl Testbed {
             (None, Upstreams::Http | Upstreams::Local) => plan.upstreams(&upstream::urls(&replicas)),
             (None, Upstreams::Stdio) => {
                 let route = Route::command(&[binaries::fixture_mcp().await?.display().to_string()]);
-                plan.routes(&[route.text("protocol", "mcp").table("affinity", &[("header", AGENT_HEADER)])])
+                let route = route.text("protocol", "mcp").table("affinity", &[("header", AGENT_HEADER)]);
+                plan.routes(&[route.text("auth", "none")])
             }
             (None, Upstreams::Saved) => {
-                plan.routes(&[Server::File.route(Scope::Session, &[]).await?.at("/mcp")])
+                plan.routes(&[Server::File.route(Scope::Session, &[]).await?.at("/mcp").text("auth", "none")])
             }
         };
         for name in names {

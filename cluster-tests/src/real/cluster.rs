@@ -49,6 +49,7 @@ pub struct Plan {
     /// Overrides the workspace's `ringway` binary.
     program: Option<PathBuf>,
     names_edition: bool,
+    names_state_dir: bool,
     omits_secret: bool,
     /// Overrides `READY_DEADLINE`.
     ready_deadline: Option<Duration>,
@@ -237,6 +238,11 @@ impl Cluster {
     /// Sets the wrapper command for later starts of the node `name`.
     pub fn set_wrapper(&mut self, name: &str, command: Vec<String>) {
         self.plan.wrapper.insert(name.to_owned(), command);
+    }
+
+    /// Tells the nodes that start later that the default `state_dir` is theirs.
+    pub fn name_state_dirs(&mut self) {
+        self.plan.names_state_dir = true;
     }
 
     /// Sets the `ringway` binary for nodes started later.
@@ -467,6 +473,9 @@ impl Cluster {
         command.args(["node", "--name", name]).env(STATE_HOME, self.state_home(name));
         if !self.plan.omits_takeover_after && !takeover::is_set_by_config_flag(flags) {
             command.env(takeover::VARIABLE, takeover::LONG);
+        }
+        if self.plan.names_state_dir {
+            command.env("STATE_DIRECTORY", self.state_home(name).join("ringway"));
         }
         if self.plan.names_edition {
             command.env("RINGWAY_EDITION", EDITION);

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::symlink;
+use std::path::Path;
 use std::time::Duration;
 
 use cluster_tests::real::http::Client;
@@ -35,9 +36,9 @@ pub(super) async fn start_site() -> String {
 }
 
 /// Returns a wrapper that gives a node its own host name and home, and an `npx` that runs the installed server.
-fn host(name: &str) -> Vec<String> {
+fn host(name: &str, npx: &Path) -> Vec<String> {
     let home = places::scratch("host").unwrap();
-    symlink(chromium::playwright_script().unwrap(), home.join("npx")).unwrap();
+    symlink(npx, home.join("npx")).unwrap();
     let script = format!(r#"hostname host-{name} && HOME="$0" PATH="$0:$PATH" exec "$@""#);
     ["unshare", "--map-root-user", "--uts", "sh", "-c", &script, home.to_str().unwrap()]
         .map(str::to_owned)
@@ -85,8 +86,10 @@ async fn users_keep_their_own_logins() {
     let (site, issuer) = (start_site().await, Issuer::new().unwrap());
     let entry = places::scratch_file("mcp.json", USUAL_ENTRY).unwrap();
     let imported = run_ringway(&["import", "--offline", entry.to_str().unwrap()]).await.unwrap().stdout;
-    let config = issuer::auth_config_for_file(&issuer.file) + &imported;
-    let plan = ["a", "b", "c"].iter().fold(Plan::nodes(3), |plan, name| plan.wrapper(name, host(name)));
+    let npx = chromium::playwright_script().unwrap();
+    let config = issuer::auth_config_for_file(&issuer.file)
+        + &chromium::with_script_readable(&imported, &npx).unwrap();
+    let plan = ["a", "b", "c"].iter().fold(Plan::nodes(3), |plan, name| plan.wrapper(name, host(name, &npx)));
     let mut cluster = plan.config(config).start().await.unwrap();
 
     let sessions = join_all(USERS.map(|user| open(&cluster, &issuer, user))).await;
@@ -107,10 +110,12 @@ async fn users_keep_their_own_logins() {
 #[ignore = "needs Node.js, Chromium and Landlock"]
 async fn chaos_passes_sandboxed_browser_with_saved_profile() {
     let _cpu = Cost::TwoCores.reserve().await;
-    let script = chromium::playwright_script().unwrap().display().to_string();
+    let npx = chromium::playwright_script().unwrap();
+    let script = npx.display().to_string();
     let route = Route::command(&[script, "@playwright/mcp".into(), "--user-data-dir={state}/profile".into()]);
     let config = places::scratch("chaos").unwrap().join("node.toml");
-    fs::write(&config, format!("auth.header = 'X-User'\n{}", route.text("state", "caller"))).unwrap();
+    let route = chromium::with_script_readable(&route.text("state", "caller").to_string(), &npx).unwrap();
+    fs::write(&config, format!("auth.header = 'X-User'\n{route}")).unwrap();
 
     let flags =
         format!("--faults kill --sessions 1 --pause 0 --call browser_navigate url={}", start_site().await);

@@ -1,7 +1,7 @@
 //! Runs the real filesystem, git, memory and browser servers as `ringway import` writes them, with and without `auth`.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -32,8 +32,9 @@ async fn node_home() -> PathBuf {
          mcp-server-git) exec {python:?} -m mcp_server_git;;\n*) exec {browser:?} \"$@\";;\nesac\n",
         npm = prepared::npm("typescript").unwrap().bin("mcp-"),
         python = prepared::python("git").unwrap(),
-        browser = chromium::playwright_script().unwrap(),
+        browser = home.join("browser"),
     );
+    symlink(chromium::playwright_script().unwrap(), home.join("browser")).unwrap();
     for launcher in ["npx", "uvx"].map(|name| home.join(name)) {
         fs::write(&launcher, &script).unwrap();
         fs::set_permissions(launcher, fs::Permissions::from_mode(0o755)).unwrap();
@@ -47,7 +48,7 @@ async fn create_repository(dir: &Path) {
     assert!(Command::new("git").args(["init", "--quiet"]).arg(dir).status().await.unwrap().success());
 }
 
-/// Starts a node on a host that lacks the imported project. `auth` is the only change to the file.
+/// Starts a node on a host that lacks the imported project. `auth` is the operator's only change to the file.
 async fn start(home: &Path, auth: &str, variables: &str) -> Cluster {
     let project = places::scratch("project").unwrap();
     let file = project.join(".mcp.json");
@@ -56,6 +57,9 @@ async fn start(home: &Path, auth: &str, variables: &str) -> Cluster {
     import.env("HOME", home).args(["import", "--offline", "--merge", "/mcp"]).arg(&file);
     let imported = String::from_utf8(import.output().await.unwrap().stdout).unwrap();
     fs::remove_dir_all(project).unwrap();
+    // The stand-ins for the launchers run code that the entries don't name.
+    let imported =
+        chromium::with_script_readable(&imported, &home.join("browser").read_link().unwrap()).unwrap();
 
     let script = format!(r#"{variables} HOME="$0" PATH="$0:$PATH" exec "$@""#);
     let wrapper = Vec::from(["sh", "-c", &script, home.to_str().unwrap()].map(str::to_owned));

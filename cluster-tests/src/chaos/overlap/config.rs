@@ -112,7 +112,7 @@ impl Config {
             .text("call_timeout", "5m")
             .toml("tools", "[{ name = '*', calls_per_minute = 6000 }]");
         if scope == Scope::Unsaved {
-            return route;
+            return route.toml("state", "false");
         }
         // A move for balance would look like a stop without a cause.
         route.text("state", &scope.to_string()).toml("rebalance", "false")

@@ -62,7 +62,11 @@ async fn start(options: &StateOptions, seed: u64) -> anyhow::Result<Injector> {
         let mut route = server.route(scope, &[(marked::VARIABLE, &mark)]).await?;
         if scope == Scope::Caller {
             route = route.table("auth", &[("api_keys", &key_file.to_string_lossy())]);
-            route = if options.no_sandbox { route.toml("sandbox", "false") } else { route };
+        } else {
+            route = route.text("auth", "none");
+        }
+        if options.no_sandbox {
+            route = route.toml("sandbox", "false");
         }
         routes.push(route);
     }

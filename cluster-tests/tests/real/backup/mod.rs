@@ -255,7 +255,8 @@ async fn verify_reports_a_recent_change_that_no_node_uploads() {
     // The owner still runs without `[backup]`. The response comes when the change is 30 s overdue.
     ann.write(cluster.listen("b"), 2).await.unwrap();
     let url = cluster.node("a").admin_url("/v1/backup?verify=1");
-    let response = http::Client::with_timeout(TIMEOUT).request("GET", &url, &[], "").await;
+    let token = http::generated_token(&cluster.node("a").admin_url("")).await.unwrap();
+    let response = http::Client::with_token(&token).timeout(TIMEOUT).request("GET", &url, &[], "").await;
     let listing = response.unwrap().json().unwrap();
     assert!(listing["problems"].to_string().contains("lacks the present version"), "{listing}");
 }

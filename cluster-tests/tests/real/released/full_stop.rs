@@ -37,6 +37,10 @@ pub(crate) async fn upgrade(cluster: &mut Cluster, stop: Stop) {
         former.split_inclusive('\n').filter(|line| !line.starts_with("edition =")).collect();
     cluster.write_config(&format!("edition = {EDITION:?}\n{settings}")).unwrap();
 
+    // Releases before 0.8.0 don't record whose the directory is.
+    if !cluster.state_home(&names[0]).join("ringway/projects").exists() {
+        cluster.name_state_dirs();
+    }
     cluster.set_program(binaries::ringway().await.unwrap());
     for name in &names {
         cluster.add(name, &[]).await.unwrap();
