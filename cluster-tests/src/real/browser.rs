@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
-use super::{chromium, prepared, process};
+use super::{Node, chromium, http, prepared, process};
 
 /// The driver limits each step to 20 s. The rest allows for browser startup.
 const STEP_DEADLINE: Duration = Duration::from_secs(60);
@@ -57,8 +57,18 @@ impl Browser {
         self.open_with_token(url, viewport, None).await
     }
 
-    /// Like [`Self::open`], for a dashboard whose admin token has been entered already.
-    pub async fn open_with_token(
+    /// Opens a page of a node's dashboard, with the node's generated token entered already.
+    pub async fn open_dashboard(
+        &mut self,
+        node: &Node,
+        path: &str,
+        viewport: Viewport,
+    ) -> anyhow::Result<()> {
+        let token = http::generated_token(&node.admin_url("")).await?;
+        self.open_with_token(&node.admin_url(path), viewport, Some(&token)).await
+    }
+
+    async fn open_with_token(
         &mut self,
         url: &str,
         viewport: Viewport,

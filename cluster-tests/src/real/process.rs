@@ -241,10 +241,13 @@ pub fn isolate_env(command: &mut Command) {
         .filter(|name| SETTING_PREFIXES.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)));
     let foreign: Vec<OsString> = inherited.filter(|name| !is_own(name) && name != system::VARIABLE).collect();
     let chooses_sandbox = is_own(&SANDBOX.into());
+    let names_state_dir = is_own(&"STATE_DIRECTORY".into());
     if !is_own(&STATE_HOME.into()) {
         command.env(STATE_HOME, places::scratch_path("state").expect("the target directory is writable"));
     }
-    command.env_remove("STATE_DIRECTORY");
+    if !names_state_dir {
+        command.env_remove("STATE_DIRECTORY");
+    }
     for name in foreign {
         command.env_remove(name);
     }

@@ -85,7 +85,8 @@ async fn guard_notices_a_node_of_0_8_0_without_states() {
 #[ignore = "needs other versions of Ringway, and Linux 6.7 with Landlock"]
 async fn offered_lines_reach_the_data_of_0_3_0_and_0_4_0() {
     for version in ["0.3.0", "0.4.0"] {
-        follow_offered_lines(Site::after_release(version, "", &[PLAIN, SAVED]).await).await;
+        follow_offered_lines(Site::after_release(version, "state_dir = 'state'\n", &[PLAIN, SAVED]).await)
+            .await;
     }
 }
 

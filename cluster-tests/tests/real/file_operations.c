@@ -127,6 +127,7 @@ static void use_dir(const char *path) {
 
 static void use_file(const char *path) {
     DO(write_text(path, O_CREAT | O_TRUNC));
+    DO(TEMP_FAILURE_RETRY(chmod(path, 0600))); /* always intercepted, so a signal can interrupt it */
     DO(write_text(path, O_APPEND));
     DO(read_text(path));
     DO(inspect(open(path, O_RDWR | O_APPEND)));
@@ -138,7 +139,6 @@ static void use_database(const char *path) {
     snprintf(journal, sizeof journal, "%s-journal", path);
     snprintf(next, sizeof next, "%s.tmp", path);
     use_file(path);
-    DO(chmod(path, 0600)); /* always intercepted, so it needs SA_RESTART like the rest here */
     DO(inspect(open(journal, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0666)));
     DO(inspect(open(journal, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0666)));
     DO(link(journal, next));

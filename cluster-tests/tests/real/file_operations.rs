@@ -68,7 +68,7 @@ async fn sandbox_changes_no_result_under_signals() {
     let own = "dir $HOME dir $RINGWAY_STATE dir $TMPDIR";
     let named = "dir $1 dir $2 file $3 file $4 dir $5 dir $6 file $7 file $8";
     let results = comparison.run(&format!("interrupting {own} {named}")).await;
-    assert_eq!(results.split(' ').filter(|result| result.contains('=')).count(), 29, "{results}");
+    assert_eq!(results.split(' ').filter(|result| result.contains('=')).count(), 30, "{results}");
 }
 
 /// Before Linux 5.19, a signal also interrupts a call that the broker is performing, and the kernel repeats the call.

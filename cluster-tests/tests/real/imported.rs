@@ -95,7 +95,7 @@ impl User {
 
     async fn assert_documents_work(&self, home: &Path) {
         assert_eq!(self.call("read_text_file", json!({ "path": "~/Documents/plan.txt" })).await, "the plan");
-        let copy = ".home/Documents";
+        let copy = "~/Documents";
         let added = self.call("git_add", json!({ "repo_path": copy, "files": ["plan.txt"] })).await;
         let status = self.call("git_status", json!({ "repo_path": copy })).await;
         assert!(status.contains("new file:"), "{added} {status}");

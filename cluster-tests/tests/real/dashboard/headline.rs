@@ -26,7 +26,7 @@ async fn outage_is_the_headline_and_a_hidden_tabs_title() {
     let _cpu = Cost::Core.reserve().await;
     let mut browser = Browser::start().await.unwrap();
     let (cluster, mut servers) = cluster_with_local_upstreams().await;
-    browser.open(&cluster.node("a").admin_url("/"), Viewport::PHONE).await.unwrap();
+    browser.open_dashboard(cluster.node("a"), "/", Viewport::PHONE).await.unwrap();
     wait_for_text(&mut browser, "#activity", "/mcp").await;
     wait_for_title(&mut browser, "No problems").await;
 
@@ -73,7 +73,7 @@ async fn headline_names_what_fails_and_where() {
     let _cpu = Cost::Core.reserve().await;
     let mut browser = Browser::start().await.unwrap();
     let HttpSetup { cluster, upstreams: _upstreams } = counting_cluster(1, 1).await;
-    browser.open(&cluster.node("a").admin_url("/"), Viewport::DESKTOP).await.unwrap();
+    browser.open_dashboard(cluster.node("a"), "/", Viewport::DESKTOP).await.unwrap();
 
     let down = |route: &str, nodes: &str| critical("route_down", Some(route), nodes);
     let warning = json!({"kind": "server_failing", "severity": "warning", "subject": "/x", "nodes": ["a"]});
@@ -108,7 +108,7 @@ async fn only_a_remedys_commands_are_code() {
     let _cpu = Cost::Core.reserve().await;
     let mut browser = Browser::start().await.unwrap();
     let HttpSetup { cluster, upstreams: _upstreams } = counting_cluster(1, 1).await;
-    browser.open(&cluster.node("a").admin_url("/"), Viewport::DESKTOP).await.unwrap();
+    browser.open_dashboard(cluster.node("a"), "/", Viewport::DESKTOP).await.unwrap();
 
     let mut problem = critical("route_down", Some("/<b>x</b>"), "abc");
     problem["cause"] = "the server says \"run `this`\"".into();

@@ -114,7 +114,7 @@ async fn shows_nodes_sessions_and_forwards_from_api() {
     let _cpu = Cost::Core.reserve().await;
     let mut browser = Browser::start().await.unwrap();
     let HttpSetup { cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
-    browser.open(&cluster.node("b").admin_url("/#service"), Viewport::DESKTOP).await.unwrap();
+    browser.open_dashboard(cluster.node("b"), "/#service", Viewport::DESKTOP).await.unwrap();
     let (sessions, streams) = open_active_sessions(&cluster, 6).await;
     let page = wait_until_current(&mut browser, &cluster, "b").await;
     assert_eq!(page["members"].as_object().unwrap().len(), 3);
@@ -143,7 +143,7 @@ async fn shows_node_death_and_rejoin() {
     let mut browser = Browser::start().await.unwrap();
     let HttpSetup { mut cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
     let (sessions, streams) = open_active_sessions(&cluster, 8).await;
-    browser.open(&cluster.node("b").admin_url("/#service"), Viewport::DESKTOP).await.unwrap();
+    browser.open_dashboard(cluster.node("b"), "/#service", Viewport::DESKTOP).await.unwrap();
     let before = wait_until_current(&mut browser, &cluster, "b").await;
     assert!(owners(&before).contains(&"a".to_owned()), "nothing is a's: {:?}", owners(&before));
     drop(streams);
@@ -204,7 +204,7 @@ async fn matches_api_during_repeated_node_restarts() {
     let mut browser = Browser::start().await.unwrap();
     let HttpSetup { mut cluster, upstreams: _upstreams } = counting_cluster(4, 2).await;
     let (sessions, _streams) = open_active_sessions(&cluster, 6).await;
-    browser.open(&cluster.node("d").admin_url("/#service"), Viewport::DESKTOP).await.unwrap();
+    browser.open_dashboard(cluster.node("d"), "/#service", Viewport::DESKTOP).await.unwrap();
     // Wait for the first response: an empty page would count as a mismatch.
     wait_until_current(&mut browser, &cluster, "d").await;
     let mut call = cluster.urls().len() as u64;
@@ -235,7 +235,7 @@ async fn keyboard_lookup_marks_session_on_ring() {
     let routes = [Route::merge(&[("/notes", "")]), Route::upstream(&server.url).at("/notes")];
     let cluster = Plan::nodes(3).routes(&routes).start().await.unwrap();
     let session = Session::open(&cluster.url("c")).await.unwrap();
-    browser.open(&cluster.node("a").admin_url("/#service"), Viewport::DESKTOP).await.unwrap();
+    browser.open_dashboard(cluster.node("a"), "/#service", Viewport::DESKTOP).await.unwrap();
     wait_until_current(&mut browser, &cluster, "a").await;
     browser.click(CLUSTER_LINK).await.unwrap();
     // Tab order: the views, one button per node, then the lookup field.
@@ -291,7 +291,7 @@ async fn paginates_session_list() {
     for _ in 0..30 {
         Session::open(&url).await.unwrap();
     }
-    browser.open(&cluster.node("a").admin_url("/#service"), Viewport::DESKTOP).await.unwrap();
+    browser.open_dashboard(cluster.node("a"), "/#service", Viewport::DESKTOP).await.unwrap();
     let first = wait_until_current(&mut browser, &cluster, "a").await;
     browser.click("#sessions-next").await.unwrap();
     wait_for_text(&mut browser, "#sessions-page", "page 2").await;
@@ -315,7 +315,7 @@ async fn reports_unreachable_node_and_recovers() {
     let mut browser = Browser::start().await.unwrap();
     let HttpSetup { mut cluster, upstreams: _upstreams } = counting_cluster(2, 1).await;
     let admin = cluster.node("a").admin.to_string();
-    browser.open(&cluster.node("a").admin_url("/#service"), Viewport::DESKTOP).await.unwrap();
+    browser.open_dashboard(cluster.node("a"), "/#service", Viewport::DESKTOP).await.unwrap();
     wait_until_current(&mut browser, &cluster, "a").await;
     cluster.kill("a").await.unwrap();
     let warning = wait_for_text(&mut browser, "#silence", "This node has not answered since ").await;
@@ -437,7 +437,7 @@ async fn is_responsive_and_accessible_in_both_themes() {
     cluster.kill("c").await.unwrap();
     let phone_dark = Viewport { dark: true, ..Viewport::PHONE };
     for viewport in [Viewport::DESKTOP, Viewport::DESKTOP_DARK, Viewport::PHONE, phone_dark] {
-        browser.open(&cluster.node("a").admin_url("/#cluster"), viewport).await.unwrap();
+        browser.open_dashboard(cluster.node("a"), "/#cluster", viewport).await.unwrap();
         wait_for_text(&mut browser, "#problems", "node_dead at c").await;
         browser.fill("#look", &sessions[0].id).await.unwrap();
         browser.press("Enter").await.unwrap();

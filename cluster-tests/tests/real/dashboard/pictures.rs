@@ -50,7 +50,7 @@ async fn regenerate_screenshots() {
     for (name, viewport) in
         [("light", desktop), ("dark", Viewport { dark: true, ..desktop }), ("phone", phone)]
     {
-        browser.open(&cluster.node("a").admin_url("/#service"), viewport).await.unwrap();
+        browser.open_dashboard(cluster.node("a"), "/#service", viewport).await.unwrap();
         wait_until_current(&mut browser, &cluster, "a").await;
         browser.click(CLUSTER_LINK).await.unwrap();
         browser.fill("#look", &sessions_of_c[0].id).await.unwrap();

@@ -43,12 +43,8 @@ async fn shows_service_view_and_config_drift() {
     }
 }
 
-/// Opens the dashboard of node c, with the admin token that its sandbox has made it generate.
 async fn open_page(browser: &mut Browser, team: &Team, path: &str, viewport: Viewport) {
-    let file = team.cluster.state_home("c").join("ringway/admin-ringway-c.token");
-    let token = std::fs::read_to_string(file).unwrap();
-    let url = team.cluster.node("c").admin_url(path);
-    browser.open_with_token(&url, viewport, Some(token.trim())).await.unwrap();
+    browser.open_dashboard(team.cluster.node("c"), path, viewport).await.unwrap();
 }
 
 async fn assert_service_view(browser: &mut Browser) {

@@ -43,7 +43,7 @@ async fn banner_equals_the_status_and_clears() {
     let _cpu = Cost::Core.reserve().await;
     let mut browser = Browser::start().await.unwrap();
     let HttpSetup { mut cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
-    browser.open(&cluster.node("a").admin_url("/#cluster"), Viewport::DESKTOP).await.unwrap();
+    browser.open_dashboard(cluster.node("a"), "/#cluster", Viewport::DESKTOP).await.unwrap();
     wait_for_banner(&mut browser, &cluster, "ok").await;
     cluster.kill("c").await.unwrap();
     wait_for_banner(&mut browser, &cluster, "warning").await;
@@ -65,7 +65,7 @@ async fn shows_many_problems_and_a_failures_stderr() {
     let paths = ["/mcp", "/notes", "/tracker", "/wiki"];
     let cluster =
         Plan::nodes(1).routes(&paths.map(|path| Route::command(&command).at(path))).start().await.unwrap();
-    browser.open(&cluster.node("a").admin_url("/#service"), Viewport::PHONE).await.unwrap();
+    browser.open_dashboard(cluster.node("a"), "/#service", Viewport::PHONE).await.unwrap();
     wait_for_text(&mut browser, "#backup-note", "No [backup] is configured").await;
     for path in paths {
         assert!(Session::open(&cluster.node("a").url(path)).await.is_err());
@@ -111,7 +111,7 @@ async fn shows_a_working_backup_and_a_wrong_key() {
         let key = run_ringway(&["secret"]).await.unwrap().stdout;
         let config = format!("backup = {{ url = {store:?}, key = {:?} }}\n{route}", key.trim());
         let cluster = Plan::nodes(1).config(config).start().await.unwrap();
-        browser.open(&cluster.node("a").admin_url("/#service"), Viewport::DESKTOP).await.unwrap();
+        browser.open_dashboard(cluster.node("a"), "/#service", Viewport::DESKTOP).await.unwrap();
         wait_for_text(&mut browser, "#backup", state).await;
         wait_for_text(&mut browser, "#banner", banner).await;
     }

@@ -71,7 +71,7 @@ async fn test_commands_reuse_installations() {
     for first in [&["install"][..], &["tools", "--config"]] {
         let mut operator = Operator::new().await;
         operator.registry.publish("2.0.0", &format!("exec {ringway:?} mcp-demo"), "");
-        let text = format!("state_dir = 'state'\n{}", config(&["npx", PACKAGE]));
+        let text = format!("state_dir = 'state'\n{}readable = [{ringway:?}]", config(&["npx", PACKAGE]));
         let file = places::scratch_file("node.toml", text).unwrap();
         operator.run(first, &file, 0).await;
         operator.registry.clear();
@@ -89,7 +89,8 @@ async fn tools_command_waits_for_a_long_installation() {
     let install_script = format!("until [ -e {gate:?} ]; do sleep 0.1; done");
     operator.registry.publish("2.0.0", &format!("exec {ringway:?} mcp-demo"), &install_script);
 
-    let file = places::scratch_file("node.toml", config(&["npx", PACKAGE])).unwrap();
+    let text = format!("{}readable = [{ringway:?}]", config(&["npx", PACKAGE]));
+    let file = places::scratch_file("node.toml", text).unwrap();
     let command = operator.command(&["tools", "--config"], &file).await;
     let waiting = Ready::Stderr("waiting for the installation");
     let (mut tools, _) = Process::spawn("tools", command, &dir, waiting, TIMEOUT).await.unwrap();

@@ -254,12 +254,13 @@ async fn scripts_get_no_secrets_and_servers_no_credentials() {
 
 #[tokio::test]
 #[ignore = "needs npm, and Linux 6.7 with Landlock"]
-async fn named_data_is_writable_but_named_code_is_not() {
+async fn listed_data_is_writable_but_named_code_is_not() {
     let operator = Operator::new().await;
     let path = |name| operator.home.join(name).display().to_string();
     fs::create_dir(path("data")).unwrap();
     fs::write(path("plugin.js"), "").unwrap();
     let route = config(&["npx", PACKAGE, &path("data/a.db"), &path("b.db"), &path("plugin.js")]);
+    let route = format!("{route}writable = [{:?}, {:?}]\n", path("data/a.db"), path("b.db"));
     let text =
         format!("state_dir = {:?}\n{route}env.NPM_CONFIG_CACHE = {:?}", path("state"), path("new-cache"));
     let cluster = operator.plan(1, &text).start().await.unwrap();
