@@ -98,7 +98,8 @@ impl Shell {
     pub(super) async fn start() -> Shell {
         let servers = prepared::npm("typescript").unwrap().bin("");
         let mut shell = Shell::without_servers().await;
-        shell.run(&format!("export SERVERS='{}'", servers.display())).await;
+        // A sandboxed server gets `PATH`, and may read the packages of the programs there.
+        shell.run(&format!("PATH=$PATH:'{}'", servers.display())).await;
         shell
     }
 

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Sets up the manual's machines inside new network, mount and PID namespaces. The shell itself is the reader's
-# computer, and host1 to host3 are network namespaces on a bridge. Needs PROGRAM, and SERVERS for `npx`.
+# computer, and host1 to host3 are network namespaces on a bridge. Needs PROGRAM, and the servers in PATH.
 
 mkdir bin
 ln -s "$PROGRAM" bin/ringway
@@ -9,7 +9,7 @@ export PATH=$PWD/bin:$PATH:/usr/sbin no_proxy='*'
 # The namespaces can't reach a registry, so `npx` runs the prepared server.
 cat >bin/npx <<'END'
 #!/bin/sh
-server=$SERVERS/mcp-${2#@modelcontextprotocol/}
+server=$(command -v "mcp-${2#@modelcontextprotocol/}")
 [ "$1" = -y ] && shift 2 && exec node "$server" "$@"
 END
 chmod +x bin/npx

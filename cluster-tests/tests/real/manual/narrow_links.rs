@@ -12,7 +12,7 @@ async fn large_calls_survive_a_link_that_drops_full_datagrams_as_root() {
     shell.run("(umask 077; ringway secret | tee host{1,2}/cluster.key)").await;
     let node = "ringway node --seed=10.0.0.{1,2}:7400 --secret-file cluster.key --listen 0.0.0.0:8080";
     shell
-        .run(&format!("for host in host1 host2; do on $host {node} -- ringway mcp-demo &>$host/log & done"))
+        .run(&format!("for host in host1 host2; do on $host env RINGWAY_AUTH=none {node} -- ringway mcp-demo &>$host/log & done"))
         .await;
     wait_for("the cluster forms", TIMEOUT, async || {
         let status = shell.run("on host1 ringway status; true").await;

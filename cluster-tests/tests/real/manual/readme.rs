@@ -23,7 +23,7 @@ async fn commands_print_the_shown_output_as_root() {
     for step in steps {
         if let Some(command) = step.command.strip_prefix("on each-host ") {
             for number in 1..=3 {
-                shell.run(&format!("on host{number} {command} &>host{number}.log &")).await;
+                shell.run(&format!("on host{number} env {command} &>host{number}.log &")).await;
             }
             shell
                 .run("for host in host{1,2,3}; do until on $host ringway ready; do sleep 0.1; done; done")
