@@ -121,15 +121,19 @@ async fn required_file_becomes_optional(trial: Trial) -> Ended {
 
 async fn second_home_is_deleted(trial: Trial) -> Ended {
     let hosts = Hosts::start("state = false", |_, _| {}).await;
-    let mut homes = BTreeSet::new();
+    let (mut homes, mut sessions) = (BTreeSet::new(), Vec::new());
+    let url = hosts.cluster.url("a");
+    // The sessions stay open, so that their load sends a later one to the other node.
     wait_until("Ann has a home at each node", TIMEOUT, async || {
-        let url = hosts.cluster.url("a");
         let session = Session::open_as(Client::with_token(&hosts.key), &url).await.unwrap();
         homes.insert(session.call(&url, 2, "realpath ~ | tee ~/note", json!({})).await.unwrap());
-        session.delete(&url).await.unwrap();
+        sessions.push(session);
         homes.len() == 2
     })
     .await;
+    for session in sessions {
+        session.delete(&url).await.unwrap();
+    }
 
     hosts.reload("").await;
     let problem = trial.find(&hosts.cluster, "a", "differs from the saved one").await;

@@ -13,7 +13,9 @@ impl ChildCommand {
         let mut writable = self.allow_list().writable;
         writable.extend(self.folder_parents());
         if !self.is_sandboxed {
-            writable.extend(self.unlisted_paths().iter().filter_map(|path| real_path(path)));
+            // A writable home would cover the paths in it.
+            let confined = Self { has_read_only_home: true, ..self.clone() };
+            writable.extend(confined.unlisted_paths().iter().filter_map(|path| real_path(path)));
         }
 
         let home = std::env::home_dir().and_then(|home| home.canonicalize().ok());
