@@ -369,6 +369,8 @@ async fn open_for_deletion(states: &States, id: StateId) -> Result<Arc<Volume>> 
     let survey = states.client.survey(id).await?;
     let label = match survey.newest() {
         Some(head) if head.root.is_some() => head.label.clone(),
+        // A running server has yet to save its first version, and would do so after the deletion.
+        head if survey.owner().is_some() => head.map(|head| head.label.clone()).unwrap_or_default(),
         None if survey.reports.iter().any(|report| report.is_damaged) => StateLabel::default(),
         None if survey.is_existence_unknown() => return Err(StateError::MissingSeeds),
         Some(_) | None => {

@@ -170,6 +170,21 @@ async fn delete_fails_while_seeds_are_missing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn delete_covers_a_first_version_that_is_not_saved_yet() {
+    for operator in ['a', 'b'] {
+        let cluster = Cluster::new("abc");
+        let mut checkout = cluster.check_out('a').await.expect("open");
+        let save_at_exit = async move {
+            checkout.evicted().await;
+            write(&mut checkout, "private").await.expect("saved");
+        };
+        let delete = async { operations::delete(cluster.node(operator), id()).await.expect("deleted") };
+        tokio::join!(save_at_exit, delete);
+        assert_eq!(cluster.read('c').await, "");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn damage_in_an_idle_state_is_repaired() {
     let mut cluster = Cluster::new("ab");
     cluster.write('a', "precious").await;
