@@ -22,7 +22,7 @@ use ringway_metrics::Metrics;
 use ringway_os::Fault;
 use ringway_os::FaultReports;
 use ringway_os::file_watch::WatchedFiles;
-use ringway_state::projects;
+use ringway_state::renames;
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -142,7 +142,7 @@ impl Reloader {
         let (path, text, flags) = (self.path(), text.to_vec(), self.source.flags.clone());
         let load = move || {
             let config = config::load_file(Some((&path, &text)), flags, NODE_KEY_FILE_CHECKS)?;
-            projects::check_not_renamed(&config).map_err(|error| config_error(&error))?;
+            renames::check(&config).map_err(|error| config_error(&error))?;
             // A disk that has failed must not keep an operator from changing the file.
             if let Err(error @ StateDirError::Temporary { .. }) = config.check_state_dir() {
                 return Err(config_error(&error));

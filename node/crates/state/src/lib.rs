@@ -61,6 +61,7 @@ pub mod orphans;
 pub mod projects;
 pub mod recovery;
 mod relocation;
+pub mod renames;
 mod repair;
 mod replication;
 mod requests;

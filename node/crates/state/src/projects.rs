@@ -1,18 +1,16 @@
 //! Tells whose a route's states are, since projects may have the same [`state_dir`](ProjectDir).
 //!
-//! A *project* is a configuration file. The store remembers the routes that each project has had. A node with a common home
-//! may have no store, and then keeps them in a file.
+//! A *project* is a configuration file. The store remembers the routes that each project has had.
 
 use crate::names::{live_label, stored_heads};
+use crate::renames::{self, PossiblyRenamed};
 use crate::{States, Store};
 use proto::wire::StateHead;
-use ringway_config::{Config, ProjectDir, Route, has_unsaved_homes};
+use ringway_config::{Config, ProjectDir, Route};
 use ringway_runtime::MutexExt;
 use ringway_text::join_list;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -35,11 +33,6 @@ pub struct ProjectRecord(BTreeMap<String, BTreeSet<String>>);
 pub const SHARING_REMEDY: &str =
     "set state_dir in each project: to that directory where the states belong, and to another one elsewhere";
 
-const RECORD_WITHOUT_STORE: &str = "routes.json";
-
-/// Marks the names that a project's file had when it was last applied.
-const LATEST: char = '+';
-
 /// Saved data may belong to a file or a route that would start empty.
 #[derive(Debug, thiserror::Error)]
 pub enum PossiblyMoved {
@@ -49,29 +42,21 @@ pub enum PossiblyMoved {
         .findings.join("; ")
     )]
     File { findings: Vec<String>, new_dir: PathBuf },
-    #[error(
-        "the route {new} is new, and {gone}, which has saved data, is gone. If that is a rename, add state_name = \
-         {gone:?} to {new}; to start with empty states instead, add state_name = {new:?}"
-    )]
-    Route { gone: String, new: String },
+    #[error(transparent)]
+    Route(#[from] PossiblyRenamed),
 }
 
 impl ProjectRecord {
     /// Reads the records in a configuration's `state_dir`, without locking it.
     pub fn stored(config: &Config) -> Self {
         let mut all = Self::default();
-        let of_stores = Store::project_records_of(&config.project.path, config.cluster.as_str());
-        for record in of_stores.into_iter().chain(Self::without_store(&config.project)) {
+        for record in Store::project_records_of(&config.project.path, config.cluster.as_str()) {
             for (file, routes) in record.0 {
                 all.0.entry(file).or_default().extend(routes);
             }
         }
         all.forget_missing_files(&config.project);
         all
-    }
-
-    fn without_store(own: &ProjectDir) -> Option<Self> {
-        serde_json::from_slice(&fs::read(own.path.join(RECORD_WITHOUT_STORE)).ok()?).ok()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -131,30 +116,19 @@ pub async fn record(
 
     let (store, own, routes) = (states.store().clone(), own.clone(), routes.to_vec());
     let update = move || {
-        let earlier = ProjectRecord::without_store(&own);
-        let mut record =
-            earlier.clone().filter(|_| !store.exists()).unwrap_or_else(|| store.project_record());
+        let mut record = store.project_record();
         record.forget_missing_files(&own);
         if let Some(file) = &own.file {
-            let known = record.0.entry(file.to_string_lossy().into_owned()).or_default();
-            known.retain(|name| !name.starts_with(LATEST));
-            known.extend(names.iter().map(|name| format!("{LATEST}{name}")));
-            known.extend(names);
+            record.0.entry(file.to_string_lossy().into_owned()).or_default().extend(names);
         }
         let projects = record.by_route(&own);
         *store.projects.locked() = projects;
 
         let shared = record.routes_in_common(&own, &routes);
-        let file = own.path.join(RECORD_WITHOUT_STORE);
-        if store.exists() && earlier.is_some() {
-            fs::remove_file(file)?;
-        } else if !store.exists()
-            && earlier.as_ref().map_or(!record.is_empty(), |earlier| *earlier != record)
-            && routes.iter().any(|route| route.has_common_home())
-        {
-            fs::write(file, json!(record).to_string())?;
-        }
         store.save_project_record(record)?;
+        if !store.is_volatile {
+            renames::record(&own, &routes)?;
+        }
         Ok(shared)
     };
     states.store().run(update).await
@@ -180,36 +154,9 @@ pub fn check_not_moved(config: &Config) -> Result<(), PossiblyMoved> {
         findings.push(format!("{paths} in {dir:?}, {source}"));
     }
     if findings.is_empty() {
-        return check_not_renamed(config);
+        return Ok(renames::check(config)?);
     }
     Err(PossiblyMoved::File { findings, new_dir: config.project.empty_dir() })
-}
-
-/// Checks that one edit has not both removed a route with saved data and added one that would start empty. Blocks.
-pub fn check_not_renamed(config: &Config) -> Result<(), PossiblyMoved> {
-    let record = ProjectRecord::stored(config);
-    let own = record.0.iter().filter(|(file, _)| config.project.has_file(file.as_ref()));
-    let known = BTreeSet::from_iter(own.flat_map(|(_, names)| names).map(String::as_str));
-    let is_new = |route: &&Arc<Route>| {
-        let keeps_data = route.has_states_of_callers() || route.has_shared_state() || route.has_common_home();
-        keeps_data && !route.has_written_state_name && !known.contains(route.path.as_str())
-    };
-    let Some(new) = config.routes.iter().find(is_new) else { return Ok(()) };
-
-    let latest = known.iter().filter_map(|name| name.strip_prefix(LATEST));
-    let removed =
-        Vec::from_iter(latest.filter(|name| !config.routes.iter().any(|route| route.is_named(name))));
-    if removed.is_empty() {
-        return Ok(());
-    }
-    let (dir, cluster) = (&config.project.path, config.cluster.as_str());
-    let heads = stored_heads(dir, cluster);
-    let lasting = heads.iter().filter_map(live_label).filter(|label| label.session.is_none());
-    let saved = BTreeSet::from_iter(lasting.map(|label| label.route.as_str()));
-    match removed.into_iter().find(|name| saved.contains(name) || has_unsaved_homes(dir, cluster, name)) {
-        Some(gone) => Err(PossiblyMoved::Route { gone: gone.to_owned(), new: new.path.clone() }),
-        None => Ok(()),
-    }
 }
 
 fn route_with_data(head: &StateHead) -> Option<&str> {
