@@ -183,6 +183,14 @@ impl GuardedChild {
                     return Ok(());
                 }
                 Some(WardenReport::Failed(errno)) => return Err(io::Error::from_raw_os_error(errno)),
+                Some(WardenReport::FailedWithText(len)) => {
+                    let mut text = String::new();
+                    (&mut self.reports.socket)
+                        .take(len.unsigned_abs().into())
+                        .read_to_string(&mut text)
+                        .await?;
+                    return Err(io::Error::other(text));
+                }
                 Some(WardenReport::Ended(_) | WardenReport::Denied(_)) | None => return Err(aborted),
             }
         }

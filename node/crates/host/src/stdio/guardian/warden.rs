@@ -6,7 +6,7 @@
 use super::directories::ChildDirectories;
 use super::sigchld::ChildExits;
 use super::spawn::spawn;
-use super::wire::{SpawnRequest, WardenReport};
+use super::wire::{SpawnRequest, WardenReport, send_failure};
 use crate::timers::{STDIN_CLOSE_GRACE, TERM_GRACE, TERM_GRACE_WITHOUT_NODE};
 use nix::poll::PollTimeout;
 use nix::sys::signal::{self, Signal};
@@ -37,7 +37,7 @@ pub(super) fn run(control: UnixStream, pipes: [OwnedFd; 3]) -> io::Result<()> {
         }
         Err(error) => {
             drop(dirs);
-            WardenReport::Failed(error.raw_os_error().unwrap_or(libc::EINVAL)).send(&control);
+            send_failure(&control, &error);
             Ok(())
         }
     }

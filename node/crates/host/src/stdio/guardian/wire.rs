@@ -75,6 +75,8 @@ pub enum WardenReport {
     Started(i32),
     /// The child could not be started, with the `errno`.
     Failed(i32),
+    /// The child could not be started. The cause follows as a text of this length.
+    FailedWithText(i32),
     /// The child has exited, and the remaining processes are being killed.
     Ended(ExitStatus),
     /// The length of the JSON of a [`Denial`], which follows.
@@ -96,6 +98,7 @@ impl WardenReport {
             Self::Failed(errno) => (1, errno.to_be_bytes()),
             Self::Ended(status) => (2, status.into_raw().to_be_bytes()),
             Self::Forked(pid) => (3, pid.to_be_bytes()),
+            Self::FailedWithText(len) => (4, len.to_be_bytes()),
             Self::Denied(len) => (5, len.to_be_bytes()),
         };
         [tag, a, b, c, d]
@@ -108,10 +111,20 @@ impl WardenReport {
             1 => Some(Self::Failed(number)),
             2 => Some(Self::Ended(ExitStatus::from_raw(number))),
             3 => Some(Self::Forked(number)),
+            4 => Some(Self::FailedWithText(number)),
             5 => Some(Self::Denied(number)),
             _ => None,
         }
     }
+}
+
+pub(super) fn send_failure(mut control: &UnixStream, error: &io::Error) {
+    if let Some(errno) = error.raw_os_error() {
+        return WardenReport::Failed(errno).send(control);
+    }
+    let text = error.to_string();
+    WardenReport::FailedWithText(text.len() as i32).send(control);
+    let _ = control.write_all(text.as_bytes());
 }
 
 /// Makes a single write, because the warden's other thread uses the socket too.
