@@ -261,8 +261,9 @@ fn read_routes(
     let mut literals = LiteralReferences::default();
     let context = RouteContext { auth, reach, sandbox, base_dir, checks, literals: &mut literals };
     let mut read = routes::read(tables, shorthand, context, errors);
-    // After another error, a route may lack `auth` only because that is invalid.
-    if errors.0.is_empty() {
+    // After another error, a route may lack `auth` only because that is invalid. An image that installs packages
+    // may get its `auth` only when it runs.
+    if errors.0.is_empty() && !flags.only_installs {
         exposure::check(&read.routes, reach, flags.variables.is_set_to_nothing("auth"), errors);
     }
     if let Some(trial) = &flags.trial {
