@@ -72,8 +72,8 @@ async fn second_copy_needs_a_lock(trial: Trial) -> Ended {
     let fail = async || assert!(office.open("bob", &url).await.is_err());
 
     let listed = trial.find_while(cluster, "a", "starts once, but not while that copy runs", fail).await;
-    cluster.reload(&format!("{}{}\n", office.config, listed.quoted("state = "))).await.unwrap();
-    listed.advises("have the running copy's user reconnect");
+    cluster.reload(&format!("{}{}\n", office.config, listed.quoted(r#"state = "shared""#))).await.unwrap();
+    listed.advises("leaves the saved homes unused, and have the running copy's user reconnect");
     first.delete(&url).await.unwrap();
     wait_for("both users are served", TIMEOUT, async || {
         let sessions = [office.open("ann", &url).await?, office.open("bob", &url).await?];
@@ -83,6 +83,14 @@ async fn second_copy_needs_a_lock(trial: Trial) -> Ended {
         Ok(())
     })
     .await;
+
+    let states = cluster.admin_json("a", "/v1/state").await.unwrap();
+    for home in states["states"].as_array().unwrap().iter().filter(|state| state["orphaned"].is_string()) {
+        cluster
+            .run_cli("a", &["state", "delete", home["id"].as_str().unwrap(), "--yes"])
+            .await
+            .assert_code(0);
+    }
     listed.ends(cluster, "a").await
 }
 
@@ -256,7 +264,9 @@ async fn server_writes_an_unlisted_file(trial: Trial) -> Ended {
     assert!(!Shell::open(&cluster, "/mcp").await.succeeds(&write).await);
 
     let listed = trial.find(&cluster, "a", "report").await;
-    cluster.reload(&format!("{config}{}\n", listed.quoted("writable = "))).await.unwrap();
+    listed.advises("or the same as `writable`");
+    let line = listed.quoted("readable = ").replacen("readable", "writable", 1);
+    cluster.reload(&format!("{config}{line}\n")).await.unwrap();
     assert!(Shell::open(&cluster, "/mcp").await.succeeds(&write).await);
     listed.ends(&cluster, "a").await
 }

@@ -217,6 +217,13 @@ async fn start_on_own_disk(script: &str) -> (Cluster, PathBuf) {
     let config = format!("state_dir = {dir:?}\n{}", shared_route().await);
     let cluster = Plan::nodes(1).config(config).wrapper("a", wrapper.into()).start().await.unwrap();
     let disk = PathBuf::from(format!("/proc/{}/root{dir}", cluster.node("a").process.pid()));
+
+    // Commands run outside the node's mount namespace.
+    for file in fs::read_dir(&disk).unwrap().map(Result::unwrap) {
+        if file.path().extension().is_some_and(|extension| extension == "token") {
+            fs::copy(file.path(), PathBuf::from(&dir).join(file.file_name())).unwrap();
+        }
+    }
     (cluster, disk)
 }
 

@@ -71,10 +71,16 @@ impl RunningCopies {
             return Some(format!("the copy has the route's former settings: {END_COPY}"));
         }
 
+        let mut run_once = String::new();
+        let mut side_effect = "";
+        if command.state.saves_homes {
+            run_once += "if only one user's sessions collide, set `state = \"caller\"` on the route; or, ";
+            side_effect = ", which leaves the saved homes unused";
+        }
         // A shared server can't get each caller's values.
-        let run_once = if command.request_keys.is_empty() && command.account.is_none() {
+        run_once += &if command.request_keys.is_empty() && command.account.is_none() {
             format!(
-                "if all users may share one process and its data, set `state = \"shared\"` on the route, and {END_COPY}"
+                "if all users may share one process and its data, set `state = \"shared\"` on the route{side_effect}, and {END_COPY}"
             )
         } else {
             "set `max_sessions = 1` on the route, so that each node serves one user at a time".to_owned()

@@ -23,10 +23,12 @@ impl ExplainedDenial {
             Access::Write => ("write", "writable"),
             Access::Connect => ("connect to", "writable"),
         };
+        // A path that a server can't read may be one that it has tried to write.
+        let alternative = if *access == Access::Read { ", or the same as `writable`" } else { "" };
         let remedy = match cause {
             DenialCause::Unlisted(needed) => &format!(
-                "if all users of the route may share it, add `{key} = [{}]` to the route; the change applies to servers \
-                 that start afterwards, so users open new sessions",
+                "if all users of the route may share it, add `{key} = [{}]` to the route{alternative}; the change applies to \
+                 servers that start afterwards, so users open new sessions",
                 quote(needed)
             ),
             DenialCause::Personal => {
