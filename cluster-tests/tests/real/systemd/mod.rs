@@ -20,20 +20,22 @@ path = "/npx"
 command = ["npx", "--yes", "--offline", "file:/opt/packages/shell.tgz"]
 env = { PATH = "/opt/node/bin:/usr/bin" }
 start_timeout = "2min"
+auth = "none"
+sandbox = false
 
 [[route]]
 path = "/sandboxed"
 command = ["npx", "--yes", "--offline", "file:/opt/packages/shell.tgz"]
 env = { PATH = "/opt/node/bin:/usr/bin" }
 start_timeout = "2min"
-sandbox = true
+auth = "none"
 state = true
 
 [[route]]
 path = "/uvx"
 command = ["/opt/uv/uvx", "--offline", "--no-index", "--find-links", "/opt/packages", "notes", "{state}/db"]
 start_timeout = "2min"
-sandbox = true
+auth = "none"
 state = true
 "#;
 
