@@ -181,22 +181,20 @@ fn explains_failure(history: &History, call: &Call) -> bool {
 
 /// A call may also fail if its own server was killed before the node could know.
 fn met_killed_server(history: &History, call: &Call) -> bool {
-    let kills_own_server = |event: &&Event| {
-        let mut results = history.results().filter(|(other, _)| other.state == call.state);
-        results.any(|(_, snapshot)| kills(event, &call.state, &snapshot.process))
-    };
-    history
-        .events
-        .iter()
-        .filter(kills_own_server)
-        .any(|kill| call.span.overlaps(unnoticed_span(history, kill)))
+    let mut kills = history.events.iter().filter(|event| kills_server_of(history, event, &call.state));
+    kills.any(|kill| call.span.overlaps(unnoticed_span(history, kill)))
+}
+
+fn kills_server_of(history: &History, event: &Event, state: &StateId) -> bool {
+    let mut results = history.results().filter(|(call, _)| call.state == *state);
+    results.any(|(_, snapshot)| kills(event, state, &snapshot.process))
 }
 
 /// After a majority's loss of power, a saved state may wait for all nodes, and a session for a quorum. The server that
 /// all nodes share needs neither.
 fn met_power_cut(history: &History, call: &Call) -> bool {
     let outage = match call.state.scope {
-        Scope::Session | Scope::Caller | Scope::Shared => EventKind::PowerCut,
+        Scope::Home | Scope::Session | Scope::Caller | Scope::Shared => EventKind::PowerCut,
         Scope::Unsaved | Scope::Sidecar => EventKind::NoQuorum,
         Scope::Remote => return false,
     };
@@ -234,10 +232,15 @@ fn unnoticed_span(history: &History, loss: &Event) -> Span {
 fn explains_restart(history: &History, restart: &Restart<'_>) -> bool {
     let stops_servers = |event: &&Event| loses_node(event) || event.kind == EventKind::Drain;
     // A session's saved server also ends with the session's owner, which may be any other node.
-    let depends_on = |node: &str| node == restart.old.node || restart.state.scope == Scope::Session;
+    let depends_on =
+        |node: &str| node == restart.old.node || matches!(restart.state.scope, Scope::Session | Scope::Home);
     let mut stops = history.events.iter().filter(stops_servers);
-    let is_kill =
-        |event: &Event| kills(event, restart.state, restart.old) && event.span.overlaps(restart.span);
+    // A server that dies during a write takes the other servers of its home back to the saved version.
+    let is_kill = |event: &Event| {
+        let ends_server = kills(event, restart.state, restart.old)
+            || (restart.state.scope == Scope::Home && kills_server_of(history, event, restart.state));
+        ends_server && event.span.overlaps(restart.span)
+    };
     // A saved server ends when the returning nodes take its state over. Any other server outlasts its node's parking.
     let is_power_cut = |event: &Event| event.kind == EventKind::PowerCut && event.span.overlaps(restart.span);
     is_outdated(history, restart)

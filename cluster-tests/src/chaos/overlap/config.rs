@@ -17,6 +17,8 @@ pub(super) const SIDECAR_ADDRESS: &str = "127.0.0.1:3001";
 pub(super) enum Scope {
     /// One session, without saved state.
     Unsaved,
+    /// One session, in the saved home of all its caller's sessions.
+    Home,
     Session,
     Caller,
     Shared,
@@ -28,10 +30,11 @@ pub(super) enum Scope {
 
 impl Scope {
     /// The members of the merged route.
-    pub(super) const STDIO: [Scope; 4] = [Scope::Unsaved, Scope::Session, Scope::Caller, Scope::Shared];
+    pub(super) const STDIO: [Scope; 5] =
+        [Scope::Unsaved, Scope::Home, Scope::Session, Scope::Caller, Scope::Shared];
 
     pub(super) fn is_saved(self) -> bool {
-        matches!(self, Scope::Session | Scope::Caller | Scope::Shared)
+        matches!(self, Scope::Home | Scope::Session | Scope::Caller | Scope::Shared)
     }
 }
 
@@ -39,6 +42,8 @@ impl Scope {
 pub(super) enum Layout {
     /// Three nodes with a route of each scope.
     Everything,
+    /// The same, but nobody calls the route of [`Scope::Home`].
+    WithoutHomes,
     /// Only the route of [`Scope::Remote`].
     Proxies { nodes: usize },
 }
@@ -81,7 +86,7 @@ impl Config {
         let Config { api_keys, backup, .. } = self;
         let common = format!("auth.api_keys = {api_keys:?}\ndrain_timeout = '60s'\n");
         let remote = Route::upstream(&self.remote_url).at("/remote");
-        if self.layout != Layout::Everything {
+        if let Layout::Proxies { .. } = self.layout {
             return format!("{common}{remote}");
         }
 
@@ -101,20 +106,24 @@ impl Config {
     fn route(&self, scope: Scope, version: usize) -> Route {
         let [fixture, journal] = [&self.fixture, &self.journal].map(|path| path.display().to_string());
         let settings = if scope == Scope::Shared { version } else { 0 };
+        let home_file = if scope == Scope::Home { "{home}/writes" } else { "" };
         let route = Route::command(&[fixture, "--journal".to_owned(), journal.clone()])
             .toml("writable", &format!("[{journal:?}]"))
             .at(&format!("/{scope}"))
             .pass_env(journal::NODE)
-            .env(&[(journal::SETTINGS, &settings.to_string())])
+            .env(&[(journal::SETTINGS, &settings.to_string()), (journal::FILE, home_file)])
             .number("max_sessions", 50 + version)
             .text("max_memory", "512MiB")
             .text("max_disk", "64MiB")
             .text("call_timeout", "5m")
             .toml("tools", "[{ name = '*', calls_per_minute = 6000 }]");
-        if scope == Scope::Unsaved {
-            return route.toml("state", "false");
-        }
         // A move for balance would look like a stop without a cause.
-        route.text("state", &scope.to_string()).toml("rebalance", "false")
+        match scope {
+            Scope::Unsaved => route.toml("state", "false"),
+            Scope::Home => route,
+            Scope::Session | Scope::Caller | Scope::Shared | Scope::Sidecar | Scope::Remote => {
+                route.text("state", &scope.to_string()).toml("rebalance", "false")
+            }
+        }
     }
 }

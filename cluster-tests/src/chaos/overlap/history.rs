@@ -147,17 +147,20 @@ impl History {
     pub(super) fn restarts(&self) -> Vec<Restart<'_>> {
         let mut processes = BTreeMap::new();
         for (call, snapshot) in self.results().filter(|(call, _)| call.phase != Phase::Restored) {
-            let (first_result, last_request) =
-                processes.entry((&call.state, &snapshot.process)).or_insert((Duration::MAX, Duration::ZERO));
+            // A home has a process for each session.
+            let session = (call.state.scope == Scope::Home).then_some(&call.client);
+            let (first_result, last_request) = processes
+                .entry((&call.state, session, &snapshot.process))
+                .or_insert((Duration::MAX, Duration::ZERO));
             *first_result = call.span.end.min(*first_result);
             *last_request = call.span.start.max(*last_request);
         }
 
         let mut restarts = Vec::new();
         for (earlier, later) in processes.iter().zip(processes.iter().skip(1)) {
-            let (&(state, old), &(_, start)) = earlier;
-            let (&(later_state, new), &(end, _)) = later;
-            if state == later_state {
+            let (&(state, session, old), &(_, start)) = earlier;
+            let (&(later_state, later_session, new), &(end, _)) = later;
+            if (state, session) == (later_state, later_session) {
                 restarts.push(Restart { state, old, new, span: Span { start, end } });
             }
         }

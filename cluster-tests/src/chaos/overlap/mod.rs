@@ -42,7 +42,8 @@ pub(super) async fn upgrade(seed: u64, release: &Path) -> anyhow::Result<bool> {
     let release = binaries::find(release.to_owned())?;
     let schedule = Schedule::rollouts(seed, [&binaries::ringway().await?, &release]);
     let plan = Plan::nodes(0).program(release).name_edition();
-    let site = Site::start(plan, Layout::Everything, create_links(0).await?, seed).await?;
+    // The release does not save homes.
+    let site = Site::start(plan, Layout::WithoutHomes, create_links(0).await?, seed).await?;
     let outcome = run_and_restore(&site, &schedule).await;
     // A node of 0.8.0 runs the first call after a restart.
     report(&site, seed, outcome, &[Violation::SilentRestart])
@@ -55,7 +56,7 @@ pub(super) async fn measure_impact(seed: u64) -> anyhow::Result<bool> {
     let start = async |layout| Site::start(Plan::nodes(0), layout, links.clone(), seed).await;
     for (name, fault_at) in impact::FAULTS {
         progress(name);
-        let site = start(Layout::Everything).await?;
+        let site = start(Layout::WithoutHomes).await?;
         let busiest = busiest_node(&site, &fault_at(0));
         let fault = fault_at(busiest);
         let faulty = (!impact::strikes_all_nodes(&fault)).then_some(FIRST_NODES[busiest]);

@@ -92,7 +92,7 @@ impl Site {
             _health_checks: JoinSet::from_iter([async move { targets.run_health_checks().await }]),
         };
         let nodes = match layout {
-            Layout::Everything => FIRST_NODES.len(),
+            Layout::Everything | Layout::WithoutHomes => FIRST_NODES.len(),
             Layout::Proxies { nodes } => nodes,
         };
         for name in &FIRST_NODES[..nodes] {
@@ -296,7 +296,7 @@ impl Site {
     /// Does nothing if the sidecar runs, since its node may have restarted in another lane.
     async fn start_sidecar(&self, name: &str) -> anyhow::Result<()> {
         let mut sidecars = self.sidecars.lock().await;
-        if self.config.layout == Layout::Everything && !sidecars.contains_key(name) {
+        if !matches!(self.config.layout, Layout::Proxies { .. }) && !sidecars.contains_key(name) {
             let mut wrapper = self.links.command_prefix(name);
             wrapper.extend(["env".to_owned(), format!("{}={name}", journal::NODE)]);
             let sidecar = start_http_server(&wrapper, SIDECAR_ADDRESS, &self.config.journal).await?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::config::{MERGED_PATH, Scope};
+use super::config::{Layout, MERGED_PATH, Scope};
 use super::history::{Action, Call, Outcome, Recording, StateId};
 use crate::chaos::state::{Client, Server};
 use crate::chaos::targets::Targets;
@@ -38,6 +38,7 @@ pub(super) type Profile = (&'static str, Era, Endpoint);
 #[derive(Debug)]
 pub(super) struct User {
     profile: Profile,
+    layout: Layout,
     sessionless: Client,
     session: OnceLock<Client>,
     targets: Arc<Targets>,
@@ -45,23 +46,31 @@ pub(super) struct User {
 }
 
 impl User {
-    pub(super) fn new(profile: Profile, key: &str, targets: Arc<Targets>, recording: Arc<Recording>) -> User {
+    pub(super) fn new(
+        profile: Profile,
+        layout: Layout,
+        key: &str,
+        targets: Arc<Targets>,
+        recording: Arc<Recording>,
+    ) -> User {
         let path = match profile {
             (_, _, Endpoint::Direct(scope)) => format!("/{scope}"),
             (_, _, Endpoint::Merged) => MERGED_PATH.to_owned(),
         };
         let sessionless = Client::new(Server::File, Some(key)).at(&path).timeout(2 * ANSWER_TIMEOUT);
-        User { profile, sessionless, session: OnceLock::new(), targets, recording }
+        User { profile, layout, sessionless, session: OnceLock::new(), targets, recording }
     }
 
     /// Returns the scopes of the servers that this client can call.
     pub(super) fn scopes(&self) -> Vec<Scope> {
-        match self.profile {
+        let mut scopes = match self.profile {
             (_, _, Endpoint::Direct(scope)) => vec![scope],
             (_, Era::Sessions, Endpoint::Merged) => Scope::STDIO.to_vec(),
             // The other members need a session.
             (_, Era::Modern, Endpoint::Merged) => vec![Scope::Caller],
-        }
+        };
+        scopes.retain(|scope| *scope != Scope::Home || self.layout == Layout::Everything);
+        scopes
     }
 
     /// Opens a session if the client lacks one that it needs. Returns whether the client can call.
@@ -95,7 +104,7 @@ impl User {
         let client = format!("{caller} ({era:?}, {})", self.sessionless.path());
         let owner = match scope {
             Scope::Unsaved | Scope::Session | Scope::Sidecar | Scope::Remote => client.clone(),
-            Scope::Caller => caller.to_owned(),
+            Scope::Home | Scope::Caller => caller.to_owned(),
             Scope::Shared => "everyone".to_owned(),
         };
         let mut history = self.recording.history();

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::config::Layout;
-use super::config::Scope::{Caller, Remote, Session, Shared, Sidecar, Unsaved};
+use super::config::Scope::{Caller, Home, Remote, Session, Shared, Sidecar, Unsaved};
 use super::history::{Action, Phase, Recording};
 use super::user::Endpoint::{Direct, Merged};
 use super::user::Era::{Modern, Sessions};
@@ -19,7 +19,7 @@ use crate::dice::SeededRng;
 use crate::real::issuer;
 
 /// These users call throughout the run.
-const REGULARS: [Profile; 14] = [
+const REGULARS: [Profile; 16] = [
     ("ann", Sessions, Merged),
     ("ann", Sessions, Direct(Caller)),
     ("ann", Modern, Direct(Caller)),
@@ -34,6 +34,8 @@ const REGULARS: [Profile; 14] = [
     ("bob", Sessions, Direct(Sidecar)),
     ("cat", Sessions, Direct(Sidecar)),
     ("cat", Sessions, Direct(Remote)),
+    ("ann", Sessions, Direct(Home)),
+    ("bob", Sessions, Direct(Home)),
 ];
 /// These users call only before and after the faults. The first one also makes the CPU busy.
 const IDLERS: [Profile; 2] = [("dan", Sessions, Direct(Unsaved)), ("dan", Sessions, Merged)];
@@ -87,9 +89,10 @@ impl Workload {
         }
 
         let user = |profile: Profile| {
-            Arc::new(User::new(profile, &keys[profile.0], targets.clone(), recording.clone()))
+            Arc::new(User::new(profile, layout, &keys[profile.0], targets.clone(), recording.clone()))
         };
-        if layout != Layout::Everything {
+        let has_servers = |user: &Arc<User>| !user.scopes().is_empty();
+        if let Layout::Proxies { .. } = layout {
             return Ok(Workload {
                 key_file,
                 regulars: keys.keys().map(|&caller| user((caller, Sessions, Direct(Remote)))).collect(),
@@ -100,12 +103,13 @@ impl Workload {
             });
         }
         let callers = keys.keys().map(|&caller| (caller, Modern, Direct(Caller)));
+        let others = [("ann", Modern, Direct(Shared)), ("ann", Sessions, Direct(Home))];
         Ok(Workload {
             key_file,
-            regulars: REGULARS.map(user).into(),
+            regulars: REGULARS.into_iter().map(user).filter(has_servers).collect(),
             idlers: IDLERS.map(user).into(),
             newcomers: NEWCOMERS.map(user).into(),
-            returning: callers.chain([("ann", Modern, Direct(Shared))]).map(user).collect(),
+            returning: callers.chain(others).map(user).filter(has_servers).collect(),
             recording: recording.clone(),
         })
     }
