@@ -1,7 +1,7 @@
 //! The choices of the checker: what may go wrong, and when.
 
 use crate::Bound;
-use crate::world::{Moment, Payload, World};
+use crate::world::{Host, Membership, Moment, Payload, World};
 use proto::id::Incarnation;
 use proto::wire::Phase;
 
@@ -12,6 +12,8 @@ pub enum FaultKind {
     PowerCut,
     Crash,
     Drain,
+    /// A platform deletes a host for good.
+    Vanish,
     /// Starts from an empty, restored or cloned disk.
     Disk,
     /// Lost, late and repeated packets.
@@ -27,6 +29,8 @@ pub enum Action {
     PowerCut(usize),
     Crash(usize),
     Drain(usize),
+    /// Ends a host for good, and takes it out of the seeds' DNS name.
+    Vanish(usize),
     Start(usize),
     /// A disk gives the lease only a lower bound for its incarnation, which matters if the clock was set back. This start
     /// has such a clock, and an empty or restored disk.
@@ -68,6 +72,7 @@ impl World {
                 sides.filter(|side| *side != self.far_side()).map(Action::Partition).collect()
             }
             FaultKind::PowerCut => running.map(Action::PowerCut).collect(),
+            FaultKind::Vanish => running.map(Action::Vanish).collect(),
             FaultKind::Crash => running.map(Action::Crash).collect(),
             FaultKind::Drain => {
                 running.filter(|host| phase(host) == Some(Phase::Active)).map(Action::Drain).collect()
@@ -83,7 +88,12 @@ impl World {
     }
 
     fn stopped_hosts(&self) -> impl Iterator<Item = usize> {
-        (0..self.hosts.len()).filter(|host| self.hosts[*host].process.is_none())
+        // The spares are interchangeable.
+        let spare = self.hosts.iter().position(|host| host.membership == Membership::Unstarted);
+        let has_stopped = |host: &Host| {
+            host.process.is_none() && !host.has_vanished && host.membership != Membership::Unstarted
+        };
+        (0..self.hosts.len()).filter(move |host| has_stopped(&self.hosts[*host])).chain(spare)
     }
 
     fn far_side(&self) -> u8 {
@@ -106,6 +116,11 @@ impl World {
             Action::PowerCut(host) => {
                 self.hosts[host].process = None;
                 self.hosts[host].has_power = false;
+            }
+            Action::Vanish(host) => {
+                self.hosts[host].process = None;
+                self.hosts[host].has_power = false;
+                self.hosts[host].has_vanished = true;
             }
             Action::Crash(host) => self.hosts[host].process = None,
             Action::Drain(host) => {

@@ -1,7 +1,7 @@
 //! What must hold in every schedule, and the assumption under which it can.
 
 use crate::process::Process;
-use crate::world::World;
+use crate::world::{Host, Membership, World};
 use proto::id::{NodeRef, Nonce};
 use proto::wire::Phase;
 use ringway_decisions::ring::Position;
@@ -52,18 +52,62 @@ impl World {
         self.breaks_assumption |= has_survivor && has_new_cluster;
     }
 
+    /// A new host may count once it has met a node with a lease, or half of the hosts that count.
+    pub(crate) fn track_membership(&mut self) {
+        for index in 0..self.hosts.len() {
+            let host = &self.hosts[index];
+            let Some(process) = host.process.as_ref().filter(|_| host.membership != Membership::Certain)
+            else {
+                continue;
+            };
+            let side = Vec::from_iter(self.side(host.is_cut_off));
+            let meets_lease =
+                side.iter().flat_map(|host| &host.process).any(|other| other.has_lease(self.now));
+            let meets_half = side.iter().filter(|host| host.may_count()).count() * 2 >= self.count_members();
+            if process.has_lease(self.now) {
+                self.hosts[index].membership = Membership::Certain;
+            } else if meets_lease || meets_half {
+                self.hosts[index].membership = Membership::Possible;
+            }
+        }
+    }
+
+    /// Returns the running hosts on one side of the partition.
+    fn side(&self, is_cut_off: bool) -> impl Iterator<Item = &Host> {
+        self.hosts.iter().filter(move |host| host.is_cut_off == is_cut_off && host.process.is_some())
+    }
+
+    fn count_members(&self) -> usize {
+        self.hosts.iter().filter(|host| host.may_count()).count()
+    }
+
+    fn is_majority(&self, is_cut_off: bool) -> bool {
+        let members = self.side(is_cut_off).filter(|host| host.membership == Membership::Certain);
+        let staying =
+            members.flat_map(|host| &host.process).filter(|process| process.phase != Phase::Draining);
+        staying.count() * 2 > self.count_members()
+    }
+
+    /// A majority that has come to rest has ended the seats of vanished hosts, down to three.
+    fn dismiss_vanished_hosts(&mut self) {
+        if !self.is_majority(false) && !self.is_majority(true) {
+            return;
+        }
+        let surplus = self.count_members().saturating_sub(3);
+        let vanished = self.hosts.iter_mut().filter(|host| host.has_vanished && host.may_count());
+        for host in vanished.take(surplus) {
+            host.membership = Membership::Outside;
+        }
+    }
+
     pub(crate) fn check_at_rest(&mut self) {
-        let sides = [false, true].map(|is_cut_off| {
-            let hosts = self.hosts.iter().filter(|host| host.is_cut_off == is_cut_off);
-            Vec::from_iter(hosts.filter_map(|host| host.process.as_ref()))
-        });
+        let sides = [false, true]
+            .map(|is_cut_off| Vec::from_iter(self.side(is_cut_off).flat_map(|host| &host.process)));
         let has_lease = |side: &Vec<&Process>| side.iter().any(|process| process.has_lease(self.now));
         let is_split = sides.iter().all(has_lease);
-        let is_majority = |side: &&Vec<&Process>| {
-            side.iter().filter(|process| process.phase != Phase::Draining).count() * 2 > self.hosts.len()
-        };
-        let is_stuck =
-            !self.lacks_nodes && sides.iter().filter(is_majority).any(|side| !self.serves_all_sessions(side));
+        let majority =
+            [false, true].into_iter().zip(&sides).find(|(is_cut_off, _)| self.is_majority(*is_cut_off));
+        let is_stuck = !self.lacks_nodes && majority.is_some_and(|(_, side)| !self.serves_all_sessions(side));
         let results = [
             (Invariant::OneSide, is_split && self.has_formed),
             // Two sides that form apart are two clusters.
@@ -73,6 +117,7 @@ impl World {
         let violated = results.into_iter().filter(|(_, is_violated)| *is_violated);
         self.violations.extend(violated.map(|(invariant, _)| invariant));
         self.lacks_nodes = !self.has_formed;
+        self.dismiss_vanished_hosts();
     }
 
     fn serves_all_sessions(&self, side: &[&Process]) -> bool {
@@ -85,6 +130,12 @@ impl World {
                 && process.has_lease(self.now)
                 && self.session_owners(process).iter().all(is_served)
         })
+    }
+}
+
+impl Host {
+    fn may_count(&self) -> bool {
+        matches!(self.membership, Membership::Possible | Membership::Certain)
     }
 }
 

@@ -25,6 +25,10 @@ pub struct Bound {
     pub nodes: &'static [LeaseRules],
     /// How many of the nodes start only when the faults begin.
     pub newcomers: usize,
+    /// How many further nodes start only by an [`Action::Start`]. They are the last of `nodes`.
+    pub spares: usize,
+    /// Whether the seeds' DNS name drops every node that does not answer, even one that is only cut off.
+    pub withdraws_silent_nodes: bool,
     /// Whether the faults begin only after the cluster has formed.
     pub is_formed: bool,
     /// The actions that lead to the state from which the schedules begin.

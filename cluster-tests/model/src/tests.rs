@@ -1,4 +1,4 @@
-use super::FaultKind::{Crash, Disk, Drain, Packet, Partition, PowerCut};
+use super::FaultKind::{Crash, Disk, Drain, Packet, Partition, PowerCut, Vanish};
 use super::Invariant::{MajorityServes, OneOwner, OneSide, OneVerdict};
 use super::*;
 use ringway_decisions::lease::LeaseRule;
@@ -11,6 +11,8 @@ const RULES: LeaseRules = LeaseRules::ALL;
 const THREE: Bound = Bound {
     nodes: &[RULES; 3],
     newcomers: 0,
+    spares: 0,
+    withdraws_silent_nodes: false,
     is_formed: true,
     prelude: &[],
     kinds: &[Partition, PowerCut, Crash, Drain, Disk, Packet],
@@ -29,6 +31,30 @@ const SECOND_ERA: &[Action] = &[
     Action::Continue,
 ];
 
+/// Node 0 is cut off. Three nodes with new names start beside it, and vanish.
+const GHOSTS: &[Action] = &[
+    Action::Partition(0b111_001),
+    Action::Continue,
+    Action::Start(3),
+    Action::Start(4),
+    Action::Start(5),
+    Action::Continue,
+    Action::Vanish(3),
+    Action::Vanish(4),
+    Action::Vanish(5),
+    Action::Continue,
+];
+
+/// A node with a new name starts, and then an old one vanishes.
+const SURGE: &[Action] = &[Action::Start(3), Action::Continue, Action::Vanish(0), Action::Continue];
+
+/// Four nodes, of which any silent one may lose its seat. No node restarts, because a restarted node can't know of a change
+/// of the seats that it has missed (docs/internals/ownership.md).
+const SHRINKING: Bound =
+    Bound { nodes: &[RULES; 4], withdraws_silent_nodes: true, kinds: &[Partition], ..THREE };
+
+const SAFETY: &[Invariant] = &[OneOwner, OneVerdict, OneSide];
+
 fn at_rest(faults: u8, kinds: &'static [FaultKind]) -> Bound {
     Bound { kinds, faults, interruptions: 0, ..THREE }
 }
@@ -46,10 +72,13 @@ fn assert_violates(bound: Bound, invariant: &'static [Invariant; 1]) {
     println!("{}", counterexample.story);
 }
 
-/// Disables a rule at three nodes.
+/// Disables a rule at three nodes, or at the given number.
 macro_rules! without {
     ($rule:ident) => {
-        &const { [LeaseRules::without(LeaseRule::$rule); 3] }
+        without!($rule, 3)
+    };
+    ($rule:ident, $nodes:literal) => {
+        &const { [LeaseRules::without(LeaseRule::$rule); $nodes] }
     };
 }
 
@@ -69,6 +98,18 @@ mod small_bound {
     #[test]
     fn three_faults_at_rest() {
         assert_holds(at_rest(3, &[Partition, PowerCut, Drain]), Invariant::ALL);
+    }
+
+    #[test]
+    fn applicants_vanish_beside_a_minority() {
+        let bound = Bound { nodes: &[RULES; 6], spares: 3, prelude: GHOSTS, ..at_rest(1, &[Partition]) };
+        assert_holds(bound, Invariant::ALL);
+    }
+
+    #[test]
+    fn two_faults_after_a_surge() {
+        let bound = Bound { nodes: &[RULES; 5], spares: 2, prelude: SURGE, ..at_rest(2, &[Vanish]) };
+        assert_holds(bound, Invariant::ALL);
     }
 
     #[test]
@@ -123,8 +164,24 @@ mod large_bound {
     #[ignore = "takes a minute"]
     fn two_new_names() {
         let bound = Bound { nodes: &[RULES; 5], newcomers: 2, ..at_rest(2, &[Partition, PowerCut]) };
-        assert_holds(bound, &[OneOwner, OneVerdict, OneSide]);
-        assert_holds(Bound { faults: 1, interruptions: 1, ..bound }, &[OneOwner, OneVerdict, OneSide]);
+        assert_holds(bound, SAFETY);
+        assert_holds(Bound { faults: 1, interruptions: 1, ..bound }, SAFETY);
+    }
+
+    #[test]
+    #[ignore = "takes a minute"]
+    fn nodes_come_and_go() {
+        let bound = Bound { nodes: &[RULES; 5], spares: 2, ..at_rest(5, &[Vanish]) };
+        assert_holds(bound, Invariant::ALL);
+        assert_holds(Bound { faults: 2, interruptions: 1, ..bound }, Invariant::ALL);
+        assert_holds(Bound { faults: 3, kinds: &[Vanish, Partition], ..bound }, Invariant::ALL);
+    }
+
+    #[test]
+    #[ignore = "takes a minute"]
+    fn removals_overlap() {
+        assert_holds(Bound { faults: 3, ..SHRINKING }, SAFETY);
+        assert_holds(Bound { nodes: &[RULES; 5], faults: 3, interruptions: 0, ..SHRINKING }, SAFETY);
     }
 
     #[test]
@@ -225,8 +282,32 @@ mod bugs {
 
     #[test]
     fn applicant_is_admitted_at_once() {
-        const NODES: &[LeaseRules] = &[LeaseRules::without(LeaseRule::AdmitByQuorum); 5];
-        assert_violates(Bound { nodes: NODES, newcomers: 2, ..at_rest(1, &[Partition]) }, &[OneSide]);
+        let nodes = without!(AdmitByQuorum, 5);
+        assert_violates(Bound { nodes, newcomers: 2, ..at_rest(1, &[Partition]) }, &[OneSide]);
+    }
+
+    #[test]
+    fn minority_takes_applications() {
+        let nodes = without!(ApplyToQuorum, 6);
+        assert_violates(
+            Bound { nodes, spares: 3, prelude: GHOSTS, ..at_rest(1, &[Partition]) },
+            &[MajorityServes],
+        );
+    }
+
+    #[test]
+    fn vanished_node_keeps_its_seat() {
+        let nodes = without!(EndAbsentSeats, 4);
+        assert_violates(
+            Bound { nodes, spares: 1, prelude: SURGE, ..at_rest(1, &[Vanish]) },
+            &[MajorityServes],
+        );
+    }
+
+    #[test]
+    #[ignore = "takes a minute"]
+    fn one_node_ends_a_seat() {
+        assert_violates(Bound { nodes: without!(RemoveByMajority, 4), faults: 3, ..SHRINKING }, &[OneSide]);
     }
 
     #[test]

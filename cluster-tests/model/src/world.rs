@@ -9,7 +9,7 @@ use crate::{Action, Bound};
 use proto::id::{Incarnation, NodeRef, Tag};
 use proto::wire::{LeaseMessage, Phase};
 use ringway_decisions::lease::{BEAT_INTERVAL, LeaseRules, Ms};
-use ringway_decisions::seeds::MissingSeeds;
+use ringway_decisions::seeds::{MissingSeeds, SeedRoster};
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -29,6 +29,19 @@ pub(crate) struct Host {
     pub(crate) has_power: bool,
     /// Whether the host is on the far side of the partition.
     pub(crate) is_cut_off: bool,
+    pub(crate) has_vanished: bool,
+    pub(crate) membership: Membership,
+}
+
+/// Whether a host counts for a majority, judged without the nodes' tables of seats.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Membership {
+    Unstarted,
+    /// The host has never reached a node that could have it admitted, or a majority has had time to end its seat.
+    Outside,
+    /// The host may have been admitted.
+    Possible,
+    Certain,
 }
 
 #[derive(Clone, Debug, Hash)]
@@ -60,6 +73,7 @@ pub(crate) struct World {
     pub(crate) hosts: Vec<Host>,
     /// The number of hosts that start at time zero.
     pub(crate) founders: usize,
+    withdraws_silent_nodes: bool,
     /// Processes that keep running without any link, after a clone has taken their place.
     pub(crate) originals: Vec<Process>,
     pub(crate) packets: VecDeque<Packet>,
@@ -82,12 +96,20 @@ pub(crate) struct World {
 
 impl World {
     pub(crate) fn new(bound: &Bound) -> Self {
-        let host =
-            |rules: &LeaseRules| Host { process: None, rules: *rules, has_power: true, is_cut_off: false };
+        let started = bound.nodes.len() - bound.spares;
+        let host = |(index, rules): (usize, &LeaseRules)| Host {
+            process: None,
+            rules: *rules,
+            has_power: true,
+            is_cut_off: false,
+            has_vanished: false,
+            membership: if index < started { Membership::Certain } else { Membership::Unstarted },
+        };
         let mut world = Self {
             now: 0,
-            hosts: bound.nodes.iter().map(host).collect(),
-            founders: bound.nodes.len() - bound.newcomers,
+            hosts: bound.nodes.iter().enumerate().map(host).collect(),
+            founders: started - bound.newcomers,
+            withdraws_silent_nodes: bound.withdraws_silent_nodes,
             originals: Vec::new(),
             packets: VecDeque::new(),
             delayed: None,
@@ -108,7 +130,7 @@ impl World {
         if bound.is_formed {
             world.run();
         }
-        for host in world.founders..world.hosts.len() {
+        for host in world.founders..started {
             world.start(host, world.wall_clock());
             world.moment = Moment::Fault;
             world.last_fault_at = world.now;
@@ -130,6 +152,9 @@ impl World {
         let host = &mut self.hosts[index];
         host.process = Some(Process::new(NodeRef { tag: Tag(index as u32), inc }, host.rules, self.now));
         host.has_power = true;
+        if host.membership == Membership::Unstarted {
+            host.membership = Membership::Outside;
+        }
     }
 
     pub(crate) fn processes(&self) -> impl Iterator<Item = &Process> {
@@ -191,6 +216,7 @@ impl World {
                 process.dial(peer, answer, self.now);
             }
             process.lease.set_missing_seeds(self.missing_seeds(index, &process));
+            process.lease.set_seed_roster(self.seed_roster());
             process.tick(&self.session_owners(&process), self.now);
 
             let peers = (0..self.hosts.len()).filter(|peer| *peer != index);
@@ -199,11 +225,18 @@ impl World {
             self.hosts[index].process = Some(process);
             self.send_messages(index, sender);
         }
+        self.track_membership();
         self.check_owners();
     }
 
+    fn seed_roster(&self) -> SeedRoster {
+        let hosts = (0..).map(Tag).zip(&self.hosts);
+        let withdrawn = hosts.filter(|(_, host)| host.has_vanished || self.withdraws_silent_nodes);
+        SeedRoster { nodes: self.founders, withdrawn: withdrawn.map(|(tag, _)| tag).collect() }
+    }
+
     fn missing_seeds(&self, index: usize, process: &Process) -> MissingSeeds {
-        let seeds = (0..self.founders).filter(|seed| *seed != index);
+        let seeds = (0..self.founders).filter(|seed| *seed != index && !self.hosts[*seed].has_vanished);
         let missing = Vec::from_iter(seeds.filter(|seed| !process.gossip.contains_key(&Tag(*seed as u32))));
         let refuses = |seed: &usize| matches!(self.answer(index, *seed), Answer::Refusal);
         MissingSeeds { all: missing.len(), silent: missing.iter().filter(|seed| !refuses(seed)).count() }

@@ -10,7 +10,7 @@ use super::world::World;
 use proto::id::{NodeRef, Tag};
 use proto::wire::{NodeInfo, Phase};
 use ringway_decisions::lease::Ms;
-use ringway_decisions::seeds::{MissingSeeds, SeedCounts};
+use ringway_decisions::seeds::{MissingSeeds, SeedCounts, SeedRoster};
 use ringway_decisions::view::View;
 
 /// How long a node may be silent before gossip reports it dead.
@@ -105,6 +105,7 @@ impl World {
         let Some(process) = self.hosts[host].process.as_mut() else { return };
         let local = process.clock.read(now);
         process.lease.set_missing_seeds(missing_seeds);
+        process.lease.set_seed_roster(SeedRoster { nodes: self.plan.nodes, ..SeedRoster::default() });
         process.lease.set_nodes(process.seen.iter().copied(), settled, local);
         if changed {
             let pid = process.pid;

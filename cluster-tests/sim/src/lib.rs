@@ -78,8 +78,11 @@ mod tests {
         (LeaseRule::SeatMajority, 19),
     ];
     /// The rules whose need the package `model` shows.
-    const LEFT_TO_MODEL: [LeaseRule; 4] = [
+    const LEFT_TO_MODEL: [LeaseRule; 7] = [
         LeaseRule::AdmitByQuorum,
+        LeaseRule::ApplyToQuorum,
+        LeaseRule::EndAbsentSeats,
+        LeaseRule::RemoveByMajority,
         LeaseRule::AwaitForeignLeases,
         LeaseRule::DiscardStaleVerdicts,
         LeaseRule::AwaitNamesake,

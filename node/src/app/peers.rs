@@ -14,7 +14,7 @@ use ringway_gateway::peer_requests::PeerRequests;
 use ringway_gossip::{Carrier, Gossip, GossipChannel, GossipSender, SeedResolver};
 use ringway_lifecycle::membership::command_check::CommandCheck;
 use ringway_lifecycle::membership::effects::EffectRunner;
-use ringway_lifecycle::membership::forgotten_machines;
+use ringway_lifecycle::membership::forgotten_machines::{self, ForgottenFile};
 use ringway_lifecycle::membership::former_peers::FormerPeers;
 use ringway_lifecycle::membership::joining::{PreviousRun, join, run_membership};
 use ringway_lifecycle::membership::lease_driver::{maintain_lease, maintain_lifelines};
@@ -47,6 +47,7 @@ pub(super) struct PeerService {
     /// Cancelling this token ends the endless streams served to other nodes.
     pub(super) streams: CancellationToken,
     seeds: SeedResolver,
+    forgotten: ForgottenFile,
     local_only: Option<LocalOnly>,
     departures: Arc<DepartureTracker>,
     gossip_tx: mpsc::Sender<(SocketAddr, Bytes)>,
@@ -101,6 +102,7 @@ impl PeerService {
             requests,
             streams,
             seeds,
+            forgotten: ForgottenFile::load(config, cluster),
             local_only: config.local_only,
             departures,
             gossip_tx,
@@ -165,14 +167,21 @@ impl PeerService {
         tasks.spawn(maintain_lifelines(lifelines, runner.clone()));
 
         tasks.spawn(maintain_lease(runner.clone(), gossip.clone(), lifeline_events, control));
-        tasks.spawn(forgotten_machines::sync(runner.clone()));
+        tasks.spawn(forgotten_machines::sync(runner.clone(), self.forgotten.clone()));
         tasks.spawn_essential(
             "the version check stopped",
             outdated_nodes::report(cluster.clone(), peers.clone()),
         );
         let (endpoint, checking) = (
             runner.endpoint.clone(),
-            check_seeds(cluster.clone(), peers.clone(), seeds.clone(), former_peers, self.local_only),
+            check_seeds(
+                cluster.clone(),
+                peers.clone(),
+                seeds.clone(),
+                former_peers,
+                self.forgotten.addresses(),
+                self.local_only,
+            ),
         );
         tasks.spawn(async move {
             // The check also starts the time after which a node serves alone.

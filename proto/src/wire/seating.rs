@@ -43,8 +43,13 @@ pub struct Seat {
     pub granted: Incarnation,
     /// Applications and grants up to this incarnation are void.
     pub ended: Incarnation,
-    /// The new name that has replaced this one.
-    pub replacement: Option<Tag>,
+    /// The node that has ended the seat because its holder was absent, or [`Self::REMOVAL_PROPOSED`].
+    pub removed_by: Option<Tag>,
+}
+
+impl Seat {
+    /// Marks a seat that ends once a majority knows of the mark. The highest value, so that it survives a merge.
+    pub const REMOVAL_PROPOSED: Option<Tag> = Some(Tag(u32::MAX));
 }
 
 /// Orders the eras. A cluster begins in the default one.
@@ -89,7 +94,7 @@ mod tests {
             takeover_after: number,
             granted: inc,
             ended: inc,
-            replacement: Some(tag),
+            removed_by: Some(tag),
         };
         let roll = Roll {
             era: Era { parent: era, present: vec![node; era_nodes - 1], absent: vec![node] },

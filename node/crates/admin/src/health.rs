@@ -39,6 +39,9 @@ pub(super) fn explain_unready(admin: &Admin) -> Option<String> {
             }
         }
         Phase::Active => explain_parked(admin, |missing| format!(" ({})", advise_forgetting(missing))),
+        Phase::Joining if admin.cluster.awaits_admission() => {
+            explain_parked(admin, |missing| format!(" ({})", advise_forgetting(missing)))
+        }
         Phase::Joining => admin.cluster.join_status().borrow().explain(),
         Phase::Draining | Phase::Dead => "draining\n".to_owned(),
     })
@@ -59,7 +62,7 @@ pub(super) fn explain_parked(admin: &Admin, advice: impl FnOnce(&[String]) -> St
 
 /// Returns the remedy for absent nodes that will not return.
 pub(super) fn advise_forgetting(names: &[impl Display]) -> String {
-    format!("for a node that is gone for good, run {}", ringway_state::forget_commands(names))
+    format!("for a node that is gone for good, run {}", ringway_state::forget_command(names))
 }
 
 /// Explains why a node that has just started is not ready yet. `None` if the node is ready.

@@ -180,10 +180,11 @@ enum Command {
         #[command(flatten)]
         admin: AdminArgs,
     },
-    /// Declare a node permanently gone, so that the others take over its sessions
+    /// Declare nodes permanently gone, so that the others take over their sessions
     Forget {
-        /// The node's name, as `ringway members` shows it
-        name: String,
+        /// The nodes' names, as `ringway members` shows them
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
         /// Don't ask for confirmation
         #[arg(long)]
         yes: bool,
@@ -301,7 +302,9 @@ fn run(cli: Cli, servers: &Servers) -> ExitCode {
         Command::End { id, admin } => query::end_session(&admin, &id),
         Command::Events { session: None, admin } => events::run(&admin),
         Command::Events { session: Some(id), admin } => events::print_history(&admin, &id),
-        Command::Forget { name, yes, admin } => forget::run(&admin, &name, yes),
+        Command::Forget { names, yes, admin } => {
+            names.iter().try_for_each(|name| forget::run(&admin, name, yes))
+        }
         Command::Routes(args) => routes::run(&args),
         Command::Top(args) => top::run(&args),
         Command::Stderr { route, admin } => stderr::run(&admin, &route),

@@ -4,6 +4,7 @@ use super::{Lease, seconds_since_epoch};
 use crate::announcements::{Announcement, Values};
 use proto::id::{Incarnation, NodeRef, Tag};
 use ringway_runtime::MutexExt;
+use std::cmp::Reverse;
 use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 
@@ -17,6 +18,8 @@ pub struct ForgottenNodes {
     own: watch::Sender<Vec<NodeRef>>,
     /// The declarations of all nodes.
     all: Mutex<Vec<NodeRef>>,
+    /// The declarations that no node announces any more, such as those of this node's earlier process.
+    stored: Mutex<Vec<NodeRef>>,
     /// The lease state, used to look up each node's latest incarnation.
     lease: Arc<Mutex<Lease>>,
 }
@@ -43,7 +46,7 @@ impl Announcement for Declarations {
 
 impl ForgottenNodes {
     pub(super) fn new(lease: Arc<Mutex<Lease>>) -> Self {
-        Self { own: watch::Sender::default(), all: Mutex::default(), lease }
+        Self { own: watch::Sender::default(), all: Mutex::default(), stored: Mutex::default(), lease }
     }
 
     /// Subscribes to the declarations made through this node.
@@ -53,7 +56,41 @@ impl ForgottenNodes {
 
     /// Returns whether the list has changed.
     pub(super) fn set_all(&self, nodes: &[NodeRef]) -> bool {
+        // Gossip drops a declaration some minutes after the end of the node that has made it.
+        let mut stored = self.stored.locked();
+        let dropped = Vec::from_iter(self.all.locked().iter().filter(|last| !nodes.contains(last)).copied());
+        stored.extend(dropped);
+        let surplus = stored.len().saturating_sub(FORGOTTEN_MAX);
+        stored.drain(..surplus);
         std::mem::replace(&mut *self.all.locked(), nodes.to_vec()) != nodes
+    }
+
+    /// Sets the declarations of an earlier process. They are not announced, since a node may have returned meanwhile.
+    pub fn restore(&self, nodes: Vec<NodeRef>) {
+        *self.stored.locked() = nodes;
+    }
+
+    /// Returns the declarations that still hold, at most the latest [`FORGOTTEN_MAX`].
+    pub fn list(&self) -> Vec<NodeRef> {
+        let mut nodes = self.declarations();
+        nodes.retain(|last| self.is_last(*last));
+        nodes.sort_unstable_by_key(|last| (Reverse(last.inc), last.tag));
+        nodes.dedup();
+        nodes.truncate(FORGOTTEN_MAX);
+        nodes
+    }
+
+    pub(super) fn declarations(&self) -> Vec<NodeRef> {
+        let mut nodes = self.all.locked().clone();
+        nodes.extend(self.stored.locked().iter());
+        nodes
+    }
+
+    /// Returns whether the node has not run after `last`.
+    fn is_last(&self, last: NodeRef) -> bool {
+        // Forgetting an incarnation implies a successor incarnation, which may get a verdict too.
+        let latest = self.lease.locked().latest_incarnation(last.tag);
+        latest.is_none_or(|latest| latest.inc <= last.inc.reborn().reborn())
     }
 
     /// Records that an operator has declared all incarnations of the node so far permanently gone.
@@ -72,18 +109,14 @@ impl ForgottenNodes {
 
     /// Returns whether an operator has declared the node permanently gone, and it has not restarted since.
     pub fn contains(&self, tag: Tag) -> bool {
-        let latest = self.lease.locked().latest_incarnation(tag);
-        // Forgetting an incarnation implies a successor incarnation, which may get a verdict too.
-        let covers = |last: &NodeRef| {
-            last.tag == tag && latest.is_none_or(|latest| latest.inc <= last.inc.reborn().reborn())
-        };
-        self.all.locked().iter().any(covers)
+        self.declarations().into_iter().any(|last| last.tag == tag && self.is_last(last))
     }
 
     pub fn is_empty(&self) -> bool {
-        self.all.locked().is_empty()
+        self.all.locked().is_empty() && self.stored.locked().is_empty()
     }
 
+    /// Counts the nodes that may stand for any missing seed. A stored declaration names its seeds instead.
     pub fn count(&self) -> usize {
         let tags: std::collections::BTreeSet<_> = self.all.locked().iter().map(|last| last.tag).collect();
         tags.into_iter().filter(|tag| self.contains(*tag)).count()

@@ -5,6 +5,7 @@ use proto::id::NodeName;
 use proto::wire::Ms;
 use proto::wire::codec::FRAME_VERSION;
 use ringway_decisions::seeds::{FormerPeerProbe, MissingSeeds, SeedProbe};
+use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::net::SocketAddr;
 use tokio::time::Instant;
@@ -15,6 +16,8 @@ const PROBLEMS_SHOWN: usize = 8;
 #[derive(Clone, Debug, Default)]
 pub struct JoinStatus {
     pub seeds: Vec<SeedStatus>,
+    /// The addresses of seeds whose nodes were forgotten before this process started.
+    pub forgotten_seeds: BTreeSet<SocketAddr>,
     /// Empty unless the node is joining.
     pub former_peers: Vec<FormerPeerStatus>,
     /// The node does not join while any of these runs.
@@ -58,11 +61,20 @@ impl JoinStatus {
         self.missing().count()
     }
 
+    /// Returns the seeds, except for those at which a forgotten node has run and none answers.
+    pub fn expected_seeds(&self) -> impl Iterator<Item = &SeedStatus> {
+        self.seeds.iter().filter(|seed| {
+            let is_forgotten = seed.address.is_some_and(|address| self.forgotten_seeds.contains(&address));
+            !(is_forgotten
+                && matches!(seed.probe, SeedProbe::Silent | SeedProbe::Refused | SeedProbe::NotRingway))
+        })
+    }
+
     /// Returns the seeds that are [missing](Self::count_missing).
-    fn missing(&self) -> impl Iterator<Item = &SeedStatus> {
+    pub fn missing(&self) -> impl Iterator<Item = &SeedStatus> {
         let is_ipv4 = |status: &SeedStatus| status.address.map(|address| address.is_ipv4());
         let (found, missing): (Vec<_>, Vec<_>) =
-            self.seeds.iter().partition(|status| status.probe == SeedProbe::Joined);
+            self.expected_seeds().partition(|status| status.probe == SeedProbe::Joined);
         let is_in_unused_family = move |status: &SeedStatus| {
             let mut siblings = found.iter().filter(|sibling| sibling.seed == status.seed).peekable();
             siblings.peek().is_some() && siblings.all(|sibling| is_ipv4(sibling) != is_ipv4(status))

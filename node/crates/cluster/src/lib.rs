@@ -27,6 +27,7 @@ pub mod version;
 pub use links::Links;
 pub use peer_wait::PeerWait;
 pub use routing::RequestFacts;
+pub use seats::SeatStatus;
 pub use services::{PendingAnswer, Services};
 pub use topology::Topology;
 
@@ -471,8 +472,9 @@ impl Cluster {
         if self.forgotten.set_all(last) {
             self.changes.notify_waiters();
         }
+        let declared = self.forgotten.declarations();
         self.update_lease(|lease, now| {
-            let newly_forgotten = last.iter().filter(|last| lease.forget(**last, now)).count();
+            let newly_forgotten = declared.iter().filter(|last| lease.forget(**last, now)).count();
             if newly_forgotten > 0 {
                 self.tick_unless_joining(lease, now);
             }

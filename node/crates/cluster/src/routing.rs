@@ -67,7 +67,8 @@ impl Cluster {
     pub(super) fn update_unavailable(&self, lease: &Lease) {
         let mut nodes = self.parked_peers.locked().clone();
         nodes.extend(lease.unavailable_nodes(clock::now()));
-        if self.phase() == Phase::Joining && self.join_status.borrow().is_cut_off() {
+        let is_cut_off = || self.join_status.borrow().is_cut_off() || lease.awaits_admission(clock::now());
+        if self.phase() == Phase::Joining && is_cut_off() {
             nodes.push(self.me());
         }
         if nodes != **self.unavailable.load() {

@@ -4,10 +4,22 @@ use super::Cluster;
 use proto::id::{NodeName, NodeRef, Tag};
 use proto::wire::{Electorate, Phase};
 use ringway_decisions::lease::Lease;
+use ringway_decisions::seeds::SeedRoster;
 use ringway_decisions::view::View;
 use ringway_os::clock;
 use ringway_runtime::MutexExt;
 use std::sync::atomic::Ordering;
+
+/// What the seats say about a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SeatStatus {
+    Held,
+    /// A majority has ended the seat, because its node stayed absent.
+    Removed,
+    /// The cluster is too large for seats, has restarted without the node, or has continued after the exit of half of its
+    /// processes.
+    Unknown,
+}
 
 impl Cluster {
     /// Makes this joining node known to the nodes in its view, so that their leases depend on it before it is active.
@@ -26,6 +38,33 @@ impl Cluster {
     /// See [`Lease::electorate`].
     pub fn electorate(&self) -> Option<Electorate> {
         self.lease.locked().electorate()
+    }
+
+    /// See [`Lease::awaits_admission`].
+    pub fn awaits_admission(&self) -> bool {
+        self.lease.locked().awaits_admission(clock::now())
+    }
+
+    pub fn seat_of(&self, tag: Tag) -> SeatStatus {
+        let lease = self.lease.locked();
+        if lease.has_seat(tag) {
+            SeatStatus::Held
+        } else if lease.was_removed(tag) {
+            SeatStatus::Removed
+        } else {
+            SeatStatus::Unknown
+        }
+    }
+
+    /// Returns the known names of [`Lease::absent_seats`].
+    pub fn absent_members(&self) -> Vec<NodeName> {
+        let absent = self.lease.locked().absent_seats(clock::now());
+        let names = self.seat_names.locked();
+        absent.iter().filter_map(|tag| names.get(tag).cloned()).collect()
+    }
+
+    pub fn set_seed_roster(&self, seeds: SeedRoster) {
+        self.lease.locked().set_seed_roster(seeds);
     }
 
     /// See [`Lease::shares_era`].

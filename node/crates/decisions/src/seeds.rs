@@ -1,6 +1,8 @@
 //! Decides from the results of probing the seeds whether the membership is complete, and when a node may start alone.
 
+use proto::id::Tag;
 use proto::wire::Ms;
+use std::collections::BTreeSet;
 
 /// How long silent seeds are waited for. A silent seed may be partitioned and still serving, or permanently gone.
 /// Longer than a restart and most network outages.
@@ -132,6 +134,15 @@ impl MissingSeeds {
     pub fn outnumber_one_node(self) -> bool {
         self.after(Ms::MAX).silent > 0
     }
+}
+
+/// What the seeds say about the nodes that a cluster should have.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct SeedRoster {
+    /// The number of nodes that the seeds name, counting this one.
+    pub nodes: usize,
+    /// The nodes whose address has left a seed's DNS name, as that of a deleted pod does.
+    pub withdrawn: BTreeSet<Tag>,
 }
 
 /// How many of the seeds have been identified.

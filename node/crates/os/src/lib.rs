@@ -7,8 +7,10 @@ mod condition;
 mod fault;
 pub mod file_watch;
 mod random;
+mod replace;
 pub mod sys;
 
 pub use condition::{Condition, ConditionKind};
 pub use fault::{Fault, FaultReports};
 pub use random::random;
+pub use replace::replace_file;

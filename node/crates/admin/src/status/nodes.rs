@@ -7,6 +7,7 @@ use crate::health::{self, advise_forgetting};
 use proto::id::NodeName;
 use proto::wire::{NodeInfo, Phase};
 use ringway_admin_api::{NodeList, Problem};
+use ringway_cluster::SeatStatus;
 use ringway_config::{closed_seed_remedy, on_all_interfaces};
 use ringway_decisions::seeds::SeedProbe;
 use ringway_gateway::failures::FailureReason;
@@ -66,7 +67,7 @@ pub(super) fn check(admin: &Admin, list: &NodeList, problems: &mut Problems) {
     check_own_node(admin, problems);
     check_links(admin, problems);
 
-    let mut dead = admin.states.missed_nodes();
+    let mut dead = dead_nodes(admin);
     dead.retain(|name| !admin.cluster.join_status().borrow().is_running(name));
     check_absent_nodes(admin, list, &dead, problems);
     if admin.cluster.phase() == Phase::Active {
@@ -76,6 +77,12 @@ pub(super) fn check(admin: &Admin, list: &NodeList, problems: &mut Problems) {
     check_differences(list, problems);
 }
 
+/// Returns the absent nodes that still count: those with a seat, and those that had one before a restart.
+fn dead_nodes(admin: &Admin) -> Vec<NodeName> {
+    let names = admin.cluster.absent_members().into_iter().chain(admin.states.missed_nodes());
+    BTreeSet::from_iter(names).into_iter().collect()
+}
+
 fn check_own_node(admin: &Admin, problems: &mut Problems) {
     let unproven = admin.commands.unproven_routes();
     match (health::explain_unready(admin), admin.cluster.phase()) {
@@ -83,7 +90,9 @@ fn check_own_node(admin: &Admin, problems: &mut Problems) {
             let remedy = format!("wait until the node has exited; {ONE_AT_A_TIME}");
             problems.add(Kind::NodeDraining, "the node is handing over its sessions", remedy);
         }
-        (_, Phase::Active) if !admin.cluster.is_leased() => {
+        (_, phase)
+            if (phase == Phase::Active && !admin.cluster.is_leased()) || admin.cluster.awaits_admission() =>
+        {
             let mut remedy = "bring back the other nodes, or repair the network between them".to_owned();
             let awaited = awaited_nodes(admin);
             if !awaited.is_empty() {
@@ -113,7 +122,8 @@ fn check_own_node(admin: &Admin, problems: &mut Problems) {
 
 /// Returns the nodes for which this node is parked. That problem names them, so they get none of their own.
 fn awaited_nodes(admin: &Admin) -> Vec<String> {
-    if admin.cluster.phase() == Phase::Active { admin.cluster.missing_nodes() } else { Vec::new() }
+    let is_waiting = admin.cluster.phase() == Phase::Active || admin.cluster.awaits_admission();
+    if is_waiting { admin.cluster.missing_nodes() } else { Vec::new() }
 }
 
 fn check_links(admin: &Admin, problems: &mut Problems) {
@@ -224,12 +234,15 @@ pub(crate) fn has_missing_seeds(admin: &Admin) -> bool {
 
 /// Reports the nodes whose lists are unknown, since they may have any problem.
 pub(super) fn of_unreachable(admin: &Admin, unreachable: &BTreeSet<NodeName>) -> Problems {
-    let (mut problems, dead) = (Problems::default(), admin.states.missed_nodes());
+    let (mut problems, dead) = (Problems::default(), dead_nodes(admin));
     let awaited = awaited_nodes(admin);
     for info in admin.cluster.topology().view.nodes() {
         let is_reported = dead.contains(&info.name) || awaited.contains(&info.name.to_string());
         let is_forgotten = admin.cluster.forgotten().contains(info.node.tag);
-        if unreachable.contains(&info.name) && !is_reported && !is_forgotten {
+        // Nothing depends on a node that was never admitted.
+        let is_stranger =
+            info.phase == Phase::Joining && admin.cluster.seat_of(info.node.tag) != SeatStatus::Held;
+        if unreachable.contains(&info.name) && !is_reported && !is_forgotten && !is_stranger {
             add_silent(info.name.as_str(), &mut problems);
         }
     }

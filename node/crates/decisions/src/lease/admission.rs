@@ -1,9 +1,8 @@
 //! Decides who has a seat in the cluster.
 //!
-//! A node gets a seat once a quorum of the seats knows of its application. It loses the seat by a drain, by `forget`, to
-//! a new name after its death, or when half of all processes have exited.
+//! A node gets a seat once a quorum of the seats knows of its application. It loses the seat by a drain, by `forget`, by
+//! its [removal](super::removal) after its death, or when half of all processes have exited.
 
-use super::majority::Voter;
 use super::{LEASE, Lease, LeaseRule, Ms};
 use proto::id::{NodeRef, Tag};
 use proto::wire::Phase;
@@ -21,7 +20,8 @@ impl Lease {
         self.release_exited_nodes(now);
         self.found_cluster();
         self.admit_applicants();
-        self.replace_dead_node();
+        self.propose_removal(now);
+        self.complete_removal();
         self.publish_changes(digest, now);
 
         // A node that has just left may return, and a new cluster may still grow. Either breaks a tie better.
@@ -31,14 +31,14 @@ impl Lease {
         }
     }
 
-    /// Seats the active nodes whose application is unknown. Such a node has got its seat elsewhere.
+    /// Seats the active nodes whose name is unknown. Such a node has got its seat elsewhere.
     fn seat_active_nodes(&mut self) {
         if !self.majority.table.has_seat(self.me().tag) {
             return;
         }
         for (node, phase) in &self.roster.listed {
             let is_unknown =
-                !self.majority.table.is_member(node.tag) && !self.roster.has_verdict_or_is_gone(*node);
+                !self.majority.table.contains(node.tag) && !self.roster.has_verdict_or_is_gone(*node);
             if *phase == Phase::Active && is_unknown {
                 self.majority.table.grant(*node);
             }
@@ -86,12 +86,33 @@ impl Lease {
             return;
         }
         let is_admitted = |tag: &Tag| {
-            let is_confirmed = self.majority.is_confirmed(self.may_break_tie(*tag));
+            let is_confirmed =
+                self.majority.may_admit(self.may_break_tie(*tag), |tag| self.majority.confirms(tag));
             is_confirmed || !self.counts_seats || !self.rules.enforces(LeaseRule::AdmitByQuorum)
         };
         for tag in Vec::from_iter(table.applicants().filter(is_admitted)) {
             self.majority.table.admit(tag);
         }
+    }
+
+    /// Returns whether this node takes an application from the applicant itself. An applicant that falls silent counts as
+    /// an absent seat, so a node that could not have it admitted must not take it.
+    pub(super) fn takes_application(&self, applicant: Tag, now: Ms) -> bool {
+        let table = &self.majority.table;
+        let may_break_tie = table.last_to_leave().is_none_or(|returning| returning == applicant);
+        let is_in_contact = |tag| self.majority.has_heard(tag, now.saturating_sub(LEASE));
+        table.has_seat(self.me().tag)
+            && (self.majority.may_admit(may_break_tie, is_in_contact) || !self.counts_seats)
+    }
+
+    /// Returns whether this node has found its cluster, but too few of the seats to get one itself.
+    pub fn awaits_admission(&self, now: Ms) -> bool {
+        let table = &self.majority.table;
+        let may_answer = |tag| self.majority.voter(tag).is_some_and(|voter| now < voter.heard_at + LEASE);
+        table.holders().next().is_some()
+            && !table.has_seat(self.me().tag)
+            && !self.is_leaving
+            && !self.majority.is_strict_majority(may_answer)
     }
 
     /// Returns whether half of the seats may admit `applicant`, which must rule out that the other half admits a node too.
@@ -109,29 +130,5 @@ impl Lease {
         let names =
             BTreeSet::from_iter(listed.map(|node| node.tag).chain(table.holders()).chain(table.applicants()));
         names.iter().filter(|tag| self.majority.confirms(**tag)).count() * 2 > names.len() + unknown
-    }
-
-    /// Lets a new name take the place of one node that has died before it. New nodes choose the same dead node, and all
-    /// but one choose again.
-    fn replace_dead_node(&mut self) {
-        let me = self.me().tag;
-        let table = &self.majority.table;
-        let is_ready = table.has_seat(me) && self.majority.is_confirmed(false);
-        if !self.claim.may_replace || !is_ready || table.entries().any(|seat| seat.replacement == Some(me)) {
-            return;
-        }
-        let is_unheard = |voter: &Voter| voter.report.is_none() && voter.promised.is_none();
-        let unheard =
-            Vec::from_iter(table.holders().filter(|tag| self.majority.voter(*tag).is_some_and(is_unheard)));
-        self.claim.may_replace = !unheard.is_empty();
-        let living = self.live_members();
-        let is_dead = |tag: &Tag| {
-            let has_verdict =
-                self.last_incarnation(*tag).is_some_and(|node| self.succession().has_verdict(node));
-            has_verdict || (self.roster.settled && living.iter().all(|node| node.tag != *tag))
-        };
-        if let Some(dead) = unheard.into_iter().find(is_dead) {
-            self.majority.table.vacate(dead, Some(me));
-        }
     }
 }

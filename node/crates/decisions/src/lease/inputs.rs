@@ -2,7 +2,7 @@
 
 use super::roster::{TimeSpan, next_incarnation};
 use super::{Lease, Ms, SILENCE_TIMEOUT, WitnessChoice};
-use crate::seeds::MissingSeeds;
+use crate::seeds::{MissingSeeds, SeedRoster};
 use crate::view::View;
 use crate::witness::Quorum;
 use proto::id::NodeRef;
@@ -28,7 +28,9 @@ impl Lease {
         if !is_same || !self.roster.peers.keys().eq(self.roster.listed.keys()) {
             self.roster.listed = others.iter().copied().collect();
             for (node, phase) in others {
-                self.roster.peer(node, now).is_draining |= phase == Phase::Draining;
+                let peer = self.roster.peer(node, now);
+                peer.is_draining |= phase == Phase::Draining;
+                peer.has_joined |= matches!(phase, Phase::Active | Phase::Draining);
                 self.observe_incarnation(node, now);
             }
             self.roster.prune_dead_peers(|node| {
@@ -42,6 +44,11 @@ impl Lease {
     /// Sets the seeds at which a new cluster must expect further nodes.
     pub fn set_missing_seeds(&mut self, seeds: MissingSeeds) {
         self.missing_seeds = seeds;
+    }
+
+    /// Sets the nodes that the cluster should have according to its seeds.
+    pub fn set_seed_roster(&mut self, seeds: SeedRoster) {
+        self.seeds = seeds;
     }
 
     /// Updates the nodes' zones and their `takeover_after`. Call this whenever the view changes.

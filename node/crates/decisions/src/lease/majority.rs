@@ -31,6 +31,8 @@ pub(super) struct Majority {
 pub(super) struct Voter {
     /// When its last message arrived, or when its name first became known.
     pub(super) heard_at: Ms,
+    /// The number of seats at that time.
+    pub(super) seats_when_heard: usize,
     /// The silence that this process has last promised to tolerate, if it has acknowledged any beat.
     pub(super) promised: Option<Ms>,
     /// Its last message in the present era.
@@ -61,12 +63,17 @@ impl Majority {
             self.holders = self.table.holders().collect();
             self.holders_changed_at = now;
             self.tie_break_supporters.clear();
+            // A name that was known before the cluster had formed has seen no seat come.
+            for voter in self.voters.values_mut().filter(|voter| voter.seats_when_heard == 0) {
+                voter.seats_when_heard = self.holders.len();
+            }
         }
         let names = BTreeSet::from_iter(self.table.holders().chain(self.table.applicants()).chain(listed));
         self.voters.retain(|tag, _| names.contains(tag));
         for tag in names.into_iter().filter(|tag| *tag != self.me) {
             self.voters.entry(tag).or_insert(Voter {
                 heard_at: now,
+                seats_when_heard: self.holders.len(),
                 promised: None,
                 report: None,
                 vote: None,
@@ -85,6 +92,7 @@ impl Majority {
     pub(super) fn record_report(&mut self, from: NodeRef, seating: &Seating, now: Ms) {
         let Some(voter) = self.voters.get_mut(&from.tag) else { return };
         voter.heard_at = now;
+        voter.seats_when_heard = self.holders.len();
         voter.report = Some(Report { node: from, digest: seating.digest, votes: seating.votes });
         if self.confirms(from.tag) && seating.accepts_tie_break {
             self.tie_break_supporters.insert(from.tag);
@@ -127,27 +135,41 @@ impl Majority {
         tag == self.me || report.is_some_and(|it| it.digest == self.table.digest())
     }
 
-    /// Returns whether the seats that may lack this node's table can't be a quorum, so that the table may change again.
-    /// Half of the seats are a quorum only by a tie-break, which one of the other half must have accepted.
+    /// Returns whether the name's node has sent a message of this era after `since`.
+    pub(super) fn has_heard(&self, tag: Tag, since: Ms) -> bool {
+        tag == self.me
+            || self.voters.get(&tag).is_some_and(|voter| voter.report.is_some() && voter.heard_at >= since)
+    }
+
+    /// Returns whether the seats that `agree` may admit a node, because the others can't be a quorum. Half of the seats are
+    /// a quorum only by a tie-break, which one of the other half must have accepted.
     ///
     /// Without a tie-break, both halves are in that position. Only one of them `may_break_tie`.
-    pub(super) fn is_confirmed(&self, may_break_tie: bool) -> bool {
+    pub(super) fn may_admit(&self, may_break_tie: bool, agree: impl Fn(Tag) -> bool) -> bool {
+        if self.table.next_removal().is_some() {
+            return self.is_strict_majority(agree);
+        }
         let seats = Vec::from_iter(self.table.holders());
         let has_tie_break = seats.iter().any(|tag| self.tie_break_supporters.contains(tag));
         let electorate = Electorate { seats, has_tie_break };
         if may_break_tie && !has_tie_break {
-            return !electorate.has_quorum(|tag| !self.confirms(tag));
+            return !electorate.has_quorum(|tag| !agree(tag));
         }
-        Electorate { has_tie_break: self.has_tie_break(), ..electorate }.has_quorum(|tag| self.confirms(tag))
+        Electorate { has_tie_break: self.has_tie_break(), ..electorate }.has_quorum(agree)
+    }
+
+    pub(super) fn is_strict_majority(&self, agree: impl Fn(Tag) -> bool) -> bool {
+        self.table.holders().filter(|tag| agree(*tag)).count() * 2 > self.table.holders().count()
     }
 
     pub(super) fn electorate(&self) -> &Electorate {
         &self.electorate
     }
 
+    /// While a seat may have ended elsewhere, half of the seats need not overlap a majority of the remaining ones.
     fn has_tie_break(&self) -> bool {
         let supporters = self.holders.iter().filter(|tag| self.tie_break_supporters.contains(tag));
-        supporters.count() * 2 > self.holders.len()
+        supporters.count() * 2 > self.holders.len() && self.table.next_removal().is_none()
     }
 
     /// Returns whether a majority has recently said that it votes in this era, though not necessarily for this node.

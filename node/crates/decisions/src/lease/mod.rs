@@ -21,6 +21,7 @@ mod majority;
 mod outrank;
 mod owner;
 mod proposal;
+mod removal;
 mod renewal;
 mod roster;
 mod rules;
@@ -34,7 +35,7 @@ mod witnessing;
 pub use proto::protocol::{BEAT_INTERVAL, LEASE, Ms, SILENCE_TIMEOUT};
 pub use rules::{LeaseRule, LeaseRules};
 
-use super::seeds::MissingSeeds;
+use super::seeds::{MissingSeeds, SeedRoster};
 use super::succession::Succession;
 use length::Ack;
 use majority::Majority;
@@ -103,6 +104,7 @@ pub struct Lease {
     majority: Majority,
     claim: Claim,
     missing_seeds: MissingSeeds,
+    seeds: SeedRoster,
     /// Whether the lease needs a majority of the seats.
     counts_seats: bool,
     /// Whether this node's seat votes; see [`Seating::votes`].
@@ -135,6 +137,7 @@ impl Lease {
             majority: Majority::new(me.tag, now),
             claim: Claim::new(me.inc),
             missing_seeds: MissingSeeds::default(),
+            seeds: SeedRoster::default(),
             counts_seats: false,
             votes: false,
             is_serving: false,

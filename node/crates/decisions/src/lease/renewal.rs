@@ -22,9 +22,9 @@ impl Lease {
             all_gone.contains_key(&node) || latest.get(&node.tag).is_some_and(|inc| *inc > node.inc)
         };
         let living =
-            self.roster.listed.keys().filter_map(|node| {
-                if gone(*node) { self.roster.later_incarnation(*node) } else { Some(*node) }
-            });
+            self.roster.listed.keys().filter(|node| !self.roster.strangers.contains(node)).filter_map(
+                |node| if gone(*node) { self.roster.later_incarnation(*node) } else { Some(*node) },
+            );
         self.own.is_expelled &= living.clone().next().is_some();
         let awaited = self.own.is_expelled.then(|| living.clone()).into_iter().flatten();
         let living = living.chain([self.me()]);

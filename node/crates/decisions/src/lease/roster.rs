@@ -34,6 +34,8 @@ pub(super) struct Roster {
     pub(super) gone: BTreeMap<NodeRef, Ms>,
     /// The nodes that count as gone only for votes, because an era has begun without them. They may still hold records.
     pub(super) outvoted: BTreeSet<NodeRef>,
+    /// The listed nodes that have died before the cluster took their application. No decision waits for them.
+    pub(super) strangers: BTreeSet<NodeRef>,
     pub(super) deaths: u64,
     /// The latest known incarnation of each node; earlier ones are dead.
     pub(super) latest: BTreeMap<Tag, Incarnation>,
@@ -61,6 +63,8 @@ pub(super) struct LeasePeer {
     pub(super) has_connected: bool,
     /// Whether its exit is proven. A process that merely has a successor may still run elsewhere.
     pub(super) has_exited: bool,
+    /// Whether gossip has ever listed it as more than a joining node.
+    pub(super) has_joined: bool,
     pub(super) is_draining: bool,
     pub(super) acceptor: Acceptor,
     /// When the last proposal on its silence expires, of those that this node has supported.
@@ -96,6 +100,7 @@ impl Roster {
             peers: BTreeMap::new(),
             gone: BTreeMap::new(),
             outvoted: BTreeSet::new(),
+            strangers: BTreeSet::new(),
             deaths: 0,
             latest: BTreeMap::from([(me.tag, me.inc)]),
             succession: Succession::default(),
@@ -211,6 +216,7 @@ impl Roster {
             watched_since: now,
             has_connected: false,
             has_exited: false,
+            has_joined: false,
             is_draining: false,
             acceptor: Acceptor::default(),
             judged_until: 0,
@@ -236,11 +242,16 @@ impl Roster {
         self.succession.has_verdict(node) || self.is_gone(node)
     }
 
-    /// Returns this node and the current incarnation of every peer that is not proven dead.
+    /// Returns this node and the current incarnation of every peer that is neither proven dead nor a stranger.
     pub(super) fn live_nodes(&self) -> Vec<NodeRef> {
         let now =
             |node: &NodeRef| if self.is_gone(*node) { self.later_incarnation(*node) } else { Some(*node) };
-        self.listed.keys().filter_map(now).chain([self.me]).collect()
+        self.listed
+            .keys()
+            .filter(|node| !self.strangers.contains(node))
+            .filter_map(now)
+            .chain([self.me])
+            .collect()
     }
 
     /// Returns how many live nodes precede this one in the order for proposing a verdict on `node`.

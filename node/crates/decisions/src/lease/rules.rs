@@ -56,6 +56,12 @@ pub enum LeaseRule {
     SeatMajority,
     /// A node gets a seat only once a quorum of the seats knows of its application.
     AdmitByQuorum,
+    /// Only a node that reaches a quorum takes an application.
+    ApplyToQuorum,
+    /// A serving majority ends the seats of nodes that stay absent.
+    EndAbsentSeats,
+    /// Such a seat ends only once a majority has the proposal.
+    RemoveByMajority,
     /// A seat votes in an era only once the leases that it has renewed in other eras have expired.
     AwaitForeignLeases,
     /// A node that was absent at the beginning of an era discards its verdicts.
@@ -65,7 +71,7 @@ pub enum LeaseRule {
 }
 
 impl LeaseRule {
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 32] = [
         Self::Lease,
         Self::AgreeingFences,
         Self::SilenceOutlastsLease,
@@ -92,6 +98,9 @@ impl LeaseRule {
         Self::RejoinAfterAnswer,
         Self::SeatMajority,
         Self::AdmitByQuorum,
+        Self::ApplyToQuorum,
+        Self::EndAbsentSeats,
+        Self::RemoveByMajority,
         Self::AwaitForeignLeases,
         Self::DiscardStaleVerdicts,
         Self::AwaitNamesake,

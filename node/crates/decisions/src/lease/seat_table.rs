@@ -1,6 +1,6 @@
 //! The cluster's seats, as a table that nodes merge in any order.
 //!
-//! A seat belongs to a name, and outlasts that name's processes. Only an event ends a seat; silence never does.
+//! A seat belongs to a name, and outlasts that name's processes.
 
 use proto::id::{Fingerprint, Incarnation, NodeRef, Tag};
 use proto::wire::{ROLL_ENTRIES_MAX, Seat};
@@ -16,7 +16,7 @@ pub(super) fn is_held(seat: &Seat) -> bool {
     seat.granted > seat.ended
 }
 
-fn is_wanted(seat: &Seat) -> bool {
+pub(super) fn is_wanted(seat: &Seat) -> bool {
     !is_held(seat) && seat.applied > seat.ended
 }
 
@@ -26,7 +26,7 @@ fn has_ended(seat: &Seat) -> bool {
 
 fn blank(tag: Tag) -> Seat {
     let none = Incarnation(0);
-    Seat { tag, applied: none, takeover_after: 0, granted: none, ended: none, replacement: None }
+    Seat { tag, applied: none, takeover_after: 0, granted: none, ended: none, removed_by: None }
 }
 
 impl SeatTable {
@@ -69,6 +69,33 @@ impl SeatTable {
         has_ended(&seat) && node.inc <= seat.ended
     }
 
+    /// Returns whether the name has lost its seat for its absence, and has not applied again.
+    pub(super) fn was_removed(&self, tag: Tag) -> bool {
+        let seat = self.get(tag);
+        has_ended(&seat) && seat.removed_by.is_some()
+    }
+
+    /// Returns the first of the seats whose removal has been proposed.
+    pub(super) fn next_removal(&self) -> Option<Tag> {
+        self.entries()
+            .find(|seat| is_held(seat) && seat.removed_by == Seat::REMOVAL_PROPOSED)
+            .map(|seat| seat.tag)
+    }
+
+    pub(super) fn propose_removal(&mut self, tag: Tag) {
+        self.merge(&Seat { removed_by: Seat::REMOVAL_PROPOSED, ..self.get(tag) });
+    }
+
+    pub(super) fn contains(&self, tag: Tag) -> bool {
+        self.entries.contains_key(&tag)
+    }
+
+    /// Drops all entries but one.
+    pub(super) fn keep_only(&mut self, tag: Tag) {
+        self.entries.retain(|other, _| *other == tag);
+        self.digest = self.compute_digest();
+    }
+
     /// Returns the name whose seat has ended last, if any has.
     pub(super) fn last_to_leave(&self) -> Option<Tag> {
         let left = self.entries().filter(|seat| !is_held(seat) && seat.ended > Incarnation(0));
@@ -98,18 +125,18 @@ impl SeatTable {
     }
 
     /// Ends the seat or the application of all incarnations in the table.
-    pub(super) fn vacate(&mut self, tag: Tag, replacement: Option<Tag>) {
+    pub(super) fn vacate(&mut self, tag: Tag, removed_by: Option<Tag>) {
         let seat = self.get(tag);
-        self.merge(&Seat { ended: seat.applied.max(seat.granted), replacement, ..seat });
+        self.merge(&Seat { ended: seat.applied.max(seat.granted), removed_by, ..seat });
     }
 
     pub(super) fn merge(&mut self, other: &Seat) {
         let known = self.get(other.tag);
-        let (ended, replacement) = (known.ended, known.replacement).max((other.ended, other.replacement));
+        let (ended, removed_by) = (known.ended, known.removed_by).max((other.ended, other.removed_by));
         let (applied, takeover_after) =
             (known.applied, known.takeover_after).max((other.applied, other.takeover_after));
         let granted = known.granted.max(other.granted);
-        let merged = Seat { tag: other.tag, applied, takeover_after, granted, ended, replacement };
+        let merged = Seat { tag: other.tag, applied, takeover_after, granted, ended, removed_by };
         if merged != known {
             self.entries.insert(merged.tag, merged);
             self.evict_oldest();
@@ -130,9 +157,9 @@ impl SeatTable {
     fn compute_digest(&self) -> Fingerprint {
         let mut bytes = Vec::new();
         for seat in self.entries() {
-            let replacement = seat.replacement.map_or(u64::MAX, |tag| tag.0.into());
+            let removed_by = seat.removed_by.map_or(u64::MAX, |tag| tag.0.into());
             let (tag, takeover_after) = (seat.tag.0.into(), seat.takeover_after.into());
-            for value in [tag, seat.applied.0, takeover_after, seat.granted.0, seat.ended.0, replacement] {
+            for value in [tag, seat.applied.0, takeover_after, seat.granted.0, seat.ended.0, removed_by] {
                 bytes.extend(value.to_be_bytes());
             }
         }
@@ -153,13 +180,13 @@ mod tests {
         let inc = || (0..4_u64).prop_map(Incarnation);
         let tag = || (0..4_u32).prop_map(Tag);
         (tag(), inc(), 0..2_u32, inc(), inc(), proptest::option::of(tag())).prop_map(
-            |(tag, applied, takeover_after, granted, ended, replacement)| Seat {
+            |(tag, applied, takeover_after, granted, ended, removed_by)| Seat {
                 tag,
                 applied,
                 takeover_after,
                 granted,
                 ended,
-                replacement,
+                removed_by,
             },
         )
     }

@@ -6,7 +6,8 @@ use super::{LEASE, Lease, LeaseRule, Ms};
 use crate::witness::{self, SeatQuorum};
 use proto::id::{Fingerprint, Incarnation, NodeRef, Tag};
 use proto::protocol::is_large_cluster;
-use proto::wire::{Electorate, LeaseMessage, LeaseMessageBody, Phase, ROLL_NODES_MAX, Roll, Seating};
+use proto::wire::{Electorate, LeaseMessage, LeaseMessageBody, Phase, ROLL_NODES_MAX, Roll, Seat, Seating};
+use std::collections::BTreeSet;
 
 /// This process's claim to the seat of its name.
 #[derive(Clone, Copy, Debug, Hash)]
@@ -15,13 +16,11 @@ pub(super) struct Claim {
     application: Incarnation,
     /// Whether an earlier process has held the seat, and so may have renewed leases that still last.
     pub(super) has_predecessor: bool,
-    /// Whether this name is new to the cluster, and may still take the place of a dead node.
-    pub(super) may_replace: bool,
 }
 
 impl Claim {
     pub(super) fn new(application: Incarnation) -> Self {
-        Self { application, has_predecessor: false, may_replace: true }
+        Self { application, has_predecessor: false }
     }
 }
 
@@ -39,12 +38,20 @@ impl Lease {
         self.send_all(messages);
     }
 
-    /// Returns whether the node may become active: the cluster exists, and every peer that answers knows this node's
-    /// application. If too few peers answer, the node has no seat yet, and will be parked.
+    /// Returns whether the node may become active: its name has a seat, and every peer that answers knows this node's
+    /// application.
     pub fn has_applied(&self) -> bool {
         let knows = |node: &NodeRef| self.majority.confirms(node.tag) || self.own.unanswered.is_silent(*node);
-        let has_cluster = self.majority.table.holders().next().is_some();
-        !self.counts_seats || (has_cluster && self.live_members().iter().all(knows))
+        !self.counts_seats || (self.has_seat(self.me().tag) && self.live_members().iter().all(knows))
+    }
+
+    pub fn has_seat(&self, tag: Tag) -> bool {
+        self.majority.table.has_seat(tag)
+    }
+
+    /// Returns whether a majority has ended the name's seat for its absence.
+    pub fn was_removed(&self, tag: Tag) -> bool {
+        self.majority.table.was_removed(tag)
     }
 
     /// Returns the seats of which this node's lease needs a majority, or `None` if the lease needs only its witnesses.
@@ -132,22 +139,40 @@ impl Lease {
         }
         let digest = self.majority.table.digest();
         if let Some(roll) = &seating.roll {
-            self.merge_roll(roll);
+            self.merge_roll(message.from.tag, roll, now);
             self.review_seats(now);
         }
         self.majority.record_report(message.from, seating, now);
         self.admit_applicants();
+        self.complete_removal();
         self.publish_changes(digest, now);
     }
 
-    fn merge_roll(&mut self, roll: &Roll) {
-        for seat in &roll.seats {
-            if seat.tag == self.me().tag {
-                let is_foreign = seat.granted != self.claim.application;
-                self.claim.has_predecessor |= is_foreign && seat_table::is_held(seat);
-                self.claim.may_replace &= !is_foreign || seat.granted == Incarnation(0);
-            }
+    fn merge_roll(&mut self, from: Tag, roll: &Roll, now: Ms) {
+        let me = self.me().tag;
+        let own_seat = roll.seats.iter().find(|seat| seat.tag == me && seat_table::is_held(seat));
+        let is_founder = own_seat.is_some_and(|seat| seat.granted == self.claim.application);
+        self.claim.has_predecessor |= own_seat.is_some() && !is_founder;
+
+        let is_forming = self.majority.table.holders().next().is_none();
+        let has_cluster = roll.seats.iter().any(seat_table::is_held);
+        let takes_all = (is_forming && !has_cluster) || !self.rules.enforces(LeaseRule::ApplyToQuorum);
+        if is_forming && !takes_all && !is_founder {
+            // These applications were for a new cluster.
+            self.majority.table.keep_only(me);
+        }
+
+        let is_new_application = |seat: &&Seat| {
+            seat_table::is_wanted(seat) && seat.tag != me && !self.majority.table.is_member(seat.tag)
+        };
+        let (applications, others): (Vec<_>, Vec<_>) = roll.seats.iter().partition(is_new_application);
+        for seat in others {
             self.majority.table.merge(seat);
+        }
+        for seat in applications {
+            if takes_all || self.has_seat(from) || (seat.tag == from && self.takes_application(from, now)) {
+                self.majority.table.merge(seat);
+            }
         }
     }
 
@@ -178,8 +203,19 @@ impl Lease {
         let listed = self.roster.listed.keys().map(|node| node.tag).filter(|_| keeps_seats);
         self.majority.review(listed, now);
         self.counts_seats = keeps_seats && self.are_all_witnesses();
+        self.roster.strangers = self.find_strangers();
         self.votes = self.has_no_foreign_promise(now);
         self.is_serving = self.may_serve(now);
+    }
+
+    fn find_strangers(&self) -> BTreeSet<NodeRef> {
+        if !self.counts_seats || !self.has_seat(self.me().tag) {
+            return BTreeSet::new();
+        }
+        let dead =
+            self.roster.listed.iter().filter(|(_, phase)| **phase == Phase::Dead).map(|(node, _)| *node);
+        let has_joined = |node: &NodeRef| self.roster.peers.get(node).is_some_and(|peer| peer.has_joined);
+        dead.filter(|node| !self.majority.table.contains(node.tag) && !has_joined(node)).collect()
     }
 
     /// Returns the silence after which no promise to a process of this name is open.

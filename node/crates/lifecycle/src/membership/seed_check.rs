@@ -3,12 +3,12 @@
 
 use super::former_peers::FormerPeers;
 use crate::timers::{FIRST_PROBE_DELAY, JOIN_GRACE, JOINING_SEED_POLL, SEED_LOG_DELAY, SEED_POLL};
-use proto::wire::Phase;
+use proto::wire::{NodeInfo, Phase};
 use ringway_cluster::Cluster;
 use ringway_cluster::join_status::{JoinStatus, SeedStatus};
 use ringway_cluster::version::OutdatedNode;
 use ringway_config::{LocalOnly, closed_seed_remedy, is_own_ip};
-use ringway_decisions::seeds::{self, SeedProbe};
+use ringway_decisions::seeds::{self, SeedProbe, SeedRoster};
 use ringway_gossip::{SeedResolution, SeedResolver};
 use ringway_peer::{PeerProbeResult, Peers, QuicProbeResult};
 use ringway_runtime::periodic;
@@ -31,6 +31,7 @@ pub async fn check_seeds(
     peers: Arc<Peers>,
     seeds: SeedResolver,
     mut former_peers: FormerPeers,
+    forgotten_seeds: BTreeSet<SocketAddr>,
     local_only: Option<LocalOnly>,
 ) -> anyhow::Result<()> {
     let began = Instant::now();
@@ -53,7 +54,10 @@ pub async fn check_seeds(
             former_peers.check(&cluster, &peers, &addresses)
         );
         check.log_problems(&found, cluster.phase());
-        let probes: Vec<_> = found.iter().map(|seed| seed.probe).collect();
+        cluster.set_seed_roster(check.roster(&cluster, &found));
+        let status =
+            JoinStatus { seeds: found, forgotten_seeds: forgotten_seeds.clone(), ..JoinStatus::default() };
+        let probes: Vec<_> = status.expected_seeds().map(|seed| seed.probe).collect();
         let elapsed_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         let former_probes: Vec<_> = former.iter().map(|peer| peer.probe).collect();
         let outdated =
@@ -65,8 +69,7 @@ pub async fn check_seeds(
         }
         let are_seeds_known = seeds::SeedCounts::from_probes(&probes).is_complete(elapsed_ms);
         let alone_at = alone_after.map(|after| last_found_at + Duration::from_millis(after));
-        let mut status =
-            JoinStatus { seeds: found, former_peers: former, outdated, alone_at, ..JoinStatus::default() };
+        let mut status = JoinStatus { former_peers: former, outdated, alone_at, ..status };
         status.weigh_silent_nodes(cluster.forgotten().count(), elapsed_ms);
         cluster.set_join_status(are_seeds_known, status);
         let is_awaited = cluster.phase() == Phase::Joining || probes.contains(&SeedProbe::Pending);
@@ -88,6 +91,8 @@ struct SeedCheck {
     /// A seed that leads to this node, although the node advertises another address.
     own_seed: Option<SocketAddr>,
     joined: BTreeSet<SocketAddr>,
+    /// The addresses of listed nodes that the seeds have named at any time.
+    named: BTreeSet<SocketAddr>,
     /// Joined seeds whose nodes advertise another address, until they have answered at that address too.
     unconfirmed: BTreeSet<SocketAddr>,
     /// Nodes that respond but are not in the view, and since when.
@@ -105,6 +110,25 @@ impl SeedCheck {
             return None;
         }
         local_only.refusal(&Vec::from_iter(seeds.addresses()), &is_own_ip)
+    }
+
+    /// Compares the `seeds` with the nodes in the view.
+    fn roster(&mut self, cluster: &Cluster, seeds: &[SeedStatus]) -> SeedRoster {
+        let view = &cluster.topology().view;
+        let addresses = BTreeSet::from_iter(seeds.iter().filter_map(|seed| seed.address));
+        self.named.extend(&addresses);
+        self.named.retain(|address| view.nodes().iter().any(|info| info.peer == *address));
+
+        // A name without any address says nothing about its nodes.
+        let is_resolved = seeds.iter().all(|seed| seed.address.is_some());
+        let is_withdrawn = |info: &&NodeInfo| {
+            is_resolved && self.named.contains(&info.peer) && !addresses.contains(&info.peer)
+        };
+        let has_own_address = view.get(cluster.me()).is_some_and(|me| addresses.contains(&me.peer));
+        SeedRoster {
+            nodes: if is_resolved { addresses.len() + usize::from(!has_own_address) } else { usize::MAX },
+            withdrawn: view.nodes().iter().filter(is_withdrawn).map(|info| info.node.tag).collect(),
+        }
     }
 
     /// Returns the status of each seed address, and of each unresolved name.
@@ -324,7 +348,6 @@ async fn advertised_problem(seed: SocketAddr, cluster: &Cluster, peers: &Peers) 
 mod tests {
     use super::*;
     use proto::id::{ClusterName, ClusterSecret, Incarnation, NodeName, NodeRef, SealKeys, Tag};
-    use proto::wire::{NodeInfo, Phase};
     use ringway_peer::{Greeting, PeerEndpoint, accept_tcp};
     use ringway_runtime::test_util::use_fast_clock;
     use std::net::TcpListener;

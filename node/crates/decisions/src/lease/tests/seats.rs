@@ -58,6 +58,45 @@ fn each_new_name_replaces_one_dead_node() {
 }
 
 #[test]
+fn absent_seat_ends_only_if_the_seeds_expect_no_node() {
+    for (nodes, withdrawn, expected) in [
+        (5, &[][..], &[1, 2, 3, 4, 5][..]),
+        (5, &[5], &[1, 2, 3, 4]),
+        (5, &[4, 5], &[1, 2, 3]),
+        (3, &[3], &[1, 2, 3]),
+    ] {
+        let mut cluster = TestCluster::with_nodes(nodes);
+        for lease in cluster.nodes.values_mut() {
+            lease.set_seed_roster(SeedRoster {
+                nodes: 1,
+                withdrawn: withdrawn.iter().copied().map(Tag).collect(),
+            });
+        }
+        (3..nodes).for_each(|lost| lose(&mut cluster, lost + 1));
+        if nodes == 3 {
+            lose(&mut cluster, 3);
+        }
+        assert_eq!(seats(&cluster, 1), expected);
+    }
+}
+
+#[test]
+fn seat_that_gossip_has_dropped_ends_unless_a_seed_stands_for_it() {
+    for (seeded, expected) in [(4, &[1, 2, 3, 4][..]), (2, &[1, 2, 3])] {
+        let mut cluster = TestCluster::with_nodes(4);
+        for lease in cluster.nodes.values_mut() {
+            lease.set_seed_roster(SeedRoster { nodes: seeded, ..SeedRoster::default() });
+        }
+        lose(&mut cluster, 4);
+        assert_eq!(seats(&cluster, 1), [1, 2, 3, 4]);
+        cluster.nodes.remove(&node(4));
+        cluster.sync_nodes();
+        cluster.advance(1_000);
+        assert_eq!(seats(&cluster, 1), expected);
+    }
+}
+
+#[test]
 fn crashed_node_keeps_its_seat_while_a_majority_remains() {
     let mut cluster = TestCluster::with_nodes(3);
     for (tag, expected) in [(3, &[1, 2, 3][..]), (2, &[1])] {
