@@ -1,8 +1,9 @@
 //! Applies a batch of [steps](Step) to this node's copies. A step fails if the copy is not in the state that the sender
 //! expects.
 
-use super::copy::LocalCopy;
+use super::copy::{CopyRole, LocalCopy};
 use super::decide::rules::Rule;
+use super::decide::survey::opens_at;
 use super::disk::chunks::CompleteVersion;
 use super::error::{Result, StateError};
 use super::holder::Holder;
@@ -95,7 +96,7 @@ fn apply(holder: &Holder, copy: &LocalCopy, item: BatchItem) -> Result<bool> {
             let content = load(copy, &head)?;
             if stored_version() != Some(version) {
                 let holder_nodes = holder.incarnations_of(&head.holders);
-                copy.commit(Arc::unwrap_or_clone(head), Some(&content), None, holder_nodes)?;
+                copy.commit(Arc::unwrap_or_clone(head), Some(&content), CopyRole::Fill, holder_nodes)?;
             }
             Ok(stored_version() == Some(version))
         }
@@ -110,7 +111,10 @@ fn apply(holder: &Holder, copy: &LocalCopy, item: BatchItem) -> Result<bool> {
         Step::Store { head, holder_nodes } => {
             let content = load(copy, &head)?;
             let current_in = copy.read_status(|status| status.current_in);
-            copy.commit(Arc::unwrap_or_clone(head), Some(&content), current_in, holder_nodes)?;
+            let is_writer = holder_nodes.first() == Some(&holder.network.me().node);
+            let role =
+                if is_writer { CopyRole::Writer { current_in } } else { CopyRole::Standby { current_in } };
+            copy.commit(Arc::unwrap_or_clone(head), Some(&content), role, holder_nodes)?;
             Ok(true)
         }
         Step::Confirm => {
@@ -123,11 +127,14 @@ fn apply(holder: &Holder, copy: &LocalCopy, item: BatchItem) -> Result<bool> {
         }
         Step::Check => {
             let tenure = holder.serving_tenure().filter(|_| !holder.network.is_draining());
+            let remaining = holder.remaining_nodes();
             Ok(tenure.is_some()
                 && copy.read_status(|status| {
+                    let Some(own) = status.stored.head.as_ref().filter(|own| own.version >= version) else {
+                        return false;
+                    };
                     let is_held = status.stored.has_data && status.current_in == tenure;
-                    let own = status.stored.head.as_ref();
-                    own.is_some_and(|own| own.version >= version && (is_held || own.root.is_none()))
+                    own.root.is_none() || (is_held && opens_at(own, &status.holder_nodes, &remaining))
                 }))
         }
     }

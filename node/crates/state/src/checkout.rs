@@ -191,7 +191,7 @@ impl Checkout {
     /// Returns a counter of the times that this node has lost or regained its lease.
     pub fn lease_changes(&self) -> impl Fn() -> u64 + use<> {
         let states = self.states.clone();
-        move || u64::from(!states.network().is_leased()) + 2 * states.network().lease_lapses()
+        move || states.lease_changes()
     }
 
     pub fn is_node_stopping(&self) -> bool {

@@ -8,12 +8,13 @@ use super::holder::Holder;
 use super::network::{FrameLink, Network, StatePeer};
 use super::transfer::{self, BatchItem, Reply, StoreRequest};
 use crate::decide::survey::{HolderReport, StateSurvey};
-use crate::timers::{CLAIM_TIMEOUT, RESPONSE_TIMEOUT, SILENCE_RETRY};
+use crate::timers::{CLAIM_TIMEOUT, RESPONSE_TIMEOUT, SILENCE_RETRY, STRAGGLER_WAIT};
 use bytes::Bytes;
 use proto::id::NodeRef;
 use proto::wire::{ChunkHash, StateHead, StateId, StateStream};
 use ringway_runtime::awake::{Instant, timeout, timeout_at};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::task::JoinSet;
 
 pub(super) type Reports = Vec<(StateId, HolderReport)>;
@@ -31,6 +32,14 @@ pub(super) struct PutRole {
     pub(super) holder_nodes: Vec<NodeRef>,
     /// Whether the receiver must wait for [`StoreRequest::Confirm`] before it becomes current.
     pub(super) is_provisional: bool,
+}
+
+/// Whose reports a survey waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Patience {
+    All,
+    /// A client waits, so a late node counts as silent once the other reports prove the newest version.
+    Quorum,
 }
 
 impl HolderClient {
@@ -133,6 +142,19 @@ impl HolderClient {
         peers: Vec<StatePeer>,
         request: &StoreRequest,
     ) -> Vec<(StatePeer, Result<Reports>)> {
+        let mut asking = self.ask_each(peers, request);
+        let mut answers = Vec::new();
+        while let Some(answer) = asking.join_next().await {
+            answers.extend(answer);
+        }
+        answers
+    }
+
+    fn ask_each(
+        &self,
+        peers: Vec<StatePeer>,
+        request: &StoreRequest,
+    ) -> JoinSet<(StatePeer, Result<Reports>)> {
         let ask = |peer| {
             let client = self.clone();
             let request = request.clone();
@@ -141,13 +163,7 @@ impl HolderClient {
                 (peer, answer)
             }
         };
-
-        let mut asking: JoinSet<_> = peers.into_iter().map(ask).collect();
-        let mut answers = Vec::new();
-        while let Some(answer) = asking.join_next().await {
-            answers.extend(answer);
-        }
-        answers
+        peers.into_iter().map(ask).collect()
     }
 
     /// Sends `request` to all `peers` and merges their reports. Fails if a peer rejects a claim.
@@ -156,19 +172,44 @@ impl HolderClient {
         peers: Vec<StatePeer>,
         request: &StoreRequest,
     ) -> Result<StateSurvey> {
-        let mut survey = StateSurvey::default();
-        for (peer, answer) in self.call_all(peers, request).await {
+        self.add_reports(StateSurvey::default(), peers, request, Patience::All).await
+    }
+
+    /// Like [`Self::collect_reports`], and adds the reports to `survey`.
+    pub(super) async fn add_reports(
+        &self,
+        mut survey: StateSurvey,
+        peers: Vec<StatePeer>,
+        request: &StoreRequest,
+        patience: Patience,
+    ) -> Result<StateSurvey> {
+        let (began, me) = (Instant::now(), self.network().me().name);
+        survey.silent.extend(peers.iter().map(|peer| peer.name.clone()));
+        let mut asking = self.ask_each(peers, request);
+        let mut limit = Duration::MAX;
+        while let Ok(Some(Ok((peer, answer)))) = timeout(limit, asking.join_next()).await {
             match answer {
                 Ok(reports) => survey.reports.extend(reports.into_iter().map(|(_, report)| report)),
                 Err(StateError::Fenced) => return Err(StateError::Fenced),
-                Err(_) => survey.silent.push(peer.name),
+                Err(_) => continue,
             }
+            survey.silent.retain(|name| *name != peer.name);
+
+            let is_enough =
+                patience == Patience::Quorum && !survey.silent.contains(&me) && survey.is_conclusive();
+            limit = if is_enough { began.elapsed().max(STRAGGLER_WAIT) } else { Duration::MAX };
         }
         Ok(survey)
     }
 
     pub(super) async fn survey(&self, id: StateId) -> Result<StateSurvey> {
-        let mut survey = self.collect_reports(self.live_nodes(), &StoreRequest::Look(id)).await?;
+        self.survey_with(id, Patience::All).await
+    }
+
+    pub(super) async fn survey_with(&self, id: StateId, patience: Patience) -> Result<StateSurvey> {
+        let mut survey = self
+            .add_reports(StateSurvey::default(), self.live_nodes(), &StoreRequest::Look(id), patience)
+            .await?;
         survey.add_unasked_peers(|node| self.network().is_gone(node));
         Ok(survey)
     }
@@ -203,7 +244,7 @@ impl HolderClient {
             return Ok(complete);
         }
 
-        let survey = self.survey(copy.id).await?;
+        let survey = self.survey_with(copy.id, Patience::Quorum).await?;
         let mut sources = self.live_nodes();
         sources.retain(|peer| {
             survey.reports.iter().any(|report| report.node == peer.name && report.stored.has_data)

@@ -4,7 +4,7 @@ use crate::{FrameLink, Network, Seeds, StatePeer};
 use proto::id::{NodeName, NodeRef, Tag, Zone};
 use proto::wire::{Phase, StateStream};
 use ringway_cluster::announcements::{Announcement, Values};
-use ringway_cluster::{Cluster, Links};
+use ringway_cluster::{Cluster, Links, SeatStatus};
 use ringway_runtime::{BoxFuture, boxed};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -33,6 +33,25 @@ impl Announcement for HoldsNothing {
 
     fn read(values: &Values) -> Option<Self> {
         values.parse("empty").map(Self)
+    }
+}
+
+/// Whether a node lets owners acknowledge a change without one of its holders.
+pub struct AllowsLag(pub bool);
+
+impl Announcement for AllowsLag {
+    fn write(&self, values: &mut Values) {
+        values.set("lag", self.0);
+    }
+
+    fn read(values: &Values) -> Option<Self> {
+        values.parse("lag").map(Self)
+    }
+}
+
+impl StateNetwork {
+    fn tag_of(&self, name: &NodeName) -> Tag {
+        Tag::from_name(self.links.cluster_name().as_str(), name)
     }
 }
 
@@ -69,6 +88,11 @@ impl Network for StateNetwork {
 
     fn was_empty(&self, node: NodeRef) -> bool {
         matches!(self.cluster.announced_by(node), Some(HoldsNothing(true)))
+    }
+
+    fn may_holders_lag(&self) -> bool {
+        let mut nodes = self.others().into_iter().map(|peer| peer.node).chain([self.cluster.me()]);
+        nodes.all(|node| matches!(self.cluster.announced_by(node), Some(AllowsLag(true))))
     }
 
     fn is_forming(&self) -> bool {
@@ -112,7 +136,15 @@ impl Network for StateNetwork {
     fn is_forgotten(&self, name: &NodeName) -> bool {
         // Check for the usual empty list first: every poll of the store asks about each node, and a tag is a hash.
         let forgotten = self.cluster.forgotten();
-        !forgotten.is_empty() && forgotten.contains(Tag::from_name(self.links.cluster_name().as_str(), name))
+        !forgotten.is_empty() && forgotten.contains(self.tag_of(name))
+    }
+
+    fn seat_of(&self, name: &NodeName) -> SeatStatus {
+        self.cluster.seat_of(self.tag_of(name))
+    }
+
+    fn has_exited(&self, name: &NodeName) -> bool {
+        self.cluster.has_exited(self.tag_of(name))
     }
 
     fn has_ended(&self, node: NodeRef) -> bool {

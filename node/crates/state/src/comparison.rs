@@ -62,7 +62,9 @@ async fn compare(client: &HolderClient, peer: &StatePeer, tenure: Tenure) -> Res
         let copies = holder.copies_after(after, PAGE_SIZE);
         let entry = |copy: &Arc<LocalCopy>| {
             copy.read_status(|status| {
-                let is_wanted = status.current_in != Some(tenure) && status.settled_head().is_some();
+                let is_wanted = status.current_in != Some(tenure)
+                    && status.settled_head().is_some()
+                    && !status.stored.is_fill;
                 let version = status.known_head().map(|head| head.version).unwrap_or_default();
                 ListEntry { id: copy.id, version, is_wanted }
             })

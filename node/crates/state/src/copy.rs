@@ -40,6 +40,11 @@ pub(super) struct CopyStatus {
     pub(super) released: StateVersion,
     /// Whether this node wrote the version and no standby has stored it.
     pub(super) is_unconfirmed: bool,
+    /// Whether this node wrote the version, and has accepted no other node's claim since. No later change was then
+    /// acknowledged.
+    pub(super) is_last_writer: bool,
+    /// Whether this node wrote the version, and a standby has failed to store it after the save.
+    pub(super) is_standby_behind: bool,
     /// The term in which this node has created the state, until a save succeeds.
     unsaved_creation: Option<u64>,
     /// The incarnations that the owner sent the version to. A later incarnation of a holder may have an empty disk.
@@ -48,6 +53,11 @@ pub(super) struct CopyStatus {
 }
 
 impl CopyStatus {
+    fn record_claim(&mut self, claim: OwnershipClaim) {
+        self.is_last_writer &= self.stored.claim.as_ref().is_some_and(|former| former.by == claim.by);
+        self.stored.claim = Some(claim);
+    }
+
     /// Returns whether no client was ever told that any of this copy's content is saved.
     pub(super) fn is_unacknowledged(&self) -> bool {
         self.stored.head.as_ref().is_some_and(|head| Some(head.version.term) == self.unsaved_creation)
@@ -55,8 +65,8 @@ impl CopyStatus {
 
     /// Returns the stored metadata. If this node has no data, the head is the newest one that it has heard of.
     pub(super) fn known_metadata(&self) -> StoredMetadata {
-        let StoredMetadata { claim, has_data, .. } = &self.stored;
-        StoredMetadata { claim: claim.clone(), head: self.known_head().cloned(), has_data: *has_data }
+        let StoredMetadata { ref claim, has_data, is_fill, .. } = self.stored;
+        StoredMetadata { claim: claim.clone(), head: self.known_head().cloned(), has_data, is_fill }
     }
 
     /// Returns the head of [`Self::known_metadata`].
@@ -85,6 +95,17 @@ impl CopyStatus {
         };
         self.stored.head.as_ref().filter(is_settled)
     }
+}
+
+/// Why a node stores a version.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum CopyRole {
+    /// This node owns the state. `current_in` is its tenure if the copy is current from now on.
+    Writer { current_in: Option<Tenure> },
+    /// The owner counts on the copy.
+    Standby { current_in: Option<Tenure> },
+    /// The node may become a holder later.
+    Fill,
 }
 
 /// The holders that have reported the same version as this node during one tenure.
@@ -156,6 +177,14 @@ impl LocalCopy {
 
     pub(super) fn mark_unconfirmed(&self) {
         self.status.locked().is_unconfirmed = true;
+    }
+
+    pub(super) fn mark_standby_behind(&self) {
+        self.status.locked().is_standby_behind = true;
+    }
+
+    pub(super) fn clear_standby_behind(&self) {
+        self.status.locked().is_standby_behind = false;
     }
 
     pub(super) fn set_unsaved_creation(&self, term: Option<u64>) {
@@ -284,11 +313,10 @@ impl LocalCopy {
             return Err(StateError::Fenced);
         }
 
-        let stored = StoredMetadata { claim: Some(claim), ..stored };
         if let Some(pack) = &mut *pack {
-            pack.commit(stored.clone())?;
+            pack.commit(StoredMetadata { claim: Some(claim.clone()), ..stored })?;
         }
-        self.status.locked().stored = stored;
+        self.status.locked().record_claim(claim);
         Ok(())
     }
 
@@ -312,7 +340,7 @@ impl LocalCopy {
         if status.stored.term() > seen_term {
             return Err(StateError::Fenced);
         }
-        status.stored.claim = Some(claim);
+        status.record_claim(claim);
         Ok(())
     }
 
@@ -329,12 +357,12 @@ impl LocalCopy {
         Ok(has_diverged)
     }
 
-    /// Stores a version durably. `current_in` is this node's tenure if the owner counts it as a holder from now on.
+    /// Stores a version durably.
     pub(super) fn commit(
         &self,
         head: StateHead,
         content: Option<&CompleteVersion>,
-        current_in: Option<Tenure>,
+        role: CopyRole,
         holder_nodes: Vec<NodeRef>,
     ) -> Result<()> {
         self.with_pack(|pack| {
@@ -354,7 +382,11 @@ impl LocalCopy {
 
             let claim =
                 head.holders.first().map(|owner| OwnershipClaim::of_holder(version.term, owner.clone()));
-            let stored = StoredMetadata { claim, head: Some(head), has_data: content.is_some() };
+            let (is_fill, current_in) = match role {
+                CopyRole::Writer { current_in } | CopyRole::Standby { current_in } => (false, current_in),
+                CopyRole::Fill => (before.is_fill || !before.has_data, None),
+            };
+            let stored = StoredMetadata { claim, head: Some(head), has_data: content.is_some(), is_fill };
             match content {
                 Some(_) => pack.commit(stored.clone())?,
                 None => pack.clear(stored.clone())?,
@@ -364,11 +396,14 @@ impl LocalCopy {
             let is_recreated =
                 before.timeline_id().is_some_and(|former| Some(former) != stored.timeline_id());
 
+            let is_writer = matches!(role, CopyRole::Writer { .. });
             let mut status = self.status.locked();
             *status = CopyStatus {
                 stored,
                 is_damaged: false,
                 is_unconfirmed: false,
+                is_last_writer: is_writer,
+                is_standby_behind: status.is_standby_behind && is_writer,
                 holder_nodes,
                 agreement: Default::default(),
                 current_in: current_in.filter(|_| version > status.released),

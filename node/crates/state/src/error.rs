@@ -9,7 +9,7 @@ use std::io;
 pub enum StateError {
     #[error("node {0} is using the state")]
     OwnedBy(NodeName),
-    #[error("absent nodes may have a newer copy: {}; start them, or run {} if they are gone for good", join_list(.0), forget_commands(.0))]
+    #[error("absent nodes may have a newer copy: {}; start them, or run {} if they are gone for good", join_list(.0), forget_command(.0))]
     AwaitingNodes(Vec<NodeName>),
     #[error(
         "the running nodes have no saved state, and their missing seeds may have some; start those nodes, remove the seeds, or run `ringway forget NAME` for each"
@@ -133,9 +133,9 @@ impl StateError {
     }
 }
 
-/// Returns the command that forgets each of these nodes.
-pub fn forget_commands(names: &[impl std::fmt::Display]) -> String {
-    join_list(names.iter().map(|name| format!("`ringway forget {name}`")))
+/// Returns the command that forgets these nodes.
+pub fn forget_command(names: &[impl std::fmt::Display]) -> String {
+    format!("`ringway forget {}`", Vec::from_iter(names.iter().map(ToString::to_string)).join(" "))
 }
 
 pub(crate) fn is_disk_full(error: &io::Error) -> bool {
@@ -163,5 +163,5 @@ pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + 
 fn remedy_names_the_absent_nodes() {
     let names = ["a", "b"].map(|name| name.parse().expect("a name"));
     let text = StateError::AwaitingNodes(names.into()).to_string();
-    assert!(text.contains("`ringway forget a`, `ringway forget b`"), "{text}");
+    assert!(text.contains("`ringway forget a b`"), "{text}");
 }

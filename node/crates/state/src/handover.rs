@@ -13,7 +13,7 @@ use super::repair;
 use super::roster;
 use super::states::States;
 use super::transfer::{self, StoreRequest};
-use crate::decide::survey::HolderReport;
+use crate::decide::survey::{HolderReport, opens_at};
 use crate::timers::{HANDOVER_POLL, HANDOVER_RETRY};
 use proto::wire::{StateHead, StateId};
 use std::sync::Arc;
@@ -35,6 +35,7 @@ pub async fn finish(states: &States) {
     // Each poll iterates over all states, including confirmed ones, so poll less often as the handover goes on.
     let began = Instant::now();
     while !states.holder().ownerships().is_empty()
+        || !states.holder().transfers.is_empty()
         || (has_heir(states) && unconfirmed_copies(states).next().is_some())
         || !history::sharing::is_handed_over(states.holder())
     {
@@ -161,15 +162,19 @@ async fn hand_over(states: Arc<States>, copy: Arc<LocalCopy>, head: StateHead) -
     if copy.term() == head.version.term {
         holders.retain(|peer| head.holders.contains(&peer.name));
     }
-    // Only a current copy counts: any other could not be opened until this node returned.
-    if confirm(&states, &copy, holders, |report| report.is_current).await {
+    // Only a copy that can be opened without this node counts.
+    let is_usable = |report: &HolderReport| {
+        let opens = |head| opens_at(head, &report.holder_nodes, &states.holder().remaining_nodes());
+        report.is_current && report.stored.head.as_ref().is_some_and(opens)
+    };
+    if confirm(&states, &copy, holders, is_usable).await {
         return Ok(());
     }
 
     let transfer = repair::maintain_copy(&states, copy.clone(), Duration::ZERO).await;
     // While a state waits for absent nodes, no copy can become current.
     let is_waiting = matches!(transfer, Err(StateError::AwaitingNodes(_) | StateError::UnknownTo(_)));
-    confirm(&states, &copy, remaining_nodes(&states), |report| is_waiting || report.is_current).await;
+    confirm(&states, &copy, remaining_nodes(&states), |report| is_waiting || is_usable(report)).await;
     transfer
 }
 

@@ -26,6 +26,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
+use tokio_util::task::TaskTracker;
 
 /// Maximum number of reports in one reply.
 pub(super) const PAGE_SIZE: usize = 1_000;
@@ -65,7 +66,9 @@ pub struct Holder {
     pub(super) lists_compared: Notify,
     pub(super) clocks: PeerClocks,
     started: Instant,
-    allows_one_copy: bool,
+    pub(super) allows_one_copy: bool,
+    /// The versions on their way to this node's standbys.
+    pub(super) transfers: TaskTracker,
     /// Counts the running transfers that create a new copy on this node. Each transfer holds a clone of this `Arc`.
     pub(super) fills: Arc<()>,
     last_batch: Mutex<Option<Instant>>,
@@ -104,6 +107,7 @@ impl Holder {
             clocks: PeerClocks::new(store.clock.clone()),
             started: Instant::now(),
             allows_one_copy,
+            transfers: TaskTracker::new(),
             ended_nodes: Mutex::new(roster.ended.iter().copied().collect()),
             store,
             network,
@@ -216,7 +220,7 @@ impl Holder {
             lease_rebuilds: network.lease_rebuilds(),
             uptime: self.started.elapsed(),
         };
-        standing.observe(observation, |name| network.is_forgotten(name));
+        standing.observe(observation, |name| network.is_forgotten(name), |name| network.seat_of(name));
         standing
     }
 
@@ -340,6 +344,12 @@ impl Holder {
             |peer: &StatePeer| head.holders.first() == Some(&peer.name) && holder_nodes.contains(&peer.node);
         (holder_nodes.contains(&self.network.me().node) && self.network.others().iter().any(is_owner))
             .then_some(tenure)
+    }
+
+    /// Returns the nodes that are neither joining nor draining, which may include this one.
+    pub(super) fn remaining_nodes(&self) -> Vec<NodeRef> {
+        let nodes = self.network.others().into_iter().chain([self.network.me()]);
+        nodes.filter(|peer| peer.is_active).map(|peer| peer.node).collect()
     }
 
     pub(super) fn incarnations_of(&self, names: &[NodeName]) -> Vec<NodeRef> {

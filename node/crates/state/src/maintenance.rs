@@ -124,7 +124,8 @@ impl Maintenance {
             let (tenure, restarting, has_compared) = {
                 let standing = self.states.holder().standing();
                 let has_compared = nodes[1..].iter().all(|peer| standing.has_compared(peer.node));
-                (standing.tenure(), standing.restarting_nodes(), has_compared)
+                let restarting = standing.restarting_nodes(|name| self.states.network().has_exited(name));
+                (standing.tenure(), restarting, has_compared)
             };
 
             if nodes != self.nodes {
@@ -253,6 +254,7 @@ impl Maintenance {
             && (active_count > 1 || may_write_alone)
             && (status.current_in != Some(self.tenure)
                 || status.is_unconfirmed
+                || status.is_standby_behind
                 || copies < head.holders.len().max(active_count.min(STANDBYS + 1))
                 || (copies == staying.len() && self.is_confined_to_zone(status))
                 || is_expired(head, policies.get(&head.label.route).copied(), clocks_s, unused_for))

@@ -4,6 +4,7 @@ use crate::timers::FRAME_TIMEOUT;
 use bytes::Bytes;
 use proto::id::{NodeName, NodeRef, Zone};
 use proto::wire::StateStream;
+use ringway_cluster::SeatStatus;
 use ringway_runtime::BoxFuture;
 use ringway_runtime::awake::timeout;
 use serde::Serialize;
@@ -51,6 +52,12 @@ pub trait Network: Debug + Send + Sync {
         false
     }
 
+    /// Returns whether every node expects that a holder may lack the latest change. A node of 0.8.0 does not, and neither
+    /// does one with `min_state_copies = 1`, which must be able to continue from its own copy.
+    fn may_holders_lag(&self) -> bool {
+        true
+    }
+
     /// Returns whether so many nodes are joining that work with every peer should wait.
     fn is_forming(&self) -> bool {
         false
@@ -79,6 +86,15 @@ pub trait Network: Debug + Send + Sync {
 
     /// Returns whether an operator has declared the node permanently gone.
     fn is_forgotten(&self, name: &NodeName) -> bool;
+
+    fn seat_of(&self, _name: &NodeName) -> SeatStatus {
+        SeatStatus::Unknown
+    }
+
+    /// Returns whether the process of an absent node is known to have exited, as opposed to being silent.
+    fn has_exited(&self, _name: &NodeName) -> bool {
+        true
+    }
 
     /// Returns whether the cluster has agreed that this incarnation has ended.
     fn has_ended(&self, node: NodeRef) -> bool;

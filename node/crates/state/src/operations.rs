@@ -1,5 +1,6 @@
 //! Operator commands for states: export, import and delete.
 
+use super::client::Patience;
 use super::copy::LocalCopy;
 use super::decide::rules::Rule;
 use super::disk::chunks::CompleteVersion;
@@ -67,7 +68,7 @@ impl Export {
         let mut fetched: Option<Arc<LocalCopy>> = None;
         let mut failure = StateError::Damaged;
         for _ in 0..EXPORT_ATTEMPTS {
-            let survey = states.client.survey(id).await?;
+            let survey = states.client.survey_with(id, Patience::Quorum).await?;
             let head = choose(&survey)?;
             let root = head.root.ok_or(StateError::NotFound)?;
             let (store, local_head) = (states.store().clone(), head.clone());

@@ -1,13 +1,14 @@
 //! Gives many small, idle states new holders, with one message per node for each step of a batch.
 //!
 //! The steps are those of a [save](super::replication): fill the new holders, claim the state and release the dropped
-//! holders, store the new version, and confirm it. No survey is needed, because this node is current and every living
-//! holder must accept the claim. A state for which a step fails is left to the caller, which opens it in the usual way.
+//! holders, store the new version, and confirm it. No survey is needed, because this node is current, it is the last
+//! writer or at most one holder has ended, and every living holder must have the same version. A state for which a step
+//! fails is left to the caller, which opens it in the usual way.
 
 use super::batch;
 use super::comparison::needs_pointers;
 use super::decide::placement;
-use super::decide::survey::OwnershipClaim;
+use super::decide::survey::{OwnershipClaim, is_read_quorum};
 use super::network::StatePeer;
 use super::states::States;
 use super::transfer::{self, BatchItem, Step};
@@ -129,6 +130,10 @@ impl<'a> Relocation<'a> {
         let from: Vec<_> = nodes.filter(|node| status.holder_nodes.contains(node)).collect();
         let is_accounted_for = |node: &NodeRef| from.contains(node) || self.states.network().is_gone(*node);
         if from.first() != Some(&self.nodes[0].node) || !status.holder_nodes.iter().all(is_accounted_for) {
+            return None;
+        }
+
+        if !is_read_quorum(from.len(), before) && !status.is_last_writer {
             return None;
         }
 

@@ -7,10 +7,9 @@ use crate::names::{live_label, stored_heads};
 use ringway_config::{Config, ProjectDir, Route, has_unsaved_homes};
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use tempfile::NamedTempFile;
 
 #[derive(Debug, thiserror::Error)]
 pub enum PossiblyRenamed {
@@ -45,12 +44,7 @@ pub(crate) fn record(project: &ProjectDir, routes: &[Arc<Route>]) -> io::Result<
     if fs::read(&list).map_or(names.is_empty(), |former| former == text) {
         return Ok(());
     }
-
-    let mut file = NamedTempFile::new_in(&project.path)?;
-    file.write_all(&text)?;
-    file.as_file().sync_all()?;
-    file.persist(list)?;
-    Ok(())
+    ringway_os::replace_file(&list, &text)
 }
 
 /// Checks that one edit has not both removed a route with saved data and added one that would start empty. Blocks.

@@ -114,12 +114,6 @@ async fn try_maintain_copy(states: &States, copy: Arc<LocalCopy>, unused_for: Du
         return Ok(());
     }
 
-    // The holders restore the copies faster, and a caller would wait while this node has the state open.
-    let is_dropped = !newest.holders.contains(&states.network().me().name);
-    if is_dropped && states.store().is_slow() && survey.reports.iter().any(|report| report.is_current) {
-        return Ok(());
-    }
-
     let volume = states.try_open_with_survey(copy.id, OpenMode::Existing, Some(survey.clone())).await?;
     let mut draft = volume.draft().await;
     let clocks_s: Vec<_> = survey.reports.iter().filter_map(|report| report.now_s).collect();

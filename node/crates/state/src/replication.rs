@@ -1,26 +1,27 @@
 //! Writes an owner's versions to its own disk and to its standbys.
 //!
-//! A version is saved once all its holders have synced it. A failing standby is dropped only if another one works,
-//! and only after it has been notified or has ended. A new standby is filled in the background before it becomes a
-//! holder, and becomes current once the other holders know of it. Some standby is current throughout, so that the
-//! owner can die at any moment.
+//! A version is saved once a majority of its holders has synced it: the owner and one standby, which is outside the owner's
+//! zone if any standby is. The other standby [catches up](super::feed) afterwards.
 //!
-//! A standby with a slow disk counts as failing, unless the state needs it for a copy outside the owner's zone.
+//! A reader must know whom to ask, so a change of the holders needs all of them. A failing standby is dropped only if
+//! another one works, and only after it has been notified or has ended. A new standby is filled in the background before it
+//! becomes a holder, and becomes current once the other holders know of it. Some standby is current throughout, so that
+//! the owner can die at any moment.
 
 use super::client::{HolderClient, PutRole};
-use super::copy::LocalCopy;
+use super::copy::{CopyRole, LocalCopy};
 use super::decide::continuation::{self, Continuation};
 use super::decide::placement;
 use super::decide::rules::Rule;
 use super::decide::standing::Tenure;
 use super::disk::chunks::CompleteVersion;
 use super::error::{Result, StateError};
+use super::feed::{Feed, Put, PutOutcome};
 use super::network::StatePeer;
-use super::standby::{Fill, slow_disk_error};
+use super::standby::Fill;
 use super::transfer::StoreRequest;
 use crate::timers::{
     FAILURE_COOLDOWN, RESPONSE_TIMEOUT, SAVE_RETRY_MAX, SAVE_RETRY_MIN, SAVE_TIMEOUT, SILENCE_RETRY,
-    SLOW_SYNC,
 };
 use bytes::Bytes;
 use proto::id::{NodeName, NodeRef};
@@ -28,10 +29,11 @@ use proto::wire::{ChunkHash, StateHead, StateVersion};
 use ringway_decisions::records::STANDBYS;
 use ringway_decisions::zones;
 use ringway_runtime::awake::{Instant, timeout, timeout_at};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -51,15 +53,10 @@ pub(super) struct AcceptedClaim {
     pub(super) standbys: Vec<StatePeer>,
     /// The other nodes that may believe that their copy is current.
     pub(super) current: Vec<NodeRef>,
+    /// The standbys that all current nodes are known to count as the holders, together with this node. Empty if there are none.
+    pub(super) agreed: BTreeSet<NodeRef>,
     /// The head from which the owner continues.
     pub(super) head: StateHead,
-}
-
-/// The result of sending a version to a peer.
-#[derive(Debug)]
-struct PutOutcome {
-    peer: StatePeer,
-    result: Result<()>,
 }
 
 #[derive(Debug)]
@@ -80,8 +77,9 @@ pub(super) struct Replication {
     outgoing: Option<NodeRef>,
     /// The root of the last version that got enough copies.
     replicated: Option<ChunkHash>,
-    /// The standbys that have all stored the last version. Empty after a failed write.
-    written_to: Vec<NodeRef>,
+    /// The standbys that all current nodes know of. Empty during a change of the holders.
+    agreed: BTreeSet<NodeRef>,
+    feeds: BTreeMap<NodeRef, Arc<Feed>>,
     /// The new standbys that are receiving their first copy.
     filling: Vec<NodeRef>,
     fills: JoinSet<PutOutcome>,
@@ -90,10 +88,8 @@ pub(super) struct Replication {
     last_failure: String,
     /// The failing standbys that have not responded, as opposed to those that have refused.
     silent: Vec<NodeRef>,
-    /// A standby whose disk has delayed the last write, and that stays until another node can replace it.
-    lagging: Option<NodeRef>,
     /// Set while no client waits for the writes, so that a third copy matters more than speed.
-    pub(super) accepts_slow_disks: bool,
+    pub(super) awaits_all_holders: bool,
     /// Whether a node has rejected a version because of a newer claim.
     is_fenced: bool,
 }
@@ -110,14 +106,14 @@ impl Replication {
             is_first_version: claimed.head.root.is_none(),
             outgoing: None,
             replicated: claimed.head.root.filter(|_| !copy.status().is_unconfirmed),
-            written_to: Vec::new(),
+            agreed: claimed.agreed,
+            feeds: BTreeMap::new(),
             filling: Vec::new(),
             fills: JoinSet::new(),
             failed: HashMap::new(),
             last_failure: String::new(),
             silent: Vec::new(),
-            lagging: None,
-            accepts_slow_disks: false,
+            awaits_all_holders: false,
             is_fenced: false,
         }
     }
@@ -222,7 +218,7 @@ impl Replication {
                 self.last_failure = format!(
                     "down without a drain: {}; start a node, run {}, or set min_state_copies = 1",
                     ringway_text::join_list(&required),
-                    crate::error::forget_commands(&required)
+                    crate::error::forget_command(&required)
                 );
             }
 
@@ -266,31 +262,7 @@ impl Replication {
         StateError::Unconfirmed(self.last_failure.clone())
     }
 
-    /// Returns whether the state can do without a slow `peer`: another standby stays, and survives the loss of this
-    /// node's zone if `peer` does.
-    fn can_spare(&self, peer: &StatePeer) -> bool {
-        let own_zone = self.client.network().me().zone;
-        let is_near = |peer: &StatePeer| zones::is_same_zone(own_zone.as_ref(), peer.zone.as_ref());
-        let is_as_good = |other: &StatePeer| {
-            other.node != peer.node && other.is_active && (is_near(peer) || !is_near(other))
-        };
-        self.healthy_standbys().any(is_as_good) && self.avoids_slow_disks() && !self.is_last_current(peer)
-    }
-
-    /// Returns whether `peer` is the only standby that could prove the latest version if this node died now.
-    fn is_last_current(&self, peer: &StatePeer) -> bool {
-        self.healthy_standbys()
-            .map(|standby| standby.node)
-            .filter(|node| self.current.contains(node))
-            .eq([peer.node])
-    }
-
-    /// An owner whose own disk is slow would gain nothing.
-    fn avoids_slow_disks(&self) -> bool {
-        !self.accepts_slow_disks && !self.client.holder.store.is_slow()
-    }
-
-    /// Updates the standbys to match the membership, and starts filling new ones. Returns whether the holders changed.
+    /// Updates the standbys to match the membership, and starts filling new ones. Returns whether they need a write.
     pub(super) fn choose_standbys(&mut self, head: &mut StateHead) -> bool {
         while let Some(Ok(filled)) = self.fills.try_join_next() {
             self.handle_new_standby_outcome(filled);
@@ -304,12 +276,7 @@ impl Replication {
             before.iter().filter_map(|standby| others.iter().find(|peer| peer.node == standby.node).cloned()),
         );
 
-        if let Some(lagging) = self.standbys.iter().find(|peer| Some(peer.node) == self.lagging).cloned()
-            && self.can_spare(&lagging)
-        {
-            self.lagging = None;
-            self.record_result(&lagging, &Err(slow_disk_error()));
-        }
+        self.review_late_standbys();
 
         let own_zone = self.client.network().me().zone;
         let active = self.healthy_standbys().filter(|peer| peer.is_active);
@@ -341,10 +308,9 @@ impl Replication {
         });
 
         // A standby in a new zone replaces an existing standby once it has received its copy. While the state has no
-        // standby, prefer a working node to a failed node in another zone. A lagging standby's zone needs another node.
+        // standby, prefer a working node to a failed node in another zone.
         let candidates = staying.iter().chain(&filling).chain(&others).map(|peer| {
-            let is_last_resort =
-                (!has_standby && self.failed.contains_key(&peer.node)) || self.lagging == Some(peer.node);
+            let is_last_resort = !has_standby && self.failed.contains_key(&peer.node);
             (peer, if is_last_resort { own_zone.as_ref() } else { peer.zone.as_ref() })
         });
         let desired = zones::pick_across_zones(own_zone.as_ref(), candidates, STANDBYS);
@@ -356,14 +322,25 @@ impl Replication {
                 copy: self.copy.clone(),
                 head: head.clone(),
                 is_first_version: self.is_first_version,
-                needs_fast_disk: self.can_spare(&peer),
                 peer,
             };
             self.fills.spawn(async move { PutOutcome { result: fill.run().await, peer: fill.peer } });
         }
 
-        self.written_to != self.standbys.iter().map(|peer| peer.node).collect::<Vec<_>>()
+        self.agreed != self.standby_nodes()
             || !self.copy.is_current_in(self.claimed_in)
+            || self.copy.read_status(|status| status.is_standby_behind)
+    }
+
+    /// Gives up the standbys that have refused a version after its save. A silent one stays, since dropping it would make
+    /// the next save wait for its response.
+    fn review_late_standbys(&mut self) {
+        for peer in self.standbys.clone() {
+            let failure = self.feeds.get(&peer.node).and_then(|feed| feed.take_late_failure());
+            if let Some(refusal) = failure.filter(|error| !is_unanswered(error)) {
+                self.record_result(&peer, &Err(refusal));
+            }
+        }
     }
 
     /// Waits until one new standby has received its copy, and then up to `grace` for the others.
@@ -391,9 +368,7 @@ impl Replication {
         };
         self.is_fenced |= matches!(error, StateError::Fenced);
         self.failed.insert(peer.node, Instant::now());
-        if let StateError::Io(cause) = error
-            && matches!(cause.kind(), io::ErrorKind::TimedOut | io::ErrorKind::ConnectionAborted)
-        {
+        if is_unanswered(error) {
             self.silent.push(peer.node);
         }
         let failure = format!("{}: {error}", peer.name);
@@ -411,15 +386,19 @@ impl Replication {
         self.standbys.iter().filter(|peer| !self.failed.contains_key(&peer.node))
     }
 
+    fn standby_nodes(&self) -> BTreeSet<NodeRef> {
+        self.standbys.iter().map(|peer| peer.node).collect()
+    }
+
     fn holders(&self) -> Vec<NodeName> {
         let standbys = self.standbys.iter().map(|peer| peer.name.clone());
         [self.client.network().me().name].into_iter().chain(standbys).collect()
     }
 
-    /// Sends one version to all holders; returns whether all have stored it.
+    /// Sends one version to all holders, and returns whether enough of them have stored it.
     async fn write(&mut self, head: &mut StateHead, content: &VersionContent) -> Result<bool> {
         self.client.holder.save_returned_nodes(None).await?;
-        let standby_nodes: Vec<_> = self.standbys.iter().map(|peer| peer.node).collect();
+        let standby_nodes = self.standby_nodes();
         self.release_all_but(&standby_nodes, head).await?;
         if head.root != self.replicated {
             self.record_use(head).await;
@@ -431,90 +410,147 @@ impl Replication {
         head.version.seq += 1;
 
         if self.is_first_version {
-            self.current.clone_from(&standby_nodes);
+            self.current = Vec::from_iter(standby_nodes.clone());
+        }
+        if self.agreed != standby_nodes {
+            self.agreed.clear();
         }
         let began = Instant::now();
-        let holder_nodes = [&[self.client.network().me().node][..], &standby_nodes].concat();
-        let mut puts = JoinSet::new();
-        let mut new_holders = Vec::new();
-        for peer in &self.standbys {
-            let is_new = !self.current.contains(&peer.node) && Rule::ConfirmLater.is_enabled();
-            if is_new {
-                new_holders.push(peer.clone());
-            }
-            let role = PutRole { holder_nodes: holder_nodes.clone(), is_provisional: is_new };
-            puts.spawn(self.put(peer.clone(), head, role, content.new_chunks.clone()));
-        }
+        let holder_nodes =
+            Vec::from_iter([self.client.network().me().node].into_iter().chain(standby_nodes.clone()));
+        let is_new =
+            |peer: &&StatePeer| !self.current.contains(&peer.node) && Rule::ConfirmLater.is_enabled();
+        let new_holders = Vec::from_iter(self.standbys.iter().filter(is_new).cloned());
+        let outcomes = self.send_to_standbys(head, content, &holder_nodes, &new_holders);
 
-        self.written_to.clear();
         let is_current = self.copy.is_current_in(self.claimed_in) || self.standbys.is_empty();
         self.store(head, content, is_current.then_some(self.claimed_in), holder_nodes).await?;
-
-        self.wait_for_puts(puts, began).await?;
-        if self.healthy_standbys().count() < self.standbys.len() {
+        if !self.wait_for_standbys(outcomes, self.may_leave_one_behind(head), began).await? {
             return Ok(false);
         }
 
-        self.current.clone_from(&standby_nodes);
-        self.written_to = standby_nodes;
+        self.current = Vec::from_iter(standby_nodes.clone());
+        self.agreed = standby_nodes;
         self.copy.become_current(head.version, self.claimed_in);
         let confirmation = StoreRequest::Confirm { id: self.copy.id, version: head.version };
         self.client.call_all(new_holders, &confirmation).await;
         Ok(true)
     }
 
-    /// Records the outcome of each standby's put. Once one standby has succeeded, the other gets a limited time.
-    async fn wait_for_puts(&mut self, mut puts: JoinSet<PutOutcome>, began: Instant) -> Result<()> {
-        let mut pending = self.standbys.clone();
-        let mut fastest = None;
-        self.lagging = None;
-        while let Some(next) = pending.first().cloned() {
-            let PutOutcome { peer, result } = tokio::select! {
-                biased;
-                outcome = puts.join_next() => match outcome {
-                    Some(Ok(outcome)) => outcome,
-                    Some(Err(_)) | None => PutOutcome { peer: next, result: Err(io::Error::other("the transfer has ended").into()) },
+    fn send_to_standbys(
+        &mut self,
+        head: &StateHead,
+        content: &VersionContent,
+        holder_nodes: &[NodeRef],
+        new_holders: &[StatePeer],
+    ) -> mpsc::Receiver<PutOutcome> {
+        let (sender, outcomes) = mpsc::channel(holder_nodes.len());
+        self.copy.clear_standby_behind();
+        self.feeds.retain(|node, _| holder_nodes.contains(node));
+        for peer in &self.standbys {
+            let feed =
+                self.feeds.entry(peer.node).or_insert_with(|| Feed::new(self.client.clone(), peer.clone()));
+            feed.send(Put {
+                copy: self.copy.clone(),
+                head: head.clone(),
+                role: PutRole {
+                    holder_nodes: holder_nodes.to_vec(),
+                    is_provisional: new_holders.contains(peer),
                 },
-                error = self.wait_until_overdue(&next, fastest) => PutOutcome { peer: next, result: Err(error) },
-            };
-            self.record_result(&peer, &result);
-            match result {
-                Ok(()) => fastest = fastest.or(Some(began.elapsed())),
-                Err(StateError::Fenced) => return Err(StateError::Fenced),
-                Err(_) => {}
-            }
-            pending.retain(|other| *other != peer);
+                new_chunks: content.new_chunks.clone(),
+                outcomes: sender.clone(),
+            });
         }
-        Ok(())
+        outcomes
     }
 
-    /// Resolves when a write should go on without `peer`. `fastest` is the time that another standby has needed.
-    ///
-    /// Only the peer can tell a slow disk from a long distance or a busy moment.
-    async fn wait_until_overdue(&mut self, peer: &StatePeer, fastest: Option<Duration>) -> StateError {
-        let Some(fastest) = fastest.filter(|_| !self.is_last_current(peer)) else {
-            return std::future::pending().await;
-        };
-        let found_slow = async {
-            loop {
-                sleep(fastest.max(SLOW_SYNC)).await;
-                if self.client.has_slow_disk(peer).await {
-                    if self.can_spare(peer) {
-                        return slow_disk_error();
-                    }
-                    self.lagging = self.avoids_slow_disks().then_some(peer.node);
+    /// Returns whether `head` may be saved without one of the standbys.
+    fn may_leave_one_behind(&self, head: &StateHead) -> bool {
+        let network = self.client.network();
+        let are_holders_known = self.agreed == self.standby_nodes() || !Rule::AgreeOnHolders.is_enabled();
+        // A deletion must erase every copy, and a draining owner leaves nobody to send the version later.
+        let needs_all = self.awaits_all_holders || head.root.is_none() || network.is_draining();
+        self.standbys.len() == STANDBYS && are_holders_known && !needs_all && network.may_holders_lag()
+    }
+
+    /// Returns whether a copy at `peer` completes a majority that survives the loss of this node's zone.
+    fn completes_majority(&self, peer: &StatePeer) -> bool {
+        let own_zone = self.client.network().me().zone;
+        let is_near = |peer: &StatePeer| zones::is_same_zone(own_zone.as_ref(), peer.zone.as_ref());
+        !is_near(peer) || self.standbys.iter().all(is_near)
+    }
+
+    /// Returns whether enough standbys have stored a version: all, or a majority if one `may_lag`.
+    async fn wait_for_standbys(
+        &mut self,
+        mut outcomes: mpsc::Receiver<PutOutcome>,
+        may_lag: bool,
+        began: Instant,
+    ) -> Result<bool> {
+        let mut pending = self.standbys.clone();
+        let mut failures = Vec::new();
+        let mut deadline: Option<Instant> = None;
+        while let Some(next) = pending.first().cloned() {
+            let limit = match deadline {
+                Some(deadline) if !self.is_last_current(&next) => deadline - Instant::now(),
+                Some(_) | None => Duration::MAX,
+            };
+            let PutOutcome { peer, result } = match timeout(limit, outcomes.recv()).await {
+                Ok(Some(outcome)) => outcome,
+                Ok(None) => {
+                    PutOutcome { peer: next, result: Err(io::Error::other("the transfer has ended").into()) }
+                }
+                Err(overdue) => PutOutcome { peer: next, result: Err(overdue.into()) },
+            };
+            pending.retain(|other| other.node != peer.node);
+
+            match result {
+                Ok(()) => self.record_result(&peer, &result),
+                Err(StateError::Fenced) => {
+                    self.is_fenced = true;
+                    return Err(StateError::Fenced);
+                }
+                Err(_) => {
+                    failures.push(PutOutcome { peer, result });
+                    continue;
                 }
             }
-        };
-        let overdue = timeout(fastest.max(RESPONSE_TIMEOUT), found_slow).await;
-        overdue.unwrap_or_else(StateError::Io)
+            if may_lag && self.completes_majority(&peer) {
+                self.leave_to_feeds(failures, outcomes);
+                return Ok(true);
+            }
+            // The others get a limited time from the first success on.
+            deadline.get_or_insert(Instant::now() + began.elapsed().max(RESPONSE_TIMEOUT));
+        }
+
+        for PutOutcome { peer, result } in &failures {
+            self.record_result(peer, result);
+        }
+        Ok(failures.is_empty())
+    }
+
+    /// Treats the outcomes that a save has not needed as if they had come after it.
+    fn leave_to_feeds(&self, failures: Vec<PutOutcome>, mut outcomes: mpsc::Receiver<PutOutcome>) {
+        outcomes.close();
+        let unread = std::iter::from_fn(|| outcomes.try_recv().ok());
+        for PutOutcome { peer, result } in failures.into_iter().chain(unread) {
+            self.feeds[&peer.node].record_late(&self.copy, result);
+        }
+    }
+
+    /// Returns whether `peer` is the only standby that could prove the latest version if this node died now.
+    fn is_last_current(&self, peer: &StatePeer) -> bool {
+        self.healthy_standbys()
+            .map(|standby| standby.node)
+            .filter(|node| self.current.contains(node))
+            .eq([peer.node])
     }
 
     /// Sets the time of the last use by the fastest clock, so that a slow clock does not shorten the retention.
     async fn record_use(&self, head: &mut StateHead) {
         let holder = &self.client.holder;
         let is_unknown = |peer: &&StatePeer| {
-            !self.written_to.contains(&peer.node) && !holder.clocks.has_reading_of(&peer.name)
+            !self.agreed.contains(&peer.node) && !holder.clocks.has_reading_of(&peer.name)
         };
         let unknown = self.standbys.iter().filter(is_unknown).cloned().collect();
         self.client.call_all(unknown, &StoreRequest::Look(self.copy.id)).await;
@@ -533,28 +569,15 @@ impl Replication {
         let head = head.clone();
         let complete = content.complete.clone();
         let current_in = current_in.or(copy.status().current_in);
-        copy.run(move |copy| copy.commit(head, complete.as_deref(), current_in, holder_nodes)).await
-    }
-
-    fn put(
-        &self,
-        peer: StatePeer,
-        head: &StateHead,
-        role: PutRole,
-        new_chunks: Vec<Bytes>,
-    ) -> impl Future<Output = PutOutcome> + use<> {
-        let client = self.client.clone();
-        let copy = self.copy.clone();
-        let head = head.clone();
-        async move {
-            let result = client.put(&peer, &copy, head, role, new_chunks).await;
-            PutOutcome { peer, result }
-        }
+        copy.run(move |copy| {
+            copy.commit(head, complete.as_deref(), CopyRole::Writer { current_in }, holder_nodes)
+        })
+        .await
     }
 
     /// Notifies all other possibly current nodes, except `staying`, that they are no longer holders. Waits until each
     /// has responded or is gone.
-    async fn release_all_but(&mut self, staying: &[NodeRef], head: &mut StateHead) -> Result<()> {
+    async fn release_all_but(&mut self, staying: &BTreeSet<NodeRef>, head: &mut StateHead) -> Result<()> {
         let dropped: Vec<_> = self.current.iter().copied().filter(|node| !staying.contains(node)).collect();
         if dropped.is_empty() {
             return Ok(());
@@ -570,4 +593,10 @@ impl Replication {
         self.current.retain(|node| staying.contains(node));
         Ok(())
     }
+}
+
+/// Returns whether a peer has failed by its silence, as opposed to a refusal.
+fn is_unanswered(error: &StateError) -> bool {
+    let StateError::Io(cause) = error else { return false };
+    matches!(cause.kind(), io::ErrorKind::TimedOut | io::ErrorKind::ConnectionAborted)
 }

@@ -1,7 +1,6 @@
 //! Serves the requests that reach a [`Holder`].
 
-use super::copy::LocalCopy;
-use super::decide::standing::Tenure;
+use super::copy::{CopyRole, LocalCopy};
 use super::decide::survey::HolderReport;
 use super::error::{Result, StateError};
 use super::holder::{Holder, PAGE_SIZE};
@@ -39,7 +38,7 @@ impl Holder {
             self.save_returned_nodes(None).await?;
         }
         match request {
-            StoreRequest::Look(id) => return Ok(self.survey_reply(id, false)),
+            StoreRequest::Look(id) => return Ok(Reply::Reports(vec![(id, self.survey_report(id))])),
             StoreRequest::Find(nonce) => return reports(self.find_by_session(nonce)),
             StoreRequest::List { after } => {
                 return reports(self.copies_after(after, PAGE_SIZE).iter().map(|copy| copy.id).collect());
@@ -54,25 +53,32 @@ impl Holder {
                 }
                 let copy = self.copy(id);
                 let is_disk_down = self.store.is_down();
+                let was_last_writer = copy.read_status(|status| status.is_last_writer);
                 match copy.accept_claim_without_data(&claim, seen_term) {
                     Some(accepted) => accepted?,
                     None if is_disk_down => copy.accept_claim_in_memory(claim, seen_term)?,
                     None => copy.run(move |copy| copy.accept_claim(claim, seen_term)).await?,
                 }
-                return Ok(self.survey_reply(id, is_disk_down));
+
+                let mut report = self.survey_report(id);
+                report.is_disk_down |= is_disk_down;
+                report.is_current &= !is_disk_down;
+                report.may_lag &= !was_last_writer; // this claimant has yet to write
+                return Ok(Reply::Reports(vec![(id, report)]));
             }
             StoreRequest::Put { id, head, is_holder, mut holder_nodes, is_provisional, chunks } => {
                 if holder_nodes.is_empty() {
                     holder_nodes = self.incarnations_of(&head.holders);
                 }
                 let _fill = (!is_holder).then(|| self.fills.clone());
-                let tenure = if is_holder && !is_provisional {
+                let current_in = if is_holder && !is_provisional {
                     // An outdated request can't make a copy current, but it is no release either.
                     self.tenure_as_holder(&head, &holder_nodes).or_else(|| self.status(id)?.current_in)
                 } else {
                     None
                 };
-                self.put(link, id, head, tenure, holder_nodes, chunks).await?
+                let role = if is_holder { CopyRole::Standby { current_in } } else { CopyRole::Fill };
+                self.put(link, id, head, role, holder_nodes, chunks).await?
             }
             StoreRequest::Confirm { id, version } => self.confirm(&self.copy(id), version),
             StoreRequest::Batch(items) => return batch::serve(self, link, items).await.map(Reply::Outcomes),
@@ -112,12 +118,10 @@ impl Holder {
     }
 
     /// Reports on one state, and names the other nodes that a survey has to include.
-    fn survey_reply(&self, id: StateId, was_disk_down: bool) -> Reply {
-        let mut reports = self.reports(vec![id]);
-        reports[0].1.is_disk_down |= was_disk_down;
-        reports[0].1.is_current &= !was_disk_down;
-        reports[0].1.peers = self.network.others().into_iter().map(|peer| (peer.name, peer.node)).collect();
-        Reply::Reports(reports)
+    fn survey_report(&self, id: StateId) -> HolderReport {
+        let (_, report) = self.reports(vec![id]).remove(0);
+        let peers = self.network.others().into_iter().map(|peer| (peer.name, peer.node)).collect();
+        HolderReport { peers, ..report }
     }
 
     async fn put(
@@ -125,7 +129,7 @@ impl Holder {
         link: &mut FrameLink,
         id: StateId,
         head: StateHead,
-        current_in: Option<Tenure>,
+        role: CopyRole,
         holder_nodes: Vec<NodeRef>,
         chunk_count: usize,
     ) -> Result<()> {
@@ -143,7 +147,7 @@ impl Holder {
             Some(root) => Some(transfer::pull(link, &copy, root).await?),
             None => None,
         };
-        copy.run(move |copy| copy.commit(head, content.as_ref(), current_in, holder_nodes)).await
+        copy.run(move |copy| copy.commit(head, content.as_ref(), role, holder_nodes)).await
     }
 
     pub(super) fn reports(&self, ids: Vec<StateId>) -> Vec<(StateId, HolderReport)> {
@@ -167,7 +171,9 @@ impl Holder {
             let unsaved_since = ownership.as_ref().and_then(|ownership| *ownership.unsaved_since.locked());
             HolderReport {
                 is_current: tenure.is_some() && status.current_in == tenure,
+                may_lag: !self.allows_one_copy && !status.is_last_writer,
                 node: me.name.clone(),
+                incarnation: Some(me.node),
                 former_names: self.store.former_names.clone(),
                 stored: status.known_metadata(),
                 is_damaged: status.is_damaged,

@@ -17,14 +17,10 @@ pub(super) struct Fill {
     pub(super) head: StateHead,
     /// A state's first version goes only to its holders. A mere copy would make the next owner wait for this node.
     pub(super) is_first_version: bool,
-    pub(super) needs_fast_disk: bool,
 }
 
 impl Fill {
     pub(super) async fn run(&self) -> Result<()> {
-        if self.needs_fast_disk && self.client.has_slow_disk(&self.peer).await {
-            return Err(slow_disk_error());
-        }
         match self.offer().await {
             Err(StateError::Fenced) => self.clear_failed_claim().await,
             result => result,
@@ -61,8 +57,4 @@ impl Fill {
         }
         Err(io::Error::other("it has accepted another node's claim").into())
     }
-}
-
-pub(super) fn slow_disk_error() -> StateError {
-    io::Error::other("its disk is slow").into()
 }

@@ -1,6 +1,6 @@
 //! Opens states: finds the newest version, and makes this node its only owner.
 
-use super::client::HolderClient;
+use super::client::{HolderClient, Patience};
 use super::disk::store::Store;
 use super::error::{Result, StateError};
 use super::history::archiver;
@@ -241,9 +241,14 @@ impl States {
         })
     }
 
+    /// Returns how often this node has lost or regained its lease.
+    pub fn lease_changes(&self) -> u64 {
+        u64::from(!self.network().is_leased()) + 2 * self.network().lease_lapses()
+    }
+
     /// Fails with [`StateError::OwnedBy`] if another node has the state open. Makes no claim, and so writes nothing.
     pub async fn check_unowned(&self, id: StateId) -> Result<()> {
-        match self.client.survey(id).await?.owner() {
+        match self.client.survey_with(id, Patience::Quorum).await?.owner() {
             Some(owner) if owner.node != self.network().me().name => {
                 Err(StateError::OwnedBy(owner.node.clone()))
             }
@@ -349,11 +354,17 @@ impl States {
                 stored.has_data && stored.head.as_ref().is_some_and(|own| own.root == head.root)
             })
         };
+        // A silent holder stays one, since dropping it would take its response.
+        let mut agreed =
+            survey.agreed_holders().filter(|holders| holders.contains(&me.node)).unwrap_or_default();
+        agreed.remove(&me.node);
         let mut standbys = self.network().others();
-        standbys.retain(|peer| current.contains(&&peer.name) || has_content(&peer.name));
+        standbys.retain(|peer| {
+            current.contains(&&peer.name) || has_content(&peer.name) || agreed.contains(&peer.node)
+        });
 
         let current = self.possibly_current_nodes(&survey);
-        let claim = AcceptedClaim { tenure, standbys, current, head: head.clone() };
+        let claim = AcceptedClaim { tenure, standbys, current, agreed, head: head.clone() };
         head.holders.retain(|name| *name != me.name);
         head.holders.insert(0, me.name);
         let replication = Replication::new(&self.client, &copy, claim);
@@ -398,10 +409,8 @@ impl States {
         let (claimant, others) = peers.partition(|peer| latest.is_some_and(|claim| claim.by == peer.name));
 
         let mut survey = StateSurvey { reports: Vec::new(), silent: earlier.silent };
-        for peers in [claimant, others] {
-            let StateSurvey { reports, silent } = self.client.collect_reports(peers, &request).await?;
-            survey.reports.extend(reports);
-            survey.silent.extend(silent);
+        for (peers, patience) in [(claimant, Patience::All), (others, Patience::Quorum)] {
+            survey = self.client.add_reports(survey, peers, &request, patience).await?;
         }
         survey.add_unasked_peers(|node| self.network().is_gone(node));
         Ok(survey)
@@ -413,7 +422,7 @@ impl States {
         }
         let survey = match recent {
             Some(survey) => survey,
-            None => self.client.survey(id).await?,
+            None => self.client.survey_with(id, Patience::Quorum).await?,
         };
 
         let me = self.network().me();

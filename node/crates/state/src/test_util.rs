@@ -98,6 +98,10 @@ impl Network for FakeNetwork {
         others.map(|(name, node)| view(&node.peer, is_active(*name))).collect()
     }
 
+    fn may_holders_lag(&self) -> bool {
+        !self.state.locked().limits.allows_one_copy
+    }
+
     fn is_leased(&self) -> bool {
         true
     }
@@ -292,6 +296,15 @@ impl Cluster {
         tokio::time::sleep(Duration::from_secs(100)).await;
         // Terms and history numbers follow the wall clock, which must advance during an outage too.
         std::thread::sleep(Duration::from_millis(20));
+    }
+
+    /// Waits until the standbys that a save has left behind have caught up, or failed.
+    pub async fn finish_transfers(&self) {
+        for states in self.nodes.values() {
+            let transfers = &states.holder().transfers;
+            transfers.close();
+            transfers.wait().await;
+        }
     }
 
     /// Kills a node without waiting for its background tasks.

@@ -31,6 +31,7 @@ impl Cluster {
     async fn write(&self, node: char, content: impl AsRef<[u8]>) -> Checkout {
         let mut checkout = self.check_out(node).await.expect("open");
         write(&mut checkout, content).await.expect("saved");
+        self.finish_transfers().await;
         checkout
     }
 
@@ -122,8 +123,8 @@ async fn restart_with_an_intact_disk_writes_no_state() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn save_waits_for_a_restarted_holder() {
-    let mut cluster = Cluster::new("abc");
+async fn save_waits_for_a_restarted_holder_that_may_continue_alone() {
+    let mut cluster = Cluster::allowing_one_copy("abc");
     cluster.write('a', "one").await;
     cluster.kill("c").await;
     cluster.start("c");
@@ -293,8 +294,32 @@ async fn rejected_claim_does_not_fence_the_owner() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_a_node_that_writes_alone_reads_alone() {
+    for (mut cluster, expected) in
+        [(Cluster::new("abc"), "AwaitingNodes"), (Cluster::allowing_one_copy("abc"), "one")]
+    {
+        cluster.write('a', "one").await;
+        cluster.kill("ab").await;
+        assert!(cluster.read('c').await.starts_with(expected));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn last_writer_needs_no_other_holder_until_the_next_claim() {
+    for (is_claimed, expected) in [(false, "one"), (true, "AwaitingNodes")] {
+        let mut cluster = Cluster::new("abc");
+        cluster.write('a', "one").await;
+        if is_claimed {
+            cluster.check_out('b').await.expect("open");
+        }
+        cluster.kill("bc").await;
+        assert!(cluster.read('a').await.starts_with(expected));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn save_needs_a_standby_and_drops_a_failing_one() {
-    let mut cluster = Cluster::new("abc");
+    let mut cluster = Cluster::allowing_one_copy("abc");
     let mut checkout = cluster.write('a', "one").await;
     cluster.network_state().silent = "bc".into();
     assert!(matches!(write(&mut checkout, "two").await, Err(StateError::Stalled(_))));
@@ -401,7 +426,8 @@ async fn idle_state_spreads_to_a_new_zone() {
     start_zone(&mut cluster, "x");
     cluster.maintain("abcx").await;
     cluster.kill("abc").await;
-    assert_eq!(cluster.read('x').await, "one");
+    cluster.network_state().forgotten = "abc".into();
+    assert_eq!(cluster.read('x').await, "one, incomplete");
 }
 
 #[tokio::test(start_paused = true)]

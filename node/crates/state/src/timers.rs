@@ -10,6 +10,8 @@ pub(crate) const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a claim or a batch, which the holder syncs twice before it responds, and for a drain's last notice.
 pub(crate) const CLAIM_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a survey that has enough reports waits for the others. A healthy node should rarely miss a claim.
+pub(crate) const STRAGGLER_WAIT: Duration = Duration::from_millis(100);
 /// How long the response to an announcement waits for the disk.
 pub(crate) const POINTER_WAIT: Duration = Duration::from_millis(500);
 /// A save waits for the name, so a slow node must not delay the answer for long.

@@ -151,8 +151,8 @@ pub(super) enum Step {
     /// See [`StoreRequest::Confirm`].
     Confirm,
     Announce(Arc<StateHead>),
-    /// Succeeds if the receiver stays in the cluster, and has this version or a later one: as a current copy, or as a
-    /// tombstone.
+    /// Succeeds if the receiver stays in the cluster, and has this version or a later one: as a tombstone, or as a
+    /// current copy that the remaining nodes can open.
     Check,
 }
 

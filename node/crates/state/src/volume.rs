@@ -283,7 +283,7 @@ impl Draft {
             return Ok(());
         }
         let manifest = self.manifest().await?;
-        self.replication.accepts_slow_disks = !wait_max.is_zero();
+        self.replication.awaits_all_holders = !wait_max.is_zero();
         let mut is_due = self.replication.choose_standbys(&mut self.head);
         if !wait_max.is_zero() {
             self.replication.wait_for_new_standbys(wait_max).await;

@@ -1,8 +1,12 @@
 //! Tracks which peers should be running, so that a node can tell a death from a drain or a replacement.
+//!
+//! The cluster's seats decide whether a dead node still counts. This list keeps their names across restarts, and stands in
+//! where there is no seat.
 
 use super::standing::Roster;
 use crate::network::StatePeer;
 use proto::id::NodeName;
+use ringway_cluster::SeatStatus;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 
@@ -39,14 +43,16 @@ impl ExpectedPeers {
         peers
     }
 
-    pub(super) fn observe(&mut self, others: &[StatePeer]) {
+    pub(super) fn observe(&mut self, others: &[StatePeer], seat_of: impl Fn(&NodeName) -> SeatStatus) {
+        self.dismiss(|name| is_dead(name, others) && seat_of(name) == SeatStatus::Removed);
+
         let has_active_peer = others.iter().any(|peer| peer.is_active);
         if has_active_peer {
             self.expected.append(&mut self.excused);
         }
         for peer in others {
             if peer.is_active {
-                self.expect(peer, others);
+                self.expect(peer, others, &seat_of);
             } else if peer.is_draining {
                 let was_expected = self.expected.remove(&peer.name).is_some();
                 self.excused.remove(&peer.name);
@@ -84,17 +90,20 @@ impl ExpectedPeers {
         }
     }
 
-    /// Only a name that was never seen replaces a dead node. A node that returns takes its own place again.
-    fn expect(&mut self, peer: &StatePeer, others: &[StatePeer]) {
+    /// A name that was never seen replaces a dead node, unless a dead node has a seat that the cluster will end for it. A node
+    /// that returns takes its own place again.
+    fn expect(&mut self, peer: &StatePeer, others: &[StatePeer], seat_of: impl Fn(&NodeName) -> SeatStatus) {
         if let Some(address) = self.expected.get_mut(&peer.name) {
             *address = Some(peer.address);
             return;
         }
 
-        let is_dead = |name: &&NodeName| others.iter().all(|other| other.name != **name);
+        let dead = Vec::from_iter(self.expected.keys().filter(|name| is_dead(name, others)).cloned());
         if self.former.contains(&peer.name) {
             self.former.retain(|name| *name != peer.name);
-        } else if let Some(replaced) = self.expected.keys().find(is_dead).cloned() {
+        } else if dead.iter().all(|name| seat_of(name) == SeatStatus::Unknown)
+            && let Some(replaced) = dead.into_iter().next()
+        {
             self.expected.remove(&replaced);
             self.add_former(&replaced);
         }
@@ -109,4 +118,8 @@ impl ExpectedPeers {
             self.former.pop_front();
         }
     }
+}
+
+fn is_dead(name: &NodeName, others: &[StatePeer]) -> bool {
+    others.iter().all(|other| other.name != *name)
 }

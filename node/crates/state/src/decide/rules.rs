@@ -6,6 +6,12 @@ pub enum Rule {
     LapseEndsTenure,
     /// A holder is dropped only after it has been notified, or has ended.
     AwaitRelease,
+    /// A reader needs all but one of the holders, since any one of them may be behind.
+    ReadQuorum,
+    /// A holder may be left behind only once all current nodes know who the holders are.
+    AgreeOnHolders,
+    /// A copy that has refilled an empty disk says nothing about what the node had stored before.
+    FillIsNoCopy,
     /// A new holder's copy becomes current only after the other holders know of the new holder.
     ConfirmLater,
     /// A new caller's state is acknowledged only once all live nodes know that it exists.

@@ -25,8 +25,16 @@ use crate::network::{Seeds, StatePeer};
 use crate::timers::RESTART_GRACE;
 use drains::Drains;
 use proto::id::{NodeName, NodeRef};
+use ringway_cluster::SeatStatus;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+/// When a peer has begun to drain or has gone.
+#[derive(Clone, Copy, Debug)]
+struct Stop {
+    at: Duration,
+    is_planned: bool,
+}
 
 /// Numbers the tenures of one process, so that a comparison that began in an earlier one can be ignored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -108,7 +116,7 @@ pub(crate) struct Standing {
     departed: BTreeMap<NodeName, NodeRef>,
     expected: ExpectedPeers,
     /// The peers that have stopped and not compared lists since, each with the time of its stop.
-    restarting: BTreeMap<NodeName, Duration>,
+    restarting: BTreeMap<NodeName, Stop>,
     drains: Drains,
 }
 
@@ -128,7 +136,12 @@ impl Standing {
     }
 
     /// Takes in the present membership and lease. `is_forgotten` names the nodes that need not be waited for.
-    pub(crate) fn observe(&mut self, mut current: Observation, is_forgotten: impl Fn(&NodeName) -> bool) {
+    pub(crate) fn observe(
+        &mut self,
+        mut current: Observation,
+        is_forgotten: impl Fn(&NodeName) -> bool,
+        seat_of: impl Fn(&NodeName) -> SeatStatus,
+    ) {
         current.others.sort_unstable_by_key(|peer| peer.node);
 
         if let Some(last) = self.last.take() {
@@ -140,7 +153,7 @@ impl Standing {
         }
 
         self.track_seeds(&current);
-        self.expected.observe(&current.others);
+        self.expected.observe(&current.others, seat_of);
         self.expected.dismiss(|name| *name == current.me.name || is_forgotten(name));
 
         if !self.is_informed {
@@ -181,12 +194,13 @@ impl Standing {
     /// Assumes for [`RESTART_GRACE`] that a peer that drains or has gone will come back.
     fn track_restarts(&mut self, last: &Observation, current: &Observation) {
         for peer in &last.others {
-            let is_stopping = current.peer(peer.node).is_none_or(|present| present.is_draining);
-            if is_stopping {
-                self.restarting.insert(peer.name.clone(), current.uptime);
+            let present = current.peer(peer.node);
+            if present.is_none_or(|present| present.is_draining) {
+                let is_planned = peer.is_draining || present.is_some();
+                self.restarting.insert(peer.name.clone(), Stop { at: current.uptime, is_planned });
             }
         }
-        self.restarting.retain(|_, stopped_at| current.uptime < *stopped_at + RESTART_GRACE);
+        self.restarting.retain(|_, stop| current.uptime < stop.at + RESTART_GRACE);
     }
 
     fn track_departures(&mut self, last: &Observation, current: &Observation) {
@@ -415,8 +429,11 @@ impl Standing {
         }
     }
 
-    pub(crate) fn restarting_nodes(&self) -> Vec<NodeName> {
-        self.restarting.keys().cloned().collect()
+    /// A node that has only fallen silent has used up its time to return. Until its copies are replaced, the loss of
+    /// another holder would stop its states.
+    pub(crate) fn restarting_nodes(&self, has_exited: impl Fn(&NodeName) -> bool) -> Vec<NodeName> {
+        let restarting = self.restarting.iter().filter(|(name, stop)| stop.is_planned || has_exited(name));
+        restarting.map(|(name, _)| name.clone()).collect()
     }
 }
 

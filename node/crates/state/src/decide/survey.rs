@@ -1,9 +1,12 @@
 //! Decides from which copy of a durable state a new owner continues.
 //!
-//! An owner acknowledges a change once every holder in the version's [`StateHead`] has synced it. It drops a holder only
-//! after that holder has been notified or has ended. So the reported versions include the newest if either
+//! An owner acknowledges a change once all but one of the holders in the version's [`StateHead`] have synced it. It changes
+//! the holders only after each of them has been notified or has ended. So the reported versions include the newest if
+//! either
 //!
-//! - a node reports that it is *current*: it has been a holder throughout one [tenure](super::standing), or
+//! - a node reports that it is *current*, which means that it has been a holder throughout one
+//!   [tenure](super::standing), and either that node is the last writer, or all but one of the holders that it knows
+//!   report what they have stored, or
 //! - all holders of the newest reported version have responded, and so has the last node that claimed the state.
 //!
 //! Otherwise an absent node may have a newer version, and the new owner waits for it.
@@ -14,6 +17,7 @@ use proto::id::{NodeName, NodeRef};
 use proto::wire::{StateHead, StateVersion, TimelineId};
 use ringway_decisions::records::STANDBYS;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// Identifies a backup, and the cluster that writes it. Another writer may add states.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +53,10 @@ pub struct StoredMetadata {
     pub head: Option<StateHead>,
     /// Whether the node has the content; otherwise the head only points to the holders.
     pub has_data: bool,
+    /// The node has got the content as a future holder, and had none before. An earlier disk of the node may have had a
+    /// later version.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_fill: bool,
 }
 
 impl StoredMetadata {
@@ -77,6 +85,8 @@ impl StoredMetadata {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HolderReport {
     pub node: NodeName,
+    #[serde(default)]
+    pub incarnation: Option<NodeRef>,
     /// Names under which the node's store was used before.
     pub former_names: Vec<NodeName>,
     pub stored: StoredMetadata,
@@ -84,6 +94,10 @@ pub struct HolderReport {
     pub is_damaged: bool,
     /// The node has a lease, and has been a holder in one tenure ever since it stored its version.
     pub is_current: bool,
+    /// A change may have been acknowledged without this node. That is not so for the last writer, or if
+    /// [no holder may lag](crate::Network::may_holders_lag).
+    #[serde(default)]
+    pub may_lag: bool,
     /// The node started without state, and has not reached all its seeds yet.
     pub is_blank: bool,
     /// The node owns the state now.
@@ -138,7 +152,25 @@ pub struct HolderReport {
     pub peers: Vec<(NodeName, NodeRef)>,
 }
 
+/// Returns whether so many of a version's holders include one that has stored any given change.
+pub(crate) fn is_read_quorum(count: usize, head: &StateHead) -> bool {
+    count + 1 >= head.holders.len() || !Rule::ReadQuorum.is_enabled()
+}
+
+/// Returns whether the `remaining` nodes can open a state whose `head` was sent to `holder_nodes`.
+pub(crate) fn opens_at(head: &StateHead, holder_nodes: &[NodeRef], remaining: &[NodeRef]) -> bool {
+    is_read_quorum(holder_nodes.iter().filter(|node| remaining.contains(node)).count(), head)
+}
+
 impl HolderReport {
+    /// Returns whether the node still has all that it has ever confirmed to an owner: it is the process to which the owner
+    /// has written, or it has kept its disk.
+    fn has_kept_its_copy(&self, holder_nodes: &[NodeRef]) -> bool {
+        let is_same_process = self.incarnation.is_some_and(|node| holder_nodes.contains(&node));
+        let is_same_disk = self.stored.has_data && (!self.stored.is_fill || !Rule::FillIsNoCopy.is_enabled());
+        !self.is_damaged && (is_same_process || is_same_disk)
+    }
+
     /// Returns whether a draining node may discard its copy of `head`: this node stays, and has that content, a later
     /// version or a later deletion.
     ///
@@ -304,6 +336,29 @@ impl StateSurvey {
         reports.max_by_key(|report| report.stored.term())
     }
 
+    /// Returns whether a current node knows the holders, and enough of those have reported.
+    fn has_read_quorum(&self) -> bool {
+        self.reports.iter().filter(|report| report.is_current).any(|current| {
+            let Some(head) = &current.stored.head else { return false };
+            let reports = head.holders.iter().filter_map(|name| self.report_of(name));
+            let count = reports.filter(|report| report.has_kept_its_copy(&current.holder_nodes)).count();
+            !current.may_lag || is_read_quorum(count, head)
+        })
+    }
+
+    /// Returns the holders of the newest version, if every node that may be current knows them.
+    ///
+    /// A new holder becomes current only after all others have stored its name. So the holder that does not report as
+    /// current is either the new one, or knows the others.
+    pub(crate) fn agreed_holders(&self) -> Option<BTreeSet<NodeRef>> {
+        let newest = self.newest()?;
+        let current = self.reports.iter().filter(|report| report.is_current);
+        let lists =
+            Vec::from_iter(current.map(|report| BTreeSet::from_iter(report.holder_nodes.iter().copied())));
+        let holders = lists.first().filter(|first| lists.iter().all(|list| list == *first))?;
+        (holders.len() == newest.holders.len() && lists.len() + 1 >= holders.len()).then(|| holders.clone())
+    }
+
     /// Returns whether all nodes with data saw a node drain, so that one of the reporting nodes has its last version.
     fn has_handed_over(&self, name: &NodeName) -> bool {
         let Some(available) = self.newest_with_data() else { return false };
@@ -338,6 +393,11 @@ impl StateSurvey {
         can_copy && (lacks_history || self.reports.iter().filter(is_copy).count() < active.len().min(wanted))
     }
 
+    /// Returns whether the silent nodes can have no later version, and no server of the state.
+    pub(crate) fn is_conclusive(&self) -> bool {
+        matches!(self.decide(None, |_| false), StartingPoint::From { head: Some(_), may_have_lost: false })
+    }
+
     /// Chooses the version to continue from. `expected` is a node known to have stored the state, and `is_forgotten`
     /// returns whether an operator has declared a node permanently gone.
     pub fn decide(
@@ -348,7 +408,7 @@ impl StateSurvey {
         let newest = self.newest().filter(|head| head.root.is_some());
         let head = newest.and(self.newest_with_data());
         let claimant = self.latest_claim().map(|claim| &claim.by);
-        let is_certain = head == newest && self.reports.iter().any(|report| report.is_current);
+        let is_certain = head == newest && self.has_read_quorum();
 
         let has_lost_its_copy = |name: &NodeName| {
             let is_empty = |stored: &StoredMetadata| {
@@ -360,8 +420,11 @@ impl StateSurvey {
             .is_some_and(|newest| newest.holders.iter().any(has_lost_its_copy) || self.has_lost_claimant());
 
         let mut absent: Vec<_> = match newest {
-            // A silent claimant may still be serving.
-            Some(_) if is_certain => claimant.into_iter().filter(|name| self.silent.contains(name)).collect(),
+            // A silent claimant may still be serving, and a silent writer must learn that it is no longer the last.
+            Some(newest) if is_certain => {
+                let owners = claimant.into_iter().chain(newest.holders.first());
+                owners.filter(|name| self.silent.contains(name)).collect()
+            }
             // Wait for all holders and the claimant. If a holder has lost its copy, also wait for all awaited nodes,
             // since that holder may have transferred the state to any of them.
             Some(newest) => {

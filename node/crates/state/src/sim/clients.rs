@@ -62,7 +62,7 @@ pub(super) async fn visit(host: &Host, states: &Arc<States>, state: usize, write
             break;
         }
         world.ledger.locked().acknowledge_write(&world.machines(), machine, state, number, &head);
-        faults::ambush(world, state, &head.holders);
+        faults::ambush(world, state, &head);
         if timeout(world.rng.millis(0..3_000), &mut evicted).await.is_ok() {
             break;
         }

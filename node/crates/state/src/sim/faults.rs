@@ -3,11 +3,10 @@
 use super::callers::{STATES, state_id};
 use super::clients::export;
 use super::disk::Snapshot;
-use super::ledger::Destruction;
+use super::ledger::{Destruction, stored};
 use super::world::{DAY, World};
 use crate::handover;
-use proto::id::NodeName;
-use proto::wire::Phase;
+use proto::wire::{Phase, StateHead};
 use ringway_runtime::MutexExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -247,15 +246,15 @@ pub(super) fn cut_after_claim(world: &World, owner: usize) {
     }
 }
 
-/// Crashes the holders of a write right after its acknowledgement, heals the links, and exports the state at every node.
-pub(super) fn ambush(world: &Arc<World>, state: usize, holders: &[NodeName]) {
+/// Crashes the holders that have a write right after its acknowledgement, heals the links, and exports the state at every node.
+pub(super) fn ambush(world: &Arc<World>, state: usize, head: &StateHead) {
     if !std::mem::take(&mut world.machines().is_ambushed) {
         return;
     }
     let running = world.machines().running();
     for machine in running {
-        let is_holder = holders.contains(&world.machines().all[machine].name);
-        if is_holder {
+        let own = stored(&world.machines(), machine, state).and_then(|stored| stored.head);
+        if own.is_some_and(|own| own.version >= head.version) {
             world.stop(machine, false);
         }
     }

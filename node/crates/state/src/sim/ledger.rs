@@ -11,6 +11,7 @@ use super::machines::Machines;
 use super::membership::KnownPeer;
 use crate::decide::survey::StoredMetadata;
 use crate::disk::pack::{Pack, PackPath};
+use proto::id::Zone;
 use proto::wire::{Phase, StateHead, StateVersion};
 use ringway_runtime::MutexExt;
 use std::collections::BTreeMap;
@@ -132,6 +133,22 @@ impl Ledger {
         self.acknowledged += 1;
         let write = self.histories[state].writes.get_mut(&number).expect("a write");
         write.ack = Some(Ack { time: Instant::now(), version: head.version });
+
+        // A fault may have destroyed a copy since.
+        let has_version = |other: &usize| {
+            let own = stored(machines, *other, state).and_then(|stored| stored.head);
+            own.is_some_and(|own| own.version >= head.version)
+        };
+        let copies = Vec::from_iter((0..machines.all.len()).filter(has_version));
+        let holders = machines.all.iter().filter(|machine| head.holders.contains(&machine.name));
+        let spans_zones = |zones: Vec<&Option<Zone>>| zones.iter().any(|zone| *zone != zones[0]);
+        let is_confined = spans_zones(holders.map(|machine| &machine.zone).collect())
+            && !spans_zones(copies.iter().map(|copy| &machines.all[*copy].zone).collect());
+        if (copies.len() < head.holders.len().min(2) || is_confined)
+            && self.histories[state].destroyed.is_empty()
+        {
+            self.fail(format!("few copies: n{machine} acknowledged {number} of s{state} at {copies:?}"));
+        }
 
         // Check only the peer with the last name, since newer nodes may have replaced the other peers.
         let view = machines.view(machine);

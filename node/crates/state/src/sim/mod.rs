@@ -9,6 +9,7 @@ mod clients;
 mod disk;
 mod faults;
 mod history;
+mod late_holder;
 mod ledger;
 mod machines;
 mod membership;

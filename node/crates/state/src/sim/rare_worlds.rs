@@ -106,6 +106,8 @@ async fn hide_new_holder(disabled: Option<Rule>) -> bool {
     write(&world, 1).await;
 
     crash(&world, &[1, 4]).await;
+    world.start(0);
+    sleep(SECOND * 2).await;
     reads_old_copy(&world, 3).await
 }
 

@@ -1,4 +1,4 @@
-//! Checks that the silence of a peer or a disk stops no server, and that a slow disk slows only its own node.
+//! Checks that the silence of a peer or a disk stops no server, and that a slow disk or node slows only itself.
 
 use super::callers::state_id;
 use super::clients::check_out;
@@ -176,67 +176,60 @@ async fn state_leaves_the_only_hanging_disk() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_standby_is_left_out_until_it_recovers() {
-    for zones in ["aaa", "abc", "aba"] {
+async fn slow_standby_delays_no_write_and_catches_up() {
+    for zones in ["aaa", "abc", "aba", "aaaa"] {
         let mut scene = Scene::new(zones).await;
-        scene.set_latency(2, SLOW_SYNC);
-        assert_eq!((scene.count_slow_writes(60).await, scene.standbys().await), (1, vec![1]), "{zones}");
-        scene.set_latency(2, Duration::ZERO);
-        assert_eq!((scene.count_slow_writes(20).await, scene.standbys().await), (0, vec![1, 2]), "{zones}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn slow_standby_is_replaced() {
-    for zones in ["aaaa", "aabb", "aaaabb"] {
-        let mut scene = Scene::new(zones).await;
-        let slow = scene.standbys().await[1];
-        scene.set_latency(slow, SLOW_SYNC);
-        assert!(scene.count_slow_writes(30).await <= 2, "{zones}");
         let standbys = scene.standbys().await;
-        assert!(standbys.len() == 2 && !standbys.contains(&slow), "{zones}: {standbys:?}");
-        assert_eq!(zones.as_bytes()[standbys[1]], zones.as_bytes()[slow]);
+        scene.set_latency(standbys[1], SLOW_SYNC * 4);
+        assert_eq!((scene.count_slow_writes(30).await, &scene.standbys().await), (0, &standbys), "{zones}");
+
+        let version = scene.checkout.volume.draft().await.head.version;
+        drop(scene.checkout);
+        sleep(HANG_TIMEOUT * 2).await;
+        let late = stored(&scene.world.machines(), standbys[1], 0).and_then(|stored| stored.head);
+        assert_eq!(late.map(|head| head.version), Some(version), "{zones}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_standby_stays_if_no_other_is_as_good() {
-    for (zones, slow) in [("aab", 2..3), ("aaa", 0..3)] {
-        let mut scene = Scene::new(zones).await;
-        slow.for_each(|machine| scene.set_latency(machine, SLOW_SYNC));
-        for _ in 0..10 {
-            assert_eq!(
-                (scene.count_slow_writes(1).await, scene.standbys().await),
-                (1, vec![1, 2]),
-                "{zones}"
-            );
-        }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn slow_standby_stays_current_until_its_replacement_is() {
+async fn frozen_standby_delays_neither_writes_nor_the_next_owner() {
     let mut scene = Scene::new("aaa").await;
-    scene.world.stop(1, false);
-    scene.count_slow_writes(3).await;
-    scene.set_latency(2, SLOW_SYNC * 2);
-    scene.world.start(1);
+    scene.world.machines().cuts = [(0, 2), (2, 0), (1, 2), (2, 1)].into();
+    assert_eq!(scene.count_slow_writes(3).await, 0);
 
-    let world = scene.world.clone();
-    let is_current = |machine| {
-        world
-            .node(machine)
-            .is_some_and(|(_, states)| states.holder().reports(vec![state_id(0)])[0].1.is_current)
-    };
-    let watching = async {
-        while is_current(1) || is_current(2) {
-            sleep(Duration::from_millis(1)).await;
-        }
-    };
-    tokio::select! {
-        biased;
-        () = watching => panic!("the owner's death would lock the state"),
-        _ = scene.count_slow_writes(6) => {}
-    }
+    drop(scene.checkout);
+    let began = Instant::now();
+    scene.checkout = check_out(&scene.world, 1).await;
+    assert!(began.elapsed() < SLOW_SYNC);
+    assert_eq!(scene.count_slow_writes(30).await, 0);
     assert_eq!(scene.standbys().await, [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_waits_for_its_only_copy_outside_the_zone() {
+    let mut scene = Scene::new("aab").await;
+    scene.set_latency(2, SLOW_SYNC);
+    assert_eq!((scene.count_slow_writes(10).await, scene.standbys().await), (10, vec![1, 2]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn standby_that_refuses_a_saved_version_is_replaced() {
+    for is_closed in [false, true] {
+        let mut scene = Scene::new("aaaa").await;
+        let late = scene.standbys().await[1];
+        scene.set_latency(late, SLOW_SYNC);
+        scene.world.machines().all[late].drive.locked().is_full = true;
+        scene.write().await.expect("saved");
+
+        let checkout = (!is_closed).then_some(scene.checkout);
+        for _ in 0..30 {
+            sleep(Duration::from_secs(1)).await;
+            if let Some(checkout) = &checkout {
+                checkout.maintain(false).await.expect("maintained");
+            }
+        }
+        let machines = scene.world.machines();
+        let root = |machine| stored(&machines, machine, 0)?.head.filter(|head| head.changes >= 5)?.root;
+        assert_eq!((0..4).filter(|machine| *machine != late).filter_map(root).count(), 3, "{is_closed}");
+    }
 }

@@ -1,9 +1,12 @@
-//! Checks that service returns: a majority that has only stalled serves every state again, without an operator.
+//! Checks that service returns: a majority that has only stalled serves again without an operator, each state
+//! that has lost at most one holder.
 
 use super::callers::STATES;
 use super::clients::{visit, work};
 use super::world::World;
+use crate::StateError;
 use crate::rng::{Rng, seeds};
+use proto::id::NodeName;
 use ringway_runtime::MutexExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,7 +59,16 @@ async fn lose_minority_during_stalls(world: &Arc<World>) {
 
     for state in 0..STATES {
         let (host, states) = world.any_node().expect("a survivor");
-        if let Err(error) = visit(&host, &states, state, 1).await {
+        let visited = visit(&host, &states, state, 1).await;
+        let is_lost =
+            |name: &NodeName| lost.iter().any(|machine| world.machines().all[*machine].name == *name);
+        if let Err(StateError::AwaitingNodes(nodes)) = &visited
+            && nodes.len() > 1
+            && nodes.iter().all(is_lost)
+        {
+            continue;
+        }
+        if let Err(error) = visited {
             world.ledger.locked().fail(format!("unavailable: s{state} at n{}: {error}", host.machine));
         }
     }

@@ -59,17 +59,16 @@ fn run_worlds(seeds: Range<u64>) {
 }
 
 /// Each rule, with a world that fails without it. The other rules have scripted worlds, below and in
-/// [`super::rare_worlds`].
-const COUNTEREXAMPLES: [(Rule, u64); 9] = [
-    (Rule::AwaitSeeds, 6),
-    (Rule::LapseEndsTenure, 167),
-    (Rule::AwaitRelease, 10),
-    (Rule::AwaitAnnouncement, 404),
-    (Rule::CompareLists, 11),
-    (Rule::PointerIsNoCopy, 105),
-    (Rule::TwoCopies, 5),
-    (Rule::ClocksAgree, 874),
-    (Rule::ExportNewest, 6),
+/// [`super::rare_worlds`] and [`super::late_holder`].
+const COUNTEREXAMPLES: [(Rule, u64); 8] = [
+    (Rule::AwaitSeeds, 2),
+    (Rule::LapseEndsTenure, 460),
+    (Rule::AwaitAnnouncement, 32),
+    (Rule::CompareLists, 2),
+    (Rule::PointerIsNoCopy, 1329),
+    (Rule::TwoCopies, 1),
+    (Rule::ClocksAgree, 110),
+    (Rule::ExportNewest, 1),
 ];
 
 /// After a change that alters the worlds, `RINGWAY_WORLDS` finds new counterexamples.

@@ -136,7 +136,8 @@ async fn former_owner_without_its_chunks_is_fenced() {
     let mut draft = checkout.volume.draft().await;
     let mut deletion = StateHead { root: None, ..draft.head.clone() };
     deletion.version.term += 1;
-    draft.copy.commit(deletion, None, None, Vec::new()).expect("saved");
+    let role = crate::copy::CopyRole::Standby { current_in: None };
+    draft.copy.commit(deletion, None, role, Vec::new()).expect("saved");
     draft.unload();
     assert!(matches!(draft.manifest().await, Err(StateError::Fenced)));
 }
@@ -153,6 +154,7 @@ async fn holders_of_an_idle_server_become_current_again() {
     let is_current = |node| cluster.node(node).holder().reports(vec![id()])[0].1.is_current;
     assert_eq!(['b', 'c'].map(is_current), [false; 2]);
     checkout.maintain(false).await.expect("saved");
+    cluster.finish_transfers().await;
     assert_eq!(['b', 'c'].map(is_current), [true; 2]);
 }
 

@@ -77,7 +77,9 @@ async fn replacing_all_nodes_takes_fewer_requests_than_states() {
     let requests = cluster.network_state().requests;
     assert!(requests < ids.len(), "{requests} requests");
 
-    cluster.kill("abcde").await;
+    cluster.kill("abc").await;
+    cluster.maintain("def").await;
+    cluster.kill("d").await;
     for (caller, id) in ids.into_iter().enumerate() {
         assert_eq!(cluster.text('f', id).await, caller.to_string());
     }

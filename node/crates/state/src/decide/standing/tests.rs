@@ -31,7 +31,7 @@ impl Standing {
             seeds: Seeds::Reached,
             uptime: Duration::ZERO,
         };
-        self.observe(observation, |_| false);
+        self.observe(observation, |_| false, |_| SeatStatus::Unknown);
     }
 
     fn read_list_of(&mut self, letter: char) {
@@ -65,15 +65,14 @@ fn states_may_be_missing_after_nodes_are_forgotten() {
     standing.see("bc");
     standing.see("");
     let observation = standing.last.take().expect("an observation");
-    standing.observe(observation, |_| true);
+    standing.observe(observation, |_| true, |_| SeatStatus::Unknown);
     assert!(standing.knows_all_states() && standing.may_miss_states());
     standing.record_return(&peer('b').name);
     assert!(!standing.may_miss_states());
 
     let mut blank = Standing::default();
-    blank.observe(Observation { seeds: Seeds::Forgotten, ..standing.last.expect("an observation") }, |_| {
-        false
-    });
+    let observation = Observation { seeds: Seeds::Forgotten, ..standing.last.expect("an observation") };
+    blank.observe(observation, |_| false, |_| SeatStatus::Unknown);
     assert!(blank.knows_all_states() && blank.may_miss_states());
 }
 
@@ -154,6 +153,18 @@ fn only_a_new_name_replaces_a_dead_node() {
             let missed = Vec::from_iter(is_missed.then(|| peer('c').name));
             assert_eq!(standing.dead_nodes(), missed, "{views:?}, restarts: {restarts}");
         }
+    }
+}
+
+#[test]
+fn dead_node_counts_as_long_as_its_seat() {
+    let mut standing = Standing::default();
+    standing.see("bc");
+    standing.see("b");
+    for (seat, is_missed) in [(SeatStatus::Held, true), (SeatStatus::Removed, false)] {
+        let last = standing.last.take().expect("an observation");
+        standing.observe(Observation { others: vec![peer('b'), peer('d')], ..last }, |_| false, |_| seat);
+        assert_eq!(standing.dead_nodes(), Vec::from_iter(is_missed.then(|| peer('c').name)));
     }
 }
 

@@ -8,6 +8,8 @@ fn names(letters: &str) -> Vec<NodeName> {
 fn empty(node: &str) -> HolderReport {
     HolderReport {
         node: names(node).remove(0),
+        incarnation: None,
+        may_lag: false,
         former_names: Vec::new(),
         stored: StoredMetadata::default(),
         is_damaged: false,
@@ -42,7 +44,10 @@ fn copy(node: &str, seq: u64, holders: &str) -> HolderReport {
         root: Some([0; 32]),
         ..StateHead::default()
     };
-    HolderReport { stored: StoredMetadata { claim: None, head: Some(head), has_data: true }, ..empty(node) }
+    HolderReport {
+        stored: StoredMetadata { head: Some(head), has_data: true, ..StoredMetadata::default() },
+        ..empty(node)
+    }
 }
 
 #[test]
@@ -115,6 +120,19 @@ fn restarted_holder_waits_for_other_holders() {
     assert_eq!(decide(&[copy("c", 5, "abc"), copy("a", 12, "a")], "", ""), "12");
     assert_eq!(decide(&[HolderReport { is_current: true, ..copy("c", 5, "abc") }], "", ""), "5");
     assert_eq!(decide(&[HolderReport { former_names: names("a"), ..copy("x", 5, "a") }], "", ""), "5");
+}
+
+#[test]
+fn holder_that_may_lag_needs_a_second_one() {
+    let late = || HolderReport { is_current: true, may_lag: true, ..copy("c", 5, "abc") };
+    let mut refilled = copy("a", 5, "abc");
+    refilled.stored.is_fill = true;
+    assert_eq!(decide(&[late()], "", ""), "wait ab");
+    assert_eq!(decide(&[late()], "", "ab"), "5 lost");
+    assert_eq!(decide(&[late(), copy("b", 6, "abc")], "", ""), "6");
+    assert_eq!(decide(&[late(), empty("a")], "", ""), "wait b");
+    assert_eq!(decide(&[late(), refilled], "", ""), "wait b");
+    assert_eq!(decide(&[HolderReport { stored: copy("c", 5, "ac").stored, ..late() }], "", ""), "5");
 }
 
 #[test]
