@@ -24,7 +24,6 @@ use ringway_gateway::events::{Events, OutgoingEvent, upstream_watch};
 use ringway_gateway::failures::Failures;
 use ringway_gateway::front::call_limits::CallLimits;
 use ringway_gateway::front::drain_signal::DrainSignal;
-use ringway_gateway::kept_calls::KeptCalls;
 use ringway_gateway::router::Router;
 use ringway_gateway::sessions::Sessions;
 use ringway_gateway::timers::SWEEP_EVERY;
@@ -37,7 +36,7 @@ use ringway_metrics::Metrics;
 use ringway_offsite::Offsite;
 use ringway_peer::{PeerEndpoint, Peers};
 use ringway_runtime::periodic;
-use ringway_state::cluster_network::StateNetwork;
+use ringway_state::cluster_network::{AllowsLag, StateNetwork};
 use ringway_state::maintenance::Maintenance;
 use ringway_state::{StateLimits, States, Store};
 use ringway_traces::{SpanExport, Traces};
@@ -152,6 +151,7 @@ impl Components {
             seeds: config.seeds.iter().cloned().collect(),
         };
         let limits = StateLimits::from(&config.state_folders);
+        cluster.announce(&AllowsLag(!limits.allows_one_copy));
         let callers = Arc::new(CallerDirectory { names, nodes: nodes.clone(), auth: latest_auth.clone() });
         let states = States::new(store, limits, Arc::new(network), Some(callers.clone()), metrics)
             .context("state_dir")?;
@@ -252,19 +252,15 @@ impl Components {
         tasks.spawn_essential("the stand-in task stopped", sessions.stand_in.clone().run());
         tasks.spawn_essential("the watching of replicas stopped", self.web.callers.clone().run());
         tasks.spawn(warn_of_orphans(backends.clone(), states.clone(), project));
-        tasks.spawn(sweep(sessions.clone(), backends.clone(), self.router.kept_calls().clone()));
+        tasks.spawn(sweep(sessions.clone(), backends.clone()));
         tasks.spawn(upstream_watch::watch(backends.clone(), events.clone(), metrics.clone()));
     }
 }
 
-async fn sweep(
-    sessions: Arc<Sessions>,
-    backends: Arc<Backends>,
-    kept_calls: Arc<KeptCalls>,
-) -> anyhow::Result<()> {
+async fn sweep(sessions: Arc<Sessions>, backends: Arc<Backends>) -> anyhow::Result<()> {
     loop {
         sessions.sweeper.sweep().await;
-        kept_calls.sweep();
+        backends.kept_calls().sweep();
         backends.close_expired_connections();
         periodic::sleep(SWEEP_EVERY).await;
     }

@@ -14,7 +14,6 @@ pub(super) fn of_node(components: &Components, clients: &ClientService, admin: &
     components.host.offer(&mut services);
     components.backends.offer(&mut services);
     components.sessions.offer(&mut services);
-    services.add(components.router.kept_calls());
     components.web.offer(&mut services);
     components.queries.offer(&mut services);
     components.call_limits.offer(&mut services);

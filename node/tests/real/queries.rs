@@ -13,7 +13,9 @@ use ringway_gateway::callers::account_changes::AccountChanged;
 use ringway_gateway::cluster_queries::replica_users::ListReplicaUsers;
 use ringway_gateway::failures::SessionClosing;
 use ringway_gateway::front::response::late_refusals::LateRefusal;
-use ringway_gateway::kept_calls::fetch::ReadCall;
+use ringway_gateway::kept_calls::fetch::ReadResponse;
+use ringway_gateway::kept_calls::handover::AdoptResults;
+use ringway_gateway::kept_calls::released::ReadCall;
 use ringway_gateway::member_lists::copies::StoreKnownLists;
 use ringway_gateway::member_lists::late::DeliverLateList;
 use ringway_gateway::web::bindings::BindingQuery;
@@ -98,6 +100,9 @@ async fn every_query_follows_the_rule_for_silence() {
     peers.check(ListReplicaUsers { with_sessions: true }, Err(NoAnswer::Older)).await;
     peers.check(from::<SessionClosing>(json!(nonce)), ANSWERED).await;
     peers.check(from::<ReadCall>(json!({"uid": 1, "offset": 0, "part": "Head"})), ANSWERED).await;
+    let read = json!({"key": {"Request": 1}, "offset": 0, "part": "Head"});
+    peers.check(from::<ReadResponse>(read), Err(NoAnswer::Older)).await;
+    peers.check(from::<AdoptResults>(json!({"from": 1, "offers": []})), Err(NoAnswer::Older)).await;
 
     peers.check(GetServerLoad, ANSWERED).await;
     peers.check(from::<CheckCommand>(json!(route)), ANSWERED).await;

@@ -12,8 +12,8 @@ mod pipe;
 mod timers;
 pub mod translator;
 
-pub use bridge::stream::EventId;
-pub use bridge::{Bridges, CallerServers, StartOptions, reject_sessionless};
+pub use bridge::stream::{CallStream, EventId};
+pub use bridge::{Bridges, CallResult, CallerServers, ResultSink, StartOptions, reject_sessionless};
 pub use merged::MERGED_START_TIMEOUT;
 pub use pipe::{OpenPipeError, Pipe, PipeState};
 pub use translator::is_translated;

@@ -9,6 +9,10 @@ pub(crate) const LIVENESS_EVERY: Duration = Duration::from_secs(1);
 pub(crate) const LIVENESS_TIMEOUT: Duration = Duration::from_millis(250);
 /// Time after a node's `takeover_after` until every node has its verdict, if the first proposers are lost too.
 pub(crate) const TAKEOVER_MARGIN: Duration = Duration::from_secs(5);
+/// How long a silent node is awaited for what only its process has: a cut of 15 s, and the time for that node to rejoin.
+pub const CUT_TIME_MAX: Duration = Duration::from_secs(20);
+/// The pause before such a node is asked again.
+pub(crate) const CUT_RETRY: Duration = Duration::from_millis(250);
 /// How long a view must be unchanged before absent nodes count as dead. The nodes notice a change within about a
 /// second of each other.
 pub(crate) const VIEW_SETTLED_AFTER: Duration = Duration::from_secs(5);

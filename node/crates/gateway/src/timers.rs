@@ -183,10 +183,12 @@ pub(crate) const CALL_COUNT_TIMEOUT: Duration = Duration::from_millis(200);
 // Kept calls.
 
 /// How long a call runs without a reader before it counts as abandoned, and how long its response is kept. Clients
-/// resume within seconds, and an entry node within [`CUT_TIME_MAX`].
+/// resume within seconds, and an entry node within [`ringway_cluster::timers::CUT_TIME_MAX`].
 pub(crate) const CALL_RETENTION: Duration = Duration::from_secs(60);
-/// How long the silent node of a running call is awaited: a cut of 15 s, and the time for that node to rejoin.
-pub(crate) const CUT_TIME_MAX: Duration = Duration::from_secs(20);
+/// How long a node remembers that a call has run, after it has dropped the response.
+pub(crate) const OUTCOME_RETENTION: Duration = Duration::from_secs(600);
+/// How often a session that this node has lost is checked for the end of its last calls.
+pub(crate) const KEPT_CALL_POLL: Duration = Duration::from_millis(250);
 /// How long a node holds a query for the next part of a response. Below the shortest timeout of such a query.
 pub(crate) const CALL_POLL_TIME: Duration = Duration::from_secs(5);
 /// How long a drain waits for a client whose stream was cut short. Clients resume after 1 s. Shorter than the time for

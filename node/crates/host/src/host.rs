@@ -92,6 +92,11 @@ impl Host {
         Arc::new(Self { children, launcher, hubs, spares, probes, routes: Default::default(), translate })
     }
 
+    /// Lets calls to servers at other nodes outlast a broken link.
+    pub fn keep_results_in(&self, results: Arc<dyn crate::LinkResults>) {
+        self.launcher.link_results.get_or_init(|| results);
+    }
+
     /// Offers the host's queries and tables to the peers.
     pub fn offer(&self, services: &mut Services) {
         services.add::<CheckCommand>(&self.probes);

@@ -4,6 +4,7 @@ use crate::actor::{Actor, Attachment};
 use crate::disk_wait::outlast_hang;
 use crate::launcher::{Launcher, Storage};
 use crate::link::{self, Cause, Explanation, JoinError, JoinRequest, Opening, RoomSearch};
+use crate::link_calls::SentCalls;
 use crate::machine::{Ending, Leave, Machine, Policy, Scope};
 use crate::memory::CallerMemory;
 use crate::permits::{IdleServers, Idleness, Need, Permit, Priority};
@@ -98,9 +99,11 @@ impl Hubs {
                 let join =
                     JoinRequest { search: (attempts < ATTEMPTS_MAX).then(|| search.clone()), ..join.clone() };
                 if let Some(peer) = &peer {
+                    let calls = self.launcher.sent_calls(peer.node);
+                    let join = JoinRequest { link: calls.as_ref().map(SentCalls::link), ..join };
                     let opening =
                         if is_shared { Opening::Shared { shared: join } } else { Opening::PerCaller(join) };
-                    return Some(link::join(network, peer.node, state_name, &opening).await);
+                    return Some(link::join(network, peer.node, state_name, &opening, calls).await);
                 }
                 // In a task, so that a session that leaves can't interrupt a start.
                 let ((mut reply, replied), hubs) = (oneshot::channel(), self.clone());
@@ -173,8 +176,9 @@ impl Hubs {
                 }
                 Err(_) => return,
             };
+            let calls = self.launcher.served_calls(join.link, join.caller);
             let joined = Box::pin(self.join(route, join, is_shared, link.to.closed())).await;
-            link::reply(link, joined).await;
+            link::reply(link, joined, calls).await;
         })
     }
 

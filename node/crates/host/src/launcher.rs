@@ -9,7 +9,8 @@ use super::placement::Placement;
 use super::process::{ChildControl, LaunchSpec, Spawner, StartError, lacks_pids};
 use super::saver::{SavedProcess, Sharing};
 use crate::Neighbors;
-use proto::id::{Principal, RouteId};
+use crate::link_calls::{LinkId, LinkResults, SentCalls, ServedCalls};
+use proto::id::{NodeRef, Principal, RouteId};
 use proto::wire::{Limit, StateContent, StateId, StateRef};
 use ringway_cluster::queries::Nodes;
 use ringway_config::ChildCommand;
@@ -111,6 +112,7 @@ pub struct Launcher {
     pub permits: Arc<Permits>,
     pub placement: Arc<Placement>,
     pub(crate) homes: Homes,
+    pub(crate) link_results: OnceLock<Arc<dyn LinkResults>>,
     /// The current command of each route.
     commands: Mutex<HashMap<String, RouteEntry>>,
     /// The routes that are no longer configured, but may still have sessions.
@@ -144,6 +146,7 @@ impl Launcher {
             states,
             nodes,
             homes: Homes::default(),
+            link_results: OnceLock::new(),
             commands: Mutex::default(),
             removed_routes: Mutex::default(),
             reconfigured: Notify::new(),
@@ -151,6 +154,15 @@ impl Launcher {
             kills_shared_servers: CancellationToken::new(),
             shared_actors: Mutex::default(),
         }
+    }
+
+    /// Returns the record of the calls of a new link to `node`.
+    pub(crate) fn sent_calls(&self, node: NodeRef) -> Option<SentCalls> {
+        Some(SentCalls::new(self.link_results.get()?.clone(), node.tag))
+    }
+
+    pub(crate) fn served_calls(&self, link: Option<LinkId>, caller: Principal) -> Option<ServedCalls> {
+        Some(ServedCalls::new(self.link_results.get()?.clone(), self.states.clone(), link?, caller))
     }
 
     /// Sets the command with which the route's next servers start.

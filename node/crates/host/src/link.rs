@@ -1,6 +1,7 @@
 //! The frames between a session's node and the node that runs its server. Their bytes are part of the wire format.
 
 use crate::actor::{Attachment, INPUT_CAPACITY, OUTPUT_CAPACITY};
+use crate::link_calls::{LinkId, SentCalls, ServedCalls};
 use crate::machine::{Ending, Output};
 use crate::process::StartError;
 use crate::profile::Profile;
@@ -54,6 +55,8 @@ pub(crate) struct JoinRequest {
     pub(crate) is_for_listener: bool,
     /// `None` if the session's node follows no further [`JoinError::StartAt`].
     pub(crate) search: Option<RoomSearch>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) link: Option<LinkId>,
     #[serde(skip_deserializing)]
     pub(crate) can_translate: AlwaysTrue,
     #[serde(skip_deserializing)]
@@ -189,6 +192,7 @@ pub(crate) async fn join(
     node: NodeRef,
     state_name: RouteId,
     opening: &Opening,
+    calls: Option<SentCalls>,
 ) -> Result<Attachment, JoinError> {
     let mut link = network.connect(node, StateStream::Server(state_name));
     let _ = link.send_json(opening).await;
@@ -197,14 +201,18 @@ pub(crate) async fn join(
     if let Err(JoinError::Retry(explanation) | JoinError::Failed(explanation)) = &mut reply {
         explanation.cause = timeout(CAUSE_TIMEOUT, link.receive_json()).await.ok().and_then(Result::ok);
     }
-    reply.map(|()| attach(Some(node), link))
+    reply.map(|()| attach(Some(node), link, calls))
 }
 
 /// Replies to [`join`], and serves the attachment.
-pub(crate) async fn reply(link: FrameLink, joined: Result<Attachment, JoinError>) {
+pub(crate) async fn reply(
+    link: FrameLink,
+    joined: Result<Attachment, JoinError>,
+    calls: Option<ServedCalls>,
+) {
     let _ = link.send_json(&joined.as_ref().map(|_| ())).await;
     match joined {
-        Ok(attachment) => serve(link, attachment).await,
+        Ok(attachment) => serve(link, attachment, calls).await,
         Err(JoinError::Retry(explanation) | JoinError::Failed(explanation)) => {
             _ = link.send_json(&explanation.cause).await
         }
@@ -216,45 +224,75 @@ pub(crate) async fn reply(link: FrameLink, joined: Result<Attachment, JoinError>
 pub(crate) fn attach(
     peer: Option<NodeRef>,
     FrameLink { to: frames, from: mut replies }: FrameLink,
+    calls: Option<SentCalls>,
 ) -> Attachment {
     let (to, mut input) = mpsc::channel::<ServerBoundMessage>(INPUT_CAPACITY);
     let (output, from) = mpsc::channel(OUTPUT_CAPACITY);
-    let sending = async move {
-        while let Some(ServerBoundMessage { message, .. }) = input.recv().await
-            && frames.send(encode_message(message)).await.is_ok()
-        {}
-    };
     let ending = ringway_runtime::spawn(async move {
-        tokio::select! {
-            _ = async { tokio::join!(sending, output.closed()) } => Ending::Broken,
-            ending = receive(&mut replies, &output) => ending,
+        let calls = calls.as_ref();
+        let sending = async move {
+            while let Some(ServerBoundMessage { message, .. }) = input.recv().await {
+                calls.inspect(|calls| calls.on_client_message(&message));
+                if frames.send(encode_message(message)).await.is_err() {
+                    break;
+                }
+            }
+        };
+        let ending = tokio::select! {
+            _ = async { tokio::join!(sending, output.closed()) } => return Ending::Broken,
+            ending = receive(&mut replies, &output, |message| _ = calls.inspect(|calls| calls.on_server_message(message))) => ending,
+        };
+        if let (Ending::Broken, Some(calls)) = (ending, calls) {
+            tokio::select! {
+                () = calls.fetch_responses(&output) => {}
+                () = output.closed() => {}
+            }
         }
+        ending
     });
     let ending = boxed(async { ending.await.unwrap_or(Ending::Broken) });
     Attachment { channel: Channel { to, from }, ending, peer }
 }
 
 /// Forwards messages until the attachment ends or the link closes.
-pub(crate) async fn serve(mut link: FrameLink, Attachment { mut channel, ending, .. }: Attachment) {
+pub(crate) async fn serve(
+    mut link: FrameLink,
+    Attachment { mut channel, ending, .. }: Attachment,
+    calls: Option<ServedCalls>,
+) {
+    let calls = calls.as_ref();
     let send = async |frame: Output| link.to.send(frame.encode()?).await.ok();
     let sending = async {
         while let Some(message) = channel.from.recv().await {
+            calls.inspect(|calls| calls.on_server_message(&message));
             send(Output::Message(message)).await?;
         }
         send(Output::End(ending.await)).await
     };
+    let record = |message: &Message| _ = calls.inspect(|calls| calls.on_client_message(message));
     tokio::select! {
         _ = sending => {}
-        _ = receive(&mut link.from, &channel.to) => {}
+        _ = receive(&mut link.from, &channel.to, record) => {}
         () = link.to.closed() => {}
+    }
+    drop(link);
+    if let Some(calls) = calls {
+        calls.outlast_link(&mut channel.from).await;
     }
 }
 
-async fn receive<T: From<Message>>(frames: &mut mpsc::Receiver<Bytes>, to: &mpsc::Sender<T>) -> Ending {
+async fn receive<T: From<Message>>(
+    frames: &mut mpsc::Receiver<Bytes>,
+    to: &mpsc::Sender<T>,
+    record: impl Fn(&Message),
+) -> Ending {
     while let Some(frame) = frames.recv().await {
         match Output::decode(frame) {
             // If the receiver has closed, the other direction still has to report why.
-            Some(Output::Message(message)) => _ = to.send(message.into()).await,
+            Some(Output::Message(message)) => {
+                record(&message);
+                let _ = to.send(message.into()).await;
+            }
             Some(Output::End(ending)) => return ending,
             None => {}
         }
@@ -296,7 +334,7 @@ mod tests {
     #[tokio::test]
     async fn cause_follows_a_refusal_in_its_own_frame() {
         let (mut link, owner) = FrameLink::pair();
-        reply(owner, Err(StartError::from(StateError::DiskDown).into())).await;
+        reply(owner, Err(StartError::from(StateError::DiskDown).into()), None).await;
         let refusal = serde_json::json!({ "Err": { "Failed": StateError::DiskDown.to_string() } });
         assert_eq!(link.receive_json().await.ok(), Some(refusal));
         assert_eq!(link.receive_json().await.ok(), Some(StateFailure::Disk));

@@ -7,8 +7,9 @@ use crate::Priority;
 use crate::actor::Attachment;
 use crate::disk_wait::outlast_hang;
 use crate::hubs::Hubs;
-use crate::launcher::{Server, ServerState, Started, StateOffer};
+use crate::launcher::{Launcher, Server, ServerState, Started, StateOffer};
 use crate::link::{self, AlwaysTrue};
+use crate::link_calls::{LinkId, SentCalls};
 use crate::placement::ATTEMPTS_MAX;
 use crate::process::{LaunchSpec, StartError};
 use crate::records::{self, StoreRecord};
@@ -43,6 +44,8 @@ pub(super) struct ResumeRequest {
     /// The id for a state that the server may offer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     offer_id: Option<StateId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    link: Option<LinkId>,
     #[serde(skip_deserializing)]
     has_relay: AlwaysTrue,
     #[serde(skip_deserializing)]
@@ -157,7 +160,7 @@ async fn follow_home(
         }
 
         let at_owner = match owner {
-            Some(owner) => start_at(states, owner.node, launch, state, offer_id).await,
+            Some(owner) => start_at(&hubs.launcher, owner.node, launch, state, offer_id).await,
             None => None,
         };
         placed = match at_owner {
@@ -203,7 +206,7 @@ async fn try_nodes(
         let node = chosen.unwrap_or(me);
         tried.push(node);
         if node != me {
-            match start_at(&launcher.states, node, launch, state, offer_id).await {
+            match start_at(launcher, node, launch, state, offer_id).await {
                 Some(Ok(placed)) => {
                     if is_colocated {
                         tracing::warn!(
@@ -239,13 +242,14 @@ async fn try_nodes(
 
 /// Returns `None` if the node does not reply.
 async fn start_at(
-    states: &States,
+    launcher: &Launcher,
     node: NodeRef,
     launch: &LaunchSpec,
     state: Option<&StateRef>,
     offer_id: Option<StateId>,
 ) -> Option<Result<Placed, StartError>> {
-    let network = states.network();
+    let network = launcher.states.network();
+    let calls = launcher.sent_calls(node);
     let peer = network.others().into_iter().find(|peer| peer.node == node)?.name;
     let mut link = network.connect(node, StateStream::Server(RouteId::from_path(&launch.route)));
     let request = ResumeRequest {
@@ -255,6 +259,7 @@ async fn start_at(
         caller: launch.caller,
         is_for_listener: launch.priority == Priority::Listener,
         offer_id,
+        link: calls.as_ref().map(SentCalls::link),
         has_relay: AlwaysTrue,
         records_memory: AlwaysTrue,
     };
@@ -265,7 +270,7 @@ async fn start_at(
     match serde_json::from_slice(&reply).ok()? {
         ResumeReply::Started(content) => {
             tracing::info!(state, node = %peer, "started a session's stdio server on another node");
-            Some(Ok(Placed::AtPeer(link::attach(Some(node), link), content)))
+            Some(Ok(Placed::AtPeer(link::attach(Some(node), link, calls), content)))
         }
         ResumeReply::Failed(error) => {
             tracing::warn!(state, node = %peer, error, "another node can't run a session's server");
@@ -330,8 +335,9 @@ async fn run_server(hubs: &Arc<Hubs>, route: String, request: ResumeRequest, lin
     let network = launcher.states.network();
     let owner_ended = network.wait_until(|| network.is_gone(request.session_owner));
     if link.send_json(&ResumeReply::Started(content)).await.is_ok() {
+        let calls = launcher.served_calls(request.link, request.caller.unwrap_or(Principal::ANYONE));
         tokio::select! {
-            () = link::serve(link, attachment) => {}
+            () = link::serve(link, attachment, calls) => {}
             () = owner_ended => {}
         }
     }

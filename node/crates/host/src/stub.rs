@@ -117,6 +117,7 @@ fn spawn(
         is_passive: false,
         is_for_listener: launch.priority == Priority::Listener,
         search: None,
+        link: None,
         can_translate: AlwaysTrue,
         records_memory: AlwaysTrue,
     };

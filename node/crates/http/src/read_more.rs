@@ -11,6 +11,8 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 pub const READ_LEN: usize = 64 * 1024;
 /// Bytes of the first read of a response. Nearly all results fit, and a complete response is the cheapest to forward.
 pub const FIRST_READ_LEN: usize = 256 * 1024;
+/// The same for a slow response. Its client may have left, and nothing has counted its memory yet.
+pub const LATE_READ_LEN: usize = 16 * 1024;
 
 thread_local! {
     static SCRATCH: RefCell<BytesMut> = RefCell::default();

@@ -139,7 +139,9 @@ impl Drain {
             tokio::time::sleep_until(began + DRAIN_NOTICE_TIME).await;
         }
 
-        let _ = tokio::time::timeout(schedule.step, self.services.hand_over()).await;
+        let handovers =
+            async { tokio::join!(self.services.hand_over(), self.backends.kept_calls().hand_over()) };
+        let _ = tokio::time::timeout(schedule.step, handovers).await;
         self.accounts.finish_writes().await;
         let states = &self.states;
         let _ = tokio::time::timeout(schedule.step, handover::finish(states)).await;
@@ -285,6 +287,7 @@ impl Drain {
         let _ = remaining.changed().await;
         let _ = remaining.wait_for(is_done).await;
         self.runner.sessions.saver.drain().await;
+        self.backends.kept_calls().hand_over().await;
     }
 
     fn stop_accepting_clients(&self) {

@@ -50,7 +50,7 @@ const SEND_LEN_MAX: u16 = 65_507;
 /// `wmem_max`.
 const SOCKET_BUFFER_LEN: usize = 4 << 20;
 /// The most bytes buffered per stream for a stalled reader.
-const STREAM_WINDOW: u32 = 256 * 1024;
+pub const STREAM_WINDOW: u32 = 256 * 1024;
 /// Limit on in-flight requests per connection; more load opens more connections. quinn keeps a map entry per *allowed*
 /// stream: 100,000 cost 15 % of CPU, 1,024 cost 3 %, and 256 are negligible.
 pub(super) const CALLS_MAX: usize = 256;

@@ -53,7 +53,7 @@ pub use accept::{Handler, PeerAcceptor};
 pub use accept_tcp::accept_tcp;
 pub use datagrams::ControlInbox;
 pub use duplex::{copy_frames, read_prefixed, write_prefixed};
-pub use endpoint::{Greeting, PeerEndpoint};
+pub use endpoint::{Greeting, PeerEndpoint, STREAM_WINDOW};
 pub use forward::{ForwardOutcome, ForwardRequest};
 pub use frames::{Frame, FrameError, FrameReader, FrameWriter, StreamStopReason, encode_headers};
 pub use lifeline::{ConnectResult, LifelineEvent, Lifelines, notify_predecessor};

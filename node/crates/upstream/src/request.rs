@@ -63,6 +63,14 @@ pub struct UpstreamRequest<'a> {
     pub start: StartReason,
     /// Set on a plain HTTP route.
     pub client_link: Option<&'a Arc<ClientLink>>,
+    pub client: Option<ClientSession>,
+}
+
+/// The session in which a client has sent a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClientSession {
+    pub session: Nonce,
+    pub principal: Principal,
 }
 
 /// What a new stdio server would be started for.

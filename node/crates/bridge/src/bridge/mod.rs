@@ -9,12 +9,14 @@ mod callers;
 mod post;
 mod reader;
 mod respond;
+mod results;
 mod session;
 mod starts;
 pub(super) mod stream;
 mod streams;
 
 pub use callers::CallerServers;
+pub use results::{CallResult, ResultSink};
 
 use super::pipe::{OpenPipeError, Pipe};
 use hyper::header::{self, HeaderValue};
@@ -34,7 +36,7 @@ use ringway_mcp::open_work::OpenWork;
 use ringway_mcp::{self as mcp, Calls};
 use ringway_merge::Ledger;
 use ringway_runtime::MutexExt;
-use ringway_upstream::request::UpstreamRequest;
+use ringway_upstream::request::{ClientSession, UpstreamRequest};
 use session::{BridgeSendError, BridgedSession, SentCall};
 use starts::{DetachedStarts, StartKey, StartResult};
 use std::collections::HashMap;
@@ -52,6 +54,7 @@ const ID_LEN: usize = 16;
 pub struct Bridges {
     sessions: Arc<BridgedSessions>,
     starts: DetachedStarts,
+    results: Option<Arc<dyn ResultSink>>,
 }
 
 /// How to start a session's server.
@@ -87,6 +90,10 @@ pub fn reject_sessionless(body: &RequestBody) -> Response {
 }
 
 impl Bridges {
+    pub fn new(results: Arc<dyn ResultSink>) -> Self {
+        Self { results: Some(results), ..Self::default() }
+    }
+
     /// Handles a request as a Streamable HTTP server would. 404 means that the session does not exist.
     pub fn exchange(
         &self,
@@ -111,7 +118,7 @@ impl Bridges {
         start: StartOptions<impl Future<Output = Result<Pipe, OpenPipeError>> + Send + 'static>,
         request: UpstreamRequest<'_>,
     ) -> Result<Response, Refusal> {
-        let UpstreamRequest { route, method, headers, body, is_valid_json, caller, .. } = request;
+        let UpstreamRequest { route, method, headers, body, is_valid_json, caller, client, .. } = request;
         let headers = Arc::new(headers);
         match method {
             Method::POST => {
@@ -127,7 +134,7 @@ impl Bridges {
                             tracing::warn!(route = route.path, %refusal, "the server did not open a session");
                         })
                     }
-                    Ok((post, format)) => self.post(&headers, post, format).await,
+                    Ok((post, format)) => self.post(&headers, post, format, client).await,
                     Err(reason) => Ok(reject(reason, &Calls::None)),
                 }
             }
@@ -184,6 +191,11 @@ impl Bridges {
 
     pub fn has_open_work(&self, session: &str) -> bool {
         self.sessions.get(session).is_some_and(|session| !session.open_work().is_empty())
+    }
+
+    /// Returns whether the session's server runs a call whose client has an event id for it.
+    pub fn has_resumable_call(&self, session: &str) -> bool {
+        self.sessions.get(session).is_some_and(|session| session.has_resumable_call())
     }
 
     pub fn open_work(&self) -> OpenWork {
@@ -267,6 +279,7 @@ impl Bridges {
         headers: &Arc<Headers>,
         post: ParsedPost,
         format: ResponseFormat,
+        client: Option<ClientSession>,
     ) -> Result<Response, Refusal> {
         let ParsedPost { messages, is_batch, calls, .. } = &post;
         let session = match self.find(headers) {
@@ -281,6 +294,9 @@ impl Bridges {
             };
         }
 
+        if let (Some(client), Some(sink)) = (client, &self.results) {
+            session.keep_results(client, sink);
+        }
         let mut sent_call = match session.call(messages, headers, format).await {
             Ok(sent_call) => sent_call,
             Err(error) => return send_error_response(error, calls),

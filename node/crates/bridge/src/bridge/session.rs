@@ -5,6 +5,7 @@ mod merged;
 
 use super::reader::{StreamKind, session_events};
 use super::respond::{RejectReason, reject};
+use super::results::{ResultKeeper, ResultSink};
 use super::stream::{NextEvent, ReaderId, ResponseFormat, StreamNo};
 use super::streams::{AddCallError, ListenOutcome, Streams};
 use crate::pipe::{ClientRequestInfo, Pipe, PipeState, ServerBoundMessage};
@@ -22,6 +23,7 @@ use ringway_mcp::withdrawal::Withdrawals;
 use ringway_mcp::{self as mcp, INTERNAL_ERROR, Id, Kind, Message, Method, NotificationTarget};
 use ringway_merge::Ledger;
 use ringway_runtime::MutexExt;
+use ringway_upstream::request::ClientSession;
 use std::collections::BTreeMap;
 use std::future::{pending, poll_fn};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -47,6 +49,7 @@ pub(super) struct BridgedSession {
     /// The id and kind of the server's durable state.
     pub(super) durable_state: OnceLock<(StateId, StateContent)>,
     pub(super) ledger: OnceLock<Arc<Ledger>>,
+    keeper: OnceLock<ResultKeeper>,
     ended: CancellationToken,
     /// Notified when reading from the server can resume, the next deadline has moved earlier, or a signal is due.
     changed: Notify,
@@ -130,12 +133,24 @@ impl BridgedSession {
         self.version.get_or_init(|| version.into());
     }
 
+    /// Passes results on to `sink` from now on.
+    pub(super) fn keep_results(&self, client: ClientSession, sink: &Arc<dyn ResultSink>) {
+        self.keeper.get_or_init(|| {
+            self.state.locked().streams.keeps_results = true;
+            ResultKeeper { client, sink: sink.clone() }
+        });
+    }
+
     pub(super) fn has_ended(&self) -> bool {
         self.ended.is_cancelled()
     }
 
     pub(super) fn open_work(&self) -> OpenWork {
         self.state.locked().work.open(Instant::now())
+    }
+
+    pub(super) fn has_resumable_call(&self) -> bool {
+        self.state.locked().streams.has_resumable_call()
     }
 
     pub(super) fn fail_server_requests(&self) {
@@ -391,6 +406,9 @@ impl BridgedSession {
         let can_read_again = was_full && !state.streams.is_full();
         let has_new_signals = !had_signals && self.has_signals(&state);
         drop(state);
+        for result in effects.results {
+            self.keeper.wait().keep(result);
+        }
         if is_due_earlier || can_read_again || has_new_signals {
             self.changed.notify_one();
         }

@@ -1,13 +1,14 @@
 //! One stream of a bridged session: its buffered events and its reader's position. Does no IO.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::collections::VecDeque;
 use tokio::time::Instant;
 
 /// Messages up to this size are copied into one chunk with their framing. The copy also frees the larger buffer that
 /// they may point into.
-const COPIED_LEN_MAX: usize = 16 * 1024;
+pub(super) const COPIED_LEN_MAX: usize = 16 * 1024;
 /// Memory per event besides its text: its entry (72 bytes), the allocation (32), and its stream, which often has only
 /// this event.
 const EVENT_OVERHEAD: usize = 256;
@@ -41,6 +42,10 @@ pub struct EventId {
     pub(super) seq: u64,
 }
 
+/// Identifies a call's stream among those of all sessions that a client's session has had.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct CallStream(u32, u64);
+
 /// Separates a merger's ticket from the event id before it.
 const TICKET_MARK: &str = "~";
 
@@ -48,6 +53,10 @@ impl EventId {
     /// Returns the ticket with which a merged session's next owner can continue the event's call.
     pub fn ticket(text: &[u8]) -> Option<&str> {
         Some(std::str::from_utf8(text).ok()?.split_once(TICKET_MARK)?.1)
+    }
+
+    pub fn call_stream(self) -> CallStream {
+        CallStream(self.session, self.stream.0)
     }
 
     pub fn is_standalone(self) -> bool {
@@ -177,6 +186,9 @@ pub(super) struct BridgedStream {
     pub(super) has_unsent_ticket: bool,
     /// For a resumed call, the last event that the client received from the previous owner.
     pub(super) continues: Option<EventId>,
+    pub(super) opened_at: Instant,
+    /// Whether the response is [kept beyond the session](super::results).
+    pub(super) is_result_kept: bool,
     /// The buffered events, sorted by sequence number. The numbers may have gaps.
     events: VecDeque<BufferedEvent>,
     /// The sequence numbers of the last event added and the last event read.
@@ -207,6 +219,8 @@ impl BridgedStream {
             ticket: String::new(),
             has_unsent_ticket: false,
             continues: None,
+            opened_at: now,
+            is_result_kept: false,
             events: VecDeque::new(),
             last_seq: 0,
             read: 0,

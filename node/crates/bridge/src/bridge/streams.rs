@@ -6,6 +6,7 @@ mod retention;
 mod server_requests;
 mod tickets;
 
+use super::results::LastingResult;
 use super::stream::{
     BridgedStream, BufferUsage, EventId, NextEvent, ReaderId, ResponseFormat, STANDALONE, StreamNo,
 };
@@ -40,6 +41,7 @@ pub(super) struct StreamEffects {
     pub(super) failed_requests: Vec<Box<RawValue>>,
     /// The ids of the server's pings that the bridge answers, because no client is reading.
     pub(super) pings: Vec<Box<RawValue>>,
+    pub(super) results: Vec<LastingResult>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,6 +91,7 @@ pub(super) struct Streams {
     /// When the requests on the standalone stream fail, unless it gets its first reader.
     listener_deadline: Option<Instant>,
     sends_priming: bool,
+    pub(super) keeps_results: bool,
     may_have_signals: bool,
     usage: BufferUsage,
     last_stream: u64,
@@ -305,6 +308,7 @@ impl Streams {
                 self.tasks.push_front(token);
             }
         }
+        self.keep_result(call.stream, &message, now);
         self.push(call.stream, message, None, now);
         self.finish_call(call.stream, now);
     }

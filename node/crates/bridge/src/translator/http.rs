@@ -189,6 +189,7 @@ impl HttpLink {
                 merger: None,
                 start: StartReason::Request,
                 client_link: None,
+                client: None,
             };
             match replica.http().ok_or(UNREACHABLE)?.send(request).await {
                 Ok(response) => {

@@ -6,9 +6,9 @@
 
 use super::{Answers, Channel, NoAnswer, Query, Replies, Responder};
 use crate::Cluster;
-use crate::timers::{LIVENESS_EVERY, TAKEOVER_MARGIN};
+use crate::timers::{CUT_RETRY, CUT_TIME_MAX, LIVENESS_EVERY, TAKEOVER_MARGIN};
 use futures_util::future::join_all;
-use proto::id::NodeRef;
+use proto::id::{NodeRef, Tag};
 use proto::wire::{NodeInfo, Phase};
 use ringway_runtime::{BoxFuture, awake, boxed};
 use std::fmt::Debug;
@@ -69,6 +69,38 @@ impl Nodes {
         let query = query.encode().ok_or(NoAnswer::TooLarge)?;
         let answer = self.exchange(peer, Q::CHANNEL, query, wait).await?;
         Q::decode_answer(&answer).ok_or(NoAnswer::Failed)
+    }
+
+    /// Asks a peer for what only its process has. A verdict does not end the wait, since a node that was cut off continues
+    /// as a new incarnation. Fails once the process has exited, or has been silent for [`CUT_TIME_MAX`].
+    pub async fn ask_process<Q: Query>(&self, tag: Tag, query: &Q) -> Result<Q::Answer, NoAnswer> {
+        let deadline = awake::Instant::now() + CUT_TIME_MAX.saturating_sub(self.proven_silence(tag));
+        while !self.cluster.has_exited(tag) {
+            // The peer is missing while this node joins.
+            let node = self.cluster.topology().view.by_tag(tag).map(|info| info.node);
+            if let Some(node) = node {
+                match self.ask(node, query, Wait::UntilJudged).await {
+                    Err(NoAnswer::Unavailable | NoAnswer::Silent | NoAnswer::Failed) => {}
+                    settled => return settled,
+                }
+            }
+            if awake::Instant::now() >= deadline {
+                break;
+            }
+            tokio::time::sleep(CUT_RETRY).await;
+        }
+        Err(NoAnswer::Unavailable)
+    }
+
+    /// A verdict shows that a node has been silent for its `takeover_after`.
+    fn proven_silence(&self, tag: Tag) -> Duration {
+        let topology = self.cluster.topology();
+        match topology.view.by_tag(tag) {
+            Some(info) if topology.succession.has_verdict(info.node) => {
+                info.takeover_after.unwrap_or_default()
+            }
+            Some(_) | None => Duration::ZERO,
+        }
     }
 
     /// Asks some peers at once, for a caller that may stop at the first useful answer. Skips this node.

@@ -111,6 +111,7 @@ impl CheckSession {
             merger: None,
             start: StartReason::Request,
             client_link: None,
+            client: None,
         };
         self.backends.send_upstream(&self.replica, request).await
     }

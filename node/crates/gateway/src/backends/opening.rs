@@ -443,6 +443,7 @@ impl Backends {
             merger: Some(merger),
             start: handshake.start,
             client_link: None,
+            client: None,
         };
 
         let sent = if translates {

@@ -18,7 +18,7 @@ use ringway_metrics::ErrorLabels;
 use ringway_runtime::out_of_line;
 use ringway_traces::{SpanKind, TRACEPARENT};
 use ringway_upstream::Replica;
-use ringway_upstream::request::{StartReason, UpstreamRequest};
+use ringway_upstream::request::{ClientSession, StartReason, UpstreamRequest};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -131,6 +131,7 @@ impl Backends {
             merger: None,
             start: StartReason::Request,
             client_link: None,
+            client: None,
         };
         self.send_upstream(upstream.replica(), request).await
     }
@@ -155,6 +156,9 @@ impl Backends {
             merger: None,
             start: StartReason::Request,
             client_link: request.client_link.as_ref(),
+            client: request
+                .session()
+                .map(|session| ClientSession { session, principal: request.caller.principal() }),
         };
         if Self::needs_grant(request, replica) {
             return out_of_line(|| self.send_under_grant(request, replica, outgoing)).await;

@@ -9,6 +9,7 @@ use super::sidecar_work::SidecarWork;
 use super::upstream_session::{UpstreamSession, recorded_place};
 use super::upstreams::{LateGateway, Upstreams};
 use crate::failures::Failures;
+use crate::kept_calls::KeptCalls;
 use crate::timers::OPEN_WORK_POLL;
 use arc_swap::ArcSwap;
 use hyper::header::HeaderValue;
@@ -41,6 +42,7 @@ pub struct Backends {
     pub(super) metrics: Arc<Metrics>,
     pub(super) traces: Traces,
     pub(super) upstreams: Arc<Upstreams>,
+    kept_calls: Arc<KeptCalls>,
     pub(super) host: Arc<Host>,
     pub(super) accounts: Arc<Accounts>,
     pub(super) delete_permits: Semaphore,
@@ -82,13 +84,22 @@ impl Backends {
     pub fn new(parts: BackendsParts) -> Arc<Self> {
         let BackendsParts { nodes, remote_links, metrics, traces, failures, host, accounts, member_gateway } =
             parts;
+        let kept_calls = Arc::new(KeptCalls::new(nodes.clone()));
+        host.keep_results_in(kept_calls.clone());
         Arc::new(Self {
             cluster: nodes.cluster().clone(),
             nodes,
             remote_links,
             metrics,
             traces,
-            upstreams: Upstreams::new(host.clone(), accounts.clone(), member_gateway, failures),
+            upstreams: Upstreams::new(
+                host.clone(),
+                accounts.clone(),
+                member_gateway,
+                failures,
+                kept_calls.clone(),
+            ),
+            kept_calls,
             host,
             accounts,
             delete_permits: Semaphore::new(CONCURRENT_DELETES_MAX),
@@ -102,7 +113,12 @@ impl Backends {
         })
     }
 
+    pub fn kept_calls(&self) -> &Arc<KeptCalls> {
+        &self.kept_calls
+    }
+
     pub fn offer(self: &Arc<Self>, services: &mut Services) {
+        self.kept_calls.offer(services);
         services.add::<ListUpstreams>(self);
         services.add::<ListReplicas>(self);
         services.add::<OfferReplicas>(self);

@@ -91,6 +91,11 @@ impl UpstreamSession {
         self.bridge_guard.as_ref().is_some_and(|guard| guard.bridges.has_open_work(&guard.session))
     }
 
+    /// Returns whether a bridged server runs a call whose client has an event id for it.
+    pub(crate) fn has_resumable_call(&self) -> bool {
+        self.bridge_guard.as_ref().is_some_and(|guard| guard.bridges.has_resumable_call(&guard.session))
+    }
+
     /// Records that this session replaces an earlier one, whose tasks a bridged server may not know.
     pub(crate) fn mark_replacement(&self) {
         if let Some(guard) = &self.bridge_guard {

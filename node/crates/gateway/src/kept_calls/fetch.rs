@@ -1,47 +1,50 @@
-//! Reads a kept call from any node.
-//!
-//! A reader asks the call's node for one part of the response after the other. If that node is out of reach, the reader
-//! waits for a path until the node has exited or been silent for [`CUT_TIME_MAX`].
+//! Reads a kept call from any node, by asking for one part of the response after the other.
 
-use super::KeptCalls;
 use super::log::{Head, body_by_offset};
-use crate::timers::{CALL_POLL_TIME, CUT_TIME_MAX, ROUTING_PAUSE_MAX};
+use super::{CallKey, KeptCalls};
+use crate::timers::CALL_POLL_TIME;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hyper::StatusCode;
 use proto::id::Tag;
 use proto::wire::{Reason, Refusal};
-use ringway_cluster::queries::{Query, Responder, Wait};
+use ringway_cluster::queries::{NoAnswer, Query, Responder, Wait};
+use ringway_cluster::timers::OPTIONAL_QUERY_TIMEOUT;
+use ringway_cluster::version::Feature;
 use ringway_http::body::{BodyError, BodyStream, poll_body};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
+use ringway_runtime::MutexExt;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::task::{Poll, ready};
-use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
+
+/// Begins an answer that is a part of a body. Every other answer is JSON.
+const DATA_MARK: u8 = 0;
 
 /// Where to look for a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Holder {
-    /// The node to which this node has forwarded the call.
+    /// The node to which this node has forwarded the call, or that has sent the start of the response.
     Only(Tag),
-    /// The call's entry node, or else any node to which that one may have forwarded the call.
+    /// The call's entry node, or else any node that has got the call from that one.
     First(Tag),
+    Any,
 }
 
 /// Asks for a part of a kept response.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct ReadCall {
-    uid: u64,
+pub struct ReadResponse {
+    pub(super) key: CallKey,
     /// The offset in the body from which the reader needs the response.
-    offset: u64,
-    part: Part,
+    pub(super) offset: u64,
+    pub(super) part: Part,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Part {
+pub(super) enum Part {
     /// Nothing. The reply comes at once.
     Presence,
     Head,
@@ -52,6 +55,8 @@ enum Part {
 pub enum CallReply {
     /// The node does not have the response from this offset.
     Absent,
+    /// The same, although the server has completed the call.
+    Dropped,
     /// The node has the call, but not yet the part.
     Pending,
     Head {
@@ -60,32 +65,56 @@ pub enum CallReply {
         upstream: Option<String>,
     },
     Refused(Refusal),
-    Data(#[serde(with = "base64")] Bytes),
     End,
     /// The server has broken the body off.
     Broken,
     TimedOut,
+    #[serde(skip)]
+    Data(Bytes),
 }
 
-impl Query for ReadCall {
+impl Query for ReadResponse {
     type Answer = CallReply;
-    const NAME: &'static str = "read_call";
+    const NAME: &'static str = "read_response";
+    const SINCE: Feature = Feature::since(0, 9);
+
+    fn encode_answer(answer: &CallReply) -> Option<Vec<u8>> {
+        let CallReply::Data(data) = answer else { return serde_json::to_vec(answer).ok() };
+        Some([&[DATA_MARK], &data[..]].concat())
+    }
+
+    fn decode_answer(bytes: &[u8]) -> Option<CallReply> {
+        match bytes {
+            [DATA_MARK, data @ ..] => Some(CallReply::Data(Bytes::copy_from_slice(data))),
+            json => serde_json::from_slice(json).ok(),
+        }
+    }
 }
 
-/// Why a node has not shown a call. Of several nodes' misses, the greatest counts.
+/// Why a call has no response. Of several nodes' misses, the greatest counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Miss {
+pub(crate) enum Miss {
     Absent,
     NodeLost,
-    /// The node is out of reach, but may return within `patience`.
-    Unreachable {
-        patience: Duration,
-    },
+    /// The server has completed the call.
+    Dropped,
 }
 
-impl Miss {
-    fn refusal(self) -> Refusal {
-        Refusal::maybe_run(if self == Self::Absent { Reason::AnswerLost } else { Reason::OwnerBroke })
+/// Why a kept call gives no response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FetchError {
+    Missed(Miss),
+    /// The call itself has failed.
+    Refused(Refusal),
+}
+
+impl FetchError {
+    pub(crate) fn refusal(self) -> Refusal {
+        match self {
+            Self::Missed(Miss::Absent | Miss::Dropped) => Refusal::maybe_run(Reason::AnswerLost),
+            Self::Missed(Miss::NodeLost) => Refusal::maybe_run(Reason::OwnerBroke),
+            Self::Refused(refusal) => refusal,
+        }
     }
 }
 
@@ -94,37 +123,56 @@ impl KeptCalls {
     pub(crate) async fn open(
         self: &Arc<Self>,
         holder: Holder,
-        uid: u64,
+        key: CallKey,
         offset: u64,
-    ) -> Result<Response, Refusal> {
-        let query = ReadCall { uid, offset, part: Part::Head };
-        match self.read(holder, query).await.map_err(Miss::refusal)? {
+    ) -> Result<Response, FetchError> {
+        let (node, head) = self.read_head(holder, key, offset).await?;
+        Ok(head.into_response(self.body(Holder::Only(node), key, offset)))
+    }
+
+    pub(super) async fn read_head(
+        &self,
+        holder: Holder,
+        key: CallKey,
+        offset: u64,
+    ) -> Result<(Tag, Head), FetchError> {
+        match self
+            .read(holder, ReadResponse { key, offset, part: Part::Head })
+            .await
+            .map_err(FetchError::Missed)?
+        {
             (node, CallReply::Head { status, headers, upstream }) => {
                 let status = StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY);
                 let pairs = Vec::from_iter(headers.iter().map(|(name, value)| (&name[..], &value[..])));
-                let head = Head { status, headers: Headers::from_unchecked(&pairs), upstream };
-                Ok(head.into_response(self.body(Holder::Only(node), uid, offset)))
+                Ok((node, Head { status, headers: Headers::from_unchecked(&pairs), upstream }))
             }
-            (_, CallReply::Refused(refusal)) => Err(refusal),
-            (_, _) => Err(Miss::Absent.refusal()),
+            (_, CallReply::Refused(refusal)) => Err(FetchError::Refused(refusal)),
+            (_, _) => Err(FetchError::Missed(Miss::Absent)),
         }
     }
 
     /// Returns the body of a response from `offset`. The body fails with [`BodyError::Hop`] where the rest is lost.
-    pub(crate) fn body(self: &Arc<Self>, holder: Holder, uid: u64, offset: u64) -> BodyStream {
+    pub(crate) fn body(self: &Arc<Self>, holder: Holder, key: CallKey, offset: u64) -> BodyStream {
         let calls = self.clone();
         body_by_offset(offset, move |offset| {
             let calls = calls.clone();
-            async move {
-                match calls.read(holder, ReadCall { uid, offset, part: Part::Body }).await {
-                    Ok((_, CallReply::Data(data))) => Ok(Some(data)),
-                    Ok((_, CallReply::End)) => Ok(None),
-                    Ok((_, CallReply::Broken)) => Err(BodyError::Upstream),
-                    Ok((_, CallReply::TimedOut)) => Err(BodyError::CallTimeout),
-                    Ok(_) | Err(_) => Err(BodyError::Hop),
-                }
-            }
+            async move { calls.read_body(holder, key, offset).await }
         })
+    }
+
+    pub(super) async fn read_body(
+        &self,
+        holder: Holder,
+        key: CallKey,
+        offset: u64,
+    ) -> Result<Option<Bytes>, BodyError> {
+        match self.read(holder, ReadResponse { key, offset, part: Part::Body }).await {
+            Ok((_, CallReply::Data(data))) => Ok(Some(data)),
+            Ok((_, CallReply::End)) => Ok(None),
+            Ok((_, CallReply::Broken)) => Err(BodyError::Upstream),
+            Ok((_, CallReply::TimedOut)) => Err(BodyError::CallTimeout),
+            Ok(_) | Err(_) => Err(BodyError::Hop),
+        }
     }
 
     /// Returns `body`, which `node` is sending. If the hop breaks, the rest comes from the response that `node` has kept.
@@ -138,111 +186,124 @@ impl KeptCalls {
                     offset += chunk.len() as u64;
                 }
                 match calls.take_if(|_| next == Some(Err(BodyError::Hop))) {
-                    Some(calls) => body = calls.body(Holder::Only(node), uid, offset),
+                    Some(calls) => body = calls.body(Holder::Only(node), CallKey::Request(uid), offset),
                     None => return Poll::Ready(next),
                 }
             }
         })
     }
 
-    /// Returns whether another node has the call. That node then keeps the call even if its entry node drops it.
-    pub(crate) async fn is_kept_elsewhere(&self, uid: u64) -> bool {
-        let query = ReadCall { uid, offset: 0, part: Part::Presence };
-        self.ask_all_except(self.nodes.cluster().me().tag, query).await.is_ok()
+    /// Returns whether another node says that it has the call. That node then keeps the call even if its entry node drops
+    /// it.
+    pub(crate) async fn is_kept_elsewhere(&self, key: CallKey) -> bool {
+        let me = self.nodes.cluster().me().tag;
+        let asking = self.ask_all_except(Some(me), ReadResponse { key, offset: 0, part: Part::Presence });
+        matches!(timeout(OPTIONAL_QUERY_TIMEOUT, asking).await, Ok(Ok(_)))
     }
 
     /// Waits for a part of the response, and returns it with the node that has sent it.
-    async fn read(&self, mut holder: Holder, query: ReadCall) -> Result<(Tag, CallReply), Miss> {
-        let mut last_contact = Instant::now();
+    async fn read(&self, mut holder: Holder, query: ReadResponse) -> Result<(Tag, CallReply), Miss> {
         loop {
-            match self.ask_once(holder, query).await {
-                Ok((node, CallReply::Pending)) => {
-                    last_contact = Instant::now();
-                    if let Holder::First(first) = &mut holder {
-                        *first = node;
-                    }
-                }
-                Err(Miss::Unreachable { patience }) if last_contact.elapsed() < patience => {
-                    sleep(ROUTING_PAUSE_MAX).await;
-                }
-                result => return result,
+            let found = match holder {
+                Holder::Only(node) => (node, self.ask(node, query).await?),
+                Holder::First(node) => self.ask_beginning_with(node, query).await?,
+                Holder::Any => self.ask_all_except(None, query).await?,
+            };
+            let (node, CallReply::Pending) = found else { return Ok(found) };
+            if holder != Holder::Only(node) {
+                holder = Holder::First(node);
             }
         }
     }
 
-    async fn ask_once(&self, holder: Holder, query: ReadCall) -> Result<(Tag, CallReply), Miss> {
-        let (Holder::Only(node) | Holder::First(node)) = holder;
-        match (self.ask(node, query).await, holder) {
-            (Ok(reply), _) => Ok((node, reply)),
-            (Err(miss), Holder::Only(_)) => Err(miss),
-            (Err(miss), Holder::First(_)) => {
-                self.ask_all_except(node, query).await.map_err(|other| other.max(miss))
-            }
+    /// Asks the other nodes only if `first` lacks the call or is out of reach.
+    async fn ask_beginning_with(&self, first: Tag, query: ReadResponse) -> Result<(Tag, CallReply), Miss> {
+        let topology = self.nodes.cluster().topology();
+        let reply = match topology.view.by_tag(first) {
+            Some(info) if info.node == self.nodes.cluster().me() => Ok(self.read_here(query).await),
+            Some(info) => self.nodes.ask(info.node, &query, Wait::UntilJudged).await,
+            None => Err(NoAnswer::Unavailable),
+        };
+        drop(topology);
+
+        let first_again = async {
+            let reply = match reply {
+                Ok(reply) => found(reply),
+                Err(_) => self.ask(first, query).await,
+            };
+            reply.map(|reply| (first, reply))
+        };
+        let others = self.ask_all_except(Some(first), query);
+        let (mut first_again, mut others) = (std::pin::pin!(first_again), std::pin::pin!(others));
+        tokio::select! {
+            biased;
+            reply = &mut first_again => match reply {
+                Err(miss) => others.await.map_err(|other| other.max(miss)),
+                found => found,
+            },
+            reply = &mut others => match reply {
+                Err(miss) => first_again.await.map_err(|other| other.max(miss)),
+                found => found,
+            },
         }
     }
 
-    /// Returns the first reply of a node that has the call. Fails as `Unreachable` while a silent node may have it.
-    async fn ask_all_except(&self, except: Tag, query: ReadCall) -> Result<(Tag, CallReply), Miss> {
+    /// Returns the first reply of a node that has the call. A lost node is not known to have had it.
+    async fn ask_all_except(
+        &self,
+        except: Option<Tag>,
+        query: ReadResponse,
+    ) -> Result<(Tag, CallReply), Miss> {
         let ask = async |node| (node, self.ask(node, query).await);
         let topology = self.nodes.cluster().topology();
-        let others = topology.view.nodes().iter().map(|info| info.node.tag).filter(|tag| *tag != except);
+        let others =
+            topology.view.nodes().iter().map(|info| info.node.tag).filter(|tag| Some(*tag) != except);
         let mut replies = FuturesUnordered::from_iter(others.map(ask));
         let mut miss = Miss::Absent;
         while let Some((node, reply)) = replies.next().await {
             match reply {
                 Ok(reply) => return Ok((node, reply)),
-                Err(silent @ Miss::Unreachable { .. }) => miss = miss.max(silent),
+                Err(Miss::Dropped) => miss = Miss::Dropped,
                 Err(Miss::NodeLost | Miss::Absent) => {}
             }
         }
         Err(miss)
     }
 
-    /// Asks the present incarnation of `node`. A node that was declared dead continues in the same process.
-    async fn ask(&self, node: Tag, query: ReadCall) -> Result<CallReply, Miss> {
-        let cluster = self.nodes.cluster();
-        if cluster.has_exited(node) {
-            return Err(Miss::NodeLost);
+    async fn ask(&self, node: Tag, query: ReadResponse) -> Result<CallReply, Miss> {
+        if node == self.nodes.cluster().me().tag {
+            return found(self.read_here(query).await);
         }
-        let topology = cluster.topology();
-        let Some(info) = topology.view.by_tag(node) else {
-            return Err(Miss::Unreachable { patience: CUT_TIME_MAX }); // this node may still be joining
+        let reply = match self.nodes.ask_process(node, &query).await {
+            Err(NoAnswer::Older) => self.ask_released(node, query).await,
+            reply => reply,
         };
-        let reply = if node == cluster.me().tag {
-            Ok(self.read_here(query).await)
-        } else {
-            self.nodes.ask(info.node, &query, Wait::UntilJudged).await
-        };
-
-        match reply {
-            Ok(CallReply::Absent) => Err(Miss::Absent),
-            Ok(reply) => Ok(reply),
-            Err(_) => {
-                // A verdict shows that the node has been silent for its `takeover_after` already.
-                let silence = info.takeover_after.filter(|_| topology.succession.has_verdict(info.node));
-                Err(Miss::Unreachable { patience: CUT_TIME_MAX.saturating_sub(silence.unwrap_or_default()) })
-            }
-        }
+        found(reply.map_err(|_| Miss::NodeLost)?)
     }
 
-    async fn read_here(&self, ReadCall { uid, offset, part }: ReadCall) -> CallReply {
-        let Some(reader) = self.reader(uid).filter(|reader| reader.has(offset)) else {
-            return CallReply::Absent;
-        };
+    pub(super) async fn read_here(&self, ReadResponse { key, offset, part }: ReadResponse) -> CallReply {
+        let Some(reader) = self.reader(key) else { return CallReply::Absent };
+        let missing = || if reader.has_completed() { CallReply::Dropped } else { CallReply::Absent };
+        if !reader.has(offset) {
+            return missing();
+        }
         let reading = async {
             match part {
                 Part::Presence => CallReply::Pending,
                 Part::Head => match reader.head().await {
                     Some(Ok(head)) => head.into(),
                     Some(Err(refusal)) => CallReply::Refused(refusal),
-                    None => CallReply::Absent,
+                    None => missing(),
                 },
                 Part::Body => match reader.read(offset).await {
                     Ok(Some(data)) => CallReply::Data(data),
-                    Ok(None) => CallReply::End,
+                    Ok(None) => {
+                        self.store.locked().mark_sent(key);
+                        CallReply::End
+                    }
                     Err(BodyError::Upstream) => CallReply::Broken,
                     Err(BodyError::CallTimeout) => CallReply::TimedOut,
-                    Err(_) => CallReply::Absent,
+                    Err(_) => missing(),
                 },
             }
         };
@@ -250,8 +311,15 @@ impl KeptCalls {
     }
 }
 
-impl Responder<ReadCall> for KeptCalls {
-    async fn respond(&self, query: ReadCall) -> Option<CallReply> {
+fn found(reply: CallReply) -> Result<CallReply, Miss> {
+    if matches!(reply, CallReply::Absent) {
+        return Err(Miss::Absent);
+    }
+    if matches!(reply, CallReply::Dropped) { Err(Miss::Dropped) } else { Ok(reply) }
+}
+
+impl Responder<ReadResponse> for KeptCalls {
+    async fn respond(&self, query: ReadResponse) -> Option<CallReply> {
         Some(self.read_here(query).await)
     }
 }
@@ -261,22 +329,5 @@ impl From<Head> for CallReply {
         let headers =
             headers.iter().map(|(name, value)| (name.as_bytes().to_vec(), value.as_bytes().to_vec()));
         Self::Head { status: status.as_u16(), headers: headers.collect(), upstream }
-    }
-}
-
-/// JSON has no type for bytes.
-mod base64 {
-    use bytes::Bytes;
-    use data_encoding::BASE64;
-    use serde::de::Error;
-    use serde::{Deserialize, Deserializer, Serializer};
-
-    pub(super) fn serialize<S: Serializer>(bytes: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&BASE64.encode(bytes))
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
-        let text = String::deserialize(deserializer)?;
-        BASE64.decode(text.as_bytes()).map(Bytes::from).map_err(D::Error::custom)
     }
 }

@@ -8,17 +8,14 @@ use hyper::StatusCode;
 use hyper::body::Frame;
 use proto::wire::Refusal;
 use ringway_http::body::{BodyError, BodyStream, IntoBodyStream};
-use ringway_http::budget::REPLAYED_LEN_MAX;
 use ringway_http::headers::Headers;
 use ringway_http::response::{Response, ResponseHead};
 use ringway_runtime::MutexExt;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-/// How much of a response is kept behind its readers, and how much is read ahead while it has none.
-pub(super) const WINDOW_LEN: usize = REPLAYED_LEN_MAX;
 /// Smaller chunks are copied, since each may pin a large read buffer.
 const COPIED_LEN_MAX: usize = 4 * 1024;
 /// The memory of a chunk besides its bytes.
@@ -65,7 +62,9 @@ pub(super) enum LogEnd {
 pub(super) enum Abandonment {
     /// Its client has the answer, or resumes at the server.
     Released,
-    /// No reader has come in time, or too many calls wait for one.
+    /// The node to which the call was forwarded keeps it alone.
+    Delegated,
+    /// No reader has come in time, or there is no memory to wait for one.
     Unattended,
     TimedOut,
 }
@@ -85,9 +84,11 @@ struct LogState {
     end: u64,
     /// The highest offset that a reader has reached.
     read: u64,
-    /// The size beyond which received bytes are dropped.
-    window: usize,
+    /// The offset up to which the body may be dropped, since it has been sent or a reader has asked for more.
+    received: u64,
     outcome: Option<LogEnd>,
+    /// Whether the server has sent the whole response. Outlasts the response.
+    has_completed: bool,
     /// Set if the body is an event stream that its server may be able to resume.
     server_ids: Option<EventIdWatch>,
     readers: usize,
@@ -109,7 +110,7 @@ impl LogState {
 
     /// `offset` must be below `end`, and not below `start`. Only the bytes before it are known to have reached the reader.
     fn read_at(&mut self, offset: u64) -> Bytes {
-        self.trim(offset);
+        self.received = offset;
         let index = self.chunks.partition_point(|(start, _)| *start <= offset) - 1;
         let (start, first) = &self.chunks[index];
         let mut data = first.slice((offset - start) as usize..);
@@ -128,20 +129,29 @@ impl LogState {
         data
     }
 
-    /// Drops chunks before the offset `received`, until the log fits its window.
-    fn trim(&mut self, received: u64) {
-        while self.size() > self.window
-            && let Some((offset, chunk)) = self.chunks.front()
-            && offset + chunk.len() as u64 <= received
-        {
-            self.start += chunk.len() as u64;
-            self.chunks.pop_front();
-        }
+    fn clear(&mut self) {
+        self.head = None;
+        self.chunks = VecDeque::new();
+        self.start = self.end;
+        self.read = self.end;
+        self.outcome = Some(LogEnd::Lost);
+    }
+
+    /// Returns whether the call needs no further reader.
+    fn is_released(&self) -> bool {
+        // The next reader goes to the server, and some servers would make that reader wait for this one.
+        self.is_answered || self.server_ids.is_some_and(EventIdWatch::can_resume)
     }
 }
 
 // The writer's side.
 impl ResponseLog {
+    /// Returns the log of a call whose response was dropped.
+    pub(super) fn dropped(has_completed: bool) -> Self {
+        let state = LogState { outcome: Some(LogEnd::Lost), has_completed, ..LogState::default() };
+        Self { state: Mutex::new(state), ..Self::default() }
+    }
+
     fn update<T>(&self, change: impl FnOnce(&mut LogState) -> T) -> T {
         let changed = change(&mut self.state.locked());
         self.changed.notify_waiters();
@@ -170,7 +180,7 @@ impl ResponseLog {
     }
 
     /// Adds a chunk, and returns the log's size. `is_sent` counts the chunk as received.
-    pub(super) fn append(&self, chunk: Bytes, is_sent: bool, window: usize) -> usize {
+    pub(super) fn append(&self, chunk: Bytes, is_sent: bool) -> usize {
         let chunk = if chunk.len() < COPIED_LEN_MAX { Bytes::copy_from_slice(&chunk) } else { chunk };
         self.update(|state| {
             if let Some(ids) = &mut state.server_ids {
@@ -181,18 +191,46 @@ impl ResponseLog {
             if !chunk.is_empty() {
                 state.chunks.push_back((offset, chunk));
             }
-            state.window = window;
             if is_sent {
                 state.read = state.end;
-                state.trim(state.end);
+                state.received = state.end;
             }
             state.size()
         })
     }
 
+    /// Drops received chunks until the log fits `size_max`, and returns its size.
+    pub(super) fn trim(&self, size_max: usize) -> usize {
+        let state = &mut *self.state.locked();
+        while state.size() > size_max
+            && let Some((offset, chunk)) = state.chunks.front()
+            && offset + chunk.len() as u64 <= state.received
+        {
+            state.start += chunk.len() as u64;
+            state.chunks.pop_front();
+        }
+        state.size()
+    }
+
     /// Only the first end counts.
     pub(super) fn finish(&self, end: LogEnd) {
-        self.update(|state| _ = state.outcome.get_or_insert(end));
+        self.update(|state| state.has_completed |= *state.outcome.get_or_insert(end) == LogEnd::Complete);
+    }
+
+    pub(super) fn has_completed(&self) -> bool {
+        self.state.locked().has_completed
+    }
+
+    /// Returns the first offset that is kept of a complete response.
+    pub(super) fn start_of_result(&self) -> Option<u64> {
+        let state = self.state.locked();
+        (state.outcome == Some(LogEnd::Complete)).then_some(state.start)
+    }
+
+    /// Returns whether the log has, or may get, the whole body from `offset`.
+    pub(super) fn may_deliver(&self, offset: u64) -> bool {
+        let state = self.state.locked();
+        state.start <= offset && matches!(state.outcome, None | Some(LogEnd::Complete))
     }
 
     pub(super) fn is_finished(&self) -> bool {
@@ -201,7 +239,10 @@ impl ResponseLog {
 
     /// Counts the whole log as unread, because what was sent may not have arrived.
     pub(super) fn mark_unread(&self) {
-        self.update(|state| state.read = state.start);
+        self.update(|state| {
+            state.read = state.start;
+            state.received = state.start;
+        });
     }
 
     pub(super) fn mark_answered(&self) {
@@ -210,6 +251,10 @@ impl ResponseLog {
 
     pub(super) fn has_had_reader(&self) -> bool {
         self.state.locked().has_had_reader
+    }
+
+    pub(super) fn is_unattended(&self) -> bool {
+        self.state.locked().readers == 0
     }
 
     pub(super) fn is_read(&self) -> bool {
@@ -221,72 +266,76 @@ impl ResponseLog {
         self.wait_for(|state| (state.read == state.end).then_some(())).await;
     }
 
-    /// Waits until another chunk may be added. A reader sets the pace; without one, the log fills its `window`.
-    pub(super) async fn wait_for_room(&self, window: usize) {
-        let has_room =
-            |state: &LogState| state.read == state.end || (state.readers == 0 && state.size() < window);
+    /// Waits until another chunk may be added. A reader sets the pace; without one, the log grows to `size_max`.
+    pub(super) async fn wait_for_room(&self, size_max: usize) {
+        let has_room = |state: &LogState| {
+            let is_caught_up = state.read == state.end;
+            if state.readers == 0 { state.size() < size_max } else { is_caught_up }
+        };
         self.wait_for(|state| has_room(state).then_some(())).await;
     }
 
-    /// Completes when no reader is expected any more. A log holds one of the `permits` while it has no reader, and waits
-    /// for one at most until `expires_at`.
-    pub(super) async fn wait_until_abandoned(
-        &self,
-        permits: &Semaphore,
-        expires_at: Option<Instant>,
-    ) -> Abandonment {
-        loop {
-            let left_at = self
-                .wait_for(|state| {
-                    (state.readers == 0).then(|| *state.unattended_since.get_or_insert_with(Instant::now))
-                })
-                .await;
-            let Ok(_permit) = permits.try_acquire() else {
-                tracing::warn!("too many calls have lost their client; this one is not kept");
-                return Abandonment::Unattended;
-            };
+    /// Waits until the log has no reader. Returns since when, or `None` if the call needs none any more.
+    pub(super) async fn wait_until_unattended(&self) -> Option<Instant> {
+        self.wait_for(|state| {
+            if state.readers > 0 {
+                return None;
+            }
+            let left_at = *state.unattended_since.get_or_insert_with(Instant::now);
+            Some((!state.is_released()).then_some(left_at))
+        })
+        .await
+    }
 
-            let is_wanted = self.wait_for(|state| {
-                if state.unattended_since != Some(left_at) {
-                    return Some(true);
-                }
-                // The next reader goes to the server, and some servers would make that reader wait for this one.
-                let resumes_at_server = state.server_ids.is_some_and(EventIdWatch::can_resume);
-                (state.is_answered || resumes_at_server).then_some(false)
+    /// Completes when no reader is expected any more. Waits for one at most until `expires_at`.
+    pub(super) async fn wait_until_abandoned(&self, expires_at: Option<Instant>) -> Abandonment {
+        while let Some(left_at) = self.wait_until_unattended().await {
+            let has_changed = self.wait_for(|state| {
+                (state.unattended_since != Some(left_at) || state.is_released()).then_some(())
             });
             let deadline = expires_at.into_iter().fold(left_at + CALL_RETENTION, Instant::min);
-            match timeout_at(deadline, is_wanted).await {
-                Ok(true) => {}
-                Ok(false) => return Abandonment::Released,
+            match timeout_at(deadline, has_changed).await {
+                Ok(()) => {}
                 Err(_) if expires_at == Some(deadline) => return Abandonment::TimedOut,
                 Err(_) => return Abandonment::Unattended,
             }
         }
+        Abandonment::Released
     }
 
-    /// Copies the log out of the buffers that it points into, and returns its size.
-    pub(super) fn compact(&self) -> usize {
+    /// Copies the log out of the buffers that it points into.
+    pub(super) fn compact(&self) {
         let mut state = self.state.locked();
         let mut body = Vec::with_capacity((state.end - state.start) as usize);
         for (_, chunk) in &state.chunks {
             body.extend_from_slice(chunk);
         }
         state.chunks = VecDeque::from([(state.start, body.into())]);
+        if let Some(head) = &mut state.head {
+            head.headers.shrink_to_fit();
+        }
+    }
 
-        let Some(head) = &mut state.head else { return state.size() };
-        head.headers.shrink_to_fit();
-        head.headers.written_len_max() + state.size()
+    /// Returns the memory of the head and the body.
+    pub(super) fn size(&self) -> usize {
+        let state = self.state.locked();
+        state.size() + state.head.as_ref().map_or(0, |head| head.headers.written_len_max())
     }
 
     /// Frees the response. The log then only shows that its call has run.
     pub(super) fn clear(&self) {
+        self.update(LogState::clear);
+    }
+
+    /// Clears the log, unless it has had a reader since `left_at`. Returns whether it has.
+    pub(super) fn clear_if_unattended(&self, left_at: Instant) -> bool {
         self.update(|state| {
-            state.head = None;
-            state.chunks = VecDeque::new();
-            state.start = state.end;
-            state.read = state.end;
-            state.outcome = Some(LogEnd::Lost);
-        });
+            let is_unattended = state.unattended_since == Some(left_at);
+            if is_unattended {
+                state.clear();
+            }
+            is_unattended
+        })
     }
 }
 
@@ -307,6 +356,10 @@ impl LogReader {
     /// Returns whether the log has, or may get, the body from `offset`.
     pub(crate) fn has(&self, offset: u64) -> bool {
         self.0.state.locked().has(offset)
+    }
+
+    pub(super) fn has_completed(&self) -> bool {
+        self.0.has_completed()
     }
 
     /// Waits for the head. Returns `None` if the log will never have one.

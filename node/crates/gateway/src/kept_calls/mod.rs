@@ -4,76 +4,67 @@
 //! |---|---|---|
 //! | the node that serves a forwarded call | from its arrival | the entry node after a broken hop, and the client after that node's end |
 //! | the entry node | once its client has an event id that the server does not know | the client, which may resume at any node |
+//! | the owner of a bridged session | from its result on | the client, once the session has moved or has dropped the result |
+//! | the node of a stdio server | from its arrival from another node's session | that session's owner, after a broken link |
 //!
-//! Both know the call by the `uid` that all its copies share. A [`Recorder`] writes the response to a [`log`], and
-//! [`fetch`] reads that log from any node. Reading needs neither a lease nor the session, so it works across a takeover.
+//! A [`Recorder`] writes the response to a [`log`], the [`store`] bounds the memory of all logs, and [`fetch`] reads a log
+//! from any node. Reading needs neither a lease nor the session, so it works across a takeover. A draining node
+//! [hands its results over](handover).
 
 pub mod fetch;
+pub mod handover;
 mod log;
 mod recorder;
+pub mod released;
+mod stdio;
+mod store;
 #[cfg(test)]
 mod tests;
+mod unattended;
 
 pub(crate) use log::{Head, LogReader};
 pub(crate) use recorder::{AnswerSignal, Recorder};
 
-use crate::timers::CALL_RETENTION;
-use foldhash::HashMap;
-use log::ResponseLog;
+use proto::id::{Nonce, Principal};
+use ringway_bridge::CallStream;
+use ringway_cluster::Services;
 use ringway_cluster::queries::Nodes;
-use ringway_http::budget::UNCOUNTED_LEN_MAX;
+use ringway_host::LinkCall;
 use ringway_runtime::MutexExt;
-use std::collections::VecDeque;
-use std::collections::hash_map::Entry;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Mutex};
-use tokio::sync::Semaphore;
-use tokio::time::Instant;
-
-// Each kind of response has its own memory, so that a busy node's ordinary calls displace no awaited response.
-/// For running calls. Beyond this, their logs drop what was read, and read no further ahead.
-const RUNNING_SIZE_MAX: usize = 16 * 1024 * 1024;
-const SENT_SIZE_MAX: usize = 16 * 1024 * 1024;
-const UNSENT_SIZE_MAX: usize = 32 * 1024 * 1024;
-/// The memory of a finished call besides its response.
-const CALL_OVERHEAD: usize = 512;
-/// How many calls are remembered as having run, even if their responses are dropped.
-const UNSENT_MAX: usize = 65_536;
-/// How many calls run without a reader. Each may hold a connection to its server.
-const UNATTENDED_MAX: usize = 4_096;
+use store::Store;
 
 #[derive(Debug)]
 pub struct KeptCalls {
     nodes: Nodes,
-    entries: Mutex<Entries>,
-    /// The memory of the running calls with large responses.
-    running_size: AtomicUsize,
-    unattended: Semaphore,
+    store: Mutex<Store>,
 }
 
-#[derive(Debug, Default)]
-struct Entries {
-    by_uid: HashMap<u64, Arc<ResponseLog>>,
-    sent: VecDeque<FinishedCall>,
-    sent_size: usize,
-    unsent: VecDeque<FinishedCall>,
-    unsent_size: usize,
-    /// The number of oldest `unsent` calls whose responses have been dropped.
-    cleared: usize,
+/// Names a call in the whole cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum CallKey {
+    /// The `uid` that all copies of a request share.
+    Request(u64),
+    /// A stream that the event ids of a bridged session name. Its log has only the response's event.
+    Bridged(Nonce, CallStream),
+    /// A call to a stdio server from another node's session. Its log has only the response.
+    Linked(LinkCall),
 }
 
-#[derive(Debug)]
-struct FinishedCall {
-    since: Instant,
-    uid: u64,
-    log: Arc<ResponseLog>,
-    size: usize,
+/// Whose share of the memory a call uses: the caller's, or without authentication the session's.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct User(Principal, Option<Nonce>);
+
+impl User {
+    pub(crate) fn new(principal: Principal, session: Option<Nonce>) -> Self {
+        Self(principal, session.filter(|_| principal == Principal::ANYONE))
+    }
 }
 
-/// What is kept of a call after its end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Retention {
-    Nothing,
+/// Whether a finished call's response has left this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Delivery {
     /// The response has been sent, but may have been lost on its way.
     Sent,
     /// The response is still awaited, or another copy of the call may arrive.
@@ -91,98 +82,51 @@ pub(crate) enum CallStart {
 
 impl KeptCalls {
     pub fn new(nodes: Nodes) -> Self {
-        Self {
-            nodes,
-            entries: Mutex::default(),
-            running_size: AtomicUsize::new(0),
-            unattended: Semaphore::new(UNATTENDED_MAX),
-        }
+        Self { nodes, store: Mutex::default() }
+    }
+
+    /// Lets other nodes read and hand over calls.
+    pub fn offer(self: &Arc<Self>, services: &mut Services) {
+        services.add::<fetch::ReadResponse>(self);
+        services.add::<released::ReadCall>(self);
+        services.add::<handover::AdoptResults>(self);
     }
 
     /// Registers a copy of a call that must not run twice. `copies` is the number of copies sent before it.
-    pub(crate) fn begin_once(self: &Arc<Self>, uid: u64, copies: u8) -> CallStart {
-        let log = match self.entries.locked().by_uid.entry(uid) {
-            Entry::Occupied(_) if copies == 0 => return CallStart::Late,
-            Entry::Occupied(known) => return CallStart::Duplicate(LogReader::new(known.get().clone())),
-            Entry::Vacant(slot) => slot.insert(Arc::default()).clone(),
+    pub(crate) fn begin_once(self: &Arc<Self>, uid: u64, user: User, copies: u8) -> CallStart {
+        let key = CallKey::Request(uid);
+        let mut store = self.store.locked();
+        let log = match store.log(key) {
+            Some(_) if copies == 0 => return CallStart::Late,
+            Some(known) => return CallStart::Duplicate(LogReader::new(known)),
+            None => store.begin(key),
         };
         // A retry is remembered, so that an earlier copy does not run if it arrives later.
-        let retention = if copies > 0 { Retention::Unsent } else { Retention::Nothing };
-        CallStart::New(Recorder::new(self.clone(), uid, log, retention))
+        let delivery = (copies > 0).then_some(Delivery::Unsent);
+        CallStart::New(Recorder::new(self.clone(), key, user, log, delivery))
     }
 
     /// Registers a call in place of any earlier copy.
-    pub(crate) fn begin(self: &Arc<Self>, uid: u64) -> Recorder {
-        let log = Arc::<ResponseLog>::default();
-        self.entries.locked().by_uid.insert(uid, log.clone());
-        Recorder::new(self.clone(), uid, log, Retention::Nothing)
+    pub(crate) fn begin(self: &Arc<Self>, uid: u64, user: User) -> Recorder {
+        self.begin_with_key(CallKey::Request(uid), user)
+    }
+
+    fn begin_with_key(self: &Arc<Self>, key: CallKey, user: User) -> Recorder {
+        let log = self.store.locked().begin(key);
+        Recorder::new(self.clone(), key, user, log, None)
     }
 
     /// Drops the responses that have been kept long enough.
     pub fn sweep(&self) {
-        self.entries.locked().evict();
+        self.store.locked().expire();
     }
 
-    fn reader(&self, uid: u64) -> Option<LogReader> {
-        self.entries.locked().by_uid.get(&uid).cloned().map(LogReader::new)
+    /// Returns whether a call is kept here, and nobody reads it.
+    pub(crate) fn is_unattended(&self, uid: u64) -> bool {
+        self.store.locked().log(CallKey::Request(uid)).is_some_and(|log| log.is_unattended())
     }
 
-    /// Returns how much of one response may be kept.
-    fn window(&self) -> usize {
-        let has_room = self.running_size.load(Ordering::Relaxed) < RUNNING_SIZE_MAX;
-        if has_room { log::WINDOW_LEN } else { UNCOUNTED_LEN_MAX }
-    }
-
-    fn finish(&self, uid: u64, log: &Arc<ResponseLog>, retention: Retention) {
-        if retention == Retention::Nothing {
-            return self.entries.locked().remove(uid, log);
-        }
-
-        let size = log.compact() + CALL_OVERHEAD;
-        let call = FinishedCall { since: Instant::now(), uid, log: log.clone(), size };
-        let mut entries = self.entries.locked();
-        if retention == Retention::Sent {
-            entries.sent_size += size;
-            entries.sent.push_back(call);
-        } else {
-            entries.unsent_size += size;
-            entries.unsent.push_back(call);
-        }
-        entries.evict();
-    }
-}
-
-impl Entries {
-    /// Applies the limits on time and memory, to the oldest calls first.
-    fn evict(&mut self) {
-        let is_expired = |call: &FinishedCall| call.since.elapsed() >= CALL_RETENTION;
-
-        while self.sent.front().is_some_and(is_expired) || self.sent_size > SENT_SIZE_MAX {
-            let Some(call) = self.sent.pop_front() else { break };
-            self.sent_size -= call.size;
-            self.remove(call.uid, &call.log);
-        }
-        while self.unsent.front().is_some_and(is_expired) || self.unsent.len() > UNSENT_MAX {
-            let Some(call) = self.unsent.pop_front() else { break };
-            self.cleared = self.cleared.saturating_sub(1);
-            self.unsent_size -= call.size;
-            self.remove(call.uid, &call.log);
-        }
-        while self.unsent_size > UNSENT_SIZE_MAX
-            && let Some(call) = self.unsent.get_mut(self.cleared)
-        {
-            call.log.clear();
-            self.unsent_size -= std::mem::take(&mut call.size);
-            self.cleared += 1;
-        }
-    }
-
-    /// Removes a call, unless a later copy has replaced it.
-    fn remove(&mut self, uid: u64, log: &Arc<ResponseLog>) {
-        if let Entry::Occupied(known) = self.by_uid.entry(uid)
-            && Arc::ptr_eq(known.get(), log)
-        {
-            known.remove();
-        }
+    fn reader(&self, key: CallKey) -> Option<LogReader> {
+        self.store.locked().log(key).map(LogReader::new)
     }
 }

@@ -1,28 +1,38 @@
 //! Writes the response of a running call to its log.
 
 use super::log::{Abandonment, Head, LogEnd, LogReader, ResponseLog};
-use super::{KeptCalls, Retention};
+use super::store::Finished;
+use super::store::Purpose;
+use super::unattended::{Reservation, UnattendedCall};
+use super::{CallKey, Delivery, KeptCalls, User};
 use crate::timers::RESUME_TIME;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use proto::wire::Refusal;
 use ringway_http::body::{BodyError, BodyStream, NextChunk};
 use ringway_http::budget::UNCOUNTED_LEN_MAX;
+use ringway_runtime::MutexExt;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use tokio::time::{Instant, timeout};
 
 /// A running call. Dropping it ends the call's log.
 #[derive(Debug)]
 pub(crate) struct Recorder {
     calls: Arc<KeptCalls>,
-    uid: u64,
+    key: CallKey,
+    user: User,
     log: Arc<ResponseLog>,
-    retention: Retention,
-    /// This call's part of [`KeptCalls::running_size`].
+    /// `None` if nothing is kept of the call after its end.
+    delivery: Option<Delivery>,
+    /// The size with which the store counts the log.
     counted_size: usize,
+    /// How large the log may grow without a reader.
+    read_ahead_max: usize,
+    /// The memory for the call's other buffers, from the moment at which it loses its reader.
+    reservation: Option<Arc<OnceLock<Reservation>>>,
+    is_at_entry: bool,
 }
 
 /// Tells a recorder that its client has the answer.
@@ -36,8 +46,31 @@ impl AnswerSignal {
 }
 
 impl Recorder {
-    pub(super) fn new(calls: Arc<KeptCalls>, uid: u64, log: Arc<ResponseLog>, retention: Retention) -> Self {
-        Self { calls, uid, log, retention, counted_size: 0 }
+    pub(super) fn new(
+        calls: Arc<KeptCalls>,
+        key: CallKey,
+        user: User,
+        log: Arc<ResponseLog>,
+        delivery: Option<Delivery>,
+    ) -> Self {
+        let read_ahead_max = UNCOUNTED_LEN_MAX;
+        Self {
+            calls,
+            key,
+            user,
+            log,
+            delivery,
+            counted_size: 0,
+            read_ahead_max,
+            reservation: None,
+            is_at_entry: false,
+        }
+    }
+
+    /// Records that this is the call's entry node, which may leave the call to the node that serves it.
+    pub(crate) fn at_entry(mut self) -> Self {
+        self.is_at_entry = true;
+        self
     }
 
     pub(crate) fn reader(&self) -> LogReader {
@@ -53,14 +86,16 @@ impl Recorder {
     }
 
     /// Completes when the call has had no reader for too long.
-    pub(crate) fn abandoned(&self) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn abandoned(&mut self) -> impl Future<Output = ()> + use<> {
         self.abandoned_by(None).map(drop)
     }
 
-    fn abandoned_by(&self, expires_at: Option<Instant>) -> impl Future<Output = Abandonment> + use<> {
-        let calls = self.calls.clone();
-        let log = self.log.clone();
-        async move { log.wait_until_abandoned(&calls.unattended, expires_at).await }
+    fn abandoned_by(&mut self, expires_at: Option<Instant>) -> impl Future<Output = Abandonment> + use<> {
+        let Self { key, user, is_at_entry, .. } = *self;
+        let reservation = self.reservation.get_or_insert_default().clone();
+        let call =
+            UnattendedCall { calls: self.calls.clone(), key, user, log: self.log.clone(), is_at_entry };
+        async move { call.wait_until_abandoned(&reservation, expires_at).await }
     }
 
     /// Begins the response, whose body is recorded from `offset`. `may_have_ids` is whether the body is an event stream
@@ -82,8 +117,10 @@ impl Recorder {
     fn record(&mut self, next: NextChunk, is_sent: bool) {
         match next {
             Some(Ok(chunk)) => {
-                let size = self.log.append(chunk, is_sent, self.calls.window());
-                self.count_size(size);
+                // Small responses are not counted while they run, which spares most calls a contended lock.
+                if self.log.append(chunk, is_sent) >= UNCOUNTED_LEN_MAX {
+                    self.fit_into_store();
+                }
             }
             Some(Err(BodyError::Upstream | BodyError::Client | BodyError::Response)) => {
                 self.log.finish(LogEnd::Broken);
@@ -93,21 +130,19 @@ impl Recorder {
         }
     }
 
-    /// Small responses are not counted while they run, which spares most calls a contended counter.
-    fn count_size(&mut self, size: usize) {
-        let size = if size > UNCOUNTED_LEN_MAX { size } else { 0 };
-        let before = std::mem::replace(&mut self.counted_size, size);
-        if size > before {
-            self.calls.running_size.fetch_add(size - before, Ordering::Relaxed);
-        } else if size < before {
-            self.calls.running_size.fetch_sub(before - size, Ordering::Relaxed);
-        }
+    fn fit_into_store(&mut self) {
+        let mut store = self.calls.store.locked();
+        let size =
+            self.log.trim(UNCOUNTED_LEN_MAX.max(self.counted_size + store.room(self.user, Purpose::Replay)));
+        store.resize(self.user, self.counted_size, size);
+        self.counted_size = size;
+        self.read_ahead_max = UNCOUNTED_LEN_MAX.max(size + store.room(self.user, Purpose::ReadAhead));
     }
 
     /// Records that the connection to the entry node has broken, so that nothing sent so far is known to have arrived.
     pub(crate) fn record_broken_hop(&mut self) {
         self.log.mark_unread();
-        self.retention = Retention::Unsent;
+        self.delivery = Some(Delivery::Unsent);
     }
 
     /// Records the rest of the body for the log's readers, until the body ends or the call is abandoned. A call without
@@ -116,9 +151,8 @@ impl Recorder {
         let log = self.log.clone();
         let mut abandoned = pin!(self.abandoned_by(expires_at));
         while !log.is_finished() {
-            let window = self.calls.window();
             let reading = async {
-                log.wait_for_room(window).await;
+                log.wait_for_room(self.read_ahead_max).await;
                 poll_fn(|cx| body.poll_chunk(cx)).await
             };
             tokio::select! {
@@ -126,6 +160,7 @@ impl Recorder {
                 next = reading => self.record(next, false),
                 why = &mut abandoned => match why {
                     Abandonment::Released => log.finish(LogEnd::Lost),
+                    Abandonment::Delegated => return,
                     Abandonment::Unattended => log.clear(),
                     Abandonment::TimedOut => log.finish(LogEnd::TimedOut),
                 },
@@ -133,34 +168,39 @@ impl Recorder {
         }
         drop(body);
 
-        // A drain waits for this task, and so gives a client time to fetch its result.
+        // A drain waits for this task, and so lets a reader finish.
         let _ = timeout(RESUME_TIME, log.wait_until_read()).await;
-        if log.is_read() { self.keep_sent() } else { self.retention = Retention::Unsent }
+        if log.is_read() { self.keep_sent() } else { self.delivery = Some(Delivery::Unsent) }
     }
 
     /// Keeps a response that has been sent.
     pub(crate) fn keep_sent(mut self) {
-        if self.retention == Retention::Nothing {
-            self.retention = Retention::Sent;
-        }
+        self.delivery.get_or_insert(Delivery::Sent);
     }
 
     /// Records a failure after which the call may have run.
     pub(crate) fn refuse(mut self, refusal: Refusal) {
         self.log.finish(LogEnd::Refused(refusal));
-        self.retention = Retention::Unsent;
+        self.delivery = Some(Delivery::Unsent);
     }
 
     /// Records that the call has certainly not run, so that its next copy may.
     pub(crate) fn forget(mut self) {
-        self.retention = Retention::Nothing;
+        self.delivery = None;
     }
 }
 
 impl Drop for Recorder {
     fn drop(&mut self) {
         self.log.finish(LogEnd::Lost);
-        self.count_size(0);
-        self.calls.finish(self.uid, &self.log, self.retention);
+        let finished = self.delivery.map(|delivery| {
+            self.log.compact();
+            Finished { user: self.user, since: Instant::now(), delivery, size: self.log.size() }
+        });
+        let mut store = self.calls.store.locked();
+        if self.counted_size > 0 {
+            store.resize(self.user, self.counted_size, 0);
+        }
+        store.end(self.key, &self.log, finished);
     }
 }

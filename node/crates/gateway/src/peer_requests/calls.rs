@@ -35,9 +35,9 @@ impl PeerRequests {
     ) {
         let calls = self.router.kept_calls();
         let start = if request.is_unsafe_to_repeat() {
-            calls.begin_once(request.uid, copies)
+            calls.begin_once(request.uid, request.user(), copies)
         } else {
-            CallStart::New(calls.begin(request.uid))
+            CallStart::New(calls.begin(request.uid, request.user()))
         };
         match start {
             CallStart::New(call) => self.run_call(request, hop, call, writer).await,
@@ -55,6 +55,7 @@ impl PeerRequests {
             // Checked first: a request cancelled before it was read must not start.
             biased;
             reason = &mut stopped => {
+                drop(writer); // the entry node counts the stream as free for its next request
                 return out_of_line(|| self.run_detached(running, reason, call, has_resumption)).await;
             }
             outcome = &mut running => outcome,

@@ -4,6 +4,7 @@ pub(crate) mod hop_encoding;
 pub mod key;
 mod session_id_cache;
 
+use crate::kept_calls::User;
 use bytes::Bytes;
 use hyper::Method;
 use hyper::header::HeaderValue;
@@ -169,6 +170,15 @@ impl RoutedRequest {
             && self.method == Method::POST
             && self.kind != RequestKind::Listens
             && !matches!(self.affinity, Affinity::Open)
+    }
+
+    #[inline]
+    pub(crate) fn session(&self) -> Option<Nonce> {
+        if let Affinity::Session(id) = &self.affinity { Some(id.nonce) } else { None }
+    }
+
+    pub(crate) fn user(&self) -> User {
+        User::new(self.caller.principal(), self.session())
     }
 
     /// Returns whether the request belongs to a session that a translator serves.

@@ -3,7 +3,8 @@
 
 use super::search::mark_forwarded;
 use super::{RouteError, Router};
-use crate::kept_calls::fetch::Holder;
+use crate::kept_calls::CallKey;
+use crate::kept_calls::fetch::{FetchError, Holder};
 use crate::routed_request::{RoutedRequest, hop_encoding};
 use proto::id::Tag;
 use proto::wire::{Reason, Refusal};
@@ -20,7 +21,12 @@ impl Router {
         if matches!(failure, RouteError::Refused(Refusal::Gone(_))) {
             return Err(failure);
         }
-        match self.kept_calls.open(Holder::Only(node), request.uid, 0).await {
+        match self
+            .kept_calls
+            .open(Holder::Only(node), CallKey::Request(request.uid), 0)
+            .await
+            .map_err(FetchError::refusal)
+        {
             Ok(mut response) => {
                 hop_encoding::decode_response(response.parts_mut().0);
                 request.sent.record_sender(node);

@@ -92,13 +92,13 @@ impl Router {
             web,
             cluster,
             sessions,
+            kept_calls: backends.kept_calls().clone(),
             backends,
             host,
             states,
             peers,
             metrics,
             traces,
-            kept_calls: Arc::new(KeptCalls::new(nodes.clone())),
             nodes,
             replica_lists: Arc::default(),
         }
@@ -137,7 +137,7 @@ impl Router {
         }
     }
 
-    pub fn kept_calls(&self) -> &Arc<KeptCalls> {
+    pub(crate) fn kept_calls(&self) -> &Arc<KeptCalls> {
         &self.kept_calls
     }
 

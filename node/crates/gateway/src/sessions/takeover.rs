@@ -6,7 +6,7 @@ use super::saving::StateSaver;
 use super::table::{RemainingSessions, TakeoverStep};
 use crate::backends::upstream_session::UpstreamSession;
 use crate::routed_request::RoutedRequest;
-use crate::timers::BATCH_PAUSE;
+use crate::timers::{BATCH_PAUSE, KEPT_CALL_POLL};
 use proto::id::{NodeRef, Nonce, SessionId};
 use proto::protocol::OnLoss;
 use proto::wire::{
@@ -238,7 +238,7 @@ impl Takeover {
 
     /// Continues as a new incarnation, and closes the sessions that this node no longer owns.
     pub fn reincarnate(&self, is_own_heir: bool, succession: &Succession) -> LeftoverSessionCounts {
-        let released = self.deps.table.reincarnate(self.deps.cluster.me(), is_own_heir, succession);
+        let mut released = self.deps.table.reincarnate(self.deps.cluster.me(), is_own_heir, succession);
         let lost = released.iter().filter(|live| live.route().on_loss == OnLoss::Expire).count();
         let count = LeftoverSessionCounts { inherited: released.len() - lost, lost };
         ringway_runtime::spawn(async move {
@@ -247,6 +247,14 @@ impl Takeover {
                     live.close();
                 }
                 tokio::task::yield_now().await;
+            }
+            // A bridged server ends with its session, but may have results that clients will fetch.
+            loop {
+                released.retain(|live| live.awaits_resume());
+                if released.is_empty() {
+                    break;
+                }
+                tokio::time::sleep(KEPT_CALL_POLL).await;
             }
         });
         count

@@ -20,8 +20,9 @@ use ringway_http::client_link::ClientLink;
 use ringway_http::headers;
 use ringway_http::headers::{FieldValue, Headers, name};
 use ringway_http::join::{FIXED_LINES_LEN, split_small_body};
-use ringway_http::read_more::{FIRST_READ_LEN, READ_LEN, poll_read_more};
+use ringway_http::read_more::{FIRST_READ_LEN, LATE_READ_LEN, READ_LEN, poll_read_more};
 use ringway_http::response::{Response, ResponseHead};
+use ringway_os::clock::coarse_now;
 use ringway_runtime::out_of_line;
 use std::io::{self, IoSlice};
 use std::mem;
@@ -199,14 +200,19 @@ async fn exchange(
     Ok(Response::from_parts(head, body))
 }
 
+/// After this time, another system call for a response's body is no noticeable cost.
+const SLOW_RESPONSE_MS: Ms = 500;
+
 /// Reads the final response head. Also returns the bytes read beyond it.
 async fn read_head(
     stream: &mut UpstreamSocket,
     link: Option<&ClientLink>,
 ) -> io::Result<(BytesMut, ResponseHead)> {
     let mut buffer = BytesMut::new();
+    let slow_from = coarse_now() + SLOW_RESPONSE_MS;
+    let read_len = || if coarse_now() < slow_from { FIRST_READ_LEN } else { LATE_READ_LEN };
     loop {
-        if std::future::poll_fn(|cx| poll_read_more(stream, &mut buffer, FIRST_READ_LEN, cx)).await? == 0 {
+        if std::future::poll_fn(|cx| poll_read_more(stream, &mut buffer, read_len(), cx)).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         while let Some(head) = parse_head(&mut buffer)? {

@@ -18,6 +18,11 @@ impl Streams {
         }
     }
 
+    /// Returns whether a call is running whose client has an event id for it.
+    pub(in crate::bridge) fn has_resumable_call(&self) -> bool {
+        self.sends_priming && !self.event_streams.is_empty()
+    }
+
     pub(in crate::bridge) fn may_have_signals(&self) -> bool {
         self.may_have_signals
     }

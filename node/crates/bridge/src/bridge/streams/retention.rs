@@ -1,10 +1,12 @@
 //! Buffer limits and retention times for a session's streams, and the errors that replace dropped responses.
 
-use super::super::stream::{BridgedStream, EventId, STANDALONE, StreamNo};
+use super::super::results::LastingResult;
+use super::super::stream::{BridgedStream, EventId, ResponseFormat, STANDALONE, StreamNo};
 use super::Streams;
-use crate::timers::{RETENTION_TIME, STALL_TIMEOUT};
+use crate::timers::{QUICK_CALL_TIME, RETENTION_TIME, STALL_TIMEOUT};
 use bytes::Bytes;
 use proto::wire::Reason;
+use ringway_http::budget::LARGE_LEN;
 use ringway_mcp::{CANCELLED, Message};
 use serde_json::value::RawValue;
 use std::collections::VecDeque;
@@ -32,6 +34,21 @@ impl Streams {
     /// Returns whether connected readers have reached the limit of unread bytes.
     pub(in crate::bridge) fn is_full(&self) -> bool {
         self.usage.pending >= PENDING_LEN_MAX
+    }
+
+    /// Passes a response on unless it reaches its client along with the first event id: a small one of a quick call.
+    pub(super) fn keep_result(&mut self, stream_no: StreamNo, message: &Bytes, now: Instant) {
+        let Some(stream) = self.streams.get_mut(&stream_no) else { return };
+        // Only the event ids of a single call name that call.
+        let can_be_fetched = stream.format == ResponseFormat::Events && stream.calls.len() == 1;
+        let has_reader = stream.reader().is_some();
+        let may_be_missed =
+            !has_reader || now - stream.opened_at >= QUICK_CALL_TIME || message.len() > LARGE_LEN;
+        if self.keeps_results && can_be_fetched && may_be_missed {
+            stream.is_result_kept = true;
+            let stream = stream.last_id().call_stream();
+            self.effects.results.push(LastingResult { stream, message: message.clone(), has_reader });
+        }
     }
 
     /// Returns when [`Self::handle_timeouts`] must be called next.
@@ -137,7 +154,10 @@ impl Streams {
         }
 
         let calls = stream.calls;
-        if calls.iter().map(|id| id.get().len()).sum::<usize>() <= EVICTED_IDS_LEN_MAX {
+        // For a kept result, the client's node must see that this session has nothing.
+        if !stream.is_result_kept
+            && calls.iter().map(|id| id.get().len()).sum::<usize>() <= EVICTED_IDS_LEN_MAX
+        {
             if self.evicted.len() == EVICTED_MAX {
                 self.evicted.pop_front();
             }

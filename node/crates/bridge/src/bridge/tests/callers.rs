@@ -60,6 +60,7 @@ async fn post_as(
         merger: None,
         start: StartReason::Request,
         client_link: None,
+        client: None,
     };
 
     let open = ready(server.ok_or(Refusal::not_run(Reason::UpstreamUnreachable)));

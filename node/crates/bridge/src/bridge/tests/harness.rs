@@ -172,6 +172,7 @@ impl TestClient {
             merger: None,
             start: StartReason::Request,
             client_link: None,
+            client: None,
         };
         let exchange = self.bridges.exchange(start, request);
         tokio::time::timeout(HANG_TIMEOUT, exchange).await.expect("an answer in time")

@@ -7,6 +7,7 @@ mod translated;
 use super::Backends;
 use super::upstream_session::UpstreamSession;
 use crate::failures::Failures;
+use crate::kept_calls::KeptCalls;
 use crate::timers::HTTP_START_TIMEOUT;
 use hyper::Method;
 use hyper::header::HeaderValue;
@@ -78,9 +79,10 @@ impl Upstreams {
         accounts: Arc<Accounts>,
         gateway: LateGateway,
         failures: Arc<Failures>,
+        kept_calls: Arc<KeptCalls>,
     ) -> Arc<Self> {
         let upstreams = Arc::new(Self {
-            bridges: Arc::default(),
+            bridges: Arc::new(Bridges::new(kept_calls)),
             accounts,
             callers: CallerServers::default(),
             host,

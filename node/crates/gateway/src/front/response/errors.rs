@@ -239,6 +239,12 @@ pub(in crate::front) fn undelivered_body(calls: &Calls, reason: Reason, may_have
     error_body(calls, NOT_SERVED, &message, Some(&not_served_data(reason, may_have_run)))
 }
 
+/// Builds the JSON-RPC error for calls whose responses a node has received and dropped.
+pub(in crate::front) fn dropped_result_body(calls: &Calls) -> Bytes {
+    let message = "The request has run, but its result is no longer kept";
+    error_body(calls, NOT_SERVED, message, Some(&not_served_data(Reason::AnswerLost, true)))
+}
+
 fn undelivered_message(reason: Reason, may_have_run: bool) -> String {
     let message = match (reason, may_have_run) {
         (Reason::KeysUnknown, _) => "The token issuer's keys can't be fetched; try again",

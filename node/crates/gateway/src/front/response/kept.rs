@@ -6,8 +6,8 @@
 use super::call_ids::AnsweredId;
 use super::events::EventTracker;
 use crate::kept_calls::fetch::Holder;
-use crate::kept_calls::{AnswerSignal, Head, KeptCalls, Recorder};
-use crate::routed_request::{Affinity, RoutedRequest};
+use crate::kept_calls::{AnswerSignal, CallKey, Head, KeptCalls, Recorder, User};
+use crate::routed_request::RoutedRequest;
 use proto::id::{CallReceipt, ReceiptScope, Tag};
 use ringway_cluster::Cluster;
 use ringway_http::body::{BodyStream, full};
@@ -37,8 +37,11 @@ impl ClientCall {
 
 #[inline]
 pub(super) fn receipt_scope(request: &RoutedRequest) -> ReceiptScope {
-    let session = if let Affinity::Session(id) = &request.affinity { Some(id.nonce) } else { None };
-    ReceiptScope { route: request.route.id, principal: request.caller.principal(), session }
+    ReceiptScope {
+        route: request.route.id,
+        principal: request.caller.principal(),
+        session: request.session(),
+    }
 }
 
 /// Keeps the calls of this node's clients.
@@ -63,7 +66,10 @@ impl CallKeeper {
         let receipt = CallReceipt { entry: self.cluster.me().tag, uid: call.uid };
         Some(KeptCall {
             receipt: self.cluster.seal_keys().seal_receipt(&call.scope, receipt),
-            recorder: self.calls.begin(call.uid),
+            recorder: self
+                .calls
+                .begin(call.uid, User::new(call.scope.principal, call.scope.session))
+                .at_entry(),
             expires_at: call.expires_at,
             tasks: self.tasks.clone(),
         })
@@ -152,6 +158,6 @@ impl KeptStream {
 
     /// Returns the response from `offset`, read from the other node that has it. Does so only once.
     pub(super) fn take_rest(&mut self, offset: u64) -> Option<BodyStream> {
-        Some(self.keeper.calls.body(self.holder.take()?, self.uid, offset))
+        Some(self.keeper.calls.body(self.holder.take()?, CallKey::Request(self.uid), offset))
     }
 }

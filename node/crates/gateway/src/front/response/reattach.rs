@@ -86,6 +86,8 @@ pub(in crate::front) struct ReattachingStream<A> {
     replay: Option<Box<ReplayTimer>>,
     /// Boxed, because long-lived streams have none.
     kept: Option<Box<KeptStream>>,
+    /// Continues a call that the session's owner can't.
+    last_resort: Option<Box<BodyStream>>,
     /// Set if the stream lasts as long as its session.
     notifications: Option<Box<NotificationStream>>,
     timer: StreamTimer,
@@ -143,6 +145,7 @@ impl<A: Resumer> ReattachingStream<A> {
             outage: None,
             replay: None,
             kept: None,
+            last_resort: None,
             notifications: None,
             timer,
             metrics: metrics.clone(),
@@ -151,6 +154,10 @@ impl<A: Resumer> ReattachingStream<A> {
 
     pub(in crate::front) fn with_kept_call(self, kept: Option<KeptStream>) -> Self {
         Self { kept: kept.map(Box::new), ..self }
+    }
+
+    pub(super) fn with_last_resort(self, rest: Option<BodyStream>) -> Self {
+        Self { last_resort: rest.map(Box::new), ..self }
     }
 
     pub(super) fn lasting(self, notifications: NotificationStream) -> Self {
@@ -328,6 +335,15 @@ impl<A: Resumer> ReattachingStream<A> {
         true
     }
 
+    fn continue_from_last_resort(&mut self) -> bool {
+        let can_continue = self.events.awaits_answer() && self.events.is_between_events();
+        let Some(rest) = self.last_resort.take_if(|_| can_continue) else { return false };
+        self.events.rewind();
+        self.source = StreamSource::Open(*rest);
+        self.replay = None;
+        true
+    }
+
     /// Returns the final chunk for a client that must reconnect.
     fn hand_off(&mut self) -> NextChunk {
         self.source = StreamSource::Ended;
@@ -341,7 +357,7 @@ impl<A: Resumer> ReattachingStream<A> {
     /// Ends the client's stream, and returns its final chunk. A stream that has lost its hop may continue instead.
     fn end(&mut self, error: Option<BodyError>) -> NextChunk {
         let cause = self.outage.as_ref().map(|outage| outage.ends_with).or(error);
-        if cause == Some(BodyError::Hop) && self.continue_from_kept() {
+        if cause == Some(BodyError::Hop) && (self.continue_from_kept() || self.continue_from_last_resort()) {
             self.resumer = None;
             return None;
         }

@@ -13,6 +13,7 @@ use crate::front::request::read::SessionlessPolicy;
 use crate::front::request::rejection::Rejection;
 use crate::front::response::events::{BUFFERED_LEN_MAX, error_reason};
 use crate::front::state::Front;
+use crate::kept_calls::KeptCalls;
 use crate::kept_calls::fetch::Holder;
 use crate::routed_request::{Affinity, RoutedRequest};
 use crate::router::RouteError;
@@ -23,6 +24,7 @@ use hyper::{Method, StatusCode};
 use proto::wire::{Reason, Refusal, RequestKind};
 use ringway_decisions::routing::Hop;
 use ringway_http::body::{BodyError, BodyStream, full, with_prefix};
+use ringway_http::budget::UNCOUNTED_LEN_MAX;
 use ringway_http::headers::{name, parse_length};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
@@ -116,7 +118,8 @@ impl Front {
                 return Ok(Some(UsableResponse::Events(response)));
             }
             _ if expects_reply && !is_stream && response.body().as_full().is_none() => {
-                return buffer_response(self.outlive_hop(response, request), request).await;
+                return buffer_response(self.outlive_hop(response, request), request, &self.keeper.calls)
+                    .await;
             }
             // The events of a compressed stream can't be parsed, and must not be buffered.
             _ if expects_reply && is_stream => self.outlive_hop(response, request),
@@ -254,7 +257,11 @@ async fn discover_rejection(response: Response, request: &RoutedRequest, calls: 
 async fn buffer_response(
     response: Response,
     request: &RoutedRequest,
+    kept_calls: &KeptCalls,
 ) -> Result<Option<UsableResponse>, RouteError> {
+    // Without a client, only the call's log may hold more, since that is counted.
+    let is_too_long =
+        |len| len > BUFFERED_LEN_MAX || (len > UNCOUNTED_LEN_MAX && kept_calls.is_unattended(request.uid));
     let (head, mut body) = response.into_parts();
     let mut buffer = BytesMut::new();
     let declared_len = head.headers.get(name::CONTENT_LENGTH).and_then(|len| parse_length(len.as_bytes()));
@@ -263,7 +270,7 @@ async fn buffer_response(
         match poll_fn(|cx| body.poll_chunk(cx)).await {
             // The usual case: a single chunk, not copied.
             Some(Ok(chunk)) if buffer.is_empty() && body.is_end_stream() => break full(chunk),
-            Some(Ok(chunk)) if buffer.len() + chunk.len() > BUFFERED_LEN_MAX => {
+            Some(Ok(chunk)) if is_too_long(buffer.len() + chunk.len()) => {
                 let rest = with_prefix(chunk, body);
                 break if buffer.is_empty() { rest } else { with_prefix(buffer.freeze(), rest) };
             }

@@ -10,14 +10,18 @@ use super::slow::{into_events, keep_alive_until};
 use crate::callers::stream_credential::{StreamCredential, credential_ended};
 use crate::front::request::rejection::Rejection;
 use crate::front::state::Front;
-use crate::kept_calls::fetch::Holder;
+use crate::kept_calls::CallKey;
+use crate::kept_calls::fetch::{FetchError, Holder, Miss};
 use crate::routed_request::{AcceptsPriming, Affinity, RoutedRequest};
 use crate::router::RouteError;
+use bytes::Bytes;
+use hyper::header::HeaderValue;
 use hyper::{Method, StatusCode, header};
 use proto::id::CallReceipt;
 use proto::wire::{Reason, Refusal, RequestKind};
+use ringway_bridge::EventId;
 use ringway_decisions::routing::Hop;
-use ringway_http::body::{BodyStream, full, pending_body, until, with_prefix};
+use ringway_http::body::{BodyError, BodyStream, full, pending_body, poll_body, until, with_prefix};
 use ringway_http::headers::{EVENT_STREAM, LAST_EVENT_ID, name};
 use ringway_http::response::{Response, ResponseHead};
 use ringway_log::request_context::with_current;
@@ -86,6 +90,7 @@ impl Front {
             tracing::info!("can't resume a call: it was not kept, and its server sends no event ids");
             return event_stream(Response::new(full(events.error_event(Reason::OwnerBroke))));
         };
+        let kept_result = self.bridged_result(&request, &source_id, calls);
         request.headers.insert(LAST_EVENT_ID, source_id);
         request.kind = RequestKind::Resumes;
 
@@ -106,7 +111,28 @@ impl Front {
             failed => (Response::new(full("")), failed),
         };
         let stream = self.reattaching(pending_body(), request, events, StreamKind::Call, credential);
-        event_stream(head.map(|_| stream.resumed_by_client(result).into_body()))
+        event_stream(head.map(|_| stream.with_last_resort(kept_result).resumed_by_client(result).into_body()))
+    }
+
+    /// Returns a body with the result that a former owner of a bridged session may have kept. Asks when it is read.
+    fn bridged_result(
+        &self,
+        request: &RoutedRequest,
+        source_id: &HeaderValue,
+        calls: Calls,
+    ) -> Option<BodyStream> {
+        if !request.route.is_bridged() && !request.is_translated() {
+            return None;
+        }
+        let key = CallKey::Bridged(request.session()?, EventId::parse(source_id.as_bytes())?.call_stream());
+        let kept_calls = self.keeper.calls.clone();
+        Some(keep_alive_until(boxed(async move {
+            match kept_calls.open(Holder::Any, key, 0).await {
+                Ok(response) => response.into_body(),
+                Err(FetchError::Missed(Miss::Dropped)) => full(dropped_result_event(&calls)),
+                Err(_) => poll_body(|_| Some(Err(BodyError::Hop)).into()),
+            }
+        })))
     }
 
     /// Responds at once with a stream, which continues when a node has the call's response.
@@ -158,9 +184,12 @@ impl Front {
             return fail(Refusal::maybe_run(Reason::AnswerLost));
         };
         let holder = Holder::First(entry);
-        let (head, body) = match self.keeper.calls.open(holder, uid, offset).await {
+        let (head, body) = match self.keeper.calls.open(holder, CallKey::Request(uid), offset).await {
             Ok(response) => response.into_parts(),
-            Err(refusal) => return fail(refusal),
+            Err(FetchError::Missed(Miss::Dropped)) => {
+                return with_prefix(id_line.into(), full(dropped_result_event(&calls)));
+            }
+            Err(error) => return fail(error.refusal()),
         };
 
         if head.status != StatusCode::OK {
@@ -178,6 +207,11 @@ impl Front {
         let kept = KeptStream::new(&self.keeper, uid, None, Some(holder));
         self.reattaching(body, request, events, StreamKind::Call, None).with_kept_call(Some(kept)).into_body()
     }
+}
+
+fn dropped_result_event(calls: &Calls) -> Bytes {
+    tracing::info!("a client has resumed a call whose result is no longer kept");
+    mcp::format_event(&errors::dropped_result_body(calls))
 }
 
 fn event_stream(mut response: Response) -> Response {

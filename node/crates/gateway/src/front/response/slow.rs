@@ -242,7 +242,7 @@ impl StreamStart {
 /// other response is recorded here, as the client gets it.
 fn outlive_client(
     events: BoxFuture<'static, BodyStream>,
-    kept: KeptCall,
+    mut kept: KeptCall,
     guard: RequestGuard,
     tasks: &TaskTracker,
 ) -> BoxFuture<'static, BodyStream> {

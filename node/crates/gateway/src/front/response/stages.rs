@@ -14,6 +14,7 @@ use crate::front::request::read::ParsedRequest;
 use crate::front::sessionless::is_sessionless_merged_request;
 use crate::front::state::{Front, OpenStreamGuard};
 use crate::front::tool_lists::{ResponseKind, ToolView};
+use crate::kept_calls::CallKey;
 use crate::router::RouteError;
 use crate::sessions::event_ids::opens_notification_stream;
 use hyper::header::{CONNECTION, CONTENT_LENGTH, HeaderValue};
@@ -180,7 +181,7 @@ impl Front {
     /// Ends a request at a drain's deadline. A client whose call runs at another node is sent there, if it can resume.
     async fn abort_request(&self, uid: u64, offer: Option<&StreamOffer>) -> Result<Routed, RouteError> {
         if let Some(offer) = offer.filter(|offer| offer.has_kept_call())
-            && self.keeper.calls.is_kept_elsewhere(uid).await
+            && self.keeper.calls.is_kept_elsewhere(CallKey::Request(uid)).await
         {
             drop(offer.take_kept_call());
             return Ok(Routed::Final(event_stream_response(with_prefix(RECONNECT_HINT, full("")))));

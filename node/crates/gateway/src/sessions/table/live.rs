@@ -6,7 +6,7 @@ use crate::sessions::admission::ClientPermit;
 use crate::sessions::http_sse::outbox::Outbox;
 use crate::sessions::recovery_state::RecoveryState;
 use crate::sessions::stream_readers::StreamReaders;
-use crate::timers::RESUME_TIME;
+use crate::timers::{CALL_RETENTION, RESUME_TIME};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use hyper::header::HeaderValue;
@@ -264,10 +264,15 @@ impl LiveSession {
         self.calls.load(Ordering::Acquire) > 0 || self.awaits_resume() || self.has_open_work()
     }
 
-    fn awaits_resume(&self) -> bool {
-        self.recovery
-            .get()
-            .is_some_and(|recovery| clock::coarse_now() < recovery.resume_by.load(Ordering::Relaxed))
+    pub(in crate::sessions) fn awaits_resume(&self) -> bool {
+        let resume_by = self.recovery.get().map_or(0, |recovery| recovery.resume_by.load(Ordering::Relaxed));
+        let now = clock::coarse_now();
+        // A bridged call ends with its session, so it is awaited like any other call without a reader.
+        let has_kept_call = || {
+            now < resume_by + CALL_RETENTION.as_millis() as Ms
+                && self.upstream.as_ref().is_some_and(UpstreamSession::has_resumable_call)
+        };
+        resume_by > 0 && (now < resume_by || has_kept_call())
     }
 
     pub(in crate::sessions) fn has_open_work(&self) -> bool {

@@ -31,7 +31,7 @@ fn policy(scope: Scope, adjust: impl FnOnce(&mut ChildCommand)) -> Policy {
 /// Runs a hub without a state, and returns its server's link.
 fn spawn_hub(policy: Policy) -> (FrameLink, Arc<Actor>) {
     let ((server, stdio), hub) = (FrameLink::pair(), Actor::new(policy, Saving::Off, Default::default()));
-    hub.clone().spawn(link::attach(None, stdio).channel, Box::pin(async {}));
+    hub.clone().spawn(link::attach(None, stdio, None).channel, Box::pin(async {}));
     (server, hub)
 }
 
@@ -44,7 +44,7 @@ fn allow_lag(actor: &Actor) {
 
 fn join(hub: &Actor, caller: u8) -> FrameLink {
     let (ours, theirs) = FrameLink::pair();
-    tokio::spawn(link::serve(theirs, hub.attach(Principal([caller; 16])).expect("running")));
+    tokio::spawn(link::serve(theirs, hub.attach(Principal([caller; 16])).expect("running"), None));
     ours
 }
 

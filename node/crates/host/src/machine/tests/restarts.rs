@@ -59,7 +59,7 @@ async fn dead_process_takes_no_call_while_a_result_waits_for_its_save() {
     let (mut server, stdio) = FrameLink::pair();
     let actor = Actor::new(policy(Scope::Session, |_| {}), Saving::On, Default::default());
     let mut session = actor.attach(Principal::ANYONE).expect("running").channel;
-    actor.clone().spawn(link::attach(None, stdio).channel, Box::pin(std::future::pending()));
+    actor.clone().spawn(link::attach(None, stdio, None).channel, Box::pin(std::future::pending()));
     session.to.send(Message::request(1, "tools/call", "{}").into()).await.expect("open");
     respond_to_next(&mut server).await;
     drop(server);
