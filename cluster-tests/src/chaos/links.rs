@@ -34,6 +34,7 @@ const NAMESPACE_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The percentage of packets dropped during a loss fault.
 pub(super) const LOSS_PERCENT: u32 = 20;
+const NO_LOSS: &str = "nothing here can drop packets at random";
 
 /// The network namespaces and links of all nodes.
 #[derive(Debug)]
@@ -136,19 +137,25 @@ impl Links {
 
     /// Starts dropping a random share of every node's packets to its peers.
     pub(super) async fn start_loss(&self) -> anyhow::Result<()> {
-        let loss_mechanism = self.loss_mechanism.context("nothing here can drop packets at random")?;
         for name in self.nodes.keys() {
-            self.add_loss(name, loss_mechanism).await?;
+            self.start_loss_at(name).await?;
         }
         Ok(())
     }
 
     pub(super) async fn stop_loss(&self) -> anyhow::Result<()> {
-        let loss_mechanism = self.loss_mechanism.context("nothing here can drop packets at random")?;
         for name in self.nodes.keys() {
-            self.remove_loss(name, loss_mechanism).await?;
+            self.stop_loss_at(name).await?;
         }
         Ok(())
+    }
+
+    pub(super) async fn start_loss_at(&self, name: &str) -> anyhow::Result<()> {
+        self.add_loss(name, self.loss_mechanism.context(NO_LOSS)?).await
+    }
+
+    pub(super) async fn stop_loss_at(&self, name: &str) -> anyhow::Result<()> {
+        self.remove_loss(name, self.loss_mechanism.context(NO_LOSS)?).await
     }
 
     fn host_number(&self, name: &str) -> u8 {

@@ -86,6 +86,7 @@ pub fn run(options: &Options) -> anyhow::Result<bool> {
             Mode::Overlap { count } => run_until_interrupt(&runtime, overlap::run(seed, *count)),
             Mode::Upgrade { from } => run_until_interrupt(&runtime, overlap::upgrade(seed, from)),
             Mode::Impact => run_until_interrupt(&runtime, overlap::measure_impact(seed)),
+            Mode::Writes => run_until_interrupt(&runtime, overlap::writes::measure(seed)),
         };
     }
     let loopback = if NETWORK.is_entered() {

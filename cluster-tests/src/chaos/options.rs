@@ -143,6 +143,8 @@ pub enum Mode {
     },
     /// Injects each kind of fault alone, and prints a table of what users notice
     Impact,
+    /// Times writes beside etcd while one of three nodes is frozen, starved or lossy; needs etcd and tc
+    Writes,
 }
 
 /// How the MCP servers behind the cluster are deployed.

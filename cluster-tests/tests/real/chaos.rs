@@ -138,6 +138,17 @@ async fn twenty_seeds_of_overlapping_faults_pass() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd, Landlock and network namespaces, and takes two minutes"]
+async fn writes_are_timed_beside_etcd() {
+    let _cpu = Cost::Core.reserve().await;
+    let report = run("writes --seed 1", &[]).await;
+    for fault in ["frozen", "starved", "lossy"] {
+        let row = report.lines().find(|line| line.starts_with(&format!("| {fault} "))).unwrap();
+        assert!(!row.contains(" of 0 writes"), "{row}");
+    }
+}
+
+#[tokio::test]
 #[ignore = "needs version 0.8.0 and Landlock, and takes two minutes"]
 async fn paused_upgrade_from_0_8_0_loses_no_write() {
     let _cpu = Cost::HalfCore.reserve().await;

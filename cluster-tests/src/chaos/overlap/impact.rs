@@ -12,7 +12,7 @@ pub(super) const TABLE_HEAD: &str =
     "| fault | users' servers | slowest call | failed calls | restarted servers |\n|---|---|---|---|---|";
 
 /// A fault's name, and its step for the index of the faulty node.
-type Fault = (&'static str, fn(usize) -> Step);
+pub(super) type Fault = (&'static str, fn(usize) -> Step);
 
 pub(super) const FAULTS: [Fault; 10] = [
     ("drain", Step::Drain),

@@ -22,6 +22,7 @@ pub(super) struct Machines {
 
 struct Machine {
     node: pid_t,
+    neighbor: Option<pid_t>,
     pause: Weak<Pause>,
 }
 
@@ -39,7 +40,11 @@ impl Machines {
     }
 
     pub(super) fn insert(&mut self, name: &str, node: pid_t) {
-        self.running.insert(name.to_owned(), Machine { node, pause: Weak::new() });
+        self.running.insert(name.to_owned(), Machine { node, neighbor: None, pause: Weak::new() });
+    }
+
+    pub(super) fn add_neighbor(&mut self, name: &str, process: pid_t) {
+        self.running.get_mut(name).expect("a running node").neighbor = Some(process);
     }
 
     pub(super) fn remove(&mut self, name: &str) {
@@ -79,7 +84,7 @@ impl Machines {
     /// Overlapping pauses of a machine share one value, so the machine resumes after the last of them.
     pub(super) fn pause(&mut self, name: &str) -> Rc<Pause> {
         let machine = self.running.get_mut(name).expect("a running node");
-        let pause = machine.pause.upgrade().unwrap_or_else(|| Rc::new(Pause::begin(machine.node)));
+        let pause = machine.pause.upgrade().unwrap_or_else(|| Rc::new(Pause::begin(machine)));
         machine.pause = Rc::downgrade(&pause);
         pause
     }
@@ -96,11 +101,12 @@ pub(super) struct Pause(Vec<pid_t>);
 
 impl Pause {
     /// The node stops first and resumes last, so it never sees its servers stall.
-    fn begin(node: pid_t) -> Pause {
+    fn begin(&Machine { node, neighbor, .. }: &Machine) -> Pause {
         signal_all([node], SIGSTOP);
         // A server that Ringway has stopped for a save must stay stopped afterwards.
         let running = system::descendants(node).into_iter().filter(|process| process.state != 'T');
-        let stopped = Vec::from_iter([node].into_iter().chain(running.map(|process| process.pid)));
+        let stopped =
+            Vec::from_iter([node].into_iter().chain(running.map(|process| process.pid)).chain(neighbor));
         signal_all(stopped.iter().copied(), SIGSTOP);
         Pause(stopped)
     }

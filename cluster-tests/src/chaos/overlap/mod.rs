@@ -1,10 +1,11 @@
-//! `chaos overlap`, `upgrade` and `impact`: faults in a cluster with all features on.
+//! `chaos overlap`, `upgrade`, `impact` and `writes`: faults in a cluster with all features on.
 //!
 //! A `site` runs the nodes of one `config`, and applies a `schedule` to their `machines`. Each `user` of the `workload`
 //! adds its calls to the `history`, which the `checker` judges and `impact` measures.
 
 mod checker;
 mod config;
+mod etcd;
 mod history;
 mod impact;
 mod machines;
@@ -12,6 +13,7 @@ mod schedule;
 mod site;
 mod user;
 mod workload;
+pub(super) mod writes;
 
 use std::path::Path;
 

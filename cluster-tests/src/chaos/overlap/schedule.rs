@@ -11,6 +11,8 @@ pub(super) const LONG_STALL: Duration = Duration::from_secs(13);
 pub(super) const CUT_TIME: Duration = Duration::from_secs(30);
 /// The delay of a sync on a slow disk.
 pub(super) const SLOW_SYNC: Duration = Duration::from_millis(800);
+pub(super) const STARVED_PAUSE: Duration = Duration::from_millis(490);
+pub(super) const STARVED_RUN: Duration = Duration::from_millis(10);
 /// The pauses of a rollout and its rollback, which last over two minutes.
 const ROLLOUT_PAUSES: usize = 20;
 
@@ -50,6 +52,8 @@ pub(super) enum Step {
     Wait(Duration),
     /// SIGKILL for a node and its servers.
     Kill(usize),
+    /// Like `Kill`, but the peers get neither a reset nor a refusal.
+    Vanish(usize),
     Drain(usize),
     /// The node that stopped last starts again, with its disk.
     Restart,
@@ -61,6 +65,10 @@ pub(super) enum Step {
     Settle,
     /// SIGSTOP for nodes and their servers.
     Pause(Victims, Duration),
+    /// A node and its servers run for [`STARVED_RUN`] after each [`STARVED_PAUSE`].
+    Starve(usize, Duration),
+    /// A node loses some of its packets to its peers.
+    Loss(usize, Duration),
     SlowDisk {
         victims: Victims,
         delay: Duration,
@@ -142,9 +150,10 @@ impl Schedule {
 
 /// Returns one fault of each kind, in random order.
 fn node_faults(rng: &mut SeededRng) -> [Vec<Step>; 5] {
+    let loss = [Step::Kill, Step::Vanish][rng.below(2)];
     let mut faults = [
         vec![Step::Kill(node(rng)), wait(rng, 0, 4), Step::Restart],
-        vec![Step::Kill(node(rng)), wait(rng, 0, 4), Step::Add],
+        vec![loss(node(rng)), wait(rng, 0, 4), Step::Add],
         vec![Step::Drain(node(rng)), wait(rng, 0, 2), Step::Restart],
         vec![Step::Add, Step::Settle, wait(rng, 0, 2), Step::Drain(node(rng))],
         vec![Step::Pause(Victims::One(node(rng)), LONG_STALL)],
@@ -185,9 +194,12 @@ fn server_kills(rng: &mut SeededRng, rounds: usize) -> Vec<Step> {
 fn short_pauses(rng: &mut SeededRng, rounds: usize) -> Vec<Step> {
     let round = |_| {
         let node = node(rng);
-        let victims =
-            [Victims::One(node), Victims::One(node), Victims::AllBut(node), Victims::All][rng.below(4)];
-        [wait(rng, 2, 6), Step::Pause(victims, seconds(rng, 1, 4))]
+        let victims = [Victims::One(node), Victims::One(node), Victims::AllBut(node), Victims::All];
+        let fault = match victims.get(rng.below(victims.len() + 1)) {
+            Some(victims) => Step::Pause(*victims, seconds(rng, 1, 4)),
+            None => Step::Starve(node, seconds(rng, 4, 8)),
+        };
+        [wait(rng, 2, 6), fault]
     };
     (0..rounds).flat_map(round).collect()
 }

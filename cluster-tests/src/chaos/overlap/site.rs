@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::config::{Config, Layout, SIDECAR_ADDRESS};
 use super::history::{EventKind, Phase, Recording};
 use super::machines::{Machines, signal_all};
-use super::schedule::{Cut, LONG_STALL, PowerCut, Schedule, Step, Victims};
+use super::schedule::{Cut, LONG_STALL, PowerCut, STARVED_PAUSE, STARVED_RUN, Schedule, Step, Victims};
 use super::workload::{Pace, Workload};
 use crate::chaos::links::Links;
 use crate::chaos::targets::{Target, Targets};
@@ -157,6 +157,7 @@ impl Site {
         match *step {
             Step::Wait(time) => self.hold(time).await,
             Step::Kill(index) => self.stop_node(self.name_at(index), EventKind::Kill).await?,
+            Step::Vanish(index) => self.power_off(&[self.name_at(index)]).await?,
             Step::Drain(index) => self.stop_node(self.name_at(index), EventKind::Drain).await?,
             Step::Restart => {
                 self.start_node(&self.last_stopped.take().context("no node has stopped")?).await?
@@ -167,6 +168,13 @@ impl Site {
             Step::Pause(victims, time) => {
                 let pause = |name: &str| Ok(self.machines.borrow_mut().pause(name));
                 self.impair(victims, EventKind::Pause, time, pause).await?;
+            }
+            Step::Starve(index, time) => self.starve(&self.name_at(index), time).await,
+            Step::Loss(index, time) => {
+                let name = self.name_at(index);
+                self.links.start_loss_at(&name).await?;
+                self.hold(time).await;
+                self.links.stop_loss_at(&name).await?;
             }
             Step::SlowDisk { victims, delay, time } => {
                 let slow_down = |name: &str| self.machines.borrow().slow_disk(name, delay);
@@ -209,6 +217,29 @@ impl Site {
         }
         self.hold(time).await;
         Ok(())
+    }
+
+    /// For the checker, a starved node is paused.
+    async fn starve(&self, name: &str, time: Duration) {
+        let _event = self.recording.begin(EventKind::Pause, name);
+        let stutter = async {
+            // Another lane may stop the node.
+            while self.select(Victims::All).iter().any(|running| running == name) {
+                let pause = self.machines.borrow_mut().pause(name);
+                sleep(STARVED_PAUSE).await;
+                drop(pause);
+                sleep(STARVED_RUN).await;
+            }
+        };
+        tokio::select! {
+            () = self.hold(time) => {}
+            () = stutter => {}
+        }
+    }
+
+    /// Lets another process share a node's pauses.
+    pub(super) fn share_machine(&self, name: &str, process: libc::pid_t) {
+        self.machines.borrow_mut().add_neighbor(name, process);
     }
 
     async fn cut_links(&self, index: usize, cut: Cut, time: Duration) -> anyhow::Result<()> {
