@@ -187,7 +187,7 @@ pub(crate) const CALL_COUNT_TIMEOUT: Duration = Duration::from_millis(200);
 pub(crate) const CALL_RETENTION: Duration = Duration::from_secs(60);
 /// How long a node remembers that a call has run, after it has dropped the response.
 pub(crate) const OUTCOME_RETENTION: Duration = Duration::from_secs(600);
-/// How often a session that this node has lost is checked for the end of its last calls.
+/// How often a call of a session that this node has lost is checked for its end.
 pub(crate) const KEPT_CALL_POLL: Duration = Duration::from_millis(250);
 /// How long a node holds a query for the next part of a response. Below the shortest timeout of such a query.
 pub(crate) const CALL_POLL_TIME: Duration = Duration::from_secs(5);

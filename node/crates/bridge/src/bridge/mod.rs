@@ -22,7 +22,7 @@ use super::pipe::{OpenPipeError, Pipe};
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, StatusCode};
 use post::{AcceptMatch, ParsedPost, match_accept_header, parse_post};
-use proto::id::{Principal, RouteId};
+use proto::id::{Nonce, Principal, RouteId};
 use proto::wire::{Reason, Refusal, StateContent, StateId};
 use reader::{StreamKind, session_events};
 use respond::{RejectReason, reject};
@@ -42,7 +42,7 @@ use starts::{DetachedStarts, StartKey, StartResult};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use stream::ResponseFormat;
+use stream::{CallStream, ResponseFormat};
 use streams::AddCallError;
 use tokio::sync::oneshot;
 
@@ -196,6 +196,12 @@ impl Bridges {
     /// Returns whether the session's server runs a call whose client has an event id for it.
     pub fn has_resumable_call(&self, session: &str) -> bool {
         self.sessions.get(session).is_some_and(|session| session.has_resumable_call())
+    }
+
+    /// Returns whether a call of a client's session is still running here, although that session may have moved.
+    pub fn is_running(&self, client: Nonce, stream: CallStream) -> bool {
+        let sessions: Vec<_> = self.sessions.0.locked().values().cloned().collect();
+        sessions.iter().any(|session| session.is_running(client, stream))
     }
 
     pub fn open_work(&self) -> OpenWork {

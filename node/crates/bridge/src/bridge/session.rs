@@ -6,11 +6,12 @@ mod merged;
 use super::reader::{StreamKind, session_events};
 use super::respond::{RejectReason, reject};
 use super::results::{ResultKeeper, ResultSink};
-use super::stream::{NextEvent, ReaderId, ResponseFormat, StreamNo};
+use super::stream::{CallStream, NextEvent, ReaderId, ResponseFormat, StreamNo};
 use super::streams::{AddCallError, ListenOutcome, Streams};
 use crate::pipe::{ClientRequestInfo, Pipe, PipeState, ServerBoundMessage};
 use crate::timers::{ACCEPT_TIMEOUT, NOTIFY_TIMEOUT};
 use bytes::Bytes;
+use proto::id::Nonce;
 use proto::wire::{StateContent, StateId};
 use ringway_http::body::{full, with_guard};
 use ringway_http::headers::Headers;
@@ -135,10 +136,10 @@ impl BridgedSession {
 
     /// Passes results on to `sink` from now on.
     pub(super) fn keep_results(&self, client: ClientSession, sink: &Arc<dyn ResultSink>) {
-        self.keeper.get_or_init(|| {
+        if self.keeper.get().is_none() {
+            self.keeper.get_or_init(|| ResultKeeper { client, sink: sink.clone() });
             self.state.locked().streams.keeps_results = true;
-            ResultKeeper { client, sink: sink.clone() }
-        });
+        }
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -147,6 +148,11 @@ impl BridgedSession {
 
     pub(super) fn open_work(&self) -> OpenWork {
         self.state.locked().work.open(Instant::now())
+    }
+
+    pub(super) fn is_running(&self, client: Nonce, stream: CallStream) -> bool {
+        self.keeper.get().is_some_and(|keeper| keeper.client.session == client)
+            && self.state.locked().streams.is_running(stream)
     }
 
     pub(super) fn has_resumable_call(&self) -> bool {
@@ -405,10 +411,11 @@ impl BridgedSession {
             state.streams.deadline().is_some_and(|due| due_before.is_none_or(|before| due < before));
         let can_read_again = was_full && !state.streams.is_full();
         let has_new_signals = !had_signals && self.has_signals(&state);
-        drop(state);
+        // Under the lock, so that a call is always either running or kept.
         for result in effects.results {
             self.keeper.wait().keep(result);
         }
+        drop(state);
         if is_due_earlier || can_read_again || has_new_signals {
             self.changed.notify_one();
         }

@@ -2,7 +2,7 @@
 
 use super::log::{Head, body_by_offset};
 use super::{CallKey, KeptCalls};
-use crate::timers::CALL_POLL_TIME;
+use crate::timers::{CALL_POLL_TIME, KEPT_CALL_POLL};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -19,7 +19,7 @@ use ringway_runtime::MutexExt;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::task::{Poll, ready};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// Begins an answer that is a part of a body. Every other answer is JSON.
 const DATA_MARK: u8 = 0;
@@ -282,6 +282,10 @@ impl KeptCalls {
     }
 
     pub(super) async fn read_here(&self, ReadResponse { key, offset, part }: ReadResponse) -> CallReply {
+        if part == Part::Head && self.is_running_at_bridge(key) {
+            sleep(KEPT_CALL_POLL).await;
+            return CallReply::Pending;
+        }
         let Some(reader) = self.reader(key) else { return CallReply::Absent };
         let missing = || if reader.has_completed() { CallReply::Dropped } else { CallReply::Absent };
         if !reader.has(offset) {

@@ -26,19 +26,21 @@ pub(crate) use log::{Head, LogReader};
 pub(crate) use recorder::{AnswerSignal, Recorder};
 
 use proto::id::{Nonce, Principal};
-use ringway_bridge::CallStream;
+use ringway_bridge::{Bridges, CallStream};
 use ringway_cluster::Services;
 use ringway_cluster::queries::Nodes;
 use ringway_host::LinkCall;
 use ringway_runtime::MutexExt;
 use serde::{Deserialize, Serialize};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use store::Store;
 
 #[derive(Debug)]
 pub struct KeptCalls {
     nodes: Nodes,
     store: Mutex<Store>,
+    /// Knows the bridged calls that are still running.
+    bridges: OnceLock<Weak<Bridges>>,
 }
 
 /// Names a call in the whole cluster.
@@ -82,7 +84,7 @@ pub(crate) enum CallStart {
 
 impl KeptCalls {
     pub fn new(nodes: Nodes) -> Self {
-        Self { nodes, store: Mutex::default() }
+        Self { nodes, store: Mutex::default(), bridges: OnceLock::new() }
     }
 
     /// Lets other nodes read and hand over calls.

@@ -6,11 +6,25 @@ use super::store::Finished;
 use super::{CallKey, Delivery, KeptCalls, User};
 use bytes::Bytes;
 use proto::id::{Principal, Tag};
-use ringway_bridge::{CallResult, ResultSink};
+use ringway_bridge::{Bridges, CallResult, ResultSink};
 use ringway_host::{KeepResponse, LinkCall, LinkResults};
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use tokio::time::Instant;
+
+impl KeptCalls {
+    /// Creates the bridges whose results are kept here.
+    pub(crate) fn new_bridges(self: &Arc<Self>) -> Arc<Bridges> {
+        let bridges = Arc::new(Bridges::new(self.clone()));
+        self.bridges.get_or_init(|| Arc::downgrade(&bridges));
+        bridges
+    }
+
+    pub(super) fn is_running_at_bridge(&self, key: CallKey) -> bool {
+        let CallKey::Bridged(client, stream) = key else { return false };
+        self.bridges.get().and_then(Weak::upgrade).is_some_and(|bridges| bridges.is_running(client, stream))
+    }
+}
 
 impl ResultSink for KeptCalls {
     fn keep(&self, CallResult { client, stream, message, has_reader }: CallResult) {

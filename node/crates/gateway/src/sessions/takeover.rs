@@ -250,7 +250,7 @@ impl Takeover {
             }
             // A bridged server ends with its session, but may have results that clients will fetch.
             loop {
-                released.retain(|live| live.awaits_resume());
+                released.retain(|live| live.calls() > 0 || live.awaits_resume());
                 if released.is_empty() {
                     break;
                 }

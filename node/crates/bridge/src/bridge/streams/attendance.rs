@@ -1,6 +1,6 @@
 //! Tracks which calls have a connected client, for the host of a stdio server.
 
-use super::super::stream::StreamNo;
+use super::super::stream::{CallStream, StreamNo};
 use super::Streams;
 use ringway_mcp::Message;
 use ringway_mcp::call_signal::CallSignal;
@@ -21,6 +21,11 @@ impl Streams {
     /// Returns whether a call is running whose client has an event id for it.
     pub(in crate::bridge) fn has_resumable_call(&self) -> bool {
         self.sends_priming && !self.event_streams.is_empty()
+    }
+
+    pub(in crate::bridge) fn is_running(&self, call: CallStream) -> bool {
+        let mut open = self.event_streams.iter().filter_map(|stream_no| self.streams.get(stream_no));
+        open.any(|stream| stream.last_id().call_stream() == call)
     }
 
     pub(in crate::bridge) fn may_have_signals(&self) -> bool {

@@ -79,10 +79,10 @@ impl Upstreams {
         accounts: Arc<Accounts>,
         gateway: LateGateway,
         failures: Arc<Failures>,
-        kept_calls: Arc<KeptCalls>,
+        kept_calls: &Arc<KeptCalls>,
     ) -> Arc<Self> {
         let upstreams = Arc::new(Self {
-            bridges: Arc::new(Bridges::new(kept_calls)),
+            bridges: kept_calls.new_bridges(),
             accounts,
             callers: CallerServers::default(),
             host,
