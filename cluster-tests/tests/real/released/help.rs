@@ -27,6 +27,8 @@ pub(super) async fn interface() -> Vec<String> {
             // An optional argument serves all who had to give it.
             let optional = item.syntax.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
             interface.extend(optional.map(|name| format!("command {command} <{name}>")));
+            // So does one that may be repeated.
+            interface.extend(it.strip_suffix("...").map(str::to_owned));
             interface.push(it);
         }
     }

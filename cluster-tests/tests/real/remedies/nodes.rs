@@ -74,9 +74,7 @@ async fn parked_node_gets_its_peers_back(trial: Trial) -> Ended {
 
 async fn parked_node_forgets_its_peers(trial: Trial) -> Ended {
     let (cluster, problem) = park(trial).await;
-    forget(&cluster, "a", &problem, "b").await;
-    cluster.wait_for_problem("a", "node_parked", "waiting for c").await;
-    forget(&cluster, "a", &problem, "c").await;
+    forget(&cluster, "a", &problem, "b c").await;
     problem.ends(&cluster, "a").await
 }
 
@@ -210,8 +208,7 @@ async fn dead_nodes_are_forgotten(trial: Trial) -> Ended {
     })
     .await;
 
-    forget(&cluster, "a", &problem, "c").await;
-    forget(&cluster, "a", &problem, "b").await;
+    forget(&cluster, "a", &problem, "b c").await;
     problem.ends(&cluster, "a").await
 }
 

@@ -26,6 +26,7 @@ pub mod version;
 
 pub use links::Links;
 pub use peer_wait::PeerWait;
+pub use ringway_peer::STREAM_WINDOW;
 pub use routing::RequestFacts;
 pub use seats::SeatStatus;
 pub use services::{PendingAnswer, Services};

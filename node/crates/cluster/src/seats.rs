@@ -2,7 +2,7 @@
 
 use super::Cluster;
 use proto::id::{NodeName, NodeRef, Tag};
-use proto::wire::{Electorate, Phase};
+use proto::wire::{Electorate, NodeInfo, Phase};
 use ringway_decisions::lease::Lease;
 use ringway_decisions::seeds::SeedRoster;
 use ringway_decisions::view::View;
@@ -54,6 +54,16 @@ impl Cluster {
         } else {
             SeatStatus::Unknown
         }
+    }
+
+    /// Returns whether a node has not joined, or has died, without ever counting towards the quorum. It has never served.
+    pub fn is_stranger(&self, info: &NodeInfo) -> bool {
+        if !matches!(info.phase, Phase::Joining | Phase::Dead) {
+            return false;
+        }
+        let (lease, tag) = (self.lease.locked(), info.node.tag);
+        let lacks_seat = lease.electorate().is_some_and(|electorate| !electorate.seats.contains(&tag));
+        lacks_seat && !lease.was_removed(tag) && lease.has_seat(lease.me().tag)
     }
 
     /// Returns the known names of [`Lease::absent_seats`].

@@ -2,7 +2,7 @@
 
 use crate::{FrameLink, Network, Seeds, StatePeer};
 use proto::id::{NodeName, NodeRef, Tag, Zone};
-use proto::wire::{Phase, StateStream};
+use proto::wire::{NodeInfo, Phase, StateStream};
 use ringway_cluster::announcements::{Announcement, Values};
 use ringway_cluster::{Cluster, Links, SeatStatus};
 use ringway_runtime::{BoxFuture, boxed};
@@ -70,9 +70,13 @@ impl Network for StateNetwork {
     fn others(&self) -> Vec<StatePeer> {
         let topology = self.cluster.topology();
         // Don't rely on gossip alone: a node that was frozen considers all others dead.
-        let has_ended = |node| topology.owns_nothing(node) || self.cluster.is_gone(node);
+        let has_ended = |info: &NodeInfo| {
+            topology.owns_nothing(info.node)
+                || self.cluster.is_gone(info.node)
+                || self.cluster.is_stranger(info)
+        };
         let others = topology.view.nodes().iter().filter(|info| {
-            info.name != *self.cluster.name() && (info.phase != Phase::Dead || !has_ended(info.node))
+            info.name != *self.cluster.name() && (info.phase != Phase::Dead || !has_ended(info))
         });
         others
             .map(|info| StatePeer {

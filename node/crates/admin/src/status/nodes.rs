@@ -7,7 +7,6 @@ use crate::health::{self, advise_forgetting};
 use proto::id::NodeName;
 use proto::wire::{NodeInfo, Phase};
 use ringway_admin_api::{NodeList, Problem};
-use ringway_cluster::SeatStatus;
 use ringway_config::{closed_seed_remedy, on_all_interfaces};
 use ringway_decisions::seeds::SeedProbe;
 use ringway_gateway::failures::FailureReason;
@@ -239,9 +238,7 @@ pub(super) fn of_unreachable(admin: &Admin, unreachable: &BTreeSet<NodeName>) ->
     for info in admin.cluster.topology().view.nodes() {
         let is_reported = dead.contains(&info.name) || awaited.contains(&info.name.to_string());
         let is_forgotten = admin.cluster.forgotten().contains(info.node.tag);
-        // Nothing depends on a node that was never admitted.
-        let is_stranger =
-            info.phase == Phase::Joining && admin.cluster.seat_of(info.node.tag) != SeatStatus::Held;
+        let is_stranger = admin.cluster.is_stranger(info);
         if unreachable.contains(&info.name) && !is_reported && !is_forgotten && !is_stranger {
             add_silent(info.name.as_str(), &mut problems);
         }

@@ -92,11 +92,11 @@ impl Nodes {
         Err(NoAnswer::Unavailable)
     }
 
-    /// A verdict shows that a node has been silent for its `takeover_after`.
+    /// A node is dead, by a verdict or for gossip, only after it has been silent for its `takeover_after`.
     fn proven_silence(&self, tag: Tag) -> Duration {
         let topology = self.cluster.topology();
         match topology.view.by_tag(tag) {
-            Some(info) if topology.succession.has_verdict(info.node) => {
+            Some(info) if info.phase == Phase::Dead || topology.succession.has_verdict(info.node) => {
                 info.takeover_after.unwrap_or_default()
             }
             Some(_) | None => Duration::ZERO,
@@ -145,7 +145,9 @@ impl Nodes {
         let me = self.cluster.me();
         let topology = self.cluster.topology();
         // Once a dead node's heirs are settled, they answer in its place.
-        let is_replaced = |info: &NodeInfo| info.phase == Phase::Dead && topology.owns_nothing(info.node);
+        let is_replaced = |info: &NodeInfo| {
+            info.phase == Phase::Dead && (topology.owns_nothing(info.node) || self.cluster.is_stranger(info))
+        };
         let peers =
             Vec::from_iter(topology.view.nodes().iter().filter(|info| info.node != me && !is_replaced(info)));
 

@@ -256,8 +256,13 @@ impl KeptCalls {
     ) -> Result<(Tag, CallReply), Miss> {
         let ask = async |node| (node, self.ask(node, query).await);
         let topology = self.nodes.cluster().topology();
-        let others =
-            topology.view.nodes().iter().map(|info| info.node.tag).filter(|tag| Some(*tag) != except);
+        let others = topology
+            .view
+            .nodes()
+            .iter()
+            .filter(|info| !self.nodes.cluster().is_stranger(info))
+            .map(|info| info.node.tag)
+            .filter(|tag| Some(*tag) != except);
         let mut replies = FuturesUnordered::from_iter(others.map(ask));
         let mut miss = Miss::Absent;
         while let Some((node, reply)) = replies.next().await {

@@ -190,7 +190,7 @@ async fn entry_node_without_room_leaves_calls_to_their_owner() {
     }));
     sleep(SECOND).await;
     let kept = hops.iter().filter(|hop| !hop.is_closed()).count();
-    assert!(kept > 0 && kept * ringway_peer::STREAM_WINDOW as usize <= size(&entry), "{kept}");
+    assert!(kept > 0 && kept * ringway_cluster::STREAM_WINDOW as usize <= size(&entry), "{kept}");
     assert!(size(&entry) <= SIZE_MAX / 4);
 
     let left = hops.iter().position(mpsc::Sender::is_closed).expect("a closed hop") as u64;

@@ -3,7 +3,7 @@
 use super::log::{Abandonment, ResponseLog};
 use super::store::Purpose;
 use super::{CallKey, KeptCalls, User};
-use ringway_peer::STREAM_WINDOW;
+use ringway_cluster::STREAM_WINDOW;
 use ringway_runtime::MutexExt;
 use std::sync::{Arc, OnceLock};
 use tokio::time::Instant;

@@ -10,7 +10,7 @@ use crate::timers::FRAME_TIMEOUT;
 use ringway_runtime::MutexExt;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -52,40 +52,35 @@ async fn late_holder_alone_proves_nothing() {
     assert!(outlive_the_majority(Some(Rule::ReadQuorum)).await);
 }
 
-/// A third holder is added while the second one hears nothing. The second one then outlives the others.
-async fn add_holder_unnoticed(disabled: Option<Rule>) -> bool {
+/// A state of two holders gets a third one, while the second holder hears nothing of its owner. That holder then outlives
+/// the others.
+async fn change_holders_unnoticed(disabled: Option<Rule>) -> bool {
     DISABLED.set(disabled);
     let world = World::scripted("aa");
     let _membership = world.boot().await;
     let owner = check_out(&world, 0).await;
     owner.maintain(false).await.expect("saved");
-    add_nodes(&world, 1).await;
+    let machine = world.machines().add();
+    world.start(machine);
+    sleep(SECOND * 3).await;
     owner.maintain(false).await.expect("the new node gets its copy");
     sleep(SECOND).await;
 
     let _volume = owner.volume.clone();
     drop(owner);
     write_without(&world, 1).await;
-    // The holders crash together, or the survivor would repair the state. Further nodes keep up the leases.
-    add_nodes(&world, 2).await;
-    world.stop(2, false);
-    crash(&world, &[0]).await;
+    // Otherwise the new holder would repair the state before it crashes.
+    world.machines().all[2].drive.locked().hangs_since = Some(Instant::now());
+    crash(&world, &[0, 2]).await;
     reads_old_copy(&world, 1).await
-}
-
-async fn add_nodes(world: &Arc<World>, count: usize) {
-    for _ in 0..count {
-        let machine = world.machines().add();
-        world.start(machine);
-    }
-    sleep(SECOND * 3).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn change_of_holders_needs_all_of_them() {
-    assert!(!add_holder_unnoticed(None).await);
-    assert!(add_holder_unnoticed(Some(Rule::AgreeOnHolders)).await);
-    assert!(add_holder_unnoticed(Some(Rule::AwaitRelease)).await);
+    assert!(!change_holders_unnoticed(None).await);
+    for rule in [Rule::AwaitRelease, Rule::AgreeOnHolders] {
+        assert!(change_holders_unnoticed(Some(rule)).await, "{rule:?}");
+    }
 }
 
 /// The owner returns with an empty disk, and the late holder refills it. The only copy of the last write is then offline.
