@@ -2,7 +2,7 @@
 
 use super::copy::{CopyStatus, LocalCopy};
 use super::decide::expiry::{is_expired, is_outdated};
-use super::decide::standing::Tenure;
+use super::decide::standing::{Absence, Tenure};
 use super::error::Result;
 use super::folder::working;
 use super::handover;
@@ -21,7 +21,7 @@ use ringway_config::StatePolicy;
 use ringway_decisions::records::STANDBYS;
 use ringway_decisions::zones;
 use ringway_runtime::{BoxFuture, MutexExt, boxed, periodic};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -86,7 +86,7 @@ pub struct Maintenance {
     nodes: Vec<StatePeer>,
     tenure: Tenure,
     /// The holders that may return with their copies soon.
-    restarting: Vec<NodeName>,
+    restarting: BTreeMap<NodeName, Absence>,
     schedules: HashMap<StateId, CopySchedule>,
     /// When a relocation last paused maintenance. The holders' staggered delays count from this time.
     paused_at: Instant,
@@ -99,7 +99,7 @@ impl Maintenance {
                 states: states.clone(),
                 nodes: Vec::new(),
                 tenure: Tenure::default(),
-                restarting: Vec::new(),
+                restarting: BTreeMap::new(),
                 schedules: HashMap::new(),
                 paused_at: Instant::now(),
             };
@@ -242,9 +242,7 @@ impl Maintenance {
         let active_count = self.nodes.iter().filter(|peer| peer.is_active).count();
         let staying: Vec<_> = holders(status, &self.nodes).filter(|peer| !peer.is_draining).collect();
         let is_restarting = |name: &&NodeName| {
-            staying.len() > 1
-                && self.restarting.contains(name)
-                && staying.iter().all(|peer| peer.name != **name)
+            staying.len() > 1 && self.awaits(name, status) && staying.iter().all(|peer| peer.name != **name)
         };
         let copies = staying.len() + head.holders.iter().filter(is_restarting).count();
 
@@ -258,6 +256,16 @@ impl Maintenance {
                 || copies < head.holders.len().max(active_count.min(STANDBYS + 1))
                 || (copies == staying.len() && self.is_confined_to_zone(status))
                 || is_expired(head, policies.get(&head.label.route).copied(), clocks_s, unused_for))
+    }
+
+    /// Returns whether a state's repair waits for an absent holder. Meanwhile the loss of another holder would stop the
+    /// state. So a silent node is awaited only if it may run the state's server, whose last results a repair would void.
+    fn awaits(&self, holder: &NodeName, status: &CopyStatus) -> bool {
+        match self.restarting.get(holder) {
+            Some(Absence::Stopped) => true,
+            Some(Absence::Silent) => status.stored.claim.as_ref().is_some_and(|claim| claim.by == *holder),
+            None => false,
+        }
     }
 
     /// Returns whether all holders are in this node's zone, although another zone could hold a copy.

@@ -29,6 +29,13 @@ use ringway_cluster::SeatStatus;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+/// Why a peer that may soon return is absent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Absence {
+    Stopped,
+    Silent,
+}
+
 /// When a peer has begun to drain or has gone.
 #[derive(Clone, Copy, Debug)]
 struct Stop {
@@ -429,11 +436,14 @@ impl Standing {
         }
     }
 
-    /// A node that has only fallen silent has used up its time to return. Until its copies are replaced, the loss of
-    /// another holder would stop its states.
-    pub(crate) fn restarting_nodes(&self, has_exited: impl Fn(&NodeName) -> bool) -> Vec<NodeName> {
-        let restarting = self.restarting.iter().filter(|(name, stop)| stop.is_planned || has_exited(name));
-        restarting.map(|(name, _)| name.clone()).collect()
+    pub(crate) fn restarting_nodes(
+        &self,
+        has_exited: impl Fn(&NodeName) -> bool,
+    ) -> BTreeMap<NodeName, Absence> {
+        let absence = |name, stop: &Stop| {
+            if stop.is_planned || has_exited(name) { Absence::Stopped } else { Absence::Silent }
+        };
+        self.restarting.iter().map(|(name, stop)| (name.clone(), absence(name, stop))).collect()
     }
 }
 
