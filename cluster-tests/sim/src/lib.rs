@@ -72,7 +72,7 @@ mod tests {
         (LeaseRule::WitnessesSpanZones, 66),
         (LeaseRule::StandbysSpanZones, 3_305),
         (LeaseRule::ExpectedVerdicts, 310),
-        (LeaseRule::SubstituteWitnesses, 5_510),
+        (LeaseRule::SubstituteWitnesses, 7_110),
         (LeaseRule::BothDirections, 228),
         (LeaseRule::RejoinAfterAnswer, 1_268),
         (LeaseRule::SeatMajority, 19),

@@ -107,6 +107,18 @@ async fn freeze_host(scope: Option<&str>, refusal: Option<Refusal>) {
 }
 
 #[tokio::test]
+async fn running_call_outlasts_the_takeover_of_its_host() {
+    let (setup, gate) = (Setup::start(None).await, Gate::closed().await);
+    let running = setup.start_call(&gate).await;
+    setup.cluster.freeze(&setup.host).unwrap();
+    gate.open();
+    let observer = setup.cluster.names().into_iter().find(|name| *name != setup.host).unwrap();
+    setup.cluster.wait_for_phase(&observer, "dead", &[&setup.host]).await;
+    setup.cluster.thaw(&setup.host).unwrap();
+    Gate::assert_result(&reply(running).await, 3);
+}
+
+#[tokio::test]
 async fn later_call_reaches_next_server_of_session() {
     freeze_host(Some("session"), Some(Refusal::StateLost)).await;
 }

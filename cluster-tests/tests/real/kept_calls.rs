@@ -15,7 +15,7 @@ use server::{EARLY_HEAD, EVENTS, JSON, LATE_EVENTS, STATELESS};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const WITH_SESSIONS: [&str; 4] = [JSON, EARLY_HEAD, EVENTS, LATE_EVENTS];
-/// More than a node keeps of one response.
+/// More than a bridge can replay.
 const LARGE_LEN: usize = 6 * 1024 * 1024;
 
 async fn start(plan: Plan) -> Cluster {
@@ -226,6 +226,68 @@ async fn bridged_call_outlives_the_takeover_of_its_silent_owner() {
         Gate::assert_result(&stream.message(TIMEOUT).await.unwrap().unwrap(), 7);
     }
     assert_eq!(gate.arrivals(), streams.len());
+}
+
+/// A call at its session's owner `a`, whose client has left with an event id.
+struct LeftCall {
+    session: Session,
+    path: &'static str,
+    event_id: String,
+}
+
+/// Leaves a call at `gate` on each kind of route.
+async fn leave_calls(gate: &Gate) -> (Cluster, Upstream, Vec<LeftCall>) {
+    let server = Upstream::fixture_with_json().await.unwrap();
+    let routes = [
+        Route::command(&upstream::fixture_stdio().await.unwrap()).at("/stdio").toml("state", "false"),
+        Route::upstream(&server.url).at("/json"),
+        Route::merge(&[("/stdio", "")]).at("/merged-stdio"),
+        Route::merge(&[("/json", "")]).at("/merged-json"),
+    ];
+    let config = format!("takeover_after = '1500ms'\n{}", routes.map(|route| route.to_string()).concat());
+    let cluster = Plan::nodes(3).config(config).start().await.unwrap();
+    let leave = async |path| {
+        let session = open_owned_by(&cluster, "a", path).await;
+        let mut stream = session.post_stream(&cluster.node("a").url(path), &gate.call(7)).await.unwrap();
+        let event_id = stream.event(TIMEOUT).await.unwrap().unwrap().id.unwrap();
+        (LeftCall { session, path, event_id }, stream)
+    };
+    let calls = join_all(["/stdio", "/json", "/merged-stdio", "/merged-json"].map(leave)).await;
+    gate.wait_for_calls(calls.len()).await;
+    (cluster, server, calls.into_iter().map(|(call, _)| call).collect())
+}
+
+async fn assert_results(cluster: &Cluster, calls: &[LeftCall], gate: &Gate) {
+    for LeftCall { session, path, event_id } in calls {
+        let mut stream = session.resume(&cluster.node("c").url(path), event_id).await.unwrap();
+        let reply = stream.message(TIMEOUT).await.unwrap().unwrap();
+        assert!(reply.get("result").is_some(), "{path}: {reply}");
+        Gate::assert_result(&reply, 7);
+    }
+    assert_eq!(gate.arrivals(), calls.len());
+}
+
+#[tokio::test]
+async fn results_outlive_the_drain_of_their_node() {
+    let gate = Gate::closed().await;
+    let (mut cluster, _server, calls) = leave_calls(&gate).await;
+    cluster.begin_drain("a", TIMEOUT).await.unwrap();
+    cluster.wait_for_phase("c", "draining", &["a"]).await;
+    gate.open();
+    assert!(cluster.take("a").process.wait(2 * TIMEOUT).await.unwrap().success());
+    assert_results(&cluster, &calls, &gate).await;
+}
+
+#[tokio::test]
+async fn results_outlive_the_takeover_of_their_node() {
+    let gate = Gate::closed().await;
+    let (cluster, _server, calls) = leave_calls(&gate).await;
+    cluster.freeze("a").unwrap();
+    gate.open();
+    cluster.wait_for_phase("c", "dead", &["a"]).await;
+    cluster.thaw("a").unwrap();
+    cluster.settled().await.unwrap();
+    assert_results(&cluster, &calls, &gate).await;
 }
 
 #[tokio::test]

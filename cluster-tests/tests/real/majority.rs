@@ -47,6 +47,23 @@ async fn restarted_node_completes_a_majority() {
 }
 
 #[tokio::test]
+async fn forgotten_nodes_stay_forgotten_after_a_restart() {
+    let (mut cluster, _) = start().await;
+    let seeds = ["b", "c"].map(|name| cluster.node(name).peer.to_string());
+    cluster.freeze("b").unwrap();
+    cluster.freeze("c").unwrap();
+    wait_for_readyz(&cluster, "a", "waiting for").await;
+    cluster.run_cli("a", &["forget", "b", "c", "--yes"]).await.assert_code(0);
+    wait_for_readyz(&cluster, "a", "ready").await;
+
+    let _silent = [cluster.take("b"), cluster.take("c")];
+    cluster.kill("a").await.unwrap();
+    cluster.add("a", &["--seed", &seeds[0], "--seed", &seeds[1]]).await.unwrap();
+    wait_for_readyz(&cluster, "a", "ready").await;
+    Session::open(&cluster.url("a")).await.unwrap();
+}
+
+#[tokio::test]
 async fn drained_node_completes_a_majority() {
     let (mut cluster, session) = start().await;
     cluster.terminate("b", FAILOVER_TIMEOUT).await.unwrap();

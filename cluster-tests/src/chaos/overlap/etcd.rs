@@ -48,6 +48,14 @@ impl Etcd {
         Ok(Etcd { members })
     }
 
+    /// Returns once the ports are free for the next cluster.
+    pub(super) async fn stop(self) -> anyhow::Result<()> {
+        for mut member in self.members.into_values() {
+            member.process.kill().await?;
+        }
+        Ok(())
+    }
+
     /// Returns the index of a member that follows a leader.
     pub(super) async fn follower(&self) -> anyhow::Result<usize> {
         wait::try_wait_for("etcd has a leader", TIMEOUT, async || {

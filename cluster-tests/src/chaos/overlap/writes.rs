@@ -39,6 +39,7 @@ pub(in crate::chaos) async fn measure(seed: u64) -> anyhow::Result<bool> {
             outcome = inject_alone(&site, seed, fault_at(index)) => outcome?,
             outcome = etcd.keep_writing(faulty, &mut etcd_times) => outcome.map(|()| false)?,
         };
+        etcd.stop().await?;
         let times = write_times(&site.recording.history(), faulty);
         let goal = GOAL_MIN.max(2 * slowest(&etcd_times));
         let verdict = if !times.is_empty() && slowest(&times) <= goal { "met" } else { "MISSED" };

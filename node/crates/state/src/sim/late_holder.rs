@@ -35,14 +35,19 @@ async fn reads_old_copy(world: &Arc<World>, machine: usize) -> bool {
     !world.ledger.locked().violations.is_empty()
 }
 
-/// Both holders with the last write crash.
-async fn outlive_the_majority(disabled: Option<Rule>) -> bool {
+/// Both holders with the last write crash. The world runs until the second value is dropped.
+async fn lose_the_majority(disabled: Option<Rule>) -> (Arc<World>, impl Sized) {
     DISABLED.set(disabled);
     let world = World::scripted("aaa");
-    let _membership = world.boot().await;
+    let membership = world.boot().await;
     drop(check_out(&world, 0).await);
     write_without(&world, 2).await;
     crash(&world, &[0, 1]).await;
+    (world, membership)
+}
+
+async fn outlive_the_majority(disabled: Option<Rule>) -> bool {
+    let (world, _membership) = lose_the_majority(disabled).await;
     reads_old_copy(&world, 2).await
 }
 
@@ -85,12 +90,7 @@ async fn change_of_holders_needs_all_of_them() {
 
 /// The owner returns with an empty disk, and the late holder refills it. The only copy of the last write is then offline.
 async fn refill_from_late_holder(disabled: Option<Rule>) -> bool {
-    DISABLED.set(disabled);
-    let world = World::scripted("aaa");
-    let _membership = world.boot().await;
-    drop(check_out(&world, 0).await);
-    write_without(&world, 2).await;
-    crash(&world, &[0, 1]).await;
+    let (world, _membership) = lose_the_majority(disabled).await;
     world.machines().all[0].drive.locked().restore(Snapshot::new());
     world.machines().cuts.clear();
     world.start(0);
