@@ -86,7 +86,9 @@ async fn request_without_a_session_uses_a_remote_server() {
 
 #[tokio::test]
 async fn session_continues_when_its_command_breaks_at_one_node() {
-    for state in ["false", "true", "'shared'"] {
+    for (state, refusal) in
+        [("false", Refusal::StateLost), ("true", Refusal::Restarted), ("'shared'", Refusal::Restarted)]
+    {
         let dir = places::scratch("broken").unwrap();
         let script = format!("[ ! -e {0}/$NODE ] && echo $NODE > {0}/latest && exec \"$@\"", dir.display());
         let mut command = ["sh", "-c", &script, "sh"].map(str::to_owned).to_vec();
@@ -100,6 +102,8 @@ async fn session_continues_when_its_command_breaks_at_one_node() {
         let url = cluster.url("a");
         let session = Session::open(&url).await.unwrap();
         let first = session.call(&url, 1, "whoami", json!({})).await.unwrap();
+        // After reads alone, the refusal would depend on whether the node has the annotations yet.
+        session.count(&url, 2).await.unwrap();
 
         let node = std::fs::read_to_string(dir.join("latest")).unwrap();
         std::fs::write(dir.join(node.trim()), "").unwrap();
@@ -111,9 +115,7 @@ async fn session_continues_when_its_command_breaks_at_one_node() {
                 .unwrap()
                 .success()
         );
-        let next =
-            wait_for(state, FAILOVER_TIMEOUT, async || session.call(&url, 2, "whoami", json!({})).await)
-                .await;
-        assert_ne!(next, first);
+        refusal.wait_for(async || session.post(&url, &call(3, "whoami", json!({}))).await?.reply()).await;
+        assert_ne!(session.call(&url, 4, "whoami", json!({})).await.unwrap(), first);
     }
 }
