@@ -5,6 +5,7 @@ use super::respond::{error_response, ok_response};
 use http_body_util::{BodyExt, Limited};
 use hyper::StatusCode;
 use proto::id::{NodeName, Tag};
+use ringway_cluster::timers::NODE_QUERY_TIMEOUT;
 use ringway_http::request::IncomingBody;
 use ringway_http::response::Response;
 use serde::Deserialize;
@@ -43,6 +44,8 @@ pub(super) async fn forget(admin: &Admin, body: IncomingBody) -> Response {
     let seat = cluster.seat_named(&name);
     let was_known = info.is_some() || seat.is_some() || admin.states.missed_nodes().contains(&name);
     let tag = seat.unwrap_or_else(|| Tag::from_name(admin.links.cluster_name().as_str(), &name));
-    cluster.forgotten().declare_gone(tag);
+    let last = cluster.forgotten().declare_gone(tag);
+    // The operator may restart this node next. A disk that hangs must not fail the command, which has taken effect.
+    let _ = tokio::time::timeout(NODE_QUERY_TIMEOUT, cluster.forgotten().wait_until_written(last)).await;
     ok_response(&json!({ "forgotten": name, "was_known": was_known }))
 }

@@ -20,6 +20,8 @@ pub struct ForgottenNodes {
     all: Mutex<Vec<NodeRef>>,
     /// The declarations that no node announces any more, such as those of this node's earlier process.
     stored: Mutex<Vec<NodeRef>>,
+    /// The declarations that this node has last tried to write to disk.
+    written: watch::Sender<Vec<NodeRef>>,
     /// The lease state, used to look up each node's latest incarnation.
     lease: Arc<Mutex<Lease>>,
 }
@@ -46,7 +48,13 @@ impl Announcement for Declarations {
 
 impl ForgottenNodes {
     pub(super) fn new(lease: Arc<Mutex<Lease>>) -> Self {
-        Self { own: watch::Sender::default(), all: Mutex::default(), stored: Mutex::default(), lease }
+        Self {
+            own: watch::Sender::default(),
+            all: Mutex::default(),
+            stored: Mutex::default(),
+            written: watch::Sender::default(),
+            lease,
+        }
     }
 
     /// Subscribes to the declarations made through this node.
@@ -67,7 +75,17 @@ impl ForgottenNodes {
 
     /// Sets the declarations of an earlier process. They are not announced, since a node may have returned meanwhile.
     pub fn restore(&self, nodes: Vec<NodeRef>) {
+        self.mark_written(nodes.clone());
         *self.stored.locked() = nodes;
+    }
+
+    pub fn mark_written(&self, nodes: Vec<NodeRef>) {
+        self.written.send_replace(nodes);
+    }
+
+    /// Waits until the write of a declaration to disk has ended.
+    pub async fn wait_until_written(&self, last: NodeRef) {
+        let _ = self.written.subscribe().wait_for(|nodes| nodes.contains(&last)).await;
     }
 
     /// Returns the declarations that still hold, at most the latest [`FORGOTTEN_MAX`].
@@ -93,8 +111,8 @@ impl ForgottenNodes {
         latest.is_none_or(|latest| latest.inc <= last.inc.reborn().reborn())
     }
 
-    /// Records that an operator has declared all incarnations of the node so far permanently gone.
-    pub fn declare_gone(&self, tag: Tag) {
+    /// Records that an operator has declared all incarnations of the node so far permanently gone, and returns the last.
+    pub fn declare_gone(&self, tag: Tag) -> NodeRef {
         let last = self.lease.locked().latest_incarnation(tag).unwrap_or_else(|| {
             let now = Incarnation(u64::from(seconds_since_epoch()) * 1_000);
             NodeRef { tag, inc: now }
@@ -105,6 +123,7 @@ impl ForgottenNodes {
             let surplus = forgotten.len().saturating_sub(FORGOTTEN_MAX);
             forgotten.drain(..surplus);
         });
+        last
     }
 
     /// Returns whether an operator has declared the node permanently gone, and it has not restarted since.

@@ -50,7 +50,7 @@ pub async fn sync(runner: Arc<EffectRunner>, file: ForgottenFile) -> anyhow::Res
     let cluster = &runner.cluster;
     // A disk that hangs must not delay a declaration.
     let (listed, changes) = watch::channel(file.nodes);
-    ringway_runtime::spawn(store(file.path, changes));
+    ringway_runtime::spawn(store(cluster.clone(), file.path, changes));
 
     let mut own = cluster.forgotten().watch_local_declarations();
     loop {
@@ -76,7 +76,8 @@ pub async fn sync(runner: Arc<EffectRunner>, file: ForgottenFile) -> anyhow::Res
 fn update(nodes: &mut Vec<ForgottenNode>, cluster: &Cluster) -> bool {
     let view = &cluster.topology().view;
     let is_vacant = |address: &SocketAddr| {
-        view.nodes().iter().all(|info| info.peer != *address || info.phase == Phase::Dead)
+        let mut at_address = view.nodes().iter().filter(|info| info.peer == *address);
+        at_address.all(|info| info.phase == Phase::Dead || cluster.forgotten().contains(info.node.tag))
     };
     let mut updated = Vec::new();
     let mut has_new_node = false;
@@ -101,12 +102,14 @@ fn update(nodes: &mut Vec<ForgottenNode>, cluster: &Cluster) -> bool {
     has_changed
 }
 
-async fn store(path: PathBuf, mut changes: watch::Receiver<Vec<ForgottenNode>>) {
+async fn store(cluster: Arc<Cluster>, path: PathBuf, mut changes: watch::Receiver<Vec<ForgottenNode>>) {
     while changes.changed().await.is_ok() {
         let (path, nodes) = (path.clone(), changes.borrow_and_update().clone());
+        let declarations = nodes.iter().map(|node| node.last).collect();
         let write = move || ringway_os::replace_file(&path, &serde_json::to_vec(&nodes)?);
         if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
             tracing::warn!(%error, "can't store the forgotten nodes in state_dir; repeat `ringway forget` after a restart");
         }
+        cluster.forgotten().mark_written(declarations);
     }
 }
