@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 
 use cluster_tests::real::mcp::{add_sessionless_meta, call, mirrored_headers, post, result_text};
-use cluster_tests::real::{
-    Cluster, Gate, Plan, Refusal, Route, Session, Upstream, places, upstream, wait_for,
-};
+use cluster_tests::real::{Cluster, Gate, Plan, Refusal, Route, Session, Upstream, places, upstream};
 use serde_json::json;
 
 use super::frozen_owner::{FAILOVER_TIMEOUT, announce, announced};
