@@ -259,10 +259,13 @@ impl Maintenance {
     }
 
     /// Returns whether a state's repair waits for an absent holder. Meanwhile the loss of another holder would stop the
-    /// state. So a silent node is awaited only if it may run the state's server, whose last results a repair would void.
+    /// state.
     fn awaits(&self, holder: &NodeName, status: &CopyStatus) -> bool {
         match self.restarting.get(holder) {
-            Some(Absence::Stopped) => true,
+            // A drain is no failure, so the state must still survive one, if the other nodes allow that.
+            Some(Absence::Drained) => self.nodes.iter().filter(|peer| peer.is_active).count() <= STANDBYS,
+            Some(Absence::Exited) => true,
+            // The node may run the state's server, whose last results a repair would void.
             Some(Absence::Silent) => status.stored.claim.as_ref().is_some_and(|claim| claim.by == *holder),
             None => false,
         }

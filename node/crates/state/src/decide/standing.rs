@@ -32,7 +32,8 @@ use std::time::Duration;
 /// Why a peer that may soon return is absent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Absence {
-    Stopped,
+    Drained,
+    Exited,
     Silent,
 }
 
@@ -440,8 +441,10 @@ impl Standing {
         &self,
         has_exited: impl Fn(&NodeName) -> bool,
     ) -> BTreeMap<NodeName, Absence> {
-        let absence = |name, stop: &Stop| {
-            if stop.is_planned || has_exited(name) { Absence::Stopped } else { Absence::Silent }
+        let absence = |name, stop: &Stop| match stop.is_planned {
+            true => Absence::Drained,
+            false if has_exited(name) => Absence::Exited,
+            false => Absence::Silent,
         };
         self.restarting.iter().map(|(name, stop)| (name.clone(), absence(name, stop))).collect()
     }

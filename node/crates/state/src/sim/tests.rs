@@ -63,7 +63,7 @@ fn run_worlds(seeds: Range<u64>) {
 const COUNTEREXAMPLES: [(Rule, u64); 8] = [
     (Rule::AwaitSeeds, 2),
     (Rule::LapseEndsTenure, 460),
-    (Rule::AwaitAnnouncement, 32),
+    (Rule::AwaitAnnouncement, 132),
     (Rule::CompareLists, 2),
     (Rule::PointerIsNoCopy, 1329),
     (Rule::TwoCopies, 1),
