@@ -178,7 +178,8 @@ async fn drain_outlasts_stop_timeout(host: &Host, shell: &Shell) {
         host.wait_for("test -e /var/lib/ringway/began").await;
         stop(host).await;
     };
-    let (result, ()) = tokio::join!(shell.run("touch began; sleep 6; echo done"), stop_during_call);
+    let (result, ()) =
+        tokio::join!(shell.run("touch /var/lib/ringway/began; sleep 6; echo done"), stop_during_call);
     assert_eq!(result, "done");
     host.run("rm -r /etc/systemd/system/ringway.service.d; systemctl daemon-reload; systemctl start ringway")
         .await;
