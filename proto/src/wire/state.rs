@@ -158,6 +158,9 @@ pub struct StateHead {
     /// was never acknowledged, unless the backup learns of this term. Since 0.5.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub takeover_term: Option<u64>,
+    /// The term of the last owner that has used the state, if only repairs have followed. Since 0.9.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repaired_after: Option<u64>,
     /// The state has continued from its holders' disks, and has yet to be compared with the backup. Since 0.5.0.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unchecked: bool,
@@ -189,6 +192,11 @@ impl StateHead {
     /// Returns the Unix time of the last change, in milliseconds.
     pub fn saved_ms(&self) -> u64 {
         self.timeline.as_ref().map_or(self.saved_s.saturating_mul(1_000), |timeline| timeline.saved_ms)
+    }
+
+    /// Returns the term of the last owner that was not a repair.
+    pub fn last_use_term(&self) -> u64 {
+        self.repaired_after.unwrap_or(self.version.term)
     }
 
     pub fn timeline_id(&self) -> Option<TimelineId> {

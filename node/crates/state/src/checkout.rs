@@ -9,6 +9,7 @@ use super::folder::watch::FolderWatch;
 use super::folder::working::{WorkingFolder, remove_previous};
 use super::names::NameLookup;
 use super::recovery;
+use super::renewal::renew_claim;
 use super::states::States;
 use super::volume::{Draft, Volume};
 use crate::disk::manifest::Manifest;
@@ -243,9 +244,31 @@ impl Checkout {
         PendingSave { draft, snapshot: before.snapshot.clone(), before, checkout: self }
     }
 
+    /// Waits for this node's lease, and checks that no other node has used the state.
+    pub async fn check_ownership(&self) -> Result<()> {
+        let mut draft = self.volume.draft().await;
+        match draft.check_ownership().await {
+            Err(StateError::Fenced) => renew_claim(&self.states, &mut draft).await,
+            checked => checked,
+        }
+    }
+
+    /// Like [`Volume::check_claim`], for a server that joins the running ones.
+    pub async fn check_claim(&self) -> Result<()> {
+        self.volume.retire_if_fenced(self.check_ownership()).await
+    }
+
     /// Replaces lost standbys and resets the retention timer.
     pub async fn maintain(&self, has_server_ended: bool) -> Result<()> {
         let mut draft = self.volume.draft().await;
+        match self.maintain_draft(&mut draft, has_server_ended).await {
+            Err(StateError::Fenced) => renew_claim(&self.states, &mut draft).await?,
+            maintained => return maintained,
+        }
+        self.maintain_draft(&mut draft, has_server_ended).await
+    }
+
+    async fn maintain_draft(&self, draft: &mut Draft, has_server_ended: bool) -> Result<()> {
         let retention_s = self.policy().retention.map(|retention| retention.as_secs());
         let interval_s =
             retention_s.map_or(TOUCH_INTERVAL_S, |retention_s| TOUCH_INTERVAL_S.min(retention_s / 4));
@@ -373,6 +396,28 @@ impl PendingSave<'_> {
 
         let text = text.or_else(|| self.before.text.clone());
         let len = self.snapshot.len + text_len(text.as_deref());
+        let checkout = self.checkout;
+        let mut saved = self.save(&text, len, is_incomplete).await;
+        if matches!(saved, Err(StateError::Fenced)) {
+            saved = match renew_claim(&checkout.states, &mut self.draft).await {
+                Ok(()) => self.save(&text, len, is_incomplete).await,
+                failed => failed,
+            };
+        }
+
+        if saved.is_ok() {
+            checkout.volume.ownership.folder_len.store(len, Relaxed);
+            *checkout.saved.locked() = Saved { snapshot: self.snapshot, text };
+        } else if !matches!(saved, Err(StateError::TooLarge(_))) {
+            // The pack may have dropped chunks, so force all files to be reread.
+            let Snapshot { files, len, excluded, .. } = &*self.before.snapshot;
+            checkout.saved.locked().snapshot =
+                Snapshot::from_files(files.clone(), *len, excluded.clone()).into();
+        }
+        saved
+    }
+
+    async fn save(&mut self, text: &Option<Arc<str>>, len: u64, is_incomplete: bool) -> Result<()> {
         if self.has_changed(text.as_ref()) {
             let len_max = self.checkout.route_limit(&self.draft.head);
             if len > len_max {
@@ -393,19 +438,7 @@ impl PendingSave<'_> {
             .await;
         let files = self.snapshot.files.clone();
         let manifest = Manifest { files, text: text.clone(), ..self.draft.manifest().await? };
-
-        let saved = self.draft.save(manifest).await;
-        let checkout = self.checkout;
-        if saved.is_ok() {
-            checkout.volume.ownership.folder_len.store(len, Relaxed);
-            *checkout.saved.locked() = Saved { snapshot: self.snapshot, text };
-        } else {
-            // The pack may have dropped chunks, so force all files to be reread.
-            let Snapshot { files, len, excluded, .. } = &*self.before.snapshot;
-            checkout.saved.locked().snapshot =
-                Snapshot::from_files(files.clone(), *len, excluded.clone()).into();
-        }
-        saved
+        self.draft.save(manifest).await
     }
 }
 

@@ -10,7 +10,7 @@
 //! | [`history`] | keeps earlier versions |
 //! | [`census`], [`comparison`], [`requests`] | count and compare the copies; answer other nodes |
 //! | [`replication`], [`volume`] | save versions as the owner |
-//! | [`states`], [`names`], [`operations`], [`offsite`], [`recovery`] | make this node the owner; name a state's caller; operators' commands; read and restore versions for the backup; ask it for what the cluster lacks |
+//! | [`states`], [`renewal`], [`names`], [`operations`], [`offsite`], [`recovery`] | make this node the owner, also again after a repair; name a state's caller; operators' commands; read and restore versions for the backup; ask it for what the cluster lacks |
 //! | [`checkout`], [`accounts`] | lend a state to one server; keep a user's account in a state |
 //! | [`projects`] | tell which configuration file a state belongs to |
 //! | [`listing`], [`versions`], [`orphans`], [`moving`] | list states; read earlier versions; give a state another route or caller |
@@ -63,6 +63,7 @@ pub mod projects;
 pub mod recovery;
 mod relocation;
 pub mod renames;
+mod renewal;
 mod repair;
 mod replication;
 mod requests;

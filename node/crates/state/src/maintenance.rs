@@ -242,7 +242,7 @@ impl Maintenance {
         let active_count = self.nodes.iter().filter(|peer| peer.is_active).count();
         let staying: Vec<_> = holders(status, &self.nodes).filter(|peer| !peer.is_draining).collect();
         let is_restarting = |name: &&NodeName| {
-            staying.len() > 1 && self.awaits(name, status) && staying.iter().all(|peer| peer.name != **name)
+            staying.len() > 1 && self.awaits(name) && staying.iter().all(|peer| peer.name != **name)
         };
         let copies = staying.len() + head.holders.iter().filter(is_restarting).count();
 
@@ -260,14 +260,13 @@ impl Maintenance {
 
     /// Returns whether a state's repair waits for an absent holder. Meanwhile the loss of another holder would stop the
     /// state.
-    fn awaits(&self, holder: &NodeName, status: &CopyStatus) -> bool {
+    fn awaits(&self, holder: &NodeName) -> bool {
         match self.restarting.get(holder) {
             // A drain is no failure, so the state must still survive one, if the other nodes allow that.
             Some(Absence::Drained) => self.nodes.iter().filter(|peer| peer.is_active).count() <= STANDBYS,
             Some(Absence::Exited) => true,
-            // The node may run the state's server, whose last results a repair would void.
-            Some(Absence::Silent) => status.stored.claim.as_ref().is_some_and(|claim| claim.by == *holder),
-            None => false,
+            // A silent node's host may be gone. If the node returns, its servers renew their claims.
+            Some(Absence::Silent) | None => false,
         }
     }
 

@@ -151,6 +151,7 @@ impl<'a> Relocation<'a> {
             StateVersion { term: self.states.next_term(before.version.term), seq: 1, ..before.version };
         let mut after =
             StateHead { version, holders, has_strays: before.has_strays || drops_holder, ..before.clone() };
+        after.repaired_after = Some(before.last_use_term());
         let predates_start = crate::offsite::predates_start(self.states, before);
         after.is_unchecked |= predates_start && !crate::recovery::knows_backup(self.states);
         if from.len() < before.holders.len() {

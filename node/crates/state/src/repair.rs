@@ -129,9 +129,17 @@ async fn try_maintain_copy(states: &States, copy: Arc<LocalCopy>, unused_for: Du
         draft.touch();
     }
 
-    draft.replenish_standbys(FILL_TIMEOUT).await?;
-    draft.head.is_incomplete |= volume.take_lost_changes_flag();
-    draft.replenish_standbys(Duration::ZERO).await
+    // Unless a server has got this volume first, the former owner may claim the state again.
+    let is_unused = draft.head.version.seq == 0;
+    draft.head.repaired_after = is_unused.then_some(draft.inherited_term);
+    let repairing = async {
+        draft.replenish_standbys(FILL_TIMEOUT).await?;
+        draft.head.is_incomplete |= volume.take_lost_changes_flag();
+        draft.replenish_standbys(Duration::ZERO).await
+    };
+    let repaired = repairing.await;
+    draft.head.repaired_after = None;
+    repaired
 }
 
 /// Asks the owner to save the state again, which makes this holder's copy current. The owner of an idle server can't

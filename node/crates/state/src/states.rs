@@ -9,6 +9,7 @@ use super::names::NameSource;
 use super::network::{Network, Seeds};
 use super::offsite::{self, BackupLink};
 use super::recovery::{self, Advice, Occasion};
+use super::renewal::LastUse;
 use super::replication::{AcceptedClaim, Replication};
 use super::transfer::StoreRequest;
 use super::volume::{Draft, Volume};
@@ -59,6 +60,8 @@ pub enum OpenMode<'a> {
     Overwrite(&'a StateLabel),
     /// Opens the state only if the backup is ahead of the cluster. See [`recovery::recover`].
     Recover(Occasion),
+    /// Claims a state that this node has open. See [`renewal`](super::renewal).
+    Renew(LastUse),
 }
 
 impl<'a> OpenMode<'a> {
@@ -68,7 +71,7 @@ impl<'a> OpenMode<'a> {
             Self::New(label) | Self::OrCreate(label) | Self::StoredAt(label, _) | Self::Overwrite(label) => {
                 Some(label)
             }
-            Self::Existing | Self::Recover(_) => None,
+            Self::Existing | Self::Recover(_) | Self::Renew(_) => None,
         }
     }
 
@@ -235,7 +238,8 @@ impl States {
             if let Some(volume) = slot.upgrade() {
                 return if volume.is_retired() { Err(StateError::Fenced) } else { Ok(volume) };
             }
-            let volume = self.claim(id, mode, survey).await?;
+            let (ownership, draft) = self.claim(id, mode, survey).await?;
+            let volume = Volume::new(ownership, draft);
             *slot = Arc::downgrade(&volume);
             Ok(volume)
         })
@@ -283,12 +287,12 @@ impl States {
         self.slots.locked().retain(|_, slot| is_used(slot));
     }
 
-    async fn claim(
+    pub(super) async fn claim(
         &self,
         id: StateId,
         mode: OpenMode<'_>,
         survey: Option<StateSurvey>,
-    ) -> Result<Arc<Volume>> {
+    ) -> Result<(Arc<Ownership>, Draft)> {
         if self.store().is_down() {
             return Err(StateError::DiskDown);
         }
@@ -313,7 +317,8 @@ impl States {
         let surveyed = survey.newest().map(|head| head.version);
         let is_takeover = survey.may_hide_version();
 
-        let ownership = self.holder().take_ownership(id);
+        let renewed = self.holder().ownership(id).filter(|_| matches!(mode, OpenMode::Renew(_)));
+        let ownership = renewed.unwrap_or_else(|| self.holder().take_ownership(id));
         if !is_new {
             // This claim overwrites the previous one. If that claimant's disk is lost, keep a record of the loss.
             let is_lost = survey.has_lost_claimant()
@@ -374,7 +379,7 @@ impl States {
             draft.save_head().await?; // with the notice of the fork
             return Err(StateError::NotFound);
         }
-        Ok(Volume::new(ownership, draft))
+        Ok((ownership, draft))
     }
 
     /// Returns the other nodes that may believe that their copy is current, whether they have responded or not.
@@ -486,7 +491,13 @@ impl States {
             head.version.history = unverified::history(term);
         }
         head.is_incomplete |= may_have_lost || survey.has_diverged_copy(&head);
-        Ok(StateHead { version: StateVersion { term, seq: 0, ..head.version }, ..head })
+        if let OpenMode::Renew(last_use) = mode
+            && !last_use.matches(&head)
+        {
+            return Err(StateError::NotFound);
+        }
+        let repaired_after = Some(head.last_use_term());
+        Ok(StateHead { version: StateVersion { term, seq: 0, ..head.version }, repaired_after, ..head })
     }
 
     fn empty_head(&self, label: &StateLabel) -> StateHead {

@@ -57,8 +57,11 @@ impl Volume {
     /// Fails, and retires the volume, if another node has superseded its claim. A new server must check that, since the claim
     /// may be that of the previous server, from before this node was taken over.
     pub async fn check_claim(&self) -> Result<()> {
-        if self.is_retired() || matches!(self.draft().await.check_ownership().await, Err(StateError::Fenced))
-        {
+        self.retire_if_fenced(async { self.draft().await.check_ownership().await }).await
+    }
+
+    pub(super) async fn retire_if_fenced(&self, check: impl Future<Output = Result<()>>) -> Result<()> {
+        if self.is_retired() || matches!(check.await, Err(StateError::Fenced)) {
             self.retire();
             return Err(StateError::Fenced);
         }
@@ -120,17 +123,34 @@ pub struct Draft {
     content: Option<Arc<CompleteVersion>>,
     /// `head` as of the last save.
     saved: Option<StateHead>,
+    /// The last use of the state before this owner's term.
+    pub(super) inherited_term: u64,
+    /// Whether another owner is known to have used the state since.
+    pub(super) is_superseded: bool,
 }
 
 impl Draft {
     pub(super) fn new(
         client: &HolderClient,
         copy: Arc<LocalCopy>,
-        head: StateHead,
+        mut head: StateHead,
         replication: Replication,
     ) -> Self {
         let recorder = Recorder::new(&head);
-        Self { recorder, head, client: client.clone(), copy, replication, content: None, saved: None }
+        // Each owner counts as a user, unless it only repairs the state.
+        let inherited_term = head.repaired_after.take().unwrap_or(head.version.term);
+        let client = client.clone();
+        Self {
+            recorder,
+            head,
+            client,
+            copy,
+            replication,
+            content: None,
+            saved: None,
+            inherited_term,
+            is_superseded: false,
+        }
     }
 
     /// Returns whether the state belongs to a session or caller. A spare server's state does not, and is not saved.

@@ -50,7 +50,7 @@ impl Launcher {
         let slot = self.homes.slot(id);
         let mut current = slot.lock().await;
         if let Some(sharing) = current.upgrade().filter(|sharing| sharing.is_open()) {
-            sharing.checkout.volume.check_claim().await?;
+            sharing.checkout.check_claim().await?;
             return Ok(sharing);
         }
 

@@ -238,7 +238,7 @@ impl Saver<'_> {
     /// and their save decides.
     async fn check_ownership(&mut self) -> ControlFlow<()> {
         let changes = self.actor.read(|machine| machine.gate.lease_changes);
-        let checked = self.checkout.volume.draft().await.check_ownership().await;
+        let checked = self.checkout.check_ownership().await;
         if let Err(error @ StateError::Fenced) = checked {
             self.actor.update(Machine::stop);
             return self.handle_failure(&error, Instant::now()).await;

@@ -12,6 +12,8 @@ pub enum Rule {
     AgreeOnHolders,
     /// A copy that has refilled an empty disk says nothing about what the node had stored before.
     FillIsNoCopy,
+    /// A fenced owner claims its state again only if no other owner has used the state.
+    RenewOnlyUnused,
     /// A new holder's copy becomes current only after the other holders know of the new holder.
     ConfirmLater,
     /// A new caller's state is acknowledged only once all live nodes know that it exists.

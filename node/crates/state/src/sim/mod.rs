@@ -16,6 +16,7 @@ mod membership;
 mod network;
 mod owner_loss;
 mod rare_worlds;
+mod renewal;
 mod run;
 mod silence;
 mod stalls;

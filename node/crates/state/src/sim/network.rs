@@ -166,6 +166,16 @@ impl Network for Host {
         })
     }
 
+    fn has_exited(&self, name: &NodeName) -> bool {
+        let machines = self.world.machines();
+        let is_seen_stopped = |machine: usize| {
+            machines.all[machine].is_powered
+                && machines.is_linked(self.machine, machine)
+                && !machines.is_running(machine)
+        };
+        machines.all.iter().position(|machine| machine.name == *name).is_some_and(is_seen_stopped)
+    }
+
     fn report_ended(&self, _: NodeRef) {}
 
     fn changed(&self) -> Notified<'_> {
