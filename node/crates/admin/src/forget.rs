@@ -46,6 +46,7 @@ pub(super) async fn forget(admin: &Admin, body: IncomingBody) -> Response {
     let tag = seat.unwrap_or_else(|| Tag::from_name(admin.links.cluster_name().as_str(), &name));
     let last = cluster.forgotten().declare_gone(tag);
     // The operator may restart this node next. A disk that hangs must not fail the command, which has taken effect.
-    let _ = tokio::time::timeout(NODE_QUERY_TIMEOUT, cluster.forgotten().wait_until_written(last)).await;
-    ok_response(&json!({ "forgotten": name, "was_known": was_known }))
+    let written =
+        tokio::time::timeout(NODE_QUERY_TIMEOUT, cluster.forgotten().wait_until_written(last)).await;
+    ok_response(&json!({ "forgotten": name, "was_known": was_known, "is_stored": written == Ok(true) }))
 }

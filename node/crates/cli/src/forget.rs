@@ -41,5 +41,10 @@ pub(super) fn run(args: &AdminArgs, name: &str, yes: bool) -> Result<(), CliErro
             "warning: this node knows no node named {name}; check the spelling, because the name counts for a missing seed"
         );
     }
+    if response["is_stored"] == false {
+        eprintln!(
+            "warning: this node has not stored that in its state_dir; repeat the command if the node restarts"
+        );
+    }
     Ok(())
 }

@@ -20,8 +20,8 @@ pub struct ForgottenNodes {
     all: Mutex<Vec<NodeRef>>,
     /// The declarations that no node announces any more, such as those of this node's earlier process.
     stored: Mutex<Vec<NodeRef>>,
-    /// The declarations that this node has last tried to write to disk.
-    written: watch::Sender<Vec<NodeRef>>,
+    /// The declarations that this node has last tried to write to disk, and whether it has succeeded.
+    written: watch::Sender<(Vec<NodeRef>, bool)>,
     /// The lease state, used to look up each node's latest incarnation.
     lease: Arc<Mutex<Lease>>,
 }
@@ -75,17 +75,18 @@ impl ForgottenNodes {
 
     /// Sets the declarations of an earlier process. They are not announced, since a node may have returned meanwhile.
     pub fn restore(&self, nodes: Vec<NodeRef>) {
-        self.mark_written(nodes.clone());
+        self.record_write(nodes.clone(), true);
         *self.stored.locked() = nodes;
     }
 
-    pub fn mark_written(&self, nodes: Vec<NodeRef>) {
-        self.written.send_replace(nodes);
+    pub fn record_write(&self, nodes: Vec<NodeRef>, has_succeeded: bool) {
+        self.written.send_replace((nodes, has_succeeded));
     }
 
-    /// Waits until the write of a declaration to disk has ended.
-    pub async fn wait_until_written(&self, last: NodeRef) {
-        let _ = self.written.subscribe().wait_for(|nodes| nodes.contains(&last)).await;
+    /// Waits for the write of a declaration to disk, and returns whether it has succeeded.
+    pub async fn wait_until_written(&self, last: NodeRef) -> bool {
+        let mut written = self.written.subscribe();
+        written.wait_for(|(nodes, _)| nodes.contains(&last)).await.is_ok_and(|write| write.1)
     }
 
     /// Returns the declarations that still hold, at most the latest [`FORGOTTEN_MAX`].

@@ -107,9 +107,10 @@ async fn store(cluster: Arc<Cluster>, path: PathBuf, mut changes: watch::Receive
         let (path, nodes) = (path.clone(), changes.borrow_and_update().clone());
         let declarations = nodes.iter().map(|node| node.last).collect();
         let write = move || ringway_os::replace_file(&path, &serde_json::to_vec(&nodes)?);
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
+        let written = tokio::task::spawn_blocking(write).await.map_err(std::io::Error::other).flatten();
+        if let Err(error) = &written {
             tracing::warn!(%error, "can't store the forgotten nodes in state_dir; repeat `ringway forget` after a restart");
         }
-        cluster.forgotten().mark_written(declarations);
+        cluster.forgotten().record_write(declarations, written.is_ok());
     }
 }
