@@ -11,10 +11,10 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use super::prepare::open_owned_by;
-use server::{EARLY_HEAD, EVENTS, JSON, LATE_EVENTS, STATELESS};
+use server::{EARLY_HEAD, EVENTS, EVENTS_WITH_IDS, JSON, LATE_EVENTS, STATELESS, STREAMING};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const WITH_SESSIONS: [&str; 4] = [JSON, EARLY_HEAD, EVENTS, LATE_EVENTS];
+const WITH_SESSIONS: [&str; 5] = [JSON, EARLY_HEAD, EVENTS, LATE_EVENTS, EVENTS_WITH_IDS];
 /// More than a bridge can replay.
 const LARGE_LEN: usize = 6 * 1024 * 1024;
 
@@ -46,7 +46,9 @@ impl Call {
         let stream = session.post_stream(&cluster.node(entry).url(path), &request).await.unwrap();
         let mut call =
             Call { session, path, gate, request, stream: Some(stream), ids: vec![], messages: vec![] };
-        while call.ids.is_empty() || (path == EVENTS && call.messages.is_empty()) {
+        let has_receipt =
+            |call: &Call| call.ids.last().is_some_and(|id| path != EVENTS_WITH_IDS || id.contains(':'));
+        while !has_receipt(&call) || ([EVENTS, EVENTS_WITH_IDS].contains(&path) && call.messages.is_empty()) {
             assert!(call.read_event().await, "{path}: {:?}", call.messages);
         }
         call.gate.wait_for_calls(1).await;
@@ -80,7 +82,7 @@ impl Call {
 
     async fn assert_completes(&mut self) {
         self.read_to_end().await;
-        let has_progress = [EVENTS, LATE_EVENTS].contains(&self.path);
+        let has_progress = STREAMING.contains(&self.path);
         let progress = [1, 2].map(server::progress).into_iter().filter(|_| has_progress);
         let expected = Vec::from_iter(progress.chain([server::result(&self.request)]));
         assert!(self.messages == expected, "{}: {:.500}", self.path, json!(self.messages).to_string());

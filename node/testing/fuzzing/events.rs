@@ -87,6 +87,7 @@ fn assert_call_ids_preserve_messages(
     let mut tracker = EventTracker::new(StreamRole::Response, calls.clone());
     let mut ids = CallIds::new(&calls, IdMarking { primes: false, wraps: true }).expect("a short id");
     if let Some(receipt) = receipt {
+        ids = ids.preferring_receipt(chunks.len().is_multiple_of(2));
         ids.set_receipt(receipt);
     }
     tracker.set_call_ids(Some(ids));

@@ -1,4 +1,4 @@
-//! A server that can't resume anything, as most can't: it answers in JSON, or in an event stream without ids.
+//! A server that can't resume anything, as most can't: it answers in JSON, or in an event stream that it does not store.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -26,15 +26,19 @@ pub(super) const EARLY_HEAD: &str = "/early-head";
 pub(super) const EVENTS: &str = "/events";
 /// Like [`EVENTS`], but sends nothing before the gate.
 pub(super) const LATE_EVENTS: &str = "/late-events";
+/// Like [`EVENTS`], with event ids. The TypeScript SDK behaves so: it stores no event while the stream is closed.
+pub(super) const EVENTS_WITH_IDS: &str = "/events-with-ids";
 /// Like [`JSON`], without a session.
 pub(super) const STATELESS: &str = "/stateless";
+
+pub(super) const STREAMING: [&str; 3] = [EVENTS, LATE_EVENTS, EVENTS_WITH_IDS];
 
 /// Starts the server, and returns its routes. A call waits at its argument `gate`, and returns `len` times `x`.
 pub(super) async fn start() -> String {
     let sessions = Arc::<AtomicU64>::default();
     let address = server::start(move |request| respond(sessions.clone(), request)).await;
     let route = |path| Route::upstream(&format!("http://{address}{path}")).at(path).to_string();
-    [JSON, EARLY_HEAD, EVENTS, LATE_EVENTS, STATELESS].map(route).concat()
+    [JSON, EARLY_HEAD, EVENTS, LATE_EVENTS, EVENTS_WITH_IDS, STATELESS].map(route).concat()
 }
 
 async fn respond(sessions: Arc<AtomicU64>, request: Request<Incoming>) -> Response<StreamBody<Frames>> {
@@ -59,20 +63,23 @@ async fn respond(sessions: Arc<AtomicU64>, request: Request<Incoming>) -> Respon
             "serverInfo": { "name": "plain", "version": "1" }, "tools": [{ "name": "work", "inputSchema": { "type": "object" } }],
         });
         send(mcp::result(&message["id"], result).to_string());
-    } else if path == EVENTS || path == LATE_EVENTS {
+    } else if STREAMING.contains(&path) {
         response = Response::builder().header("content-type", "text/event-stream");
         if path == LATE_EVENTS {
             wait_at_gate(&message).await;
         }
-        let waits = path == EVENTS;
+        let (waits, has_ids) = (path != LATE_EVENTS, path == EVENTS_WITH_IDS);
         tokio::spawn(async move {
-            let send = |message: Value| send(format!("event: message\r\ndata: {message}\r\n\r\n"));
-            send(progress(1));
+            let send = |number: u8, message: Value| {
+                let id = if has_ids { format!("id: {number}\r\n") } else { String::new() };
+                send(format!("event: message\r\n{id}data: {message}\r\n\r\n"));
+            };
+            send(1, progress(1));
             if waits {
                 wait_at_gate(&message).await;
             }
-            send(progress(2));
-            send(result(&message));
+            send(2, progress(2));
+            send(3, result(&message));
         });
     } else {
         let answering = tokio::spawn(async move {

@@ -21,11 +21,6 @@ pub(crate) const ABANDONED_START_GRACE: Duration = Duration::from_secs(60);
 pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// How long the server may still respond after a cancellation.
 pub(crate) const CANCEL_GRACE: Duration = Duration::from_secs(5);
-/// How long a finished call's stream, and read events of the standalone stream, are retained. Clients resume within
-/// seconds.
-pub(crate) const RETENTION_TIME: Duration = Duration::from_secs(60);
-/// A connection rarely breaks during a call this short, so its result is not kept beyond its session.
-pub(crate) const QUICK_CALL_TIME: Duration = Duration::from_millis(100);
 /// A reader that is stalled for this long is disconnected if it blocks others. It can resume.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long requests wait for a client that has never opened the standalone stream. No message says that a client

@@ -182,9 +182,6 @@ pub(crate) const CALL_COUNT_TIMEOUT: Duration = Duration::from_millis(200);
 
 // Kept calls.
 
-/// How long a call runs without a reader before it counts as abandoned, and how long its response is kept. Clients
-/// resume within seconds, and an entry node within [`ringway_cluster::timers::CUT_TIME_MAX`].
-pub(crate) const CALL_RETENTION: Duration = Duration::from_secs(60);
 /// How long a node remembers that a call has run, after it has dropped the response.
 pub(crate) const OUTCOME_RETENTION: Duration = Duration::from_secs(600);
 /// How often a call of a session that this node has lost is checked for its end.

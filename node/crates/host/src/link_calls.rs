@@ -2,12 +2,11 @@
 //!
 //! Both nodes number the link's requests that can't be repeated. A client may use a request's id again.
 
-use crate::timers::{QUICK_CALL_TIME, UNLINKED_CALL_TIME};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use proto::id::{Principal, Tag};
 use proto::wire::RequestKind;
-use ringway_mcp::{Id, Kind, Message, Method, NotificationTarget};
+use ringway_mcp::{CALL_RETENTION, Id, Kind, Message, Method, NotificationTarget, QUICK_CALL_TIME};
 use ringway_runtime::awake::{Instant, timeout};
 use ringway_runtime::{BoxFuture, MutexExt};
 use ringway_state::States;
@@ -159,6 +158,6 @@ impl ServedCalls {
                 self.on_server_message(&message);
             }
         };
-        let _ = timeout(UNLINKED_CALL_TIME, reading).await;
+        let _ = timeout(CALL_RETENTION, reading).await;
     }
 }

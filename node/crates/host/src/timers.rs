@@ -62,10 +62,6 @@ pub(crate) const REJOIN_TIME: Duration = Duration::from_millis(500);
 pub(crate) const DRAIN_POLL: Duration = Duration::from_millis(250);
 /// Timeout for the frame that follows a refusal.
 pub(crate) const CAUSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// A link rarely breaks during a call this short, so its response is not kept.
-pub(crate) const QUICK_CALL_TIME: Duration = Duration::from_millis(100);
-/// How long a call runs on after its link has broken, as long as any call without a reader.
-pub(crate) const UNLINKED_CALL_TIME: Duration = Duration::from_secs(60);
 /// How long a live peer may take to change a session's saved state, which it may have to fetch first.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a caller's first result waits for each exchange of its record, as a session's does for its standbys.

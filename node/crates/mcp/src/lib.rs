@@ -71,6 +71,7 @@ pub use summary::{
     BodyFormat, ErrorDetails, MessageSummary, ResponseOutcome, Summarizer, is_tool_list_prefix, summarize,
     summarize_sole_message,
 };
+pub use timers::{CALL_RETENTION, QUICK_CALL_TIME};
 pub use tool_list::{ListFilter, UnparsableList};
 pub use tools::{ToolEffect, read_only_tools, requested_log_level, resource_uri, tool_effects};
 

@@ -13,3 +13,8 @@ pub const STABLE_AFTER: Duration = Duration::from_secs(5);
 /// How long the first refusal after a loss is held back, so that the calls that the client has sent beside it arrive and
 /// are refused too. Such calls may each need a new connection: three round trips of 80 ms.
 pub const REFUSAL_HOLD: Duration = Duration::from_millis(250);
+
+/// How long a call runs on without a reader, and how long its result is kept. Clients resume within seconds.
+pub const CALL_RETENTION: Duration = Duration::from_secs(60);
+/// A connection rarely breaks during a call this short, so a result that has been sent is not kept for other nodes.
+pub const QUICK_CALL_TIME: Duration = Duration::from_millis(100);

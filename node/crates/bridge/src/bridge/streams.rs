@@ -10,9 +10,10 @@ use super::results::LastingResult;
 use super::stream::{
     BridgedStream, BufferUsage, EventId, NextEvent, ReaderId, ResponseFormat, STANDALONE, StreamNo,
 };
-use crate::timers::{CANCEL_GRACE, RETENTION_TIME};
+use crate::timers::CANCEL_GRACE;
 use bytes::Bytes;
 use retention::EvictedStream;
+use ringway_mcp::CALL_RETENTION;
 use ringway_mcp::call_signal::CallSignal;
 use ringway_mcp::{self as mcp, Id, Kind, Message, Method, NotificationTarget};
 use serde_json::value::RawValue;
@@ -366,7 +367,7 @@ impl Streams {
         if stream.pending_calls == 0 {
             stream.end();
             self.event_streams.remove(&stream_no);
-            self.ended.push_back((now + RETENTION_TIME, stream_no));
+            self.ended.push_back((now + CALL_RETENTION, stream_no));
             self.effects.wake.extend(self.reader_of(stream_no));
         }
     }

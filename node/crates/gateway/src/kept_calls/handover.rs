@@ -47,13 +47,27 @@ impl KeptCalls {
         let from = self.nodes.cluster().me().tag;
         for offers in self.offers().chunks(OFFERS_MAX) {
             let query = AdoptResults { from, offers: offers.to_vec() };
-            let topology = self.nodes.cluster().topology();
-            for heir in topology.view.active().filter(|info| info.node.tag != from) {
-                if self.nodes.ask(heir.node, &query, Wait::UntilJudged).await == Ok(true) {
-                    break;
+            if !self.find_heir(&query).await {
+                let unsent = offers.iter().filter(|offer| offer.delivery == Delivery::Unsent).count();
+                if unsent > 0 {
+                    tracing::warn!(
+                        results = unsent,
+                        "no node has taken the results that clients have yet to fetch"
+                    );
                 }
             }
         }
+    }
+
+    /// Returns whether one of the active nodes has adopted the results.
+    async fn find_heir(&self, query: &AdoptResults) -> bool {
+        let topology = self.nodes.cluster().topology();
+        for heir in topology.view.active().filter(|info| info.node.tag != query.from) {
+            if self.nodes.ask(heir.node, query, Wait::UntilJudged).await == Ok(true) {
+                return true;
+            }
+        }
+        false
     }
 
     fn offers(&self) -> Vec<Offer> {

@@ -1,6 +1,5 @@
 //! The response to one call, written once and read from any offset.
 
-use crate::timers::CALL_RETENTION;
 use bytes::Bytes;
 use futures_util::stream::try_unfold;
 use http_body_util::StreamBody;
@@ -10,6 +9,7 @@ use proto::wire::Refusal;
 use ringway_http::body::{BodyError, BodyStream, IntoBodyStream};
 use ringway_http::headers::Headers;
 use ringway_http::response::{Response, ResponseHead};
+use ringway_mcp::CALL_RETENTION;
 use ringway_runtime::MutexExt;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};

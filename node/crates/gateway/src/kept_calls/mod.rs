@@ -25,10 +25,12 @@ mod unattended;
 pub(crate) use log::{Head, LogReader};
 pub(crate) use recorder::{AnswerSignal, Recorder};
 
+use crate::routed_request::RoutedRequest;
 use proto::id::{Nonce, Principal};
 use ringway_bridge::{Bridges, CallStream};
 use ringway_cluster::Services;
 use ringway_cluster::queries::Nodes;
+use ringway_cluster::version::Feature;
 use ringway_host::LinkCall;
 use ringway_runtime::MutexExt;
 use serde::{Deserialize, Serialize};
@@ -116,6 +118,17 @@ impl KeptCalls {
     fn begin_with_key(self: &Arc<Self>, key: CallKey, user: User) -> Recorder {
         let log = self.store.locked().begin(key);
         Recorder::new(self.clone(), key, user, log, None)
+    }
+
+    /// Returns whether a call's stream is read on for its client even if the HTTP server sends event ids. Many servers
+    /// store no event while the stream is closed. Their ids then serve only once the kept call is lost.
+    pub(crate) fn prefers_receipt(&self, request: &RoutedRequest) -> bool {
+        const RECEIPT_WITH_SOURCE_ID: Feature = Feature::since(0, 9);
+        let cluster = self.nodes.cluster();
+        request.has_server_event_ids()
+            && ringway_mcp::resumes_primed_streams(&request.headers)
+            && !cluster.is_isolated()
+            && RECEIPT_WITH_SOURCE_ID.is_on_all(&cluster.topology().view)
     }
 
     /// Drops the responses that have been kept long enough.

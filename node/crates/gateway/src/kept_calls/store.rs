@@ -7,8 +7,9 @@
 
 use super::log::ResponseLog;
 use super::{CallKey, Delivery, User};
-use crate::timers::{CALL_RETENTION, OUTCOME_RETENTION};
+use crate::timers::OUTCOME_RETENTION;
 use foldhash::HashMap;
+use ringway_mcp::CALL_RETENTION;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use tokio::time::Instant;

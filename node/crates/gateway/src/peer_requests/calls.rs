@@ -6,7 +6,6 @@ use super::{PeerRequests, write_failure};
 use crate::kept_calls::{CallStart, Head, LogReader, Recorder};
 use crate::routed_request::{RoutedRequest, hop_encoding};
 use crate::router::RouteError;
-use crate::timers::STREAM_DELAY;
 use bytes::Bytes;
 use proto::wire::{CodecError, Reason, Refusal, StreamCode};
 use ringway_decisions::routing::Hop;
@@ -20,9 +19,6 @@ use ringway_peer::{FrameWriter, StreamStopReason};
 use ringway_runtime::out_of_line;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-
-/// From this duration on, in milliseconds, a call's client may have an event id. Leaves time for both transfers.
-const SLOW_CALL_MS: u64 = STREAM_DELAY.as_millis() as u64 / 2;
 
 impl PeerRequests {
     /// `copies` is the number of copies that the entry node has sent before this one.
@@ -48,7 +44,9 @@ impl PeerRequests {
 
     async fn run_call(&self, request: &mut RoutedRequest, hop: Hop, mut call: Recorder, writer: FrameWriter) {
         let began = clock::coarse_now();
-        let has_resumption = resumes_at_server(request);
+        // A bridge's streams end with this node's session, so they are read on for an entry node that finds it taken over.
+        let has_resumption =
+            request.has_server_event_ids() && !self.router.kept_calls().prefers_receipt(request);
         let mut stopped = pin!(writer.stopped());
         let mut running = pin!(self.run(request, hop));
         let outcome = tokio::select! {
@@ -84,7 +82,7 @@ impl PeerRequests {
 
         if reason == StreamStopReason::Acknowledged {
             // The entry node may end before its client has the response.
-            if clock::coarse_now().saturating_sub(began) >= SLOW_CALL_MS {
+            if clock::coarse_now().saturating_sub(began) >= mcp::QUICK_CALL_TIME.as_millis() as u64 {
                 call.keep_sent();
             }
         } else if outlives_hop(reason, &mut call) {
@@ -157,12 +155,6 @@ impl PeerRequests {
             Err(refusal) => write_failure(writer, &RouteError::Refused(refusal)).await,
         }
     }
-}
-
-/// Returns whether a stream with event ids would be resumed at its server. A bridge's streams end with this node's
-/// session, so they are read on for an entry node that finds the session taken over.
-fn resumes_at_server(request: &RoutedRequest) -> bool {
-    !(request.route.is_bridged() || request.is_translated() || mcp::is_modern(&request.headers))
 }
 
 fn begin_log(call: &mut Recorder, head: ResponseHead, upstream: Option<String>, has_resumption: bool) {

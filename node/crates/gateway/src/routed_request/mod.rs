@@ -172,6 +172,11 @@ impl RoutedRequest {
             && !matches!(self.affinity, Affinity::Open)
     }
 
+    /// Returns whether any event ids in the response are an HTTP server's, as opposed to a bridge's.
+    pub(crate) fn has_server_event_ids(&self) -> bool {
+        !(self.route.is_bridged() || self.is_translated() || ringway_mcp::is_modern(&self.headers))
+    }
+
     #[inline]
     pub(crate) fn session(&self) -> Option<Nonce> {
         if let Affinity::Session(id) = &self.affinity { Some(id.nonce) } else { None }

@@ -3,10 +3,11 @@
 use super::super::results::LastingResult;
 use super::super::stream::{BridgedStream, EventId, ResponseFormat, STANDALONE, StreamNo};
 use super::Streams;
-use crate::timers::{QUICK_CALL_TIME, RETENTION_TIME, STALL_TIMEOUT};
+use crate::timers::STALL_TIMEOUT;
 use bytes::Bytes;
 use proto::wire::Reason;
 use ringway_http::budget::LARGE_LEN;
+use ringway_mcp::{CALL_RETENTION, QUICK_CALL_TIME};
 use ringway_mcp::{CANCELLED, Message};
 use serde_json::value::RawValue;
 use std::collections::VecDeque;
@@ -57,7 +58,7 @@ impl Streams {
         let ended = self.ended.front().map(|(until, _)| *until);
         let stalled = || self.streams.values().filter_map(BridgedStream::stalled_since).min();
         let stalled = self.is_full().then(stalled).flatten().map(|since| since + STALL_TIMEOUT);
-        let standalone_expiry = self.standalone().idle_since().map(|since| since + RETENTION_TIME);
+        let standalone_expiry = self.standalone().idle_since().map(|since| since + CALL_RETENTION);
         [cancelled, ended, stalled, standalone_expiry, self.listener_deadline].into_iter().flatten().min()
     }
 
@@ -72,7 +73,7 @@ impl Streams {
 
         while let Some(stream_no) = pop_due(&mut self.ended, now) {
             if self.reader_of(stream_no).is_some() {
-                self.ended.push_back((now + RETENTION_TIME, stream_no));
+                self.ended.push_back((now + CALL_RETENTION, stream_no));
             } else {
                 self.evict(stream_no);
             }
@@ -81,7 +82,7 @@ impl Streams {
         if self.listener_deadline.is_some_and(|deadline| deadline <= now) {
             self.fail_waiting_requests();
         }
-        if self.standalone().idle_since().is_some_and(|since| since + RETENTION_TIME <= now) {
+        if self.standalone().idle_since().is_some_and(|since| since + CALL_RETENTION <= now) {
             self.update_stream(STANDALONE, BridgedStream::drop_read);
         }
         if self.is_full() {

@@ -1,8 +1,9 @@
 use super::super::stream::FramedMessage;
 use super::retention::{EVICTED_MAX, PENDING_LEN_MAX, RETAINED_LEN_MAX};
 use super::*;
-use crate::timers::{CANCEL_GRACE, LISTENER_TIMEOUT, RETENTION_TIME, STALL_TIMEOUT};
+use crate::timers::{CANCEL_GRACE, LISTENER_TIMEOUT, STALL_TIMEOUT};
 use ringway_mcp as mcp;
+use ringway_mcp::CALL_RETENTION;
 use serde_json::json;
 use std::time::Duration;
 
@@ -384,7 +385,7 @@ fn resuming_evicted_response_returns_error() {
     let call = harness.call("\"x\"", None, ResponseFormat::Events);
     harness.respond("\"x\"");
     harness.detach(call);
-    harness.now += RETENTION_TIME;
+    harness.now += CALL_RETENTION;
     assert_eq!(harness.streams.deadline(), Some(harness.now));
 
     harness.streams.handle_timeouts(harness.now);
@@ -404,7 +405,7 @@ fn resuming_evicted_response_returns_error() {
         harness.respond("1");
         harness.detach(client);
     }
-    harness.streams.handle_timeouts(harness.now + RETENTION_TIME);
+    harness.streams.handle_timeouts(harness.now + CALL_RETENTION);
     assert_eq!(harness.streams.listen(Some(b"ab-1-0"), harness.now), ListenOutcome::Over);
 }
 
@@ -415,7 +416,7 @@ fn delivered_standalone_events_expire() {
     harness.server_sends(LOG);
     harness.read(standalone);
     assert!(harness.streams.usage.retained > 0);
-    harness.now += RETENTION_TIME;
+    harness.now += CALL_RETENTION;
     assert_eq!(harness.streams.deadline(), Some(harness.now));
     harness.streams.handle_timeouts(harness.now);
     assert_eq!((harness.streams.usage, harness.streams.deadline()), (BufferUsage::default(), None));
@@ -661,9 +662,9 @@ fn random_operations_respect_limits_and_accounting() {
             harness.detach(client);
         }
 
-        harness.now += RETENTION_TIME;
+        harness.now += CALL_RETENTION;
         harness.streams.handle_timeouts(harness.now);
-        harness.now += RETENTION_TIME;
+        harness.now += CALL_RETENTION;
         harness.streams.handle_timeouts(harness.now);
         assert!(harness.streams.ended.is_empty(), "seed {seed}: ended streams must expire");
     }

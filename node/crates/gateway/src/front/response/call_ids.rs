@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `rwq<call>.<source id>` | the call is pending, and the stream can be resumed after the source's own id |
 //! | `rwq<call>:<receipt>.<offset>` | the call is pending and [kept](crate::kept_calls), and the client has its response up to that byte |
+//! | `rwq<call>:<receipt>.<offset>.<source id>` | the same. If the kept call is lost, the source may resume the stream |
 //! | `rwq<call>.` | the call is pending, but its stream can't be resumed |
 //! | `rwq.<number>` | the call is answered. The number is that of the request, and only makes the id unique |
 //!
@@ -62,6 +63,8 @@ pub struct CallIds {
     prefix: String,
     /// Precedes the offset in the ids of a kept call.
     kept_prefix: Option<String>,
+    /// See [`KeptCalls::prefers_receipt`](crate::kept_calls::KeptCalls::prefers_receipt).
+    prefers_receipt: bool,
     answered: AnsweredId,
     wrapper: Option<IdPrefixer>,
     primes: bool,
@@ -83,6 +86,7 @@ impl CallIds {
         Some(Self {
             prefix,
             kept_prefix: None,
+            prefers_receipt: false,
             answered: AnsweredId::default(),
             wrapper,
             primes: marking.primes,
@@ -92,6 +96,14 @@ impl CallIds {
 
     pub(super) fn answering_with(self, answered: AnsweredId) -> Self {
         Self { answered, ..self }
+    }
+
+    pub fn preferring_receipt(self, prefers_receipt: bool) -> Self {
+        Self { prefers_receipt, ..self }
+    }
+
+    pub(super) fn prefers_receipt(&self) -> bool {
+        self.prefers_receipt
     }
 
     /// Lets the ids name a kept call.
@@ -106,6 +118,11 @@ impl CallIds {
     /// Returns whether [`Self::take_priming_event`] would return an event for a source without ids.
     pub(super) fn will_prime(&self) -> bool {
         self.primes
+    }
+
+    /// Makes the next priming event replace the client's last id.
+    pub(super) fn prime_again(&mut self) {
+        self.primes = true;
     }
 
     /// Records that the client resumed the stream with one of these ids.
@@ -126,20 +143,23 @@ impl CallIds {
     /// Returns a priming event unless this response has had an id. A resumed stream needs one too, because the
     /// TypeScript SDK forgets the id with which it has resumed. `offset` is the client's position in a kept response.
     pub(super) fn take_priming_event(&mut self, source_id: &[u8], offset: Option<u64>) -> Option<Bytes> {
-        if !std::mem::take(&mut self.primes) || (self.wrapper.is_none() && !source_id.is_empty()) {
+        if !std::mem::take(&mut self.primes) {
             return None;
         }
+        let prefix = match self.kept_prefix.as_ref().zip(offset) {
+            Some((prefix, offset)) => &offset_id(prefix, offset, source_id),
+            None if self.wrapper.is_none() && !source_id.is_empty() => return None,
+            None => &self.prefix,
+        };
         self.has_marked = true;
-        Some(match self.kept_prefix.as_ref().zip(offset) {
-            Some((prefix, offset)) => priming_event(prefix, offset.to_string().as_bytes()),
-            None => priming_event(&self.prefix, source_id),
-        })
+        Some(priming_event(prefix, source_id))
     }
 
-    /// Writes the ids of complete events that leave the call pending. `offset` is their position in a kept response.
-    pub(super) fn mark_pending(&mut self, events: Bytes, offset: Option<u64>) -> Bytes {
-        if let Some((prefix, offset)) = self.kept_prefix.as_ref().zip(offset) {
-            return with_offset_ids(&events, prefix, offset);
+    /// Writes the ids of complete events that leave the call pending. `start` is their offset in a kept response, with the
+    /// source's last id before them.
+    pub(super) fn mark_pending(&mut self, events: Bytes, start: Option<(u64, &[u8])>) -> Bytes {
+        if let Some((prefix, (offset, source_id))) = self.kept_prefix.as_ref().zip(start) {
+            return with_offset_ids(&events, prefix, offset, source_id);
         }
         let Some(wrapper) = &mut self.wrapper else { return events };
         let len = events.len();
@@ -157,18 +177,31 @@ impl CallIds {
     }
 }
 
-/// Gives each message the id of the offset at which it ends. `events` begins at `offset`.
-fn with_offset_ids(events: &[u8], prefix: &str, offset: u64) -> Bytes {
+/// Returns the part of a kept call's id that precedes `source_id`.
+fn offset_id(prefix: &str, offset: u64, source_id: &[u8]) -> String {
+    let separator = if source_id.is_empty() { "" } else { "." };
+    format!("{prefix}{offset}{separator}")
+}
+
+/// Gives each message the id of the offset at which it ends. `events` begins at `offset`, after the source's `last_id`.
+fn with_offset_ids<'a>(events: &'a Bytes, prefix: &str, offset: u64, mut last_id: &'a [u8]) -> Bytes {
     let mut marked = Vec::with_capacity(events.len());
     let mut len = 0;
     for event in split_events(events) {
         len += event.text.len();
+        last_id = event.id.unwrap_or(last_id);
+        let id = offset_id(prefix, offset + len as u64, last_id);
+        if event.id.is_some_and(|id| !id.is_empty()) {
+            marked.extend_from_slice(&IdPrefixer::new(&id).advance(events.slice_ref(event.text)));
+            continue;
+        }
+
         // The id goes last, so that it precedes no byte-order mark.
         let empty_line_len = if event.text.ends_with(b"\r\n") { 2 } else { 1 };
         let (fields, empty_line) = event.text.split_at(event.text.len() - empty_line_len);
         marked.extend_from_slice(fields);
         if !event.data.is_empty() {
-            marked.extend_from_slice(format!("id: {prefix}{}\n", offset + len as u64).as_bytes());
+            marked.extend_from_slice(&[b"id: ", id.as_bytes(), last_id, b"\n"].concat());
         }
         marked.extend_from_slice(empty_line);
     }
@@ -181,7 +214,21 @@ fn with_offset_ids(events: &[u8], prefix: &str, offset: u64) -> Bytes {
 pub enum Resumption {
     Answered,
     Pending { calls: Calls, source_id: Option<HeaderValue> },
-    Kept { calls: Calls, receipt: String, offset: u64 },
+    Kept { calls: Calls, position: KeptPosition },
+}
+
+/// How far a client has got in a kept response.
+#[derive(Debug)]
+pub struct KeptPosition {
+    pub(super) receipt: String,
+    pub(super) offset: u64,
+    pub(super) source_id: Option<HeaderValue>,
+}
+
+impl KeptPosition {
+    pub(super) fn source_id(&self) -> &[u8] {
+        self.source_id.as_ref().map_or(b"", HeaderValue::as_bytes)
+    }
 }
 
 impl Resumption {
@@ -202,16 +249,19 @@ impl Resumption {
             return None;
         }
         let calls = Calls::One(call);
+        let parse_source_id = |id| HeaderValue::from_bytes(id).ok().filter(|id| !id.is_empty());
         let Some(receipt) = receipt else {
-            let source_id = HeaderValue::from_bytes(position).ok().filter(|id| !id.is_empty());
-            return Some(Self::Pending { calls, source_id });
+            return Some(Self::Pending { calls, source_id: parse_source_id(position) });
         };
 
         // The receipt goes into an event too.
         let receipt =
             str::from_utf8(receipt).ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_graphic()))?;
-        let offset = str::from_utf8(position).ok()?.parse().ok()?;
-        Some(Self::Kept { calls, receipt: receipt.to_owned(), offset })
+        let (offset, source_id) = split_at_byte(position, b'.').unwrap_or((position, b""));
+        let offset = str::from_utf8(offset).ok()?.parse().ok()?;
+        let position =
+            KeptPosition { receipt: receipt.to_owned(), offset, source_id: parse_source_id(source_id) };
+        Some(Self::Kept { calls, position })
     }
 }
 
@@ -235,6 +285,11 @@ mod tests {
         let id = mcp::split_events(event).next().and_then(|event| event.id).expect("an id");
         let Some(Resumption::Pending { calls, source_id }) = Resumption::parse(id) else { panic!("{id:?}") };
         (serde_json::from_str(calls.ids()[0].get()).expect("JSON"), source_id)
+    }
+
+    fn kept(id: &[u8]) -> (String, u64, Option<HeaderValue>) {
+        let Some(Resumption::Kept { position, .. }) = Resumption::parse(id) else { panic!("{id:?}") };
+        (position.receipt, position.offset, position.source_id)
     }
 
     proptest! {
@@ -266,13 +321,26 @@ mod tests {
         let mut ids = CallIds::new(&calls, ALL).expect("a short id").answering_with(answered);
         ids.set_receipt("r");
         assert_eq!(ids.take_priming_event(b"", Some(5)).expect("an event"), "id: rwqNw:r.5\ndata: \n\n");
-        let events = ids.mark_pending("data: 1\n\n: ping\n\ndata: 2\n\n".into(), Some(5));
+        let events = ids.mark_pending("data: 1\n\n: ping\n\ndata: 2\n\n".into(), Some((5, b"")));
         assert_eq!(events, "data: 1\nid: rwqNw:r.14\n\n: ping\n\ndata: 2\nid: rwqNw:r.31\n\n");
         assert_eq!(ids.mark_response("data: {}\n\n".into()), "id: rwq.1f\ndata: {}\n\n");
 
-        let resumption = Resumption::parse(b"rwqNw:r.14");
-        assert!(matches!(resumption, Some(Resumption::Kept { receipt, offset: 14, .. }) if receipt == "r"));
+        assert_eq!(kept(b"rwqNw:r.14"), ("r".into(), 14, None));
         assert!(matches!(Resumption::parse(b"rwq.1f"), Some(Resumption::Answered)));
+    }
+
+    #[test]
+    fn kept_call_ids_carry_the_last_id_of_the_source() {
+        let calls = Calls::One(to_raw_value(&7).expect("JSON"));
+        let mut ids = CallIds::new(&calls, ALL).expect("a short id");
+        ids.set_receipt("r");
+        assert_eq!(ids.take_priming_event(b"a", Some(5)).expect("an event"), "id: rwqNw:r.5.a\ndata: \n\n");
+        let events = ids.mark_pending("data: 1\n\nid: b.c\ndata: 2\n\ndata: 3\n\n".into(), Some((5, b"a")));
+        assert_eq!(
+            events,
+            "data: 1\nid: rwqNw:r.14.a\n\nid: rwqNw:r.31.b.c\ndata: 2\n\ndata: 3\nid: rwqNw:r.40.b.c\n\n"
+        );
+        assert_eq!(kept(b"rwqNw:r.31.b.c"), ("r".into(), 31, Some(HeaderValue::from_static("b.c"))));
     }
 
     #[test]

@@ -98,8 +98,9 @@ impl EventTracker {
         }
     }
 
-    /// Continues a kept response that the client has received up to `offset`.
-    pub(in crate::front) fn resume_at(&mut self, offset: u64) {
+    /// Continues a kept response that the client has received up to `offset`, and up to `source_id`.
+    pub(in crate::front) fn resume_at(&mut self, offset: u64, source_id: &[u8]) {
+        self.last_event.update(source_id, 0);
         self.has_forwarded = true;
         self.has_message = true;
         self.next_offset = Some(offset);
@@ -114,30 +115,43 @@ impl EventTracker {
         self.next_offset = None;
     }
 
-    /// Returns the offset after the last complete event, if the source has no ids to resume with.
+    /// Returns whether the kept call comes before the source's own event ids.
+    pub(in crate::front) fn prefers_receipt(&self) -> bool {
+        self.call_ids.as_ref().is_some_and(|ids| ids.prefers_receipt())
+    }
+
+    fn has_receipt(&self) -> bool {
+        self.call_ids.as_ref().is_some_and(|ids| ids.has_receipt())
+    }
+
+    /// Returns the offset after the last complete event, unless the client resumes with the source's ids alone.
     fn event_offset(&self) -> Option<u64> {
-        let next_offset = self.next_offset.filter(|_| self.last_event.id.is_empty())?;
-        Some(next_offset - self.framer.partial().len() as u64)
+        let uses_offsets = self.last_event.id.is_empty() || self.prefers_receipt();
+        uses_offsets.then_some(self.next_offset? - self.framer.partial().len() as u64)
     }
 
     /// If the client is about to get an id that only a kept call can honor, returns that id's offset, and the bytes
     /// that have been received after it.
     pub(in crate::front) fn offset_to_keep(&self) -> Option<(u64, &[u8])> {
-        let will_prime = self.may_prime() && self.call_ids.as_ref().is_some_and(|ids| ids.will_prime());
-        Some((self.event_offset().filter(|_| will_prime)?, self.framer.partial()))
+        let ids = self.call_ids.as_ref()?;
+        let has_source_id_alone = !self.last_event.id.is_empty() && !ids.has_receipt();
+        let will_prime = self.may_prime() && (ids.will_prime() || has_source_id_alone);
+        will_prime.then_some((self.event_offset()?, self.framer.partial()))
     }
 
     pub(in crate::front) fn set_receipt(&mut self, receipt: &str) {
-        if let Some(call_ids) = &mut self.call_ids {
-            call_ids.set_receipt(receipt);
+        let Some(call_ids) = &mut self.call_ids else { return };
+        call_ids.set_receipt(receipt);
+        if !self.last_event.id.is_empty() {
+            call_ids.prime_again();
         }
     }
 
-    /// Returns whether the client can resume the stream with the id of a kept call, and with no other.
+    /// Returns whether the client's last id names a kept call.
     pub(in crate::front) fn relies_on_receipt(&self) -> bool {
         self.may_prime()
-            && self.last_event.id.is_empty()
-            && self.call_ids.as_ref().is_some_and(|ids| ids.has_receipt())
+            && self.has_receipt()
+            && (self.last_event.id.is_empty() || self.event_offset().is_some())
     }
 
     pub(in crate::front) fn awaits_answer(&self) -> bool {
@@ -235,6 +249,7 @@ impl EventTracker {
             return events;
         }
 
+        let former_id = if self.has_receipt() { self.last_event.id.clone() } else { Vec::new() };
         let mut offset = 0;
         let mut skipped = Vec::new();
         let mut answer = None;
@@ -271,7 +286,8 @@ impl EventTracker {
             }
         }
 
-        let start = self.event_offset().filter(|_| skipped.is_empty()).map(|end| end - events.len() as u64);
+        let end = if skipped.is_empty() { self.event_offset() } else { None };
+        let start = end.map(|end| (end - events.len() as u64, &former_id[..]));
         let mut events = without_ranges(events, &skipped);
         let Some(call_ids) = &mut self.call_ids else { return events };
         let Some((rest_len, has_id)) = answer else { return call_ids.mark_pending(events, start) };
@@ -333,17 +349,22 @@ impl EventTracker {
 
         // A buffered, incomplete event is dropped; it will be resent in full.
         if self.is_between_events() && self.client_can_resume() {
-            let event = Bytes::from([b"id: ", &*self.last_event.id, b"\n", &*RECONNECT_HINT].concat());
-            return Some(Ok(match &mut self.call_ids {
-                Some(call_ids) => call_ids.mark_pending(event, None),
-                None => event,
-            }));
+            return Some(Ok(self.source_id_event(&RECONNECT_HINT)));
         }
 
         if self.is_standalone() {
             return self.is_between_events().then_some(Ok(RECONNECT_HINT));
         }
         self.finish(Some(BodyError::Hop))
+    }
+
+    /// Returns an event that makes the client resume at the source. `rest` ends the event.
+    fn source_id_event(&mut self, rest: &[u8]) -> Bytes {
+        let event = Bytes::from([b"id: ", &*self.last_event.id, b"\n", rest].concat());
+        match &mut self.call_ids {
+            Some(call_ids) => call_ids.mark_pending(event, None),
+            None => event,
+        }
     }
 
     /// Returns the final chunk for a client whose stream ended, cleanly or with the error `error`.
@@ -366,6 +387,8 @@ impl EventTracker {
                 let rest = self.framer.take_partial();
                 (!rest.is_empty()).then_some(Ok(rest))
             }
+            // The kept response ends here, so the receipt would lead to nothing.
+            _ if client_resumes && self.relies_on_receipt() => Some(Ok(self.source_id_event(b"data: \n\n"))),
             _ if is_answered || client_resumes => {
                 let rest = self.framer.take_partial();
                 (error.is_none() && !rest.is_empty()).then_some(Ok(rest))

@@ -1,7 +1,7 @@
 //! Ties a client's stream to its [kept call](crate::kept_calls).
 //!
 //! A call is kept at its entry node from the moment at which its client gets an event id that the server does not know.
-//! That is the case for [a slow response](super::slow), and for a stream without ids. Other calls pay nothing.
+//! That is the case for [a slow response](super::slow), and for a stream that waits for its answer. Other calls pay nothing.
 
 use super::call_ids::AnsweredId;
 use super::events::EventTracker;
@@ -87,11 +87,17 @@ pub(in crate::front) struct KeptCall {
 
 impl KeptCall {
     /// Records an event stream in a task that outlives the client, and returns the stream that the client reads instead.
-    /// `received` has been read from `events` already, and begins at `offset`.
-    pub(super) fn record(self, events: BodyStream, offset: u64, received: &[u8]) -> BodyStream {
+    /// `received` has been read from `events` already, and begins at `offset`. See [`Recorder::begin`] for `may_have_ids`.
+    pub(super) fn record(
+        self,
+        events: BodyStream,
+        offset: u64,
+        received: &[u8],
+        may_have_ids: bool,
+    ) -> BodyStream {
         let Self { mut recorder, expires_at, tasks, .. } = self;
         let headers = Headers::from_iter([(name::CONTENT_TYPE, EVENT_STREAM)]);
-        recorder.begin(Head { headers, ..Head::default() }, offset, true);
+        recorder.begin(Head { headers, ..Head::default() }, offset, may_have_ids);
         recorder.record_prefix(received);
 
         let reader = recorder.reader();
@@ -109,6 +115,8 @@ pub(in crate::front) struct KeptStream {
     /// The other node that has the response, until the stream continues from there.
     holder: Option<Holder>,
     answer_signal: Option<AnswerSignal>,
+    /// Whether the stream has switched to the holder, and has had no event since.
+    has_switched: bool,
 }
 
 impl KeptStream {
@@ -118,12 +126,13 @@ impl KeptStream {
         call: Option<ClientCall>,
         holder: Option<Holder>,
     ) -> Self {
-        Self { keeper: keeper.clone(), uid, call, holder, answer_signal: None }
+        Self { keeper: keeper.clone(), uid, call, holder, answer_signal: None, has_switched: false }
     }
 
     /// Keeps the call if its client is about to get an id of this node's own. `source` then reads the kept response.
     pub(super) fn keep_if_primed(&mut self, source: &mut BodyStream, events: &mut EventTracker) {
-        if events.offset_to_keep().is_some()
+        if self.call.is_some()
+            && events.offset_to_keep().is_some()
             && let Some(kept) = self.call.take().and_then(|call| self.keeper.keep(&call))
         {
             self.record(kept, source, events);
@@ -136,7 +145,7 @@ impl KeptStream {
         self.answer_signal = Some(kept.recorder.answer_signal());
         let (offset, received) = events.offset_to_keep().unwrap_or_default();
         let unread = std::mem::replace(source, full(""));
-        *source = kept.record(unread, offset, received);
+        *source = kept.record(unread, offset, received, !events.prefers_receipt());
     }
 
     /// Ends the call with its client's stream from now on.
@@ -158,6 +167,13 @@ impl KeptStream {
 
     /// Returns the response from `offset`, read from the other node that has it. Does so only once.
     pub(super) fn take_rest(&mut self, offset: u64) -> Option<BodyStream> {
-        Some(self.keeper.calls.body(self.holder.take()?, CallKey::Request(self.uid), offset))
+        let holder = self.holder.take()?;
+        self.has_switched = true;
+        Some(self.keeper.calls.body(holder, CallKey::Request(self.uid), offset))
+    }
+
+    /// Records an event, and returns whether it is the first since [`Self::take_rest`].
+    pub(super) fn on_event(&mut self) -> bool {
+        std::mem::take(&mut self.has_switched)
     }
 }

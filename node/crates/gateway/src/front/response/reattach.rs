@@ -236,8 +236,10 @@ impl<A: Resumer> ReattachingStream<A> {
         let is_stranded = can_move && self.resumer.as_ref().is_some_and(A::is_stranded);
         let may_be_lost_elsewhere = matches!(self.events.resume_point(), Some(ResumePoint::After(_)))
             && self.resumer.as_ref().is_some_and(A::may_accept_lost_call);
+        let is_read_elsewhere =
+            self.events.prefers_receipt() && !self.events.last_id().is_empty() && self.outage.is_none();
         // A stranded node may be the only one that its client knows, so it first waits for a path.
-        if (is_stranded || may_be_lost_elsewhere) && self.continue_from_kept() {
+        if (is_stranded || may_be_lost_elsewhere || is_read_elsewhere) && self.continue_from_kept() {
             return None;
         }
         if is_stranded {
@@ -375,7 +377,9 @@ impl<A: Resumer> ReattachingStream<A> {
 
     /// Records that an event was forwarded to the client.
     fn on_event_forwarded(&mut self) {
-        if self.outage.take().is_some_and(|outage| !outage.is_routine) && !self.events.is_standalone() {
+        let ends_outage = self.outage.take().is_some_and(|outage| !outage.is_routine);
+        let has_switched = self.kept.as_mut().is_some_and(|kept| kept.on_event());
+        if (ends_outage || has_switched) && !self.events.is_standalone() {
             self.record_outcome("resumed"); // not earlier: a failed resume starts the same way
         }
         if let Some(resumer) = &mut self.resumer {

@@ -1,6 +1,6 @@
 //! Serves a client that resumes the stream of a call. The client gets the rest of the stream or an error for the call.
 
-use super::call_ids::{CallIds, IdMarking, Resumption};
+use super::call_ids::{CallIds, IdMarking, KeptPosition, Resumption};
 use super::errors;
 use super::events::{EventTracker, StreamRole};
 use super::keep_alive::StreamKind;
@@ -18,7 +18,7 @@ use bytes::Bytes;
 use hyper::header::HeaderValue;
 use hyper::{Method, StatusCode, header};
 use proto::id::CallReceipt;
-use proto::wire::{Reason, Refusal, RequestKind};
+use proto::wire::{Reason, RequestKind};
 use ringway_bridge::EventId;
 use ringway_decisions::routing::Hop;
 use ringway_http::body::{BodyError, BodyStream, full, pending_body, poll_body, until, with_prefix};
@@ -64,24 +64,36 @@ impl Front {
     }
 
     fn new_call_ids(&self, request: &RoutedRequest, calls: &Calls, marking: IdMarking) -> Option<CallIds> {
-        Some(CallIds::new(calls, marking)?.answering_with(self.keeper.answered_id(request.uid)))
+        let ids = CallIds::new(calls, marking)?.answering_with(self.keeper.answered_id(request.uid));
+        Some(ids.preferring_receipt(self.keeper.calls.prefers_receipt(request)))
     }
 
     pub(in crate::front) async fn resume(
         &self,
-        mut request: RoutedRequest,
+        request: RoutedRequest,
         from: Resumption,
         credential: Option<Box<StreamCredential>>,
     ) -> Response {
-        let (calls, source_id) = match from {
+        match from {
             // Clients take a 405 as the end of the stream.
-            Resumption::Answered => return errors::rejection(Rejection::Method("POST")),
-            Resumption::Kept { calls, receipt, offset } => {
-                return self.resume_kept(request, calls, receipt, offset, credential);
+            Resumption::Answered => errors::rejection(Rejection::Method("POST")),
+            Resumption::Kept { calls, position } => self.resume_kept(request, calls, position, credential),
+            Resumption::Pending { calls, source_id } => {
+                let kept_result = source_id.as_ref().and_then(|id| self.bridged_result(&request, id, &calls));
+                self.resume_at_source(request, calls, source_id, kept_result, credential).await
             }
-            Resumption::Pending { calls, source_id } => (calls, source_id),
-        };
+        }
+    }
 
+    /// Asks the stream's source for the events after `source_id`. If it has none, the client gets `last_resort`.
+    async fn resume_at_source(
+        &self,
+        mut request: RoutedRequest,
+        calls: Calls,
+        source_id: Option<HeaderValue>,
+        last_resort: Option<BodyStream>,
+        credential: Option<Box<StreamCredential>>,
+    ) -> Response {
         let mut events = EventTracker::new(StreamRole::Response, calls.clone());
         let primes = mcp::has_priming_events(&request.headers);
         events.set_call_ids(self.new_call_ids(&request, &calls, IdMarking { primes, wraps: true }));
@@ -90,7 +102,6 @@ impl Front {
             tracing::info!("can't resume a call: it was not kept, and its server sends no event ids");
             return event_stream(Response::new(full(events.error_event(Reason::OwnerBroke))));
         };
-        let kept_result = self.bridged_result(&request, &source_id, calls);
         request.headers.insert(LAST_EVENT_ID, source_id);
         request.kind = RequestKind::Resumes;
 
@@ -111,7 +122,7 @@ impl Front {
             failed => (Response::new(full("")), failed),
         };
         let stream = self.reattaching(pending_body(), request, events, StreamKind::Call, credential);
-        event_stream(head.map(|_| stream.with_last_resort(kept_result).resumed_by_client(result).into_body()))
+        event_stream(head.map(|_| stream.with_last_resort(last_resort).resumed_by_client(result).into_body()))
     }
 
     /// Returns a body with the result that a former owner of a bridged session may have kept. Asks when it is read.
@@ -119,13 +130,13 @@ impl Front {
         &self,
         request: &RoutedRequest,
         source_id: &HeaderValue,
-        calls: Calls,
+        calls: &Calls,
     ) -> Option<BodyStream> {
         if !request.route.is_bridged() && !request.is_translated() {
             return None;
         }
         let key = CallKey::Bridged(request.session()?, EventId::parse(source_id.as_bytes())?.call_stream());
-        let kept_calls = self.keeper.calls.clone();
+        let (kept_calls, calls) = (self.keeper.calls.clone(), calls.clone());
         Some(keep_alive_until(boxed(async move {
             match kept_calls.open(Holder::Any, key, 0).await {
                 Ok(response) => response.into_body(),
@@ -140,19 +151,18 @@ impl Front {
         &self,
         request: RoutedRequest,
         calls: Calls,
-        receipt: String,
-        offset: u64,
+        position: KeptPosition,
         credential: Option<Box<StreamCredential>>,
     ) -> Response {
         let wraps = matches!(request.affinity, Affinity::Session(_));
         let Some(mut ids) = self.new_call_ids(&request, &calls, IdMarking { primes: true, wraps }) else {
             return errors::rejection(Rejection::Method("POST"));
         };
-        ids.set_receipt(&receipt);
-        let priming = ids.take_priming_event(b"", Some(offset)).unwrap_or_default();
+        ids.set_receipt(&position.receipt);
+        let priming = ids.take_priming_event(position.source_id(), Some(position.offset)).unwrap_or_default();
 
         let front = self.clone();
-        let events = async move { front.kept_events(request, calls, ids, &receipt, offset).await };
+        let events = async move { front.kept_events(request, calls, ids, position).await };
         let events = with_prefix(priming, keep_alive_until(boxed(with_current(events))));
         // The client then resumes again, at another node or with another credential.
         let drain_signal = self.drain_signal.clone();
@@ -165,31 +175,24 @@ impl Front {
         mcp::event_stream_response(until(events, must_reconnect, None))
     }
 
-    /// Waits for the response to a kept call, and returns its events from `offset`.
+    /// Waits for the response to a kept call, and returns its events from `position`.
     async fn kept_events(
         &self,
         mut request: RoutedRequest,
         calls: Calls,
         ids: CallIds,
-        receipt: &str,
-        offset: u64,
+        position: KeptPosition,
     ) -> BodyStream {
         let id_line = self.keeper.answered_id(request.uid).line();
-        let fail = |refusal| {
-            let (response, _) = errors::failure(&RouteError::Refused(refusal), &calls, &self.metrics);
-            into_events(response, &calls, &id_line)
-        };
-        let receipt = self.cluster.seal_keys().open_receipt(&receipt_scope(&request), receipt);
+        let receipt = self.cluster.seal_keys().open_receipt(&receipt_scope(&request), &position.receipt);
         let Some(CallReceipt { entry, uid }) = receipt else {
-            return fail(Refusal::maybe_run(Reason::AnswerLost));
+            return self.lost_events(request, calls, position, FetchError::Missed(Miss::Absent)).await;
         };
         let holder = Holder::First(entry);
-        let (head, body) = match self.keeper.calls.open(holder, CallKey::Request(uid), offset).await {
+        let (head, body) = match self.keeper.calls.open(holder, CallKey::Request(uid), position.offset).await
+        {
             Ok(response) => response.into_parts(),
-            Err(FetchError::Missed(Miss::Dropped)) => {
-                return with_prefix(id_line.into(), full(dropped_result_event(&calls)));
-            }
-            Err(error) => return fail(error.refusal()),
+            Err(error) => return self.lost_events(request, calls, position, error).await,
         };
 
         if head.status != StatusCode::OK {
@@ -202,10 +205,31 @@ impl Front {
 
         let mut events = EventTracker::new(StreamRole::Response, calls);
         events.set_call_ids(Some(ids));
-        events.resume_at(offset);
+        events.resume_at(position.offset, position.source_id());
         request.kind = RequestKind::Resumes;
         let kept = KeptStream::new(&self.keeper, uid, None, Some(holder));
         self.reattaching(body, request, events, StreamKind::Call, None).with_kept_call(Some(kept)).into_body()
+    }
+
+    /// Returns the rest of a stream whose kept response is gone: what the server can replay, or else an error.
+    async fn lost_events(
+        &self,
+        request: RoutedRequest,
+        calls: Calls,
+        position: KeptPosition,
+        error: FetchError,
+    ) -> BodyStream {
+        let id_line = self.keeper.answered_id(request.uid).line();
+        let dropped = (error == FetchError::Missed(Miss::Dropped))
+            .then(|| with_prefix(id_line.clone().into(), full(dropped_result_event(&calls))));
+        let response = match (position.source_id, dropped) {
+            (source_id @ Some(_), dropped) => {
+                self.resume_at_source(request, calls.clone(), source_id, dropped, None).await
+            }
+            (None, Some(dropped)) => return dropped,
+            (None, None) => errors::failure(&RouteError::Refused(error.refusal()), &calls, &self.metrics).0,
+        };
+        into_events(response, &calls, &id_line)
     }
 }
 

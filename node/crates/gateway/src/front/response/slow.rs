@@ -260,7 +260,7 @@ fn outlive_client(
         let kept = guard.stream_offer().take_kept_call();
         if let Some(events) = events {
             let _ = sender.send(match kept {
-                Some(kept) => kept.record(events, 0, b""),
+                Some(kept) => kept.record(events, 0, b"", true),
                 None => events,
             });
         }
