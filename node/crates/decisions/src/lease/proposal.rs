@@ -99,6 +99,10 @@ impl Lease {
 
     /// Returns when this node should propose a verdict on `node`, or `None` if there is no reason to.
     pub(super) fn proposal_time(&self, node: NodeRef, peer: &LeasePeer, now: Ms) -> Option<Ms> {
+        // A minority may consist of a node's witnesses, while the majority knows none and decides without them.
+        if !self.roster.has_exited(node.tag) && !self.has_majority(now) {
+            return None;
+        }
         let probe = self.probed.get(&node);
         if let Some(since) = self.roster.gone.get(&node) {
             // As far as this node knows, a node without a witness set never owned a session. If a node died while
@@ -115,8 +119,7 @@ impl Lease {
         let is_known = || peer.set.is_some() || phase.is_some() || self.roster.settled;
         // Give a node that was just probed time to respond.
         let probe_deadline = probe.map_or(0, |probe| probe.since + BEAT_INTERVAL);
-        let may_judge = || self.roster.is_gone(node) || self.has_majority(now);
-        (is_needed && self.has_evidence_of_death(node, now) && is_known() && may_judge()).then(|| {
+        (is_needed && self.has_evidence_of_death(node, now) && is_known()).then(|| {
             // A proposer must have watched the whole silence. Voters need not, so that their stalls delay no takeover.
             let silent_at = if self.roster.is_gone(node) {
                 self.last_contact(node) + SILENCE_TIMEOUT
