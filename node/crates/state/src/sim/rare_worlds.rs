@@ -3,8 +3,9 @@
 use super::callers::state_id;
 use super::clients::{check_out, export, visit};
 use super::disk::Snapshot;
-use super::world::{DAY, World};
+use super::world::{DAY, RETENTION, World};
 use crate::decide::rules::{DISABLED, Rule};
+use crate::timers::EXPIRY_GRACE;
 use crate::{OpenMode, handover, operations};
 use proto::wire::Phase;
 use ringway_runtime::MutexExt;
@@ -195,4 +196,19 @@ async fn return_of_a_drained_node_is_saved_before_its_claim() {
         is_needed |= return_after_drain(Some(Rule::SaveReturns), delay).await;
     }
     assert!(is_needed);
+}
+
+/// The clock of the first holder is more than the retention ahead, for longer than the grace period.
+async fn run_ahead_of_the_retention(disabled: Option<Rule>) -> bool {
+    let (world, _membership) = boot(disabled).await;
+    write(&world, 0).await;
+    world.machines().all[0].clock_error_ms = (RETENTION + DAY).as_millis() as i64;
+    sleep(EXPIRY_GRACE + SECOND * 100).await;
+    reads_old_copy(&world, 1).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_wrong_clock_deletes_nothing() {
+    assert!(!run_ahead_of_the_retention(None).await);
+    assert!(run_ahead_of_the_retention(Some(Rule::ClocksAgree)).await);
 }

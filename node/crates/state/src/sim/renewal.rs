@@ -81,7 +81,7 @@ async fn return_after_use(writes: usize, disabled: Option<Rule>) -> Result<()> {
     let world = World::scripted("aaa");
     let _membership = world.boot().await;
     let owner = check_out(&world, 0).await;
-    write(&owner, "").await.expect("saved");
+    owner.maintain(false).await.expect("saved");
     repair_without_owner(&world).await;
 
     let (host, states) = world.node(1).expect("a node");

@@ -60,14 +60,13 @@ fn run_worlds(seeds: Range<u64>) {
 
 /// Each rule, with a world that fails without it. The other rules have scripted worlds, below and in
 /// [`super::rare_worlds`] and [`super::late_holder`].
-const COUNTEREXAMPLES: [(Rule, u64); 8] = [
-    (Rule::AwaitSeeds, 2),
-    (Rule::LapseEndsTenure, 460),
+const COUNTEREXAMPLES: [(Rule, u64); 7] = [
+    (Rule::AwaitSeeds, 33),
+    (Rule::LapseEndsTenure, 184),
     (Rule::AwaitAnnouncement, 132),
-    (Rule::CompareLists, 2),
+    (Rule::CompareLists, 7),
     (Rule::PointerIsNoCopy, 1329),
     (Rule::TwoCopies, 1),
-    (Rule::ClocksAgree, 110),
     (Rule::ExportNewest, 1),
 ];
 
