@@ -55,3 +55,25 @@ async fn cancelled_calls_and_idleness_start_no_server() {
     }
     assert_eq!(fs::read(&starts).unwrap().len(), started);
 }
+
+#[tokio::test]
+async fn short_merged_session_fails_no_list() {
+    let folder = places::scratch("server").unwrap();
+    let (is_slow, asked) = (folder.join("is-slow"), folder.join("asked"));
+    let slow_list =
+        format!(r#"*'"tools/list"'*) if [ -e {is_slow:?} ]; then touch {asked:?}; continue; fi;"#);
+    let script = SERVER.replace(r#"*'"tools/list"'*)"#, &slow_list);
+    let member = Route::command(&["sh".into(), "-c".into(), script]).at("/notes");
+    let office = Office::start(1, "", &[member, Route::merge(&[("/notes", "")]).at("/mcp")]).await;
+    let (cluster, url) = (&office.cluster, office.cluster.url("a"));
+
+    fs::write(&is_slow, "").unwrap();
+    let session = office.open("ann", &url).await.unwrap();
+    session.post(&url, &call(2, "note", json!({}))).await.unwrap();
+    wait_until("the list is requested", TIMEOUT, async || asked.exists()).await;
+    assert!(session.delete(&url).await.unwrap().status < 300);
+    let servers = async || cluster.admin_json("a", "/v1/servers").await.unwrap()["total"].clone();
+    wait_until("the server has exited", TIMEOUT, async || servers().await == 0).await;
+    let failures = cluster.admin_json("a", "/v1/failures").await.unwrap().to_string();
+    assert!(!failures.contains("unanswered"), "{failures}");
+}

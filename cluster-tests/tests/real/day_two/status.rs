@@ -10,7 +10,7 @@ use cluster_tests::real::{
 use serde_json::{Value, json};
 use std::time::Duration;
 
-use super::{Office, TIMEOUT, server};
+use super::{Office, SERVER, TIMEOUT, server};
 use crate::upstreams::{self, json_response, mcp_response};
 
 #[tokio::test]
@@ -100,8 +100,7 @@ async fn warns_before_a_restart_that_would_fail() {
 async fn names_servers_that_fail() {
     let mut web = Upstream::fixture().await.unwrap();
     let broken = places::scratch("server").unwrap().join("broken");
-    let script =
-        format!("[ ! -e {broken:?} ] || {{ echo 'Error: no database' >&2; exit 3; }}{}", super::SERVER);
+    let script = format!("[ ! -e {broken:?} ] || {{ echo 'Error: no database' >&2; exit 3; }}{}", SERVER);
     let routes = [
         Route::command(&["sh".into(), "-c".into(), script]).number("max_sessions", 1),
         Route::upstream(&web.url).at("/web"),
@@ -364,4 +363,19 @@ async fn proxy_that_drops_keys_is_a_problem_but_strangers_are_not() {
         let problems = office.cluster.problems("a").await.unwrap();
         assert_eq!(problems.iter().any(|it| it["failures"]["reason"] == "unauthorized"), is_problem);
     }
+}
+
+#[tokio::test]
+async fn command_that_has_yet_to_start_is_named() {
+    let may_start = places::scratch("server").unwrap().join("may-start");
+    let script = format!("until [ -e {may_start:?} ]; do sleep 0.1; done{}", SERVER);
+    let route = Route::command(&["sh".into(), "-c".into(), script]);
+    let office = Office::start(1, "", &[route.toml("start_timeout", "'5m'")]).await;
+    let is_named = async || {
+        let status = office.cluster.admin_json("a", "/v1/status").await.unwrap();
+        status["summary"].as_str().unwrap().contains("Still installing or starting: /mcp.")
+    };
+    assert!(is_named().await);
+    std::fs::write(&may_start, "").unwrap();
+    wait_until("the probe has ended", TIMEOUT, async || !is_named().await).await;
 }

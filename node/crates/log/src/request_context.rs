@@ -108,6 +108,11 @@ impl RequestContext {
         self.fields.locked().caller
     }
 
+    /// Returns whether a merged route has sent the request to one of its members.
+    pub fn is_for_member(&self) -> bool {
+        self.fields.locked().via.is_some()
+    }
+
     pub fn route(&self) -> Option<Arc<Route>> {
         self.fields.locked().route.clone()
     }

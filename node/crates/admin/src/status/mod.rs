@@ -47,7 +47,7 @@ use ringway_metrics::ProblemLabels;
 use ringway_text::join_list;
 use secrets::SecretReports;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use survival::Links;
 
@@ -67,6 +67,8 @@ pub struct NodeStatus {
     secrets: Option<SecretUse>,
     /// What this host's sandbox can't separate, if a route has one.
     sandbox_gaps: Option<String>,
+    /// The routes whose commands are not known to start yet.
+    pending_routes: Vec<String>,
 }
 
 /// Returns [this node's list](of_node), with the files and secrets that only a comparison of all nodes can judge.
@@ -112,7 +114,9 @@ async fn complete(admin: &Admin, mut problems: Problems) -> NodeStatus {
     restart::join_with_cause(&mut problems);
     let backup =
         admin.offsite.as_ref().map(|offsite| storage::check_backup(offsite, &admin.metrics, &mut problems));
-    let has_sandbox = admin.backends.served_routes().iter().any(|route| route.is_sandboxed());
+    let routes = admin.backends.served_routes();
+    let pending = routes.iter().filter(|route| admin.host.probes.is_pending(route));
+    let has_sandbox = routes.iter().any(|route| route.is_sandboxed());
     NodeStatus {
         problems: probes::check_descriptors().unwrap_or(problems).0,
         attempts,
@@ -126,6 +130,7 @@ async fn complete(admin: &Admin, mut problems: Problems) -> NodeStatus {
         host_files: HostFiles::default(),
         secrets: None,
         sandbox_gaps: has_sandbox.then(ringway_config::sandbox_gaps).flatten(),
+        pending_routes: pending.map(|route| route.path.clone()).collect(),
     }
 }
 
@@ -144,6 +149,7 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
     let mut all_links = BTreeMap::new();
     let mut without_quorum = Vec::new();
     let mut all_files = Vec::new();
+    let mut all_pending = BTreeSet::new();
     let mut nodes_by_gaps = BTreeMap::<String, Vec<String>>::new();
     let mut all_secrets = SecretReports::new(&unreachable, admin.cluster.topology().succession.digest());
     for (node, status) in answers {
@@ -158,7 +164,9 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
             host_files,
             secrets,
             sandbox_gaps,
+            pending_routes,
         } = status;
+        all_pending.extend(pending_routes);
         if let Some(gaps) = sandbox_gaps {
             nodes_by_gaps.entry(gaps).or_default().push(node.to_string());
         }
@@ -212,6 +220,9 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
     let survival = survival::compute(admin.cluster.topology().view.nodes(), all_links, &problems);
     let other_secrets = all_secrets.other_secrets();
     let mut sentences = vec![summarize(&list, &problems, &survival, &without_quorum)];
+    if !all_pending.is_empty() {
+        sentences.push(format!("Still installing or starting: {}.", ringway_text::join_list(all_pending)));
+    }
     sentences.extend(notes);
     for (gaps, nodes) in nodes_by_gaps {
         sentences.push(format!(

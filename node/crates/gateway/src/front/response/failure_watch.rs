@@ -167,6 +167,10 @@ impl FailureWatch {
         let method = self.method.map(mcp::Method::name).filter(|name| !name.is_empty());
         let attempt = Attempt { method, tool: None, took: self.began.elapsed() };
         let failure = failures.excuse_server(failure.clone(), &self.context);
+        // A merged route fetches lists in advance. If its client waits for one, the merged route records that itself.
+        if failure.reason == FailureReason::Unanswered && self.context.is_for_member() {
+            return;
+        }
         self.context.enter(|| failures.record(&failure, attempt));
     }
 }

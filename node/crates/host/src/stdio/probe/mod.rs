@@ -130,6 +130,14 @@ impl Probes {
         route.command().is_none_or(|command| self.findings(&route.path, command).borrow().is_checked)
     }
 
+    /// Returns whether the route's command is being installed or probed for the first time.
+    pub fn is_pending(&self, route: &Route) -> bool {
+        route.command().is_some_and(|command| {
+            let is_probing = self.findings(&route.path, command).borrow().is_probing;
+            !self.is_checked(route) && (is_probing || self.children.packages.is_installing(command))
+        })
+    }
+
     pub async fn wait_checked(&self, route: &Route) {
         let Some(command) = route.command() else { return };
         let mut findings = self.findings(&route.path, command).subscribe();
