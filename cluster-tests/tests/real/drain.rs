@@ -327,8 +327,6 @@ async fn call_outlasting_drain_continues_on_other_nodes() {
     for stream in [&mut there, &mut here] {
         assert!(stream.event(TIMEOUT).await.unwrap().is_some_and(|primed| primed.id.is_some()));
     }
-    let with_receipt = here.event(TIMEOUT).await.unwrap().expect("an event");
-    assert!(with_receipt.id.is_some_and(|id| id.contains(':')) && with_receipt.retry.is_none());
     let leaving = spawn_drain(&mut cluster, "a", Duration::from_secs(6)).await;
     let last = here.event(TIMEOUT).await.unwrap().expect("an event");
     assert!(last.retry.is_some() && last.data.is_empty(), "{last:?}");

@@ -46,9 +46,7 @@ impl Call {
         let stream = session.post_stream(&cluster.node(entry).url(path), &request).await.unwrap();
         let mut call =
             Call { session, path, gate, request, stream: Some(stream), ids: vec![], messages: vec![] };
-        let has_receipt =
-            |call: &Call| call.ids.last().is_some_and(|id| path != EVENTS_WITH_IDS || id.contains(':'));
-        while !has_receipt(&call) || ([EVENTS, EVENTS_WITH_IDS].contains(&path) && call.messages.is_empty()) {
+        while call.ids.is_empty() || ([EVENTS, EVENTS_WITH_IDS].contains(&path) && call.messages.is_empty()) {
             assert!(call.read_event().await, "{path}: {:?}", call.messages);
         }
         call.gate.wait_for_calls(1).await;

@@ -25,12 +25,18 @@ const CALL_ID_LEN_MAX: usize = 256;
 
 /// Returns whether one of the events has an id that [`CallIds`] has written.
 pub(super) fn has_call_id(events: &[u8]) -> bool {
-    let mut line_starts =
-        std::iter::once(0).chain(memchr::memchr2_iter(b'\n', b'\r', events).map(|end| end + 1));
-    line_starts.any(|start| {
-        let id = events[start..].strip_prefix(b"id:").unwrap_or_default();
-        id.strip_prefix(b" ").unwrap_or(id).starts_with(TAG.as_bytes())
-    })
+    ids(events).any(|id| id.starts_with(TAG.as_bytes()))
+}
+
+pub(super) fn has_id(events: &[u8]) -> bool {
+    ids(events).next().is_some()
+}
+
+/// Returns the rest of `events` from the start of each id.
+fn ids(events: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let line_starts = std::iter::once(0).chain(memchr::memchr2_iter(b'\n', b'\r', events).map(|end| end + 1));
+    let ids = line_starts.filter_map(|start| events[start..].strip_prefix(b"id:"));
+    ids.map(|id| id.strip_prefix(b" ").unwrap_or(id))
 }
 
 /// The id of a response that has none. The TypeScript SDK 1 resumes a stream even after an error response.
@@ -118,11 +124,6 @@ impl CallIds {
     /// Returns whether [`Self::take_priming_event`] would return an event for a source without ids.
     pub(super) fn will_prime(&self) -> bool {
         self.primes
-    }
-
-    /// Makes the next priming event replace the client's last id.
-    pub(super) fn prime_again(&mut self) {
-        self.primes = true;
     }
 
     /// Records that the client resumed the stream with one of these ids.

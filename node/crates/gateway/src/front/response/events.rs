@@ -1,7 +1,7 @@
 //! Forwards a stream event by event and tracks the client's position, so that the stream never ends in the middle of an
 //! event or without a response to a pending call. [`super::reattach`] supplies the events.
 
-use super::call_ids::CallIds;
+use super::call_ids::{CallIds, has_id};
 use super::errors;
 use bytes::Bytes;
 use hyper::header::HeaderValue;
@@ -130,20 +130,28 @@ impl EventTracker {
         uses_offsets.then_some(self.next_offset? - self.framer.partial().len() as u64)
     }
 
-    /// If the client is about to get an id that only a kept call can honor, returns that id's offset, and the bytes
-    /// that have been received after it.
+    /// Returns whether the client is about to get a priming event that only a kept call can honor.
+    pub(in crate::front) fn will_prime(&self) -> bool {
+        self.may_prime() && self.call_ids.as_ref().is_some_and(|ids| ids.will_prime())
+    }
+
+    /// Returns whether `chunk` has the source's first id, which must reach the client together with a receipt.
+    pub(in crate::front) fn is_first_id_in(&self, chunk: &[u8]) -> bool {
+        self.prefers_receipt()
+            && !self.has_receipt()
+            && self.last_event.id.is_empty()
+            && self.may_prime()
+            && has_id(chunk)
+    }
+
+    /// Returns the offset from which the response can be kept, and the bytes that have been received after it.
     pub(in crate::front) fn offset_to_keep(&self) -> Option<(u64, &[u8])> {
-        let ids = self.call_ids.as_ref()?;
-        let has_source_id_alone = !self.last_event.id.is_empty() && !ids.has_receipt();
-        let will_prime = self.may_prime() && (ids.will_prime() || has_source_id_alone);
-        will_prime.then_some((self.event_offset()?, self.framer.partial()))
+        Some((self.event_offset()?, self.framer.partial()))
     }
 
     pub(in crate::front) fn set_receipt(&mut self, receipt: &str) {
-        let Some(call_ids) = &mut self.call_ids else { return };
-        call_ids.set_receipt(receipt);
-        if !self.last_event.id.is_empty() {
-            call_ids.prime_again();
+        if let Some(call_ids) = &mut self.call_ids {
+            call_ids.set_receipt(receipt);
         }
     }
 
@@ -290,6 +298,9 @@ impl EventTracker {
         let start = end.map(|end| (end - events.len() as u64, &former_id[..]));
         let mut events = without_ranges(events, &skipped);
         let Some(call_ids) = &mut self.call_ids else { return events };
+        if start.is_some() && call_ids.has_receipt() && !self.last_event.id.is_empty() {
+            call_ids.mark_primed();
+        }
         let Some((rest_len, has_id)) = answer else { return call_ids.mark_pending(events, start) };
         let pending = call_ids.mark_pending(events.split_to(events.len() - rest_len), start);
         let rest = if has_id { events } else { call_ids.mark_response(events) };

@@ -131,21 +131,44 @@ impl KeptStream {
 
     /// Keeps the call if its client is about to get an id of this node's own. `source` then reads the kept response.
     pub(super) fn keep_if_primed(&mut self, source: &mut BodyStream, events: &mut EventTracker) {
-        if self.call.is_some()
-            && events.offset_to_keep().is_some()
-            && let Some(kept) = self.call.take().and_then(|call| self.keeper.keep(&call))
-        {
-            self.record(kept, source, events);
+        if events.will_prime() {
+            self.keep(source, events, b"");
         }
     }
 
-    /// Makes `source` read through `kept`, from the last complete event.
-    pub(super) fn record(&mut self, kept: KeptCall, source: &mut BodyStream, events: &mut EventTracker) {
+    /// Keeps the call if `chunk`, which `source` has just yielded, has the server's first event id.
+    pub(super) fn keep_if_first_id(
+        &mut self,
+        source: &mut BodyStream,
+        events: &mut EventTracker,
+        chunk: &[u8],
+    ) {
+        if self.call.is_some() && events.is_first_id_in(chunk) {
+            self.keep(source, events, chunk);
+        }
+    }
+
+    fn keep(&mut self, source: &mut BodyStream, events: &mut EventTracker, chunk: &[u8]) {
+        if events.offset_to_keep().is_some()
+            && let Some(kept) = self.call.take().and_then(|call| self.keeper.keep(&call))
+        {
+            self.record(kept, source, events, chunk);
+        }
+    }
+
+    /// Makes `source` read through `kept`, from the last complete event. `chunk` has left `source`, but not reached `events`.
+    pub(super) fn record(
+        &mut self,
+        kept: KeptCall,
+        source: &mut BodyStream,
+        events: &mut EventTracker,
+        chunk: &[u8],
+    ) {
         events.set_receipt(&kept.receipt);
         self.answer_signal = Some(kept.recorder.answer_signal());
-        let (offset, received) = events.offset_to_keep().unwrap_or_default();
+        let (offset, partial) = events.offset_to_keep().unwrap_or_default();
         let unread = std::mem::replace(source, full(""));
-        *source = kept.record(unread, offset, received, !events.prefers_receipt());
+        *source = kept.record(unread, offset, &[partial, chunk].concat(), !events.prefers_receipt());
     }
 
     /// Ends the call with its client's stream from now on.

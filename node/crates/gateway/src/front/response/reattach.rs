@@ -452,6 +452,9 @@ impl<A: Resumer> ReattachingStream<A> {
                         if self.bare_json.has_found_json() {
                             self.events.lose_offset();
                         }
+                        if let Some(kept) = &mut self.kept {
+                            kept.keep_if_first_id(body, &mut self.events, &chunk);
+                        }
                         let mut output = self.events.push(chunk);
                         if let Some(notifications) = &mut self.notifications {
                             output = output.map(|events| notifications.forward(events));

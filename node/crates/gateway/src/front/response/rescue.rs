@@ -182,7 +182,7 @@ impl Front {
         if let Some(kept) = kept.as_mut().filter(|_| head.status == StatusCode::OK)
             && let Some(call) = offer.and_then(StreamOffer::take_kept_call)
         {
-            kept.record(call, &mut body, &mut events);
+            kept.record(call, &mut body, &mut events, b"");
         }
         let stream = self.reattaching(body, request, events, kind, credential).with_kept_call(kept);
         Response::from_parts(head, stream.into_body())
