@@ -146,6 +146,7 @@ impl Front {
         offer: Option<&StreamOffer>,
     ) -> Response {
         let (mut head, mut body) = response.into_parts();
+        let call = body.as_full().is_none().then_some(call); // a complete stream leaves nothing to wait for
         head.headers.remove(name::CONTENT_LENGTH); // an error event may be added
         let role = match calls {
             Calls::None => StreamRole::Standalone,
@@ -177,8 +178,7 @@ impl Front {
         events.set_call_ids(call_ids);
 
         let holder = request.sent.sender_of(&head.headers).map(Holder::Only);
-        let mut kept =
-            request.is_kept().then(|| KeptStream::new(&self.keeper, request.uid, Some(call), holder));
+        let mut kept = request.is_kept().then(|| KeptStream::new(&self.keeper, request.uid, call, holder));
         if let Some(kept) = kept.as_mut().filter(|_| head.status == StatusCode::OK)
             && let Some(call) = offer.and_then(StreamOffer::take_kept_call)
         {
