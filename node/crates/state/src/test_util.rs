@@ -359,9 +359,16 @@ impl Cluster {
         let states = self.node(owner);
         let copy = states.holder().copies().next().expect("a copy");
         let volume = states.try_open(copy.id, OpenMode::Existing).await.expect("open");
-        let rival = rival.to_string().parse().expect("a name");
-        let claim = crate::decide::survey::OwnershipClaim::of_holder(copy.term() + 1, rival);
-        copy.accept_claim(claim, copy.term()).expect("accepted");
+        let rival: NodeName = rival.to_string().parse().expect("a name");
+        let status = copy.status();
+        let mut head = status.stored.head.expect("a head");
+        head.version.term += 1;
+        head.holders.sort_by_key(|holder| *holder != rival);
+        let root = head.root.expect("content");
+        let content =
+            copy.with_pack(|pack| crate::disk::chunks::CompleteVersion::load(pack, root)).expect("intact");
+        let role = crate::copy::CopyRole::Standby { current_in: status.current_in };
+        copy.commit(head, Some(&content), role, status.holder_nodes).expect("stored");
         volume
     }
 
