@@ -354,7 +354,7 @@ impl Cluster {
         state
     }
 
-    /// Makes `owner` accept a claim of `rival`. Returns the state as `owner` had opened it.
+    /// Makes `owner` store a version of `rival`. Returns the state as `owner` had opened it.
     pub async fn fence(&self, owner: char, rival: char) -> Arc<crate::Volume> {
         let states = self.node(owner);
         let copy = states.holder().copies().next().expect("a copy");
