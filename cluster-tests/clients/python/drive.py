@@ -14,6 +14,7 @@ import random
 import re
 import sys
 import threading
+import time
 from datetime import timedelta
 
 import httpx
@@ -39,7 +40,7 @@ class Report:
 
     def __init__(self, label):
         self.label = label
-        self.sessions = self.calls = self.error_count = self.wrong = self.lost = 0
+        self.sessions = self.calls = self.error_count = self.wrong = self.lost = self.slow_streams = 0
         self.errors = []
         self.nodes, self.hops, self.statuses, self.checks = {}, {}, {}, {}
 
@@ -62,6 +63,7 @@ class Report:
             "wrong": self.wrong,
             "lost": self.lost,
             "nodes": self.nodes,
+            "slowStreams": self.slow_streams,
             "hops": self.hops,
             "statuses": self.statuses,
             "checks": self.checks,
@@ -93,7 +95,10 @@ class NextUrl(httpx.AsyncBaseTransport):
         if self.session.args.token_file:
             with open(self.session.args.token_file) as file:
                 request.headers["authorization"] = f"Bearer {file.read().strip()}"
+        sent_at = time.monotonic()
         response = await self.inner.handle_async_request(request)
+        if "ringway-node" not in response.headers and time.monotonic() - sent_at >= 1:
+            report.slow_streams += 1
         response.headers.pop("set-cookie", None)
         tally(report.nodes, response.headers.get("ringway-node"))
         tally(report.hops, response.headers.get("ringway-hops"))

@@ -47,6 +47,7 @@ const report = {
   wrong: 0,
   lost: 0,
   nodes: {},
+  slowStreams: 0,
   hops: {},
   statuses: {},
   checks: {},
@@ -168,7 +169,9 @@ class Session {
       headers.set('authorization', `Bearer ${readFileSync(args.tokenFile, 'utf8').trim()}`);
       init = { ...init, headers };
     }
+    const sentAt = performance.now();
     const response = await fetch(target, init);
+    if (!response.headers.has('ringway-node') && performance.now() - sentAt >= 1000) report.slowStreams++;
     const method = init?.method ?? 'GET';
     tally(report.nodes, response.headers.get('ringway-node'));
     tally(report.hops, response.headers.get('ringway-hops'));

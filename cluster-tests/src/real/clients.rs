@@ -211,6 +211,8 @@ pub struct Report {
     pub lost: usize,
     /// Responses per owner node (`ringway-node`).
     pub nodes: BTreeMap<String, usize>,
+    /// Responses without an owner that began after 1 s or more, when Ringway starts a stream by itself.
+    pub slow_streams: usize,
     /// Responses per hop count (`ringway-hops`).
     pub hops: BTreeMap<String, usize>,
     /// Responses per method and status, such as `POST 202`.

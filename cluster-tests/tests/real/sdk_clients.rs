@@ -64,12 +64,17 @@ async fn sdks_work_behind_balancer_without_affinity() {
     }
 }
 
-/// Asserts that no request took more than one hop, several nodes own sessions, and every response names its owner.
+/// Asserts that no request took more than one hop, several nodes own sessions, and every response names its owner,
+/// except for a stream that has begun before the owner's answer.
 fn assert_spread(report: &Report) {
     assert!(report.hops.keys().all(|hops| hops == "0" || hops == "1"), "{report:#?}");
     assert!(report.nodes.len() >= 2, "one node owns every session: {report:#?}");
     let with_owner: usize = report.nodes.values().sum();
-    assert_eq!(with_owner, report.response_count(), "an answer names no owner: {report:#?}");
+    assert_eq!(
+        with_owner + report.slow_streams,
+        report.response_count(),
+        "an answer names no owner: {report:#?}"
+    );
     let share = report.forwarded_share();
     assert!(FORWARDED_SHARE.contains(&share), "{share} of the answers came over a hop: {report:#?}");
 }
